@@ -25,16 +25,17 @@ const (
 )
 
 // logAccess wraps rt's handler to log each request along with the
-// administrator's name. Recent duplicates are skipped, except for mail
-// downloads. The entry is written regardless of the log level, since it's the
-// only record of the request.
+// administrator's name. Recent duplicates are skipped, except for downloads of
+// a message or a backup. The entry is written regardless of the log level,
+// since it's the only record of the request.
 func (s *Server) logAccess(rt route) http.HandlerFunc {
 	return s.serve(func(c *call) error {
 		requester := api.ChangeRequest{By: c.r.Header.Get(api.HeaderAdministrator)}
 		setRequester(&requester, c.r)
 		request := c.r.Method + " " + c.r.URL.RequestURI()
+		// Only the routes that return something other than JSON have a media type.
 		isDownload := rt.mediaType != ""
-		if isDownload || s.logged.add(requester.By+"\n"+request) {
+		if isDownload || s.logged.addIfNew(requester.By+"\n"+request) {
 			level := max(hclog.Info, s.Logger.GetLevel())
 			s.Logger.Log(level, "admin request", "by", requester.By, "request", request)
 		}
@@ -50,9 +51,9 @@ type recentRequests struct {
 	hashes    map[[sha256.Size]byte]bool
 }
 
-// add adds request to the set and reports whether it's new. It's safe for
+// addIfNew adds request to the set and reports whether it's new. It's safe for
 // concurrent use.
-func (l *recentRequests) add(request string) bool {
+func (l *recentRequests) addIfNew(request string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if time.Since(l.clearedAt) > accessLogWindow || len(l.hashes) >= maxRecentRequests {

@@ -19,14 +19,16 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// activateCopy handles an administrator's request to make a database copy the
-// active one. The copy may be missing recent mail, so the activation also
-// creates a resubmit request that delivers that mail again from the Safety Net.
+// activateCopy handles an administrator's request to make a copy of a mailbox
+// database the active one, which serves its users and receives their mail. The
+// copy may be missing recent mail, so the activation also creates a resubmit
+// request. This delivers the mail again from the Safety Net, where members
+// retain messages after delivery.
 //
-// If a reboot has already moved the users to the copy and req has no
-// data-through time, nothing is resubmitted. The copy just becomes the
-// designated copy, which cancels the pending failback. See
-// failover.IsDesignation.
+// Naming the copy that's already active can instead be a designation. Suppose
+// that a reboot has moved users from copy a to copy b, and they're due to be
+// moved back. Activating b without req.DataThrough cancels the move back,
+// making b their permanent ("designated") copy. Nothing is resubmitted.
 func activateCopy(c *call, req api.ActivateRequest) (api.Activation, error) {
 	if err := c.openCurrentView(); err != nil {
 		return api.Activation{}, err
@@ -42,6 +44,8 @@ func activateCopy(c *call, req api.ActivateRequest) (api.Activation, error) {
 		return resp, err
 	}
 
+	// If the active copy is healthy, and the service that replicates it to the
+	// new one takes part in switchovers, wait for a final sync first.
 	if err := c.prepareSwitchover(activate, urgency{isForced: req.Force}); err != nil {
 		return resp, err
 	}
@@ -53,13 +57,15 @@ func activateCopy(c *call, req api.ActivateRequest) (api.Activation, error) {
 // command to propose. For a dry run, the response also includes the plan for
 // the resubmit request.
 //
-// The response contains two related times. DataThrough is the time up to which
-// the copy has all mail, according to the administrator or, by default, the
-// replication reports. Start is where resubmission begins.
+// The response contains two related times. DataThrough is the data-through
+// time, up to which the copy has all mail. It comes from the administrator or,
+// by default, from the replication service's reports. Start is the delivery
+// time from which mail is resubmitted, and is normally somewhat earlier to
+// leave a safety margin.
 //
-// The command works like a compare-and-swap. It names the active copy and its
-// activation number, so the state machine rejects it if another failover
-// happens first.
+// The command works like a compare-and-swap. It names the active copy and the
+// database's activation number, which increases with every activation, so the
+// state machine rejects it if another failover happens first.
 func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, activate command.Activate, err error) {
 	d, err := c.requestedDatabase()
 	if err != nil {
@@ -102,17 +108,19 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 	resp.DataThrough, resp.Start, resp.StartReason, resp.End = start.Through, start.Earliest, start.Text, c.now+1
 
 	resp.Warnings = ratingWarnings(c.v, d, *d.Copy(req.Copy), c.now)
+	// Exceptions are individual mailboxes that are further behind than the rest
+	// of the copy.
 	if x := d.ReplicationOf(req.Copy).Exceptions; x != nil {
 		resp.Warnings = append(resp.Warnings, "copy "+req.Copy+": "+api.DescribeExceptions(x))
 	}
 
 	// Warn if the administrator's data-through time is later than the one that
 	// replication has reported.
-	known := failover.MissingSince(c.v.Tables, d, req.Copy, 0, c.now).Through // 0: use only the reports
-	claimsMore := known != 0 && known < activate.DataThrough
+	reportedThrough := failover.MissingSince(c.v.Tables, d, req.Copy, 0, c.now).Through // 0: use only the reports
+	claimsMore := reportedThrough != 0 && reportedThrough < activate.DataThrough
 	if req.Copy != d.Active && claimsMore {
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf("copy %s is only known to be in sync as of %s; "+
-			"activate it with that time unless it has since been synced from the active copy", req.Copy, known))
+			"activate it with that time unless it has since been synced from the active copy", req.Copy, reportedThrough))
 	}
 
 	if !req.DryRun {
@@ -138,9 +146,9 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 // ratingWarnings returns a warning for each problem that users would run into
 // if c became active.
 func ratingWarnings(v *tables.View, d tables.Database, c api.Copy, now mail.Time) (warnings []string) {
-	for _, f := range failover.RateCopy(v.Tables, d, c, now) {
-		if f.Grade != failover.Ready {
-			warnings = append(warnings, f.Describe(failover.DefaultServerName(c.Name)))
+	for _, finding := range failover.RateCopy(v.Tables, d, c, now) {
+		if finding.Grade != failover.Ready {
+			warnings = append(warnings, finding.Describe(failover.DefaultServerName(c.Name)))
 		}
 	}
 	return warnings
@@ -163,8 +171,10 @@ func (c *call) commitActivation(resp *api.Activation, activate command.Activate)
 	resp.Index = result.Index
 
 	c.openView()
+	// The result doesn't identify the resubmit request, so get it from the
+	// event that our log entry added to the audit trail.
 	for row := range c.v.BoundaryEvents(result.Index - 1) {
-		event := row.Events[0] // the activation is always the entry's first event
+		event := row.Events[0] // the activation is always the entry's first event, and its Count is the request's ID
 		if request, ok := c.v.Request(uint64(event.Count)); ok && row.Index == result.Index {
 			resp.Request = request.Name()
 			resp.Start, resp.End = request.Start, request.End
@@ -213,6 +223,7 @@ func pollActiveCopy(c *call) (active api.ActiveCopy, err error) {
 
 	waiting, stopWaiting := context.WithTimeout(c.ctx, wait)
 	defer stopWaiting()
+	// Also stop waiting when the server shuts down.
 	defer context.AfterFunc(c.running, stopWaiting)()
 	for {
 		isLast := waiting.Err() != nil

@@ -17,7 +17,7 @@ import (
 // groups. These changes can't be planned one at a time, because an address can
 // move between objects and groups refer to other addresses. Instead, we collect
 // all the changes, check them together (checkAddresses), and then split them
-// into log entries (addEntries).
+// into Raft log entries (addAddressSteps).
 //
 // A harmful change, such as removing an address that's still a member of a
 // group, requires "force" in the request.
@@ -41,8 +41,9 @@ const (
 	membersPerEntry = 5000
 )
 
-// putMailbox plans a manual addition or update of a mailbox, as opposed to one
-// made by an import with a source.
+// putMailbox plans to add or update a mailbox on behalf of an administrator.
+// The mailbox keeps its Sources, which name the address lists that it was
+// imported from, if any. Imports of those lists use importMailbox instead.
 func (d *directoryPlan) putMailbox(x api.Mailbox) {
 	old, ok := d.existingMailbox(x.Address)
 	if d.writeMailbox(old, ok, x.KeepSources(old)) {
@@ -66,12 +67,12 @@ func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mail
 	item := api.ChangeItem{Kind: ops.Mailbox, Name: next.Address, From: formatMailbox(old), To: formatMailbox(next)}
 	c.item = d.checkChange(item, exists, next.Validate(), next.Database)
 	if next.Validate() == nil { // the remaining checks need valid addresses
-		d.changes = append(d.changes, c)
+		d.addressChanges = append(d.addressChanges, c)
 	}
 	return isChange(c.item)
 }
 
-// putGroup plans a manual addition or update of a group.
+// putGroup is like putMailbox, but for a group.
 func (d *directoryPlan) putGroup(x api.AddressGroup) {
 	old, ok := d.v.Group(x.Key(), directory.CurrentVersion)
 	x.Sources = old.Sources
@@ -97,7 +98,7 @@ func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.A
 	item := api.ChangeItem{Kind: ops.Group, Name: next.Address, From: formatGroup(old), To: formatGroup(next)}
 	c.item = d.checkChange(item, exists, next.Validate(), noDatabase)
 	if next.Validate() == nil {
-		d.changes = append(d.changes, c)
+		d.addressChanges = append(d.addressChanges, c)
 	}
 
 	if domain := d.domainOf(next.Address); next.IsCatchAll() && !domain.RejectsUnlisted() {
@@ -128,7 +129,7 @@ func (d *directoryPlan) removeObject(kind ops.Object, name string, exists bool, 
 		d.fail(http.StatusNotFound, kind, name, "%s %q not found", kind, name)
 		return
 	}
-	d.changes = append(d.changes, addressChange{
+	d.addressChanges = append(d.addressChanges, addressChange{
 		item:   api.ChangeItem{Kind: kind, Name: name, Action: ops.Remove, From: from},
 		key:    keys[0],
 		before: keys,
@@ -154,12 +155,13 @@ func (d *directoryPlan) existingMailbox(address string) (api.Mailbox, bool) {
 // applied, or the zero value if there won't be one.
 func (d *directoryPlan) domainOf(address string) api.Domain {
 	key := directory.DomainKey(address[strings.LastIndexByte(address, '@')+1:])
-	domain, _ := fsm.DomainsAfter(d.v.Tables, d.domains)(key)
+	domain, _ := fsm.DomainsAfter(d.v.Tables, d.domainChanges)(key)
 	return domain
 }
 
 // warnImported warns that the next import may undo a manual change to an
-// object. It does nothing if sources is empty.
+// object. sources names the address lists that the object was imported from. If
+// there are none, warnImported does nothing.
 func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name string) {
 	if len(sources) > 0 {
 		d.warnf("%s %s was imported from %s; the next import may undo this change", kind, name, strings.Join(sources, ", "))
@@ -167,16 +169,16 @@ func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name str
 }
 
 // checkAddresses validates the mailbox and group changes as a whole and fills
-// in d.removed. It looks for addresses that would belong to two objects,
+// in d.removedKeys. It looks for addresses that would belong to two objects,
 // addresses in domains that can't have mailboxes, and removed addresses that
 // are still members of a group.
 func (d *directoryPlan) checkAddresses() {
 	var all command.Directory
 	kept := map[string]bool{}                // address keys that the changed objects will have
 	changed := map[command.ObjectName]bool{} // changed objects, by kind and key
-	domains := fsm.DomainsAfter(d.v.Tables, d.domains)
+	domains := fsm.DomainsAfter(d.v.Tables, d.domainChanges)
 
-	for _, c := range d.changes {
+	for _, c := range d.addressChanges {
 		c.write(&all)
 		changed[command.ObjectName{Kind: c.item.Kind, Name: c.key}] = true
 		for _, k := range c.after {
@@ -188,8 +190,9 @@ func (d *directoryPlan) checkAddresses() {
 
 		_, isMailbox := d.existingMailbox(c.key)
 		// A mailbox can share its address with a group that forwards its mail.
-		// Removing that group doesn't remove the address. Mailboxes are planned
-		// before groups, so changed already includes all of them.
+		// Removing that group doesn't remove the address as long as the mailbox
+		// stays. changed is still being filled in, so this check assumes that
+		// the mailbox's change comes before the group's.
 		mailboxStays := isMailbox && !changed[command.ObjectName{Kind: ops.Mailbox, Name: c.key}]
 		if c.item.Kind == ops.Group && mailboxStays {
 			kept[c.key] = true
@@ -201,10 +204,10 @@ func (d *directoryPlan) checkAddresses() {
 	}
 
 	// An address that merely moves to another object doesn't count as removed.
-	for _, c := range d.changes {
+	for _, c := range d.addressChanges {
 		for _, k := range c.before {
 			if !kept[k] {
-				d.removed = append(d.removed, k)
+				d.removedKeys = append(d.removedKeys, k)
 			}
 		}
 	}
@@ -218,31 +221,35 @@ func (d *directoryPlan) failObject(kind ops.Object, name, reason string) {
 
 // checkMemberships requires "force" if a group would still contain a removed
 // address, since anyone writing to the group would get a bounce. written
-// contains the groups that the plan stores.
+// contains the groups that the plan stores. changed identifies every object
+// that the plan stores or removes, and domains looks up a domain as it will be
+// after the change.
 //
 // It ignores domains that accept addresses not listed in the directory, whether
 // unconditionally (AnyMailbox) or after checking with the mailbox server
 // (Verify).
 func (d *directoryPlan) checkMemberships(written []api.AddressGroup, changed map[command.ObjectName]bool,
 	domains func(string) (api.Domain, bool)) {
-	rejected := map[string][]string{} // removed address key -> groups that contain it
-	for _, k := range d.removed {
+	groupsOf := map[string][]string{} // key of an address that will bounce -> groups that contain it
+	for _, k := range d.removedKeys {
 		domain, ok := domains(k[strings.LastIndexByte(k, '@')+1:])
 		if ok && domain.RejectsUnlisted() {
-			rejected[k] = nil
+			groupsOf[k] = nil
 		}
 	}
-	if len(rejected) == 0 {
+	if len(groupsOf) == 0 {
 		return
 	}
 	search := func(g api.AddressGroup) {
 		for _, m := range g.Members {
 			k := directory.AddressKey(m)
-			if groups, ok := rejected[k]; ok && !slices.Contains(groups, g.Address) {
-				rejected[k] = append(groups, g.Address)
+			if groups, ok := groupsOf[k]; ok && !slices.Contains(groups, g.Address) {
+				groupsOf[k] = append(groups, g.Address)
 			}
 		}
 	}
+	// Search the groups as they will be after the change: first the ones that
+	// the plan doesn't touch, then the ones that it writes.
 	for g := range d.v.Groups() {
 		if !changed[command.ObjectName{Kind: ops.Group, Name: g.Key()}] {
 			search(g)
@@ -251,8 +258,8 @@ func (d *directoryPlan) checkMemberships(written []api.AddressGroup, changed map
 	for _, g := range written {
 		search(g)
 	}
-	for _, k := range d.removed {
-		if groups := rejected[k]; len(groups) > 0 {
+	for _, k := range d.removedKeys {
+		if groups := groupsOf[k]; len(groups) > 0 {
 			names := mail.Truncate(strings.Join(groups, ", "), maxNameListBytes)
 			d.requireForce(ops.Mailbox, k, "%s is a member of %s; senders to the group would get a bounce", k, names)
 		}
@@ -262,14 +269,14 @@ func (d *directoryPlan) checkMemberships(written []api.AddressGroup, changed map
 // maxNameListBytes limits the length of a list of addresses in an error or warning.
 const maxNameListBytes = 200
 
-// addEntries splits the mailbox and group changes into log entries and adds a
-// step for each.
+// addAddressSteps splits the mailbox and group changes into log entries and
+// adds a step to the plan for each.
 //
 // Entries are committed separately, and if one fails, the earlier ones remain
 // in effect until the request is retried. An address that moves between objects
 // must therefore do so within a single entry, or its mail would be rejected in
 // the meantime.
-func (d *directoryPlan) addEntries() {
+func (d *directoryPlan) addAddressSteps() {
 	b, _ := d.v.Boundary()
 	var entry command.Directory
 	size := 0
@@ -277,10 +284,12 @@ func (d *directoryPlan) addEntries() {
 
 	flush := func() {
 		if size > 0 {
-			if len(d.removed) > 0 && !d.force {
-				// Have the state machine reject this entry if another command has
-				// written a group since checkMemberships ran. Every group write
-				// increments the version, so we count our own earlier entries too.
+			if len(d.removedKeys) > 0 && !d.force {
+				// Someone could add a removed address to a group after
+				// checkMemberships has run. To catch this, tell the state machine
+				// which version number we expect the next group write to get. It
+				// rejects the entry if other writes have advanced the counter. Our
+				// own earlier entries advance it too, so we count those.
 				entry.GroupsAsOf = nextGroupVersion
 			}
 			nextGroupVersion += uint64(len(entry.Groups))
@@ -292,7 +301,7 @@ func (d *directoryPlan) addEntries() {
 
 	// Never split a set of related changes. If it doesn't fit in the current
 	// entry, start a new one.
-	for _, set := range partitionChanges(d.changes) {
+	for _, set := range partitionChanges(d.addressChanges) {
 		n := 0
 		for _, c := range set {
 			if isChange(c.item) {

@@ -25,11 +25,11 @@ type call struct {
 	ctx         context.Context
 	query       url.Values
 	req         *api.ChangeRequest // common fields of the request body; only set by actionRoute
-	unreachable []string           // members that didn't respond while a list was being collected
+	unreachable []string           // members that didn't respond while a list was being collected; reported with the list
 
 	v    *tables.View // the open view, or nil
 	asOf api.AsOf     // log index and time of the most recently opened view
-	now  mail.Time    // same as asOf.Time
+	now  mail.Time    // cluster time of that view; same as asOf.Time
 }
 
 // serve adapts handle to an http.HandlerFunc. It creates a call for each
@@ -102,7 +102,7 @@ func readView[T any](c *call, read responseFunc[T]) (T, error) {
 // audit trail.
 func (c *call) propose(kind command.Kind, body any, items ...api.ChangeItem) (command.Result, error) {
 	c.closeView()
-	if record := newRecord(*c.req, items); len(record.Changes) > 0 {
+	if record := newAuditRecord(*c.req, items); len(record.Changes) > 0 {
 		body = command.Recorded{Command: body, Record: record}
 	}
 	result, err := c.Proposer.Propose(c.ctx, kind, body)

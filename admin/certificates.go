@@ -22,8 +22,8 @@ import (
 //   - ops.Finish: they stop trusting the old CA.
 //
 // A host that hasn't completed one step when the next begins is locked out, so
-// we don't advance until all members are ready, unless the request sets Now. A
-// CA is identified by its pin, which is a fingerprint of its certificate.
+// we don't advance until all members are ready, unless the administrator uses
+// --now. A CA is identified by its pin, which is a hash of its public key.
 
 // showCA describes the CA and, during a rotation, which members aren't ready
 // for the next step.
@@ -32,6 +32,7 @@ func showCA(c *call) (api.CAInfo, error) {
 	info := api.CAInfo{AsOf: c.asOf, Rotation: b.Rotation, Members: []api.CAMember{}}
 	info.Pin, info.Expires = c.CA.CAExpiry(b.CA)
 	for m := range c.v.Members() {
+		// Skip former members.
 		if m.Retired == 0 {
 			info.Members = append(info.Members, api.CAMember{
 				Name:      m.Name,
@@ -74,18 +75,19 @@ func planCA(p *plan, req api.CARequest) error {
 		p.warnf("the old CA is still trusted; run this command again when all members are ready; see: mailraft boundary ca show")
 	}
 	p.addChange(newItem(ops.CA, b.Rotation.Pin, op), command.KindCA, command.CAChange{
-		Op:     op,
-		Pin:    b.Rotation.Pin,
-		Now:    req.Now,
-		By:     req.By,
-		Reason: req.Reason,
+		Op:       op,
+		Pin:      b.Rotation.Pin,
+		SkipWait: req.Now,
+		By:       req.By,
+		Reason:   req.Reason,
 	})
 	return nil
 }
 
 // checkRotation returns an error if any member isn't ready for the next step of
-// the rotation. If now is set, it only adds warnings.
-func (p *plan) checkRotation(now bool) error {
+// the rotation. If skipWait is set, it adds a warning for each such member
+// instead.
+func (p *plan) checkRotation(skipWait bool) error {
 	info, err := showCA(p.call)
 	if err != nil {
 		return err
@@ -94,7 +96,7 @@ func (p *plan) checkRotation(now bool) error {
 		getToken := mail.ShellCommand("mailraft boundary token --replace", m.Name)
 		switch {
 		case !m.Behind:
-		case now:
+		case skipWait:
 			p.warn(m.Name + " will be rejected and must rejoin with a new token: " + getToken)
 		default:
 			return api.Conflictf("%s is not ready; start it, or use --now and then rejoin it to the cluster", m.Name)
@@ -114,11 +116,12 @@ func planClientRemoval(p *plan, req api.ClientRequest) error {
 	case !ok:
 		// Record the theft even though the name is unknown. The attacker may
 		// have used the stolen certificate to enroll under a new name and
-		// remove the old one. Recording it deletes all tokens and every client
-		// that can create them.
+		// remove the old one. Recording the theft deletes all join tokens and
+		// every client whose role allows it to create them.
 		client.Name = name
 		p.warnf("client %q not found; if you mistyped the name, the stolen certificate is still valid", client.Name)
 		p.warnf(theftWarning)
+	// Unlike the restricted roles, RoleClient has full administrative rights.
 	case req.Stolen && client.Role == tables.RoleClient:
 		p.warnf(theftWarning)
 	}

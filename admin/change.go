@@ -12,16 +12,20 @@ import (
 
 // plan is a change that an administrator has requested but that hasn't been
 // committed yet. Handlers build a plan from the current state and then call
-// commit, so a dry run shows exactly what the real run would do. A large change
-// spans several log entries, with one step for each.
+// commit, so a dry run shows exactly what the real run would do.
+//
+// A plan describes the change twice: items are for people to read, and steps
+// are the commands that carry it out. Each step becomes one Raft log entry and
+// can cover many items. For example, adding 300 mailboxes takes 300 items and
+// two steps.
 type plan struct {
 	*call                              // provides the view that the plan is based on
-	op                ops.Op           // {op} in the request path, if any
+	op                ops.Op           // the {op} part of the request path, such as "drain", if any
 	items             []api.ChangeItem // shown to the administrator; one per object
 	steps             []step           // commands for the state machine
 	warnings          []string
 	needsConfirmation bool // the change would lose mail, so the administrator must confirm it
-	urgency                // applies to any activations in the plan
+	urgency                // how long to wait for replication before activating a database copy
 }
 
 // step is one command in a plan.
@@ -53,8 +57,9 @@ func (p *plan) addChange(item api.ChangeItem, kind command.Kind, body any) {
 	}
 }
 
-// isConfirmed reports whether the administrator has accepted a loss by typing
-// name as the confirmation. Dry runs always count as confirmed.
+// isConfirmed reports whether the administrator has accepted a loss of mail by
+// typing the name of the affected object, as in --confirm DB1. confirmation is
+// what they typed. Dry runs always count as confirmed.
 func (c *call) isConfirmed(confirmation, name string) bool {
 	return c.req.DryRun || strings.EqualFold(confirmation, name)
 }
@@ -136,6 +141,8 @@ func (p *plan) commit() (api.Change, error) {
 	for n, st := range p.steps {
 		items := p.items[recorded:st.itemsEnd] // recorded in the audit trail with this step
 		var result command.Result
+		// A step that activates a database copy may have to wait for a final
+		// sync first. For other steps, this does nothing.
 		err := p.prepareSwitchover(st.body, p.urgency)
 		if err == nil {
 			result, err = p.propose(st.kind, st.body, items...)
@@ -157,8 +164,8 @@ func (p *plan) commit() (api.Change, error) {
 	return change, nil
 }
 
-// addWarnings appends the state machine's warnings from result to warnings,
-// skipping duplicates.
+// addWarnings appends the state machine's warnings, which are the lines of
+// result.Text, to warnings. It skips duplicates.
 func (st step) addWarnings(warnings []string, result command.Result) []string {
 	if st.kind == command.KindActivate {
 		return warnings // the text describes the resubmit request and isn't a warning

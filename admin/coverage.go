@@ -12,11 +12,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// describeCoverage reports how well the Safety Net, which retains delivered
-// mail for the hold time, would cover a failover. For each database, it returns
-// the amount of mail retained and how much of it would be resubmitted to each
-// passive copy if that copy were activated now. With disk=true, it also
-// measures disk usage.
+// describeCoverage reports how well the Safety Net would cover a failover. The
+// Safety Net retains delivered mail for a period called the hold time, so that
+// it can be resubmitted (delivered again) to a database copy that's missing it.
+//
+// For each database, describeCoverage returns the amount of mail retained and
+// how much of it would be resubmitted to each passive copy if that copy were
+// activated now. With disk=true, it also measures disk usage.
 func describeCoverage(c *call) (api.CoverageList, error) {
 	sums := c.State.Coverage()
 	list := api.CoverageList{
@@ -53,15 +55,16 @@ func describeCoverage(c *call) (api.CoverageList, error) {
 	return list, nil
 }
 
-// hourlyCoverage returns an entry for every hour of the hold time up to now,
-// filling the gaps in known with empty hours. The result starts earlier if
-// known includes mail that's being retained for longer.
-func hourlyCoverage(v *tables.View, known []coverage.Hour, now mail.Time) (hours []api.CoverageHour) {
+// hourlyCoverage returns an entry for every hour of the hold time up to now.
+// hoursWithMail has the totals for the hours that have deliveries, oldest
+// first, and the other hours get empty entries. The result starts earlier if
+// some mail is being retained for longer than the hold time.
+func hourlyCoverage(v *tables.View, hoursWithMail []coverage.Hour, now mail.Time) (hours []api.CoverageHour) {
 	hour := mail.Time(time.Hour.Milliseconds())
 	b, _ := v.Boundary()
 	at := max(now.Add(-v.Params().SafetyNetHoldTime), b.Created)
 	at -= at % hour
-	for _, h := range known {
+	for _, h := range hoursWithMail {
 		for ; at < h.Begin; at += hour {
 			hours = append(hours, api.CoverageHour{Hour: at})
 		}
@@ -75,11 +78,12 @@ func hourlyCoverage(v *tables.View, known []coverage.Hour, now mail.Time) (hours
 }
 
 // estimateMissingMail returns how much mail would be resubmitted if the named
-// copy were activated. It computes the start time the same way as an activation
-// dry run, so that the two agree. Older mail for the copy's exceptions
-// (individual mailboxes that are further behind) isn't counted.
+// copy were activated, and how long that would take. It computes the start time
+// the same way as an activation dry run, so that the two agree. If a few
+// mailboxes are further behind than the rest of the copy, their older mail
+// isn't counted.
 func estimateMissingMail(v *tables.View, sums *coverage.Sums, d tables.Database, name string, now mail.Time) api.MissingMail {
-	start := failover.MissingSince(v.Tables, d, name, 0, now).At // 0: no data-through time from an administrator
+	start := failover.MissingSince(v.Tables, d, name, 0, now).At // 0: rely on replication reports for how current the copy is
 
 	// Build, but don't store, the resubmit request that the activation would
 	// create. It starts earlier if a previous activation's request still has

@@ -14,8 +14,12 @@ import (
 )
 
 // This file handles requests to show and configure mailbox databases and their
-// copies. That includes suspending automatic activation, which stops the leader
-// from failing over when the active copy goes down.
+// copies. A database is a group of mailboxes that fail over together. Mail is
+// delivered to its active copy, and the other copies are replicas. Each copy
+// has a data-through time, up to which it's known to have all delivered mail.
+//
+// An administrator can also suspend automatic activation, which stops the
+// leader from failing over when the active copy goes down.
 
 func lookupDatabase(v *tables.View, name string) (api.Database, bool) {
 	d, ok := v.Database(name)
@@ -45,12 +49,12 @@ func planDatabase(p *plan, req api.DatabaseRequest) error {
 
 	switch req.Op {
 	case ops.Add, ops.Set:
-		return planPut(p, old, req)
+		return planDatabasePut(p, old, req)
 	case ops.CopyAdd, ops.CopySet, ops.CopyRemove:
 		if len(req.Copies) == 0 {
 			return api.BadRequestf("%s requires at least one copy", req.Op)
 		}
-		return planPut(p, old, req)
+		return planDatabasePut(p, old, req)
 	case ops.Remove:
 		p.removeDatabase(old)
 		return nil
@@ -60,10 +64,11 @@ func planDatabase(p *plan, req api.DatabaseRequest) error {
 	return api.BadRequestf("unknown database operation %q", req.Op)
 }
 
-// planPut plans a change to a database's settings or copies. old is the zero
-// value for a new database. Adding is idempotent, but fails if the database or
-// copy already exists with different settings.
-func planPut(p *plan, old tables.Database, req api.DatabaseRequest) error {
+// planDatabasePut plans a change to a database's settings or copies, including
+// the removal of copies. old is the zero value for a new database. Adding is
+// idempotent, but fails if the database or copy already exists with different
+// settings.
+func planDatabasePut(p *plan, old tables.Database, req api.DatabaseRequest) error {
 	put := command.DatabaseChange{Name: req.Name, Verify: req.Verify, TestMailbox: req.TestMailbox}
 	isAdd := req.Op == ops.Add || req.Op == ops.CopyAdd
 	for _, c := range req.Copies {
@@ -122,17 +127,20 @@ func (p *plan) checkUnreplicated(d tables.Database, copy, confirmation string) e
 // validation, it simulates the command and describes how the result differs
 // from the current database. Parameter changes already in the plan are
 // simulated first, since they can affect the outcome.
+//
+// If put enables recipient verification, check tests that the mailbox server
+// can tell real recipients from made-up ones.
 func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error {
 	put.Op = ops.Put
-	steps := slices.DeleteFunc(slices.Clone(p.steps), func(st step) bool { return st.kind != command.KindConfigure })
-	results, err := p.trySteps(append(steps, step{kind: command.KindDatabase, body: put}))
+	parameterSteps := slices.DeleteFunc(slices.Clone(p.steps), func(st step) bool { return st.kind != command.KindConfigure })
+	results, err := p.trySteps(append(parameterSteps, step{kind: command.KindDatabase, body: put}))
 	if err != nil {
 		return err
 	}
-	if len(results) <= len(steps) {
+	if len(results) <= len(parameterSteps) {
 		return api.Problemf(http.StatusServiceUnavailable, "the cluster state changed during the request; try again")
 	}
-	next := *results[len(steps)].Database
+	next := *results[len(parameterSteps)].Database
 
 	old, exists := p.v.Database(put.Name)
 	if err := check.checkDatabase(old, next); err != nil {
@@ -165,7 +173,7 @@ func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error
 
 	if slices.ContainsFunc(p.items[first:], isChange) {
 		p.addStep(command.KindDatabase, put)
-		p.warnResends(next, changed...)
+		p.warnFullResubmit(next, changed...)
 	}
 	return nil
 }
@@ -188,11 +196,12 @@ func formatCopy(d tables.Database, name string) string {
 	return ""
 }
 
-// warnResends warns about any of the given copies whose data-through time is
-// unknown, unless duplicates can be detected there (see view.ResubmitsAll).
-// Failing over to such a copy would resubmit all of the database's mail in the
-// Safety Net, and users would get duplicates.
-func (p *plan) warnResends(d tables.Database, copies ...api.Copy) {
+// warnFullResubmit warns about any of the given copies whose data-through time
+// is unknown. Failing over to such a copy would redeliver all of the database's
+// mail that's retained in the Safety Net, and users would get duplicates.
+// There's no warning for a copy that's active or live (assumed to be in sync),
+// or if mailraft can tell which messages the copy already has.
+func (p *plan) warnFullResubmit(d tables.Database, copies ...api.Copy) {
 	doc := view.Database(p.v, d)
 	for _, c := range copies {
 		if view.ResubmitsAll(p.v, d, c) {
@@ -210,9 +219,9 @@ func planActivationSuspension(p *plan, d tables.Database, req api.DatabaseReques
 	}
 
 	change := command.DatabaseChange{Op: req.Op, Name: d.Name, By: req.By, Reason: req.Reason}
-	addItem := func(kind ops.Object, name string, stop *api.Stop) {
+	addItem := func(kind ops.Object, name string, suspension *api.Stop) {
 		item := newItem(kind, name, op)
-		if op == ops.Resume && stop == nil {
+		if op == ops.Resume && suspension == nil {
 			item = skipItem(item, "automatic activation is not suspended")
 		}
 		p.add(item)

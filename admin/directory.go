@@ -81,9 +81,10 @@ func resolveAddresses(c *call) (iter.Seq[api.Resolution], error) {
 func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool {
 	a, _ := mail.ParseAddress(text)
 
-	// The result depends on whether the client is allowed to relay. We list the
-	// recipients for a client that is, and use the RCPT field to show the
-	// rejection, if any, that other clients would get.
+	// The result depends on whether the SMTP client is allowed to relay mail to
+	// other domains. We list the recipients for a client that may relay. If
+	// other clients would have the address rejected, the RCPT field shows the
+	// reply they would get.
 	const withRelay, withoutRelay = true, false
 	rcpt, _ := directory.Verify(c.v.Tables, a, withoutRelay).(*mail.Reply)
 	resolved, rest := directory.Resolve(c.v.Tables, []string{text}, withRelay, resolveBatchSize)
@@ -118,8 +119,9 @@ func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool
 }
 
 // exportDirectory returns the cluster's settings as a document that can be
-// imported again. It omits runtime state: which copy is active, suspensions and
-// data-through times.
+// imported again. It omits the runtime state of database copies: which one is
+// active, whether failover to it is suspended, and how far it has been
+// replicated (DataThrough).
 func exportDirectory(c *call) (api.ExportedDocument, error) {
 	doc := api.Document{
 		Parameters: map[string]string{},

@@ -60,33 +60,35 @@ func (d *directoryPlan) removeAddresses(objects []api.ObjectName) {
 
 // directoryPlan builds a plan that changes the directory. Callers add their
 // changes and then call finishPlan. Unchanged objects aren't written, since
-// rewriting a group would create a new version of it.
+// rewriting a group would create a new version of it. The methods for mailboxes
+// and groups are in addresschange.go.
 //
 // Validation can object to a change in two ways. A problem reported with fail
 // always rejects the plan. A harmful effect reported with requireForce rejects
 // it too, but becomes a warning if the request has "force".
 //
-// Log entries are ordered so that no object ever refers to a missing one: next
-// hops first, then new and updated domains, then mailboxes and groups, and
-// finally removed domains.
+// Each step of the plan is committed as a separate Raft log entry, so the steps
+// are ordered such that no object ever refers to a missing one: next hops
+// first, then new and updated domains, then mailboxes and groups, and finally
+// removed domains.
 type directoryPlan struct {
 	*plan
 	mode        ops.Op       // ops.Add to only create objects, ops.Set to only update them, or "" for both
 	force       bool         // allow harmful changes, such as removing objects that are in use
-	verifyCheck *verifyCheck // checks that mailbox servers can verify recipients
+	verifyCheck *verifyCheck // checks that mailbox servers can verify recipients, and tracks the plan's database changes
 
-	domains    command.Directory   // domain changes
-	changes    []addressChange     // mailbox and group changes
-	removed    []string            // keys of addresses that will no longer exist; set by checkAddresses
-	problems   []api.ObjectProblem // recorded by fail
-	status     int                 // HTTP status of the first problem
-	needsForce []api.ObjectProblem // recorded by requireForce
+	domainChanges  command.Directory   // domains to write and to remove
+	addressChanges []addressChange     // changes to mailboxes and groups
+	removedKeys    []string            // normalized addresses that will no longer exist; set by checkAddresses
+	problems       []api.ObjectProblem // recorded by fail
+	status         int                 // HTTP status of the first problem
+	needsForce     []api.ObjectProblem // recorded by requireForce
 
 	// The remaining fields are only used for imports.
-	isImport bool
-	database string   // database for new mailboxes, or "" to use their domain's
-	source   string   // name of the external list being imported, if any; see importAddresses
-	newLists []string // keys of the relay domains that startLists gave a recipient list
+	isImport          bool
+	database          string   // database for new mailboxes, or "" to use their domain's
+	source            string   // name of the external list being imported, if any; see importAddresses
+	newRecipientLists []string // keys of the relay domains that this import restricts to listed recipients
 }
 
 // fail records a problem with an object. The plan will be rejected even with "force".
@@ -112,7 +114,7 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 		item = d.checkChange(item, ok, x.Validate(), x.Database)
 		d.add(item)
 		if isChange(item) {
-			d.domains.Domains = append(d.domains.Domains, x)
+			d.domainChanges.Domains = append(d.domainChanges.Domains, x)
 			if err := d.verifyCheck.checkDomain(x); err != nil {
 				d.fail(problemFromError(err).Status, ops.Domain, x.Name, "%v", err)
 			}
@@ -126,16 +128,19 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 		if _, ok := d.v.Domain(directory.DomainKey(n.Name)); !ok {
 			d.fail(http.StatusNotFound, ops.Domain, n.Name, "domain %q not found", n.Name)
 		}
-		d.domains.Remove = append(d.domains.Remove, command.ObjectName(n))
+		d.domainChanges.Remove = append(d.domainChanges.Remove, command.ObjectName(n))
 	}
 
 	d.warnWithoutRoute(domains)
 }
 
-// warnWithoutRoute warns if domains includes an accepted domain but there's no
-// route for sending bounces to external senders.
+// warnWithoutRoute warns if domains includes an accepted domain (one with local
+// mailboxes) but there's no route for sending bounces to external senders.
+// Bounces go to notice-next-hop if that parameter is set. Otherwise they follow
+// the default route, the domain named "*", which only reaches external senders
+// if it relays to a next hop.
 func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
-	route, exists := fsm.DomainsAfter(d.v.Tables, d.domains)(directory.DefaultRoute)
+	route, exists := fsm.DomainsAfter(d.v.Tables, d.domainChanges)(directory.DefaultRoute)
 	isAccepted := func(x api.Domain) bool { return x.Kind == directory.Accepted }
 	switch {
 	case d.v.Params().NoticeNextHop != "" || !slices.ContainsFunc(domains, isAccepted):
@@ -149,7 +154,7 @@ func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
 }
 
 // caBytesPerObject is how many bytes of a next hop's CA certificates count as
-// one object toward objectsPerEntry.
+// one object toward objectsPerEntry, the limit on the size of a log entry.
 const caBytesPerObject = 4096
 
 // addNextHops plans to add or update hops, and to remove any next hops listed
@@ -207,8 +212,9 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 const noDatabase = ""
 
 // checkChange records any problem with an added or updated object, and returns
-// item with its action set as by putItem. invalid is the object's validation
-// error, if any. database is the database it refers to, which must exist, or
+// item with its action set to ops.Add, ops.Set or, if nothing changes,
+// ops.None. invalid is the object's validation error, if any. database is the
+// name of the database that the object refers to, which must exist, or
 // noDatabase.
 func (d *directoryPlan) checkChange(item api.ChangeItem, exists bool, invalid error, database string) api.ChangeItem {
 	kind, name := item.Kind, item.Name
@@ -261,17 +267,17 @@ func (d *directoryPlan) finishPlan() error {
 		d.warn(u.Text)
 	}
 
-	for chunk := range slices.Chunk(d.domains.Domains, objectsPerEntry) {
+	for chunk := range slices.Chunk(d.domainChanges.Domains, objectsPerEntry) {
 		d.addStep(command.KindDirectory, command.Directory{Domains: chunk, Force: d.force})
 	}
-	d.addEntries()
+	d.addAddressSteps()
 
-	for _, n := range d.domains.Remove {
+	for _, n := range d.domainChanges.Remove {
 		old, _ := d.v.StoredDomain(directory.DomainKey(n.Name))
 		d.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: formatDomain(old)})
 	}
-	if len(d.domains.Remove) > 0 {
-		d.addStep(command.KindDirectory, command.Directory{Remove: d.domains.Remove, Force: d.force})
+	if len(d.domainChanges.Remove) > 0 {
+		d.addStep(command.KindDirectory, command.Directory{Remove: d.domainChanges.Remove, Force: d.force})
 	}
 	return nil
 }
@@ -280,14 +286,14 @@ func (d *directoryPlan) finishPlan() error {
 // the Verify option can be in use without having any mailboxes in the
 // directory, because its recipients are checked with the mailbox server.
 func (d *directoryPlan) checkDomains() {
-	all := d.domains
-	for _, c := range d.changes {
+	all := d.domainChanges
+	for _, c := range d.addressChanges {
 		c.write(&all)
 	}
 	for _, text := range fsm.DomainsInUse(d.v.Tables, all) {
 		d.requireForce(ops.Domain, "", "%s", text)
 	}
-	for _, n := range d.domains.Remove {
+	for _, n := range d.domainChanges.Remove {
 		if used := d.countVerified(n.Name); used > 0 {
 			d.requireForce(ops.Domain, n.Name, "domain %s: recipients verified by the mailbox server but not listed in the directory "+
 				"(%d) would stop receiving mail", n.Name, used)
@@ -323,6 +329,7 @@ func (d *directoryPlan) canonicalDatabase(name string) string {
 	return name
 }
 
+// hasDatabase reports whether the named database exists or is added by the plan.
 func (d *directoryPlan) hasDatabase(name string) bool {
 	_, _, exists := d.verifyCheck.plannedDatabase(name)
 	return exists

@@ -37,7 +37,9 @@ type State interface {
 	// Changed returns a channel that is closed when the next log entry is applied.
 	Changed() <-chan struct{}
 	// Coverage returns running totals of the number and size of deliveries in
-	// the Safety Net, by database and hour.
+	// the Safety Net, by database and hour. The Safety Net is the delivered
+	// mail that members retain so that they can deliver it again after a
+	// failover.
 	Coverage() *coverage.Sums
 }
 
@@ -51,7 +53,7 @@ type Proposer interface {
 	// Propose commits a command and returns its result once it has been
 	// applied. A rejection by the state machine is reported in Result.Rejected
 	// rather than as an error. Without a quorum, Propose fails with ErrNoQuorum
-	// after commit-timeout.
+	// once the time set by the commit-timeout parameter has passed.
 	Propose(ctx context.Context, kind command.Kind, body any) (command.Result, error)
 	// Try returns the results that the encoded commands would have if they were
 	// applied now. It doesn't change the state.
@@ -95,14 +97,15 @@ type Boundary interface {
 type CA interface {
 	// NewCA generates a new CA and returns the command that starts rotating to it.
 	NewCA() (command.CAChange, error)
-	// CAExpiry returns the pin (fingerprint) and expiry time of a DER-encoded
-	// CA certificate.
+	// CAExpiry returns the pin (public key hash) and expiry time of a
+	// DER-encoded CA certificate.
 	CAExpiry(der []byte) (pin string, expires mail.Time)
 }
 
 // Backup creates backups of the cluster.
 type Backup interface {
 	// Save writes a backup of this member's state and the cluster's mail to w.
-	// If the cluster has multiple shards, the backup excludes the Safety Net.
+	// If the cluster has multiple shards (groups of members that each store
+	// part of the mail), the backup excludes the Safety Net.
 	Save(ctx context.Context, w io.Writer) error
 }

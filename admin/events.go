@@ -41,14 +41,17 @@ func parseEventFilter(c *call) (f eventFilter, err error) {
 
 func (f *eventFilter) matches(e api.BoundaryEvent) bool {
 	matchesKind := f.kinds == nil || slices.Contains(f.kinds, e.Kind)
+	// When an API client acts for a user, By names both, as in "client:web for
+	// anna". The filter can match either part or the whole.
 	client, user, _ := strings.Cut(e.By, tables.UserSeparator)
 	matchesAuthor := f.by == "" || strings.EqualFold(f.by, e.By) || strings.EqualFold(f.by, client) || strings.EqualFold(f.by, user)
 	matchesObject := f.objects == nil || slices.ContainsFunc(f.objects, func(object string) bool { return concerns(e, object) })
 	return matchesKind && matchesAuthor && matchesObject && (f.database == "" || tables.SameName(f.database, e.Database()))
 }
 
-// concerns reports whether e is about object, which is either an object's name
-// or a kind of object. A database name also matches the database's copies.
+// concerns reports whether e is about object, which is either an object's name,
+// such as "DB1", or a kind of object, such as "mailbox". A database name also
+// matches the database's copies.
 func concerns(e api.BoundaryEvent, object string) bool {
 	return strings.EqualFold(object, e.Database()) || strings.EqualFold(object, string(e.Object)) || strings.EqualFold(object, e.Name)
 }
@@ -59,11 +62,15 @@ func listBoundaryEvents(c *call) (iter.Seq[api.BoundaryEvent], error) {
 	if err != nil {
 		return nil, err
 	}
+	// A removed database still has events, so only reject a name that has never
+	// been used. LastActivation remembers removed databases.
 	if _, existed := c.v.LastActivation(f.database); f.database != "" && !existed {
 		return nil, api.NotFoundf("database %q has never existed", f.database)
 	}
 
 	return func(yield func(api.BoundaryEvent) bool) {
+		// Each row holds the events of one log entry. Rows are newest first, so
+		// we can stop at the first one that's too old.
 		for row := range c.v.BoundaryEvents(f.after) {
 			if row.At < f.start {
 				return
@@ -85,8 +92,8 @@ func (s *Server) Outages(after mail.Time) []api.BoundaryEvent {
 	return s.findEvents(after, func(e api.BoundaryEvent) bool { return e.Kind == api.EventOutage })
 }
 
-// Failovers returns the automatic activations in all databases after the given
-// time, oldest first.
+// Failovers returns the events for automatic failovers in all databases after
+// the given time, oldest first.
 func (s *Server) Failovers(after mail.Time) []api.BoundaryEvent {
 	failovers := s.findEvents(after, func(e api.BoundaryEvent) bool { return e.Failover })
 	slices.Reverse(failovers)

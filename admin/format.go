@@ -28,6 +28,10 @@ func formatDomain(d api.Domain) string {
 	return s + mail.Prefix(" delimiters=", d.Delimiters) + mail.Prefix(" database=", d.Database) + mail.Prefix(" next-hop=", d.NextHop)
 }
 
+// formatMailbox returns a string such as "database=DB1 aliases=a@x,b@x
+// source=postfix(a@x)". A source is an imported address list that contributed
+// to the mailbox. If it contributed only some of the aliases, they follow in
+// parentheses.
 func formatMailbox(m api.Mailbox) string {
 	s := "database=" + m.Database
 	if len(m.Aliases) > 0 {

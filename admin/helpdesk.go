@@ -9,8 +9,9 @@ import (
 )
 
 // This file restricts the API for the helpdesk role. Helpdesk staff can search
-// for mail, retry deliveries and resubmit a mailbox's own mail to it. They
-// can't read messages or change their recipients.
+// for mail, retry deliveries and create a resubmit request that redelivers a
+// mailbox's own mail to it from the Safety Net, where delivered mail is
+// retained. They can't read messages or change their recipients.
 //
 // Both routes and resubmit request fields are allowlisted, so new ones are
 // rejected until they're added here.
@@ -81,6 +82,8 @@ func addHelpdeskRequest(c *call, req api.CreateResubmitRequest) (added api.Added
 	}
 
 	c.openView()
+	// Look up the address without expanding groups or following catch-alls.
+	// listed requires its domain to be in the directory.
 	const listed = true
 	mailbox, ok := directory.Relocate(c.v, req.Recipients[0], listed)
 	if !ok || mailbox.Kind != directory.ToMailbox {

@@ -19,10 +19,12 @@ import (
 // importDirectory imports parameters, databases, next hops, domains, mailboxes
 // and groups from a document.
 //
-// An import with a source, such as a Postfix table, usually runs unattended
-// from a timer, where nobody would see an error. If one is rejected because it
-// needs "force", we store the rejection, and "mailraft check" reports it until
-// an import from that source succeeds.
+// If req.Source is set, the document is an address list from another system,
+// such as a Postfix table, and the source is the list's name. Such an import
+// usually runs unattended from a timer, where nobody would see an error. If one
+// is rejected because it looks harmful and needs "force", we store the
+// rejection, and "mailraft check" reports it until an import from that source
+// succeeds.
 func importDirectory(c *call, req api.ImportRequest) (change api.Change, err error) {
 	if err := c.openCurrentView(); err != nil {
 		return change, err
@@ -79,6 +81,8 @@ func planImport(p *plan, req api.ImportRequest) error {
 		source:      req.Source,
 	}
 	doc := req.Document
+	// surplus is what --prune removes because the document no longer lists it.
+	// It's empty without --prune.
 	surplus := d.findSurplus(req)
 
 	parameters := &plan{call: p.call}
@@ -86,8 +90,11 @@ func planImport(p *plan, req api.ImportRequest) error {
 	if err != nil {
 		return err
 	}
-	// A copy's replay lag must never exceed the hold time. Raise the hold time
-	// before changing the copies, but lower it afterward.
+	// A database copy can be deliberately kept behind by a replay lag, which
+	// must never exceed the hold time, the period for which the Safety Net
+	// retains delivered mail. So if the import raises the hold time, set the
+	// parameters before changing the copies. If it lowers the hold time, set
+	// them last.
 	if !shortensHoldTime {
 		p.extend(parameters)
 	}
@@ -113,10 +120,12 @@ func planImport(p *plan, req api.ImportRequest) error {
 		}
 		d.removeAddresses(surplus.objects)
 	} else {
+		// On the first import of a complete recipient list, have its relay
+		// domains start rejecting other addresses.
 		if req.ListsRecipients && d.countImported(req.Source) == 0 {
-			d.startLists(doc.Mailboxes)
+			d.enableRecipientLists(doc.Mailboxes)
 		}
-		own := d.dropForeign(doc, req.SkipForeign)
+		own := d.dropExternalAddresses(doc, req.SkipForeign)
 		d.importAddresses(own, req.Source)
 	}
 
@@ -141,7 +150,8 @@ func planImport(p *plan, req api.ImportRequest) error {
 
 // completeMailbox fills in m's database if it's empty. An existing mailbox
 // keeps its database. A new one gets the import's database, falling back to its
-// domain's, except that mailboxes in relay domains don't have one.
+// domain's, except in a relay domain, whose mail goes to a next hop instead of
+// a database.
 //
 // If the domain can't have mailboxes, completeMailbox records a problem and
 // returns false.
@@ -153,7 +163,7 @@ func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 		m.Database = old.Database
 		return m, true
 	}
-	if err := directory.CheckAddressDomain(fsm.DomainsAfter(d.v.Tables, d.domains), m.Address); err != nil {
+	if err := directory.CheckAddressDomain(fsm.DomainsAfter(d.v.Tables, d.domainChanges), m.Address); err != nil {
 		d.failObject(ops.Mailbox, m.Address, err.Error())
 		return m, false
 	}
@@ -163,8 +173,9 @@ func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 	return m, true
 }
 
-// keepAliases returns the mailboxes in doc. Those without an alias list keep
-// their existing aliases, except for addresses that doc uses elsewhere.
+// keepAliases returns the mailboxes in doc. A mailbox whose Aliases is nil,
+// rather than empty, keeps its existing aliases, except for addresses that doc
+// uses elsewhere.
 func (d *directoryPlan) keepAliases(doc api.Document) []api.Mailbox {
 	used := usedAddresses(doc)
 	isUsed := func(alias string) bool { return used[directory.AddressKey(alias)] }

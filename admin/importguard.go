@@ -17,7 +17,12 @@ import (
 //
 // An import can break an address in many ways, through its mailbox, a group,
 // its domain or a database setting. Rather than evaluating each kind of change,
-// we resolve addresses before and after the import and compare the results.
+// we resolve addresses before and after the import and compare the results. An
+// address has "moved" if its mail would no longer reach any of its old
+// destinations. Addresses are compared by key, which is their normalized form.
+//
+// The file being imported is either the cluster's settings or, if d.source is
+// set, an address list of that name from another system.
 
 const (
 	// maxAffectedPercent is the percentage of addresses that an import can
@@ -31,7 +36,7 @@ const (
 )
 
 // guardImport requires "force" if the import removes or moves too many
-// addresses. It must run after checkAddresses.
+// addresses. It must run after checkAddresses, which fills in d.removedKeys.
 func (d *directoryPlan) guardImport() {
 	if len(d.problems) > 0 {
 		return // already rejected, and invalid objects can't be resolved
@@ -39,21 +44,22 @@ func (d *directoryPlan) guardImport() {
 	after := d.newPlannedDirectory()
 	d.guardUnlisted(after)
 
-	// First compare removals with this import's own addresses, so that we catch
-	// an empty file even if most of the directory came from other sources. A
-	// source's list gets no allowance for routine changes, because we may have
-	// read it while it was still being written.
-	if n := len(d.removed); n > 0 {
+	// First compare the removals with the number of addresses that this import
+	// manages. That catches an empty file even if most of the directory came
+	// from other sources. An address list gets no allowance for routine
+	// changes, because we may have read it while it was still being written.
+	if n := len(d.removedKeys); n > 0 {
 		own, origin := d.countOwnAddresses()
 		isList := d.source != ""
 		if isLargeShare(n, own) && (isList || !isRoutine(n, own)) {
-			d.flagMassChange("removes", d.removed, own, origin)
+			d.flagMassChange("removes", d.removedKeys, own, origin)
 			return
 		}
 	}
 
+	// Then compare the removals and moves together with the whole directory.
 	known := d.knownAddresses(after)
-	affected := slices.Concat(d.removed, d.movedAddresses(known, after))
+	affected := slices.Concat(d.removedKeys, d.movedAddresses(known, after))
 	slices.Sort(affected)
 	affected = slices.Compact(affected)
 	if isLargeShare(len(affected), len(known)) && !isRoutine(len(affected), len(known)) {
@@ -84,7 +90,7 @@ func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
 
 	// A settings file manages the objects it lists and all manually created ones.
 	own := map[string]bool{}
-	for _, c := range d.changes {
+	for _, c := range d.addressChanges {
 		for _, key := range c.before {
 			own[key] = true
 		}
@@ -108,10 +114,10 @@ func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
 // of its current destinations.
 func (d *directoryPlan) movedAddresses(known []string, after *plannedDirectory) (moved []string) {
 	changedDomains := map[string]bool{}
-	for _, x := range d.domains.Domains {
+	for _, x := range d.domainChanges.Domains {
 		changedDomains[x.Key()] = true
 	}
-	for _, n := range d.domains.Remove {
+	for _, n := range d.domainChanges.Remove {
 		changedDomains[directory.DomainKey(n.Name)] = true
 	}
 
@@ -135,10 +141,12 @@ func (d *directoryPlan) knownAddresses(after *plannedDirectory) []string {
 
 	for key, m := range after.mailboxes {
 		if m == nil || m.Key() != key {
-			continue // like a new group, a new alias is supposed to redirect mail
+			continue // removed, or an alias; like a new group, a new alias is supposed to redirect mail
 		}
-		// Catch-alls and the default route accept any address, so they aren't
-		// evidence that the user exists.
+		// Count the address if it already goes to a database, or is relayed as
+		// part of a listed domain. A catch-all or the default route (the domain
+		// "*") accepts any address, so neither is evidence that the user
+		// exists. isDirect is false for groups, which include catch-alls.
 		old, isDirect := directory.ResolveOne(d.v, key)
 		if isDirect && (old.Kind == directory.ToMailbox || old.Listed) {
 			keys = append(keys, key)
@@ -157,13 +165,18 @@ func (d *directoryPlan) knownAddresses(after *plannedDirectory) []string {
 // receive real users' mail.
 func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
 	for x := range d.v.Domains() {
+		// Resolve a made-up address that stands for all of the domain's
+		// unlisted ones. For the default route, the domain is made up too.
 		unlisted := directory.Wildcard + "@" + x.Key()
 		if x.Name == directory.DefaultRoute {
 			unlisted = directory.Wildcard + "@unlisted.invalid"
 		}
 
+		// The change is intended if the domain had a catch-all and will still
+		// have a local one, or if this import deliberately restricts it to
+		// listed recipients.
 		keepsCatchAll := hasLocalCatchAll(after, unlisted) && len(resolveCatchAll(d.v, unlisted)) > 0
-		isIntended := keepsCatchAll || slices.Contains(d.newLists, x.Key())
+		isIntended := keepsCatchAll || slices.Contains(d.newRecipientLists, x.Key())
 		if !isIntended && directory.IsMoved(d.v, after, unlisted) {
 			d.requireForce(ops.Domain, x.Name,
 				"domain %s: mail for any address not in the directory would be rejected or routed elsewhere", x.Name)
@@ -171,8 +184,9 @@ func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
 	}
 }
 
-// resolveCatchAll returns the first destinations of the catch-all for an
-// unlisted address. The result is empty if there's no catch-all.
+// resolveCatchAll returns up to 1000 destinations of the catch-all for an
+// unlisted address. The result is empty if there's no catch-all. A catch-all is
+// a group, so its destinations are the ones with a group in Via.
 func resolveCatchAll(l directory.Lookup, unlisted string) []directory.Resolved {
 	const relay, limit = true, 1000
 	found, _ := directory.Resolve(l, []string{unlisted}, relay, limit)
@@ -199,6 +213,7 @@ func (d *directoryPlan) guardCopies(put command.DatabaseChange) {
 
 	for _, c := range put.Copies {
 		old := current.Copy(c.Name)
+		// Treat adding one copy while removing another as a replacement.
 		if old == nil && len(put.RemoveCopies) > 0 {
 			old = current.Copy(put.RemoveCopies[0])
 		}

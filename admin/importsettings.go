@@ -17,8 +17,8 @@ import (
 // typically export once, keep in version control, and import after each edit.
 //
 // The document may predate the last failover, so an import only changes
-// settings. It never selects the active copy, lifts a suspension or sets a
-// copy's data-through time.
+// settings. It never selects the active copy, resumes automatic failover or
+// sets a copy's data-through time (the time up to which it has all mail).
 
 // surplus lists the things that exist in the cluster but are missing from a document.
 type surplus struct {
@@ -32,14 +32,17 @@ type surplus struct {
 // the result is empty and each candidate gets a warning instead.
 //
 // It ignores any kind of object for which the document has no list, as well as
-// addresses managed by an import with a source.
+// addresses that were imported from another system's address list (a source).
+// If req is itself an import from a source, there's no surplus.
 func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 	if req.Source != "" {
 		return s
 	}
 
 	doc, v := req.Document, d.v
-	removes := func(kind ops.Object, name string, isMissing bool) bool {
+	// shouldRemove reports whether to remove an existing object. If only the
+	// lack of --prune prevents that, it adds a warning.
+	shouldRemove := func(kind ops.Object, name string, isMissing bool) bool {
 		if isMissing && !req.Prune {
 			d.warnf("%s %s is not in the file; use --prune to remove it", kind, name)
 		}
@@ -48,7 +51,9 @@ func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 
 	for _, x := range params.Parameters {
 		_, isListed := doc.Parameters[x.Name]
-		if removes(ops.Parameter, x.Name, doc.Parameters != nil && !isListed && changesParameter(v, x.Name, "")) {
+		// A parameter is only surplus if resetting it to the default ("") would
+		// change it.
+		if shouldRemove(ops.Parameter, x.Name, doc.Parameters != nil && !isListed && changesParameter(v, x.Name, "")) {
 			s.parameters = append(s.parameters, x.Name)
 		}
 	}
@@ -57,14 +62,14 @@ func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 	for x := range v.Databases() {
 		i := slices.IndexFunc(doc.Databases, func(listed api.DocumentDatabase) bool { return tables.SameName(listed.Name, x.Name) })
 		if i < 0 {
-			if removes(ops.Database, x.Name, doc.Databases != nil) {
+			if shouldRemove(ops.Database, x.Name, doc.Databases != nil) {
 				s.databases = append(s.databases, x)
 			}
 			continue
 		}
 		listed := tables.Database{Name: doc.Databases[i].Name, Copies: doc.Databases[i].Copies}
 		for _, c := range x.Copies {
-			if removes(ops.Copy, x.Name+"/"+c.Name, listed.Copies != nil && listed.Copy(c.Name) == nil) {
+			if shouldRemove(ops.Copy, x.Name+"/"+c.Name, listed.Copies != nil && listed.Copy(c.Name) == nil) {
 				s.copies[listed.Name] = append(s.copies[listed.Name], c.Name)
 			}
 		}
@@ -72,7 +77,7 @@ func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 
 	listed := objectKeys(doc)
 	check := func(kind ops.Object, name, key string, hasList bool) {
-		if removes(kind, name, hasList && !listed[api.ObjectName{Kind: kind, Name: key}]) {
+		if shouldRemove(kind, name, hasList && !listed[api.ObjectName{Kind: kind, Name: key}]) {
 			s.objects = append(s.objects, api.ObjectName{Kind: kind, Name: name})
 		}
 	}
@@ -121,7 +126,8 @@ func changesParameter(v *tables.View, name, value string) bool {
 
 // importParameters plans to set the parameters that differ from the document,
 // and to reset the surplus ones. Unchanged parameters aren't set explicitly, so
-// they'll pick up any future change to their defaults.
+// they'll pick up any future change to their defaults. It reports whether the
+// plan shortens safety-net-hold-time.
 func importParameters(p *plan, req api.ImportRequest, extra surplus) (shortensHoldTime bool, err error) {
 	set := map[string]string{}
 	for name, value := range req.Document.Parameters {
@@ -143,9 +149,10 @@ func (d *directoryPlan) newImportedPut(x api.DocumentDatabase, extra surplus) co
 	current, exists := d.v.Database(x.Name)
 	put := command.DatabaseChange{Name: x.Name, Verify: x.Verify, TestMailbox: x.TestMailbox, RemoveCopies: extra.copies[x.Name]}
 	for _, c := range x.Copies {
-		c.DataThrough = 0 // keep the stored data-through time, unless the address changes
+		c.DataThrough = 0 // 0 keeps the stored data-through time, unless the copy's address changes
 
-		// Don't trust a file's claim that a copy is live. The server may be new
+		// Don't trust a file's claim that a copy is live, which would make us
+		// assume that it's in sync whenever it's healthy. The server may be new
 		// to us, or its replication may have broken since the export. The
 		// exception is a new database, which has no mail that the copy could be
 		// missing.

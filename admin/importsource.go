@@ -64,29 +64,32 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 	}
 }
 
-// startLists enables the recipient list for each relay domain that appears in
-// mailboxes, so that the domain's other addresses are rejected.
+// enableRecipientLists makes each relay domain that appears in mailboxes reject
+// addresses that aren't in the directory. Until then, a relay domain passes
+// mail for any address on to its next hop.
 //
 // This is only done on a source's first import, when an administrator is
 // watching. Otherwise, anyone who can edit the file could block mail for an
 // entire domain.
-func (d *directoryPlan) startLists(mailboxes []api.DocumentMailbox) {
+func (d *directoryPlan) enableRecipientLists(mailboxes []api.DocumentMailbox) {
 	for _, m := range mailboxes {
 		if domain := d.domainOf(m.Address); domain.Kind == api.Relay && !domain.HasList {
 			domain.HasList = true
 			d.addDomains([]api.Domain{domain}, nil)
-			d.newLists = append(d.newLists, domain.Key())
+			d.newRecipientLists = append(d.newRecipientLists, domain.Key())
 			d.warnf("domain %s now has a recipient list; mail for unlisted addresses will no longer be relayed unchecked", domain.Name)
 		}
 	}
 }
 
-// dropForeign returns doc without the addresses in external domains, such as
-// contacts. Those addresses can still be group members. Each dropped address
-// produces a warning if skip is set, and a problem otherwise.
-func (d *directoryPlan) dropForeign(doc api.Document, skip bool) api.Document {
-	domains := fsm.DomainsAfter(d.v.Tables, d.domains)
-	isForeign := func(kind ops.Object, name, address string) bool {
+// dropExternalAddresses returns doc without the mailboxes, aliases and groups
+// that our directory can't hold, such as contacts at other providers. Their
+// domains are either unknown or relayed without a recipient list. Those
+// addresses can still be group members. Each dropped address produces a warning
+// if skip is set. Otherwise it makes the import fail.
+func (d *directoryPlan) dropExternalAddresses(doc api.Document, skip bool) api.Document {
+	domains := fsm.DomainsAfter(d.v.Tables, d.domainChanges)
+	isExternal := func(kind ops.Object, name, address string) bool {
 		err := directory.CheckAddressDomain(domains, address)
 		switch {
 		case err != nil && skip:
@@ -99,8 +102,8 @@ func (d *directoryPlan) dropForeign(doc api.Document, skip bool) api.Document {
 
 	var mailboxes []api.DocumentMailbox
 	for _, m := range doc.Mailboxes {
-		m.Aliases = slices.DeleteFunc(m.Aliases, func(alias string) bool { return isForeign(ops.Mailbox, m.Address, alias) })
-		if !isForeign(ops.Mailbox, m.Address, m.Address) {
+		m.Aliases = slices.DeleteFunc(m.Aliases, func(alias string) bool { return isExternal(ops.Mailbox, m.Address, alias) })
+		if !isExternal(ops.Mailbox, m.Address, m.Address) {
 			mailboxes = append(mailboxes, m)
 		} else if len(m.Aliases) > 0 {
 			d.warnf("skipping %s along with mailbox %s", strings.Join(m.Aliases, ", "), m.Address)
@@ -108,7 +111,7 @@ func (d *directoryPlan) dropForeign(doc api.Document, skip bool) api.Document {
 	}
 
 	doc.Mailboxes = mailboxes
-	doc.Groups = slices.DeleteFunc(doc.Groups, func(g api.DocumentGroup) bool { return isForeign(ops.Group, g.Address, g.Address) })
+	doc.Groups = slices.DeleteFunc(doc.Groups, func(g api.DocumentGroup) bool { return isExternal(ops.Group, g.Address, g.Address) })
 	return doc
 }
 
@@ -133,22 +136,26 @@ func (d *directoryPlan) countImported(source string) (n int) {
 func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used map[string]bool) {
 	old, exists := d.existingMailbox(mailbox.Address)
 
-	// If there's no alias list, keep the existing aliases, except for any that
-	// the document uses elsewhere.
+	// A nil alias list tells MergeImport to keep the aliases that this source
+	// added earlier. If the document now uses any of them elsewhere, list the
+	// remaining ones explicitly instead.
 	isUsed := func(alias string) bool { return used[directory.AddressKey(alias)] }
 	ours := old.AliasesFrom(source)
 	if mailbox.Aliases == nil && slices.ContainsFunc(ours, isUsed) {
 		mailbox.Aliases = slices.DeleteFunc(slices.Clone(ours), isUsed)
 	}
 
+	// A plain recipient list names every valid address without saying what kind
+	// it is. If someone else has already made this one an alias or group, don't
+	// turn it into a mailbox.
 	isBareAddress := mailbox.Database == "" && mailbox.Aliases == nil
-	if !exists && isBareAddress && d.isForeignAliasOrGroup(mailbox.Key(), source) {
-		return // a plain recipient list doesn't distinguish mailboxes from aliases or groups
+	if !exists && isBareAddress && d.isOthersAliasOrGroup(mailbox.Key(), source) {
+		return
 	}
 
 	changesDatabase := exists && mailbox.Database != "" && !tables.SameName(mailbox.Database, old.Database)
 	if changesDatabase && !d.force && hasOtherCreator(old.Sources, source) {
-		d.addConflict(ops.Mailbox, mailbox.Address, old.SourceNames(), "database "+old.Database)
+		d.requireForceToOverwrite(ops.Mailbox, mailbox.Address, old.SourceNames(), "database "+old.Database)
 	}
 
 	if x, ok := d.completeMailbox(mailbox); ok {
@@ -160,21 +167,22 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used m
 // administrator or another source has already defined the group with the same
 // members, they share it. Replacing it with different members requires "force".
 func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used map[string]bool) {
-	// The stock /etc/aliases has a postmaster entry, but that address is
-	// usually already a mailbox's alias.
+	// Don't let an imported group take over an alias that an administrator
+	// added. For example, the stock /etc/aliases has a postmaster entry, but
+	// that address is usually already a mailbox's alias.
 	if m, ok := d.v.Mailbox(group.Key()); ok && m.HasManualAlias(group.Address) {
 		d.warnf("skipping %s: an administrator made it an alias of %s", group.Address, m.Address)
 		return
 	}
 
-	d.checkMembers(group, used)
+	d.warnAboutMembers(group, used)
 	old, exists := d.v.Group(group.Key(), directory.CurrentVersion)
 	isOurs := !exists || len(old.Sources) == 1 && old.Sources[0] == source
 	switch isSame := slices.Equal(old.Members, group.Members); {
 	case isOurs || !isSame && d.force:
 		group.Sources = []string{source}
 	case !isSame:
-		d.addConflict(ops.Group, group.Address, old.Sources, "different members")
+		d.requireForceToOverwrite(ops.Group, group.Address, old.Sources, "different members")
 		return
 	default: // someone else defined the same members, so share the group
 		group.Sources = old.Sources // stays empty for a manual group, so that no import can remove it
@@ -186,23 +194,25 @@ func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used 
 	d.writeGroup(old, exists, group)
 }
 
-// checkMembers warns about group members that are at other providers or don't
-// exist. Mail for a nonexistent member is accepted and then bounces, but it
-// isn't an error because another import may add the member later. used contains
-// the keys of all addresses in the document.
-func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
+// warnAboutMembers warns about group members that are at other providers or
+// don't exist. Mail for a nonexistent member is accepted and then bounces, but
+// it isn't an error because another import may add the member later. used
+// contains the keys of all addresses in the document.
+func (d *directoryPlan) warnAboutMembers(x api.AddressGroup, used map[string]bool) {
 	var outside []string
 	for _, member := range x.Members {
 		a, err := mail.ParseAddress(member)
 		if err != nil || used[directory.AddressKey(member)] {
-			continue // writeGroup reports invalid addresses
+			continue // writeGroup reports an invalid address, and one in the document is about to exist
 		}
 
 		var r *mail.Reply
 		switch {
 		case d.domainOf(member).Name == "":
 			outside = append(outside, member)
-		case a.Local == directory.Wildcard: // target of an alias domain
+		case a.Local == directory.Wildcard: // *@DOMAIN means the same user in DOMAIN, so there's no single address to check
+		// Warn if the address would be rejected even for a client that's
+		// allowed to relay.
 		case errors.As(directory.Verify(d.v, a, true), &r) && r.Permanent():
 			d.warnf("group %s: mail for %s will bounce because that member is not in the directory yet (%s)",
 				x.Address, member, r)
@@ -215,9 +225,10 @@ func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 	}
 }
 
-// addConflict requires "force" to overwrite a setting made by sources, or by an
-// administrator if sources is empty. setting describes the existing value.
-func (d *directoryPlan) addConflict(kind ops.Object, name string, sources []string, setting string) {
+// requireForceToOverwrite requires "force" to overwrite a setting made by
+// sources, or by an administrator if sources is empty. setting describes the
+// existing value.
+func (d *directoryPlan) requireForceToOverwrite(kind ops.Object, name string, sources []string, setting string) {
 	who := "an administrator"
 	if len(sources) > 0 {
 		who = "the import from " + strings.Join(sources, ", ")
@@ -231,9 +242,9 @@ func hasOtherCreator(sources []directory.Source, source string) bool {
 	return len(sources) == 0 || slices.ContainsFunc(sources, func(s directory.Source) bool { return s.Name != source })
 }
 
-// isForeignAliasOrGroup reports whether key is an alias or group that belongs,
+// isOthersAliasOrGroup reports whether key is an alias or group that belongs,
 // at least in part, to someone other than source.
-func (d *directoryPlan) isForeignAliasOrGroup(key, source string) bool {
+func (d *directoryPlan) isOthersAliasOrGroup(key, source string) bool {
 	if g, ok := d.v.Group(key, directory.CurrentVersion); ok {
 		return !slices.Equal(g.Sources, []string{source})
 	}

@@ -15,16 +15,21 @@ import (
 )
 
 // hostPlan plans maintenance of a mailbox server by acting on every database
-// copy on that host.
+// copy on that host. Each database has one active copy, which serves its users,
+// so moving a database means activating another of its copies. An administrator
+// can request these operations:
 //
-//   - ops.Vacate moves the active databases away by activating copies on other
-//     hosts, and suspends automatic failover to this one.
+//   - ops.Vacate moves the active databases to other hosts, and suspends
+//     automatic failover to this one.
 //   - ops.Return lifts those suspensions and moves the databases back.
 //   - ops.Resume lifts the suspensions without moving anything.
 //
 // Suspensions made by ops.Vacate are marked as Vacated, so that we don't lift
-// one that an administrator set manually. See reboot.go for the operations that
-// a server requests on its own behalf.
+// one that an administrator set manually.
+//
+// A rebooting server requests the other operations itself; see reboot.go. It
+// announces itself with ops.Shutdown and ops.Boot, moves its databases away
+// with ops.Handover, and gets them back with ops.Failback.
 type hostPlan struct {
 	*plan
 	host   string
@@ -42,6 +47,8 @@ func planMailboxHost(base *plan, req api.HostRequest) error {
 	}
 	p.reason += mail.Prefix(": ", req.Reason)
 
+	// If the server that would take over is still coming back from its own
+	// reboot, give it a moment.
 	if p.op == ops.Handover {
 		if err := p.awaitStandby(); err != nil {
 			return err
@@ -102,7 +109,7 @@ func isOnHost(c api.Copy, host string) bool {
 // lagged (deliberately kept behind).
 func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 	if c.Suspended == nil {
-		p.changeActivation(d, c, ops.Suspend, ops.SuspendActivation)
+		p.changeSuspension(d, c, ops.Suspend, ops.SuspendActivation)
 	}
 	if c.Name != d.Active {
 		return
@@ -119,13 +126,15 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 }
 
 // resumeCopy lifts the suspension that vacate put on c. For ops.Return, it also
-// activates c if it was previously active or is the designated copy.
+// activates c if the database has been moved off it: c was the previous active
+// copy, was vacated, or is the designated copy that users are due to return to
+// after a reboot.
 func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
 	if c.Suspended != nil && c.Suspended.Vacated {
-		p.changeActivation(d, c, ops.Resume, ops.ResumeActivation)
+		p.changeSuspension(d, c, ops.Resume, ops.ResumeActivation)
 	}
-	hasLeft := c.Name == d.Previous || c.Name == d.Designated() || slices.Contains(d.Vacated, c.Name)
-	shouldReturn := p.op == ops.Return && c.Name != d.Active && hasLeft
+	wasMovedOff := c.Name == d.Previous || c.Name == d.Designated() || slices.Contains(d.Vacated, c.Name)
+	shouldReturn := p.op == ops.Return && c.Name != d.Active && wasMovedOff
 	switch {
 	case !shouldReturn:
 	case p.isUsable(d, c):
@@ -141,9 +150,9 @@ func (p *hostPlan) isUsable(d tables.Database, c api.Copy) bool {
 	return failover.RateCopy(p.v.Tables, d, c, p.now).Grade() != failover.Unusable
 }
 
-// changeActivation plans to suspend or resume automatic activation of c. action
+// changeSuspension plans to suspend or resume automatic activation of c. action
 // is shown to the administrator, and op is sent to the state machine.
-func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op ops.Op) {
+func (p *hostPlan) changeSuspension(d tables.Database, c api.Copy, action, op ops.Op) {
 	p.addChange(newItem(ops.Copy, d.Name+"/"+c.Name, action), command.KindDatabase, command.DatabaseChange{
 		Op:     op,
 		Name:   d.Name,
@@ -155,13 +164,16 @@ func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op op
 }
 
 // activate plans to make c the active copy. Any mail that c may be missing will
-// be resubmitted from the Safety Net, and activate warns if some of it is no
-// longer available there.
+// be resubmitted from the Safety Net, which retains delivered mail for a
+// limited time. activate warns if some of that mail is no longer available.
 func (p *hostPlan) activate(d tables.Database, c api.Copy) {
+	// Passing 0 means that replication reports determine how current the copy is.
 	missing := failover.MissingSince(p.v.Tables, d, c.Name, 0, p.now)
 	if missing.BeyondSafetyNet {
 		p.warnf("database %s: copy %s may be missing mail that cannot be resubmitted: %s", d.Name, c.Name, missing.Text)
 	}
+	// Exceptions are individual mailboxes that are further behind than the rest
+	// of the copy.
 	switch x := d.ReplicationOf(c.Name).Exceptions; {
 	case missing.HasExpiredException:
 		p.warnf("database %s: copy %s may be missing mail that cannot be resubmitted: %s", d.Name, c.Name, api.DescribeExceptions(x))
@@ -175,7 +187,7 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 
 	to := fmt.Sprintf("%s, resubmitting mail delivered since %s", c.Name, missing.At)
 	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: to})
-	p.warnResends(d, c)
+	p.warnFullResubmit(d, c)
 	p.addStep(command.KindActivate, command.Activate{
 		Database:   d.Name,
 		Copy:       c.Name,

@@ -32,8 +32,8 @@ func listMembers(c *call) (iter.Seq[api.MemberInfo], error) {
 	return slices.Values(status.Members(c.v, c.Host.Reports(c.ctx))), nil
 }
 
-// lookupMember returns the current member with the given name or queue database
-// ID, or a 404 error.
+// lookupMember returns the current member with the given name or member ID, or
+// a 404 error.
 func lookupMember(v *tables.View, name string) (tables.Member, error) {
 	for m := range v.Members() {
 		if m.Retired == 0 && (strings.EqualFold(m.Name, name) || m.ID.String() == name) {
@@ -77,9 +77,14 @@ func planMember(p *plan, req api.MemberRequest) error {
 }
 
 // planFormerRemoval plans the removal of a member that's no longer in the
-// cluster. It either records that the member was stolen, or stops waiting for a
-// member that was excluded by a recovery. It returns notFound, or a similar 404
-// error, if neither applies.
+// cluster, which is useful in two cases:
+//
+//   - Its disk was stolen (req.Stolen), and the theft needs to be recorded.
+//   - It was dropped when the cluster was recovered from a loss of quorum, and
+//     the cluster is still waiting for it to come back with its mail
+//     (IsAwaited). Removing it gives up on that mail.
+//
+// If neither applies, it returns notFound or a similar 404 error.
 func planFormerRemoval(p *plan, name string, req api.MemberRequest, notFound error) error {
 	for f := range p.v.FormerMembers() {
 		isNamed := strings.EqualFold(f.Name, name) || f.ID.String() == name
@@ -95,7 +100,7 @@ func planFormerRemoval(p *plan, name string, req api.MemberRequest, notFound err
 		}
 		p.warn(warning)
 
-		remove := command.MemberRemove{Member: f.ID, Now: !req.Stolen, Compromised: req.Stolen, By: req.By, Reason: req.Reason}
+		remove := command.MemberRemove{Member: f.ID, SkipDrain: !req.Stolen, Compromised: req.Stolen, By: req.By, Reason: req.Reason}
 		p.addChange(newItem(ops.Member, f.Name, ops.Remove), command.KindMemberRemove, remove)
 		return nil
 	}
@@ -128,7 +133,7 @@ func setMemberAddress(c *call, req api.MemberRequest) (change api.Change, err er
 		return change, api.Conflictf("cannot reach %s at %s: %v", m.Name, req.Address, err)
 	}
 
-	if c.Host.Reports(c.ctx).Own().Leader != 0 { // the leader may not know the new address yet
+	if c.Host.Reports(c.ctx).Own().Leader != 0 { // tell the leader, which may not know the new address yet
 		set := command.MemberSet{Member: m.ID, Addr: req.Address, By: req.By, Reason: req.Reason}
 		a, err := c.propose(command.KindMemberSet, set, item)
 		if err != nil {
@@ -142,7 +147,8 @@ func setMemberAddress(c *call, req api.MemberRequest) (change api.Change, err er
 }
 
 // planRemoval plans the removal of a member. If the member is up, it's drained
-// first unless req.Now or req.Stolen is set.
+// first unless req.Now or req.Stolen is set. With req.Dead, the administrator
+// expects the member to be down, so the removal fails if it's up.
 func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 	p.warnTooFewMembers(m)
 
@@ -167,6 +173,7 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 		err = planContentLoss(p, m, req)
 	}
 
+	// Even with req.Now, check that all mail will still be on two disks.
 	if err == nil {
 		err = checkRedundancy(p, m, req)
 	}
@@ -175,7 +182,7 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 	}
 
 	skipDrain := req.Now || !m.Up // a member that's down can't be drained
-	remove := command.MemberRemove{Member: m.ID, Now: skipDrain, Compromised: req.Stolen, By: req.By, Reason: req.Reason}
+	remove := command.MemberRemove{Member: m.ID, SkipDrain: skipDrain, Compromised: req.Stolen, By: req.By, Reason: req.Reason}
 	p.addChange(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
 	return nil
 }
@@ -185,8 +192,8 @@ const lostPerEntry = 1000
 
 // planContentLoss plans to mark the content that only the dead member has as
 // lost, which requires confirmation. Without this step, the remaining members
-// would wait for that content forever and never count as complete, so no other
-// member could be removed.
+// would wait for that content forever. None of them would ever be recorded as
+// having all of its mail, so no other member could be removed.
 func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 	list, err := p.Contents.Unstored(p.ctx, dead.ID)
 	if err != nil {
@@ -234,8 +241,8 @@ func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 	return nil
 }
 
-// warnTooFewMembers warns if fewer than min-voters members would be in service
-// without the removed one.
+// warnTooFewMembers warns if, without the removed member, the number of members
+// that are up and not draining would be below the min-voters parameter.
 func (p *plan) warnTooFewMembers(removed tables.Member) {
 	n := tables.Count(p.v.Settings().Members, func(m tables.Member) bool { return m.ID != removed.ID && m.InService() })
 	if minVoters := p.v.Params().MinVoters; n < minVoters {
@@ -245,20 +252,24 @@ func (p *plan) warnTooFewMembers(removed tables.Member) {
 }
 
 // checkShadowServers returns an error if the cluster couldn't accept mail after
-// draining or removing a member. If shadow redundancy is mandatory, at least
-// two members must remain able to store mail, since each message needs a shadow
-// server to deliver it if its primary fails.
+// draining or removing a member. Each message is stored by a primary server,
+// which delivers it, and a shadow server, which takes over if the primary
+// fails. If the parameters make the shadow mandatory, at least two members must
+// remain able to store mail.
 func (c *call) checkShadowServers(removed tables.Member) error {
 	reports := c.Host.Reports(c.ctx)
 	leader, _ := reports.Leader()
-	n := tables.Count(status.Members(c.v, reports), func(m api.MemberInfo) bool {
+	remaining := tables.Count(status.Members(c.v, reports), func(m api.MemberInfo) bool {
 		report, responded := reports.ByMember[m.ID]
+		// A member is still listed as up for a while after the leader loses
+		// contact with it. We also can't rely on one whose disk was rolled back
+		// to older data.
 		hasJustFailed := !responded && leader.Unreachable[m.ID] > 0
 		isReliable := m.State == api.MemberUp && !hasJustFailed && !report.RolledBack
 		return m.ID != removed.ID && isReliable && m.CanStore()
 	})
 	needsShadow := c.v.Params().ShadowRedundancyEnabled && c.v.Params().RejectMessageOnShadowFailure
-	if n > 1 || !removed.InService() || !needsShadow {
+	if remaining > 1 || !removed.InService() || !needsShadow {
 		return nil
 	}
 	return api.Conflictf("stopping %s would leave fewer than the two members required to store a message, "+
@@ -363,10 +374,14 @@ func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 	return t, nil
 }
 
-// checkShard validates the shard and witness options of a token request. If the
-// cluster has multiple shards, the administrator must choose one for a new
-// member. We don't guess, because the only way to change a member's shard is to
-// remove it.
+// checkShard validates the shard and witness options of a token request. A
+// shard is a group of members that store the same mail, and a witness is a
+// voting member that belongs to no shard. req.Shard starts at 1, and is 0 if
+// none was chosen.
+//
+// If the cluster has multiple shards, the administrator must choose one for a
+// new member. We don't guess, because the only way to change a member's shard
+// is to remove it.
 func (c *call) checkShard(req api.TokenRequest, role tables.Role) error {
 	isNewMember := role == tables.RoleMember && req.Replace == ""
 	isChosen := req.Shard != 0 || req.Witness
@@ -410,8 +425,9 @@ func planRollbackConfirmation(p *plan, req api.ChangeRequest) error {
 	return nil
 }
 
-// planTimeConfirmation plans to confirm a forward jump in the members' clocks,
-// allowing cluster time to catch up with them.
+// planTimeConfirmation plans to confirm a forward jump in the members' clocks.
+// Cluster time normally waits until FollowJumpAt before following such a jump,
+// in case it's a mistake such as a wrong year. Confirming lets it catch up now.
 func planTimeConfirmation(p *plan, _ api.ChangeRequest) error {
 	b, _ := p.v.Boundary()
 	if b.FollowJumpAt == 0 {

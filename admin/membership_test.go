@@ -118,7 +118,7 @@ func TestChangesThatStopTheBoundaryAreRejected(t *testing.T) {
 func TestTheftCanBeReportedAfterRemoval(t *testing.T) {
 	for path, wantStolen := range map[string]string{"/v1/members/m3/remove": "m3", "/v1/clients/gone/remove": ""} {
 		b := admintest.New(t)
-		b.Must(command.KindMemberRemove, command.MemberRemove{Member: admintest.M3, Now: true})
+		b.Must(command.KindMemberRemove, command.MemberRemove{Member: admintest.M3, SkipDrain: true})
 		c := newClient(t, b)
 		if err := c.Post(t.Context(), path, nil, api.ChangeRequest{}, new(api.Change)); err == nil {
 			t.Errorf("%s succeeds without a theft", path)

@@ -21,8 +21,9 @@ import (
 // touch mail that the administrator didn't select.
 //
 // A selected message is skipped in two cases:
-//   - The operation would have no effect (explainSkip). We report this only if
-//     the message was selected by ID.
+//   - The operation would have no effect or isn't possible in the message's
+//     current state (explainNoEffect). We report this only if the message was
+//     selected by ID.
 //   - The operation would affect more recipients than the administrator
 //     intended (explainTooBroad). We always report this.
 //
@@ -38,14 +39,17 @@ var wholeMessageOps = []ops.Op{ops.Delete, ops.Bounce}
 // idsPerEntry is the maximum number of messages changed by one log entry.
 const idsPerEntry = 500
 
-// planMessages plans p.op for the selected messages, batching them into as few
-// commands as possible.
+// planMessages plans the operation in the request path (p.op) for the selected
+// messages. Each message gets an item in the plan, which is what the
+// administrator sees. The commands that make the changes are batched, with as
+// many messages in each as a log entry allows.
 func planMessages(p *plan, req api.MessageRequest) error {
 	op := p.op
 	selection, err := p.selectForChange(req)
 	if err != nil {
 		return err
 	}
+	// Only a retry is harmless enough to let a filter for anna@ match anna+shop@ too.
 	selection.Subaddresses = op == ops.Retry
 	if req.Text != "" && op != ops.Bounce {
 		return api.BadRequestf("only bounce accepts an explanation for the sender")
@@ -72,7 +76,7 @@ func planMessages(p *plan, req api.MessageRequest) error {
 
 	queues := map[mail.QueueKey]bool{} // queues that hold retried or resumed messages
 	changed := 0
-	recipients := 0 // total for the messages in change.IDs
+	batchRecipients := 0 // total for the messages in change.IDs
 	for m := range selection.Messages() {
 		if changed == limit {
 			break
@@ -80,12 +84,12 @@ func planMessages(p *plan, req api.MessageRequest) error {
 
 		item := api.ChangeItem{Kind: ops.Message, Name: m.ID.String(), Action: op, To: formatRedirect(to)}
 		var redirected []string
-		hasOthers := false // set if a redirect covers only some of the recipients
+		isPartial := false // set if a redirect covers only some of the recipients
 		if change.Op == ops.Redirect {
-			redirected, hasOthers = redirectableRecipients(selection.ForRecipientsOf(m), m, to)
+			redirected, isPartial = redirectableRecipients(selection.ForRecipientsOf(m), m, to)
 		}
 
-		if reason := explainSkip(m, &change, redirected); reason != "" {
+		if reason := explainNoEffect(m, &change, redirected); reason != "" {
 			if len(selection.IDs) > 0 { // don't list every no-op that a filter matches
 				p.add(skipItem(item, reason))
 			}
@@ -96,8 +100,11 @@ func planMessages(p *plan, req api.MessageRequest) error {
 			continue
 		}
 
-		if hasOthers {
-			p.flushBatch(&change, nil) // flush the batch; a partial redirect needs its own command
+		// A command's recipient list applies to all of its messages, so a
+		// partial redirect needs a command of its own. Flush the earlier
+		// messages first.
+		if isPartial {
+			p.flushBatch(&change, nil)
 		}
 
 		changed++
@@ -106,14 +113,14 @@ func planMessages(p *plan, req api.MessageRequest) error {
 		// Add the message to the current batch, and flush the batch once it
 		// reaches the limits for a log entry.
 		if len(change.IDs) == 0 {
-			recipients = 0
+			batchRecipients = 0
 		}
-		recipients += len(m.Recipients)
+		batchRecipients += len(m.Recipients)
 		change.IDs = append(change.IDs, m.ID)
 		switch {
-		case hasOthers:
+		case isPartial:
 			p.flushBatch(&change, redirected)
-		case len(change.IDs) == idsPerEntry || recipients >= mail.RecipientsPerEntry:
+		case len(change.IDs) == idsPerEntry || batchRecipients >= mail.RecipientsPerEntry:
 			p.flushBatch(&change, nil)
 		}
 
@@ -147,7 +154,7 @@ func (c *call) selectForChange(req api.MessageRequest) (*view.Selection, error) 
 	if err != nil {
 		return nil, err
 	}
-	if filter.Address != "" || filter.Words != "" { // too vague; could silently affect other recipients
+	if filter.Address != "" || filter.Words != "" { // these match senders as well as recipients
 		return nil, api.BadRequestf("this filter is ambiguous when changing messages; use --sender, --recipient or --subject")
 	}
 
@@ -223,7 +230,12 @@ func redirectableRecipients(s *view.Selection, m *tables.Message, to directory.R
 }
 
 // explainTooBroad returns a reason to skip m if the change would affect more
-// recipients than the administrator intended, or "" if it's safe.
+// recipients than the administrator intended, or "" if it's safe. For example,
+// removing the mail for anna@ shouldn't also remove it for bob@ just because
+// one message is addressed to both.
+//
+// redirected lists the recipients that a redirect would affect, and all is the
+// --all flag.
 func explainTooBroad(s *view.Selection, m *tables.Message, c *command.MessageChange, redirected []string, all bool) string {
 	mergesRecipients := c.To != "" && len(redirected) > 1 // one address would receive several people's mail
 	switch {
@@ -265,10 +277,12 @@ func checkSelection(given, all bool) error {
 	return nil
 }
 
-// explainSkip returns the reason why the change would have no effect on m, or
-// "" if it would have one. For a redirect, redirected lists the affected
-// recipients.
-func explainSkip(m *tables.Message, c *command.MessageChange, redirected []string) string {
+// explainNoEffect returns the reason why the change would have no effect on m
+// or can't be applied to it, or "" if it can go ahead. For a redirect,
+// redirected lists the affected recipients.
+func explainNoEffect(m *tables.Message, c *command.MessageChange, redirected []string) string {
+	// A recipient that an administrator has bounced stays pending until the
+	// bounce is sent.
 	canBounce := func(r tables.Recipient) bool { return r.State == tables.Pending && !r.BouncedByOperator }
 	switch {
 	case !m.Active():

@@ -16,7 +16,9 @@ import (
 )
 
 // This file implements the read-only endpoints for messages in the queue and
-// the Safety Net. The endpoints that modify messages are in messagechange.go.
+// the Safety Net, where delivered mail is kept for a while in case it has to be
+// resubmitted (delivered again). The endpoints that modify messages are in
+// messagechange.go.
 
 // listMessages returns the messages that match the query's filter.
 func listMessages(c *call) (iter.Seq[api.Message], error) {
@@ -38,7 +40,8 @@ func listMessages(c *call) (iter.Seq[api.Message], error) {
 	}, nil
 }
 
-// parseSelection parses the query's filter and binds it to the open view.
+// parseSelection returns the selection of messages described by the filter in
+// the query string. The selection reads from c's open view of the state.
 func (c *call) parseSelection() (*view.Selection, error) {
 	f, err := api.ParseFilter(c.query)
 	if err != nil {
@@ -87,16 +90,17 @@ func serveContent(c *call) error {
 	}
 	defer content.Close()
 
-	// Stored content is immutable, so we prepend our headers and apply the
-	// overlay of header fixes on the fly.
-	top, overlay := m.AddedHeaders(), m.Overlay
+	// Stored content is immutable, so changes are made on the fly. We prepend
+	// our own headers, and apply the overlay, which is a list of edits to the
+	// stored header.
+	addedHeaders, overlay := m.AddedHeaders(), m.Overlay
 	if c.isTrue("raw") {
-		top, overlay = nil, nil
+		addedHeaders, overlay = nil, nil
 	}
 
 	c.w.Header().Set("Content-Type", "message/rfc822")
-	c.w.Header().Set("Content-Length", strconv.FormatInt(int64(len(top))+overlay.Size(m.Content.Size), 10))
-	if _, err := io.Copy(c.w, io.MultiReader(bytes.NewReader(top), overlay.Apply(content))); err != nil {
+	c.w.Header().Set("Content-Length", strconv.FormatInt(int64(len(addedHeaders))+overlay.Size(m.Content.Size), 10))
+	if _, err := io.Copy(c.w, io.MultiReader(bytes.NewReader(addedHeaders), overlay.Apply(content))); err != nil {
 		c.Logger.Warn("cannot send message content", "id", m.ID, "error", err)
 		panic(http.ErrAbortHandler)
 	}
@@ -125,7 +129,7 @@ func listEvents(c *call) (iter.Seq[api.Event], error) {
 	}
 
 	var events []api.Event
-	c.unreachable = nil // readView may call us twice
+	c.unreachable = nil // reset, since readView calls us again after a not-found error
 	for _, f := range filters {
 		found, err := c.findMessageEvents(f)
 		if err != nil {

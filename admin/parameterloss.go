@@ -12,9 +12,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file guards against parameter changes that destroy mail. A typo such as
-// 3s for 3d would irreversibly empty the Safety Net or bounce the whole queue,
-// so any change that would cause an immediate loss must be confirmed.
+// This file guards against parameter changes that destroy mail. Three
+// parameters control how long things are kept:
+//   - SafetyNetHoldTime: delivered mail, in the Safety Net
+//   - MessageExpirationTimeout: undelivered mail, in the queue
+//   - TrackingHoldTime: the tracking records of what happened to each message
+//
+// A typo such as 3s for 3d would irreversibly empty the Safety Net or bounce
+// the whole queue, so any change that would cause an immediate loss must be
+// confirmed.
 
 const (
 	lossWindow     = time.Minute // a loss this soon leaves no time to notice and fix a mistake
@@ -22,15 +28,16 @@ const (
 	maxLossRecords = 1000        // stop counting affected tracking records here
 )
 
-// checkLosses checks whether switching to next would delete or bounce mail, or
-// delete tracking records, within lossWindow. If so, it adds a warning and
-// returns an error unless the change is confirmed or is a dry run.
+// checkLosses checks whether switching to the parameters in next would delete
+// or bounce mail, or delete tracking records, within lossWindow. If so, it adds
+// a warning. It also returns an error, unless confirm (the value of --confirm)
+// is the cluster's name or this is a dry run.
 func (p *plan) checkLosses(next params.Params, confirm string) error {
 	old, soon := p.v.Params(), p.now.Add(lossWindow)
 	var losses []string
-	add := func(format string, count int, more bool) {
+	addLoss := func(format string, count int, isLowerBound bool) {
 		amount := english.Plural(count, "message", "")
-		if more {
+		if isLowerBound {
 			amount = "at least " + amount
 		}
 		if count > 0 {
@@ -40,11 +47,11 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 
 	if next.SafetyNetHoldTime < old.SafetyNetHoldTime {
 		n := countFinishedBefore(p.v, soon.Add(-next.SafetyNetHoldTime))
-		add("deletes %s from the Safety Net", n, n == maxLossCount)
+		addLoss("deletes %s from the Safety Net", n, n == maxLossCount)
 	}
 	if next.MessageExpirationTimeout < old.MessageExpirationTimeout {
 		n := countQueuedBefore(p.v, soon.Add(-next.MessageExpirationTimeout))
-		add("bounces %s from the queue after one more attempt", n, n == maxLossCount)
+		addLoss("bounces %s from the queue after one more attempt", n, n == maxLossCount)
 	}
 	if next.TrackingHoldTime < old.TrackingHoldTime {
 		expiring := api.Filter{Older: api.MomentAt(soon.Add(-next.TrackingHoldTime)), Records: true, Limit: maxLossRecords}
@@ -52,7 +59,7 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 		if err != nil {
 			return err
 		}
-		add("deletes the tracking records of %s", len(found.Items), found.More || len(found.Unreachable) > 0)
+		addLoss("deletes the tracking records of %s", len(found.Items), found.More || len(found.Unreachable) > 0)
 	}
 
 	if len(losses) == 0 {
@@ -63,8 +70,9 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 	return p.requireConfirmation(confirm, text)
 }
 
-// requireConfirmation adds loss to the plan's warnings. It also returns it as
-// an error, unless confirm is the cluster's name or this is a dry run.
+// requireConfirmation adds loss, a description of what the change would
+// destroy, to the plan's warnings. It also returns loss as an error, unless
+// confirm is the cluster's name or this is a dry run.
 func (p *plan) requireConfirmation(confirm, loss string) error {
 	p.warn(loss)
 	name := p.v.Settings().Boundary.Name
@@ -75,9 +83,12 @@ func (p *plan) requireConfirmation(confirm, loss string) error {
 		loss, mail.ShellCommand("--confirm", name))
 }
 
-// countFinishedBefore counts the Safety Net messages that have a hold time
-// starting at or before end. It stops at maxLossCount.
+// countFinishedBefore counts the Safety Net messages whose hold time started at
+// or before end. A hold time normally starts when a message finishes or is
+// delivered to a mailbox. Counting stops at maxLossCount.
 func countFinishedBefore(v *tables.View, end mail.Time) int {
+	// FinishedBetween can yield a message once for each delivery, so count
+	// distinct IDs.
 	ids := map[mail.ID]bool{}
 	for id := range v.FinishedBetween(0, end) {
 		if ids[id] = true; len(ids) == maxLossCount {

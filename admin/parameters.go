@@ -25,6 +25,7 @@ import (
 func listParameters(c *call) (iter.Seq[api.Parameter], error) {
 	p, wanted := c.v.Params(), slices.Clone(c.query["name"])
 	for i, name := range wanted {
+		// Translate an Exchange name to ours. There's no value to convert.
 		wanted[i], _ = params.FromExchange(name, "")
 		if _, err := lookupParameter(wanted[i]); err != nil {
 			return nil, err
@@ -79,7 +80,9 @@ func planParameters(p *plan, req api.ParameterRequest) error {
 }
 
 // planValues plans setting each parameter in set, where an empty value restores
-// the default. It reports whether this shortens the Safety Net's hold time.
+// the default. confirm is the value of --confirm, which is required if the
+// change would destroy mail. The result reports whether the change shortens the
+// time for which the Safety Net keeps delivered mail (the hold time).
 func planValues(p *plan, set map[string]string, confirm string) (shortensHoldTime bool, err error) {
 	old := p.v.Params()
 	next := old
@@ -104,10 +107,14 @@ func planValues(p *plan, set map[string]string, confirm string) (shortensHoldTim
 	return next.SafetyNetHoldTime < old.SafetyNetHoldTime, nil
 }
 
-// warnNoShadow warns about members that next would leave without an eligible
-// shadow server in their shard. Such a member has to use one outside its shard
-// or, failing that, stop accepting mail. It only warns if shadowing is
-// mandatory.
+// warnNoShadow warns about members that would have no shadow server in their
+// own shard under the parameters in next. A shadow server is a second member
+// that stores a message before it's accepted, and a shard is a group of members
+// that store the same mail. shadow-message-preference can rule out a candidate
+// because of its site.
+//
+// An affected member has to use a shadow server outside its shard or, failing
+// that, stop accepting mail. We only warn if shadowing is mandatory.
 func (p *plan) warnNoShadow(current *tables.Settings, next params.Params) {
 	needsShadow := next.ShadowRedundancyEnabled && next.RejectMessageOnShadowFailure
 	if !needsShadow || next.ShadowMessagePreference == params.PreferRemote { // any member is eligible under this preference
@@ -119,6 +126,8 @@ func (p *plan) warnNoShadow(current *tables.Settings, next params.Params) {
 		canShadow := func(other tables.Member) bool { return s.CanShadow(&other, m.ID) }
 		canShadowInShard := func(other tables.Member) bool { return other.InShard(m.Shard) && canShadow(other) }
 		switch {
+		// No warning is needed unless m is a voter that delivers mail and has
+		// no candidate in its shard.
 		case !s.IsVoter(m.ID) || !m.CanDeliver(), slices.ContainsFunc(s.Members, canShadowInShard):
 		case slices.ContainsFunc(s.Members, canShadow):
 			p.warnf(
@@ -133,9 +142,10 @@ func (p *plan) warnNoShadow(current *tables.Settings, next params.Params) {
 	}
 }
 
-// warnRisks warns if next weakens mail protection, either by disabling shadow
-// redundancy or because a database failover could need older mail than the
-// Safety Net would retain.
+// warnRisks warns if next weakens mail protection. That's the case if it
+// disables shadow redundancy, or if the hold time is too short for one of a
+// database's copies, so that a failover could need mail that the Safety Net has
+// already deleted.
 func (p *plan) warnRisks(next params.Params) {
 	if !next.ShadowRedundancyEnabled {
 		p.warn("UNPROTECTED: shadow-redundancy-enabled is false; mail is accepted once a single member has stored it")

@@ -7,9 +7,12 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// plannedDirectory overlays a plan's changes on the current directory, so that
-// we can see how addresses would resolve before committing anything. It
-// implements directory.Lookup.
+// plannedDirectory overlays a plan's changes on the current directory (the
+// cluster's domains, mailboxes and groups), so that we can see how addresses
+// would resolve before committing anything. It implements directory.Lookup.
+//
+// A key is the normalized form of a domain or address that's used for lookups.
+// A mailbox can have several addresses, and therefore several keys.
 type plannedDirectory struct {
 	current   directory.Lookup
 	domains   map[string]api.Domain        // all domains, by key
@@ -17,6 +20,7 @@ type plannedDirectory struct {
 	groups    map[string]*api.AddressGroup // changed groups, by key; nil value if removed
 }
 
+// newPlannedDirectory returns the directory as it will be once d is committed.
 func (d *directoryPlan) newPlannedDirectory() *plannedDirectory {
 	p := &plannedDirectory{
 		current:   d.v,
@@ -25,10 +29,12 @@ func (d *directoryPlan) newPlannedDirectory() *plannedDirectory {
 		groups:    map[string]*api.AddressGroup{},
 	}
 
-	// Remove all old addresses before adding new ones, because an address can
-	// move from one object to another.
+	// Mark each changed object's old addresses (c.before) as removed, and
+	// collect the new versions of the objects in written. Their addresses are
+	// only added afterward, because an address can move from one object to
+	// another and a later removal would wipe it out.
 	var written command.Directory
-	for _, c := range d.changes {
+	for _, c := range d.addressChanges {
 		if !isChange(c.item) {
 			continue
 		}
@@ -54,17 +60,20 @@ func (d *directoryPlan) newPlannedDirectory() *plannedDirectory {
 }
 
 // plannedDomains returns all domains that will exist after the plan is
-// committed, by key. Domains inherit Verify from their database, just as they
-// do in the replicated state.
+// committed, by key.
+//
+// As in the replicated state, a domain inherits Verify (check unknown
+// recipients with the mailbox server) from its mailbox database. The exception
+// is the default route, the entry that covers all unlisted domains.
 func (d *directoryPlan) plannedDomains() map[string]api.Domain {
 	domains := map[string]api.Domain{}
 	for x := range d.v.Domains() {
 		domains[x.Key()] = x
 	}
-	for _, x := range d.domains.Domains {
+	for _, x := range d.domainChanges.Domains {
 		domains[x.Key()] = x
 	}
-	for _, n := range d.domains.Remove {
+	for _, n := range d.domainChanges.Remove {
 		delete(domains, directory.DomainKey(n.Name))
 	}
 

@@ -62,8 +62,9 @@ type connTracker struct {
 // trackState is the http.Server.ConnState hook.
 func (c *connTracker) trackState(conn net.Conn, state http.ConnState) {
 	if state == http.StateNew {
+		// No slots are reserved for known clients, so every client is treated alike.
 		const isKnown = false
-		slot := c.slots.Acquire(isKnown, func() { conn.Close() }) // on eviction, StateClosed follows
+		slot := c.slots.Acquire(isKnown, func() { conn.Close() }) // called on eviction; StateClosed then releases the slot
 		c.conns.Store(conn, slot)
 		return
 	}

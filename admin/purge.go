@@ -17,12 +17,18 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Purging lets an administrator free disk space, for example after a mail
-// flood, without discarding the rest of the Safety Net. Purged mail can't be
-// resubmitted after a failover, so a purge must be confirmed.
+// This file purges messages from the Safety Net, where delivered mail is kept
+// for the hold time so that it can be resubmitted (delivered again) after a
+// failover. Purging lets an administrator free disk space early, for example
+// after a mail flood. Purged mail can't be resubmitted, so a purge must be
+// confirmed.
 
 // planPurge plans deleting the selected messages from the Safety Net. Messages
 // that have to be kept are reported as skipped.
+//
+// During a database's outage, its mail may be retained past the hold time. If
+// req.Retained names a database, we select only the messages that are retained
+// solely for that database, and never ones that users may still be missing.
 func planPurge(p *plan, req api.PurgeRequest) error {
 	filter, err := api.ParseFilter(p.query)
 	if err != nil {
@@ -38,12 +44,15 @@ func planPurge(p *plan, req api.PurgeRequest) error {
 	if err != nil {
 		return err
 	}
+	// A filter for anna@ must not purge the mail for anna+shop@.
 	selection.Subaddresses = false
 
 	requests := slices.Collect(p.v.OpenRequests())
 	var ids []mail.ID
 	var kept []api.ChangeItem
 	var bytes int64
+	// A message is unrestored if a failover may have left one of its recipients
+	// without it.
 	isUnrestored, unrestored := safetynet.UnrestoredFilter(p.v.Tables, p.now), 0
 	for m := range selection.Messages() {
 		if req.Retained != "" && (!isRetainedOnlyFor(m, req.Retained) || isUnrestored(m)) {
@@ -63,6 +72,9 @@ func planPurge(p *plan, req api.PurgeRequest) error {
 		}
 	}
 
+	// Add a command for each batch. itemsEnd tells commit which of the plan's
+	// items to record in the audit trail with that command. It assumes that
+	// p.items matches ids one for one, so the skipped items are added last.
 	done := 0
 	for _, batch := range p.v.Batches(ids, idsPerEntry) {
 		done += len(batch)

@@ -24,7 +24,11 @@ import (
 //
 // Three queues don't correspond to a server: FailQueue holds mail that is being
 // bounced, UnroutedQueue holds mail that the directory has no destination for,
-// and DSNQueue holds messages that are due a DSN.
+// and DSNQueue holds messages whose senders are due a delivery status
+// notification (DSN).
+//
+// mail.EveryQueue is the empty key, and stands for all queues at once. The API
+// displays it as api.AllQueues.
 
 // listQueues returns the queues that contain matching mail, sorted by name.
 // Suspended queues are included even if they're empty.
@@ -40,6 +44,8 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 
 	queues := map[string]api.Queue{}
 	for name, g := range groups {
+		// A database's mail waits in the queue during a switchover (a planned
+		// move to another copy), so show any that's in progress.
 		d, _ := c.v.SharedDatabase(mail.QueueKey(name).Database())
 		queues[name] = api.Queue{QueueGroup: g.QueueGroup, Switchover: d.PendingSwitchover(c.now)}
 	}
@@ -163,6 +169,7 @@ func (g *groupCount) add(m *tables.Message, r *tables.Recipient, now mail.Time) 
 	}
 
 	g.Recipients++
+	// Ages is a histogram, and api.QueueAges holds its buckets' upper bounds.
 	bucket, _ := slices.BinarySearch(api.QueueAges, now.Sub(m.Accepted))
 	g.Ages[bucket]++
 	if r.Attempts > 0 {
@@ -206,7 +213,7 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 	}
 
 	for _, k := range keys {
-		if !suspended[k] { // skip the lookup, so a removed database's queue can be resumed
+		if !suspended[k] { // skip the lookup for a suspended queue, so that a removed database's queue can still be resumed
 			if k, err = view.QueueName(p.v, string(k)); err != nil {
 				return err
 			}
@@ -236,6 +243,8 @@ func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
 	deferred := map[mail.QueueKey][]mail.ID{}
 	for m := range p.v.Members() { // each member has separate queues for the messages it delivers
 		for _, key := range p.v.Destinations(m.ID) {
+			// Despite its name, Due also yields future attempts, which are the
+			// ones we want.
 			for w := range p.v.Due(m.ID, key) {
 				if key != mail.DSNQueue && w.Next > p.now {
 					deferred[key] = append(deferred[key], w.ID)

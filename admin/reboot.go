@@ -13,10 +13,19 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file plans the operations that a mail server requests when it reboots:
-// ops.Shutdown and ops.Handover on the way down, then ops.Boot and ops.Failback
-// once it's back. The resulting switchovers are unattended, so they're never
-// forced. The eligibility rules are in fsm/failover/reboot.go.
+// This file plans the operations that a mailbox server requests when it
+// reboots, so that its users stay served and end up back where they started.
+// Each database has one active copy, which serves its users, and passive copies
+// on other hosts. A switchover is a planned change of the active copy.
+//
+//   - ops.Shutdown records that the server is going down.
+//   - ops.Handover switches its users over to another server, the standby.
+//   - ops.Boot records that the server is back.
+//   - ops.Failback switches the users back again.
+//
+// These switchovers are unattended, so they're never forced: if the latest
+// changes can't be replicated, the users stay where they are. The eligibility
+// rules are in fsm/failover/reboot.go.
 
 const (
 	// standbyTimeout is how long a handover waits for another server to come
@@ -27,9 +36,9 @@ const (
 	bootGracePeriod = time.Minute
 )
 
-// announce plans recording that c's server is shutting down or has booted.
-// Restarting the server's service also looks like a boot, so a boot is ignored
-// unless a shutdown was recorded first.
+// announce plans recording that the server of copy c is shutting down or has
+// booted, depending on p.op. Restarting the server's service also looks like a
+// boot, so a boot is ignored unless a shutdown was recorded first.
 func (p *hostPlan) announce(d tables.Database, c api.Copy) {
 	if p.op == ops.Boot && !p.v.ServerOf(d.Name, c.Name).Reboot.IsDown() {
 		return
@@ -70,8 +79,11 @@ func (p *hostPlan) chooseHandover(d tables.Database) (target *api.Copy, obstacle
 
 // awaitStandby delays a handover for up to standbyTimeout while the other
 // server comes back from its own reboot, as happens when a script reboots both
-// in quick succession. Users aren't affected by the wait. On success, p has a
-// fresh view open.
+// in quick succession. Users aren't affected by the wait.
+//
+// Timing out isn't an error, since the handover will then report why it can't
+// move the users. Unless there's an error, p has an open view of the state on
+// return.
 func (p *hostPlan) awaitStandby() error {
 	ctx, cancel := context.WithTimeout(p.ctx, standbyTimeout)
 	defer cancel()
@@ -100,8 +112,9 @@ func (p *hostPlan) expectsStandby(d tables.Database) bool {
 	return target == nil && slices.ContainsFunc(p.v.Servers(d.Name), isRebooting)
 }
 
-// failBack plans a switchover back to c if it's the designated copy and is
-// currently passive. If something prevents that, the plan reports why.
+// failBack plans a switchover back to c if it's currently passive and is the
+// designated copy, the one that users were on before the reboot. If something
+// prevents that, the plan reports why.
 func (p *hostPlan) failBack(d tables.Database, c api.Copy) {
 	if c.Name == d.Active || c.Name != d.Designated() {
 		return

@@ -16,9 +16,10 @@ import (
 // cache its reply. The code here checks that verification will work before it's
 // enabled, and shows and flushes the cached replies.
 //
-// A domain is verified if Verify is set on it or on its mailbox database. We
-// query the database's active copy for an accepted domain (one whose mailboxes
-// we host), and the next hop for a relay domain.
+// A domain is verified if Verify is set on it or on its mailbox database. The
+// server to ask depends on the kind of domain. For an accepted domain (one
+// whose mailboxes we host), it's the database's active copy, which is the one
+// that receives mail. For a relay domain, it's the next hop.
 
 // verifyCheck validates a change that enables recipient verification. It
 // rejects the change if the mailbox server can't tell a real recipient from a
@@ -65,7 +66,7 @@ func (c *verifyCheck) checkDomain(d api.Domain) error {
 
 // probeServer returns an error unless server can verify recipients in d.
 func (c *verifyCheck) probeServer(server string, d api.Domain) error {
-	if d.Name == directory.DefaultRoute { // the default route doesn't inherit Verify from its database
+	if d.Name == directory.DefaultRoute { // the catch-all for unlisted domains doesn't inherit Verify from its database
 		return nil
 	}
 	if err := c.rejectOnWitness("does not connect to mailbox servers"); err != nil {
@@ -119,14 +120,15 @@ func formatDatabaseSettings(d tables.Database) string {
 }
 
 // verificationStatus returns what's known of the mailbox server's replies about
-// address. It returns nil if the address is invalid or isn't subject to
-// verification.
+// address. It combines the cluster's cached result with the last reply that
+// this member received. It returns nil if the address is invalid or isn't
+// subject to verification.
 func (c *call) verificationStatus(address string) *api.RecipientVerification {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
 		return nil
 	}
-	if _, isVerified := directory.NeedsVerification(c.v, a); !isVerified {
+	if _, needsVerification := directory.NeedsVerification(c.v, a); !needsVerification {
 		return nil
 	}
 	known, _ := c.v.KnownRecipient(directory.RecipientKey(a))
@@ -150,7 +152,7 @@ func planCacheFlush(p *plan, req api.RecipientsRequest) error {
 		if err != nil {
 			return api.BadRequestf("%q is not a valid address", text)
 		}
-		if _, isVerified := directory.NeedsVerification(p.v, a); !isVerified {
+		if _, needsVerification := directory.NeedsVerification(p.v, a); !needsVerification {
 			return api.Conflictf("%s is not verified against a mailbox server; see: %s",
 				text, mail.ShellCommand("mailraft directory resolve", text))
 		}

@@ -28,8 +28,9 @@ func (c *call) logChanges(index uint64, items ...api.ChangeItem) {
 	}
 }
 
-// isAudited reports whether i belongs in the audit trail. Copy reports are
-// excluded because they arrive every few seconds.
+// isAudited reports whether i belongs in the audit trail. Replication progress
+// reports for database copies (ops.Report) are excluded because they arrive
+// every few seconds.
 func isAudited(i api.ChangeItem) bool { return isChange(i) && i.Action != ops.Report }
 
 // Limits on the audit record in a single log entry.
@@ -38,10 +39,11 @@ const (
 	maxAuditValueBytes = 64 * 1024 // old and new values combined; further changes omit their values
 )
 
-// newRecord builds the audit record for items, subject to maxAuditChanges and
-// maxAuditValueBytes. The record's random nonce lets the state machine detect a
+// newAuditRecord builds the audit record for items, subject to maxAuditChanges
+// and maxAuditValueBytes. The record is committed in the same log entry as the
+// change. It has a random, nonzero nonce, which lets the state machine detect a
 // duplicate log entry.
-func newRecord(req api.ChangeRequest, items []api.ChangeItem) command.Record {
+func newAuditRecord(req api.ChangeRequest, items []api.ChangeItem) command.Record {
 	r := command.Record{Nonce: max(rand.Uint64(), 1), By: tables.Sanitize(req.By), Reason: tables.Sanitize(req.Reason)}
 	size := 0
 	for _, i := range items {
@@ -66,14 +68,16 @@ func newRecord(req api.ChangeRequest, items []api.ChangeItem) command.Record {
 }
 
 const (
-	maxValue    = 2000 // bytes logged per value; a group can have 100,000 members
-	diffContext = 100  // unchanged bytes kept on either side of a difference
+	maxValueBytes = 2000 // per logged value; a group can have 100,000 members
+	diffContext   = 100  // unchanged bytes kept on either side of a difference
 )
 
 // shortenValues trims an old and a new value to the region where they differ,
-// plus some context. It leaves them alone if both fit in maxValue bytes.
+// plus some context. For example, adding one member to a huge group only logs
+// the part of the list around that member. The values are left alone if both
+// fit in maxValueBytes.
 func shortenValues(from, to string) (string, string) {
-	if max(len(from), len(to)) <= maxValue {
+	if max(len(from), len(to)) <= maxValueBytes {
 		return from, to
 	}
 	start, end := 0, 0 // lengths of the common prefix and suffix
@@ -87,18 +91,19 @@ func shortenValues(from, to string) (string, string) {
 	return shortenValue(from, start, end), shortenValue(to, start, end)
 }
 
-// shortenValue drops the first start and last end bytes of s and truncates the
-// result to maxValue bytes, marking omissions with an ellipsis.
-func shortenValue(s string, start, end int) string {
-	short := s[start : len(s)-end]
-	if start > 0 {
+// shortenValue drops prefixLen bytes from the start of s and suffixLen bytes
+// from the end, and truncates the result to maxValueBytes. Omissions are marked
+// with an ellipsis.
+func shortenValue(s string, prefixLen, suffixLen int) string {
+	short := s[prefixLen : len(s)-suffixLen]
+	if prefixLen > 0 {
 		short = "…" + short
 	}
-	isTooLong := len(short) > maxValue
+	isTooLong := len(short) > maxValueBytes
 	if isTooLong {
-		short = short[:maxValue]
+		short = short[:maxValueBytes]
 	}
-	if end > 0 || isTooLong {
+	if suffixLen > 0 || isTooLong {
 		short += "…"
 	}
 	return strings.ToValidUTF8(short, "")

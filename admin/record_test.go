@@ -74,10 +74,10 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 func TestLongValuesAreShortenedToTheirDifference(t *testing.T) {
 	long := strings.Repeat("x@example.test,", 1000)
 	from, to := shortenValues(long+"old"+long, long+"new"+long)
-	if !strings.Contains(from, "old") || !strings.Contains(to, "new") || len(from)+len(to) > 2*maxValue {
+	if !strings.Contains(from, "old") || !strings.Contains(to, "new") || len(from)+len(to) > 2*maxValueBytes {
 		t.Errorf("the difference is lost or too long: %q, %q", from, to)
 	}
-	if from, to := shortenValues("", long); from != "" || len(to) > maxValue+len("…") {
+	if from, to := shortenValues("", long); from != "" || len(to) > maxValueBytes+len("…") {
 		t.Errorf("%q, %d bytes", from, len(to))
 	}
 }
@@ -110,7 +110,7 @@ func TestAuditRecordSizeIsLimited(t *testing.T) {
 		items = append(items, api.ChangeItem{Kind: "domain", Name: fmt.Sprint(i), Action: "set", From: strings.Repeat("a", 99)}, api.ChangeItem{Kind: "domain", Action: "none"})
 	}
 	items = append(items, api.ChangeItem{Kind: "copy", Name: "DB1/b", Action: "report"}) // by a program, every few seconds
-	r := newRecord(api.ChangeRequest{By: "ann"}, items)
+	r := newAuditRecord(api.ChangeRequest{By: "ann"}, items)
 	last := r.Changes[len(r.Changes)-1]
 	if len(r.Changes) != maxAuditChanges || r.Omitted != 5 || r.Changes[0].From == "" || last.From != "" || last.Name == "" {
 		t.Errorf("%d changes and %d more, the last one is %+v", len(r.Changes), r.Omitted, last)

@@ -68,10 +68,13 @@ func (s *Server) Remote(clients Clients) http.Handler {
 	})
 }
 
-// Per-request limits for all roles except tables.RoleClient. The number of
-// connections is limited separately, by the cluster port.
+// Per-request limits for all roles except tables.RoleClient, which has full
+// access. The number of connections is limited separately, by the listener on
+// the cluster port.
 const (
-	maxLimitedBody      = 1 << 20 // bytes; fits the largest request, a report of 1,000 failed and all healthy mailboxes
+	// maxLimitedBody is in bytes. It fits the largest request, a replication
+	// report that lists 1,000 failed mailboxes and all healthy ones.
+	maxLimitedBody      = 1 << 20
 	limitedReadTimeout  = 30 * time.Second
 	limitedWriteTimeout = time.Hour // a streaming response holds a state view open
 )
@@ -80,13 +83,14 @@ const (
 // size-limited body. This bounds how much memory a client can tie up, and for
 // how long.
 func limitRequest(w http.ResponseWriter, r *http.Request) *http.Request {
-	limited := *r // net/http needs the original to keep its own Body
+	limited := *r // modify a copy, because net/http still needs the original's Body
 	limited.Body = http.MaxBytesReader(w, r.Body, maxLimitedBody)
 	conn := http.NewResponseController(w)
 	_ = conn.SetWriteDeadline(time.Now().Add(limitedWriteTimeout)) // fails only if the connection is closed
 
-	// If there's no body to read, an expiring read deadline would cancel the
-	// whole request.
+	// Only set a read deadline if there's a body. Otherwise the deadline would
+	// expire while we're still responding, and net/http would cancel the
+	// request.
 	if r.ContentLength != 0 {
 		_ = conn.SetReadDeadline(time.Now().Add(limitedReadTimeout))
 	}

@@ -12,11 +12,23 @@ import (
 )
 
 // planCopyReport plans recording a report from the program that replicates a
-// database's mailboxes. The report gives a passive copy's data-through time, up
-// to which the copy is known to be in sync. After a failover to that copy, only
-// mail delivered since about then has to be resubmitted. The time is optional
-// if the report lists failed mailboxes or has a RunState. Reports about the
-// active copy are ignored, since it receives mail directly.
+// database's mailboxes from one copy (req.From) to another (req.Copy). Reports
+// about the active copy are ignored, since it receives mail directly.
+//
+// The main fact in a report is the data-through time, up to which the copy is
+// known to be in sync. After a failover to that copy, only mail delivered since
+// about then has to be resubmitted. The time is optional if the report lists
+// failed mailboxes or has a RunState. A report can also include:
+//   - RunState: other news, such as the progress of the initial sync, or Damage
+//     if the copy is missing old mail
+//   - Exceptions: mailboxes that are further behind than the data-through time
+//   - Healthy: when there are exceptions, the mailboxes that the time does
+//     apply to
+//   - Compared: mailboxes that were compared for a switchover, so that their
+//     earlier mail needn't be resubmitted
+//   - Quarantine: mail that was set aside because it's unclear whether it was
+//     lost or deleted
+//   - Unreplicated: for each copy, the mailboxes that exist only there
 //
 // The response goes to mailbox servers, which are less trusted than
 // administrators. It must not reveal anything about the cluster beyond the
@@ -39,7 +51,7 @@ func planCopyReport(p *plan, req api.CopyReport) error {
 	if req.Compared != nil && len(req.Compared.Mailboxes) > tables.MaxCompared {
 		return api.BadRequestf("compared is limited to %d mailboxes; omit the rest", tables.MaxCompared)
 	}
-	if err := completeReport(d, &req); err != nil {
+	if err := fillCopyNames(d, &req); err != nil {
 		return err
 	}
 
@@ -53,6 +65,8 @@ func planCopyReport(p *plan, req api.CopyReport) error {
 		To:     through.String(),
 	}
 
+	// Decide whether the report changes anything. If its item is skipped or has
+	// the action ops.None, commit won't propose the command below.
 	record := d.ReplicationOf(c.Name)
 	hadFailures := record.Failures > 0 || record.Exceptions != nil // this report may clear them
 	hasFailures := len(req.Failed) > 0 || req.Exceptions != nil || hadFailures
@@ -86,6 +100,8 @@ func planCopyReport(p *plan, req api.CopyReport) error {
 	}
 	if req.Exceptions != nil {
 		change.Exceptions, change.HealthyDigest = shortenExceptions(*req.Exceptions), req.Healthy.Digest()
+		// The set of healthy mailboxes can be large, so only include it if it
+		// differs from the stored one.
 		if change.HealthyDigest != record.HealthyDigest {
 			change.Healthy = req.Healthy
 		}
@@ -94,8 +110,11 @@ func planCopyReport(p *plan, req api.CopyReport) error {
 	return nil
 }
 
-// shortenExceptions trims x to keep the log entry small. A mailbox that's
-// dropped from x.Named falls back to x.Earliest.
+// shortenExceptions trims x to keep the log entry small. x.Named gives
+// individual data-through times for some of the mailboxes that are behind.
+// Dropping one is safe, because it then falls back to x.Earliest, which holds
+// for all of them. We drop a name that Sanitize would alter, since the result
+// would no longer identify the mailbox.
 func shortenExceptions(x api.Exceptions) *api.Exceptions {
 	x.Named = slices.DeleteFunc(x.Named, func(m api.Exception) bool { return tables.Sanitize(m.Mailbox) != m.Mailbox })
 	x.Named = x.Named[:min(len(x.Named), tables.MaxNamed)]
@@ -103,10 +122,10 @@ func shortenExceptions(x api.Exceptions) *api.Exceptions {
 	return &x
 }
 
-// completeReport fills in req.Copy and req.From, which are optional if the
+// fillCopyNames fills in req.Copy and req.From, which are optional if the
 // database has exactly two copies. It returns an error unless they end up
 // naming two different copies of d.
-func completeReport(d tables.Database, req *api.CopyReport) error {
+func fillCopyNames(d tables.Database, req *api.CopyReport) error {
 	for _, name := range []string{req.Copy, req.From} {
 		if name != "" && d.Copy(name) == nil {
 			return noSuchCopy(d, name)

@@ -20,7 +20,8 @@ import (
 // the same table.
 //
 // The constructors in this file turn plain functions into routes. They take
-// care of opening a view of the state, JSON encoding and error handling.
+// care of JSON encoding, error handling, and opening a view (a snapshot of the
+// replicated state) for the function to read.
 type route struct {
 	pattern   string            // method and path, in http.ServeMux syntax
 	ops       []ops.Op          // allowed values of {op} in the path
@@ -87,7 +88,8 @@ func actionRoute[T, R any, P requestPointer[T]](pattern string, execute func(c *
 }
 
 // requestPointer is the constraint for a pointer to a request body that embeds
-// api.ChangeRequest.
+// api.ChangeRequest. It lets actionRoute declare a T and still call Common,
+// which has a pointer receiver, to get the fields that all requests share.
 type requestPointer[T any] interface {
 	*T
 	Common() *api.ChangeRequest
@@ -117,9 +119,10 @@ func changeRoute[T any, P requestPointer[T]](pattern string, makePlan func(p *pl
 // maxUserName is the maximum length in bytes of the name in api.HeaderUser.
 const maxUserName = 100
 
-// setRequester overwrites req.By with the name in the client's certificate, if
-// any, so that a remote client can't impersonate someone else. A client that
-// acts for several users can append a username with api.HeaderUser, which is
+// setRequester sets req.By, the name that the audit trail records for a change.
+// If the client has a certificate, its name overwrites the one in the request,
+// so that a remote client can't impersonate someone else. A client that acts
+// for several users can append a username with api.HeaderUser, which is
 // informational and grants no rights.
 func setRequester(req *api.ChangeRequest, r *http.Request) {
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {

@@ -162,10 +162,10 @@ var routeDocs = map[string]routeDoc{
 	"POST /v1/salvage": {
 		summary: "Check which messages from a salvaged data directory the boundary never received",
 	},
-	"POST " + api.PathSalvaged: {
+	"POST " + api.PathSalvageMessage: {
 		summary: "Submit a salvaged message as a CBOR command followed by its content",
 	},
-	"POST " + api.PathSupplied + "{id}": {
+	"POST " + api.PathSalvageContent + "{id}": {
 		summary: "Upload message content that this member is missing, as the request body",
 	},
 	"POST /v1/snapshot": {

@@ -84,8 +84,8 @@ var routes = []route{
 	changeRoute("POST /v1/ca/{op}", planCA, ops.Rotate, ops.Finish),
 	actionRoute("POST /v1/state/hash", compareStates),
 	actionRoute("POST /v1/salvage", findStranded),
-	jsonRoute("POST "+api.PathSalvaged, acceptSalvaged),
-	jsonRoute("POST "+api.PathSupplied+"{id}", supplyContent),
+	jsonRoute("POST "+api.PathSalvageMessage, acceptSalvaged),
+	jsonRoute("POST "+api.PathSalvageContent+"{id}", supplyContent),
 	{pattern: "POST /v1/snapshot", mediaType: api.TypeBackup, handler: serveBackup},
 }
 

@@ -9,13 +9,19 @@ import (
 	"mailraft/internal/mail"
 )
 
-// growthWindow is the period over which the Safety Net's growth rate is measured.
+// growthWindow is the period over which we measure how fast the Safety Net is
+// growing.
+//
+// The Safety Net keeps delivered mail for the hold time, so that it can be
+// resubmitted (delivered again) after a failover.
 const growthWindow = time.Hour
 
-// measureDisk sets each item's Disk field to the space that the database's
-// Safety Net uses now, and is projected to use if mail keeps arriving at the
-// current rate. It has to scan every message, because the running totals in
-// fsm/coverage don't account for deliveries that share content.
+// measureDisk sets the Disk field of each item, one per database, to the space
+// that the database's Safety Net uses now, and is projected to use if mail
+// keeps arriving at the current rate.
+//
+// It has to scan every message. The running totals in fsm/coverage count a
+// message once per recipient, although its content is shared between them.
 func (c *call) measureDisk(items []api.Coverage) error {
 	usages := map[string]*api.DiskUsage{} // by lowercase database name
 	for i := range items {
@@ -39,6 +45,8 @@ func (c *call) measureDisk(items []api.Coverage) error {
 		}
 	}
 
+	// So far, HourBytes is the total for the measured period. Scale it to bytes
+	// per hour, then extrapolate to a full hold time.
 	b, _ := c.v.Boundary()
 	measured := min(max(c.now.Sub(b.Created), time.Minute), growthWindow) // a new cluster may not have a full window yet
 	for _, usage := range usages {
@@ -48,9 +56,10 @@ func (c *call) measureDisk(items []api.Coverage) error {
 	return nil
 }
 
-// ownContentSize returns the number of bytes to charge to a message. A
-// resubmission shares its content with its origin (the message it was created
-// from), so it costs nothing while the origin exists.
+// ownContentSize returns the number of bytes to charge to the message in row. A
+// resubmission (a message with a nonzero Request) shares its content with its
+// origin, the message it was created from, so it costs nothing while the origin
+// exists.
 func ownContentSize(v *tables.View, row *tables.HeldRow) int64 {
 	if row.Request != 0 {
 		if _, exists := v.Message(row.Origin); exists {
@@ -60,7 +69,8 @@ func ownContentSize(v *tables.View, row *tables.HeldRow) int64 {
 	return row.Content.Size
 }
 
-// addDelivery adds r, which occupies size bytes, to usage.
+// addDelivery adds the delivery to recipient r, which occupies size bytes, to
+// usage. r.Done is the time of the delivery.
 func addDelivery(usage *api.DiskUsage, r tables.HeldRecipient, size int64, now mail.Time) {
 	usage.Bytes += size
 	if r.Done > now.Add(-growthWindow) {

@@ -20,8 +20,8 @@ import (
 // directory may contain stranded messages, which its member accepted but the
 // running cluster never received.
 //
-// The CLI reads the directory, calls findStranded to learn which of its
-// messages are stranded, and uploads each of those to acceptSalvaged.
+// The CLI reads the old data directory, calls findStranded to learn which of
+// its messages are stranded, and uploads each of those to acceptSalvaged.
 
 // findStranded returns the messages in req that the cluster never received.
 // Except in a dry run, it also records them in the replicated state, which
@@ -68,8 +68,11 @@ func findStranded(c *call, req api.SalvageRequest) (resp api.Salvage, err error)
 }
 
 // commonIndex returns the last log index shared by the old data directory and
-// this cluster, which therefore knows about every message up to that index. It
-// returns zero if the directory belonged to an unrelated cluster.
+// this cluster, b. The cluster knows about every message up to that index. The
+// result is zero if the directory belonged to an unrelated cluster.
+//
+// req.Boundary is the ID of the directory's cluster, req.Terms lists the Raft
+// terms in its log, and req.End is its last log index.
 func commonIndex(v *tables.View, b *tables.Boundary, req api.SalvageRequest) (uint64, error) {
 	common, ok := v.LastCommonIndex(req.Terms, req.End)
 	switch {
@@ -96,6 +99,9 @@ const strandedBatchSize = 500
 func salvageCommands(req api.SalvageRequest, common uint64) (list []command.Salvage) {
 	messages := slices.Clone(req.Messages)
 	slices.SortFunc(messages, func(a, b api.StrandedEntry) int { return cmp.Compare(a.ID.Index(), b.ID.Index()) })
+	// Leave out messages that the cluster already has. That includes any
+	// derived from a message that it has, such as a DSN. Root is the log index
+	// of that original message.
 	isKnown := func(m api.StrandedEntry) bool { return min(m.Root, m.ID.Index()) <= common }
 	messages = slices.DeleteFunc(messages, isKnown)
 
@@ -146,8 +152,10 @@ func acceptSalvaged(c *call) (resp api.Salvaged, err error) {
 	return resp, err
 }
 
-// supplyContent stores the request body as the content of a message that is
-// missing from this member.
+// supplyContent repairs a message that the cluster knows about but whose
+// content is missing from this member. findStranded lists such messages in its
+// Absent field. The request body is the content, taken from the old data
+// directory.
 func supplyContent(c *call) (resp api.Salvaged, err error) {
 	if resp.ID, err = mail.ParseID(c.r.PathValue("id")); err != nil {
 		return resp, api.BadRequestf("%v", err)

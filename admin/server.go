@@ -27,7 +27,8 @@ type Config struct {
 	Backup   Backup
 	Repair   Repair
 	// CatchUp blocks until this member's state includes everything committed
-	// before the call. Without a quorum, it fails after commit-timeout.
+	// before the call. Without a quorum, it fails after the time set by the
+	// commit-timeout parameter.
 	CatchUp func(ctx context.Context) error
 	// FindMember tells this member to contact member id at addr. It returns an
 	// error if that member doesn't respond there.
@@ -67,9 +68,10 @@ type Recipients interface {
 type Server struct {
 	Config
 	reporter *status.Reporter
-	logged   recentRequests
-	running  context.Context // canceled by Stop
-	stop     context.CancelFunc
+	// requests that were recently written to the access log
+	logged  recentRequests
+	running context.Context // canceled by Stop
+	stop    context.CancelFunc
 }
 
 // New returns a Server. It doesn't open any listeners; the caller serves the

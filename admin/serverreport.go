@@ -7,10 +7,13 @@ import (
 	"mailraft/fsm/command"
 )
 
-// recordServerReport records a health report about the mail services on this
-// member's host. These reports can trigger a failover, so they aren't accepted
-// from mailbox server certificates. They arrive every few seconds and are
-// therefore left out of the audit trail.
+// recordServerReport records a health report from the mailbox server on this
+// member's host. req.Copy names the server's copy of the database, and
+// req.Users is the result of testing Dovecot with a sample of users.
+//
+// These reports can trigger a failover, so unlike replication reports, they
+// aren't accepted from remote clients with a mailbox server certificate. They
+// arrive every few seconds and are therefore left out of the audit trail.
 func recordServerReport(c *call, req api.ServerRequest) (api.Change, error) {
 	if !slices.Contains([]api.UserService{api.UsersUntried, api.UsersServed, api.UsersFailed}, req.Users) {
 		return api.Change{}, api.BadRequestf("users must be %q or %q", api.UsersServed, api.UsersFailed)

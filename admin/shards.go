@@ -13,13 +13,16 @@ import (
 
 // This file keeps administrators from accidentally leaving mail on a single
 // disk when they remove or replace a member. Having a quorum isn't enough,
-// because a message is only stored by the members of one shard, and a shard may
-// have just two. The file also rejects requests that a witness, which belongs
-// to no shard, must not serve.
+// because a message is only stored by one shard (a group of members that store
+// the same mail), and a shard may have just two members.
+//
+// The file also rejects requests that a witness must not serve. A witness is a
+// member that votes but belongs to no shard.
 
 // checkRedundancy requires confirmation if removing a member would leave any
-// mail on fewer than two disks. Removing a compromised member is urgent, so in
-// that case it only warns.
+// mail on fewer than two disks. If the member's disk was stolen (req.Stolen),
+// removing it is urgent, so we only warn. req.Now means that the member is
+// removed immediately, without first being drained of its mail.
 func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) error {
 	staysInShard := func(o tables.Member) bool { return o.InShard(removed.Shard) && !o.Draining }
 	if !removed.Witness && !slices.ContainsFunc(remainingMembers(p.v.Settings(), removed), staysInShard) {
@@ -46,10 +49,13 @@ func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) erro
 	return nil
 }
 
-// checkReplacement rejects a replacement token that would lock out a member
-// whose disk is still needed. If the member is down, its disk may already be
-// gone, so the administrator can confirm the replacement anyway. In that case,
-// the mail at risk is described in t.
+// checkReplacement checks a request for a join token that replaces the member
+// named in req.Replace. The old member is locked out when the new one joins, so
+// we reject the request if its disk is still needed.
+//
+// If the old member is down, its disk may already be gone, so the administrator
+// can confirm the replacement anyway. In that case, the mail at risk is
+// described in t.
 func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 	m, isMember := c.v.MemberNamed(req.Replace)
 	if !isMember {
@@ -73,6 +79,8 @@ func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 	// each message.
 	var err error
 	t.Unstored, err = c.Contents.Unstored(c.ctx, m.ID)
+	// A scrub checks a member's stored content for corruption. While one is
+	// pending, we can't be sure that the member has what it claims.
 	isChecking := func(o tables.Member) bool { return reports.ByMember[o.ID].Scrub.IsPending() }
 	switch {
 	case len(t.Unstored) > 0:
@@ -97,17 +105,19 @@ func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 // enoughDisks is the number of disks that every message should be stored on.
 const enoughDisks = 2
 
-// countDisksLeft returns the smallest number of disks that any of m's messages
-// would be left on without m, capped at enoughDisks.
+// countDisksLeft looks at the messages that m has to store, and returns the
+// smallest number of disks that any of them would be left on without m. The
+// result is capped at enoughDisks.
 //
 // A running member of the message's shard normally counts as a disk, because it
 // will fetch any content it's missing. That can take hours for a new or
 // returning member, though. If m is leaving immediately, another member
-// therefore only counts if both its own report and the replicated state show
-// that it has all its mail. Neither is enough alone: the state still credits a
-// restored or corrupted disk with what it used to have, and a returning member
-// learns about the mail it missed shortly before it starts looking for the
-// content.
+// therefore only counts if two sources agree that it has all its mail:
+//   - Its own report. This isn't enough alone, because a returning member can
+//     briefly report that nothing is missing before it starts looking for the
+//     content it missed.
+//   - The replicated state (IsBackfilling). This isn't enough either, because
+//     it still credits a restored or corrupted disk with what it used to have.
 func (c *call) countDisksLeft(m tables.Member, immediately bool) int {
 	v, reports := c.v, c.Host.Reports(c.ctx).ByMember
 	isMissingMail := func(o tables.Member) bool {
@@ -134,8 +144,9 @@ func (c *call) countDisksLeft(m tables.Member, immediately bool) int {
 	return disks
 }
 
-// remainingMembers returns the members other than removed that are neither
-// retired nor leaving.
+// remainingMembers returns the members that will remain once removed is gone.
+// It also excludes those that are retired (already removed) or leaving (to be
+// removed once drained).
 func remainingMembers(s *tables.Settings, removed tables.Member) []tables.Member {
 	return slices.DeleteFunc(slices.Clone(s.Members), func(m tables.Member) bool {
 		return m.ID == removed.ID || m.Retired != 0 || m.Leaving

@@ -14,11 +14,15 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file coordinates switchovers with the replication service. A switchover
-// is a planned activation while the active copy is still running. The Safety
-// Net can only redeliver incoming mail, so users would lose their latest flag
-// changes, moves and sent mail unless those are replicated first. If the two
-// copies form a Dovecot pair, we therefore wait for replication:
+// This file coordinates switchovers with the replication service, which syncs
+// mailboxes between the copies of a database. A switchover is a planned
+// activation of another copy while the active one is still running.
+//
+// After an activation, we redeliver recent incoming mail from the Safety Net.
+// That doesn't restore users' latest flag changes, moves and sent mail, so
+// those have to be replicated first. If the two copies are partners, meaning
+// that the service that replicates them takes part in switchovers, we therefore
+// wait for it:
 //
 //  1. We set a catch-up deadline on the database, which the service sees when
 //     it polls showRoles. It replicates its backlog while users are still
@@ -47,26 +51,28 @@ const switchoverTimeout = 2 * time.Minute
 // the replication service must have reported to be considered working.
 const forcedTimeout = 30 * time.Second
 
-// shutdownCatchUpTimeout limits the catch-up phase of a handover, because a
-// host that is shutting down only waits a matter of seconds.
+// shutdownCatchUpTimeout limits the catch-up phase when the active copy's host
+// is shutting down, because the host only waits a matter of seconds.
 const shutdownCatchUpTimeout = 5 * time.Second
 
 // urgency determines how long a switchover waits and what can abort it.
 type urgency struct {
 	isForced     bool // activate the copy even if the final sync fails
 	isShutdown   bool // the active server is shutting down
-	isUnattended bool // requested by a server, so suspensions of automatic activation apply
+	isUnattended bool // requested by a server, not an administrator; aborted if the target becomes ineligible
 }
 
 // reportPollInterval is how often we check for the replication service's
 // report. It's short because users may be locked out while we wait.
 const reportPollInterval = 20 * time.Millisecond
 
-// prepareSwitchover runs the catch-up and final sync if body is a command that
-// switches over from a healthy copy to its replication partner. It returns
-// immediately for any other command, or if the switchover is forced and the
-// replication service isn't working. A nil error means that the command can be
-// proposed.
+// prepareSwitchover is called before each of a plan's commands, body, is
+// proposed. If the command switches over from a healthy copy (activate.From) to
+// its partner (activate.Copy), it runs the catch-up and the final sync.
+//
+// It returns immediately for any other command, or if the switchover is forced
+// and the replication service isn't working. A nil error means that the command
+// can be proposed.
 func (c *call) prepareSwitchover(body any, u urgency) error {
 	activate, isActivation := body.(command.Activate)
 	if !isActivation {
@@ -79,7 +85,7 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 		return nil
 	}
 
-	if u.isForced && !isWorking(d.ReplicationOf(activate.Copy), c.now) {
+	if u.isForced && !isReplicationWorking(d.ReplicationOf(activate.Copy), c.now) {
 		return nil
 	}
 
@@ -98,14 +104,18 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 	return c.runPhase(ops.Switchover, activate, finalSyncTimeout, u)
 }
 
-// runPhase asks the replication service to perform a phase (ops.CatchUp or
-// ops.Switchover) and waits up to timeout for its report. It returns nil if the
-// switchover can continue, which a forced one does even if the phase failed. If
-// a failure aborts the switchover, runPhase clears the deadline.
+// runPhase asks the replication service to perform a phase, either ops.CatchUp
+// or ops.Switchover (the final sync), and waits up to timeout for its report.
+// It returns nil if the switchover can continue, which a forced one does even
+// if the phase failed. If a failure aborts the switchover, runPhase clears the
+// deadline.
 func (c *call) runPhase(phase ops.Op, activate command.Activate, timeout time.Duration, u urgency) error {
 	c.openView()
 	d, _ := c.v.Database(activate.Database)
-	if d.Activation != activate.Activation { // stale and will be rejected; don't lock users out of the new active copy
+	// Every activation gets a new number. If another one has happened since
+	// ours was planned, the state machine will reject ours, so don't lock users
+	// out of the newly active copy.
+	if d.Activation != activate.Activation {
 		return nil
 	}
 
@@ -122,6 +132,7 @@ func (c *call) runPhase(phase ops.Op, activate command.Activate, timeout time.Du
 		return nil
 	}
 
+	// Abort by repeating the command with no Wait, which clears the deadline.
 	change.Wait, change.Reason = 0, failure
 	_, _ = c.Proposer.Propose(context.WithoutCancel(c.ctx), command.KindDatabase, change) // if this fails, the deadline simply expires
 	problem := api.Conflictf("users of %s remain on copy %s because %s; to switch over without the unreplicated changes, add --force",
@@ -130,9 +141,11 @@ func (c *call) runPhase(phase ops.Op, activate command.Activate, timeout time.Du
 	return problem
 }
 
-// isWorking reports whether the replication service's last report is recent and
-// healthy enough that we can expect it to sync the latest changes.
-func isWorking(r *tables.Replication, now mail.Time) bool {
+// isReplicationWorking reports whether the replication service's last report,
+// r, is recent and healthy enough that we can expect it to sync the latest
+// changes. It can't if the copy is unseeded, meaning that the initial sync
+// hasn't finished.
+func isReplicationWorking(r *tables.Replication, now mail.Time) bool {
 	allFailed := len(r.Failed) > 0 && r.Failed[0].Mailbox == api.AllMailboxes
 	return now.Sub(r.Reported) < forcedTimeout && !r.Unseeded && !allFailed
 }
@@ -152,10 +165,13 @@ func (c *call) awaitReport(phase ops.Op, activate command.Activate, timeout time
 		c.openView()
 		d, _ := c.v.Database(activate.Database)
 		isSourceHealthy := isKnownHealthy(c.v, d, activate.From)
-		isBarred := u.isUnattended && c.isBarred(d, activate)
+		isIneligible := u.isUnattended && c.isTargetIneligible(d, activate)
 		c.closeView()
 
 		r := d.ReplicationOf(activate.Copy)
+		// A phase is identified by its deadline. The phase is over once the
+		// deadline in the service's report equals the one we requested. If the
+		// requested deadline is zero, someone else has cleared it.
 		requested, reported := d.Switchover, r.Switchover
 		if phase == ops.CatchUp {
 			requested, reported = d.CatchUp, r.CatchUp
@@ -166,7 +182,7 @@ func (c *call) awaitReport(phase ops.Op, activate command.Activate, timeout time
 			return "", ""
 		case requested == 0:
 			return "another switchover of this database interrupted this one", ""
-		case isBarred:
+		case isIneligible:
 			return "the other copy is no longer eligible for activation", ""
 		case reported == requested && r.Failures == 0:
 			return "", ""
@@ -182,9 +198,10 @@ func (c *call) awaitReport(phase ops.Op, activate command.Activate, timeout time
 	}
 }
 
-// isBarred reports whether the switchover's target copy has been removed or
-// suspended, or its server has started shutting down.
-func (c *call) isBarred(d tables.Database, activate command.Activate) bool {
+// isTargetIneligible reports whether the switchover's target copy has been
+// removed, its automatic activation has been suspended, or its server has
+// started shutting down.
+func (c *call) isTargetIneligible(d tables.Database, activate command.Activate) bool {
 	target := d.Copy(activate.Copy)
 	return target == nil || failover.IsSuspended(c.v.Tables, d, *target) || c.v.ServerOf(d.Name, target.Name).Reboot.IsDown()
 }

@@ -25,6 +25,8 @@ func searchTracking(c *call) (found api.Tracked, err error) {
 		return found, err
 	}
 	found, err = c.Tracking(c.ctx, q)
+	// Tell the client if its free-text search couldn't cover subjects because
+	// they aren't recorded.
 	found.NoSubjects = q.Words != "" && !c.v.Params().TrackingSubjects
 	if found.Items == nil {
 		found.Items = []api.Message{} // encode as [] rather than null
@@ -41,6 +43,7 @@ func parseTracking(c *call) (f api.Filter, err error) {
 	if f, err = api.ParseFilter(c.query); err != nil {
 		return f, err
 	}
+	// "before" is the pagination cursor, a queue ID from the previous page's response.
 	if text := c.query.Get("before"); text != "" {
 		if f.Before, err = mail.ParseID(text); err != nil {
 			return f, api.BadRequestf("before: %v", err)
@@ -61,6 +64,7 @@ func parseTracking(c *call) (f api.Filter, err error) {
 	// Convert relative times to absolute ones, so that every member and every
 	// page of results uses the same time range.
 	f.Newer, f.Older = api.MomentAt(f.Newer.Resolve(c.now)), api.MomentAt(f.Older.Resolve(c.now))
+	// Build a selection only to validate the filter.
 	_, err = view.NewTrackingSelection(c.v, f)
 	return f, err
 }
@@ -69,6 +73,8 @@ func parseTracking(c *call) (f api.Filter, err error) {
 // query's Message-ID and the first element of ids, if any. It saves the names
 // of unreachable members in c for the response.
 func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) {
+	// Records asks for the records exactly as stored. A normal search would
+	// hide resubmissions whose original also matches.
 	q := api.Filter{MessageID: c.query.Get("message_id"), Records: true, Limit: math.MaxInt}
 	if len(ids) > 0 {
 		q.IDs = ids[:1]

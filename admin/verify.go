@@ -16,9 +16,10 @@ import (
 
 // This file implements "mailraft database verify", a read-only check that
 // delivered mail actually arrived, for example after a failover. It compares
-// the deliveries recorded in the Safety Net with the contents of each mailbox
-// in a database copy. Messages are matched by queue ID, which is stamped into
-// the header on delivery.
+// the deliveries recorded in the Safety Net, where recently delivered mail is
+// kept, with the contents of each mailbox on one copy of a mailbox database.
+// Messages are matched by queue ID, which is stamped into the header on
+// delivery.
 
 // InventoryFunc lists the messages in a mailbox on copy c, mapping each queue
 // ID to a folder that contains the message. The result includes at least the
@@ -96,6 +97,8 @@ func planVerification(c *call) (job verification, err error) {
 
 	job = verification{copy: *found, deliveries: map[string]map[mail.ID]mail.Time{}}
 	recipient := directory.AddressKey(c.query.Get("recipient"))
+	// Each x is one delivery, identified by a message ID and an index into that
+	// message's recipients. The zero end time means no upper bound.
 	for x := range c.v.SafetyNet(d.Name, filter.Start.Resolve(c.now), 0) {
 		m, _ := c.v.Message(x.ID)
 		rc := &m.Recipients[x.Recipient]

@@ -28,7 +28,10 @@ type asyncLog struct {
 	mayVote  voteCheck   // nil allows all votes
 	voteTerm uint64      // term of the vote being stored; only used on Raft's main goroutine
 
-	writeTime atomic.Int64 // time.Duration of the last synchronous write
+	// lastWriteTime is the time.Duration of the last synchronous write. A
+	// follower uses it to avoid blaming the leader when its own disk is slow
+	// too.
+	lastWriteTime atomic.Int64
 
 	mu      sync.Mutex
 	changed sync.Cond   // signaled when queue, err or stopped changes
@@ -129,7 +132,7 @@ func (a *asyncLog) StoreLogs(logs []*raft.Log) error {
 		}
 		began := time.Now()
 		err := a.LogStore.StoreLogs(logs)
-		a.writeTime.Store(int64(time.Since(began)))
+		a.lastWriteTime.Store(int64(time.Since(began)))
 		return err
 	}
 
@@ -229,7 +232,7 @@ func (m durableMachine) ApplyBatch(logs []*raft.Log) []any {
 	if err := m.log.waitFor(logs[len(logs)-1].Index); err != nil {
 		results := make([]any, len(logs))
 		for i := range results {
-			results[i] = err // readOutcome reports this as an unknown outcome
+			results[i] = err // the proposer is told that the entry may or may not be committed
 		}
 		return results
 	}

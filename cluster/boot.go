@@ -12,11 +12,12 @@ import (
 
 // Clock is a node's source of time. Tests can substitute their own.
 type Clock interface {
-	// Boot returns the boot time: the time elapsed since the host started.
-	// Unlike Go's monotonic clock, it keeps running while the host is
-	// suspended. Leases are measured in boot time so that they expire even if
-	// the process is paused or the host is asleep.
-	Boot() time.Duration
+	// SinceBoot returns the time elapsed since the host started, which this
+	// package calls the "boot time" after Linux's CLOCK_BOOTTIME. Unlike Go's
+	// monotonic clock, it keeps running while the host is suspended. Leases are
+	// measured in boot time so that they expire even if the process is paused
+	// or the host is asleep.
+	SinceBoot() time.Duration
 	// Wall returns the wall-clock time, which may be wrong.
 	Wall() mail.Time
 }
@@ -24,8 +25,8 @@ type Clock interface {
 // systemClock implements Clock using the host's clocks.
 type systemClock struct{}
 
-// Boot implements Clock.
-func (systemClock) Boot() time.Duration { return BootTime() }
+// SinceBoot implements Clock.
+func (systemClock) SinceBoot() time.Duration { return BootTime() }
 
 // Wall implements Clock.
 func (systemClock) Wall() mail.Time { return WallNow() }

@@ -13,8 +13,8 @@ type manualClock struct {
 	wall mail.Time
 }
 
-func (c *manualClock) Boot() time.Duration { return c.boot }
-func (c *manualClock) Wall() mail.Time     { return c.wall }
+func (c *manualClock) SinceBoot() time.Duration { return c.boot }
+func (c *manualClock) Wall() mail.Time          { return c.wall }
 
 // newTestTimekeeper returns a timekeeper for member 1. The replicated state's
 // time is base, and it has no record of a clock jump.
@@ -180,7 +180,7 @@ func TestSystemClock(t *testing.T) {
 	if c.Wall() == 0 {
 		t.Error("no wall clock")
 	}
-	if before, now, after := BootTime(), c.Boot(), BootTime(); now < before || now > after {
+	if before, now, after := BootTime(), c.SinceBoot(), BootTime(); now < before || now > after {
 		t.Errorf("boot time %v, between %v and %v", now, before, after)
 	}
 }

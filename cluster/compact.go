@@ -19,8 +19,9 @@ const (
 
 // limitLog periodically compacts the Raft log so that it can't fill the disk.
 // Raft only limits the number of entries, but their size depends on the mail.
-// When the log takes up too many bytes, we lower Raft's limit and take a
-// snapshot, which makes Raft delete the older entries.
+// When Config.EntriesToKeep reports that the log takes up too many bytes, we
+// lower Raft's limit and take a snapshot, which makes Raft delete the older
+// entries.
 func (n *Node) limitLog() {
 	for await.Sleep(n.ctx, logCheckInterval) {
 		if err := n.limitLogOnce(n.cfg.EntriesToKeep()); err != nil && n.ctx.Err() == nil {
@@ -40,15 +41,17 @@ func (n *Node) DeleteEntriesOlderThan(age time.Duration) error {
 // no older than age. Entries dated more than age in the future are treated as
 // old, so that a wrong clock can't prevent compaction forever.
 func countRecent(log raft.LogStore, last uint64, age time.Duration) uint64 {
+	// Binary search for the newest entry that's too old or has already been deleted.
 	return uint64(sort.Search(int(last), func(back int) bool {
 		var entry raft.Log
 		return log.GetLog(last-uint64(back), &entry) != nil || time.Since(entry.AppendedAt).Abs() > age
 	}))
 }
 
-// limitLogOnce sets the number of entries that Raft keeps after a snapshot. If
-// compact is true, it lowers the number to entries and takes a snapshot
-// immediately. Otherwise it restores the configured number.
+// limitLogOnce sets the number of entries that Raft keeps after a snapshot (its
+// TrailingLogs). If compact is true, it lowers that limit to entries, but not
+// below minTrailingLogs, and takes a snapshot immediately. Otherwise it ignores
+// entries and restores the configured limit.
 func (n *Node) limitLogOnce(entries uint64, compact bool) error {
 	n.compactMu.Lock()
 	defer n.compactMu.Unlock()

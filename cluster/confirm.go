@@ -35,8 +35,8 @@ type confirmation struct {
 	err  error
 }
 
-// confirm returns nil if this member was still the leader in l's term at some
-// point after the call started.
+// confirm returns nil if this member was still the leader at some point after
+// the call started. l identifies the term that it must have been leading.
 func (n *Node) confirm(ctx context.Context, l *leadership) error {
 	round, err := n.confirmations.join(l)
 	if err != nil {
@@ -57,8 +57,11 @@ func (c *confirmations) join(l *leadership) (*confirmation, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.next == nil || c.next.lead.term < l.term {
-		c.next = &confirmation{lead: l, done: make(chan struct{})} // waiters from an older term are woken by its context
+		// It's safe to drop an older term's round, since its waiters give up
+		// when that term's context is canceled.
+		c.next = &confirmation{lead: l, done: make(chan struct{})}
 	}
+	// The pending round belongs to a newer leadership, so l is over.
 	if c.next.lead != l {
 		return nil, errTermOver
 	}
@@ -95,7 +98,7 @@ func (n *Node) runConfirmations() {
 // requests sent after the call started. Raft's VerifyLeader isn't sufficient,
 // because it also counts responses to older requests.
 func (n *Node) confirmOnce(l *leadership) error {
-	since := n.Boot()
+	since := n.SinceBoot()
 	ctx, cancel := context.WithTimeout(l.ctx, 2*electionTimeout)
 	defer cancel()
 	if _, err := awaitFuture(ctx, n, n.raft.VerifyLeader); err != nil {
@@ -114,14 +117,16 @@ func (n *Node) confirmOnce(l *leadership) error {
 		}
 	}
 
-	// Our own vote counted toward the majority. If we had voted for another
-	// leader, our term would be higher.
+	// We counted ourselves toward the majority, which is only valid if we
+	// haven't voted for another leader since. Doing so would have raised our
+	// term.
 	if n.raft.State() != raft.Leader || n.raft.CurrentTerm() != l.term {
 		return errTermOver
 	}
 
-	// Members can only get leases while confirmations are succeeding, so that's
-	// also the only time we may declare them down for not having one.
-	l.leases.recordConfirmation(n.Boot(), n.cfg.Span())
+	// We can only grant leases while confirmations are succeeding. Record this
+	// one, so that members aren't declared down for lacking a lease at a time
+	// when we couldn't grant any.
+	l.leases.recordConfirmation(n.SinceBoot(), n.cfg.TakeoverSpan())
 	return nil
 }

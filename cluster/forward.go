@@ -17,8 +17,9 @@ import (
 // forwardTimeout is the longest the leader will spend on a forwarded proposal.
 const forwardTimeout = 30 * time.Second
 
-// A forwarded proposal is the sender's timeout in milliseconds, as a big-endian
-// uint32, followed by the entry.
+// timeoutSize is the length of a forwarded proposal's header, in bytes. The
+// header is the sender's timeout in milliseconds, as a big-endian uint32, and
+// is followed by the entry.
 const timeoutSize = 4
 
 // A response is one of these status bytes, followed by the result or an error message.
@@ -39,6 +40,9 @@ func encodeProposal(ctx context.Context, entry []byte) []byte {
 	return append(body, entry...)
 }
 
+// parseProposalResponse returns the state machine's result from a response, or
+// the error that corresponds to its status. The error wraps errUnknown if the
+// entry may have been committed.
 func parseProposalResponse(b []byte) ([]byte, error) {
 	if len(b) == 0 {
 		return nil, fmt.Errorf("empty response: %w", errUnknown)
@@ -82,5 +86,6 @@ func (n *Node) HandlePropose(ctx context.Context, peer pki.Identity, body []byte
 	case errors.Is(err, errUnknown):
 		return append([]byte{statusUnknown}, err.Error()...), nil
 	}
+	// Any other error means that the entry will never be committed.
 	return append([]byte{statusNotLeader}, err.Error()...), nil
 }

@@ -7,10 +7,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// allFutures is the capacity of the Node.futures semaphore, which works like a
+// WaitGroup with a timeout.
+//
 // Raft's futures have no timeout, and some never complete once Raft has shut
 // down. We therefore wait for each one in its own goroutine, which holds one
-// unit of the Node.futures semaphore. Shutdown acquires allFutures units to let
-// pending calls finish before it stops Raft.
+// unit of the semaphore. Shutdown acquires the whole capacity to let pending
+// calls finish before it stops Raft.
 const allFutures = math.MaxInt64
 
 // beginFuture acquires a unit of n.futures for a new call into Raft, which the

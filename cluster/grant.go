@@ -36,28 +36,34 @@ func (n *Node) HandleLease(ctx context.Context, peer pki.Identity, body []byte) 
 	return cbor.Marshal(n.grantLease(ctx, req))
 }
 
-// grantLease grants or denies a lease. The order of the steps matters:
+// grantLease grants or denies a lease. A grant includes our applied log index,
+// and the member can't use the lease until it has applied that index too. This
+// ensures that it knows which messages it still owns. The order of the steps
+// matters:
 //
-//  1. Read the applied index, which the member must reach to use the lease.
+//  1. Read the applied index.
 //  2. Confirm with a majority that we're still the leader.
 //  3. Record the lease, under the same lock that BlockLeases takes.
 //
-// If we confirmed first, a new leader could reassign the member's messages
-// between the first two steps, and the lease would be unsafe.
+// If steps 1 and 2 were swapped, a new leader could reassign the member's
+// messages between them, and the lease would be unsafe.
 func (n *Node) grantLease(ctx context.Context, req Heartbeat) leaseResponse {
 	l := n.awaitReady(ctx)
 	if l == nil {
 		return leaseResponse{Reason: "not the leader"}
 	}
 
-	span := n.cfg.Span()
+	span := n.cfg.TakeoverSpan()
 	index, _ := n.cfg.Machine.Applied()
+	// A member that has the content of all messages up to an index (Complete)
+	// also has that of the undelivered ones (Active).
 	req.Active = max(req.Active, req.Complete)
-	// Calling BlockLeases for this member before step 3 invalidates the ticket.
-	ticket := l.leases.recordHeartbeat(req, index, n.Boot(), span)
+	// The ticket lets us detect whether BlockLeases is called for this member
+	// between now and step 3, in which case the lease is denied.
+	ticket := l.leases.recordHeartbeat(req, index, n.SinceBoot(), span)
 	l.time.addReading(req.Member, reading{wall: req.Wall, jumped: req.Jumped}, n.Voters())
 
-	if index < l.index { // l.index is the entry that opened our term
+	if index < l.openingIndex { // we applied that entry when our term began
 		return leaseResponse{Reason: "the leader's state has rolled back"} // can't happen, but a lease would be unsafe
 	}
 	if reason := l.leases.denialReason(req.Member, ticket); reason != "" {
@@ -70,16 +76,16 @@ func (n *Node) grantLease(ctx context.Context, req Heartbeat) leaseResponse {
 		return leaseResponse{Reason: "not a member of this cluster"}
 	}
 
-	// Read the index again, since the member may still have been down the first
-	// time. It has to cover every entry that reassigned the member's messages
-	// while it was down.
+	// Read the index again, since the member may have been marked up only after
+	// the first read. The index has to cover every entry that reassigned the
+	// member's messages while it was down.
 	index, _ = n.cfg.Machine.Applied()
 	if err := n.confirm(ctx, l); err != nil {
 		return leaseResponse{Reason: err.Error()}
 	}
 
 	length := leaseDuration(span)
-	if reason := l.leases.addLease(req.Member, ticket, n.Boot(), length); reason != "" {
+	if reason := l.leases.addLease(req.Member, ticket, n.SinceBoot(), length); reason != "" {
 		return leaseResponse{Reason: reason}
 	}
 	return leaseResponse{Index: index, Length: length}
@@ -90,8 +96,8 @@ func (n *Node) grantLease(ctx context.Context, req Heartbeat) leaseResponse {
 // nil if this member isn't the leader. Call BlockLeases before declaring a
 // member down.
 //
-// Overdue must be called frequently. When a member comes back up, its span is
-// measured from the last call that saw it down.
+// Overdue must be called frequently. When a member comes back up, its time
+// without a lease is counted from the last call that saw it down.
 func (n *Node) Overdue(span time.Duration) []mail.MemberID {
 	l := n.readyLeadership()
 	if l == nil {
@@ -105,10 +111,13 @@ func (n *Node) Overdue(span time.Duration) []mail.MemberID {
 			up = append(up, id)
 		}
 	}
+	// If most voters aren't reaching us, we're probably the one at fault. Wait
+	// long enough for them to replace us, which they start doing after
+	// leaderGracePeriod.
 	if !n.heardFromMajority(span / 2) {
-		span = max(span, 3*leaderGracePeriod) // we're probably at fault, so give the majority time to replace us
+		span = max(span, 3*leaderGracePeriod)
 	}
-	return l.leases.overdue(up, down, n.Boot(), span)
+	return l.leases.overdue(up, down, n.SinceBoot(), span)
 }
 
 // heardFromMajority reports whether a majority of the voters have requested a
@@ -116,7 +125,7 @@ func (n *Node) Overdue(span time.Duration) []mail.MemberID {
 func (n *Node) heardFromMajority(within time.Duration) bool {
 	voters, heard := n.Voters(), 0
 	for _, beat := range n.Heartbeats() {
-		if slices.Contains(voters, beat.Member) && n.Boot()-beat.At <= within {
+		if slices.Contains(voters, beat.Member) && n.SinceBoot()-beat.At <= within {
 			heard++
 		}
 	}
@@ -132,7 +141,7 @@ func (n *Node) heardFromMajority(within time.Duration) bool {
 // propose the entry with ProposeTerm, and only then call AllowLeases.
 func (n *Node) BlockLeases(id mail.MemberID) (expired bool) {
 	l := n.readyLeadership()
-	return l != nil && l.leases.setBlocked(id, true, n.Boot())
+	return l != nil && l.leases.setBlocked(id, true, n.SinceBoot())
 }
 
 // AllowLeases undoes BlockLeases. Call it once the entry that reassigns the
@@ -140,7 +149,7 @@ func (n *Node) BlockLeases(id mail.MemberID) (expired bool) {
 // the outcome is unknown.
 func (n *Node) AllowLeases(id mail.MemberID) {
 	if l := n.readyLeadership(); l != nil {
-		l.leases.setBlocked(id, false, n.Boot())
+		l.leases.setBlocked(id, false, n.SinceBoot())
 	}
 }
 

@@ -47,8 +47,8 @@ func TestNoLeaseBeforeTheTermIsOpen(t *testing.T) {
 		next := w.leader(old)
 		l := next.node.readyLeadership()
 		applied, _ := next.machine.Applied()
-		if a := w.requestLease(next.node, next.i, applied); a.Length != leaseDuration(w.span) || a.Index < l.index {
-			t.Errorf("granted %v, but the term of the leader was opened at %d", a, l.index)
+		if a := w.requestLease(next.node, next.i, applied); a.Length != leaseDuration(w.span) || a.Index < l.openingIndex {
+			t.Errorf("granted %v, but the term of the leader was opened at %d", a, l.openingIndex)
 		}
 	})
 }
@@ -75,7 +75,7 @@ func TestLeaseIsNotValidBeforeItsIndexIsApplied(t *testing.T) {
 		if got := h.node.Lease().Until(); got != until {
 			t.Errorf("the lease was extended from %v to %v before its index was applied", until, got)
 		}
-		time.Sleep(until - h.clock.Boot() + time.Second)
+		time.Sleep(until - h.clock.SinceBoot() + time.Second)
 		if h.node.Lease().Valid() {
 			t.Error("the lease is valid after its end")
 		}

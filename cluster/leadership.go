@@ -14,17 +14,19 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file tracks the current leader and handles leadership transfers.
+// This file tracks the current leader and handles leadership transfers. Two
+// types hold the state:
+//
+//   - An epoch exists on every member, and says who that member thinks the
+//     leader is.
+//   - A leadership exists only on the leader, and holds the cluster time and
+//     the delivery leases for its term.
 //
 // The winner of an election may not have applied all of its predecessors'
 // entries yet. It therefore "opens" its term by proposing an entry, and doesn't
 // act as leader until it has applied that entry. A leader that's about to stop
 // transfers leadership first, so that mail isn't delayed by an election
 // timeout.
-//
-// Every member has an epoch, which identifies the leader it currently knows.
-// The leader also has a leadership, which holds the cluster time and the
-// delivery leases for its term.
 
 // noMember is the zero ID, which is never assigned to a member.
 const noMember mail.MemberID = 0
@@ -38,7 +40,7 @@ type epoch struct {
 	ctx    context.Context // canceled when the leader changes
 	cancel context.CancelFunc
 
-	complains atomic.Bool // we consider the leader crashed or stalled; see monitorLeader
+	complains atomic.Bool // we consider the leader crashed or stalled, and want an election
 }
 
 func newEpoch(parent context.Context, leader mail.MemberID, addr string) *epoch {
@@ -49,13 +51,13 @@ func newEpoch(parent context.Context, leader mail.MemberID, addr string) *epoch 
 
 // leadership holds the state for a term in which this member is the leader.
 type leadership struct {
-	term   uint64
-	ctx    context.Context // canceled when leadership is lost
-	cancel context.CancelFunc
-	ready  chan struct{} // closed once the term's opening entry has been applied
-	index  uint64        // index of the opening entry; valid once ready is closed
-	time   *timekeeper
-	leases *termLeases
+	term         uint64
+	ctx          context.Context // canceled when leadership is lost
+	cancel       context.CancelFunc
+	ready        chan struct{} // closed once the term's opening entry has been applied
+	openingIndex uint64        // index of the opening entry; valid once ready is closed
+	time         *timekeeper
+	leases       *termLeases
 }
 
 // readyLeadership returns the current leadership, or nil if this member isn't
@@ -133,34 +135,37 @@ func (n *Node) updateLeader() {
 	n.mu.Unlock()
 }
 
+// beginTerm creates the leadership for a term that this member has just won,
+// and starts opening the term in the background.
 func (n *Node) beginTerm() {
 	_, now := n.cfg.Machine.Applied()
-	began := n.Boot()
+	began := n.SinceBoot()
 	l := &leadership{
 		term:   n.raft.CurrentTerm(),
 		ready:  make(chan struct{}),
-		time:   newTimekeeper(n.wall, n.cfg.FollowJumpAt, n.cfg.ID, now),
+		time:   newTimekeeper(n.wallClock, n.cfg.FollowJumpAt, n.cfg.ID, now),
 		leases: newTermLeases(began, n.memberIDs()),
 	}
-	// A new log has no time yet and we're its only voter, so our clock supplies
-	// the first timestamp. With an existing log we leave this to finishOpening,
-	// because only an up-to-date state can tell us whether the clock has
-	// jumped.
+	// A new log has no cluster time yet and we're its only voter, so our clock
+	// supplies the first timestamp. With an existing log, finishOpening adds
+	// our clock reading later, because only an up-to-date state can tell us
+	// whether the clock has jumped.
 	if now == 0 {
-		l.time.addReading(n.cfg.ID, n.wall.read(), n.Voters())
+		l.time.addReading(n.cfg.ID, n.wallClock.read(), n.Voters())
 	}
 	l.ctx, l.cancel = context.WithCancel(n.ctx)
 	n.lead.Store(l)
 	n.work.Go(func() { n.openTerm(l) })
 }
 
+// endTerm cancels the current leadership, if there is one.
 func (n *Node) endTerm() {
 	l := n.lead.Swap(nil)
 	if l == nil {
 		return
 	}
 	l.cancel()
-	n.setLeadership(nil)
+	n.publishLeadership(nil)
 }
 
 // openTerm proposes the term's opening entry, retrying until it's applied or
@@ -187,26 +192,28 @@ func (n *Node) finishOpening(l *leadership, index uint64) {
 		return
 	}
 	_, now := n.cfg.Machine.Applied()
+	// The entries we've just applied may have later timestamps than we knew of
+	// in beginTerm.
 	l.time.advanceTo(now)
-	l.time.addReading(n.cfg.ID, n.wall.read(), n.Voters())
+	l.time.addReading(n.cfg.ID, n.wallClock.read(), n.Voters())
 	// Now that the state is up to date, we know how long a lease from an
 	// earlier leader could last.
 	l.leases.maxEarlierLease = leaseDuration(n.cfg.LongestSpan())
-	l.index = index
+	l.openingIndex = index
 	close(l.ready)
 	if n.lead.Load() == l {
 		n.log.Info("became leader", "term", l.term, "index", index)
-		n.setLeadership(l)
+		n.publishLeadership(l)
 	}
 }
 
-// setLeadership publishes l, which may be nil, to the goroutines started by OnLeader.
-func (n *Node) setLeadership(l *leadership) {
+// publishLeadership passes l, which may be nil, to the goroutines started by OnLeader.
+func (n *Node) publishLeadership(l *leadership) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.lastLead = l
-	close(n.leadCh)
-	n.leadCh = make(chan struct{})
+	n.publishedLead = l
+	close(n.leadChanged)
+	n.leadChanged = make(chan struct{})
 }
 
 // OnLeader arranges for f to be called in the background each time this member
@@ -217,7 +224,7 @@ func (n *Node) OnLeader(f func(ctx context.Context, term uint64)) {
 	n.work.Go(func() {
 		for n.ctx.Err() == nil {
 			n.mu.Lock()
-			l, changed := n.lastLead, n.leadCh
+			l, changed := n.publishedLead, n.leadChanged
 			n.mu.Unlock()
 			if l != nil && l.ctx.Err() == nil {
 				f(l.ctx, l.term)
@@ -303,9 +310,10 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 // count as caught up, meaning that it can use a lease or take over as leader.
 const MaxLag = 1000
 
-// A successor must have sent a heartbeat within maxHeartbeatAge, and responded
-// to a Raft request sent within maxResponseAge. Raft sends several requests per
-// second, so this rules out a member that has only just stopped.
+// A successor must have sent a lease request (a Heartbeat) within
+// maxHeartbeatAge, and responded to a Raft request sent within maxResponseAge.
+// Raft sends several requests per second, so the second condition rules out a
+// member that has only just stopped.
 const (
 	maxHeartbeatAge = 4 * time.Second
 	maxResponseAge  = time.Second
@@ -334,27 +342,32 @@ func (n *Node) startTransferBackoff(member mail.MemberID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delay := min(max(2*n.transferBackoffs[member].delay, minTransferBackoff), maxTransferBackoff)
-	n.transferBackoffs[member] = transferBackoff{delay: delay, until: n.Boot() + delay}
+	n.transferBackoffs[member] = transferBackoff{delay: delay, until: n.SinceBoot() + delay}
 }
 
 // inTransferBackoff reports whether it's too soon to choose the member as successor.
 func (n *Node) inTransferBackoff(id mail.MemberID) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.Boot() < n.transferBackoffs[id].until
+	return n.SinceBoot() < n.transferBackoffs[id].until
 }
 
 // selectSuccessor returns a voter that is ready to become leader immediately,
 // or ErrNoSuccessor if there is none. If to is AnySuccessor, it picks the voter
 // with the least lag among those not in backoff. Otherwise it considers only
 // that member.
+//
+// A voter is ready if it's responsive, keeping up with the log, and not marked
+// down. We also skip one that should only lead as a last resort
+// (Config.Yields), such as a drained member, or that is withholding its vote
+// (Config.Abstains).
 func (n *Node) selectSuccessor(to mail.MemberID) (best raft.Server, err error) {
 	l := n.readyLeadership()
 	if l == nil {
 		return best, ErrNotLeader
 	}
 
-	now, beats := n.Boot(), n.Heartbeats()
+	now, beats := n.SinceBoot(), n.Heartbeats()
 	leastLag := uint64(MaxLag + 1)
 	for _, s := range n.Configuration().Servers {
 		id := memberOf(s.ID)
@@ -393,7 +406,7 @@ func (n *Node) Silent() (ids []mail.MemberID) {
 	if l == nil {
 		return nil
 	}
-	since := n.Boot() - maxResponseAge
+	since := n.SinceBoot() - maxResponseAge
 	for _, s := range n.Configuration().Servers {
 		id := memberOf(s.ID)
 		if id != n.cfg.ID && !n.transport.hasResponded(s.ID, l.term, since) {
@@ -427,8 +440,10 @@ func (t *transferGuard) recordProposal(n *Node, rejected bool) {
 		t.last = 0
 		return
 	}
-	now := n.Boot()
-	// A gap longer than several Propose retries starts a new run of rejections.
+	now := n.SinceBoot()
+	// Propose retries at least every 1.5*maxRetryDelay. After a much longer
+	// gap, this rejection may be from a different transfer, so start counting
+	// again.
 	if t.last == 0 || now-t.last > 4*maxRetryDelay {
 		t.first = now
 	}

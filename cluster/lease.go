@@ -20,8 +20,8 @@ import (
 // implements the member's side, which renews the lease every few seconds and
 // tells the delivery code whether it's valid. The leader's side is in grant.go.
 //
-// Leases are measured in boot time (see Clock), so a wrong wall clock can't
-// extend one.
+// Leases are measured in boot time (the time since the host started), so a
+// wrong wall clock can't extend one.
 
 // MaxLease is the maximum duration of a lease. A new leader doesn't know which
 // leases its predecessor granted, so it relies on this bound.
@@ -71,15 +71,15 @@ func newLease(clock Clock, applied func() uint64) *Lease {
 // the receiving server accepts the message.
 func (l *Lease) Valid() bool { return l.Remaining() > 0 }
 
-// Run returns a number identifying the current unbroken run of valid leases, or
-// 0 if the lease isn't valid. A delivery must finish in the run in which it
-// started, because another member may have taken over the message during a
-// lapse.
+// Run returns an ID for the current run, meaning the period during which the
+// lease has been valid without interruption. It returns 0 if the lease isn't
+// valid. A delivery must finish in the run in which it started, because another
+// member may have taken over the message during a lapse.
 func (l *Lease) Run() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.activateGrants()
-	if l.until <= l.clock.Boot() {
+	if l.until <= l.clock.SinceBoot() {
 		return 0
 	}
 	return l.run
@@ -87,7 +87,7 @@ func (l *Lease) Run() uint64 {
 
 // Remaining returns the time until the lease expires. It is zero or negative if
 // the lease isn't valid.
-func (l *Lease) Remaining() time.Duration { return l.Until() - l.clock.Boot() }
+func (l *Lease) Remaining() time.Duration { return l.Until() - l.clock.SinceBoot() }
 
 // Until returns the boot time at which the lease expires, or 0 if no grant has
 // taken effect yet.
@@ -98,8 +98,9 @@ func (l *Lease) Until() time.Duration {
 	return l.until
 }
 
-// addGrant adds a grant for a request that was sent at boot time sent. The
-// leader starts counting length later than we do, so the lease always expires
+// addGrant adds a grant that lasts for length from the boot time sent, when we
+// sent the request. It takes effect once index has been applied. The leader
+// only starts counting when it grants the lease, so the lease always expires
 // here first.
 func (l *Lease) addGrant(index uint64, sent, length time.Duration) {
 	l.mu.Lock()
@@ -118,7 +119,7 @@ func (l *Lease) activateGrants() {
 	if len(l.waiting) == 0 {
 		return
 	}
-	applied, now := l.applied(), l.clock.Boot()
+	applied, now := l.applied(), l.clock.SinceBoot()
 	l.waiting = slices.DeleteFunc(l.waiting, func(g grant) bool {
 		if g.index <= applied {
 			if l.until <= now && g.until > now {
@@ -133,15 +134,17 @@ func (l *Lease) activateGrants() {
 // Heartbeat is a member's request for a lease, which also reports its progress.
 // It's unrelated to Raft's heartbeats. CBOR field numbers must never be reused.
 type Heartbeat struct {
-	Member   mail.MemberID `cbor:"1,keyasint"`
-	Applied  uint64        `cbor:"2,keyasint"`           // last log index the member has applied
-	Complete uint64        `cbor:"3,keyasint"`           // log index up to which it has all the content it should store
-	Commit   uint64        `cbor:"4,keyasint"`           // highest commit index it knows of
-	Wall     mail.Time     `cbor:"5,keyasint"`           // its wall-clock time
-	Starts   uint64        `cbor:"6,keyasint"`           // number of startups with this data directory
-	Active   uint64        `cbor:"7,keyasint,omitempty"` // like Complete, but for undelivered messages only
-	Format   uint64        `cbor:"8,keyasint,omitempty"` // newest log entry format it supports
-	Jumped   bool          `cbor:"9,keyasint,omitempty"` // Wall has jumped forward; see jumpDetector
+	Member  mail.MemberID `cbor:"1,keyasint"`
+	Applied uint64        `cbor:"2,keyasint"` // last log index the member has applied
+	// Complete is the log index up to which the member has the content of every
+	// message that it should store.
+	Complete uint64    `cbor:"3,keyasint"`
+	Commit   uint64    `cbor:"4,keyasint"`           // highest commit index it knows of
+	Wall     mail.Time `cbor:"5,keyasint"`           // its wall-clock time
+	Starts   uint64    `cbor:"6,keyasint"`           // number of startups with this data directory
+	Active   uint64    `cbor:"7,keyasint,omitempty"` // like Complete, but for undelivered messages only
+	Format   uint64    `cbor:"8,keyasint,omitempty"` // newest log entry format it supports
+	Jumped   bool      `cbor:"9,keyasint,omitempty"` // it saw Wall jump far ahead
 
 	// The remaining fields are filled in by the leader. Times are in the
 	// leader's boot time.
@@ -154,6 +157,7 @@ type Heartbeat struct {
 // leaseResponse is the leader's response to a Heartbeat. It contains either a
 // grant or the reason for denying one.
 type leaseResponse struct {
+	// Index is the log index that the member must apply before using the lease.
 	Index  uint64        `cbor:"1,keyasint,omitempty"`
 	Length time.Duration `cbor:"2,keyasint,omitempty"` // in nanoseconds; 0 if denied
 	Reason string        `cbor:"3,keyasint,omitempty"`
@@ -172,7 +176,7 @@ const (
 // leader changes.
 func (n *Node) renewLeaseLoop() {
 	for n.ctx.Err() == nil {
-		length := leaseDuration(n.cfg.Span())
+		length := leaseDuration(n.cfg.TakeoverSpan())
 		e := n.epoch.Load()
 		delay := clamp(length/4, minRenewInterval, maxRenewInterval)
 		if err := n.requestLease(e, clamp(length/2, minRenewTimeout, maxRenewTimeout)); err != nil {
@@ -194,10 +198,10 @@ func (n *Node) requestLease(e *epoch, timeout time.Duration) error {
 
 	ctx, cancel := context.WithTimeout(e.ctx, timeout)
 	defer cancel()
-	sent := n.Boot()
+	sent := n.SinceBoot()
 	applied, _ := n.cfg.Machine.Applied()
 	all, active := n.cfg.Complete()
-	clock := n.wall.read()
+	clock := n.wallClock.read()
 	resp, err := n.sendLeaseRequest(ctx, e, Heartbeat{
 		Member:   n.cfg.ID,
 		Applied:  applied,

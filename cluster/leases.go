@@ -7,11 +7,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file tracks the delivery leases that the leader has granted. The leader
-// uses these records to decide two things: whether a member has gone without a
-// lease for so long (the takeover span) that its messages should be reassigned,
-// and whether it has definitely stopped delivering, so that reassigning them
-// won't cause duplicates.
+// This file tracks the leases that the leader has granted. A lease lets a
+// member deliver mail for a few seconds, and the member requests each one by
+// sending a Heartbeat. The leader uses these records to decide two things:
+//
+//   - Whether a member has gone without a lease for so long that its messages
+//     should be reassigned. This limit is the takeover span, passed as span.
+//   - Whether the member has definitely stopped delivering, so that reassigning
+//     its messages won't cause duplicates.
 
 // withMargin returns how long the leader must wait to be sure that a lease has
 // expired, allowing for clock rates that differ by up to 10%.
@@ -22,35 +25,36 @@ func withMargin(lease time.Duration) time.Duration { return lease + lease/10 }
 type Heartbeats map[mail.MemberID]Heartbeat
 
 // termLeases tracks the leases granted during one leader term. It never reads a
-// clock. Callers pass the leader's boot time (see Clock) as now, and all
+// clock. Callers pass the time since the leader's host started as now, and all
 // recorded times use that scale.
 type termLeases struct {
 	began time.Duration // start of the term
 	// maxEarlierLease is how long after began a lease from an earlier leader
-	// could still be valid. It's set before the term opens.
+	// could still be valid. It's set before the leadership becomes ready, so it
+	// needs no lock.
 	maxEarlierLease time.Duration
 
 	mu             sync.Mutex
 	lastConfirmed  time.Duration // when a majority last confirmed our leadership
-	confirmedSince time.Duration // start of the current run of regular confirmations
+	confirmedSince time.Duration // since when confirmations have succeeded without a long gap
 	members        map[mail.MemberID]*memberLeases
 }
 
 // memberLeases holds one member's latest heartbeat and lease state.
 type memberLeases struct {
-	heartbeat  Heartbeat
-	heard      bool          // heartbeat is valid
-	since      time.Duration // when the member was first seen in this term, or last seen down
-	grantedAt  time.Duration // time of the last grant; 0 if none
-	until      time.Duration // when every lease granted in this term will have expired
-	blocked    bool          // see Node.BlockLeases
-	blockCount int           // number of times blocked; see recordHeartbeat
+	heartbeat   Heartbeat
+	heard       bool          // the member has sent a heartbeat in this term
+	spanResetAt time.Duration // when the member was first seen in this term, or last seen down
+	grantedAt   time.Duration // time of the last grant; 0 if none
+	expiresAt   time.Duration // when every lease granted in this term will have expired
+	blocked     bool          // new leases are withheld so that its messages can be reassigned
+	blockCount  int           // number of times blocked in this term
 
-	// Stall detection.
-	advancedAt  time.Duration // when the member last made progress or was caught up
-	leaderIndex uint64        // leader's applied index at the previous heartbeat
-	target      uint64        // index the member must reach within a span of targetSetAt
-	targetSetAt time.Duration
+	// Stall detection; see recordHeartbeat.
+	advancedAt      time.Duration // when the member last made progress or was caught up
+	prevLeaderIndex uint64        // leader's applied index at the previous heartbeat
+	target          uint64        // index that the member must reach within a takeover span of targetSetAt
+	targetSetAt     time.Duration
 }
 
 func newTermLeases(began time.Duration, members []mail.MemberID) *termLeases {
@@ -70,7 +74,7 @@ func newTermLeases(began time.Duration, members []mail.MemberID) *termLeases {
 func (t *termLeases) member(id mail.MemberID, now time.Duration) *memberLeases {
 	m := t.members[id]
 	if m == nil {
-		m = &memberLeases{since: now}
+		m = &memberLeases{spanResetAt: now}
 		t.members[id] = m
 	}
 	return m
@@ -79,27 +83,32 @@ func (t *termLeases) member(id mail.MemberID, now time.Duration) *memberLeases {
 // recordHeartbeat records a heartbeat that arrived at now, when the leader's
 // applied index was index.
 //
-// It returns a ticket to pass to addLease. The ticket is the number of times
-// the member has been blocked, so any block during the request invalidates it.
-// This holds even if the block has since been lifted, because the member's
-// messages may have been taken over.
+// It returns a ticket to pass to addLease. The ticket is the member's
+// blockCount, so it no longer matches if the member is blocked while the
+// request is being handled. The lease is then denied even if the block has been
+// lifted, because the member's messages may have been taken over.
 //
-// It also determines whether the member is stalled. That's the case if the
-// member is behind (relative to the leader's index at the previous heartbeat)
-// and has made no progress for a whole lease duration, or if it takes longer
-// than span to reach an index that the leader had applied. A stalled member
-// couldn't use a lease, so its messages should be taken over.
+// It also determines whether the member is stalled. A stalled member is too far
+// behind in the log to use a lease, so its messages should be taken over. There
+// are two ways to stall:
+//
+//   - Stuck: the member has entries to apply, but has applied none for a whole
+//     lease duration.
+//   - Too slow: the member is making progress, but takes longer than span to
+//     reach an index that the leader had applied.
 func (t *termLeases) recordHeartbeat(beat Heartbeat, index uint64, now, span time.Duration) (ticket int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.member(beat.Member, now)
-	if !m.heard || beat.Applied > m.heartbeat.Applied || beat.Applied >= m.leaderIndex {
+	// A member counts as caught up if it has reached the index that the leader
+	// had at its previous heartbeat.
+	if !m.heard || beat.Applied > m.heartbeat.Applied || beat.Applied >= m.prevLeaderIndex {
 		m.advancedAt = now
 	}
 	if !m.heard || beat.Applied >= m.target {
 		m.target, m.targetSetAt = index, now
 	}
-	m.leaderIndex = index
+	m.prevLeaderIndex = index
 	beat.At = now
 	beat.Lag = index - min(index, beat.Applied)
 	beat.Stalled = now-m.advancedAt >= leaseDuration(span) || now-m.targetSetAt >= span
@@ -135,7 +144,8 @@ func (t *termLeases) addLease(id mail.MemberID, ticket int, now, length time.Dur
 		return reason
 	}
 	m.grantedAt = now
-	m.until = max(m.until, now+withMargin(length)) // the member started counting earlier
+	// The member counts from when it sent the request, so its lease expires first.
+	m.expiresAt = max(m.expiresAt, now+withMargin(length))
 	return ""
 }
 
@@ -152,17 +162,22 @@ func (t *termLeases) recordConfirmation(now, span time.Duration) {
 	t.lastConfirmed = now
 }
 
-// overdue returns the members in up that aren't blocked, haven't been granted a
-// lease for span, and have no unexpired leases. The span is measured from the
-// member's last grant, the start of the term, the end of the leader's last
-// interruption, or the time the member came up, whichever is latest. To track
-// the last of these, overdue also records that the members in down are still
-// down.
+// overdue returns the members that should be declared down. up and down list
+// the members by their current status in the replicated state.
+//
+// A member in up is overdue if it isn't blocked, hasn't been granted a lease
+// for span, and has no unexpired leases. The span is measured from the latest
+// of:
+//
+//   - the member's last grant
+//   - the start of the term
+//   - the end of the last period in which the leader couldn't grant leases
+//   - the last call that listed the member in down
 func (t *termLeases) overdue(up, down []mail.MemberID, now, span time.Duration) []mail.MemberID {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, id := range down {
-		t.member(id, now).since = now
+		t.member(id, now).spanResetAt = now
 	}
 	if now-t.lastConfirmed > leaseDuration(span) {
 		return nil // we haven't been able to grant leases ourselves
@@ -170,7 +185,7 @@ func (t *termLeases) overdue(up, down []mail.MemberID, now, span time.Duration) 
 	var ids []mail.MemberID
 	for _, id := range up {
 		m := t.member(id, now)
-		since := max(m.grantedAt, t.began, t.confirmedSince, m.since)
+		since := max(m.grantedAt, t.began, t.confirmedSince, m.spanResetAt)
 		if !m.blocked && now-since >= span && t.allExpired(m, now) {
 			ids = append(ids, id)
 		}
@@ -182,7 +197,7 @@ func (t *termLeases) overdue(up, down []mail.MemberID, now, span time.Duration) 
 // any from earlier leaders. Those were requested before this term began and
 // last no longer than maxEarlierLease. The caller must hold t.mu.
 func (t *termLeases) allExpired(m *memberLeases, now time.Duration) bool {
-	return now >= m.until && now >= t.began+withMargin(t.maxEarlierLease)
+	return now >= m.expiresAt && now >= t.began+withMargin(t.maxEarlierLease)
 }
 
 // setBlocked blocks or unblocks new leases for a member, and reports whether

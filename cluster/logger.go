@@ -67,6 +67,7 @@ func (l *raftLogger) logLimited(level hclog.Level, msg string, args []any) {
 	}
 
 	key := msg
+	// args holds key-value pairs, and Raft puts the peer first if there is one.
 	if len(args) >= 2 && (args[0] == "peer" || args[0] == "server-id") {
 		key += fmt.Sprint(args[1])
 	}

@@ -62,29 +62,29 @@ func memberOf(id raft.ServerID) mail.MemberID {
 // AddNonvoter adds a member that receives the log but doesn't vote. It must be
 // called on the leader.
 //
-// If prev is nonzero, the change is made only if prev is the log index of the
-// current configuration. After any error other than ErrNotLeader, the change
-// may still take effect.
-func (n *Node) AddNonvoter(ctx context.Context, id mail.MemberID, addr string, prev uint64) error {
+// If prevIndex is nonzero, the change is made only if that's the log index of
+// the current configuration. After any error other than ErrNotLeader, the
+// change may still take effect.
+func (n *Node) AddNonvoter(ctx context.Context, id mail.MemberID, addr string, prevIndex uint64) error {
 	return n.changeConfiguration(ctx, "add non-voter", id, func(server raft.ServerID, wait time.Duration) raft.IndexFuture {
-		return n.raft.AddNonvoter(server, raft.ServerAddress(addr), prev, wait)
+		return n.raft.AddNonvoter(server, raft.ServerAddress(addr), prevIndex, wait)
 	})
 }
 
 // AddVoter makes a member a voter immediately, so the caller must first ensure
-// that its state and message content have caught up. See AddNonvoter for prev
-// and errors.
-func (n *Node) AddVoter(ctx context.Context, id mail.MemberID, addr string, prev uint64) error {
+// that its state and message content have caught up. See AddNonvoter for
+// prevIndex and errors.
+func (n *Node) AddVoter(ctx context.Context, id mail.MemberID, addr string, prevIndex uint64) error {
 	return n.changeConfiguration(ctx, "add voter", id, func(server raft.ServerID, wait time.Duration) raft.IndexFuture {
-		return n.raft.AddVoter(server, raft.ServerAddress(addr), prev, wait)
+		return n.raft.AddVoter(server, raft.ServerAddress(addr), prevIndex, wait)
 	})
 }
 
 // RemoveServer removes a member from the configuration. See AddNonvoter for
-// prev and errors.
-func (n *Node) RemoveServer(ctx context.Context, id mail.MemberID, prev uint64) error {
+// prevIndex and errors.
+func (n *Node) RemoveServer(ctx context.Context, id mail.MemberID, prevIndex uint64) error {
 	return n.changeConfiguration(ctx, "remove server", id, func(server raft.ServerID, wait time.Duration) raft.IndexFuture {
-		return n.raft.RemoveServer(server, prev, wait)
+		return n.raft.RemoveServer(server, prevIndex, wait)
 	})
 }
 

@@ -70,25 +70,26 @@ type Config struct {
 	Link      link.Caller
 	Logger    hclog.Logger
 
-	TermEntry func(term uint64) []byte    // returns the entry that a new leader proposes to open its term
+	TermEntry func(term uint64) []byte    // returns the first entry that a new leader proposes; see IsLeader
 	Down      func(id mail.MemberID) bool // reports whether the local state has the member marked as down
-	// Span returns the takeover span (shadow-resubmit-time-span) from the local
-	// state. This is how long a member can go without a lease before others
-	// take over its messages.
-	Span func() time.Duration
-	// LongestSpan returns the longest span under which a lease that may still
-	// be valid was granted. It differs from Span only after the parameter has
-	// changed. It's called when a term opens.
+	// TakeoverSpan returns shadow-resubmit-time-span from the local state. This
+	// is how long a member can go without a lease before others take over its
+	// messages.
+	TakeoverSpan func() time.Duration
+	// LongestSpan is like TakeoverSpan, but if the parameter was lowered
+	// recently, it returns the old value. Lease durations depend on the span,
+	// so a new leader uses this to tell how long its predecessors' leases could
+	// last.
 	LongestSpan func() time.Duration
-	// FollowJumpAt returns the cluster time at which the leader should start
-	// following clocks that have jumped forward, or zero if the state has no
-	// jump recorded.
+	// FollowJumpAt is used when the members' wall clocks have jumped far ahead,
+	// which the cluster time only follows after a delay. It returns the cluster
+	// time at which that delay ends, or zero if the state has no jump recorded.
 	FollowJumpAt func() mail.Time
-	// Complete returns the log indexes up to which this member has the content
-	// of all the messages it should store (all), and of the undelivered ones
-	// (active).
+	// Complete reports how much message content this member has, since content
+	// isn't in the log. Up to log index all, it has every message that it
+	// should store. Up to active, it has at least the undelivered ones.
 	Complete func() (all, active uint64)
-	Starts   uint64 // number of startups with this data directory
+	Starts   uint64 // number of startups with this data directory; helps detect a rolled-back disk
 	Format   uint64 // newest log entry format this member supports
 	// Admit is called on the leader before an entry is appended. It returns nil
 	// to allow the entry. Any other value rejects the entry and is returned to
@@ -98,7 +99,8 @@ type Config struct {
 	// for example because it's drained.
 	Yields func(id mail.MemberID) bool
 	// Abstains reports whether another member is currently withholding its
-	// vote. If nil, all members are assumed to vote.
+	// vote, for example because its disk was rolled back. If nil, all members
+	// are assumed to vote.
 	Abstains func(id mail.MemberID) bool
 	// MayVote returns an error if this member must not vote for the candidate,
 	// which may be the member itself. If nil, only Raft's own rules apply.
@@ -134,12 +136,13 @@ const (
 
 // Node is a member's Raft node. Its methods are safe for concurrent use. Unless
 // noted otherwise, a newly elected member doesn't count as the leader until it
-// has opened its term (see IsLeader).
+// has "opened" its term by applying an entry of its own, and with it all
+// earlier entries.
 type Node struct {
 	cfg       Config
 	log       hclog.Logger
 	clock     Clock
-	wall      *jumpDetector
+	wallClock *jumpDetector
 	raft      *raft.Raft
 	raftLog   *asyncLog
 	transport *guardedTransport
@@ -152,17 +155,19 @@ type Node struct {
 	work          sync.WaitGroup      // background goroutines
 	futures       *semaphore.Weighted // pending calls into Raft; see allFutures
 	proposals     chan *proposal
-	lead          atomic.Pointer[leadership] // nil unless Raft considers this member the leader
-	epoch         atomic.Pointer[epoch]      // the current leader, as far as we know
+	lead          atomic.Pointer[leadership] // state for our term as leader; nil unless Raft considers us the leader
+	epoch         atomic.Pointer[epoch]      // who the current leader is, as far as we know
 	confirmations confirmations
-	transfer      transferGuard
+	transferGuard transferGuard
 	compactMu     sync.Mutex // held while compacting the log
-	blockedLeader atomic.Pointer[leaderBlock]
+	bannedLeader  atomic.Pointer[leaderBan]
 
-	mu               sync.Mutex
-	lastLead         *leadership                       // the leadership published to OnLeader
-	leadCh           chan struct{}                     // closed when lastLead changes
-	transferBackoffs map[mail.MemberID]transferBackoff // members that failed to become leader when chosen, or that we deposed
+	mu            sync.Mutex
+	publishedLead *leadership   // like lead, but only set once the term is open; see OnLeader
+	leadChanged   chan struct{} // closed when publishedLead changes
+	// transferBackoffs holds the members to avoid as the next leader, because a
+	// transfer to them failed or they stalled as leader.
+	transferBackoffs map[mail.MemberID]transferBackoff
 }
 
 // Start starts a node. cfg.Machine must already have recovered its state,
@@ -177,10 +182,10 @@ func Start(cfg Config) (*Node, error) {
 		cfg:              cfg,
 		log:              cfg.Logger,
 		clock:            cfg.Clock,
-		wall:             newJumpDetector(cfg.Clock, cfg.Machine.Applied),
+		wallClock:        newJumpDetector(cfg.Clock, cfg.Machine.Applied),
 		futures:          semaphore.NewWeighted(allFutures),
 		proposals:        make(chan *proposal),
-		leadCh:           make(chan struct{}),
+		leadChanged:      make(chan struct{}),
 		transferBackoffs: map[mail.MemberID]transferBackoff{},
 		confirmations:    confirmations{wake: make(chan struct{}, 1)},
 	}
@@ -252,8 +257,8 @@ func (c *Config) raftConfig() *raft.Config {
 	// bounded.
 	r.BatchApplyCh = true
 	// When idle, Raft sends a request after one to two times this timeout.
-	// Commits don't depend on it (see announceCommit), but followers use it to
-	// tell that the leader is alive.
+	// Commits don't depend on it (see announceCommit), but followers suspect a
+	// crash if they hear nothing from the leader for maxSilence.
 	r.CommitTimeout = maxSilence / 2
 	r.TrailingLogs = c.TrailingLogs
 	r.SnapshotThreshold = c.SnapshotThreshold
@@ -273,8 +278,9 @@ func (n *Node) ID() mail.MemberID { return n.cfg.ID }
 // Format returns the newest log entry format that this member supports.
 func (n *Node) Format() uint64 { return n.cfg.Format }
 
-// Boot returns the time since the host started, according to the clock used for leases.
-func (n *Node) Boot() time.Duration { return n.clock.Boot() }
+// SinceBoot returns the time since the host started, according to the clock
+// used for leases.
+func (n *Node) SinceBoot() time.Duration { return n.clock.SinceBoot() }
 
 // Lease returns this member's delivery lease.
 func (n *Node) Lease() *Lease { return n.lease }

@@ -83,14 +83,14 @@ func (n *Node) Propose(ctx context.Context, entry []byte) ([]byte, error) {
 		return nil, err
 	}
 
-	unknown := false
+	mayBeCommitted := false
 	for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
 		e := n.epoch.Load()
 		result, err := n.proposeOnce(ctx, e, entry)
 		if err == nil || errors.Is(err, ErrInvalidEntry) {
 			return result, err
 		}
-		unknown = unknown || errors.Is(err, errUnknown)
+		mayBeCommitted = mayBeCommitted || errors.Is(err, errUnknown)
 
 		select {
 		case <-time.After(wait/2 + rand.N(wait)):
@@ -99,7 +99,7 @@ func (n *Node) Propose(ctx context.Context, entry []byte) ([]byte, error) {
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil || n.ctx.Err() != nil {
-			return nil, &NoQuorumError{Unknown: unknown, Cause: err}
+			return nil, &NoQuorumError{Unknown: mayBeCommitted, Cause: err}
 		}
 	}
 }
@@ -112,7 +112,8 @@ func checkEntry(entry []byte) error {
 }
 
 // proposeOnce makes a single attempt to commit entry, locally if this member is
-// the leader and otherwise via the leader of e.
+// the leader. Otherwise it forwards the entry to the leader named in e, whose
+// context is canceled when the leader changes.
 func (n *Node) proposeOnce(ctx context.Context, e *epoch, entry []byte) ([]byte, error) {
 	if l := n.lead.Load(); l != nil {
 		return n.proposeLocal(ctx, l, entry)
@@ -134,6 +135,7 @@ func (n *Node) proposeOnce(ctx context.Context, e *epoch, entry []byte) ([]byte,
 	switch {
 	case err == nil:
 		return parseProposalResponse(resp)
+	// The request was never sent, so the entry can't be committed.
 	case errors.Is(err, link.ErrUnreachable):
 		return nil, err
 	}
@@ -253,7 +255,7 @@ func (n *Node) submitProposals() {
 // unless the entry definitely isn't in the log.
 func (n *Node) readOutcome(f raft.ApplyFuture) outcome {
 	err := f.Error()
-	n.transfer.recordProposal(n, errors.Is(err, raft.ErrLeadershipTransferInProgress))
+	n.transferGuard.recordProposal(n, errors.Is(err, raft.ErrLeadershipTransferInProgress))
 	switch {
 	case err == nil:
 	case isNotAppended(err):
@@ -262,7 +264,7 @@ func (n *Node) readOutcome(f raft.ApplyFuture) outcome {
 		return outcome{err: errors.Join(errUnknown, err)}
 	}
 
-	if err, failed := f.Response().(error); failed { // from durableMachine
+	if err, failed := f.Response().(error); failed { // the leader's own disk write failed; see durableMachine
 		return outcome{err: errors.Join(errUnknown, err)}
 	}
 

@@ -24,9 +24,12 @@ import (
 // majority are complaining. See "Replacing a leader" in cluster/DESIGN.md.
 
 const (
-	maxSilence          = 400 * time.Millisecond // Raft sends at least one heartbeat and one other request in this time
-	silentProbeInterval = 200 * time.Millisecond // applies while the leader is silent
-	probeInterval       = time.Second            // applies otherwise
+	// maxSilence is how long the leader can go without contacting us before it
+	// counts as silent. Raft sends at least one heartbeat and one other request
+	// in this time.
+	maxSilence          = 400 * time.Millisecond
+	silentProbeInterval = 200 * time.Millisecond // time between probes while the leader is silent
+	probeInterval       = time.Second            // time between probes otherwise
 	probeLateAfter      = time.Second            // slower responses are late; extended if we're slow too
 	leaderGracePeriod   = 10 * time.Second       // how long we tolerate late or failed probes
 	pollTimeout         = time.Second            // for polling the other voters
@@ -45,8 +48,9 @@ type pollResponse struct {
 	LastIndex uint64 `json:"last_index"`
 }
 
-// leaderBlock temporarily prevents a stalled leader from being reelected.
-type leaderBlock struct {
+// leaderBan temporarily keeps a stalled leader from being reelected. While it
+// lasts, this member rejects that leader's pre-votes.
+type leaderBan struct {
 	leader mail.MemberID
 	until  time.Duration // expiry, in boot time
 }
@@ -63,15 +67,20 @@ func (n *Node) monitorLeaders() {
 	}
 }
 
-// monitorLeader probes the leader until the epoch ends, and starts an election
-// if a majority of the voters complain about it.
+// monitorLeader probes the leader named in e until the leader changes, and
+// starts an election if a majority of the voters complain about it. This member
+// complains in two cases:
+//
+//   - The leader has crashed: it's silent, and we can't connect to it.
+//   - The leader has stalled: we've spent leaderGracePeriod longer on failed or
+//     late probes than on good ones.
 func (n *Node) monitorLeader(e *epoch) {
 	var penalty time.Duration // time spent on bad probes, minus time spent on good ones
 	agreed := 0               // consecutive polls in which a majority complained
 	for e.ctx.Err() == nil {
-		began := n.Boot()
+		began := n.SinceBoot()
 		err := n.probeLeader(e)
-		took := min(n.Boot()-began, leaderGracePeriod/2) // don't blame the leader if our own process was paused
+		took := min(n.SinceBoot()-began, leaderGracePeriod/2) // don't blame the leader if our own process was paused
 		if err == nil {
 			took = -took
 		}
@@ -81,7 +90,7 @@ func (n *Node) monitorLeader(e *epoch) {
 		crashed := errors.Is(err, link.ErrUnreachable) && n.isLeaderSilent()
 		e.complains.Store(stalled || crashed)
 		if stalled {
-			n.blockedLeader.Store(&leaderBlock{leader: e.leader, until: n.Boot() + leaderGracePeriod})
+			n.bannedLeader.Store(&leaderBan{leader: e.leader, until: n.SinceBoot() + leaderGracePeriod})
 		}
 
 		term := n.raft.CurrentTerm()
@@ -90,7 +99,8 @@ func (n *Node) monitorLeader(e *epoch) {
 			agreed = 0
 			continue
 		}
-		// Let better candidates go first to avoid a split vote.
+		// Let better candidates go first, to avoid a split vote. We wait two
+		// more polls for each voter that ranks ahead of us.
 		if agreed++; agreed > 2*rank {
 			n.log.Warn("leader is not serving a majority of voters, starting an election", "leader", e.leader, "error", err)
 			n.campaign(e, term)
@@ -108,30 +118,32 @@ func (n *Node) isLeaderSilent() bool { return n.untilSilent() <= 0 }
 func (n *Node) untilSilent() time.Duration { return maxSilence - time.Since(n.raft.LastContact()) }
 
 // probeLeader waits until the next probe is due, then checks that the leader
-// promptly applies every entry on this member's disk. The time allowed grows
-// with our own delays, so that the leader isn't blamed when every disk is slow
-// or every CPU is busy.
+// promptly applies every entry on this member's disk. It returns errLate if the
+// leader responds too slowly. The time allowed grows with our own delays, so
+// that the leader isn't blamed when every disk is slow or every CPU is busy.
 func (n *Node) probeLeader(e *epoch) error {
-	due := n.Boot()
-	latest := due + probeInterval
+	due := n.SinceBoot()
+	latestDue := due + probeInterval
 	// Sleep in steps so that we can probe early if the leader goes silent.
 	delay := silentProbeInterval
 	for delay > 0 && await.Sleep(e.ctx, delay) {
 		due += delay
-		delay = min(n.untilSilent(), latest-due)
+		delay = min(n.untilSilent(), latestDue-due)
 	}
+	// Measure our own slowness: how late we are after waking up and applying
+	// the committed entries, plus the duration of our last disk write.
 	index := n.raft.LastIndex()
 	if _, err := n.waitApplied(e.ctx, n.raft.CommitIndex()); err != nil {
 		return err
 	}
-	sent := n.Boot()
-	ownDelay := max(sent-due, 0) + time.Duration(n.raftLog.writeTime.Load())
+	sent := n.SinceBoot()
+	ownDelay := max(sent-due, 0) + time.Duration(n.raftLog.lastWriteTime.Load())
 	limit := probeLateAfter + 4*ownDelay
 
 	ctx, cancel := context.WithTimeout(e.ctx, 4*limit)
 	defer cancel()
 	_, err := probeMethod.Call(ctx, n.cfg.Link, e.addr, index)
-	if err == nil && n.Boot()-sent > limit {
+	if err == nil && n.SinceBoot()-sent > limit {
 		return errLate
 	}
 	return err
@@ -144,8 +156,9 @@ func (n *Node) handleProbe(ctx context.Context, _ pki.Identity, index uint64) (l
 	return link.None{}, err
 }
 
-// complaintStatus returns this member's position on the leader of term. A
-// member that couldn't vote in the resulting election never complains.
+// complaintStatus reports whether this member is complaining about the leader
+// of term. A member that couldn't vote in the resulting election never
+// complains.
 func (n *Node) complaintStatus(term uint64) pollResponse {
 	if !n.epoch.Load().complains.Load() || n.raft.CurrentTerm() != term {
 		return pollResponse{}
@@ -175,12 +188,12 @@ func (n *Node) pollVoters(e *epoch, term uint64) (rank int, hasMajority bool) {
 	responses, _ := pollMethod.CallAll(ctx, n.cfg.Link, others, term)
 
 	complaints, last := 1, n.raft.LastIndex()
-	for id, o := range responses {
-		if !o.Complains {
+	for id, resp := range responses {
+		if !resp.Complains {
 			continue
 		}
 		complaints++
-		if o.LastIndex > last || o.LastIndex == last && id < n.cfg.ID {
+		if resp.LastIndex > last || resp.LastIndex == last && id < n.cfg.ID {
 			rank++
 		}
 	}
@@ -194,9 +207,9 @@ func (n *Node) campaign(e *epoch, term uint64) {
 	if n.raft.CurrentTerm() != term || e.ctx.Err() != nil {
 		return
 	}
-	if n.isBlockedLeader(e.leader) { // don't transfer leadership back to it, even if we're drained
+	if n.isBannedLeader(e.leader) { // if we win, don't hand leadership back to the stalled leader, even if we're drained
 		n.mu.Lock()
-		n.transferBackoffs[e.leader] = transferBackoff{until: n.Boot() + maxTransferBackoff}
+		n.transferBackoffs[e.leader] = transferBackoff{until: n.SinceBoot() + maxTransferBackoff}
 		n.mu.Unlock()
 	}
 	request := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
@@ -206,14 +219,14 @@ func (n *Node) campaign(e *epoch, term uint64) {
 	}
 }
 
-func (n *Node) isBlockedLeader(id mail.MemberID) bool {
-	s := n.blockedLeader.Load()
-	return s != nil && s.leader == id && n.Boot() < s.until
+func (n *Node) isBannedLeader(id mail.MemberID) bool {
+	ban := n.bannedLeader.Load()
+	return ban != nil && ban.leader == id && n.SinceBoot() < ban.until
 }
 
 // relayRPCs passes incoming RPCs to Raft until Raft stops. It rejects pre-votes
-// for a blocked leader, which could otherwise be reelected if the first
-// election fails.
+// for a leader that we've banned for stalling, which could otherwise be
+// reelected if the first election fails.
 func (n *Node) relayRPCs() {
 	for {
 		var rpc raft.RPC
@@ -223,7 +236,7 @@ func (n *Node) relayRPCs() {
 			return
 		}
 		request, isPreVote := rpc.Command.(*raft.RequestPreVoteRequest)
-		if isPreVote && n.isBlockedLeader(memberOf(raft.ServerID(request.ID))) {
+		if isPreVote && n.isBannedLeader(memberOf(raft.ServerID(request.ID))) {
 			rpc.Respond(&raft.RequestPreVoteResponse{}, nil)
 			continue
 		}

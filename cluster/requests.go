@@ -13,7 +13,7 @@ import (
 )
 
 // Only the leader can supply the index for a linearizable read or transfer
-// leadership. These methods let other members request both, so that an
+// leadership. These RPCs let other members request both, so that an
 // administrator can connect to any member.
 var (
 	commitIndexMethod = link.Method[link.None, uint64]{Kind: 0x22}

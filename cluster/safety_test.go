@@ -25,7 +25,7 @@ func (h *host) declareMembers() {
 			}
 			index, _ := h.machine.Applied()
 			for _, r := range n.Heartbeats() {
-				if h.machine.isDown(r.Member) && n.clock.Boot()-r.At < 3*second && !r.Stalled && r.Applied+5 > index {
+				if h.machine.isDown(r.Member) && n.clock.SinceBoot()-r.At < 3*second && !r.Stalled && r.Applied+5 > index {
 					h.proposeUntilKnown(ctx, n, term, testEntry(kindUp, uint64(r.Member)))
 				}
 			}

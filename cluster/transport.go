@@ -15,10 +15,10 @@ import (
 //
 // First, it lets the leader prove that it's still the leader before granting a
 // delivery lease. For each peer, it records when we sent the latest
-// AppendEntries request that the peer responded to in the current term. Raft's
-// VerifyLeader isn't strict enough for this: it counts non-voters, and accepts
-// responses to heartbeats sent long ago, such as before this process was
-// paused.
+// AppendEntries request that the peer responded to in the current term, as a
+// boot time (the time since our host started). Raft's VerifyLeader isn't strict
+// enough for this: it counts non-voters, and accepts responses to heartbeats
+// sent long ago, such as before this process was paused.
 //
 // Second, it works around known problems in hashicorp/raft by ensuring that:
 //
@@ -34,14 +34,14 @@ type guardedTransport struct {
 	clock          Clock
 	isFollower     func(raft.ServerID) bool  // reports whether we're the leader and the peer is in our configuration
 	limitToWritten func(index uint64) uint64 // caps an index to the entries on the local disk
-	abstains       func(mail.MemberID) bool  // see Config.Abstains; may be nil
+	abstains       func(mail.MemberID) bool  // reports whether a member is withholding its vote; may be nil
 	// onAccepted, if non-nil, is called when a follower accepts new entries.
 	onAccepted func(raft.ServerID, raft.ServerAddress, *raft.AppendEntriesRequest)
 
-	mu      sync.Mutex
-	term    uint64                          // highest term in which a peer has responded
-	sent    map[raft.ServerID]time.Duration // boot time when we sent the latest request that each peer responded to in term
-	changed chan struct{}                   // closed and replaced when sent changes
+	mu        sync.Mutex
+	term      uint64                          // highest term in which a peer has responded
+	lastAcked map[raft.ServerID]time.Duration // per peer, send time of the latest request it responded to in term
+	changed   chan struct{}                   // closed and replaced when lastAcked changes
 }
 
 func newGuardedTransport(
@@ -53,7 +53,7 @@ func newGuardedTransport(
 		requests:       make(chan raft.RPC),
 		clock:          clock,
 		limitToWritten: limitToWritten,
-		sent:           map[raft.ServerID]time.Duration{},
+		lastAcked:      map[raft.ServerID]time.Duration{},
 		changed:        make(chan struct{}),
 	}
 }
@@ -67,18 +67,19 @@ func (g *guardedTransport) Consumer() <-chan raft.RPC { return g.requests }
 func (g *guardedTransport) AppendEntries(
 	id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
-	term, sent := req.Term, g.clock.Boot()
+	term, sent := req.Term, g.clock.SinceBoot()
 	n := len(req.Entries)
 	hasLaterEntry := n > 0 && req.Entries[n-1].Term > term
 	if req.PrevLogTerm > term || hasLaterEntry {
 		return errLaterTerm
 	}
-	// Only advertise a commit index that is covered by both our own disk (see
-	// asyncLog) and the entries the follower will have. Heartbeats have no
-	// commit index and must be left untouched, because Raft reuses the request
-	// while another goroutine may be reading it.
+	// Only advertise a commit index that is covered by both the entries the
+	// follower will have and our own disk, which the leader writes in the
+	// background. Heartbeats have no commit index and must be left untouched,
+	// because Raft reuses the request while another goroutine may be reading
+	// it.
 	if req.LeaderCommitIndex > 0 {
-		req.LeaderCommitIndex = min(g.limitToWritten(req.LeaderCommitIndex), lastSent(req))
+		req.LeaderCommitIndex = min(g.limitToWritten(req.LeaderCommitIndex), lastMatchingIndex(req))
 	}
 	if err := g.Transport.AppendEntries(id, to, req, resp); err != nil {
 		if heartbeat := req.PrevLogEntry == 0 && len(req.Entries) == 0; !heartbeat {
@@ -97,22 +98,22 @@ func (g *guardedTransport) AppendEntries(
 	return nil
 }
 
-// lastSent returns the index up to which a follower's log is known to match
-// ours once it accepts req. Beyond that, it may have entries from an earlier
-// leader. Section 5.3 of the Raft paper caps the follower's commit index at the
-// last new entry, but hashicorp/raft doesn't, so a higher commit index would
-// commit those stale entries.
-func lastSent(req *raft.AppendEntriesRequest) uint64 {
+// lastMatchingIndex returns the index up to which a follower's log is known to
+// match ours once it accepts req. Beyond that, it may have entries from an
+// earlier leader. Section 5.3 of the Raft paper caps the follower's commit
+// index at the last new entry, but hashicorp/raft doesn't, so a higher commit
+// index would commit those stale entries.
+func lastMatchingIndex(req *raft.AppendEntriesRequest) uint64 {
 	return req.PrevLogEntry + uint64(len(req.Entries))
 }
 
 // waitForPeer blocks until the peer responds to a request sent after since, or
-// is no longer our follower. Raft keeps sending heartbeats at least once a
-// second, so we notice quickly when the peer is back.
+// is no longer our follower.
 //
-// Raft backs off after each failed request, by up to ten seconds, and doesn't
-// cut the wait short when the peer returns. We avoid that by holding back the
-// failure until a retry is likely to succeed.
+// AppendEntries calls it before returning an error. Raft would otherwise back
+// off for up to ten seconds, and wouldn't cut that wait short when the peer
+// returns. Raft's heartbeats continue on another goroutine at least once a
+// second, so we notice quickly when the peer is back.
 func (g *guardedTransport) waitForPeer(id raft.ServerID, term uint64, since time.Duration) {
 	for g.isFollower(id) && !g.hasResponded(id, term, since) {
 		time.Sleep(50 * time.Millisecond)
@@ -121,11 +122,11 @@ func (g *guardedTransport) waitForPeer(id raft.ServerID, term uint64, since time
 
 // hasResponded reports whether the peer has responded in term to a request sent
 // after the boot time since. It also returns true once any peer has responded
-// in a later term.
+// in a later term, so that nobody keeps waiting on a term that's over.
 func (g *guardedTransport) hasResponded(id raft.ServerID, term uint64, since time.Duration) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.term > term || g.term == term && g.sent[id] > since
+	return g.term > term || g.term == term && g.lastAcked[id] > since
 }
 
 var errLaterTerm = errors.New("not sent: data is from a later term in which this member is not the leader")
@@ -175,10 +176,10 @@ func (g *guardedTransport) recordResponse(term uint64, id raft.ServerID, sent ti
 	}
 	if term > g.term {
 		g.term = term
-		clear(g.sent)
+		clear(g.lastAcked)
 	}
-	if last, ok := g.sent[id]; !ok || sent > last {
-		g.sent[id] = sent
+	if last, ok := g.lastAcked[id]; !ok || sent > last {
+		g.lastAcked[id] = sent
 		close(g.changed)
 		g.changed = make(chan struct{})
 	}
@@ -194,7 +195,7 @@ func (g *guardedTransport) isConfirmed(
 	defer g.mu.Unlock()
 	n := 0
 	for _, id := range voters {
-		sent, ok := g.sent[raft.ServerID(id.String())]
+		sent, ok := g.lastAcked[raft.ServerID(id.String())]
 		responded := g.term == term && ok && sent >= since
 		if id == self || responded {
 			n++

@@ -68,7 +68,7 @@ type hostClock struct {
 	wrong time.Duration
 }
 
-func (c *hostClock) Boot() time.Duration {
+func (c *hostClock) SinceBoot() time.Duration {
 	return time.Duration(float64(time.Since(c.start)) * c.rate)
 }
 
@@ -143,7 +143,7 @@ func (h *host) start() {
 		TermEntry:    func(term uint64) []byte { return testEntry(kindTerm, term) },
 		Down:         h.machine.isDown,
 		Yields:       func(id mail.MemberID) bool { return uint64(id) == h.w.drained.Load() },
-		Span:         func() time.Duration { return h.w.span },
+		TakeoverSpan: func() time.Duration { return h.w.span },
 		LongestSpan:  func() time.Duration { return h.w.span },
 		Complete:     func() (uint64, uint64) { index, _ := h.machine.Applied(); return index, index },
 		Fatal:        func(err error) { h.fatal = append(h.fatal, err) },

@@ -17,9 +17,11 @@ import (
 // This file generates delivery status notifications (DSNs, RFC 3464). Each DSN
 // is queued as a new message.
 //
-// A bounce is part of the same report that marks its recipients as failed, so a
-// crash can't drop a recipient silently. Success, delay and expansion DSNs have
-// their own queue, mail.DSNQueue, so that deliveries never wait for them.
+// A bounce is committed to the replicated state in the same report that marks
+// its recipients as failed, so a crash can't drop a recipient silently. The
+// other DSNs report a successful delivery, a delay, or the expansion of a group
+// into its members. They're sent by separate jobs (see runDSNJob) from their
+// own queue, mail.DSNQueue, so that deliveries never wait for them.
 
 // errDSNGeneration means that a DSN can't be generated, and retrying won't help.
 var errDSNGeneration = errors.New("cannot generate DSN")
@@ -28,7 +30,9 @@ var errDSNGeneration = errors.New("cannot generate DSN")
 // asked to be notified. The bounce's content is replicated before the report
 // refers to it, and a single log entry then commits both.
 func (d *Deliverer) addBounce(j *Job, report *mail.AttemptResult, now mail.Time) (err error) {
-	if j.NullSender || j.SuppressDSN || j.ReversePath == "" { // no sender to notify, or a resubmission
+	// Don't bounce if there's no sender to notify, or if we're only
+	// redelivering the message after a failover or restore (SuppressDSN).
+	if j.NullSender || j.SuppressDSN || j.ReversePath == "" {
 		return nil
 	}
 	n := d.newDSN(j, now)
@@ -40,6 +44,8 @@ func (d *Deliverer) addBounce(j *Job, report *mail.AttemptResult, now mail.Time)
 	return err
 }
 
+// failedRecipients returns the bounce's entries: one for each failed or expired
+// recipient that the sender wants failure notifications for.
 func failedRecipients(j *Job, outcomes []mail.Outcome, now mail.Time) (failed []dsn.Recipient) {
 	byIndex := j.recipientsByIndex()
 	for _, o := range outcomes {
@@ -60,15 +66,19 @@ func failedRecipients(j *Job, outcomes []mail.Outcome, now mail.Time) (failed []
 	return failed
 }
 
-// addRecipient appends the DSN entry for r to list.
+// addRecipient appends entry, the DSN entry for r, to list, after removing
+// anything that the sender shouldn't see.
 //
-// The entry only shows the address that the sender used, so that outsiders
-// can't discover the mailbox behind an alias or the members of a group. A
-// group's members are merged into one entry per action. In these cases the
-// server's name and reply text are withheld too, since they may reveal the
-// hidden address. They're also withheld for a successful delivery, where they
-// only describe how the mailbox is stored. Text supplied by an operator who
-// bounced the message is always kept, because it was written for the sender.
+// The entry only shows the address that the sender used (r.Original), so that
+// outsiders can't discover the mailbox behind an alias or the members of a
+// group (r.Address). If the two addresses differ, the server's name and reply
+// text are withheld too, since they may reveal the hidden one. A group's
+// members are merged into one entry per action, such as "failed" or "delayed".
+//
+// The server's name and reply text are also withheld for a successful delivery,
+// where they only describe how the mailbox is stored. Text supplied by an
+// operator who bounced the message is always kept, because it was written for
+// the sender.
 func addRecipient(list []dsn.Recipient, r Recipient, entry dsn.Recipient) []dsn.Recipient {
 	entry.Final = cmp.Or(r.Original, r.Address)
 	if strings.EqualFold(entry.Final, r.Address) && entry.Action != dsn.Delivered {
@@ -84,9 +94,10 @@ func addRecipient(list []dsn.Recipient, r Recipient, entry dsn.Recipient) []dsn.
 	return append(list, entry)
 }
 
-// runDSNJob sends a single DSN covering all of the job's PendingDSNs. If the
-// DSN can't be stored, the job remains due. If it can't be generated at all,
-// the job is reported as done.
+// runDSNJob sends a single DSN covering all of the job's PendingDSNs, and
+// reports to the queue that the sender has been notified. If the DSN can't be
+// stored, the job remains due. If it can't be generated at all, the job is
+// reported as done, since retrying wouldn't help.
 func (d *Deliverer) runDSNJob(f *flight) {
 	j, now := f.job, d.Now()
 	n := d.newDSN(j, now)
@@ -111,7 +122,7 @@ func (d *Deliverer) runDSNJob(f *flight) {
 	if submission != nil {
 		d.Logger.Info("DSN sent", "id", j.ID, "message_id", j.Fields.MessageID, "to", j.ReversePath, "events", len(j.PendingDSNs))
 	}
-	d.reporter.add(&pendingReport{flight: f, report: report, finished: j.indices()})
+	d.reporter.add(&pendingReport{flight: f, report: report, finished: j.workIDs()})
 	d.Kick()
 }
 
@@ -124,7 +135,7 @@ func (d *Deliverer) finishDSNJob(f *flight, now mail.Time, report mail.AttemptRe
 	defer d.mu.Unlock()
 	f.returned = true
 	f.circuit.inFlight--
-	d.slotsOf(f.job.Destination).leave(f)
+	d.poolFor(f.job.Destination).leave(f)
 	if err != nil {
 		d.Logger.Warn("cannot store DSN, will retry", "id", f.job.ID, "error", err)
 		f.circuit.recordDown(now, f.generation, f.job.ID, false, *mail.Replyf(451, "4.3.0", "%v", err))
@@ -237,6 +248,9 @@ func (d *Deliverer) signDSN(j *Job, text *bytes.Buffer) *bytes.Buffer {
 	return &signed
 }
 
+// readOriginal loads the part of j's message that the DSN will quote into
+// n.Original. That's the entire message if whole is set and the message is
+// suitable for embedding, and otherwise just the header.
 func (d *Deliverer) readOriginal(j *Job, n *dsn.Notification, whole bool) error {
 	r, err := d.open(j)
 	if err != nil {

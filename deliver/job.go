@@ -16,14 +16,16 @@ import (
 // A job with PendingDSNs doesn't deliver the message. It sends a delivery
 // status notification (DSN) to the message's sender instead.
 type Job struct {
-	ID                 mail.ID
-	Content            mail.Content
-	ReversePath        string // empty for the null reverse-path
-	EightBit           bool
-	UTF8               bool
-	EnvelopeID         string      // ENVID (RFC 3461 §4.4); may be empty
-	Return             mail.Return // RET (RFC 3461 §4.3)
-	Trace              mail.Trace
+	ID          mail.ID
+	Content     mail.Content
+	ReversePath string // empty for the null reverse-path
+	EightBit    bool
+	UTF8        bool
+	EnvelopeID  string      // ENVID (RFC 3461 §4.4); may be empty
+	Return      mail.Return // RET (RFC 3461 §4.3)
+	// Trace records how the message was received, for the Received header.
+	Trace mail.Trace
+	// Fields holds the message's Message-ID, Date and Subject.
 	Fields             mail.Fields
 	Overlay            *mail.Overlay // header edits, or nil
 	Accepted           mail.Time
@@ -34,7 +36,7 @@ type Job struct {
 	TotalRecipients    int // in the whole message, due or not; each report rewrites them all
 	PendingDSNs        []PendingDSN
 	NullSender         bool     // has a null reverse-path, so it never triggers a DSN
-	ToNoticeHop        bool     // one of our own DSNs, routed to notice-next-hop
+	ToNoticeHop        bool     // one of our own DSNs, routed to the server in the notice-next-hop setting
 	SuppressDSN        bool     // set for resubmissions, which never trigger a DSN
 	Faults             int      // consecutive attempts that crashed a member or hit an internal error
 	Origin             mail.ID  // message this one was created from, or zero; see SourceMessage
@@ -47,7 +49,7 @@ type Job struct {
 
 	// The remaining fields are only set for resubmissions, which redeliver a
 	// message that a mailbox database may have lost in a failover or restore.
-	Request         uint64    // resubmit request number
+	ResubmitRequest uint64    // number of the resubmit request; zero for ordinary deliveries
 	RequestedAt     mail.Time // when the request was created
 	AllowDuplicates bool      // store the message even if the mailbox already has it
 }
@@ -60,7 +62,7 @@ type Destination struct {
 	Addr       string        // such as lmtp://host:port, mx:domain or maildir:/path; empty if unresolved
 	Database   string        // mailbox database name; empty for other mail systems
 	Copy       string        // name of the database copy at Addr
-	Activation uint64        // changes whenever a copy of the database is activated
+	Activation uint64        // changes whenever a copy becomes active, as in a failover or restore
 	IMAP       string        // the copy's IMAP address, for duplicate checks; may be empty
 	IsResubmit bool          // a resubmission queue, which gets fewer connections than new mail
 	ReplacedAt mail.Time     // when Copy took over from another copy; zero for a database's first
@@ -77,7 +79,7 @@ type Recipient struct {
 	Original          string         // address that the client gave in the envelope
 	Detail            string         // the "+detail" of user+detail@domain, if Address is user's mailbox
 	Attempts          int            // number of previous attempts
-	Doubt             mail.Doubt     // why the last rejection wasn't trusted; unrelated to InDoubt
+	RejectionDoubt    mail.Doubt     // why the last attempt's rejection was deferred rather than bounced
 	DSN               mail.DSNParams // notifications requested by the sender (RFC 3461)
 	RedirectedFrom    []int          // indexes of recipients redirected here, whose deliveries must end first
 	BouncedByOperator bool           // if set, Rejection's text was written for the sender
@@ -85,7 +87,7 @@ type Recipient struct {
 
 	// The remaining fields help transports avoid duplicates. They indicate,
 	// with increasing certainty, that the mailbox already has the message.
-	// Job.AllowDuplicates overrides the duplicate check.
+	// Transports don't check for duplicates if Job.AllowDuplicates is set.
 
 	// Repeated is set if an earlier delivery can't be ruled out, as with a
 	// retry, a resubmission or a message taken over from another member.
@@ -135,9 +137,9 @@ func (j *Job) SourceMessage() (mail.ID, mail.Time) {
 }
 
 // AddedHeader returns the headers to prepend to the content on delivery:
-// Received, the stamp and j.Header. The stamp is only added for mailbox
-// databases. It contains the queue ID, so that the message can be found in the
-// mailbox later.
+// Received, the stamp and j.Header. The stamp is an X-Mailraft-Id header that's
+// only added for mailbox databases. It contains the queue ID, so that the
+// message can be found in the mailbox later.
 func (j *Job) AddedHeader() []byte {
 	id, at := j.SourceMessage()
 	fields := j.Trace.Received(id, at, j.EnvelopeRecipients)

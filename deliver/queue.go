@@ -42,9 +42,10 @@ type Limits struct {
 }
 
 // Parked is returned by Limits.Capacity for a destination that can't take any
-// jobs and doesn't need to be checked again until Limits.Recheck is set. There
-// may be thousands of dead domains, and checking each of them in every query
-// would slow down all other mail.
+// jobs. Unlike a capacity of 0, it tells Due to stop asking about the
+// destination until Limits.Recheck is set. There may be thousands of dead
+// domains, and checking each of them in every query would slow down all other
+// mail.
 const Parked = -1
 
 // MaxMailboxConcurrency is the maximum number of concurrent deliveries to one

@@ -26,7 +26,7 @@ const (
 // pendingReport is a report that hasn't been applied yet.
 type pendingReport struct {
 	flight   *flight // the delivery being reported
-	finished []int   // work that the report finishes, numbered as in Job.indices
+	finished []int   // recipients or DSNs that won't be retried, numbered as in Job.workIDs
 	report   mail.AttemptResult
 }
 
@@ -114,11 +114,17 @@ func (r *reporter) run() {
 	}
 }
 
-// takeBatch removes a batch of reports from the front of the queue. A batch has
-// at most limit outcomes, and takes no more messages once it covers
-// mail.RecipientsPerEntry recipients. The first report is always taken. Reports
-// for the same message are grouped together so that the message's row is only
-// written once.
+// takeBatch removes a batch of reports from the front of the queue. It always
+// takes the first report, and then applies two limits:
+//
+//   - The batch has at most limit outcomes.
+//   - No new message is added once the batch's messages have
+//     mail.RecipientsPerEntry recipients in total. This includes recipients
+//     that aren't being reported, because applying a report rewrites the
+//     message's entire recipient list.
+//
+// Reports for the same message are grouped together so that the message is only
+// rewritten once.
 func (r *reporter) takeBatch(limit int) (batch []*pendingReport, closing bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -11,14 +11,14 @@ import (
 // so that mail arrives soon after a brief outage, and grow to avoid hammering a
 // server that keeps failing.
 
-// schedule lists the delays after the first failed attempt, the second, and so
-// on. The last one repeats. It's the default for Job.RetrySchedule, and is also
-// used for probing a destination that's down. The first delays are short
-// because most mailbox server outages are just restarts.
-var schedule = [...]time.Duration{5 * time.Second, 15 * time.Second, time.Minute, 5 * time.Minute, 15 * time.Minute}
+// backoffSchedule lists the delays after the first failed attempt, the second,
+// and so on. The last one repeats. It's the default for Job.RetrySchedule, and
+// is also used for probing a destination that's down. The first delays are
+// short because most mailbox server outages are just restarts.
+var backoffSchedule = [...]time.Duration{5 * time.Second, 15 * time.Second, time.Minute, 5 * time.Minute, 15 * time.Minute}
 
 // retryDelay returns how long to wait after the given number of attempts, based
-// on delays, or on schedule if delays is empty.
+// on delays, or on backoffSchedule if delays is empty.
 //
 // The delay is capped at the message's age or the first delay in the list,
 // whichever is longer, so that a few quick failures don't hold up a new message
@@ -27,7 +27,7 @@ var schedule = [...]time.Duration{5 * time.Second, 15 * time.Second, time.Minute
 // members compute the same delay.
 func retryDelay(delays []time.Duration, attempts int, age time.Duration, id mail.ID) time.Duration {
 	if len(delays) == 0 {
-		delays = schedule[:]
+		delays = backoffSchedule[:]
 	}
 	delay := delays[min(max(attempts, 1), len(delays))-1]
 	delay = min(delay, max(age, delays[0]))
@@ -42,10 +42,11 @@ const minMXRetryDelay = time.Minute
 
 // mxRetryDelay is like retryDelay, but for domains reached through MX records.
 // It skips delays shorter than minMXRetryDelay and doesn't depend on the
-// message's age.
+// message's age. With the default schedule, for example, the delays are 1, 5
+// and then 15 minutes.
 func mxRetryDelay(delays []time.Duration, attempts int, id mail.ID) time.Duration {
 	if len(delays) == 0 {
-		delays = schedule[:]
+		delays = backoffSchedule[:]
 	}
 	delay, left := minMXRetryDelay, attempts
 	for _, w := range delays {
@@ -57,9 +58,10 @@ func mxRetryDelay(delays []time.Duration, attempts int, id mail.ID) time.Duratio
 	return jitter(delay, id[:], attempts)
 }
 
-// quickUncertainAttempts is the number of attempts a mailbox server gets before
-// uncertainRetryDelay applies. Until then, a lost reply probably means that the
-// server restarted, and its users are waiting for their mail.
+// quickUncertainAttempts is the number of attempts one of our mailbox servers
+// gets before uncertainRetryDelay applies. An attempt is uncertain if we sent
+// the whole message but got no clear reply. Early on, that probably just means
+// that the server restarted, and its users are waiting for their mail.
 const quickUncertainAttempts = 3
 
 // uncertainRetryDelay returns the minimum retry delay for a message that the

@@ -14,9 +14,10 @@ import (
 
 // A mailbox server can pass every connection check and still be unable to store
 // mail, for example because its disk is full. Only real deliveries reveal this.
-// This file collects such evidence ("signs") for each database copy, and sends
-// test messages. The health check uses both to decide whether a database should
-// fail over.
+// This file collects such evidence ("signs") for each database copy, that is,
+// each server's replica of a mailbox database. It also sends test messages. The
+// health check uses both to decide whether a database should fail over to
+// another copy.
 
 const (
 	hangThreshold   = 10 * time.Second // a mailbox delivery that takes longer counts as a failure
@@ -35,9 +36,9 @@ func (d *Deliverer) StorageSigns() map[CopyID][]mail.StorageSign {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	all := map[CopyID][]mail.StorageSign{}
-	for id, signs := range d.signs {
-		d.signs[id] = slices.DeleteFunc(signs, func(s mail.StorageSign) bool { return now.Sub(s.At) > signTTL })
-		all[id] = slices.Clone(d.signs[id])
+	for id, signs := range d.storageSigns {
+		d.storageSigns[id] = slices.DeleteFunc(signs, func(s mail.StorageSign) bool { return now.Sub(s.At) > signTTL })
+		all[id] = slices.Clone(d.storageSigns[id])
 	}
 	for _, f := range d.flights {
 		to := f.job.Destination
@@ -57,8 +58,9 @@ func (f *flight) isHanging() bool {
 	if f.returned || len(f.job.Recipients) == 0 {
 		return false
 	}
-	// A repeated delivery may start with an IMAP search for duplicates. A delay
-	// there says nothing about whether the server can store mail.
+	// If the mailbox may already have the message (Repeated), the delivery may
+	// start with an IMAP search for it. A delay there says nothing about
+	// whether the server can store mail.
 	mayWaitForIMAP := f.job.Destination.IMAP != "" && f.job.Recipients[0].Repeated && !f.inFinalStep
 	return !mayWaitForIMAP && time.Since(f.startedLocal) > hangThreshold
 }
@@ -70,9 +72,9 @@ func (d *Deliverer) recordSigns(j *Job, results []RecipientResult, now mail.Time
 	for i, res := range results {
 		switch {
 		case res.Reply.Code/100 == 2 && !res.Duplicate: // a duplicate writes nothing, so it proves nothing
-			d.signs[id] = []mail.StorageSign{{At: now, Stored: true}}
+			d.storageSigns[id] = []mail.StorageSign{{At: now, Stored: true}}
 		case res.Down && res.Remote == "": // couldn't connect
-			delete(d.signs, id) // the server is stopped, and old failures won't apply after a restart
+			delete(d.storageSigns, id) // the server is stopped, and old failures won't apply after a restart
 		case res.BlamesServer():
 			reply := shortenReply(res.Reply)
 			failure := mail.StorageSign{
@@ -81,7 +83,7 @@ func (d *Deliverer) recordSigns(j *Job, results []RecipientResult, now mail.Time
 				Permanent: reply.Permanent(),
 				Text:      reply.String(),
 			}
-			d.signs[id] = addSign(d.signs[id], failure)
+			d.storageSigns[id] = addSign(d.storageSigns[id], failure)
 		}
 	}
 }
@@ -104,8 +106,10 @@ func (res RecipientResult) BlamesServer() bool {
 	if res.Reply.Code < 400 || res.Remote == "" || localError {
 		return false
 	}
-	// See RFC 3463 for the status codes. X.2.0 isn't treated as specific to a
-	// mailbox, because Dovecot reports its internal errors as 4.2.0.
+	// Rule out errors about the address (X.1.X, or a bare 550 to 553), the
+	// mailbox (X.2.X), or the message's content (X.6.X) or size (X.3.4). See
+	// RFC 3463. X.2.0 isn't treated as specific to a mailbox, because Dovecot
+	// reports its internal errors as 4.2.0.
 	_, status, _ := strings.Cut(res.Reply.Enhanced, ".")
 	addressError := strings.HasPrefix(status, "1.") || status == "" && res.Reply.Code >= 550 && res.Reply.Code <= 553
 	mailboxError := strings.HasPrefix(status, "2.") && status != "2.0"

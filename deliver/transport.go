@@ -22,8 +22,8 @@ type Transport interface {
 // Attempt is a job as passed to a Transport.
 type Attempt struct {
 	Job
-	// Open returns a new reader for the content, with the header overlay
-	// applied. Use Overlay.Size to compute its length.
+	// Open returns a new reader for the content, with the header edits in
+	// Job.Overlay applied. Use Overlay.Size to compute its length.
 	Open func() (io.ReadSeekCloser, error)
 	// Final checks that this member is still allowed to deliver the message.
 	// The transport must call it immediately before the irreversible step:
@@ -32,10 +32,10 @@ type Attempt struct {
 	// return an empty RecipientResult ("not attempted") for each affected
 	// recipient.
 	Final func() error
-	// Last is set if the message will expire should this attempt fail. The
-	// transport must then contact the destination even if it's known to be
+	// IsLastAttempt is set if the message will expire should this attempt fail.
+	// The transport must then contact the destination even if it's known to be
 	// down.
-	Last bool
+	IsLastAttempt bool
 	// IsTest is set for test messages, whose replies must be passed on unchanged.
 	IsTest bool
 }
@@ -55,17 +55,20 @@ type RecipientResult struct {
 	InternalError  bool       // the failure was ours, not the server's or the network's
 	Postponed      bool       // deferred by us without sending it, so the server isn't at fault
 	Unreadable     bool       // the content couldn't be read, so the message must not expire
-	Doubt          mail.Doubt // why the server's rejection isn't trusted; unrelated to Uncertain
+	RejectionDoubt mail.Doubt // why a rejection was turned into a deferral; see package callout
 
-	Down bool // connection, greeting or login failed, or a mailbox server can't take any mail
-	// Busy is set if a connection limit was hit. With Down, the server turned
-	// away an additional connection. Without Down, it wasn't contacted because
-	// we already have as many connections to it as allowed.
+	// Down is set if the failure affects the whole destination: the connection,
+	// greeting or login failed, or a mailbox server can't take any mail.
+	Down bool
+	// Busy is set if a connection limit was hit. If Down is also set, the limit
+	// was the server's, and it turned our connection away. Otherwise the limit
+	// was our own, and the server wasn't contacted.
 	Busy bool
 }
 
-// DuplicateText is the suffix of the reply that package mailbox sends for a
-// duplicate. LMTP has no status code for this.
+// DuplicateText ends the 250 reply for a message that the mailbox already had.
+// LMTP has no status code for this, so our own LMTP server (package mailbox)
+// signals it in the text.
 const DuplicateText = "the mailbox already has this message"
 
 // Prober is implemented by transports that can check whether a destination is

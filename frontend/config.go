@@ -11,8 +11,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Config is a frontend's TOML configuration. TLS, users, filters and all other
-// mail policy are configured on the members instead.
+// Config is a frontend's TOML configuration. It only says where to listen and
+// which members (the mailraft servers in the cluster) to forward to. TLS,
+// users, filters and all other mail policy are configured on the members
+// instead.
 type Config struct {
 	Site        string `toml:"site"`         // members with the same site are preferred
 	MaxSessions int    `toml:"sessions-max"` // total across all listeners
@@ -34,7 +36,7 @@ type Listener struct {
 
 // Member holds a member's addresses, in host:port form, and its location.
 type Member struct {
-	SMTP string `toml:"smtp"` // SMTP listener, which must list this frontend in proxy-from
+	SMTP string `toml:"smtp"` // SMTP listener; its proxy-from setting must include this frontend's address
 	HTTP string `toml:"http"` // serves /readyz; defaults to port 8125 on the SMTP host
 	Site string `toml:"site"`
 }
@@ -54,6 +56,8 @@ func (c *Config) Complete() error {
 	c.HTTP.Listen = cmp.Or(c.HTTP.Listen, "127.0.0.1:8126")
 
 	switch {
+	// Each client may open MaxSessions/sessionShares sessions, which must not
+	// round down to zero.
 	case c.MaxSessions < sessionShares:
 		return fmt.Errorf("sessions-max: must be at least %d", sessionShares)
 	case hclog.LevelFromString(c.LogLevel) == hclog.NoLevel:

@@ -33,12 +33,12 @@ import (
 
 // Frontend is a running load balancer. Use [Start] to create one.
 type Frontend struct {
-	cfg      Config
-	log      hclog.Logger
-	sessions *Sessions
-	ports    []*port
-	health   *http.Server
-	cancel   context.CancelFunc // stops polling the members and closes the HTTP listener
+	cfg          Config
+	log          hclog.Logger
+	sessions     *Sessions
+	ports        []*port
+	healthServer *http.Server
+	cancel       context.CancelFunc // stops polling the members and closes the HTTP listener
 }
 
 // port is the runtime state of a configured Listener.
@@ -58,7 +58,7 @@ type port struct {
 func Start(c Config, sessions *Sessions, log hclog.Logger) (*Frontend, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	f := &Frontend{cfg: c, log: log, sessions: sessions, cancel: cancel}
-	f.health = admin.PublicServer(f.healthHandler(), log)
+	f.healthServer = admin.PublicServer(f.healthHandler(), log)
 
 	for _, l := range c.Listeners {
 		ln, err := net.Listen("tcp", l.Listen)
@@ -74,17 +74,17 @@ func Start(c Config, sessions *Sessions, log hclog.Logger) (*Frontend, error) {
 		go f.acceptClients(p)
 	}
 
-	health, err := net.Listen("tcp", c.HTTP.Listen)
+	healthListener, err := net.Listen("tcp", c.HTTP.Listen)
 	if err != nil {
 		f.Stop()
 		return nil, fmt.Errorf("open HTTP listener: %w", err)
 	}
 	f.cancel = func() {
 		cancel()
-		health.Close() // f.health.Close won't close it if Serve hasn't started yet
+		healthListener.Close() // healthServer.Close won't close it if Serve hasn't started yet
 	}
 
-	go f.health.Serve(health)
+	go f.healthServer.Serve(healthListener)
 	return f, nil
 }
 
@@ -92,7 +92,7 @@ func Start(c Config, sessions *Sessions, log hclog.Logger) (*Frontend, error) {
 // [Sessions.Wait] to wait for those to finish.
 func (f *Frontend) Stop() {
 	f.cancel()
-	f.health.Close()
+	f.healthServer.Close()
 	for _, p := range f.ports {
 		p.ln.Close()
 	}
@@ -130,6 +130,8 @@ func (f *Frontend) serveClient(p *port, client *net.TCPConn) {
 	}
 	p.rejected.Add(1)
 	f.log.Info("rejected", "remote", client.RemoteAddr(), "reply", rejection.String())
+	// A client that starts with a TLS handshake couldn't read a plaintext
+	// reply, so it's just disconnected.
 	if !p.ImplicitTLS {
 		fmt.Fprintf(client, "%s\r\n", rejection.String())
 	}
@@ -147,7 +149,8 @@ func (f *Frontend) healthHandler() http.Handler {
 
 // serveReadiness responds with 200 if every listener has a member that is
 // accepting mail, and 503 otherwise. It also lists any members that reject our
-// PROXY header, since their own status doesn't show that problem.
+// PROXY header because their proxy-from setting omits this frontend. Their own
+// status doesn't show that problem.
 func (f *Frontend) serveReadiness(w http.ResponseWriter, _ *http.Request) {
 	summary := "ok"
 	for _, p := range f.ports {

@@ -118,7 +118,7 @@ func connect(t *testing.T, p *port, host byte) (*net.TCPConn, string) {
 
 func getHealth(f *Frontend, path string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
-	f.health.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+	f.healthServer.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
 	return w
 }
 

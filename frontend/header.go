@@ -11,11 +11,14 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// If a member doesn't list this frontend in proxy-from, it reports itself as
-// ready but rejects every client we forward. To detect that, we probe it with a
-// PROXY header on a connection of our own. We can't rely on client sessions,
-// because an untrusted client could send a second header and get the same
-// rejection from a healthy member.
+// A member only accepts PROXY headers from the addresses in its proxy-from
+// setting. If this frontend isn't among them, the member reports itself as
+// ready but rejects every client we forward.
+//
+// This file detects that mistake by sending the member a PROXY header on a
+// connection of our own. We can't just watch for the rejection in client
+// sessions, because a malicious client could send a second header and get the
+// same rejection from a correctly configured member.
 
 // probeHeader doesn't identify a client, so the member won't apply per-client
 // limits to the probe or delay its greeting.
@@ -33,8 +36,11 @@ func (m *member) checkHeader() {
 		return slices.ContainsFunc(strings.Split(replies, "\n"), func(line string) bool { return strings.HasPrefix(line, prefix) })
 	}
 
-	// If the header arrives late, the rejection may come after a greeting. With
-	// implicit TLS, a member that accepts the header sends nothing.
+	// A 220 greeting alone doesn't prove that the header was accepted. If the
+	// header arrives late, the member may greet us and then reject it, so a
+	// rejection takes precedence. Silence counts as acceptance, because a
+	// listener with implicit TLS sends nothing until the client starts a
+	// handshake.
 	isRejected := hasReply(fmt.Sprintf("%d %s ", reply.ProxyUnlisted.Code, reply.ProxyUnlisted.Enhanced))
 	isAccepted := err == nil && (replies == "" || hasReply("220"))
 

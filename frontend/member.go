@@ -19,27 +19,33 @@ import (
 
 // This file health-checks the members and relays sessions to them.
 //
-// A drained or dead member must not get new sessions, so we query its /readyz
-// before forwarding each one. We also poll in the background, so that clients
-// don't have to wait on a member that's already known to be unresponsive.
+// A member that's down, or that an administrator has drained (taken out of
+// service), must not get new sessions. We therefore query its /readyz endpoint
+// before forwarding each session. We also poll in the background, so that
+// clients don't have to wait on a member that's already known to be
+// unresponsive.
 
 const (
 	pollInterval   = time.Second
 	connectTimeout = 3 * time.Second  // per step of session setup, before trying the next member
 	hangTimeout    = 10 * time.Second // if a poll takes this long, the member's sessions are closed
-	stallTimeout   = 10 * time.Minute // for a peer that stops reading; longer than mail filters may take
+	// stallTimeout limits the wait for a peer that stops reading, and for the
+	// member's last replies once the client has finished sending. It must be
+	// longer than mail filters may take.
+	stallTimeout = 10 * time.Minute
 )
 
-// member is the state of one backend for one listener.
+// member tracks the health of a cluster member and our connections to it. If
+// several listeners forward to the same member, each has its own instance.
 type member struct {
 	Member
-	log    hclog.Logger
-	health *http.Client
-	ready  atomic.Bool  // result of the last poll
-	logged atomic.Value // last readiness value logged (a bool), or nil before the first poll
-	conns  sync.Map     // set of open connections to the member, keyed by *net.TCPConn
+	log             hclog.Logger
+	httpClient      *http.Client
+	ready           atomic.Bool  // result of the last poll
+	lastLoggedReady atomic.Value // a bool, or nil before the first poll
+	conns           sync.Map     // set of open connections to the member, keyed by *net.TCPConn
 
-	rejectsHeader atomic.Bool // this frontend is missing from the member's proxy-from; see header.go
+	rejectsHeader atomic.Bool // the member's proxy-from setting omits this frontend; set by checkHeader
 }
 
 // watchMember returns a new member and polls it in the background, until ctx is
@@ -47,7 +53,7 @@ type member struct {
 func watchMember(ctx context.Context, c Member, log hclog.Logger) *member {
 	const maxConns = 4 // keeps a flood of clients from overwhelming the member's HTTP listener
 	transport := &http.Transport{MaxConnsPerHost: maxConns, MaxIdleConnsPerHost: maxConns, IdleConnTimeout: time.Minute}
-	m := &member{Member: c, log: log.With("member", c.SMTP), health: &http.Client{Transport: transport}}
+	m := &member{Member: c, log: log.With("member", c.SMTP), httpClient: &http.Client{Transport: transport}}
 	go func() {
 		for ctx.Err() == nil || m.hasSessions() {
 			m.poll(hangTimeout)
@@ -73,11 +79,11 @@ func (m *member) acceptsMail() bool { return m.ready.Load() && !m.rejectsHeader.
 func (m *member) poll(timeout time.Duration) {
 	err := m.checkReady(timeout)
 	if err == nil {
-		m.checkHeader() // before marking it ready, since it may have restarted with new settings
+		m.checkHeader() // before setting m.ready, since the member may have restarted with new settings
 	}
 
 	m.ready.Store(err == nil)
-	if unchanged := m.logged.Swap(err == nil) == (err == nil); !unchanged {
+	if unchanged := m.lastLoggedReady.Swap(err == nil) == (err == nil); !unchanged {
 		m.log.Info("member readiness changed", "ready", err == nil, "error", err)
 	}
 	if os.IsTimeout(err) {
@@ -89,7 +95,7 @@ func (m *member) poll(timeout time.Duration) {
 
 // checkReady queries the member's /readyz and returns nil if it is accepting mail.
 func (m *member) checkReady(timeout time.Duration) error {
-	client := *m.health
+	client := *m.httpClient
 	client.Timeout = timeout
 	resp, err := client.Get("http://" + m.HTTP + "/readyz")
 	if err != nil {

@@ -21,8 +21,8 @@ type Sessions struct {
 	byNetwork map[netip.Prefix]int
 }
 
-// sessionShares sets the per-client limit: each client may use 1/sessionShares
-// of the total.
+// sessionShares sets the per-client limit. Each client may use 1/sessionShares
+// of the total, such as 1,000 sessions out of 10,000.
 const sessionShares = 10
 
 // clientNetwork returns the prefix that counts as a single client. That's one

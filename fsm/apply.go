@@ -36,18 +36,22 @@ func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
 		return command.Reject(451, "4.3.0", "unknown entry")
 	}
 
-	recordOutage(t, at)
+	recordQuorumOutage(t, at)
 	advanceTime(t, at)
-	t.MessagesCreated, t.RecipientsRead = 0, 0 // reset the per-entry work limits
+	t.MessagesCreated, t.RecipientsRead = 0, 0 // these count toward a limit on the work done by one entry
 
 	// Most audit events, such as a member going down, are detected by diffing
-	// the settings before and after the command. That's too slow to do every
-	// time, so we use the cache as a dirty flag: writing a settings row clears
-	// it, and recordEvents skips the diff if it's still set.
+	// the settings before and after the command. The settings include the
+	// parameters, the members and the cluster-wide Boundary row. Diffing them
+	// after every command would be too slow, so we use t.CachedSettings to
+	// detect changes: writing any of those rows resets it to nil, and
+	// recordEvents skips the diff if it's still set.
 	before := t.Settings()
 	t.CachedSettings = before
 
-	record, recordErr := command.DecodeRecord(l.Data) // nil if the entry has no audit record
+	// The record says who issued the command and why. It's nil unless the
+	// command came from an administrator.
+	record, recordErr := command.DecodeRecord(l.Data)
 	handle, isKnown := handlers[kind]
 	switch {
 	case recordErr != nil:
@@ -55,7 +59,7 @@ func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
 	case isKnown:
 		res = handle(t, body)
 		saveRequests(t)
-		if res.Rejected == nil && affectsOutages(kind) {
+		if res.Rejected == nil && affectsDatabaseOutages(kind) {
 			safetynet.TrackOutages(t)
 		}
 		if res.Rejected != nil { // don't log a change that never happened
@@ -77,9 +81,12 @@ func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
 	return res
 }
 
-// affectsOutages reports whether a command of this kind can start or end a
-// mailbox database outage.
-func affectsOutages(kind command.Kind) bool {
+// affectsDatabaseOutages reports whether a command of this kind can start or
+// end a mailbox database outage, during which the database's active copy is
+// down or its queue is suspended. These are tracked so that the Safety Net
+// keeps delivered mail for longer. They're unrelated to the cluster outages
+// (loss of quorum) that recordQuorumOutage logs.
+func affectsDatabaseOutages(kind command.Kind) bool {
 	switch kind {
 	case command.KindHealth, command.KindActivate, command.KindDatabase, command.KindQueue, command.KindRefound:
 		return true
@@ -109,8 +116,8 @@ var handlers = map[command.Kind]func(*tables.Tx, []byte) command.Result{
 	command.KindNextHop:       handler(setNextHops),
 	command.KindDatabase:      handler(failover.ChangeDatabase),
 	command.KindToken:         handler(addToken),
-	command.KindQueue:         handler(queue.Queue),
-	command.KindMessage:       handler(queue.Message),
+	command.KindQueue:         handler(queue.ChangeQueue),
+	command.KindMessage:       handler(queue.ChangeMessage),
 	command.KindMemberRemove:  handler(removeMember),
 	command.KindDrain:         handler(queue.Drain),
 	command.KindMemberCert:    handler(recordCertificate),
@@ -159,14 +166,17 @@ func rejectMalformed(t *tables.Tx, err error) command.Result {
 }
 
 // saveRequests updates the state of every resubmit request that the entry
-// touched, and writes those that changed. Doing this once per entry means that
-// handlers don't have to check whether they just completed a request.
+// touched, and writes those that changed. Handlers only edit requests in
+// memory, in t.EditedRequests. Finishing up here, once per entry, means that
+// they don't have to check whether they just completed a request.
 //
-// A shadow request can't finish until its parent has finished scanning the
-// Safety Net, so its state is updated through the parent. See tables.Request.
+// A request with a Parent is a shadow request, which counts the mail that other
+// members resubmit on behalf of an unavailable one. It can't finish until its
+// parent has finished scanning the Safety Net, so its state is updated through
+// the parent.
 func saveRequests(t *tables.Tx) {
 	for _, id := range t.EditedRequestIDs() {
-		r := t.Edited[id]
+		r := t.EditedRequests[id]
 		if r.Parent != 0 {
 			r = t.EditRequest(r.Parent)
 		}
@@ -176,7 +186,7 @@ func saveRequests(t *tables.Tx) {
 	}
 
 	for _, id := range t.EditedRequestIDs() {
-		t.SaveRequest(t.Edited[id])
+		t.SaveRequest(t.EditedRequests[id])
 	}
-	clear(t.Edited)
+	clear(t.EditedRequests)
 }

@@ -57,10 +57,13 @@ func (f *FSM) ReadBackup(r io.Reader) error {
 	return f.Restore(io.NopCloser(r))
 }
 
-// MergeShards moves every message into the first shard, since a cluster
-// restored from a backup starts with a single member. If withoutSafetyNet is
-// set, the backup doesn't include the Safety Net, so MergeShards also drops
-// delivered mail and records that nothing from before the backup can be
+// MergeShards moves every message into the first shard. A shard is a group of
+// members that store the same mail, and a cluster restored from a backup starts
+// with a single member.
+//
+// If withoutSafetyNet is set, the backup doesn't include the Safety Net, the
+// store of delivered mail. MergeShards then also drops finished messages that
+// nothing else needs, and records that nothing from before the backup can be
 // resubmitted.
 //
 // There may be millions of messages, so MergeShards bypasses the log and
@@ -94,6 +97,7 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 
 	if withoutSafetyNet {
 		b, _ := t.Boundary()
+		// HeldFrom is how far back the Safety Net reaches.
 		b.HeldFrom = t.Now()
 		t.PutBoundary(b)
 		for d := range v.Databases() {
@@ -105,12 +109,12 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 }
 
 // restoreBoundary applies Refound. It retires all of the old cluster's members
-// so that the new first member takes over their messages. We don't know what
-// was delivered after the backup, so delivery is suspended until an
+// so that the new first member, c.First, takes over their messages. We don't
+// know what was delivered after the backup, so delivery is suspended until an
 // administrator resumes it.
 //
 // The entry carries the backup's timestamp, so t.Now() is the time of the
-// backup.
+// backup. b.Boundary and c.Boundary are the old and new cluster IDs.
 func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 	b, _ := t.Boundary()
 	_, isMember := t.Member(c.First.ID)
@@ -152,14 +156,14 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 	// Add the new cluster's only member.
 	m := resetFirstMember(c.First, t.Now())
 	m.Since = t.Now()
-	// Treat the member as having all content so far. Earlier entries have
-	// already marked anything it's missing as lost.
+	// Record that the member has the content of every message up to this log
+	// index. Earlier entries have already marked anything it's missing as lost.
 	m.Complete = t.At.Index
 	t.PutMember(m)
 	inheritLostName(t, m)
 
-	t.DeleteTokens() // they pin the old CA
-	t.DeletePeers()  // their certificates came from the old CA
+	t.DeleteTokens() // join tokens tell hosts to trust the old CA
+	t.DeletePeers()  // API clients' certificates came from the old CA
 	// A suspension with no Key applies to every queue.
 	t.PutSuspension(tables.Suspension{Reason: reason, By: c.By, At: t.Now()})
 

@@ -31,13 +31,14 @@ func createBoundary(t *tables.Tx, c command.Found) command.Result {
 		return res
 	}
 	b, _ := t.Boundary()
-	// setParameters treats the initial values as a change from the defaults,
-	// and saves history for existing leases and expired mail. A new cluster has
-	// neither.
+	// setParameters treats the initial values as a change from the defaults, so
+	// it remembers the old values for the sake of leases and mail that predate
+	// the change (see recordOldParams). A new cluster has neither, so discard
+	// that history.
 	b.PreviousSpan, b.SpanChanged, b.HeldFrom = 0, 0, 0
 	b.Boundary, b.Name = c.Boundary, c.Name
 	b.CA, b.CAKey = c.CA, c.CAKey
-	b.Generation = 1 // incremented by each Recover
+	b.Generation = 1 // incremented by each recovery from a lost majority
 	b.Created = t.Now()
 	t.PutBoundary(b)
 	t.PutMember(resetFirstMember(c.First, t.Now()))
@@ -45,8 +46,9 @@ func createBoundary(t *tables.Tx, c command.Found) command.Result {
 	return command.Result{}
 }
 
-// resetFirstMember returns m initialized as a cluster's first member: newly
-// joined, not yet up, and with no content reported.
+// resetFirstMember returns m initialized as a cluster's first member. It has
+// just joined without a token, isn't up yet, has no mail for others to take
+// over, and hasn't reported storing any message content.
 func resetFirstMember(m tables.Member, now mail.Time) tables.Member {
 	m.Joined = now
 	m.Token = nil
@@ -73,9 +75,10 @@ func beginHistory(t *tables.Tx, begin, nonce uint64) {
 	t.PutTerm(tables.Term{Term: t.At.Term, Begin: begin, Nonce: nonce})
 }
 
-// recordProgress applies Tick, recording each member's progress through the log
-// and through message content, which is replicated separately. The counters
-// never decrease. Reports that refer to a future log index are ignored.
+// recordProgress applies Tick, the leader's periodic summary of the members'
+// reports. It records each member's progress through the log and through
+// message content, which is replicated separately. The counters never decrease.
+// Reports that refer to a future log index are ignored.
 func recordProgress(t *tables.Tx, c command.Tick) command.Result {
 	recordClocks(t, c.Clocks)
 	for _, r := range c.Complete {
@@ -117,14 +120,16 @@ func applyConfiguration(t *tables.Tx, c raft.Configuration, index uint64, raw []
 	slices.Sort(b.Learners)
 	t.PutBoundary(b)
 	openIfEnoughVoters(t)
-	// The old configuration may have held the last reference to a retired member.
+	// A removed (retired) member keeps its row while anything refers to it, and
+	// the old configuration may have held the last reference.
 	for _, m := range slices.Collect(t.Members()) {
 		queue.DeleteRetired(t, m)
 	}
 }
 
-// openIfEnoughVoters lets the cluster start accepting mail once it has min-voters
-// voters. This is a one-time threshold. From then on, a quorum is enough.
+// openIfEnoughVoters sets Opened, which lets the cluster start accepting mail,
+// once the number of voters reaches the min-voters parameter. This is a
+// one-time threshold. From then on, a quorum is enough.
 func openIfEnoughVoters(t *tables.Tx) {
 	b, _ := t.Boundary()
 	if !b.Opened && b.Boundary != "" && len(b.Voters) >= t.Params().MinVoters {

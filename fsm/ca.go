@@ -17,13 +17,13 @@ import (
 //  3. Finish: members stop trusting the old CA.
 //
 // Moving on would lock out any member that hasn't completed the previous step,
-// so the command is rejected in that case unless c.Now is set. A CA is
+// so the command is rejected in that case unless c.SkipWait is set. A CA is
 // identified by its pin, the hash of its public key.
 //
 // An attacker who holds the old CA's key must not gain access to the new one.
-// The new key is therefore sealed with a new secret that only current members
-// can decrypt, and all tokens and API clients created under the old CA are
-// deleted along the way.
+// The new key is therefore encrypted with a new secret, which is in turn
+// encrypted for each current member. All join tokens and API clients (peers)
+// created under the old CA are deleted along the way.
 func changeCA(t *tables.Tx, c command.CAChange) command.Result {
 	b, _ := t.Boundary()
 	r := b.Rotation // nil unless a rotation is in progress
@@ -41,7 +41,7 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Result {
 		if res := distributeSecret(t, c.Secrets); res.Rejected != nil {
 			return res
 		}
-		t.DeleteTokens() // anyone joining from now on would get the new secret
+		t.DeleteTokens() // an attacker could join with an old token and be given the new secret
 
 		b.Rotation = &tables.CARotation{
 			Pin:         c.Pin,
@@ -61,14 +61,14 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Result {
 	case c.Op == ops.Finish && !r.NewCASigns:
 		return command.Reject(450, "4.3.2", "the new CA is not in use yet")
 	default: // Use or Finish, in the correct order
-		if name, ok := t.MemberBehindCA(c.Op, r.Pin); ok && !c.Now {
+		if name, ok := t.MemberBehindCA(c.Op, r.Pin); ok && !c.SkipWait {
 			return command.Reject(450, "4.3.2", "%s is not ready yet; see: mailraft boundary ca show", name)
 		}
 		if c.Op == ops.Finish {
 			finishRotation(t, &b)
 			break
 		}
-		t.DeleteTokens() // they pin the old CA
+		t.DeleteTokens() // tokens tell joining hosts to trust the old CA
 
 		// Swap the CAs, and delete the old key so that it can't sign anything else.
 		b.CA, r.CA = r.CA, b.CA
@@ -80,9 +80,11 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Result {
 	return command.Changed
 }
 
-// distributeSecret stores the new CA's secret in each member's row. secrets is
-// keyed by Member.Key. The command is rejected if a member joined after it was
-// prepared, because that member couldn't sign certificates with the new CA.
+// distributeSecret stores the new CA's secret in each member's row. secrets
+// maps each member's public key to the secret encrypted for that member. If a
+// current member has no entry, it joined after the command was prepared. The
+// command is then rejected, because that member couldn't sign certificates with
+// the new CA.
 func distributeSecret(t *tables.Tx, secrets map[string][]byte) command.Result {
 	members := slices.Collect(t.Members())
 	for _, m := range members {
@@ -102,7 +104,10 @@ func distributeSecret(t *tables.Tx, secrets map[string][]byte) command.Result {
 func finishRotation(t *tables.Tx, b *tables.Boundary) {
 	pin := b.Rotation.Pin
 	b.Rotation = nil
-	if b.Theft != nil && b.Theft.KnownPin != pin { // the attacker doesn't have the new CA's key
+	// Theft records that an attacker has a member's disk, and with it the old
+	// CA's key. That no longer matters, unless the disk was stolen during this
+	// rotation and holds the new key too (KnownPin).
+	if b.Theft != nil && b.Theft.KnownPin != pin {
 		b.Theft = nil
 	}
 	for _, peer := range slices.Collect(t.Peers()) {

@@ -456,7 +456,7 @@ func (s *script) memberAdd(a args) string {
 }
 
 func (s *script) memberRemove(a args) string {
-	return s.apply(command.KindMemberRemove, command.MemberRemove{Member: s.member(a.word(0)), Now: a.word(1) == "now",
+	return s.apply(command.KindMemberRemove, command.MemberRemove{Member: s.member(a.word(0)), SkipDrain: a.word(1) == "now",
 		Compromised: a.has("stolen"), Reason: a.get("reason", "")})
 }
 
@@ -518,7 +518,7 @@ func (s *script) contentLost(a args) string {
 //	ca use new
 //	ca finish new now
 func (s *script) changeCA(a args) string {
-	c := command.CAChange{Op: ops.Op(a.word(0)), Pin: a.word(1), PreviousPin: a.get("was", ""), Now: a.word(2) == "now"}
+	c := command.CAChange{Op: ops.Op(a.word(0)), Pin: a.word(1), PreviousPin: a.get("was", ""), SkipWait: a.word(2) == "now"}
 	if c.Op == ops.Rotate && c.Pin != "" {
 		c.CA, c.CAKey = []byte("ca "+c.Pin), []byte("key "+c.Pin)
 		c.Secrets = map[string][]byte{"": []byte("secret " + c.Pin)} // for all members that have joined without key=

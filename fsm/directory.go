@@ -11,9 +11,10 @@ import (
 )
 
 // The directory determines where mail for each address goes. It holds domains,
-// mailboxes, groups and the settings for next hops (other mail servers). This
-// file applies an administrator's changes to it, and keeps routing unambiguous
-// by ensuring that each address belongs to only one object.
+// mailboxes, groups (mailing lists) and the settings for next hops (other mail
+// servers). This file applies an administrator's changes to it, and keeps
+// routing unambiguous by ensuring that each address belongs to only one object.
+// Addresses are compared by key, their normalized spelling.
 
 // changeDirectory applies Directory, atomically removing and writing objects. A
 // new object may reuse the address of one that the same command removes.
@@ -22,10 +23,11 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 		return command.Reject(501, "5.5.4", "%v", err)
 	}
 
-	// Searching every group for the removed addresses is too slow for a log
-	// entry, so the admin API does it beforehand. That search is stale if any
-	// group has been written since. GroupsAsOf is the LastGroupVersion it saw,
-	// plus one so that zero can mean "no search".
+	// Before proposing a removal, the admin API searches every group for the
+	// removed addresses, which would be too slow to do here. That search is
+	// stale if any group has been written since. LastGroupVersion counts those
+	// writes, and GroupsAsOf is the value that the API saw, plus one so that
+	// zero can mean "no search".
 	wasSearched := c.GroupsAsOf != 0
 	if wasSearched && c.GroupsAsOf != t.Settings().Boundary.LastGroupVersion+1 {
 		return command.Reject(451, "4.3.0", "a group was modified concurrently; try again")
@@ -70,8 +72,8 @@ func databaseName(t *tables.Tx, name string) string {
 }
 
 // checkObjects returns an error if an object in c is invalid, uses an address
-// that belongs to another object (stored or in c), or fails
-// checkAddressDomains.
+// that belongs to another object (stored or in c), or is in a domain that can't
+// have mailboxes or groups.
 func checkObjects(t *tables.Tx, c command.Directory) error {
 	for _, d := range c.Domains {
 		if err := d.Validate(); err != nil {
@@ -155,8 +157,10 @@ type addressClaims struct {
 // sharesWithNone marks an address that can't be shared with any other object.
 const sharesWithNone ops.Object = ""
 
-// add assigns the address key to object, or records a conflict. An object of
-// kind sharesWith is allowed to have the same address as its main address.
+// add assigns the address key to object, or records a conflict. sharesWith is
+// the one kind of object that may also have key as its main address: ops.Group
+// for a mailbox's main address, ops.Mailbox for a group that includes itself,
+// and otherwise sharesWithNone.
 func (c *addressClaims) add(object command.ObjectName, key string, sharesWith ops.Object) {
 	if reason, found := c.findConflict(object, key, sharesWith); found {
 		c.conflicts = append(c.conflicts, AddressConflict{Object: object, Reason: reason})
@@ -189,6 +193,7 @@ func (c *addressClaims) findConflict(object command.ObjectName, key string, shar
 		}
 	}
 
+	// Version 0 means the group's current version.
 	if group, ok := c.stored.Group(key, 0); ok {
 		isShared := sharesWith == ops.Group && group.IncludesSelf()
 		if !isShared && !c.superseded[canonicalName(ops.Group, group.Address)] {

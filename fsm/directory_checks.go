@@ -13,13 +13,15 @@ import (
 )
 
 // This file guards against directory changes that would strand mail, such as
-// removing a domain that still has mailboxes. These changes require Force. The
-// admin API calls the exported functions to warn the administrator before
-// proposing a change, and the state machine checks again in case someone else
-// has modified the directory since.
+// removing a domain that still has mailboxes. These changes are rejected unless
+// the command sets Force. The admin API calls the exported functions to warn
+// the administrator before proposing a change, and the state machine checks
+// again in case someone else has modified the directory since.
 //
 // An accepted domain has its mailboxes listed in the directory. Mail for a
-// relay domain is forwarded to another server, called its next hop.
+// relay domain is forwarded to another server, called its next hop. A relay
+// domain can either list its valid addresses too, or relay everything.
+// Domain.HasAddresses is false only in the last case.
 
 // checkAddressDomains returns an error if a mailbox or group in c has an
 // address in a domain that, after the change, is unlisted or relays all of its
@@ -73,17 +75,20 @@ func DomainsInUse(t tables.Tables, c command.Directory) (warnings []string) {
 	orphans := map[string]*addressCount{} // domains losing their address list, by key
 	var names []string
 
+	// consider checks a domain that c removes or rewrites. It warns about
+	// stranded relay mail right away, and adds the domain to orphans if its
+	// addresses need counting.
 	consider := func(name string) {
 		key := directory.DomainKey(name)
 		old, exists := t.Domain(key)
-		next, remains := after(key)
+		updated, remains := after(key)
 		isRemovedRelay := exists && old.Kind == directory.Relay && !remains
 		if isRemovedRelay && wouldStrandMail(t, old, c.Domains, after) {
 			warnings = append(warnings, fmt.Sprintf(
 				"domain %s: mail queued for its next hop %s would be stuck until the domain is added back",
 				name, old.NextHop))
 		}
-		losesList := old.HasAddresses() && !next.HasAddresses()
+		losesList := old.HasAddresses() && !updated.HasAddresses()
 		if orphans[key] == nil && (!remains || losesList) {
 			orphans[key] = new(addressCount)
 			names = append(names, name)
@@ -169,7 +174,10 @@ func countAddresses(t tables.Tables, orphans map[string]*addressCount, c command
 // the change adds or updates, and after looks up a domain as it will be after
 // the change.
 func wouldStrandMail(t tables.Tables, d directory.Domain, written []directory.Domain, after func(string) (directory.Domain, bool)) bool {
-	if d.NextHop == directory.MX+":" { // with MX routing, each recipient domain has its own queue
+	// With MX routing ("mx:"), each recipient domain has its own next hop, such
+	// as "mx:example.org". The default route ("*") could be responsible for any
+	// of them.
+	if d.NextHop == directory.MX+":" {
 		return hasQueued(t, func(queue mail.QueueKey) bool {
 			domain, ok := strings.CutPrefix(queue.NextHop(), d.NextHop)
 			return ok && (domain == d.Key() || d.Name == directory.DefaultRoute)
@@ -205,16 +213,18 @@ func NextHopsInUse(t tables.Tables, addresses []string) (warnings []string) {
 		if !ok {
 			continue
 		}
-		queues := map[mail.QueueKey]bool{}
+		// Next hop settings also apply to a mailbox database that has a copy at
+		// that address.
+		databaseQueues := map[mail.QueueKey]bool{}
 		for d := range t.Databases() {
 			for _, c := range d.Copies {
 				if directory.NextHopKey(c.Addr) == h.Key() {
-					queues[mail.QueueDatabase.Key(d.Name)] = true
+					databaseQueues[mail.QueueDatabase.Key(d.Name)] = true
 				}
 			}
 		}
 		usesHop := func(queue mail.QueueKey) bool {
-			return queues[queue] || queue.Kind() == mail.QueueRelay && directory.NextHopKey(queue.NextHop()) == h.Key()
+			return databaseQueues[queue] || queue.Kind() == mail.QueueRelay && directory.NextHopKey(queue.NextHop()) == h.Key()
 		}
 		if hasQueued(t, usesHop) {
 			warnings = append(warnings, fmt.Sprintf(

@@ -79,7 +79,7 @@ func (s *script) line(m *tables.Message) string {
 		set  bool
 	}{{"acked", m.Status == tables.StatusAcknowledged}, {"marked", m.Risks.FewHolders}, {"waiting", m.Risks.NoOwner}, {"given-up", m.ContentLost}, {"suspended", m.Suspension != nil && !m.IsSuspended(tables.AsPoison)}, {fmt.Sprintf("quarantine=%q", m.Quarantine()), m.Quarantine() != ""}, {"overlay=" + overlay(m), m.Overlay != nil}, {"held", m.Status == tables.StatusPiece},
 		{"expanding", m.Status == tables.StatusExpanding}, {"primary-end=" + clock(m.ShadowHoldStart), m.ShadowHoldStart != 0},
-		{fmt.Sprintf("faults=%d", m.Faults), m.Faults > 0}, {"poison", m.IsSuspended(tables.AsPoison)}, {fmt.Sprintf("owes-expanded=%v", m.Expanded), len(m.Expanded) > 0}, {fmt.Sprintf("request=%d", m.Request), m.Request != 0}, {"lost-by=" + name(m.LostWith), m.LostWith != 0}, {fmt.Sprintf("pinned=%d", m.KeptForRequest), m.KeptForRequest != 0},
+		{fmt.Sprintf("faults=%d", m.Faults), m.Faults > 0}, {"poison", m.IsSuspended(tables.AsPoison)}, {fmt.Sprintf("owes-expanded=%v", m.PendingExpansionDSNs), len(m.PendingExpansionDSNs) > 0}, {fmt.Sprintf("request=%d", m.Request), m.Request != 0}, {"lost-by=" + name(m.LostWith), m.LostWith != 0}, {fmt.Sprintf("pinned=%d", m.KeptForRequest), m.KeptForRequest != 0},
 		{fmt.Sprintf("shard=%d", m.Shard.Number()), m.Shard != tables.FirstShard},
 		{"recategorized", m.Recategorized}, {"of=" + s.names[m.Origin], !m.Origin.IsZero()}, {"piece-of=" + s.names[m.Parent], !m.Parent.IsZero()}} {
 		if f.set {
@@ -117,7 +117,7 @@ func (s *script) recipients(m *tables.Message) string {
 		if r.LeftSafetyNet {
 			b.WriteString(" gone")
 		}
-		if r.Doubt.RecipientExists {
+		if r.RejectionDoubt.RecipientExists {
 			b.WriteString(" refusal-doubted")
 		}
 		if r.State == tables.Pending && r.InDoubt {

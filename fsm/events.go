@@ -12,15 +12,18 @@ import (
 
 // recordEvents writes the current entry's events to the audit log, which tells
 // administrators what happened, who did it and why. All of an entry's events
-// share one row.
+// share one row. They come from three sources:
 //
-// Most events are detected by diffing the settings before and after the entry,
-// so a handler can't forget to report them. record describes an administrator's
-// change, and is nil if the entry didn't come from an administrator.
+//   - Events that the command's handler added to t.Events.
+//   - Differences between the settings, which include the members and the
+//     cluster-wide Boundary row, before and after the entry. Most events are
+//     detected this way, so a handler can't forget to report them.
+//   - record, an administrator's description of the change. It's nil if the
+//     entry didn't come from an administrator.
 func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record) {
-	events := t.Events // added explicitly by the handler
+	events := t.Events
 	t.Events = nil
-	if t.CachedSettings == nil { // the entry changed a setting, such as a member's row
+	if t.CachedSettings == nil { // writing a setting resets the cache to nil
 		t.CachedSettings = t.Settings()
 		events = append(events, diffBoundary(before, t.CachedSettings)...)
 		events = append(events, diffMembers(t, before, t.CachedSettings)...)
@@ -63,27 +66,27 @@ func isRecorded(t *tables.Tx, nonce uint64) bool {
 // diffBoundary returns events describing how the Boundary row changed.
 func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent) {
 	was, b := &before.Boundary, &after.Boundary
-	add := func(changed bool, e tables.BoundaryEvent) {
+	addIf := func(changed bool, e tables.BoundaryEvent) {
 		if changed {
 			events = append(events, e)
 		}
 	}
 
-	isFounded := b.Boundary != "" // the first leader is elected before it has a name
-	add(isFounded && b.Leader != was.Leader, tables.BoundaryEvent{
+	isCreated := b.Boundary != "" // the cluster has an ID; its first leader is elected before that
+	addIf(isCreated && b.Leader != was.Leader, tables.BoundaryEvent{
 		Kind:   tables.BoundaryLeader,
 		Object: ops.Member,
 		Name:   memberNames(after, b.Leader),
 		From:   memberNames(before, was.Leader),
 	})
-	add(!slices.Equal(b.Voters, was.Voters), tables.BoundaryEvent{
+	addIf(!slices.Equal(b.Voters, was.Voters), tables.BoundaryEvent{
 		Kind: tables.BoundaryVoters,
 		From: memberNames(before, was.Voters...),
 		To:   memberNames(after, b.Voters...),
 	})
 
 	if r := b.Recovery; r != nil && b.Generation != was.Generation {
-		add(true, tables.BoundaryEvent{
+		addIf(true, tables.BoundaryEvent{
 			Kind:   tables.BoundaryRecovered,
 			Object: ops.Member,
 			Name:   memberNames(after, r.Survivor),
@@ -92,17 +95,20 @@ func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent
 		})
 	}
 	if r := b.Restored; r != nil && b.Boundary != was.Boundary {
-		add(true, tables.BoundaryEvent{
+		addIf(true, tables.BoundaryEvent{
 			Kind:   tables.BoundaryRestored,
 			From:   r.BackupTime.String(),
 			By:     r.By,
 			Reason: r.Reason,
 		})
 	}
+	// Log a rollback to older disks when it's first reported, but not when an
+	// administrator confirms it.
 	if r := b.Rollback; r != nil && r.Confirmed == 0 && (was.Rollback == nil || r.From != was.Rollback.From) {
-		add(true, tables.BoundaryEvent{Kind: tables.BoundaryRollback, From: r.From.String(), To: r.Until.String()})
+		addIf(true, tables.BoundaryEvent{Kind: tables.BoundaryRollback, From: r.From.String(), To: r.Until.String()})
 	}
 
+	// Log the step, if any, that a CA rotation has just taken.
 	step := tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: ops.CA}
 	switch r, old := b.Rotation, was.Rotation; {
 	case b.Boundary != was.Boundary: // a restore replaces the CA without a rotation
@@ -114,7 +120,7 @@ func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent
 	case r == nil && old != nil:
 		step.Name, step.Action = old.Pin, ops.Finish
 	}
-	add(step.Action != "", step)
+	addIf(step.Action != "", step)
 	return events
 }
 
@@ -122,7 +128,7 @@ func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent
 func diffMembers(t *tables.Tx, before, after *tables.Settings) (events []tables.BoundaryEvent) {
 	for i := range after.Members {
 		m, was := &after.Members[i], before.Member(after.Members[i].ID)
-		add := func(happened bool, e tables.BoundaryEvent) {
+		addIf := func(happened bool, e tables.BoundaryEvent) {
 			if happened {
 				e.Object, e.Name = ops.Member, m.Name
 				events = append(events, e)
@@ -130,27 +136,28 @@ func diffMembers(t *tables.Tx, before, after *tables.Settings) (events []tables.
 		}
 
 		if was == nil {
-			add(true, tables.BoundaryEvent{Kind: tables.BoundaryMemberJoined, To: m.JoinedFrom, By: m.InvitedBy})
+			addIf(true, tables.BoundaryEvent{Kind: tables.BoundaryMemberJoined, To: m.JoinedFrom, By: m.InvitedBy})
 			continue
 		}
 
-		add(was.Up && !m.Up && m.Retired == 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDown})
-		add(!was.Up && m.Up, tables.BoundaryEvent{Kind: tables.BoundaryMemberUp})
-		add(was.Addr != "" && was.Addr != m.Addr, tables.BoundaryEvent{
+		addIf(was.Up && !m.Up && m.Retired == 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDown})
+		addIf(!was.Up && m.Up, tables.BoundaryEvent{Kind: tables.BoundaryMemberUp})
+		addIf(was.Addr != "" && was.Addr != m.Addr, tables.BoundaryEvent{
 			Kind: tables.BoundaryMemberAddress,
 			From: was.Addr,
 			To:   m.Addr,
 		})
 
-		// Leaving PhasePrimaries means that other members have finished taking
-		// over this member's queued messages.
+		// When a member fails, the first phase of the takeover (PhasePrimaries)
+		// reassigns its queued messages to other members. Log the total once
+		// that phase ends.
 		tookOver := was.Phase == tables.PhasePrimaries && m.Phase != was.Phase
-		add(tookOver && m.TakenOver > 0, tables.BoundaryEvent{Kind: tables.BoundaryTakeover, Count: m.TakenOver})
+		addIf(tookOver && m.TakenOver > 0, tables.BoundaryEvent{Kind: tables.BoundaryTakeover, Count: m.TakenOver})
 
-		add(was.Drained == 0 && m.Drained != 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDrained})
+		addIf(was.Drained == 0 && m.Drained != 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDrained})
 		if was.Retired == 0 && m.Retired != 0 {
 			former, _ := t.FormerMember(m.ID)
-			add(true, tables.BoundaryEvent{
+			addIf(true, tables.BoundaryEvent{
 				Kind:   tables.BoundaryMemberLeft,
 				Action: ops.Op(former.Cause),
 				By:     former.By,

@@ -27,7 +27,11 @@ const Format = 1
 // CONTRIBUTING.md.
 var later = map[command.Kind]uint64{}
 
-// setFormat applies UseFormat. It never downgrades the format.
+// setFormat applies UseFormat, canceling any format change that was already
+// scheduled. It does nothing more if c.Format is already enabled, so it never
+// downgrades. If c.At is set, it only schedules the change, and the leader
+// proposes another UseFormat at that time. The result's Count is 1 if the
+// format changed.
 func setFormat(t *tables.Tx, c command.UseFormat) (res command.Result) {
 	b, _ := t.Boundary()
 	b.NextFormat, b.NextFormatAt = 0, 0
@@ -50,6 +54,8 @@ func (f *FSM) Admit(entry []byte) []byte {
 	kind, _, _, err := command.ParseHeader(entry)
 	b := &f.Settings().Boundary
 	known := handlers[kind] != nil || kind&command.KindSkippable != 0
+	// The format that introduced this kind must be enabled. Kinds from format 1
+	// aren't in the map, so they always pass.
 	if err == nil && known && b.Uses(later[kind]) {
 		return nil
 	}

@@ -28,30 +28,31 @@ type FSM struct {
 	log    hclog.Logger
 	hashes hashes
 
-	coverage *coverage.Sums // Safety Net statistics
+	coverage *coverage.Sums // statistics on the delivered mail retained in the Safety Net
 
 	onInstall func(index, term uint64) error // set by OnInstall
 	streams   sync.WaitGroup                 // snapshots being sent to other members
 
-	// settings caches the committed settings. It's nil while they're being changed.
+	// settings caches the committed rows that nearly every reader needs, such
+	// as the parameters and members. It's nil while they're being changed.
 	settings         atomic.Pointer[tables.Settings]
 	freed            atomic.Int64  // see Freed
 	directoryChanges atomic.Int64  // see DirectoryChanges
 	lastWork         atomic.Uint64 // see LastWork
 
-	starts tables.ScanStarts // where scans of time-ordered indexes can start; shared across transactions
+	scanStarts tables.ScanStarts // lets scans of time-ordered indexes skip deleted keys; shared across transactions
 
-	mu      sync.Mutex
-	applied tables.Applied    // guarded by mu; last committed entry
-	due     scheduledAttempts // guarded by mu
-	changed chan struct{}     // guarded by mu; closed and replaced after each commit
+	mu        sync.Mutex
+	applied   tables.Applied    // guarded by mu; last committed entry
+	scheduled scheduledAttempts // guarded by mu
+	changed   chan struct{}     // guarded by mu; closed and replaced after each commit
 }
 
 // New returns a state machine backed by db. The state machine calls fatal if it
 // can't continue, for example because a row is corrupt or an entry has an
 // unknown kind.
 func New(db *state.DB, fatal func(error), log hclog.Logger) *FSM {
-	f := &FSM{db: db, fatal: fatal, log: log, starts: tables.ScanStarts{}, changed: make(chan struct{})}
+	f := &FSM{db: db, fatal: fatal, log: log, scanStarts: tables.ScanStarts{}, changed: make(chan struct{})}
 	v := f.View()
 	defer v.Close()
 	f.applied = v.Applied()
@@ -77,25 +78,27 @@ func (f *FSM) View() *tables.View {
 }
 
 // scheduledAttempts tracks the earliest delivery attempt scheduled in each of
-// one member's queues since the last call to TakeScheduled.
+// one member's queues since the last call to TakeScheduled. That member is the
+// primary server for the messages, meaning that it's responsible for delivering
+// them.
 type scheduledAttempts struct {
 	primary  mail.MemberID
-	earliest map[mail.QueueKey]mail.Time // nil if unknown
+	earliest map[mail.QueueKey]mail.Time // nil if unknown, which forces a rescan
 }
 
-// TakeScheduled returns the queues in which primary has had delivery attempts
-// scheduled since the previous call, with the earliest attempt time for each.
-// This saves the member from rescanning all its queues after every change. A
-// nil result means that it has to rescan anyway, as on the first call or after
-// a snapshot is installed.
+// TakeScheduled returns the queues in which the member primary has had delivery
+// attempts scheduled since the previous call, with the earliest attempt time
+// for each. This saves the member from rescanning all its queues after every
+// change. A nil result means that it has to rescan anyway, as on the first call
+// or after a snapshot is installed.
 //
-// TakeScheduled supports only one caller, which must open its view after the
-// call.
+// TakeScheduled supports only one caller. That caller must open its view after
+// the call, so that the view includes every attempt returned.
 func (f *FSM) TakeScheduled(primary mail.MemberID) map[mail.QueueKey]mail.Time {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	scheduled := f.due.earliest
-	f.due = scheduledAttempts{primary: primary, earliest: map[mail.QueueKey]mail.Time{}}
+	scheduled := f.scheduled.earliest
+	f.scheduled = scheduledAttempts{primary: primary, earliest: map[mail.QueueKey]mail.Time{}}
 	return scheduled
 }
 
@@ -105,11 +108,11 @@ func (f *FSM) recordScheduled(keys []tables.Key) {
 	defer f.mu.Unlock()
 	for _, k := range keys {
 		primary, queue, at := tables.SplitDueKey(k)
-		if f.due.earliest == nil || primary != f.due.primary {
+		if f.scheduled.earliest == nil || primary != f.scheduled.primary {
 			continue
 		}
-		if earliest, ok := f.due.earliest[queue]; !ok || at < earliest {
-			f.due.earliest[queue] = at
+		if earliest, ok := f.scheduled.earliest[queue]; !ok || at < earliest {
+			f.scheduled.earliest[queue] = at
 		}
 	}
 }
@@ -153,7 +156,8 @@ func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
 // ApplyBatch implements raft.BatchingFSM. It commits the entries atomically
 // with the new log position, so a crash keeps or loses them together. The
-// exception is Mark, which splits the batch into two commits so that we can
+// exception is Mark, the command that makes every member hash its state to
+// check for divergence. It splits the batch into two commits so that we can
 // hash the state at exactly that entry.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	results := make([]any, len(logs))
@@ -193,10 +197,15 @@ func (f *FSM) encodeResult(res command.Result) []byte {
 func (f *FSM) begin() *tables.Tx {
 	b := f.db.NewBatch()
 	return &tables.Tx{
-		Tables:     tables.Tables{Reader: b, Fatal: f.fatal, CachedSettings: f.settings.Load(), Edited: map[uint64]*tables.RequestEdit{}},
+		Tables: tables.Tables{
+			Reader:         b,
+			Fatal:          f.fatal,
+			CachedSettings: f.settings.Load(),
+			EditedRequests: map[uint64]*tables.RequestEdit{},
+		},
 		Batch:      b,
 		Log:        f.log,
-		ScanStarts: f.starts,
+		ScanStarts: f.scanStarts,
 		At:         f.position(),
 	}
 }
@@ -215,10 +224,10 @@ func (f *FSM) commit(t *tables.Tx) {
 	if t.DirectoryChanged {
 		f.directoryChanges.Add(1)
 	}
-	if t.ScanStarts == nil { // t wrote an index key in the past, which invalidates the cache
-		clear(f.starts)
+	if t.ScanStarts == nil { // t sets this to nil if it wrote a key that the cache would make scans skip
+		clear(f.scanStarts)
 	}
-	f.recordScheduled(t.Scheduled) // must follow the commit and precede waking the readers
+	f.recordScheduled(t.Scheduled) // after the commit, but before setPosition wakes TakeScheduled's caller
 	f.setPosition(t.At)
 }
 
@@ -234,9 +243,9 @@ func (f *FSM) setPosition(at tables.Applied) {
 // Sync flushes everything applied so far to stable storage.
 func (f *FSM) Sync() { f.db.Sync() }
 
-// Freed returns the number of content blobs that have lost their last reference
-// since the process started. When it changes, the content store may have
-// something to delete.
+// Freed returns the number of stored message contents that have lost their last
+// reference since the process started. When it changes, the content store may
+// have something to delete.
 func (f *FSM) Freed() int64 { return f.freed.Load() }
 
 // localPrefix is the key prefix for rows that aren't replicated.

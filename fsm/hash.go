@@ -49,7 +49,7 @@ const (
 	// maxStoredHashes is the number of hashes that survive a restart. Members
 	// finish hashing at different times, so a comparison may need an older one.
 	maxStoredHashes = 4
-	rowHashes       = "hashes" // local row that stores them
+	rowHashes       = "hashes" // name of the local (unreplicated) row that stores them
 )
 
 // startHash starts hashing the state in the background. The Mark at index must
@@ -95,7 +95,8 @@ func (f *FSM) storeHash(hash MarkHash) {
 }
 
 // clearHashes deletes the stored hashes before a snapshot replaces the rows
-// they were computed from.
+// they were computed from. It also keeps computations that are still running
+// from storing theirs.
 func (f *FSM) clearHashes() {
 	f.hashes.mu.Lock()
 	defer f.hashes.mu.Unlock()
@@ -104,8 +105,11 @@ func (f *FSM) clearHashes() {
 }
 
 // StoredHashes returns this member's most recent completed hashes, newest
-// first. It returns nil after StopHashing, because comparing at this member's
-// outdated Marks would hide a more recent divergence among the others.
+// first.
+//
+// It returns nil after StopHashing. Members are compared at a Mark that they
+// have in common, so a member that no longer hashes would hold the comparison
+// back at an old Mark, hiding any more recent divergence among the others.
 func (f *FSM) StoredHashes() []MarkHash {
 	if f.hashes.isStopped.Load() {
 		return nil

@@ -17,13 +17,16 @@ import (
 // those in the snapshot r. It returns ErrCorruptSnapshot if r is invalid, and
 // ErrStaleSnapshot if r is older than the current state.
 //
-// The state must never move backward. This member's delivery lease may depend
-// on its having applied a certain entry, such as one that reassigned its
-// messages.
+// The state must never move backward. The leader may have given this member
+// permission to deliver mail (a lease) because it had applied a certain entry,
+// such as one that reassigned some of its messages. With an older state, it
+// would deliver those messages too.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
 
 	f.clearHashes()
+	// Durably mark the installation as started. Only the row's existence
+	// matters, so it has no value.
 	f.SetLocalRow(rowInstalling, nil)
 	f.db.Sync()
 
@@ -40,9 +43,9 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	}
 
 	// Invalidate everything derived from the old rows.
-	clear(f.starts)
+	clear(f.scanStarts)
 	f.mu.Lock()
-	f.due.earliest = nil
+	f.scheduled.earliest = nil
 	f.mu.Unlock()
 	f.coverage.Reset()
 	f.directoryChanges.Add(1)
@@ -58,7 +61,8 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 }
 
 // checkNotOlder returns an error if a snapshot is older than the current state.
-// v is the snapshot's tables.AppliedKey row.
+// v is the snapshot's tables.AppliedKey row, which holds the position of the
+// last log entry it includes.
 func (f *FSM) checkNotOlder(v []byte) error {
 	var a tables.Applied
 	if tables.Dec.Unmarshal(v, &a) != nil {

@@ -13,13 +13,17 @@ import (
 
 // Joining the cluster takes two steps. An administrator creates a secret join
 // token (TokenAdd), of which the state stores only a hash. The new host then
-// presents that token (MemberAdd).
+// presents that token (MemberAdd). The token determines the member's placement:
+// which shard (group of members storing the same mail) it joins, or whether
+// it's a witness, which votes but never delivers mail.
 //
 // A token can also authorize a host to replace a member that lost its disk. The
 // replacement may reuse the old name, but gets a new ID because it has none of
-// the old member's data.
+// the old member's data. The old member is retired, which removes it from the
+// cluster for good.
 
-// addToken applies TokenAdd. It also deletes expired tokens.
+// addToken applies TokenAdd, which creates a token or, if c.Revoke is set,
+// deletes one. Creating a token also deletes any that have expired.
 func addToken(t *tables.Tx, c command.TokenAdd) command.Result {
 	row := tables.Token{Hash: c.Hash, Role: c.Role, Expires: c.Until, UsesLeft: max(c.Uses, 1), By: c.By}
 	row.Shard, row.Witness = c.Shard, c.Witness
@@ -29,7 +33,8 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Result {
 	}
 
 	if name, byClient := strings.CutPrefix(c.By, tables.ClientPrefix); byClient {
-		// Members hold the CA's key, so don't let an API client escalate to one.
+		// Members hold the CA's key, so an API client could escalate its
+		// privileges by creating a member token and joining with it.
 		if c.Role == tables.RoleMember {
 			return command.Reject(550, "5.7.1", "a client cannot create a token for a member; run this command on a member")
 		}
@@ -42,6 +47,9 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Result {
 		if c.Role != tables.RoleMember {
 			return command.Reject(501, "5.5.4", "a %s token cannot be used to replace a member", c.Role)
 		}
+		// The replacement inherits the old member's placement. The old member
+		// is either still in the cluster, or was retired as lost when the
+		// cluster was recovered or restored without it.
 		old, ok := t.MemberNamed(c.Replace)
 		switch lost := findLostNamed(t, c.Replace); {
 		case ok:
@@ -51,7 +59,7 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Result {
 		default:
 			return command.Reject(550, "5.1.0", "cannot replace member %s: not found", c.Replace)
 		}
-		row.Replace = old.ID // zero if a recovery already retired the member and freed its name
+		row.Replace = old.ID // zero for a lost member, since it's already retired and its name is free
 		row.UsesLeft = 1
 	}
 
@@ -107,44 +115,48 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 		return res
 	}
 
-	k, ok := t.Token(c.Token)
-	old, known := t.Member(c.Member.ID)
+	token, tokenExists := t.Token(c.Token)
+	old, memberExists := t.Member(c.Member.ID)
 	notStarted := old.Starts == 0 && old.Retired == 0
-	isRetry := known && old.Name == c.Member.Name && notStarted
+	isRetry := memberExists && old.Name == c.Member.Name && notStarted
 	sameToken := isRetry && old.Token != nil && *old.Token == c.Token && old.Key == c.Member.Key
-	isUsable := ok && (k.UsesLeft >= 1 || sameToken)
+	isUsable := tokenExists && (token.UsesLeft >= 1 || sameToken)
 	switch {
 	case !isUsable:
 		return command.Reject(535, "5.7.8", "the token is unknown or has already been used; create another with: mailraft boundary token")
-	case k.Expires <= t.Now():
+	case token.Expires <= t.Now():
 		return command.Reject(535, "5.7.8", "the token has expired; create another with: mailraft boundary token")
-	case k.Role != tables.RoleMember:
-		return command.Reject(535, "5.7.8", "the token is for a %s, not for a member", k.Role)
+	case token.Role != tables.RoleMember:
+		return command.Reject(535, "5.7.8", "the token is for a %s, not for a member", token.Role)
+	// During a CA rotation, the new member needs the secret that decrypts the
+	// new CA's key.
 	case t.Settings().Boundary.Rotation != nil && len(c.Member.NewSecret) == 0:
 		return command.Reject(450, "4.3.2", "the contacted member has not received the new CA yet; try again")
 	}
 
-	// A retry updates the existing row.
-	replacesOther := k.Replace != 0 && k.Replace != old.ID // the token replaces some other member
-	samePlacement := k.Shard == old.Shard && k.Witness == old.Witness
+	// A retry updates the existing row. If the host has switched to a different
+	// token or key, the token must give it the same placement and must not be
+	// meant for replacing another member.
+	replacesOther := token.Replace != 0 && token.Replace != old.ID
+	samePlacement := token.Shard == old.Shard && token.Witness == old.Witness
 	if sameToken || isRetry && samePlacement && !replacesOther {
 		if res := checkAddr(t, c.Member, 0); res.Rejected != nil {
 			return res
 		}
-		putJoiningMember(t, c, old, k, sameToken)
+		putJoiningMember(t, c, old, token, sameToken)
 		return command.Result{}
 	}
 
 	// This is a new member. It needs a unique name and address, and a free slot
 	// in the cluster.
-	if res := checkName(t, c.Member, k); res.Rejected != nil {
+	if res := checkName(t, c.Member, token); res.Rejected != nil {
 		return res
 	}
-	if res := checkAddr(t, c.Member, k.Replace); res.Rejected != nil {
+	if res := checkAddr(t, c.Member, token.Replace); res.Rejected != nil {
 		return res
 	}
-	if k.Replace != 0 {
-		if res := retireReplaced(t, c.Member, k); res.Rejected != nil {
+	if token.Replace != 0 {
+		if res := retireReplaced(t, c.Member, token); res.Rejected != nil {
 			return res
 		}
 	} else if len(t.Settings().Members) >= tables.MaxMembers {
@@ -160,22 +172,22 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 		JoinedFrom: c.Member.JoinedFrom,
 		Since:      t.Now(),
 		Joined:     t.Now(),
-		InvitedBy:  k.By,
-		Shard:      k.Shard,
-		Witness:    k.Witness,
+		InvitedBy:  token.By,
+		Shard:      token.Shard,
+		Witness:    token.Witness,
 	}
-	putJoiningMember(t, c, m, k, sameToken)
+	putJoiningMember(t, c, m, token, sameToken)
 	inheritLostName(t, m)
 	return command.Result{}
 }
 
 // putJoiningMember writes the row for a member that hasn't started yet, taking
-// its addresses and keys from c. It consumes one use of token k unless
-// sameToken is set, meaning that the member already joined with it.
-func putJoiningMember(t *tables.Tx, c command.MemberAdd, m tables.Member, k tables.Token, sameToken bool) {
+// its addresses and keys from c. It consumes one use of token unless sameToken
+// is set, meaning that the member already joined with it.
+func putJoiningMember(t *tables.Tx, c command.MemberAdd, m tables.Member, token tables.Token, sameToken bool) {
 	if !sameToken {
-		k.UsesLeft--
-		t.PutToken(k)
+		token.UsesLeft--
+		t.PutToken(token)
 		m.Token = &c.Token
 	}
 	m.Addr, m.Serial = c.Member.Addr, c.Member.Serial
@@ -200,14 +212,14 @@ func checkMemberStrings(m tables.Member) command.Result {
 
 // checkName rejects a new member if its ID has ever been used, or if its name
 // belongs to a member other than the one it's replacing.
-func checkName(t *tables.Tx, m tables.Member, k tables.Token) command.Result {
-	if _, was := t.FormerMember(m.ID); was {
+func checkName(t *tables.Tx, m tables.Member, token tables.Token) command.Result {
+	if _, isFormer := t.FormerMember(m.ID); isFormer {
 		return command.Reject(550, "5.5.0", "%s is a former member; join with an empty data directory", m.ID)
 	}
 	if old, ok := t.Member(m.ID); ok {
 		return command.Reject(550, "5.5.0", "member %s already exists; choose another name", old.Name)
 	}
-	if old, ok := t.MemberNamed(m.Name); ok && old.ID != k.Replace {
+	if old, ok := t.MemberNamed(m.Name); ok && old.ID != token.Replace {
 		return command.Reject(550, "5.5.0",
 			"member %s already exists; set a different name in the configuration file "+
 				"or, if that member has lost its disk, create a token with --replace %s",
@@ -216,8 +228,9 @@ func checkName(t *tables.Tx, m tables.Member, k tables.Token) command.Result {
 	return command.Result{}
 }
 
-// checkAddr rejects a new member if its address belongs to a member other than
-// the one it's replacing, since only one of them would be reachable.
+// checkAddr rejects a new member if its address is already in use, since only
+// one of the two would be reachable. It ignores members that are on their way
+// out, including replaces, the member that m is replacing (zero if none).
 func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.Result {
 	for other := range t.Members() {
 		stays := other.ID != replaces && other.Retired == 0 && !other.Leaving
@@ -231,11 +244,11 @@ func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.Re
 	return command.Result{}
 }
 
-// retireReplaced retires the member that token k replaces, making m its
+// retireReplaced retires the member that token replaces, making m its
 // successor. The old member is locked out permanently, and its messages will be
 // reassigned.
-func retireReplaced(t *tables.Tx, m tables.Member, k tables.Token) command.Result {
-	old, ok := t.Member(k.Replace)
+func retireReplaced(t *tables.Tx, m tables.Member, token tables.Token) command.Result {
+	old, ok := t.Member(token.Replace)
 	if !ok || old.Retired != 0 {
 		return command.Reject(535, "5.7.8",
 			"this token is for a member that has already been replaced or removed; create another with: %s",
@@ -257,7 +270,8 @@ func findLostNamed(t *tables.Tx, name string) (lost []tables.FormerMember) {
 }
 
 // inheritLostName makes m the successor of any lost members that had its name.
-// The status then reports their missing Primary Safety Net under that name.
+// The delivered mail they were retaining (their Primary Safety Net) was lost
+// with them, and the status report then shows that gap under m's name.
 func inheritLostName(t *tables.Tx, m tables.Member) {
 	for _, f := range findLostNamed(t, m.Name) {
 		f.Successor = m.ID

@@ -7,9 +7,9 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// maxMailCountSkew is how far in the future a count can be dated. Without a
-// quorum, a member uses its own clock, and if that's far ahead, its rows might
-// not expire for years.
+// maxMailCountSkew is how far in the future a mail count can be dated. A member
+// that can't reach a quorum dates its counts by its own clock. If that clock is
+// far ahead, the counts might otherwise not expire for years.
 const maxMailCountSkew = time.Hour
 
 // recordMailCounts applies MailCounts, a member's report of how much mail it

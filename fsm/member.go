@@ -13,11 +13,14 @@ import (
 // join.go.
 //
 // Removing a member must not lose mail or quorum, so a running member is first
-// drained, which moves its mail to the others. It's then retired: it's locked
-// out, but its row remains until no message refers to it.
+// drained, which moves its mail to the others. It's then retired, which locks
+// it out and creates a permanent FormerMember record. Its Member row also
+// remains, with Retired set, until no message refers to it.
 
-// updateMember applies MemberSet. It doesn't require the address to be unique,
-// because two members that swap addresses report the change one at a time.
+// updateMember applies MemberSet, which changes a member's address or the
+// settings from its configuration file. It doesn't require the address to be
+// unique, because two members that swap addresses report the change one at a
+// time.
 func updateMember(t *tables.Tx, c command.MemberSet) command.Result {
 	m, ok := t.Member(c.Member)
 	switch {
@@ -41,8 +44,9 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Result {
 	return command.Changed
 }
 
-// recordCertificate applies MemberCert. CA rotation waits for these reports;
-// see changeCA.
+// recordCertificate applies MemberCert, a member's report of its current
+// certificate, the CA that signed it and the newest CA it trusts. CA rotation
+// waits for these reports; see changeCA.
 func recordCertificate(t *tables.Tx, c command.MemberCert) command.Result {
 	m, ok := t.Member(c.Member)
 	if !ok || m.Retired != 0 {
@@ -59,13 +63,15 @@ func recordCertificate(t *tables.Tx, c command.MemberCert) command.Result {
 
 // removeMember applies MemberRemove.
 //
-// Unless c.Now is set, it only marks the member as Leaving and starts a drain.
-// The leader retires the member once the others have its mail. This applies
-// even if the member is down, since it may have failed after the
+// Unless c.SkipDrain is set, it only marks the member as Leaving and starts a
+// drain. The leader retires the member once the others have its mail. This
+// applies even if the member is down, since it may have failed after the
 // administrator's checks.
 //
-// Removing a former member isn't an error. If it was retired by a recovery,
-// c.Now gives up on any mail that exists only on its disk.
+// Removing a former member isn't an error. If the cluster was recovered without
+// that member, it's still waiting for the member's disk to turn up (IsAwaited).
+// c.SkipDrain then ends the wait, giving up on any mail that exists only on
+// that disk.
 func removeMember(t *tables.Tx, c command.MemberRemove) command.Result {
 	m, ok := t.Member(c.Member)
 	former, isFormer := t.FormerMember(c.Member)
@@ -73,7 +79,7 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Result {
 	case isFormer && c.Compromised: // the theft was noticed later, or the attacker removed the member
 		recordTheft(t, former.Name)
 		return command.Changed
-	case isFormer && former.IsAwaited() && c.Now:
+	case isFormer && former.IsAwaited() && c.SkipDrain:
 		former.GivenUp = true
 		t.PutFormerMember(former)
 		return command.Changed
@@ -83,11 +89,11 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Result {
 		return command.MemberNotFound(c.Member)
 	}
 
-	if res := checkQuorumWithout(t, m, c.Now); res.Rejected != nil {
+	if res := checkQuorumWithout(t, m, c.SkipDrain); res.Rejected != nil {
 		return res
 	}
 
-	if !c.Now {
+	if !c.SkipDrain {
 		m.Leaving = true
 		m.By, m.Reason = c.By, c.Reason
 		queue.BeginDrain(t, &m)
@@ -107,7 +113,8 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Result {
 }
 
 // recordTheft records that an attacker has the named member's disk, and
-// prevents them from enrolling more hosts.
+// prevents them from enrolling more hosts. The disk holds the CA's key. During
+// a CA rotation it holds the new CA's key too, which KnownPin records.
 func recordTheft(t *tables.Tx, name string) {
 	b, _ := t.Boundary()
 	b.Theft = &tables.Theft{Member: name}
@@ -120,50 +127,54 @@ func recordTheft(t *tables.Tx, name string) {
 
 // checkQuorumWithout rejects the removal of a voter if the cluster would be
 // without a quorum either during or after the removal, since nothing could then
-// be committed. now is set if m is being removed without a drain.
-func checkQuorumWithout(t *tables.Tx, m tables.Member, now bool) command.Result {
+// be committed. skipDrain is set if m is being removed immediately.
+func checkQuorumWithout(t *tables.Tx, m tables.Member, skipDrain bool) command.Result {
 	b, _ := t.Boundary()
 	if !slices.Contains(b.Voters, m.ID) {
 		return command.Result{}
 	}
-	up, rest := 0, len(b.Voters)-1
+	upAfter, votersAfter := 0, len(b.Voters)-1
 	for _, id := range b.Voters {
 		if v, _ := t.Member(id); id != m.ID && v.Up && v.Retired == 0 && !v.Leaving {
-			up++
+			upAfter++
 		}
 	}
-	upBefore := up // running voters while the removal is in progress
-	if m.Up && !now {
-		upBefore++ // m keeps voting until it's drained
+	upDuring := upAfter
+	if m.Up && !skipDrain {
+		upDuring++ // m keeps voting until it's drained
 	}
 	switch {
-	case rest == 0:
+	case votersAfter == 0:
 		return command.Reject(550, "5.5.0", "%s is the only voter", m.Name)
-	case up <= rest/2, upBefore <= len(b.Voters)/2:
+	case upAfter <= votersAfter/2, upDuring <= len(b.Voters)/2:
 		return command.Reject(450, "4.3.2", "without %s, only %d of %d voters would be up, which is not a quorum",
-			m.Name, up, len(b.Voters))
+			m.Name, upAfter, len(b.Voters))
 	}
 	return command.Result{}
 }
 
 // retireMember turns m into a former member. From now on, its certificates are
-// rejected and it gets no messages or delivery leases. Its messages are taken
-// over once MemberDown confirms that its last lease has expired. The caller
-// must set former.Cause.
+// rejected and it gets no messages or leases (time-limited permission to
+// deliver mail). Other members take over its messages once MemberDown confirms
+// that its last lease has expired. The caller must set former.Cause.
 func retireMember(t *tables.Tx, m tables.Member, former tables.FormerMember) {
 	former.ID, former.Name, former.Serial = m.ID, m.Name, m.Serial
 	former.Joined, former.At = m.Joined, t.Now()
 	former.Shard, former.Witness = m.Shard, m.Witness
-	// A member that wasn't fully drained takes its Primary Safety Net with it.
-	// Witnesses never deliver mail, so they don't have one.
+	// Unless the member was fully drained, we lose the delivered mail it was
+	// retaining (its Primary Safety Net). Witnesses never deliver mail, so they
+	// don't have any.
 	former.SafetyNetLost = !m.IsEmptied() && !m.Witness
 	t.PutFormerMember(former)
 	m.Retired = t.Now()
-	if m.MaintenanceIndex != 0 { // a maintenance drain doesn't move delivered mail
+	// A drain for maintenance leaves delivered mail on the member, so it no
+	// longer counts as a finished drain.
+	if m.MaintenanceIndex != 0 {
 		m.MaintenanceIndex, m.Drained = 0, 0
 	}
 	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil // restart the scan for its messages
-	// If MemberDown has already been applied, start the takeover now.
+	// If MemberDown has already been applied, start the takeover now, from its
+	// first phase.
 	if !m.Up {
 		m.Phase, m.TakeoverCursor = tables.PhasePrimaries, nil
 	}

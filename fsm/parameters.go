@@ -40,7 +40,7 @@ func setParameters(t *tables.Tx, c command.Configure) command.Result {
 
 	err := checkHoldTime(t, p)
 	if err == nil && slices.Contains(names, "shadow-message-preference") {
-		err = checkPreference(t, p.ShadowMessagePreference)
+		err = checkShadowPreference(t, p.ShadowMessagePreference)
 	}
 	if err != nil {
 		return command.Reject(501, "5.5.4", "%v", err)
@@ -49,7 +49,7 @@ func setParameters(t *tables.Tx, c command.Configure) command.Result {
 	was := t.Params()
 	recordOldParams(t, was, p)
 	if was.NoticeNextHop != p.NoticeNextHop {
-		t.DirectoryChanged = true // reroute queued DSNs
+		t.DirectoryChanged = true // this is the route for bounces and other DSNs, so reroute any that are queued
 	}
 	for _, name := range names {
 		if c.Set[name] == "" { // reset to the default
@@ -64,9 +64,10 @@ func setParameters(t *tables.Tx, c command.Configure) command.Result {
 	return command.Result{Count: len(names), Text: strings.Join(holdWarnings(t, was, p), "\n")}
 }
 
-// checkHoldTime returns an error if the hold time is shorter than any database
-// copy's replay lag. A lagged copy is deliberately kept behind, so the mail
-// it's missing could expire before a failover to it.
+// checkHoldTime returns an error if the hold time, which is how long the Safety
+// Net keeps delivered mail, is shorter than any database copy's replay lag. A
+// lagged copy is deliberately kept that far behind, so the mail it's missing
+// could expire before a failover to it.
 func checkHoldTime(t *tables.Tx, p params.Params) error {
 	for d := range t.Databases() {
 		for _, c := range d.Copies {
@@ -79,10 +80,12 @@ func checkHoldTime(t *tables.Tx, p params.Params) error {
 	return nil
 }
 
-// checkPreference returns an error if no member could have a shadow server
-// under the given shadow-message-preference. A single-member cluster accepts
-// any value, because we don't know which sites future members will be in.
-func checkPreference(t *tables.Tx, preference string) error {
+// checkShadowPreference returns an error if no member could have a shadow
+// server (a second member that backs up its mail) under the given
+// shadow-message-preference, which can require the two to be at the same site
+// or at different ones. A single-member cluster accepts any value, because we
+// don't know which sites future members will be in.
+func checkShadowPreference(t *tables.Tx, preference string) error {
 	sites := map[string]int{}
 	members := 0
 	for m := range t.Members() {
@@ -105,9 +108,9 @@ func checkPreference(t *tables.Tx, preference string) error {
 // parameters:
 //
 //   - shadow-resubmit-time-span is how long a member must be unreachable before
-//     others take over its mail, and its delivery lease expires within that
-//     time. Leases granted before the change remain valid, so takeovers have to
-//     honor the old value for a while.
+//     others take over its mail. The member's lease, or permission to deliver,
+//     expires within that time. Leases granted before the change remain valid,
+//     so takeovers have to honor the old value (PreviousSpan) for a while.
 //   - Raising safety-net-hold-time doesn't bring back mail that has already
 //     expired. HeldFrom records how far back the Safety Net really goes.
 func recordOldParams(t *tables.Tx, was, p params.Params) {

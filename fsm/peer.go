@@ -28,23 +28,26 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Result {
 	}
 
 	switch {
-	case !known && c.Compromised: // the attacker may have enrolled another client and removed this one
+	// An attacker with this client's key may have enrolled another client and
+	// removed this one, so act on the report even though the name is unknown.
+	case !known && c.Compromised:
 		revokeEnrollment(t)
 		return command.Changed
 	case !known:
 		return command.Reject(550, "5.1.0", "client %q not found", c.Name)
 	case c.Op == ops.Remove:
 		removePeer(t, peer)
-		if c.Compromised && peer.Role == tables.RoleClient { // other roles can't create tokens
+		if c.Compromised && peer.Role == tables.RoleClient { // only RoleClient, the role with full access, can create tokens
 			revokeEnrollment(t)
 		}
 		return command.Changed
-	case c.Serial == "", !peer.HasSerial(c.PreviousSerial): // PreviousSerial is the certificate it presented
+	case c.Serial == "", !peer.HasSerial(c.PreviousSerial): // renewing requires a valid current certificate
 		return command.Reject(535, "5.7.8", "this certificate for client %s is no longer valid", peer.Name)
 	}
 
-	// Keep the presented certificate valid in case the response carrying the
-	// new one is lost.
+	// This is a renewal. Keep the certificate that the peer presented
+	// (c.PreviousSerial) valid, in case the response carrying the new one is
+	// lost.
 	peer.Serial, peer.PreviousSerial = c.Serial, c.PreviousSerial
 	peer.Renewed = t.Now()
 	t.PutPeer(peer)

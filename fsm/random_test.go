@@ -173,7 +173,7 @@ func (w *world) dsnEvents(id mail.ID) (told []mail.DSNEvent) {
 			told = append(told, mail.DSNEvent{Recipient: i, Event: owes})
 		}
 	}
-	for _, i := range m.Expanded {
+	for _, i := range m.PendingExpansionDSNs {
 		told = append(told, mail.DSNEvent{Recipient: i})
 	}
 	return told
@@ -464,7 +464,7 @@ func (w *world) membership() {
 		}
 		w.settleVoters()
 	case 2:
-		w.do(command.KindMemberRemove, command.MemberRemove{Member: w.member(), Now: w.chance(2)})
+		w.do(command.KindMemberRemove, command.MemberRemove{Member: w.member(), SkipDrain: w.chance(2)})
 	case 3:
 		w.do(command.KindDrain, command.Drain{Member: mail.MemberID(1 + w.rng.IntN(w.joined)), Stop: !w.chance(4)})
 	case 4:
@@ -510,7 +510,7 @@ func (w *world) generation() {
 		Serial: serials[w.rng.IntN(4)], PreviousSerial: serials[w.rng.IntN(4)], Token: [32]byte{byte(6 + w.rng.IntN(2))}})
 	w.do(command.KindCA, command.CAChange{Op: []ops.Op{ops.Rotate, ops.Use, ops.Finish}[w.rng.IntN(3)],
 		Pin: []string{"old", "new"}[w.rng.IntN(2)],
-		CA:  []byte{1}, CAKey: []byte{2}, Now: w.chance(2), Secrets: map[string][]byte{"": {3}}})
+		CA:  []byte{1}, CAKey: []byte{2}, SkipWait: w.chance(2), Secrets: map[string][]byte{"": {3}}})
 }
 
 func (w *world) memberRow(id mail.MemberID) (tables.Member, bool) {

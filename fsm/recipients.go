@@ -9,20 +9,21 @@ import (
 	"mailraft/internal/mail"
 )
 
-// For a verified domain, members check with the mailbox server that a recipient
-// exists before accepting mail. This file maintains a cluster-wide cache of the
-// recipients that servers have accepted. Mail for them is accepted without
-// another check, even if the mailbox server is down or is wrongly rejecting
-// everyone.
+// A domain can be configured so that members check with the mailbox server that
+// a recipient exists before accepting mail. This file maintains a cluster-wide
+// cache of the recipients that servers have accepted. Mail for them is accepted
+// without another check, even if the mailbox server is down or is wrongly
+// rejecting everyone.
 //
 //   - An acceptance caches the recipient and ends any streak of rejections.
+//     Since is the time of the first acceptance, and Accepted the latest.
 //   - Rejections are only recorded for cached recipients. The row holds the
 //     times of the first and latest rejection in the streak, and is deleted
 //     once the streak has lasted for rejectionGracePeriod.
 //   - An administrator can flush an address. Members also cache replies in
-//     memory, so the row remains as a tombstone whose timestamp tells them to
-//     discard those too.
-//   - A row is deleted after going unused for recipientTTL.
+//     memory, so the row remains as a tombstone, whose Forgotten time tells
+//     them to discard those too.
+//   - A row is deleted after recipientTTL without an acceptance or flush.
 
 const (
 	// rejectionGracePeriod is how long a mailbox server must keep rejecting a

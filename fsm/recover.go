@@ -14,8 +14,9 @@ import (
 
 // recoverBoundary applies Recover, which continues the cluster from a single
 // survivor after the permanent loss of a majority. It advances the cluster's
-// generation and retires every other member, locking them out if they return.
-// Their messages are taken over once their delivery leases have expired.
+// generation, which counts these recoveries, and retires every other member,
+// locking them out if they return. The survivor takes over their messages once
+// their leases (time-limited permission to deliver mail) have expired.
 func recoverBoundary(t *tables.Tx, c command.Recover) command.Result {
 	b, _ := t.Boundary()
 	self, ok := t.Member(c.Survivor)
@@ -41,8 +42,8 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Result {
 	}
 	t.PutBoundary(b)
 
-	beginHistory(t, c.LastIndex+1, c.Nonce) // the log may diverge from the lost members' here
-	if self.Draining {                      // there's no one left to take its mail
+	beginHistory(t, c.LastIndex+1, c.Nonce) // mark where our log may diverge from the lost members' logs
+	if self.Draining {                      // it was moving its mail to other members, but none are left
 		queue.StopDrain(&self)
 		t.PutMember(self)
 	}

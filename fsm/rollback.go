@@ -8,12 +8,16 @@ import (
 
 // recordRollback applies Rollback. If a majority of members are rolled back to
 // older disks, such as VM snapshots, mail accepted since then may be missing.
-// The state keeps that interval as a warning until an administrator confirms
-// it.
+// The command has three forms:
 //
-// Several members will report the same rollback. c.From is the time of the
-// newest of the old disks, so a report is a duplicate if that falls before the
-// end of the recorded interval.
+//   - A report of such a rollback. c.From is the time of the newest of the old
+//     disks. The state keeps the interval from then until now as a warning.
+//   - An administrator's confirmation of that warning, if c.From is zero.
+//   - A report that only c.Member's disk was reverted. That only affects the
+//     mailbox database copies on its host, so package failover handles it.
+//
+// Several members will report the same rollback, so we ignore a report whose
+// c.From is before the end of the interval already recorded.
 func recordRollback(t *tables.Tx, c command.Rollback) command.Result {
 	if c.Member != 0 {
 		return failover.RecordRevert(t, c)

@@ -16,7 +16,7 @@ func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 
 	type attempt struct {
 		to mail.QueueKey
-		tables.Waiting
+		tables.QueueEntry
 	}
 
 	// Some histories have few attempts, so take further seeds until there are enough.

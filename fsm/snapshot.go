@@ -22,7 +22,7 @@ import (
 // the state, and sending one streams the index, configuration and rows from a
 // single view.
 type Snapshots struct {
-	f   *FSM
+	fsm *FSM
 	dir string // holds received snapshots until they're installed
 
 	streams  atomic.Int32 // open streams of the live state
@@ -39,7 +39,7 @@ func NewSnapshots(f *FSM, dir string) (*Snapshots, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create snapshot directory: %w", err)
 	}
-	return &Snapshots{f: f, dir: dir}, nil
+	return &Snapshots{fsm: f, dir: dir}, nil
 }
 
 // liveID is the snapshot ID of the live state.
@@ -47,7 +47,7 @@ const liveID = "live"
 
 // List returns the live state as the only snapshot, or nothing if the state is empty.
 func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
-	v := s.f.View()
+	v := s.fsm.View()
 	defer v.Close()
 	if m := snapshotMeta(v); m != nil {
 		return []*raft.SnapshotMeta{m}, nil
@@ -87,12 +87,12 @@ type liveSnapshot struct{}
 //   - The state is being sent to another member, which will need the entries
 //     that follow it.
 func (liveSnapshot) Persist(sink raft.SnapshotSink) error {
-	if k, ok := sink.(*liveSink); ok {
-		k.live = true
-		if at, _ := k.s.f.Applied(); at < k.meta.Index {
+	if k, ok := sink.(*snapshotSink); ok {
+		k.isLocal = true
+		if at, _ := k.store.fsm.Applied(); at < k.meta.Index {
 			return fmt.Errorf("state is at entry %d and has not reached entry %d yet", at, k.meta.Index)
 		}
-		if n := k.s.streams.Load(); n > 0 {
+		if n := k.store.streams.Load(); n > 0 {
 			return fmt.Errorf("the state is being sent to %d members", n)
 		}
 	}
@@ -113,55 +113,55 @@ func (s *Snapshots) Create(_ raft.SnapshotVersion, index, term uint64, c raft.Co
 		Configuration:      c,
 		ConfigurationIndex: configIndex,
 	}
-	return &liveSink{s: s, meta: meta}, nil
+	return &snapshotSink{store: s, meta: meta}, nil
 }
 
-// liveSink implements raft.SnapshotSink. It writes nothing for a local
+// snapshotSink implements raft.SnapshotSink. It writes nothing for a local
 // snapshot, and spools a snapshot from the leader to a file.
-type liveSink struct {
-	s    *Snapshots
-	meta raft.SnapshotMeta
-	live bool     // set by Persist to mark a local snapshot
-	f    *os.File // spool file; nil until the first Write
+type snapshotSink struct {
+	store   *Snapshots
+	meta    raft.SnapshotMeta
+	isLocal bool     // set by Persist: this is a snapshot of our own state, not one from the leader
+	spool   *os.File // spool file; nil until the first Write
 }
 
-func (k *liveSink) ID() string { return k.meta.ID }
+func (k *snapshotSink) ID() string { return k.meta.ID }
 
-func (k *liveSink) Write(p []byte) (int, error) {
-	if k.f == nil {
-		f, err := os.OpenFile(filepath.Join(k.s.dir, k.meta.ID), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+func (k *snapshotSink) Write(p []byte) (int, error) {
+	if k.spool == nil {
+		f, err := os.OpenFile(filepath.Join(k.store.dir, k.meta.ID), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 		if err != nil {
 			return 0, fmt.Errorf("receive snapshot: %w", err)
 		}
-		k.f = f
+		k.spool = f
 	}
-	n, err := k.f.Write(p)
+	n, err := k.spool.Write(p)
 	k.meta.Size += int64(n)
 	return n, err
 }
 
 // Close makes the snapshot durable, since Raft may truncate the log immediately
 // afterward.
-func (k *liveSink) Close() error {
-	if k.live {
-		k.s.f.Sync()
+func (k *snapshotSink) Close() error {
+	if k.isLocal {
+		k.store.fsm.Sync()
 		return nil
 	}
-	if k.f == nil {
+	if k.spool == nil {
 		return errors.New("receive snapshot: no data")
 	}
-	if err := errors.Join(k.f.Sync(), k.f.Close()); err != nil {
+	if err := errors.Join(k.spool.Sync(), k.spool.Close()); err != nil {
 		return fmt.Errorf("receive snapshot: %w", err)
 	}
-	k.s.received.Store(k.meta.ID, &k.meta)
+	k.store.received.Store(k.meta.ID, &k.meta)
 	return nil
 }
 
-func (k *liveSink) Cancel() error {
-	if k.f == nil {
+func (k *snapshotSink) Cancel() error {
+	if k.spool == nil {
 		return nil
 	}
-	return errors.Join(k.f.Close(), os.Remove(k.f.Name()))
+	return errors.Join(k.spool.Close(), os.Remove(k.spool.Name()))
 }
 
 // Open returns a stream of the live state or of a received snapshot. A received
@@ -183,7 +183,7 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 
 func (s *Snapshots) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
 	s.streams.Add(1) // before opening the view, so the entries that follow it aren't truncated
-	v := s.f.View()
+	v := s.fsm.View()
 	release := func() {
 		v.Close()
 		s.streams.Add(-1)
@@ -195,7 +195,7 @@ func (s *Snapshots) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
 	}
 	m.Size = streamSize(v.Tables) // Raft needs the exact size up front
 	r, w := io.Pipe()
-	s.f.streams.Go(func() {
+	s.fsm.streams.Go(func() {
 		defer release()
 		_ = w.CloseWithError(writeStream(w, v.Tables))
 	})

@@ -47,6 +47,7 @@ func writeStream(w io.Writer, t tables.Tables) error {
 	return writeRows(w, t.Scan(tables.ReplicatedLow, tables.ReplicatedHigh))
 }
 
+// writeRows writes a complete stream containing rows, which must be in key order.
 func writeRows(w io.Writer, rows iter.Seq2[[]byte, []byte]) error {
 	b := append(make([]byte, 0, 2*writeSize), streamMagic...)
 	var sum uint32
@@ -61,6 +62,7 @@ func writeRows(w io.Writer, rows iter.Seq2[[]byte, []byte]) error {
 		}
 		b = b[:0]
 	}
+	// An empty row marks the end.
 	b = appendRow(b, nil, nil)
 	sum = crc32.Update(sum, castagnoli, b)
 	_, err := w.Write(binary.BigEndian.AppendUint32(b, sum))
@@ -80,7 +82,7 @@ var ErrCorruptSnapshot = errors.New("malformed or corrupt snapshot")
 // can't be trusted until iteration has finished and readErr returns nil.
 type streamReader struct {
 	r             io.Reader
-	checkPosition func(v []byte) error // optional; validates the tables.AppliedKey row
+	checkPosition func(v []byte) error // optional; validates the row that holds the snapshot's log position
 	err           error
 }
 
@@ -96,7 +98,7 @@ func (s *streamReader) rows() iter.Seq2[[]byte, []byte] {
 		}
 
 		sum := crc32.Checksum(b, castagnoli)
-		var last []byte
+		var prevKey []byte
 		checkPosition := s.checkPosition // set to nil once it has run
 
 		for {
@@ -110,7 +112,9 @@ func (s *streamReader) rows() iter.Seq2[[]byte, []byte] {
 				break
 			}
 
-			if string(k) <= string(last) || !bytes.HasPrefix(k, tables.ReplicatedLow) {
+			// Keys must be strictly increasing, and have the prefix shared by
+			// all replicated rows.
+			if string(k) <= string(prevKey) || !bytes.HasPrefix(k, tables.ReplicatedLow) {
 				s.err = fmt.Errorf("%w: row out of order", ErrCorruptSnapshot)
 				return
 			}
@@ -122,7 +126,7 @@ func (s *streamReader) rows() iter.Seq2[[]byte, []byte] {
 				checkPosition = nil
 			}
 
-			last = append(last[:0], k...)
+			prevKey = append(prevKey[:0], k...)
 			if !yield(k, v) {
 				return
 			}

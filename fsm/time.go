@@ -13,6 +13,11 @@ import (
 // the log. That time can leap forward after an outage or when clocks are wrong,
 // making all mail look old at once. This file records such leaps so that mail
 // doesn't expire because of them.
+//
+// The leader normally takes its timestamps from a majority of the members'
+// clocks. If those clocks jump far ahead, it waits for clockJumpDelay before
+// following them, which gives an administrator time to fix a mistake such as a
+// wrong year.
 
 const (
 	// maxSilence is the longest gap between entries that isn't treated as an
@@ -29,8 +34,13 @@ const (
 //
 // A long gap between entries means that the cluster had no quorum, or that the
 // time has followed a clock jump. No deliveries or failovers could happen in
-// that gap, so queued mail gets a grace period and delivered mail is retained
-// for a late failover. See safetynet.PausedByQuorumLoss.
+// that gap, so we record two things:
+//
+//   - A grace period (GraceFrom to GraceUntil), during which mail that was
+//     already queued is retried rather than bounced.
+//   - The gap itself (QuorumLost to QuorumReturned). Delivered mail doesn't
+//     expire while these are set, in case a late failover needs it. See
+//     safetynet.PausedByQuorumLoss.
 func advanceTime(t *tables.Tx, at mail.Time) {
 	was := t.At.Time
 	t.At.Time = max(was, at)
@@ -38,19 +48,23 @@ func advanceTime(t *tables.Tx, at mail.Time) {
 		return
 	}
 	b, _ := t.Boundary()
+	// If an earlier gap is still on record, keep its start.
 	if b.QuorumReturned == 0 {
 		b.QuorumLost = was
 	}
 	b.QuorumReturned = at
-	if at >= b.GraceUntil { // don't extend it, or repeated outages could postpone bounces forever
+	if at >= b.GraceUntil { // don't extend a current grace period, or repeated outages could postpone bounces forever
 		b.GraceFrom, b.GraceUntil = at, at.Add(tables.GracePeriod)
 	}
 
 	if b.StartedAheadAt != 0 {
-		// The members started with their clocks far ahead. We can't tell how
-		// much of that time really passed, so restart the expiry timers.
+		// We're following clocks that were already far ahead when the members
+		// started. Either the cluster was off for that long or the clocks are
+		// wrong, and we can't tell which. To be safe, give delivered mail a
+		// full hold time and queued mail a full expiration timeout, starting
+		// now.
 		p := t.Params()
-		b.Step = tables.ClockStep{Noticed: b.StartedAheadAt, From: was, To: at, PausedUntil: at.Add(p.SafetyNetHoldTime)}
+		b.ClockStep = tables.ClockStep{Noticed: b.StartedAheadAt, From: was, To: at, PausedUntil: at.Add(p.SafetyNetHoldTime)}
 		b.GraceFrom, b.GraceUntil = at, max(b.GraceUntil, at.Add(p.MessageExpirationTimeout))
 		b.StartedAheadAt = 0
 	}
@@ -66,11 +80,11 @@ const (
 	earlyTermEntries = 50
 )
 
-// recordOutage adds an outage event if the time leaps forward early in a term.
-// A new leader resumes from the last entry's timestamp and then catches up with
-// the clocks, so the leap is the time spent without a quorum. Leaps later in a
-// term are clock jumps.
-func recordOutage(t *tables.Tx, at mail.Time) {
+// recordQuorumOutage adds an outage event to the audit log if the time leaps
+// forward early in a term. A new leader resumes from the last entry's timestamp
+// and then catches up with the clocks, so the leap is the time spent without a
+// quorum. Leaps later in a term are clock jumps.
+func recordQuorumOutage(t *tables.Tx, at mail.Time) {
 	was := t.At.Time
 	if at.Sub(was) < minOutage || was == 0 {
 		return
@@ -82,9 +96,17 @@ func recordOutage(t *tables.Tx, at mail.Time) {
 	}
 }
 
-// recordClocks records when the log's time may follow clocks that have jumped
-// ahead. This is stored in the state because members forget about a jump when
-// they restart.
+// recordClocks acts on the leader's report of whether the members' clocks are
+// far ahead of the log's time. It maintains FollowJumpAt, the time at which the
+// leader may start following such clocks, or zero if no jump is pending:
+//
+//   - A new jump starts a wait of clockJumpDelay. If the clocks were already
+//     ahead at startup, StartedAheadAt is set too, for advanceTime.
+//   - An administrator's confirmation that the clocks are right ends the wait.
+//   - Clocks that are no longer ahead cancel the pending jump.
+//
+// This is stored in the state because members forget about a jump when they
+// restart.
 func recordClocks(t *tables.Tx, clocks command.Clocks) {
 	b := t.Settings().Boundary
 	isWaiting := b.FollowJumpAt != 0

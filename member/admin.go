@@ -43,7 +43,7 @@ func (m *Member) openAdmin() {
 		Tracking:   m.tracker.SearchAll,
 		Rates:      m.sumRates,
 		TestAlert: func(ctx context.Context, dryRun bool) (api.AlertTest, error) {
-			return m.alerter.Test(ctx, dryRun) // m.alerter is nil until openAlerts, below
+			return m.alerter.Test(ctx, dryRun) // wrapped in a closure because m.alerter is nil until openAlerts, below
 		},
 		Metrics: []prometheus.Collector{metric.Collector(m.writeMetrics)},
 		Names:   append(m.cfg.HTTP.Names, m.cfg.Hostname),
@@ -57,12 +57,13 @@ func (m *Member) openAdmin() {
 
 // writeMetrics writes the SMTP, milter, delivery and content metrics.
 func (m *Member) writeMetrics(w metric.Writer) {
-	ingress.WriteMetrics(w, m.smtp, m.ports.Certificates)
+	ingress.WriteMetrics(w, m.smtp, m.smtpPorts.Certificates)
 	report.WriteMilterMetrics(w, m.milters)
 	report.WriteDeliveryMetrics(w, m.deliverer.Counts(), m.queue)
 	report.WriteContentMetrics(w, m.content.Stats(), m.replica.Stats(), m.repair)
 }
 
+// newSaver returns the component that writes backups.
 func (m *Member) newSaver() *recovery.Saver {
 	return &recovery.Saver{
 		Member:  m.id.Name,
@@ -81,8 +82,8 @@ func (m *Member) newSaver() *recovery.Saver {
 type adminHost struct{ *Member }
 
 // Propose proposes an administrator's change and waits for this member to apply
-// it. Without a quorum, it returns an error wrapping admin.ErrNoQuorum after
-// commit-timeout.
+// it. Without a quorum, it waits as long as the commit-timeout parameter
+// allows, and returns an error wrapping admin.ErrNoQuorum.
 func (h adminHost) Propose(ctx context.Context, k command.Kind, body any) (command.Result, error) {
 	ctx, cancel := h.WithCommitTimeout(ctx)
 	defer cancel()
@@ -123,9 +124,10 @@ func (m *Member) TransferLeader(ctx context.Context, to mail.MemberID) (mail.Mem
 	return m.node.RequestTransfer(ctx, to)
 }
 
-// StateHash returns each member's state hash at the same log index. It proposes
-// a mark (an entry that makes every member hash its state) and collects the
-// results, waiting at most commit-timeout. It implements admin.Boundary.
+// StateHash returns each member's hash of the replicated state at the same log
+// index, so that they can be compared to detect divergence. It proposes a mark
+// (an entry that makes every member hash its state) and collects the results,
+// waiting at most commit-timeout. It implements admin.Boundary.
 func (m *Member) StateHash(ctx context.Context) ([]api.MemberHash, error) {
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()
@@ -136,8 +138,8 @@ func (m *Member) StateHash(ctx context.Context) ([]api.MemberHash, error) {
 	return m.hashes.Collect(ctx, mark.Index), nil
 }
 
-// scheduleComparisons triggers periodic state hash comparisons until ctx is done.
-func (m *Member) scheduleComparisons(ctx context.Context) {
+// scheduleHashComparisons triggers periodic state hash comparisons until ctx is done.
+func (m *Member) scheduleHashComparisons(ctx context.Context) {
 	s := statehash.Scheduler{State: m.fsm, Version: Version, CatchUp: m.catchUp, Propose: m.ProposeAndApply, Logger: m.log}
 	s.Run(ctx)
 }
@@ -159,6 +161,7 @@ func (h adminHost) Unstored(ctx context.Context, without mail.MemberID) ([]api.U
 	return list, err
 }
 
+// Open returns a reader for a message's content. It implements admin.Contents.
 func (h adminHost) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser, error) {
 	return h.queue.Open(id)
 }

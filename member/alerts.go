@@ -42,13 +42,14 @@ func (m *Member) openAlerts(s *admin.Server) {
 	})
 }
 
-// observeInterval determines how accurately the status can report when a
-// problem started.
+// observeInterval is how often observeStatus evaluates the status. It
+// determines how accurately we can report when a problem started.
 const observeInterval = 10 * time.Second
 
-// observeStatus periodically evaluates the cluster status and discards the
-// result. The status reports how long each condition has held, but it can only
-// notice a change while it's being evaluated.
+// observeStatus periodically evaluates the cluster status, purely for the side
+// effect. The status shows how long each problem has lasted, counting from the
+// first evaluation that saw it. Without this loop, the clock might not start
+// until someone asked for the status.
 func (m *Member) observeStatus() {
 	for await.Sleep(m.ctx, observeInterval) {
 		m.alerter.Status(m.ctx)

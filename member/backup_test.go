@@ -25,7 +25,7 @@ func oneWithMail(t *testing.T, delivered, queued int) (h *testBoundary, s *ledge
 	h = newTestBoundary(t, 1)
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
 	s = &ledger.Sender{Ledger: ledger.New(), From: "s@example.org", Count: delivered, Sessions: 4, RetryDelay: 50 * time.Millisecond,
-		Targets: []string{h.members[0].ports.Addrs()[0]}, Recipient: func(int) string { return "u@example.test" },
+		Targets: []string{h.members[0].smtpPorts.Addrs()[0]}, Recipient: func(int) string { return "u@example.test" },
 		Size: func(n int) int { return 100 + n*90_001%900_000 }}
 	run := func(count int) {
 		if s.Count = count; count > 0 { // a sender with count 0 would never end
@@ -79,7 +79,7 @@ func TestBackup(t *testing.T) {
 
 	i := h.configure()
 	r, err := recovery.Restore(h.configs[i], bytes.NewReader(saved), recovery.RestoreRequest{Name: "second", By: "op", Reason: "fire"}, quiet)
-	if err != nil || r.Unstored != 0 || r.Counts.Active < 20 || r.Counts.Finished != 12 || r.Name != "second" || r.Boundary == r.Backup.Boundary {
+	if err != nil || r.Unstored != 0 || r.Counts.Active < 20 || r.Counts.InSafetyNet != 12 || r.Name != "second" || r.Boundary == r.Backup.Boundary {
 		t.Fatalf("%v, %+v", err, r)
 	}
 	h.start(i)
@@ -204,7 +204,7 @@ func TestBackupKeepsExpiringContent(t *testing.T) {
 	if err := m.newSaver().Save(h.ctx, w); err != nil {
 		t.Fatal(err)
 	}
-	if _, tail, err := backup.Check(&w.Buffer, nil); err != nil || tail.Contents != int64(s.Ledger.Accepted()) || tail.Absent+tail.Expired != 0 {
+	if _, tail, err := backup.Check(&w.Buffer, nil); err != nil || tail.ContentCount != int64(s.Ledger.Accepted()) || tail.Absent+tail.Expired != 0 {
 		t.Errorf("%+v, %v", tail, err)
 	}
 	h.until("the disk is empty", func() bool { h.sweep(2 * time.Hour); return h.stored() == 0 })
@@ -221,7 +221,7 @@ func TestBackupWithoutContent(t *testing.T) {
 	h.start(0)
 	saved := h.save()
 	_, tail, err := backup.Check(bytes.NewReader(saved), nil)
-	if err != nil || tail.Absent != 9 || len(tail.AbsentFirst) != 9 || tail.Contents != 0 || tail.Counts.Active != 9 {
+	if err != nil || tail.Absent != 9 || len(tail.FirstAbsentIDs) != 9 || tail.ContentCount != 0 || tail.Counts.Active != 9 {
 		t.Fatalf("%+v, %v", tail, err)
 	}
 	c := h.configs[h.configure()]

@@ -224,7 +224,7 @@ func TestCorruptRowsAreNotOverlooked(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
 	sender := &ledger.Sender{Ledger: ledger.New(), From: "s@example.org", Count: messages, Sessions: 4, RetryDelay: 50 * time.Millisecond,
-		Targets:   h.members[0].ports.Addrs()[:1],
+		Targets:   h.members[0].smtpPorts.Addrs()[:1],
 		Recipient: func(n int) string { return fmt.Sprintf("u%d@example.test", n) },
 		Size:      func(int) int { return 100 }}
 	sender.Run(h.ctx)
@@ -323,7 +323,7 @@ func TestHealingKeepsWhatSalvageNeeds(t *testing.T) {
 	h.start(1)
 	h.until("the member votes again", func() bool { reason, _ := h.members[1].greeter.Restriction(); return reason == "" })
 	h.sameState()
-	if notices := h.members[1].report().Notices; len(notices) != 1 || !strings.Contains(notices[0].Text, "a bad block") {
+	if notices := h.members[1].localReport().Notices; len(notices) != 1 || !strings.Contains(notices[0].Text, "a bad block") {
 		t.Errorf("notices: %+v", notices)
 	}
 }
@@ -372,7 +372,7 @@ func TestMemberWithKnownCorruptionSkipsBackgroundReads(t *testing.T) {
 	if h.members[0].fsm.Coverage().Complete() {
 		t.Error("the deliveries were counted")
 	}
-	if h.members[0].report().HasAllMail() {
+	if h.members[0].localReport().HasAllMail() {
 		t.Error("the member claims to have all mail")
 	}
 }

@@ -34,7 +34,7 @@ func (h *testBoundary) awaitDelivery(m *tables.Message) *tables.Message {
 }
 
 func hasNotice(m *Member, text string) bool {
-	return slices.ContainsFunc(m.report().Notices, func(n api.Notice) bool { return strings.Contains(n.Text, text) })
+	return slices.ContainsFunc(m.localReport().Notices, func(n api.Notice) bool { return strings.Contains(n.Text, text) })
 }
 
 func TestOthersDeliverWhatOneMemberCannot(t *testing.T) {
@@ -64,7 +64,7 @@ func TestOthersDeliverWhatOneMemberCannot(t *testing.T) {
 		t.Error("m1 has delivered although a HandOver of an earlier process could still be committed")
 	}
 	h.until("m2 names the destination", func() bool { return hasNotice(second, "cannot connect to DB2") })
-	if slices.ContainsFunc(second.report().Out, func(f api.Outflow) bool { return f.Queue == "db/DB2" }) {
+	if slices.ContainsFunc(second.localReport().Out, func(f api.Outflow) bool { return f.Queue == "db/DB2" }) {
 		t.Error("m2 reports DB2 as down, although its mail flows")
 	}
 	if second.queue.HasDetour("lmtp://127.0.0.1:1") {

@@ -26,7 +26,7 @@ func TestOthersAcceptAllMailDuringDrain(t *testing.T) {
 		m := h.members[1+i%2]
 		senders.Go(func() {
 			for !stop.Load() && h.ctx.Err() == nil {
-				err := smtp.SendMail(m.ports.Addrs()[0], nil, "s@example.org", []string{"u1@example.test"}, []byte("Subject: test\r\n\r\n"))
+				err := smtp.SendMail(m.smtpPorts.Addrs()[0], nil, "s@example.org", []string{"u1@example.test"}, []byte("Subject: test\r\n\r\n"))
 				var reply *textproto.Error
 				switch {
 				case err == nil:

@@ -15,16 +15,17 @@ import (
 // pressure: when any member is low on disk space or memory, or the queue is too
 // long.
 
-// runLeaderTasks manages database failovers and resubmit requests for one term
-// as leader.
+// runLeaderTasks runs for one Raft term as leader, until ctx is done. The
+// active manager decides when to fail over, and the driver carries out resubmit
+// requests, each of which names a set of mail to redeliver.
 func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 	t := leader.NewTerm(e.node, e.fsm, e.id.Name, term)
-	t.Detector = e.detector
+	t.Detector = e.hostDetector
 
 	var tasks sync.WaitGroup
 	driver := resubmit.NewDriver(t, e.boundaryPressure, e.log.Named("driver"))
 	tasks.Go(func() { driver.Run(ctx) })
-	e.manager.Run(ctx, t)
+	e.activeManager.Run(ctx, t)
 	tasks.Wait()
 }
 
@@ -41,8 +42,8 @@ func (e *Engine) deliveryPressure() resubmit.Pressure {
 	return e.Pressure()
 }
 
-// countActiveMessages returns the number of active messages in the cluster. It
-// stops counting at limit.
+// countActiveMessages returns the number of messages in the cluster that are
+// still waiting to be delivered. It stops counting at limit.
 func (e *Engine) countActiveMessages(limit int64) int64 {
 	v := e.fsm.View()
 	defer v.Close()
@@ -50,9 +51,10 @@ func (e *Engine) countActiveMessages(limit int64) int64 {
 }
 
 // boundaryPressure returns the highest back pressure level in the cluster and
-// the reason for it. Other members' levels are taken from their latest reports.
+// the reason for it, including the member's name. Other members' levels are
+// taken from their latest reports to the active manager.
 func (e *Engine) boundaryPressure() (resubmit.Level, string) {
-	level, reason := e.manager.Pressure(func(id mail.MemberID) string {
+	level, reason := e.activeManager.Pressure(func(id mail.MemberID) string {
 		if mb := e.fsm.Settings().Member(id); mb != nil {
 			return mb.Name
 		}

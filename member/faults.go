@@ -15,9 +15,12 @@ import (
 // vote and deliver mail. Faults are shown in the status and rechecked
 // periodically.
 
-// openPorts opens the SMTP and HTTP listeners by running the first fault check,
-// and starts the periodic checks that retry any that failed. It also saves a
-// known-good copy of the configuration.
+// openPorts opens the SMTP and HTTP listeners. It does so through m.faults,
+// which calls checkFaults once now and then periodically, so any listener that
+// fails to open is retried.
+//
+// It also saves a known-good copy of the configuration, for the next startup to
+// use if the file has become invalid.
 func (m *Member) openPorts() {
 	m.faults.Update()
 	m.run(m.faults.Run)
@@ -29,7 +32,7 @@ func (m *Member) openPorts() {
 // checkFaults tries to open any closed listeners. It returns a description of
 // each listener, file or setting that's broken now or would be after a restart.
 func (m *Member) checkFaults() []string {
-	faults := append(m.ports.Check(), m.listeners.Open()...)
+	faults := append(m.smtpPorts.Check(), m.httpListeners.Open()...)
 	if err := m.cfg.Deliver.Check(); err != nil {
 		faults = append(faults, err.Error())
 	}
@@ -47,9 +50,10 @@ func (m *Member) checkFaults() []string {
 	return append(faults, m.inventories.IMAPFaults()...)
 }
 
-// checkIdentity returns an error if any of the member's identity files is
-// corrupt. The member can run for months without reading them, so this would
-// otherwise go unnoticed.
+// checkIdentity returns an error if any of the files that identify this member
+// to the cluster is corrupt, including the shared secret that decrypts the
+// cluster's CA key. The member can run for months without reading them, so this
+// would otherwise go unnoticed.
 func (m *Member) checkIdentity() error {
 	stored, err := datadir.CheckIdentity(m.cfg.Dir)
 	if err != nil {
@@ -62,7 +66,7 @@ func (m *Member) checkIdentity() error {
 
 // ClosedPorts returns the number of SMTP listeners that couldn't be opened, and
 // the reason for one of them.
-func (m *Member) ClosedPorts() (reason string, n int) { return m.ports.Closed() }
+func (m *Member) ClosedPorts() (reason string, n int) { return m.smtpPorts.Closed() }
 
 func (m *Member) serveSMTP(l net.Listener, d smtpd.Listener) {
 	m.work.Go(func() { m.logServeError("SMTP", m.smtp.Serve(l, d)) })

@@ -68,7 +68,7 @@ func TestMemberRunsWithoutItsListeners(t *testing.T) {
 			t.Errorf("reported %q, want %q", got, want)
 		}
 	}
-	if why := h.members[0].report().Refusal; why == nil || !strings.Contains(why.Reason, "SMTP listener") {
+	if why := h.members[0].localReport().Refusal; why == nil || !strings.Contains(why.Reason, "SMTP listener") {
 		t.Errorf("the member accepts no mail, because %+v", why)
 	}
 	for _, l := range taken {

@@ -24,7 +24,7 @@ func TestDeliveredHeader(t *testing.T) {
 	h := newTestBoundary(t, 1, func(c *config.Config) {
 		c.SMTP.Listeners = []ingress.Listener{{Listen: freeAddr(t), Role: "internal", RelayNetworks: []string{"127.0.0.0/8"}}}
 	})
-	outside, ours := h.members[0].ports.Addrs()[0], h.members[0].ports.Addrs()[1]
+	outside, ours := h.members[0].smtpPorts.Addrs()[0], h.members[0].smtpPorts.Addrs()[1]
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
 	const hidden = "Return-Path: <forged@bank.example>\r\nDate: x\r\nBcc: carol@example.test\r\nMessage-ID: <1@a>\r\n\r\nbody\r\n"
 	for _, c := range []struct{ user, by, sent, delivered string }{

@@ -19,23 +19,25 @@ import (
 //
 //   - a Unix socket for the CLI
 //   - an HTTP port for health checks and metrics
-//   - on a witness, a second HTTP port for HAProxy
+//   - on a witness (a member that votes but handles no mail), a second HTTP
+//     port that tells HAProxy which mailbox server is active
 //   - under systemd, a Unix socket for monitoring
-//   - the cluster port, for remote clients with a certificate
+//   - the cluster port, which members also use to talk to each other, for
+//     remote clients with a certificate
 func (m *Member) addListeners(s *admin.Server) {
-	m.listeners = &admin.Listeners{Go: m.work.Go, Logger: m.log}
-	m.listeners.AddSocket(m.cfg.Socket, s.API())
-	m.listeners.AddHealth(m.cfg.HTTP.Listen, m.withProfiles(s.Health()))
+	m.httpListeners = &admin.Listeners{Go: m.work.Go, Logger: m.log}
+	m.httpListeners.AddSocket(m.cfg.Socket, s.API())
+	m.httpListeners.AddHealth(m.cfg.HTTP.Listen, m.withProfiles(s.Health()))
 	m.addWitnessListener(s.Active())
 	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" { // created by systemd
-		m.listeners.AddMonitor(filepath.Join(dir, filepath.Base(api.MonitorSocket)), s.Monitor())
+		m.httpListeners.AddMonitor(filepath.Join(dir, filepath.Base(api.MonitorSocket)), s.Monitor())
 	}
 	clients := boundary.Clients{Peers: m.peers, Authority: m.authority}
 	remote := admin.TrustedServer(s.Remote(clients), m.log.Named("API"))
 	remote.ConnContext = boundary.ConnContext
-	listen := func() (net.Listener, error) { return m.port.Listener(port.API), nil }
-	m.listeners.Add("the API on the cluster port", remote, listen)
-	m.onClose(func() { m.listeners.Close(httpShutdownTimeout) }) // let handlers finish before the state is closed
+	listen := func() (net.Listener, error) { return m.clusterPort.Listener(port.API), nil }
+	m.httpListeners.Add("the API on the cluster port", remote, listen)
+	m.onClose(func() { m.httpListeners.Close(httpShutdownTimeout) }) // let handlers finish before the state is closed
 }
 
 // httpShutdownTimeout is how long in-flight HTTP requests have to finish at shutdown.

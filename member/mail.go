@@ -28,8 +28,9 @@ import (
 // openMail starts delivery and creates the SMTP server. Clients get a 421 reply
 // until the member is ready to accept mail.
 //
-// A witness has the same components, but doesn't listen for SMTP or deliver
-// queued mail. It only uses the transports to send alerts.
+// A witness (a member that's only there to vote) has the same components, but
+// doesn't listen for SMTP or deliver queued mail. It only uses the transports
+// to send alerts.
 func (m *Member) openMail() error {
 	out := m.newTransport()
 	m.startVerifier(out)
@@ -41,23 +42,26 @@ func (m *Member) openMail() error {
 	m.inventories = &copies.Inventories{State: m.fsm, Reader: reader}
 	// Wrap the network transport in two layers. The outer one (inventory)
 	// avoids duplicates by checking over IMAP whether the mailbox already has a
-	// message that's being redelivered. The inner one (callout) decides whether
-	// a recipient rejection can be trusted.
-	verified := callout.Transport{Prober: out, Verifier: m.verifier}
+	// message that's being redelivered. The inner one (callout) double-checks
+	// "unknown recipient" rejections, which a server with a broken user
+	// database gives for everyone.
+	verified := callout.Transport{ProbingTransport: out, Verifier: m.verifier}
 	for _, scheme := range remote.Schemes {
-		m.transports[scheme] = inventory.Transport{Prober: verified, Reader: reader, Now: m.now}
+		m.transports[scheme] = inventory.Transport{ProbingTransport: verified, Reader: reader, Now: m.now}
 	}
 	m.onClose(out.Close)
 	// Record in-flight deliveries on disk, so that if a message crashes the
-	// process, the next one knows which messages to suspect.
-	crashed, err := datadir.OpenCrashReport(m.cfg.Dir)
+	// process, the next process knows which messages to suspect. crashReport is
+	// the path of the previous process's crash output, or "" if it didn't
+	// crash.
+	crashReport, err := datadir.OpenCrashReport(m.cfg.Dir)
 	if err != nil {
 		return err
 	}
-	if crashed != "" {
-		m.log.Error("previous process crashed; please report this as a bug", "report", crashed)
+	if crashReport != "" {
+		m.log.Error("previous process crashed; please report this as a bug", "report", crashReport)
 	}
-	m.inFlight, err = datadir.OpenInFlight(m.cfg.Dir, crashed != "", func(err error) {
+	m.inFlight, err = datadir.OpenInFlight(m.cfg.Dir, crashReport != "", func(err error) {
 		m.log.Warn("cannot record in-flight deliveries", "error", err)
 	})
 	if err != nil {
@@ -96,13 +100,13 @@ func (m *Member) openMail() error {
 		Logger:         log,
 	})
 	m.closeOnStop("SMTP", m.smtp)
-	m.ports = &ingress.Ports{
+	m.smtpPorts = &ingress.Ports{
 		Certificates: &ingress.Certificates{Log: log},
 		Users:        m.users,
 		Filters:      m.milters,
 		Serve:        m.serveSMTP,
 	}
-	m.ports.Add(settings)
+	m.smtpPorts.Add(settings)
 	return nil
 }
 
@@ -114,13 +118,15 @@ func (e *Engine) isMemberHost(host string) bool {
 	})
 }
 
-// now returns the state machine's time as of the last entry this member applied.
+// now returns the cluster time, which the state machine keeps, as of the last
+// log entry this member applied.
 func (e *Engine) now() mail.Time {
 	_, now := e.fsm.Applied()
 	return now
 }
 
-// startVerifier starts the recipient verifier, which makes its callouts through out.
+// startVerifier starts the recipient verifier. It checks that an address exists
+// with a callout: a MAIL and RCPT without a message, sent through out.
 func (m *Member) startVerifier(out *remote.Transport) {
 	m.verifier = callout.New(m.ctx, callout.Config{
 		SendRcpt: out.VerifyRecipient,

@@ -48,23 +48,26 @@ type Member struct {
 	started time.Time
 	ready   chan struct{} // see Ready
 
-	reportFailures sync.Map // mail.MemberID to failureStreak; see collectReports
+	reportFailures sync.Map // mail.MemberID to failureStreak, for members that don't send a status report
 
-	port        *port.Port
-	peers       *boundary.Peers
-	addresses   *peering.Addresses
-	greeter     *peering.Greeter
-	authority   *boundary.Authority
-	smtp        *smtpd.Server
-	ports       *ingress.Ports   // SMTP listeners
-	listeners   *admin.Listeners // HTTP listeners
-	faults      *admin.Faults
-	resolver    *mx.Resolver
-	verifier    *callout.Verifier
-	inventories *copies.Inventories
-	milters     []*milter.Filter // in configuration order
-	tracker     *tracker.Tracker
-	stopRates   func() // stops the rate recorder and flushes its counts; set by startRates
+	clusterPort *port.Port
+	// peers decides who may connect to the cluster port, and addresses finds
+	// the other members. greeter exchanges a greeting with each of them, to
+	// detect problems such as a disk that was rolled back.
+	peers         *boundary.Peers
+	addresses     *peering.Addresses
+	greeter       *peering.Greeter
+	authority     *boundary.Authority
+	smtp          *smtpd.Server
+	smtpPorts     *ingress.Ports   // SMTP listeners and their certificates
+	httpListeners *admin.Listeners // admin API, health checks and metrics
+	faults        *admin.Faults
+	resolver      *mx.Resolver
+	verifier      *callout.Verifier
+	inventories   *copies.Inventories
+	milters       []*milter.Filter // in configuration order
+	tracker       *tracker.Tracker
+	stopRates     func() // stops the rate recorder and flushes its counts; set by startRates
 
 	transports map[string]deliver.Transport // keyed by address scheme
 	alerter    *alert.Alerter
@@ -118,8 +121,8 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 }
 
 // openDirectory locks the data directory and loads the member's identity. It
-// also wraps m.fatal so that corruption is recorded for the next startup to
-// heal.
+// also wraps m.fatal to record errors caused by corruption, so that the next
+// startup knows to repair it (see heal).
 func (m *Member) openDirectory() error {
 	unlock, err := files.LockDir(m.cfg.Dir)
 	if err != nil {
@@ -145,9 +148,10 @@ func (m *Member) openDirectory() error {
 }
 
 // openStores opens the state, the content store and the Raft log. If the log or
-// state is corrupt, it tries to heal them first. When that isn't safe, the
-// member starts anyway if it can, because the others may need its vote. It will
-// then run until it reads the corrupt data.
+// state is corrupt, it first tries to heal, which means discarding both and
+// rebuilding them from the other members. When that isn't safe, the member
+// starts anyway if it can, because the others may need its vote. It will then
+// run until it reads the corrupt data.
 func (m *Member) openStores() error {
 	corruption := m.id.KnownDamage()
 	if corruption == nil && m.id.Starts > 1 && !datadir.HasLog(&m.cfg) {
@@ -191,7 +195,7 @@ func (m *Member) heal(corruption error) error {
 // until healing is likely to succeed, then requests a restart.
 func (m *Member) restartToHeal(ctx context.Context) {
 	corruption := m.id.KnownDamage()
-	if corruption != nil && peering.AwaitRestart(ctx, &m.cfg, m.id, m.port.Dial, m.log) {
+	if corruption != nil && peering.AwaitRestart(ctx, &m.cfg, m.id, m.clusterPort.Dial, m.log) {
 		m.requestRestart(
 			fmt.Errorf("restarting to repair corruption now that the other members have a quorum of their own: %w", corruption))
 	}
@@ -200,27 +204,27 @@ func (m *Member) restartToHeal(ctx context.Context) {
 // openCluster opens the cluster port, which carries all traffic between
 // members, and starts Raft and content replication.
 func (m *Member) openCluster() (err error) {
-	opened := make(chan struct{}) // an incoming connection can trigger a dial before m.port is set
+	opened := make(chan struct{}) // an incoming connection can trigger a dial before m.clusterPort is set
 	dial := func(ctx context.Context, addr, protocol string) (net.Conn, error) {
 		<-opened
-		return m.port.Dial(ctx, addr, protocol)
+		return m.clusterPort.Dial(ctx, addr, protocol)
 	}
 
 	m.addresses = peering.NewAddresses(m.id, m.fsm, dial, m.cfg.Cluster.Peers, m.log)
 	m.greeter = peering.New(peering.Config{
-		Identity:       m.id,
-		Addresses:      m.addresses,
-		State:          m.fsm,
-		Log:            m.stores.Log,
-		Isolate:        m.isolate,
-		Fatal:          m.fatal,
-		ReportRollback: m.reportRollback,
-		ReportRevert:   m.proposeRollback,
-		Logger:         m.log.Named("peering"),
+		Identity:           m.id,
+		Addresses:          m.addresses,
+		State:              m.fsm,
+		Log:                m.stores.Log,
+		Isolate:            m.isolate,
+		Fatal:              m.fatal,
+		ReportPossibleLoss: m.reportMajorityRollback,
+		ReportRevert:       m.proposeRollback,
+		Logger:             m.log.Named("peering"),
 	})
 
-	m.peers = &boundary.Peers{State: m.fsm, Accept: m.greeter.Accept}
-	m.port, err = port.Listen(port.Config{
+	m.peers = &boundary.Peers{State: m.fsm, CheckMember: m.greeter.CheckPeerAllowed}
+	m.clusterPort, err = port.Listen(port.Config{
 		Addr:        m.cfg.Cluster.Listen,
 		Credentials: m.id.Credentials,
 		Allow:       m.peers.Allow,
@@ -231,10 +235,10 @@ func (m *Member) openCluster() (err error) {
 		return fmt.Errorf("open cluster port %s: %w", m.cfg.Cluster.Listen, err)
 	}
 	close(opened)
-	m.closeOnStop("cluster port", m.port)
+	m.closeOnStop("cluster port", m.clusterPort)
 
 	raftLogger := cluster.RaftLogger(m.log.Named("raft"))
-	raftTransport := transport.New(m.port.Listener(port.Raft), m.addresses.Dial, m.greeter, m.id.ID.Contact(m.id.Addr), raftLogger)
+	raftTransport := transport.New(m.clusterPort.Listener(port.Raft), m.addresses.Dial, m.greeter, m.id.ID.Contact(m.id.Addr), raftLogger)
 	caller := link.NewClient(func(ctx context.Context, addr string) (net.Conn, error) {
 		return m.addresses.Dial(ctx, addr, port.Link)
 	}, m.log.Named("link"))
@@ -255,22 +259,23 @@ func (m *Member) openCluster() (err error) {
 	if err != nil {
 		return err
 	}
-	m.work.Go(func() { m.greeter.Run(m.ctx, m.node) }) // this member won't vote until it has greeted the others
+	// This member won't vote until it has exchanged greetings with the others.
+	m.work.Go(func() { m.greeter.Run(m.ctx, m.node) })
 
 	m.authority = &boundary.Authority{
-		Identity: m.id,
-		State:    m.fsm,
-		Proposer: m.Proposer,
-		Recheck:  m.port.Recheck,
-		Spawn:    m.work.Go,
-		Logger:   m.log,
+		Identity:     m.id,
+		State:        m.fsm,
+		Proposer:     m.Proposer,
+		RecheckConns: m.clusterPort.Recheck,
+		Spawn:        m.work.Go,
+		Logger:       m.log,
 	}
 	return nil
 }
 
 // isolate closes all connections to and from other members.
 func (m *Member) isolate() {
-	m.port.Drop(func(p pki.Identity) bool { return p.Role == pki.RoleMember })
+	m.clusterPort.Drop(func(p pki.Identity) bool { return p.Role == pki.RoleMember })
 }
 
 // peerID returns the member ID from c's peer certificate. It returns false if c
@@ -286,19 +291,19 @@ func peerID(c net.Conn) (mail.MemberID, bool) {
 // startServices starts the engine's background tasks, followed by those that
 // only a real member runs.
 func (m *Member) startServices() {
-	m.Serve(m.port.Listener(port.Content))
-	m.work.Go(func() { m.authority.ServeJoins(m.ctx, m.port.Listener(port.Join)) })
-	m.work.Go(func() { m.peers.DropRemoved(m.ctx, m.port) })
+	m.Serve(m.clusterPort.Listener(port.Content))
+	m.work.Go(func() { m.authority.ServeJoins(m.ctx, m.clusterPort.Listener(port.Join)) })
+	m.work.Go(func() { m.peers.DropRemoved(m.ctx, m.clusterPort) })
 	m.run(m.authority.MaintainCertificate)
 	m.work.Go(m.publishSettings)
 	m.run(m.restartToHeal)
 	m.runUnlessCorrupt(m.stores.CountDeliveries)
-	m.run(m.scheduleComparisons)
+	m.run(m.scheduleHashComparisons)
 	m.work.Go(m.awaitReady)
 	m.startRates()
 	m.run(m.alerter.Run)
 	m.work.Go(m.observeStatus)
-	m.work.Go(m.serveMembers)
+	m.work.Go(m.serveRPCs)
 	m.work.Go(func() {
 		if err := boundary.CompleteInit(m.ctx, m.id, m.node, m.fsm); err != nil && m.ctx.Err() == nil {
 			m.fatal(fmt.Errorf("initialize cluster: %w", err))
@@ -314,6 +319,8 @@ func (m *Member) startServices() {
 // /readyz reports the reason.
 func (m *Member) Ready() <-chan struct{} { return m.ready }
 
+// awaitReady closes m.ready when the conditions described at Ready are met. A
+// valid delivery lease proves recent contact with a quorum.
 func (m *Member) awaitReady() {
 	defer close(m.ready)
 	const interval = 50 * time.Millisecond
@@ -349,16 +356,18 @@ func (m *Member) Stop() {
 	m.logCloseError("SMTP", m.smtp.Close())
 	m.stopDelivery() // needs Raft to record the final results
 	m.stopRates()
-	m.handOver()
+	m.handOverLeadership()
 	m.close()
 }
 
-// reportRollback records that mail accepted after from may have been lost,
-// because a majority of the members were restored from older disk images.
-func (m *Member) reportRollback(ctx context.Context, from mail.Time) error {
+// reportMajorityRollback records that mail accepted after from may have been
+// lost, because a majority of the members were restored from older disk images.
+func (m *Member) reportMajorityRollback(ctx context.Context, from mail.Time) error {
 	return m.proposeRollback(ctx, command.Rollback{From: from})
 }
 
+// proposeRollback records in the replicated state that disks were reverted to
+// an older state, either on this member alone or on a majority.
 func (m *Member) proposeRollback(ctx context.Context, report command.Rollback) error {
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()

@@ -214,7 +214,7 @@ func (h *testBoundary) send(n int) (attempts int) {
 		Size:      func(n int) int { return 100 + n*9001%400_000 }}
 	for _, m := range h.members {
 		if m != nil && !m.id.Witness {
-			s.Targets = append(s.Targets, m.ports.Addrs()[0])
+			s.Targets = append(s.Targets, m.smtpPorts.Addrs()[0])
 		}
 	}
 	s.Run(h.ctx)
@@ -343,7 +343,7 @@ func (h *testBoundary) rcpt(i int, address string) int {
 	var c *smtp.Client
 	h.until("the member accepts mail", func() (ok bool) {
 		var err error
-		if c, err = smtp.Dial(h.members[i].ports.Addrs()[0]); err != nil {
+		if c, err = smtp.Dial(h.members[i].smtpPorts.Addrs()[0]); err != nil {
 			return false
 		}
 		if err = c.Mail("s@example.org"); err != nil {

@@ -71,7 +71,7 @@ func TestRolledBackMemberAndSlowMember(t *testing.T) {
 	h.stop(2) // it is behind from now on
 	h.propose(command.KindQueue, command.QueueChange{Suspend: true})
 	s := &ledger.Sender{Ledger: ledger.New(), From: "s@example.org", Count: 20, Sessions: 4, RetryDelay: 50 * time.Millisecond,
-		Targets:   []string{h.members[0].ports.Addrs()[0], h.members[1].ports.Addrs()[0]},
+		Targets:   []string{h.members[0].smtpPorts.Addrs()[0], h.members[1].smtpPorts.Addrs()[0]},
 		Recipient: func(int) string { return "u@example.test" }, Size: func(int) int { return 1000 }}
 	s.Run(h.ctx)
 	h.stop(0)

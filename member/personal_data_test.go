@@ -179,7 +179,7 @@ func (h *testBoundary) enrollEachRole() map[tables.Role]*http.Client {
 func (h *testBoundary) sendMarked() (id mail.ID) {
 	h.until("the message is accepted", func() bool {
 		var err error
-		id, err = tryMarked(h.any().ports.Addrs()[0])
+		id, err = tryMarked(h.any().smtpPorts.Addrs()[0])
 		if err != nil {
 			h.t.Log(err)
 		}

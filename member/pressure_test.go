@@ -45,7 +45,7 @@ func TestPressure(t *testing.T) {
 		t.Errorf("memory: %+v", m)
 	}
 	h.until("the copy is found healthy", func() bool {
-		found := m.watch.Findings()
+		found := m.mailboxWatch.Findings()
 		return len(found) == 1 && found[0].Healthy && found[0].Database == "DB1" && found[0].Copy == "a"
 	})
 
@@ -54,7 +54,7 @@ func TestPressure(t *testing.T) {
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
 	l := ledger.New()
 	post := func(ctx context.Context, n int) {
-		s := &ledger.Sender{Ledger: l, From: "s@example.org", Targets: []string{m.ports.Addrs()[0]}, Count: n, Sessions: 1, RetryDelay: 50 * time.Millisecond,
+		s := &ledger.Sender{Ledger: l, From: "s@example.org", Targets: []string{m.smtpPorts.Addrs()[0]}, Count: n, Sessions: 1, RetryDelay: 50 * time.Millisecond,
 			Recipient: func(int) string { return "u@example.test" }, Size: func(int) int { return 100 }}
 		s.Run(ctx)
 	}

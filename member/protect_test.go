@@ -13,7 +13,7 @@ func TestProtectionStartsWithTheSecondMember(t *testing.T) {
 	m := h.members[0]
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
-	err := smtp.SendMail(m.ports.Addrs()[0], nil, "s@example.org", []string{"u1@example.test"}, []byte("Subject: test\r\n\r\n"))
+	err := smtp.SendMail(m.smtpPorts.Addrs()[0], nil, "s@example.org", []string{"u1@example.test"}, []byte("Subject: test\r\n\r\n"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -42,8 +42,9 @@ func (m *Member) sumRates(minutes int) api.Rates {
 }
 
 // ratesTime returns the current time for rate accounting. This is normally the
-// state machine's time, but that stops advancing without a quorum, so we fall
-// back to the wall clock.
+// cluster time kept by the state machine, but that stops advancing without a
+// quorum, so we fall back to the wall clock. A valid lease shows that we've
+// recently been in contact with a quorum.
 func (m *Member) ratesTime() mail.Time {
 	if m.node.Lease().Valid() {
 		return m.now()
@@ -51,13 +52,15 @@ func (m *Member) ratesTime() mail.Time {
 	return max(m.now(), cluster.WallNow())
 }
 
+// countMail returns this member's running totals of incoming and outgoing mail.
 func (m *Member) countMail() rates.Totals {
 	return rates.CountMail(m.smtp.Counts(), m.deliverer.Counts())
 }
 
-// queueLength returns the number of undelivered messages in the cluster, as
-// last counted by package pressure. The number is unknown without a quorum,
-// since other members may have changed the queue.
+// queueLength returns the number of undelivered messages in the cluster. To
+// avoid counting them again, it takes the number from the last back pressure
+// measurement, where the queue is one of the monitored resources. The number is
+// unknown without a quorum, since other members may have changed the queue.
 func (m *Member) queueLength() (messages int, known bool) {
 	for _, r := range m.Pressure().Resources {
 		if r.Name == resubmit.Queue && m.node.Lease().Valid() {

@@ -111,7 +111,7 @@ func TestRemovedMemberIsDisconnected(t *testing.T) {
 	removed, others := h.members[2], h.members[:2]
 	closed := make(chan error, len(others))
 	for _, m := range others {
-		conn, err := removed.port.Dial(h.ctx, m.cfg.Cluster.Listen, port.Content)
+		conn, err := removed.clusterPort.Dial(h.ctx, m.cfg.Cluster.Listen, port.Content)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -121,7 +121,7 @@ func TestRemovedMemberIsDisconnected(t *testing.T) {
 			closed <- err
 		}()
 	}
-	h.propose(command.KindMemberRemove, command.MemberRemove{Member: removed.id.ID, Now: true})
+	h.propose(command.KindMemberRemove, command.MemberRemove{Member: removed.id.ID, SkipDrain: true})
 	for range others {
 		select {
 		case <-closed:
@@ -131,7 +131,7 @@ func TestRemovedMemberIsDisconnected(t *testing.T) {
 	}
 	for _, m := range others {
 		h.until(m.cfg.Name+" refuses the removed member", func() bool { // as soon as it has applied the removal
-			conn, err := removed.port.Dial(h.ctx, m.cfg.Cluster.Listen, port.Content)
+			conn, err := removed.clusterPort.Dial(h.ctx, m.cfg.Cluster.Listen, port.Content)
 			if err == nil {
 				conn.Close()
 				return false

@@ -59,7 +59,7 @@ func queueInTopology(t *testing.T, more ...api.TokenRequest) (h *testBoundary, s
 	}
 	for _, m := range h.members {
 		if !m.id.Witness {
-			s.Targets = m.ports.Addrs()[:1]
+			s.Targets = m.smtpPorts.Addrs()[:1]
 			s.Run(h.ctx)
 		}
 	}
@@ -215,8 +215,8 @@ func TestBackupSkipsShardThatIsDown(t *testing.T) {
 		t.Fatalf("the backup lacks %d contents: %v", tail.Absent, err)
 	}
 	// Only content for which a running member has stood in may have been fetched.
-	if n := m.replica.Stats().Pulls - pulls; n > tail.Contents {
-		t.Errorf("%d attempts to fetch for the %d contents of the backup", n, tail.Contents)
+	if n := m.replica.Stats().Pulls - pulls; n > tail.ContentCount {
+		t.Errorf("%d attempts to fetch for the %d contents of the backup", n, tail.ContentCount)
 	}
 }
 
@@ -244,7 +244,7 @@ func TestBackupOfShardsHasAllUndeliveredMail(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !r.Backup.WithoutSafetyNet || r.Counts.Finished != 0 {
+	if !r.Backup.WithoutSafetyNet || r.Counts.InSafetyNet != 0 {
 		t.Errorf("the backup claims to have delivered mail: %+v", r)
 	}
 	if r.Unstored != 0 {

@@ -165,7 +165,7 @@ func TestLogIsLimitedBySize(t *testing.T) {
 	}
 	work.Wait()
 	for i, m := range h.members[:2] {
-		h.until("the log fits", func() bool { return m.stores.Log.Bytes() <= maxSize })
+		h.until("the log fits", func() bool { return m.stores.Log.EntryBytes() <= maxSize })
 		first, last := h.logOf(i)
 		if first <= away || last < first {
 			t.Errorf("m%d: the log has entries %d to %d, but was too large since %d", i+1, first, last, away)

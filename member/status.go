@@ -65,9 +65,9 @@ func (m *Member) memberStatus(destinations []deliver.DestinationStatus) api.Memb
 		Refill:          api.Refill(m.repair.Progress()),
 		Scrub:           api.Scrub(m.repair.ScrubProgress()),
 		StateBytes:      m.stores.State.Size(),
-		LogBytes:        m.stores.Log.Size(),
+		LogBytes:        m.stores.Log.FileSize(),
 		TrackedSince:    m.tracker.Oldest(),
-		SMTPCerts:       report.Certificates(m.ports.Certificates),
+		SMTPCerts:       report.Certificates(m.smtpPorts.Certificates),
 		CertNotAfter:    mail.At(m.id.Credentials().Cert.Leaf.NotAfter),
 		Pressure:        report.Pressure(m.Pressure()),
 		Sessions:        m.smtp.Counts().Open,
@@ -88,8 +88,10 @@ func (m *Member) memberStatus(destinations []deliver.DestinationStatus) api.Memb
 // reportTimeout is how long to wait for other members' reports.
 const reportTimeout = time.Second
 
-// report returns this member's contribution to the cluster status.
-func (m *Member) report() api.MemberReport {
+// localReport returns this member's contribution to the cluster status.
+func (m *Member) localReport() api.MemberReport {
+	// Destinations that we can't reach, but that other members are delivering
+	// to for us (a detour), become notices instead of being shown as down.
 	destinations, notices := report.SplitDetours(m.queue, m.deliverer.Destinations())
 	totals := m.countMail()
 	r := api.MemberReport{
@@ -100,24 +102,34 @@ func (m *Member) report() api.MemberReport {
 		Alert:          m.alerter.Last(),
 		AcceptRate:     m.smtp.Counts().PerSecond,
 		Out:            report.Outflows(destinations, m.resolver.FailingSince()),
-		Shortages:      report.Shortages(m.smtp, m.port, m.deliverer),
+		Shortages:      report.Shortages(m.smtp, m.clusterPort, m.deliverer),
 		VerifyWarnings: m.verifier.Problems(),
 		Unreachable:    m.disconnectedPeers(),
 		Hashes:         statehash.Report(m.fsm),
 	}
 
 	r.Connected = slices.Sorted(maps.Keys(m.connectedPeers()))
+	// The greeter gives a reason if this member isn't voting because its data
+	// is out of date. Either its disk was rolled back or healed, or the cluster
+	// was recovered without it.
 	reason, _ := m.greeter.Restriction()
 	r.RolledBack = reason != ""
 	if !m.id.Witness {
+		// Include the SMTP settings that should be the same on every member, so
+		// that the status can point out differences.
 		r.Settings.Values, r.Settings.Lists = m.cfg.SMTP.Shared(m.users)
 	}
 
-	if m.inFlight.IsFlapping() && !m.inFlight.KeepsRestarting() { // a restart loop is reported separately
+	// IsFlapping means that several processes in a row died soon after
+	// starting. KeepsRestarting means that the restarts also interrupt
+	// deliveries.
+	if m.inFlight.IsFlapping() && !m.inFlight.KeepsRestarting() { // SplitDetours already reported KeepsRestarting
 		notices = append(notices, `keeps restarting; run "journalctl -u mailraft" on its host to find out why`)
 	}
+	// If a member is connected but our pings to it fail, something like a
+	// firewall rule is probably blocking them.
 	for _, peer := range m.fsm.Settings().Members {
-		if slices.Contains(r.Connected, peer.ID) && m.detector.IsBlocked(peer.ID) {
+		if slices.Contains(r.Connected, peer.ID) && m.hostDetector.IsBlocked(peer.ID) {
 			notices = append(notices, "cannot ping "+peer.Name+", so a host failure may go undetected until failover-after expires; "+
 				"make sure "+peer.Addr+" accepts two new connections per second from each member, each within half a second")
 		}
@@ -128,9 +140,9 @@ func (m *Member) report() api.MemberReport {
 		r.Notices = append(r.Notices, api.Notice{Member: r.ID, Name: r.Name, Text: text})
 	}
 
-	r.Refusal = report.RejectionReason(adminHost{m}.Ready(), r.Milters, m.ports, m.queue, diskDelay)
+	r.Refusal = report.RejectionReason(adminHost{m}.Ready(), r.Milters, m.smtpPorts, m.queue, diskDelay)
 	if r.Leader == r.ID {
-		r.LeaderView = report.LeaderView(m.node, m.manager)
+		r.LeaderView = report.LeaderView(m.node, m.activeManager)
 		_, r.LeaderView.RequestDelayReason = m.boundaryPressure()
 	}
 	return r
@@ -155,9 +167,9 @@ func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.Membe
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 
-	own := m.report()
+	own := m.localReport()
 	peers := m.connectedPeers()
-	if own.LeaseLeft == 0 { // we may be isolated, so try everyone to learn whether mail is flowing without us
+	if own.LeaseLeft == 0 { // no lease, so we may be isolated; try everyone to see if mail flows without us
 		peers = m.peerContacts()
 	}
 	if leader, addr := m.node.Leader(); leader != 0 && leader != m.id.ID {

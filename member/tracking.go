@@ -26,6 +26,8 @@ func (m *Member) openTracker() (err error) {
 		Shard:   m.ownShard,
 		Peers:   m.trackingPeers,
 		MayCopy: func() bool {
+			// Only copy older records from other members once we know that no
+			// message content is missing, since fetching that takes priority.
 			refill := m.repair.Progress()
 			return refill.Missing == 0 && !refill.Counting
 		},
@@ -39,8 +41,9 @@ func (m *Member) openTracker() (err error) {
 	return nil
 }
 
-// ownShard returns this member's shard, or false if it's a witness or isn't in
-// the state yet. It implements tracker.Config.Shard.
+// ownShard returns this member's shard, the group of members that store the
+// same mail. It returns false if the member is a witness, which has no shard,
+// or isn't in the replicated state yet. It implements tracker.Config.Shard.
 func (e *Engine) ownShard() (shard tables.Shard, ok bool) {
 	self := e.fsm.Settings().Member(e.id.ID)
 	if self == nil {
@@ -70,8 +73,9 @@ func (m *Member) maxTrackingSize(used int64) int64 {
 	if total == api.DiskUnknown || free == api.DiskUnknown {
 		return math.MaxInt64
 	}
-	// Deleted records are gone for good, so only shrink them when the disk is
-	// nearly full enough for mail to be rejected.
+	// New mail is rejected when free space falls below MinBytes. The records
+	// have to give up their space before that happens, but deleted ones are
+	// gone for good, so wait until free space is down to 1.5 times that limit.
 	needed := m.cfg.Disk.MinBytes + m.cfg.Disk.MinBytes/2
 	return tracker.SizeLimit(used, total, free-needed)
 }

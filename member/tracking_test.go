@@ -75,7 +75,7 @@ func TestTrackerIsOpenUntilWorkEnds(t *testing.T) {
 			}
 			conn.Close()
 		}
-		m.report()
+		m.localReport()
 	})
 	h.stop(0)
 }

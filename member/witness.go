@@ -10,29 +10,34 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// When two mailbox servers are partitioned from each other, the witness is the
-// only member that can tell the old active server's HAProxy about a failover.
-// We don't manage a firewall on the witness, though, so its health listener
+// HAProxy on each mailbox server finds out which server is active by polling
+// the members' /active endpoints. If the two mailbox servers are cut off from
+// each other and a failover occurs, the old active server can only hear about
+// it from the witness, a third member that votes but handles no mail.
+//
+// The witness's endpoint must therefore be reachable over the network. We don't
+// manage a firewall on the witness, though, so its regular health listener
 // remains on loopback. This file adds a second listener that serves only
 // /active, and only to other members' hosts.
 
 // addWitnessListener adds a listener for HAProxy's health checks if this member
-// is a witness and has a suitable address.
-func (m *Member) addWitnessListener(active http.Handler) {
+// is a witness and has a suitable address. h is the handler for /active.
+func (m *Member) addWitnessListener(h http.Handler) {
 	addr, ok := chooseWitnessAddress(m.cfg.Cluster.Listen, m.cfg.HTTP.Listen)
 	if !m.id.Witness || !ok {
 		return
 	}
 
-	m.listeners.Add("the HAProxy health check listener", admin.PublicServer(active, m.log.Named("health")), func() (net.Listener, error) {
+	m.httpListeners.Add("the HAProxy health check listener", admin.PublicServer(h, m.log.Named("health")), func() (net.Listener, error) {
 		l, err := net.Listen("tcp", addr.String())
 		return memberListener{Listener: l, listMembers: func() []tables.Member { return m.fsm.Settings().Members }}, err
 	})
 }
 
 // chooseWitnessAddress combines the cluster listener's IP address with the
-// health listener's port. It returns false if the result could collide with the
-// health listener or wouldn't be reachable from other hosts.
+// health listener's port. For example, 192.0.2.3:7000 and 127.0.0.1:8125 give
+// 192.0.2.3:8125. It returns false if the result could collide with the health
+// listener or wouldn't be reachable from other hosts.
 func chooseWitnessAddress(clusterListen, healthListen string) (netip.AddrPort, bool) {
 	// A hostname or empty host parses as the zero address, which fails the
 	// checks below.

@@ -67,7 +67,7 @@ func TestWitnessOnlyVotesAndStandsIn(t *testing.T) {
 		conn.Close()
 		t.Error("the witness has an SMTP port")
 	}
-	if targets, _ := w.watch.Targets(); len(targets) > 0 {
+	if targets, _ := w.mailboxWatch.Targets(); len(targets) > 0 {
 		t.Errorf("the witness probes %v", targets)
 	}
 	h.until("the disk of the witness is short", func() bool { return w.Pressure().Level == resubmit.Medium })

@@ -196,7 +196,7 @@ func (b *testBoundary) Activate(_ context.Context, a Activation) error {
 		return mail.Replyf(550, "5.5.0", "copy %s is the active one, by activation %d", d.Active, d.Activation)
 	}
 	b.activated = append(b.activated, fmt.Sprintf("%s %s>%s", time.Since(b.start).Truncate(time.Second), a.From, a.Copy))
-	d.Active, d.Activation, d.Since, d.IsHostDead = a.Copy, d.Activation+1, b.now(), false
+	d.Active, d.Activation, d.ActivatedAt, d.IsHostDead = a.Copy, d.Activation+1, b.now(), false
 	return nil
 }
 

@@ -20,21 +20,28 @@ import (
 // leader, chooses the size and timing of each batch so that the missing mail
 // arrives quickly without delaying new mail.
 //
+// A request scans past deliveries in the Safety Net, and creates a new message
+// for each one that needs to be resubmitted. If the request was created by an
+// activation, it first retries any mail still queued for the database.
+//
 // A request's next batch must pass three checks:
 //
 //  1. No member is under back pressure from low disk space, low memory or a
-//     long queue. Requests that are only retrying queued mail are exempt.
-//  2. The congestion window isn't full (see window.go). If the window is full
-//     but no recipient has finished for maxStall, a batch is sent anyway.
+//     long queue. Requests that are still retrying queued mail are exempt.
+//  2. The request hasn't filled its congestion window, which limits how many
+//     resubmitted recipients can be waiting for delivery (see window.go). If
+//     the window is full but no recipient has finished for maxStall, a batch is
+//     sent anyway.
 //  3. Both the cluster-wide rate limit and the request's own limit allow it.
 
 const (
-	maxBatchRows        = 32 // deliveries examined per batch; applying one delays new mail by a few milliseconds
+	maxBatchRows = 32 // deliveries examined per batch; applying one delays new mail by a few milliseconds
+	// idleInterval is how long to wait when no request has work to do.
 	idleInterval        = 200 * time.Millisecond
 	windowPollInterval  = 10 * time.Millisecond  // used while a request's window is full
 	minBackoff          = 100 * time.Millisecond // after an error; doubles up to maxBackoff
 	maxBackoff          = 5 * time.Second
-	pressureGracePeriod = 2 * maxInterval // time for all members to report their pressure to a new leader
+	pressureGracePeriod = 2 * maxProbeInterval // time for all members to report their pressure to a new leader
 )
 
 // Request describes an open resubmit request.
@@ -43,17 +50,17 @@ const (
 // that do so on its behalf use separate shadow requests, whose counts are
 // included here.
 type Request struct {
-	ID             uint64
-	ForActivation  bool // created by an activation, such as a failover
-	OwnMail        bool // a helpdesk request, which must not delay an administrator's
-	Rate           int  // messages per second; if 0, only the cluster-wide limit applies
-	Suspended      bool
-	ByBackPressure bool // suspended by a Driver rather than an administrator
-	Ready          bool // Advance has work to do now
-	RetriesQueued  bool // Advance is retrying the database's queued mail, not resubmitting
-	Sent           int  // recipients resubmitted so far
-	Pending        int  // subset of Sent that hasn't been delivered or failed yet
-	Deferred       int  // subset of Pending that the mailbox server has deferred
+	ID                  uint64
+	ForActivation       bool // created by an activation, such as a failover
+	ForHelpdesk         bool // created by a helpdesk user for one mailbox; has the lowest priority
+	Rate                int  // messages per second; if 0, only the cluster-wide limit applies
+	Suspended           bool
+	SuspendedByPressure bool // suspended by a Driver rather than an administrator
+	Ready               bool // Advance has work to do now
+	RetriesQueued       bool // still retrying the database's queued mail, before it starts resubmitting
+	Sent                int  // recipients resubmitted so far
+	Pending             int  // subset of Sent that hasn't been delivered or failed yet
+	Deferred            int  // subset of Pending that the mailbox server has deferred
 }
 
 // settled returns the number of recipients that have been delivered or have failed.
@@ -98,9 +105,9 @@ type Driver struct {
 // pacer holds the Driver's pacing state for one request.
 type pacer struct {
 	limiter        rateLimiter // only used if the request has its own rate limit
-	stall          *stall      // reset to nil by each batch
-	lastBatchEmpty bool        // the last batch didn't create any messages
-	notBefore      time.Time   // set when a batch is rejected or the request runs out of work
+	stall          *stall      // times how long the window has been full; reset to nil by each batch
+	lastBatchEmpty bool        // the last batch scanned the Safety Net without creating any messages
+	notBefore      time.Time   // earliest next batch; set after a rejection or when the request runs out of work
 }
 
 // NewDriver returns a Driver for r. The pressure function must return the
@@ -179,7 +186,7 @@ func (d *Driver) applyBackPressure(ctx context.Context, list []Request, level Le
 
 	for _, q := range list {
 		mustSuspend := suspend && !q.Suspended && !q.RetriesQueued
-		mustResume := !suspend && q.ByBackPressure
+		mustResume := !suspend && q.SuspendedByPressure
 		if !mustSuspend && !mustResume {
 			continue
 		}
@@ -207,17 +214,17 @@ func isRejection(err error) bool {
 // If there isn't one, it returns nil and how long to wait before trying again.
 // It sorts list in place.
 func (d *Driver) chooseRequest(list []Request, now time.Time) (*Request, time.Duration) {
-	class := func(q Request) int {
+	rank := func(q Request) int {
 		switch {
 		case q.ForActivation:
 			return 0
-		case q.OwnMail:
+		case q.ForHelpdesk:
 			return 2
 		}
 		return 1
 	}
 	slices.SortStableFunc(list, func(a, b Request) int {
-		return cmp.Or(cmp.Compare(class(a), class(b)), cmp.Compare(a.ID, b.ID))
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.ID, b.ID))
 	})
 
 	wait := idleInterval
@@ -250,8 +257,14 @@ func (d *Driver) chooseRequest(list []Request, now time.Time) (*Request, time.Du
 }
 
 // windowAllows reports whether the congestion window permits another batch for
-// q, and tracks how long q has been stalled. After maxStall it permits a batch
-// even if the window is full, up to 2*maxWindow recipients in flight.
+// q, and tracks how long q has been stalled, meaning that its window is full
+// and none of its recipients are finishing.
+//
+// After maxStall it permits a batch anyway, in case the next recipients belong
+// to a database that works, but only up to 2*maxWindow recipients in flight.
+// For each recipient that has settled, one deferred recipient is left out of
+// that count: if mail is getting through, the deferrals are probably just
+// individual mailboxes that are full.
 func (d *Driver) windowAllows(q *Request, now time.Time) bool {
 	hasRoom := d.window.available(q) > 0
 	settled := q.settled()
@@ -264,8 +277,9 @@ func (d *Driver) windowAllows(q *Request, now time.Time) bool {
 }
 
 // advance runs one batch of q, as large as the rate limits and the window
-// allow. If the previous batch was empty, it uses the full batch size, because
-// the limits only apply to messages created and not to deliveries examined.
+// allow. If the previous batch was empty, it uses the full batch size to get
+// past deliveries that don't need resubmitting. The limits only apply to
+// messages created, not to deliveries examined.
 func (d *Driver) advance(ctx context.Context, q *Request, now time.Time) error {
 	p := d.pacers[q.ID]
 	rows := maxBatchRows

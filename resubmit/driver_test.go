@@ -135,7 +135,7 @@ func (r *testRequests) Suspend(_ context.Context, id uint64, on bool, reason str
 	defer r.mu.Unlock()
 	q := r.requests[id]
 	r.suspends = append(r.suspends, fmt.Sprintf("%s %d %t %s", time.Since(r.start).Truncate(time.Second), id, on, reason))
-	q.Suspended, q.ByBackPressure = on, on
+	q.Suspended, q.SuspendedByPressure = on, on
 	return nil
 }
 
@@ -257,7 +257,7 @@ func TestRequestPriority(t *testing.T) {
 		r.rate = 1000
 		ids := []uint64{7, 3, 1, 5, 9}
 		for _, id := range ids {
-			r.add(id, 1000, func(q *testRequest) { q.ForActivation, q.OwnMail = id >= 7, id == 1 })
+			r.add(id, 1000, func(q *testRequest) { q.ForActivation, q.ForHelpdesk = id >= 7, id == 1 })
 		}
 		notReady := r.add(11, 1000, func(q *testRequest) { q.Ready = false })
 		suspended := r.add(13, 1000, func(q *testRequest) { q.Suspended = true })
@@ -323,7 +323,7 @@ func TestBackPressureSuspendsRequests(t *testing.T) {
 			if retrying.left != 500 {
 				t.Errorf("%d of 500 queued messages were retried under pressure", 1000-retrying.left)
 			}
-			if retrying.messages != 0 || !retrying.ByBackPressure {
+			if retrying.messages != 0 || !retrying.SuspendedByPressure {
 				t.Errorf("the request was not suspended after the queued mail: %+v", retrying)
 			}
 			delete(r.requests, 4)
@@ -345,7 +345,7 @@ func TestNewLeaderContinuesTheRequests(t *testing.T) {
 		r := newTestRequests()
 		r.rate = 100
 		r.add(1, 5000)
-		r.add(2, 5000, func(q *testRequest) { q.Suspended, q.ByBackPressure = true, true })
+		r.add(2, 5000, func(q *testRequest) { q.Suspended, q.SuspendedByPressure = true, true })
 		endTerm := r.drive(t)
 		sleep(9 * time.Second)
 		endTerm()

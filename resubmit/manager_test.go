@@ -261,7 +261,7 @@ var operatorTests = []failoverTest{
 		b.set(func(*Database) {
 			b.onActivate = func(d *Database) {
 				b.onActivate = nil
-				d.Active, d.Activation, d.Since = "c", 2, b.now()
+				d.Active, d.Activation, d.ActivatedAt = "c", 2, b.now()
 			}
 		})
 		b.stop("a")
@@ -271,7 +271,7 @@ var operatorTests = []failoverTest{
 		b.set(func(d *Database) { d.Suspended = true })
 		b.stop("a")
 		sleep(time.Hour)
-		b.set(func(d *Database) { d.Suspended, d.Activation, d.Since = false, 2, b.now() })
+		b.set(func(d *Database) { d.Suspended, d.Activation, d.ActivatedAt = false, 2, b.now() })
 		sleep(time.Hour)
 	}, "1h0m30s a>b", ""}, // after failover-after, in which the copy could have started
 	{"the state refuses the activation", copies("b"), func(b *testBoundary) {

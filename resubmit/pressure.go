@@ -66,7 +66,7 @@ type Resource struct {
 	Medium   int64  `json:"medium"`
 	High     int64  `json:"high"`
 	Level    Level  `json:"level"`
-	Headroom int64  `json:"headroom"` // distance to the next level's threshold; 0 at High
+	Headroom int64  `json:"headroom"` // how far Value can worsen before the next level; 0 at High
 }
 
 // Update records a measurement and returns the resulting reading. A negative
@@ -88,6 +88,8 @@ func (m *Meter) Update(value int64) Resource {
 }
 
 // reaches reports whether value has crossed limit or is within margin of it.
+// Update passes a margin for levels that are already in effect, so that they
+// don't clear right away.
 func (m *Meter) reaches(value, limit, margin int64) bool {
 	if m.LowerIsWorse {
 		return value < limit+margin
@@ -95,6 +97,7 @@ func (m *Meter) reaches(value, limit, margin int64) bool {
 	return value >= limit-margin
 }
 
+// distance returns how far value can worsen before it reaches limit.
 func (m *Meter) distance(value, limit int64) int64 {
 	if m.LowerIsWorse {
 		return max(0, value-limit)

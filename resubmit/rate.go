@@ -3,8 +3,8 @@ package resubmit
 import "time"
 
 // rateLimiter is a token bucket that limits how fast messages are resubmitted,
-// to avoid flooding the mailbox server. It holds up to one idleInterval's worth
-// of tokens.
+// to avoid flooding the mailbox server. It holds enough tokens for one
+// idleInterval, the longest that the Driver normally sleeps between batches.
 //
 // The Driver resubmits in batches, and only learns how many messages a batch
 // created after running it, so the balance can go negative.
@@ -27,8 +27,8 @@ func (l *rateLimiter) refill(now time.Time, rate int) {
 }
 
 // delay returns how long to wait before the next batch. Each batch costs a Raft
-// log entry, so we wait for 50 ms worth of tokens, or enough for a full batch
-// if that's fewer.
+// log entry, so we avoid tiny ones by waiting for 1/20 of a second's worth of
+// tokens, or enough for a full batch if that's fewer.
 func (l *rateLimiter) delay() time.Duration {
 	need := float64(min(max(l.rate/20, 1), maxBatchRows))
 	if l.tokens >= need || l.rate <= 0 {

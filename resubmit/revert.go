@@ -5,18 +5,21 @@ import (
 	"time"
 )
 
-// replaceReverted returns an activation that moves users off a server that was
-// reverted to a snapshot, or nil if none is needed or possible. m.mu must be
-// held.
+// replaceReverted handles an active server whose disk was reverted to an older
+// snapshot, such as a VM snapshot. That server passes every probe, but its
+// mailboxes are out of date. The result is an activation that moves users to a
+// passive copy, or nil if none is needed or possible. m.mu must be held.
 //
-// Unlike a normal failover, this doesn't wait for a majority to find the
-// passive copy steady. The member on the reverted host has only just started
-// probing, and users would see outdated mailboxes while we waited for its vote.
-// Short of a majority, we require that no member reports a failure. We also
-// require one steady vote, so that a passive server that was reverted at the
-// same time has a chance to report it.
+// A normal failover requires the passive copy to be steady, meaning that a
+// majority of members have seen it work for the failover-after setting. That
+// would take too long here: the member on the reverted host has only just
+// started probing, and users would see outdated mailboxes while we waited for
+// its vote. So it's also enough if one member finds the copy steady and none
+// reports a failure. We still wait for that one vote, because the passive
+// server may have been reverted at the same time and needs a chance to say so.
 func (m *Manager) replaceReverted(s *State, d *Database, now time.Time) *Activation {
 	for _, c := range d.Copies {
+		// CanReplaceReverted is only set if the active server was reverted.
 		if !c.CanReplaceReverted || d.Suspended || c.Suspended || c.IsHostSilent {
 			continue
 		}

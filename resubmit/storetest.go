@@ -12,13 +12,13 @@ import (
 // A mailbox server can pass every probe and still be unable to store mail, for
 // example because its disk is full. When the leader suspects this of a
 // database's active copy (see suspicion.go), each member sends test messages to
-// that copy and includes the result in its findings. While the active copy is
-// rejecting them, the other copies are tested too, since failing over only
-// helps if one of them works.
+// that copy and includes the result in its findings, the health report it sends
+// to the leader. While the active copy is rejecting test messages, the other
+// copies are tested too, since failing over only helps if one of them works.
 //
-// A copy that was declared dead for this reason has Target.NeedsTest set. It's
-// tested even after it has been replaced, and remains unhealthy until it stores
-// a test message.
+// Once the leader declares a copy dead for this reason, the copy's
+// Target.NeedsTest is set. We then keep testing it, even after it has been
+// replaced, and report it as unhealthy until it stores a test message.
 
 const (
 	testTimeout          = 15 * time.Second
@@ -83,8 +83,8 @@ func (w *Watch) updateTests(ctx context.Context) {
 	rejected := w.rejectedTests()
 	for _, t := range w.targets {
 		isSuspect := t.Active && slices.Contains(w.suspects, t.Database)
-		isCandidate := !t.Active && rejected[t.Database] != nil
-		isNeeded := isSuspect || isCandidate || t.NeedsTest
+		isPossibleReplacement := !t.Active && rejected[t.Database] != nil
+		isNeeded := isSuspect || isPossibleReplacement || t.NeedsTest
 		if t.TestMailbox == "" || !isNeeded {
 			continue
 		}
@@ -94,7 +94,7 @@ func (w *Watch) updateTests(ctx context.Context) {
 			testCtx, stop := context.WithCancel(ctx)
 			test := &storeTest{stop: stop, since: time.Now(), text: "no reply yet"}
 			w.tests[t.testKey()] = test
-			w.work.Go(func() { w.testUntilStored(testCtx, t, test) })
+			w.goroutines.Go(func() { w.testUntilStored(testCtx, t, test) })
 		}
 	}
 
@@ -106,8 +106,9 @@ func (w *Watch) updateTests(ctx context.Context) {
 	}
 }
 
-// testUntilStored sends test messages at increasing intervals until the copy
-// stores one or ctx is canceled.
+// testUntilStored sends test messages until the copy stores one or ctx is
+// canceled. The wait between them starts at the probe interval, and grows to an
+// eighth of the time spent testing so far, up to maxTestRetryInterval.
 func (w *Watch) testUntilStored(ctx context.Context, t Target, test *storeTest) {
 	for start := time.Now(); ctx.Err() == nil; {
 		w.mu.Lock()
@@ -158,10 +159,12 @@ func (w *Watch) addTestResult(f *Finding, t Target, activeTest *storeTest) {
 		return
 	}
 	// Only report a passive copy's result if the active copy has rejected a
-	// message since. Otherwise the two may simply have recovered from a shared
-	// problem, such as a user database outage, and we'd fail over for nothing.
-	isConfirmed := activeTest != nil && activeTest.lastSent.After(test.since)
-	if t.Active || isConfirmed {
+	// test message sent after we got that result. Suppose both copies depend on
+	// a user database that has just recovered. The passive copy's success would
+	// be newer than the active copy's rejection, and comparing the two would
+	// make us fail over for nothing.
+	activeRejectedSince := activeTest != nil && activeTest.lastSent.After(test.since)
+	if t.Active || activeRejectedSince {
 		f.Test = test.result
 	}
 	hasFailed := t.Active && test.result == TestRejected

@@ -163,7 +163,7 @@ func TestDeferralSeenByOneMemberCausesFailover(t *testing.T) {
 			s.deferMail(2, "anna")
 			sleep(failoverAfter)
 			s.expect("a, dead:")
-			if !s.manager.Suspicions()["DB1"].TestRefused {
+			if !s.manager.Suspicions()["DB1"].TestRejected {
 				t.Errorf("the refused test is not reported before the failover: %v", s.manager.Suspicions())
 			}
 			sleep(wait - failoverAfter)

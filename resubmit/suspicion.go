@@ -10,21 +10,24 @@ import (
 )
 
 // This file lets the leader notice that a database's active copy may have
-// stopped storing mail. Each member reports the last delivery that the copy
-// stored and any that it has rejected since (mail.StorageSign). Rejections
-// alone prove nothing, because a single broken mailbox or an untrusted sender
-// can cause them. They only prompt the leader to request test messages, which
-// settle the question (see storetest.go).
+// stopped storing mail. Each member's vote on the copy's health includes
+// "signs" (mail.StorageSign): the last delivery that the copy stored, and any
+// that it has rejected since. Rejections alone prove nothing, because a single
+// broken mailbox or an untrusted sender can cause them. They only prompt the
+// leader to request test messages, which settle the question (see
+// storetest.go).
 //
-// When a rejection is more recent than the last stored delivery:
+// A rejection that's more recent than the last stored delivery has two separate
+// effects:
 //
-//   - The database is listed in Suspects, which tells the members to send test
-//     messages. It's removed once a member reports that its message was stored
-//     or that the test was inconclusive.
-//   - If the rejection was temporary, or the test message is rejected too, a
-//     Suspicion is shown in the status report. Permanent rejections alone only
-//     trigger a test.
-//   - A backoff starts, which delays the next test.
+//   - Testing. The database is listed in Suspects, which tells the members to
+//     send test messages. It's removed once a member reports that its message
+//     was stored or that the test was inconclusive. Starting a test also starts
+//     a backoff, which delays the next one.
+//   - Warning the administrator. If the rejection was temporary, or the test
+//     message is rejected too, a Suspicion is shown in the status report.
+//     Permanent rejections alone don't produce one, since they may come from a
+//     user's filter rule.
 
 // Tests of an active copy back off exponentially, so that an untrusted sender
 // can't trigger a flood of test messages.
@@ -38,9 +41,9 @@ const (
 // any since.
 type Suspicion struct {
 	Since            mail.Time // when the suspicion arose; zero if there is none
-	Text             string    // the most recent temporary rejection, or else the error from a failing vote
+	Text             string    // the most recent temporary rejection, or else a member's probe or test error
 	SeveralMailboxes bool      // mail was deferred for more than one mailbox
-	TestRefused      bool      // a majority of the observers report that it rejects the test message
+	TestRejected     bool      // a majority of the members report that the copy rejects the test message
 }
 
 // storageCheck is the leader's record of whether a database's active copy is
@@ -55,14 +58,15 @@ type storageCheck struct {
 	oneMailbox, manyMailboxes testBackoff
 }
 
+// testBackoff enforces an exponentially growing delay between tests.
 type testBackoff struct {
 	last  time.Time // when the last test started
 	delay time.Duration
 }
 
-// tryTest reports whether a test may start now. If so, it starts the next
+// tryStart reports whether a test may start now. If so, it starts the next
 // backoff period.
-func (p *testBackoff) tryTest() bool {
+func (p *testBackoff) tryStart() bool {
 	waited := time.Since(p.last)
 	if waited < p.delay {
 		return false
@@ -88,10 +92,12 @@ func (m *Manager) updateStorageCheck(s *State, d *Database) {
 
 	check := m.storageChecks[d.Name]
 	if check == nil || check.activation != d.Activation {
-		check = &storageCheck{activation: d.Activation, storedAt: d.Since}
+		check = &storageCheck{activation: d.Activation, storedAt: d.ActivatedAt}
 		m.storageChecks[d.Name] = check
 	}
 
+	// Collect the signs from all current votes. A stored test message counts as
+	// a successful delivery.
 	var signs []mail.StorageSign
 	for _, v := range m.votes[copyKey{database: d.Name, copy: d.Active}] {
 		if !v.isCurrent(s, active, now) {
@@ -107,7 +113,7 @@ func (m *Manager) updateStorageCheck(s *State, d *Database) {
 	}
 
 	tally := m.countVotes(s, d.Name, active, now)
-	check.TestRefused = tally.unwritable
+	check.TestRejected = tally.unwritable
 	hasRejections := check.applySigns(signs, s.Now)
 	check.Text = cmp.Or(check.Text, tally.text)
 
@@ -117,13 +123,14 @@ func (m *Manager) updateStorageCheck(s *State, d *Database) {
 		backoff = &check.manyMailboxes
 	}
 	if hasRejections && !check.testing {
-		check.testing = backoff.tryTest()
+		check.testing = backoff.tryStart()
 	}
 }
 
 // applySigns updates the suspicion from the members' recent deliveries. It
-// reports whether the copy has rejected any mail since it last stored a
-// message.
+// raises one if the copy has deferred mail (rejected it temporarily) or is
+// rejecting the test message, and clears it otherwise. It reports whether the
+// copy has rejected any mail, even permanently, since it last stored a message.
 func (check *storageCheck) applySigns(signs []mail.StorageSign, now mail.Time) (hasRejections bool) {
 	// A successful delivery clears the suspicion and supersedes all earlier rejections.
 	for _, sign := range signs {
@@ -134,7 +141,7 @@ func (check *storageCheck) applySigns(signs []mail.StorageSign, now mail.Time) (
 	}
 
 	deferred := map[string]bool{} // by mailbox
-	var latest mail.StorageSign
+	var latestDeferral mail.StorageSign
 	for _, sign := range signs {
 		if sign.Stored || sign.At < check.storedAt {
 			continue
@@ -144,14 +151,14 @@ func (check *storageCheck) applySigns(signs []mail.StorageSign, now mail.Time) (
 			continue
 		}
 		deferred[sign.Mailbox] = true
-		if sign.At >= latest.At {
-			latest = sign
+		if sign.At >= latestDeferral.At {
+			latestDeferral = sign
 		}
 	}
 
-	check.Text = mail.CleanText(latest.Text, maxTextLen)
+	check.Text = mail.CleanText(latestDeferral.Text, maxTextLen)
 	check.SeveralMailboxes = len(deferred) > 1
-	if len(deferred) == 0 && !check.TestRefused {
+	if len(deferred) == 0 && !check.TestRejected {
 		check.Since = 0
 	} else if check.Since == 0 {
 		check.Since = now

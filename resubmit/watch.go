@@ -26,19 +26,21 @@ import (
 // leader requested one (see storetest.go).
 
 const (
-	minInterval         = time.Second
-	maxInterval         = 5 * time.Second
-	maxFailingInterval  = 4 * time.Second // so that delivery resumes within five seconds of a recovery
+	minProbeInterval = time.Second
+	maxProbeInterval = 5 * time.Second
+	// maxFailingInterval caps the probe interval of a failing copy, so that
+	// delivery resumes within 5 seconds of a recovery.
+	maxFailingInterval  = 4 * time.Second
 	maxConcurrentProbes = 256
 	maxTextLen          = 200  // bytes per error message
-	maxTextsPerReport   = 1000 // error messages and storage signs per report
+	maxTextsPerReport   = 1000 // total number of Finding.Text and Finding.Signs values in a report
 )
 
 // ProbeInterval returns the time between probes of a copy, which is also the
 // time between reports to the leader. It's one sixth of failoverAfter, clamped
 // to between 1 and 5 seconds.
 func ProbeInterval(failoverAfter time.Duration) time.Duration {
-	return min(max(failoverAfter/6, minInterval), maxInterval)
+	return min(max(failoverAfter/6, minProbeInterval), maxProbeInterval)
 }
 
 // ProbeTimeout returns the timeout for a single probe.
@@ -49,9 +51,11 @@ type Target struct {
 	Database, Copy string
 	Addr           string
 	Active         bool
-	TestMailbox    string             // recipient of test messages; if empty, none are sent
-	NeedsTest      bool               // the copy is unhealthy until it stores a test message
-	Signs          []mail.StorageSign // outcomes of this member's recent deliveries to the copy
+	TestMailbox    string // recipient of test messages; if empty, none are sent
+	// NeedsTest is set if the copy was declared dead for not storing mail. It
+	// stays unhealthy until it stores a test message.
+	NeedsTest bool
+	Signs     []mail.StorageSign // outcomes of this member's recent deliveries to the copy
 }
 
 // Finding is one member's assessment of one copy's health.
@@ -96,18 +100,18 @@ type Watch struct {
 	suspects      []string      // databases whose active copy the leader wants tested
 	slots         chan struct{} // semaphore that limits concurrent probes
 	sendNow       chan struct{}
-	work          sync.WaitGroup
+	goroutines    sync.WaitGroup
 }
 
 // prober holds the probe state for one address. Its fields are guarded by Watch.mu.
 type prober struct {
 	addr      string
 	stop      context.CancelFunc
-	known     bool // the fields below hold a valid result
+	hasResult bool // false until the first probe finishes, and after a result is discarded
 	healthy   bool
 	since     time.Time // start of the current run of successes or failures
 	lastProbe time.Time // when the last probe finished
-	text      string
+	errorText string
 }
 
 // Run probes the targets and reports to the leader until ctx is canceled. It
@@ -121,7 +125,7 @@ func (w *Watch) Run(ctx context.Context) {
 	w.mu.Unlock()
 
 	ctx, cancel := context.WithCancel(ctx)
-	defer w.work.Wait()
+	defer w.goroutines.Wait()
 	defer cancel()
 
 	for ctx.Err() == nil {
@@ -129,7 +133,7 @@ func (w *Watch) Run(ctx context.Context) {
 		start := time.Now()
 		w.sendFindings(ctx, interval)
 		select {
-		case <-time.After(max(interval-time.Since(start), minInterval/10)):
+		case <-time.After(max(interval-time.Since(start), minProbeInterval/10)):
 		case <-w.sendNow: // something changed, so report early
 		case <-ctx.Done():
 		}
@@ -151,7 +155,7 @@ func (w *Watch) updateProbers(ctx context.Context) time.Duration {
 			probeCtx, stop := context.WithCancel(ctx)
 			p := &prober{addr: t.Addr, stop: stop}
 			w.probers[t.Addr] = p
-			w.work.Go(func() { w.probeLoop(probeCtx, p) })
+			w.goroutines.Go(func() { w.probeLoop(probeCtx, p) })
 		}
 	}
 
@@ -166,6 +170,8 @@ func (w *Watch) updateProbers(ctx context.Context) time.Duration {
 	return ProbeInterval(failoverAfter)
 }
 
+// sendFindings reports to the leader, and records which databases the leader
+// wants tested in response.
 func (w *Watch) sendFindings(ctx context.Context, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -219,14 +225,17 @@ func (w *Watch) probeLoop(ctx context.Context, p *prober) {
 		if failed {
 			interval = min(interval, maxFailingInterval)
 		}
+		// Leave at least a quarter of an interval between probes, even after a
+		// slow one.
 		await.Sleep(ctx, max(interval-took, ProbeInterval(failoverAfter)/4))
 	}
 }
 
+// discardResult leaves p's address out of the findings until its next probe finishes.
 func (w *Watch) discardResult(p *prober) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	p.known = false
+	p.hasResult = false
 }
 
 // recordResult records the outcome of a probe. A failure is backdated to the
@@ -239,25 +248,25 @@ func (w *Watch) recordResult(p *prober, start time.Time, err error, failoverAfte
 	// Restart the timer after a long gap, such as when this process was paused,
 	// because we don't know how the copy behaved during it.
 	interrupted := now.Sub(p.lastProbe) > 2*(ProbeInterval(failoverAfter)+ProbeTimeout(failoverAfter))
-	if !p.known || interrupted || p.healthy != (err == nil) {
+	if !p.hasResult || interrupted || p.healthy != (err == nil) {
 		p.since = now
 		if err != nil {
 			p.since = start
 		}
-		if p.known && err != nil && p.healthy {
+		if p.hasResult && err != nil && p.healthy {
 			w.Logger.Warn("copy is not responding", "address", p.addr, "error", err)
-		} else if p.known && err == nil && !p.healthy {
+		} else if p.hasResult && err == nil && !p.healthy {
 			w.Logger.Info("copy is responding again", "address", p.addr)
 		}
 		await.Signal(w.sendNow)
 	}
 
-	p.known = true
+	p.hasResult = true
 	p.healthy = err == nil
 	p.lastProbe = now
-	p.text = ""
+	p.errorText = ""
 	if err != nil {
-		p.text = mail.CleanText(err.Error(), maxTextLen)
+		p.errorText = mail.CleanText(err.Error(), maxTextLen)
 	}
 }
 
@@ -280,7 +289,7 @@ func (w *Watch) Findings() []Finding {
 	findings := []Finding{}
 	for _, t := range w.targets {
 		p := w.probers[t.Addr]
-		if p == nil || !p.known {
+		if p == nil || !p.hasResult {
 			continue
 		}
 
@@ -290,7 +299,7 @@ func (w *Watch) Findings() []Finding {
 			Addr:     t.Addr,
 			Healthy:  p.healthy,
 			For:      mail.DurationOf(time.Since(p.since)),
-			Text:     p.text,
+			Text:     p.errorText,
 		}
 		if p.healthy {
 			f.Signs = t.Signs

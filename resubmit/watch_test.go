@@ -148,7 +148,7 @@ func TestOnRecoverIsCalledOnceWithinFiveSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, n := startWatch(t, Target{Database: "DB1", Copy: "a", Addr: "lmtp://a"}, Target{Database: "DB1", Copy: "b", Addr: "lmtp://b"})
 		n.set(func() { n.failing["lmtp://a"] = errors.New("connection refused") })
-		sleep(maxInterval) // until just after the probe that fails
+		sleep(maxProbeInterval) // until just after the probe that fails
 		n.set(func() { delete(n.failing, "lmtp://a") })
 		for _, wait := range []time.Duration{4500 * time.Millisecond, time.Minute} {
 			sleep(wait)

@@ -61,8 +61,9 @@ const (
 var mechanisms = []string{sasl.Plain, sasl.Login}
 
 // newSASLServer starts a SASL exchange. If it succeeds, the connection is
-// promoted to a known client (see isKnown), so untrusted clients can't evict
-// it.
+// marked as a known client, meaning one of our own users or servers. A flood of
+// untrusted clients then can't evict it, unless known clients hold more
+// connection slots than are reserved for them.
 func (s *Server) newSASLServer(c *wire.Conn, mechanism string) sasl.Server {
 	cl := clientOf(c)
 	cl.authMechanism = mechanism
@@ -77,8 +78,9 @@ func (s *Server) newSASLServer(c *wire.Conn, mechanism string) sasl.Server {
 		return &loginServer{login: login}
 	}
 	return sasl.NewPlainServer(func(identity, name, password string) error {
-		// We don't support acting on behalf of another user. Make it fail the
-		// same way as a wrong password.
+		// identity is the user that the client wants to act as (RFC 4616). We
+		// don't support acting as someone else, so clear the credentials to
+		// make the login fail the same way as a wrong password.
 		if identity != "" && identity != name {
 			password, name = "", ""
 		}
@@ -97,6 +99,7 @@ type loginServer struct {
 // Next implements sasl.Server.
 func (x *loginServer) Next(response []byte) (challenge []byte, done bool, err error) {
 	switch {
+	// The client didn't include a username in its AUTH command.
 	case response == nil:
 		return []byte("Username:"), false, nil
 	case x.name == nil:
@@ -116,8 +119,10 @@ func (x *loginServer) Next(response []byte) (challenge []byte, done bool, err er
 //     doesn't reveal whether the user exists. After maxSessionAuthFailures of
 //     these, the reply also closes the connection.
 func (s *Server) authenticate(cl *client, name, password string) error {
+	// Failures are counted both per client (an IPv4 address or IPv6 /64) and
+	// for the surrounding network (a /24 or /48).
 	network := customerNetwork(cl.ip)
-	attempt, ok := s.authThrottle.startAttempt(cl.network.String(), network.String(), name, time.Now())
+	attempt, ok := s.authThrottle.startAttempt(cl.limitKey.String(), network.String(), name, time.Now())
 	if !ok {
 		s.stats.countAuth(authLimited)
 		return reply.AuthBlocked.Reply()
@@ -130,24 +135,26 @@ func (s *Server) authenticate(cl *client, name, password string) error {
 		Password: password,
 		Client:   cl.ip,
 		Network:  network,
-		Known:    attempt.known,
+		Known:    attempt.hasRecentLogin,
 	})
 	switch {
 	case err == nil:
 		s.authThrottle.recordSuccess(attempt, time.Now())
 		s.stats.countAuth(authOK)
 		cl.user = &user
-		s.log.Info("authenticated", "session", cl.session, "remote", cl.address, "user", user.Name)
+		s.log.Info("authenticated", "session", cl.sessionID, "remote", cl.ipText, "user", user.Name)
 		return nil
 	case !errors.Is(err, users.ErrDenied):
 		s.authThrottle.withdrawAttempt(attempt)
 		s.stats.countAuth(authUnavailable)
-		s.log.Error("cannot verify password", "session", cl.session, "error", err)
+		s.log.Error("cannot verify password", "session", cl.sessionID, "error", err)
 		return reply.AuthUnavailable.Reply()
 	}
 
+	// The credentials are wrong. startAttempt has already counted the failure
+	// in the throttle.
 	s.stats.countAuth(authDenied)
-	s.log.Info("authentication failed", "session", cl.session, "remote", cl.address, "user", mail.CleanText(name, maxNameLength))
+	s.log.Info("authentication failed", "session", cl.sessionID, "remote", cl.ipText, "user", mail.CleanText(name, maxNameLength))
 	await.Sleep(s.ctx, time.Duration(attempt.delayFactor)*s.cfg.AuthFailureDelay)
 	cl.authFailures++
 	if cl.authFailures >= maxSessionAuthFailures {
@@ -170,8 +177,9 @@ func maySendAs(u *users.User, address, domain string) bool {
 	})
 }
 
-// isOwnAddress reports whether the directory lists sender as one of u's
-// addresses, such as an alias.
+// isOwnAddress reports whether the cluster's recipient directory lists sender
+// as one of u's addresses, such as an alias. It covers addresses that maySendAs
+// doesn't know about, since that only looks at the user's account.
 func (s *Server) isOwnAddress(u *users.User, sender mail.Address) bool {
 	own, err := mail.ParseAddress(addressOf(u, s.cfg.DefaultDomain))
 	return err == nil && s.cfg.IsOwnAddress(own, sender)

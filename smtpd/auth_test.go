@@ -199,7 +199,7 @@ func TestAuthThrottleMemoryIsLimited(t *testing.T) {
 			g.recordSuccess(x, now)
 		}
 	}
-	for _, n := range []int{len(g.failures.current), len(g.failures.previous), len(g.known.current), len(g.known.previous)} {
+	for _, n := range []int{len(g.failures.current), len(g.failures.previous), len(g.successes.current), len(g.successes.previous)} {
 		if n > maxWindowKeys+2 {
 			t.Errorf("%d keys are kept", n)
 		}
@@ -216,7 +216,7 @@ func TestPasswordGuessingIsSlow(t *testing.T) {
 		s := newServer(cfg)
 		defer s.Close()
 		ip := netip.MustParseAddr("192.0.2.1")
-		cl := &client{ip: ip, network: clientNetwork(ip)}
+		cl := &client{ip: ip, limitKey: clientNetwork(ip)}
 		begun := time.Now()
 		for i := range maxAddressFailures {
 			if err := s.authenticate(cl, "anna", "guess"); err == nil {

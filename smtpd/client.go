@@ -15,26 +15,28 @@ import (
 )
 
 // client holds the state of one connection that outlives individual messages.
-// It's stored in wire.Conn.Owner, where it's available to the callbacks that
-// package wire invokes on greeting, rejection and disconnect.
+// identifyClient creates it as soon as the client's real address is known,
+// which may be after a load balancer's PROXY header. It's stored in
+// wire.Conn.Owner, where it's available to the callbacks that package wire
+// invokes on greeting, rejection and disconnect.
 type client struct {
 	listener    *Listener
 	ip          netip.Addr // zero if the client has no IP address
-	session     string     // session ID for logs and Received headers
-	address     string     // ip formatted for Received headers: "192.0.2.1" or "IPv6:…"
+	sessionID   string     // for logs and Received headers
+	ipText      string     // ip formatted for Received headers: "192.0.2.1" or "IPv6:…"
 	connectedAt time.Time
 	envelope    *mail.Envelope // current transaction's envelope, or nil
 
 	user          *users.User // nil until the client authenticates
-	authMechanism string      // SASL mechanism
+	authMechanism string      // SASL mechanism of the latest AUTH command, such as "PLAIN"
 	authFailures  int         // failed logins on this connection
 
 	certName string // name in the client certificate, if that grants relay access
 
-	network  netip.Prefix // key for per-client limits; see clientNetwork
-	exempt   bool         // per-client limits don't apply
-	counted  bool         // counted in Server.perClient
-	greeted  bool         // got a 220 greeting, so counted in Server.clients
+	limitKey netip.Prefix // what per-client limits are counted by: the IPv4 address or IPv6 /64
+	exempt   bool         // per-client limits don't apply; see Limits.Exempt
+	counted  bool         // included in Server.connsPerClient, so must be subtracted on close
+	greeted  bool         // got a 220 greeting, so included in Server.greetedConns
 	messages int          // transactions started
 }
 
@@ -42,7 +44,7 @@ type client struct {
 // greeting, or the rejection to send instead.
 func (s *Server) greetClient(c *wire.Conn) *mail.Reply {
 	cl := clientOf(c)
-	s.log.Debug("connected", "session", cl.session, "remote", cl.address,
+	s.log.Debug("connected", "session", cl.sessionID, "remote", cl.ipText,
 		"role", cl.listener.Role.String(), "tls", c.TLS() != nil)
 	if err := s.checkReady(); err != nil {
 		return s.replyFor("connect", cl, err)
@@ -50,30 +52,32 @@ func (s *Server) greetClient(c *wire.Conn) *mail.Reply {
 	cl.greeted = true
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.clients++
+	s.greetedConns++
 	return nil
 }
 
-// connectionClosed releases a connection's slot and updates the connection
-// counts. It's called once for each accepted connection.
+// connectionClosed releases a connection's slot (its share of
+// Limits.MaxSessions) and updates the connection counts. It's called once for
+// each accepted connection.
 func (s *Server) connectionClosed(c *wire.Conn) {
 	c.Slot.Release()
 	cl := clientOf(c)
 	if cl == nil {
 		return
 	}
-	s.log.Debug("disconnected", "session", cl.session, "remote", cl.address, "took_ms", time.Since(cl.connectedAt).Milliseconds())
+	s.log.Debug("disconnected", "session", cl.sessionID, "remote", cl.ipText, "took_ms", time.Since(cl.connectedAt).Milliseconds())
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if cl.counted {
-		s.perClient[cl.network]--
-		if s.perClient[cl.network] <= 0 {
-			delete(s.perClient, cl.network)
+		s.connsPerClient[cl.limitKey]--
+		if s.connsPerClient[cl.limitKey] <= 0 {
+			delete(s.connsPerClient, cl.limitKey)
 		}
 	}
 	if cl.greeted {
-		s.clients--
+		s.greetedConns--
+		// Drain may be waiting for the count to reach zero.
 		await.Signal(s.clientLeft)
 	}
 }
@@ -84,8 +88,8 @@ func clientOf(c *wire.Conn) *client {
 	return cl
 }
 
-// checkReady returns an error if the server is draining or the member can't
-// currently accept mail.
+// checkReady returns an error if the server is draining before a shutdown, or
+// if the Gate reports that this member can't currently accept mail.
 func (s *Server) checkReady() error {
 	if s.draining.Err() != nil {
 		return reply.Stopping.Reply()
@@ -101,15 +105,18 @@ const maxLoggedCommand = 512
 const maxRecordedPath = 256
 
 // recordRejection counts and logs a 4xx or 5xx reply, including those generated
-// by go-smtp.
+// by go-smtp. line is the reply as sent to the client, and stage is the point
+// in the session, such as "connect" or "rcpt".
 func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line string) {
 	s.stats.countRejection(stage, code)
+	// We only have the reply's text, so look it up in the table of replies to
+	// see whether it enforces a limit, such as recipients-max.
 	if e, ok := reply.Find(line); ok && e.Limit != "" {
 		s.stats.countLimit(e.Limit)
 	}
 	args := []any{"stage", stage, "reply", line, "command", mail.CleanText(c.Command(), maxLoggedCommand)}
 	if cl := clientOf(c); cl != nil {
-		args = append(args, "session", cl.session, "remote", cl.address, "sender", cl.sender())
+		args = append(args, "session", cl.sessionID, "remote", cl.ipText, "sender", cl.sender())
 		s.reportRejection(cl, stage, c.Command(), line)
 	}
 	s.log.Info("rejected", args...)
@@ -122,6 +129,8 @@ func (s *Server) reportRejection(cl *client, stage, command, line string) {
 	if cl.envelope != nil {
 		env.ReversePath, env.Recipients = cl.envelope.ReversePath, cl.envelope.Recipients
 	}
+	// If a MAIL or RCPT command was rejected, its address never made it into
+	// the envelope, so take it from the command line.
 	path, _, ok := wire.SplitCommand(command)
 	path = mail.CleanText(path, maxRecordedPath) // may be arbitrary text rather than a valid address
 	if ok && stage == wire.StageMail {
@@ -129,7 +138,7 @@ func (s *Server) reportRejection(cl *client, stage, command, line string) {
 	} else if ok && stage == wire.StageRcpt {
 		env.Recipients = []string{path}
 	}
-	s.cfg.Rejected(mail.Trace{Address: cl.address, Session: cl.session, User: cl.userName()}, env, line)
+	s.cfg.Rejected(mail.Trace{Address: cl.ipText, Session: cl.sessionID, User: cl.userName()}, env, line)
 }
 
 // sender returns the current transaction's envelope sender, or "" outside a

@@ -12,10 +12,10 @@
 //
 // The server is independent of Raft and storage, and relies on three interfaces
 // instead. A [Queue] accepts messages, a [Directory] validates recipients, and
-// a [Gate] reports whether this member can accept mail at all. If one of them
-// returns a 4xx or 5xx *mail.Reply as its error, that reply is sent to the
-// client unchanged. Any other error is logged, and the client gets a temporary
-// failure.
+// a [Gate] reports whether this member of the cluster can accept mail at all.
+// If one of them returns a 4xx or 5xx *mail.Reply as its error, that reply is
+// sent to the client unchanged. Any other error is logged, and the client gets
+// a temporary failure.
 //
 // Our own Received header isn't part of the stored content. Its values are
 // saved in a mail.Trace, and the header is added on delivery.

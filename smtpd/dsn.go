@@ -16,8 +16,9 @@ import (
 // By this point, go-smtp has decoded the parameters and validated NOTIFY, and
 // package wire has checked the length of ENVID and ORCPT.
 
-// readMailDSN copies a MAIL command's RET and ENVID parameters into env (RFC
-// 3461 §4.3, §4.4).
+// readMailDSN copies two parameters of a MAIL command into env. RET selects
+// whether a bounce includes the full message or just its header, and ENVID is
+// an identifier to quote in DSNs (RFC 3461 §4.3, §4.4).
 func readMailDSN(env *mail.Envelope, opts *smtp.MailOptions) {
 	env.EnvelopeID = opts.EnvelopeID
 	switch opts.Return {
@@ -28,8 +29,10 @@ func readMailDSN(env *mail.Envelope, opts *smtp.MailOptions) {
 	}
 }
 
-// readRecipientDSN returns a RCPT command's NOTIFY and ORCPT parameters (RFC
-// 3461 §4.1, §4.2).
+// readRecipientDSN returns two parameters of a RCPT command. NOTIFY lists the
+// events to report, such as "SUCCESS,FAILURE". ORCPT is the recipient's address
+// before any forwarding, such as "rfc822;bob@example.org" (RFC 3461 §4.1,
+// §4.2).
 func readRecipientDSN(opts *smtp.RcptOptions) (params mail.DSNParams, err error) {
 	words := make([]string, len(opts.Notify))
 	for i, w := range opts.Notify {

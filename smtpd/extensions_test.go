@@ -43,8 +43,8 @@ func TestHeaderHas8Bit(t *testing.T) {
 			h.feed([]byte(text[:cut]))
 			h.feed([]byte(text[cut:]))
 			h.finish()
-			if h.has8Bit != want {
-				t.Errorf("%.30q cut at %d: got %t, want %t", text, cut, h.has8Bit, want)
+			if h.header8Bit != want {
+				t.Errorf("%.30q cut at %d: got %t, want %t", text, cut, h.header8Bit, want)
 			}
 		}
 	}

@@ -19,19 +19,19 @@ import (
 // them, and applies their envelope changes before the message is accepted.
 // Package milter implements the protocol.
 
-// startFilters starts a session with the listener's milters. It waits for the
-// client's reverse DNS lookup to finish.
+// startFilters starts a session with the listener's milters. They need the
+// client's hostname, so it waits for the reverse DNS lookup to finish.
 func (s *session) startFilters() *milter.Session {
 	cfg := &s.srv.cfg
 	info := milter.Client{
-		Session:       s.client.session,
+		Session:       s.client.sessionID,
 		Addr:          netip.AddrPortFrom(s.client.ip, portOf(s.conn.RemoteAddr())),
 		Port:          portOf(s.conn.LocalAddr()),
 		Hostname:      cfg.Hostname,
 		DefaultDomain: cfg.DefaultDomain,
 		SpoolDir:      cfg.SpoolDir,
 	}
-	info.Name, info.NameLookupFailed = s.name.await()
+	info.Name, info.NameLookupFailed = s.hostLookup.await()
 	return milter.NewSession(s.srv.ctx, s.client.listener.Milters, info)
 }
 
@@ -44,6 +44,8 @@ func (s *session) filterMail(tx *transaction) error {
 	if s.filter == nil {
 		s.filter = s.startFilters()
 	}
+	// Omit lists the header fields that we strip from the message, such as Bcc
+	// in mail from our own users.
 	return s.filter.Mail(milter.Sender{
 		Helo:          mail.CleanText(s.helo(), maxNameLength),
 		TLS:           s.conn.TLS(),
@@ -77,6 +79,7 @@ func (s *session) changeEnvelope(ctx context.Context, env *mail.Envelope, r milt
 			return false, err
 		}
 	}
+	// If a milter has set a non-ASCII sender, the message now needs SMTPUTF8.
 	env.UTF8 = env.UTF8 || !mail.IsASCII(env.ReversePath)
 	return len(env.Recipients) > 0, nil
 }
@@ -103,6 +106,7 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 		if i := index(addr); i >= 0 {
 			removed = true
 			env.Recipients = slices.Delete(env.Recipients, i, i+1)
+			// DSNParams is either empty or parallel to Recipients.
 			if len(env.DSNParams) > 0 {
 				env.DSNParams = slices.Delete(env.DSNParams, i, i+1)
 			}
@@ -119,17 +123,23 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 				return err // defer the message; the recipient may be accepted on retry
 			}
 			s.srv.log.Warn("cannot add recipient requested by milter",
-				"milter", changes.Filter, "session", s.client.session, "message", s.filter.ID(),
+				"milter", changes.Filter, "session", s.client.sessionID, "message", s.filter.ID(),
 				"recipient", addr.String(), "reason", err.Error())
 			rejection = err
 			continue
 		}
 
 		addRecipient(env, addr.String(), mail.DSNParams{})
-		env.Relay = true // safe: RCPT already checked the client's recipients against its own permissions
+		// The new recipient may be in another domain, and would fail later
+		// unless the envelope allows relaying. This doesn't let the client
+		// relay, because RCPT has already checked its recipients against its
+		// own permissions.
+		env.Relay = true
 		added = true
 	}
 
+	// Use %v rather than %w, so that the client gets a temporary failure
+	// instead of the new recipient's rejection.
 	if removed && rejection != nil && !added {
 		return fmt.Errorf("milter %s replaced the recipients, but none of the new ones was accepted: %v",
 			changes.Filter, rejection)
@@ -147,16 +157,18 @@ func (s *session) checkAddedRecipient(ctx context.Context, env *mail.Envelope, a
 	case addr.UTF8() && !env.UTF8:
 		return reply.UTF8NotRequested.Reply()
 	}
-	return s.srv.cfg.Directory.Verify(ctx, addr, true, s.tx.charged)
+	// Pass true for relay, since milters may add recipients in any domain.
+	return s.srv.cfg.Directory.Verify(ctx, addr, true, s.tx.chargedTo)
 }
 
-// discardMessage counts and logs a message that a milter has discarded. It
-// returns a success reply, since the client isn't supposed to find out.
+// discardMessage counts and logs a message that a milter has discarded. by is
+// the milter's name, or a note that all recipients were removed. It returns a
+// success reply, since the client isn't supposed to find out.
 func (s *session) discardMessage(env mail.Envelope, fields mail.Fields, by string, size int64) *mail.Reply {
 	s.srv.stats.increment(&s.srv.stats.Discarded)
-	s.srv.log.Info("discarded", "milter", by, "session", s.client.session,
+	s.srv.log.Info("discarded", "milter", by, "session", s.client.sessionID,
 		"message", s.filter.ID(), "message_id", fields.MessageID,
 		"sender", env.ReversePath, "recipients", strings.Join(env.Recipients, " "),
-		"size", size, "remote", s.client.address)
+		"size", size, "remote", s.client.ipText)
 	return reply.Discarded.Reply(s.filter.ID())
 }

@@ -14,7 +14,9 @@ const (
 	// failureWindow is how long a failed login is counted. Counts expire a
 	// whole window at a time, so in practice it can be up to twice as long.
 	failureWindow = 30 * time.Minute
-	// maxAddressFailures is the number of failed logins that blocks an address.
+	// maxAddressFailures is the number of failed logins that blocks an IP
+	// address. A blocked client is rejected without having its password
+	// checked, until enough of the failures expire.
 	maxAddressFailures = 20
 	// maxNetworkFailures is the number of failed logins that blocks a whole
 	// IPv4 /24 or IPv6 /48, since one attacker may control all of its
@@ -25,29 +27,30 @@ const (
 	// maxDelayFactor caps the delay after a failed login, as a multiple of
 	// Config.AuthFailureDelay.
 	maxDelayFactor = 8
-	// knownWindow is how long a successful login is remembered.
-	knownWindow = 24 * time.Hour
+	// successWindow is how long a successful login is remembered.
+	successWindow = 24 * time.Hour
 )
 
 // authThrottle counts failed logins by IP address and by network. It doesn't
 // count by username alone, because that would let anyone lock a user out.
 //
-// Several users may share an address. Once a user has logged in from an
-// address, that pair of address and username gets its own count, so other
-// people's failures won't block it.
+// Several users may share an address, for example behind an office NAT. Once a
+// user has logged in from an address, further attempts with that address and
+// username get their own count, with the same limit as an address. Other
+// people's failures then won't block that user.
 type authThrottle struct {
-	mu       sync.Mutex
-	failures windowCounter // failed logins by address, network, or address and username
-	known    windowCounter // successful logins by address and username
+	mu        sync.Mutex
+	failures  windowCounter // failed logins by address, network, or address and username
+	successes windowCounter // successful logins by address and username
 }
 
 // attempt is a login in progress. It counts as a failure until the result is
 // known, so that a client can't exceed the limit by guessing in parallel.
 type attempt struct {
-	keys        []string // keys that were incremented in authThrottle.failures
-	pair        string   // key for this address and username
-	known       bool     // the user has recently logged in from this address
-	delayFactor int      // delay on failure, as a multiple of Config.AuthFailureDelay
+	keys           []string // where it was counted in authThrottle.failures: address and network, or just userKey
+	userKey        string   // key for this address and username
+	hasRecentLogin bool     // the user has recently logged in from this address
+	delayFactor    int      // delay on failure, as a multiple of Config.AuthFailureDelay
 }
 
 // startAttempt provisionally records a failed login, or returns false if the
@@ -57,22 +60,22 @@ type attempt struct {
 func (g *authThrottle) startAttempt(address, network, name string, now time.Time) (a attempt, ok bool) {
 	name = name[:min(len(name), maxNameLength)] // longer than any real username
 	name = strings.ToLower(name)                // Dovecot may treat usernames as case-insensitive
-	a.pair = "pair " + address + " " + name
+	a.userKey = "pair " + address + " " + name
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.failures.rotate(now, failureWindow)
-	g.known.rotate(now, knownWindow)
+	g.successes.rotate(now, successWindow)
 
 	networkKey := "network " + network
 	a.keys = []string{"address " + address, networkKey}
-	a.known = g.known.count(a.pair) > 0
-	if a.known {
-		a.keys = []string{a.pair}
+	a.hasRecentLogin = g.successes.count(a.userKey) > 0
+	if a.hasRecentLogin {
+		a.keys = []string{a.userKey}
 	}
 
-	failed := g.failures.count(a.keys[0]) // for the address, or for the pair if it's known
-	isNetworkBlocked := !a.known && g.failures.count(networkKey) >= maxNetworkFailures
+	failed := g.failures.count(a.keys[0]) // the address's count, or userKey's after a recent login
+	isNetworkBlocked := !a.hasRecentLogin && g.failures.count(networkKey) >= maxNetworkFailures
 	if failed >= maxAddressFailures || isNetworkBlocked {
 		return a, false
 	}
@@ -90,8 +93,8 @@ func (g *authThrottle) recordSuccess(a attempt, now time.Time) {
 	g.withdrawAttempt(a)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.known.rotate(now, knownWindow)
-	g.known.add(a.pair, 1)
+	g.successes.rotate(now, successWindow)
+	g.successes.add(a.userKey, 1)
 }
 
 // withdrawAttempt undoes the provisional failure recorded by startAttempt.

@@ -22,9 +22,11 @@ func newHandshakeLog() handshakeLog {
 	}
 }
 
-// allow reports whether to log a failure from the given client network.
-func (l handshakeLog) allow(network netip.Prefix, now time.Time) bool {
-	return l.perClient.Allow(network, now) && l.all.Allow(netip.Prefix{}, now)
+// allow reports whether to log a failure from the client identified by
+// limitKey, which is its IPv4 address or IPv6 /64.
+func (l handshakeLog) allow(limitKey netip.Prefix, now time.Time) bool {
+	// Limiters count by prefix, so the global one uses the zero prefix for everyone.
+	return l.perClient.Allow(limitKey, now) && l.all.Allow(netip.Prefix{}, now)
 }
 
 // handshakeFailed counts a failed TLS handshake and logs it, subject to rate
@@ -33,8 +35,8 @@ func (l handshakeLog) allow(network netip.Prefix, now time.Time) bool {
 func (s *Server) handshakeFailed(c *wire.Conn, listener net.Addr, err error) {
 	s.stats.increment(&s.stats.TLSErrors)
 	cl := clientOf(c)
-	if s.handshakeLog.allow(cl.network, time.Now()) {
-		s.log.Info("TLS handshake failed", "session", cl.session, "remote", cl.address,
+	if s.handshakeLog.allow(cl.limitKey, time.Now()) {
+		s.log.Info("TLS handshake failed", "session", cl.sessionID, "remote", cl.ipText,
 			"listener", listener.String(), "role", cl.listener.Role.String(), "error", err)
 	}
 }

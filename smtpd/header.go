@@ -9,7 +9,8 @@ import (
 )
 
 // maxFieldLength is how many bytes of a header field's value we keep. It's
-// limited because mail.Fields is stored in the Raft log.
+// limited because the values we extract (mail.Fields) are stored in the Raft
+// log.
 const maxFieldLength = 998
 
 // headerParser parses a message's header as it streams in. The server never
@@ -19,16 +20,20 @@ const maxFieldLength = 998
 //   - extracts Message-ID, Date and Subject, so the queue can be listed and
 //     searched without reading message content
 //   - counts Received fields to detect mail loops
-//   - works out which fixes to apply when the message is read (see overlay)
+//   - works out which header fields to add or remove. The content is stored as
+//     it arrives and never modified, so these changes are saved separately as
+//     an overlay, and applied whenever the message is read.
 type headerParser struct {
 	fields   mail.Fields
 	hops     int                    // number of Received fields
 	isMember func(host string) bool // reports whether host is a cluster member; may be nil
 	ownHops  int                    // number of Received fields added by cluster members
-	has8Bit  bool                   // the header contains non-ASCII bytes
+	// header8Bit is set if a field's value contains non-ASCII bytes. Fields
+	// that will be removed don't count.
+	header8Bit bool
 
-	scan    mail.FieldScanner
-	omitted int64 // total size in bytes of the fields to omit
+	scan         mail.FieldScanner
+	omittedBytes int64 // total size in bytes of the fields that the overlay will remove
 
 	name string // current field's name in lowercase, or ""
 	text []byte // current field's value, unfolded and truncated to maxFieldLength
@@ -51,13 +56,15 @@ func (h *headerParser) finish() {
 	h.endField()
 }
 
-// addPart processes one part returned by the scanner. A field may span several parts.
+// addPart processes one part returned by the scanner. A field arrives as a
+// PartField that starts with its name, followed by any number of PartMore parts
+// with the rest of its value.
 func (h *headerParser) addPart(kind mail.FieldPart, part []byte) {
 	switch kind {
 	case mail.PartNone:
 		return
 	case mail.PartOmitted:
-		h.omitted += int64(len(part))
+		h.omittedBytes += int64(len(part))
 		return
 	case mail.PartField:
 		h.endField()
@@ -70,21 +77,25 @@ func (h *headerParser) addPart(kind mail.FieldPart, part []byte) {
 		return
 	}
 
-	h.has8Bit = h.has8Bit || has8Bit(part)
+	// part is now a piece of the current field's value.
+	h.header8Bit = h.header8Bit || has8Bit(part)
 	part = bytes.TrimRight(part, "\r\n")
 	h.text = append(h.text, part[:min(len(part), maxFieldLength-len(h.text))]...)
 }
 
-// overlay returns the header fixes to apply whenever the stored message is
-// read, or nil if none are needed. The overlay removes omittedFields and
-// prepends added, which must consist of complete fields. It also inserts the
-// blank line before the body if that's missing. Otherwise, prepending a field
-// would turn the body text into part of the header.
-func (h *headerParser) overlay(added string) *mail.Overlay {
-	if !h.scan.Unseparated && h.omitted == 0 && added == "" {
+// overlay returns the header changes to apply whenever the stored message is
+// read, or nil if none are needed. The overlay removes the fields listed by
+// omittedFields, and prepends addedFields, which must be complete
+// CRLF-terminated fields.
+//
+// If the message has no blank line between its header and body
+// (scan.Unseparated), the overlay also inserts one. Otherwise, prepending a
+// field would turn the body text into part of the header.
+func (h *headerParser) overlay(addedFields string) *mail.Overlay {
+	if !h.scan.Unseparated && h.omittedBytes == 0 && addedFields == "" {
 		return nil
 	}
-	o := mail.Overlay{Omit: h.scan.Omit, Added: added, SizeDelta: int64(len(added)) - h.omitted}
+	o := mail.Overlay{Omit: h.scan.Omit, Added: addedFields, SizeDelta: int64(len(addedFields)) - h.omittedBytes}
 	if h.scan.Unseparated {
 		o.SizeDelta += int64(len("\r\n"))
 	}
@@ -94,12 +105,14 @@ func (h *headerParser) overlay(added string) *mail.Overlay {
 // omittedFields returns the names of the header fields to strip from a message:
 //
 //   - Return-Path is added on final delivery (RFC 5321 §4.4).
-//   - StampField and ResubmitField are how mailraft identifies a message. A
-//     sender could forge them to pass one message off as another.
-//   - Bcc, Resent-Bcc and Content-Length are only stripped from mail submitted
-//     by our own clients, many of which rely on the server to hide Bcc
-//     recipients. Other mail keeps them, since they may be covered by a
-//     signature.
+//   - StampField and ResubmitField (X-Mailraft-Id and X-Mailraft-Resubmit) are
+//     added on delivery, so that mailraft can recognize the message in a
+//     mailbox later. A sender could forge them to pass one message off as
+//     another.
+//   - Bcc, Resent-Bcc and Content-Length are only stripped if isSubmitted is
+//     set, meaning that the mail comes from our own clients, many of which rely
+//     on the server to hide Bcc recipients. Other mail keeps them, since they
+//     may be covered by a signature.
 func omittedFields(isSubmitted bool) []string {
 	names := []string{"Return-Path", mail.StampField, mail.ResubmitField}
 	if isSubmitted {
@@ -119,9 +132,9 @@ func (h *headerParser) endField() {
 	switch h.name {
 	case "received":
 		h.hops++
-		// The hostname alone isn't enough, because Postfix and Dovecot on a
-		// member's host use it too. Only our own Received fields also have a
-		// mailraft queue ID.
+		// Count the field as our own if it looks like "... by <member> ... id
+		// <mailraft queue ID>". The hostname alone isn't enough, because
+		// Postfix and Dovecot on a member's host use it too.
 		words := strings.Fields(string(h.text))
 		_, idErr := mail.ParseID(receivedClause(words, "id"))
 		if idErr == nil && h.isMember != nil && h.isMember(receivedClause(words, "by")) {

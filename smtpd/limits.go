@@ -18,11 +18,16 @@ import (
 // memory, or harvesting valid addresses. The limits are checked on connect, at
 // MAIL and at RCPT.
 //
+// Each connection holds one of MaxSessions slots. Some are reserved for known
+// clients, meaning our own users and servers, and all other clients are
+// untrusted. When there's no free slot, a new connection evicts an idle or slow
+// one, or is rejected if none can be evicted.
+//
 // Package ingress supplies the defaults. A negative count or a zero rate means
 // no limit, but fields marked "required" must be positive.
 type Limits struct {
 	MaxSessions   int // concurrent connections; required
-	MaxCommands   int // commands that don't make progress on a message
+	MaxCommands   int // commands that don't make progress on a message, such as NOOP
 	MaxErrors     int // rejected commands since the last accepted message
 	MaxRecipients int // recipients per message; required
 	MaxHops       int // Received fields, for loop detection; required
@@ -55,14 +60,14 @@ type Limits struct {
 }
 
 // rates holds the rate limiters that enforce the corresponding fields of Limits.
-type rates struct{ connections, messages, recipients, unknown *limit.Limiter }
+type rates struct{ connections, messages, recipients, unknownRecipients *limit.Limiter }
 
 func newRates(l Limits) rates {
 	return rates{
-		connections: limit.New(l.ConnectionRate),
-		messages:    limit.New(l.MessageRate),
-		recipients:  limit.New(l.RecipientRate),
-		unknown:     limit.New(l.UnknownRecipientRate),
+		connections:       limit.New(l.ConnectionRate),
+		messages:          limit.New(l.MessageRate),
+		recipients:        limit.New(l.RecipientRate),
+		unknownRecipients: limit.New(l.UnknownRecipientRate),
 	}
 }
 
@@ -83,12 +88,14 @@ func networkOf(a netip.Addr, bitsIPv4, bitsIPv6 int) netip.Prefix {
 	return netip.PrefixFrom(a, bitsIPv4).Masked()
 }
 
-// isKnown reports whether a client may use the connection slots reserved for
-// our own users and servers. This includes exempt networks, relay networks, and
-// any client of a non-MX listener. All other clients are untrusted.
+// isKnown reports whether a client counts as known, and so may use the
+// connection slots reserved for our own users and servers. That's true for
+// exempt networks, relay networks, and any client of a submission or internal
+// listener.
 //
-// It's safe to include non-MX clients before they authenticate, because a
-// client that isn't sending mail can always be evicted to free its slot.
+// It's safe to include those listeners' clients before they authenticate,
+// because a client that isn't sending mail can always be evicted to free its
+// slot.
 func (s *Server) isKnown(addr net.Addr, listener *Listener) bool {
 	return listener.Role != MX || containsAddr(s.cfg.Limits.Exempt, addr) || containsAddr(listener.RelayNetworks, addr)
 }
@@ -106,30 +113,35 @@ func (s *Server) admitConnection(c *wire.Conn, listener *Listener) *mail.Reply {
 }
 
 // acquireSlot assigns c one of the Limits.MaxSessions connection slots,
-// releasing any that it already holds. If none is free, the connection that has
-// wasted the most time is evicted. It returns false if no slot can be freed.
+// releasing any that it already holds. If known is true, c may use a reserved
+// slot. If none is free, the connection that has wasted the most time by
+// sitting idle or sending slowly is evicted (see limit.Slots). It returns false
+// if no slot can be freed.
 func (s *Server) acquireSlot(c *wire.Conn, known bool) bool {
 	c.Slot.Release()
 	c.Slot = s.slots.Acquire(known, c.Revoke)
 	if !known {
+		// A slow connection is evicted sooner if its network holds many slots.
+		// This is a no-op if Slot is nil.
 		c.Slot.SetNetwork(customerNetwork(ipAddress(c.RemoteAddr())))
 	}
 	return c.Slot != nil
 }
 
 // identifyClient creates c's client and enforces the per-client connection
-// limits. It's called once the client's real address is known, and returns nil
-// or the rejection to send.
+// limits. It's called once we have the client's real address, which behind a
+// load balancer is after the PROXY header. It returns nil or the rejection to
+// send.
 func (s *Server) identifyClient(c *wire.Conn, listener *Listener) *mail.Reply {
 	addr := c.RemoteAddr()
 	ip := ipAddress(addr)
 	cl := &client{
 		ip:          ip,
 		listener:    listener,
-		session:     newSessionID(),
-		address:     traceAddress(ip),
+		sessionID:   newSessionID(),
+		ipText:      traceAddress(ip),
 		connectedAt: time.Now(),
-		network:     clientNetwork(ip),
+		limitKey:    clientNetwork(ip),
 		exempt:      !ip.IsValid() || containsAddr(s.cfg.Limits.Exempt, addr), // per-client limits need an address
 	}
 	c.Owner = cl
@@ -144,15 +156,15 @@ func (s *Server) identifyClient(c *wire.Conn, listener *Listener) *mail.Reply {
 	if cl.exempt {
 		return nil
 	}
-	if !s.rates.connections.Allow(cl.network, cl.connectedAt) {
+	if !s.rates.connections.Allow(cl.limitKey, cl.connectedAt) {
 		return s.rejectConnection(addr, reply.ConnectionRate)
 	}
 
 	s.mu.Lock()
-	tooMany := s.cfg.Limits.SessionsPerClient > 0 && s.perClient[cl.network] >= s.cfg.Limits.SessionsPerClient
+	tooMany := s.cfg.Limits.SessionsPerClient > 0 && s.connsPerClient[cl.limitKey] >= s.cfg.Limits.SessionsPerClient
 	if !tooMany {
 		cl.counted = true
-		s.perClient[cl.network]++
+		s.connsPerClient[cl.limitKey]++
 	}
 	s.mu.Unlock()
 	if tooMany {
@@ -182,6 +194,7 @@ func (s *Server) proxyFailed(from net.Addr, err error) {
 		"remote", from.String(), "error", err)
 }
 
+// greetDelay returns how long to wait before greeting c. See Limits.GreetDelay.
 func (s *Server) greetDelay(c *wire.Conn) time.Duration {
 	if clientOf(c).exempt {
 		return 0
@@ -199,7 +212,7 @@ func (s *Server) checkMessageLimits(cl *client) error {
 	if maxMessages := s.cfg.Limits.MessagesPerSession; maxMessages > 0 && cl.messages >= maxMessages {
 		return reply.TooManyMessages.Reply()
 	}
-	if !s.rates.messages.Allow(cl.network, time.Now()) {
+	if !s.rates.messages.Allow(cl.limitKey, time.Now()) {
 		return reply.MessageRate.Reply()
 	}
 	return nil
@@ -230,7 +243,7 @@ func (s *Server) reserveMemory(tx *transaction, textBytes int) error {
 // checkRecipientRate counts a recipient toward the client's rate limit, and
 // returns an error if it's exceeded.
 func (s *Server) checkRecipientRate(cl *client) error {
-	if !cl.exempt && !s.rates.recipients.Allow(cl.network, time.Now()) {
+	if !cl.exempt && !s.rates.recipients.Allow(cl.limitKey, time.Now()) {
 		return reply.RecipientRate.Reply()
 	}
 	return nil
@@ -240,30 +253,36 @@ func (s *Server) checkRecipientRate(cl *client) error {
 const maxTarpitDelay = 30 * time.Second
 
 // tarpitRecipient slows down directory harvesting by delaying RCPT replies once
-// the client's network has tried too many unknown recipients. Valid recipients
-// are delayed too, since a quick reply would give them away.
+// the client's network has tried too many unknown (nonexistent) recipients.
+// Valid recipients are delayed too, since a quick reply would give them away.
 //
 // err is the result of checking the recipient, and accepted is the number of
-// recipients in the transaction so far. The result is normally err. If an
-// unknown recipient's delay would exceed maxTarpitDelay, the result is a reply
-// that closes the connection, unless the transaction already has a valid
-// recipient. In that case we cap the delay instead, because the network may
-// belong to a large provider whose other customers still need to get through.
+// recipients in the transaction so far. After any delay, tarpitRecipient
+// normally returns err unchanged.
+//
+// If an unknown recipient's delay would exceed maxTarpitDelay, it returns a
+// reply that closes the connection instead. However, if the transaction already
+// has a valid recipient, it just caps the delay, because the network may belong
+// to a large provider whose other customers still need to get through.
 //
 // Clients that are allowed to relay aren't limited, as they include gateways
 // that carry mail from many senders.
 func (s *Server) tarpitRecipient(c *wire.Conn, cl *client, accepted int, err error) error {
+	// Each unknown recipient takes a token from the bucket for the client's
+	// IPv4 /24 or IPv6 /64, and waits if there is none. Other recipients don't
+	// take a token, but wait until the network's earlier delays (its backlog)
+	// are over.
 	network := networkOf(cl.ip, 24, 64)
-	wait := s.rates.unknown.Backlog(network, time.Now()) // the delay for a valid recipient
+	wait := s.rates.unknownRecipients.Backlog(network, time.Now())
 	r, isReply := errors.AsType[*mail.Reply](err)
-	isUnknown := isReply && r.Enhanced == reply.NoMailbox.Enhanced
-	isLimited := isUnknown || wait > 0
+	isNoMailbox := isReply && r.Enhanced == reply.NoMailbox.Enhanced
+	isLimited := isNoMailbox || wait > 0
 	if !isLimited || cl.exempt || cl.mayRelay(c) {
 		return err
 	}
 
-	if isUnknown {
-		switch delay, ok := s.rates.unknown.Delay(network, time.Now(), maxTarpitDelay); {
+	if isNoMailbox {
+		switch delay, ok := s.rates.unknownRecipients.Delay(network, time.Now(), maxTarpitDelay); {
 		case ok:
 			wait = delay
 		case accepted == 0:

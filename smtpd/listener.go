@@ -39,9 +39,10 @@ type Listener struct {
 	Auth AuthPolicy
 	// SenderCheck restricts authenticated users to their own envelope sender addresses.
 	SenderCheck bool
-	// ProxyFrom lists the networks of frontends and load balancers. Connections
-	// from these networks must start with a PROXY protocol header (version 1 or
-	// 2), and all other connections must not.
+	// ProxyFrom lists the networks of load balancers and other proxies, such as
+	// mailraft's frontends. Connections from these networks must start with a
+	// PROXY protocol header (version 1 or 2) that gives the real client's
+	// address, and all other connections must not.
 	ProxyFrom []netip.Prefix
 }
 
@@ -98,9 +99,12 @@ func parseChoice[T ~int](v *T, text []byte, names []string, want string) error {
 	return nil
 }
 
-// mayRelay reports whether the client may send mail to other domains. If the
-// permission comes from its TLS certificate, mayRelay also sets cl.certName and
-// promotes the connection to a known client (see isKnown).
+// mayRelay reports whether the client may send mail to other domains, because
+// it has logged in, has an authorized TLS certificate, or is in RelayNetworks.
+//
+// For a certificate, mayRelay has two side effects. It saves the client's name
+// in cl.certName, and marks the connection as a known client, which moves it to
+// the connection slots reserved for our own users and servers.
 func (cl *client) mayRelay(c *wire.Conn) bool {
 	if cl.user != nil {
 		return true
@@ -139,7 +143,13 @@ func (s *Server) Serve(l net.Listener, port Listener) error {
 	return fmt.Errorf("serve SMTP on %s: %w", l.Addr(), err)
 }
 
-// wireConfig translates a listener's policy and the server's limits into a wire.Config.
+// wireConfig translates a listener's policy and the server's limits into a
+// wire.Config. local is the listening address, for logs.
+//
+// For each connection, package wire calls Admit when it's accepted, Identify
+// once the real client address is available, Greet just before the greeting,
+// and Closed at the end. MayForward decides who may use XFORWARD, with which an
+// upstream mail server passes on details of the original client.
 func (s *Server) wireConfig(port Listener, local net.Addr) wire.Config {
 	limits := &s.cfg.Limits
 	cfg := wire.Config{

@@ -23,6 +23,7 @@ type Resolver interface {
 	LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error)
 }
 
+// nameTimeout limits a whole lookup, including any wait for its turn under maxLookups.
 const nameTimeout = 5 * time.Second
 
 // maxLookups limits concurrent lookups. The connection limits aren't enough,
@@ -51,8 +52,8 @@ func (s *Server) startNameLookup(addr netip.Addr) *nameLookup {
 		ctx, cancel := context.WithTimeout(s.ctx, nameTimeout)
 		defer cancel()
 		select {
-		case s.lookups <- struct{}{}:
-			defer func() { <-s.lookups }()
+		case s.lookupSemaphore <- struct{}{}:
+			defer func() { <-s.lookupSemaphore }()
 		case <-ctx.Done():
 			l.failed = true
 			return

@@ -123,7 +123,7 @@ func TestRunningLookupsAreLimited(t *testing.T) {
 			t.Error("the client has no name, although the other lookups have ended in time")
 		}
 		for range maxLookups {
-			s.lookups <- struct{}{}
+			s.lookupSemaphore <- struct{}{}
 		}
 		if _, failed := s.startNameLookup(client).await(); !failed {
 			t.Error("a client that was not looked up counts as one without a name")

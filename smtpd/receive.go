@@ -30,23 +30,24 @@ func (s *session) Data(io.Reader) error {
 }
 
 // receiveMessage streams m to the queue, and returns the success reply once it
-// has been committed or discarded. If there are mail filters, the message is
-// spooled first and uploaded with their changes, so that members store what
-// will actually be delivered.
+// has been committed or discarded. If there are mail filters (milters), the
+// message is first spooled locally for them and then uploaded with their
+// changes, so that the cluster stores what will actually be delivered. If there
+// are none, s.filter is nil and the unguarded calls to it below do nothing.
 //
 // A truncated message must never be accepted. We only call Commit after
 // copyMessage has seen the end of the message, and any earlier error aborts the
 // upload.
 func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	receiveStart := time.Now()
-	up, err := s.srv.cfg.Queue.Begin(s.srv.ctx, s.tx.charged)
+	upload, err := s.srv.cfg.Queue.Begin(s.srv.ctx, s.tx.chargedTo)
 	if err != nil {
 		return nil, fmt.Errorf("start upload to the queue: %w", err)
 	}
 	shouldAbort := true
 	defer func() { // deferred so that it also covers panics
 		if shouldAbort {
-			up.Abort()
+			upload.Abort()
 		}
 	}()
 
@@ -57,29 +58,32 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 
 	// Filters can modify the message, so if there are any, we inspect it twice:
 	// once as it arrives and again as it's stored.
-	stored := s.newInspector(up)
+	//
+	//	without filters: client -> stored -> upload
+	//	with filters:    client -> arriving -> filters -> stored -> upload
+	stored := s.newInspector(upload)
 	arriving := stored
 	if s.filter != nil {
-		arriving = s.newInspector(chargedSpool{filter: s.filter, up: up})
+		arriving = s.newInspector(chargedSpool{filter: s.filter, upload: upload})
 	}
 	if err := copyMessage(arriving, m); err != nil {
 		return nil, err
 	}
 
 	receiveEnd := time.Now()
-	missing := s.completeFields(&arriving.fields)
-	verdict, err := s.filter.End(missing)
+	addedFields := s.completeFields(&arriving.fields)
+	verdict, err := s.filter.End(addedFields)
 	if err != nil {
 		return nil, err
 	}
 
-	sub := mail.Submission{
+	submission := mail.Submission{
 		Envelope:   s.tx.copyEnvelope(),
 		Trace:      s.newTrace(),
 		Quarantine: verdict.Quarantine,
 		Filtered:   verdict.Filtered,
 	}
-	hasRecipients, err := s.changeEnvelope(s.srv.ctx, &sub.Envelope, verdict)
+	hasRecipients, err := s.changeEnvelope(s.srv.ctx, &submission.Envelope, verdict)
 	if err != nil {
 		return nil, fmt.Errorf("apply mail filter changes to the envelope: %w", err)
 	}
@@ -94,12 +98,14 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		if err := s.filter.CopyMessage(stored); err != nil {
 			return nil, err
 		}
-		missing = nil // already included in the filtered content
+		addedFields = nil // already included in the filtered content
 	}
 
-	sub.Fields = stored.fields
-	sub.Overlay = stored.overlay(strings.Join(missing, ""))
-	dropUnusedExtensions(&sub.Envelope, stored.has8Bit, stored.message8Bit)
+	// Uploaded content is never modified. Header fields to add or remove go in
+	// an overlay, which is applied whenever the message is read.
+	submission.Fields = stored.fields
+	submission.Overlay = stored.overlay(strings.Join(addedFields, ""))
+	dropUnusedExtensions(&submission.Envelope, stored.header8Bit, stored.message8Bit)
 
 	if took := time.Since(receiveEnd); took > maxFilterTime {
 		return nil, fmt.Errorf("mail filters took %v after the end of the message, "+
@@ -108,34 +114,34 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 
 	shouldAbort = false // Commit determines the outcome from here on
 	commitStart := time.Now()
-	id, err := up.Commit(s.srv.ctx, sub)
+	id, err := upload.Commit(s.srv.ctx, submission)
 	s.srv.stats.countCommit(time.Since(commitStart))
 	if err != nil {
 		return nil, fmt.Errorf("commit message: %w", err)
 	}
 
 	s.srv.stats.countReceived(m.Size())
-	s.logReceived(id, sub, "size", m.Size(),
+	s.logReceived(id, submission, "size", m.Size(),
 		"took_ms", time.Since(receiveStart).Milliseconds(), "commit_ms", time.Since(commitStart).Milliseconds())
 	return reply.Queued.Reply(id), nil
 }
 
-// completeFields generates a Date and Message-ID for submitted mail that
-// doesn't have them (RFC 6409 §8.2, §8.3), since other servers may reject it
-// otherwise. It updates fields and returns the header lines to add.
-func (s *session) completeFields(fields *mail.Fields) (missing []string) {
+// completeFields generates a Date and Message-ID if they're missing from mail
+// submitted by our own clients (RFC 6409 §8.2, §8.3), since other servers may
+// reject it otherwise. It updates fields and returns the header lines to add.
+func (s *session) completeFields(fields *mail.Fields) (addedFields []string) {
 	if !s.tx.isSubmitted() {
 		return nil
 	}
 	if fields.Date == "" {
 		fields.Date = time.Now().Format(time.RFC1123Z)
-		missing = append(missing, "Date: "+fields.Date+"\r\n")
+		addedFields = append(addedFields, "Date: "+fields.Date+"\r\n")
 	}
 	if fields.MessageID == "" {
 		fields.MessageID = fmt.Sprintf("<%s@%s>", newSessionID(), s.srv.cfg.Hostname)
-		missing = append(missing, "Message-ID: "+fields.MessageID+"\r\n")
+		addedFields = append(addedFields, "Message-ID: "+fields.MessageID+"\r\n")
 	}
-	return missing
+	return addedFields
 }
 
 // maxFilterTime limits the time from the end of a message to the start of its
@@ -145,6 +151,7 @@ func (s *session) completeFields(fields *mail.Fields) (missing []string) {
 // duplicate.
 const maxFilterTime = 9*time.Minute + 30*time.Second
 
+// logReceived logs an accepted message. more holds additional key-value pairs.
 func (s *session) logReceived(id mail.ID, sub mail.Submission, more ...any) {
 	args := append([]any{"id", id.String(), "session", sub.Trace.Session, "message_id", sub.Fields.MessageID,
 		"sender", sub.Envelope.ReversePath, "recipients", len(sub.Envelope.Recipients),
@@ -158,17 +165,17 @@ func (s *session) logReceived(id mail.ID, sub mail.Submission, more ...any) {
 	s.srv.log.Info("received", args...)
 }
 
-// chargedSpool writes a message to the filters' spool and counts the bytes
-// toward the client's share of disk space. Otherwise a client could fill the
-// disk with messages that it never finishes.
+// chargedSpool writes a message to the filters' spool, and has the upload count
+// the bytes toward the client's share of disk space. Otherwise a client could
+// fill the disk with messages that it never finishes.
 type chargedSpool struct {
 	filter io.Writer
-	up     Upload
+	upload Upload
 }
 
 // Write implements io.Writer.
 func (c chargedSpool) Write(p []byte) (int, error) {
-	if charger, ok := c.up.(Charger); ok {
+	if charger, ok := c.upload.(Charger); ok {
 		if err := charger.Charge(len(p)); err != nil {
 			return 0, err
 		}
@@ -234,8 +241,8 @@ func dropUnusedExtensions(env *mail.Envelope, header8Bit, message8Bit bool) {
 }
 
 // replyFor converts err to an SMTP reply, and is the only place where that
-// happens. Unexpected errors are logged, and the client gets a generic
-// temporary failure.
+// happens. Unexpected errors are logged along with stage, the point in the
+// session such as "rcpt", and the client gets a generic temporary failure.
 func (s *Server) replyFor(stage string, cl *client, err error) *mail.Reply {
 	var r *mail.Reply
 	switch {
@@ -248,7 +255,7 @@ func (s *Server) replyFor(stage string, cl *client, err error) *mail.Reply {
 	case errors.Is(err, wire.ErrLost), errors.Is(err, wire.ErrAborted):
 		return reply.ConnectionLost.Reply() // never reaches the client
 	}
-	s.log.Error("unexpected error, replied with a temporary failure", "stage", stage, "session", cl.session, "error", err)
+	s.log.Error("unexpected error, replied with a temporary failure", "stage", stage, "session", cl.sessionID, "error", err)
 	return reply.TemporaryFailure.Reply()
 }
 

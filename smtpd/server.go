@@ -17,10 +17,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A Queue stores incoming messages. Begin starts an upload on behalf of client,
-// and is called before the client is invited to send the content. ctx is
-// canceled when the server closes, at which point the upload's Write and Commit
-// must return.
+// A Queue stores incoming messages. Begin starts an upload, whose disk space
+// counts toward client's share. It's called before the client is invited to
+// send the content. ctx is canceled when the server closes, at which point the
+// upload's Write and Commit must return.
 type Queue interface {
 	Begin(ctx context.Context, client mail.Client) (Upload, error)
 }
@@ -49,7 +49,8 @@ type Charger interface {
 
 // A Directory validates recipients. Verify returns nil to accept rcpt, or a
 // *mail.Reply to reject it. If relay is true, the client may also send to other
-// domains.
+// domains. client identifies who is asking, so that no one client can use up
+// the capacity for lookups.
 type Directory interface {
 	Verify(ctx context.Context, rcpt mail.Address, relay bool, client mail.Client) error
 }
@@ -72,9 +73,11 @@ type Config struct {
 	Gate      Gate
 	Users     Users // may be nil if no listener offers AUTH
 
-	// SubaddressUser returns the base user of a user+detail recipient if the
-	// mailbox may store a separate copy of the message for each subaddress.
-	// Otherwise it returns "".
+	// SubaddressUser returns the user that a subaddress belongs to, such as
+	// bob@example.org for bob+lists@example.org. The server uses it to limit
+	// the subaddresses per user in one message, since the mailbox server may
+	// store a separate copy for each. It returns "" if the recipient isn't a
+	// subaddress, or can't cause such an extra copy.
 	SubaddressUser func(mail.Address) string
 
 	// IsOwnAddress reports whether sender belongs to user, for example as an alias.
@@ -87,9 +90,10 @@ type Config struct {
 	// member, which lets us detect mail loops early. It may be nil.
 	IsMember func(host string) bool
 
-	// Rejected is called synchronously before each 4xx or 5xx reply, except
-	// when a connection limit turns a client away as soon as it connects.
-	// Envelope fields that aren't known are left empty.
+	// Rejected is called synchronously before each 4xx or 5xx reply, so that
+	// the rejection can be recorded for administrators to search. It isn't
+	// called when a connection limit turns a client away as soon as it
+	// connects. Envelope fields that aren't known are left empty.
 	Rejected func(client mail.Trace, e mail.Envelope, reply string)
 
 	AuthFailureDelay time.Duration // reply delay added by each failed login; defaults to 1s
@@ -104,14 +108,14 @@ type Config struct {
 // A Server is an SMTP server. It can serve any number of listeners, which share
 // its limits and queue.
 type Server struct {
-	cfg            Config
-	log            hclog.Logger
-	smtp           *smtp.Server
-	stats          stats
-	rates          rates
-	slots          *limit.Slots  // enforces Limits.MaxSessions
-	recipientBytes atomic.Int64  // memory used by recipients in all open transactions
-	lookups        chan struct{} // semaphore for hostname lookups
+	cfg             Config
+	log             hclog.Logger
+	smtp            *smtp.Server
+	stats           stats
+	rates           rates
+	slots           *limit.Slots  // enforces Limits.MaxSessions
+	recipientBytes  atomic.Int64  // memory used by recipients in all open transactions
+	lookupSemaphore chan struct{} // limits concurrent hostname lookups
 
 	authThrottle authThrottle
 	handshakeLog handshakeLog
@@ -122,10 +126,10 @@ type Server struct {
 	startDraining context.CancelFunc
 	serving       sync.WaitGroup // running accept loops
 
-	mu         sync.Mutex
-	perClient  map[netip.Prefix]int // open connections per non-exempt client; guarded by mu
-	clients    int                  // open connections that got a 220 greeting; guarded by mu
-	clientLeft chan struct{}        // wakes Drain when clients is decremented
+	mu             sync.Mutex
+	connsPerClient map[netip.Prefix]int // open connections per IPv4 address or IPv6 /64, unless exempt; guarded by mu
+	greetedConns   int                  // open connections that got a 220 greeting; guarded by mu
+	clientLeft     chan struct{}        // wakes Drain when greetedConns is decremented
 }
 
 // New returns a new Server. Call [Server.Serve] to start accepting connections.
@@ -133,17 +137,17 @@ func New(cfg Config) *Server {
 	cfg.AuthFailureDelay = cmp.Or(cfg.AuthFailureDelay, time.Second)
 	cfg.DefaultDomain = cmp.Or(cfg.DefaultDomain, cfg.Hostname)
 
-	reserved := cfg.Limits.MaxSessions / 4 // slots for our own users and servers; see isKnown
+	reserved := cfg.Limits.MaxSessions / 4 // connections that only our own users and servers may use; see isKnown
 	s := &Server{
-		cfg:          cfg,
-		log:          cfg.Logger,
-		perClient:    map[netip.Prefix]int{},
-		stats:        stats{Counts: newCounts()},
-		rates:        newRates(cfg.Limits),
-		slots:        limit.NewSlots(cfg.Limits.MaxSessions, reserved),
-		lookups:      make(chan struct{}, maxLookups),
-		handshakeLog: newHandshakeLog(),
-		clientLeft:   make(chan struct{}, 1),
+		cfg:             cfg,
+		log:             cfg.Logger,
+		connsPerClient:  map[netip.Prefix]int{},
+		stats:           stats{Counts: newCounts()},
+		rates:           newRates(cfg.Limits),
+		slots:           limit.NewSlots(cfg.Limits.MaxSessions, reserved),
+		lookupSemaphore: make(chan struct{}, maxLookups),
+		handshakeLog:    newHandshakeLog(),
+		clientLeft:      make(chan struct{}, 1),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.draining, s.startDraining = context.WithCancel(context.Background())
@@ -151,7 +155,7 @@ func New(cfg Config) *Server {
 	s.smtp = smtp.NewServer(smtp.BackendFunc(s.newSession))
 	s.smtp.Domain = cfg.Hostname
 	s.smtp.MaxLineLength = 0     // go-smtp would apply this to messages too; package wire limits commands
-	s.smtp.EnableSMTPUTF8 = true // parseSender rejects it if cfg.ASCII is set
+	s.smtp.EnableSMTPUTF8 = true // always parse the parameter; parseSender rejects it if cfg.ASCII is set
 	s.smtp.EnableDSN = true
 	// go-smtp only logs panics and Accept errors, so use the error level.
 	s.smtp.ErrorLog = s.log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Error})
@@ -179,7 +183,7 @@ func (s *Server) Drain(ctx context.Context) error {
 	s.startDraining()
 	for {
 		s.mu.Lock()
-		clients := s.clients
+		clients := s.greetedConns
 		s.mu.Unlock()
 		if clients == 0 {
 			return nil

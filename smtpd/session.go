@@ -19,25 +19,25 @@ import (
 // go-smtp creates the session at the first EHLO or HELO, and calls it from a
 // single goroutine.
 type session struct {
-	srv    *Server
-	conn   *wire.Conn
-	client *client
-	helo   func() string   // returns the client's EHLO or HELO name
-	filter *milter.Session // nil before the first MAIL, or if the listener has no mail filters
-	name   *nameLookup     // the client's hostname
-	tx     *transaction    // nil outside a transaction
+	srv        *Server
+	conn       *wire.Conn
+	client     *client
+	helo       func() string   // returns the client's EHLO or HELO name
+	filter     *milter.Session // mail filters (milters); nil before the first MAIL, or if the listener has none
+	hostLookup *nameLookup     // background reverse DNS lookup of the client
+	tx         *transaction    // nil outside a transaction
 }
 
 // transaction holds the state of one mail transaction, starting at MAIL.
 type transaction struct {
-	env          mail.Envelope
-	charged      mail.Client // who is charged for disk space and recipient lookups
-	isForwarded  bool        // the client is an upstream server that used XFORWARD
-	forwarded    mail.Forwarded
-	accepted     map[string]bool // set of accepted recipients
-	subaddresses map[string]int  // accepted subaddresses per user; see countSubaddress
-	rcptCount    int             // RCPT commands, including rejected ones
-	memory       int64           // this transaction's share of Server.recipientBytes
+	env           mail.Envelope
+	chargedTo     mail.Client // whose share of disk space and recipient lookups this uses
+	isForwarded   bool        // the client used XFORWARD: it's a mail server that has already accepted the message
+	xforwardAttrs mail.Forwarded
+	accepted      map[string]bool // set of accepted recipients
+	subaddresses  map[string]int  // accepted subaddresses per user; see countSubaddress
+	rcptCount     int             // RCPT commands, including rejected ones
+	memory        int64           // bytes that its recipients have added to Server.recipientBytes
 }
 
 // isSubmitted reports whether the message originates from one of our own
@@ -54,7 +54,7 @@ func (s *Server) newSession(c *smtp.Conn) (smtp.Session, error) {
 	conn := c.Conn().(*wire.Conn)
 	s.stats.increment(&s.stats.Sessions)
 	cl := clientOf(conn)
-	return &session{srv: s, conn: conn, client: cl, helo: c.Hostname, name: s.startNameLookup(cl.ip)}, nil
+	return &session{srv: s, conn: conn, client: cl, helo: c.Hostname, hostLookup: s.startNameLookup(cl.ip)}, nil
 }
 
 // Mail implements smtp.Session.
@@ -83,21 +83,25 @@ func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transa
 	if err := s.srv.checkMaySend(s.client, opts.Size); err != nil {
 		return nil, err
 	}
-	tx := &transaction{accepted: map[string]bool{}, isForwarded: s.conn.IsForwarded, forwarded: s.conn.Forwarded}
+	tx := &transaction{accepted: map[string]bool{}, isForwarded: s.conn.IsForwarded, xforwardAttrs: s.conn.Forwarded}
 	tx.env.EightBit = opts.Body == smtp.Body8BitMIME
 	tx.env.UTF8 = opts.UTF8
 	tx.env.Relay = s.client.mayRelay(s.conn)
-	tx.charged = s.client.chargedClient(tx.env.Relay)
+	tx.chargedTo = s.client.chargedClient(tx.env.Relay)
 	readMailDSN(&tx.env, opts)
 	var err error
 	tx.env.ReversePath, err = s.srv.parseSender(s.client, s.conn, from, opts.UTF8)
 	return tx, err
 }
 
-// chargedClient returns the identity that the client's resource usage is charged to.
+// chargedClient returns the identity that the client's disk space and recipient
+// lookups are counted against, so that the heaviest users can be throttled
+// first when those run low. It's the IP address for a host in Limits.Exempt.
+// Otherwise, it's the username for a logged-in user, the IP address for another
+// client that may relay, and the whole IPv4 /24 or IPv6 /48 for anyone else.
 func (cl *client) chargedClient(mayRelay bool) mail.Client {
 	switch {
-	case cl.user != nil && !cl.exempt: // an exempt host may be a gateway that uses one login for many senders
+	case cl.user != nil && !cl.exempt: // a host in Limits.Exempt may be a gateway with one login for many senders
 		return mail.Client{Kind: mail.UserClient, Name: strings.ToLower(cl.user.Name)}
 	case mayRelay || cl.exempt:
 		return mail.Client{Kind: mail.TrustedClient, Name: cl.ip.String()}
@@ -112,9 +116,10 @@ func (s *Server) checkMaySend(cl *client, size int64) error {
 	if cl.listener.Auth == AuthRequired && cl.user == nil {
 		return reply.AuthRequired.Reply()
 	}
+	// The password may have changed, or the user been removed, since the login.
 	if cl.user != nil && cl.user.Recheck != nil {
 		if err := cl.user.Recheck(s.ctx); err != nil {
-			s.log.Info("login is no longer valid, closing the session", "session", cl.session, "user", cl.user.Name, "error", err)
+			s.log.Info("login is no longer valid, closing the session", "session", cl.sessionID, "user", cl.user.Name, "error", err)
 			return reply.AuthOutdated.Reply()
 		}
 	}
@@ -128,8 +133,9 @@ func (s *Server) checkMaySend(cl *client, size int64) error {
 }
 
 // parseSender returns a MAIL command's envelope sender, or "" for the null
-// sender. It returns an error if the address is invalid or the authenticated
-// user isn't allowed to use it.
+// sender. utf8 is set if the command has the SMTPUTF8 parameter. It returns an
+// error if the address is invalid or the authenticated user isn't allowed to
+// use it.
 func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool) (string, error) {
 	if utf8 && s.cfg.ASCII {
 		return "", reply.MailParameterUnknown.Reply()
@@ -163,6 +169,8 @@ func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool
 // Rcpt implements smtp.Session.
 func (s *session) Rcpt(to string, opts *smtp.RcptOptions) error {
 	err := s.acceptRecipient(to, opts)
+	// If the client seems to be guessing addresses, delay the reply, or replace
+	// it with one that closes the connection.
 	if err = s.srv.tarpitRecipient(s.conn, s.client, len(s.tx.accepted), err); err != nil {
 		return smtpError(s.srv.replyFor(wire.StageRcpt, s.client, err))
 	}
@@ -202,7 +210,7 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 		return err
 	}
 
-	if err := s.srv.cfg.Directory.Verify(s.srv.ctx, addr, tx.env.Relay, tx.charged); err != nil {
+	if err := s.srv.cfg.Directory.Verify(s.srv.ctx, addr, tx.env.Relay, tx.chargedTo); err != nil {
 		return err
 	}
 	if tx.accepted[text] { // duplicate recipient
@@ -223,11 +231,12 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 // maxSubaddresses limits the user+detail recipients per user in one transaction.
 const maxSubaddresses = 10
 
-// countSubaddress counts addr toward maxSubaddresses, and defers it if its user
-// is at the limit. Otherwise an attacker could send one message and have a
-// mailbox store it a thousand times. We can't simply merge the subaddresses,
-// because the mailbox server may deliver them to different mailboxes or
-// folders.
+// countSubaddress counts a subaddress, such as bob+lists@example.org, toward
+// its user's maxSubaddresses. At the limit, it returns a temporary failure, so
+// the client sends the rest in another transaction. Otherwise an attacker could
+// send one message and have a mailbox store it a thousand times. We can't
+// simply merge the subaddresses, because the mailbox server may deliver them to
+// different mailboxes or folders.
 func (s *session) countSubaddress(addr mail.Address) error {
 	user := s.srv.cfg.SubaddressUser(addr)
 	switch {
@@ -248,6 +257,7 @@ func (s *session) Reset() {
 		s.srv.recipientBytes.Add(-s.tx.memory)
 	}
 	s.tx, s.client.envelope = nil, nil
+	// XFORWARD only applies to one transaction.
 	s.conn.IsForwarded, s.conn.Forwarded = false, mail.Forwarded{}
 	s.filter.Abort()
 }
@@ -269,14 +279,14 @@ func (s *session) newTrace() mail.Trace {
 	}
 	return mail.Trace{
 		Helo:      mail.CleanText(s.helo(), maxNameLength),
-		Name:      s.name.peek(),
-		Address:   s.client.address,
+		Name:      s.hostLookup.peek(),
+		Address:   s.client.ipText,
 		By:        s.srv.cfg.Hostname,
 		Protocol:  used.name(),
-		Session:   s.client.session,
+		Session:   s.client.sessionID,
 		User:      s.client.userName(),
-		Client:    s.tx.charged,
-		Forwarded: s.tx.forwarded,
+		Client:    s.tx.chargedTo,
+		Forwarded: s.tx.xforwardAttrs,
 	}
 }
 
@@ -321,18 +331,21 @@ func (tx *transaction) copyEnvelope() mail.Envelope {
 	return env
 }
 
-// parseAddress parses the address in a MAIL or RCPT command line. given is
-// go-smtp's version of the address, which we can't use because the quotes have
-// been removed: in `a> @b@c`, there's no telling where the local part ends.
+// parseAddress parses the address in a MAIL or RCPT command line. We can't use
+// unquoted, go-smtp's version of the address, because its quotes have been
+// removed. For example, `"a> @b"@c` becomes `a> @b@c`, and there's no telling
+// where the local part ends.
 //
-// It returns false if the address is invalid, or if it differs from given,
-// since the command is then ambiguous. It also rejects control characters,
-// which could be used to disguise what an administrator sees.
-func parseAddress(line, given string) (mail.Address, bool) {
+// It returns false if the address is invalid, or if it doesn't match unquoted,
+// since the two parsers then disagree about what the command means. It also
+// rejects control characters, which could be used to disguise what an
+// administrator sees.
+func parseAddress(line, unquoted string) (mail.Address, bool) {
 	text, _, ok := wire.SplitCommand(line)
 	addr, err := mail.ParseAddress(text)
 	if !ok || err != nil || strings.ContainsFunc(text, mail.IsControl) {
 		return mail.Address{}, false
 	}
-	return addr, addr.Local+"@"+addr.Domain == strings.TrimSuffix(given, ".")
+	// ParseAddress drops a trailing dot from the domain, but go-smtp keeps it.
+	return addr, addr.Local+"@"+addr.Domain == strings.TrimSuffix(unquoted, ".")
 }

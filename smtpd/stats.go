@@ -13,7 +13,8 @@ import (
 // snapshot.
 
 // Rejection classifies a 4xx or 5xx reply. Stage is the lowercase SMTP command,
-// or "connect", "idle", "message" or "other".
+// or "connect" for the greeting, "idle" between commands, "message" after a
+// message's content, or "other" for an unknown command.
 type Rejection struct {
 	Stage string
 	Code  int
@@ -30,10 +31,10 @@ type Counts struct {
 	Discarded   int64   // messages that got a 250 reply but were discarded by a milter
 	Bytes       int64   // total size of accepted messages
 	Rejections  map[Rejection]int64
-	Auth        map[string]int64 // logins by result: "ok", "denied", "away" (couldn't be checked) or "limited"
+	Auth        map[string]int64 // logins by result: "ok", "denied", "away" (couldn't be checked) or "limited" (throttled)
 	ProxyErrors int64            // connections with a missing or invalid PROXY header
 	TLSErrors   int64            // failed TLS handshakes
-	Limited     map[string]int64 // rejections and delays caused by a limit, keyed by the limit's name
+	Limited     map[string]int64 // rejections and delays caused by a limit, keyed by setting, such as "recipients-max"
 	Commit      Histogram        // time taken to commit each message
 }
 
@@ -118,8 +119,10 @@ func (s *stats) countLimit(name string) {
 	s.Limited[name]++
 }
 
-// Shortage describes the current period in which new clients have found every
-// connection slot in use. It returns the zero value if there is none.
+// Shortage reports whether new clients have recently found no free connection
+// slot (see Limits.MaxSessions): since when, and how many connections were
+// evicted or turned away as a result. It returns the zero value if there's no
+// current shortage.
 func (s *Server) Shortage() limit.Shortage { return s.slots.Shortage() }
 
 // Counts returns a snapshot of the server's statistics.

@@ -13,9 +13,10 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// Subjects made of encoded words (RFC 2047) can't be read or searched as they
-// are. We decode the subject once, on arrival, so that the CLI, the console and
-// DSNs can all use plain text. The message itself isn't modified.
+// Subjects made of encoded words (RFC 2047), such as "=?UTF-8?Q?Caf=C3=A9?="
+// for "Café", can't be read or searched as they are. We decode the subject
+// once, on arrival, so that the CLI, the web console and bounces can all use
+// plain text. The message itself isn't modified.
 //
 // mime.WordDecoder is too strict for real mail. It fails on truncated words,
 // missing padding and unknown charsets, and corrupts characters that are split
@@ -23,8 +24,13 @@ import (
 
 // encodedWord matches an encoded word, capturing its charset, encoding and
 // text. It skips any language tag after the charset (RFC 2231 §5). The last
-// word may be incomplete, since the sender or maxFieldLength may have truncated
-// the subject.
+// word may be incomplete, since the sender may have truncated the subject, and
+// we only keep its first maxFieldLength bytes.
+//
+//	=?UTF-8?Q?Caf=C3=A9?=    "UTF-8", "Q", "Caf=C3=A9"
+//	=?UTF-8*en?B?SGk=?=      "UTF-8", "B", "SGk="
+//	=?UTF-8?Q?Ca             "UTF-8", "Q", "Ca"
+//	=?UTF-8?Q                cut off before the text, so all captures are empty
 var encodedWord = regexp.MustCompile(`=\?([\w.:-]+)(?:\*[\w-]*)?\?([bBqQ])\?([^?]*)(?:\?=|\??$)|=\?[\w*.:-]+\??[bBqQ]?$`)
 
 // decodeSubject decodes a Subject field's value into a single line that's safe
@@ -41,6 +47,8 @@ func decodeSubject(value string) string {
 			between = "" // ignore whitespace between words (RFC 2047 §6.2)
 		}
 
+		// A character may be split across adjacent words, so only convert the
+		// pending bytes when plain text or another charset ends the run.
 		if between != "" || !strings.EqualFold(wordCharset, charset) {
 			text += convertCharset(pending, charset) + between
 			pending, charset = nil, wordCharset
@@ -55,8 +63,9 @@ func decodeSubject(value string) string {
 	return mail.CleanText(norm.NFC.String(text), maxFieldLength)
 }
 
-// decodeWord decodes an encoded word's B or Q text. If it's malformed, the
-// result is whatever was decoded before the error.
+// decodeWord decodes an encoded word's text. encoding is "B" for base64, or "Q"
+// for quoted-printable with "_" standing for a space. If the text is malformed,
+// the result is whatever was decoded before the error.
 func decodeWord(encoding, encoded string) (decoded []byte) {
 	if strings.EqualFold(encoding, "B") {
 		decoded, _ = base64.RawStdEncoding.DecodeString(strings.TrimRight(encoded, "="))

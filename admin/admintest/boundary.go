@@ -41,12 +41,15 @@ type Boundary struct {
 	Index uint64    // index of the last log entry
 	Now   mail.Time // timestamp for the next log entry
 
-	CAExpires        mail.Time
-	NoQuorum         bool // makes Propose fail
-	Member           api.MemberStatus
-	LeaderView       api.LeaderView                     // only meaningful while Member is the leader
-	Unreachable      map[mail.MemberID]mail.Duration    // members that Member can't reach, and for how long
-	Reported         map[mail.MemberID]api.MemberReport // the remaining data returned by Reports
+	// The remaining fields control what the interface methods do and return.
+	CAExpires   mail.Time
+	NoQuorum    bool // makes Propose fail
+	Member      api.MemberStatus
+	LeaderView  api.LeaderView                  // only meaningful while Member is the leader
+	Unreachable map[mail.MemberID]mail.Duration // members that Member can't reach, and for how long
+	// Reported is returned by Reports, after the three fields above have been
+	// merged into Member's own report.
+	Reported         map[mail.MemberID]api.MemberReport
 	Checks           []api.Check
 	Hashes           []api.MemberHash
 	UnstoredMessages []api.Unstored // returned by Unstored
@@ -68,12 +71,17 @@ func New(t *testing.T) *Boundary {
 	return NewTopology(t, 1, 1, 1)
 }
 
-// Witness can be passed to NewTopology in place of a shard number.
+// Witness can be passed to NewTopology in place of a shard number. A witness is
+// a member that votes but doesn't accept or deliver mail.
 const Witness = 0
 
 // NewTopology is like New, but creates one member for each argument, which is
-// either a shard number (starting at 1) or Witness. The members have IDs 1, 2,
-// … and are named m1, m2, …, except that the witness is named w1.
+// either a shard number (starting at 1) or Witness. A shard is a group of
+// members that store the same mail. For example, NewTopology(t, 1, 1, Witness)
+// creates two members that store mail and a witness.
+//
+// The members have IDs 1, 2, … and are named m1, m2, …, except that the witness
+// is named w1.
 func NewTopology(t *testing.T, shards ...int) *Boundary {
 	t.Helper()
 	fatal := func(err error) { panic(err) }
@@ -102,6 +110,8 @@ func NewTopology(t *testing.T, shards ...int) *Boundary {
 	return b
 }
 
+// createBoundary commits the commands that found the cluster, add and start its
+// members, and set up DB1 and example.test.
 func (b *Boundary) createBoundary(shards []int) {
 	b.Must(command.KindFound, command.Found{
 		Boundary: "b1",
@@ -150,6 +160,8 @@ func (b *Boundary) createBoundary(shards []int) {
 	})
 }
 
+// apply gives l the next log index, applies it to the state machine and returns
+// the result.
 func (b *Boundary) apply(l *raft.Log) command.Result {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -177,8 +189,8 @@ func (b *Boundary) Must(k command.Kind, body any) command.Result {
 const OnlyM1 = "only m1"
 
 // Accept advances the clock by a minute, accepts a message with M1 as its
-// primary server, and returns its queue ID. n determines the content ID and
-// Message-ID, and must be unique.
+// primary server (the member that delivers it), and returns its queue ID. n
+// determines the content ID and Message-ID, and must be unique.
 func (b *Boundary) Accept(n byte, from string, size int64, to ...string) mail.ID {
 	b.t.Helper()
 	b.Now = b.Now.Add(time.Minute)
@@ -222,7 +234,7 @@ func (b *Boundary) Fail(ids ...mail.MemberID) {
 		b.Must(command.KindMemberDown, command.MemberChange{Member: id, Term: 1})
 	}
 	for _, id := range ids {
-		for range 2 { // once as primary server, once as shadow server
+		for range 2 { // a takeover has two phases: the messages it delivers, then those it backs up
 			b.Must(command.KindTakeover, command.MemberChange{Member: id, Rows: 100})
 		}
 	}
@@ -236,7 +248,8 @@ func (b *Boundary) Report(id mail.ID, o ...mail.Outcome) {
 	b.Must(command.KindReport, command.Report{Member: M1, Reports: []mail.AttemptResult{{ID: id, Outcomes: o}}})
 }
 
-// SetHealth records that a majority of the members consider a copy healthy or down.
+// SetHealth records that a majority of the members consider the named copy of a
+// mailbox database healthy or down.
 func (b *Boundary) SetHealth(database, copy string, healthy bool) {
 	b.t.Helper()
 	v := b.View()
@@ -339,7 +352,7 @@ func (b *Boundary) Ready() []api.Check { return b.Checks }
 
 func (b *Boundary) NewCA() (command.CAChange, error) {
 	return command.CAChange{Op: ops.Rotate, Pin: "new", PreviousPin: "old", CA: []byte("new"), CAKey: []byte("key"),
-		Secrets: map[string][]byte{"": []byte("secret")}}, nil // test members have no keys
+		Secrets: map[string][]byte{"": []byte("secret")}}, nil // Secrets is keyed by public key, and test members have none
 }
 
 func (b *Boundary) CAExpiry(der []byte) (string, mail.Time) { return string(der), b.CAExpires }

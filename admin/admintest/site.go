@@ -13,7 +13,8 @@ import (
 
 // NewSite returns a cluster that models a healthy pair of mailbox servers
 // behind Postfix. M1 runs on the server with DB1's active copy "a", M2 runs on
-// the server with copy "b", and the third member is a witness.
+// the server with copy "b", and the third member is a witness, which votes but
+// doesn't accept or deliver mail.
 func NewSite(t *testing.T) *Boundary {
 	t.Helper()
 	b := NewTopology(t, 1, 1, Witness)
@@ -44,16 +45,16 @@ func HealthyServer(faults ...api.FindingKind) api.ServerReport {
 }
 
 // ReportServer commits r as the report from the server that hosts copy "a" or
-// "b". b must have been created by NewSite.
+// "b". The Boundary must have been created by NewSite.
 func (b *Boundary) ReportServer(copy string, r api.ServerReport) {
 	b.t.Helper()
 	member := map[string]mail.MemberID{"a": M1, "b": M2}[copy]
 	b.Must(command.KindServer, command.ServerReport{Database: "DB1", Copy: copy, Member: member, Report: r})
 }
 
-// ReportReplication commits a report that the passive copy is seeded and in
-// sync as of b.Now. To report failures, set them in c. b must have been created
-// by NewSite.
+// ReportReplication commits a report that the passive copy has finished its
+// initial sync and has all mail up to b.Now. To report failures, set them in c.
+// The Boundary must have been created by NewSite.
 func (b *Boundary) ReportReplication(c command.DatabaseChange) {
 	b.t.Helper()
 	v := b.View()

@@ -6,19 +6,23 @@ import "mailraft/internal/mail"
 // administrators, by email or by running a command. Members share their latest
 // alert with each other to avoid reporting the same problem twice.
 type Alert struct {
-	At       mail.Time `json:"at"`
-	Problems []string  `json:"problems,omitempty"` // problems reported; empty if the cluster had recovered
-	Failover mail.Time `json:"failover,omitzero"`  // time of the latest failover reported by any alert
-	Outage   mail.Time `json:"outage,omitzero"`    // outages up to this time have been reported
+	At mail.Time `json:"at"`
+	// keys of the problems reported, as in the status, plus "degraded" and
+	// "critical" for the overall health; empty if the cluster had recovered
+	Problems []string  `json:"problems,omitempty"`
+	Failover mail.Time `json:"failover,omitzero"` // time of the latest failover reported by any alert
+	Outage   mail.Time `json:"outage,omitzero"`   // outages up to this time have been reported
 }
 
 // AlertMessage is the content of an alert.
 type AlertMessage struct {
+	// cluster name
 	Boundary string `json:"boundary"`
 	Member   string `json:"member"` // name of the sending member
-	Health   string `json:"health"`
-	Subject  string `json:"subject"`
-	Text     string `json:"text"`
+	// healthy, degraded or critical
+	Health  string `json:"health"`
+	Subject string `json:"subject"`
+	Text    string `json:"text"`
 }
 
 // AlertTest is the response to POST /v1/alerts/test.
@@ -27,7 +31,8 @@ type AlertTest struct {
 	Results []AlertResult `json:"results"` // empty for a dry run
 }
 
-// AlertResult is the outcome of mailing an alert to alert-address or running
+// AlertResult is the outcome of sending an alert, either by emailing the
+// address in the alert-address parameter or by running the command in
 // alert-command.
 type AlertResult struct {
 	To    string `json:"to"`              // the email address, or "alert-command"

@@ -31,8 +31,8 @@ type Action struct {
 }
 
 // Answers summarizes the cluster's health as a set of yes-or-no questions. The
-// readable and failover answers are only present if the mail servers send
-// health reports.
+// readable and failover answers are about the mail servers that users connect
+// to, and are only present if those servers send health reports.
 type Answers struct {
 	// Can users read their mail, and on which server?
 	Readable StatusAnswer `json:"readable,omitzero"`
@@ -64,8 +64,8 @@ type NamedAnswer struct {
 // List returns all the answers in display order.
 func (a *Answers) List() []NamedAnswer { return append(a.ListForSite(), a.ListForMail()...) }
 
-// ListForSite returns the readable and failover answers, or nil if the mail
-// servers don't send health reports.
+// ListForSite returns the answers about the site's mail servers (readable and
+// failover), or nil if those servers don't send health reports.
 func (a *Answers) ListForSite() []NamedAnswer {
 	if a.Readable.Value == "" {
 		return nil
@@ -76,8 +76,8 @@ func (a *Answers) ListForSite() []NamedAnswer {
 	}
 }
 
-// ListForMail returns the accepted, delivered and protected answers, which are
-// always present.
+// ListForMail returns the answers about mail passing through the cluster
+// (accepted, delivered and protected), which are always present.
 func (a *Answers) ListForMail() []NamedAnswer {
 	return []NamedAnswer{
 		{Name: "accepted", Question: "Is mail accepted?", StatusAnswer: a.Accepted},

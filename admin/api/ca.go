@@ -25,7 +25,8 @@ type CAMember struct {
 	Behind    bool   `json:"behind"`     // whether the rotation's next step is waiting for this member
 }
 
-// CARequest is the body of POST /v1/ca/{op}.
+// CARequest is the body of POST /v1/ca/{op}. The "rotate" operation starts
+// replacing the CA, and "finish" makes the hosts stop trusting the old one.
 type CARequest struct {
 	ChangeRequest
 	Now bool `json:"now,omitempty"` // for finish: don't wait for lagging members, which will have to rejoin

@@ -19,14 +19,15 @@ func (r *ChangeRequest) Common() *ChangeRequest { return r }
 
 // Change is the response to a request that makes changes.
 type Change struct {
-	AsOf                  // the state that the change was planned against
+	AsOf                  // version of the cluster's state that the change was planned against
 	DryRun   bool         `json:"dry_run"`
-	Index    uint64       `json:"index,omitempty"` // log index of the change; omitted if nothing changed
+	Index    uint64       `json:"index,omitempty"` // Raft log index of the change; omitted if nothing changed
 	Count    int          `json:"count"`           // number of items changed, or that would be changed
 	Items    []ChangeItem `json:"items"`
 	Warnings []string     `json:"warnings,omitempty"`
-	// Whether the new parameters would immediately delete or bounce mail. If
-	// so, they can't be applied without confirmation in the consent field.
+	// For a change of parameters, whether the new values would immediately
+	// delete or bounce mail. If so, the request must confirm the change by
+	// giving the cluster name in its consent field.
 	NeedsConsent bool `json:"needs_consent,omitempty"`
 }
 

@@ -19,8 +19,8 @@ import (
 )
 
 // Client is the API client used by the command line and the web console. It
-// talks to one member, either over that member's Unix socket or over the
-// cluster port with a client certificate.
+// talks to one member, either over that member's Unix socket or, with a client
+// certificate, over the port that members use to talk to each other.
 //
 // If the member returns an error, the methods return it as a [*Problem]. If
 // there is no response, the error wraps [ErrUnreachable], unless the caller
@@ -37,8 +37,9 @@ type Client struct {
 	role   atomic.Value // tables.Role from the last response's HeaderRole
 }
 
-// HeaderRole is the response header that reports the client certificate's role.
-// It isn't sent over the Unix socket.
+// HeaderRole is the response header that reports the client certificate's role,
+// such as "reader" or "helpdesk", which determines the requests it may make. It
+// isn't sent over the Unix socket.
 const HeaderRole = "Mailraft-Role"
 
 // HeaderAdministrator is the request header that carries [Client.Administrator].
@@ -218,6 +219,8 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 		return nil, fmt.Errorf("create request: %w", err)
 	}
 
+	// The host and scheme are placeholders. The transport's dial function
+	// chooses the member and handles any TLS.
 	u := url.URL{Scheme: "http", Host: "member", Path: plainPath, RawPath: path, RawQuery: q.Encode()}
 	r, err := http.NewRequestWithContext(ctx, method, u.String(), body)
 	if err != nil {

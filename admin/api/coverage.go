@@ -3,14 +3,16 @@ package api
 import "mailraft/internal/mail"
 
 // CoverageList is the response to GET /v1/safetynet. The Safety Net retains
-// delivered mail for the hold time so that it can be resubmitted after a
-// mailbox database fails over. For each database, the list shows how much mail
-// is retained and how much a failover would resubmit.
+// delivered mail for a period called the hold time, so that it can be
+// resubmitted after a mailbox database fails over. For each database, the list
+// shows how much mail is retained and how much a failover would resubmit. A
+// delivery is one message delivered to one mailbox.
 type CoverageList struct {
 	AsOf
 	HoldTime string `json:"hold_time"` // value of the safety-net-hold-time parameter
-	// Periods for which a member lost its Primary Safety Net. Other members
-	// still have those deliveries.
+	// Periods for which a member lost the mail it had delivered (its Primary
+	// Safety Net) along with its disk. Other members still have those
+	// deliveries.
 	Gaps []Gap `json:"gaps,omitempty"`
 	// Whether the member has just started and is still counting deliveries. The
 	// list is empty until it finishes.
@@ -18,9 +20,9 @@ type CoverageList struct {
 	Items    []Coverage `json:"items"`
 }
 
-// Coverage describes the deliveries that the Safety Net holds for one database,
-// and the mail that would be resubmitted if each passive copy were activated
-// now.
+// Coverage describes the deliveries that the Safety Net holds for one database.
+// For each passive (standby) copy of the database, it also shows the mail that
+// would be resubmitted if that copy became active now.
 type Coverage struct {
 	Database   string         `json:"database"`
 	Deliveries int            `json:"deliveries"`
@@ -57,13 +59,15 @@ type MissingMail struct {
 	Duration   mail.Duration `json:"duration"` // time needed to resubmit it at the cluster's rate
 }
 
-// PurgeRequest is the body of POST /v1/safetynet/purge. Messages are selected
-// by the filter in the query string.
+// PurgeRequest is the body of POST /v1/safetynet/purge, which deletes messages
+// from the Safety Net early. Messages are selected by the filter in the query
+// string.
 type PurgeRequest struct {
 	ChangeRequest
 	Consent string `json:"consent,omitempty"` // cluster name, to confirm that the mail can no longer be resubmitted
-	// A database name. Limits the purge to messages that are past their hold
-	// time and only retained because of that database's outage.
+	// A database name. Mail is retained past its hold time while its database
+	// is down or suspended. This limits the purge to messages that are only
+	// still retained because of this database's outage.
 	Retained string `json:"retained,omitempty"`
 }
 

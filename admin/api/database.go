@@ -15,20 +15,28 @@ import (
 // in one or more copies, usually on different servers. Mail is only delivered
 // to the active copy. If it fails, an administrator or the Active Manager
 // (automatic failover) activates another copy, and any mail that copy is
-// missing is resubmitted.
+// missing is resubmitted from the Safety Net. A planned activation, while both
+// copies are running, is called a switchover.
+//
+// How much is resubmitted depends on the copy's data-through time, which is the
+// time up to which it's known to have all delivered mail. The service that
+// replicates the mailboxes between copies reports that time.
 type Database struct {
-	Name       string         `json:"name"`
-	Active     string         `json:"active,omitempty"`               // name of the active copy
-	Activation uint64         `json:"activation,omitempty"`           // activation number, which increases with each activation
-	Since      mail.Time      `json:"since,omitzero"`                 // time of the last activation
-	Request    string         `json:"request,omitempty"`              // ID of the resubmit request created by the last activation
-	Suspended  *Stop          `json:"activation_suspended,omitempty"` // set if automatic activation is suspended for all copies
-	Verify     bool           `json:"verify,omitempty"`               // whether recipients are verified with the active copy
-	Copies     []DatabaseCopy `json:"copies"`
-	Reported   mail.Time      `json:"reported,omitzero"` // time of the last report on any copy
+	Name       string    `json:"name"`
+	Active     string    `json:"active,omitempty"`               // name of the active copy
+	Activation uint64    `json:"activation,omitempty"`           // activation number, which increases with each activation
+	Since      mail.Time `json:"since,omitzero"`                 // time of the last activation
+	Request    string    `json:"request,omitempty"`              // ID of the resubmit request created by the last activation
+	Suspended  *Stop     `json:"activation_suspended,omitempty"` // set if automatic activation is suspended for all copies
+	// whether the active copy's server is asked about recipients that aren't in
+	// the directory
+	Verify   bool           `json:"verify,omitempty"`
+	Copies   []DatabaseCopy `json:"copies"`
+	Reported mail.Time      `json:"reported,omitzero"` // time of the last replication report on any copy
 
-	// The copy that users will return to after a reboot. Omitted if it's
-	// already the active copy.
+	// The copy that users will return to after being moved away temporarily,
+	// for example while its server reboots. Omitted if it's already the active
+	// copy.
 	Designated string `json:"designated,omitempty"`
 
 	TestMailbox string `json:"test_mailbox,omitempty"` // receives a test message if a copy seems unable to store mail
@@ -37,8 +45,10 @@ type Database struct {
 	// are held up until then at the latest.
 	Switchover mail.Time `json:"switchover,omitzero"`
 
-	// Why host-failover-after doesn't apply, in which case even a dead host
-	// only fails over once failover-after has elapsed. Omitted if it applies.
+	// Why fast failover isn't available. Normally, a database fails over after
+	// the short host-failover-after timeout if its active copy's whole host is
+	// dead. If this is set, it has to wait for the longer failover-after
+	// timeout instead.
 	SlowFailover string `json:"slow_failover,omitempty"`
 
 	// Mail that the replication service has quarantined for an administrator to
@@ -76,7 +86,7 @@ func (d *Database) DescribeResends(c Copy, r Resends) string {
 		count = "(currently " + english.Plural(r.Deliveries, "message", "") + ") "
 	}
 	hint := "see: mailraft database report --help"
-	if d.MayBeLive() {
+	if d.CanSuggestLive() {
 		declareLive := mail.ShellCommand("mailraft database copy set", d.Name, c.Name, "--replication", "live")
 		hint = "only if its storage is shared or replicated synchronously: " + declareLive + "; otherwise " + hint
 	}
@@ -94,13 +104,15 @@ type CopyHealth struct {
 	Unwritable bool `json:"stores_nothing,omitempty"` // the copy responds, but can't store a test message
 }
 
-// Suspicion describes an active copy that has deferred mail and hasn't stored
-// any since.
+// Suspicion describes an active copy that may be unable to store mail, because
+// it has deferred mail and hasn't stored any since.
 type Suspicion struct {
 	Since            mail.Time `json:"since"`
 	Text             string    `json:"error"`                       // the most recent error
 	SeveralMailboxes bool      `json:"several_mailboxes,omitempty"` // whether mail was deferred for multiple mailboxes
-	TestRefused      bool      `json:"test_refused,omitempty"`      // whether the test message failed for a majority of the members
+	// whether a majority of the members report that the copy rejected a test
+	// message, for a reason that may affect all mailboxes
+	TestRejected bool `json:"test_refused,omitempty"`
 }
 
 // Stop records when, why and by whom automatic activation was suspended.
@@ -202,7 +214,8 @@ type ActivateRequest struct {
 	DataThrough    Moment `json:"data_through,omitzero"`
 	From           string `json:"from,omitempty"`
 	FromActivation uint64 `json:"from_activation,omitempty"`
-	Force          bool   `json:"force,omitempty"` // switch over even if the final replication run fails
+	// switch over even if the last replication run before the switchover fails
+	Force bool `json:"force,omitempty"`
 }
 
 // Activation is the response to POST /v1/databases/{name}/activate.
@@ -217,11 +230,13 @@ type Activation struct {
 	Activation     uint64    `json:"activation"`            // new activation number
 	DataThrough    mail.Time `json:"data_through,omitzero"` // the copy is known to have all mail delivered before this time
 	Start          mail.Time `json:"start"`                 // mail delivered at or after this time is resubmitted
-	StartReason    string    `json:"start_reason"`
-	End            mail.Time `json:"end"`               // mail delivered before this time is resubmitted
-	Request        string    `json:"request,omitempty"` // resubmit request ID; omitted for a dry run
-	// Whether the copy was already active following a reboot and has merely
-	// become the designated copy. If so, nothing is resubmitted.
+	// Why resubmission starts at that time.
+	StartReason string    `json:"start_reason"`
+	End         mail.Time `json:"end"`               // mail delivered before this time is resubmitted
+	Request     string    `json:"request,omitempty"` // resubmit request ID; omitted for a dry run
+	// Whether the copy was already active, because a reboot had moved users to
+	// it. If so, the request only makes it the designated copy, so that users
+	// stay there, and nothing is resubmitted.
 	IsDesignation bool     `json:"designation,omitempty"`
 	Plan          *Plan    `json:"plan,omitempty"` // expected result of the resubmit request; only for a dry run
 	Warnings      []string `json:"warnings,omitempty"`
@@ -240,11 +255,13 @@ type CopyReport struct {
 	// mailboxes failed.
 	DataThrough Moment          `json:"data_through,omitzero"`
 	Failed      []FailedMailbox `json:"failed,omitempty"` // mailboxes that couldn't be replicated
-	// Mailboxes that are behind data_through. If there are any, a failover
-	// resubmits older mail to every address that isn't listed in healthy.
+	// Mailboxes that aren't in sync as of data_through. If there are any, a
+	// failover resubmits older mail to every address that isn't listed in
+	// healthy.
 	Exceptions *Exceptions `json:"exceptions,omitempty"`
-	// The mailboxes that data_through does apply to, if there are exceptions.
-	// Encoded as the first eight bytes of each name's SHA-256 hash, sorted.
+	// If there are exceptions, the remaining mailboxes, which are in sync as of
+	// data_through. Encoded as the first eight bytes of each name's SHA-256
+	// hash, sorted.
 	Healthy tables.NameSet `json:"healthy,omitempty"`
 	// Mailboxes with quarantined mail. A report that has data_through but omits
 	// this field clears the quarantine warning.
@@ -252,8 +269,9 @@ type CopyReport struct {
 	// For each copy, the mailboxes that exist only there. Copies that aren't
 	// listed keep their previous entry.
 	Unreplicated []Unreplicated `json:"unreplicated,omitempty"`
-	// The mailboxes that were compared for a switchover. The activation won't
-	// resubmit their earlier mail.
+	// The mailboxes that were found to be identical on both copies in
+	// preparation for a switchover. The activation won't resubmit their earlier
+	// mail.
 	Compared *Compared `json:"compared,omitempty"`
 	RunState
 }
@@ -281,8 +299,8 @@ type Exceptions = tables.Exceptions
 // Exception is a mailbox that is behind and has its own data-through time.
 type Exception = tables.Exception
 
-// Limits on the number of named exceptions, healthy mailboxes and compared
-// mailboxes in a [CopyReport].
+// Limits on how many mailboxes a [CopyReport] can list in Exceptions, Healthy
+// and Compared respectively.
 const MaxNamed, MaxHealthy, MaxCompared = tables.MaxNamed, tables.MaxHealthy, tables.MaxCompared
 
 // NewNameSet encodes mailbox names for [CopyReport.Healthy].
@@ -292,10 +310,12 @@ func NewNameSet(names ...string) tables.NameSet { return tables.NewNameSet(names
 // its data-through time.
 type RunState = tables.RunState
 
-// Damage indicates how much old mail a copy is missing.
+// Damage indicates how much old mail a copy is missing, as opposed to recent
+// mail that hasn't replicated yet.
 type Damage = tables.Damage
 
-// Degrees of [Damage].
+// Degrees of [Damage]. RolledBack means that some mailboxes are missing old
+// mail, and Emptied that the copy is new or most of its mailboxes are empty.
 const (
 	RolledBack = tables.RolledBack
 	Emptied    = tables.Emptied
@@ -303,7 +323,8 @@ const (
 
 // Roles is the response to GET /v1/databases/{name}/roles. It tells the
 // replication service which direction to replicate in, and whether a switchover
-// is waiting for it.
+// is waiting for it. A switchover waits in two phases: first catch_up, then
+// switchover.
 type Roles struct {
 	Active     string `json:"active"`     // name of the active copy
 	Activation uint64 `json:"activation"` // current activation number
@@ -317,7 +338,10 @@ type Roles struct {
 	Switchover mail.Time `json:"switchover,omitzero"`
 }
 
-// HostRequest is the body of POST /v1/mailbox-hosts/{host}/{op}.
+// HostRequest is the body of POST /v1/mailbox-hosts/{host}/{op}, which acts on
+// all database copies on one mail server. For example, "vacate" moves the
+// active databases to other servers before maintenance, and "return" moves them
+// back.
 type HostRequest struct {
 	ChangeRequest
 	Force bool `json:"force,omitempty"` // for vacate and return: switch even if the final replication run fails

@@ -21,7 +21,9 @@ type (
 	Copy         = tables.Copy
 )
 
-// Domain kinds.
+// Domain kinds. Mail for an Accepted domain is delivered to our mailbox
+// databases. Mail for a Relay domain is passed on to another server, its next
+// hop.
 const (
 	Accepted = directory.Accepted
 	Relay    = directory.Relay
@@ -37,9 +39,10 @@ type Resolution struct {
 	NextHop  string      `json:"next_hop,omitempty"`
 	Via      []string    `json:"via,omitempty"`   // groups through which the recipient was reached
 	Reply    *mail.Reply `json:"reply,omitempty"` // why delivery would fail
-	RCPT     *mail.Reply `json:"rcpt,omitempty"`  // RCPT reply for a client without relay permission
+	RCPT     *mail.Reply `json:"rcpt,omitempty"`  // reply to the SMTP RCPT command for a client without relay permission
 	// What the mailbox server has reported about the recipient. Only included
-	// for recipients in verified domains that aren't in the directory.
+	// if the recipient isn't in the directory and its domain is verified,
+	// meaning that mailraft asks the mailbox server about unlisted recipients.
 	Server *RecipientVerification `json:"server,omitempty"`
 }
 
@@ -49,12 +52,14 @@ type RecipientVerification struct {
 	Since    mail.Time `json:"known_since,omitzero"` // when the server first accepted the recipient
 	Accepted mail.Time `json:"accepted,omitzero"`    // when the server last accepted it, to within a day
 	Refused  mail.Time `json:"refused,omitzero"`     // when the server started rejecting it after having accepted it
+	// The reply with which the server rejected it.
 	Refusal  string    `json:"refusal,omitempty"`
 	Last     string    `json:"last,omitempty"`     // latest reply this member received in the past few hours
 	LastTime mail.Time `json:"last_time,omitzero"` // time of the latest reply
 }
 
-// RecipientsRequest is the body of POST /v1/recipients/forget.
+// RecipientsRequest is the body of POST /v1/recipients/forget, which clears the
+// cached verification results for the given addresses.
 type RecipientsRequest struct {
 	ChangeRequest
 	Addresses []string `json:"addresses"`
@@ -129,10 +134,12 @@ type ExportedDocument struct {
 type ImportRequest struct {
 	ChangeRequest
 	Document Document `json:"document"`
-	// Name of the list that the document was generated from. The import removes
-	// mailboxes and groups that were added by earlier imports from the same
-	// source but are no longer in the document. Entries added in other ways
-	// aren't changed. Without a source, nothing is removed unless prune is set.
+	// A name for the external list that the document was generated from, so
+	// that repeated imports can keep the directory in sync with that list. The
+	// import removes mailboxes and groups that were added by earlier imports
+	// from the same source but are no longer in the document. Entries added in
+	// other ways aren't changed. Without a source, nothing is removed unless
+	// prune is set.
 	Source string `json:"source,omitempty"`
 	// Database for new mailboxes that don't specify one. Defaults to their
 	// domain's database. Existing mailboxes aren't moved.
@@ -149,10 +156,12 @@ type ImportRequest struct {
 	// or bounce mail.
 	Consent string `json:"consent,omitempty"`
 	// Whether the document lists every recipient in its domains. If so, the
-	// first import from this source sets has_list on those that are relay
-	// domains.
+	// first import from this source sets has_list on any relay domains among
+	// them, which means that the directory lists their recipients, as a backup
+	// MX needs.
 	ListsRecipients bool `json:"lists_recipients,omitempty"`
-	// For an import with a source: skip addresses in domains that can't have
-	// directory entries, with a warning instead of an error.
+	// For an import with a source: if an address is in a domain that can't have
+	// directory entries, such as an external domain, skip it with a warning
+	// instead of failing.
 	SkipForeign bool `json:"skip_foreign,omitempty"`
 }

@@ -3,6 +3,14 @@
 // or manage a cluster, which the API calls a boundary. The server is in package
 // admin.
 //
+// A cluster consists of members, which are mailraft processes that replicate
+// their state through a Raft log. They accept mail over SMTP and deliver it to
+// mailbox databases. A database is a group of mailboxes with copies on one or
+// more mail servers, of which only the active copy receives mail. Members
+// retain delivered mail in the Safety Net, so that after a failover they can
+// resubmit (deliver again) whatever the newly active copy is missing. See
+// docs/reference/glossary.md for other terms.
+//
 // Start with [Client], which sends requests to a member and returns API errors
 // as a [*Problem]. Most responses are a [List], a [One] or, if the request
 // embeds [ChangeRequest], a [Change]. [Status] describes the health of the

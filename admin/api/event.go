@@ -12,7 +12,7 @@ import (
 // administrator's action or an incident such as a member failing. Events are
 // kept for a year.
 type BoundaryEvent struct {
-	Index  uint64            `json:"index"` // log index; one log entry can produce several events
+	Index  uint64            `json:"index"` // Raft log index; one log entry can produce several events
 	Time   mail.Time         `json:"time"`
 	Kind   BoundaryEventKind `json:"kind"`             // event type; "change" if an administrator changed an object
 	Text   string            `json:"text"`             // description, excluding the details in other fields
@@ -21,10 +21,12 @@ type BoundaryEvent struct {
 	Action ops.Op            `json:"action,omitempty"` // operation, as in ChangeItem
 	From   string            `json:"from,omitempty"`   // value before the change
 	To     string            `json:"to,omitempty"`     // value after the change
-	By     string            `json:"by,omitempty"`     // administrator's name, or "Active Manager"
+	By     string            `json:"by,omitempty"`     // administrator's name, or "Active Manager" for automatic failover
 	Reason string            `json:"reason,omitempty"`
 
-	Request  string `json:"request,omitempty"`  // ID of the resubmit request created by an activation
+	// for an activation (a switch to another database copy), the ID of the
+	// resubmit request it created
+	Request  string `json:"request,omitempty"`
 	Detail   string `json:"detail,omitempty"`   // how far back an activation resubmits mail, and why
 	Failover bool   `json:"failover,omitempty"` // whether the activation was automatic
 }

@@ -23,8 +23,8 @@ import (
 // resubmission. By default, filters only select active messages.
 
 // FilterHelp maps each filter's query parameter to its help text, which is used
-// for both command-line flags and the OpenAPI document. A filter has the same
-// meaning in every request.
+// for both command-line flags and the OpenAPI document. The text in backquotes
+// names the flag's value, as in package flag.
 var FilterHelp = map[string]string{
 	"id":           "queue `ID` of a message",
 	"message_id":   "`ID` from the Message-ID header",
@@ -67,7 +67,8 @@ var TimeFilters = []string{"newer", "older", "start", "end"}
 var repeatableFilters = []string{"id", "queue", "state"}
 
 // Filter selects the messages that match all of its non-empty fields. See
-// [FilterHelp] for what the fields mean, and view.Selection for the matching.
+// [FilterHelp] for what the fields mean, and Selection in package admin/view
+// for the matching.
 type Filter struct {
 	IDs       []mail.ID `json:"IDs"`
 	Address   string    `json:"Address"` // a CompileAddress pattern, like Sender, Recipient and User
@@ -84,7 +85,7 @@ type Filter struct {
 	Words    string          `json:"Words"`
 	Database string          `json:"Database"`
 	Member   string          `json:"Member"`
-	Queues   []mail.QueueKey `json:"Queues"` // see QueueRequest for the syntax
+	Queues   []mail.QueueKey `json:"Queues"` // such as "db/DB1"; see QueueRequest for the syntax
 	States   []State         `json:"States"`
 	Newer    Moment          `json:"Newer"` // Newer and Older bound the time of acceptance
 	Older    Moment          `json:"Older"`
@@ -97,17 +98,22 @@ type Filter struct {
 	Limit    int             `json:"Limit"`   // 0 if not specified
 	Given    bool            `json:"Given"`   // whether any filter other than limit was specified
 
-	// Before is the pagination cursor for a tracking search, taken from
-	// Tracked.Next. A time wouldn't work, because many messages can share one.
+	// Before is the pagination cursor for a search of the tracking records (the
+	// history of past messages). Only messages with lower IDs match. It's taken
+	// from Tracked.Next on the previous page. A time wouldn't work, because
+	// many messages can share one.
 	Before mail.ID `json:"Before"`
-	// Records returns the tracking records exactly as stored. Normally, a
-	// search hides a resubmission whose original also matches (unless IDs is
-	// set), and adds messages that have outlived their tracking records.
+	// Records makes a tracking search return the records exactly as stored.
+	// Without it, the results are adjusted for human readers in two ways. A
+	// resubmitted message is hidden if its original also matches, unless IDs is
+	// set. And messages that are still retained are included even if their
+	// tracking records have expired.
 	Records bool `json:"Records"`
 }
 
-// maxWords limits the number of search terms, since each address uses memory
-// for every day in the tracking index.
+// maxWords limits the number of search terms. A term that is an address is
+// looked up in the tracking index, which uses memory for every day that the
+// index covers.
 const maxWords = 50
 
 // maxWildcards limits the number of "*" in a search or address pattern, since a
@@ -115,7 +121,8 @@ const maxWords = 50
 const maxWildcards = 8
 
 // ParseFilter parses a filter from query parameters, ignoring any that aren't
-// in [FilterNames]. An empty or invalid value results in a 400 [*Problem].
+// in [FilterNames]. An empty or invalid value results in a 400 [*Problem],
+// which names the parameter with hyphens, as in "message-id".
 func ParseFilter(q url.Values) (Filter, error) {
 	return ParseLabeledFilter(q, strings.NewReplacer("_", "-").Replace)
 }
@@ -147,6 +154,7 @@ func States() []State {
 	return slices.Concat(messageStates, collectiveStates, protectionStates, recipientStates)
 }
 
+// setField validates text and stores it in the field for the query parameter name.
 func (f *Filter) setField(name, text string) (err error) {
 	switch name {
 	case "id":
@@ -311,6 +319,7 @@ func CompileAddress(s string) (*regexp.Regexp, error) {
 	case strings.HasPrefix(s, "@"):
 		s = "*" + s
 	}
+	// For example, anna*@example.org becomes ^"?anna.*"?@example\.org$.
 	pattern := strings.ReplaceAll(regexp.QuoteMeta(strings.Trim(s, "<>")), `\*`, ".*")
 	if at := strings.LastIndexByte(pattern, '@'); at >= 0 {
 		pattern = `"?` + strings.Trim(pattern[:at], `"`) + `"?` + pattern[at:]
@@ -318,8 +327,9 @@ func CompileAddress(s string) (*regexp.Regexp, error) {
 	return CompilePattern("^" + pattern + "$")
 }
 
-// Limits on pattern size. Even read-only clients can search, and a short
-// pattern with many repetitions can compile to hundreds of megabytes.
+// Limits on a pattern's length, and on its compiled size as estimated by
+// countSteps. Even read-only clients can search, and a short pattern with many
+// repetitions can compile to hundreds of megabytes.
 const (
 	maxPatternBytes = 1000
 	maxPatternSteps = 10_000

@@ -32,7 +32,7 @@ const (
 	FlowSlow         FlowState = "slow"      // the destination is deferring mail
 	FlowSuspended    FlowState = "suspended" // an administrator suspended the queue
 	FlowResubmitting FlowState = "again"     // mail is being resubmitted
-	FlowWaiting      FlowState = "waits"     // waiting for a quorum or for a switchover to finish
+	FlowWaiting      FlowState = "waits"     // waiting for a quorum, or for a planned switch to another database copy
 )
 
 // MaxFlowQueues is the maximum number of destinations in a [Flow].
@@ -58,10 +58,11 @@ const MaxRatesMinutes = 7 * 24 * 60
 const RatesUnknown = -1
 
 // Rates is a time series of the cluster's mail throughput, used for the web
-// console's charts. The step is one minute, or longer for long periods, when it
-// can be an hour or a day if traffic is light. Each list has one value per
-// step, and a negative value means that there's no data. Multiply a rate by the
-// step to get a count.
+// console's charts. Each list has one value per step, and a negative value
+// means that there's no data. Multiply a rate by the step to get a count.
+//
+// The step is normally one minute. Long periods use longer steps, which can be
+// an hour or a day if traffic is light.
 type Rates struct {
 	Start     mail.Time     `json:"start"` // start of the first step
 	Step      mail.Duration `json:"step"`

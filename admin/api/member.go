@@ -8,6 +8,11 @@ import (
 // This file defines the types that describe cluster members, and the requests
 // for draining and removing members, transferring leadership and creating join
 // tokens.
+//
+// Each member is responsible for delivering some of the messages. Draining
+// hands those over to other members, so that the member can be shut down or
+// removed. A join token is a secret that lets a new host enroll, as either a
+// member or an API client.
 
 // MemberState indicates whether a member is in service.
 type MemberState string
@@ -44,32 +49,40 @@ const (
 
 // MemberInfo describes a cluster member.
 type MemberInfo struct {
-	ID                mail.MemberID   `json:"id"` // queue database ID, which identifies the member's data directory
-	Name              string          `json:"name"`
-	Site              string          `json:"site,omitempty"`
-	Shard             int             `json:"shard,omitempty"`   // shard number, from 1; members of a shard store the same mail
-	Witness           bool            `json:"witness,omitempty"` // a witness has no shard, and stands in for missing members
-	Address           string          `json:"address"`           // cluster address
-	SMTP              string          `json:"smtp,omitempty"`    // SMTP listen address
-	Host              string          `json:"host,omitempty"`    // hostname
-	State             MemberState     `json:"state"`             // up, down, draining, drained or retired
-	Role              MemberRole      `json:"role"`              // leader, voter or non-voter
-	Since             mail.Time       `json:"since,omitzero"`    // when the member last went up or down
-	Joined            mail.Time       `json:"joined,omitzero"`
-	JoinedFrom        string          `json:"joined_from,omitempty"`        // network address that the member joined from
-	InvitedBy         string          `json:"invited_by,omitempty"`         // administrator who created its join token
-	CompleteIndex     uint64          `json:"complete_index"`               // the member has all message content up to this log index
-	Progress          *MemberProgress `json:"progress,omitempty"`           // omitted if the leader didn't respond
-	Refill            *Refill         `json:"refill,omitempty"`             // progress in fetching missing content
-	UnreachableFor    mail.Duration   `json:"unreachable_for,omitempty"`    // how long the member has been unreachable
-	Reach             MemberReach     `json:"reach,omitempty"`              // heard or unheard; omitted if too few voters responded to tell
-	Contact           mail.Time       `json:"last_contact,omitzero"`        // when the responding member last heard from it
-	Refusal           *Check          `json:"refusal,omitempty"`            // why the member isn't accepting mail
-	Drained           mail.Time       `json:"drained,omitzero"`             // when a draining member handed over its last message
-	Leaving           bool            `json:"leaving,omitempty"`            // whether the member will be removed once it's drained
-	RemainingMessages int             `json:"remaining_messages,omitempty"` // messages still assigned to a draining or retired member
-	Notices           []string        `json:"notices,omitempty"`            // unusual conditions, such as a rolled-back disk
-	Gap               *Gap            `json:"gap,omitempty"`                // period whose deliveries were lost with the member's disk
+	// identifies the member's data directory, so it changes if the disk is
+	// replaced; also called the queue database ID
+	ID    mail.MemberID `json:"id"`
+	Name  string        `json:"name"`
+	Site  string        `json:"site,omitempty"`
+	Shard int           `json:"shard,omitempty"` // shard number, from 1; members of a shard store the same mail
+	// a witness votes and stores mail for shards that are short of members, but
+	// doesn't accept or deliver mail
+	Witness    bool        `json:"witness,omitempty"`
+	Address    string      `json:"address"`        // address that other members connect to
+	SMTP       string      `json:"smtp,omitempty"` // SMTP listen address
+	Host       string      `json:"host,omitempty"` // hostname
+	State      MemberState `json:"state"`          // up, down, draining, drained or retired
+	Role       MemberRole  `json:"role"`           // leader, voter or non-voter
+	Since      mail.Time   `json:"since,omitzero"` // when the member last went up or down
+	Joined     mail.Time   `json:"joined,omitzero"`
+	JoinedFrom string      `json:"joined_from,omitempty"` // network address that the member joined from
+	InvitedBy  string      `json:"invited_by,omitempty"`  // administrator who created its join token
+	// the member has all the message content (headers and bodies) it needs up
+	// to this log index
+	CompleteIndex  uint64          `json:"complete_index"`
+	Progress       *MemberProgress `json:"progress,omitempty"`        // omitted if the leader didn't respond
+	Refill         *Refill         `json:"refill,omitempty"`          // progress in fetching missing content
+	UnreachableFor mail.Duration   `json:"unreachable_for,omitempty"` // how long the member has been unreachable
+	// heard if it responded or another member is connected to it, otherwise
+	// unheard; omitted if too few voters responded to tell
+	Reach             MemberReach `json:"reach,omitempty"`
+	Contact           mail.Time   `json:"last_contact,omitzero"`        // when the responding member last heard from it
+	Refusal           *Check      `json:"refusal,omitempty"`            // why the member isn't accepting mail
+	Drained           mail.Time   `json:"drained,omitzero"`             // when a draining member handed over its last message
+	Leaving           bool        `json:"leaving,omitempty"`            // whether the member will be removed once it's drained
+	RemainingMessages int         `json:"remaining_messages,omitempty"` // messages still assigned to a draining or retired member
+	Notices           []string    `json:"notices,omitempty"`            // unusual conditions, such as a rolled-back disk
+	Gap               *Gap        `json:"gap,omitempty"`                // period whose deliveries were lost with the member's disk
 	// shared resources that are running short, such as SMTP sessions, and what
 	// mailraft is doing about it
 	Shortages []string `json:"shortages,omitempty"`
@@ -105,16 +118,16 @@ type MemberRequest struct {
 	// only one disk.
 	Consent string `json:"consent,omitempty"`
 	Address string `json:"address,omitempty"` // for set: the new cluster address
-	// For remove: the member's disk was stolen. Implies now, and also removes
-	// all tokens and all API clients with the client role.
+	// For remove: the member's disk was stolen. This implies "now", and also
+	// removes all tokens and all API clients whose role is "client".
 	Stolen bool `json:"stolen,omitempty"`
 }
 
 // ClientRequest is the body of POST /v1/clients/{name}/{op}.
 type ClientRequest struct {
 	ChangeRequest
-	// The client's key was stolen. If it has the client role, all tokens and
-	// all other clients with that role are removed too.
+	// The client's key was stolen. If its role is "client", all tokens and all
+	// other clients with that role are removed too.
 	Stolen bool `json:"stolen,omitempty"`
 }
 
@@ -177,7 +190,8 @@ type TokenInfo struct {
 	By    string    `json:"by"` // administrator who created the token
 }
 
-// Hashes is the response to POST /v1/state/hash.
+// Hashes is the response to POST /v1/state/hash, which checks that all members
+// have the same replicated state.
 type Hashes struct {
 	Equal bool         `json:"equal"` // whether all members returned the same hash
 	Items []MemberHash `json:"items"`
@@ -200,12 +214,12 @@ type Unstored struct {
 	Active bool    `json:"active"` // whether the message is still awaiting delivery
 }
 
-// Gap is a period for which a member lost its delivered mail along with its
-// disk. The mail is no longer in that member's Primary Safety Net, but can
-// still be resubmitted from other members' Shadow Safety Nets.
+// Gap is a period for which a member lost the mail it had delivered (its
+// Primary Safety Net) along with its disk. That mail can still be resubmitted,
+// because other members keep copies in their Shadow Safety Nets.
 type Gap struct {
 	Member string        `json:"member"`
-	ID     mail.MemberID `json:"queue_database_id"` // queue database ID of the lost data directory
+	ID     mail.MemberID `json:"queue_database_id"` // member ID of the lost data directory
 	Since  mail.Time     `json:"since,omitzero"`    // when the lost data directory was created
 	Until  mail.Time     `json:"until"`             // when it was lost
 }

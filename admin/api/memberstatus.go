@@ -19,7 +19,7 @@ const (
 
 // MemberStatus is a member's own view of its current state.
 type MemberStatus struct {
-	ID           mail.MemberID `json:"id"` // queue database ID
+	ID           mail.MemberID `json:"id"` // identifies the member's data directory; also called the queue database ID
 	Name         string        `json:"name"`
 	Version      string        `json:"version"`
 	Role         RaftRole      `json:"role"` // leader, follower, candidate or stopped
@@ -31,24 +31,27 @@ type MemberStatus struct {
 	Lag          uint64        `json:"lag"` // number of log entries not yet applied
 	// Time left on the member's lease, which is the leader's permission to
 	// deliver mail. A member without a lease doesn't deliver anything.
-	LeaseLeft       mail.Duration         `json:"lease_left"`
-	DiskFree        int64                 `json:"disk_free"`  // free bytes on the data directory's disk; -1 if unknown
-	DiskTotal       int64                 `json:"disk_total"` // size of that disk in bytes; -1 if unknown
-	ContentBytes    int64                 `json:"content_bytes"`
-	ContentSegments int                   `json:"content_segments"`
-	Refill          Refill                `json:"refill"` // progress in fetching missing content
-	Scrub           Scrub                 `json:"scrub"`  // progress in checking stored content for corruption
-	StateBytes      int64                 `json:"state_bytes"`
-	LogBytes        int64                 `json:"log_bytes"`                   // size of the Raft log
-	TrackedSince    mail.Time             `json:"tracked_since,omitzero"`      // how far back the member's tracking records go
-	CertNotAfter    mail.Time             `json:"cert_not_after"`              // when the member's certificate expires
-	SMTPCerts       []Certificate         `json:"smtp_certificates,omitempty"` // certificates used by the SMTP listeners
-	Sessions        int                   `json:"smtp_sessions"`
-	Uptime          mail.Duration         `json:"uptime"`
-	Draining        bool                  `json:"draining,omitempty"`
-	Pressure        Pressure              `json:"pressure"`
-	Milters         []Milter              `json:"milters,omitempty"`
-	Unusable        []UnusableDestination `json:"unusable_destinations,omitempty"` // destinations this member can't deliver to
+	LeaseLeft mail.Duration `json:"lease_left"`
+	DiskFree  int64         `json:"disk_free"`  // free bytes on the data directory's disk; -1 if unknown
+	DiskTotal int64         `json:"disk_total"` // size of that disk in bytes; -1 if unknown
+	// Size of the stored message content (headers and bodies).
+	ContentBytes int64 `json:"content_bytes"`
+	// Number of files that hold the content.
+	ContentSegments int    `json:"content_segments"`
+	Refill          Refill `json:"refill"` // progress in fetching missing content
+	Scrub           Scrub  `json:"scrub"`  // progress in checking stored content for corruption
+	// Size of the replicated state.
+	StateBytes   int64                 `json:"state_bytes"`
+	LogBytes     int64                 `json:"log_bytes"`                   // size of the Raft log
+	TrackedSince mail.Time             `json:"tracked_since,omitzero"`      // how far back the member's tracking records go
+	CertNotAfter mail.Time             `json:"cert_not_after"`              // when the member's certificate expires
+	SMTPCerts    []Certificate         `json:"smtp_certificates,omitempty"` // certificates used by the SMTP listeners
+	Sessions     int                   `json:"smtp_sessions"`
+	Uptime       mail.Duration         `json:"uptime"`
+	Draining     bool                  `json:"draining,omitempty"`
+	Pressure     Pressure              `json:"pressure"`
+	Milters      []Milter              `json:"milters,omitempty"`
+	Unusable     []UnusableDestination `json:"unusable_destinations,omitempty"` // destinations this member can't deliver to
 	// files, settings and listeners that are broken, or would be after a restart
 	Faults []string `json:"faults,omitempty"`
 
@@ -62,13 +65,16 @@ type MemberStatus struct {
 // LeaderView holds information that only the leader has. It's empty if the
 // leader didn't respond.
 type LeaderView struct {
-	TimeTrusted bool             `json:"time_trusted"`       // whether a majority of the clocks agree
-	TimeAhead   mail.Duration    `json:"time_ahead"`         // how far the cluster time is ahead of those clocks
-	TimeBehind  mail.Duration    `json:"time_behind"`        // how far the cluster time is behind those clocks
-	Progress    []MemberProgress `json:"progress,omitempty"` // each member's progress
-	// databases that the Active Manager can't fail over
+	TimeTrusted bool `json:"time_trusted"` // whether a majority of the clocks agree
+	// how far the cluster time, which is the time recorded in log entries, is
+	// ahead of those clocks
+	TimeAhead  mail.Duration    `json:"time_ahead"`
+	TimeBehind mail.Duration    `json:"time_behind"`        // how far the cluster time is behind those clocks
+	Progress   []MemberProgress `json:"progress,omitempty"` // each member's progress
+	// databases whose active copy is dead, but that can't be failed over automatically
 	Stuck []StuckDatabase `json:"stuck_databases,omitempty"`
-	// why back pressure is delaying resubmission, and on which member
+	// why resubmit requests are being delayed by back pressure (a resource
+	// shortage), and on which member
 	RequestDelayReason string `json:"request_delay_reason,omitempty"`
 	// active copies that seem unable to store mail, by database name
 	Suspicions map[string]Suspicion `json:"suspicions,omitempty"`
@@ -109,13 +115,19 @@ type MemberReport struct {
 	// VerifyWarnings describes mailbox servers that give unusual replies to
 	// recipient verification.
 	VerifyWarnings []string `json:"verify_warnings,omitempty"`
-	// Unreachable is the time since each disconnected member was last heard from.
+	// Unreachable is the time since each disconnected member was last heard
+	// from. It's about the connection, whereas Unanswered is about requests for
+	// reports.
 	Unreachable map[mail.MemberID]mail.Duration `json:"unreachable,omitempty"`
 	// Connected lists the other members that this one is connected to.
 	Connected []mail.MemberID `json:"connected,omitempty"`
-	// RolledBack is set if the member isn't voting because its data is out of date.
+	// RolledBack is set if the member isn't voting because its data is out of
+	// date. Its disk may have been restored from a snapshot, it may have
+	// discarded a corrupt log or state, or the cluster may have been recovered
+	// without it.
 	RolledBack bool `json:"rolled_back,omitempty"`
-	// Hashes holds the most recent hashes of the member's replicated state.
+	// Hashes holds the most recent hashes of the member's replicated state,
+	// which are compared across members to detect divergence.
 	Hashes []MarkHash `json:"hashes,omitempty"`
 	// Unanswered is how long each other member has failed to respond to
 	// requests for its report. It's only set in the collecting member's own
@@ -140,10 +152,13 @@ type MarkHash struct {
 // AcceptsMail reports whether the member has a lease and no reason to turn mail away.
 func (r MemberReport) AcceptsMail() bool { return r.HasLease() && r.Refusal == nil }
 
-// HasAllMail reports whether the member is known to have all of its shard's
-// content. It requires a lease because Refill only covers applied log entries,
-// and a member doesn't get a lease until it has applied the rest. If corruption
-// has been found, a scrub must also have completed since.
+// HasAllMail reports whether the member is known to have intact content for
+// every message that it should store. If corruption has been found, a scrub
+// must have completed since.
+//
+// Refill only counts the content missing for log entries that the member has
+// applied, so it can be zero on a member that is far behind. We therefore also
+// require a lease, which a member only gets once it has caught up.
 func (r MemberReport) HasAllMail() bool {
 	return r.HasLease() && !r.Refill.IsPending() && !r.Scrub.IsPending()
 }
@@ -169,14 +184,16 @@ func (r Reports) Leader() (MemberReport, bool) {
 }
 
 // Settings holds the settings from a member's local files that should be the
-// same on every member.
+// same on every member. They're compared to detect configuration drift. Both
+// maps are keyed by setting name.
 type Settings struct {
 	Values map[string]string   `json:"values,omitempty"`
 	Lists  map[string][]string `json:"lists,omitempty"`
 }
 
-// Refill is a member's progress in fetching message content that it's missing.
-// The counts are reset when the member restarts.
+// Refill is a member's progress in fetching missing message content from other
+// members. A blob is one stored piece of content, meaning a message's headers
+// and body. The counts are reset when the member restarts.
 type Refill struct {
 	Missing       int64         `json:"missing"` // content blobs that are needed but missing
 	MissingBytes  int64         `json:"missing_bytes"`
@@ -223,7 +240,7 @@ type Milter struct {
 	AwayFor     mail.Duration    `json:"away_for,omitempty"`
 	Error       string           `json:"error,omitempty"`
 	Connections int              `json:"connections"`
-	Verdicts    map[string]int64 `json:"verdicts,omitempty"` // message counts by verdict
+	Verdicts    map[string]int64 `json:"verdicts,omitempty"` // message counts by the milter's verdict, such as accept or reject
 }
 
 // UnusableDestination is a next hop or database that mail can't be delivered

@@ -9,7 +9,9 @@ import (
 )
 
 // Message describes a message that is either still queued, or finished and
-// retained in the Safety Net for resubmission.
+// retained in the Safety Net for resubmission. A message is finished once none
+// of its recipients is pending. Two members look after it: its primary server
+// delivers it, and its shadow server takes over if the primary fails.
 type Message struct {
 	ID mail.ID `json:"id"`
 	// ready, deferred, suspended, poison, waiting-for-content, expanding or safety-net
@@ -27,12 +29,14 @@ type Message struct {
 	RecipientsDone  int       `json:"recipients_done"` // recipients that are no longer pending
 	FirstRecipient  string    `json:"first_recipient,omitempty"`
 	// last reply for an undelivered recipient, or why the message was
-	// quarantined or marked as poison
-	Reason       string         `json:"reason,omitempty"`
-	Origin       mail.ID        `json:"origin,omitzero"`        // for a bounce or resubmission, the original message
-	Request      string         `json:"request,omitempty"`      // ID of the resubmit request that created the message
-	Parent       mail.ID        `json:"parent,omitzero"`        // for one part of a message to a large group, the whole message
-	FewHolders   bool           `json:"few_holders,omitempty"`  // whether the content may be stored on too few members
+	// quarantined or marked as poison (set aside for causing internal errors)
+	Reason  string  `json:"reason,omitempty"`
+	Origin  mail.ID `json:"origin,omitzero"`   // for a bounce or resubmission, the original message
+	Request string  `json:"request,omitempty"` // ID of the resubmit request that created the message
+	// if mail for a large group was split into several messages, the message
+	// that this one was split from
+	Parent       mail.ID        `json:"parent,omitzero"`
+	FewHolders   bool           `json:"few_holders,omitempty"`  // whether the content may be stored on fewer members than required
 	Acknowledged bool           `json:"acknowledged,omitempty"` // whether the shadow server knows that the message is finished
 	Detail       *MessageDetail `json:"detail,omitempty"`       // only included for a single message, or with detail=true
 }
@@ -61,8 +65,10 @@ type MessageDetail struct {
 	// The earliest time at which pending recipients will fail, or a finished
 	// message will leave the Safety Net. Omitted while the message is
 	// suspended.
-	Expires    mail.Time `json:"expires,omitzero"`
-	ShadowOnly bool      `json:"shadow_only,omitempty"` // expired from the Primary Safety Net, but still on the shadow server
+	Expires mail.Time `json:"expires,omitzero"`
+	// whether the primary server's copy has expired from the Safety Net,
+	// leaving only the shadow server's
+	ShadowOnly bool `json:"shadow_only,omitempty"`
 }
 
 // Recipient describes one of a message's recipients and its delivery status.
@@ -72,21 +78,25 @@ type Recipient struct {
 	Via         []string `json:"via,omitempty"`      // groups through which the recipient was reached
 	Destination string   `json:"destination"`        // queue name, such as db/DB1
 	// for a subaddress such as anna+shop@example.org, the addresses without the
-	// detail part
+	// detail part, such as anna@example.org
 	BaseAddresses []string `json:"base_addresses,omitempty"`
 	// pending, delivered, relayed, failed, expired, deleted, undelivered or redirected
 	State       State       `json:"state"`
 	Attempts    int         `json:"attempts"`
 	NextAttempt mail.Time   `json:"next_attempt,omitzero"`
-	Done        mail.Time   `json:"done,omitzero"`                // when the recipient reached its final state
-	Reply       *mail.Reply `json:"reply,omitempty"`              // the server's last reply
-	Remote      string      `json:"remote,omitempty"`             // the server's address
-	Copy        string      `json:"copy,omitempty"`               // database copy that the message was delivered to
-	Activation  uint64      `json:"activation,omitempty"`         // that copy's activation number
-	Notify      string      `json:"notify,omitempty"`             // NOTIFY parameter (RFC 3461)
-	ORCPT       string      `json:"original_recipient,omitempty"` // ORCPT parameter, including the address type (RFC 3461)
-	To          string      `json:"redirected_to,omitempty"`      // address and destination that the recipient was redirected to
-	SentAgain   State       `json:"sent_again,omitempty"`         // state in the most recent resubmission still on record
+	Done        mail.Time   `json:"done,omitzero"`    // when the recipient reached its final state
+	Reply       *mail.Reply `json:"reply,omitempty"`  // the server's last reply
+	Remote      string      `json:"remote,omitempty"` // the server's address
+	Copy        string      `json:"copy,omitempty"`   // database copy that the message was delivered to
+	// the database's activation number at the time, which increases whenever a
+	// copy is made active
+	Activation uint64 `json:"activation,omitempty"`
+	Notify     string `json:"notify,omitempty"`             // NOTIFY parameter (RFC 3461)
+	ORCPT      string `json:"original_recipient,omitempty"` // ORCPT parameter, including the address type (RFC 3461)
+	To         string `json:"redirected_to,omitempty"`      // address and destination that the recipient was redirected to
+	// if the message was resubmitted, this recipient's state in the most recent
+	// resubmission still on record
+	SentAgain State `json:"sent_again,omitempty"`
 }
 
 // Event is an entry in a message's tracking history.
@@ -110,7 +120,9 @@ func (e *Event) Describe() string {
 	return cmp.Or(stored.Describe(), eventDescriptions[e.Event])
 }
 
-// eventDescriptions provides descriptions for events that are stored without any text.
+// eventDescriptions provides descriptions for events that are stored without
+// any text. The names come from Microsoft Exchange, where HA stands for high
+// availability.
 var eventDescriptions = map[EventName]string{
 	"HAREDIRECT":     "sent from the primary server to a shadow server",
 	"HARECEIVE":      "written to disk on the shadow server",
@@ -159,8 +171,8 @@ type OneMessage struct {
 // accident.
 type MessageRequest struct {
 	ChangeRequest
-	// Select all active messages. If "to" is set, this instead means all
-	// pending recipients of the selected messages.
+	// Select all queued messages. If "to" is set, this instead means that all
+	// pending recipients of the selected messages are redirected.
 	All      bool      `json:"all,omitempty"`
 	IDs      []mail.ID `json:"ids,omitempty"`
 	Database string    `json:"to_database,omitempty"` // for redirect: the destination mailbox database

@@ -9,9 +9,9 @@ import (
 )
 
 // Moment is a point in time, written either as an RFC 3339 timestamp or as an
-// age such as 2h or 1d12h. The member resolves an age against the cluster time,
-// so the client's clock doesn't matter. The zero Moment means that no time was
-// specified.
+// age such as 2h or 1d12h, meaning that long ago. The member that handles the
+// request resolves an age using the cluster's time, so the client's clock
+// doesn't matter. The zero Moment means that no time was specified.
 type Moment struct {
 	at    mail.Time
 	ago   time.Duration

@@ -27,7 +27,7 @@ type Resource struct {
 	Level    string `json:"level"`
 	Medium   int64  `json:"medium"`   // threshold for the medium level
 	High     int64  `json:"high"`     // threshold for the high level
-	Headroom int64  `json:"headroom"` // distance to the next threshold; 0 if the level is high
+	Headroom int64  `json:"headroom"` // how far the value is from the next level's threshold; 0 if the level is high
 }
 
 // Resource names.
@@ -69,7 +69,7 @@ func (p *Pressure) DescribeHeadroom() string {
 func (p *Pressure) Number() int { return max(slices.Index(PressureLevels, p.Level), 0) }
 
 // HasLimit reports whether the resource's value is known and its thresholds are
-// enabled.
+// enabled. A disabled threshold is 0 or math.MaxInt64.
 func (r *Resource) HasLimit() bool { return !r.Unknown && r.Medium > 0 && r.Medium < math.MaxInt64 }
 
 // FormatAmount formats n in the resource's unit, either bytes or messages.

@@ -9,12 +9,13 @@ import (
 
 // Problem describes why an API request failed.
 type Problem struct {
-	Status   int    `json:"status"`                  // HTTP status code
-	Code     int    `json:"code,omitempty"`          // SMTP reply code, if a command was rejected or not committed in time
+	Status int `json:"status"` // HTTP status code
+	// SMTP reply code, if the cluster rejected the change or didn't commit it in time
+	Code     int    `json:"code,omitempty"`
 	Enhanced string `json:"enhanced_code,omitempty"` // the corresponding enhanced status code (RFC 3463)
 	Text     string `json:"text"`
-	// The problem with each object, if a directory change was rejected because
-	// of specific objects.
+	// If a change to the directory was rejected because of specific objects,
+	// such as mailboxes or domains, the problem with each one.
 	Objects []ObjectProblem `json:"objects,omitempty"`
 	// Whether the request is valid and would be carried out with "force": true.
 	Forceable bool `json:"forceable,omitempty"`

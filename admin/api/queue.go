@@ -16,8 +16,8 @@ type Queue struct {
 	SuspendedAt mail.Time `json:"suspended_at,omitzero"`
 	Reason      string    `json:"reason,omitempty"`
 
-	// If the mail is waiting for its database to switch over, the deadline for
-	// that switchover.
+	// If the mail is waiting for a switchover (a planned switch to another copy
+	// of its database), the deadline for that switchover.
 	Switchover mail.Time `json:"switchover,omitzero"`
 }
 
@@ -43,10 +43,12 @@ var QueueAges = []time.Duration{
 	5 * time.Minute, 15 * time.Minute, time.Hour, 4 * time.Hour, 12 * time.Hour, 24 * time.Hour, 48 * time.Hour,
 }
 
-// QueueRequest is the body of POST /v1/queues/{op}. Keys have the form
-// "db/NAME", "resubmit/NAME" or "relay/NEXTHOP". A bare database name is short
-// for "db/NAME", and a bare next hop for "relay/NEXTHOP". Suspending "db/NAME"
-// also stops resubmissions to that database.
+// QueueRequest is the body of POST /v1/queues/{op}, which suspends, resumes or
+// retries queues. Each queue is identified by a key: "db/NAME" for new mail to
+// a database, "resubmit/NAME" for mail being resubmitted to it, or
+// "relay/NEXTHOP" for mail relayed to another server. A bare database name is
+// short for "db/NAME", and a bare next hop for "relay/NEXTHOP". Suspending
+// "db/NAME" also stops resubmissions to that database.
 type QueueRequest struct {
 	ChangeRequest
 	Keys []mail.QueueKey `json:"keys,omitempty"`

@@ -18,18 +18,24 @@ import (
 // A copy that falls too far behind would therefore lose mail, and these fields
 // give advance warning.
 type Replication struct {
-	// Time since the copy was last known to be in sync, excluding its replay
-	// lag. If it has never been in sync, the time since it was added.
+	// Time since the copy was last known to be in sync, excluding any
+	// deliberate delay (its replay lag). If it has never been in sync, the time
+	// since it was added.
 	Behind mail.Duration `json:"behind"`
 	Stale  bool          `json:"stale,omitempty"` // whether the copy is so far behind that it needs attention
-	// When the Safety Net starts expiring mail that the copy may be missing.
-	// Omitted if the copy's data-through time is unknown.
+	// When a failover would start losing mail, because the Safety Net starts
+	// expiring mail that the copy may be missing. Omitted if it's unknown how
+	// much mail the copy has.
 	LossFrom mail.Time       `json:"loss_from,omitzero"`
 	Failures int             `json:"failures,omitempty"` // number of mailboxes that failed in the last report
 	Failed   []FailedMailbox `json:"failed,omitempty"`   // the first few failed mailboxes; hidden from the monitor role
-	Unseeded bool            `json:"unseeded,omitempty"` // the copy is new or was emptied, and won't be activated automatically
-	Waiting  int             `json:"waiting,omitempty"`  // mailboxes awaiting their initial sync, or waiting for over a minute
-	Seeding  Seeding         `json:"seeding,omitzero"`   // omitted if no mailbox is being seeded
+	// the copy is new or was emptied and still needs its initial sync, so it
+	// won't be activated automatically
+	Unseeded bool `json:"unseeded,omitempty"`
+	// mailboxes awaiting their initial sync, or that have been waiting over a
+	// minute to be replicated
+	Waiting int     `json:"waiting,omitempty"`
+	Seeding Seeding `json:"seeding,omitzero"` // progress of the initial sync; omitted if no mailbox is having one
 	// Number of mailboxes whose folder subscriptions couldn't be replicated.
 	StaleSubscriptions int `json:"stale_subscriptions,omitempty"`
 	// Whether the copy's server is missing its mail disk or hasn't reported
@@ -38,8 +44,8 @@ type Replication struct {
 	// Mailboxes that are further behind than the rest. The behind and loss_from
 	// fields and the copy's data_through don't apply to them.
 	Exceptions *Exceptions `json:"exceptions,omitempty"`
-	// Like loss_from, but for the exception that is furthest behind, ignoring
-	// disabled accounts.
+	// Like loss_from, but for the mailbox in exceptions that is furthest
+	// behind, ignoring disabled accounts.
 	ExceptionsLossFrom mail.Time `json:"exceptions_loss_from,omitzero"`
 }
 
@@ -160,10 +166,14 @@ func (r *Replication) DescribeFailures() string {
 	return b.String()
 }
 
-// MayBeLive reports whether it's reasonable to suggest declaring d's copies
-// live, meaning continuously in sync. A live copy is assumed to have all mail
-// whenever it responds. That would be wrong for copies that a replication tool
-// is reporting on, or for an empty third server added to a pair.
-func (d *Database) MayBeLive() bool {
+// CanSuggestLive reports whether it's reasonable to suggest declaring d's
+// copies live, meaning continuously in sync, as with shared storage. A live
+// copy is assumed to have all mail whenever it responds, so a wrong suggestion
+// could lose mail.
+//
+// We don't suggest it if a replication tool has reported on any copy, since
+// that shows that the copies are synced periodically. Nor do we with more than
+// two copies, since the third may be an empty server that was added to a pair.
+func (d *Database) CanSuggestLive() bool {
 	return d.Reported == 0 && len(d.Copies) <= 2
 }

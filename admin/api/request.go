@@ -26,9 +26,10 @@ import (
 
 // Request describes a resubmit request, which redelivers mail from the Safety
 // Net, for example after a mailbox database fails over. Each delivered message
-// is retained by both its primary server and its shadow server. Mail that the
-// primary server can't resubmit is handled by a shadow request, which has its
-// own counts.
+// is retained by two members: its primary server, which delivered it, and its
+// shadow server. If a primary server can't resubmit its mail, the shadow
+// servers do so in a child request called a shadow request, which has its own
+// counts.
 type Request struct {
 	ID string `json:"id"`
 	// running, waiting-for-primary, suspended, completed, completed-with-gaps,
@@ -37,19 +38,25 @@ type Request struct {
 	Parent     string       `json:"parent,omitempty"`       // for a shadow request, the parent request's ID
 	OnBehalfOf string       `json:"on_behalf_of,omitempty"` // for a shadow request, the primary server that it substitutes for
 	RequestFilter
-	ResubmitTo    string    `json:"resubmit_to,omitempty"`          // mailbox that replaces the original recipients
-	Unresponsive  []string  `json:"unresponsive_primary,omitempty"` // members that the request won't wait for
-	CorrelationID string    `json:"correlation_id,omitempty"`
-	Activation    uint64    `json:"activation,omitempty"` // activation number, if an activation created the request
-	Again         bool      `json:"again,omitempty"`      // deliver messages even if the mailbox already has them
-	Rate          int       `json:"rate,omitempty"`       // maximum messages per second; omitted if only resubmit-rate applies
-	Reason        string    `json:"reason,omitempty"`
-	By            string    `json:"by,omitempty"`
-	Created       mail.Time `json:"created"`
-	Ended         mail.Time `json:"ended,omitzero"`
-	BackPressure  bool      `json:"back_pressure,omitempty"` // suspended by back pressure, and will resume automatically
-	StateReason   string    `json:"state_reason,omitempty"`  // why it was suspended or canceled, failed, or matched nothing
-	StateBy       string    `json:"state_by,omitempty"`      // administrator who last suspended or canceled it
+	ResubmitTo string `json:"resubmit_to,omitempty"` // mailbox that replaces the original recipients
+	// members that the request won't wait for; their shadow servers are used instead
+	Unresponsive  []string `json:"unresponsive_primary,omitempty"`
+	CorrelationID string   `json:"correlation_id,omitempty"`
+	// if the request was created by making a database copy active, the number
+	// of that activation
+	Activation uint64 `json:"activation,omitempty"`
+	Again      bool   `json:"again,omitempty"` // deliver messages even if the mailbox already has them
+	// maximum messages per second; omitted if only the cluster-wide
+	// resubmit-rate parameter applies
+	Rate    int       `json:"rate,omitempty"`
+	Reason  string    `json:"reason,omitempty"`
+	By      string    `json:"by,omitempty"`
+	Created mail.Time `json:"created"`
+	Ended   mail.Time `json:"ended,omitzero"`
+	// suspended because a member is short of resources, and will resume automatically
+	BackPressure bool   `json:"back_pressure,omitempty"`
+	StateReason  string `json:"state_reason,omitempty"` // why it was suspended or canceled, failed, or matched nothing
+	StateBy      string `json:"state_by,omitempty"`     // administrator who last suspended or canceled it
 	RequestCounts
 	Position      mail.Time     `json:"position,omitzero"`         // delivery time that the scan has reached
 	Scanned       bool          `json:"scanned,omitempty"`         // the scan is done, but deliveries may still be waiting for a member
@@ -68,10 +75,12 @@ type RequestFilter struct {
 	Recipients []string  `json:"recipients,omitempty"` // matches any of these addresses
 	Sender     string    `json:"sender,omitempty"`     // "<>" for the null reverse-path
 	MessageID  string    `json:"message_id,omitempty"`
-	Start      mail.Time `json:"start,omitzero"`       // delivered at or after this time; omitted if there's no lower bound
-	End        mail.Time `json:"end"`                  // delivered before this time
-	Returned   bool      `json:"returned,omitempty"`   // select mail that bounced in this period instead of delivered mail
-	Unrestored string    `json:"unrestored,omitempty"` // ID of a failover's request; selects the mail it failed to restore
+	Start      mail.Time `json:"start,omitzero"`     // delivered at or after this time; omitted if there's no lower bound
+	End        mail.Time `json:"end"`                // delivered before this time
+	Returned   bool      `json:"returned,omitempty"` // select mail that bounced in this period instead of delivered mail
+	// ID of the resubmit request created by a failover; selects the mail that
+	// request failed to restore
+	Unrestored string `json:"unrestored,omitempty"`
 }
 
 // DescribeIDs summarizes the filter's queue IDs as the first one plus a count
@@ -98,12 +107,14 @@ func (f RequestFilter) Verb() string {
 // results in a plan.
 type RequestCounts struct {
 	RequestTotal
-	First    mail.Time      `json:"first_delivery,omitzero"`
-	Last     mail.Time      `json:"last_delivery,omitzero"`
-	ServedBy []ServedBy     `json:"served_by,omitempty"`
-	LeftOut  []LeftOut      `json:"left_out,omitempty"` // matching deliveries that were skipped
-	Aliases  []RequestAlias `json:"aliases,omitempty"`  // the first few addresses skipped as "alias", which may be missing mail
-	Gaps     []RequestGap   `json:"gaps,omitempty"`     // periods for which deliveries are missing
+	First    mail.Time  `json:"first_delivery,omitzero"`
+	Last     mail.Time  `json:"last_delivery,omitzero"`
+	ServedBy []ServedBy `json:"served_by,omitempty"`
+	LeftOut  []LeftOut  `json:"left_out,omitempty"` // matching deliveries that were skipped
+	// the first few addresses that were skipped because they're now aliases;
+	// their former owners may be missing mail
+	Aliases []RequestAlias `json:"aliases,omitempty"`
+	Gaps    []RequestGap   `json:"gaps,omitempty"` // periods for which the Safety Net is missing deliveries
 }
 
 // Unchecked returns the number of delivered recipients for which it's unknown
@@ -138,8 +149,9 @@ const (
 
 // ServedBy counts the recipients whose mail one member resubmits.
 type ServedBy struct {
-	Member    string `json:"member"`
-	SafetyNet string `json:"safety_net"` // the Safety Net that the mail comes from: primary or shadow
+	Member string `json:"member"`
+	// primary or shadow, depending on the member's role for this mail
+	SafetyNet string `json:"safety_net"`
 	Count     int    `json:"count"`
 }
 
@@ -159,9 +171,10 @@ type LeftOut struct {
 // RequestAlias describes an address whose mail was skipped because it's now an alias.
 type RequestAlias = tables.RequestAlias
 
-// AliasResubmitCommand returns a shell command that resubmits the mail skipped
-// for a. The administrator has to fill in the owner's new address. The interval
-// is widened to whole seconds for readability.
+// AliasResubmitCommand returns a shell command that resubmits the mail that was
+// skipped because a.Address is now an alias. The administrator has to replace
+// NEW_ADDRESS with the current address of the user who originally received the
+// mail. The interval is widened to whole seconds for readability.
 func AliasResubmitCommand(a RequestAlias) string {
 	format := func(t mail.Time) string { return t.Std().Format(time.RFC3339) }
 	return mail.ShellCommand("mailraft resubmit add", "--recipient", a.Address, "--resubmit-to", "NEW_ADDRESS",
@@ -212,33 +225,36 @@ type RequestTotal struct {
 // database, recipients, sender, message_id, ids and unrestored is required.
 type CreateResubmitRequest struct {
 	ChangeRequest
-	IDs           []mail.ID `json:"ids,omitempty"` // queue IDs
-	Database      string    `json:"database,omitempty"`
-	Recipients    []string  `json:"recipients,omitempty"` // matches any of these addresses
-	Sender        string    `json:"sender,omitempty"`     // "<>" for the null reverse-path
-	MessageID     string    `json:"message_id,omitempty"`
-	Start         Moment    `json:"start,omitzero"`                 // delivered at or after this time; defaults to all retained mail
-	End           Moment    `json:"end,omitzero"`                   // delivered before this time; defaults to now
-	ResubmitTo    string    `json:"resubmit_to,omitempty"`          // mailbox to deliver to instead of the original recipients
-	Unresponsive  string    `json:"unresponsive_primary,omitempty"` // name of a member not to wait for
-	CorrelationID string    `json:"correlation_id,omitempty"`
-	Rate          int       `json:"rate,omitempty"`  // maximum messages per second
-	Again         bool      `json:"again,omitempty"` // deliver messages even if the mailbox already has them
-	// Only resubmit mail that the mailbox in recipients itself received. This
-	// excludes mail that its address routed to other mailboxes, as well as
-	// suspended and poison messages. Always set for the helpdesk role.
+	IDs        []mail.ID `json:"ids,omitempty"` // queue IDs
+	Database   string    `json:"database,omitempty"`
+	Recipients []string  `json:"recipients,omitempty"` // matches any of these addresses
+	Sender     string    `json:"sender,omitempty"`     // "<>" for the null reverse-path
+	MessageID  string    `json:"message_id,omitempty"`
+	Start      Moment    `json:"start,omitzero"`        // delivered at or after this time; defaults to all retained mail
+	End        Moment    `json:"end,omitzero"`          // delivered before this time; defaults to now
+	ResubmitTo string    `json:"resubmit_to,omitempty"` // mailbox to deliver to instead of the original recipients
+	// name of a member not to wait for; the shadow servers resubmit its mail instead
+	Unresponsive  string `json:"unresponsive_primary,omitempty"`
+	CorrelationID string `json:"correlation_id,omitempty"`
+	Rate          int    `json:"rate,omitempty"`  // maximum messages per second
+	Again         bool   `json:"again,omitempty"` // deliver messages even if the mailbox already has them
+	// Only resubmit mail that was delivered to the mailbox named in recipients.
+	// This excludes mail that was sent to the same address but routed to other
+	// mailboxes, as well as messages that are suspended or marked as poison.
+	// Always set for the helpdesk role.
 	OwnMail bool `json:"own_mail,omitempty"`
-	// Select mail for mailboxes that bounced, instead of mail that was delivered.
+	// Select mail that bounced instead of being delivered to a mailbox, for
+	// example because the mailbox was over quota.
 	Returned bool `json:"returned,omitempty"`
-	// ID of a failover's resubmit request. Selects only the mail that it failed
-	// to restore.
+	// ID of the resubmit request created by a failover. Selects only the mail
+	// that request failed to restore.
 	Unrestored string `json:"unrestored,omitempty"`
 }
 
-// UnmarshalJSON implements json.Unmarshaler. It rejects unknown fields and
-// selectors that are present but empty. An empty selector probably comes from
-// an unset variable in a script, and ignoring it could restore a whole
-// database's deleted mail.
+// UnmarshalJSON implements json.Unmarshaler. It rejects unknown fields, and
+// selectors such as "recipients" that are present but empty. An empty selector
+// probably comes from an unset variable in a script. Ignoring it could resubmit
+// a whole database's mail, bringing back messages that users have deleted.
 func (r *CreateResubmitRequest) UnmarshalJSON(data []byte) error {
 	var fields map[string]any
 	if err := json.Unmarshal(data, &fields); err != nil {
@@ -281,7 +297,8 @@ type Plan struct {
 	Partial  bool          `json:"partial,omitempty"`              // planning timed out, so the counts are too low
 }
 
-// UpdateResubmitRequest is the body of POST /v1/requests/{op}.
+// UpdateResubmitRequest is the body of POST /v1/requests/{op}, which suspends,
+// resumes or cancels resubmit requests.
 type UpdateResubmitRequest struct {
 	ChangeRequest
 	IDs []string `json:"ids"`

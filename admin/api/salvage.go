@@ -5,15 +5,19 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Salvaging recovers mail from a data directory that is no longer in use, for
-// example because the cluster was recovered without that member. The directory
-// may contain stranded messages, which were accepted but never reached the
-// running cluster.
+// Salvaging recovers mail from a member's data directory that is no longer in
+// use, for example because the cluster was recovered without that member. The
+// directory may contain stranded messages, which the member accepted but which
+// never reached the running cluster.
 //
 // A client first sends a SalvageRequest to find out which messages are
-// stranded, then uploads each one to PathSalvaged. The directory may also have
-// the only copy of the content for a message that the cluster does know about.
-// The client uploads that content to PathSupplied.
+// stranded. The cluster compares the directory's Raft log with its own, and
+// considers any message accepted after they diverged. The client then uploads
+// each stranded message to PathSalvageMessage.
+//
+// The directory may also have the only copy of the content for a message that
+// the cluster does know about. The client uploads that content to
+// PathSalvageContent.
 
 // SalvageRequest is the body of POST /v1/salvage. It describes an old data
 // directory and the undelivered messages in it.
@@ -28,7 +32,9 @@ type SalvageRequest struct {
 // StrandedEntry is an undelivered message in an old data directory.
 type StrandedEntry struct {
 	tables.Stranded
-	Root uint64 `json:"root"` // log index of the message it was created from, or else its own index
+	// log index of the message's original if it's derived from one, as a bounce
+	// is; otherwise its own log index
+	Root uint64 `json:"root"`
 }
 
 // Salvage is the response to POST /v1/salvage. It lists the messages that the
@@ -52,10 +58,11 @@ type Salvaged struct {
 	ID mail.ID `json:"id"` // the message's new queue ID
 }
 
-// PathSalvaged is the endpoint for uploading a stranded message. The body is a
-// CBOR-encoded Accept command followed by the message content.
-const PathSalvaged = "/v1/salvage/message"
+// PathSalvageMessage is the endpoint for uploading a stranded message. The body
+// is a CBOR-encoded command.Accept, which holds the envelope, followed by the
+// message content.
+const PathSalvageMessage = "/v1/salvage/message"
 
-// PathSupplied, followed by a queue ID, is the endpoint for uploading message
-// content that the member is missing.
-const PathSupplied = "/v1/salvage/content/"
+// PathSalvageContent, followed by a queue ID, is the endpoint for uploading
+// message content that the member is missing.
+const PathSalvageContent = "/v1/salvage/content/"

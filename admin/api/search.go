@@ -15,8 +15,13 @@ import (
 // Friday", into filters. The web console and the command line do this on the
 // client side, because only they know the user's time zone.
 
-// timePhrase matches phrases that may specify a time, such as "since last
-// Friday 13:50" or "yesterday".
+// timePhrase matches phrases that may specify a time. Its groups capture:
+//
+//   - 1: the keyword, "since" or "before"
+//   - 2: the time after the keyword, such as "Friday 13:50" in "since last
+//     Friday 13:50"
+//   - 3: "today" or "yesterday" without a keyword, in which case groups 1 and 2
+//     are empty
 var timePhrase = regexp.MustCompile(`(?i)(?:^| )(?:(since|before) (?:last )?(\S+(?: \d\d?:[\d:]+)?)|(today|yesterday)(?: |$))`)
 
 // punctuation lists the characters trimmed from both ends of a word.
@@ -49,19 +54,20 @@ func ParseSearch(text string, now time.Time) url.Values {
 		return " "
 	})
 
-	// Assign each remaining word to a filter based on what it looks like.
-	roles := map[string]string{"from": "sender", "to": "recipient"}
-	var role string // "sender" or "recipient" if the previous word was "from" or "to"
+	// Assign each remaining word to a filter based on what it looks like. The
+	// words "from" and "to" are dropped, and only affect the next word.
+	addressFilters := map[string]string{"from": "sender", "to": "recipient"}
+	var addressFilter string // "sender" or "recipient" if the previous word was "from" or "to"
 	var words []string
 	for word := range strings.FieldsSeq(text) {
 		word = strings.Trim(word, punctuation)
 		_, idErr := mail.ParseID(word)
 		_, ipErr := netip.ParseAddr(word)
-		nextRole := roles[strings.ToLower(word)]
+		nextAddressFilter := addressFilters[strings.ToLower(word)]
 		switch {
-		case word == "" || nextRole != "":
-		case role != "" && IsAddress(word):
-			q.Set(role, word)
+		case word == "" || nextAddressFilter != "":
+		case addressFilter != "" && IsAddress(word):
+			q.Set(addressFilter, word)
 		case idErr == nil:
 			q.Set("id", word)
 		case ipErr == nil:
@@ -69,7 +75,7 @@ func ParseSearch(text string, now time.Time) url.Values {
 		default: // includes non-addresses after "from", as in "Greetings from Rome"
 			words = append(words, word)
 		}
-		role = nextRole
+		addressFilter = nextAddressFilter
 	}
 
 	if len(words) > 0 {
@@ -95,15 +101,20 @@ func IsAddress(word string) bool {
 // mail.
 type Edge int
 
-// Interval edges.
+// Interval edges. The values are the direction in which chooseOccurrence looks
+// for another occurrence: backward or forward in time.
 const (
 	EdgeStart Edge = -1
 	EdgeEnd   Edge = 1
 )
 
 // chooseOccurrence returns the first (EdgeStart) or last (EdgeEnd) instant that
-// has the same local time as t.
+// has the same local time as t. For example, if clocks go back from 03:00 to
+// 02:00, there are two instants called 02:30, an hour apart.
 func (e Edge) chooseOccurrence(t time.Time) time.Time {
+	// Find the UTC offset on the other side of any nearby clock change, and
+	// shift t by the difference. If that gives the same local time, it's the
+	// other occurrence.
 	_, offset := t.Zone()
 	_, otherOffset := t.Add(time.Duration(e) * 3 * time.Hour).Zone() // clocks never go back by more than 3 hours
 	other := t.Add(time.Duration(offset-otherOffset) * time.Second)
@@ -147,8 +158,8 @@ func ParseLocalMoment(text string, now time.Time, edge Edge) (Moment, error) {
 const maxSubjectWords = 24
 
 // isUnspaced reports whether r belongs to a script that doesn't separate words
-// with spaces, or that attaches suffixes to them. Text in these scripts can't
-// be indexed by word.
+// with spaces (Chinese, Japanese and Thai), or that attaches suffixes to them
+// (Korean). Text in these scripts can't be indexed by word.
 func isUnspaced(r rune) bool {
 	return r > unicode.MaxLatin1 && unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Hangul, unicode.Thai)
 }

@@ -7,16 +7,18 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A site behind Postfix has two servers, each running Postfix, HAProxy, Dovecot
-// and a member. On each server, the service started by "mailraft host connect"
-// probes these programs and reports any problems. This file defines the types
-// for those reports.
+// In the recommended installation, Postfix receives the mail and passes it to
+// mailraft. There are two mail servers, each running Postfix, HAProxy, Dovecot
+// and a member, and each holding one copy of a mailbox database. On each
+// server, the service started by "mailraft host connect" probes these programs
+// and reports any problems, which are called findings. This file defines the
+// types for those reports.
 
 // ServerRequest is the body of POST /v1/databases/{name}/server. Each server
 // sends it to its local member.
 type ServerRequest struct {
 	ChangeRequest
-	Copy string `json:"copy"` // name of the copy on this host
+	Copy string `json:"copy"` // name of the database copy on this host
 	ServerReport
 }
 
@@ -29,8 +31,8 @@ type Server struct {
 	Reported mail.Time `json:"reported,omitzero"` // time of the last report; omitted if there hasn't been one
 	Silent   bool      `json:"silent,omitempty"`  // the server has stopped reporting, so its last report is omitted
 	ServerReport
-	// How far behind a passive server's mailboxes are. Omitted for the active
-	// server and for one that hasn't been seeded.
+	// How far a passive server's mailboxes are behind the active server's.
+	// Omitted for the active server, and until the initial sync has finished.
 	Behind *mail.Duration `json:"behind,omitempty"`
 
 	Postfix Condition `json:"postfix"`
@@ -47,8 +49,9 @@ type Condition struct {
 	Short string `json:"short"` // one of a fixed set of short descriptions, such as "works"
 }
 
-// DescribeMirror says how many messages in the server's Postfix queue aren't
-// mirrored, or that the mirror is off. It returns "" if the queue is empty.
+// DescribeMirror says how many messages in the server's Postfix queue haven't
+// been mirrored (copied to the other server in case this one fails), or that
+// mirroring is off. It returns "" if the queue is empty.
 func (s *Server) DescribeMirror() string {
 	switch {
 	case s.Queued == 0:
@@ -59,8 +62,9 @@ func (s *Server) DescribeMirror() string {
 	return strconv.Itoa(s.Uncopied) + " not mirrored"
 }
 
-// LatestComparison returns the most recent comparison between a database's
-// servers, or the zero value if there isn't one.
+// LatestComparison returns the result of the most recent check for
+// configuration differences between a database's servers, or the zero value if
+// there hasn't been one.
 func (st *Status) LatestComparison(database string) (newest Comparison) {
 	for _, s := range st.Servers {
 		isNewer := s.Comparison != nil && s.Comparison.At > newest.At
@@ -80,7 +84,8 @@ type (
 	Comparison   = tables.Comparison
 )
 
-// Results of testing Dovecot with a sample of users.
+// Results of testing Dovecot with a sample of users. UsersServed means that it
+// worked for at least one, and UsersFailed that it failed for all of them.
 const (
 	UsersUntried = tables.UsersUntried
 	UsersServed  = tables.UsersServed

@@ -2,12 +2,13 @@ package api
 
 import "slices"
 
-// Shard is a group of members that store the same mail. The status, web console
-// and command line all use shards to evaluate the cluster's topology. A witness
-// doesn't belong to any shard.
+// Shard is a group of members that store the same mail. Most clusters have only
+// one. The status, web console and command line all use shards to evaluate the
+// cluster's topology. A witness, which is a member that votes but doesn't
+// accept or deliver mail, doesn't belong to any shard.
 type Shard struct {
 	Number  int
-	Members []*MemberInfo // excludes retired members; empty if mail is still waiting for lost members
+	Members []*MemberInfo // excludes retired (removed or replaced) members, so it's empty if only those are left
 	Running []*MemberInfo // the subset of Members that aren't down
 }
 
@@ -35,9 +36,10 @@ func (st *Status) Shards() (shards []Shard) {
 	return shards
 }
 
-// IsUniform reports whether all members are in the first shard, with no
-// witness. If so, output doesn't need to mention shards.
-func (st *Status) IsUniform() bool {
+// IsUnsharded reports whether all members are in the first shard, with no
+// witness. If so, every member stores all mail, and output doesn't need to
+// mention shards.
+func (st *Status) IsUnsharded() bool {
 	return !slices.ContainsFunc(st.Members, func(m MemberInfo) bool { return m.Witness || m.Shard > 1 })
 }
 

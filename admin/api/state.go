@@ -17,15 +17,16 @@ const (
 	StateSafetyNet State = "safety-net"          // finished for all recipients, and retained for resubmission
 )
 
-// Protection states, which a message can have in addition to its main state.
+// Protection states, which indicate missing redundancy. A message can have
+// these in addition to its main state. "Active" means that it's still queued.
 const (
-	StateNoShadow   State = "without-shadow" // active, with no shadow server to take over delivery
+	StateNoShadow   State = "without-shadow" // active, with no second member (shadow server) to take over delivery
 	StateFewHolders State = "few-holders"    // active, and stored on too few members when it was accepted
 	StateLost       State = "content-lost"   // no member has the content
 )
 
 // StateUnrouted selects messages with pending recipients that no longer have a
-// destination in the directory.
+// destination in the directory of recipients.
 const StateUnrouted State = "unrouted"
 
 // Filter values that match multiple states.
@@ -57,6 +58,7 @@ var (
 	}
 )
 
-// IsOutcome reports whether s is a recipient state that is stored, as opposed
-// to a message state or [StateUnrouted].
+// IsOutcome reports whether s is one of the recipient states listed above, from
+// [StatePending] to [StateRejected]. That excludes [StateUnrouted], which is
+// computed rather than stored with the recipient.
 func (s State) IsOutcome() bool { return s != StateUnrouted && slices.Contains(recipientStates, s) }

@@ -12,33 +12,37 @@ import (
 // an overall verdict and the facts behind it.
 type Status struct {
 	AsOf
-	Health      string        `json:"health"`             // healthy, degraded or critical
-	Reasons     []string      `json:"reasons"`            // why the cluster isn't healthy
-	Warnings    []string      `json:"warnings,omitempty"` // risks that don't affect the health, such as too few sites
-	Headline    Headline      `json:"headline"`
-	Answers     Answers       `json:"answers"`
-	Actions     []Action      `json:"actions,omitempty"` // suggested fixes
-	Boundary    BoundaryInfo  `json:"boundary"`
-	Member      MemberStatus  `json:"member"`      // the responding member
-	Checks      []Check       `json:"checks"`      // checks that determine whether the responding member accepts mail
-	LeaderView  LeaderView    `json:"leader_view"` // information that only the leader has
-	Members     []MemberInfo  `json:"members"`
-	Queue       QueueTotals   `json:"queue"`
-	Flow        Flow          `json:"flow"`
-	Suspensions []string      `json:"suspended_queues"`
-	Databases   []Database    `json:"databases"`
-	Servers     []Server      `json:"servers,omitempty"` // servers of a site behind Postfix, sorted by database and copy
-	Requests    RequestsInfo  `json:"requests"`
-	SafetyNet   SafetyNetInfo `json:"safetynet"`
-	// The reasons, indexed by stable keys. A problem keeps its key for as long
-	// as it lasts, even if the counts and ages in its text change.
+	Health      string       `json:"health"`             // healthy, degraded or critical
+	Reasons     []string     `json:"reasons"`            // why the cluster isn't healthy
+	Warnings    []string     `json:"warnings,omitempty"` // risks that don't affect the health, such as too few sites
+	Headline    Headline     `json:"headline"`
+	Answers     Answers      `json:"answers"`
+	Actions     []Action     `json:"actions,omitempty"` // suggested fixes
+	Boundary    BoundaryInfo `json:"boundary"`
+	Member      MemberStatus `json:"member"`      // the responding member
+	Checks      []Check      `json:"checks"`      // checks that determine whether the responding member accepts mail
+	LeaderView  LeaderView   `json:"leader_view"` // information that only the leader has
+	Members     []MemberInfo `json:"members"`
+	Queue       QueueTotals  `json:"queue"`
+	Flow        Flow         `json:"flow"`
+	Suspensions []string     `json:"suspended_queues"`
+	Databases   []Database   `json:"databases"`
+	// health of the mail servers that run Postfix and Dovecot, if they send
+	// reports; sorted by database and copy
+	Servers   []Server      `json:"servers,omitempty"`
+	Requests  RequestsInfo  `json:"requests"`
+	SafetyNet SafetyNetInfo `json:"safetynet"`
+	// The same problems as in reasons, indexed by stable keys. A problem keeps
+	// its key for as long as it lasts, even if the counts and ages in its text
+	// change.
 	Problems map[string]string `json:"problems,omitempty"`
 	// Imports that weren't applied because they need an administrator's confirmation.
 	RefusedImports []tables.RejectedImport `json:"refused_imports,omitempty"`
 }
 
-// Now returns the current cluster time. Unlike st.Time, it keeps advancing
-// while there is no leader.
+// Now returns the current cluster time. st.Time is the time of the last applied
+// log entry, so it stands still while there is no leader. Now makes up for that
+// by adding the age of the state.
 func (st *Status) Now() mail.Time { return st.Time.Add(st.Member.StateAge.Std()) }
 
 // Self returns the responding member, or the zero value if it isn't in the
@@ -68,22 +72,29 @@ type BoundaryInfo struct {
 	Name       string    `json:"name"`
 	Generation uint64    `json:"generation"` // increases each time the cluster is recovered after losing its majority
 	Created    mail.Time `json:"created,omitzero"`
-	Opened     bool      `json:"opened"`    // whether SMTP has opened, which requires min-voters members to join
-	Protected  bool      `json:"protected"` // value of the shadow-redundancy-enabled parameter
-	Voters     int       `json:"voters"`
-	VotersUp   int       `json:"voters_up"`
-	Holders    int       `json:"holders"`             // disks that store a message before it's accepted, in the smallest shard
-	Tolerance  int       `json:"failure_tolerance"`   // how many members, whichever they are, can fail without stopping mail
-	Lost       int       `json:"content_lost"`        // messages whose content isn't on any member
-	CAExpires  mail.Time `json:"ca_expires,omitzero"` // when the CA, and therefore every certificate, expires
+	// whether the cluster has started accepting mail, which a new one does once
+	// min-voters members have joined
+	Opened bool `json:"opened"`
+	// whether messages are replicated before they're accepted (the
+	// shadow-redundancy-enabled parameter)
+	Protected bool `json:"protected"`
+	Voters    int  `json:"voters"`
+	VotersUp  int  `json:"voters_up"`
+	// number of disks that must store a message before it's accepted; if this
+	// differs between shards, the lowest
+	Holders   int       `json:"holders"`
+	Tolerance int       `json:"failure_tolerance"`   // how many members, whichever they are, can fail without stopping mail
+	Lost      int       `json:"content_lost"`        // messages whose content isn't on any member
+	CAExpires mail.Time `json:"ca_expires,omitzero"` // when the CA, and therefore every certificate, expires
 	// End of the grace period after an outage or time jump, during which
 	// previously queued mail doesn't expire. Omitted once it has passed.
 	GraceUntil mail.Time `json:"grace_until,omitzero"`
-	// When the cluster time will catch up with clocks that have jumped ahead.
-	// Omitted if there hasn't been a jump.
+	// If the members' clocks have jumped ahead, when the cluster time will
+	// follow them. Omitted if there hasn't been a jump.
 	FollowJumpAt mail.Time `json:"follow_jump_at,omitzero"`
-	// Deadline for downgrading members to the previous version. Only included
-	// if all members support a newer data format than the one in use.
+	// When the cluster will switch to a newer data format, after which members
+	// can't be downgraded to the previous version. Only included if all members
+	// support a newer format than the one in use.
 	NextFormatAt mail.Time `json:"next_format_at,omitzero"`
 	// A member whose disk, and with it the CA key, was stolen. Omitted once the
 	// CA has been replaced.
@@ -100,24 +111,27 @@ type BoundaryInfo struct {
 
 // QueueTotals summarizes all queued messages.
 type QueueTotals struct {
-	Messages   int       `json:"messages"`
-	Bytes      int64     `json:"bytes"`
-	Deferred   int       `json:"deferred"`            // messages with no recipient due for an attempt
-	Waiting    int       `json:"waiting_for_content"` // messages whose content isn't on any running member
-	Poison     int       `json:"poison"`              // messages set aside because they caused internal errors
-	NoShadow   int       `json:"without_shadow"`      // messages without a shadow server
-	FewHolders int       `json:"few_holders"`         // messages whose content may be stored on too few members
-	Unrouted   int       `json:"unrouted"`            // messages with recipients that no longer have a destination
-	Overdue    int       `json:"overdue"`             // messages for a database that are long overdue for a delivery attempt
-	Oldest     mail.Time `json:"oldest,omitzero"`     // when the oldest message was accepted
-	Truncated  bool      `json:"truncated,omitempty"` // whether counting stopped before the end of the queue
+	Messages   int   `json:"messages"`
+	Bytes      int64 `json:"bytes"`
+	Deferred   int   `json:"deferred"`            // messages with no recipient due for an attempt
+	Waiting    int   `json:"waiting_for_content"` // messages whose content isn't on any running member
+	Poison     int   `json:"poison"`              // messages set aside because they caused internal errors
+	NoShadow   int   `json:"without_shadow"`      // messages without a second member to take over delivery
+	FewHolders int   `json:"few_holders"`         // messages whose content may be stored on too few members
+	Unrouted   int   `json:"unrouted"`            // messages with recipients that no longer have a destination
+	// messages for a database that have been due for a delivery attempt for 15
+	// minutes, while the database received no mail
+	Overdue   int       `json:"overdue"`
+	Oldest    mail.Time `json:"oldest,omitzero"`     // when the oldest message was accepted
+	Truncated bool      `json:"truncated,omitempty"` // whether counting stopped before the end of the queue
 }
 
 // RequestsInfo summarizes the resubmit requests.
 type RequestsInfo struct {
 	Open int `json:"open"`
-	// Number of activations whose requests failed to restore mail that users
-	// may be missing, excluding those that have been dismissed.
+	// Number of activations (switches to another database copy) whose resubmit
+	// requests failed to restore mail that users may be missing. Those that an
+	// administrator has dismissed aren't counted.
 	Incomplete int `json:"incomplete"`
 	// Number of requests in each state. Finished requests are counted until
 	// request-retention has elapsed.
@@ -125,8 +139,9 @@ type RequestsInfo struct {
 	Items  []Request      `json:"items"` // the first few open requests
 }
 
-// SafetyNetInfo describes how far back the Safety Net goes, and anything that
-// is delaying expiry.
+// SafetyNetInfo describes how far back the Safety Net goes. Delivered mail
+// normally expires from it after the hold time (safety-net-hold-time), and the
+// other fields describe anything that is delaying expiry.
 type SafetyNetInfo struct {
 	HeldSince   mail.Time    `json:"held_since,omitzero"`    // all deliveries since this time are retained unless purged
 	ExpiryPause *ExpiryPause `json:"expiry_pause,omitempty"` // set if expiry is paused after a loss of quorum
@@ -188,15 +203,17 @@ type CheckName string
 
 // Conditions that a member must meet to accept mail.
 const (
-	CheckQuorum    CheckName = "quorum"     // it has a lease, which only a leader with a quorum can grant
+	// it has a lease (permission to deliver), which only a leader with a quorum
+	// can grant
+	CheckQuorum    CheckName = "quorum"
 	CheckVoters    CheckName = "voters"     // at least min-voters members have joined
 	CheckMember    CheckName = "member"     // the cluster hasn't marked it as down
 	CheckDisk      CheckName = "disk"       // it has enough disk space
 	CheckPressure  CheckName = "pressure"   // its back pressure isn't high
 	CheckInService CheckName = "in-service" // it isn't draining or shutting down
 	CheckVoter     CheckName = "voter"      // it's a voter
-	CheckShadow    CheckName = "shadow"     // another member can store its messages
-	CheckHolders   CheckName = "holders"    // full disks aren't preventing other members from storing its messages
+	CheckShadow    CheckName = "shadow"     // another member is available to store its messages as their shadow server
+	CheckHolders   CheckName = "holders"    // full disks on other members aren't preventing them from storing its messages
 )
 
 // Cluster health levels, which are also the exit codes of "mailraft status" and

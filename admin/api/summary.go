@@ -11,14 +11,15 @@ import (
 )
 
 // WriteSummary writes a human-readable summary of the status to w: the
-// headline, the answers, any suggested commands, and the overall health with
-// all problems. It's used by both "mailraft status" and alerts. Write errors
-// are ignored.
+// headline, the answers to questions such as "Is mail accepted?", any suggested
+// commands, and the overall health with all problems. It's used by both
+// "mailraft status" and alerts. Write errors are ignored.
 func (st *Status) WriteSummary(w io.Writer) {
 	fmt.Fprintf(w, "%s\n\n", st.Headline.Text)
 
-	// Label these answers with the full question. "failover Yes" would suggest
-	// that a failover had happened.
+	// Label the answers about the mail servers with the full question. With the
+	// short name, "failover Yes" would suggest that a failover had happened,
+	// rather than that one would work.
 	if site := st.Answers.ListForSite(); site != nil {
 		st.writeAnswers(w, site, func(a NamedAnswer) string { return a.Question })
 		fmt.Fprintln(w)

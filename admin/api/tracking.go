@@ -70,10 +70,11 @@ type Tracked struct {
 	Items []Message `json:"items"`          // newest first
 	More  bool      `json:"more,omitempty"` // whether there may be older matches
 	Next  mail.ID   `json:"next,omitzero"`  // if more is set, the "before" parameter for the next page
-	// Whether the search timed out and stopped at next before filling the page.
+	// Whether the search timed out before filling the page. The next field says
+	// where it stopped.
 	TimedOut bool `json:"timed_out,omitempty"`
-	// Whether subjects were excluded from the search because tracking-subjects
-	// is false.
+	// Whether subjects were excluded from the search because the
+	// tracking-subjects parameter is false.
 	NoSubjects bool `json:"no_subjects,omitempty"`
 	// Members that didn't respond. Mail recorded only on those members is
 	// missing from the results.
@@ -83,7 +84,7 @@ type Tracked struct {
 }
 
 // DescribeGaps returns a sentence for each reason why the results may be
-// missing messages newer than t.Next.
+// incomplete, other than there being more pages.
 func (t *Tracked) DescribeGaps() (gaps []string) {
 	if len(t.Unreachable) > 0 {
 		gaps = append(gaps, strings.Join(t.Unreachable, " and ")+" did not respond. Mail recorded only there is not shown.")

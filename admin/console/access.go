@@ -42,12 +42,13 @@ import (
 type access struct {
 	proxySecret string // secret for deriving form tokens; set only behind a proxy
 
-	host     string // expected Host header, including the port
-	base     string // random path prefix for all pages
+	host string // expected Host header, including the port
+	base string // random path prefix for all pages; empty behind a proxy
+	// announce shows each new login URL to the administrator.
 	announce func(address string)
 
 	mu       sync.Mutex
-	key      string          // guarded by mu; single-use key for the next browser
+	loginKey string          // guarded by mu; single-use key for the next browser
 	sessions map[string]bool // guarded by mu; keyed by hashSession(cookie value)
 }
 
@@ -61,11 +62,11 @@ const (
 // randomText returns a lowercase string with at least 128 bits of randomness.
 func randomText() string { return strings.ToLower(rand.Text()) }
 
-// announceKey generates a new single-use key and announces its login URL.
-func (a *access) announceKey() {
+// announceLoginURL generates a new single-use key and announces its login URL.
+func (a *access) announceLoginURL() {
 	key := randomText()
 	a.mu.Lock()
-	a.key = key
+	a.loginKey = key
 	a.mu.Unlock()
 	a.announce("http://" + a.host + enterPath + key)
 }
@@ -116,7 +117,9 @@ func (a *access) serveProxied(w http.ResponseWriter, r *http.Request, h http.Han
 		deny(w, http.StatusForbidden, "The reverse proxy must authenticate the user and pass the username in the %s header.", userHeader)
 		return
 	}
-	fromOtherSite := strings.HasSuffix(r.Header.Get("Sec-Fetch-Site"), "-site") // "cross-site" or "same-site"
+	fromOtherSite := strings.HasSuffix(r.Header.Get("Sec-Fetch-Site"), "-site") // "cross-site", or "same-site" for a sibling subdomain
+	// The destination is "document" only for a top-level page, as when the user
+	// follows a link, and not for an image, script or frame.
 	if fromOtherSite && r.Header.Get("Sec-Fetch-Dest") != "document" {
 		deny(w, http.StatusForbidden, "Other sites can only link to the console.")
 		return
@@ -162,10 +165,10 @@ func deny(w http.ResponseWriter, code int, format string, args ...any) {
 // started on another site.
 func (a *access) redeemKey(w http.ResponseWriter, key string) {
 	a.mu.Lock()
-	valid := subtle.ConstantTimeCompare([]byte(key), []byte(a.key)) == 1 && len(a.sessions) < maxSessions
+	valid := subtle.ConstantTimeCompare([]byte(key), []byte(a.loginKey)) == 1 && len(a.sessions) < maxSessions
 	session := randomText()
 	if valid {
-		a.key = randomText() // invalidate the key before unlocking, so it can't be used twice
+		a.loginKey = randomText() // invalidate the key before unlocking, so it can't be used twice
 		a.sessions[hashSession(session)] = true
 	}
 	a.mu.Unlock()
@@ -181,11 +184,13 @@ func (a *access) redeemKey(w http.ResponseWriter, key string) {
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	fmt.Fprintf(w, `<!doctype html><meta http-equiv="refresh" content="0;url=%s"><title>mailraft</title><a href="%[1]s">Continue</a>`, home)
 
-	a.announceKey()
+	a.announceLoginURL()
 }
 
-// sessionOf returns r's session cookie, or "" if it doesn't have a valid one.
-// Behind a proxy, it returns a per-user secret instead.
+// sessionOf returns the secret that identifies r's session, from which form
+// tokens are derived. That's the session cookie, or "" if r doesn't have a
+// valid one. There are no cookies behind a proxy, so there it returns a
+// per-user secret instead.
 func (a *access) sessionOf(r *http.Request) string {
 	if a.isBehindProxy() {
 		return a.proxySecret + api.UserFromContext(r.Context())

@@ -17,25 +17,29 @@ import (
 // mistakes, changes normally take two steps. A GET request shows a dialog that
 // previews the effects, gives the equivalent command and asks for a reason.
 // Submitting the dialog then sends a POST request, which commits the change.
-// The same planner builds the action for both requests.
+// Nothing is stored in between: each request builds the action afresh by
+// calling the same [planner].
 type action struct {
 	Title, Text string
 	Fields      []field
-	Picture     *bars
-	Steps       []string // what will happen, in order
-	Note        string   // shown as a warning
-	Danger      bool     // the change is irreversible or stops mail flow
-	Consent     string   // cluster name to type to confirm data loss; empty if not needed
-	Example     string   // placeholder for the reason input
-	Command     string   // equivalent command line, without --reason
-	Button      string
+	// Picture is an optional chart of the mail that would be resubmitted.
+	Picture *bars
+	Steps   []string // what will happen, in order
+	Note    string   // shown as a warning
+	Danger  bool     // the change is irreversible or stops mail flow
+	Consent string   // cluster name to type to confirm data loss; empty if not needed
+	Example string   // placeholder for the reason input
+	Command string   // equivalent command line, without --reason
+	Button  string
 
 	commit         commitFunc
 	reasonOptional bool   // if set, a button can commit the change without a dialog
 	back           string // page to return to if JavaScript is disabled
 }
 
-// commitFunc applies a change and returns a success message for the user.
+// commitFunc applies a change and returns a success message for the user. Its
+// argument holds the fields common to all changes, such as who is making the
+// change and why.
 type commitFunc func(api.ChangeRequest) (string, error)
 
 // field is a form input in a dialog.
@@ -54,7 +58,7 @@ type option struct{ Value, Text string }
 // supplied a value that isn't among them. Otherwise the browser would submit
 // the first option instead of the value that was previewed.
 func (f field) Choices() []option {
-	if slices.ContainsFunc(f.Options, func(common option) bool { return common.Value == f.Value }) {
+	if slices.ContainsFunc(f.Options, func(choice option) bool { return choice.Value == f.Value }) {
 		return f.Options
 	}
 	return append([]option{{Value: f.Value, Text: f.Value}}, f.Options...)
@@ -76,10 +80,10 @@ var actions = map[string]planner{
 	"/messages/{id}/retry":       (*pageRequest).planRetry,
 	"/messages/{id}/redirect":    (*pageRequest).planRedirect,
 	"/messages/{id}/bounce":      (*pageRequest).planBounce,
-	"/messages/{id}/resend":      (*pageRequest).planResend,
+	"/messages/{id}/resend":      (*pageRequest).planResubmitMessage,
 	"/databases/{name}/activate": (*pageRequest).planActivation,
 	"/members/{name}/{op}":       (*pageRequest).planMember,
-	"/requests/new":              (*pageRequest).planResubmit,
+	"/requests/new":              (*pageRequest).planResubmitMailbox,
 	"/requests/{id}/{op}":        (*pageRequest).planRequestChange,
 	"/settings/{name}":           (*pageRequest).planSetting,
 }
@@ -130,10 +134,10 @@ func (c *Console) runAction(plan planner) http.HandlerFunc {
 		r := &pageRequest{Console: c, Request: request}
 		text, back, err := r.commitAction(plan)
 
-		page := result{Mark: markOK, Title: "Done", Text: text, Back: back}
+		page := resultPage{Mark: markOK, Title: "Done", Text: text, Back: back}
 		code := http.StatusOK
 		if err != nil {
-			page = result{Mark: markNo, Title: "No changes made", Text: err.Error(), Back: back}
+			page = resultPage{Mark: markNo, Title: "No changes made", Text: err.Error(), Back: back}
 			code = errorStatus(err)
 		}
 		if errors.Is(err, errResultUnknown) {
@@ -153,8 +157,8 @@ func (c *Console) runAction(plan planner) http.HandlerFunc {
 	}
 }
 
-// result is the template data for the page shown after a change.
-type result struct{ Mark, Title, Text, Back string }
+// resultPage is the template data for the page shown after a change.
+type resultPage struct{ Mark, Title, Text, Back string }
 
 // errResultUnknown means that a change was sent to a member, which neither
 // confirmed nor rejected it.
@@ -167,7 +171,9 @@ func (r *pageRequest) commitAction(plan planner) (text, back string, err error) 
 	if err := r.readStatus(); err != nil {
 		return "", "/", err
 	}
-	if !r.MayRetry { // coarse check; the member authorizes the specific change
+	// MayRetry is the weaker of the two permissions, so a user without it can't
+	// make any change at all.
+	if !r.MayRetry { // the member authorizes the specific change
 		return "", "/", api.Forbiddenf("cannot make changes: there is no quorum, or your certificate is read-only")
 	}
 
@@ -185,6 +191,8 @@ func (r *pageRequest) commitAction(plan planner) (text, back string, err error) 
 	}
 
 	text, err = a.commit(common)
+	// A 4xx status is a definite rejection. After anything else, including a
+	// timeout or a lost connection, the change may have been applied.
 	if err != nil && errorStatus(err) >= http.StatusInternalServerError {
 		err = fmt.Errorf("%w; %w", err, errResultUnknown)
 	}
@@ -194,11 +202,14 @@ func (r *pageRequest) commitAction(plan planner) (text, back string, err error) 
 // changeBody is a pointer to an API request that embeds api.ChangeRequest.
 type changeBody interface{ Common() *api.ChangeRequest }
 
-// commitChange returns a commitFunc that posts req to an endpoint that responds
-// with an api.Change. The function returns the message success, followed by any
-// warnings, if at least one object changed. Otherwise it returns an error, with
-// the member's explanation if there is one.
-func (r *pageRequest) commitChange(path string, req changeBody, success string) commitFunc {
+// newCommitFunc returns a commitFunc that posts req to the API endpoint at
+// path, which must respond with an api.Change. Nothing is sent until the
+// commitFunc is called.
+//
+// If at least one object changed, the commitFunc returns successText followed
+// by any warnings. Otherwise it returns an error, with the member's explanation
+// if there is one.
+func (r *pageRequest) newCommitFunc(path string, req changeBody, successText string) commitFunc {
 	return func(common api.ChangeRequest) (string, error) {
 		*req.Common() = common
 		resp, err := send[api.Change](r, path, req)
@@ -206,7 +217,7 @@ func (r *pageRequest) commitChange(path string, req changeBody, success string) 
 			return "", err
 		}
 		if resp.Count > 0 {
-			return strings.Join(append([]string{success}, resp.Warnings...), " "), nil
+			return strings.Join(append([]string{successText}, resp.Warnings...), " "), nil
 		}
 		for _, item := range resp.Items {
 			if item.Reason != "" {
@@ -217,5 +228,6 @@ func (r *pageRequest) commitChange(path string, req changeBody, success string) 
 	}
 }
 
-// pathOp returns the {op} segment of the request's path.
+// pathOp returns the operation named by the {op} segment of the request's path,
+// such as "suspend" in /queues/suspend.
 func (r *pageRequest) pathOp() ops.Op { return ops.Op(r.PathValue("op")) }

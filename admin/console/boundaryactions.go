@@ -11,14 +11,19 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file has the planners for changes to the cluster itself: manually
-// activating another copy of a mailbox database, and draining a member for
-// maintenance. See action.go for how the dialogs work.
+// This file builds the confirmation dialogs and API calls for changes to the
+// cluster itself (the "boundary"): manually activating another copy of a
+// mailbox database, and draining a member for maintenance. See action.go for
+// how the dialogs work.
+//
+// A newly activated copy may be missing recent mail. That mail is resubmitted,
+// meaning delivered again, from the Safety Net, where members retain messages
+// after delivery.
 
-// throughOptions are the choices for a copy's data-through time, up to which
-// the administrator declares it to be in sync. Mail delivered after that time
-// is resubmitted.
-var throughOptions = []option{
+// dataThroughOptions are the choices for a copy's data-through time, up to
+// which the administrator declares it to be in sync. Mail delivered after that
+// time is resubmitted.
+var dataThroughOptions = []option{
 	{"", "the time reported by replication"},
 	{"1h", "1 hour ago"},
 	{"12h", "12 hours ago"},
@@ -26,9 +31,13 @@ var throughOptions = []option{
 	{"2d", "2 days ago (resubmit everything)"},
 }
 
-// planActivation plans the activation of another database copy. The form
-// records which copy was active during the preview, so the change fails if
-// another activation has happened since.
+// planActivation plans making another copy of a database the active one, which
+// receives its mail.
+//
+// The hidden form fields "from" and "from_activation" record the active copy
+// and the activation number (a counter) at the time of the preview. They come
+// back with the POST, so the change fails if another activation has happened
+// since.
 func (r *pageRequest) planActivation() (*action, error) {
 	name := r.PathValue("name")
 	d := r.Status.LookupDatabase(name)
@@ -66,7 +75,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 		Example: "replacing a disk in the mailbox server",
 		Command: mail.ShellCommand("mailraft database activate", name, "--copy", copy),
 		Fields: []field{
-			{Name: "through", Label: "Copy " + copy + " is in sync as of", Value: through, Options: throughOptions},
+			{Name: "through", Label: "Copy " + copy + " is in sync as of", Value: through, Options: dataThroughOptions},
 			{Name: "copy", Value: copy},
 			{Name: "from", Value: d.Active},
 			{Name: "from_activation", Value: strconv.FormatUint(d.Activation, 10)},
@@ -109,10 +118,12 @@ func (r *pageRequest) planActivation() (*action, error) {
 	a.Steps = append([]string{fmt.Sprintf("New mail for %s will go to copy %s at %s.", name, copy, target.Addr)},
 		describeResubmission(r.snapshot, &planned)...)
 
+	// Chart the database's deliveries in the Safety Net, highlighting those
+	// that would be resubmitted.
 	coverage, err := r.cachedCoverage()
-	for _, held := range coverage.Items {
-		if held.Database == name {
-			a.Picture = new(drawBars(r.snapshot, &held, planned.Start, shortBars))
+	for _, dbCoverage := range coverage.Items {
+		if dbCoverage.Database == name {
+			a.Picture = new(drawBars(r.snapshot, &dbCoverage, planned.Start, shortBars))
 		}
 	}
 	return a, err
@@ -120,10 +131,10 @@ func (r *pageRequest) planActivation() (*action, error) {
 
 // describeResubmission returns the dialog steps that explain what a planned
 // activation would resubmit from the Safety Net.
-func describeResubmission(m snapshot, planned *api.Activation) []string {
-	since := m.Minute(planned.Start).Text
-	p := planned.Plan
-	if p == nil || p.Total.Sent == 0 {
+func describeResubmission(snap snapshot, planned *api.Activation) []string {
+	since := snap.Minute(planned.Start).Text
+	plan := planned.Plan
+	if plan == nil || plan.Total.Sent == 0 {
 		return []string{
 			"Nothing will be resubmitted because the Safety Net has no deliveries since " + since + ".",
 			"The mailboxes were not checked for older mail.",
@@ -131,7 +142,7 @@ func describeResubmission(m snapshot, planned *api.Activation) []string {
 	}
 	return []string{
 		fmt.Sprintf("%s since %s will be resubmitted (%s, taking %s).",
-			countDeliveries(p.Total.Sent), since, formatBytes(p.Total.Bytes), formatAbout(p.Duration)),
+			countDeliveries(plan.Total.Sent), since, formatBytes(plan.Total.Bytes), formatAbout(plan.Duration)),
 		"Mail that is already in a mailbox may appear twice unless the server detects duplicates.",
 	}
 }
@@ -171,7 +182,7 @@ func (r *pageRequest) planMember() (*action, error) {
 		return nil, errNoSuchPage
 	}
 
-	a.commit = r.commitChange("/v1/members/"+url.PathEscape(name)+"/"+string(op), &api.MemberRequest{}, success)
+	a.commit = r.newCommitFunc("/v1/members/"+url.PathEscape(name)+"/"+string(op), &api.MemberRequest{}, success)
 	if r.isPreview() { // the dry run fails if the remaining members couldn't accept mail
 		_, err := a.commit(api.ChangeRequest{DryRun: true})
 		return a, err

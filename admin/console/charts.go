@@ -13,10 +13,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file computes the geometry for two kinds of SVG graphics: line charts of
-// the last hour's traffic, and bar charts of the mail that the Safety Net could
-// resubmit after a failover. They're drawn on the server so that they work
-// without JavaScript.
+// This file computes the geometry for the console's SVG charts, which are drawn
+// on the server so that they work without JavaScript. There are two kinds:
+//
+//   - Line charts show the last hour's traffic.
+//   - Bar charts show the deliveries in the Safety Net, where members retain
+//     delivered mail. A passive (standby) copy of a mailbox database may not
+//     have the latest of them, and those would be resubmitted after a failover
+//     to that copy.
 
 // chart is a line chart of one metric over the last hour. It includes the raw
 // values so that the browser can show the figure for any minute. In the SVG
@@ -25,10 +29,10 @@ type chart struct {
 	Title      string
 	Class      string // CSS class that sets the color
 	Unit       string // shown after Now
-	Values     string // space-separated, with "-" for unknown minutes
-	Start      int    // minutes since midnight in the console's time zone, not the browser's
+	Values     string // one per minute, space-separated, with "-" for unknown
+	Start      int    // first value's time, in minutes since midnight in the console's zone, not the browser's
 	From       *timeText
-	Now        string   // caption figure: the latest known value, unless isSum is set
+	Now        string   // number in the caption: the latest known value, unless isSum is set
 	isSum      bool     // Now is the total for the hour
 	Label      string   // description for screen readers
 	Line, Area string   // SVG paths
@@ -36,10 +40,12 @@ type chart struct {
 	Last       int      // x coordinate of the last minute
 }
 
-// drawCharts returns the overview's line charts. Rates are normally per second.
-// If the hour was quiet, the charts show counts per minute instead, captioned
-// with the hour's total.
-func drawCharts(m snapshot, r api.Rates, faults []eventLine) []chart {
+// drawCharts returns the overview's line charts. Each has a vertical line for
+// every recent member or copy failure in faults. Rates are normally per second.
+// If the hour was quiet (the accept and delivery rates stayed below one per
+// second), the charts show counts per minute instead, captioned with the hour's
+// total.
+func drawCharts(snap snapshot, r api.Rates, faults []eventLine) []chart {
 	queue := make([]float64, len(r.Queue))
 	for i, n := range r.Queue {
 		queue[i] = float64(n)
@@ -50,20 +56,20 @@ func drawCharts(m snapshot, r api.Rates, faults []eventLine) []chart {
 		unit, factor = "in the last hour", r.Step.Std().Seconds()
 	}
 
-	top := factor * highest(r.Accepted) // shared scale, so a few deferrals don't look like a spike
+	top := factor * highest(r.Accepted) // minimum y range for all three rates, so a few deferrals don't look like a spike
 	drawRate := func(title, class string, rates []float64) chart {
 		var values []float64
 		for _, rate := range rates {
 			values = append(values, factor*rate)
 		}
-		return drawChart(m, r, faults, chart{Title: title, Class: class, Unit: unit, isSum: r.IsQuiet()}, values, top)
+		return drawChart(snap, r, faults, chart{Title: title, Class: class, Unit: unit, isSum: r.IsQuiet()}, values, top)
 	}
 
 	return []chart{
 		drawRate("Accepted", "one", r.Accepted),
 		drawRate("Delivered", "two", r.Delivered),
 		drawRate("Deferred", "three", r.Deferred),
-		drawChart(m, r, faults, chart{Title: "Queue", Class: "four", Unit: "queued"}, queue, 0),
+		drawChart(snap, r, faults, chart{Title: "Queue", Class: "four", Unit: "queued"}, queue, 0),
 	}
 }
 
@@ -73,12 +79,12 @@ func highest(values []float64) float64 { return slices.Max(append([]float64{0}, 
 // drawChart fills in c from values, which has one entry per minute. Negative
 // values mean unknown and leave a gap in the line. The y axis runs from 0 to at
 // least top.
-func drawChart(m snapshot, r api.Rates, faults []eventLine, c chart, values []float64, top float64) chart {
+func drawChart(snap snapshot, r api.Rates, faults []eventLine, c chart, values []float64, top float64) chart {
 	const headroom = 1.08
 	top = cmp.Or(max(top, highest(values))*headroom, 1)
-	start := r.Start.Std().In(m.zone)
+	start := r.Start.Std().In(snap.zone)
 	c.Start = 60*start.Hour() + start.Minute()
-	c.From = m.Minute(r.Start)
+	c.From = snap.Minute(r.Start)
 	c.Last = max(len(values)-1, 1)
 
 	isKnown := func(i int) bool { return i >= 0 && i < len(values) && values[i] >= 0 }
@@ -101,11 +107,12 @@ func drawChart(m snapshot, r api.Rates, faults []eventLine, c chart, values []fl
 			command = "M" // SVG moveto
 			segmentStart = i
 		}
+		// In SVG, y grows downward: 0 is drawn at y=100, and top at y=4.
 		point := fmt.Sprintf("%s%d %.1f", command, i, 100-96*v/top)
 		c.Line += point
 		c.Area += point
 
-		if !isKnown(i + 1) { // end of the segment
+		if !isKnown(i + 1) { // end of the segment, so close the area along the x axis
 			c.Area += fmt.Sprintf("L%d 100L%d 100z", i, segmentStart)
 			if segmentStart == i {
 				c.Line += "h.5" // make a single point visible
@@ -176,34 +183,37 @@ func busiestPanels(panels []safetyNetPanel) []safetyNetPanel {
 	return busiest
 }
 
-// drawSafetyNet builds the panel for one database. The hatching starts where
-// even the most up-to-date passive copy may be missing mail.
-func drawSafetyNet(m snapshot, c *api.Coverage) safetyNetPanel {
+// drawSafetyNet builds the panel for one database from c, the summary of its
+// deliveries in the Safety Net. Each entry in c.Missing gives the time from
+// which one passive copy may be missing mail. The bars are hatched from the
+// latest of those times, so they highlight what even the most up-to-date copy
+// would need.
+func drawSafetyNet(snap snapshot, c *api.Coverage) safetyNetPanel {
 	p := safetyNetPanel{Coverage: *c}
-	database := m.Status.LookupDatabase(c.Database)
+	database := snap.Status.LookupDatabase(c.Database)
 	if database != nil {
 		p.Active = database.Active
 	}
-	hatchFrom := m.Now.Add(time.Hour) // in the future, so nothing is hatched if there are no passive copies
-	for _, x := range c.Missing {
-		p.Lanes = append(p.Lanes, drawLane(m, c, x, database))
-		if len(p.Lanes) == 1 || x.Start > hatchFrom {
-			hatchFrom = x.Start
+	hatchFrom := snap.Now.Add(time.Hour) // in the future, so nothing is hatched if there are no passive copies
+	for _, missing := range c.Missing {
+		p.Lanes = append(p.Lanes, drawLane(snap, c, missing, database))
+		if len(p.Lanes) == 1 || missing.Start > hatchFrom {
+			hatchFrom = missing.Start
 		}
 	}
-	p.Bars = drawBars(m, c, hatchFrom, tallBars)
+	p.Bars = drawBars(snap, c, hatchFrom, tallBars)
 	return p
 }
 
 // drawLane builds the lane for one passive copy. database may be nil.
-func drawLane(m snapshot, c *api.Coverage, missing api.MissingMail, database *api.Database) lane {
-	first, _ := hoursShown(m, c)
-	share := missing.Start.Sub(first).Seconds() / m.Now.Sub(first).Seconds()
+func drawLane(snap snapshot, c *api.Coverage, missing api.MissingMail, database *api.Database) lane {
+	first, _ := hoursShown(snap, c)
+	hasShare := missing.Start.Sub(first).Seconds() / snap.Now.Sub(first).Seconds()
 	return lane{
 		MissingMail: missing,
 		Dead:        database != nil && database.LookupCopy(missing.Copy).IsDead(),
-		Has:         percent(share),
-		Missing:     percent(1 - share),
+		Has:         percent(hasShare),
+		Missing:     percent(1 - hasShare),
 	}
 }
 
@@ -238,8 +248,8 @@ const minHours = 48
 
 // hoursShown returns the bar chart's first hour and the number of hours it
 // spans, including the current one.
-func hoursShown(m snapshot, c *api.Coverage) (first mail.Time, hours int) {
-	last := m.Now.Truncate(time.Hour)
+func hoursShown(snap snapshot, c *api.Coverage) (first mail.Time, hours int) {
+	last := snap.Now.Truncate(time.Hour)
 	first = last.Add(-(minHours - 1) * time.Hour)
 	if len(c.Hours) > 0 {
 		first = min(first, c.Hours[0].Hour)
@@ -247,39 +257,41 @@ func hoursShown(m snapshot, c *api.Coverage) (first mail.Time, hours int) {
 	return first, int(last.Sub(first).Hours()) + 1
 }
 
-// drawBars charts c's deliveries per hour, hatching those made since start.
-func drawBars(m snapshot, c *api.Coverage, start mail.Time, height int) bars {
+// drawBars charts c's deliveries per hour, hatching those made since hatchFrom.
+// height is tallBars or shortBars.
+func drawBars(snap snapshot, c *api.Coverage, hatchFrom mail.Time, height int) bars {
 	b := bars{Label: "Deliveries to " + c.Database + " by hour", Height: height, TextY: height + 16}
-	top := 1
+	maxDeliveries := 1
 	for _, h := range c.Hours {
-		top = max(top, h.Deliveries)
+		maxDeliveries = max(maxDeliveries, h.Deliveries)
 	}
 
-	first, hours := hoursShown(m, c)
+	first, hours := hoursShown(snap, c)
 	hourWidth := 1 / float64(hours)
 	barWidth := hourWidth * 0.76 // leave a gap between bars
 
 	for _, h := range c.Hours {
-		barHeight := max(1, float64(h.Deliveries)/float64(top)*float64(height-2))
-		hatched := min(max(1-start.Sub(h.Hour).Hours(), 0), 1) // fraction of the hour that falls after start
+		barHeight := max(1, float64(h.Deliveries)/float64(maxDeliveries)*float64(height-2))
+		hatched := min(max(1-hatchFrom.Sub(h.Hour).Hours(), 0), 1) // fraction of the hour that falls after hatchFrom
 		x := h.Hour.Sub(first).Hours() * hourWidth
-		one := bar{
-			Title:  m.Minute(h.Hour).Text + ": " + countDeliveries(h.Deliveries),
+		hourBar := bar{
+			Title:  snap.Minute(h.Hour).Text + ": " + countDeliveries(h.Deliveries),
 			X:      percent(x),
 			Y:      fmt.Sprintf("%.1f", float64(height)-barHeight),
 			Height: fmt.Sprintf("%.1f", barHeight),
 		}
 		if hatched < 1 {
-			one.Width = percent(barWidth * (1 - hatched))
+			hourBar.Width = percent(barWidth * (1 - hatched))
 		}
 		if hatched > 0 {
-			one.MissingX = percent(x + barWidth*(1-hatched))
-			one.MissingW = percent(barWidth * hatched)
+			hourBar.MissingX = percent(x + barWidth*(1-hatched))
+			hourBar.MissingW = percent(barWidth * hatched)
 		}
 
-		b.Bars = append(b.Bars, one)
-		if height == tallBars && h.Hour.Std().In(m.zone).Hour() == 0 {
-			b.Days = append(b.Days, barLabel{X: percent(x), Text: m.format(h.Hour, "Mon 2 Jan")})
+		b.Bars = append(b.Bars, hourBar)
+		// Put a date label under each midnight.
+		if height == tallBars && h.Hour.Std().In(snap.zone).Hour() == 0 {
+			b.Days = append(b.Days, barLabel{X: percent(x), Text: snap.format(h.Hour, "Mon 2 Jan")})
 		}
 	}
 

@@ -50,14 +50,14 @@ type Console struct {
 	members   memberPool
 	templates *template.Template
 	mux       http.ServeMux
-	pages     map[string]loader // keyed by mux pattern
+	pages     map[string]loader // loaders by mux pattern, so that live updates can rerun them
 
 	// Cached API responses, shared by all open pages.
 	status   cache[api.Status]
 	rates    cache[api.Rates]
 	coverage cache[api.CoverageList]
 	events   cache[api.List[api.BoundaryEvent]]
-	seenMail atomic.Bool // caches a true result from hasSeenMail
+	seenMail atomic.Bool // the cluster has had mail, so it doesn't need the setup checklist
 }
 
 // New returns a Console that will serve on l, which should come from Listen or
@@ -66,20 +66,20 @@ type Console struct {
 func New(config Config, l net.Listener) *Console {
 	c := &Console{
 		Config:  config,
-		members: memberPool{open: config.Open, list: slices.Clone(config.Clients), known: map[string]bool{}},
+		members: memberPool{open: config.Open, clients: slices.Clone(config.Clients), known: map[string]bool{}},
 	}
 	c.templates = template.Must(template.New("").Funcs(c.templateFuncs()).ParseFS(files, "templates/*.html"))
 
 	for _, client := range config.Clients {
 		client.Administrator = config.By
 	}
-	c.members.learn(config.Members)
+	c.members.addDiscovered(config.Members)
 
 	if _, isBehindProxy := l.(*net.UnixListener); isBehindProxy {
 		c.access = access{proxySecret: randomText()}
 	} else {
 		c.access = access{host: l.Addr().String(), base: "/" + randomText(), announce: config.Announce, sessions: map[string]bool{}}
-		c.access.announceKey()
+		c.access.announceLoginURL()
 	}
 
 	c.addRoutes()
@@ -102,6 +102,8 @@ func (c *Console) Serve(ctx context.Context, l net.Listener) error {
 	return nil
 }
 
+// addRoutes registers the pages, the actions (GET shows the confirmation dialog
+// and POST commits the change), the live update stream and the static files.
 func (c *Console) addRoutes() {
 	base := c.access.base
 	c.pages = map[string]loader{}
@@ -149,7 +151,7 @@ type view struct {
 	Page     string        // navigation entry to highlight
 	Title    string        // shown in the browser tab
 	Template string        // name of the template to execute with Data
-	Regions  []string      // parts that update live; each is both a template name and an element ID
+	Regions  []string      // parts that update live (see live.go); each is both a template name and an element ID
 	Interval time.Duration // time between live updates; raised to liveInterval if shorter
 	Final    bool          // the regions will never change again
 	Data     any
@@ -161,9 +163,9 @@ type view struct {
 type snapshot struct {
 	clock
 	Status    *api.Status // nil if no member responded
-	Stopped   bool        // the member has no leader, so Status may be stale
-	MayChange bool        // there is a leader, and the certificate allows all changes
-	MayRetry  bool        // like MayChange, but for retries and resubmissions, which the helpdesk can also do
+	Stopped   bool        // the responding member knows of no leader, so Status may be stale
+	MayChange bool        // the cluster has a leader, and the certificate allows all changes
+	MayRetry  bool        // like MayChange, but for retries and resubmissions, which helpdesk certificates also allow
 	Token     string      // CSRF token for forms; see access
 }
 
@@ -172,8 +174,8 @@ type postButton struct{ Path, Label, Class, Token string }
 
 // Post returns a button that posts to path. It's a method on snapshot so that
 // templates in any region can create a form with the CSRF token.
-func (m snapshot) Post(path, label, class string) postButton {
-	return postButton{Path: path, Label: label, Class: class, Token: m.Token}
+func (snap snapshot) Post(path, label, class string) postButton {
+	return postButton{Path: path, Label: label, Class: class, Token: snap.Token}
 }
 
 // readStatus fetches the cluster's status and sets r.snapshot. On error, only
@@ -185,6 +187,7 @@ func (r *pageRequest) readStatus() error {
 		return err
 	}
 	hasLeader := status.Member.Leader != 0
+	// "Client" is the API's name for the role with full privileges.
 	isAdministrator := r.members.role() == api.TokenClient
 	r.snapshot = snapshot{
 		clock:     newClock(status.Now()),
@@ -212,7 +215,9 @@ func (c *Console) servePage(load loader) http.HandlerFunc {
 		v, err := r.load(load)
 		code := http.StatusOK
 		if err != nil {
-			regions := v.Regions // keep these, so the browser reloads the page when an update arrives
+			// Keep the regions, so that live updates go on trying to load the
+			// page. The browser reloads it once an update arrives.
+			regions := v.Regions
 			v = describeError(err)
 			v.Regions = regions
 			code = errorStatus(err)
@@ -260,6 +265,7 @@ type errorPage struct {
 	Unreachable bool
 }
 
+// describeError returns the error page for err.
 func describeError(err error) view {
 	p := errorPage{Title: "Cannot display this page", Text: err.Error()}
 	if errors.Is(err, api.ErrUnreachable) {

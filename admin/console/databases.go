@@ -10,9 +10,10 @@ import (
 )
 
 // databasesPage is the template data for the Databases page, which helps an
-// administrator decide whether to fail over. It shows each copy's health and
-// how much mail would be resubmitted if that copy were activated now (see
-// api.Coverage).
+// administrator decide whether to fail over. A mailbox database has one active
+// copy, which receives its mail, and passive copies that replicate it. The page
+// shows each copy's health, and how much mail the copy may be missing. That
+// mail would be resubmitted (delivered again) if the copy were activated now.
 type databasesPage struct {
 	snapshot
 	Databases []databaseLine
@@ -29,11 +30,11 @@ type databaseLine struct {
 // copyLine is the table row for one database copy.
 type copyLine struct {
 	api.DatabaseCopy
-	Exceptions string // not a warning, since they could all be disabled accounts
+	Exceptions string // mailboxes that lag behind the rest; not a warning, as they may all be disabled accounts
 	Active     bool
 	Mark, Word string    // health, as a symbol (see marks) and as text
 	Warnings   []string  // replication problems
-	Lane       *lane     // mail it may be missing; nil if active or unknown
+	Lane       *lane     // bar showing the mail it may be missing; nil if active or unknown
 	Begin      *timeText // start of the period it may be missing
 	Link       string    // URL of the activation dialog
 }
@@ -72,57 +73,60 @@ func (r *pageRequest) loadDatabases() (view, error) {
 	return v, err
 }
 
-func describeDatabase(m snapshot, d *api.Database, coverage []api.Coverage) databaseLine {
-	line := databaseLine{Database: *d, Since: m.Minute(d.Since)}
-	i := slices.IndexFunc(coverage, func(c api.Coverage) bool { return c.Database == d.Name })
+// describeDatabase builds the entry for d, except for its events. coverage
+// summarizes, for every database, the recent deliveries that each passive copy
+// may be missing.
+func describeDatabase(snap snapshot, d *api.Database, coverage []api.Coverage) databaseLine {
+	line := databaseLine{Database: *d, Since: snap.Minute(d.Since)}
+	coverageIndex := slices.IndexFunc(coverage, func(c api.Coverage) bool { return c.Database == d.Name })
 	for _, c := range d.Copies {
-		l := copyLine{
+		row := copyLine{
 			DatabaseCopy: c,
 			Active:       c.Name == d.Active,
 			Link:         "/databases/" + url.PathEscape(d.Name) + "/activate?copy=" + url.QueryEscape(c.Name),
 		}
 
 		if r := c.Replication; r != nil && r.Stale {
-			l.Warnings = append(l.Warnings, "Stale: "+r.Describe(m.Now))
+			row.Warnings = append(row.Warnings, "Stale: "+r.Describe(snap.Now))
 		}
 		if r := c.Replication; r != nil && r.Failures > 0 {
-			l.Warnings = append(l.Warnings, "Incomplete: "+r.DescribeFailures()+r.DescribeLoss(m.Now))
+			row.Warnings = append(row.Warnings, "Incomplete: "+r.DescribeFailures()+r.DescribeLoss(snap.Now))
 		}
 		if r := c.Replication; r != nil && r.Exceptions != nil {
-			l.Exceptions = "Exceptions: " + api.DescribeExceptions(r.Exceptions)
+			row.Exceptions = "Exceptions: " + api.DescribeExceptions(r.Exceptions)
 		}
 		if progress := c.Replication.DescribeSeeding(); progress != "" {
-			l.Warnings = append(l.Warnings, "Seeding: "+progress)
+			row.Warnings = append(row.Warnings, "Seeding: "+progress)
 		}
 		if c.Unreplicated != nil {
-			l.Warnings = append(l.Warnings, "Not replicated: "+api.DescribeUnreplicated(c.Unreplicated))
+			row.Warnings = append(row.Warnings, "Not replicated: "+api.DescribeUnreplicated(c.Unreplicated))
 		}
-		if l.Active && d.Quarantine != nil { // the active copy's users are missing this mail
-			l.Warnings = append(l.Warnings, "Quarantine: "+api.DescribeQuarantine(d.Quarantine))
+		if row.Active && d.Quarantine != nil { // mail that disappeared from the active copy and is set aside for review
+			row.Warnings = append(row.Warnings, "Quarantine: "+api.DescribeQuarantine(d.Quarantine))
 		}
 
 		switch {
-		case m.Stopped || c.Health == nil: // without a leader, the recorded health is stale
-			l.Mark, l.Word = markNone, "Unknown"
+		case snap.Stopped || c.Health == nil: // Stopped means there's no leader, so the recorded health is stale
+			row.Mark, row.Word = markNone, "Unknown"
 		case c.IsDead():
-			l.Mark, l.Word = markNo, "Down for "+m.Age(c.Health.Since).Text
-		case len(l.Warnings) > 0:
-			l.Mark, l.Word = markWarn, "Responding"
+			row.Mark, row.Word = markNo, "Down for "+snap.Age(c.Health.Since).Text
+		case len(row.Warnings) > 0:
+			row.Mark, row.Word = markWarn, "Responding"
 		default:
-			l.Mark, l.Word = markOK, "Responding"
+			row.Mark, row.Word = markOK, "Responding"
 		}
 
 		// For a passive copy, show the deliveries it may be missing.
-		if i >= 0 && !l.Active {
-			for _, missing := range coverage[i].Missing {
+		if coverageIndex >= 0 && !row.Active {
+			for _, missing := range coverage[coverageIndex].Missing {
 				if missing.Copy == c.Name {
-					l.Lane = new(drawLane(m, &coverage[i], missing, d))
-					l.Begin = m.Minute(missing.Start)
+					row.Lane = new(drawLane(snap, &coverage[coverageIndex], missing, d))
+					row.Begin = snap.Minute(missing.Start)
 				}
 			}
 		}
 
-		line.Copies = append(line.Copies, l)
+		line.Copies = append(line.Copies, row)
 	}
 	return line
 }

@@ -15,8 +15,9 @@ import (
 // is in the middle, and the destinations are on the right. Each row is joined
 // to the queue by a ribbon whose width reflects its share of the traffic.
 type flowDiagram struct {
-	Rows              int // row count of the longer side, at least 2; determines the height
-	In, Out           []flowRow
+	Rows    int // row count of the longer side, at least 2; determines the height
+	In, Out []flowRow
+	// The ribbons that join the In (member) and Out (destination) rows to the queue.
 	InLinks, OutLinks links
 }
 
@@ -68,8 +69,9 @@ var flowMarks = map[api.FlowState]string{
 	api.FlowWaiting:      markNone,
 }
 
+// drawFlow builds the diagram from the current rates in st.
 func drawFlow(st *api.Status) flowDiagram {
-	var p flowDiagram
+	var diagram flowDiagram
 	for _, in := range st.Flow.In {
 		row := flowRow{Mark: flowMarks[in.State], Name: in.Member, state: in.State}
 		if in.State == api.FlowUp {
@@ -78,27 +80,29 @@ func drawFlow(st *api.Status) flowDiagram {
 		} else { // down or stopped, so its recent rate no longer applies
 			row.Text = string(in.State)
 		}
-		p.In = append(p.In, row)
+		diagram.In = append(diagram.In, row)
 	}
 
 	for _, out := range st.Flow.Out {
 		if st.Member.Leader == 0 {
 			out.Rate = 0 // nothing is delivered without a leader
 		}
-		p.Out = append(p.Out, describeOutflow(out))
+		diagram.Out = append(diagram.Out, describeOutflow(out))
 	}
 
-	p.In = collapseRows(p.In)
-	p.Out = collapseRows(p.Out)
-	p.Rows = max(len(p.In), len(p.Out), 2)
-	p.InLinks = drawLinks(sideIn, p.In, p.Rows)
-	p.OutLinks = drawLinks(sideOut, p.Out, p.Rows)
-	return p
+	diagram.In = collapseRows(diagram.In)
+	diagram.Out = collapseRows(diagram.Out)
+	diagram.Rows = max(len(diagram.In), len(diagram.Out), 2)
+	diagram.InLinks = drawLinks(sideIn, diagram.In, diagram.Rows)
+	diagram.OutLinks = drawLinks(sideOut, diagram.Out, diagram.Rows)
+	return diagram
 }
 
+// describeOutflow builds the row for one destination. If mail is queued but
+// none is moving, the row shows the queue length instead of the rate.
 func describeOutflow(out api.Outflow) flowRow {
 	row := flowRow{Mark: flowMarks[out.State], Text: formatFlow(out.Rate), state: out.State, rate: out.Rate}
-	row.Name, _ = destination(out.Queue)
+	row.Name, _ = describeDestination(out.Queue)
 	if out.Rate == 0 && out.Waiting > 0 {
 		row.Text = formatCount(out.Waiting) + " queued"
 	}
@@ -147,7 +151,8 @@ func collapseRows(rows []flowRow) []flowRow {
 	return append(list, rest)
 }
 
-// compareImportance orders rows with problems first, then by descending rate.
+// compareImportance sorts rows that have a status symbol first, since they need
+// attention, and then by descending rate.
 func compareImportance(a, b *flowRow) int {
 	switch {
 	case a.Mark != "" && b.Mark == "":
@@ -165,40 +170,43 @@ const (
 	ribbonGap   = 5
 )
 
-// drawLinks draws the ribbons between rows and the queue, in a diagram that is
-// count rows high. The ribbons are bundled together at the queue and fan out
-// toward the rows. In the paths, x runs from 0 (left) to 100 (right) and y is
-// in pixels.
-func drawLinks(side string, rows []flowRow, count int) links {
+// drawLinks draws the ribbons between rows and the queue. side is sideIn or
+// sideOut. diagramRows sets the diagram's height, and exceeds len(rows) if the
+// other side is longer.
+//
+// The ribbons are bundled together at the queue and fan out toward the rows. In
+// the paths, x runs from 0 (left) to 100 (right) and y is in pixels.
+func drawLinks(side string, rows []flowRow, diagramRows int) links {
 	const exponent = 0.62 // less than 1, to keep small shares visible
-	l := links{Side: side, Rows: count, Height: flowHeights[min(count, maxFlowRows)]}
+	l := links{Side: side, Rows: diagramRows, Height: flowHeights[min(diagramRows, maxFlowRows)]}
 
 	widths := make([]float64, len(rows))
-	total := -float64(ribbonGap)
+	// Measure the bundle, which has one gap fewer than it has ribbons.
+	bundleHeight := -float64(ribbonGap)
 	for i, r := range rows {
 		widths[i] = max(minRibbon, ribbonWidth*math.Pow(r.Share, exponent))
-		total += widths[i] + ribbonGap
+		bundleHeight += widths[i] + ribbonGap
 	}
 
-	top := (float64(l.Height) - total) / 2 // top edge of the next ribbon at the queue
+	top := (float64(l.Height) - bundleHeight) / 2 // top edge of the next ribbon at the queue
 	for i, r := range rows {
 		half := widths[i] / 2
 		rowY := (float64(i) + 0.5) * float64(l.Height) / float64(len(rows))
 		queueY := top + half
 		top += widths[i] + ribbonGap
 
-		left, right := rowY, queueY
+		leftY, rightY := rowY, queueY
 		rowX := 0
 		if side == sideOut {
-			left, right = queueY, rowY
+			leftY, rightY = queueY, rowY
 			rowX = 100
 		}
 
-		drawn := ribbon{Class: string(r.state), Middle: fmt.Sprintf("M0 %.1f%s", left, curve(left, right, 100))}
+		drawn := ribbon{Class: string(r.state), Middle: fmt.Sprintf("M0 %.1f%s", leftY, curve(leftY, rightY, 100))}
 		if r.rate > 0 {
-			upperEdge := curve(left-half, right-half, 100)
-			lowerEdge := curve(right+half, left+half, 0)
-			drawn.Outline = fmt.Sprintf("M0 %.1f%sV%.1f%sz", left-half, upperEdge, right+half, lowerEdge)
+			upperEdge := curve(leftY-half, rightY-half, 100)
+			lowerEdge := curve(rightY+half, leftY+half, 0)
+			drawn.Outline = fmt.Sprintf("M0 %.1f%sV%.1f%sz", leftY-half, upperEdge, rightY+half, lowerEdge)
 			drawn.Node = fmt.Sprintf("M%d %.1fv%.1f", rowX, rowY-half, widths[i])
 		}
 		l.Ribbons = append(l.Ribbons, drawn)
@@ -206,14 +214,15 @@ func drawLinks(side string, rows []flowRow, count int) links {
 	return l
 }
 
-// curve returns an SVG Bézier segment that starts at height from and ends at
-// the point (x, to).
-func curve(from, to float64, x int) string {
-	return fmt.Sprintf("C50 %.1f 50 %.1f %d %.1f", from, to, x, to)
+// curve returns an S-shaped SVG Bézier segment that crosses the diagram from
+// the current point, which must be at height fromY, to the point (toX, toY).
+func curve(fromY, toY float64, toX int) string {
+	return fmt.Sprintf("C50 %.1f 50 %.1f %d %.1f", fromY, toY, toX, toY)
 }
 
-// DescribeQueue returns lines of text summarizing the deferred mail, or nil if
-// there is none.
+// DescribeQueue returns the lines of text that the diagram shows under the
+// queue's length, such as "12 deferred," and "oldest 5 min". It returns nil if
+// no mail is deferred.
 func (o *overview) DescribeQueue() []string {
 	q := &o.Status.Queue
 	if q.Deferred == 0 {

@@ -114,9 +114,10 @@ func formatRate(rate float64) string {
 	return humanize.FtoaWithDigits(math.Round(10*rate)/10, 1)
 }
 
-// formatFlow formats a member's or destination's rate for the flow diagram. The
-// rate is measured over ten seconds, so a low one is shown as the number of
-// messages in that window.
+// formatFlow formats a member's or destination's rate for the flow diagram,
+// such as "42/s". The rate is measured over ten seconds, so a low one is shown
+// as the number of messages in that window: 0.3 per second becomes "3 just
+// now".
 func formatFlow(perSecond float64) string {
 	switch {
 	case perSecond >= api.BusyRate:
@@ -146,9 +147,9 @@ const (
 	anyMX    = "mx:" // next hop that stands for all MX-routed domains
 )
 
-// destination returns the display name of a queue's destination and a
-// description of its kind.
-func destination(queue mail.QueueKey) (name, kind string) {
+// describeDestination returns the display name of a queue's destination and a
+// description of its kind, such as "DB1" and "mailbox database".
+func describeDestination(queue mail.QueueKey) (name, kind string) {
 	name = queue.Name()
 	switch queue.Kind() {
 	case mail.QueueDatabase:
@@ -180,10 +181,10 @@ func (c *Console) templateFuncs() template.FuncMap {
 		"percent":  percent,
 		"about":    formatAbout,
 		"words":    strings.Fields,
-		"commandLine": func(label, on, start string, words ...string) api.Action {
-			return api.Action{Label: label, Host: on, Command: mail.ShellCommand(start, words...)}
+		"commandLine": func(label, host, command string, args ...string) api.Action {
+			return api.Action{Label: label, Host: host, Command: mail.ShellCommand(command, args...)}
 		},
-		"address": func(a string) template.HTML { // allows a line break before the @
+		"address": func(a string) template.HTML { // shows the null sender as <>, and allows a line break before the @
 			return template.HTML(strings.ReplaceAll(template.HTMLEscapeString(cmp.Or(a, "<>")), "@", "<wbr>@"))
 		},
 	}

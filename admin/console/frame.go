@@ -36,23 +36,28 @@ func (r *pageRequest) newFrame(v view, body template.HTML) frame {
 		Zone:     r.format(r.Now, "MST"),
 	}
 
+	// If parts of the page's content update live, tell the stream which page to
+	// reload. Otherwise it only updates the frame.
 	if v.Regions != nil {
 		f.Live += "?page=" + url.QueryEscape(r.URL.RequestURI())
 	}
 	if r.Status != nil {
 		f.Boundary = r.Status.Boundary.Name
 	}
+	// The member has no leader, so its state is frozen at Status.Time, the time
+	// of the last change that it applied.
 	if r.Stopped {
 		f.LastContact = r.At(r.Status.Time)
 	}
 	return f
 }
 
-// keys lists the keyboard shortcuts for the help dialog. They're implemented in
-// console.js.
-var keys = []struct {
-	Keys       string // space-separated
-	Text       string
+// keyboardShortcuts lists the shortcuts for the help dialog. They're
+// implemented in console.js.
+var keyboardShortcuts = []struct {
+	Keys string // space-separated
+	Text string
+	// NoHelpdesk hides the entry from helpdesk users.
 	NoHelpdesk bool
 }{
 	{Keys: "/", Text: "Find a message"},
@@ -68,5 +73,5 @@ var keys = []struct {
 }
 
 func loadKeys(*pageRequest) (view, error) {
-	return view{Title: "Keyboard shortcuts", Template: "keys", Dialog: true, Data: keys}, nil
+	return view{Title: "Keyboard shortcuts", Template: "keys", Dialog: true, Data: keyboardShortcuts}, nil
 }

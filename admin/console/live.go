@@ -16,6 +16,10 @@ import (
 // page's script is connected, we rerun the page's loader about once a second
 // and send the HTML for any regions (elements with an ID) that changed. Updates
 // use the same templates as the initial page.
+//
+// Besides region updates, the stream has two named events. "seen" follows every
+// successful load. "lost" reports a failed one, and makes the browser flag the
+// page as stale.
 
 // region is a stream event that carries new HTML for one element.
 type region struct {
@@ -26,12 +30,17 @@ type region struct {
 // liveInterval is the default and minimum time between page updates.
 const liveInterval = time.Second
 
-// serveLive streams a page's changed regions until the browser disconnects. The
-// "page" query parameter gives the page's URL. If it's absent, only the shared
-// frame is updated. Pages without regions omit it because reloading them can be
+// serveLive streams a page's changed regions until the browser disconnects.
+//
+// The "page" query parameter gives the page's URL. Without it, only the frame
+// (the navigation bar and footer) is updated. Pages that have no regions of
+// their own leave the parameter out, because rerunning their loader can be
 // expensive: a search, for example, queries every member and is logged.
 func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
-	if strings.Contains(r.Header.Get("Accept"), "text/html") { // following a link from another site could rerun a search forever
+	// Serve the stream only to the page's script, not to a browser that
+	// navigates here. Otherwise a link on another site could make the user's
+	// browser rerun a search forever.
+	if strings.Contains(r.Header.Get("Accept"), "text/html") {
 		deny(w, http.StatusNotAcceptable, "This URL is only for the console's live updates.")
 		return
 	}
@@ -43,7 +52,7 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 		page, err := url.Parse(text)
 		if err == nil {
 			request.URL = page
-			request.SetPathValue("id", path.Base(page.Path)) // mux.Handler doesn't set path values
+			request.SetPathValue("id", path.Base(page.Path)) // mux.Handler doesn't set path values; {id} is always the last segment
 			_, pattern := c.mux.Handler(request.Request)
 			load = c.pages[pattern]
 		}
@@ -57,6 +66,7 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("X-Accel-Buffering", "no") // stop nginx from buffering events
 	stream := http.NewResponseController(w)
 
+	// Remember the HTML last sent for each region ID.
 	sent := map[string]string{}
 	for {
 		v, err := request.sendRegions(w, load, sent)
@@ -86,8 +96,12 @@ func (r *pageRequest) sendRegions(w http.ResponseWriter, load loader, sent map[s
 	}
 
 	f := r.newFrame(v, "")
-	regions := map[string]any{"open": f, "foot": f} // template data by region ID
-	if v.Page != overviewPage {                     // the overview has this warning in its headline
+	// Collect the template data for each region ID. The frame has three
+	// regions: the number of open resubmit requests in the navigation bar
+	// ("open"), the footer ("foot"), and the warning that the data is stale
+	// ("outdated").
+	regions := map[string]any{"open": f, "foot": f}
+	if v.Page != overviewPage { // the overview has this warning in its headline
 		regions["outdated"] = f
 	}
 	for _, id := range v.Regions {

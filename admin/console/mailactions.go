@@ -15,15 +15,19 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file has the planners for changes to queues, individual messages and
-// resubmit requests. Each one supplies the dialog's text and the API call that
-// commits the change. See action.go for how the dialogs work.
+// This file builds the confirmation dialogs and API calls for changes to
+// queues, individual messages and resubmit requests. See action.go for how the
+// dialogs work.
+//
+// A resubmit request delivers mail again from the Safety Net, where members
+// retain messages for a while after delivery.
 
-// planQueue plans suspending, resuming or retrying a queue.
+// planQueue plans suspending, resuming or retrying the queue named by the "key"
+// form value, such as "db/DB1". The key api.AllQueues selects every queue.
 func (r *pageRequest) planQueue() (*action, error) {
 	key := r.FormValue("key")
 	op := r.pathOp()
-	name, _ := destination(mail.QueueKey(key))
+	name, _ := describeDestination(mail.QueueKey(key))
 	req := api.QueueRequest{Keys: []mail.QueueKey{mail.QueueKey(key)}}
 	selection := key
 	if key == api.AllQueues {
@@ -59,7 +63,7 @@ func (r *pageRequest) planQueue() (*action, error) {
 		return nil, errNoSuchPage
 	}
 
-	a.commit = r.commitChange("/v1/queues/"+string(op), &req, success)
+	a.commit = r.newCommitFunc("/v1/queues/"+string(op), &req, success)
 	return a, nil
 }
 
@@ -78,9 +82,9 @@ func (r *pageRequest) describeQueueLength(key string) string {
 	return " The queue is currently empty."
 }
 
-// completeMessageAction fills in the parts of a that are common to all
-// single-message actions: the command line, the API call and the page to return
-// to.
+// completeMessageAction fills in the parts of the action a that are common to
+// all changes to a single message: the command line, the API call and the page
+// to return to. success is the text to show once the change is made.
 func (r *pageRequest) completeMessageAction(a *action, op ops.Op, req api.MessageRequest, success string) error {
 	id, err := mail.ParseID(r.PathValue("id"))
 	if err != nil {
@@ -89,7 +93,7 @@ func (r *pageRequest) completeMessageAction(a *action, op ops.Op, req api.Messag
 	a.back = "/messages/" + id.String()
 	a.Command = mail.ShellCommand("mailraft message", string(op), id.String())
 	req.IDs = []mail.ID{id}
-	a.commit = r.commitChange("/v1/messages/"+string(op), &req, success)
+	a.commit = r.newCommitFunc("/v1/messages/"+string(op), &req, success)
 	return nil
 }
 
@@ -99,6 +103,8 @@ func (r *pageRequest) planRetry() (*action, error) {
 	return a, r.completeMessageAction(a, ops.Retry, api.MessageRequest{}, success)
 }
 
+// planRedirect plans sending a queued message to a new address instead of to
+// its pending recipients.
 func (r *pageRequest) planRedirect() (*action, error) {
 	to := r.FormValue("to")
 	a := &action{
@@ -112,14 +118,14 @@ func (r *pageRequest) planRedirect() (*action, error) {
 		return nil, err
 	}
 
-	doc, _, err := r.findMessage()
+	msg, _, err := r.findMessage()
 	if err != nil {
 		return nil, err
 	}
 	a.Command = mail.ShellCommand(a.Command, "--to", cmp.Or(to, "ADDRESS"))
 
-	old := doc.FirstRecipient
-	if doc.RecipientsTotal > 1 {
+	old := msg.FirstRecipient
+	if msg.RecipientsTotal > 1 {
 		old = "the pending recipients"
 		a.Command += " --all"
 	}
@@ -143,23 +149,23 @@ func (r *pageRequest) planBounce() (*action, error) {
 		return nil, err
 	}
 
-	doc, _, err := r.findMessage()
+	msg, _, err := r.findMessage()
 	if err != nil {
 		return nil, err
 	}
 
-	report := doc.Sender + " will receive a bounce containing the last reply."
-	if doc.Sender == "" {
+	report := msg.Sender + " will receive a bounce containing the last reply."
+	if msg.Sender == "" {
 		report = "No bounce will be sent because the message has a null sender."
 	}
 	a.Steps = []string{"Delivery attempts will stop. Pending recipients will not receive the message.", report}
 	return a, nil
 }
 
-// planResend plans resubmitting a delivered message to one recipient or to all
-// of them. Helpdesk users must choose one.
-func (r *pageRequest) planResend() (*action, error) {
-	doc, _, err := r.findMessage()
+// planResubmitMessage plans resubmitting one delivered message, either to one
+// recipient or to all of them. Helpdesk users must choose a single recipient.
+func (r *pageRequest) planResubmitMessage() (*action, error) {
+	msg, _, err := r.findMessage()
 	if err != nil {
 		return nil, err
 	}
@@ -167,15 +173,15 @@ func (r *pageRequest) planResend() (*action, error) {
 	a := &action{
 		Title:   "Resubmit this message",
 		Example: "user deleted it by mistake",
-		Command: mail.ShellCommand("mailraft resubmit add", doc.ID.String()),
-		back:    "/messages/" + doc.ID.String(),
+		Command: mail.ShellCommand("mailraft resubmit add", msg.ID.String()),
+		back:    "/messages/" + msg.ID.String(),
 	}
 
 	var choices []option
 	if !r.members.isHelpdesk() {
 		choices = append(choices, option{Text: "all mailboxes that received it"})
 	}
-	for _, recipient := range doc.Detail.Recipients {
+	for _, recipient := range msg.Detail.Recipients {
 		if recipient.State == api.StateDelivered {
 			choices = append(choices, option{Value: recipient.Address, Text: recipient.Address})
 		}
@@ -186,7 +192,7 @@ func (r *pageRequest) planResend() (*action, error) {
 
 	to := cmp.Or(r.FormValue("recipient"), choices[0].Value)
 	a.Fields = []field{{Name: "recipient", Label: "To", Value: to, Options: choices}}
-	req := api.CreateResubmitRequest{IDs: []mail.ID{doc.ID}}
+	req := api.CreateResubmitRequest{IDs: []mail.ID{msg.ID}}
 	if to != "" {
 		a.Command = mail.ShellCommand(a.Command, "--recipient", to)
 		req.Recipients = []string{to}
@@ -195,10 +201,13 @@ func (r *pageRequest) planResend() (*action, error) {
 	return a, r.completeResubmission(a, req)
 }
 
-// planResubmit plans a resubmit request for one mailbox.
-func (r *pageRequest) planResubmit() (*action, error) {
+// planResubmitMailbox plans resubmitting the mail delivered to one mailbox
+// since a given time.
+func (r *pageRequest) planResubmitMailbox() (*action, error) {
 	recipient := r.FormValue("recipient")
 	start := r.FormValue("start")
+	// Apply the default only if the field is absent, since an empty value
+	// selects the oldest mail.
 	if !r.Form.Has("start") {
 		start = "12h"
 	}
@@ -223,7 +232,8 @@ func (r *pageRequest) planResubmit() (*action, error) {
 	return a, r.completeResubmission(a, api.CreateResubmitRequest{Recipients: []string{recipient}, Start: from})
 }
 
-// completeResubmission sets up a to create the resubmit request req. For a
+// completeResubmission fills in the action a so that it creates the resubmit
+// request req, and adds a field that asks whether to deliver duplicates. For a
 // preview, it also does a dry run to count the matching deliveries.
 func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequest) error {
 	a.Button = "Resubmit"
@@ -250,6 +260,7 @@ func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequ
 	if !r.isPreview() {
 		return nil
 	}
+	// There's nothing to count until the user has entered a mailbox.
 	if slices.Contains(req.Recipients, "") {
 		a.Steps = []string{"Enter an address to see how many messages match."}
 		return nil
@@ -274,7 +285,7 @@ func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequ
 func (r *pageRequest) planRequestChange() (*action, error) {
 	id := r.PathValue("id")
 	op := r.pathOp()
-	doc, err := read[api.OneRequest](r, readTimeout, "/v1/requests/"+url.PathEscape(id), nil)
+	request, err := read[api.OneRequest](r, readTimeout, "/v1/requests/"+url.PathEscape(id), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -296,13 +307,16 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 		a.Example = "the old copy is back"
 		a.Danger = true
 		success += " canceled."
-		t := doc.Total
+		// Each delivery is first found in the Safety Net (Matched), then queued
+		// (Sent), and finally Delivered or Failed. Canceling only stops the
+		// ones that haven't been queued.
+		total := request.Total
 		a.Steps = []string{
-			countDeliveries(max(t.Matched-t.Sent, 0)) + " matched but will not be resubmitted.",
-			countDeliveries(max(t.Sent-t.Delivered-t.Failed, 0)) + " already in progress will continue.",
+			countDeliveries(max(total.Matched-total.Sent, 0)) + " matched but will not be resubmitted.",
+			countDeliveries(max(total.Sent-total.Delivered-total.Failed, 0)) + " already in progress will continue.",
 		}
-		if doc.Database != "" {
-			a.Note = doc.Database + " may be left without mail delivered since " + doc.Start.String() + "."
+		if request.Database != "" {
+			a.Note = request.Database + " may be left without mail delivered since " + request.Start.String() + "."
 		}
 
 		req := &api.UpdateResubmitRequest{ChangeRequest: api.ChangeRequest{DryRun: true}, IDs: []string{id}}
@@ -315,6 +329,6 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 		return nil, errNoSuchPage
 	}
 
-	a.commit = r.commitChange("/v1/requests/"+string(op), &api.UpdateResubmitRequest{IDs: []string{id}}, success)
+	a.commit = r.newCommitFunc("/v1/requests/"+string(op), &api.UpdateResubmitRequest{IDs: []string{id}}, success)
 	return a, nil
 }

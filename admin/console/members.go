@@ -16,11 +16,13 @@ import (
 // Requests go to the first client in the list, which moves to the back if its
 // member is unreachable.
 type memberPool struct {
+	// open returns a client for a newly discovered member. If it's nil, the
+	// pool never grows.
 	open func(address string) *api.Client
 
-	mu    sync.Mutex
-	list  []*api.Client   // guarded by mu
-	known map[string]bool // guarded by mu; addresses added by learn
+	mu      sync.Mutex
+	clients []*api.Client   // guarded by mu
+	known   map[string]bool // guarded by mu; addresses added by addDiscovered
 }
 
 const (
@@ -31,14 +33,15 @@ const (
 func (m *memberPool) all() []*api.Client {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return slices.Clone(m.list)
+	return slices.Clone(m.clients)
 }
 
 func (m *memberPool) first() *api.Client { return m.all()[0] }
 
 // role returns the role of the console's certificate, as reported by any member
-// that has responded. It defaults to api.TokenClient, which has the same
-// privileges as a connection over a member's Unix socket.
+// that has responded. If none has reported one, it returns api.TokenClient, the
+// role with full privileges. That's also what a connection over a member's Unix
+// socket gets.
 func (m *memberPool) role() api.TokenRole {
 	for _, c := range m.all() {
 		if role := c.Role(); role != "" {
@@ -58,8 +61,8 @@ func (m *memberPool) isHelpdesk() bool { return m.role() == api.TokenHelpdesk }
 func (m *memberPool) demote(c *api.Client) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.list[0] == c {
-		m.list = append(m.list[1:], c)
+	if m.clients[0] == c {
+		m.clients = append(m.clients[1:], c)
 	}
 }
 
@@ -67,15 +70,16 @@ func (m *memberPool) demote(c *api.Client) {
 func (m *memberPool) promote(c *api.Client) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if i := slices.Index(m.list, c); i > 0 {
-		m.list = slices.Concat([]*api.Client{c}, m.list[:i], m.list[i+1:])
+	if i := slices.Index(m.clients, c); i > 0 {
+		m.clients = slices.Concat([]*api.Client{c}, m.clients[:i], m.clients[i+1:])
 	}
 }
 
-// learn adds clients for newly discovered members, so the console keeps working
-// if all of its initial members go down. It skips retired members, and also
-// witnesses, which can't serve message content.
-func (m *memberPool) learn(list []api.MemberInfo) {
+// addDiscovered adds a client for each member in list that it hasn't seen
+// before, so the console keeps working if all of its initial members go down.
+// It skips retired members, and also witnesses, which are there to vote and
+// can't serve message content.
+func (m *memberPool) addDiscovered(list []api.MemberInfo) {
 	if m.open == nil {
 		return
 	}
@@ -84,7 +88,7 @@ func (m *memberPool) learn(list []api.MemberInfo) {
 	for _, member := range list {
 		if member.State != api.MemberRetired && !member.Witness && !m.known[member.Address] {
 			m.known[member.Address] = true
-			m.list = append(m.list, m.open(member.Address))
+			m.clients = append(m.clients, m.open(member.Address))
 		}
 	}
 }
@@ -119,16 +123,17 @@ func send[T any](r *pageRequest, path string, body any) (resp T, err error) {
 // more load on a member than one.
 const statusTTL = 900 * time.Millisecond
 
-// cachedStatus returns the cluster's status, preferably from a member that has
-// a leader.
+// cachedStatus returns the cluster's status, preferably from a member that's in
+// contact with a leader, since any other member's status may be stale.
 func (r *pageRequest) cachedStatus() (api.Status, error) {
 	return r.status.get(statusTTL, func() (api.Status, error) {
+		// "recent" lets the member reuse queue counts that are up to a minute old.
 		q := url.Values{"recent": {"true"}}
 		st, err := read[api.Status](r, readTimeout, "/v1/status", q)
 		if err != nil {
 			return st, err
 		}
-		r.members.learn(st.Members)
+		r.members.addDiscovered(st.Members)
 		if st.Member.Leader == 0 {
 			st = r.findMemberWithLeader(st, q)
 		}
@@ -136,10 +141,11 @@ func (r *pageRequest) cachedStatus() (api.Status, error) {
 	})
 }
 
-// findMemberWithLeader queries the other members in parallel after the first
-// one has reported st, a status with no leader. The first member may just be
-// partitioned from the rest. If another member has a leader, it's promoted and
-// its status is returned. Otherwise the result is st.
+// findMemberWithLeader looks for a better status than st, in which the first
+// member reported that it has no leader. That member may just be partitioned
+// from the rest, so the others are queried in parallel. If one of them has a
+// leader, it moves to the front of the pool and its status is returned.
+// Otherwise the result is st.
 func (r *pageRequest) findMemberWithLeader(st api.Status, q url.Values) api.Status {
 	ctx, cancel := context.WithTimeout(r.Context(), time.Second)
 	defer cancel()
@@ -166,9 +172,9 @@ func (r *pageRequest) findMemberWithLeader(st api.Status, q url.Values) api.Stat
 // cache briefly holds a single API response. The zero value is an empty cache,
 // and it's safe for concurrent use.
 type cache[T any] struct {
-	mu    sync.Mutex
-	at    time.Time
-	value T
+	mu       sync.Mutex
+	loadedAt time.Time
+	value    T
 }
 
 // get returns the cached value if it's newer than ttl, and otherwise calls load
@@ -177,12 +183,12 @@ type cache[T any] struct {
 func (r *cache[T]) get(ttl time.Duration, load func() (T, error)) (T, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if time.Since(r.at) < ttl {
+	if time.Since(r.loadedAt) < ttl {
 		return r.value, nil
 	}
 	value, err := load()
 	if err == nil {
-		r.value, r.at = value, time.Now()
+		r.value, r.loadedAt = value, time.Now()
 	}
 	return value, err
 }

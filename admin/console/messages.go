@@ -15,8 +15,13 @@ import (
 )
 
 // This file implements the message search page and the page for a single
-// message. Both use tracking records, which members keep for a while after the
-// message itself is gone.
+// message.
+//
+// The cluster holds a message while it's queued, and then for a while longer in
+// the Safety Net. If it was delivered to a mailbox, it can be resubmitted
+// (delivered again) from there. After that, only its tracking record is left,
+// until that expires too. The record is a searchable history of what happened
+// to the message, without the content.
 
 // messagesPage is the template data for search results, listed newest first.
 type messagesPage struct {
@@ -24,13 +29,13 @@ type messagesPage struct {
 	Query         string // as typed by the user
 	Day           string // optional date filter, such as 2026-12-18
 	IsLater       bool   // this isn't the first page of results
-	Only          string // group selected on the Queues page; empty for a search
+	Only          string // queue, sender or other group chosen on the Queues page; empty for a search
 	Results       []resultFilter
 	Messages      []messageLine
 	Older         string    // URL of the next page of results
-	First         string    // number of queued messages shown; empty unless there are more
+	First         string    // page size, if a group's list was cut off after the first page; otherwise empty
 	Since         *timeText // start of the available tracking records
-	Newer, Before *timeText // time range given in the query
+	Newer, Before *timeText // start and end of the time range given in the query
 	StoppedAt     *timeText // if the search timed out, how far back it got
 	Gaps          []string  // other reasons the results may be incomplete
 	Problem       string    // why the search was rejected
@@ -52,9 +57,9 @@ type messageLine struct {
 	Others     int    // number of recipients besides the first
 }
 
-// results lists the delivery result filters and the recipient state that each
-// one selects.
-var results = []struct {
+// resultChoices lists the delivery result filters and the recipient state that
+// each one selects.
+var resultChoices = []struct {
 	name  string
 	state api.State
 }{
@@ -65,7 +70,8 @@ var results = []struct {
 	{"Rejected", api.StateRejected},
 }
 
-// pageSize is the number of messages per page.
+// pageSize is the number of messages per page. It's a string because it's used
+// in query parameters.
 const pageSize = "50"
 
 // loadMessages loads the Messages page. It lists a group of queued messages if
@@ -95,8 +101,9 @@ func (r *pageRequest) loadMessages() (view, error) {
 	return view{Page: "messages", Title: "Messages", Template: "messages", Data: &p}, err
 }
 
-// listQueued returns the first page of queued messages in the group p.Only. It
-// sets p.First if there are more.
+// listQueued returns the first page of queued messages in one group from the
+// Queues page. g says what the messages were grouped by, such as sender, and
+// p.Only is the value to match. It sets p.First if there are more.
 func (r *pageRequest) listQueued(p *messagesPage, g grouping) ([]api.Message, error) {
 	q := url.Values{"state": {string(api.StateActive)}, "limit": {pageSize}, "detail": {"true"}}
 	if g.By == api.ByError { // the group's name is a server reply, possibly truncated
@@ -114,9 +121,9 @@ func (r *pageRequest) listQueued(p *messagesPage, g grouping) ([]api.Message, er
 // searchMessages searches every member's tracking records. It also fills in p's
 // filter links, paging link and information about the search's coverage.
 func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
-	given := r.URL.Query()
-	state := given.Get("state")
-	for _, result := range results {
+	pageQuery := r.URL.Query()
+	state := pageQuery.Get("state")
+	for _, result := range resultChoices {
 		link := url.Values{}
 		setNonEmpty(link, "q", p.Query)
 		setNonEmpty(link, "day", p.Day)
@@ -134,7 +141,7 @@ func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
 	}
 	q.Set("limit", pageSize)
 	setNonEmpty(q, "state", state)
-	setNonEmpty(q, "before", given.Get("before"))
+	setNonEmpty(q, "before", pageQuery.Get("before"))
 
 	found, err := read[api.Tracked](r, searchTimeout, "/v1/tracking", q)
 	if err != nil {
@@ -149,10 +156,12 @@ func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
 		p.StoppedAt = p.Minute(found.Next.Time())
 	}
 	if found.More {
-		given.Set("before", found.Next.String())
-		p.Older = "/messages?" + given.Encode()
+		pageQuery.Set("before", found.Next.String())
+		p.Older = "/messages?" + pageQuery.Encode()
 	}
 
+	// If the search names a recipient, show that recipient's outcome rather
+	// than the whole message's.
 	for i := range found.Items {
 		found.Items[i] = found.Items[i].ForRecipient(q)
 	}
@@ -181,36 +190,40 @@ func selectDay(q url.Values, text string, zone *time.Location) error {
 	return nil
 }
 
-func describeMessage(m snapshot, x *api.Message) messageLine {
+// describeMessage builds the table row for the message m.
+func describeMessage(snap snapshot, m *api.Message) messageLine {
 	l := messageLine{
-		Message: *x,
-		At:      m.At(x.Accepted),
-		Link:    "/messages/" + x.ID.String(),
-		Title:   cmp.Or(x.Subject, "(no subject)"),
-		Others:  max(x.RecipientsTotal-1, 0),
+		Message: *m,
+		At:      snap.At(m.Accepted),
+		Link:    "/messages/" + m.ID.String(),
+		Title:   cmp.Or(m.Subject, "(no subject)"),
+		Others:  max(m.RecipientsTotal-1, 0),
 	}
 
-	// A finished message is labeled with the worst result among its recipients.
-	switch active, isActive := activeStates[x.State]; {
+	// An unfinished message is labeled with its own state, and a finished one
+	// with the worst result among its recipients.
+	switch active, isActive := activeStates[m.State]; {
 	case isActive:
 		l.Mark, l.Word = active.mark, active.word
-	case hasRecipient(x, api.StateRejected):
+	case hasRecipient(m, api.StateRejected):
 		l.Mark, l.Word = markNo, "Rejected"
-		l.At = m.At(x.Finished) // Accepted may be from an earlier attempt, up to an hour before
-		if x.Detail.Client != "" {
-			l.Title = "Rejected from " + x.Detail.Client
+		l.At = snap.At(m.Finished) // the record covers up to an hour of attempts; show the last, not the first
+		if m.Detail.Client != "" {
+			l.Title = "Rejected from " + m.Detail.Client
 		}
-	case hasRecipient(x, api.StateFailed), hasRecipient(x, api.StateExpired):
+	case hasRecipient(m, api.StateFailed), hasRecipient(m, api.StateExpired):
 		l.Mark, l.Word = markNo, "Not delivered"
-	case hasRecipient(x, api.StateDeleted):
+	case hasRecipient(m, api.StateDeleted):
 		l.Mark, l.Word = markWarn, "Deleted"
-	case hasResubmit(x, api.StatePending):
+	case hasResubmit(m, api.StatePending):
 		l.Mark, l.Word = markAgain, "Resubmitting"
-	case hasRecipient(x, api.StateUndelivered), hasResubmit(x, api.StateUndelivered, api.StateFailed, api.StateExpired, api.StateDeleted):
+	// StateUndelivered means that a resubmission failed permanently.
+	case hasRecipient(m, api.StateUndelivered), hasResubmit(m, api.StateUndelivered, api.StateFailed, api.StateExpired, api.StateDeleted):
 		l.Mark, l.Word = markWarn, "Not redelivered"
-	case x.Request != "", hasResubmit(x, api.StateDelivered):
+	// Request is set if the message was itself created by a resubmit request.
+	case m.Request != "", hasResubmit(m, api.StateDelivered):
 		l.Mark, l.Word = markAgain, "Delivered, resubmitted"
-	case hasRecipient(x, api.StateRelayed):
+	case hasRecipient(m, api.StateRelayed):
 		l.Mark, l.Word = markOK, "Relayed"
 	default:
 		l.Mark, l.Word = markOK, "Delivered"
@@ -229,16 +242,16 @@ var activeStates = map[api.State]struct{ mark, word string }{
 	api.StateExpanding: {markNone, "Expanding group"},
 }
 
-// hasRecipient reports whether any of x's recipients is in the given state.
-func hasRecipient(x *api.Message, state api.State) bool {
-	return x.Detail != nil && slices.ContainsFunc(x.Detail.Recipients, func(r api.Recipient) bool { return r.State == state })
+// hasRecipient reports whether any of msg's recipients is in the given state.
+func hasRecipient(msg *api.Message, state api.State) bool {
+	return msg.Detail != nil && slices.ContainsFunc(msg.Detail.Recipients, func(r api.Recipient) bool { return r.State == state })
 }
 
-// hasResubmit reports whether the latest resubmission to any of x's
+// hasResubmit reports whether the latest resubmission to any of msg's
 // recipients is in one of the given states.
-func hasResubmit(x *api.Message, states ...api.State) bool {
+func hasResubmit(msg *api.Message, states ...api.State) bool {
 	hasState := func(r api.Recipient) bool { return slices.Contains(states, r.SentAgain) }
-	return x.Detail != nil && slices.ContainsFunc(x.Detail.Recipients, hasState)
+	return msg.Detail != nil && slices.ContainsFunc(msg.Detail.Recipients, hasState)
 }
 
 // messagePage is the template data for a single message's page.
@@ -246,6 +259,7 @@ type messagePage struct {
 	messageLine
 	snapshot
 	Recipients []recipientLine
+	// Life is the "What happened" timeline.
 	Life       []timelineRow
 	Held       bool // the cluster still has the message, so it can be changed or resubmitted
 	Waits      bool // still queued
@@ -283,21 +297,21 @@ func (r *pageRequest) loadMessage() (view, error) {
 		Interval: 2 * time.Second,
 	}
 
-	doc, held, err := r.findMessage()
+	msg, held, err := r.findMessage()
 	if err != nil {
 		return v, err
 	}
-	v.Final = !held // don't poll for a tracking record, because every search is logged
+	v.Final = !held // stop live updates: each would search the tracking records, and searches are logged
 
 	p := messagePage{
 		snapshot:    r.snapshot,
-		messageLine: describeMessage(r.snapshot, &doc),
-		Life:        buildTimeline(r.snapshot, &doc, held),
+		messageLine: describeMessage(r.snapshot, &msg),
+		Life:        buildTimeline(r.snapshot, &msg, held),
 		Held:        held,
-		Waits:       held && doc.State != api.StateSafetyNet,
+		Waits:       held && msg.State != api.StateSafetyNet,
 	}
-	p.Resendable = !p.Waits && hasRecipient(&doc, api.StateDelivered)
-	for _, recipient := range doc.Detail.Recipients {
+	p.Resendable = !p.Waits && hasRecipient(&msg, api.StateDelivered)
+	for _, recipient := range msg.Detail.Recipients {
 		p.Recipients = append(p.Recipients, recipientLine{Recipient: recipient, Mark: cmp.Or(recipientMarks[recipient.State], markWarn)})
 	}
 
@@ -308,7 +322,7 @@ func (r *pageRequest) loadMessage() (view, error) {
 // findMessage returns the message whose ID is in the request's path. If the
 // cluster no longer has it, findMessage falls back to its tracking record and
 // held is false.
-func (r *pageRequest) findMessage() (doc api.Message, held bool, err error) {
+func (r *pageRequest) findMessage() (msg api.Message, held bool, err error) {
 	id := r.PathValue("id")
 	one, err := read[api.OneMessage](r, readTimeout, "/v1/messages/"+url.PathEscape(id), nil)
 	if err == nil || errorStatus(err) != http.StatusNotFound {
@@ -318,16 +332,16 @@ func (r *pageRequest) findMessage() (doc api.Message, held bool, err error) {
 	q := url.Values{"id": {id}}
 	found, err := read[api.Tracked](r, searchTimeout, "/v1/tracking", q)
 	if err != nil {
-		return doc, false, err
+		return msg, false, err
 	}
-	for _, x := range found.Items {
-		if x.ID.String() == id && x.Detail != nil {
-			return x, false, nil
+	for _, record := range found.Items {
+		if record.ID.String() == id && record.Detail != nil {
+			return record, false, nil
 		}
 	}
 
 	if found.More || len(found.Unreachable) > 0 {
-		return doc, false, api.NotFoundf("no record of message %s, but the search was incomplete", id)
+		return msg, false, api.NotFoundf("no record of message %s, but the search was incomplete", id)
 	}
-	return doc, false, api.NotFoundf("no record of message %s: it was never accepted here, or is older than tracking-hold-time", id)
+	return msg, false, api.NotFoundf("no record of message %s: it was never accepted here, or is older than tracking-hold-time", id)
 }

@@ -15,23 +15,26 @@ import (
 )
 
 // overview is the template data for the home page, which shows whether mail is
-// flowing and what to do if it isn't. That assessment comes from the member's
-// status. The console adds the charts, the event list and the member table.
+// flowing and what to do if it isn't. The member makes that assessment, and
+// reports it in its status as a headline and a few answers to questions such as
+// "Is mail accepted?". The console adds the charts, the event list and the
+// member table.
 type overview struct {
 	snapshot
-	SiteAnswers []answer // only for installations behind Postfix
+	SiteAnswers []answer // about mailbox access and failover; only for installations behind Postfix
 	Answers     []answer
-	Sites       []sitePanel
-	Summary     string      // plain-text version of the answers, to paste into a chat during an outage
-	Steps       []setupStep // setup checklist; replaces the charts until a new cluster has seen mail
-	Flow        flowDiagram
-	Events      []eventLine
-	Charts      []chart
-	Faults      []eventLine // failures marked on the charts
-	Members     []memberGroup
-	Voters      voters
-	Nets        []safetyNetPanel // Safety Net contents, by database
-	Requests    []requestLine    // open resubmit requests
+	// Sites shows the health of each database's mail servers, if they report it.
+	Sites    []sitePanel
+	Summary  string      // plain-text version of the answers, to paste into a chat during an outage
+	Steps    []setupStep // setup checklist; replaces the charts until a new cluster has seen mail
+	Flow     flowDiagram
+	Events   []eventLine
+	Charts   []chart
+	Faults   []eventLine // failures marked on the charts
+	Members  []memberGroup
+	Voters   quorumSummary
+	Nets     []safetyNetPanel // delivered mail retained in the Safety Net, by database
+	Requests []requestLine    // unfinished requests to deliver mail again from the Safety Net
 }
 
 // overviewPage is the overview's view.Page value.
@@ -52,9 +55,14 @@ const (
 	coverageTTL = 10 * time.Second
 )
 
+// loadOverview loads the home page, which has three forms. Helpdesk users only
+// see the headline and answers. Administrators also see the servers and
+// members, along with either the setup checklist (for a new cluster) or the
+// traffic and recent events. v.Regions names the parts of each form that update
+// live.
 func (r *pageRequest) loadOverview() (view, error) {
 	st := r.Status
-	o := overview{snapshot: r.snapshot, Flow: drawFlow(st), Voters: countVoters(st)}
+	o := overview{snapshot: r.snapshot, Flow: drawFlow(st), Voters: summarizeQuorum(st)}
 	v := view{
 		Page:     overviewPage,
 		Title:    st.Headline.Text,
@@ -104,9 +112,9 @@ func (r *pageRequest) loadOverview() (view, error) {
 	return v, nil
 }
 
-func describeAnswers(m snapshot, answers []api.NamedAnswer) (list []answer) {
+func describeAnswers(snap snapshot, answers []api.NamedAnswer) (list []answer) {
 	for _, a := range answers {
-		list = append(list, answer{NamedAnswer: a, Since: m.Age(a.Since)})
+		list = append(list, answer{NamedAnswer: a, Since: snap.Age(a.Since)})
 	}
 	return list
 }
@@ -143,27 +151,30 @@ func ignoreForbidden(err error) error {
 }
 
 // summarize formats the headline and answers as plain text.
-func summarize(m snapshot, answers []answer) string {
-	now := m.Now.Std().Format("2006-01-02 15:04")
-	lines := []string{fmt.Sprintf("%s, %s UTC: %s", m.Status.Boundary.Name, now, m.Status.Headline.Text)}
+func summarize(snap snapshot, answers []answer) string {
+	now := snap.Now.Std().Format("2006-01-02 15:04")
+	lines := []string{fmt.Sprintf("%s, %s UTC: %s", snap.Status.Boundary.Name, now, snap.Status.Headline.Text)}
 	for _, a := range answers {
 		lines = append(lines, fmt.Sprintf("%s %s. %s", a.Question, a.Short, a.Text))
 	}
 	return strings.Join(lines, "\n")
 }
 
-// memberGroup is a section of the member table, for either a shard or a witness.
+// memberGroup is a section of the member table. It lists either a shard, which
+// is a set of members that store the same mail, or a witness, which votes but
+// belongs to no shard.
 type memberGroup struct {
 	Title, Text string // empty for a cluster's only shard
 	Lines       []memberLine
 }
 
 // groupMembers builds the member table, with a group for each shard and
-// witness. daily is the cluster's mail volume in bytes per day.
-func groupMembers(m snapshot, daily int64) (groups []memberGroup) {
-	shards := m.Status.Shards()
+// witness. bytesPerDay is the whole cluster's mail volume, which is assumed to
+// be spread evenly over the shards.
+func groupMembers(snap snapshot, bytesPerDay int64) (groups []memberGroup) {
+	shards := snap.Status.Shards()
 	for _, s := range shards {
-		g := memberGroup{Lines: describeMembers(m, s.Members, daily/int64(len(shards)))}
+		g := memberGroup{Lines: describeMembers(snap, s.Members, bytesPerDay/int64(len(shards)))}
 		if len(shards) > 1 {
 			g.Title = fmt.Sprint("Shard ", s.Number)
 			g.Text = fmt.Sprintf("%d of %d up. These members store this shard's mail.", len(s.Running), len(s.Members))
@@ -171,12 +182,12 @@ func groupMembers(m snapshot, daily int64) (groups []memberGroup) {
 		groups = append(groups, g)
 	}
 
-	for _, w := range m.Status.Members { // there can be two witnesses during a replacement
+	for _, w := range snap.Status.Members { // there can be two witnesses during a replacement
 		if w.Witness && w.State != api.MemberRetired {
 			groups = append(groups, memberGroup{
 				Title: "Witness",
 				Text:  "Votes, and stores only mail that arrives while a member is unavailable.",
-				Lines: describeMembers(m, []*api.MemberInfo{&w}, daily),
+				Lines: describeMembers(snap, []*api.MemberInfo{&w}, bytesPerDay),
 			})
 		}
 	}
@@ -201,32 +212,34 @@ const maxDays = 99
 // DiskUsed returns the fraction of the disk that's in use.
 func (l memberLine) DiskUsed() float64 { return 1 - float64(l.DiskFree)/float64(max(l.DiskTotal, 1)) }
 
-func describeMembers(m snapshot, members []*api.MemberInfo, daily int64) (list []memberLine) {
-	for _, x := range members {
+// describeMembers builds the table rows for members. bytesPerDay is the volume
+// of mail that each one has to store, or 0 if unknown.
+func describeMembers(snap snapshot, members []*api.MemberInfo, bytesPerDay int64) (list []memberLine) {
+	for _, member := range members {
 		line := memberLine{
-			MemberInfo: *x,
-			For:        m.Age(x.Since),
-			Up:         x.State != api.MemberDown,
-			IsLeader:   x.Role == api.RoleLeader,
-			CanDrain:   x.State == api.MemberUp,
-			Stored:     describeStored(m, x),
+			MemberInfo: *member,
+			For:        snap.Age(member.Since),
+			Up:         member.State != api.MemberDown,
+			IsLeader:   member.Role == api.RoleLeader,
+			CanDrain:   member.State == api.MemberUp,
+			Stored:     describeStored(snap, member),
 		}
 
 		switch {
-		case x.State == api.MemberDown && x.UnreachableFor != 0:
+		case member.State == api.MemberDown && member.UnreachableFor != 0:
 			line.Mark, line.Word = markNo, "Unreachable"
-		case x.State == api.MemberDown:
+		case member.State == api.MemberDown:
 			line.Mark, line.Word = markNo, "Down"
-		case x.State == api.MemberUp:
+		case member.State == api.MemberUp:
 			line.Mark, line.Word = markOK, "Up"
-		case x.State == api.MemberDraining:
+		case member.State == api.MemberDraining:
 			line.Mark, line.Word = markWarn, "Draining"
 		default:
 			line.Mark, line.Word = markWarn, "Drained"
 		}
 
-		if daily > 0 {
-			line.Days = int(min(x.DiskFree/daily, maxDays))
+		if bytesPerDay > 0 {
+			line.Days = int(min(member.DiskFree/bytesPerDay, maxDays))
 		}
 		list = append(list, line)
 	}
@@ -234,31 +247,32 @@ func describeMembers(m snapshot, members []*api.MemberInfo, daily int64) (list [
 }
 
 // describeStored describes how much of its shard's mail a member holds. It's
-// mostly based on x.Refill, the member's progress in fetching missing content.
-func describeStored(m snapshot, x *api.MemberInfo) string {
+// mostly based on member.Refill, its progress in fetching the message content
+// that it's missing.
+func describeStored(snap snapshot, member *api.MemberInfo) string {
 	switch {
-	case x.Witness:
+	case member.Witness:
 		return "only mail from outages"
-	case x.State == api.MemberDown && x.Contact != 0:
-		return "nothing newer than " + m.At(x.Contact).Text
-	case x.Refill == nil:
+	case member.State == api.MemberDown && member.Contact != 0:
+		return "nothing newer than " + snap.At(member.Contact).Text
+	case member.Refill == nil:
 		return "unknown"
-	case x.Refill.Counting:
+	case member.Refill.Counting:
 		return "counting missing mail"
-	case x.Refill.Missing > 0 && x.Refill.RemainingTime > 0:
-		return fmt.Sprintf("all but %s, %s left", formatCount(int(x.Refill.Missing)), formatSpan(x.Refill.RemainingTime.Std()))
-	case x.Refill.Missing > 0:
-		return "all but " + formatCount(int(x.Refill.Missing))
+	case member.Refill.Missing > 0 && member.Refill.RemainingTime > 0:
+		return fmt.Sprintf("all but %s, %s left", formatCount(int(member.Refill.Missing)), formatSpan(member.Refill.RemainingTime.Std()))
+	case member.Refill.Missing > 0:
+		return "all but " + formatCount(int(member.Refill.Missing))
 	}
 	return "all"
 }
 
 // dailyBytes returns the volume of mail delivered in the last 24 hours. It
 // tends to overestimate, because a message is counted once per recipient.
-func dailyBytes(m snapshot, coverage []api.Coverage) (sum int64) {
+func dailyBytes(snap snapshot, coverage []api.Coverage) (sum int64) {
 	for _, c := range coverage {
 		for _, h := range c.Hours {
-			if m.Now.Sub(h.Hour) < 24*time.Hour {
+			if snap.Now.Sub(h.Hour) < 24*time.Hour {
 				sum += h.Bytes
 			}
 		}
@@ -266,16 +280,17 @@ func dailyBytes(m snapshot, coverage []api.Coverage) (sum int64) {
 	return sum
 }
 
-// voters summarizes the quorum and how many more members can fail.
-type voters struct {
-	Pips          []string // CSS class of each voter's dot: "on", "off", or "free" if it has yet to join
+// quorumSummary shows how many voting members are up, and how many more can fail.
+type quorumSummary struct {
+	Pips []string // CSS class of each voter's dot: "on" if up, "off" if down, or "free" if it has yet to join
+	// The number of voters that are up, in total, and needed for a quorum.
 	Up, All, Need int
 	May           string // verdict, such as "1 can fail"
 }
 
-func countVoters(st *api.Status) voters {
+func summarizeQuorum(st *api.Status) quorumSummary {
 	b := &st.Boundary
-	v := voters{Up: b.VotersUp, All: b.Voters}
+	v := quorumSummary{Up: b.VotersUp, All: b.Voters}
 	if !b.Opened { // a new cluster doesn't accept mail until enough members join, usually three
 		v.All = max(3, b.Voters)
 	}
@@ -337,13 +352,13 @@ var objectIcons = map[ops.Object]string{
 	ops.Request:   "again",
 }
 
-func describeEvent(m snapshot, e *api.BoundaryEvent) eventLine {
+func describeEvent(snap snapshot, e *api.BoundaryEvent) eventLine {
 	return eventLine{
 		Mark:   eventMarks[e.Kind],
 		Icon:   cmp.Or(objectIcons[e.Object], "clock"),
 		Text:   e.Text,
 		Detail: joinTexts(e.Reason, e.Detail, mail.Prefix("by ", e.By)),
-		Time:   m.Minute(e.Time),
+		Time:   snap.Minute(e.Time),
 	}
 }
 
@@ -352,11 +367,11 @@ const maxFailures = 4
 
 // recentFailures returns the latest member and copy failures since start,
 // oldest first. events must be sorted newest first.
-func recentFailures(m snapshot, events []api.BoundaryEvent, start mail.Time) (list []eventLine) {
+func recentFailures(snap snapshot, events []api.BoundaryEvent, start mail.Time) (list []eventLine) {
 	for _, e := range events {
 		isFailure := e.Kind == api.EventMemberDown || e.Kind == api.EventCopyDown
 		if isFailure && e.Time >= start && len(list) < maxFailures {
-			list = append(list, describeEvent(m, &e))
+			list = append(list, describeEvent(snap, &e))
 		}
 	}
 	slices.Reverse(list)

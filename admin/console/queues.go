@@ -87,37 +87,40 @@ func (r *pageRequest) loadQueues() (view, error) {
 	return v, err
 }
 
-func describeQueues(m snapshot, queues []api.Queue) (list []queueLine) {
+// describeQueues builds the table rows for the default view, which has one row
+// per destination.
+func describeQueues(snap snapshot, queues []api.Queue) (list []queueLine) {
 	most := 1
 	for _, q := range queues {
 		most = max(most, q.Messages)
 	}
 
 	for _, q := range queues {
-		l := queueLine{Queue: q, OldestAge: m.Age(q.Oldest), Share: float64(q.Messages) / float64(most), Mark: markOK}
+		l := queueLine{Queue: q, OldestAge: snap.Age(q.Oldest), Share: float64(q.Messages) / float64(most), Mark: markOK}
 		queue := mail.QueueKey(q.Name)
-		l.Title, l.Kind = destination(queue)
+		l.Title, l.Kind = describeDestination(queue)
 		name := url.QueryEscape(q.Name)
 		l.Link = "/messages?queue=" + name
 		l.Retry = "/queues/retry?key=" + name
 		l.Suspend = "/queues/suspend?key=" + name
 		l.Resume = "/queues/resume?key=" + name
+		// The API lists this pseudo-queue while all delivery is suspended.
 		if q.Name == api.AllQueues {
 			l.Title = "All queues"
 			l.Kind = ""
 			l.Link = "/messages?state=pending"
 		}
 
-		for _, u := range m.Status.Member.Unusable { // destinations that this member can't deliver to
+		for _, u := range snap.Status.Member.Unusable { // destinations that the responding member can't deliver to
 			if u.Queue == queue && u.Queue != "" {
-				l.Since = m.Age(u.Since)
+				l.Since = snap.Age(u.Since)
 			}
 		}
-		l.Next = describeNextAttempt(m, &l)
+		l.Next = describeNextAttempt(snap, &l)
 
 		allDeferred := q.Deferred > 0 && q.Deferred >= q.Recipients
 		switch {
-		case m.Stopped: // nothing is delivered without a leader
+		case snap.Stopped: // there's no leader, so nothing is delivered
 			l.Mark = markNone
 		case l.Since != nil:
 			l.Mark = markNo
@@ -133,23 +136,26 @@ func describeQueues(m snapshot, queues []api.Queue) (list []queueLine) {
 }
 
 // describeNextAttempt describes when a queue's next delivery attempt will be.
-func describeNextAttempt(m snapshot, l *queueLine) string {
+func describeNextAttempt(snap snapshot, l *queueLine) string {
 	switch {
-	case m.Stopped || l.Messages == 0:
+	case snap.Stopped || l.Messages == 0:
 		return "–"
 	case l.Suspended:
 		return "when resumed"
+	// The mail is held while its database moves to another copy.
 	case l.Switchover != 0:
 		return "after the switchover"
 	case l.Since != nil:
 		return "as soon as it responds"
-	case l.NextAttempt > m.Now:
-		return "in " + formatSpan(l.NextAttempt.Sub(m.Now))
+	case l.NextAttempt > snap.Now:
+		return "in " + formatSpan(l.NextAttempt.Sub(snap.Now))
 	}
 	return "now"
 }
 
-func describeGroups(m snapshot, g grouping, groups []api.QueueGroup) (list []groupLine) {
+// describeGroups builds the table rows for any grouping other than by
+// destination. Each row links to the Messages page, filtered to that group.
+func describeGroups(snap snapshot, g grouping, groups []api.QueueGroup) (list []groupLine) {
 	most := 1
 	for _, group := range groups {
 		most = max(most, group.Messages)
@@ -166,7 +172,7 @@ func describeGroups(m snapshot, g grouping, groups []api.QueueGroup) (list []gro
 
 		list = append(list, groupLine{
 			QueueGroup: group,
-			OldestAge:  m.Age(group.Oldest),
+			OldestAge:  snap.Age(group.Oldest),
 			Share:      float64(group.Messages) / float64(most),
 			Link:       "/messages?" + g.filter + "=" + url.QueryEscape(value),
 		})

@@ -10,17 +10,24 @@ import (
 )
 
 // This file implements the pages that show the progress of resubmit requests. A
-// resubmit request redelivers mail that's still retained in the Safety Net,
-// either after a failover to a copy that was behind or because an administrator
-// asked for it. Each delivery goes through three stages: it's found in the
-// Safety Net (Matched), requeued (Sent), and stored in the mailbox (Delivered).
+// resubmit request delivers mail again from the Safety Net, where members
+// retain messages after delivery. It's created either by a failover to a
+// mailbox database copy that was behind, or by an administrator.
+//
+// Each delivery goes through three stages: it's found in the Safety Net
+// (Matched), requeued (Sent), and stored in the mailbox (Delivered).
+//
+// A request can have shadow requests. These are child requests that stand in
+// for a member that can't resubmit its own mail, using the redundant (shadow)
+// copies on other members.
 
 // requestLine is a resubmit request, formatted for display.
 type requestLine struct {
 	api.Request
-	Mark                      string    // status symbol; see marks
-	Target                    string    // database, recipients or other filter that selects the mail
-	From, Until               *timeText // time range of the original deliveries
+	Mark        string    // status symbol; see marks
+	Target      string    // database, recipients or other filter that selects the mail
+	From, Until *timeText // time range of the original deliveries
+	// Asked is when the request was created.
 	Asked                     *timeText
 	LeftText                  string  // estimated time remaining; empty if unknown
 	SentShare, DeliveredShare float64 // progress bar fractions, from 0 to 1
@@ -34,17 +41,20 @@ var requestMarks = map[api.RequestState]string{
 	api.RequestFailed:    markNo,
 }
 
-func describeRequest(m snapshot, r *api.Request) requestLine {
-	all := float64(max(r.Matched, r.Sent, 1))
+// describeRequest formats r for display. Every request has at least one filter,
+// so if none of the usual ones is set, it must select the mail that an earlier
+// failover failed to restore ("unrestored mail").
+func describeRequest(snap snapshot, r *api.Request) requestLine {
+	total := float64(max(r.Matched, r.Sent, 1))
 	l := requestLine{
 		Request:        *r,
 		Mark:           cmp.Or(requestMarks[r.State], markWarn),
 		Target:         cmp.Or(r.Database, strings.Join(r.Recipients, ", "), r.MessageID, r.Sender, r.DescribeIDs(), "unrestored mail"),
-		From:           m.Minute(r.Start),
-		Until:          m.Minute(r.End),
-		Asked:          m.Minute(r.Created),
-		SentShare:      float64(r.Sent) / all,
-		DeliveredShare: float64(r.Delivered) / all,
+		From:           snap.Minute(r.Start),
+		Until:          snap.Minute(r.End),
+		Asked:          snap.Minute(r.Created),
+		SentShare:      float64(r.Sent) / total,
+		DeliveredShare: float64(r.Delivered) / total,
 	}
 	if r.RemainingTime > 0 {
 		l.LeftText = formatAbout(r.RemainingTime)
@@ -52,11 +62,12 @@ func describeRequest(m snapshot, r *api.Request) requestLine {
 	return l
 }
 
-// describeRequests formats the top-level requests, skipping shadow requests.
-func describeRequests(m snapshot, requests []api.Request) (lines []requestLine) {
+// describeRequests formats the top-level requests, skipping shadow requests,
+// which have a Parent.
+func describeRequests(snap snapshot, requests []api.Request) (lines []requestLine) {
 	for _, r := range requests {
 		if r.Parent == "" {
-			lines = append(lines, describeRequest(m, &r))
+			lines = append(lines, describeRequest(snap, &r))
 		}
 	}
 	return lines
@@ -102,7 +113,7 @@ func (r *pageRequest) loadRequest() (view, error) {
 	id := r.PathValue("id")
 	v := view{Page: "requests", Title: "Request " + id, Template: "request", Regions: []string{"request-state", "progress-now"}}
 	doc, err := read[api.OneRequest](r, readTimeout, "/v1/requests/"+url.PathEscape(id), nil)
-	// Show the totals, which include shadow requests served by other members.
+	// Replace the request's own counts with totals that include its shadow requests.
 	doc.RequestTotal = doc.Total
 	v.Data = &requestPage{snapshot: r.snapshot, requestLine: describeRequest(r.snapshot, &doc.Request)}
 	return v, err

@@ -8,9 +8,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// serverCard shows the health of one server in an installation behind Postfix.
-// The overview puts a pair's cards side by side, making it easy to see which
-// server is active and how far behind the other one is.
+// serverCard shows the health of one mail server in an installation behind
+// Postfix. Such servers come in pairs: the active one serves users, and the
+// passive one keeps a replica of the mailboxes. The overview puts their cards
+// side by side, making it easy to see which is active and how far behind the
+// other one is.
 type serverCard struct {
 	api.Server
 	Parts []serverPart
@@ -29,23 +31,23 @@ type serverPart struct {
 type sitePanel struct {
 	Database    string
 	Servers     []serverCard
-	Differences string // summary of differences between the servers; empty if none are known
+	Differences string // summary of how the two servers' settings differ; empty if no differences are known
 }
 
 // describeSites returns a panel for each database that has servers listed in
 // the status.
-func describeSites(m snapshot) (sites []sitePanel) {
-	for _, d := range m.Status.Databases {
+func describeSites(snap snapshot) (sites []sitePanel) {
+	for _, d := range snap.Status.Databases {
 		site := sitePanel{Database: d.Name}
-		for _, s := range m.Status.Servers {
+		for _, s := range snap.Status.Servers {
 			if s.Database == d.Name {
-				site.Servers = append(site.Servers, describeServer(m, &d, s))
+				site.Servers = append(site.Servers, describeServer(snap, &d, s))
 			}
 		}
 
-		if c := m.Status.LatestComparison(d.Name); c.Count > 0 {
+		if c := snap.Status.LatestComparison(d.Name); c.Count > 0 {
 			site.Differences = "The servers have " + countOf(c.Count, "difference")
-			if len(c.First) > 0 { // the names are withheld from monitoring certificates
+			if len(c.First) > 0 { // names of the first few differences; withheld from monitoring certificates
 				site.Differences += ", such as " + strings.Join(c.First, ", ")
 			}
 		}
@@ -56,8 +58,9 @@ func describeSites(m snapshot) (sites []sitePanel) {
 	return sites
 }
 
-func describeServer(m snapshot, d *api.Database, s api.Server) serverCard {
+func describeServer(snap snapshot, d *api.Database, s api.Server) serverCard {
 	postfix := serverPart{Name: "Postfix", Condition: s.Postfix}
+	// A silent server has stopped sending reports, so its queue length is unknown.
 	if s.HasPostfix && !s.Silent {
 		postfix.Detail = countOf(s.Queued, "message") + " queued" + mail.Prefix(", ", s.DescribeMirror())
 	}
@@ -68,23 +71,24 @@ func describeServer(m snapshot, d *api.Database, s api.Server) serverCard {
 		disk.Used = 1 - float64(s.DiskFree)/float64(s.DiskTotal)
 	}
 
-	return serverCard{Server: s, Heard: m.Age(s.Reported), Parts: []serverPart{
+	return serverCard{Server: s, Heard: snap.Age(s.Reported), Parts: []serverPart{
 		postfix,
 		{Name: "HAProxy", Condition: s.Proxy},
 		{Name: "Dovecot", Condition: s.Dovecot},
 		disk,
-		{Name: "Mailboxes", Condition: mailboxCondition(m, d, s)},
+		{Name: "Mailboxes", Condition: mailboxCondition(snap, d, s)},
 	}}
 }
 
 // mailboxCondition returns the condition for a card's Mailboxes row. For a
 // passive server, it shows the replication lag and any replication problems.
-func mailboxCondition(m snapshot, d *api.Database, s api.Server) api.Condition {
+func mailboxCondition(snap snapshot, d *api.Database, s api.Server) api.Condition {
 	switch {
-	case m.Stopped: // without a leader, the state is stale
+	case snap.Stopped: // there's no leader, so the state is stale
 		return api.Condition{Value: markNone, Short: "unknown"}
 	case s.Active:
 		return api.Condition{Value: markDot, Short: "serving users"}
+	// The lag is unknown until seeding, the initial sync of all mail, is done.
 	case s.Behind == nil:
 		return api.Condition{
 			Value: markWarn,
@@ -94,11 +98,14 @@ func mailboxCondition(m snapshot, d *api.Database, s api.Server) api.Condition {
 
 	behind := formatSpan(s.Behind.Std()) + " behind"
 	c := d.LookupCopy(s.Copy)
-	hasStopped := c.Replication.Stale || c.Replication.NeedsRepair()
+	// Treat replication as stopped if the whole copy is far behind (Stale), or
+	// if any enabled mailbox lags behind the rest (NeedsRepair).
+	replicationStalled := c.Replication.Stale || c.Replication.NeedsRepair()
 	switch {
+	// Some mailboxes are still having their initial sync, and it's going well.
 	case c.Replication.Seeding.Remaining > 0 && c.Replication.Failures == 0 && !c.IsDead():
 		return api.Condition{Value: markWarn, Short: behind + ", seeding: " + c.Replication.DescribeSeeding()}
-	case hasStopped || c.IsDead():
+	case replicationStalled || c.IsDead():
 		return api.Condition{Value: markWarn, Short: behind + ", not replicating"}
 	case c.Replication.Failures > 0:
 		return api.Condition{Value: markWarn, Short: behind + ", some failed to sync"}

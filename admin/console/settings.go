@@ -18,7 +18,9 @@ import (
 // the dialog shows the result of a dry run and requires the same confirmation
 // as the command line.
 
-const holdTime = "safety-net-hold-time"
+// holdTimeParameter names the parameter that sets how long the Safety Net
+// retains delivered mail.
+const holdTimeParameter = "safety-net-hold-time"
 
 // topic is a section of related parameters on the Settings page.
 type topic struct {
@@ -28,7 +30,7 @@ type topic struct {
 }
 
 var topics = []topic{
-	{Title: "Safety Net and failover", names: []string{holdTime, "unresponsive-primary-timeout", "shadow-resubmit-recipients",
+	{Title: "Safety Net and failover", names: []string{holdTimeParameter, "unresponsive-primary-timeout", "shadow-resubmit-recipients",
 		"failover-after", "host-failover-after", "replication-slack", "resubmit-rate", "request-retention"}},
 	{Title: "Delivery", names: []string{"message-expiration-timeout", "delay-notification-timeout", "message-size-max", "retry-schedule",
 		"notice-next-hop"}},
@@ -86,6 +88,7 @@ func (r *pageRequest) planSetting() (*action, error) {
 	}
 	p := found.Items[0] // never empty, since the member rejects unknown names
 	value := strings.TrimSpace(r.FormValue("value"))
+	// Start with the current value when the dialog is first opened.
 	if !r.Form.Has("value") {
 		value = p.Value
 	}
@@ -101,12 +104,12 @@ func (r *pageRequest) planSetting() (*action, error) {
 	}
 
 	change := planned.Items[0]
-	next := cmp.Or(change.To, "none")
+	newValue := cmp.Or(change.To, "none")
 	a := &action{
 		Title:   "Change " + p.Name,
 		Text:    strings.ToUpper(p.Doc[:1]) + p.Doc[1:] + ".",
 		Fields:  []field{newValueField(p, value)},
-		Steps:   []string{"The value is already " + next + ", so nothing will change."},
+		Steps:   []string{"The value is already " + newValue + ", so nothing will change."},
 		Button:  "Save",
 		Example: "ticket 1234",
 		Command: mail.ShellCommand("mailraft config set", p.Name+"="+change.To),
@@ -116,15 +119,17 @@ func (r *pageRequest) planSetting() (*action, error) {
 
 	if planned.Count > 0 {
 		a.Steps = []string{fmt.Sprintf("The value will change from %s to %s on all members immediately.",
-			cmp.Or(change.From, "none"), next)}
+			cmp.Or(change.From, "none"), newValue)}
 	}
 	if len(planned.Warnings) > 0 {
 		a.Note = "Warning: " + strings.Join(planned.Warnings, ". Also, ") + "."
 	}
-	if planned.Count > 0 && p.Name == holdTime {
+	if planned.Count > 0 && p.Name == holdTimeParameter {
 		a.Steps = append(a.Steps, r.describeHoldTime(change)...)
 	}
 
+	// The new value would delete or bounce mail at once, so the user must
+	// confirm it by typing the cluster's name, which arrives in req.Consent.
 	if planned.NeedsConsent {
 		a.Consent = r.Status.Boundary.Name
 		a.Command = mail.ShellCommand(a.Command, "--confirm", a.Consent)
@@ -136,7 +141,7 @@ func (r *pageRequest) planSetting() (*action, error) {
 		}
 		req.ChangeRequest = common
 		_, err := send[api.Change](r, "/v1/parameters", req)
-		return p.Name + " is now " + next + ".", err
+		return p.Name + " is now " + newValue + ".", err
 	}
 	return a, nil
 }
@@ -160,10 +165,12 @@ func (r *pageRequest) describeHoldTime(change api.ChangeItem) []string {
 	if delivered == 0 {
 		return nil
 	}
-	old, _ := mail.ParseDuration(change.From) // both values were formatted by a member, so they're valid
-	next, _ := mail.ParseDuration(change.To)
-	span := max(min(24*time.Hour, old, r.Now.Sub(r.Status.Boundary.Created)), time.Second) // period over which the volume was measured
-	size := int64(float64(delivered) * next.Seconds() / span.Seconds())
+	oldHold, _ := mail.ParseDuration(change.From) // both values were formatted by a member, so they're valid
+	newHold, _ := mail.ParseDuration(change.To)
+	// delivered covers the last 24 hours, or less if the cluster is younger
+	// than that or the old hold time has already discarded some of the mail.
+	span := max(min(24*time.Hour, oldHold, r.Now.Sub(r.Status.Boundary.Created)), time.Second)
+	size := int64(float64(delivered) * newHold.Seconds() / span.Seconds())
 	return []string{fmt.Sprintf("%s of mail was delivered in %s. At this rate, the Safety Net will hold about %s.",
 		formatBytes(delivered), formatSpan(span), formatBytes(size))}
 }

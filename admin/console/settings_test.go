@@ -15,7 +15,7 @@ import (
 // change the hold time from 2d to value.
 func startWithHoldTime(t *testing.T, value string, needsConsent bool) *testConsole {
 	c := startConsole(t)
-	p := api.Parameter{Name: holdTime, Value: "2d", Default: "2d", Doc: "how long delivered mail is kept"}
+	p := api.Parameter{Name: holdTimeParameter, Value: "2d", Default: "2d", Doc: "how long delivered mail is kept"}
 	c.member.set("GET /v1/parameters", api.List[api.Parameter]{Items: []api.Parameter{p}})
 	c.member.set("POST /v1/parameters", api.Change{Count: 1, Items: []api.ChangeItem{{From: "2d", To: value}}, NeedsConsent: needsConsent})
 	return c
@@ -25,8 +25,8 @@ func TestSettingsShowTheLastChange(t *testing.T) {
 	c := startWithHoldTime(t, "", false)
 	c.member.set("GET /v1/events", api.List[api.BoundaryEvent]{Items: []api.BoundaryEvent{
 		{Time: now - 1000, Name: "failover-after", From: "1m", By: "carl"},
-		{Time: now - 2000, Name: holdTime, From: "5d", By: "bob", Reason: "small disks"},
-		{Time: now - 3000, Name: holdTime, From: "2d", By: "anna"},
+		{Time: now - 2000, Name: holdTimeParameter, From: "5d", By: "bob", Reason: "small disks"},
+		{Time: now - 3000, Name: holdTimeParameter, From: "2d", By: "anna"},
 	}})
 	if _, page := c.get(c.base + "/settings"); !strings.Contains(page, "by bob</span><small>was 5d; small disks") {
 		t.Errorf("the page lacks the last change:\n%s", page)
@@ -53,14 +53,14 @@ func TestTopicsNameOnlyParametersThatExist(t *testing.T) {
 
 func TestPreviewEstimatesTheSizeOfTheSafetyNet(t *testing.T) {
 	c := startWithHoldTime(t, "3d", false) // the member has delivered 3 MiB in the last day
-	if _, page := c.get(c.base + "/settings/" + holdTime + "?value=3d"); !strings.Contains(page, "will hold about 9.0 MiB") {
+	if _, page := c.get(c.base + "/settings/" + holdTimeParameter + "?value=3d"); !strings.Contains(page, "will hold about 9.0 MiB") {
 		t.Errorf("the dialog lacks the estimate:\n%s", page)
 	}
 }
 
 func TestDataLossIsConfirmedWithBoundaryName(t *testing.T) {
 	c := startWithHoldTime(t, "3s", true)
-	path := "/settings/" + holdTime + "?consent=example" // a link must not give consent
+	path := "/settings/" + holdTimeParameter + "?consent=example" // a link must not give consent
 	form := url.Values{"token": {c.token()}, "value": {"3s"}, "reason": {"full"}}
 	if code, text := c.post(path, form, nil); code != http.StatusConflict {
 		t.Errorf("without consent: %d %s", code, text)

@@ -71,19 +71,24 @@ func setupSteps(st *api.Status, seenMail bool) []setupStep {
 	return steps
 }
 
-// hasSeenMail reports whether the cluster has ever accepted mail. coverage
-// alone can't tell us, because the Safety Net doesn't keep relayed mail. While
-// a member is still counting the Safety Net after startup, the result is true,
-// so an established cluster won't show the setup checklist.
+// hasSeenMail reports whether the cluster has accepted mail, and so no longer
+// needs the setup checklist.
+//
+// coverage summarizes the delivered mail retained in the Safety Net. That
+// doesn't include relayed mail, so the queue and the traffic history are
+// checked too. When there's no way to tell, the result is true, so that an
+// established cluster won't show the checklist. That happens while a member is
+// still counting the Safety Net after startup, and once the cluster is older
+// than the history.
 func (r *pageRequest) hasSeenMail(coverage api.CoverageList) (bool, error) {
 	st := r.Status
 	if r.seenMail.Load() || coverage.Counting {
 		return true, nil
 	}
-	isOld := st.Boundary.Created < r.Now.Add(-api.MaxRatesMinutes*time.Minute) // older than the rate history
-	hasDelivered := slices.ContainsFunc(coverage.Items, func(held api.Coverage) bool { return held.Deliveries > 0 })
-	delivers := slices.ContainsFunc(st.Flow.Out, func(out api.Outflow) bool { return out.Rate > 0 })
-	if isOld || st.Queue.Messages > 0 || hasDelivered || delivers {
+	predatesHistory := st.Boundary.Created < r.Now.Add(-api.MaxRatesMinutes*time.Minute)
+	hasDelivered := slices.ContainsFunc(coverage.Items, func(dbCoverage api.Coverage) bool { return dbCoverage.Deliveries > 0 })
+	isDelivering := slices.ContainsFunc(st.Flow.Out, func(out api.Outflow) bool { return out.Rate > 0 })
+	if predatesHistory || st.Queue.Messages > 0 || hasDelivered || isDelivering {
 		r.seenMail.Store(true)
 		return true, nil
 	}

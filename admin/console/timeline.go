@@ -23,64 +23,65 @@ type timelineRow struct {
 	Later       bool   // the step is in the future
 }
 
-// buildTimeline returns the past and future steps for message x. held is false
-// if the cluster only has a tracking record and no longer has the message
-// itself.
-func buildTimeline(m snapshot, x *api.Message, held bool) (steps []timelineRow) {
-	attempts := map[string]int{}
-	for _, e := range x.Detail.Events {
-		if step, ok := stepForEvent(x, &e, attempts); ok {
-			step.Time = m.At(e.Time)
+// buildTimeline returns the past and future steps for msg. held is false if the
+// message itself is gone and the cluster only has its tracking record, the
+// history of what happened to it.
+func buildTimeline(snap snapshot, msg *api.Message, held bool) (steps []timelineRow) {
+	deferrals := map[string]int{}
+	for _, e := range msg.Detail.Events {
+		if step, ok := stepForEvent(msg, &e, deferrals); ok {
+			step.Time = snap.At(e.Time)
 			steps = append(steps, step)
 		}
 	}
 
-	for _, r := range x.Detail.Recipients {
+	// Add the recipients that were rejected during the SMTP session.
+	for _, r := range msg.Detail.Recipients {
 		if r.State == api.StateRejected && r.Reply != nil {
 			steps = append(steps, timelineRow{
-				Time:  m.At(r.Done),
+				Time:  snap.At(r.Done),
 				Mark:  markNo,
-				Title: "Rejected" + forRecipient(x, r.Address),
+				Title: "Rejected" + forRecipient(msg, r.Address),
 				Text:  formatRepeats(r.Attempts),
 				Reply: r.Reply.String(),
 			})
 		}
 	}
 
-	return append(steps, futureSteps(m, x, held)...)
+	return append(steps, futureSteps(snap, msg, held)...)
 }
 
 // stepForEvent returns the timeline step for e, or false if e is an internal
-// event that shouldn't be shown. It updates attempts, a running count of
+// event that shouldn't be shown. It updates deferrals, a running count of
 // deferrals per recipient.
-func stepForEvent(x *api.Message, e *api.Event, attempts map[string]int) (step timelineRow, ok bool) {
-	who := forRecipient(x, e.Recipient)
-	attempt := func(mark, title string) timelineRow {
+func stepForEvent(msg *api.Message, e *api.Event, deferrals map[string]int) (step timelineRow, ok bool) {
+	who := forRecipient(msg, e.Recipient)
+	attemptRow := func(mark, title string) timelineRow {
 		by := joinTexts(mail.Prefix("by ", e.Member), mail.Prefix("server ", e.Server))
 		return timelineRow{Mark: mark, Title: title + who, Text: by, Reply: e.Text}
 	}
 
 	switch e.Event {
 	case api.TrackReceive:
-		text := fmt.Sprintf("From %s.", cmp.Or(joinTexts(x.Detail.Helo, e.Text), "an unknown client"))
-		if len(x.Detail.Holders) > 0 {
-			text += fmt.Sprintf(" Written to disk on %s before the 250 reply.", english.WordSeries(x.Detail.Holders, "and"))
+		text := fmt.Sprintf("From %s.", cmp.Or(joinTexts(msg.Detail.Helo, e.Text), "an unknown client"))
+		if len(msg.Detail.Holders) > 0 {
+			text += fmt.Sprintf(" Written to disk on %s before the 250 reply.", english.WordSeries(msg.Detail.Holders, "and"))
 		}
 		return timelineRow{Mark: markOK, Title: "Accepted by " + e.Member, Text: text}, true
 	case api.TrackDefer, api.TrackDeferUncertain, api.TrackResubmitDefer:
-		attempts[e.Recipient] += max(e.Times, 1)
+		deferrals[e.Recipient] += max(e.Times, 1)
 		if e.Times > 1 {
-			return attempt(markWarn, fmt.Sprintf("%d attempts deferred", e.Times)), true
+			return attemptRow(markWarn, fmt.Sprintf("%d attempts deferred", e.Times)), true
 		}
-		return attempt(markWarn, fmt.Sprintf("Attempt %d deferred", attempts[e.Recipient])), true
+		return attemptRow(markWarn, fmt.Sprintf("Attempt %d deferred", deferrals[e.Recipient])), true
 	case api.TrackDeliver:
-		return attempt(markOK, "Delivered"), true
+		return attemptRow(markOK, "Delivered"), true
 	case api.TrackSend:
-		return attempt(markOK, "Relayed to the next hop"), true
+		return attemptRow(markOK, "Relayed to the next hop"), true
 	case api.TrackDuplicate:
-		return attempt(markOK, "Already in the mailbox"), true
+		return attemptRow(markOK, "Already in the mailbox"), true
 	case api.TrackFail, api.TrackResubmitFail:
-		return attempt(markNo, "Not delivered"), true
+		return attemptRow(markNo, "Not delivered"), true
 	case api.TrackTakeover:
 		return timelineRow{Mark: markOK, Title: "Taken over by another member" + who, Text: mail.Prefix("now handled by ", e.Member)}, true
 	}
@@ -105,33 +106,34 @@ var otherSteps = map[api.EventName]timelineRow{
 	api.TrackDeliverStale: {Mark: markWarn, Title: "Delivered to a copy that was no longer active"},
 }
 
-// futureSteps returns what will happen to x next. A finished message can be
-// resubmitted from the Safety Net until its hold time expires. If held is
-// false, only the tracking record is left and there are no more steps.
-func futureSteps(m snapshot, x *api.Message, held bool) []timelineRow {
+// futureSteps returns what will happen to msg next. A queued message will be
+// retried. A finished one stays in the Safety Net until its hold time expires,
+// and can be resubmitted (delivered again) until then if it reached a mailbox.
+// If held is false, the message is already gone and there are no more steps.
+func futureSteps(s snapshot, msg *api.Message, held bool) []timelineRow {
 	switch {
 	case !held:
 		return nil
-	case x.State == api.StateSafetyNet:
+	case msg.State == api.StateSafetyNet:
 		text := "Its hold time expires."
-		if hasRecipient(x, api.StateDelivered) {
+		if hasRecipient(msg, api.StateDelivered) {
 			text += " It can be resubmitted until then."
 		}
 		return []timelineRow{
-			{Mark: markNone, Later: true, Time: m.Minute(x.Detail.Expires), Title: "Will leave the Safety Net", Text: text},
+			{Mark: markNone, Later: true, Time: s.Minute(msg.Detail.Expires), Title: "Will leave the Safety Net", Text: text},
 		}
-	case x.NextAttempt > m.Now:
+	case msg.NextAttempt > s.Now:
 		return []timelineRow{
-			{Mark: markNone, Later: true, Time: m.At(x.NextAttempt), Title: "Next attempt in " + formatSpan(x.NextAttempt.Sub(m.Now))},
+			{Mark: markNone, Later: true, Time: s.At(msg.NextAttempt), Title: "Next attempt in " + formatSpan(msg.NextAttempt.Sub(s.Now))},
 			{Mark: markNone, Later: true, Title: "Will bounce if all attempts fail"},
 		}
 	}
 	return nil
 }
 
-// forRecipient returns " for ADDRESS" if x has multiple recipients, and "" otherwise.
-func forRecipient(x *api.Message, address string) string {
-	if x.RecipientsTotal < 2 {
+// forRecipient returns " for ADDRESS" if msg has multiple recipients, and "" otherwise.
+func forRecipient(msg *api.Message, address string) string {
+	if msg.RecipientsTotal < 2 {
 		return ""
 	}
 	return mail.Prefix(" for ", address)

@@ -40,11 +40,12 @@ func (e *evaluator) evaluateAcceptance() {
 		return // evaluateQuorum reports the cause
 	}
 
-	// Unless the parameters allow an unreplicated message, each one must be
-	// stored on Holders disks. If too few disks have free space, even a member
-	// that passes its own checks can't accept anything.
+	// e.Boundary.Holders is the number of disks that must store a message
+	// before it's accepted, unless the parameters allow unreplicated mail
+	// (RequiresShadow is false). If too few disks have free space, even a
+	// member that passes its own checks can't accept anything.
 	disksNeeded := min(e.Boundary.Holders, e.Boundary.VotersUp)
-	if e.RequiresShadow() && countStoring(e.Members) < disksNeeded {
+	if e.RequiresShadow() && countVotersWithSpace(e.Members) < disksNeeded {
 		accepting = nil
 	}
 
@@ -54,15 +55,18 @@ func (e *evaluator) evaluateAcceptance() {
 		}
 	}
 	for _, m := range rejecting {
+		// m.Refusal is the failed check that m reported. The loop above has
+		// already covered the local member's checks.
 		alreadyReported := m.ID == e.Member.ID && slices.ContainsFunc(e.Checks, isFailed)
 		if !alreadyReported {
 			e.reportFailedCheck(m, m.Name, *m.Refusal, accepting)
 		}
 	}
 
-	// If every member is drained, each reports that through its own failed
-	// check. A witness has no such check, so without this it would consider the
-	// cluster healthy.
+	// No member is even expected to accept mail, for example because all of
+	// them are drained. A drained member's own status shows this as a failed
+	// check. A witness has no such check, so without this its status would be
+	// healthy.
 	if len(accepting)+len(rejecting) == 0 && e.self.Witness {
 		e.add(problem{
 			critical:   true,
@@ -87,8 +91,9 @@ func (e *evaluator) adviseUndrain() (fixes []fix) {
 	return fixes
 }
 
-// countStoring returns the number of running voters with disk space for new mail.
-func countStoring(members []api.MemberInfo) int {
+// countVotersWithSpace returns the number of running voters with disk space for
+// new mail.
+func countVotersWithSpace(members []api.MemberInfo) int {
 	return tables.Count(members, api.MemberInfo.CanStore)
 }
 
@@ -127,8 +132,9 @@ func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Ch
 				others, english.PluralWord(len(accepting), "is", "are"), member))
 	}
 
-	// Suggest a fix for the cause.
-	anyDiskFull := countStoring(e.Members) < e.Boundary.VotersUp
+	// Suggest a fix for the cause. CheckHolders fails when full disks prevent
+	// other members from storing this member's messages.
+	anyDiskFull := countVotersWithSpace(e.Members) < e.Boundary.VotersUp
 	causedByOtherDisk := c.Name == api.CheckHolders && anyDiskFull
 	switch {
 	case c.Name == api.CheckDisk && m.Witness:
@@ -136,7 +142,7 @@ func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Ch
 	case c.Name == api.CheckDisk || c.Resource == api.ResourceDisk:
 		p.fixes = append(p.fixes, e.adviseFullDisk(hostOf(m))...)
 	case causedByOtherDisk && !p.critical:
-		return // reported, with a fix, for the member whose disk is full
+		return // the member whose disk is full gets its own problem, with a fix
 	default:
 		p.fixes = append(p.fixes, advise("Show details", cmp.Or(c.Command, recentWarnings)).on(hostOf(m)))
 	}

@@ -33,7 +33,7 @@ func (e *evaluator) defaultAnswers() api.Answers {
 			english.Plural(b.Holders, "member", ""), b.Tolerance, b.Voters)),
 	}
 
-	if b.Voters == 1 { // evaluateQuorum also reports a problem if min-voters is higher
+	if b.Voters == 1 { // evaluateMinVoters also adds a problem if min-voters is more than 1
 		a.Protected = api.StatusAnswer{Value: api.ValueNone, Short: "No", Text: singleDisk}
 	}
 	return a
@@ -52,6 +52,7 @@ func healthyHeadline(st *api.Status) string {
 		}
 	}
 
+	// Tolerance is the number of members that can fail without stopping mail.
 	switch n := st.Boundary.Tolerance; {
 	case n == 0 && anyDrained:
 		text += "The cluster cannot tolerate losing another member. "
@@ -95,6 +96,8 @@ func (e *evaluator) partitionByAcceptance() (accepting []string, rejecting []*ap
 	for i := range e.Members {
 		m := &e.Members[i]
 		isSelf := m.ID == e.Member.ID
+		// The local member's report says how long each of the others has been
+		// failing to respond to it.
 		unresponsiveFor := e.reports[e.Member.ID].Unanswered[m.ID].Std()
 
 		switch {
@@ -108,7 +111,8 @@ func (e *evaluator) partitionByAcceptance() (accepting []string, rejecting []*ap
 		case isQuorumInDoubt && !e.hasResponded(m):
 			// A missing report during a loss of quorum suggests that m has failed.
 		case m.Refusal != nil, isSelf && ownCheckFails:
-			// This includes a witness that is unable to act as a stand-in.
+			// m has a failed check (Refusal). For a witness, this means that it
+			// can't store mail as a stand-in.
 			rejecting = append(rejecting, m)
 		case m.Witness:
 			// A witness has no SMTP clients.

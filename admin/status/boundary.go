@@ -59,8 +59,9 @@ func (e *evaluator) evaluateDataLoss() {
 		})
 	}
 
-	// A rollback means that the members were started from older disk images.
-	// Keep warning until an administrator confirms the loss.
+	// A rollback means that a majority of the members were started from older
+	// disk images, such as VM snapshots. Keep warning until an administrator
+	// confirms the loss, which sets the Confirmed time.
 	if r := b.Rollback; r != nil && r.Confirmed == 0 {
 		e.warnWithKey("accepted mail may be missing",
 			fmt.Sprintf("mail accepted between %s and %s may be missing because a majority of the members restarted from outdated disks",
@@ -75,12 +76,13 @@ func (e *evaluator) evaluateDataLoss() {
 			key:      "message content has been lost",
 			text:     text,
 			headline: sentence(text + " because the disks that stored it were lost or corrupted"),
-			fixes:    []fix{salvageContent, listMessages(api.StateLost)},
+			fixes:    []fix{salvageContent, adviseListing(api.StateLost)},
 		})
 	}
 }
 
 // evaluateRedundancy reports a problem if replication of new mail is disabled.
+// Boundary.Protected is the value of the shadow-redundancy-enabled parameter.
 func (e *evaluator) evaluateRedundancy() {
 	if !e.Boundary.Protected {
 		text := "New mail is not being replicated because shadow-redundancy-enabled is false."
@@ -102,8 +104,8 @@ func (e *evaluator) evaluateCA() {
 	rotateCA := advise("Rotate the CA", "mailraft boundary ca rotate")
 	showRotation := advise("See what the rotation is waiting for", "mailraft boundary ca show")
 
-	// Removing a compromised member isn't enough, because the attacker has the
-	// CA's private key.
+	// A member has been stolen or compromised. Removing it isn't enough,
+	// because its disk holds the CA's private key.
 	if b.StolenMember != "" {
 		next := rotateCA
 		if isRotating {
@@ -116,7 +118,7 @@ func (e *evaluator) evaluateCA() {
 		e.warn(fmt.Sprintf("the cluster CA and all certificates expire at %s", b.CAExpires), rotateCA)
 	}
 
-	for _, p := range e.peers {
+	for _, p := range e.apiClients {
 		e.evaluateClientCertificate(p)
 	}
 

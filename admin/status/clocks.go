@@ -33,6 +33,8 @@ func (e *evaluator) evaluateClocks() {
 		return
 	case e.Boundary.VotersUp <= e.Boundary.Voters/2: // too few clocks for the leader to compare
 		return
+	// Without a majority of clocks that agree, the leader can't tell which ones
+	// are right.
 	case !leader.TimeTrusted:
 		e.add(problem{
 			critical: true,
@@ -59,8 +61,8 @@ func (e *evaluator) evaluateClocks() {
 	}
 
 	// A bad time server can move every clock forward at once, which would
-	// expire mail early. Cluster time therefore follows a jump only after a
-	// delay, giving an administrator time to correct the clocks.
+	// expire mail early. Cluster time therefore stays behind the clocks until
+	// FollowJumpAt, giving an administrator time to correct them.
 	if at := e.Boundary.FollowJumpAt; at != 0 && leader.TimeBehind.Std() > maxClockOffset {
 		text := fmt.Sprintf("the clocks have jumped ahead by %s; cluster time will follow in %s, which may expire old mail",
 			formatSpan(leader.TimeBehind.Std()), formatSpan(max(at.Sub(e.now), 0)))

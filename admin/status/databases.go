@@ -19,8 +19,13 @@ import (
 // a failover counts as a problem too.
 //
 // A copy is dead once a majority of the members find it unresponsive or unable
-// to store mail. A database is in state DatabaseActiveDead if its active copy is dead
-// but another isn't, and in state DatabaseNoCopy if all its copies are dead.
+// to store mail. A database is in state DatabaseActiveDead if its active copy
+// is dead but another isn't, and in state DatabaseNoCopy if all its copies are
+// dead.
+//
+// Two things can be suspended: a database's queue, which stops delivery, and
+// automatic activation (the Suspended field of a database or copy), which stops
+// failovers.
 
 // deliveryResumes describes the effect of a fix that unblocks a destination.
 const deliveryResumes = "Queued mail will be delivered immediately."
@@ -68,10 +73,10 @@ func (e *evaluator) evaluateSwitchover(d *api.Database) {
 	})
 }
 
-// lookupStuck returns the leader's reason for not having replaced d's dead
-// active copy, or the zero value if it hasn't given one. Only the leader has
-// this information.
-func (e *evaluator) lookupStuck(d *api.Database) api.StuckDatabase {
+// lookupStuckDatabase returns the leader's reason for not having replaced d's
+// dead active copy, or the zero value if it hasn't given one. Only the leader
+// has this information.
+func (e *evaluator) lookupStuckDatabase(d *api.Database) api.StuckDatabase {
 	for _, s := range e.LeaderView.Stuck {
 		if s.Database == d.Name {
 			return s
@@ -84,7 +89,7 @@ func (e *evaluator) lookupStuck(d *api.Database) api.StuckDatabase {
 // administrator intervenes. It returns "" if mail is flowing or will resume
 // automatically.
 func (e *evaluator) stoppedDeliveryReason(d *api.Database) string {
-	stuck := e.lookupStuck(d)
+	stuck := e.lookupStuckDatabase(d)
 	switch state := d.State(); {
 	case state == api.DatabaseNoCopy:
 		return "no copy is healthy"
@@ -92,9 +97,10 @@ func (e *evaluator) stoppedDeliveryReason(d *api.Database) string {
 		return ""
 	case stuck.ActivationPending: // the leader is about to activate another copy
 		return ""
+	// The leader has explained why it can't activate another copy.
 	case stuck.Database != "":
 		return stuck.Reason
-	case d.Suspended != nil: // no reason from the leader, but this one is in the replicated state
+	case d.Suspended != nil: // no reason from the leader, but the replicated state shows one
 		return "automatic activation is suspended"
 	}
 	return ""
@@ -110,7 +116,7 @@ func (e *evaluator) reportStoppedDelivery(d *api.Database, why string) {
 		text:             fmt.Sprintf("database %s: delivery has stopped: %s", d.Name, why),
 		stoppedDatabases: []string{d.Name},
 		stoppedSince:     active.Health.Since,
-		fixes:            restartServer(active, deliveryResumes),
+		fixes:            adviseRepairingCopy(active, deliveryResumes),
 	}
 
 	switch {
@@ -130,14 +136,14 @@ func (e *evaluator) reportStoppedDelivery(d *api.Database, why string) {
 				verb = "can store mail"
 			}
 			if c.Name != d.Active {
-				p.fixes = append(p.fixes, restartServer(c, "This copy can then be activated.")...)
+				p.fixes = append(p.fixes, adviseRepairingCopy(c, "This copy can then be activated.")...)
 			}
 		}
 		p.headline = fmt.Sprintf("%s is not receiving mail because none of its copies %s: %s.",
 			d.Name, verb, english.WordSeries(places, "and"))
 	}
 
-	if !e.isSuspended(d) {
+	if !e.isQueueSuspended(d) {
 		p.fixes = append(p.fixes,
 			advise("If the outage will last more than a day, suspend the queue", "mailraft queue suspend", "db/"+d.Name).
 				withEffect("Suspended mail does not bounce."))
@@ -158,8 +164,9 @@ func adviseOtherCopy(d *api.Database) []fix {
 	return nil
 }
 
-// isSuspended reports whether d's queue is suspended.
-func (e *evaluator) isSuspended(d *api.Database) bool {
+// isQueueSuspended reports whether delivery to d is suspended, either on its
+// own or along with all other queues.
+func (e *evaluator) isQueueSuspended(d *api.Database) bool {
 	queue := mail.QueueDatabase.Key(d.Name)
 	return slices.ContainsFunc(e.suspensions, func(s tables.Suspension) bool { return s.Key.Covers(queue) })
 }
@@ -175,14 +182,15 @@ func (e *evaluator) evaluateCopies(d *api.Database) {
 }
 
 // evaluateFailoverCost reports a passive copy whose data-through time is
-// unknown. A failover normally resubmits only the mail that the new copy may be
-// missing. Without a data-through time it has to resubmit everything in the
-// Safety Net, and users could receive days of duplicates.
+// unknown. That is the time up to which the copy is known to have all delivered
+// mail, and a failover normally resubmits only later mail. Without it, a
+// failover has to resubmit everything in the Safety Net, and users could
+// receive days of duplicates.
 func (e *evaluator) evaluateFailoverCost(d *api.Database, c api.DatabaseCopy) {
 	// Resends is set only if the data-through time is unknown and the Safety
 	// Net has mail for the database.
 	wouldResubmitAll := c.Resends != nil
-	awaitsSeeding := c.Replication != nil && c.Replication.Unseeded // really is missing the mail; reported as a replication problem
+	awaitsSeeding := c.Replication != nil && c.Replication.Unseeded // a new copy really does need all the mail; see reportUnseededCopy
 	if !wouldResubmitAll || awaitsSeeding || e.serverFaultStopsReplication(d) {
 		return
 	}
@@ -207,11 +215,11 @@ func (e *evaluator) reportDeadCopy(d *api.Database, c api.DatabaseCopy) {
 		p.headline = fmt.Sprintf("%s is not currently receiving mail because %s %s.", d.Name, serverOf(c), describeCopyFault(c))
 		p.stoppedDatabases = []string{d.Name}
 		p.stoppedSince = c.Health.Since
-		p.fixes = restartServer(c, deliveryResumes)
+		p.fixes = adviseRepairingCopy(c, deliveryResumes)
 	} else {
 		p.headline = fmt.Sprintf("Copy %s of %s on %s %s. %s is running on copy %s.",
 			c.Name, d.Name, serverOf(c), describeCopyFault(c), d.Name, d.Active)
-		p.fixes = restartServer(c, fmt.Sprintf("%s will stay on copy %s until you activate another copy.", d.Name, d.Active))
+		p.fixes = adviseRepairingCopy(c, fmt.Sprintf("%s will stay on copy %s until you activate another copy.", d.Name, d.Active))
 	}
 
 	subject := fmt.Sprintf("database %s: %s %s", d.Name, which, c.Name)
@@ -235,12 +243,14 @@ func (e *evaluator) isExplainedByServer(d *api.Database, c api.DatabaseCopy) boo
 		// unusable disk.
 		return srv.Users == api.UsersFailed || srv.Has(api.FindingDiskUnusable, api.FindingDiskMissing)
 	case srv.Active && srv.isMemberDown:
-		// We've reported that the server's member is down, but not that this is
-		// holding up the database's mail.
+		// Another problem says that the cluster member on this server is down,
+		// but not that the database's mail is held up as a result.
 		return false
 	default:
-		// Either the Dovecot failure is reported, or this is a passive copy and
-		// its server's member is reported as down.
+		// The copy isn't responding. If the server's member is up,
+		// evaluateSites reports the Dovecot failure or its cause. Otherwise
+		// this is a passive copy, and the problem for the down member is
+		// enough.
 		return true
 	}
 }
@@ -248,7 +258,7 @@ func (e *evaluator) isExplainedByServer(d *api.Database, c api.DatabaseCopy) boo
 // evaluateActivation reports anything that is delaying or would prevent an
 // automatic failover.
 func (e *evaluator) evaluateActivation(d *api.Database) {
-	if stuck := e.lookupStuck(d); stuck.ActivationPending && d.State() == api.DatabaseActiveDead {
+	if stuck := e.lookupStuckDatabase(d); stuck.ActivationPending && d.State() == api.DatabaseActiveDead {
 		key := "database " + d.Name + ": another copy will be activated"
 		e.warnWithKey(key, key+": "+stuck.Reason)
 	}
@@ -292,13 +302,13 @@ func serverOf(c api.DatabaseCopy) string {
 // directly, as a directory.
 const maildirScheme = "maildir:"
 
-// restartServer returns the fix for a failed copy, depending on the kind of
-// copy and how it failed. effect describes what will happen once it's working
-// again.
-func restartServer(c api.DatabaseCopy, effect string) []fix {
+// adviseRepairingCopy returns the fix for a failed copy, depending on the kind
+// of copy and how it failed. effect describes what will happen once it's
+// working again.
+func adviseRepairingCopy(c api.DatabaseCopy, effect string) []fix {
 	switch {
 	case cannotStoreMail(c):
-		a := inspectStorage(c)
+		a := adviseInspectingStorage(c)
 		a.Effect += " The copy is considered failed until it stores a test message."
 		return []fix{a}
 	case strings.HasPrefix(c.Addr, maildirScheme):

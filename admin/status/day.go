@@ -49,10 +49,13 @@ func (d *dayCounter) countDay(v *tables.View) dayCount {
 	return d.count
 }
 
-// includeRecent returns c, raised if necessary to the combined live counters of
-// the members that started in the last 24 hours. The replicated counts lag by
-// up to 70 seconds, so a new cluster's first messages would otherwise appear to
-// be missing.
+// includeRecent returns c, raised if necessary to include the very latest mail.
+// The replicated counts lag by up to 70 seconds, so a new cluster's first
+// messages would otherwise appear to be missing.
+//
+// Each member's report has up-to-date counts since it started. If that was less
+// than 24 hours ago, all of that mail belongs in the total, so the sum for
+// those members is a lower bound.
 func (c dayCount) includeRecent(reports api.Reports) dayCount {
 	var recent dayCount
 	for _, r := range reports.ByMember {

@@ -41,9 +41,10 @@ func (e *evaluator) evaluateDivergence() {
 		headline: "Member states have diverged, so members may handle the same mail differently.",
 	}
 
-	// We keep the largest group's state. If that group isn't a majority,
-	// though, the members we couldn't compare might change which group is
-	// largest, so don't suggest wiping any member yet.
+	// The fix is to keep the largest group's state and rejoin the other members
+	// with empty data directories. If that group isn't a majority, though, the
+	// members we couldn't compare might change which group is largest, so don't
+	// suggest discarding any member's state yet.
 	kept, differing := groups[0], slices.Concat(groups[1:]...)
 	hasMajority := len(kept) > len(e.Members)/2
 	if !hasMajority && compared < len(e.Members) {
@@ -60,7 +61,7 @@ func (e *evaluator) evaluateDivergence() {
 	first := differing[0]
 	p.fixes = []fix{
 		advise("Once all members are running the same version, stop "+first.Name, "systemctl stop mailraft").on(hostOf(first)),
-		replaceMember("Then rejoin it with an empty data directory, keeping the old one", first.Name),
+		adviseReplacing("Then rejoin it with an empty data directory, keeping the old one", first.Name),
 	}
 	e.add(p)
 }

@@ -10,29 +10,33 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file detects DSNs, such as bounces, that are stuck in the queue. If the
-// notice-next-hop parameter is set, all DSNs are relayed through that server.
-// Nobody is expecting them, so a failure would otherwise go unnoticed.
+// This file detects delivery status notifications (DSNs), such as bounces, that
+// are stuck in the queue. If the notice-next-hop parameter is set, all DSNs are
+// relayed through that server. Nobody is expecting them, so a failure would
+// otherwise go unnoticed.
 //
-// The general check for unusable destinations doesn't catch this. A Postfix
-// that denies relaying still accepts DSNs for its own users, and each of those
-// deliveries makes the destination look healthy again.
+// evaluateDestinations doesn't catch this, because it looks for destinations
+// that accept no mail at all. A Postfix that denies relaying still accepts DSNs
+// for its own users, and each of those deliveries makes the destination look
+// healthy again.
 //
 // Instead, we look for old DSNs in the replicated queue. That way every member
 // reports the same problem, and it clears once the DSNs have been sent.
 
 // stuckDSNs summarizes the DSNs that notice-next-hop has failed to accept and
-// that have been queued for at least maxUnusable.
+// that have been queued for at least maxUnusable (15 minutes).
 type stuckDSNs struct {
 	count  int
 	oldest mail.Time
 	reply  mail.Reply // most recent reply for the oldest DSN
 }
 
-// addToDSNs counts m if it is a stuck DSN.
+// addToDSNs adds m to q.dsns if it is a stuck DSN. The queue scan calls it for
+// each queued message.
 func (q *queueScan) addToDSNs(m *tables.Message) {
-	// Both DSNs and resubmitted messages have an origin, but only resubmitted
-	// messages belong to a request.
+	// Origin is the earlier message that m was created from. Both DSNs and
+	// resubmitted messages have one, but only the latter belong to a resubmit
+	// request.
 	isDSN := !m.Origin.IsZero() && m.Request == 0
 	isLate := m.Suspension == nil && q.now.Sub(m.Accepted) >= maxUnusable
 	if !isDSN || !isLate {
@@ -66,12 +70,12 @@ func isRecipientSpecific(r *mail.Reply) bool { return slices.Contains(recipientC
 // isStuckDSNHop reports whether queue is the notice-next-hop queue and has
 // stuck DSNs, in which case evaluateDSNs already covers it.
 func (e *evaluator) isStuckDSNHop(queue mail.QueueKey) bool {
-	return e.bounces.count > 0 && queue == mail.QueueRelay.Key(e.NoticeNextHop)
+	return e.stuckDSNs.count > 0 && queue == mail.QueueRelay.Key(e.NoticeNextHop)
 }
 
 // evaluateDSNs adds a problem if notice-next-hop is deferring DSNs or is unreachable.
 func (e *evaluator) evaluateDSNs() {
-	n, hop := e.bounces, e.NoticeNextHop
+	n, hop := e.stuckDSNs, e.NoticeNextHop
 	if n.count == 0 {
 		return
 	}

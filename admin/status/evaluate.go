@@ -93,16 +93,16 @@ type facts struct {
 	awaitedMembers []string
 
 	// Mail.
-	day               dayCount            // totals for the last 24 hours
-	suspensions       []tables.Suspension // queues suspended by an administrator
-	waitingByDatabase map[string]int      // number of undelivered messages
-	shortfalls        []shortfall         // mail that couldn't be restored after an activation
-	bounces           stuckDSNs           // bounces that can't be sent
-	stuck, full       stuckMailboxes      // mailboxes with mail deferred for hours, by an error or by their quota
-	largestClients    []tables.Stored     // SMTP clients by size of stored mail; nil unless disk space is low
+	day              dayCount            // totals for the last 24 hours
+	suspensions      []tables.Suspension // queues suspended by an administrator
+	queuedByDatabase map[string]int      // number of queued messages, by database name
+	shortfalls       []shortfall         // mail that couldn't be restored after an activation
+	stuckDSNs        stuckDSNs           // bounces and other DSNs that can't be sent
+	stuck, full      stuckMailboxes      // mailboxes with mail deferred for hours, by an error or by their quota
+	largestClients   []tables.Stored     // SMTP clients by size of stored mail; nil unless disk space is low
 
 	// Other hosts.
-	peers       []tables.Peer          // API clients
+	apiClients  []tables.Peer          // enrolled API clients, such as mailbox servers
 	siteRecords map[string]siteRecords // mailbox server reports by database; omits databases with none
 }
 
@@ -129,7 +129,8 @@ func evaluate(st *api.Status, f facts) {
 	// Start with whether the cluster is working at all.
 	switch {
 	case st.Boundary.Opened:
-		// The usual case: enough members have joined for SMTP to open.
+		// The usual case: enough members have joined for the cluster to start
+		// accepting SMTP connections.
 		e.evaluateQuorum()
 		e.evaluateAcceptance()
 		e.limitToOwnView()
@@ -200,7 +201,8 @@ func (e *evaluator) warnForMember(member, text string, fixes ...fix) {
 
 // stablePrefix derives an alert key from free-form text, such as an operating
 // system error. It returns the words before the first number, since counts and
-// ages change over time.
+// ages change over time. For example, "disk stalled for 12s" becomes "disk
+// stalled for".
 func stablePrefix(text string) string {
 	words := strings.Fields(text)
 	isNumber := func(word string) bool { return word[0] >= '0' && word[0] <= '9' }
@@ -246,7 +248,8 @@ func (e *evaluator) writeResults(base api.Answers) {
 
 	worst := e.problems[0]
 	st.Health = api.HealthName(worst.health())
-	minSeverity := slices.Index(severities, api.ValueWarn) // even if the problem doesn't affect any answers
+	// The headline is never OK, even if the problem doesn't affect any answers.
+	minSeverity := slices.Index(severities, api.ValueWarn)
 	st.Headline.Value = severities[max(worst.severity(), minSeverity)]
 	headline := e.describeFailovers() + cmp.Or(worst.headline, sentence(worst.text))
 	st.Headline.Text = strings.Join(strings.Fields(headline), " ") // server replies can span several lines
@@ -290,7 +293,8 @@ func (e *evaluator) chooseActions() (actions []api.Action) {
 	return actions
 }
 
-// severities lists the answer values from best to worst.
+// severities lists the answer values from best to worst. They stand for "Yes",
+// "Yes, but", "Unknown" (or not set up yet) and "No".
 var severities = []string{api.ValueOK, api.ValueWarn, api.ValueNone, api.ValueNo}
 
 // severityOf returns the index of a's value in severities, or -1 if a is empty.
@@ -318,8 +322,9 @@ func sentence(text string) string {
 	return strings.TrimSuffix(text, ".") + "."
 }
 
-// unknownSince stands in for a start time that the replicated state doesn't
-// record. answerHistory fills it in later.
+// unknownSince is the start time to give for a problem if the replicated state
+// doesn't record one. answerHistory later replaces it with the time at which we
+// saw the answer change.
 const unknownSince = 0
 
 // answerNo returns a "No" answer with text as its explanation.

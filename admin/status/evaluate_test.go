@@ -242,7 +242,7 @@ func TestDatabaseEvaluation(t *testing.T) {
 // Only part of a very long queue is counted.
 func TestTruncatedQueueCountIsReportedAsLowerBound(t *testing.T) {
 	st := api.Status{Queue: api.QueueTotals{Truncated: true}, Databases: []api.Database{{Name: "DB1"}, {Name: "DB2"}}}
-	j := evaluator{facts: facts{waitingByDatabase: map[string]int{"DB1": maxQueueScan}}, Status: &st}
+	j := evaluator{facts: facts{queuedByDatabase: map[string]int{"DB1": maxQueueScan}}, Status: &st}
 	st.Queue.Messages = maxQueueScan
 	if got, want := j.describeDelivered(), "At least 50,000 messages are in the queue."; got != want {
 		t.Errorf("%q, want %q", got, want)

@@ -14,7 +14,7 @@ import (
 
 // describeFinding returns a description of f that omits the server's name.
 func describeFinding(f api.Finding) string {
-	return lookupFault(f.Kind).text + mail.Prefix(": ", f.Detail)
+	return lookupFinding(f.Kind).text + mail.Prefix(": ", f.Detail)
 }
 
 // explainFindings adds a sentence to each server's Problems for each of its
@@ -27,9 +27,9 @@ func explainFindings(servers []api.Server) {
 	}
 }
 
-// writeServers writes the mailbox server metrics. It omits the details of
+// writeServerMetrics writes the mailbox server metrics. It omits the details of
 // findings, since they may contain usernames.
-func writeServers(w metric.Writer, st *api.Status) {
+func writeServerMetrics(w metric.Writer, st *api.Status) {
 	for _, s := range st.Servers {
 		w.Gauge("server_active", "1 if this is the active server.",
 			metric.Bool(s.Active), "database", s.Database, "server", s.Name)
@@ -63,7 +63,7 @@ func writeServers(w metric.Writer, st *api.Status) {
 	}
 
 	// The servers compare their settings and users with each other. Omit the
-	// metric until the first comparison has run.
+	// metric until the first comparison has run, which sets its time (At).
 	for _, d := range st.Databases {
 		if c := st.LatestComparison(d.Name); c.At != 0 {
 			w.Gauge("server_differences", "Differences between the servers that an administrator has not accepted.",

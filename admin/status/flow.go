@@ -59,6 +59,8 @@ func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting m
 // roundRate rounds to one decimal place, the precision of the members' measurements.
 func roundRate(perSecond float64) float64 { return math.Round(10*perSecond) / 10 }
 
+// inflowState returns whether m is accepting mail. FlowStopped means that it
+// isn't down, but is out of service or failing a readiness check (Refusal).
 func inflowState(m *api.MemberInfo) api.FlowState {
 	switch {
 	case m.State == api.MemberDown:
@@ -98,8 +100,10 @@ func evaluateOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.F
 	switch {
 	case v.Settings().IsSuspended(f.Queue):
 		return api.FlowSuspended, ""
-	case st.Member.Leader == 0: // members don't deliver without a leader
+	case st.Member.Leader == 0: // there's no leader, and members don't deliver without one
 		return api.FlowWaiting, ""
+	// Delivery is paused during a planned activation, until the Switchover
+	// deadline at the latest.
 	case d != nil && d.Switchover > st.Now():
 		return api.FlowWaiting, "switchover"
 	case f.State == api.FlowDown || f.State == api.FlowSlow: // reported by the members
@@ -119,15 +123,16 @@ func evaluateOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.F
 		return state, ""
 	}
 
-	// If the database has an open resubmit request, mention the request or the
-	// failover that caused it.
+	// If the database has an open resubmit request, the note for its resubmit
+	// queue names the request. The note for its regular queue names the new
+	// active copy, provided that the request came from the latest activation.
 	for _, r := range st.Requests.Items {
 		switch {
 		case r.Database != d.Name:
 			continue
 		case state == api.FlowResubmitting:
 			return state, "request " + r.ID
-		case r.ID == d.Request: // created by the most recent failover
+		case r.ID == d.Request:
 			return state, "now on copy " + d.Active
 		}
 	}

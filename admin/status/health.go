@@ -37,7 +37,8 @@ func (r *Reporter) Health() http.Handler {
 	return mux
 }
 
-// Active returns a handler for just the /active/ path of [Reporter.Health].
+// Active returns a handler that serves only /active/DATABASE/COPY, as described
+// in [Reporter.Health].
 func (r *Reporter) Active() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /active/{database}/{copy}", r.serveActive)
@@ -99,9 +100,10 @@ func (r *Reporter) serveReadiness(w http.ResponseWriter, req *http.Request) {
 // before telling the load balancer to try another member.
 const catchUpTimeout = time.Second
 
-// drainPeriod is how long a copy is reported as draining after it's replaced.
-// This lets HAProxy redirect connections that are still retrying the copy
-// before it closes all of the copy's sessions.
+// drainPeriod is how long a copy is reported as draining (404) rather than
+// passive (409) after another copy is activated. HAProxy closes all of a
+// passive copy's sessions, so this gives it time to first redirect the
+// connections that are still retrying that copy.
 const drainPeriod = 2 * time.Second
 
 // serveActive tells IMAP load balancers whether a copy is active, so that they
@@ -136,6 +138,9 @@ func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 	defer v.Close()
 	d, ok := v.Database(req.PathValue("database"))
 	name := req.PathValue("copy")
+	// A copy is draining while a planned switchover is moving users away from
+	// it, and briefly after any activation replaces it. d.Since is the time of
+	// the last activation.
 	isSwitchingOver := isCurrent && d.Active == name && d.PendingSwitchover(v.Tables.Applied().Time) != 0
 	isJustReplaced := d.Active != name && d.Previous == name && time.Since(d.Since.Std()).Abs() < drainPeriod
 

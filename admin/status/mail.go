@@ -23,9 +23,9 @@ import (
 // How long each of these conditions must last before we report it. Short delays
 // are normal.
 const (
-	maxUnusable = 15 * time.Minute // a destination is unusable, perhaps only because it's restarting
-	maxWaiting  = 45 * time.Second // one member can't reach a destination that should be up; see evaluateMemberDelivery
-	maxOverdue  = 15 * time.Minute // a message is due for delivery to a database but hasn't been attempted
+	maxUnusable    = 15 * time.Minute // a destination is unusable, perhaps only because it's restarting
+	maxBriefOutage = 45 * time.Second // like maxUnusable, but for a destination that we expect to be up
+	maxOverdue     = 15 * time.Minute // a message is due for delivery to a database but hasn't been attempted
 )
 
 // Commands shared by several fixes.
@@ -34,8 +34,8 @@ const (
 	resumeAll  = "mailraft queue resume --all"
 )
 
-// listMessages suggests listing the messages in the given state.
-func listMessages(state api.State) fix {
+// adviseListing suggests listing the messages in the given state.
+func adviseListing(state api.State) fix {
 	return advise("List the affected messages", "mailraft message list --state", string(state))
 }
 
@@ -90,8 +90,8 @@ func (e *evaluator) evaluateExpiryPause() {
 
 // adviseRemovingAwaited returns the last-resort fixes for missing content.
 // After recovering from the loss of its majority, the cluster waits for the
-// lost members in case their disks have the content. Removing them ends the
-// wait.
+// lost members (e.awaitedMembers) in case their disks have the content.
+// Removing them ends the wait.
 func (e *evaluator) adviseRemovingAwaited() (fixes []fix) {
 	for _, name := range e.awaitedMembers {
 		fixes = append(fixes,
@@ -147,7 +147,7 @@ func (e *evaluator) evaluateDestinations() {
 			p.stoppedDatabases = []string{d.Name}
 			p.stoppedSince = u.Since
 			if active := d.ActiveCopy(); active.Name != "" {
-				p.fixes = append(restartServer(active, deliveryResumes), p.fixes...)
+				p.fixes = append(adviseRepairingCopy(active, deliveryResumes), p.fixes...)
 			}
 		} else if u.Queue.Kind() == mail.QueueRelay {
 			p.fixes = append(p.fixes, advise("Once it is accepting mail again, retry delivery", "mailraft queue retry", u.Name))
@@ -156,7 +156,8 @@ func (e *evaluator) evaluateDestinations() {
 	}
 }
 
-// unusableKey returns the alert key for a member's failure to deliver to a destination.
+// unusableKey returns the alert key for a member's failure to deliver to a
+// destination. queue is empty for domains whose MX lookup failed.
 func unusableKey(member string, queue mail.QueueKey) string {
 	return member + ": cannot deliver to " + cmp.Or(string(queue), "other domains")
 }
@@ -184,7 +185,7 @@ func (e *evaluator) evaluateMemberDelivery() {
 			// members can reach.
 			limit := maxUnusable
 			if u.Queue.Kind() == mail.QueueDatabase || e.isReceivingMail(u.Queue) {
-				limit = maxWaiting
+				limit = maxBriefOutage
 			}
 			if e.Time.Sub(u.Since) < limit {
 				continue
@@ -200,10 +201,10 @@ func (e *evaluator) evaluateMemberDelivery() {
 	}
 }
 
-// setStoppedDeliveryAnswers sets the delivery answer for every problem that
-// stops delivery to a database. They all get the same combined answer, because
-// each alone might say "Yes, but not to DB1" when together they stop every
-// database.
+// setStoppedDeliveryAnswers sets the delivery answer for every problem that has
+// stoppedDatabases. They all get the same combined answer, because one might
+// otherwise say "Yes, but not to DB1" and another "Yes, but not to DB2" when
+// those are the only two databases.
 func (e *evaluator) setStoppedDeliveryAnswers() {
 	var databases []string
 	var since mail.Time = unknownSince // earliest known start time
@@ -234,7 +235,7 @@ func (e *evaluator) setStoppedDeliveryAnswers() {
 func (e *evaluator) deliveredExcept(since mail.Time, databases []string) api.StatusAnswer {
 	waiting := 0
 	for _, name := range databases {
-		waiting += e.waitingByDatabase[name]
+		waiting += e.queuedByDatabase[name]
 	}
 	names := english.WordSeries(databases, "and")
 	text := fmt.Sprintf("New mail for %s will be queued.", names)
@@ -268,8 +269,10 @@ func (e *evaluator) deliveredExcept(since mail.Time, databases []string) api.Sta
 func (e *evaluator) evaluateQueue() {
 	q := &e.Queue
 
-	// Mail that expired during an outage gets a grace period, so that it has a
-	// fair chance of delivery before it bounces.
+	// Mail that expired during an outage is retried until GraceUntil, so that
+	// it has a fair chance of delivery before it bounces. Only mention this if
+	// the oldest queued message would otherwise expire before then. Oldest is
+	// its acceptance time, or zero if the queue is empty.
 	until := e.Boundary.GraceUntil
 	needsGrace := q.Oldest != 0 && q.Oldest.Add(e.MessageExpirationTimeout) < until
 	if needsGrace {
@@ -281,18 +284,18 @@ func (e *evaluator) evaluateQueue() {
 	// Poison messages are those that have caused internal errors.
 	if q.Poison > 0 {
 		e.warnWithKey("messages are marked as poison",
-			countMessages(q.Poison, "is", "are")+" marked as poison", listMessages(api.StatePoison))
+			countMessages(q.Poison, "is", "are")+" marked as poison", adviseListing(api.StatePoison))
 	}
 
-	// Waiting counts messages whose content is unavailable, not those waiting
-	// for a retry.
+	// Waiting counts messages whose content isn't on any running member, not
+	// those waiting for a retry.
 	if q.Waiting > 0 {
 		text := english.Plural(q.Waiting, "message", "") + " cannot be delivered: no running member has the content"
 		e.add(problem{
 			key:        "messages are waiting for their content",
 			text:       text,
 			delivery:   answerDegraded(unknownSince, sentence(text)),
-			fixes:      []fix{listMessages(api.StateWaiting), salvageContent},
+			fixes:      []fix{adviseListing(api.StateWaiting), salvageContent},
 			lastResort: e.adviseRemovingAwaited(),
 		})
 	}
@@ -300,7 +303,7 @@ func (e *evaluator) evaluateQueue() {
 	if q.Unrouted > 0 {
 		e.warnWithKey("messages have no destination",
 			countMessages(q.Unrouted, "is", "are")+" waiting because a mailbox or domain is no longer in the directory",
-			listMessages(api.StateUnrouted))
+			adviseListing(api.StateUnrouted))
 	}
 
 	e.evaluateUnprotectedMail()
@@ -319,13 +322,13 @@ func (e *evaluator) evaluateUnprotectedMail() {
 				key:        "messages are in state " + string(state),
 				text:       text,
 				protection: answerDegraded(unknownSince, sentence(text)),
-				fixes:      []fix{listMessages(state)},
+				fixes:      []fix{adviseListing(state)},
 			})
 		}
 	}
 
-	// Without a shadow server, no member is ready to take over delivery if the
-	// primary fails.
+	// A message's primary server is the member that delivers it, and its shadow
+	// server is the one that takes over if the primary fails.
 	reportUnprotected(q.NoShadow, api.StateNoShadow, english.PluralWord(q.NoShadow, "has", "have")+" no shadow server")
 	reportUnprotected(q.FewHolders, api.StateFewHolders, "may be on too few members")
 }
@@ -360,7 +363,7 @@ func (e *evaluator) evaluateSuspensions() {
 	}
 
 	oldest := slices.MinFunc(e.suspensions, func(a, b tables.Suspension) int { return cmp.Compare(a.At, b.At) })
-	queues := e.Status.Suspensions // queue names
+	queues := e.Status.Suspensions // the names of the queues in e.suspensions, with api.AllQueues for all of them
 	var databases []string
 	for _, s := range e.suspensions {
 		if s.Key.Kind() == mail.QueueDatabase {

@@ -18,8 +18,9 @@ import (
 // look healthy, so nobody notices until the mail bounces. This file detects
 // such mailboxes by scanning the replicated queue.
 //
-// Full mailboxes are listed as a warning but don't affect the cluster's health.
-// They're common, and the user can free up space.
+// The scan collects them in two groups, stuck and full. Full mailboxes are
+// listed as a warning but don't affect the cluster's health. They're common,
+// and the user can free up space.
 
 const (
 	// stuckAge is the age at which deferred mail counts as stuck. It's longer
@@ -36,12 +37,14 @@ type stuckMailboxes struct {
 	addresses map[string]bool
 
 	// Details of the oldest message.
-	accepted  mail.Time
-	recipient string
-	reply     mail.Reply // from the most recent attempt
+	oldestAccepted mail.Time
+	recipient      string
+	reply          mail.Reply // from the most recent attempt
 }
 
-// addToMailboxes records any mailboxes for which m is stuck.
+// addToMailboxes records any mailboxes for which m is stuck, in q.full if
+// they're over quota and in q.stuck otherwise. The queue scan calls it for each
+// queued message.
 func (q *queueScan) addToMailboxes(m *tables.Message) {
 	if m.Suspension != nil || q.now.Sub(m.Accepted) < stuckAge {
 		return
@@ -50,9 +53,10 @@ func (q *queueScan) addToMailboxes(m *tables.Message) {
 	for r := range m.PendingRecipients() {
 		switch {
 		case r.Database == "" || r.Unrouted:
-			// The recipient isn't a mailbox.
+			// The recipient is on another server, or no longer has a destination.
 		case r.Reply == nil || r.Remote == "":
-			// We never reached a server, so the problem affects the whole database.
+			// No mailbox server (Remote) has replied, so the problem isn't
+			// specific to this mailbox.
 		case r.Reply.Enhanced == mailboxFull:
 			q.full.add(r, m.Accepted)
 		default:
@@ -65,8 +69,8 @@ func (s *stuckMailboxes) add(r *tables.Recipient, accepted mail.Time) {
 	if s.addresses == nil {
 		s.addresses = map[string]bool{}
 	}
-	if len(s.addresses) == 0 || accepted < s.accepted {
-		s.accepted, s.recipient, s.reply = accepted, r.Address, *r.Reply
+	if len(s.addresses) == 0 || accepted < s.oldestAccepted {
+		s.oldestAccepted, s.recipient, s.reply = accepted, r.Address, *r.Reply
 	}
 	s.addresses[r.Address] = true
 }
@@ -74,15 +78,15 @@ func (s *stuckMailboxes) add(r *tables.Recipient, accepted mail.Time) {
 // describeStuck describes the mailbox that has been stuck the longest,
 // including its last reply, and lists some of the others.
 func (e *evaluator) describeStuck(s stuckMailboxes) string {
-	text := fmt.Sprintf("mail for %s has been queued for %s: %s", s.recipient, e.formatAge(s.accepted), s.reply.String())
+	text := fmt.Sprintf("mail for %s has been queued for %s: %s", s.recipient, e.formatAge(s.oldestAccepted), s.reply.String())
 
 	others := slices.DeleteFunc(slices.Sorted(maps.Keys(s.addresses)), func(address string) bool { return address == s.recipient })
-	return text + mail.Prefix("; mail is also deferred for ", listMailboxes(others))
+	return text + mail.Prefix("; mail is also deferred for ", formatMailboxes(others))
 }
 
-// listMailboxes formats up to maxListedMailboxes addresses, followed by a count
-// of the rest.
-func listMailboxes(addresses []string) string {
+// formatMailboxes formats up to maxListedMailboxes addresses, followed by a
+// count of the rest.
+func formatMailboxes(addresses []string) string {
 	if hidden := len(addresses) - maxListedMailboxes; hidden > 0 {
 		addresses = append(slices.Clone(addresses[:maxListedMailboxes]), fmt.Sprintf("%d more", hidden))
 	}
@@ -100,17 +104,18 @@ func (e *evaluator) evaluateStuckMailboxes() {
 	e.add(problem{
 		key:      "mail is deferred for some mailboxes",
 		text:     text,
-		delivery: answerPartly("not to "+english.Plural(len(e.stuck.addresses), "mailbox", ""), e.stuck.accepted, sentence(text)),
+		delivery: answerPartly("not to "+english.Plural(len(e.stuck.addresses), "mailbox", ""), e.stuck.oldestAccepted, sentence(text)),
 		fixes: []fix{
 			advise("Fix the problem reported in the mailbox server's log, then retry delivery",
 				"mailraft message retry --recipient", e.stuck.recipient),
-			listMessages(api.StateDeferred),
+			adviseListing(api.StateDeferred),
 		},
 	})
 }
 
 // fullMailboxWarnings returns one warning that lists the full mailboxes. It
-// returns nil if there are none, or if there's no leader.
+// returns nil if there are none, or if there's no leader, since our copy of the
+// queue may then be stale.
 func (e *evaluator) fullMailboxWarnings() []string {
 	n := len(e.full.addresses)
 	if n == 0 || !e.hasLeader() {

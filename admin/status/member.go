@@ -52,8 +52,11 @@ func (e *evaluator) evaluateReports() {
 	self := &e.Member
 	e.evaluateMember(self, &e.self)
 
-	// The leader delays resubmission while any member is under back pressure.
-	alreadyReported := self.Pressure.Number() != 0 // local back pressure is reported by evaluatePressure
+	// The leader delays resubmission while any member is under back pressure,
+	// meaning that its disk, memory or queue is nearly full. Level 0 is normal.
+	// Any other local level has been reported by evaluatePressure, unless this
+	// member is a witness.
+	alreadyReported := self.Pressure.Number() != 0
 	if reason := e.LeaderView.RequestDelayReason; reason != "" && !alreadyReported {
 		e.warnWithKey("resubmission is delayed by back pressure",
 			"resubmission is delayed by back pressure: "+reason)
@@ -71,16 +74,22 @@ func (e *evaluator) evaluateReports() {
 func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 	host := hostOf(info)
 
+	// A notice is an unusual condition that m has observed in any member.
+	// n.Name identifies that member.
 	for _, n := range m.Notices {
 		e.warnForMember(n.Name, n.Text)
 	}
 	e.evaluateCertificates(m, host)
 
+	// Faults are files, settings and listeners that are broken, or would be
+	// after a restart.
 	for _, fault := range m.Faults {
 		check := advise("Check the configuration on "+m.Name, "mailraft config check").on(host).withEffect("Shows the file and the error.")
 		e.warnForMember(m.Name, fault, check)
 	}
 
+	// A milter is "away" while it's unreachable or failing, and WhenAway is its
+	// failure policy.
 	for _, milter := range m.Milters {
 		if effect := milterEffects[milter.WhenAway]; milter.Away && effect != "" {
 			e.add(problem{
@@ -244,8 +253,8 @@ func (e *evaluator) evaluateCorruption(m *api.MemberStatus, host string) {
 		return
 	}
 
-	// The corruption counters reset when the member restarts. Content that was
-	// corrupted before then is counted as missing.
+	// Damaged and Repaired are reset when the member restarts. Content that was
+	// corrupted before then only shows up in Missing.
 	unrepaired = max(unrepaired, m.Refill.Missing)
 	state := "Those found so far have been restored from other members."
 	var protection api.StatusAnswer
@@ -262,7 +271,7 @@ func (e *evaluator) evaluateCorruption(m *api.MemberStatus, host string) {
 		protection: protection,
 		fixes: []fix{
 			checkDiskErrors.on(host),
-			replaceMember("If you find any, replace the disk and the member", m.Name),
+			adviseReplacing("If you find any, replace the disk and the member", m.Name),
 		},
 	})
 }

@@ -29,6 +29,10 @@ import (
 //     (hasResponded).
 //   - It's known to be running if it has responded, or is connected to a member
 //     that has (isKnownRunning).
+//
+// In e.Boundary, VotersUp counts the voters that aren't down, Holders is the
+// number of disks that store each message, and Tolerance is how many more
+// members can fail without stopping mail.
 
 // Commands shared by several fixes.
 const (
@@ -36,20 +40,20 @@ const (
 	recentWarnings = "journalctl -u mailraft -p warning --since -10min"
 )
 
-// addMember suggests adding a member to the cluster.
-func addMember(label string) fix {
+// adviseAddingMember suggests adding a member to the cluster.
+func adviseAddingMember(label string) fix {
 	return advise(label, "mailraft boundary token").withEffect("Prints a join token for the next host.")
 }
 
-// replaceMember suggests replacing a member whose disk is lost or unreliable.
-func replaceMember(label, member string) fix {
+// adviseReplacing suggests replacing a member whose disk is lost or unreliable.
+func adviseReplacing(label, member string) fix {
 	return advise(label, "mailraft boundary token --replace", member).withEffect("Prints a join token for the new host.")
 }
 
-// replaceHost suggests replacing a lost member. If it ran on one of a pair of
+// adviseNewHost suggests replacing a lost member. If it ran on one of a pair of
 // mailbox servers, that server's Dovecot is gone too, so we suggest the command
 // that replaces both from the surviving server.
-func (e *evaluator) replaceHost(label string, m *api.MemberInfo) fix {
+func (e *evaluator) adviseNewHost(label string, m *api.MemberInfo) fix {
 	for _, s := range e.sites {
 		lost := slices.IndexFunc(s.servers, func(srv *server) bool { return srv.Name == m.Name })
 		if lost >= 0 && len(s.servers) == 2 {
@@ -58,7 +62,7 @@ func (e *evaluator) replaceHost(label string, m *api.MemberInfo) fix {
 				withEffect("Prints a join token for the new server.")
 		}
 	}
-	return replaceMember(label, m.Name)
+	return adviseReplacing(label, m.Name)
 }
 
 // hostOf returns m's hostname, falling back to its address and then its name.
@@ -91,7 +95,7 @@ func (e *evaluator) evaluateSetup() api.Answers {
 		acceptance: a.Accepted,
 		delivery:   a.Delivered,
 		protection: a.Protected,
-		fixes:      []fix{addMember("Add the next member")},
+		fixes:      []fix{adviseAddingMember("Add the next member")},
 	})
 	return a
 }
@@ -108,9 +112,10 @@ func (e *evaluator) evaluateQuorum() {
 	unreached := slices.DeleteFunc(e.downVoters(), e.hasResponded)
 	reached := b.Voters - len(unreached)
 
-	// A voter with outdated data can't vote until it has caught up, which
-	// requires a leader. An election therefore needs a majority without those
-	// voters.
+	// A voter with outdated data, such as an old disk image, can't vote until
+	// it has caught up, which requires a leader. An election therefore needs a
+	// majority without counting those voters, so majority+outdated voters must
+	// be running.
 	outdated := countOutdatedVoters(e.Members, e.reports)
 	tooFewMayVote := reached-outdated < majority
 	electionNeedsUnreached := noQuorum && tooFewMayVote && len(unreached) > 0
@@ -167,9 +172,9 @@ func (e *evaluator) evaluateMinVoters() {
 func (e *evaluator) adviseAnotherVoter() fix {
 	if len(e.awaitedMembers) > 0 {
 		name := e.awaitedMembers[0]
-		return replaceMember("Rejoin "+name+", with its old message content if the disk survived", name)
+		return adviseReplacing("Rejoin "+name+", with its old message content if the disk survived", name)
 	}
-	return addMember("Add another member")
+	return adviseAddingMember("Add another member")
 }
 
 // isVoter reports whether role is a voting role, which includes the leader.
@@ -244,7 +249,7 @@ func (e *evaluator) limitToOwnView() {
 		p.headline = fmt.Sprintf("%s is not accepting mail and cannot reach %s. Mail is flowing only if they are working without it.",
 			self, english.WordSeries(unresponsive, "or"))
 		p.acceptance.Short = "Not on " + self
-		p.delivery.Short = "Not on " + self // ignored unless the problem sets a delivery answer
+		p.delivery.Short = "Not on " + self // has no effect if the problem left delivery.Value empty
 	}
 }
 
@@ -291,14 +296,14 @@ func (e *evaluator) reportMajorityLost(down []*api.MemberInfo, needed int) {
 	since := e.majorityLostSince(down, needed)
 
 	running := b.Voters - len(down)
-	missing := min(needed-running, len(down))
-	howMany := fmt.Sprintf("%d of them", missing)
+	mustReturn := min(needed-running, len(down))
+	howMany := fmt.Sprintf("%d of them", mustReturn)
 	switch {
-	case missing == len(down) && missing == 1:
+	case mustReturn == len(down) && mustReturn == 1:
 		howMany = "it"
-	case missing == len(down):
+	case mustReturn == len(down):
 		howMany = "all of them"
-	case missing == 1:
+	case mustReturn == 1:
 		howMany = "one of them"
 	}
 
@@ -317,18 +322,19 @@ func (e *evaluator) reportMajorityLost(down []*api.MemberInfo, needed int) {
 			on(hostOf(&e.self)).withEffect("Explains how to recover without them.")},
 	}
 
-	// Suggest as many restarts as are needed, and offer the rest as alternatives.
+	// Suggest restarting the first few voters. Any beyond the number that must
+	// return are offered as alternatives.
 	const maxRestartFixes = 3
 	for i, m := range down[:min(len(down), maxRestartFixes)] {
-		a := e.restartMember(m)
+		a := e.adviseRestart(m)
 		switch {
-		case e.isKnownRunning(m): // already running, so keep the advice about the network
-		case i < missing:
+		case e.isKnownRunning(m): // adviseRestart has suggested checking the network instead, so leave that as is
+		case i < mustReturn:
 			a.Label += " or reconnect it"
 			a.Effect = "Mail will resume in about a minute, or within seconds if all members are up."
 		default:
 			a.Label = "Or restart " + m.Name
-			a.Effect = fmt.Sprintf("%d of them %s enough.", missing, english.PluralWord(missing, "is", "are"))
+			a.Effect = fmt.Sprintf("%d of them %s enough.", mustReturn, english.PluralWord(mustReturn, "is", "are"))
 		}
 		p.fixes = append(p.fixes, a)
 	}
@@ -406,22 +412,23 @@ func (e *evaluator) reportVotersDown() {
 	}
 
 	// Describe the effect of another failure.
-	spare := "but the cluster cannot tolerate another failure"
+	toleranceClause := "but the cluster cannot tolerate another failure"
 	var risk string
 	switch {
 	case b.Tolerance > 0:
-		spare = fmt.Sprintf("and the cluster can tolerate losing %d more", b.Tolerance)
+		toleranceClause = fmt.Sprintf("and the cluster can tolerate losing %d more", b.Tolerance)
 		risk = fmt.Sprintf("The cluster can tolerate losing %d more.", b.Tolerance)
-	case len(e.shards) > 1: // each shard stores only part of the mail
+	case len(e.shards) > 1: // the effect depends on the member's shard (a group that stores part of the mail)
 		risk = "If another member fails, some or all mail may be delayed."
 	default:
 		risk = "If another member fails, mail will stop until one of them is back."
 	}
 
-	// Say where mail is being stored during the outage. If there are mailbox
-	// servers that report, the headline may also need to say where the users
-	// are, so put these details in the answer instead.
-	headline := subject + state + " Mail is still flowing, " + spare + "."
+	// Say where mail is being stored during the outage. If mailbox servers
+	// report on their own services (e.sites), the headline may also have to say
+	// which server the users are on. To keep it short, put the details in the
+	// protection answer instead.
+	headline := subject + state + " Mail is still flowing, " + toleranceClause + "."
 	protection := fmt.Sprintf("New mail is stored on %s. %s", english.Plural(min(b.VotersUp, b.Holders), "member", ""), risk)
 	if len(e.sites) > 0 {
 		protection += e.describeStandIns()
@@ -436,17 +443,17 @@ func (e *evaluator) reportVotersDown() {
 		protection: answerDegraded(down[0].Since, protection),
 	}
 	for _, m := range down {
-		p.fixes = append(p.fixes, e.restartMember(m))
+		p.fixes = append(p.fixes, e.adviseRestart(m))
 	}
 
 	// Replacing a member discards its disk, so make that a last resort if some
 	// mail exists only on members that are down.
 	for _, m := range possiblyFailed {
 		if e.hasStrandedMail() {
-			p.lastResort = append(p.lastResort, e.replaceHost("Only if the disk in "+m.Name+" is destroyed, replace the member", m).
+			p.lastResort = append(p.lastResort, e.adviseNewHost("Only if the disk in "+m.Name+" is destroyed, replace the member", m).
 				withEffect("Requires confirmation, because mail stored only on that disk will be lost."))
 		} else {
-			p.fixes = append(p.fixes, e.replaceHost("Or, if the disk in "+m.Name+" is lost, replace the member", m))
+			p.fixes = append(p.fixes, e.adviseNewHost("Or, if the disk in "+m.Name+" is lost, replace the member", m))
 		}
 	}
 	e.add(p)
@@ -462,24 +469,25 @@ func (e *evaluator) isKnownRunning(m *api.MemberInfo) bool {
 	return e.hasResponded(m)
 }
 
-// restartMember suggests restarting a member that appears to be down. If it's
+// adviseRestart suggests restarting a member that appears to be down. If it's
 // known to be running, a restart won't help, so it suggests checking the
 // network instead.
-func (e *evaluator) restartMember(m *api.MemberInfo) fix {
+func (e *evaluator) adviseRestart(m *api.MemberInfo) fix {
 	if e.isKnownRunning(m) {
 		label := m.Name + " is running; check the network and firewall between it and the other members"
 		return advise(label, recentWarnings).on(hostOf(m))
 	}
 
 	command := restartCommand
-	if e.reports[e.Member.ID].IsStandalone { // not started by systemd, so the others probably weren't either
+	if e.reports[e.Member.ID].IsStandalone { // systemd didn't start the local member, so it probably didn't start m either
 		command = "mailraft serve --config FILE"
 	}
 	return advise("Restart "+m.Name, command).on(hostOf(m)).withEffect("It will catch up automatically.")
 }
 
-// evaluateMembers reports unresponsive members, and passes on the warnings that
-// members have supplied as text.
+// evaluateMembers reports members that are dead or unresponsive. It also passes
+// on the warnings that members supply as text, about shortages of resources
+// such as SMTP sessions and about unusual replies to recipient verification.
 func (e *evaluator) evaluateMembers() {
 	for i := range e.Members {
 		m := &e.Members[i]
@@ -495,7 +503,7 @@ func (e *evaluator) evaluateMembers() {
 
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
 			e.warnWithKey(m.Name+": no response",
-				m.Name+": no response for "+formatSpan(m.UnreachableFor.Std()), e.restartMember(m))
+				m.Name+": no response for "+formatSpan(m.UnreachableFor.Std()), e.adviseRestart(m))
 		}
 	}
 }
@@ -511,7 +519,7 @@ func (e *evaluator) canSuggestRemoval(dead *api.MemberInfo) bool {
 	case e.hasStrandedMail():
 		// Its disk may have the only copy of some mail.
 		return false
-	case e.IsUniform():
+	case e.IsUnsharded():
 		// Every member stores all the mail, so they're interchangeable.
 		return true
 	default:

@@ -58,14 +58,14 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	w.Counter("log_dropped_lines_total", "Log lines dropped because the log reader stalled.",
 		float64(logbuffer.Stderr.Dropped()))
 	writeMembers(w, st.Members)
-	writeMember(w, &st.Member)
+	writeLocalMember(w, &st.Member)
 	writePressure(w, &st.Member.Pressure)
 
 	if st.Member.Leader == 0 {
 		return // the remaining metrics come from the replicated state, which may be stale without a leader
 	}
 	writeDatabases(w, st.Databases)
-	writeServers(w, &st)
+	writeServerMetrics(w, &st)
 	writeRequests(w, &st.Requests)
 	writeQueue(w, q)
 	writeDestinations(w, &st)
@@ -96,8 +96,8 @@ func writeMembers(w metric.Writer, members []api.MemberInfo) {
 	}
 }
 
-// writeMember writes the metrics for the local member.
-func writeMember(w metric.Writer, m *api.MemberStatus) {
+// writeLocalMember writes the metrics for the local member.
+func writeLocalMember(w metric.Writer, m *api.MemberStatus) {
 	w.Gauge("build_info", "Always 1, labeled with the mailraft and Go versions.",
 		1, "version", m.Version, "go_version", runtime.Version())
 	w.Gauge("uptime_seconds", "Time since the member started.", m.Uptime.Std().Seconds())
@@ -191,7 +191,8 @@ func writeDatabases(w metric.Writer, list []api.Database) {
 
 // writeRequests writes the metrics for resubmit requests.
 func writeRequests(w metric.Writer, r *api.RequestsInfo) {
-	// Loop over every state so that unused ones are exported as 0.
+	// Loop over every state, from the first constant to the last, so that
+	// unused ones are exported as 0.
 	for s := tables.RequestRunning; s <= tables.RequestFailed; s++ {
 		w.Gauge("resubmit_requests",
 			"Resubmit requests, by state. Finished requests are counted until request-retention expires.",
@@ -219,7 +220,7 @@ func writeRequests(w metric.Writer, r *api.RequestsInfo) {
 
 // writeQueue writes the totals for active messages (those with pending recipients).
 func writeQueue(w metric.Writer, q *queueScan) {
-	for labels, sum := range q.sums {
+	for labels, sum := range q.metricSums {
 		w.Gauge("messages",
 			"Active messages, counted once for each database with pending recipients. Mail for other servers is listed under "+
 				"database none.",
@@ -252,8 +253,9 @@ func writeDestinations(w metric.Writer, st *api.Status) {
 }
 
 // writeDeliveries writes the number of deliveries that the Safety Net holds for
-// each database, and the age of the oldest. After startup, it writes nothing
-// until the deliveries have been counted.
+// each database, and the age of the oldest. sums holds the running totals. They
+// have to be recounted after startup, and nothing is written until that has
+// finished.
 func writeDeliveries(w metric.Writer, v *tables.View, sums *coverage.Sums) {
 	if !sums.Complete() {
 		return

@@ -10,10 +10,11 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// The monitor role must not see personal data. Status text can quote mail
-// servers and administrators, so names and addresses may appear in any form and
-// can't be reliably filtered out. Instead, we build a new status from the
-// numbers, the booleans and an allowlist of text fields.
+// The monitor role, which is meant for monitoring systems that call the API,
+// must not see personal data. Status text can quote mail servers and
+// administrators, so names and addresses may appear in any form and can't be
+// reliably filtered out. Instead, we build a new status from the numbers, the
+// booleans and an allowlist of text fields.
 
 // monitorAllowlist lists the text fields that the monitor role may see, as
 // "Type.Field". They contain only fixed strings or the names of members,
@@ -32,7 +33,7 @@ var monitorAllowlist = []string{
 // actions with generic ones.
 func ForMonitor(full api.Status) (st api.Status) {
 	copyRedacted(reflect.ValueOf(&st).Elem(), reflect.ValueOf(full))
-	explainFindings(st.Servers) // the findings' details have been redacted
+	explainFindings(st.Servers) // regenerate each server's problem descriptions, now without details
 
 	// Rebuild the headline and reasons from the redacted data.
 	st.Headline.Text = healthyHeadline(&st)
@@ -57,8 +58,9 @@ func ForMonitor(full api.Status) (st api.Status) {
 	return st
 }
 
-// listServerFaults returns a reason for each server fault, using only fixed
-// strings and the names of servers and databases.
+// listServerFaults returns a reason for each problem with the mailbox servers,
+// such as a failed service (a finding) or settings that differ between them. It
+// uses only fixed strings and the names of servers and databases.
 func listServerFaults(st *api.Status) (reasons []string) {
 	for _, s := range st.Servers {
 		if s.Silent && st.Member.Leader != 0 { // servers can't report without a leader

@@ -111,7 +111,7 @@ func TestMembersThatReplyAreNotCalledUnreachable(t *testing.T) {
 func TestExpiringPeersAreReported(t *testing.T) {
 	now := admintest.Start.Add(2 * pki.ClientLifetime)
 	j := evaluator{Status: &api.Status{Boundary: api.BoundaryInfo{Protected: true}}, now: now}
-	j.peers = []tables.Peer{
+	j.apiClients = []tables.Peer{
 		{Name: "renewed", Joined: admintest.Start, Renewed: now.Add(-pki.ClientLifetime * 2 / 3)},
 		{Name: "used", Joined: now.Add(-pki.ClientLifetime + certWarnPeriod), Role: tables.RoleClient},
 		{Name: "unused", Joined: now.Add(-pki.ClientLifetime + time.Hour), Role: tables.RoleMonitor},

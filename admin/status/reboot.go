@@ -7,11 +7,22 @@ import (
 	"mailraft/fsm/failover"
 )
 
-// Rebooting the active server can leave users waiting for it to return, or
-// leave them on the other server for a while afterward. Both situations resolve
-// automatically (see fsm/failover/reboot.go). This file tells the administrator
-// what's causing the delay and how to override it. It also covers an active
-// server that has been reverted to a snapshot.
+// This file explains what's happening to users after a site's active mailbox
+// server has been rebooted or reverted to a snapshot, and how an administrator
+// can override it. A site is a mailbox database together with its servers.
+//
+// When the active server reboots, what happens depends on the passive copy's
+// rating (see fsm/failover/reboot.go for the full rules):
+//
+//   - Ready: users would lose nothing by moving, so they're moved to the
+//     passive server. Afterward, a failback returns them to the copy they
+//     started on, called the designated copy. That's automatic unless its
+//     server was down for too long.
+//   - Impaired: the passive server is running but has problems, so users
+//     normally wait for the reboot. They fail over anyway if it takes too long,
+//     and may do so sooner if the active server is broken.
+//   - Unusable: the passive copy is down or may be missing too much mail, so it
+//     isn't activated automatically.
 
 // evaluateRebootWait adds a problem if users are waiting for the active server
 // to reboot because the passive server is impaired.
@@ -26,7 +37,8 @@ func (e *evaluator) evaluateRebootWait(s *site) {
 	p := problem{key: key, text: text, critical: true, mailAccess: answerNo(unknownSince, sentence(text))}
 
 	// Don't promise or suggest a failover if the passive copy wouldn't be
-	// activated at the deadline anyway. It may be empty or under maintenance.
+	// activated at the deadline anyway, because automatic activation is
+	// suspended or the copy is unusable.
 	isSuspended := s.Suspended != nil || passive.copy.Suspended != nil
 	if isSuspended || s.ratings[passive.Copy].Grade() == failover.Unusable {
 		p.text = key
@@ -39,7 +51,8 @@ func (e *evaluator) evaluateRebootWait(s *site) {
 }
 
 // evaluateRevert adds a problem if the active server has been reverted to a
-// snapshot and users are still on it.
+// snapshot and users are still on it. A revert is pending until the server's
+// copy has been resynced or activated again.
 func (e *evaluator) evaluateRevert(s *site) {
 	active, passive := s.find((*server).isActive), s.find((*server).isPassive)
 	if active == nil || !active.revert.IsPending {
@@ -54,13 +67,16 @@ func (e *evaluator) evaluateRevert(s *site) {
 		p.fixes = append(p.fixes, advise(label, "mailraft database activate", s.Name, "--copy", passive.Copy, "--force"))
 	}
 
+	// Reactivating the same copy with --data-through tells the cluster to
+	// resubmit the mail delivered since the snapshot.
 	stay := advise("To stay on "+active.Name, "mailraft database activate", s.Name, "--copy", active.Copy, "--data-through", snapshot)
 	p.fixes = append(p.fixes, stay.withEffect("Received mail will be resubmitted from the Safety Net."))
 	e.add(p)
 }
 
 // evaluateFailback adds a problem if users haven't returned to the designated
-// copy after a reboot, and explains what's blocking the failback.
+// copy after a reboot, and explains what's blocking the failback. s.Designated
+// is empty, and so matches no server, if they're already on that copy.
 func (e *evaluator) evaluateFailback(s *site) {
 	active := s.find((*server).isActive)
 	designated := s.find(func(srv *server) bool { return srv.Copy == s.Designated })

@@ -49,12 +49,14 @@ func (e *evaluator) evaluateReplication(d *api.Database, c api.DatabaseCopy) {
 		})
 	}
 
-	// A backlog is expected during seeding, so don't report it as slow replication.
+	// Seeding is the initial sync of a whole copy or of individual mailboxes. A
+	// backlog is expected during seeding, so don't report it as slow
+	// replication.
 	switch {
 	case isExplained:
 	case r.Unseeded:
 		e.reportUnseededCopy(d, c)
-	case r.Waiting > 0 && r.Waiting <= r.Seeding.Mailboxes-r.Failures: // only mailboxes being seeded are waiting
+	case r.Waiting > 0 && r.Waiting <= r.Seeding.Mailboxes-r.Failures: // Waiting counts mailboxes, and seeding accounts for all of them
 		e.reportSeedingMailboxes(d, c)
 	default:
 		e.evaluateReplicationSpeed(d, c)
@@ -108,8 +110,10 @@ func (e *evaluator) reportSeedingMailboxes(d *api.Database, c api.DatabaseCopy) 
 // behind.
 func (e *evaluator) evaluateReplicationSpeed(d *api.Database, c api.DatabaseCopy) {
 	r := c.Replication
-	isCopyBehind := r.Behind.Std() > time.Minute        // time since the copy was last known to be in sync
-	isAnythingBehind := isCopyBehind || r.NeedsRepair() // some mailboxes lag behind the rest
+	isCopyBehind := r.Behind.Std() > time.Minute // time since the copy was last known to be in sync
+	// Behind doesn't cover individual mailboxes that lag further than the rest.
+	// NeedsRepair reports whether there are any.
+	isAnythingBehind := isCopyBehind || r.NeedsRepair()
 	isSlow := r.Waiting > 0 && isAnythingBehind
 	if !isSlow {
 		return
@@ -150,7 +154,8 @@ func (e *evaluator) reportStaleCopy(d *api.Database, c api.DatabaseCopy) {
 			"mailraft database activate", d.Name, "--copy", c.Name)
 		p.fixes = append([]fix{activate}, adviseDeclaringLive(d, d.ActiveCopy())...)
 	case c.Live:
-		// A live copy isn't replicated, so there's no fix to suggest.
+		// A live copy doesn't rely on the replication service, so there's no
+		// fix to suggest.
 	case c.DataThrough != 0:
 		// Replication has reported on this copy before. Don't suggest declaring
 		// it live, which would hide the fact that it's missing mail.
@@ -190,10 +195,10 @@ func (e *evaluator) evaluateQuarantinedMail(d *api.Database) {
 
 // adviseDeclaringLive suggests declaring c live. It returns nil if the copy
 // could lag, for example because a tool replicates it. Almost nothing is
-// resubmitted after a failover to a live copy, so following the advice would
-// then lose mail.
+// resubmitted after a failover to a live copy, so declaring a lagging copy live
+// would lose mail.
 func adviseDeclaringLive(d *api.Database, c api.DatabaseCopy) []fix {
-	if !d.MayBeLive() {
+	if !d.CanSuggestLive() {
 		return nil
 	}
 	return []fix{advise("Only if the storage for copy "+c.Name+" is shared or replicated synchronously",

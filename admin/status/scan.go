@@ -47,13 +47,15 @@ type scanCache struct {
 	scanning sync.Mutex                // held while scanning
 }
 
-// recentQueue returns a queue scan, cached according to monitorCachePolicy.
+// recentQueue returns a queue scan that may be up to a minute old, for metrics
+// and other frequent polling. See monitorCachePolicy.
 func (s *scanCache) recentQueue(v *tables.View) *queueScan {
 	return s.get(monitorCachePolicy, func() *queueScan { return scanQueue(v, maxQueueScan) })
 }
 
-// currentQueue scans the queue again, unless the previous scan found a long
-// queue. In that case, scans are cached according to watchCachePolicy.
+// currentQueue returns a new queue scan, for an administrator who wants to see
+// the effect of a change right away. If the previous scan found a long queue,
+// though, scans are cached according to watchCachePolicy.
 func (s *scanCache) currentQueue(v *tables.View) *queueScan {
 	var p cachePolicy // the zero value disables caching
 	if last := s.latest.Load(); last != nil && last.total.Messages >= longQueueThreshold {
@@ -110,14 +112,14 @@ type queueScan struct {
 	dsnHop      string    // the notice-next-hop parameter: the relay for all DSNs
 
 	// Results.
-	total       api.QueueTotals
-	lost        int                       // messages whose content isn't on any member
-	sums        map[queueLabels]*queueSum // for metrics
-	byDatabase  map[string]int            // message count by database
-	overdue     map[string]int            // messages due for at least maxOverdue, by database
-	waiting     map[mail.QueueKey]int     // message count by destination; see view.FlowQueue
-	dsns        stuckDSNs                 // DSNs that can't be sent
-	stuck, full stuckMailboxes            // mailboxes with mail deferred for hours, due to an error or their quota
+	total         api.QueueTotals
+	lost          int                       // messages whose content isn't on any member
+	metricSums    map[queueLabels]*queueSum // for metrics
+	byDatabase    map[string]int            // message count by database
+	overdue       map[string]int            // messages due for at least maxOverdue, by database, even if it's receiving mail
+	byDestination map[mail.QueueKey]int     // message count by destination, with all MX-routed domains combined
+	dsns          stuckDSNs                 // DSNs that can't be sent
+	stuck, full   stuckMailboxes            // mailboxes with mail deferred for hours, due to an error or their quota
 }
 
 // queueLabels holds the metric labels for a queueSum.
@@ -133,19 +135,19 @@ type queueSum struct {
 func scanQueue(v *tables.View, maxMessages int) *queueScan {
 	b, _ := v.Boundary()
 	q := &queueScan{
-		now:         v.Tables.Applied().Time,
-		quorumSince: b.QuorumReturned,
-		dsnHop:      v.Params().NoticeNextHop,
-		sums:        map[queueLabels]*queueSum{},
-		byDatabase:  map[string]int{},
-		overdue:     map[string]int{},
-		waiting:     map[mail.QueueKey]int{},
+		now:           v.Tables.Applied().Time,
+		quorumSince:   b.QuorumReturned,
+		dsnHop:        v.Params().NoticeNextHop,
+		metricSums:    map[queueLabels]*queueSum{},
+		byDatabase:    map[string]int{},
+		overdue:       map[string]int{},
+		byDestination: map[mail.QueueKey]int{},
 	}
 
 	q.addMessages(v, maxMessages)
 	q.lost = countLostMessages(v, maxMessages)
 	if q.total.Truncated {
-		q.addDestinations(v)
+		q.addUnscannedDestinations(v)
 	}
 
 	// After an outage or suspension, the backlog is long past due even though
@@ -170,7 +172,7 @@ func (q *queueScan) addMessages(v *tables.View, maxMessages int) {
 			}
 			state := view.StateOf(m, q.now)
 			q.addToTotal(m, state)
-			q.addToSums(m, state)
+			q.addToMetricSums(m, state)
 			q.addToDestinations(m)
 			q.addToDSNs(m)
 			q.addToMailboxes(m)
@@ -178,13 +180,13 @@ func (q *queueScan) addMessages(v *tables.View, maxMessages int) {
 	}
 }
 
-// addDestinations fills in the destinations that a truncated scan didn't reach.
-// Each gets a count of 1, as a lower bound.
-func (q *queueScan) addDestinations(v *tables.View) {
+// addUnscannedDestinations fills in the destinations that a truncated scan
+// didn't reach. Each gets a count of 1, as a lower bound.
+func (q *queueScan) addUnscannedDestinations(v *tables.View) {
 	for member := range v.Members() {
 		for _, queue := range v.Destinations(member.ID) {
 			if name, ok := view.FlowQueue(queue); ok {
-				q.waiting[name] = max(q.waiting[name], 1)
+				q.byDestination[name] = max(q.byDestination[name], 1)
 			}
 		}
 	}
@@ -196,6 +198,7 @@ func (q *queueScan) addDestinations(v *tables.View) {
 // rechecked.
 func countLostMessages(v *tables.View, maxMessages int) (n int) {
 	examined := 0
+	// The zero ID starts the iteration at the beginning.
 	for m := range v.Lost(mail.ID{}) {
 		if m.Lost() {
 			n++
@@ -226,10 +229,12 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	switch state {
 	case api.StateDeferred:
 		q.total.Deferred++
+	// No running member has the message's content.
 	case api.StateWaiting:
 		q.total.Waiting++
 	case api.StatePoison:
 		q.total.Poison++
+	// The message is due for a delivery attempt.
 	case api.StateReady:
 		if database := q.overdueDatabase(m); database != "" {
 			q.overdue[database]++
@@ -260,7 +265,7 @@ func (q *queueScan) overdueDatabase(m *tables.Message) string {
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		isQueuedForDatabase := r.State == tables.Pending && r.Database != ""
-		dueSince := max(r.Next, m.Accepted, q.quorumSince) // delivery requires a quorum
+		dueSince := max(r.Next, m.Accepted, q.quorumSince) // r.Next is the scheduled retry; delivery also requires a quorum
 		if isQueuedForDatabase && q.now.Sub(dueSince) >= maxOverdue {
 			return r.Database
 		}
@@ -268,8 +273,8 @@ func (q *queueScan) overdueDatabase(m *tables.Message) string {
 	return ""
 }
 
-// addToSums counts m once for each database that it has pending recipients in.
-func (q *queueScan) addToSums(m *tables.Message, state api.State) {
+// addToMetricSums counts m once for each database that it has pending recipients in.
+func (q *queueScan) addToMetricSums(m *tables.Message, state api.State) {
 	counted := map[string]bool{}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
@@ -281,10 +286,10 @@ func (q *queueScan) addToSums(m *tables.Message, state api.State) {
 		q.byDatabase[database]++
 
 		labels := queueLabels{state: string(state), database: database}
-		sum := q.sums[labels]
+		sum := q.metricSums[labels]
 		if sum == nil {
 			sum = &queueSum{oldest: m.Accepted}
-			q.sums[labels] = sum
+			q.metricSums[labels] = sum
 		}
 		sum.messages++
 		sum.bytes += m.Content.Size
@@ -303,7 +308,7 @@ func (q *queueScan) addToDestinations(m *tables.Message) {
 		}
 		if name, ok := view.FlowQueue(r.Destination()); ok && !counted[name] {
 			counted[name] = true
-			q.waiting[name]++
+			q.byDestination[name]++
 		}
 	}
 }

@@ -26,7 +26,8 @@ import (
 // it. If it turns out to be a separate problem, it will appear once the other
 // fault is fixed.
 
-// part identifies a server component whose condition is shown in the status.
+// part identifies a server component whose condition, such as "ok" or "not
+// responding", is shown in the status.
 type part int
 
 const (
@@ -37,8 +38,8 @@ const (
 	diskPart
 )
 
-// fault describes how to present one kind of finding.
-type fault struct {
+// findingInfo describes how to present one kind of finding.
+type findingInfo struct {
 	text      string        // description, shown after the server's name
 	part      part          // the affected component
 	condition api.Condition // the condition to show for that component
@@ -55,7 +56,7 @@ func warningCondition(short string) api.Condition {
 var unknownCondition = api.Condition{Value: api.ValueNone, Short: "unknown"}
 
 // Servers never report these kinds. rootCauses synthesizes them from other data
-// so that they can go through the faults table like any other finding.
+// so that they can go through knownFindings like any other finding.
 const (
 	findingDovecotDown api.FindingKind = "dovecot-down"
 	findingUsersFail   api.FindingKind = "users-fail"
@@ -80,8 +81,8 @@ var (
 	}
 )
 
-// faults describes every known kind of finding.
-var faults = map[api.FindingKind]fault{
+// knownFindings describes every known kind of finding.
+var knownFindings = map[api.FindingKind]findingInfo{
 	api.FindingPostfixDown: {
 		text: "Postfix is not responding", part: postfixPart, condition: failedCondition("not responding"),
 		fixes: []fix{advise("Restart Postfix", "systemctl restart postfix"), advise("If it fails again, see why", showWarnings)},
@@ -220,14 +221,14 @@ var faults = map[api.FindingKind]fault{
 	},
 }
 
-// lookupFault returns the description of a kind of finding. It falls back to a
-// generic one, because a newer mailraft-host may report kinds that this member
-// doesn't know.
-func lookupFault(kind api.FindingKind) fault {
-	if f, isKnown := faults[kind]; isKnown {
+// lookupFinding returns the description of a kind of finding. It falls back to
+// a generic one, because a newer mailraft-host may report kinds that this
+// member doesn't know.
+func lookupFinding(kind api.FindingKind) findingInfo {
+	if f, isKnown := knownFindings[kind]; isKnown {
 		return f
 	}
-	return fault{text: string(kind), fixes: []fix{advise("Check the service's log", "journalctl -u mailraft-host")}}
+	return findingInfo{text: string(kind), fixes: []fix{advise("Check the service's log", "journalctl -u mailraft-host")}}
 }
 
 // evaluateSites adds the problems of every site's servers. It must run before
@@ -250,14 +251,16 @@ func (e *evaluator) evaluateSites() {
 }
 
 // evaluateSilence adds a problem if a server isn't sending reports.
+// srv.Reported is the time of its last report, or zero if there hasn't been
+// one.
 func (e *evaluator) evaluateSilence(s *site, srv *server) {
 	key := srv.Name + ": mailraft-host is not reporting"
 	switch {
 	case !srv.Silent:
 		// The server is reporting normally.
 	case srv.isMemberDown:
-		// mailraft-host reports through the local member, which is down. That's
-		// reported as a separate problem.
+		// mailraft-host reports through the cluster member on its own server.
+		// That member is down, which is a separate problem.
 	case srv.Reported == 0 && e.now.Sub(s.Since) <= failover.MaxServerSilence:
 		// "host connect" has just added the database, and mailraft-host is
 		// still running its first checks.
@@ -351,8 +354,9 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 		return s.find(func(other *server) bool { return other.Silent }) != nil
 
 	case api.FindingFilesDiffer, api.FindingFilesUncompared:
-		// Both servers report this, so show it only for the first. It can't be
-		// fixed until they can reach each other.
+		// Both servers report this finding, so show it only for the first. Hide
+		// it while they can't reach each other, since it can't be fixed until
+		// then.
 		isUnreachable := func(other *server) bool { return other.Silent || other.Has(api.FindingUncompared) }
 		return s.find(isUnreachable) != nil || s.find(func(other *server) bool { return other.Has(kind) }) != srv
 
@@ -395,7 +399,7 @@ func (e *evaluator) serverFaultStopsDelivery(d *api.Database) bool {
 
 // reportFinding adds a problem for the finding f on srv.
 func (e *evaluator) reportFinding(s *site, srv *server, f api.Finding) {
-	info := lookupFault(f.Kind)
+	info := lookupFinding(f.Kind)
 	key := srv.Name + ": " + info.text
 	p := problem{key: key, text: key + mail.Prefix(": ", f.Detail), headline: sentence(key)}
 	for _, r := range info.fixes {
@@ -452,8 +456,8 @@ func (e *evaluator) reportFinding(s *site, srv *server, f api.Finding) {
 }
 
 // addUserImpact updates p for a fault in the active Dovecot that stops or
-// endangers every user's mail. If delivery has stopped, it also suggests a
-// manual failover where possible.
+// endangers every user's mail. If Dovecot can't store mail, it also suggests
+// activating the passive copy where possible.
 func (e *evaluator) addUserImpact(p *problem, s *site) {
 	p.critical = true
 	p.mailAccess = e.answerReadable(s)
@@ -468,9 +472,10 @@ func (e *evaluator) addUserImpact(p *problem, s *site) {
 		p.stoppedSince = p.mailAccess.Since
 	}
 
-	// Only suggest the passive server if it's seeded and known to be working.
+	// Only suggest the passive server if it has finished its initial sync and
+	// is known to be working.
 	canServe := func(srv *server) bool {
-		hasMailboxes := srv.Behind != nil // nil until the server is seeded
+		hasMailboxes := srv.Behind != nil // nil until the initial sync has finished
 		works := !srv.Silent && !srv.stopsReplication()
 		return srv.isPassive() && hasMailboxes && works
 	}
@@ -510,6 +515,8 @@ func (e *evaluator) evaluateDifferences(s *site) {
 
 // evaluateFailoverReadiness ensures that the cluster isn't reported as healthy
 // while a failover might not work, even if nothing is currently broken.
+// failover is the answer to "would a failover work?", and is empty if there are
+// no sites.
 func (e *evaluator) evaluateFailoverReadiness(failover api.StatusAnswer) {
 	hasSite := failover.Value != ""
 	if !hasSite || failover.Value == api.ValueOK {
@@ -519,14 +526,14 @@ func (e *evaluator) evaluateFailoverReadiness(failover api.StatusAnswer) {
 		return // already reported as unhealthy
 	}
 
-	fault := "a failover may not work"
+	risk := "a failover may not work"
 	if failover.Value == api.ValueNo {
-		fault = "a failover would not work"
+		risk = "a failover would not work"
 	}
 	e.add(problem{
-		key:      fault,
-		text:     fault + ": " + failover.Text,
-		headline: "Mail is flowing, but " + fault + ".",
+		key:      risk,
+		text:     risk + ": " + failover.Text,
+		headline: "Mail is flowing, but " + risk + ".",
 		fixes:    e.adviseForFailover(),
 	})
 }
@@ -570,15 +577,16 @@ func (srv *server) setConditions() {
 	// failures, the first one wins.
 	conditions := map[part]*api.Condition{postfixPart: &srv.Postfix, proxyPart: &srv.Proxy, dovecotPart: &srv.Dovecot, diskPart: &srv.Disk}
 	for _, f := range srv.causes {
-		info := lookupFault(f.Kind)
+		info := lookupFinding(f.Kind)
 		if c := conditions[info.part]; c != nil && c.Value != api.ValueNo {
 			*c = info.condition
 		}
 	}
 
-	// If a component only has suppressed findings, we can't tell whether it works.
+	// A component that still looks OK but has a finding had that finding
+	// suppressed as a symptom, so we can't tell whether it works.
 	for _, f := range srv.Findings {
-		if c := conditions[lookupFault(f.Kind).part]; c != nil && c.Value == api.ValueOK {
+		if c := conditions[lookupFinding(f.Kind).part]; c != nil && c.Value == api.ValueOK {
 			*c = unknownCondition
 		}
 	}

@@ -58,11 +58,15 @@ func (e *evaluator) evaluateSettings() {
 	}
 }
 
-// findUnconnectedServer detects a half-finished installation in which only the
-// second server has been connected. It returns the first server, or nil.
+// findUnconnectedServer detects a half-finished installation on a pair of
+// mailbox servers, in which only the second server has been connected. It
+// returns the first server's member, or nil.
 //
-// At that stage, the cluster has a witness but no database, and the first
-// server's address is only in the second server's relay-networks.
+// The installation ends with running "mailraft host connect" on the second
+// server and then on the first. Each run adds both servers' addresses to the
+// local member's relay-networks, but only the run on the first server creates
+// the database. In between, the cluster has a witness but no database, and the
+// first server's address is only in the second server's relay-networks.
 func (e *evaluator) findUnconnectedServer(relayNetworks membersByValue) *api.MemberInfo {
 	hasWitness := slices.ContainsFunc(e.Members, func(m api.MemberInfo) bool { return m.Witness })
 	if !hasWitness || len(e.Databases) > 0 {
@@ -70,7 +74,8 @@ func (e *evaluator) findUnconnectedServer(relayNetworks membersByValue) *api.Mem
 	}
 
 	for i, m := range e.Members {
-		addr, _ := netip.ParseAddrPort(m.Address) // a site's members use IP addresses, not hostnames
+		addr, _ := netip.ParseAddrPort(m.Address) // in a pair, members use IP addresses rather than hostnames
+		// relay-networks holds CIDR prefixes, so 192.0.2.1 appears as 192.0.2.1/32.
 		trustedBy := relayNetworks[netip.PrefixFrom(addr.Addr(), addr.Addr().BitLen()).String()]
 		hasSettings := e.reports[m.ID].Settings.Values != nil
 		if hasSettings && len(trustedBy) == 1 && trustedBy[0] != m.Name {

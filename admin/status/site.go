@@ -30,7 +30,9 @@ import (
 // before we suggest restarting it. Its first pass can take minutes.
 const maxSyncSilence = 10 * time.Minute
 
-// site is a mailbox database together with its servers.
+// site is a mailbox database together with its servers. In the embedded
+// Database, Since is the time of the last activation, and Suspended is set if
+// automatic activation is suspended.
 type site struct {
 	*api.Database
 	siteRecords
@@ -42,8 +44,10 @@ type site struct {
 type server struct {
 	*api.Server // the latest report, plus the fields shown in the status
 
-	copy         api.DatabaseCopy // the members' view of this server's Dovecot
-	host         string           // where to run suggested commands
+	copy api.DatabaseCopy // the members' view of this server's Dovecot
+	host string           // where to run suggested commands
+	// revert describes the last time the server was reverted to a snapshot.
+	// It's pending until the copy has been resynced or activated again.
 	revert       tables.Revert
 	isMemberDown bool // the member on this host is down or unreachable, so the server can't report
 
@@ -54,12 +58,12 @@ type server struct {
 
 // siteRecords holds the data about a site that comes from the replicated state.
 type siteRecords struct {
-	reports      []tables.ServerRecord
-	ratings      map[string]failover.Rating // failover rating of each passive copy, by name
-	isFailedOver bool                       // the current activation was automatic
+	serverReports []tables.ServerRecord
+	ratings       map[string]failover.Rating // each passive copy's problems as a failover target, worst first, by copy name
+	isFailedOver  bool                       // the current activation was automatic
 
 	rebootDeadline   mail.Time // when failover stops waiting for the active server's reboot, or zero if it isn't waiting
-	failbackObstacle string    // what's blocking failback to the designated copy, or "" if nothing is or none is pending
+	failbackObstacle string    // why users can't return to the copy they were on before a reboot, or ""
 }
 
 // loadSiteRecords returns the records for every site, keyed by database name.
@@ -67,8 +71,8 @@ func loadSiteRecords(v *tables.View) map[string]siteRecords {
 	now := v.Applied().Time
 	records := map[string]siteRecords{}
 	for d := range v.Databases() {
-		r := siteRecords{reports: v.Servers(d.Name), ratings: map[string]failover.Rating{}, isFailedOver: d.IsFailover}
-		if len(r.reports) == 0 {
+		r := siteRecords{serverReports: v.Servers(d.Name), ratings: map[string]failover.Rating{}, isFailedOver: d.IsFailover}
+		if len(r.serverReports) == 0 {
 			continue
 		}
 
@@ -79,6 +83,9 @@ func loadSiteRecords(v *tables.View) map[string]siteRecords {
 		}
 
 		r.rebootDeadline = failover.RebootDeadline(v.Tables, d, now)
+		// A reboot has moved users away from their usual copy, called the
+		// designated copy. The explanation refers to that copy's server by its
+		// member name if we know it.
 		if d.Failback != nil {
 			server := failover.DefaultServerName(d.Designated())
 			if m := v.Settings().Member(v.ServerOf(d.Name, d.Designated()).Member); m != nil {
@@ -107,10 +114,10 @@ func (e *evaluator) buildSites() (sites []*site) {
 		s.isSyncSilent = hasSync && e.now.Sub(d.Reported) > maxSyncSilence
 
 		for _, c := range d.Copies {
-			k := slices.IndexFunc(records.reports, func(r tables.ServerRecord) bool { return r.Copy == c.Name })
+			k := slices.IndexFunc(records.serverReports, func(r tables.ServerRecord) bool { return r.Copy == c.Name })
 			switch {
 			case k >= 0:
-				s.servers = append(s.servers, e.newServer(d, c, records.reports[k]))
+				s.servers = append(s.servers, e.newServer(d, c, records.serverReports[k]))
 			case len(d.Copies) == 2:
 				// Both servers in a pair are expected to report, so include this
 				// one even though it never has.
@@ -150,8 +157,9 @@ func (e *evaluator) newServer(d *api.Database, c api.DatabaseCopy, r tables.Serv
 		srv.ServerReport = r.Report
 	}
 
-	// Leave Behind nil for the active server, and for a passive server that
-	// isn't seeded yet.
+	// Behind is how far the server's mailboxes lag. Leave it nil for the active
+	// server, and for a passive server that hasn't finished its initial sync
+	// (is unseeded).
 	if replication := c.Replication; replication != nil && !replication.Unseeded {
 		srv.Behind = &replication.Behind
 	}
@@ -209,7 +217,7 @@ func (srv *server) isPostfixFailing() bool {
 // proxyMayWork reports whether mail clients can connect through the server's
 // HAProxy, as far as we know.
 func (srv *server) proxyMayWork() bool {
-	isProxyFinding := func(f api.Finding) bool { return lookupFault(f.Kind).part == proxyPart }
+	isProxyFinding := func(f api.Finding) bool { return lookupFinding(f.Kind).part == proxyPart }
 	return !srv.isHostDown() && !slices.ContainsFunc(srv.causes, isProxyFinding)
 }
 
@@ -278,8 +286,10 @@ func (e *evaluator) answerFailover(s *site) api.StatusAnswer {
 		return answerNo(unknownSince, s.Name+" has no second server.")
 	}
 
-	// Only the first matching condition is reported. The copy's rating doesn't
-	// reflect the members' own reports, so we check the members separately.
+	// Only the first matching condition is reported. rating lists the passive
+	// copy's problems, worst first. It comes from the replicated state alone
+	// and doesn't reflect the members' own reports, so we check the members
+	// separately.
 	switch rating := s.ratings[passive.Copy]; {
 	case !e.hasLeader():
 		return answerNo(unknownSince, "Failover requires a quorum.")
@@ -287,15 +297,18 @@ func (e *evaluator) answerFailover(s *site) api.StatusAnswer {
 		return answerNo(unknownSince, passive.Name+" is down.")
 	case passive.copy.IsDead():
 		return answerNo(unknownSince, "Dovecot on "+passive.Name+" "+describeCopyFault(passive.copy)+".")
+	// The worst problem affects every user, so a failover wouldn't restore service.
 	case len(rating) > 0 && rating[0].AffectsAll:
 		return answerNo(unknownSince, rating.Describe(passive.Name))
 	case s.Suspended != nil || passive.copy.Suspended != nil:
 		return answerNo(unknownSince, "Automatic activation is suspended.")
-	case e.Boundary.Tolerance == 0: // losing the active server would also lose its member
+	case e.Boundary.Tolerance == 0: // the active server also runs a member, and the cluster can't spare one
 		return answerNo(unknownSince,
 			"Mail would stop if a whole server failed, because the cluster cannot tolerate losing another member.")
 	case passive.Silent:
 		return answerUnknown(passive.Name + " is not reporting.")
+	// An impaired server is better than a dead one, but not good enough to move
+	// users to for a mere reboot.
 	case rating.Grade() == failover.Impaired:
 		return answerDegraded(unknownSince,
 			rating.Describe(passive.Name)+" If the active server rebooted, users would have to wait for it.")

@@ -207,7 +207,7 @@ func TestEachSiteFaultIsReportedOnce(t *testing.T) {
 }
 
 func TestEachFindingMakesSiteUnhealthy(t *testing.T) {
-	for kind := range faults {
+	for kind := range knownFindings {
 		for _, copy := range []string{"a", "b"} {
 			b := admintest.NewSite(t)
 			reportFindings(copy, kind)(b)

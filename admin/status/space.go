@@ -20,8 +20,9 @@ import (
 // diskSpace returns the disk space that a member reported, with Free set to
 // api.DiskUnknown if there's no measurement.
 //
-// The disk's back pressure thresholds are amounts of free space, so High is
-// smaller than Medium. Below High, the member stops accepting mail altogether.
+// The disk's thresholds for medium and high back pressure are amounts of free
+// space, so High is smaller than Medium. High is the minimum: with less free
+// space than that, the member stops accepting mail altogether.
 func diskSpace(m *api.MemberStatus) mail.Space {
 	for _, r := range m.Pressure.Resources {
 		if r.Name == api.ResourceDisk && !r.Unknown {
@@ -55,7 +56,8 @@ func (e *evaluator) evaluateSpace(m *api.MemberStatus, host string) {
 	}
 
 	// With even less space, the member also defers untrusted clients that
-	// haven't stored anything yet.
+	// haven't stored anything yet. Untrusted clients are those other than our
+	// users and the listed networks.
 	const nothingStored = 0
 	who := "the largest senders"
 	defersAllUntrusted := space.ShouldDefer(mail.Client{Kind: mail.UntrustedClient}, nothingStored)
@@ -96,12 +98,12 @@ func (e *evaluator) adviseFullWitness(witness *api.MemberInfo) []fix {
 	// its disk if all other members have all of their mail.
 	mayBeMissingMail := func(m api.MemberInfo) bool { return m.ID != witness.ID && !e.reports[m.ID].HasAllMail() }
 	if !slices.ContainsFunc(e.Members, mayBeMissingMail) {
-		return append(fixes, replaceMember("Or rejoin it with an empty disk, since the other members have its mail", witness.Name))
+		return append(fixes, adviseReplacing("Or rejoin it with an empty disk, since the other members have its mail", witness.Name))
 	}
 
 	// If too few disks have free space, no new mail is accepted. The
 	// administrator may prefer to risk storing it on a single disk.
-	tooFewDisks := countStoring(e.Members) < e.Boundary.Holders
+	tooFewDisks := countVotersWithSpace(e.Members) < e.Boundary.Holders
 	if e.RequiresShadow() && tooFewDisks {
 		fixes = append(fixes,
 			advise("Or accept mail on a single disk until all members are back",
@@ -128,7 +130,7 @@ func (e *evaluator) adviseFullDisk(host string) []fix {
 	}
 
 	var retained []api.OutageRetention
-	if e.Status != nil { // nil when Members evaluates a single member
+	if e.Status != nil { // nil when the Members function evaluates one member's report on its own
 		retained = e.SafetyNet.Retained
 	}
 	for _, kept := range retained {

@@ -17,28 +17,28 @@ import (
 // out, the leader sends a message to the database's test mailbox, if it has
 // one. Only if that fails too is the copy declared dead, allowing a failover.
 
-// minSuspicion is how long a copy must go without storing mail before we report
-// it, unless a test message has failed.
-const minSuspicion = 30 * time.Second
+// minSuspicionTime is how long a copy must go without storing mail before we
+// report it, unless a test message has failed.
+const minSuspicionTime = 30 * time.Second
 
 const faultCannotStoreMail = "is up but cannot store mail"
 
 // evaluateSuspectedCopy adds a problem if d's active copy is deferring all mail
 // but hasn't been declared dead. There are three levels of evidence:
 //
-//  1. The test message failed. The copy is about to be declared dead, so an
-//     automatic failover can follow.
-//  2. Mail for multiple mailboxes was deferred. An administrator needs to
-//     intervene.
+//  1. The test message failed (TestRejected). The copy is about to be declared
+//     dead, so an automatic failover can follow.
+//  2. Mail for multiple mailboxes was deferred (SeveralMailboxes). An
+//     administrator needs to intervene.
 //  3. Mail for one mailbox was deferred. That may be the only mailbox affected.
 //
-// The last two are only reported after minSuspicion, and only while mail is
+// The last two are only reported after minSuspicionTime, and only while mail is
 // queued.
 func (e *evaluator) evaluateSuspectedCopy(d *api.Database) {
 	s, isSuspected := e.LeaderView.Suspicions[d.Name]
 	active := d.ActiveCopy()
-	isPersistent := e.now.Sub(s.Since) >= minSuspicion && e.waitingByDatabase[d.Name] > 0
-	isSerious := isPersistent || s.TestRefused
+	isPersistent := e.now.Sub(s.Since) >= minSuspicionTime && e.queuedByDatabase[d.Name] > 0
+	isSerious := isPersistent || s.TestRejected
 	if !isSuspected || !isSerious {
 		return
 	}
@@ -51,11 +51,11 @@ func (e *evaluator) evaluateSuspectedCopy(d *api.Database) {
 		text: fmt.Sprintf("database %s: active copy %s has not stored any mail for %s: %s",
 			d.Name, d.Active, e.formatAge(s.Since), s.Text),
 		stoppedSince: s.Since,
-		fixes:        []fix{inspectStorage(active)},
+		fixes:        []fix{adviseInspectingStorage(active)},
 	}
 
 	switch {
-	case s.TestRefused:
+	case s.TestRejected:
 		p.headline = fmt.Sprintf("%s is not currently receiving mail because %s %s.", d.Name, serverOf(active), faultCannotStoreMail)
 		p.stoppedDatabases = []string{d.Name}
 	case s.SeveralMailboxes:
@@ -72,14 +72,14 @@ func (e *evaluator) evaluateSuspectedCopy(d *api.Database) {
 	p.fixes = append(p.fixes,
 		advise("Once the server is fixed, retry delivery", "mailraft queue retry", "db/"+d.Name))
 
-	// A test message would have been conclusive, so help the administrator get
-	// that check working.
+	// Unless a test message has failed, we can't be sure that the server is at
+	// fault. Help the administrator get that check working.
 	switch {
 	case d.TestMailbox == "":
 		p.fixes = append(p.fixes,
 			advise("Set up a dedicated mailbox for test messages", "mailraft database set", d.Name, "--test-mailbox", "ADDRESS").
 				withEffect("A server that cannot store mail will then be marked as failed."))
-	case !s.TestRefused:
+	case !s.TestRejected:
 		p.fixes = append(p.fixes, advise("Check whether test mailbox "+d.TestMailbox+" is missing or full",
 			"journalctl -u mailraft -g 'test message'"))
 	}
@@ -103,9 +103,9 @@ func describeCopyFault(c api.DatabaseCopy) string {
 	return "is not responding"
 }
 
-// inspectStorage suggests the first troubleshooting step for a copy that can't
-// store mail.
-func inspectStorage(c api.DatabaseCopy) fix {
+// adviseInspectingStorage suggests the first troubleshooting step for a copy
+// that can't store mail.
+func adviseInspectingStorage(c api.DatabaseCopy) fix {
 	a := advise("See why copy "+c.Name+" cannot store mail, for example in Dovecot's log", "doveadm log errors").
 		on(serverOf(c)).withEffect("Its disk may be full or read-only.")
 

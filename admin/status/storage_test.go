@@ -21,10 +21,10 @@ func TestCopyThatSeemsToStoreNothing(t *testing.T) {
 		headline  string
 		commands  []string
 	}{
-		{"for a moment", api.Suspicion{SeveralMailboxes: true}, minSuspicion / 2, "Yes", "Mail is flowing", nil},
-		{"one mailbox", api.Suspicion{}, minSuspicion, "Yes, but", "one mailbox in DB1", []string{"--test-mailbox"}},
-		{"several mailboxes", api.Suspicion{SeveralMailboxes: true}, minSuspicion, "No", faultCannotStoreMail, []string{"activate DB1 --copy b", "--test-mailbox"}},
-		{"the test message", api.Suspicion{TestRefused: true}, time.Second, "No", faultCannotStoreMail, nil},
+		{"for a moment", api.Suspicion{SeveralMailboxes: true}, minSuspicionTime / 2, "Yes", "Mail is flowing", nil},
+		{"one mailbox", api.Suspicion{}, minSuspicionTime, "Yes, but", "one mailbox in DB1", []string{"--test-mailbox"}},
+		{"several mailboxes", api.Suspicion{SeveralMailboxes: true}, minSuspicionTime, "No", faultCannotStoreMail, []string{"activate DB1 --copy b", "--test-mailbox"}},
+		{"the test message", api.Suspicion{TestRejected: true}, time.Second, "No", faultCannotStoreMail, nil},
 	} {
 		b := admintest.New(t)
 		b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "lmtp://mbx2:24", Live: true}}})

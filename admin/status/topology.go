@@ -28,13 +28,13 @@ import (
 // evaluateShards adds problems for shards whose mail is unavailable or on only
 // one disk.
 func (e *evaluator) evaluateShards() {
-	if e.IsUniform() { // every member stores all mail, so the quorum check is sufficient
+	if e.IsUnsharded() { // every member stores all mail, so the quorum check is sufficient
 		return
 	}
 
 	for _, s := range e.shards {
 		// A new member doesn't protect the shard's older mail until it has
-		// finished backfilling.
+		// finished fetching (backfilling) it from the others.
 		backfilled := slices.DeleteFunc(slices.Clone(s.Members), func(m *api.MemberInfo) bool { return e.isBackfilling[m.ID] })
 
 		var p problem
@@ -44,7 +44,7 @@ func (e *evaluator) evaluateShards() {
 			continue
 		case len(s.Members) == 1 && s.Members[0].State == api.MemberUp:
 			p.text = fmt.Sprintf("shard %d has only %s", s.Number, s.Members[0].Name)
-			p.fixes = []fix{addToShard("Add another member", s.Number)}
+			p.fixes = []fix{adviseAddingToShard("Add another member", s.Number)}
 		case len(backfilled) == 1 && len(s.Members) > 1:
 			p.text = fmt.Sprintf("older mail is only on %s until a new member has copied it", backfilled[0].Name)
 		default:
@@ -61,8 +61,8 @@ func (e *evaluator) evaluateShards() {
 func (e *evaluator) reportShardDown(s api.Shard) {
 	p := problem{text: fmt.Sprintf("no member of shard %d is running", s.Number)}
 
-	// A non-voter hasn't started accepting mail yet, and a drained member has
-	// handed its mail over.
+	// A non-voter hasn't started accepting mail yet. A drained member has
+	// handed its mail over, at the time given by Drained.
 	mayHaveMail := func(m *api.MemberInfo) bool { return isVoter(m.Role) && m.Drained == 0 }
 	mailWaitsForContent := e.Queue.Waiting > 0
 	if mailWaitsForContent || slices.ContainsFunc(s.Members, mayHaveMail) {
@@ -74,25 +74,26 @@ func (e *evaluator) reportShardDown(s api.Shard) {
 	}
 
 	for _, m := range s.Members {
-		p.fixes = append(p.fixes, e.restartMember(m))
+		p.fixes = append(p.fixes, e.adviseRestart(m))
 	}
+	// A shard is empty if all its members have been retired (removed or replaced).
 	if len(s.Members) == 0 {
-		p.fixes = []fix{addToShard("Rejoin its members with their old content directories", s.Number)}
+		p.fixes = []fix{adviseAddingToShard("Rejoin its members with their old content directories", s.Number)}
 	}
 	e.add(p)
 }
 
-// addToShard suggests adding a member to the given shard.
-func addToShard(label string, number int) fix {
-	a := addMember(label)
+// adviseAddingToShard suggests adding a member to the given shard.
+func adviseAddingToShard(label string, number int) fix {
+	a := adviseAddingMember(label)
 	a.Command += fmt.Sprint(" --shard ", number)
 	return a
 }
 
 // detectStranded reports whether a shard has stranded mail. If so, it also
 // returns the report of the running member that has failed to fetch the most
-// messages. Nothing is stranded if any running member has all of the shard's
-// mail.
+// messages (Refill.Unavailable). Nothing is stranded if any running member has
+// all of the shard's mail.
 func (e *evaluator) detectStranded(s api.Shard) (worst api.MemberReport, isStranded bool) {
 	for _, m := range s.Running {
 		report := e.reports[m.ID]
@@ -123,7 +124,7 @@ func (e *evaluator) evaluateStranded() {
 	for i := range e.Members {
 		if m := &e.Members[i]; m.State == api.MemberDown {
 			down = append(down, m.Name)
-			restarts = append(restarts, e.restartMember(m))
+			restarts = append(restarts, e.adviseRestart(m))
 		}
 	}
 	if len(down) == 0 {
@@ -240,9 +241,10 @@ func (e *evaluator) estimateStorageHours(id mail.MemberID) (hours float64, isKno
 		stored = max(stored, r.ContentBytes)
 	}
 
-	// That volume has accumulated since HeldSince, or longer if mail is being
-	// retained for an outage. A new cluster's first few minutes aren't
-	// representative, so assume at least a day (or the hold time, if shorter).
+	// Work out how long that volume took to accumulate. The Safety Net goes
+	// back to HeldSince, or further if mail is being retained for an outage. A
+	// new cluster's first few minutes aren't representative, so assume at least
+	// a day (or the hold time, if shorter).
 	period := max(e.now.Sub(e.SafetyNet.HeldSince), min(24*time.Hour, e.SafetyNetHoldTime))
 	for _, kept := range e.SafetyNet.Retained {
 		period = max(period, e.now.Sub(kept.From))
@@ -257,7 +259,7 @@ func describeStorage(st *api.Status) string {
 	case len(shards) > 1:
 		names := map[int]string{2: "half", 3: "a third", 4: "a quarter"}
 		return fmt.Sprintf("Each member stores %s of the mail.", cmp.Or(names[len(shards)], fmt.Sprint("1/", len(shards))))
-	case len(shards) == 1 && !st.IsUniform():
+	case len(shards) == 1 && !st.IsUnsharded():
 		return "Every message is on " + english.WordSeries(namesOf(shards[0].Members), "and") + "."
 	}
 	return ""

@@ -143,7 +143,7 @@ func TestStatusDescribesTopology(t *testing.T) {
 		name: "one of the pair was replaced", shape: pair, health: "degraded",
 		do: func(b *admintest.Boundary) {
 			b.AcceptOn(1, 1, 2)
-			b.Must(command.KindMemberRemove, command.MemberRemove{Member: 2, Now: true})
+			b.Must(command.KindMemberRemove, command.MemberRemove{Member: 2, SkipDrain: true})
 			b.Join(4, "m4")
 		},
 		has:   []string{"Older mail is only on m1 until a new member has copied it."},
@@ -152,7 +152,7 @@ func TestStatusDescribesTopology(t *testing.T) {
 		name: "the new member has copied the mail", shape: pair, health: "healthy",
 		do: func(b *admintest.Boundary) {
 			b.AcceptOn(1, 1, 2)
-			b.Must(command.KindMemberRemove, command.MemberRemove{Member: 2, Now: true})
+			b.Must(command.KindMemberRemove, command.MemberRemove{Member: 2, SkipDrain: true})
 			b.Join(4, "m4")
 			b.Must(command.KindTick, command.Tick{Complete: []command.Complete{{Member: 4, Index: b.Index}}})
 		},

@@ -14,10 +14,15 @@ import (
 )
 
 // This file builds the API's descriptions of mailbox databases. A database has
-// one active copy, which receives its mail, and any number of passive copies.
+// one active copy, which receives its mail, and any number of passive copies. A
+// passive copy's data-through time is the time up to which it's known to be in
+// sync.
+//
 // After a failover, mail that the new active copy is missing is resubmitted
-// from the Safety Net, but only if it's still within the hold time. Much of the
-// description is therefore about whether each copy is safe to fail over to.
+// from the Safety Net, which keeps delivered mail for a limited period called
+// the hold time. A copy that's further behind than that would lose mail. Much
+// of the description is therefore about whether each copy is safe to fail over
+// to.
 
 // Databases returns an iterator over the descriptions of all databases.
 func Databases(v *tables.View) iter.Seq[api.Database] {
@@ -46,6 +51,8 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		Copies:      []api.DatabaseCopy{},
 	}
 
+	// If the users were moved to another copy temporarily, as for a reboot,
+	// show the one they'll return to.
 	if d.Failback != nil {
 		doc.Designated = d.Failback.Copy
 	}
@@ -68,7 +75,11 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		if c.Name != d.Active {
 			described.Replication = describeReplication(v, d, c)
 		}
-		if r := d.ReplicationOf(c.Name); r.Exceptions != nil { // covers the healthy mailboxes; the exceptions have their own times
+		// Exceptions are mailboxes that are behind the rest. If there are any,
+		// c.DataThrough is the time of the one furthest behind. Show the time
+		// for the other mailboxes instead, since the exceptions are described
+		// separately.
+		if r := d.ReplicationOf(c.Name); r.Exceptions != nil {
 			described.DataThrough = r.HealthyThrough
 		}
 
@@ -100,8 +111,9 @@ func explainSlowFailover(v *tables.View, d tables.Database) string {
 
 const (
 	// A copy is stale once it has used up 1/staleDivisor of the lag that a
-	// failover can recover from. With the default parameters, that's about six
-	// hours, leaving 41 hours to fix the problem.
+	// failover can recover from. With the default parameters, a copy is stale
+	// when it's about six hours behind, which leaves 41 hours to fix the
+	// problem.
 	staleDivisor = 8
 	// minLiveStaleLag is the lowest staleness threshold for a live
 	// (continuously replicated) copy. A live copy counts as in sync whenever
@@ -111,15 +123,13 @@ const (
 
 // describeReplication returns the replication status of the passive copy c. Lag
 // is measured in time rather than deliveries, because users change their
-// mailboxes even when no mail is arriving.
+// mailboxes even when no mail is arriving. The main results are:
 //
-//   - Behind is the time since the copy was last known to be in sync
-//     (missing.Through).
-//   - LossFrom is when the Safety Net will start deleting mail that a failover
-//     would need. That's one hold time after missing.At, which precedes
-//     missing.Through by a safety margin.
-//   - Stale is set when the copy is far enough behind that an administrator
-//     needs to act. See staleDivisor.
+//   - Behind, the time since the copy was last known to be in sync.
+//   - LossFrom, the time when the Safety Net will start deleting mail that a
+//     failover to c would need.
+//   - Stale, which is set when the copy is far enough behind that an
+//     administrator needs to act. See staleDivisor.
 func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.Replication {
 	now := v.Tables.Applied().Time
 	hold := v.Params().SafetyNetHoldTime
@@ -127,31 +137,38 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	r := &api.Replication{Failures: record.Failures, Failed: record.Failed, Unseeded: record.Unseeded, Waiting: record.Waiting}
 	r.StaleSubscriptions = record.StaleSubscriptions
 
-	since := now                 // when the copy started falling behind
-	limit := hold / staleDivisor // lag beyond which it's stale
+	since := now                    // when the copy started falling behind
+	staleLag := hold / staleDivisor // lag beyond which it's stale
+	// missing.Through is the copy's data-through time, or zero if it's unknown.
+	// A failover would resubmit mail from missing.At, which is earlier by a
+	// safety margin. Passing 0 means that we aren't overriding the recorded
+	// time.
 	missing := failover.MissingSince(v.Tables, d, c.Name, 0, now)
 	if missing.Through != 0 {
 		since = missing.Through
-		margin := c.Lag.Std() + safetynet.Slack(v.Params(), c) // a failover resubmits from this much earlier
-		limit = (hold - margin) / staleDivisor
+		margin := c.Lag.Std() + safetynet.Slack(v.Params(), c) // the copy's deliberate delay plus a safety allowance
+		staleLag = (hold - margin) / staleDivisor
 		b := &v.Settings().Boundary
 		r.LossFrom = max(missing.At, b.Created).Add(hold)
+		// Nothing expires for a while after the cluster's clock has jumped forward.
 		if !missing.BeyondSafetyNet {
-			r.LossFrom = max(r.LossFrom, b.Step.PausedUntil)
+			r.LossFrom = max(r.LossFrom, b.ClockStep.PausedUntil)
 		}
 	} else if n := len(record.Progress); n > 0 { // we don't know what it has, so use its last progress record
 		since = record.Progress[n-1].At
 	}
 	if missing.BeyondSafetyNet { // some mail has already expired, perhaps under a shorter hold time
 		r.LossFrom = min(r.LossFrom, now)
-		limit = 0
+		staleLag = 0
 	}
 	if c.Live {
-		limit = max(limit, minLiveStaleLag)
+		staleLag = max(staleLag, minLiveStaleLag)
 	}
 
 	r.MayBeEmpty = failover.MayBeEmpty(v.Tables, d, c)
 	r.Exceptions, r.Seeding = record.Exceptions, record.Seeding
+	// Compute the equivalent of LossFrom for the exceptions. Named[0] is the
+	// enabled mailbox that's furthest behind.
 	if r.NeedsRepair() && len(r.Exceptions.Named) > 0 && r.Exceptions.Named[0].Through != 0 {
 		start := failover.MissingSince(v.Tables, d, c.Name, r.Exceptions.Named[0].Through, now).At
 		r.ExceptionsLossFrom = max(start, v.Settings().Boundary.Created).Add(hold)
@@ -160,17 +177,19 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	behind := now.Sub(since)
 	r.Behind = mail.Duration(behind.Milliseconds())
 
-	// A large initial sync can outlast the staleness limit, so exempt a copy
-	// that's still seeding. We require a recent report as evidence of progress.
+	// A large initial sync (seeding) can outlast the staleness limit, so exempt
+	// a copy that's still seeding. We require a recent report as evidence of
+	// progress.
 	isAdvancing := r.Unseeded && r.Seeding.Remaining > 0 && now.Sub(record.Reported) < time.Minute
-	r.Stale = behind > limit && !isAdvancing
+	r.Stale = behind > staleLag && !isAdvancing
 	return r
 }
 
 // ResubmitsAll reports whether failing over to c would resubmit the entire
-// Safety Net, possibly duplicating mail that c already has. It's false for
-// Maildir copies, which detect duplicates, and for copies that can be checked
-// over IMAP.
+// Safety Net and possibly duplicate mail that c already has. This happens if
+// c's data-through time is unknown. It's always false for live (continuously
+// replicated) copies, for Maildir copies, which detect duplicates, and for
+// copies that can be checked over IMAP.
 func ResubmitsAll(v *tables.View, d tables.Database, c tables.Copy) bool {
 	skipsDuplicates := c.IMAP != "" || strings.HasPrefix(c.Addr, "maildir:")
 	if c.Name == d.Active || c.Live || skipsDuplicates {

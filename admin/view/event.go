@@ -37,6 +37,8 @@ func BoundaryEvents(row tables.BoundaryEvents) (list []api.BoundaryEvent) {
 			Detail:   e.Detail,
 			Failover: e.Failover,
 		}
+		// For the activation of a database copy, Count holds the ID of the
+		// resubmit request that redelivers the mail the copy is missing.
 		if e.Kind == tables.BoundaryActivate {
 			x.Request = RequestID(uint64(e.Count))
 		}
@@ -70,7 +72,7 @@ var nameTexts = map[tables.BoundaryEventKind]string{
 
 // describeEvent returns a one-line summary of e. The administrator, reason, and
 // old and new values have their own API fields, so it generally leaves them
-// out.
+// out. The meaning of e.Count, e.From and e.To depends on the kind of event.
 func describeEvent(e tables.BoundaryEvent) string {
 	if text, ok := nameTexts[e.Kind]; ok {
 		return fmt.Sprintf(text, e.Name)

@@ -11,8 +11,9 @@ import (
 )
 
 // Members describes all members, sorted by name. It combines the replicated
-// state with the members' latest reports, because the state is slow to reflect
-// failures and has no information about disks or connections.
+// state with reports, the live status that this member has just collected from
+// each member. We need both because the state is slow to reflect failures and
+// has no information about disks or connections.
 //
 // A member is shown as down if the state says so, or if it has been unreachable
 // for downThreshold and doesn't report that it's accepting mail. The list
@@ -29,11 +30,11 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	}
 
 	b, _ := v.Boundary()
-	now := v.Tables.Applied().Time.Add(self.StateAge.Std()) // the state's clock stops when there's no leader
+	now := v.Tables.Applied().Time.Add(self.StateAge.Std()) // the state's clock stops when there's no leader, so add the state's age
 	list := []api.MemberInfo{}
 
-	// When a disk is lost, it leaves a gap in the Safety Net. Report the gap on
-	// the member that replaced the lost one.
+	// When a member's disk is lost, so is the delivered mail that it kept in
+	// its Safety Net. Report this gap on the member that replaced it.
 	gaps := map[mail.MemberID]*api.Gap{}
 	for f := range v.RecentlyLostMembers() {
 		gap := describeGap(f)
@@ -47,7 +48,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			unreachableFor = 0
 		}
 		if self.Leader == 0 {
-			m.Up = true // the state may be stale, so rely on connectivity alone
+			m.Up = true // without a leader, m.Up may be stale, so rely on connectivity alone
 		}
 
 		info := api.MemberInfo{
@@ -111,10 +112,13 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	return list
 }
 
-// reachability combines all the reports to determine whether anyone can reach a
-// member. It returns ReachHeard if the member reported or any reporter is
-// connected to it. Failing that, it returns ReachUnheard if a majority of
-// voters reported, or "" if there are too few reports to tell.
+// reachability combines all the reports to determine whether any member can
+// reach member id. It returns:
+//   - ReachHeard if id sent a report, or another member reports being connected
+//     to it
+//   - ReachUnheard if neither is true, even though a majority of voters
+//     reported
+//   - "" if there are too few reports to tell
 func reachability(id mail.MemberID, reports api.Reports, voters []mail.MemberID) api.MemberReach {
 	var replies int
 	for from, r := range reports.ByMember {
@@ -155,7 +159,8 @@ func memberState(m tables.Member, unreachable bool) api.MemberState {
 }
 
 // Gaps returns the periods for which delivered mail is missing from a member's
-// Primary Safety Net because its disk was lost.
+// Primary Safety Net (its own store of the mail it delivered) because its disk
+// was lost.
 func Gaps(v *tables.View) (list []api.Gap) {
 	for f := range v.RecentlyLostMembers() {
 		list = append(list, describeGap(f))

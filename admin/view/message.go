@@ -11,6 +11,10 @@ import (
 // This file builds the API's descriptions of stored messages. Message returns
 // the summary used in lists. Detail adds the recipients and history, which are
 // only included for a single message or on request.
+//
+// Each message has a primary server, the member that delivers it, and a shadow
+// server, which keeps a second copy. Its holders are members that have stored
+// its content.
 
 // LookupMessage returns the message with the given ID. If there is none, it
 // returns a not-found error that suggests possible reasons.
@@ -28,10 +32,10 @@ func LookupMessage(v *tables.View, id mail.ID) (*tables.Message, error) {
 // several states apply, the first case below wins.
 //
 // A message is active while it has pending recipients. It then moves to the
-// Safety Net, where it can be resubmitted until the hold time expires.
-// m.Suspension is unrelated to the hold time. It stops delivery of an active
-// message that has been suspended, quarantined, or marked as poison for causing
-// internal errors.
+// Safety Net, from which it can be resubmitted (delivered again) until the hold
+// time expires. An active message isn't delivered while m.Suspension is set,
+// either by an administrator, by a mail filter's quarantine, or because the
+// message is poison (it causes internal errors).
 func StateOf(m *tables.Message, now mail.Time) api.State {
 	switch {
 	case !m.Active():
@@ -42,6 +46,8 @@ func StateOf(m *tables.Message, now mail.Time) api.State {
 		return api.StatePoison
 	case m.Suspension != nil:
 		return api.StateSuspended
+	// Any other status of an active message means that a group is still being
+	// expanded into its recipients.
 	case m.Status != tables.StatusQueued:
 		return api.StateExpanding
 	}
@@ -171,6 +177,8 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 func expiryOf(v *tables.View, m *tables.Message) mail.Time {
 	switch {
 	case !m.Active():
+		// ShadowHoldStart is set if only the shadow server still keeps m, in
+		// which case its hold time starts later.
 		return max(m.Finished, m.ShadowHoldStart).Add(v.Params().SafetyNetHoldTime)
 	case m.Suspension != nil:
 		return 0
@@ -179,12 +187,13 @@ func expiryOf(v *tables.View, m *tables.Message) mail.Time {
 }
 
 // describeRedirect returns the address and destination that r was redirected
-// to, or "" if it wasn't redirected.
+// to. It returns "" if r wasn't redirected, or if the new address was already
+// one of m's recipients.
 func describeRedirect(m *tables.Message, r *tables.Recipient) string {
 	if r.RedirectedTo < 1 || r.RedirectedTo > len(m.Recipients) {
 		return ""
 	}
-	to := &m.Recipients[r.RedirectedTo-1] // 1-based, so that 0 can mean not redirected
+	to := &m.Recipients[r.RedirectedTo-1] // 1-based, so that 0 can mean none
 	return to.Address + " in " + string(to.Destination())
 }
 

@@ -13,17 +13,26 @@ import (
 
 // patterns holds the compiled text conditions of an api.Filter, for use by a
 // Selection. A nil regexp matches everything.
+//
+// The filter's Words field is a free-text search, such as "anna@example.org
+// invoice". Words that look like addresses go in addressWords, and the rest in
+// terms.
 type patterns struct {
 	address, sender, recipient, user, reason *regexp.Regexp
 
-	addressWords map[string]*regexp.Regexp // keyed by search word, which can also match as a Message-ID
+	addressWords map[string]*regexp.Regexp // by search word; the word may match an address or the Message-ID
 	// terms are lowercase substrings that must each appear in an address, the
-	// subject or the forwarded ID.
-	terms        []string
+	// subject, or the queue ID assigned by the upstream server
+	// (Trace.Forwarded.ID). They also include subjectParts, so that
+	// ContainsTerms can rule out a tracking record without decoding it.
+	terms []string
+	// subjectWords are whole words that the subject must contain, in lowercase.
 	subjectWords []string
-	subjectParts []string // required subject substrings, for scripts without word spacing
+	subjectParts []string // required subject substrings, for scripts without spaces, such as Chinese
 }
 
+// compilePatterns compiles f's text conditions. The error covers all invalid
+// patterns, not just the first.
 func compilePatterns(f api.Filter) (p patterns, err error) {
 	compile := func(text string, compile func(string) (*regexp.Regexp, error)) *regexp.Regexp {
 		if text == "" {
@@ -52,6 +61,8 @@ func compilePatterns(f api.Filter) (p patterns, err error) {
 		if api.IsAddress(word) {
 			p.addressWords[word] = compile(word, api.CompileAddress)
 		} else {
+			// Terms already match as substrings, so a wildcard just splits the
+			// word: "inv*2024" becomes "inv" and "2024".
 			p.terms = append(p.terms, strings.Fields(strings.ToLower(strings.ReplaceAll(word, "*", " ")))...)
 		}
 	}

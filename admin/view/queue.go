@@ -15,10 +15,15 @@ import (
 // This file derives the names under which queued mail is grouped: by queue
 // (that is, by destination) and by the cause of the delay.
 
-// QueueName resolves a name typed by an administrator to a full queue key, such
-// as "db/DB1". A database name means that database's queue for new mail, a next
-// hop means its relay queue, and the empty string means all queues. It returns
-// an error if the name is malformed or the database doesn't exist.
+// QueueName resolves a name typed by an administrator to a full queue key. It
+// accepts the keys themselves (db/NAME for a database's new mail, resubmit/NAME
+// for mail being redelivered to it, and relay/NEXTHOP) as well as these
+// shorthands:
+//   - a database name, such as "DB1" for "db/DB1"
+//   - a next hop, for its relay queue
+//   - the empty string, for all queues
+//
+// It returns an error if the name is malformed or the database doesn't exist.
 func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 	key := mail.QueueKey(name)
 	switch {
@@ -39,9 +44,9 @@ func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 }
 
 // FlowQueue returns the name under which a queue appears in the mail flow
-// diagram. MX-routed domains all share one name, because there may be thousands
-// of them. ok is false for a queue that has no destination server, such as
-// mail.FailQueue.
+// diagram. The queues for domains that are routed by MX lookup all share one
+// name, because there may be thousands of them. ok is false for a queue that
+// has no destination server, such as mail.FailQueue.
 func FlowQueue(queue mail.QueueKey) (name mail.QueueKey, ok bool) {
 	const byMX = directory.MX + ":"
 	if strings.HasPrefix(queue.NextHop(), byMX) {
@@ -54,13 +59,22 @@ var (
 	// mailAddress matches email addresses in server replies.
 	mailAddress  = regexp.MustCompile(`[^\s"<>\\]+@[^\s"<>\\]+`)
 	localAddress = regexp.MustCompile(`\S+->`) // as in the network error "read tcp LOCAL->REMOTE"
-	statusCode   = regexp.MustCompile(`^[245]\.\d{1,3}\.\d{1,3}$`)
-	hostName     = regexp.MustCompile(`^([\w-]+\.)+[a-zA-Z][\w-]*$`)
+	// statusCode matches an enhanced status code, such as 4.2.2.
+	statusCode = regexp.MustCompile(`^[245]\.\d{1,3}\.\d{1,3}$`)
+	// hostName matches a name such as mx1.example.org, but not 10.0.0.1 or 1.5.
+	hostName = regexp.MustCompile(`^([\w-]+\.)+[a-zA-Z][\w-]*$`)
 )
 
 // Cause normalizes a server reply so that messages failing for the same reason
 // can be grouped together. It replaces email addresses, times, numbers and IDs
-// with an ellipsis, but keeps status codes and hostnames.
+// with an ellipsis, but keeps the first word (the reply code), enhanced status
+// codes and hostnames. For example,
+//
+//	452 4.2.2 <anna@example.org> over quota by 1200 bytes
+//
+// becomes
+//
+//	452 4.2.2 <…> over quota by … bytes
 func Cause(reply string) string {
 	const omitted = "…"
 	reply = mailAddress.ReplaceAllString(reply, omitted)

@@ -54,8 +54,10 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 		})
 	}
 
-	// Flag an administrator's request that matched nothing. That's normal after
-	// an activation, but an administrator was expecting some mail.
+	// Flag an administrator's request that matched nothing, since they were
+	// expecting some mail. It's normal for the other kinds, which are shadow
+	// requests (Parent is set) and those created by activating a database copy
+	// (Activation is set).
 	isManual := r.Activation == 0 && r.Parent == 0
 	if isManual && r.State == tables.RequestCompleted && !hasMatched(v, r) {
 		doc.NoMatch = true
@@ -63,6 +65,7 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 	}
 
 	doc.Progress = requestProgress(v, r)
+	// Assume that the request continues at its average rate so far.
 	if r.State == tables.RequestRunning && doc.Progress > 0 && doc.Progress < 1 {
 		doc.RemainingTime = mail.Duration(float64(now-r.Created) * (1 - doc.Progress) / doc.Progress)
 	}
@@ -156,6 +159,10 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		c.ServedBy = append(c.ServedBy, api.ServedBy{Member: n.Name(s.Member), SafetyNet: net, Count: s.Count})
 	}
 
+	// List the reasons why matching deliveries weren't resubmitted. The message
+	// may already have been sent, or be underway in another request. Otherwise
+	// the mailbox has moved or been removed, or its address is now external
+	// (Outside) or an alias.
 	for _, l := range []api.LeftOut{
 		{Reason: api.LeftOutAlready, Count: r.Counts.AlreadySent - r.Counts.Underway}, // AlreadySent includes Underway
 		{Reason: api.LeftOutUnderway, Count: r.Counts.Underway},
@@ -176,9 +183,11 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 	return c
 }
 
-// requestProgress estimates how much of r is done, from 0 to 1. The estimate is
-// the scan's progress multiplied by the fraction of recipients that have a
-// final result, including those of shadow requests.
+// requestProgress estimates how much of r is done, from 0 to 1. A request scans
+// the Safety Net for matching deliveries and queues them as it goes. The
+// estimate is the scan's progress, multiplied by the fraction of the recipients
+// found so far that have been delivered or have failed. Those of r's shadow
+// requests are included, as are those still waiting for an unavailable member.
 func requestProgress(v *tables.View, r tables.Request) float64 {
 	wasAborted := r.State == tables.RequestCancelled || r.State == tables.RequestFailed
 	if !r.Open() && !wasAborted {
@@ -219,10 +228,13 @@ const maxProgressRows = 5000
 // have been scanned. If there are too many to count, it estimates from the
 // scan's position in the time range instead.
 func scanProgress(v *tables.View, r tables.Request) float64 {
-	behind, ahead, ok := safetynet.ScanProgress(v.Tables, &r, maxProgressRows)
-	if ok && behind+ahead > 0 {
-		return float64(behind) / float64(behind+ahead)
+	scanned, remaining, ok := safetynet.ScanProgress(v.Tables, &r, maxProgressRows)
+	if ok && scanned+remaining > 0 {
+		return float64(scanned) / float64(scanned+remaining)
 	}
+	// Narrow the time range to the part that has mail, from the first match
+	// (r.First) to the database's last delivery. The last delivery is no guide
+	// if the request is for bounced mail (r.Returned).
 	start, end := max(r.Start, r.First), r.End
 	if d, ok := v.LastDelivery(r.Database, start, end); ok && r.Database != "" && !r.Returned {
 		end = d.At

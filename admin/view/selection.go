@@ -31,7 +31,7 @@ type Selection struct {
 	Names    Names
 	view     *tables.View
 	now      mail.Time
-	requests []uint64 // IDs of the filter's resubmit request and its shadow requests
+	requests []uint64 // the filter's resubmit request and its child (shadow) requests, by ID
 
 	// Subaddresses makes the recipient filter anna@ also match anna+shop@. It
 	// defaults to true. Callers turn it off for changes that could harm mail
@@ -78,11 +78,13 @@ func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
 }
 
 // NewTrackingSelection is like NewSelection, but is for matching tracking
-// records and includes finished messages by default.
+// records, the history that members keep after a message has been deleted or
+// rejected. It includes finished messages by default.
 //
-// The caller must check f.IDs, because a record outlives its message. It must
-// also check f.Newer and f.Older, because a rejection record can have several
-// timestamps.
+// The selection ignores three conditions, which the caller must check itself.
+// One is f.IDs, because NewSelection would reject the ID of a message that no
+// longer exists. The others are f.Newer and f.Older, because a rejection record
+// can have several timestamps.
 func NewTrackingSelection(v *tables.View, f api.Filter) (*Selection, error) {
 	f.IDs = nil
 	s, err := NewSelection(v, f)
@@ -150,9 +152,10 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 		first := mail.NewID(max(r.Created, s.Newer.Resolve(s.now)), 0, 0)
 		return stopAfter(s.view.Messages(first), r.CompletedAt())
 	default:
-		// IDs sort by creation time, so Newer tells us where to start. We can't
-		// stop at Older, because a message to a large group is split into parts
-		// that get their IDs after it was accepted.
+		// IDs sort by creation time, so we can start at the lowest possible ID
+		// for s.Newer, the earliest acceptance time wanted. We can't stop at
+		// s.Older in the same way, because a message to a large group is split
+		// into parts that get their IDs after it was accepted.
 		return s.view.Messages(mail.NewID(s.Newer.Resolve(s.now), 0, 0))
 	}
 }
@@ -170,8 +173,9 @@ func stopAfter(messages iter.Seq[*tables.Message], last mail.Time) iter.Seq[*tab
 	}
 }
 
-// activeByID returns the unfinished messages in ID order. The index is sorted
-// separately for each primary server, so this is a k-way merge.
+// activeByID returns the unfinished messages in ID order. The index has a
+// separate sorted list for each primary server (the member that delivers a
+// message), so this is a k-way merge.
 func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 	return func(yield func(*tables.Message) bool) {
 		type head struct {
@@ -231,6 +235,9 @@ func (s *Selection) isWithin(at mail.Time, start, end api.Moment) bool {
 	return at >= start.Resolve(s.now) && (end.IsZero() || at < end.Resolve(s.now))
 }
 
+// matchState reports whether m is in any of the filter's states. A wanted state
+// can be the one that StateOf returns, a broader condition such as
+// api.StateActive, or the state of any one recipient, such as "failed".
 func (s *Selection) matchState(m *tables.Message) bool {
 	if len(s.States) == 0 {
 		return s.isTracking || s.IncludesFinished() || m.Active()
@@ -275,6 +282,8 @@ func (s *Selection) matchAnyRecipient(m *tables.Message) bool {
 }
 
 // MatchRecipient reports whether r meets all of the recipient-level conditions.
+// If the filter has a delivery time range (SelectsDeliveries), r must have been
+// delivered in that range and still be in the Safety Net.
 func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
 	switch {
 	case s.recipient != nil && !s.matchRecipientAddress(r),
@@ -287,9 +296,9 @@ func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
 	return true
 }
 
-// matchQuarantine reports whether m's quarantine reason matches the filter's
-// reason, and some recipient meets the remaining conditions. A quarantine
-// applies to all of a message's recipients.
+// matchQuarantine reports whether a mail filter quarantined m for a reason that
+// matches s.reason, and some recipient meets the remaining conditions. A
+// quarantine applies to all of a message's recipients.
 func (s *Selection) matchQuarantine(m *tables.Message) bool {
 	if s.reason == nil || m.Quarantine() == "" || !s.reason.MatchString("quarantine: "+m.Quarantine()) {
 		return false

@@ -66,7 +66,8 @@ func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Re
 
 // ResumeJoin makes the next Join reuse the key from a previous successful Join,
 // if there was one. Call it if the process may have been interrupted before
-// saving that Join's response.
+// saving that Join's response. The token has already been spent, and the
+// cluster will only accept it again with the same key.
 func ResumeJoin(dir string) {
 	// This fails harmlessly if there's no key or one is already pending.
 	_ = os.Link(filepath.Join(dir, FileKey), filepath.Join(dir, filePendingKey))
@@ -161,8 +162,8 @@ func Read(dir string) (port.Credentials, error) {
 	}
 
 	creds := port.Credentials{Cert: cert, CA: x509.NewCertPool()}
-	// During a CA rotation the file contains two certificates. Set CADER to the
-	// one that signed ours.
+	// During a CA rotation the file contains two certificates. Trust both, but
+	// set IssuerDER to the one that signed our certificate.
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		ca, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
@@ -170,12 +171,12 @@ func Read(dir string) (port.Credentials, error) {
 		}
 		creds.CA.AddCert(ca)
 		creds.CAs = append(creds.CAs, ca.Raw)
-		if creds.CADER == nil || cert.Leaf.CheckSignatureFrom(ca) == nil {
-			creds.CADER = ca.Raw
+		if creds.IssuerDER == nil || cert.Leaf.CheckSignatureFrom(ca) == nil {
+			creds.IssuerDER = ca.Raw
 		}
 	}
 
-	if creds.CADER == nil {
+	if creds.IssuerDER == nil {
 		return port.Credentials{}, fmt.Errorf("%s contains no certificate", filepath.Join(dir, FileCA))
 	}
 	return creds, nil

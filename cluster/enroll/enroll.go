@@ -47,15 +47,17 @@ type Request struct {
 // Response is the cluster's response to a Request. If the request was rejected,
 // Error gives the reason. Certificates are DER-encoded.
 type Response struct {
-	Error    string `cbor:"1,keyasint,omitempty"`
+	Error string `cbor:"1,keyasint,omitempty"`
+	// Boundary is the cluster's ID.
 	Boundary string `cbor:"2,keyasint"`
 	Cert     []byte `cbor:"3,keyasint"`
 	CA       []byte `cbor:"4,keyasint"`
-	Secret   []byte `cbor:"5,keyasint"` // decrypts the CA key; only sent to members
+	Secret   []byte `cbor:"5,keyasint"` // decrypts the CA key in the replicated state; only sent to members
 	// OtherCA is a second CA to trust during a CA rotation.
 	OtherCA []byte `cbor:"7,keyasint,omitempty"`
 	Index   uint64 `cbor:"8,keyasint,omitempty"` // log index of the state that these CAs were read from
-	Witness bool   `cbor:"9,keyasint,omitempty"` // the new member is a witness
+	// Witness is set if the new member votes but doesn't accept or deliver mail.
+	Witness bool `cbor:"9,keyasint,omitempty"`
 }
 
 // Exchange sends a join request to the member at addr and returns its response,

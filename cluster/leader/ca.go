@@ -18,18 +18,19 @@ import (
 func (d *duties) useNewCA(ctx context.Context) error {
 	v := d.state.View()
 	defer v.Close()
-	b, _ := v.Boundary()
-	if b.Rotation == nil || b.Rotation.NewCASigns {
+	boundary, _ := v.Boundary()
+	if boundary.Rotation == nil || boundary.Rotation.NewCASigns {
 		return nil
 	}
 	// Wait until every member trusts the new CA, which is identified by its pin
-	// (key hash).
-	if _, untrusted := v.MemberBehindCA(ops.Use, b.Rotation.Pin); untrusted {
+	// (key hash). ops.Use stands for step 2, and MemberBehindCA looks for a
+	// member that this step would lock out.
+	if _, isAnyBehind := v.MemberBehindCA(ops.Use, boundary.Rotation.Pin); isAnyBehind {
 		return nil
 	}
-	a, err := d.propose(ctx, command.KindCA, command.CAChange{Op: ops.Use, Pin: b.Rotation.Pin})
-	if err == nil && a.Rejected == nil {
-		d.log.Info("all members trust the new CA, now using it for signing", "pin", b.Rotation.Pin)
+	result, err := d.propose(ctx, command.KindCA, command.CAChange{Op: ops.Use, Pin: boundary.Rotation.Pin})
+	if err == nil && result.Rejected == nil {
+		d.log.Info("all members trust the new CA, now using it for signing", "pin", boundary.Rotation.Pin)
 	}
 	return err
 }

@@ -17,11 +17,11 @@ const (
 	lapseGrace        = 30 * 24 * time.Hour // how long to keep a client after its certificate expires
 )
 
-// removeLapsed removes API clients whose certificates expired long ago, freeing
-// their names so that they can enroll again. It scans at most once per
-// lapseScanInterval.
-func (d *duties) removeLapsed(ctx context.Context) error {
-	boot := d.node.Boot()
+// removeLapsedClients removes clients of the admin API (called peers in the
+// state) whose certificates expired long ago, freeing their names so that they
+// can enroll again. It scans at most once per lapseScanInterval.
+func (d *duties) removeLapsedClients(ctx context.Context) error {
+	boot := d.node.SinceBoot()
 	now, ok := d.node.Time()
 	scannedRecently := d.lastLapseScan != 0 && boot-d.lastLapseScan < lapseScanInterval
 	if !ok || scannedRecently {
@@ -48,7 +48,8 @@ func (d *duties) removeLapsed(ctx context.Context) error {
 }
 
 // hasLapsed reports whether the peer's latest certificate expired more than
-// lapseGrace ago.
+// lapseGrace ago. A certificate is valid for pki.ClientLifetime from when the
+// peer joined or last renewed it.
 func hasLapsed(peer tables.Peer, now mail.Time) bool {
 	return now.Sub(max(peer.Joined, peer.Renewed)) > pki.ClientLifetime+lapseGrace
 }

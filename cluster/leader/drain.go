@@ -17,8 +17,9 @@ import (
 // which have been removed or replaced.
 //
 // The leader reassigns their messages by making repeated passes over all
-// messages (see fsm/queue/drain.go). If the leader is such a member itself, it
-// also gives up leadership.
+// messages (see fsm/queue/drain.go). A pass consists of many Takeover entries,
+// each covering one batch, and may span several rounds of the control loop. If
+// the leader is draining or retired itself, it also gives up leadership.
 
 const (
 	passRows        = 500             // messages examined per log entry
@@ -27,27 +28,30 @@ const (
 
 // pass tracks the current or most recent pass over all messages for one member.
 type pass struct {
-	took  time.Duration // time spent working, excluding the gaps between rounds
-	ended time.Duration // boot time of the latest entry; 0 if none in this term
-	index uint64        // log index at the end of the latest round; see isAhead
+	workTime    time.Duration // time spent working, excluding the gaps between rounds
+	lastEntryAt time.Duration // boot time when the latest entry finished; 0 if none in this term
+	index       uint64        // log index reached by the entries proposed so far
 }
 
-// mustWait reports whether it's too soon to start another pass. We wait ten
+// isTooSoon reports whether it's too soon to start another pass. We wait ten
 // times as long as the last pass took, so that passes use at most a tenth of
 // the time.
-func (p pass) mustWait(now time.Duration) bool {
-	return p.ended != 0 && now-p.ended < max(minPassInterval, 10*p.took)
+func (p pass) isTooSoon(now time.Duration) bool {
+	return p.lastEntryAt != 0 && now-p.lastEntryAt < max(minPassInterval, 10*p.workTime)
 }
 
-// isAhead reports whether the pass should wait for a running member to apply
-// its entries. A delivery lease only takes effect once the entries before it
-// are applied, so a slower member would otherwise be unable to accept mail
-// until the pass finished. The wait is capped so that a member with a hung disk
-// can't block a drain.
-func (p pass) isAhead(beats cluster.Heartbeats, now time.Duration) bool {
+// isAheadOfMembers reports whether the pass should pause until a running member
+// has applied the pass's entries so far. A member can't use a new lease until
+// it has applied every entry before the grant, so a slow one would otherwise be
+// unable to accept mail until the pass finished.
+//
+// A member counts as running if its last heartbeat is more recent than
+// MaxLease. The pause is capped at MaxLease too, so that a member with a hung
+// disk can't block a drain.
+func (p pass) isAheadOfMembers(beats cluster.Heartbeats, now time.Duration) bool {
 	for _, beat := range beats {
 		if beat.Applied < p.index && now-beat.At < cluster.MaxLease {
-			return now-p.ended < cluster.MaxLease
+			return now-p.lastEntryAt < cluster.MaxLease
 		}
 	}
 	return false
@@ -59,15 +63,17 @@ func (p pass) isAhead(beats cluster.Heartbeats, now time.Duration) bool {
 func (d *duties) declareRetiredDown(ctx context.Context) error {
 	for _, m := range d.members() {
 		retiredButUp := m.Retired != 0 && m.Up
+		// BlockLeases stops new leases, and returns true once the existing ones
+		// have expired.
 		if !retiredButUp || !d.node.BlockLeases(m.ID) {
 			continue
 		}
 		// We never call AllowLeases, since a retired member must not get another lease.
-		a, err := d.propose(ctx, command.KindMemberDown, command.MemberChange{Member: m.ID, Term: d.term})
+		result, err := d.propose(ctx, command.KindMemberDown, command.MemberChange{Member: m.ID, Term: d.term})
 		if err != nil {
 			return err
 		}
-		if a.Rejected == nil {
+		if result.Rejected == nil {
 			d.log.Info("former member is down, taking over its messages", "member", m.Name, "id", m.ID)
 		}
 	}
@@ -78,10 +84,12 @@ func (d *duties) declareRetiredDown(ctx context.Context) error {
 // continues a pass over all messages, and passes are repeated until one finds
 // nothing to move. It handles a member if either:
 //
-//   - The member is being drained. If it goes down during the drain, we wait
-//     for the takeover of its undelivered messages to finish first.
-//   - The member is retired and its takeover has reached the final phase,
-//     PhaseHolders, in which other members replace it in the Safety Net.
+//   - The member is being drained. If it goes down during the drain, we first
+//     wait for the takeover, which reassigns its undelivered messages, to reach
+//     PhaseDone.
+//   - The member is retired and its takeover has reached PhaseHolders. In this
+//     last phase, other members replace it in the Safety Net, the store of
+//     delivered mail.
 func (d *duties) emptyMembers(ctx context.Context) error {
 	for _, m := range d.members() {
 		drainUnfinished := m.Draining && m.Drained == 0 && m.Retired == 0
@@ -91,22 +99,22 @@ func (d *duties) emptyMembers(ctx context.Context) error {
 			continue
 		}
 
-		now := d.node.Boot()
+		now := d.node.SinceBoot()
 		p := d.passes[m.ID]
 		if m.DrainCursor == nil { // the next entry would start a new pass
-			// Remaining is the number of messages that still referred to the
-			// member in the last pass.
-			if m.Remaining > 0 && p.mustWait(now) {
+			// If the last pass left messages that it couldn't move, don't retry
+			// them right away.
+			if m.Remaining > 0 && p.isTooSoon(now) {
 				continue
 			}
-			p.took = 0
-		} else if p.isAhead(d.node.Heartbeats(), now) {
+			p.workTime = 0
+		} else if p.isAheadOfMembers(d.node.Heartbeats(), now) {
 			continue
 		}
 
-		err := d.proposeForRound(ctx, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: passRows})
-		p.ended, p.index = d.node.Boot(), d.state.LastWork()
-		p.took += p.ended - now
+		err := d.proposeWithinBudget(ctx, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: passRows})
+		p.lastEntryAt, p.index = d.node.SinceBoot(), d.state.LastWork()
+		p.workTime += p.lastEntryAt - now
 		d.passes[m.ID] = p
 		if err != nil {
 			return err

@@ -22,7 +22,7 @@ func TestPassWaitsForASlowMember(t *testing.T) {
 		{"it is silent", cluster.Heartbeat{Member: 2, At: now - cluster.MaxLease}, 0, false},
 		{"it does not advance", cluster.Heartbeat{Member: 2, At: now}, cluster.MaxLease, false},
 	} {
-		if got := (pass{index: index, ended: now - c.waited}).isAhead(byMember(current, c.report), now); got != c.want {
+		if got := (pass{index: index, lastEntryAt: now - c.waited}).isAheadOfMembers(byMember(current, c.report), now); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}
@@ -36,12 +36,12 @@ func TestDelayBetweenPasses(t *testing.T) {
 		want bool
 	}{
 		{"first pass of the term", pass{}, false},
-		{"short pass that has just ended", pass{took: time.Millisecond, ended: now - minPassInterval/2}, true},
-		{"short pass that ended a while ago", pass{took: time.Millisecond, ended: now - minPassInterval}, false},
-		{"long pass that ended a while ago", pass{took: time.Minute, ended: now - 9*time.Minute}, true},
-		{"long pass that ended ten times its duration ago", pass{took: time.Minute, ended: now - 10*time.Minute}, false},
+		{"short pass that has just ended", pass{workTime: time.Millisecond, lastEntryAt: now - minPassInterval/2}, true},
+		{"short pass that ended a while ago", pass{workTime: time.Millisecond, lastEntryAt: now - minPassInterval}, false},
+		{"long pass that ended a while ago", pass{workTime: time.Minute, lastEntryAt: now - 9*time.Minute}, true},
+		{"long pass that ended ten times its duration ago", pass{workTime: time.Minute, lastEntryAt: now - 10*time.Minute}, false},
 	} {
-		if got := c.last.mustWait(now); got != c.want {
+		if got := c.last.isTooSoon(now); got != c.want {
 			t.Errorf("%s: mustWait is %v, want %v", c.name, got, c.want)
 		}
 	}

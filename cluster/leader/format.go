@@ -10,8 +10,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// formatDelay is how long an upgrade can still be rolled back, unless an
-// administrator finishes it sooner.
+// formatDelay is the time between the last member's upgrade and the switch to
+// the new log entry format. Until the switch, members can still be downgraded.
+// An administrator can switch sooner.
 const formatDelay = 7 * 24 * time.Hour
 
 // useNewFormat completes a rolling upgrade by enabling a newer log entry
@@ -20,7 +21,7 @@ const formatDelay = 7 * 24 * time.Hour
 // down, since they could come back running the old version.
 func (d *duties) useNewFormat(ctx context.Context) error {
 	// Find the newest format that every member supports.
-	now := d.node.Boot()
+	now := d.node.SinceBoot()
 	beats := d.node.Heartbeats()
 	format := d.node.Format()
 	for _, m := range d.members() {
@@ -43,19 +44,27 @@ func (d *duties) useNewFormat(ctx context.Context) error {
 		return nil
 	}
 
-	a, err := d.propose(ctx, command.KindUseFormat, step)
-	if err == nil && a.Count > 0 {
+	result, err := d.propose(ctx, command.KindUseFormat, step)
+	// Count is zero if the command only scheduled or canceled the switch.
+	if err == nil && result.Count > 0 {
 		d.log.Info("log entry format upgraded, older mailraft versions can no longer run", "format", format)
 	}
 	return err
 }
 
-// nextFormatStep returns the command that schedules, cancels or performs the
-// switch to a newer format, and reports whether to propose it now. supported is
-// the newest format that every member supports.
+// nextFormatStep returns the next command in the switch to a newer format, and
+// reports whether to propose it now. supported is the newest format that every
+// member supports, and b.NextFormat is the format scheduled for b.NextFormatAt,
+// or zero. There are three cases:
+//
+//   - supported is already enabled. If a switch is scheduled, a member must
+//     have been downgraded, so we cancel it. Any UseFormat cancels an earlier
+//     schedule.
+//   - supported is newer, but not scheduled yet. We schedule it by setting At.
+//   - supported is scheduled. We enable it once the time has come.
 func nextFormatStep(b *tables.Boundary, supported uint64, now mail.Time) (step command.UseFormat, isNeeded bool) {
 	switch {
-	case b.Uses(supported): // if a switch is scheduled, a member has been downgraded, so cancel it
+	case b.Uses(supported):
 		return command.UseFormat{Format: supported}, b.NextFormat != 0
 	case supported != b.NextFormat:
 		return command.UseFormat{Format: supported, At: now.Add(formatDelay)}, true

@@ -1,10 +1,12 @@
 // Package leader implements the control loop that runs on the Raft leader.
 //
 // The replicated state only changes when a log entry is applied, so some member
-// has to notice when work is due and propose the entry. Up to five times a
-// second, the leader checks whether it needs to advance the time, declare a
-// silent member down and reassign its messages, change the voters, empty a
-// drained member or delete expired mail.
+// has to notice when work is due and propose the entry. In each round of the
+// loop, up to five times a second, the leader checks whether it needs to
+// advance the time, declare a silent member down and reassign its messages,
+// change the voters, empty a drained member or delete expired mail. It learns
+// how the members are doing from their heartbeats, the periodic requests for a
+// lease to deliver mail (see cluster.Heartbeat).
 //
 // The main type is [Term], which represents one term as leader. Start reading
 // at [Term.RunDuties] and runRound, which lists every task. Term also
@@ -57,19 +59,19 @@ type State interface {
 // Term represents one Raft term in which this member is the leader. It reads
 // the replicated state and proposes log entries.
 type Term struct {
-	Detector Detector // must be set before calling State
+	Detector Detector // must be set before calling Term.State
 
-	node   *cluster.Node
-	state  State
-	member string // the leader's name, recorded as the author of its changes
-	term   uint64
-	began  time.Duration // boot time at the start of the term
+	node       *cluster.Node
+	state      State
+	leaderName string // the leader's name, recorded as the author of its changes
+	term       uint64
+	began      time.Duration // boot time at the start of the term
 }
 
 // NewTerm returns a Term for the leader n, whose member name is member. Its
 // proposals fail once the given term is over.
 func NewTerm(n *cluster.Node, s State, member string, term uint64) *Term {
-	return &Term{node: n, state: s, member: member, term: term, began: n.Boot()}
+	return &Term{node: n, state: s, leaderName: member, term: term, began: n.SinceBoot()}
 }
 
 // submit proposes a command in this term only and returns the decoded result.
@@ -93,18 +95,20 @@ type duties struct {
 	*Term
 	log hclog.Logger
 
-	lastTick             time.Duration                   // boot time of the last tick; 0 before the first
+	// lastTick is the boot time of the last Tick entry, which advances the
+	// state's time. It's 0 before the first.
+	lastTick             time.Duration
 	lastWork             uint64                          // State.LastWork as of the previous round
 	busyUntil            time.Duration                   // boot time when the cluster will count as idle
-	protectAfter         time.Duration                   // boot time when protect may next run
+	protectAfter         time.Duration                   // boot time when protect may next try to restore messages' redundancy
 	nextRiskCheck        mail.ID                         // message at which scanForRisk resumes
-	lastLapseScan        time.Duration                   // boot time of removeLapsed's last scan; 0 before the first
+	lastLapseScan        time.Duration                   // boot time of removeLapsedClients' last scan; 0 before the first
 	lastExpanded         mail.ID                         // expandGroups resumes after this message
-	joinedAt             map[mail.MemberID]uint64        // last log index when this term first saw each non-voter
-	undecided            []mail.MemberID                 // members whose MemberDown proposal has an unknown outcome
+	promotionIndex       map[mail.MemberID]uint64        // log index that each non-voter must reach to be promoted
+	maybeDeclaredDown    []mail.MemberID                 // members whose MemberDown proposal has an unknown outcome
 	downSince            map[mail.MemberID]time.Duration // boot time when this term declared each member down
 	passes               map[mail.MemberID]pass          // progress in emptying draining and retired members
-	drainedAt            map[departure]uint64            // last log index when this term first saw each departure
+	departureIndex       map[departure]uint64            // log index that the others must reach before a voter can leave
 	nextMembershipChange time.Duration                   // boot time when membership changes may be retried
 }
 
@@ -113,12 +117,12 @@ type duties struct {
 // next round.
 func (t *Term) RunDuties(ctx context.Context, log hclog.Logger) {
 	d := &duties{
-		Term:      t,
-		log:       log.Named("leader"),
-		joinedAt:  map[mail.MemberID]uint64{},
-		drainedAt: map[departure]uint64{},
-		downSince: map[mail.MemberID]time.Duration{},
-		passes:    map[mail.MemberID]pass{},
+		Term:           t,
+		log:            log.Named("leader"),
+		promotionIndex: map[mail.MemberID]uint64{},
+		departureIndex: map[departure]uint64{},
+		downSince:      map[mail.MemberID]time.Duration{},
+		passes:         map[mail.MemberID]pass{},
 	}
 
 	for ctx.Err() == nil {
@@ -127,7 +131,7 @@ func (t *Term) RunDuties(ctx context.Context, log hclog.Logger) {
 			d.log.Debug("leader task failed, will retry", "error", err)
 		}
 
-		if d.node.Boot() >= d.busyUntil { // slow down while idle, but wake up for new entries
+		if d.node.SinceBoot() >= d.busyUntil { // slow down while idle, but wake up for new entries
 			select {
 			case <-changed:
 			case <-time.After(idleInterval):
@@ -166,7 +170,7 @@ func (d *duties) runRound(ctx context.Context) error {
 		d.emptyMembers,
 		d.expandGroups,
 		d.expire,
-		d.removeLapsed,
+		d.removeLapsedClients,
 		d.yieldLeadership,
 	} {
 		if ctx.Err() == nil {
@@ -180,35 +184,35 @@ func (d *duties) runRound(ctx context.Context) error {
 func (d *duties) propose(ctx context.Context, k command.Kind, body any) (command.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, proposalTimeout)
 	defer cancel()
-	a, err := d.submit(ctx, k, body)
+	result, err := d.submit(ctx, k, body)
 	if err != nil {
-		return a, fmt.Errorf("propose %d: %w", k, err)
+		return result, fmt.Errorf("propose %d: %w", k, err)
 	}
-	return a, nil
+	return result, nil
 }
 
-// proposeForRound proposes a command repeatedly until it has no work left or
-// roundBudget is used up.
-func (d *duties) proposeForRound(ctx context.Context, k command.Kind, body any) error {
-	end := d.node.Boot() + roundBudget
+// proposeWithinBudget proposes a command repeatedly until it has no work left
+// or roundBudget is used up. It's for commands that handle one batch per entry.
+func (d *duties) proposeWithinBudget(ctx context.Context, k command.Kind, body any) error {
+	end := d.node.SinceBoot() + roundBudget
 	for {
-		a, err := d.propose(ctx, k, body)
-		if err != nil || !a.More || d.node.Boot() >= end {
+		result, err := d.propose(ctx, k, body)
+		if err != nil || !result.More || d.node.SinceBoot() >= end {
 			return err
 		}
 	}
 }
 
-// proposeAll proposes a command repeatedly until it has no work left, and
-// returns the total number of messages changed.
-func (d *duties) proposeAll(ctx context.Context, k command.Kind, body any) (n int, err error) {
+// proposeUntilDone proposes a command repeatedly until it has no work left,
+// however long that takes. It returns the total number of messages changed.
+func (d *duties) proposeUntilDone(ctx context.Context, k command.Kind, body any) (n int, err error) {
 	for {
-		a, err := d.propose(ctx, k, body)
+		result, err := d.propose(ctx, k, body)
 		if err != nil {
 			return n, err
 		}
-		n += a.Count
-		if !a.More {
+		n += result.Count
+		if !result.More {
 			return n, nil
 		}
 	}

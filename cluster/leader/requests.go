@@ -11,18 +11,23 @@ import (
 	"mailraft/resubmit"
 )
 
-// A resubmit request redelivers mail from the Safety Net, for example after a
-// mailbox database loses its most recent mail in a failover. Package resubmit
-// paces these requests, and this file gives it access to the replicated state
-// and the log by implementing resubmit.Requests on Term.
+// A resubmit request redelivers mail from the Safety Net, the store of
+// delivered mail, for example after a mailbox database loses its most recent
+// mail in a failover. Package resubmit paces these requests, and this file
+// gives it access to the replicated state and the log by implementing
+// resubmit.Requests on Term.
 //
 // A request can be suspended by an administrator, or automatically by back
 // pressure when a member is low on disk space or memory or the queue is long.
 
 // ListOpen implements resubmit.Requests. It returns the unfinished resubmit
 // requests, their combined rate limit in messages per second, and a channel
-// that is closed when the state changes. Shadow requests aren't listed
-// separately, but are included in their parent's counts.
+// that is closed when the state changes.
+//
+// A message is normally resubmitted by the member that delivered it. When other
+// members do so on its behalf, they use a child request, called a shadow
+// request. These aren't listed separately, but are included in their parent's
+// counts.
 func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan struct{}) {
 	changed = t.state.Changed() // get this before the view so we can't miss a new request
 	v := t.state.View()
@@ -43,14 +48,14 @@ func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan str
 			continue
 		}
 		list = append(list, resubmit.Request{
-			ID:             r.ID,
-			ForActivation:  r.Activation != 0,
-			OwnMail:        r.OwnMail,
-			Rate:           r.Rate,
-			Suspended:      r.State == tables.RequestSuspended,
-			ByBackPressure: r.ByBackPressure,
-			Ready:          safetynet.CanAdvance(v.Tables, &r, now),
-			RetriesQueued:  r.RetryCursor != nil,
+			ID:                  r.ID,
+			ForActivation:       r.Activation != 0,
+			ForHelpdesk:         r.OwnMail,
+			Rate:                r.Rate,
+			Suspended:           r.State == tables.RequestSuspended,
+			SuspendedByPressure: r.ByBackPressure,
+			Ready:               safetynet.CanAdvance(v.Tables, &r, now),
+			RetriesQueued:       r.RetryCursor != nil,
 		})
 	}
 
@@ -64,25 +69,26 @@ func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan str
 }
 
 // Advance implements resubmit.Requests. It processes a request's next batch,
-// examining at most rows deliveries.
+// examining at most rows deliveries. The command lists the members that aren't
+// responding, since the state may still have a dead member marked as up.
 func (t *Term) Advance(ctx context.Context, id uint64, rows int) (resubmit.Batch, error) {
-	a, err := t.apply(ctx, command.KindAdvance, command.Advance{Request: id, Rows: rows, Unresponsive: t.node.Silent()})
-	return resubmit.Batch{Messages: a.Count, More: a.More}, err
+	result, err := t.submitChecked(ctx, command.KindAdvance, command.Advance{Request: id, Rows: rows, Unresponsive: t.node.Silent()})
+	return resubmit.Batch{Messages: result.Count, More: result.More}, err
 }
 
 // Suspend implements resubmit.Requests. It suspends a request because of back
-// pressure if on is true, and resumes it otherwise.
-func (t *Term) Suspend(ctx context.Context, id uint64, on bool, reason string) error {
+// pressure, or resumes it if suspend is false.
+func (t *Term) Suspend(ctx context.Context, id uint64, suspend bool, reason string) error {
 	op := ops.Resume
-	if on {
+	if suspend {
 		op = ops.Suspend
 	}
-	_, err := t.apply(ctx, command.KindRequestChange, command.RequestChange{
+	_, err := t.submitChecked(ctx, command.KindRequestChange, command.RequestChange{
 		Op:             op,
 		Request:        id,
 		ByBackPressure: true,
 		Reason:         reason,
-		By:             t.member,
+		By:             t.leaderName,
 	})
 	return err
 }

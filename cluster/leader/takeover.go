@@ -25,39 +25,42 @@ import (
 const takeoverRows = 250
 
 // declareDown proposes MemberDown for each member that has gone too long
-// without a lease. The member's leases are blocked until we know the outcome.
-// If a proposal's outcome is unknown, it could still be committed, so the block
-// stays in place and the next round proposes it again.
+// without a lease. We block new leases for the member until we know the
+// outcome, since it mustn't hold one when the entry is committed.
+//
+// If a proposal's outcome is unknown, it could still be committed later. The
+// block then stays in place, and the member is added to d.maybeDeclaredDown so
+// that the next round proposes the entry again.
 func (d *duties) declareDown(ctx context.Context) error {
 	v := d.state.View()
 	span := v.Params().ShadowResubmitTimeSpan // how long a member can go without a lease
 	v.Close()
 
-	for _, id := range append(slices.Clone(d.undecided), d.node.Overdue(span)...) {
+	for _, id := range append(slices.Clone(d.maybeDeclaredDown), d.node.Overdue(span)...) {
 		if !d.node.BlockLeases(id) {
-			d.node.AllowLeases(id) // it still has a valid lease
+			d.node.AllowLeases(id) // its last lease hasn't expired yet, so undo the block
 			continue
 		}
 
-		a, err := d.propose(ctx, command.KindMemberDown, command.MemberChange{Member: id, Term: d.term})
+		result, err := d.propose(ctx, command.KindMemberDown, command.MemberChange{Member: id, Term: d.term})
 		if err != nil {
-			if slices.Contains(d.undecided, id) {
-				return err // an earlier attempt could still be committed
+			if slices.Contains(d.maybeDeclaredDown, id) {
+				return err // keep the block, since an earlier attempt could still be committed
 			}
 			if noQuorum, ok := errors.AsType[*cluster.NoQuorumError](err); ok && !noQuorum.Unknown {
 				d.node.AllowLeases(id) // definitely not committed
 			} else {
-				d.undecided = append(d.undecided, id)
+				d.maybeDeclaredDown = append(d.maybeDeclaredDown, id)
 			}
 			return err
 		}
 
-		d.undecided = slices.DeleteFunc(d.undecided, func(u mail.MemberID) bool { return u == id })
+		d.maybeDeclaredDown = slices.DeleteFunc(d.maybeDeclaredDown, func(u mail.MemberID) bool { return u == id })
 		d.node.AllowLeases(id)
-		if a.Rejected != nil {
+		if result.Rejected != nil {
 			continue // a new term has started, or the member was removed
 		}
-		d.downSince[id] = d.node.Boot()
+		d.downSince[id] = d.node.SinceBoot()
 		d.log.Warn("member is down, taking over its messages", "member", id)
 	}
 	return nil
@@ -66,17 +69,18 @@ func (d *duties) declareDown(ctx context.Context) error {
 // takeOver reassigns the undelivered messages of members that are down,
 // including any takeovers that an earlier leader left unfinished.
 //
-// It covers the first two phases of a takeover. PhasePrimaries finds a new
-// owner for the messages that the member was due to deliver, and PhaseShadows
-// finds a new shadow server for those it was shadowing. The final phase,
-// PhaseHolders, only applies to removed or replaced members and is handled by
-// emptyMembers.
+// It covers the first two phases of a takeover, for which Phase.MovesActive is
+// true. PhasePrimaries finds a new owner for the messages that the member was
+// due to deliver. PhaseShadows finds a new shadow server (the standby that
+// delivers a message if its owner fails) where the member had that role. The
+// final phase, PhaseHolders, moves delivered mail off retired (removed or
+// replaced) members and is handled by emptyMembers.
 func (d *duties) takeOver(ctx context.Context) error {
 	for _, m := range d.members() {
 		if m.Up || !m.Phase.MovesActive() {
 			continue
 		}
-		n, err := d.proposeAll(ctx, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: takeoverRows})
+		n, err := d.proposeUntilDone(ctx, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: takeoverRows})
 		if err != nil {
 			return err
 		}
@@ -89,7 +93,7 @@ func (d *duties) takeOver(ctx context.Context) error {
 // takeover must be complete, it must have caught up with the log, and it must
 // have sent a recent heartbeat since being declared down.
 func (d *duties) readmit(ctx context.Context) error {
-	now := d.node.Boot()
+	now := d.node.SinceBoot()
 	for _, m := range d.members() {
 		if m.Up || m.Phase != tables.PhaseDone || m.Retired != 0 {
 			continue
@@ -102,11 +106,11 @@ func (d *duties) readmit(ctx context.Context) error {
 			continue
 		}
 
-		a, err := d.propose(ctx, command.KindMemberUp, command.MemberChange{Member: m.ID})
+		result, err := d.propose(ctx, command.KindMemberUp, command.MemberChange{Member: m.ID})
 		if err != nil {
 			return err
 		}
-		if a.Rejected == nil {
+		if result.Rejected == nil {
 			d.log.Info("member is up", "member", m.Name)
 		}
 	}

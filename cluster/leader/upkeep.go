@@ -35,14 +35,16 @@ const (
 // time. Ticks are less frequent while the cluster is idle, meaning that no mail
 // is queued and nothing has happened for idleAfter.
 //
-// A tick also carries the progress that members have reported in their
-// heartbeats (see cluster.Heartbeat), for those whose numbers have increased.
-// The state needs to know the index up to which each member has all its
-// content, because a member can only take over a message that it has. Commit
-// and Starts are recorded to detect a member that comes back with an older disk
-// image.
+// A tick also copies members' progress from their heartbeats into the state, if
+// any of these numbers has increased:
+//
+//   - Complete and Active, the log indexes up to which the member has the
+//     content of all its messages, and of the undelivered ones. A member can
+//     only take over a message whose content it has.
+//   - Commit and Starts, its commit index and number of startups. These reveal
+//     a member that comes back with an older disk image.
 func (d *duties) tick(ctx context.Context) error {
-	now, lastWork := d.node.Boot(), d.state.LastWork()
+	now, lastWork := d.node.SinceBoot(), d.state.LastWork()
 	if lastWork != d.lastWork {
 		d.lastWork, d.busyUntil = lastWork, now+idleAfter
 	}
@@ -63,8 +65,9 @@ func (d *duties) tick(ctx context.Context) error {
 		beat := beats[recorded.ID] // zero if the member hasn't reported, so nothing has increased
 		hasMoreContent := beat.Complete > recorded.Complete || beat.Active > recorded.CompleteActive
 		hasRestarted := beat.Starts > recorded.Starts
-		// Ticks themselves increase the indexes that members report, so only
-		// count progress toward real work. Otherwise we'd never go idle.
+		// Ticks themselves increase the indexes that members report. Only count
+		// a member as catching up if it's behind lastWork, which ignores ticks.
+		// Otherwise we'd never go idle.
 		isCatchingUp := hasMoreContent && recorded.Complete < lastWork
 		isBusy = isBusy || hasRestarted || isCatchingUp
 		if hasMoreContent || hasRestarted || beat.Commit > recorded.Commit {
@@ -89,13 +92,15 @@ func (d *duties) tick(ctx context.Context) error {
 	_, err := d.propose(ctx, command.KindTick, tick)
 	// Keep ticking frequently if our disk may be slow. Followers need to see a
 	// series of slow entries before they'll replace us.
-	if end := d.node.Boot(); err != nil || end-now > slowTick {
+	if end := d.node.SinceBoot(); err != nil || end-now > slowTick {
 		d.busyUntil = end + idleAfter
 	}
 	return err
 }
 
-// clockStatus returns the status of the members' clocks, for inclusion in a tick.
+// clockStatus tells the state machine whether the members' wall clocks are far
+// ahead of the cluster time, and if so, whether they jumped or were already
+// ahead at startup. It returns ClocksUnknown if no majority agrees on the time.
 func (d *duties) clockStatus() command.Clocks {
 	switch jumped, known := d.node.ClocksJumped(); {
 	case jumped && d.node.StartedAhead():
@@ -108,18 +113,22 @@ func (d *duties) clockStatus() command.Clocks {
 	return command.ClocksUnknown
 }
 
-// protect assigns members to messages that are missing a running primary
-// server, a shadow server or enough holders. Messages for which no member is
-// available are retried on a later call.
+// protect restores the redundancy of undelivered messages. Each one needs a
+// running primary server to deliver it, a shadow server to take over if the
+// primary fails, and enough holders (members that store its content). The
+// Protect command assigns a new primary or shadow server where one is missing.
+// Members fetch content on their own, so it only rechecks whether there are
+// enough holders. Messages that it can't fix yet are retried on a later call.
 //
 // Those retries can be futile and cover a large backlog, for example while one
-// member of a two-member shard is down. protect therefore throttles itself to a
-// fifth of the time that members have for applying entries.
+// of the two members that store the mail is down. protect therefore waits
+// between runs, so that members spend at most a fifth of their time applying
+// its entries.
 //
 // A single-member cluster can never find a shadow server, so in that case
 // protect only proposes an entry if a message is missing something else.
 func (d *duties) protect(ctx context.Context) error {
-	now := d.node.Boot()
+	now := d.node.SinceBoot()
 	v := d.state.View()
 	isDue := now >= d.protectAfter && v.NeedsProtection()
 	isAlone := tables.Count(v.Settings().Members, func(m tables.Member) bool { return m.Retired == 0 }) == 1
@@ -135,17 +144,19 @@ func (d *duties) protect(ctx context.Context) error {
 	}
 	var err error
 	if mayHelp {
-		err = d.proposeForRound(ctx, command.KindProtect, command.Limit{Rows: protectRows})
+		err = d.proposeWithinBudget(ctx, command.KindProtect, command.Limit{Rows: protectRows})
 	}
 
-	took := min(d.node.Boot()-now, roundBudget)
+	took := min(d.node.SinceBoot()-now, roundBudget)
 	d.protectAfter = now + max(interval, protectShare*took)
 	return err
 }
 
-// scanForRisk examines the next batch of unprotected messages and reports
-// whether any is missing a primary server or holders, as happens after the
-// other members are lost or removed. A long queue takes several calls to scan.
+// scanForRisk examines the next batch of messages that need the Protect
+// command, and reports whether any is missing more than a shadow server.
+// Message.Risks records the other two cases, no primary server or too few
+// holders, which arise after the other members are lost or removed. A long
+// queue takes several calls to scan.
 func (d *duties) scanForRisk(v *tables.View) bool {
 	rows := 0
 	for m := range v.Unprotected(d.nextRiskCheck) {
@@ -159,9 +170,9 @@ func (d *duties) scanForRisk(v *tables.View) bool {
 	return false
 }
 
-// expandGroups adds more recipients to messages addressed to groups that are
-// too large to expand in one entry. It works through the messages round-robin,
-// so that one large group doesn't delay the others.
+// expandGroups continues expanding messages addressed to groups (mailing lists)
+// that have too many recipients for one entry. It works through the messages
+// round-robin, so that one large group doesn't delay the others.
 func (d *duties) expandGroups(ctx context.Context) error {
 	v := d.state.View()
 	var ids []mail.ID
@@ -173,15 +184,15 @@ func (d *duties) expandGroups(ctx context.Context) error {
 	}
 	v.Close()
 
-	end := d.node.Boot() + roundBudget
+	end := d.node.SinceBoot() + roundBudget
 	afterCursor := func(id mail.ID) bool { return bytes.Compare(id[:], d.lastExpanded[:]) > 0 }
 	next := max(0, slices.IndexFunc(ids, afterCursor)) // wrap around after the last message
 	for _, id := range slices.Concat(ids[next:], ids[:next]) {
-		if err := d.proposeForRound(ctx, command.KindExpand, command.Expand{ID: id}); err != nil {
+		if err := d.proposeWithinBudget(ctx, command.KindExpand, command.Expand{ID: id}); err != nil {
 			return err
 		}
 		d.lastExpanded = id
-		if d.node.Boot() >= end {
+		if d.node.SinceBoot() >= end {
 			return nil
 		}
 	}
@@ -202,5 +213,5 @@ func (d *duties) expire(ctx context.Context) error {
 	if !found {
 		return nil
 	}
-	return d.proposeForRound(ctx, command.KindExpire, command.Limit{Rows: expireRows})
+	return d.proposeWithinBudget(ctx, command.KindExpire, command.Limit{Rows: expireRows})
 }

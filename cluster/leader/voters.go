@@ -17,8 +17,17 @@ import (
 // This file adds members to the Raft configuration and removes them without
 // losing mail. Message content isn't stored in the log, so Raft alone doesn't
 // guarantee that the remaining members have it. A new member therefore becomes
-// a voter only once it has its shard's undelivered mail, and a member leaves
-// only once the others have everything it stores.
+// a voter only once it has the undelivered mail of its shard (the group of
+// members that store the same mail), and a member leaves only once the others
+// have everything it stores.
+//
+// A graceful removal sets these fields of tables.Member, in order:
+//
+//   - Leaving: an administrator has requested the removal, and the member's
+//     messages are being moved to others.
+//   - Drained: the messages have been moved, so it can be dropped from Raft.
+//   - Retired: it's no longer a member. A forced removal goes straight to this
+//     step.
 
 const (
 	rejectedChangeDelay = 30 * time.Second // after the state machine rejects a membership change
@@ -27,11 +36,11 @@ const (
 
 // departure identifies one attempt to remove a member that is drained or down.
 // If the drain is restarted or the member comes back up, that's a new
-// departure.
+// departure, since the member may have stored more mail in between.
 type departure struct {
 	member  mail.MemberID
 	drained mail.Time
-	since   mail.Time // when Up last changed
+	since   mail.Time // when the member last went down or came up
 }
 
 // reconcileVoters brings the Raft configuration one step closer to the member
@@ -52,7 +61,7 @@ func (d *duties) reconcileVoters(ctx context.Context) error {
 		return nil // no configuration has been applied yet
 	case !slices.Equal(config.Servers, raft.DecodeConfiguration(b.Config).Servers):
 		return nil // the previous change hasn't been applied yet
-	case d.node.Boot() < d.nextMembershipChange:
+	case d.node.SinceBoot() < d.nextMembershipChange:
 		return nil
 	}
 
@@ -75,7 +84,7 @@ func (d *duties) reconcileVoters(ctx context.Context) error {
 		changed, err := d.reconcileMember(ctx, b, m, s, configured)
 		if err != nil && ctx.Err() == nil && !errors.Is(err, cluster.ErrNotLeader) {
 			// Don't let this member hold up the other members or tasks.
-			d.nextMembershipChange = d.node.Boot() + failedChangeDelay
+			d.nextMembershipChange = d.node.SinceBoot() + failedChangeDelay
 			d.log.Warn("cannot change Raft membership, will retry", "member", m.Name, "address", m.Addr, "error", err)
 			continue
 		}
@@ -100,19 +109,23 @@ func (d *duties) reconcileMember(
 	hasLeftRaft := !configured && m.Drained != 0
 	isTakenOver := !m.Up && m.Phase == tables.PhaseDone // others now deliver its messages, but its disk may come back
 	switch {
+	// Finish the removal by retiring the member. One that's down doesn't need
+	// to complete its drain, as long as the others have its mail.
 	case m.Leaving && (hasLeftRaft || isTakenOver && d.canLeave(m)):
-		err = d.proposeChange(ctx, command.KindMemberRemove, command.MemberRemove{Member: m.ID, Now: true})
+		err = d.proposeChange(ctx, command.KindMemberRemove, command.MemberRemove{Member: m.ID, SkipDrain: true})
+	// reconcileVoters drops it from Raft once that's safe.
 	case mustLeave(m):
 		return false, nil
 	case !configured:
 		if err = d.node.AddNonvoter(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
 			d.log.Info("member joined as a non-voter", "member", m.Name)
 		}
-	case s.Suffrage == raft.Nonvoter && !m.Leaving && d.canVote(m.ID):
+	case s.Suffrage == raft.Nonvoter && !m.Leaving && d.canPromote(m.ID):
 		if err = d.node.AddVoter(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
 			d.log.Info("member promoted to voter", "member", m.Name)
 		}
 	case string(s.Address) != m.Contact():
+		// Adding an existing server again updates its address.
 		setAddress := d.node.AddVoter
 		if s.Suffrage == raft.Nonvoter {
 			setAddress = d.node.AddNonvoter
@@ -129,37 +142,39 @@ func (d *duties) reconcileMember(
 // proposeChange proposes a membership change. If the state machine rejects it,
 // further changes are delayed by rejectedChangeDelay.
 func (d *duties) proposeChange(ctx context.Context, k command.Kind, body any) error {
-	a, err := d.propose(ctx, k, body)
-	if err == nil && a.Rejected != nil {
-		d.nextMembershipChange = d.node.Boot() + rejectedChangeDelay
-		d.log.Warn("membership change rejected, will retry", "reason", a.Rejected.String())
+	result, err := d.propose(ctx, k, body)
+	if err == nil && result.Rejected != nil {
+		d.nextMembershipChange = d.node.SinceBoot() + rejectedChangeDelay
+		d.log.Warn("membership change rejected, will retry", "reason", result.Rejected.String())
 	}
 	return err
 }
 
-// canVote reports whether a non-voter has caught up enough to be promoted. It
-// needs the state and the content of all undelivered mail, up to the log index
-// at which this term first saw it. Delivered mail can be copied after it
-// becomes a voter.
-func (d *duties) canVote(id mail.MemberID) bool {
+// canPromote reports whether a non-voter has caught up enough to become a
+// voter. It needs the state and the content of all undelivered mail, up to the
+// log index at which this term first saw it. Delivered mail can be copied after
+// it becomes a voter.
+func (d *duties) canPromote(id mail.MemberID) bool {
 	beat, hasReported := d.node.Heartbeats()[id]
 	if !hasReported {
 		return false
 	}
-	if _, ok := d.joinedAt[id]; !ok {
-		d.joinedAt[id] = beat.Applied + beat.Lag
+	if _, ok := d.promotionIndex[id]; !ok {
+		// This sum is the leader's applied index when the heartbeat arrived.
+		d.promotionIndex[id] = beat.Applied + beat.Lag
 	}
-	return !beat.Stalled && d.node.Boot()-beat.At <= maxHeartbeatAge && beat.Active >= d.joinedAt[id]
+	return !beat.Stalled && d.node.SinceBoot()-beat.At <= maxHeartbeatAge && beat.Active >= d.promotionIndex[id]
 }
 
 // canLeave reports whether the cluster can do without a departing member's
 // disk.
 //
-// A non-voter can always leave, as can a retired member, which is already
-// locked out so that waiting wouldn't help. Any other voter may have acted as a
-// stand-in for any shard. Every shard must therefore have its content on the
-// remaining members, up to the log index at which this term first saw the
-// departure.
+// A non-voter can always leave. So can a retired member, since it's already
+// locked out and waiting wouldn't help. Any other voter may be storing mail for
+// shards other than its own, because members stand in when a shard is short of
+// holders. We therefore require enough of the remaining voters in every shard
+// to have that shard's content, up to the log index at which this term first
+// saw the departure.
 func (d *duties) canLeave(leaving tables.Member) bool {
 	v := d.state.View()
 	defer v.Close()
@@ -168,25 +183,27 @@ func (d *duties) canLeave(leaving tables.Member) bool {
 		return true
 	}
 	key := departure{member: leaving.ID, drained: leaving.Drained, since: leaving.Since}
-	if _, ok := d.drainedAt[key]; !ok {
-		d.drainedAt[key] = v.Tables.Applied().Index
+	if _, ok := d.departureIndex[key]; !ok {
+		d.departureIndex[key] = v.Tables.Applied().Index
 	}
+	// Check the voters as they'd be after the member has left.
 	after.Boundary.Voters = slices.DeleteFunc(slices.Clone(after.Boundary.Voters), func(id mail.MemberID) bool { return id == leaving.ID })
-	return isMailSafe(&after, &leaving, d.node.Heartbeats(), d.drainedAt[key])
+	return isMailSafe(&after, &leaving, d.node.Heartbeats(), d.departureIndex[key])
 }
 
 // isMailSafe reports whether, in every shard, enough voters have all the
-// content up to index. The voters in s must already exclude the leaving member.
+// message content up to the log index. The voters in s must already exclude the
+// leaving member.
 //
-// Normally, "enough" is the number of holders that new mail requires. If a
-// shard is left with fewer voters than that, an administrator has confirmed the
-// removal, and we require all of them.
+// Normally, "enough" is the number of members that must store a new message
+// before it's accepted. If a shard is left with fewer voters than that, an
+// administrator has confirmed the removal, and we require all of them.
 //
-// If every voter in the leaving member's shard is draining, the shard itself is
-// being removed. Its members then leave together, once all of them have been
-// emptied. Until the shard has no mail left, at least one of them won't be.
-// That could be the leaving member itself, if it's down, or a retired member
-// whose messages nobody has taken over.
+// If every remaining voter in the leaving member's shard is draining, the shard
+// itself is being removed. In that case we require instead that every member of
+// the shard has been emptied, and they all leave together. That includes the
+// leaving member, which may have gone down before it was emptied, and any
+// retired member whose messages nobody has taken over.
 func isMailSafe(s *tables.Settings, leaving *tables.Member, beats cluster.Heartbeats, index uint64) bool {
 	isComplete := func(m tables.Member) bool {
 		beat, hasReported := beats[m.ID]

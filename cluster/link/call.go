@@ -20,7 +20,7 @@ import (
 // reached the peer. Only the former is always safe to retry.
 type clientConn struct {
 	*frameConn
-	slots   *semaphore.Weighted // flow control for pending calls; see maxSlots
+	slots   *semaphore.Weighted // limits the number and size of pending calls; see maxSlots
 	onClose func()              // called after the connection closes, before pending calls fail
 
 	callMu  sync.Mutex
@@ -30,11 +30,11 @@ type clientConn struct {
 
 // pendingCall is a request that is waiting for a response.
 type pendingCall struct {
-	slots int64         // held until the response arrives
-	write uint64        // sequence number of the write carrying the request; see wasWritten
-	done  chan struct{} // closed once resp or err is set
-	resp  frame
-	err   error
+	slots    int64         // held until the response arrives
+	writeSeq uint64        // which batched write carries the request; see wasWritten
+	done     chan struct{} // closed once resp or err is set
+	resp     frame
+	err      error
 }
 
 func newClientConn(ctx context.Context, conn net.Conn, onClose func()) *clientConn {
@@ -55,7 +55,7 @@ func (c *clientConn) run() error {
 	defer c.callMu.Unlock()
 	for id, p := range c.pending {
 		delete(c.pending, id)
-		if c.wasWritten(p.write) {
+		if c.wasWritten(p.writeSeq) {
 			p.err = fmt.Errorf("%w: connection lost: %w", ErrUnknownOutcome, err)
 		} else {
 			p.err = fmt.Errorf("%w: %w", ErrUnreachable, err)
@@ -66,21 +66,23 @@ func (c *clientConn) run() error {
 	return err
 }
 
+// handle completes the pending call that f responds to. Returning an error
+// closes the connection.
 func (c *clientConn) handle(f frame) error {
-	switch f.kind {
+	switch f.typ {
 	case framePong:
 		return nil
-	case frameResponse, frameReply, frameFailure:
+	case frameResponse, frameSMTPError, frameTextError:
 	default:
-		return fmt.Errorf("%w: expected a response, got type %d", errFrame, f.kind)
+		return fmt.Errorf("%w: expected a response, got type %d", errFrame, f.typ)
 	}
 	c.callMu.Lock()
 	defer c.callMu.Unlock()
-	p := c.pending[f.call]
+	p := c.pending[f.callID]
 	if p == nil {
-		return fmt.Errorf("%w: unexpected response to call %d", errFrame, f.call)
+		return fmt.Errorf("%w: unexpected response to call %d", errFrame, f.callID)
 	}
-	delete(c.pending, f.call)
+	delete(c.pending, f.callID)
 	c.slots.Release(p.slots)
 	p.resp = f
 	close(p.done)
@@ -88,7 +90,8 @@ func (c *clientConn) handle(f frame) error {
 }
 
 // call sends a request and waits for the response. It first blocks until enough
-// flow control slots are free (see maxSlots).
+// slots are free. Slots limit the server's load from this connection: each
+// pending call takes one, and a large request takes more.
 //
 // If ctx is done while the call is pending, call asks the peer to cancel it and
 // returns ErrUnknownOutcome. The slots remain held until the response arrives,
@@ -115,7 +118,7 @@ func (c *clientConn) call(ctx context.Context, kind byte, body []byte) ([]byte, 
 	switch {
 	case p.err != nil:
 		return nil, p.err
-	case p.resp.kind == frameResponse:
+	case p.resp.typ == frameResponse:
 		return p.resp.body, nil
 	}
 	return nil, decodeError(p.resp)
@@ -146,10 +149,13 @@ func (c *clientConn) sendRequest(ctx context.Context, p *pendingCall, kind byte,
 		return 0, err
 	}
 	c.lastID++
+	// The header is the timeout (4 bytes) and the kind, which selects the handler.
 	var head [requestHeaderSize]byte
 	binary.BigEndian.PutUint32(head[:], remainingTime(ctx))
 	head[4] = kind
-	if p.write, err = c.send(neverWait, frameRequest, c.lastID, head[:], body); err != nil {
+	// Don't wait for space in the write queue while holding callMu. The slots
+	// already limit how much we can queue.
+	if p.writeSeq, err = c.send(neverWait, frameRequest, c.lastID, head[:], body); err != nil {
 		return 0, err
 	}
 	c.pending[c.lastID] = p

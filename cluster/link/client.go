@@ -141,11 +141,13 @@ func (c *Client) servePeer(addr string, p *peer, dialDone chan struct{}) {
 		c.backOff(err, addr, p, dialDone)
 		return
 	}
-	// Remove the connection before its calls fail, so that an immediate retry
-	// doesn't pick it up again.
+	// The callback runs when the connection closes. It forgets the connection
+	// before its calls fail, so that an immediate retry doesn't pick it up
+	// again.
 	conn := newClientConn(c.ctx, raw, func() { c.updatePeer(p, dialDone, func() { p.conn = nil }) })
-	// Set err as well, for waiters that don't wake up until the connection has
-	// already closed.
+	// Publish the connection. Set err in advance too, since a waiter that only
+	// wakes up after the connection has closed will find conn nil and return
+	// err.
 	c.updatePeer(p, dialDone, func() { p.conn, p.err = conn, net.ErrClosed })
 	err = conn.run()
 	if !conn.hasReceived.Load() { // closed without ever responding; treat it as a failed dial

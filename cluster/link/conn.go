@@ -15,7 +15,7 @@ import (
 const (
 	tickInterval   = time.Second
 	maxSilentTicks = 5        // close the connection after this many ticks without input
-	maxQueue       = 4 << 20  // bytes queued before senders block; see sendMode
+	maxQueue       = 4 << 20  // bytes queued before a send with waitForSpace blocks
 	maxSpare       = 1 << 20  // largest write buffer kept for reuse, in bytes
 	readBufferSize = 64 << 10 // bytes
 )
@@ -51,11 +51,11 @@ type frameConn struct {
 	silentTicks atomic.Int32 // ticks since the last byte was received
 	hasReceived atomic.Bool  // whether any data has arrived
 
-	mu          sync.Mutex
-	queue       []byte // encoded frames waiting to be written
-	spare       []byte // reusable buffer for the next queue
-	writes      uint64 // number of writes started
-	queueShrunk *sync.Cond
+	mu            sync.Mutex
+	queue         []byte // encoded frames waiting to be written
+	spare         []byte // reusable buffer for the next queue
+	writesStarted uint64 // also the sequence number of the next write
+	queueShrunk   *sync.Cond
 
 	queued chan struct{} // wakes writeQueue when a frame is queued
 }
@@ -106,9 +106,10 @@ func (r activityReader) Read(b []byte) (int, error) {
 }
 
 // send queues a frame whose body is the concatenation of parts. It returns the
-// sequence number of the write that will carry the frame, for use with
-// wasWritten.
-func (c *frameConn) send(mode sendMode, kind byte, call uint64, parts ...[]byte) (write uint64, err error) {
+// sequence number of the write that will carry the frame. If the connection
+// closes, the caller can pass that to wasWritten to find out whether the peer
+// may have received it.
+func (c *frameConn) send(mode sendMode, frameType byte, callID uint64, parts ...[]byte) (writeSeq uint64, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for mode == waitForSpace && len(c.queue) > maxQueue && c.ctx.Err() == nil {
@@ -117,17 +118,17 @@ func (c *frameConn) send(mode sendMode, kind byte, call uint64, parts ...[]byte)
 	if c.ctx.Err() != nil {
 		return 0, context.Cause(c.ctx)
 	}
-	c.queue = appendFrame(c.queue, kind, call, parts...)
+	c.queue = appendFrame(c.queue, frameType, callID, parts...)
 	await.Signal(c.queued)
-	return c.writes, nil
+	return c.writesStarted, nil
 }
 
 // wasWritten reports whether the given write has started, in which case its
 // frames may have reached the peer.
-func (c *frameConn) wasWritten(write uint64) bool {
+func (c *frameConn) wasWritten(writeSeq uint64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return write < c.writes
+	return writeSeq < c.writesStarted
 }
 
 // writeQueue writes batches of queued frames until the connection closes.
@@ -160,7 +161,7 @@ func (c *frameConn) takeQueue() []byte {
 	}
 	b := c.queue
 	c.queue, c.spare = c.spare[:0], nil
-	c.writes++
+	c.writesStarted++
 	c.queueShrunk.Broadcast()
 	return b
 }

@@ -19,32 +19,33 @@ import (
 //	call ID  8 bytes
 //	body     depends on the type
 
-// Frame types. A handler error is sent as a reply if it has an SMTP code that
-// the caller can pass on, and as a failure otherwise. The bodies are:
+// Frame types. A handler's error is sent in an SMTP error frame if it has an
+// SMTP code that the caller can pass on, and in a text error frame otherwise.
+// The bodies are:
 //
-//	request   timeout in ms or 0 for none (4 bytes), kind (1 byte), payload
-//	response  the handler's result
-//	reply     code (2 bytes), enhanced code length (1 byte), enhanced code, text
-//	failure   error text
-//	cancel    empty; the caller has stopped waiting
-//	ping      empty; the peer responds with a pong
-//	pong      empty
+//	request     timeout in ms or 0 for none (4 bytes), request kind (1 byte), payload
+//	response    the handler's result
+//	SMTP error  code (2 bytes), enhanced code length (1 byte), enhanced code, text
+//	text error  error text
+//	cancel      empty; the caller has stopped waiting
+//	ping        empty; the peer responds with a pong
+//	pong        empty
 const (
 	frameRequest = 1 + iota
 	frameResponse
-	frameReply
-	frameFailure
+	frameSMTPError
+	frameTextError
 	frameCancel
 	framePing
 	framePong
 )
 
 const (
-	maxBody           = 1 << 20 // maximum request or response payload, in bytes
-	maxText           = 2 << 10 // error text is truncated to this many bytes
-	headerSize        = 4 + 1 + 8
-	requestHeaderSize = 4 + 1
-	replyHeaderSize   = 2 + 1
+	maxBody             = 1 << 20 // maximum request or response payload, in bytes
+	maxText             = 2 << 10 // error text is truncated to this many bytes
+	headerSize          = 4 + 1 + 8
+	requestHeaderSize   = 4 + 1
+	smtpErrorHeaderSize = 2 + 1
 
 	// Valid range of the length field.
 	minLength = 1 + 8
@@ -61,21 +62,21 @@ var errFrame = errors.New("malformed frame")
 
 // frame is a decoded incoming frame.
 type frame struct {
-	kind byte
-	call uint64
-	body []byte
+	typ    byte
+	callID uint64
+	body   []byte
 }
 
 // appendFrame appends an encoded frame to b. The frame's body is the
 // concatenation of parts.
-func appendFrame(b []byte, kind byte, call uint64, parts ...[]byte) []byte {
+func appendFrame(b []byte, frameType byte, callID uint64, parts ...[]byte) []byte {
 	n := minLength
 	for _, p := range parts {
 		n += len(p)
 	}
 	b = binary.BigEndian.AppendUint32(b, uint32(n))
-	b = append(b, kind)
-	b = binary.BigEndian.AppendUint64(b, call)
+	b = append(b, frameType)
+	b = binary.BigEndian.AppendUint64(b, callID)
 	for _, p := range parts {
 		b = append(b, p...)
 	}
@@ -92,9 +93,9 @@ func readFrame(r io.Reader) (frame, error) {
 	if n < minLength || n > maxLength {
 		return frame{}, fmt.Errorf("%w: length %d", errFrame, n)
 	}
-	f := frame{kind: head[4], call: binary.BigEndian.Uint64(head[5:])}
-	if f.kind < frameRequest || f.kind > framePong {
-		return frame{}, fmt.Errorf("%w: type %d", errFrame, f.kind)
+	f := frame{typ: head[4], callID: binary.BigEndian.Uint64(head[5:])}
+	if f.typ < frameRequest || f.typ > framePong {
+		return frame{}, fmt.Errorf("%w: type %d", errFrame, f.typ)
 	}
 	f.body = make([]byte, n-minLength)
 	if _, err := io.ReadFull(r, f.body); err != nil {
@@ -107,30 +108,30 @@ func readFrame(r io.Reader) (frame, error) {
 func slotsFor(bodySize int) int { return 1 + bodySize/slotBytes }
 
 // encodeError returns the frame type and body for a handler error. The type is
-// frameReply if err wraps a *mail.Reply, and frameFailure otherwise.
-func encodeError(err error) (kind byte, body []byte) {
+// frameSMTPError if err wraps a *mail.Reply, and frameTextError otherwise.
+func encodeError(err error) (frameType byte, body []byte) {
 	r, isReply := errors.AsType[*mail.Reply](err)
 	if !isReply {
-		return frameFailure, []byte(truncate(err.Error(), maxText))
+		return frameTextError, []byte(truncate(err.Error(), maxText))
 	}
 	enhanced := truncate(r.Enhanced, 255) // the length must fit in one byte
 	body = binary.BigEndian.AppendUint16(nil, uint16(r.Code))
 	body = append(body, byte(len(enhanced)))
-	return frameReply, append(body, enhanced+truncate(r.Text, maxText)...)
+	return frameSMTPError, append(body, enhanced+truncate(r.Text, maxText)...)
 }
 
-// decodeError converts a frameReply or frameFailure back into an error.
+// decodeError converts a frameSMTPError or frameTextError back into an error.
 func decodeError(f frame) error {
-	if f.kind == frameFailure {
+	if f.typ == frameTextError {
 		return Error(strings.ToValidUTF8(string(f.body), "\uFFFD"))
 	}
-	if len(f.body) < replyHeaderSize || len(f.body) < replyHeaderSize+int(f.body[2]) {
+	if len(f.body) < smtpErrorHeaderSize || len(f.body) < smtpErrorHeaderSize+int(f.body[2]) {
 		return fmt.Errorf("%w: reply of %d bytes", errFrame, len(f.body))
 	}
-	textStart := replyHeaderSize + int(f.body[2])
+	textStart := smtpErrorHeaderSize + int(f.body[2])
 	return &mail.Reply{
 		Code:     int(binary.BigEndian.Uint16(f.body)),
-		Enhanced: string(f.body[replyHeaderSize:textStart]),
+		Enhanced: string(f.body[smtpErrorHeaderSize:textStart]),
 		Text:     string(f.body[textStart:]),
 	}
 }

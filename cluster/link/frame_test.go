@@ -97,7 +97,7 @@ func TestInvalidResponsesFailTheCall(t *testing.T) {
 
 func TestInvalidReply(t *testing.T) {
 	for _, body := range [][]byte{nil, {1}, {1, 2, 9, 'x'}} {
-		if err := decodeError(frame{kind: frameReply, body: body}); !errors.Is(err, errFrame) {
+		if err := decodeError(frame{typ: frameSMTPError, body: body}); !errors.Is(err, errFrame) {
 			t.Errorf("%v was decoded as %v", body, err)
 		}
 	}
@@ -117,17 +117,17 @@ func FuzzFrame(f *testing.F) {
 		if len(fr.body) > maxLength {
 			t.Fatalf("the body has %d bytes", len(fr.body))
 		}
-		if encoded := appendFrame(nil, fr.kind, fr.call, fr.body); !bytes.Equal(encoded, in[:len(in)-r.Len()]) {
+		if encoded := appendFrame(nil, fr.typ, fr.callID, fr.body); !bytes.Equal(encoded, in[:len(in)-r.Len()]) {
 			t.Fatalf("%x was decoded and encoded as %x", in, encoded)
 		}
-		if fr.kind != frameReply && fr.kind != frameFailure {
+		if fr.typ != frameSMTPError && fr.typ != frameTextError {
 			return
 		}
-		out, err := readFrame(bytes.NewReader(appendError(nil, fr.call, decodeError(fr))))
+		out, err := readFrame(bytes.NewReader(appendError(nil, fr.callID, decodeError(fr))))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if out.kind == fr.kind && len(fr.body) <= maxText && fr.kind == frameReply && !bytes.Equal(out.body, fr.body) {
+		if out.typ == fr.typ && len(fr.body) <= maxText && fr.typ == frameSMTPError && !bytes.Equal(out.body, fr.body) {
 			t.Fatalf("reply %x was decoded and encoded as %x", fr.body, out.body)
 		}
 	})

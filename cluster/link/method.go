@@ -38,7 +38,7 @@ func (mux Mux) Add(kind byte, h KindHandler) {
 }
 
 // Serve is a [Handler] that dispatches each request by kind. It rejects unknown
-// kinds with a 502 reply.
+// kinds with an SMTP-style 502 reply.
 func (mux Mux) Serve(ctx context.Context, peer pki.Identity, kind byte, body []byte) ([]byte, error) {
 	h := mux[kind]
 	if h == nil {

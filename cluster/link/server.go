@@ -59,9 +59,12 @@ type serverConn struct {
 
 	callMu    sync.Mutex
 	running   map[uint64]context.CancelFunc // keyed by call ID
-	slotsUsed int                           // total for running calls; at most maxSlots
+	slotsUsed int                           // flow control: one per running call, more for large requests; at most maxSlots
 }
 
+// serveConn serves conn until it closes and its handlers have finished. A
+// cluster port connection knows its peer's authenticated identity. For any
+// other connection, handlers get the zero Identity.
 func serveConn(ctx context.Context, conn net.Conn, h Handler) {
 	s := &serverConn{frameConn: newFrameConn(ctx, conn), handler: h, running: map[uint64]context.CancelFunc{}}
 	if p, ok := conn.(interface{ Peer() pki.Identity }); ok {
@@ -71,14 +74,15 @@ func serveConn(ctx context.Context, conn net.Conn, h Handler) {
 	s.wg.Wait()
 }
 
+// handle processes one frame from the client. Returning an error closes the connection.
 func (s *serverConn) handle(f frame) error {
-	switch f.kind {
+	switch f.typ {
 	case framePing:
 		_, err := s.send(neverWait, framePong, 0)
 		return err
 	case frameCancel:
 		s.callMu.Lock()
-		if cancel := s.running[f.call]; cancel != nil {
+		if cancel := s.running[f.callID]; cancel != nil {
 			cancel()
 		}
 		s.callMu.Unlock()
@@ -89,25 +93,26 @@ func (s *serverConn) handle(f frame) error {
 		}
 		return s.startHandler(f)
 	}
-	return fmt.Errorf("%w: unexpected type %d from caller", errFrame, f.kind)
+	return fmt.Errorf("%w: unexpected type %d from caller", errFrame, f.typ)
 }
 
 // startHandler runs the handler for request f in a new goroutine. A
 // well-behaved client never reuses a call ID or exceeds maxSlots, so in either
 // case startHandler returns an error, which closes the connection.
 func (s *serverConn) startHandler(f frame) error {
+	// The body starts with the timeout (4 bytes) and the request kind.
 	ctx, cancel := withRemainingTime(s.ctx, binary.BigEndian.Uint32(f.body))
 	kind, body := f.body[4], f.body[requestHeaderSize:]
 	slots := slotsFor(len(body))
 
 	s.callMu.Lock()
-	_, isDuplicate := s.running[f.call]
+	_, isDuplicate := s.running[f.callID]
 	if isDuplicate || s.slotsUsed+slots > maxSlots {
 		s.callMu.Unlock()
 		cancel()
 		return fmt.Errorf("%w: too many concurrent calls or duplicate call number", errFrame)
 	}
-	s.running[f.call] = cancel
+	s.running[f.callID] = cancel
 	s.slotsUsed += slots
 	s.callMu.Unlock()
 
@@ -115,10 +120,10 @@ func (s *serverConn) startHandler(f frame) error {
 		resp, err := s.handler(ctx, s.peer, kind, body)
 		cancel()
 		s.callMu.Lock()
-		delete(s.running, f.call)
+		delete(s.running, f.callID)
 		s.slotsUsed -= slots
 		s.callMu.Unlock()
-		s.sendResponse(f.call, resp, err)
+		s.sendResponse(f.callID, resp, err)
 	})
 	return nil
 }
@@ -132,13 +137,13 @@ func withRemainingTime(ctx context.Context, ms uint32) (context.Context, context
 	return context.WithTimeout(ctx, time.Duration(ms)*time.Millisecond)
 }
 
-func (s *serverConn) sendResponse(call uint64, resp []byte, err error) {
+func (s *serverConn) sendResponse(callID uint64, resp []byte, err error) {
 	if err == nil && len(resp) > maxBody {
 		err = fmt.Errorf("response of %d bytes is too large", len(resp))
 	}
-	kind := byte(frameResponse)
+	frameType := byte(frameResponse)
 	if err != nil {
-		kind, resp = encodeError(err)
+		frameType, resp = encodeError(err)
 	}
-	s.send(waitForSpace, kind, call, resp) // only fails if the connection is closed, which the client will notice
+	s.send(waitForSpace, frameType, callID, resp) // only fails if the connection is closed, which the client will notice
 }

@@ -26,15 +26,18 @@ const (
 	// enroll again.
 	ClientLifetime = 365 * 24 * time.Hour
 
+	// warnBefore is how long before a certificate expires that we start warning
+	// the administrator.
 	warnBefore = 14 * 24 * time.Hour
 	// backdate is subtracted from NotBefore in case another member's clock is slow.
 	backdate = time.Hour
 
-	minSecretSize = 16 // minimum length of the secret for Seal, in bytes
+	minSecretSize = 16 // minimum length of the secret that encrypts the CA's key, in bytes
 )
 
-// Errors for a CA key or secret that can't be decrypted, and for an invalid
-// certificate request or key.
+// Errors returned by this package. ErrSeal means that an encrypted ("sealed")
+// CA key or secret can't be decrypted. ErrRequest means that a certificate
+// signing request (CSR) or key is invalid.
 var (
 	ErrSeal    = errors.New("cannot decrypt the CA key: wrong cluster secret or corrupt key")
 	ErrRequest = errors.New("invalid certificate request or key")
@@ -46,12 +49,12 @@ var (
 // Any member must be able to sign certificates, so the CA's key is stored in
 // the replicated state, encrypted with [CA.Seal].
 type CA struct {
-	cert *x509.Certificate
-	key  *ecdsa.PrivateKey
-	id   string // cluster ID
+	cert     *x509.Certificate
+	key      *ecdsa.PrivateKey
+	boundary string // cluster ID
 }
 
-// NewCA generates a self-signed CA for the cluster with the given ID. It is
+// NewCA generates a self-signed CA for the cluster whose ID is boundary. It is
 // valid for [CALifetime] from now.
 func NewCA(boundary string, now time.Time) (*CA, error) {
 	if !isValidBoundary(boundary) {
@@ -66,7 +69,7 @@ func NewCA(boundary string, now time.Time) (*CA, error) {
 	tmpl := &x509.Certificate{
 		SerialNumber:          newSerial(),
 		Subject:               pkix.Name{CommonName: "mailraft boundary " + boundary},
-		URIs:                  []*url.URL{{Scheme: scheme, Host: boundary, Path: "/ca"}},
+		URIs:                  []*url.URL{{Scheme: uriScheme, Host: boundary, Path: "/ca"}},
 		NotBefore:             now.Add(-backdate),
 		NotAfter:              now.Add(CALifetime),
 		IsCA:                  true,
@@ -81,6 +84,8 @@ func NewCA(boundary string, now time.Time) (*CA, error) {
 	return newCA(der, key)
 }
 
+// newCA assembles a CA from its DER-encoded certificate and the matching key.
+// The cluster ID comes from the certificate's URI, mailraft://CLUSTER-ID/ca.
 func newCA(der []byte, key *ecdsa.PrivateKey) (*CA, error) {
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
@@ -92,18 +97,19 @@ func newCA(der []byte, key *ecdsa.PrivateKey) (*CA, error) {
 	if !key.PublicKey.Equal(cert.PublicKey) {
 		return nil, errors.New("read CA: key does not match certificate")
 	}
-	return &CA{cert: cert, key: key, id: cert.URIs[0].Host}, nil
+	return &CA{cert: cert, key: key, boundary: cert.URIs[0].Host}, nil
 }
 
 // Cert returns the DER-encoded CA certificate.
 func (c *CA) Cert() []byte { return c.cert.Raw }
 
 // Boundary returns the ID of the cluster that the CA belongs to.
-func (c *CA) Boundary() string { return c.id }
+func (c *CA) Boundary() string { return c.boundary }
 
 // Issue returns a DER-encoded certificate for id that is valid for lifetime
 // from now, or until the CA expires if that is sooner. Only the public key is
-// taken from the certificate request.
+// taken from csrDER, the certificate signing request, so the requester can't
+// choose its own identity.
 //
 // The error wraps [ErrRequest] if the request is invalid, or [ErrIdentity] if
 // id is invalid or belongs to another cluster.
@@ -115,8 +121,8 @@ func (c *CA) Issue(csrDER []byte, id Identity, now time.Time, lifetime time.Dura
 	if err := id.validate(); err != nil {
 		return nil, fmt.Errorf("issue certificate: %w", err)
 	}
-	if id.Boundary != c.id {
-		return nil, fmt.Errorf("issue certificate: %w: cluster %q, but the CA belongs to %q", ErrIdentity, id.Boundary, c.id)
+	if id.Boundary != c.boundary {
+		return nil, fmt.Errorf("issue certificate: %w: cluster %q, but the CA belongs to %q", ErrIdentity, id.Boundary, c.boundary)
 	}
 	// If the CA has expired, our clock is probably wrong. A certificate issued
 	// now would never be valid, even after the clock is fixed.
@@ -225,6 +231,8 @@ func OpenCA(certDER, sealed, secret []byte) (*CA, error) {
 	return newCA(certDER, ec)
 }
 
+// newCipher derives an AES-256-GCM cipher from secret. The cipher generates its
+// own nonce and prepends it to the ciphertext, so callers pass a nil nonce.
 func newCipher(secret []byte) (cipher.AEAD, error) {
 	if len(secret) < minSecretSize {
 		return nil, fmt.Errorf("CA key: cluster secret is %d bytes, must be at least %d", len(secret), minSecretSize)

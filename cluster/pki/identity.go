@@ -23,9 +23,9 @@ const (
 )
 
 const (
-	scheme      = "mailraft"
-	maxBoundary = 63
-	maxName     = 128
+	uriScheme      = "mailraft"
+	maxBoundaryLen = 63
+	maxNameLen     = 128
 )
 
 // ErrIdentity means that an identity is missing or invalid.
@@ -33,12 +33,18 @@ var ErrIdentity = errors.New("invalid mailraft identity")
 
 // Identity describes the owner of a certificate, and is the basis for all
 // access control on the cluster port. It's stored in the certificate as a URI
-// subject alternative name (RFC 5280 §4.2.1.6):
+// subject alternative name (RFC 5280 §4.2.1.6). Here are the format and
+// examples for a member and an API client:
 //
 //	mailraft://BOUNDARY/ROLE/MEMBER-ID/NAME
+//	mailraft://c1/member/5f3a9c0e7b21d846/mx1
+//	mailraft://c1/client/0000000000000000/monitor
 //
 // It doesn't include a hostname or address, so a member can move to another
 // host without a new certificate.
+//
+// Serial and Key aren't part of the URI. [IdentityOf] copies them from the
+// certificate, and [CA.Issue] ignores them.
 type Identity struct {
 	Boundary string        // ID of the owner's cluster
 	Role     Role          // RoleMember or RoleClient
@@ -52,7 +58,7 @@ type Identity struct {
 func (id Identity) String() string { return id.uri().String() }
 
 func (id Identity) uri() *url.URL {
-	u := &url.URL{Scheme: scheme, Host: id.Boundary}
+	u := &url.URL{Scheme: uriScheme, Host: id.Boundary}
 	return u.JoinPath(string(id.Role), id.Member.String(), url.PathEscape(id.Name))
 }
 
@@ -74,7 +80,7 @@ func (id Identity) validate() error {
 // isValidBoundary reports whether s is a valid cluster ID. It must be usable as
 // a URI host without escaping.
 func isValidBoundary(s string) bool {
-	if s == "" || len(s) > maxBoundary || s[0] == '.' || s[0] == '-' {
+	if s == "" || len(s) > maxBoundaryLen || s[0] == '.' || s[0] == '-' {
 		return false
 	}
 	return mail.IsSafeName(s)
@@ -83,7 +89,7 @@ func isValidBoundary(s string) bool {
 // isValidName reports whether s is printable and can be used as a URI path segment.
 func isValidName(s string) bool {
 	isDotSegment := s == "." || s == ".."
-	if s == "" || len(s) > maxName || !utf8.ValidString(s) || isDotSegment {
+	if s == "" || len(s) > maxNameLen || !utf8.ValidString(s) || isDotSegment {
 		return false
 	}
 	return strings.IndexFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) < 0
@@ -95,7 +101,7 @@ func isValidName(s string) bool {
 func parseIdentity(u *url.URL) (Identity, error) {
 	invalid := fmt.Errorf("%w: %q", ErrIdentity, u)
 	parts := strings.Split(u.EscapedPath(), "/")
-	if u.Scheme != scheme || len(parts) != 4 || parts[0] != "" {
+	if u.Scheme != uriScheme || len(parts) != 4 || parts[0] != "" {
 		return Identity{}, invalid
 	}
 

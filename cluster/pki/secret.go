@@ -10,10 +10,11 @@ import (
 )
 
 // The CA's key is stored in the replicated state, encrypted with a secret that
-// is unique to that CA. When the CA is rotated, the new secret has to reach
-// every member, including any that are down, but not an attacker who knows the
-// old one. We therefore distribute it through the Raft log, encrypted to each
-// member's public key with HPKE (RFC 9180).
+// is unique to that CA. When the CA is rotated (replaced with a new one), the
+// new secret has to reach every member, including any that are down, but not an
+// attacker who knows the old secret. We therefore distribute the new secret
+// through the Raft log, encrypted to each member's public key with HPKE (RFC
+// 9180).
 
 // secretLabel is the HPKE info string. It provides domain separation from other
 // uses of a member's key.
@@ -26,7 +27,9 @@ func NewSecret() []byte {
 	return secret
 }
 
-// SealSecret encrypts secret to a public key, given in the format of Identity.Key.
+// SealSecret encrypts secret to a member's public key, so that only that member
+// can decrypt it with [OpenSecret]. key is base32-encoded DER, as in
+// Identity.Key. The error wraps [ErrRequest] if key isn't an ECDSA public key.
 func SealSecret(secret []byte, key string) ([]byte, error) {
 	der, _ := textEncoding.DecodeString(key) // bad input fails the type assertion below
 	parsed, _ := x509.ParsePKIXPublicKey(der)

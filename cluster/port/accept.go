@@ -14,12 +14,14 @@ import (
 )
 
 // This file handles incoming connections. It performs the TLS handshake,
-// authorizes the peer, reports the outcome to it, and queues the connection for
-// the protocol's listener.
+// authorizes the peer, tells it the outcome with a "welcome" or a rejection
+// message, and queues the connection for the protocol's listener.
 //
 // Anyone can open a connection before presenting a certificate, so handshakes
-// are limited in both number and duration. Some handshake slots are reserved
-// for known peers to keep a connection flood from locking out members.
+// are limited in both number and duration. Each one holds a slot, and when none
+// is free, the oldest handshake is evicted by closing its connection. Some
+// slots are reserved for hosts that are already connected, to keep a connection
+// flood from locking out members.
 
 // acceptConnections runs the accept loop until the port is closed. It retries
 // errors with backoff, so the port recovers from temporary problems such as
@@ -31,12 +33,13 @@ func (p *Port) acceptConnections() {
 		raw, err := p.ln.Accept()
 		if err == nil {
 			wait = minWait
+			// Don't spend a slot on a liveness check that has already hung up.
 			if isFinishedPing(raw) {
 				raw.Close()
 				continue
 			}
 
-			slot := p.handshakes.Acquire(p.isFromPeer(raw), func() { raw.Close() })
+			slot := p.handshakeSlots.Acquire(p.isFromConnectedHost(raw), func() { raw.Close() })
 			if slot == nil {
 				raw.Close()
 				continue
@@ -65,8 +68,12 @@ func (p *Port) handshake(raw net.Conn, slot *limit.Slot) {
 	c, err := newConn(context.Background(), p, raw, tls.Server(raw, p.serverConfig())) // bounded by raw's deadline
 	slot.Release()
 	if err != nil {
+		// A ping connects and hangs up without sending anything, so it isn't
+		// worth logging. Anyone can trigger the other failures, so their
+		// logging is rate limited. The empty prefix makes all clients share one
+		// limit.
 		isPing := errors.Is(err, io.EOF)
-		if !isPing && p.failures.Allow(netip.Prefix{}, time.Now()) { // rate limited, since anyone can trigger this
+		if !isPing && p.failureLogLimit.Allow(netip.Prefix{}, time.Now()) {
 			p.cfg.Logger.Info("handshake on the cluster port failed", "remote", raw.RemoteAddr(), "error", err)
 		}
 		raw.Close()
@@ -91,6 +98,7 @@ func (p *Port) dispatch(c *Conn) error {
 		return err
 	}
 	var deadline time.Time // zero clears the handshake deadline
+	// Join connections are unauthenticated, so they can't stay open indefinitely.
 	if c.proto == Join {
 		deadline = time.Now().Add(joinTimeout)
 	}
@@ -100,7 +108,8 @@ func (p *Port) dispatch(c *Conn) error {
 
 // reserveQueue registers and authorizes c, then reserves space for it in its
 // protocol's queue. Reserving before we send the welcome lets us report a full
-// queue to the peer as a rejection.
+// queue to the peer as a rejection. On success, the caller must call the
+// queue's push or release method.
 func (p *Port) reserveQueue(c *Conn) (*queue, error) {
 	if err := p.addConn(c); err != nil {
 		return nil, err
@@ -126,10 +135,10 @@ func (p *Port) reserveQueue(c *Conn) (*queue, error) {
 	return q, nil
 }
 
-// isFromPeer reports whether raw comes from the IP address of a member or
-// client that is already connected. Such addresses may use the reserved
-// handshake slots.
-func (p *Port) isFromPeer(raw net.Conn) bool {
+// isFromConnectedHost reports whether raw comes from the IP address of a member
+// or client that is already connected. Such addresses may use the reserved
+// handshake slots. Join connections don't count, because anyone can open one.
+func (p *Port) isFromConnectedHost(raw net.Conn) bool {
 	from, ok := raw.RemoteAddr().(*net.TCPAddr)
 	if !ok {
 		return false

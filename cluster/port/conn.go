@@ -24,13 +24,13 @@ var ErrRejected = errors.New("rejected by peer")
 // Any other value is the length of the rejection reason that follows. [API]
 // connections carry ordinary HTTP and skip the welcome.
 type Conn struct {
-	net.Conn          // the TLS connection
-	raw      net.Conn // the underlying TCP connection
-	peer     pki.Identity
-	chain    []*x509.Certificate
-	proto    string
-	port     *Port       // nil for DialJoin
-	slot     *limit.Slot // from Port.joins; nil except on Join connections
+	net.Conn           // the TLS connection
+	raw       net.Conn // the underlying TCP connection
+	peer      pki.Identity
+	peerChain []*x509.Certificate
+	proto     string
+	port      *Port       // nil for DialJoin
+	joinSlot  *limit.Slot // counts against the limit on incoming Join connections; otherwise nil
 }
 
 var errNoProtocol = errors.New("the peer does not support this protocol or did not select one")
@@ -45,11 +45,11 @@ func newConn(ctx context.Context, p *Port, raw net.Conn, t *tls.Conn) (*Conn, er
 	if cs.NegotiatedProtocol == "" { // crypto/tls has already rejected any protocol we didn't offer
 		return nil, errNoProtocol
 	}
-	c := &Conn{Conn: t, raw: raw, chain: cs.PeerCertificates, proto: cs.NegotiatedProtocol, port: p}
-	if len(c.chain) == 0 {
+	c := &Conn{Conn: t, raw: raw, peerChain: cs.PeerCertificates, proto: cs.NegotiatedProtocol, port: p}
+	if len(c.peerChain) == 0 {
 		return c, nil // a joining host has no certificate
 	}
-	id, err := pki.IdentityOf(c.chain[0])
+	id, err := pki.IdentityOf(c.peerChain[0])
 	c.peer = id
 	return c, err
 }
@@ -59,15 +59,17 @@ func (c *Conn) Peer() pki.Identity { return c.peer }
 
 // PeerCertificates returns the certificates presented by the peer, leaf first.
 // On a connection from [DialJoin], they include the CA.
-func (c *Conn) PeerCertificates() []*x509.Certificate { return c.chain }
+func (c *Conn) PeerCertificates() []*x509.Certificate { return c.peerChain }
 
 // Read implements net.Conn. An incoming [Join] connection that is blocked in
 // Read may be evicted to admit a new one, so that idle connections can't
 // prevent hosts from joining.
 func (c *Conn) Read(b []byte) (int, error) {
-	c.slot.SetServing(false)
+	// A slot can only be evicted while it isn't marked as serving. These calls
+	// do nothing if the slot is nil.
+	c.joinSlot.SetServing(false)
 	n, err := c.Conn.Read(b)
-	c.slot.SetServing(true)
+	c.joinSlot.SetServing(true)
 	return n, err
 }
 
@@ -85,13 +87,16 @@ func (c *Conn) abort() {
 	c.Conn.Close()
 }
 
+// removeFromPort removes c from the Port's set of open connections and releases
+// its slot, if it has one.
 func (c *Conn) removeFromPort() {
 	if c.port != nil {
 		c.port.removeConn(c)
 	}
 }
 
-// sendWelcome tells the client that its connection was accepted.
+// sendWelcome tells the client that its connection was accepted, by sending a
+// zero byte.
 func (c *Conn) sendWelcome() error {
 	if c.proto == API {
 		return nil

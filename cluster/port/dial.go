@@ -13,8 +13,9 @@ import (
 // certificate use Port.Dial. A new host uses DialJoin instead, because all it
 // has is the CA's pin (public key hash) from its join token.
 
-// dialTimeout bounds a dial, including the handshake and welcome, even if the
-// context allows longer.
+// dialTimeout bounds a dial, even if the context allows longer. It includes the
+// TLS handshake and the wait for the welcome, the message in which the member
+// accepts or rejects the connection.
 const dialTimeout = 10 * time.Second
 
 // Dial connects to the member at addr using the given protocol and returns a
@@ -29,6 +30,9 @@ func (p *Port) Dial(ctx context.Context, addr, proto string) (net.Conn, error) {
 		return nil, fmt.Errorf("dial %s for %s: %w", addr, proto, err)
 	}
 	c, err := dialTLS(ctx, p, addr, cfg, func(c *Conn) error {
+		// Register the connection before authorizing it. If the member's access
+		// is revoked concurrently, either Allow rejects it or Port.Drop finds
+		// the connection and closes it.
 		if err := p.addConn(c); err != nil {
 			return err
 		}
@@ -45,6 +49,8 @@ func (p *Port) Dial(ctx context.Context, addr, proto string) (net.Conn, error) {
 // verified the member against pin. The error wraps [ErrPin] if the member's CA
 // doesn't match.
 func DialJoin(ctx context.Context, addr, pin string) (net.Conn, error) {
+	// The pin is checked during the handshake, so there's nothing left to
+	// authorize afterwards.
 	c, err := dialTLS(ctx, nil, addr, pinConfig(pin), func(*Conn) error { return nil })
 	if err != nil {
 		return nil, fmt.Errorf("dial %s to join: %w", addr, err)
@@ -74,7 +80,9 @@ func dialTLS(ctx context.Context, p *Port, addr string, cfg *tls.Config, allow f
 		return nil, err
 	}
 
-	// readWelcome doesn't take a context, so interrupt it by closing the connection.
+	// readWelcome doesn't take a context, so interrupt it by closing the
+	// connection. If stop returns false, ctx has ended and the connection is
+	// already being closed.
 	stop := context.AfterFunc(ctx, c.abort)
 	err = c.readWelcome()
 	if !stop() {

@@ -38,11 +38,11 @@ func TestJoinSendsNothingBeforeThePinIsVerified(t *testing.T) {
 		return cert
 	}
 	for name, cert := range map[string]tls.Certificate{
-		"another CA":                   with(fake.Cert, fake.CADER),
+		"another CA":                   with(fake.Cert, fake.IssuerDER),
 		"no CA":                        with(fake.Cert),
-		"the right CA and another one": with(fake.Cert, a.CA.Cert(), fake.CADER),
+		"the right CA and another one": with(fake.Cert, a.CA.Cert(), fake.IssuerDER),
 		"the right CA, but signed by another one":    with(fake.Cert, a.CA.Cert()),
-		"the certificate of a client":                with(client.Cert, client.CADER),
+		"the certificate of a client":                with(client.Cert, client.IssuerDER),
 		"the certificate of a member without its CA": with(a.Issue(a.Member(3), pki.CertLifetime).Cert),
 		"an expired certificate with its CA":         with(a.Issue(a.Member(3), -time.Hour).Cert, a.CA.Cert()),
 		"a certificate as its own CA":                with(fake.Cert, fake.Cert.Certificate[0], a.CA.Cert()),

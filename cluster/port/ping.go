@@ -20,8 +20,9 @@ func Ping(ctx context.Context, addr string) error {
 
 // isFinishedPing reports whether the peer has already closed a new connection
 // without sending anything, as Ping does. Pings pile up in the listen backlog
-// while our process is suspended, and mustn't evict real handshakes when it
-// resumes.
+// while our process is suspended. Concurrent handshakes are limited, so if we
+// treated those pings as handshakes on resuming, they would evict the real
+// ones.
 func isFinishedPing(c net.Conn) (isFinished bool) {
 	socket, err := c.(*net.TCPConn).SyscallConn()
 	if err != nil {
@@ -29,6 +30,8 @@ func isFinishedPing(c net.Conn) (isFinished bool) {
 	}
 
 	err = socket.Control(func(fd uintptr) {
+		// Peek without blocking or consuming any data. Zero bytes with no error
+		// means EOF.
 		n, _, err := syscall.Recvfrom(int(fd), make([]byte, 1), syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
 		isFinished = err == nil && n == 0
 	})

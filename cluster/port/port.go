@@ -30,10 +30,10 @@ const (
 )
 
 const (
-	handshakeTimeout = 5 * time.Second
-	maxHandshakes    = 256
-	joinTimeout      = time.Minute // total time allowed for a Join connection
-	maxJoins         = 32
+	defaultHandshakeTimeout = 5 * time.Second
+	defaultMaxHandshakes    = 256
+	joinTimeout             = time.Minute // total time allowed for a Join connection
+	maxJoins                = 32
 )
 
 // maxClientConns is the connection limit per API client. It bounds the memory
@@ -45,10 +45,10 @@ type Credentials struct {
 	Cert tls.Certificate
 	// CA is the pool of trusted CAs. It contains two during a CA rotation.
 	CA *x509.CertPool
-	// CADER is the certificate of the CA that signed Cert. It's sent to joining
-	// hosts, which know only its pin (public key hash).
-	CADER []byte
-	// CAs lists the certificates in CA, DER-encoded.
+	// IssuerDER is the certificate of the CA that signed Cert. It's sent to
+	// joining hosts, which know only its pin (public key hash).
+	IssuerDER []byte
+	// CAs holds the same trusted certificates as the CA pool, in DER form.
 	CAs [][]byte
 }
 
@@ -79,13 +79,13 @@ type Config struct {
 //
 // A Port is safe for concurrent use.
 type Port struct {
-	cfg        Config
-	ln         net.Listener   // nil for a dial-only port
-	handshakes *limit.Slots   // limits incoming handshakes
-	joins      *limit.Slots   // limits Join connections, which are unauthenticated
-	failures   *limit.Limiter // rate limits logging of failed handshakes
-	work       sync.WaitGroup // the accept loop and handshake goroutines
-	quit       chan struct{}
+	cfg             Config
+	ln              net.Listener   // nil for a dial-only port
+	handshakeSlots  *limit.Slots   // limits incoming handshakes
+	joinSlots       *limit.Slots   // limits Join connections, which are unauthenticated
+	failureLogLimit *limit.Limiter // rate limits logging of failed handshakes
+	work            sync.WaitGroup // the accept loop and handshake goroutines
+	quit            chan struct{}
 
 	mu     sync.Mutex
 	queues map[string]*queue // listeners by protocol
@@ -123,17 +123,17 @@ func NewDialer(cfg Config) (*Port, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = hclog.NewNullLogger()
 	}
-	cfg.HandshakeTimeout = cmp.Or(cfg.HandshakeTimeout, handshakeTimeout)
-	cfg.MaxHandshakes = cmp.Or(cfg.MaxHandshakes, maxHandshakes)
+	cfg.HandshakeTimeout = cmp.Or(cfg.HandshakeTimeout, defaultHandshakeTimeout)
+	cfg.MaxHandshakes = cmp.Or(cfg.MaxHandshakes, defaultMaxHandshakes)
 
 	return &Port{
-		cfg:        cfg,
-		quit:       make(chan struct{}),
-		handshakes: limit.NewSlots(cfg.MaxHandshakes, cfg.MaxHandshakes/4),
-		joins:      limit.NewSlots(maxJoins, 0),
-		failures:   limit.New(limit.Rate{Count: 60, Per: time.Minute}),
-		queues:     map[string]*queue{},
-		conns:      map[*Conn]struct{}{},
+		cfg:             cfg,
+		quit:            make(chan struct{}),
+		handshakeSlots:  limit.NewSlots(cfg.MaxHandshakes, cfg.MaxHandshakes/4),
+		joinSlots:       limit.NewSlots(maxJoins, 0),
+		failureLogLimit: limit.New(limit.Rate{Count: 60, Per: time.Minute}),
+		queues:          map[string]*queue{},
+		conns:           map[*Conn]struct{}{},
 	}, nil
 }
 
@@ -157,7 +157,7 @@ func (p *Port) Close() error {
 	if p.ln != nil {
 		err = p.ln.Close()
 	}
-	p.handshakes.Close()
+	p.handshakeSlots.Close()
 	for _, q := range queues {
 		q.Close()
 	}
@@ -172,7 +172,7 @@ func (p *Port) Close() error {
 // Shortages reports whether the limits on handshakes and [Join] connections
 // were reached recently. Each result is the zero value if its limit wasn't.
 func (p *Port) Shortages() (handshakes, joins limit.Shortage) {
-	return p.handshakes.Shortage(), p.joins.Shortage()
+	return p.handshakeSlots.Shortage(), p.joinSlots.Shortage()
 }
 
 // Drop closes all connections to and from peers for which match returns true.
@@ -191,14 +191,16 @@ func (p *Port) Drop(match func(pki.Identity) bool) {
 func (p *Port) Recheck() {
 	creds, now := p.cfg.Credentials(), p.cfg.Now()
 	p.closeConns(func(c *Conn) bool {
-		if c.proto == Join || len(c.chain) == 0 {
+		if c.proto == Join || len(c.peerChain) == 0 {
 			return false
 		}
-		_, err := verifyChain(c.chain, creds.CA, now, x509.ExtKeyUsageAny)
+		_, err := verifyChain(c.peerChain, creds.CA, now, x509.ExtKeyUsageAny)
 		return err != nil
 	})
 }
 
+// closeConns aborts the connections for which match returns true. It unlocks
+// p.mu first, because abort needs the lock to unregister each one.
 func (p *Port) closeConns(match func(*Conn) bool) {
 	p.mu.Lock()
 	var out []*Conn
@@ -217,9 +219,11 @@ func (p *Port) closeConns(match func(*Conn) bool) {
 // It must be called before Config.Allow, or a Drop between the two calls would
 // miss the connection.
 func (p *Port) addConn(c *Conn) error {
+	// Joining hosts are anonymous, so none counts as a known client. If we run
+	// out of slots, an idle connection is aborted to admit the new one.
 	if c.proto == Join {
-		c.slot = p.joins.Acquire(false, c.abort)
-		if c.slot == nil {
+		c.joinSlot = p.joinSlots.Acquire(false, c.abort)
+		if c.joinSlot == nil {
 			return errors.New("too many hosts are joining at the same time; try again later")
 		}
 	}
@@ -235,8 +239,8 @@ func (p *Port) addConn(c *Conn) error {
 	return nil
 }
 
-// countConns returns the number of connections with the same peer name and
-// protocol as c. p.mu must be held.
+// countConns returns the number of registered connections with the same peer
+// name and protocol as c. p.mu must be held.
 func (p *Port) countConns(c *Conn) (n int) {
 	for other := range p.conns {
 		if other.proto == c.proto && other.peer.Name == c.peer.Name {
@@ -247,7 +251,7 @@ func (p *Port) countConns(c *Conn) (n int) {
 }
 
 func (p *Port) removeConn(c *Conn) {
-	c.slot.Release()
+	c.joinSlot.Release()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.conns, c)

@@ -9,6 +9,10 @@ const maxWaiting = 64
 // queue is the net.Listener for one protocol. Raft, the HTTP server and the
 // other users of the cluster port each expect their own listener, so after the
 // handshake the Port routes each connection to its protocol's queue.
+//
+// Adding a connection takes two steps, so that the peer can still be rejected
+// if the queue is full. Port.reserveQueue increments reserved, and once the
+// peer has been told that it's accepted, push adds the connection to ready.
 type queue struct {
 	p     *Port
 	proto string
@@ -38,7 +42,8 @@ func (p *Port) Listener(proto string) net.Listener {
 	return q
 }
 
-// Accept implements net.Listener.
+// Accept implements net.Listener. It checks done first, because otherwise
+// select could choose a waiting connection even after Close.
 func (q *queue) Accept() (net.Conn, error) {
 	select {
 	case <-q.done:

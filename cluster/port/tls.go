@@ -19,17 +19,17 @@ import (
 // We don't check hostnames, so that a member can change its address. That's why
 // verifyPeer replaces the standard verification in crypto/tls.
 
-// roles lists the certificate roles allowed to dial each protocol. Join is
-// omitted because it doesn't require a certificate.
-var roles = map[string][]pki.Role{
+// allowedRoles lists the certificate roles allowed to dial each protocol. Join
+// is omitted because it doesn't require a certificate.
+var allowedRoles = map[string][]pki.Role{
 	Raft:    {pki.RoleMember},
 	Link:    {pki.RoleMember},
 	Content: {pki.RoleMember},
 	API:     {pki.RoleMember, pki.RoleClient},
 }
 
-// protocols lists the protocols that require a client certificate.
-var protocols = slices.Sorted(maps.Keys(roles))
+// authenticatedProtocols lists the protocols that require a client certificate.
+var authenticatedProtocols = slices.Sorted(maps.Keys(allowedRoles))
 
 // Certificate verification errors. They're only reported locally; the peer just
 // sees a TLS alert.
@@ -52,19 +52,21 @@ func (p *Port) serverConfig() *tls.Config {
 		}
 
 		cfg := &tls.Config{MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true}
-		// Skip client authentication only if Join is the sole protocol offered.
+		// A joining host has no certificate yet. Skip client authentication
+		// only if Join is the sole protocol offered, so that the client can't
+		// negotiate another one without a certificate.
 		if slices.Equal(hello.SupportedProtos, []string{Join}) {
 			cfg.NextProtos = []string{Join}
 			cfg.Certificates = []tls.Certificate{withCA(creds)}
 			return cfg, nil
 		}
 
-		cfg.NextProtos = protocols
+		cfg.NextProtos = authenticatedProtocols
 		cfg.Certificates = []tls.Certificate{creds.Cert}
 		cfg.ClientAuth = tls.RequireAnyClientCert // verified by verifyPeer below
 		cfg.ClientCAs = creds.CA
 		cfg.VerifyConnection = func(cs tls.ConnectionState) error {
-			peer, err := verifyPeer(cs, creds, p.cfg.Now(), x509.ExtKeyUsageClientAuth, roles[cs.NegotiatedProtocol])
+			peer, err := verifyPeer(cs, creds, p.cfg.Now(), x509.ExtKeyUsageClientAuth, allowedRoles[cs.NegotiatedProtocol])
 			if err == nil && cs.NegotiatedProtocol == API {
 				// HTTP can't carry a rejection reason, so authorize API clients
 				// here and fail with a TLS alert. Other protocols are authorized
@@ -93,7 +95,9 @@ func (p *Port) clientConfig(proto string) (*tls.Config, error) {
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &creds.Cert, nil },
 		InsecureSkipVerify:   true, // VerifyConnection checks everything but the hostname
 		VerifyConnection: func(cs tls.ConnectionState) error {
-			_, err := verifyPeer(cs, creds, p.cfg.Now(), x509.ExtKeyUsageServerAuth, roles[Raft])
+			// Raft is limited to members, so its role list requires the server
+			// to be one.
+			_, err := verifyPeer(cs, creds, p.cfg.Now(), x509.ExtKeyUsageServerAuth, allowedRoles[Raft])
 			return err
 		},
 	}, nil
@@ -103,7 +107,7 @@ func (p *Port) clientConfig(proto string) (*tls.Config, error) {
 // joining host can check the CA against its pin.
 func withCA(creds Credentials) tls.Certificate {
 	cert := creds.Cert
-	cert.Certificate = [][]byte{cert.Certificate[0], creds.CADER}
+	cert.Certificate = [][]byte{cert.Certificate[0], creds.IssuerDER}
 	return cert
 }
 
@@ -148,7 +152,7 @@ func verifyChain(chain []*x509.Certificate, roots *x509.CertPool, now time.Time,
 	}
 	leaf := chain[0]
 	if now.Before(leaf.NotBefore) {
-		now = leaf.NotBefore // Issue ensures that the CA is also valid then
+		now = leaf.NotBefore // pki.CA.Issue never starts a certificate before its CA, so both are valid then
 	}
 	opts := x509.VerifyOptions{Roots: roots, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{usage}}
 	if _, err := leaf.Verify(opts); errors.As(err, new(x509.UnknownAuthorityError)) {

@@ -12,29 +12,32 @@ import (
 )
 
 // This file fetches missing content from other members, so that any member of a
-// shard can take over any of its messages.
+// shard (a group of members that store the same mail) can take over any of its
+// messages.
 //
 // The scan (scan.go) adds an item to Repairer.missing for each missing content
 // ID. Unless it's being fetched, the item is also in one of two queues.
 // activeQueue holds content for undelivered messages, which is fetched first
-// and at full speed. finishedQueue holds the rest, which is rate limited so
-// that it doesn't slow down new mail.
+// and at full speed. finishedQueue holds content for delivered messages, which
+// is only kept in case they must be delivered again. It's rate limited so that
+// it doesn't slow down new mail.
 //
-// Failed fetches are retried with exponential backoff. Content is "unavailable"
-// after the first failure, and "lost" once the replicated state records that no
-// member has it (lost.go).
+// Failed fetches are retried with exponential backoff. From its first failure,
+// an item counts as "unavailable". If every other member repeatedly reports not
+// having the content, its messages are "marked as lost" in the replicated state
+// (lost.go), and we stop retrying.
 
 // missingContent is content that this member should have but doesn't.
 type missingContent struct {
-	content  mail.Content
-	message  mail.ID   // oldest message that uses the content; zero if unknown
-	active   bool      // needed by an undelivered message
-	corrupt  bool      // we had the content, but it was corrupt
-	lost     bool      // marked as lost, so it doesn't hold back Complete
-	holders  int       // number of members that had it when the message was accepted
-	since    time.Time // start of the delay before the next attempt; zero for no delay
-	tries    int       // failed attempts
-	notFound int       // consecutive attempts in which every other member reported not having it
+	content        mail.Content
+	message        mail.ID   // oldest message that uses the content; zero if unknown
+	active         bool      // needed by an undelivered message
+	corrupt        bool      // we had the content, but it was corrupt
+	isMarkedLost   bool      // marked as lost, so Repairer.Complete doesn't count it as missing
+	holderCount    int       // members listed as having it; finishedQueue is sorted by fewest first
+	delayStart     time.Time // start of the delay before the next attempt; zero for no delay
+	tries          int       // failed attempts; if nonzero, the item is counted in Repairer.unavailable
+	notFoundStreak int       // consecutive attempts in which every other member reported not having it
 }
 
 const (
@@ -53,7 +56,8 @@ const (
 )
 
 // enqueueCorrupt queues a fetch to replace corrupt local content, unless the
-// content is no longer needed or is already queued.
+// content is no longer needed or is already queued. We don't know which
+// messages use the content, so we assume that one of them is undelivered.
 func (r *Repairer) enqueueCorrupt(id mail.ContentID) {
 	v := r.State.View()
 	c, ok := v.LookupContent(id)
@@ -78,9 +82,9 @@ func (r *Repairer) enqueue(item *missingContent) {
 	}
 }
 
-// isFull reports whether the scan should pause, because at least limit items
-// haven't been attempted yet or too many are unavailable.
-func (r *Repairer) isFull(limit int) bool {
+// hasTooManyFetches reports whether the scan should pause, because at least
+// limit items haven't been attempted yet or too many are unavailable.
+func (r *Repairer) hasTooManyFetches(limit int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.missing)-r.unavailable >= limit || r.unavailable >= maxUnavailable
@@ -93,8 +97,8 @@ func (r *Repairer) dequeue() *missingContent {
 	defer r.mu.Unlock()
 	for _, queue := range []*[]*missingContent{&r.activeQueue, &r.finishedQueue} {
 		for i, item := range *queue {
-			wait := min(uploadGrace<<min(item.tries, 8), maxRetryWait) // exponential backoff
-			if time.Since(item.since) < wait {
+			wait := min(uploadGrace<<min(item.tries, 8), maxRetryWait) // 2s, 4s, 8s and so on
+			if time.Since(item.delayStart) < wait {
 				continue
 			}
 			*queue = slices.Delete(*queue, i, i+1)
@@ -114,6 +118,8 @@ func (r *Repairer) isActive(item *missingContent) bool {
 // stops. Start runs maxFetches of these concurrently.
 func (r *Repairer) runFetcher() {
 	for item := r.awaitNext(); item != nil; item = r.awaitNext() {
+		// Active items bypass the rate limit. wait only returns false if the
+		// member is stopping.
 		if r.isActive(item) || r.limiter.wait(r.ctx, item.content.Size) {
 			r.fetchOne(item)
 		}
@@ -127,7 +133,7 @@ func (r *Repairer) awaitNext() *missingContent {
 	r.polling <- struct{}{}
 	defer func() { <-r.polling }()
 	for ; r.ctx.Err() == nil; await.Sleep(r.ctx, pollInterval) {
-		if !r.isInState() { // we don't know the other members yet, so any fetch would fail
+		if !r.hasAppliedOwnJoin() { // our state is too old to say who the other members are
 			continue
 		}
 		if item := r.dequeue(); item != nil {
@@ -149,8 +155,9 @@ func (r *Repairer) fetchOne(item *missingContent) {
 
 	ctx, cancel := context.WithTimeout(r.ctx, fetchTimeout)
 	defer cancel()
-	// Pull doesn't transfer anything if the content is already here. We only
-	// need isLocal to keep the statistics accurate.
+	// Pull succeeds without transferring anything if the content is already
+	// here, so we call it either way. isLocal only keeps that case from being
+	// counted as a fetch.
 	err := r.peers.Pull(ctx, item.content)
 
 	v := r.State.View()
@@ -164,14 +171,15 @@ func (r *Repairer) fetchOne(item *missingContent) {
 		r.counts.FetchedBytes += item.content.Size
 		r.survey.recordFetch(item.message, item.content.Size)
 	}
-	if err == nil && item.corrupt { // even if a delivery fetched it first
+	if err == nil && item.corrupt { // even if a delivery attempt fetched the replacement before we did
 		r.counts.Repaired++
 		r.Logger.Info("repaired corrupt content", "content", id.String(), "bytes", item.content.Size)
 	}
 
-	// Don't retry lost content here. fetchLost queues it again as long as
-	// another member reports having it.
-	if err == nil || !wanted || item.lost {
+	// Forget the item if we have the content or no longer need it. Content that
+	// is marked as lost isn't retried here either, because enqueueLost queues
+	// it again for as long as another member reports having it.
+	if err == nil || !wanted || item.isMarkedLost {
 		delete(r.missing, id)
 		if item.tries > 0 {
 			r.unavailable--
@@ -179,18 +187,19 @@ func (r *Repairer) fetchOne(item *missingContent) {
 		return
 	}
 
-	// Record the failure and retry later. Any error other than ErrNotFound
-	// leaves open whether a member has the content, so it resets notFound.
+	// Record the failure and retry later. ErrNotFound means that every other
+	// member reported not having the content. Any other error leaves that open,
+	// so it resets notFoundStreak.
 	item.tries++
 	if item.tries == 1 {
 		r.unavailable++
 	}
-	item.notFound++
+	item.notFoundStreak++
 	if !errors.Is(err, replica.ErrNotFound) {
-		item.notFound = 0
+		item.notFoundStreak = 0
 	}
 
-	item.since = time.Now()
+	item.delayStart = time.Now()
 	r.enqueue(item)
 	if r.ctx.Err() == nil {
 		r.Logger.Warn("cannot fetch missing content, will retry",

@@ -18,7 +18,7 @@ func TestOrderOfFetches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &Repairer{missing: map[mail.ContentID]*missingContent{}}
 		lack := func(n byte, active bool, holders int) *missingContent {
-			return &missingContent{content: mail.Content{ID: mail.ContentID{n}}, message: rowID(n), active: active, holders: holders}
+			return &missingContent{content: mail.Content{ID: mail.ContentID{n}}, message: rowID(n), active: active, holderCount: holders}
 		}
 		r.addMissing([]*missingContent{lack(1, false, 3), lack(2, false, 2), lack(3, false, 3), lack(4, true, 3), lack(5, false, 2), lack(6, true, 3)})
 		r.addMissing([]*missingContent{lack(7, false, 3), lack(4, true, 3)})
@@ -33,7 +33,7 @@ func TestOrderOfFetches(t *testing.T) {
 		}
 		failed := lack(8, true, 1)
 		for failed.tries = range 8 {
-			failed.since = time.Now()
+			failed.delayStart = time.Now()
 			r.activeQueue = []*missingContent{failed}
 			r.finishedQueue = []*missingContent{lack(9, false, 1)}
 			if got := order(); !slices.Equal(got, []byte{9}) {

@@ -49,17 +49,19 @@ type throttle struct {
 func newThrottle(ctx context.Context) *throttle { return &throttle{ctx: ctx, resumed: time.Now()} }
 
 const (
-	throttleAfter = 2 * time.Millisecond  // work to allow between sleeps
-	maxThrottle   = 50 * time.Millisecond // cap on the work counted per sleep; any more was probably idle time
+	throttleAfter = 2 * time.Millisecond // minimum time to work between sleeps
+	// maxCountedWork caps the work time counted per sleep, since a longer gap
+	// was probably idle time.
+	maxCountedWork = 50 * time.Millisecond
 )
 
 // yield sleeps if at least throttleAfter has passed since the last sleep. It's
-// cheap enough to call for every row.
+// cheap enough to call on every iteration of a loop.
 func (t *throttle) yield() {
 	worked := time.Since(t.resumed)
 	if worked < throttleAfter {
 		return
 	}
-	await.Sleep(t.ctx, 2*min(worked, maxThrottle))
+	await.Sleep(t.ctx, 2*min(worked, maxCountedWork))
 	t.resumed = time.Now()
 }

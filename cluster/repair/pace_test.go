@@ -12,11 +12,11 @@ func TestThrottle(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		r := throttle{ctx: ctx}
 		for _, c := range []struct{ worked, want time.Duration }{
-			{time.Hour, 2 * maxThrottle},
+			{time.Hour, 2 * maxCountedWork},
 			{throttleAfter / 2, 0},
 			{throttleAfter / 2, 2 * throttleAfter},
 			{3 * throttleAfter, 6 * throttleAfter},
-			{time.Second, 2 * maxThrottle},
+			{time.Second, 2 * maxCountedWork},
 		} {
 			time.Sleep(c.worked)
 			began := time.Now()

@@ -8,17 +8,19 @@ import (
 
 // survey counts all the content that this member is missing, so that the status
 // report can estimate how long a new or returning member will take to catch up.
-// The scan can't provide this total, because it pauses once a few thousand
-// fetches are queued.
+// The scan (scan.go), which finds missing content and queues it in
+// Repairer.missing to be fetched, can't provide this total because it pauses
+// once a few thousand fetches are queued. The survey goes through the same
+// messages, but only counts.
 type survey struct {
-	round        int     // identifies this survey, so that results from older ones are ignored
-	next         mail.ID // messages with lower IDs have been counted
-	done         bool    // all messages have been counted
-	exact        bool    // the scan has finished, so Repairer.missing is complete
-	contents     int64   // number of items still missing
-	bytes        int64
-	started      time.Time
-	fetchedBytes int64 // bytes fetched since the survey started
+	round          int     // identifies this survey, so that results from older ones are ignored
+	next           mail.ID // messages with lower IDs have been counted
+	done           bool    // all messages have been counted
+	isScanComplete bool    // Repairer.missing lists everything, so the survey's estimate isn't needed
+	missingItems   int64   // content items counted as missing and not fetched since
+	missingBytes   int64
+	started        time.Time
+	fetchedBytes   int64 // bytes fetched since the survey started
 }
 
 // recordFetch updates the survey after a message's content has been fetched. It
@@ -26,8 +28,8 @@ type survey struct {
 // the case for new mail or for messages that it hasn't reached yet.
 func (s *survey) recordFetch(message mail.ID, size int64) {
 	if message.Compare(s.next) < 0 {
-		s.contents--
-		s.bytes -= size
+		s.missingItems--
+		s.missingBytes -= size
 	}
 	s.fetchedBytes += size
 }
@@ -48,7 +50,7 @@ func (r *Repairer) startSurvey(end mail.ID) {
 
 // countMissing counts the missing content of messages in [low, high), adds it
 // to the survey for the given round, and returns the ID to resume from. It
-// stops after maxScan messages to avoid keeping a view (a snapshot of the
+// stops after scanBatchSize messages to avoid keeping a view (a snapshot of the
 // state) open for too long.
 func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 	v := r.State.View()
@@ -60,7 +62,7 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 	lookup := r.Content.Lookup()
 	throttle := newThrottle(r.ctx)
 	for id, c := range v.Placements(low) {
-		if n++; n > maxScan {
+		if n++; n > scanBatchSize {
 			next = id
 			break
 		}
@@ -69,6 +71,7 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 		}
 
 		throttle.yield()
+		// checkMessage returns nil unless we need to fetch the content.
 		if r.checkMessage(v, lookup, id, c) != nil {
 			contents++
 			bytes += c.Size
@@ -78,8 +81,8 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.survey.round == round {
-		r.survey.contents += contents
-		r.survey.bytes += bytes
+		r.survey.missingItems += contents
+		r.survey.missingBytes += bytes
 		r.survey.next, r.survey.done = next, next == high
 	}
 	return next
@@ -89,12 +92,12 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 // Counts refer to content items rather than messages. Fetched, FetchedBytes,
 // Damaged and Repaired are totals since the member started.
 type Progress struct {
-	Missing       int64 // items still to be fetched
+	Missing       int64 // content items still to be fetched
 	MissingBytes  int64
-	Unavailable   int64         // subset of Missing that failed to fetch, due to a peer or the local disk
-	Undelivered   int64         // subset of Unavailable that may belong to queued messages
+	Unavailable   int64         // subset of Missing that we've failed to fetch, because of a peer or the local disk
+	Undelivered   int64         // subset of Unavailable that may belong to undelivered messages
 	Counting      bool          // the count is incomplete, so more may be missing
-	RemainingTime mail.Duration // estimated time until nothing is missing
+	RemainingTime mail.Duration // estimated time until nothing is missing; zero if there's no estimate
 	Fetched       int64         // items fetched from other members
 	FetchedBytes  int64
 	Damaged       int64 // local items found to be corrupt
@@ -121,13 +124,16 @@ func (r *Repairer) Progress() Progress {
 		}
 	}
 
-	if r.survey.exact {
+	if r.survey.isScanComplete {
 		return s
 	}
-	s.Missing = max(s.Missing, r.survey.contents)
-	s.MissingBytes = max(s.MissingBytes, r.survey.bytes)
-	s.Counting = !r.survey.done || r.survey.contents <= 0
+	s.Missing = max(s.Missing, r.survey.missingItems)
+	s.MissingBytes = max(s.MissingBytes, r.survey.missingBytes)
+	// The survey's count can reach zero too early, so keep reporting Counting
+	// until the scan confirms it.
+	s.Counting = !r.survey.done || r.survey.missingItems <= 0
 
+	// Extrapolate from the fetch rate so far. A mail.Duration is in milliseconds.
 	if r.survey.fetchedBytes > 0 && !s.Counting {
 		elapsed := time.Since(r.survey.started)
 		s.RemainingTime = mail.Duration(float64(s.MissingBytes) / float64(r.survey.fetchedBytes) * float64(elapsed.Milliseconds()))

@@ -4,8 +4,9 @@
 // Content (a message's headers and body) isn't stored in the Raft log. A
 // message is accepted as soon as enough members have its content, so a member
 // that was slow or down will be missing some. Each member is responsible for
-// its own shard's content and for any that it stored as a stand-in (see
-// tables.Member.MustStore).
+// all the content of its shard, a group of members that store the same mail. It
+// also keeps any content that it stored as a stand-in, when too few members of
+// another shard could (see tables.Member.MustStore).
 //
 // Start with [Repairer], which runs these jobs in the background:
 //
@@ -15,9 +16,9 @@
 //   - Messages whose content no member has are marked as lost (lost.go).
 //   - The sweep deletes content that is no longer needed (sweep.go).
 //
-// The replicated state alone determines which content is needed, and package
-// cluster/replica transfers it between members. See DESIGN.md for the
-// guarantees.
+// The replicated state alone determines which content is needed. It's read
+// through views, which are consistent snapshots. Package cluster/replica
+// transfers content between members. See DESIGN.md for the guarantees.
 package repair
 
 import (
@@ -65,7 +66,7 @@ type Config struct {
 type State interface {
 	View() *tables.View
 	Settings() *tables.Settings
-	Freed() int64 // counts content items whose last message has been removed
+	Freed() int64 // running count of content items whose last message has been removed
 }
 
 // Rows stores rows that are local to this member, alongside the replicated state.
@@ -106,27 +107,30 @@ type Repairer struct {
 	proposer Proposer
 	spawn    func(func())
 
-	completeTo       atomic.Uint64 // log index up to which no content is missing
-	activeCompleteTo atomic.Uint64 // the same, counting only active (undelivered) messages
-	rescan           atomic.Bool   // tells the scan to recheck all messages
-	startIndex       uint64        // applied log index at startup
-	hasVanished      atomic.Bool   // content that we had confirmed by startIndex has disappeared
-	checked          atomic.Int64  // messages checked since startup
-	limiter          rateLimiter   // enforces FetchRate
-	polling          chan struct{} // semaphore held by the fetcher that is polling in awaitNext
-	scan             scan          // owned by runScan
-	nextLost         mail.ID       // where checkLost resumes; owned by findLost
-	scrub            *scrub
-	pins             pins
+	completeTo          atomic.Uint64 // log index up to which no content is missing
+	activeCompleteTo    atomic.Uint64 // the same, counting only active (undelivered) messages
+	rescan              atomic.Bool   // tells the scan to recheck all messages
+	startIndex          uint64        // applied log index at startup
+	hasReportedVanished atomic.Bool   // content that we had before startup was found missing, and a scrub requested
+	checked             atomic.Int64  // messages checked since startup
+	limiter             rateLimiter   // enforces FetchRate
+	polling             chan struct{} // semaphore held by the fetcher that is polling in awaitNext
+	scan                scan          // owned by runScan
+	nextLost            mail.ID       // where the search for lost content resumes; owned by runFindLost
+	scrub               *scrub
+	backupPins          pins
 
 	mu sync.Mutex
 	// The remaining fields are guarded by mu.
-	missing       map[mail.ContentID]*missingContent // both queued and in-flight fetches
-	activeQueue   []*missingContent                  // content of undelivered messages
-	finishedQueue []*missingContent                  // content that is only kept for the Safety Net
-	unavailable   int                                // items in missing that have failed at least once
-	survey        survey
-	counts        Progress // only the running totals are set
+	missing     map[mail.ContentID]*missingContent // both queued and in-flight fetches
+	activeQueue []*missingContent                  // content of undelivered messages
+	// finishedQueue is for delivered messages, which are kept in case they must
+	// be delivered again.
+	finishedQueue []*missingContent
+	unavailable   int // items in missing that have failed at least once
+	// survey estimates how much is missing until the scan has finished.
+	survey survey
+	counts Progress // only the running totals are set
 }
 
 // New returns a Repairer that does nothing until [Repairer.Start] is called.
@@ -153,7 +157,7 @@ func (r *Repairer) Start(peers Peers, p Proposer, spawn func(func())) {
 	for range maxFetches {
 		spawn(r.runFetcher)
 	}
-	for _, work := range []func(){r.runScan, r.scrub.run, r.runSweeps, r.findLost, r.reportLost} {
+	for _, work := range []func(){r.runScan, r.scrub.run, r.runSweeps, r.runFindLost, r.runMarkLost} {
 		spawn(work)
 	}
 }
@@ -161,9 +165,10 @@ func (r *Repairer) Start(peers Peers, p Proposer, spawn func(func())) {
 // Checked returns the number of messages checked for missing content since startup.
 func (r *Repairer) Checked() int64 { return r.checked.Load() }
 
-// Complete returns the log index up to which this member has the content of
-// every message it's responsible for, except those marked as lost. active is
-// the same index for undelivered messages only, and is never less than all.
+// Complete returns two Raft log indexes. Of the messages accepted up to and
+// including index all, this member has the content of every one that it's
+// responsible for, except those marked as lost. active makes the same promise
+// for undelivered messages only, and is never less than all.
 //
 // The indexes can decrease. In particular, they drop to 0 when a rescan starts.
 func (r *Repairer) Complete() (all, active uint64) {
@@ -176,8 +181,8 @@ func (r *Repairer) Complete() (all, active uint64) {
 func (r *Repairer) Rescan() { r.rescan.Store(true) }
 
 // Refetch discards the corrupt content reported by err, queues a fetch to
-// replace it, and triggers an urgent scrub. It does nothing unless err wraps a
-// *content.Damage, or if the content has already been replaced.
+// replace it, and triggers an urgent scrub. It does nothing if err doesn't wrap
+// a *content.Damage, or if that corruption has already been handled.
 func (r *Repairer) Refetch(err error) {
 	d := new(content.Damage)
 	if !errors.As(err, &d) || !r.Content.Forget(d) {
@@ -192,15 +197,15 @@ func (r *Repairer) Refetch(err error) {
 // finding corruption elsewhere on the same disk.
 func (r *Repairer) RequestUrgentScrub() { r.scrub.requestUrgentPass() }
 
-// isInState reports whether this member appears in its own copy of the state. A
-// new member replays the log from the beginning, and until it reaches its own
-// join entry, its state is too old to act on. It may list members that have
-// since been removed and content that has been deleted.
-func (r *Repairer) isInState() bool { return r.State.Settings().Member(r.Self) != nil }
+// hasAppliedOwnJoin reports whether this member appears in its own copy of the
+// state. A new member replays the log from the beginning, and until it reaches
+// its own join entry, its state is too old to act on. It may list members that
+// have since been removed and content that has been deleted.
+func (r *Repairer) hasAppliedOwnJoin() bool { return r.State.Settings().Member(r.Self) != nil }
 
-// keeps reports whether this member is responsible for storing the content
-// described by p.
-func (r *Repairer) keeps(p tables.Placement) bool {
+// mustStore reports whether this member is responsible for storing the content
+// described by p, either as a member of its shard or as a stand-in.
+func (r *Repairer) mustStore(p tables.Placement) bool {
 	self := r.State.Settings().Member(r.Self)
 	return self != nil && p.MustBeStoredBy(self)
 }

@@ -190,7 +190,7 @@ func TestVanishedFilesAreFetched(t *testing.T) {
 				r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
 				time.Sleep(time.Second)
 				if tt.isSealed {
-					r.Content.Seal()
+					r.Content.RollAndWait()
 				}
 				if tt.isStart {
 					time.Sleep(time.Minute) // the first scrub ends, and the next one is far away
@@ -225,7 +225,7 @@ func TestCorruptionIsTrackedAcrossRestart(t *testing.T) {
 		d := newDisk(t, 1)
 		r, stop := d.open()
 		store(t, r.Content, contentID(0))
-		r.Content.Seal()
+		r.Content.RollAndWait()
 		d.flip(body(contentID(0)))
 		r.Start(&peers{t: t, to: r.Content, except: []mail.ContentID{contentID(0)}}, make(proposals, 1), spawn)
 		time.Sleep(time.Minute)
@@ -364,7 +364,7 @@ func TestKnownCorruptionPostponesSweeps(t *testing.T) {
 		r.HasKnownCorruption = true
 		unneeded := contentID(7)
 		store(t, r.Content, unneeded)
-		r.Content.Seal()
+		r.Content.RollAndWait()
 
 		r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
 		time.Sleep(5 * time.Minute)

@@ -16,33 +16,44 @@ import (
 // disk, and queues anything that's missing to be fetched.
 //
 // It also computes the log index up to which nothing is missing, using the fact
-// that a message's ID contains the index at which it was accepted. completeTo
-// covers all messages, and activeCompleteTo only the active (undelivered) ones.
-// The leader relies on these indexes before giving this member messages or a
-// vote, so they must never advance past an unchecked message.
+// that a message's ID contains the index at which it was accepted. For example,
+// if the oldest message with missing content was accepted at index 500, we're
+// complete up to 499. Repairer.completeTo covers all messages, and
+// activeCompleteTo only the active (undelivered) ones. The leader relies on
+// these indexes before giving this member messages or a vote, so they must
+// never advance past an unchecked message.
 
 // scan tracks which messages have been checked for missing content.
 //
 // Message IDs increase in order of acceptance, so new messages can be checked
 // as they arrive. Because a file can disappear without a trace, we also recheck
 // all existing messages at startup, when the state is replaced and after each
-// scrub. This backlog is processed from newest to oldest.
+// scrub (a pass over the disk that looks for corruption). These messages are
+// the backlog, which is processed from newest to oldest. The checked range
+// therefore grows in both directions:
+//
+//	oldest ... backlogEnd ... next ... newest
+//	   backlog     |   checked  |   new
 type scan struct {
-	next        mail.ID    // messages with lower IDs have been checked or are in the backlog
-	seenIndex   uint64     // applied log index when scanNew last caught up
-	backlog     mail.ID    // messages with lower IDs are still unchecked; zero when done
-	active      activeScan // checks undelivered messages ahead of the backlog
-	isCounted   bool       // countBacklog has run
-	corruptions int64      // the content store's corruption count when we last looked
+	next         mail.ID    // where scanNew resumes
+	seenIndex    uint64     // applied log index when scanNew last caught up
+	backlogEnd   mail.ID    // messages with lower IDs are still unchecked; zero when done
+	active       activeScan // checks undelivered messages ahead of the backlog
+	isPrechecked bool       // precheckBacklog has run
+	corruptions  int64      // the content store's corruption count when we last looked
 }
 
 const (
 	scanInterval = 250 * time.Millisecond
-	idleDelay    = 750 * time.Millisecond // extra delay while the state is unchanged, when only corruption can turn up
-	maxScan      = 20_000                 // messages per view, since an open view prevents disk space from being freed
+	idleDelay    = 750 * time.Millisecond // extra delay while nothing is missing and the state is unchanged
+	// scanBatchSize limits the messages read per view (state snapshot), since
+	// an open view keeps disk space from being freed.
+	scanBatchSize = 20_000
 )
 
-// resetBacklog restarts the scan with all existing messages in the backlog.
+// resetBacklog restarts the scan with all existing messages in the backlog. It
+// also discards the survey, the count of missing content used for progress
+// reports.
 func (r *Repairer) resetBacklog() {
 	v := r.State.View()
 	defer v.Close()
@@ -51,23 +62,24 @@ func (r *Repairer) resetBacklog() {
 	r.survey = survey{round: r.survey.round + 1}
 	r.mu.Unlock()
 	// The backlog ends just after the newest message, so that's the only one we
-	// need to read.
+	// need to read. Zero IDs leave the range unbounded.
 	for m := range v.MessagesBack(mail.ID{}, mail.ID{}) {
-		r.scan.backlog, r.scan.next = nextID(m.ID), nextID(m.ID)
+		r.scan.backlogEnd, r.scan.next = nextID(m.ID), nextID(m.ID)
 		break
 	}
 }
 
-// countBacklog clears the backlog if a quick check shows that no content is
-// missing. Otherwise it starts a survey to count what's missing.
-func (r *Repairer) countBacklog() {
+// precheckBacklog clears the backlog if a quick check shows that no content is
+// missing. Otherwise it starts a survey, which counts what's missing in the
+// background for progress reports.
+func (r *Repairer) precheckBacklog() {
 	v := r.State.View()
 	defer v.Close()
-	r.scan.isCounted = true
+	r.scan.isPrechecked = true
 	if r.hasAllContent(v) {
-		r.scan.backlog = mail.ID{}
+		r.scan.backlogEnd = mail.ID{}
 	} else {
-		r.startSurvey(r.scan.backlog)
+		r.startSurvey(r.scan.backlogEnd)
 	}
 }
 
@@ -89,7 +101,7 @@ func (r *Repairer) hasAllContent(v *tables.View) bool {
 
 // runScan scans for missing content until the member stops.
 func (r *Repairer) runScan() {
-	for !r.isInState() { // we don't know our shard until then
+	for !r.hasAppliedOwnJoin() { // until then, we don't know which messages we should store
 		if !await.Sleep(r.ctx, scanInterval) {
 			return
 		}
@@ -120,8 +132,9 @@ func (r *Repairer) runScan() {
 // backlog. The scan starts over if a rescan was requested or the content store
 // has found new corruption, and pauses while the fetch queues are full.
 //
-// If HasKnownCorruption is set, the rest of the backlog is never checked, so
-// completeTo remains 0.
+// If our log or state is known to be corrupt (HasKnownCorruption), reading
+// every message could stop the process. The rest of the backlog is then never
+// checked, so completeTo remains 0.
 func (r *Repairer) scanSome() (more bool) {
 	if n := r.Content.Stats().Corruptions; n > r.scan.corruptions {
 		r.scrub.recordCorruption(fmt.Errorf("%d corrupt regions in content segments", n-r.scan.corruptions))
@@ -134,23 +147,26 @@ func (r *Repairer) scanSome() (more bool) {
 		r.resetBacklog()
 	}
 
-	if r.isFull(2 * maxQueued) { // new messages get a higher limit than the backlog
+	// New messages get twice the limit that older ones do. Otherwise a large
+	// backlog would keep the fetch queues full and stop us from checking new
+	// mail.
+	if r.hasTooManyFetches(2 * maxQueued) {
 		return false
 	}
 	if r.scanNew() {
 		return true
 	}
 
-	hasSpace := !r.isFull(maxQueued) // new messages were checked regardless of this limit, or completeTo would stall
+	hasSpace := !r.hasTooManyFetches(maxQueued)
 	switch {
 	case hasSpace && !r.scan.active.done:
 		r.scanActive()
 		return true
 	case r.HasKnownCorruption:
 		return false
-	case !r.scan.isCounted:
-		r.updateComplete() // publish now, so takeovers don't have to wait for the count
-		r.countBacklog()
+	case !r.scan.isPrechecked:
+		r.updateComplete() // publish activeCompleteTo now, since the precheck can be slow
+		r.precheckBacklog()
 	}
 	return hasSpace && r.scanBacklog()
 }
@@ -168,12 +184,12 @@ func (r *Repairer) scanNew() (more bool) {
 	n := 0
 	contents := r.Content.Lookup()
 	for id, c := range v.Placements(r.scan.next) {
-		if n++; n > maxScan {
+		if n++; n > scanBatchSize {
 			return true
 		}
 		r.scan.next = nextID(id)
 		if item := r.checkMessage(v, contents, id, c); item != nil {
-			item.since = time.Now() // delay the fetch in case the upload is still in progress
+			item.delayStart = time.Now() // delay the fetch in case the upload is still in progress
 			r.addMissing([]*missingContent{item})
 		}
 	}
@@ -185,7 +201,7 @@ func (r *Repairer) scanNew() (more bool) {
 // scanBacklog checks a batch of the newest messages in the backlog, and reports
 // whether it should be called again right away.
 func (r *Repairer) scanBacklog() (more bool) {
-	if r.scan.backlog.IsZero() {
+	if r.scan.backlogEnd.IsZero() {
 		return false
 	}
 
@@ -195,33 +211,34 @@ func (r *Repairer) scanBacklog() (more bool) {
 	n := 0
 	contents := r.Content.Lookup()
 	throttle := newThrottle(r.ctx)
-	for id, c := range v.PlacementsBack(mail.ID{}, r.scan.backlog) {
+	for id, c := range v.PlacementsBack(mail.ID{}, r.scan.backlogEnd) {
 		n++
-		if n > maxScan || len(found) >= maxQueued {
+		if n > scanBatchSize || len(found) >= maxQueued {
 			r.addMissing(found)
-			return !r.isFull(maxQueued)
+			return !r.hasTooManyFetches(maxQueued)
 		}
 		throttle.yield()
-		r.scan.backlog = id
+		r.scan.backlogEnd = id
 		if item := r.checkMessage(v, contents, id, c); item != nil {
 			found = append(found, item)
 		}
 	}
 
-	r.scan.backlog = mail.ID{}
+	r.scan.backlogEnd = mail.ID{}
 	r.addMissing(found)
 	return false
 }
 
 // checkMessage returns an item to fetch if this member should have message id's
-// content but doesn't, and nil otherwise. Messages marked as lost are left to
-// checkLost.
+// content but doesn't, and nil otherwise. c describes the content and who
+// should store it, and c.ID is the content's ID. Messages marked as lost are
+// left to checkLost.
 //
 // The first time it finds that content we had before startup has disappeared,
 // it triggers an urgent scrub.
 func (r *Repairer) checkMessage(v *tables.View, contents *content.Lookup, id mail.ID, c tables.Placement) *missingContent {
 	r.checked.Add(1)
-	if !r.keeps(c) {
+	if !r.mustStore(c) {
 		return nil
 	}
 	if _, ok := contents.Stat(c.ID); ok {
@@ -231,16 +248,19 @@ func (r *Repairer) checkMessage(v *tables.View, contents *content.Lookup, id mai
 	if !ok || m.ContentLost {
 		return nil
 	}
+	// If the message predates this process and the state says that we have its
+	// content, the content has vanished from our disk.
 	self := r.State.Settings().Member(r.Self)
 	wasStored := id.Index() <= r.startIndex && self != nil && self.HasContent(m)
-	if wasStored && !r.hasVanished.Swap(true) {
+	if wasStored && !r.hasReportedVanished.Swap(true) {
 		r.scrub.recordCorruption(fmt.Errorf("previously stored content of %s is missing", id))
 	}
-	return &missingContent{content: c.Content, message: id, active: m.Active(), holders: len(m.Holders)}
+	return &missingContent{content: c.Content, message: id, active: m.Active(), holderCount: len(m.Holders)}
 }
 
 // addMissing queues the items in found, merging any that are already known. It
-// keeps finishedQueue sorted by fewest holders first, then newest first.
+// keeps finishedQueue, the fetch queue for delivered messages, sorted so that
+// content with the fewest known copies comes first, and then the newest.
 func (r *Repairer) addMissing(found []*missingContent) {
 	if len(found) == 0 {
 		return
@@ -255,8 +275,9 @@ func (r *Repairer) addMissing(found []*missingContent) {
 			continue
 		}
 
-		// Several messages share this content. Track the oldest, and move the
-		// item to the active queue if any of them is undelivered.
+		// Several messages share this content. Track the oldest, since that's
+		// the one that limits completeTo, and move the item to the active queue
+		// if any of them is undelivered.
 		if item.message.Index() < old.message.Index() {
 			old.message = item.message
 		}
@@ -269,15 +290,17 @@ func (r *Repairer) addMissing(found []*missingContent) {
 	}
 
 	slices.SortStableFunc(r.finishedQueue, func(a, b *missingContent) int {
-		return cmp.Or(cmp.Compare(a.holders, b.holders), b.message.Compare(a.message))
+		return cmp.Or(cmp.Compare(a.holderCount, b.holderCount), b.message.Compare(a.message))
 	})
 }
 
 // updateComplete recomputes completeTo and activeCompleteTo, the indexes
-// returned by Complete.
+// returned by Complete. Each is 0 until the older messages that it covers have
+// been checked. After that, it's the index that scanNew has reached, or the
+// index just before the oldest message with missing content if that's lower.
 func (r *Repairer) updateComplete() {
 	completeTo, activeCompleteTo := r.scan.seenIndex, r.scan.seenIndex
-	if !r.scan.backlog.IsZero() {
+	if !r.scan.backlogEnd.IsZero() {
 		completeTo = 0
 	}
 	if !r.scan.active.done {
@@ -286,7 +309,7 @@ func (r *Repairer) updateComplete() {
 
 	r.mu.Lock()
 	for _, item := range r.missing {
-		if item.lost { // content marked as lost mustn't hold back the indexes
+		if item.isMarkedLost { // content marked as lost mustn't hold back the indexes
 			continue
 		}
 		completeTo = min(completeTo, indexBefore(item.message))
@@ -294,8 +317,9 @@ func (r *Repairer) updateComplete() {
 			activeCompleteTo = min(activeCompleteTo, indexBefore(item.message))
 		}
 	}
-	// If the queues are full, the scan may have paused before finding everything.
-	r.survey.exact = r.scan.backlog.IsZero() && len(r.missing) < maxQueued
+	// Tell Progress whether r.missing lists everything that's missing. If the
+	// queues are full, the scan may have paused before finding it all.
+	r.survey.isScanComplete = r.scan.backlogEnd.IsZero() && len(r.missing) < maxQueued
 	r.mu.Unlock()
 
 	r.completeTo.Store(completeTo)

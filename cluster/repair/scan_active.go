@@ -11,20 +11,21 @@ import (
 // messages. A member can't deliver or take over a message without its content,
 // so this runs ahead of the full scan, which can take a long time.
 //
-// The state indexes active messages by primary server, and we check them in
-// batches. A message could be missed if, between batches, it moved from a
-// server we haven't checked to one we have. Messages move away from servers
-// that are down, so we check those first, and start over if another server goes
-// down or hands over its messages.
+// The state indexes active messages by primary server, the member responsible
+// for delivering them. We go through the servers one at a time, in batches. A
+// message could be missed if, between batches, it moved from a server we
+// haven't checked to one we have. Messages only move when their server is down
+// or voluntarily hands them over. We therefore check servers that are down
+// first, and start over if any server goes up or down or hands over messages.
 type activeScan struct {
 	done      bool
-	servers   []serverState   // as of the start of the scan
+	servers   []serverState   // as of the start of the scan, to detect changes
 	remaining []mail.MemberID // primary servers still to be checked, in order
-	next      mail.ID         // where to resume within remaining[0]
+	next      mail.ID         // message ID at which to resume within remaining[0]
 }
 
-// serverState holds the member fields that must change before its messages can
-// move to another member.
+// serverState is what we compare to detect that a member's messages may have
+// started moving to another member. At least one of these fields changes first.
 type serverState struct {
 	id        mail.MemberID
 	up        bool
@@ -72,11 +73,12 @@ func (r *Repairer) scanActive() {
 	for n := 0; len(a.remaining) > 0; {
 		for m := range v.ActiveFrom(a.remaining[0], a.next) {
 			n++
-			if n > maxScan || len(found) >= maxQueued {
+			if n > scanBatchSize || len(found) >= maxQueued {
 				r.addMissing(found)
 				return
 			}
 			a.next = nextID(m.ID)
+			// checkMessage returns nil unless we need to fetch the content.
 			if item := r.checkMessage(v, contents, m.ID, m.Placement()); item != nil {
 				found = append(found, item)
 			}

@@ -27,9 +27,17 @@ import (
 // Disks tend to corrupt neighboring blocks together, so any corruption makes
 // the scrub urgent. It then runs at FetchRate or faster, even if routine scrubs
 // are disabled, until it has read all content without finding anything new.
+// Three flags track this:
+//
+//   - hasNewCorruption is set when corruption is found, and requests a pass.
+//   - isUrgentPass takes over when that pass starts, and is cleared once it has
+//     checked every segment.
+//   - saved.FoundCorruption is on disk, so that a restart doesn't lose the
+//     request. It's cleared last, once nothing is left to replace.
 //
 // A segment that can't be checked, for example because of its permissions,
-// doesn't block the pass. It's reported, and retried until the check succeeds.
+// doesn't block the pass. It's reported as "unchecked", and retried until the
+// check succeeds.
 type scrub struct {
 	r              *Repairer
 	limiter        rateLimiter
@@ -43,7 +51,7 @@ type scrub struct {
 	saved            savedScrub       // position in the current pass
 	stats            ScrubProgress    // only the corruption statistics are set
 	hasNewCorruption bool             // found since this pass started, so another pass is needed
-	isFollowUp       bool             // this pass was triggered by corruption and hasn't read all content yet
+	isUrgentPass     bool             // this pass was triggered by corruption and hasn't read all content yet
 	unchecked        map[uint32]error // errors for segments that couldn't be checked, by segment number
 }
 
@@ -75,7 +83,8 @@ type savedScrub struct {
 	Done    mail.Time `json:"done"` // wall clock time when the last pass finished; zero while one is running
 	// FoundCorruption triggers an urgent pass after a restart. It remains set
 	// until all corrupt content has been replaced and all unchecked segments
-	// have been checked, because both are only tracked in memory.
+	// have been checked. We only track those items and segments in memory, so
+	// after a restart it takes another pass to find them again.
 	FoundCorruption bool `json:"found_damage,omitempty"`
 }
 
@@ -144,12 +153,14 @@ func (s *scrub) isPassRequested() bool {
 // over after every error could keep the scrub from ever reaching the last
 // segment.
 func (s *scrub) requestUrgentPass() {
-	isSaved := false
-	s.updateRow(func(row *savedScrub) {
-		isSaved = row.FoundCorruption
+	wasAlreadySet := false
+	s.updateSaved(func(row *savedScrub) {
+		wasAlreadySet = row.FoundCorruption
 		row.FoundCorruption, s.hasNewCorruption = true, true
 	})
-	if !isSaved {
+	// Only sync when the flag is first set, since corruption tends to be
+	// reported in bursts.
+	if !wasAlreadySet {
 		s.r.Rows.Sync()
 	}
 
@@ -164,7 +175,7 @@ func (s *scrub) requestUrgentPass() {
 func (s *scrub) isUrgent() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.hasNewCorruption || s.isFollowUp
+	return s.hasNewCorruption || s.isUrgentPass
 }
 
 // clearRepairedCorruption clears the saved FoundCorruption flag once everything
@@ -172,22 +183,22 @@ func (s *scrub) isUrgent() bool {
 // urgent pass.
 func (s *scrub) clearRepairedCorruption() {
 	isChecked := !s.isUrgent() && len(s.listUnchecked()) == 0
-	if !s.row().FoundCorruption || !isChecked || s.r.Progress().Missing > 0 {
+	if !s.savedState().FoundCorruption || !isChecked || s.r.Progress().Missing > 0 {
 		return
 	}
-	s.updateRow(func(row *savedScrub) { row.FoundCorruption = s.hasNewCorruption }) // more may have just been found
+	s.updateSaved(func(row *savedScrub) { row.FoundCorruption = s.hasNewCorruption }) // more may have just been found
 }
 
 // finishedRecently reports whether the last pass finished less than
 // ScrubInterval ago. A finish time in the future means that the clock was
 // wrong, and doesn't count.
 func (s *scrub) finishedRecently() bool {
-	row := s.row()
+	row := s.savedState()
 	age := cluster.WallNow().Sub(row.Done)
 	return row.Done != 0 && age >= 0 && age < s.r.ScrubInterval
 }
 
-func (s *scrub) row() savedScrub {
+func (s *scrub) savedState() savedScrub {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.saved
@@ -196,17 +207,20 @@ func (s *scrub) row() savedScrub {
 // runPass resumes an interrupted pass or starts a new one. It returns when the
 // pass finishes or the member stops.
 func (s *scrub) runPass() {
-	s.r.Content.Seal() // only sealed segments are read
-	s.updateRow(func(r *savedScrub) {
+	s.r.Content.RollAndWait() // close the segment being written, since only closed ones can be verified
+	s.updateSaved(func(r *savedScrub) {
+		// Last is zero if there has never been a pass with segments to read.
+		// New corruption forces a fresh start, because it may affect segments
+		// that the interrupted pass has already read.
 		isUnfinished := r.Done == 0 && r.Last != 0
 		if isUnfinished && !s.hasNewCorruption {
 			return
 		}
 		*r = savedScrub{Pass: r.Pass + 1, Last: s.r.Content.NewestSegment(), FoundCorruption: r.FoundCorruption}
-		s.isFollowUp, s.hasNewCorruption = s.isFollowUp || s.hasNewCorruption, false
+		s.isUrgentPass, s.hasNewCorruption = s.isUrgentPass || s.hasNewCorruption, false
 	})
 
-	for at := s.row(); at.Segment <= at.Last; at = s.row() {
+	for at := s.savedState(); at.Segment <= at.Last; at = s.savedState() {
 		next := s.readSegment(at.Segment)
 		if s.r.ctx.Err() != nil {
 			return
@@ -214,9 +228,9 @@ func (s *scrub) runPass() {
 		if next == 0 {
 			break // no more segments
 		}
-		s.updateRow(func(r *savedScrub) { r.Segment = next })
+		s.updateSaved(func(r *savedScrub) { r.Segment = next })
 	}
-	s.endFollowUp()
+	s.endUrgentPass()
 
 	// Skip the log and state if they're known to be corrupt. Reading them would
 	// only stop a member that the cluster still needs.
@@ -226,10 +240,12 @@ func (s *scrub) runPass() {
 		}
 	}
 
+	// The pass can't notice a file that has disappeared altogether, so check
+	// the messages in the state against the disk.
 	s.r.Rescan()
-	s.updateRow(func(r *savedScrub) { r.Done = cluster.WallNow() })
+	s.updateSaved(func(r *savedScrub) { r.Done = cluster.WallNow() })
 	if len(s.listUnchecked()) == 0 {
-		s.r.Logger.Info("scrub pass complete", "pass", s.row().Pass, "bytes", s.row().Bytes)
+		s.r.Logger.Info("scrub pass complete", "pass", s.savedState().Pass, "bytes", s.savedState().Bytes)
 	}
 }
 
@@ -241,11 +257,12 @@ func (s *scrub) readSegment(from uint32) (next uint32) {
 	if s.r.ctx.Err() != nil {
 		return next
 	}
+	// number is the segment that was actually read.
 	number := next - 1
 
 	s.mu.Lock()
 	isNewFailure := err != nil && s.unchecked[number] == nil
-	delete(s.unchecked, from) // differs from number if a sweep has deleted that segment
+	delete(s.unchecked, from) // differs from number if segment "from" has been deleted
 	delete(s.unchecked, number)
 	if err != nil {
 		s.unchecked[number] = err
@@ -254,7 +271,7 @@ func (s *scrub) readSegment(from uint32) (next uint32) {
 
 	if isNewFailure {
 		s.r.Logger.Error("cannot check stored content for corruption, will retry", "error", err)
-		s.updateRow(func(r *savedScrub) { r.FoundCorruption = true })
+		s.updateSaved(func(r *savedScrub) { r.FoundCorruption = true })
 	}
 	return next
 }
@@ -263,7 +280,7 @@ func (s *scrub) readSegment(from uint32) (next uint32) {
 func (s *scrub) retryUnchecked() {
 	for _, number := range s.listUnchecked() {
 		s.readSegment(number)
-		s.endFollowUp()
+		s.endUrgentPass()
 	}
 }
 
@@ -275,12 +292,12 @@ func (s *scrub) listUnchecked() []uint32 {
 	return slices.Sorted(maps.Keys(s.unchecked))
 }
 
-// endFollowUp clears isFollowUp unless some segments are still unchecked. Call
-// it only after a pass has reached its last segment.
-func (s *scrub) endFollowUp() {
+// endUrgentPass clears isUrgentPass unless some segments are still unchecked.
+// Call it only after a pass has reached its last segment.
+func (s *scrub) endUrgentPass() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.isFollowUp = s.isFollowUp && len(s.unchecked) > 0
+	s.isUrgentPass = s.isUrgentPass && len(s.unchecked) > 0
 }
 
 // limitRead accounts for size bytes read, sleeping as needed to stay within the
@@ -353,6 +370,7 @@ func (s *scrub) readLog() bool {
 // stop the process if one is corrupt. It opens a new view for each batch. It
 // returns false if the member is stopping.
 func (s *scrub) readState() bool {
+	// low is the key at which the next batch starts, or nil after the last batch.
 	low := tables.ReplicatedLow
 	for low != nil {
 		v := s.r.State.View()
@@ -373,9 +391,9 @@ func (s *scrub) readState() bool {
 	return true
 }
 
-// updateRow calls f with s.mu held to modify the saved state, then writes it
-// without syncing.
-func (s *scrub) updateRow(f func(*savedScrub)) {
+// updateSaved calls f with s.mu held to modify s.saved, then writes it to disk
+// without syncing. f may also access the other fields that s.mu guards.
+func (s *scrub) updateSaved(f func(*savedScrub)) {
 	s.saving.Lock()
 	defer s.saving.Unlock()
 
@@ -393,7 +411,7 @@ func (s *scrub) progress() ScrubProgress {
 	defer s.mu.Unlock()
 	out := s.stats
 	out.Pass, out.Bytes, out.Finished = s.saved.Pass, s.saved.Bytes, s.saved.Done
-	out.Urgent = s.hasNewCorruption || s.isFollowUp
+	out.Urgent = s.hasNewCorruption || s.isUrgentPass
 	if out.Unchecked = len(s.unchecked); out.Unchecked > 0 {
 		oldest := slices.Min(slices.Collect(maps.Keys(s.unchecked)))
 		out.Error = s.unchecked[oldest].Error()

@@ -27,9 +27,9 @@ func TestScrubPassEnds(t *testing.T) {
 		r, stop := d.open()
 		defer stop()
 		for last, next := range map[uint32]uint32{1: 2, 3: 4, 9: 5} {
-			r.scrub.updateRow(func(r *savedScrub) { *r = savedScrub{Pass: 1, Last: last} })
+			r.scrub.updateSaved(func(r *savedScrub) { *r = savedScrub{Pass: 1, Last: last} })
 			r.scrub.runPass()
-			if at := r.scrub.row(); at.Segment != next || at.Done == 0 {
+			if at := r.scrub.savedState(); at.Segment != next || at.Done == 0 {
 				t.Errorf("a pass up to segment %d ended at %+v", last, at)
 			}
 		}
@@ -47,7 +47,7 @@ func openCorrupted(t *testing.T, scrubRate int64, except ...mail.ContentID) (d d
 	for n := range neighbours {
 		store(t, r.Content, contentID(n))
 	}
-	r.Content.Seal()
+	r.Content.RollAndWait()
 	r.Start(&peers{t: t, to: r.Content, except: except}, make(proposals, 1), spawn)
 	time.Sleep(time.Minute)
 
@@ -150,7 +150,7 @@ func TestContentReplacedByDeliveryCountsAsRepaired(t *testing.T) {
 		r, stop := d.open()
 		defer stop()
 		store(t, r.Content, contentID(0))
-		r.Content.Seal()
+		r.Content.RollAndWait()
 		d.flip(body(contentID(0)))
 
 		r.Refetch(r.Content.Verify(contentID(0)))
@@ -224,7 +224,7 @@ func scrubUnopenable(t *testing.T, err error) (fs *firstSegmentFS, r *Repairer, 
 	r.ScrubInterval = 10 * time.Minute
 	for n := range neighbours {
 		store(t, r.Content, contentID(n))
-		r.Content.Seal()
+		r.Content.RollAndWait()
 	}
 	fs.fails.Store(true)
 	d.flip(body(contentID(neighbours - 1)))

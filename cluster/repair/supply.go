@@ -13,17 +13,18 @@ import (
 // This file supports "mailraft salvage", which recovers content from a disk
 // that no member uses anymore. The command gets a list of missing content from
 // ListMissing and passes whatever it finds to Supply. Normal repair takes over
-// from there: findLost reports the content if it was marked as lost, and the
-// other members fetch it.
+// from there. If the content had been marked as lost, runFindLost tells the
+// cluster that it's here, and the other members fetch it.
 
 // ListMissing returns the IDs of content that this member should have but
 // doesn't, keyed by message ID. It checks the disk rather than relying on
 // messages being marked as lost, which happens late, and not at all while a
 // member is down.
 //
-// The result also includes other shards' content if no running member has it.
-// Otherwise, salvaging to the wrong member would find nothing to recover, and
-// the administrator might erase the old disk.
+// A member normally stores only the mail of its own shard (group of members),
+// but the result also includes other shards' content if no running member has
+// it. Otherwise, running salvage against a member of the wrong shard would find
+// nothing to recover, and the administrator might erase the old disk.
 func (r *Repairer) ListMissing() map[mail.ID]mail.ContentID {
 	v := r.State.View()
 	defer v.Close()
@@ -33,6 +34,8 @@ func (r *Repairer) ListMissing() map[mail.ID]mail.ContentID {
 	self, _ := v.Member(r.Self)
 	for id, c := range v.Placements(mail.ID{}) {
 		_, isPresent := contents.Stat(c.ID)
+		// Another shard's content counts as present if a member that is running
+		// and hasn't been removed is known to have it.
 		if !c.MustBeStoredBy(&self) {
 			m, _ := v.Message(id)
 			canSend := func(other tables.Member) bool { return other.Up && other.Retired == 0 && other.HasContent(m) }
@@ -49,9 +52,10 @@ func (r *Repairer) ListMissing() map[mail.ID]mail.ContentID {
 // returns once it's on disk. It fails if the size or checksum differs from that
 // of the accepted message, and does nothing if the message no longer exists.
 //
-// If the message belongs to another shard, this member also registers as a
-// stand-in for it. Otherwise the cluster wouldn't know that the content is
-// available here.
+// If the message belongs to another shard, Supply also adds this member to the
+// message's Holders, the members known to have its content, and we keep it as a
+// stand-in for that shard. Otherwise the cluster wouldn't know that the content
+// is available here.
 func (r *Repairer) Supply(id mail.ID, from io.Reader) error {
 	v := r.State.View()
 	m, exists := v.Message(id)
@@ -59,9 +63,10 @@ func (r *Repairer) Supply(id mail.ID, from io.Reader) error {
 	if !exists {
 		return nil
 	}
-	if err := r.storeSupplied(m, from); err != nil || r.keeps(m.Placement()) {
+	if err := r.storeSupplied(m, from); err != nil || r.mustStore(m.Placement()) {
 		return err
 	}
+	// With FoundOn set, the ContentLost command records that the content was found.
 	_, err := r.proposer.ProposeAndApply(r.ctx, command.KindContentLost, command.ContentLost{IDs: []mail.ID{id}, FoundOn: r.Self})
 	return err
 }
@@ -76,6 +81,7 @@ func (r *Repairer) storeSupplied(m *tables.Message, from io.Reader) error {
 		return err
 	}
 	defer w.Abort()
+	// Allow one extra byte, so that oversized input fails the size check.
 	if _, err := io.Copy(w, io.LimitReader(from, m.Content.Size+1)); err != nil {
 		return fmt.Errorf("store the content of %s: %w", m.ID, err)
 	}

@@ -12,21 +12,22 @@ import (
 
 // runSweeps garbage collects content until the member stops. Removing a message
 // from the state leaves its content on disk, so a periodic sweep deletes
-// content that no message refers to and no future command can refer to.
+// content that no message refers to and no future message can refer to.
 //
 // Sweeps are expensive. They look up most stored content in the state, which
 // takes ten seconds per million messages. We therefore spend at most about 1/16
 // of the time sweeping, and only start a sweep if:
 //
-//   - content has been freed since the last sweep;
+//   - content has been freed (its last message removed) since the last sweep;
 //   - the last sweep deleted something or failed, so there may be more to do;
 //     or
 //   - an hour has passed, since uploads that were never accepted aren't counted
 //     as freed.
 //
-// When disk space is low, we sweep after every check and may spend up to half
-// the time doing so. If HasKnownCorruption is set, we only sweep when space is
-// low.
+// When disk space is low, we sweep as often as every checkInterval and may
+// spend up to half the time doing so. If our log or state is known to be
+// corrupt (HasKnownCorruption), a lookup could stop the process, so we only
+// sweep when space is low.
 func (r *Repairer) runSweeps() {
 	const (
 		checkInterval    = 5 * time.Second
@@ -58,7 +59,7 @@ func (r *Repairer) runSweeps() {
 		nothingToDelete := !mayHaveMore && freed == freedBefore && idle < maxSweepInterval
 		// Until we've applied our own join entry, the state is too old to show
 		// which content is needed.
-		if tooSoon || nothingToDelete || !r.isInState() {
+		if tooSoon || nothingToDelete || !r.hasAppliedOwnJoin() {
 			continue
 		}
 
@@ -71,37 +72,43 @@ func (r *Repairer) runSweeps() {
 		finished = time.Now()
 		took = finished.Sub(started)
 		freedBefore = freed
+		// Rolled means that the segment file being written held nothing we
+		// need. It's being closed so that the next sweep can delete it.
 		mayHaveMore = err != nil || stats.Removed > 0 || stats.Rolled
 	}
 }
 
+// sweepNow runs one sweep against the current state. It uses the state's time
+// rather than the local clock, because that's what decides whether a message
+// can still be accepted.
 func (r *Repairer) sweepNow() (content.SweepStats, error) {
 	v := r.State.View() // the time and the messages must come from the same view
 	defer v.Close()
 	return r.Sweep(v, v.Applied().Time)
 }
 
-// Sweep deletes content that isn't needed according to the view v at time now.
-// It runs automatically after [Repairer.Start].
+// Sweep deletes content that isn't needed according to v, a snapshot of the
+// state, at time now. It runs automatically after [Repairer.Start].
 //
 // Content is kept if a message refers to it, a running backup has pinned it, or
 // its message could still be accepted.
 func (r *Repairer) Sweep(v *tables.View, now mail.Time) (content.SweepStats, error) {
-	r.pins.mu.RLock() // held throughout, so a backup can't pin content that we're deleting
-	defer r.pins.mu.RUnlock()
+	r.backupPins.mu.RLock() // held throughout, so a backup can't pin content that we're deleting
+	defer r.backupPins.mu.RUnlock()
 
 	throttle := newThrottle(r.ctx)
-	live := func(c mail.Content) bool {
+	isNeeded := func(c mail.Content) bool {
 		throttle.yield()
 		if r.ctx.Err() != nil {
 			return true // the member is stopping, so keep everything
 		}
-		if _, ok := v.LookupContent(c.ID); ok || r.pins.contains(c.ID) {
+		if _, ok := v.LookupContent(c.ID); ok || r.backupPins.contains(c.ID) {
 			return true
 		}
-		// Content is uploaded before its message is proposed, so keep it while
-		// that could still succeed. The state machine decides each submission
-		// only once, and won't accept it after NotAfter.
+		// Content is uploaded before its message is proposed to Raft, so keep
+		// it while that proposal could still succeed. It can't once the state
+		// records the submission as accepted or rejected, or after the upload's
+		// deadline, NotAfter.
 		_, decided := v.Submitted(c.ID)
 		return !decided && now < c.NotAfter
 	}
@@ -111,7 +118,9 @@ func (r *Repairer) Sweep(v *tables.View, now mail.Time) (content.SweepStats, err
 		return nil
 	}
 
-	stats, err := r.Content.Sweep(live, syncState)
+	stats, err := r.Content.Sweep(isNeeded, syncState)
+	// The sweep copies needed content out of mostly unused files, and may find
+	// that some of it is corrupt.
 	for _, c := range stats.Damaged {
 		r.Refetch(c)
 	}
@@ -132,7 +141,7 @@ type pins struct {
 // to from deletion. The caller must call unpin to release the content and close
 // the view. Both Pin and unpin block while a sweep is running.
 func (r *Repairer) Pin() (v *tables.View, unpin func()) {
-	p := &r.pins
+	p := &r.backupPins
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	v = r.State.View()

@@ -6,9 +6,10 @@ import (
 	"sync/atomic"
 )
 
-// All outgoing content passes through these pooled, reference-counted buffers.
-// Peers share them, so the data is copied only once regardless of the number of
-// peers.
+// Outgoing content is split into frames, the messages of the wire protocol, and
+// each frame is built in a pooled, reference-counted buffer. An upload puts the
+// same buffer in every peer's send queue, so the data is copied only once
+// regardless of the number of peers.
 
 // Buffer sizes in bytes, including space for the frame header. An upload starts
 // with a small buffer, because most messages fit in one and many SMTP clients
@@ -19,9 +20,16 @@ const (
 	largeSize = 64 << 10
 )
 
-// buffer holds one frame. The first maxHeaderSize bytes are reserved for the
-// header, which seal fills in once the payload is complete. A sealed buffer
-// must not be modified while it's shared between the peers' send queues.
+// buffer holds one frame. The first maxHeaderSize bytes of b are reserved for
+// the header, and the payload follows. Once the payload is complete, seal (in
+// frame.go) writes the header. Headers vary in length, so there may be unused
+// bytes at the front:
+//
+//	| unused | header | payload |
+//	0        start    maxHeaderSize
+//
+// A sealed buffer must not be modified while it's shared between the peers'
+// send queues.
 type buffer struct {
 	b     []byte
 	start int          // offset of the sealed frame in b
@@ -31,6 +39,8 @@ type buffer struct {
 
 var tinyPool, smallPool, largePool sync.Pool
 
+// newBuffer returns an empty buffer from pool, allocating size bytes if the
+// pool has none. The caller must release it.
 func newBuffer(pool *sync.Pool, size int) *buffer {
 	b, _ := pool.Get().(*buffer)
 	if b == nil {

@@ -24,13 +24,17 @@ import (
 //   - Preferred is a best-effort goal, such as having a holder at another site.
 //     We wait at most StragglerWait for it.
 //
-// See targetState for the states that a peer can be in during an upload.
+// The upload tracks each peer as a target, which is either streaming (it has
+// been sent all the data so far and hasn't responded), confirmed (it's a
+// holder), dropped (it missed some data, but we can resend it), rejected (it
+// sent an error that a retry wouldn't fix), or spare (it's outside the shard
+// and only used if we need a stand-in).
 
 // ErrNoMajority indicates that too few voters have stored an upload. Use
 // errors.As with *NoMajority for the details.
 var ErrNoMajority = errors.New("too few voters have the content")
 
-var errRejected = errors.New("too many voters rejected the content")
+var errTooManyRejections = errors.New("too many voters rejected the content")
 
 // NoMajority is the error returned when too few voters confirm an upload. It
 // wraps both ErrNoMajority and Cause.
@@ -66,11 +70,12 @@ func (e *NoMajority) Error() string {
 // Unwrap returns ErrNoMajority and e.Cause.
 func (e *NoMajority) Unwrap() []error { return []error{ErrNoMajority, e.Cause} }
 
+// noMajority returns a *NoMajority that describes the upload's current state.
 func (u *Upload) noMajority(cause error) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	e := &NoMajority{Holders: u.holdersLocked(), Cause: cause}
-	if u.sealed && !u.stored {
+	if u.allWritten && !u.syncedLocally {
 		e.Missing = append(e.Missing, Missing{Name: "this member", Reason: errNoResponse})
 	}
 	for _, t := range u.targets {
@@ -113,17 +118,18 @@ func (u *Upload) Close(ctx context.Context, notAfter mail.Time) (mail.Content, [
 	return u.content, holders, nil
 }
 
-// sendEnd sends any buffered data followed by END, or the entire content as a
-// single PUT. Call it before starting the local commit, so that all members
-// sync in parallel.
+// sendEnd sends the peers the rest of the content. If earlier data has already
+// gone out, that's the buffered remainder followed by an END frame. Otherwise,
+// the entire content fits in a single PUT frame. Call sendEnd before starting
+// the local commit, so that all members sync in parallel.
 func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
-	if u.begun && u.buf != nil {
+	if u.sentBegin && u.buf != nil {
 		if err := u.sendBuffer(ctx); err != nil {
 			return err
 		}
 	}
-	if u.begun {
-		u.seal(notAfter)
+	if u.sentBegin {
+		u.recordSizeAndSum(notAfter)
 		u.sendControl(frame{kind: kindEnd, id: u.id, size: u.content.Size, sum: u.content.Sum, notAfter: notAfter})
 		return nil
 	}
@@ -139,26 +145,28 @@ func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 		return fmt.Errorf("write to local disk: %w", err)
 	}
 
-	u.seal(notAfter)
+	u.recordSizeAndSum(notAfter)
 	b.seal(frame{kind: kindPut, id: u.id, sum: u.content.Sum, notAfter: notAfter})
 	u.joinSessions()
 	return u.offer(ctx, b)
 }
 
-// seal records the final size and checksum, which the peers must confirm.
-func (u *Upload) seal(notAfter mail.Time) {
+// recordSizeAndSum sets u.content once all the data has been written. The peers
+// must confirm the same size and checksum.
+func (u *Upload) recordSizeAndSum(notAfter mail.Time) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.content = mail.Content{ID: u.id, Size: u.local.Size(), Sum: u.local.Sum(), NotAfter: notAfter}
-	u.sealed = true
+	u.allWritten = true
 }
 
-// recordLocalCommit is the callback for the local commit. The claim on the
-// content (see claimContent) can't be released any earlier, because Disk.Stat
-// may report content that hasn't been synced yet.
+// recordLocalCommit is the callback for the local commit. It also releases the
+// claim, the lock that keeps other writers away from this content. If we
+// released it before the sync, another writer could find the content on disk
+// and wrongly assume that it's durable.
 func (u *Upload) recordLocalCommit(err error) {
 	u.mu.Lock()
-	u.stored, u.localErr = err == nil, err
+	u.syncedLocally, u.localErr = err == nil, err
 	u.mu.Unlock()
 	u.r.releaseClaim(u.id)
 	await.Signal(u.wake)
@@ -174,13 +182,15 @@ const recheckInterval = time.Second
 const downThreshold = 3 * time.Second
 
 // waitForMajority blocks until the upload has enough holders, and returns them.
-// It fails early if it's clear that there won't be enough.
+// If the peers that are still streaming can't provide enough, it resends the
+// content to dropped voters and stand-ins. It fails early if even that can't
+// succeed.
 func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 	u.updateVoters(u.r.Peers())
 	var retry resender
 	defer retry.stopAll()
 	var stragglerTimer <-chan time.Time // the timer starts after the local sync
-	waitExpired := false
+	stragglerWaitOver := false
 
 	for {
 		v := u.tallyVoters()
@@ -191,28 +201,30 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 		switch {
 		case v.localErr != nil:
 			return nil, fmt.Errorf("commit to local disk: %w", v.localErr)
-		case !v.stored: // wait for the local sync
+		case !v.syncedLocally: // wait for the local sync
 		case hasMajority && u.r.Acceptable(u.Holders()):
 			// The content is durable. Keep waiting only if an outstanding
 			// response could still satisfy Preferred.
 			holders := u.Holders()
-			if v.pending == 0 || waitExpired || u.r.Preferred(holders) {
+			if v.unansweredPeers == 0 || stragglerWaitOver || u.r.Preferred(holders) {
 				return holders, nil
 			}
-		case v.confirmed+v.possible < need, // a majority is no longer possible
-			hasMajority && v.possible+v.pending == 0: // no remaining peer could satisfy Acceptable
-			return u.Holders(), u.noMajority(errRejected)
-		case v.rejected > 0 && v.confirmed+v.possible-v.down < need: // don't spend the whole timeout on a peer that's down
-			return u.Holders(), u.noMajority(errRejected)
-		case v.confirmed+v.streaming < need, // a majority requires dropped voters or stand-ins
-			hasMajority && v.streaming == 0: // Acceptable requires dropped voters or stand-ins
+		case v.confirmed+v.mayConfirm < need, // too few voters are left for a majority
+			hasMajority && v.mayConfirm+v.unansweredPeers == 0: // the holders aren't Acceptable, and nobody else can confirm
+			return u.Holders(), u.noMajority(errTooManyRejections)
+		case v.rejected > 0 && v.confirmed+v.mayConfirm-v.down < need: // a rejection has left us depending on peers that are down
+			return u.Holders(), u.noMajority(errTooManyRejections)
+		case v.confirmed+v.expected < need, // the responses we expect won't make a majority
+			hasMajority && v.expected == 0: // the holders aren't Acceptable, and we expect no more voters to respond
 			retry.start(ctx, u)
 		}
 
-		if v.stored && (hasMajority || retry.u != nil) {
+		// Poll if we're waiting for better holders or have started resending
+		// (retry.u is set).
+		if v.syncedLocally && (hasMajority || retry.u != nil) {
 			recheck = time.After(recheckInterval)
 		}
-		if v.stored && stragglerTimer == nil {
+		if v.syncedLocally && stragglerTimer == nil {
 			stragglerTimer = time.After(u.r.StragglerWait)
 		}
 
@@ -220,7 +232,7 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 		case <-u.wake:
 		case <-recheck:
 		case <-stragglerTimer:
-			waitExpired = true
+			stragglerWaitOver = true
 			u.markOverdue()
 		case <-ctx.Done():
 			return u.Holders(), u.noMajority(context.Cause(ctx))
@@ -230,9 +242,9 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 	}
 }
 
-// updateVoters applies any membership changes since Begin. A new peer is added
-// as dropped, since it has missed all the data, or as a spare if it's outside
-// the shard.
+// updateVoters applies any membership changes since Begin. A peer that's no
+// longer in peers stops counting as a voter. A new peer is added as dropped,
+// since it has missed all the data, or as a spare if it's outside the shard.
 func (u *Upload) updateVoters(peers []Peer) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -253,33 +265,34 @@ func (u *Upload) updateVoters(peers []Peer) {
 	}
 }
 
-// tally summarizes an upload's progress. Unless noted, the counts are of
-// voters, and voters and confirmed include this member.
+// tally summarizes an upload's progress. Every count except unansweredPeers
+// covers only voters.
 type tally struct {
-	voters    int
-	confirmed int
-	streaming int  // sent every frame; the response is outstanding but not overdue
-	possible  int  // may still confirm (streaming, dropped or spare)
-	down      int  // subset of possible that's been disconnected for over downThreshold
-	rejected  int  // won't be retried
-	stored    bool // the local disk has synced the content
-	localErr  error
+	// voters and confirmed include this member.
+	voters        int
+	confirmed     int
+	expected      int  // streaming, and not yet overdue (see markOverdue)
+	mayConfirm    int  // streaming (even if overdue), dropped or spare
+	down          int  // the dropped or spare ones that have been disconnected for over downThreshold
+	rejected      int  // won't be retried
+	syncedLocally bool // the local disk has synced the content
+	localErr      error
 
-	pending int // peers with a response outstanding, including non-voters
+	unansweredPeers int // all streaming peers, including non-voters and overdue ones
 }
 
 func (u *Upload) tallyVoters() tally {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 
-	v := tally{voters: 1, stored: u.stored, localErr: u.localErr}
-	if u.stored {
+	v := tally{voters: 1, syncedLocally: u.syncedLocally, localErr: u.localErr}
+	if u.syncedLocally {
 		v.confirmed++
 	}
 
 	for _, t := range u.targets {
 		if t.state == streaming {
-			v.pending++
+			v.unansweredPeers++
 		}
 		if !t.peer.Voter {
 			continue
@@ -291,11 +304,11 @@ func (u *Upload) tallyVoters() tally {
 			v.confirmed++
 		case streaming:
 			if !t.isOverdue {
-				v.streaming++
+				v.expected++
 			}
-			v.possible++
+			v.mayConfirm++
 		case dropped, spare:
-			v.possible++
+			v.mayConfirm++
 			if t.link.downtime() > downThreshold {
 				v.down++
 			}

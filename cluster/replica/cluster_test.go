@@ -138,8 +138,8 @@ func newReplica(c Config) *Replica {
 	if c.Preferred == nil {
 		c.Preferred = func([]mail.MemberID) bool { return true }
 	}
-	if c.IsFull == nil {
-		c.IsFull = func() bool { return false }
+	if c.IsDiskFull == nil {
+		c.IsDiskFull = func() bool { return false }
 	}
 	if c.OnCorruption == nil {
 		c.OnCorruption = func(mail.ContentID, error) {}

@@ -14,8 +14,9 @@ type Disk interface {
 	Open(mail.ContentID) (Reader, error) // may return ErrNotFound
 
 	// Stat returns the metadata for completely written content, and reports
-	// whether it exists. It may find content that hasn't been synced yet, so
-	// this package doesn't trust it while committing the same content.
+	// whether it exists. Content can be visible to Stat before its Commit has
+	// finished syncing, so the result only proves durability if nobody is
+	// writing that content. See Replica.claimContent.
 	Stat(mail.ContentID) (mail.Content, bool)
 }
 
@@ -26,13 +27,17 @@ type Sink interface {
 	Size() int64
 	Sum() uint64
 	// Commit starts syncing the content and calls done exactly once with the
-	// result. done must not block. The Sink must not be used afterwards.
+	// result. done must not block. notAfter is the time after which the content
+	// may be deleted if no message refers to it. The Sink must not be used
+	// after Commit.
 	Commit(notAfter mail.Time, done func(error))
+	// Abort discards the data instead of committing it.
 	Abort()
 }
 
-// Reader reads one message's content from disk. Read verifies each record's
-// checksum and returns ErrDamaged on a mismatch.
+// Reader reads one message's content from disk. Read verifies the stored
+// checksums as it goes, and returns ErrDamaged on a mismatch. Content returns
+// the metadata, such as the size and checksum.
 type Reader interface {
 	io.ReadCloser
 	Content() mail.Content

@@ -13,17 +13,20 @@ import (
 // This file implements the wire format for transferring content between
 // members.
 //
-// Small content is sent as a single PUT frame. Anything larger is sent as
-// BEGIN, DATA frames and END, so that it can be streamed as it arrives and
-// interleaved with other uploads. The receiver responds with ACK or NACK. PULL
-// requests content from a peer.
+// Each side of a connection starts with HELLO. Small content is then sent as a
+// single PUT frame. Anything larger is sent as BEGIN, DATA frames and END, so
+// that it can be streamed as it arrives and interleaved with other uploads.
+// ABORT cancels an unfinished upload. The receiver responds to an upload with
+// ACK or NACK. PULL requests content from a peer, and PING is a keepalive that
+// gets no response.
 
 // Frame kinds. The values are part of the protocol and must not change.
 //
 // A frame consists of a 4-byte length (of the rest of the frame), a 1-byte kind
 // and a body. Integers are big-endian. The body's fields are listed below with
-// their sizes in bytes. "sum" is the content's checksum, and "not-after" is the
-// time after which it may be deleted if no message refers to it.
+// their sizes in bytes. "id" is the 16-byte content ID, "sum" is the content's
+// checksum, and "not-after" is the time after which it may be deleted if no
+// message refers to it.
 const (
 	kindHello = 1  // magic 4, version 2, role 1, from 8, to 8
 	kindBegin = 2  // id
@@ -34,8 +37,8 @@ const (
 	kindAck   = 7  // content has been synced: id, size 8, sum 8
 	kindNack  = 8  // id, reason 1
 	kindPull  = 9  // id, size 8, sum 8
-	kindPing  = 10 // empty
-	kindFull  = 11 // empty; an upload receiver sends this instead of PING while its disk is full
+	kindPing  = 10 // no body
+	kindFull  = 11 // no body; an upload receiver sends this instead of PING while its disk is full
 )
 
 const (
@@ -45,7 +48,7 @@ const (
 	idSize        = 16
 	lengthSize    = 4
 	headerSize    = lengthSize + 1           // length and kind
-	maxHeaderSize = headerSize + idSize + 16 // PUT has the longest header
+	maxHeaderSize = headerSize + idSize + 16 // PUT has the most bytes before its data: id, sum and not-after
 	maxFrame      = maxHeaderSize + maxData
 )
 
@@ -71,15 +74,15 @@ type frame struct {
 	sum      uint64
 	notAfter mail.Time
 	reason   byte
-	data     []byte // valid only until the next frame is read
+	data     []byte // payload of DATA or PUT, or body of HELLO; valid only until the next frame is read
 }
 
 // decoder reads frames without copying them. Its buffer is sized for the
 // largest permitted frame and never grows, so a peer can't force a large
 // allocation.
 type decoder struct {
-	br       *bufio.Reader
-	lastSize int // size of the last frame returned, which is still buffered in br
+	br            *bufio.Reader
+	lastFrameSize int // size of the last frame returned, which is still buffered in br
 }
 
 func newDecoder(r io.Reader, maxFrameSize int) *decoder {
@@ -89,10 +92,12 @@ func newDecoder(r io.Reader, maxFrameSize int) *decoder {
 // next returns the next frame. It returns io.EOF if the stream ends between
 // frames, and io.ErrUnexpectedEOF if it ends in the middle of one.
 func (d *decoder) next() (frame, error) {
-	if _, err := d.br.Discard(d.lastSize); err != nil {
+	// The previous frame's data pointed into br's buffer, so we couldn't
+	// consume it until now.
+	if _, err := d.br.Discard(d.lastFrameSize); err != nil {
 		return frame{}, err
 	}
-	d.lastSize = 0
+	d.lastFrameSize = 0
 
 	head, err := d.br.Peek(headerSize)
 	if err != nil {
@@ -118,7 +123,7 @@ func (d *decoder) next() (frame, error) {
 		}
 		return frame{}, err
 	}
-	d.lastSize = len(b)
+	d.lastFrameSize = len(b)
 	return parseFrame(kind, b[headerSize:])
 }
 
@@ -148,6 +153,8 @@ func bodySizeRange(kind byte) (minSize, maxSize int64) {
 
 func hasID(kind byte) bool { return kind != kindHello && kind != kindPing && kind != kindFull }
 
+// parseFrame decodes b, the body of a frame. The caller must have checked its
+// length against bodySizeRange.
 func parseFrame(kind byte, b []byte) (frame, error) {
 	f := frame{kind: kind}
 	if !hasID(kind) {
@@ -213,8 +220,10 @@ func (f frame) append(b []byte) []byte {
 	return b
 }
 
-// seal encodes f into b. For DATA and PUT, it leaves b's payload in place and
-// writes the header immediately before it.
+// seal makes b ready to send by encoding f into it. For DATA and PUT, the
+// payload is already in b, after maxHeaderSize bytes of reserved space, and
+// f.data must be empty. seal writes the header into the end of that space, so
+// the payload isn't copied. Any other kind of frame replaces b's contents.
 func (b *buffer) seal(f frame) {
 	if f.kind != kindData && f.kind != kindPut {
 		b.b, b.start = f.append(b.b[:0]), 0

@@ -30,12 +30,12 @@ type link struct {
 	addr           string
 	sess           *session      // upload connection; nil while disconnected
 	disconnectedAt time.Time     // when the last session ended, or else when the link was created
-	changed        chan struct{} // closed and replaced whenever sess changes
-	idle           []pullConn    // pull connections available for reuse
+	sessChanged    chan struct{} // closed and replaced whenever sess changes
+	idlePullConns  []pullConn    // pull connections available for reuse
 }
 
 func newLink(r *Replica, p Peer) *link {
-	l := &link{r: r, id: p.ID, addr: p.Addr, disconnectedAt: time.Now(), changed: make(chan struct{})}
+	l := &link{r: r, id: p.ID, addr: p.Addr, disconnectedAt: time.Now(), sessChanged: make(chan struct{})}
 	l.ctx, l.stop = context.WithCancel(r.ctx)
 	return l
 }
@@ -69,7 +69,7 @@ func (l *link) downtime() time.Duration {
 func (l *link) waitSession(ctx context.Context) (*session, error) {
 	for {
 		l.mu.Lock()
-		s, changed := l.sess, l.changed
+		s, changed := l.sess, l.sessChanged
 		l.mu.Unlock()
 		if s != nil {
 			return s, nil
@@ -91,8 +91,8 @@ func (l *link) setSession(s *session) {
 	if s == nil {
 		l.disconnectedAt = time.Now()
 	}
-	close(l.changed)
-	l.changed = make(chan struct{})
+	close(l.sessChanged)
+	l.sessChanged = make(chan struct{})
 }
 
 // warnInterval is the minimum time between warnings about an unreachable peer.
@@ -114,7 +114,7 @@ func (l *link) run() {
 			start := time.Now()
 			err = s.run(l.ctx)
 			l.setSession(nil)
-			if time.Since(start) > l.r.IdleTimeout { // the connection was healthy, so reset the backoff
+			if time.Since(start) > l.r.IdleTimeout { // it outlasted the idle timeout, so it was healthy
 				backoff = l.r.MinBackoff
 			}
 		}
@@ -138,7 +138,9 @@ func (l *link) run() {
 	}
 }
 
-// dial connects to the peer and exchanges hellos. It fails if the address turns
+// dial connects to the peer and exchanges hello frames, which carry the
+// protocol version and both member IDs. role is roleUpload or rolePull, and
+// tells the peer what the connection is for. dial fails if the address turns
 // out to belong to a different member.
 func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) {
 	l.mu.Lock()
@@ -151,11 +153,12 @@ func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) 
 	if err != nil {
 		return nil, nil, fmt.Errorf("dial %s: %w", addr, err)
 	}
+	// Closing the connection interrupts the hello exchange if ctx is done first.
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
 	defer stop()
 
 	conn := &idleTimeoutConn{Conn: raw, readTimeout: l.r.IdleTimeout, writeTimeout: l.r.IdleTimeout}
-	maxFrameSize := 4 << 10 // responses to uploads are always small
+	maxFrameSize := 4 << 10 // the peer only sends small responses and pings on an upload connection
 	if role == rolePull {
 		maxFrameSize = maxFrame
 	}
@@ -173,7 +176,7 @@ func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) 
 		err = fmt.Errorf("%w: found member %s at %s, expected %s", ErrProtocol, h.from, addr, l.id)
 	case !l.r.matchesCertificate(raw, l.id):
 		err = fmt.Errorf("%w: the certificate at %s does not belong to member %s", ErrProtocol, addr, l.id)
-	case !stop(): // ctx is done and has already closed the connection
+	case !stop(): // too late to cancel the AfterFunc, which is closing the connection
 		err = ctx.Err()
 	}
 	if err != nil {

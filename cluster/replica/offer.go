@@ -12,13 +12,17 @@ import (
 // other hand, a peer that's dropped from an upload has to pull the content
 // later. As a compromise, each upload has a short grace period
 // (Limits.GracePeriod) that it can spend waiting for peers it doesn't need.
+//
+// The upload tracks each peer as a target. A target is streaming as long as it
+// has been given every frame and hasn't responded. Once it's dropped it gets no
+// more frames, although Close can resend it the entire content.
 
-// offer queues the sealed frame b for every streaming peer. If a peer's send
+// offer queues the encoded frame b for every streaming peer. If a peer's send
 // queue is full:
 //
-//   - We wait if the peer is needed. It's needed unless the other voters whose
-//     queues are at most half full satisfy Config.MinHolders and
-//     Config.Acceptable.
+//   - We wait if the upload needs that peer. It doesn't if this member and the
+//     voters that are keeping up (their queues are at most half full) are
+//     enough to satisfy Config.MinHolders and Config.Acceptable.
 //   - Otherwise, we wait for what's left of the upload's grace period and then
 //     drop the peer. Without a grace period, the slower of two similar peers
 //     would be dropped from every large upload.
@@ -27,8 +31,8 @@ import (
 //
 // If too few voters are streaming but enough are connected, the upload
 // continues, since Close can resend the content to them. If too few are
-// connected, offer waits for them to reconnect. For the last frame, it leaves
-// that wait to Close.
+// connected, offer waits for them to reconnect, unless Close is the caller.
+// Close does its own waiting afterwards.
 //
 // offer returns a *NoMajority if it waits longer than Limits.WriteTimeout, too
 // many voters reject the upload, ctx is done or the Replica is closed.
@@ -51,7 +55,7 @@ func (u *Upload) offer(ctx context.Context, b *buffer) error {
 		}
 		switch next {
 		case giveUp:
-			return u.noMajority(errRejected)
+			return u.noMajority(errTooManyRejections)
 		case waitSlowPeer:
 			wait = min(wait, u.r.GracePeriod-u.graceUsed)
 		case waitConnection: // poll, since a new connection doesn't wake the upload
@@ -89,7 +93,7 @@ const (
 func (u *Upload) queueForAll(b *buffer) nextStep {
 	voters := 1     // including this member
 	reachable := 1  // voters that have the frame or could take a resend, including this member
-	blocked := 0    // peers with a full queue
+	fullQueues := 0 // streaming peers whose queue is too full for the frame
 	rejections := 0 // voters that will never store the content
 	keepingUp := append(make([]mail.MemberID, 0, 8), u.r.Self)
 
@@ -101,7 +105,7 @@ func (u *Upload) queueForAll(b *buffer) nextStep {
 		state := u.stateOf(t)
 		switch {
 		case state == streaming && !t.hasFrame:
-			blocked++
+			fullQueues++
 		case !t.peer.Voter:
 		case state == streaming:
 			reachable++
@@ -110,28 +114,32 @@ func (u *Upload) queueForAll(b *buffer) nextStep {
 			}
 		case state == rejected:
 			rejections++
-		case t.link.session() != nil: // dropped or spare, but connected
+		case t.link.session() != nil: // not streaming, but connected, so Close could send it the content
 			reachable++
 		}
 	}
 
 	need := u.r.MinHolders(voters)
 	switch {
-	// On the last frame (u.finished), leave it to Close to wait for missing voters.
-	case blocked == 0 && (reachable >= need || u.finished):
+	// u.finished means that Close is sending the last frame, and will wait for
+	// missing voters itself.
+	case fullQueues == 0 && (reachable >= need || u.finished):
 		return proceed
 	case voters-rejections < need:
 		return giveUp
-	case blocked == 0:
+	case fullQueues == 0:
 		return waitConnection
 	case len(keepingUp) < need || !u.r.Acceptable(keepingUp):
 		return waitNeededPeer
 	}
+	// Some queues are full, but the upload can succeed without those peers.
 	return u.dropSlowPeers()
 }
 
-// dropSlowPeers drops the peers whose queues are full and that have no grace
-// time left. It returns waitSlowPeer if any others are still worth waiting for.
+// dropSlowPeers drops each peer whose queue is full, provided that this upload
+// has used up its grace period or another upload has already marked the peer as
+// slow. It returns waitSlowPeer if a peer with a full queue remains, and
+// proceed otherwise.
 func (u *Upload) dropSlowPeers() nextStep {
 	next := proceed
 	for _, t := range u.targets {
@@ -139,7 +147,7 @@ func (u *Upload) dropSlowPeers() nextStep {
 			continue
 		}
 		exhausted := u.graceUsed >= u.r.GracePeriod
-		if !t.sess.graceExhausted(exhausted) {
+		if !t.sess.updateSlow(exhausted) {
 			next = waitSlowPeer
 			continue
 		}
@@ -148,6 +156,9 @@ func (u *Upload) dropSlowPeers() nextStep {
 	return next
 }
 
+// queueFor tries to queue b for t, unless t already has it or isn't streaming.
+// If the queue is full, t.hasFrame stays false so that the caller can try
+// again.
 func (u *Upload) queueFor(t *target, b *buffer) {
 	if t.hasFrame || u.stateOf(t) != streaming {
 		return

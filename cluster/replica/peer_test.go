@@ -184,16 +184,16 @@ func TestSlowPeerHasNoGraceUntilItsQueueIsHalfEmpty(t *testing.T) {
 	if s.queueData(to, b) != queueFull {
 		t.Fatal("the queue has no limit")
 	}
-	if s.graceExhausted(false) {
+	if s.updateSlow(false) {
 		t.Fatal("the peer has no grace before an upload has used it up")
 	}
-	if !s.graceExhausted(true) {
+	if !s.updateSlow(true) {
 		t.Fatal("the peer has grace after an upload has used it up")
 	}
 	items := s.takeQueue(nil)
 	for i, want := range []bool{true, false, false, false} {
 		s.releaseFrames(items[i : i+1])
-		if s.graceExhausted(false) != want {
+		if s.updateSlow(false) != want {
 			t.Errorf("%d of 4 frames written: hasNoGrace is %v", i+1, !want)
 		}
 	}

@@ -19,7 +19,8 @@ import (
 // checksum.
 //
 // A peer responds to PULL with a single PUT, with BEGIN, DATA frames and END,
-// or with NACK. See serve.go for that side.
+// or with NACK. PUT carries small content whole, and NACK means that the peer
+// can't supply it. See serve.go for that side.
 
 // sharedPull is an in-progress transfer, shared by all callers pulling the same
 // content. It's canceled when no callers remain.
@@ -74,6 +75,7 @@ func (r *Replica) Pull(ctx context.Context, want mail.Content) error {
 	return fmt.Errorf("pull content %s: %w", want.ID, context.Cause(ctx))
 }
 
+// runPull performs the transfer for p and reports the result to its waiters.
 func (r *Replica) runPull(ctx context.Context, p *sharedPull, want mail.Content) {
 	defer p.cancel()
 	r.count.pulls.Add(1)
@@ -90,7 +92,9 @@ func (r *Replica) runPull(ctx context.Context, p *sharedPull, want mail.Content)
 }
 
 // fetchAndCommit fetches content from a peer and commits it to the local disk.
-// It first waits for a pull slot and for the claim on the content.
+// It first waits until fewer than Limits.MaxPulls pulls are running, and then
+// for the claim, an exclusive lock on writing this content. The claim is held
+// until the commit finishes, even if ctx is done first.
 func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 	select {
 	case r.pullSlots <- struct{}{}:
@@ -139,10 +143,10 @@ func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 	}
 }
 
-// fetchFromPeers tries each peer in turn: connected peers first, then by rank,
-// with ties broken randomly. It returns a Sink holding the verified content,
-// which the caller must commit. If want.NotAfter is zero, it's set to the
-// peer's value.
+// fetchFromPeers tries each peer in turn, starting with the connected ones.
+// Within each group it goes by Rank, which puts our own shard first, and breaks
+// ties randomly. It returns a Sink holding the verified content, which the
+// caller must commit. If want.NotAfter is zero, it's set to the peer's value.
 func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink, error) {
 	peers := slices.Clone(r.Peers())
 	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
@@ -194,8 +198,9 @@ type pullConn struct {
 }
 
 // pullIdleFactor is how long we keep an unused pull connection, as a multiple
-// of Limits.IdleTimeout. It must be shorter than the peer's timeout for the
-// next request, which serveConn sets to twice this.
+// of Limits.IdleTimeout. This must be shorter than the peer's timeout for the
+// next request, which serveConn sets to twice as long, so that we close the
+// connection first.
 const pullIdleFactor = 6
 
 // fetchContent pulls content from this peer. If a pooled connection turns out
@@ -208,12 +213,13 @@ func (l *link) fetchContent(ctx context.Context, want *mail.Content) (Sink, erro
 		}
 		stop := context.AfterFunc(ctx, func() { c.conn.Close() })
 		sink, state, err := l.r.receiveContent(c, want)
+		// stop returns false if ctx was done in time to close the connection.
 		if stop() && state == connReusable {
 			l.putIdleConn(c)
 		} else {
 			c.conn.Close()
 		}
-		diedWhileIdle := !isNew && state == connNoResponse // implies err != nil
+		diedWhileIdle := !isNew && state == connNoResponse // probably closed by the peer while it was in the pool
 		if !diedWhileIdle || ctx.Err() != nil {
 			return sink, err
 		}
@@ -224,9 +230,9 @@ func (l *link) fetchContent(ctx context.Context, want *mail.Content) (Sink, erro
 // is empty.
 func (l *link) openPullConn(ctx context.Context) (c pullConn, isNew bool, err error) {
 	l.mu.Lock()
-	if n := len(l.idle); n > 0 {
-		c = l.idle[n-1]
-		l.idle = l.idle[:n-1]
+	if n := len(l.idlePullConns); n > 0 {
+		c = l.idlePullConns[n-1]
+		l.idlePullConns = l.idlePullConns[:n-1]
 		l.mu.Unlock()
 		return c, false, nil
 	}
@@ -238,8 +244,9 @@ func (l *link) openPullConn(ctx context.Context) (c pullConn, isNew bool, err er
 func (l *link) putIdleConn(c pullConn) {
 	c.idleSince = time.Now()
 	l.mu.Lock()
-	l.idle = append(l.idle, c)
+	l.idlePullConns = append(l.idlePullConns, c)
 	l.mu.Unlock()
+	// If the link has stopped, nothing else will clean up the pool.
 	if l.ctx.Err() != nil {
 		l.closeIdleConns()
 	}
@@ -251,7 +258,7 @@ func (l *link) putIdleConn(c pullConn) {
 func (l *link) closeIdleConns() {
 	var expired []pullConn
 	l.mu.Lock()
-	l.idle = slices.DeleteFunc(l.idle, func(c pullConn) bool {
+	l.idlePullConns = slices.DeleteFunc(l.idlePullConns, func(c pullConn) bool {
 		isExpired := l.ctx.Err() != nil || time.Since(c.idleSince) > pullIdleFactor*l.r.IdleTimeout
 		if isExpired {
 			expired = append(expired, c)
@@ -275,7 +282,7 @@ const (
 
 // receiveContent sends a PULL request on c and writes the response to a new
 // Sink, which the caller must commit. On error, it aborts the Sink and returns
-// nil.
+// nil. In either case, state tells the caller whether c can be reused.
 func (r *Replica) receiveContent(c pullConn, want *mail.Content) (sink Sink, state connState, err error) {
 	request := frame{kind: kindPull, id: want.ID, size: want.Size, sum: want.Sum}
 	if _, err := c.conn.Write(request.append(nil)); err != nil {
@@ -295,7 +302,7 @@ func (r *Replica) receiveContent(c pullConn, want *mail.Content) (sink Sink, sta
 			return sink, state, fmt.Errorf("read from peer: %w", err)
 		}
 		state = connBroken // until we've read the whole response
-		r.count.received.Add(int64(c.dec.lastSize))
+		r.count.received.Add(int64(c.dec.lastFrameSize))
 
 		if f.kind == kindNack && f.id == want.ID {
 			return sink, connReusable, pullError(f.reason)
@@ -309,8 +316,10 @@ func (r *Replica) receiveContent(c pullConn, want *mail.Content) (sink Sink, sta
 	}
 }
 
-// writeFrame writes f's payload to sink and returns the sink, creating it on
-// the first frame. It never writes more than want.Size bytes in total.
+// writeFrame writes f's payload to sink and returns the sink. Pass a nil sink
+// with the first frame of a response, and writeFrame will create it. BEGIN and
+// PUT are only valid as the first frame, and DATA and END only after it.
+// writeFrame never writes more than want.Size bytes in total.
 func (r *Replica) writeFrame(sink Sink, f frame, want *mail.Content) (Sink, error) {
 	isFirst := f.kind == kindBegin || f.kind == kindPut
 	switch {
@@ -351,6 +360,7 @@ func verifyContent(sink Sink, last frame, want *mail.Content) error {
 	return nil
 }
 
+// pullError converts the reason code in a peer's NACK to an error.
 func pullError(reason byte) error {
 	switch reason {
 	case reasonNotFound:

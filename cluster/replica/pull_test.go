@@ -35,7 +35,7 @@ func (tc *testCluster) idleConns() int {
 	l := tc.replicas[0].linkTo(tc.peers[1])
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.idle)
+	return len(l.idlePullConns)
 }
 
 func TestPullStoresTheContent(t *testing.T) {
@@ -295,7 +295,7 @@ func TestPullSucceedsAfterACutConnection(t *testing.T) {
 				t.Fatalf("second attempt, first one cut after %d bytes: %v", at, err)
 			}
 			tc.checkContent(c.ID, b)
-			for _, idle := range tc.replicas[0].linkTo(tc.peers[1]).idle {
+			for _, idle := range tc.replicas[0].linkTo(tc.peers[1]).idlePullConns {
 				idle.conn.Close()
 			}
 			if err := tc.replicas[0].Pull(t.Context(), tc.store(1, b)); err != nil {

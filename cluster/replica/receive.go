@@ -18,11 +18,12 @@ import (
 // the entire content is synced and its size and checksum match. Any other
 // upload gets a NACK, or is discarded when the connection closes.
 //
-// Small content arrives as a single PUT. Larger content arrives as BEGIN, DATA
-// frames and END, and is "open" between the first and the last. Either way, we
-// write it to a Sink while holding the claim on it (see claimContent). If we
-// already have the content, the Sink is nil: we ignore the incoming data and
-// acknowledge the stored copy if it matches.
+// Small content arrives as a single PUT frame. Larger content arrives as BEGIN,
+// DATA frames and END, and the upload is "open" between BEGIN and END. Either
+// way, we write it to a Sink while holding the claim, an exclusive lock on
+// writing that content to our disk. If we already have the content, the Sink is
+// nil: we ignore the incoming data and acknowledge the stored copy if it
+// matches.
 
 // Serve accepts connections from peers on l, and handles their uploads and pull
 // requests. It blocks until l or the Replica is closed.
@@ -45,13 +46,13 @@ func (r *Replica) Serve(l net.Listener) {
 
 // startConn serves c in a new goroutine, or closes it if we're at the connection limit.
 func (r *Replica) startConn(c net.Conn) {
-	if !r.conns.TryAcquire(1) {
+	if !r.connSlots.TryAcquire(1) {
 		r.log.Warn("too many content connections, rejecting new connection", "limit", r.MaxConns)
 		c.Close()
 		return
 	}
 	started := r.startTask(func() {
-		defer r.conns.Release(1)
+		defer r.connSlots.Release(1)
 		stop := context.AfterFunc(r.ctx, func() { c.Close() })
 		defer stop()
 		defer c.Close()
@@ -61,7 +62,7 @@ func (r *Replica) startConn(c net.Conn) {
 	})
 	if !started {
 		c.Close()
-		r.conns.Release(1)
+		r.connSlots.Release(1)
 	}
 }
 
@@ -105,10 +106,10 @@ type receiver struct {
 	from mail.MemberID
 
 	open       map[mail.ContentID]*openUpload
-	dataFrames int // DATA frames received so far; serves as a logical clock
+	dataFrames int // DATA frames received so far; a logical clock for finding the least recently active upload
 
 	commits   chan struct{} // semaphore for commits waiting on the disk
-	busySince atomic.Int64  // when the current frame arrived, in Unix nanoseconds; 0 between frames
+	busySince atomic.Int64  // when we started handling the current frame, in Unix nanoseconds; 0 between frames
 
 	mu        sync.Mutex
 	responses []byte        // encoded ACKs and NACKs waiting to be written
@@ -117,10 +118,12 @@ type receiver struct {
 
 // openUpload is an incoming upload that's still waiting for its END frame.
 type openUpload struct {
-	sink     Sink // nil if we already have the content
-	lastData int  // value of receiver.dataFrames when this upload was last active
+	sink       Sink // nil if we already have the content
+	lastActive int  // value of receiver.dataFrames when this upload was last active
 }
 
+// receiveUploads handles a peer's uploads until the connection fails, then
+// discards any that are still open.
 func (r *Replica) receiveUploads(conn net.Conn, dec *decoder, from mail.MemberID) error {
 	rc := &receiver{
 		r:       r,
@@ -149,13 +152,15 @@ func (r *Replica) receiveUploads(conn net.Conn, dec *decoder, from mail.MemberID
 	return err
 }
 
+// readFrames is the read loop. It runs until the connection fails or the peer
+// violates the protocol.
 func (rc *receiver) readFrames(dec *decoder) error {
 	for {
 		f, err := dec.next()
 		if err != nil {
 			return fmt.Errorf("read from %s: %w", rc.from, err)
 		}
-		rc.r.count.received.Add(int64(dec.lastSize))
+		rc.r.count.received.Add(int64(dec.lastFrameSize))
 		if f.kind == kindPing {
 			continue
 		}
@@ -181,7 +186,7 @@ func (rc *receiver) handleFrame(f frame) error {
 		if !rc.ensureUploadSlot() {
 			rc.sendNack(f.id, reasonBusy)
 		} else if sink, ok := rc.beginUpload(f.id); ok {
-			rc.open[f.id] = &openUpload{sink: sink, lastData: rc.dataFrames}
+			rc.open[f.id] = &openUpload{sink: sink, lastActive: rc.dataFrames}
 		}
 	case kindPut:
 		sink, ok := rc.beginUpload(f.id)
@@ -193,7 +198,7 @@ func (rc *receiver) handleFrame(f frame) error {
 			break
 		}
 		rc.dataFrames++
-		u.lastData = rc.dataFrames
+		u.lastActive = rc.dataFrames
 		if !rc.writeData(f.id, u.sink, f.data) {
 			delete(rc.open, f.id)
 		}
@@ -224,7 +229,7 @@ func (rc *receiver) ensureUploadSlot() bool {
 	}
 	var idlest mail.ContentID
 	for id, u := range rc.open {
-		if i := rc.open[idlest]; i == nil || u.lastData < i.lastData {
+		if oldest := rc.open[idlest]; oldest == nil || u.lastActive < oldest.lastActive {
 			idlest = id
 		}
 	}
@@ -243,11 +248,13 @@ func (rc *receiver) ensureUploadSlot() bool {
 // returns false.
 //
 // The claim must be taken before calling Stat. Otherwise we might acknowledge
-// content that another writer is still committing.
+// content that another writer is still committing. On success, the upload
+// counts toward Replica.incomingUploads until it's aborted, or until its final
+// frame has been handled and any commit has finished.
 func (rc *receiver) beginUpload(id mail.ContentID) (Sink, bool) {
-	rc.r.openUploads.Add(1)
+	rc.r.incomingUploads.Add(1)
 	if _, ok := rc.r.claimContent(id); !ok {
-		rc.r.openUploads.Add(-1)
+		rc.r.incomingUploads.Add(-1)
 		rc.sendNack(id, reasonBusy)
 		return nil, false
 	}
@@ -263,12 +270,13 @@ func (rc *receiver) beginUpload(id mail.ContentID) (Sink, bool) {
 	}
 
 	rc.r.releaseClaim(id)
-	rc.r.openUploads.Add(-1)
+	rc.r.incomingUploads.Add(-1)
 	rc.r.log.Warn("cannot store content from a peer", "content", id, "peer", rc.from, "error", err)
 	rc.sendNack(id, nackReason(err))
 	return nil, false
 }
 
+// nackReason returns the NACK reason code for an error from the local disk.
 func nackReason(err error) byte {
 	switch {
 	case errors.Is(err, ErrFull):
@@ -298,8 +306,10 @@ func (rc *receiver) writeData(id mail.ContentID, sink Sink, p []byte) bool {
 	return true
 }
 
+// abortUpload undoes beginUpload. If sink is nil, there's no data to discard
+// and the claim has already been released.
 func (rc *receiver) abortUpload(id mail.ContentID, sink Sink) {
-	rc.r.openUploads.Add(-1)
+	rc.r.incomingUploads.Add(-1)
 	if sink != nil {
 		sink.Abort()
 		rc.r.releaseClaim(id)
@@ -311,7 +321,7 @@ func (rc *receiver) abortUpload(id mail.ContentID, sink Sink) {
 // after the content is synced.
 func (rc *receiver) endUpload(last frame, sink Sink) {
 	if sink == nil { // we already had the content
-		rc.r.openUploads.Add(-1)
+		rc.r.incomingUploads.Add(-1)
 		c, ok := rc.r.Disk.Stat(last.id)
 		if ok && c.Size == last.size && c.Sum == last.sum {
 			rc.sendAck(c)
@@ -332,7 +342,7 @@ func (rc *receiver) endUpload(last frame, sink Sink) {
 	// Block if this connection already has MaxCommits commits in progress.
 	rc.commits <- struct{}{}
 	sink.Commit(last.notAfter, func(err error) {
-		rc.r.openUploads.Add(-1)
+		rc.r.incomingUploads.Add(-1)
 		rc.r.releaseClaim(c.ID)
 		if err != nil {
 			rc.sendNack(c.ID, nackReason(err))
@@ -344,11 +354,12 @@ func (rc *receiver) endUpload(last frame, sink Sink) {
 }
 
 // canOpenUpload reports whether a connection with n open uploads may open
-// another. Each connection is limited to half of MaxOpenUploads, so that one
-// peer can't lock out the rest. A PUT doesn't stay open, so it skips this
-// check.
+// another. Incoming uploads on all connections, including those being
+// committed, are limited to MaxOpenUploads. One connection may only have half
+// that many open, so that one peer can't lock out the rest. A PUT doesn't stay
+// open, so it skips this check.
 func (r *Replica) canOpenUpload(n int) bool {
-	return int(r.openUploads.Load()) < r.MaxOpenUploads && n < (r.MaxOpenUploads+1)/2
+	return int(r.incomingUploads.Load()) < r.MaxOpenUploads && n < (r.MaxOpenUploads+1)/2
 }
 
 func (rc *receiver) sendAck(c mail.Content) {
@@ -369,21 +380,23 @@ func (rc *receiver) queueResponse(f frame) {
 }
 
 // writeResponses writes queued responses in batches until done is closed or a
-// write fails. While idle, it sends periodic pings. It withholds them if the
-// read loop is stuck on the disk, so that the peer treats this member as
-// unreachable.
+// write fails. While idle, it sends periodic pings, or FULL frames if our disk
+// is full. It stops sending those while the read loop has been stuck on one
+// frame for over two ping intervals. That suggests a hung disk, so we want the
+// peer to time out and treat this member as unreachable.
 func (rc *receiver) writeResponses(done <-chan struct{}) {
 	pingInterval := rc.r.IdleTimeout / 5
 	ping := time.NewTicker(pingInterval)
 	defer ping.Stop()
-	var spare []byte
+	var previous []byte
 
 	for {
 		rc.mu.Lock()
 		b := rc.responses
-		rc.responses = spare[:0]
+		// Swap two buffers, so that new responses can be queued while we write b.
+		rc.responses = previous[:0]
 		rc.mu.Unlock()
-		spare = b
+		previous = b
 
 		if len(b) > 0 {
 			if _, err := rc.conn.Write(b); err != nil {
@@ -402,7 +415,7 @@ func (rc *receiver) writeResponses(done <-chan struct{}) {
 				continue
 			}
 			ping := frame{kind: kindPing}
-			if rc.r.IsFull() {
+			if rc.r.IsDiskFull() {
 				ping.kind = kindFull
 			}
 			if _, err := rc.conn.Write(ping.append(nil)); err != nil {

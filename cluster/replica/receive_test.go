@@ -127,7 +127,7 @@ func TestReceiverDropsTheIdlestOfTooManyUploads(t *testing.T) {
 		}
 		p.send(dataFrame(idle, b), endFrame(idle, c)) // late frames, which must be ignored
 		synctest.Wait()
-		if n := tc.replicas[0].openUploads.Load(); n != 2 {
+		if n := tc.replicas[0].incomingUploads.Load(); n != 2 {
 			t.Errorf("%d uploads are open, expected 2", n)
 		}
 		if n := tc.disks[0].openWriters(); n != 2 {
@@ -135,7 +135,7 @@ func TestReceiverDropsTheIdlestOfTooManyUploads(t *testing.T) {
 		}
 		p.conn.Close()
 		synctest.Wait()
-		if n := tc.replicas[0].openUploads.Load(); n != 0 {
+		if n := tc.replicas[0].incomingUploads.Load(); n != 0 {
 			t.Errorf("%d uploads are open after the connection has ended", n)
 		}
 		tc.checkNoWriters()

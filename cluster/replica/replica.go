@@ -18,11 +18,14 @@ import (
 
 // Peer describes another member of the cluster.
 type Peer struct {
-	ID    mail.MemberID
-	Name  string
-	Addr  string // passed to Config.Dial
+	ID   mail.MemberID
+	Name string
+	Addr string // passed to Config.Dial
+	// Voter is set if the peer votes in Raft elections. Only voters count
+	// toward Config.MinHolders.
 	Voter bool
-	Rank  Rank
+	// Rank says whether the peer is in our shard, in another shard or a witness.
+	Rank Rank
 }
 
 // Config configures a Replica. Several of its callbacks evaluate a set of
@@ -49,20 +52,22 @@ type Config struct {
 	// takes over the message if this member fails.
 	Acceptable func(holders []mail.MemberID) bool
 
-	// NeedsNoStandIn reports whether an upload to these voters can do without
-	// another stand-in (see standin.go). It must return false unless MinHolders
-	// and Acceptable are satisfied. It's required if any peer is outside the
+	// NeedsNoStandIn reports whether these voters would be enough for an
+	// upload, so that no further member from outside the shard has to stand in.
+	// It must return false unless MinHolders and Acceptable are satisfied, and
+	// may be stricter than they are. It can be nil if every peer is in our
 	// shard.
 	NeedsNoStandIn func(voters []mail.MemberID) bool
 
 	// Preferred reports whether the holders meet an optional goal, such as
-	// including a member at another site. Upload.Close waits for this for up to
-	// StragglerWait after the local sync.
+	// including a member at another site. If they don't, Upload.Close waits for
+	// more responses until StragglerWait after the local sync, and then
+	// succeeds anyway.
 	Preferred func(holders []mail.MemberID) bool
 
-	// IsFull reports whether the local disk is too full for new content. Peers
-	// are notified with the next ping, within a second by default.
-	IsFull func() bool
+	// IsDiskFull reports whether the local disk is too full for new content.
+	// Peers are notified with the next ping, within a second by default.
+	IsDiskFull func() bool
 
 	// OnCorruption is called if local content turns out to be corrupt while
 	// it's being sent to a peer.
@@ -73,17 +78,20 @@ type Config struct {
 
 // Limits bounds a Replica's memory use and wait times.
 type Limits struct {
-	StragglerWait       time.Duration // wait after the local sync for Config.Preferred, or before replacing a slow peer
-	MaxQueueBytes       int64         // bytes queued per peer
-	MaxUploadQueueBytes int64         // bytes queued per peer by any one upload
+	// StragglerWait is how long Upload.Close waits for a slow peer after the
+	// local sync, before it gives up on Config.Preferred or looks for a
+	// stand-in.
+	StragglerWait       time.Duration
+	MaxQueueBytes       int64         // size of each peer's send queue
+	MaxUploadQueueBytes int64         // how much of that queue any one upload may use
 	GracePeriod         time.Duration // total time an upload waits for peers it doesn't need
 	WriteTimeout        time.Duration // how long Upload.Write waits for a majority to take each frame
 	IdleTimeout         time.Duration // a connection fails if the peer doesn't send or accept data for this long
 	MaxOpenUploads      int           // open incoming uploads; at most half on one connection
 	MaxPulls            int           // concurrent outgoing pulls
 	MaxConns            int64         // incoming connections
-	MaxInFlight         int           // uploads awaiting a response, per peer
-	MaxCommits          int           // commits waiting on the disk, per connection
+	MaxInFlight         int           // outgoing uploads awaiting a response, per peer
+	MaxCommits          int           // incoming uploads waiting for a disk sync, per connection
 	MinBackoff          time.Duration // initial reconnect delay
 	MaxBackoff          time.Duration // maximum reconnect delay
 }
@@ -121,13 +129,13 @@ type Replica struct {
 	wg    sync.WaitGroup
 	count counters
 
-	conns       *semaphore.Weighted // limits incoming connections
-	pullSlots   chan struct{}       // semaphore for running pulls
-	openUploads atomic.Int64        // incoming uploads, including those being committed
+	connSlots       *semaphore.Weighted // limits incoming connections
+	pullSlots       chan struct{}       // semaphore for running pulls
+	incomingUploads atomic.Int64        // uploads from peers that are being received or committed
 
 	mu     sync.Mutex // also held while canceling ctx, so that nothing is added to wg after Close
 	links  map[mail.MemberID]*link
-	claims map[mail.ContentID]chan struct{} // closed on release; nil until someone needs to wait
+	claims map[mail.ContentID]chan struct{} // content that's being written; see claimContent
 	pulls  map[mail.ContentID]*sharedPull
 }
 
@@ -140,7 +148,7 @@ func New(c Config) *Replica {
 		links:     map[mail.MemberID]*link{},
 		claims:    map[mail.ContentID]chan struct{}{},
 		pulls:     map[mail.ContentID]*sharedPull{},
-		conns:     semaphore.NewWeighted(c.MaxConns),
+		connSlots: semaphore.NewWeighted(c.MaxConns),
 		pullSlots: make(chan struct{}, c.MaxPulls),
 	}
 	r.ctx, r.stop = context.WithCancelCause(context.Background())
@@ -172,7 +180,7 @@ func (r *Replica) PeersOutOfSpace() bool {
 		voters++
 		switch s := r.linkTo(p).session(); {
 		case s == nil:
-		case s.isFull.Load():
+		case s.peerDiskFull.Load():
 			isAnyFull = true
 		default:
 			writable = append(writable, p.ID)
@@ -232,7 +240,7 @@ func (r *Replica) linkToLocked(p Peer) *link {
 	l := r.links[p.ID]
 	if l == nil {
 		l = newLink(r, p)
-		if r.ctx.Err() == nil { // after Close, the new link is already stopped
+		if r.ctx.Err() == nil { // after Close, return a stopped link that never connects
 			r.links[p.ID] = l
 			r.wg.Go(l.run)
 		}
@@ -241,17 +249,20 @@ func (r *Replica) linkToLocked(p Peer) *link {
 	return l
 }
 
-// claimContent tries to take the claim on id. If someone else holds it,
-// claimContent returns false and a channel that's closed when the claim is
-// released.
+// claimContent tries to take the claim on id, an exclusive lock on writing that
+// content to the local disk. On success, the caller must eventually call
+// releaseClaim. If someone else holds the claim, claimContent returns false and
+// a channel that's closed when it's released.
 //
-// A claim is an exclusive lock on writing that content to the local disk. It's
-// needed because an upload and a pull can deliver the same content
-// concurrently. Writers hold the claim until their commit finishes, so although
-// Disk.Stat can report unsynced content, whoever has the claim can trust it.
+// Claims are needed because an upload and a pull can deliver the same content
+// concurrently. They also make Disk.Stat trustworthy. Stat can report content
+// that's still being synced, but writers hold the claim until the sync
+// finishes, so anything it finds while you hold the claim is durable.
 func (r *Replica) claimContent(id mail.ContentID) (released <-chan struct{}, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// The map key is the claim. Its channel stays nil until a second caller
+	// needs something to wait on.
 	c, isClaimed := r.claims[id]
 	if isClaimed && c == nil {
 		c = make(chan struct{})

@@ -12,9 +12,10 @@ import (
 )
 
 // resender lets an upload survive a brief connection failure. If the upload
-// can't succeed without voters that missed some of its data, resender sends
-// them the entire content again from the local disk. This is rare, so it simply
-// uses one goroutine per voter.
+// can't succeed without voters that missed some of its data, Upload.Close uses
+// a resender to send them the entire content from the local disk. Stand-ins
+// that are chosen late get the content the same way. This is rare, so it simply
+// uses one goroutine per peer.
 //
 // The zero value is ready to use, and allocates nothing until start is called.
 type resender struct {
@@ -22,7 +23,7 @@ type resender struct {
 	ctx  context.Context
 	stop context.CancelFunc
 
-	running map[int]bool // keyed by index in u.targets; guarded by u.mu
+	running map[int]bool // resends in progress, keyed by the peer's index in u.targets; guarded by u.mu
 }
 
 // ResendTime returns the extra time that callers should allow Upload.Close for
@@ -34,9 +35,9 @@ func ResendTime(size int64) time.Duration {
 	return time.Duration(size/slowLinkRate) * time.Second
 }
 
-// start starts a resend to each dropped voter and each required stand-in,
-// unless one is already running. Call it again whenever the upload's state
-// changes.
+// start starts a resend to each voter that was dropped from the upload and to
+// each stand-in that it needs, unless one is already running for that peer.
+// Call it again whenever the upload's state changes.
 func (rs *resender) start(ctx context.Context, u *Upload) {
 	if rs.u == nil {
 		rs.u, rs.running = u, map[int]bool{}
@@ -64,6 +65,7 @@ func (rs *resender) stopAll() {
 func (rs *resender) run(i int) {
 	ctx, cancel := context.WithCancel(rs.ctx)
 	defer cancel()
+	// Also give up if the Replica is closed.
 	defer context.AfterFunc(rs.u.r.ctx, cancel)()
 	if err := rs.u.resend(ctx, i); err != nil {
 		rs.u.r.log.Debug("cannot resend content", "content", rs.u.id, "error", err)
@@ -78,9 +80,12 @@ func (rs *resender) run(i int) {
 	await.Signal(rs.u.wake)
 }
 
-// resend replaces u.targets[i] with a fresh target on the peer's current
-// session, waiting for a connection if necessary, and queues the entire content
-// for it. It doesn't wait for the peer's response.
+// resend queues the entire content for the peer of u.targets[i], waiting for a
+// connection if necessary. It doesn't wait for the peer's response.
+//
+// A target is the upload's state for one peer, and is tied to a single session
+// (connection). resend therefore replaces u.targets[i] with a fresh one, which
+// starts out in the streaming state.
 func (u *Upload) resend(ctx context.Context, i int) error {
 	u.mu.Lock()
 	old := u.targets[i]
@@ -113,9 +118,9 @@ func (u *Upload) resend(ctx context.Context, i int) error {
 	return nil
 }
 
-// sendStored queues the content in src as fast as the peer accepts it. It stops
-// early and returns nil if t is no longer streaming, because the peer has
-// responded or disconnected.
+// sendStored queues the content in src for t's peer as BEGIN, DATA and END
+// frames, as fast as the peer accepts them. It stops early and returns nil if t
+// is no longer streaming, because the peer has responded or disconnected.
 func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error {
 	t.sess.sendControl(frame{kind: kindBegin, id: u.id})
 	for u.stateOf(t) == streaming {

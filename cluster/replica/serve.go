@@ -9,10 +9,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// servePulls handles a peer's requests for stored content until it closes the
-// connection. Requests are served one at a time, so a peer opens multiple
-// connections to pull concurrently. A local disk error results in a NACK, which
-// lets the peer try another member and still reuse the connection.
+// servePulls is the server side of Replica.Pull. It handles a peer's PULL
+// requests for stored content until the peer closes the connection. Requests
+// are served one at a time, so a peer opens multiple connections to pull
+// concurrently. If the content is missing or unreadable here, we respond with a
+// NACK frame, which lets the peer try another member and still reuse the
+// connection.
 func (r *Replica) servePulls(conn net.Conn, dec *decoder) error {
 	for {
 		f, err := dec.next()
@@ -44,8 +46,9 @@ func (r *Replica) servePulls(conn net.Conn, dec *decoder) error {
 
 // sendContent sends the requested content as a single PUT if it fits in one
 // buffer, or else as BEGIN, DATA frames and END. It returns a diskError if the
-// content can't be read. The caller then sends a NACK, and the peer discards
-// any frames it has received.
+// content is missing, unreadable or doesn't match want. Any other error comes
+// from the connection. After a diskError, the caller sends a NACK, and the peer
+// discards any frames it has received.
 func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 	src, err := r.Disk.Open(want.ID)
 	if err != nil {

@@ -19,26 +19,29 @@ import (
 // slow peer never blocks an upload in a network write. The queue is limited
 // both in total and per upload, so that one large message can't hold up small
 // ones. A reader goroutine dispatches the peer's responses to the waiting
-// uploads, each of which is represented here by a target.
+// uploads, each of which is represented here by a target, the upload's state
+// for this peer.
 type session struct {
-	link   *link
-	conn   net.Conn
-	dec    *decoder
-	queued chan struct{} // signaled when a frame is queued
-	done   chan struct{} // closed when the session ends
-	isFull atomic.Bool   // the peer has reported that its disk is full
+	link         *link
+	conn         net.Conn
+	dec          *decoder
+	queued       chan struct{} // signaled when a frame is queued
+	done         chan struct{} // closed when the session ends
+	peerDiskFull atomic.Bool   // the peer has reported that its disk is full
 
-	mu          sync.Mutex
-	err         error // why the session ended; nil while it's running
-	queue       []queuedFrame
-	queuedBytes int64                      // memory used by frames that are queued or being written
-	pending     map[mail.ContentID]*target // uploads awaiting the peer's response
-	slow        bool                       // see graceExhausted
-	blocked     []*target                  // targets to wake after the next write
+	mu              sync.Mutex
+	err             error // why the session ended; nil while it's running
+	queue           []queuedFrame
+	queuedBytes     int64                      // memory used by frames that are queued or being written
+	pending         map[mail.ContentID]*target // uploads awaiting the peer's response
+	peerIsSlow      bool                       // an upload ran out of time waiting for this peer; see updateSlow
+	waitingForSpace []*target                  // targets to wake after the next write frees up queue space
 }
 
-// queuedFrame is an entry in the send queue. A data frame is skipped if its
-// target has set skipData by the time it would be written.
+// queuedFrame is an entry in the send queue. A data frame carries content,
+// while a control frame, such as BEGIN or END, has no payload. Queued data
+// frames are skipped once target.skipData is set, which happens when the peer
+// responds or is dropped from that upload.
 type queuedFrame struct {
 	b      *buffer
 	target *target // nil for control frames, which are never skipped
@@ -87,8 +90,8 @@ func (s *session) end(err error) {
 		return
 	}
 	s.err = err
-	queue, pending, blocked := s.queue, s.pending, s.blocked
-	s.queue, s.pending, s.blocked = nil, nil, nil
+	queue, pending, blocked := s.queue, s.pending, s.waitingForSpace
+	s.queue, s.pending, s.waitingForSpace = nil, nil, nil
 	s.queuedBytes = 0
 	close(s.done)
 	s.mu.Unlock()
@@ -128,7 +131,9 @@ func (s *session) leave(t *target) {
 
 // queueData queues a data frame for t, retaining b. If that would exceed the
 // peer's or the upload's queue limit, it returns queueFull and arranges for t
-// to be woken after the next write. An empty queue accepts a frame of any size.
+// to be woken after the next write. Each limit is ignored while the peer or
+// upload has nothing queued, so even a frame larger than the limit gets through
+// eventually.
 func (s *session) queueData(t *target, b *buffer) queueResult {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -165,6 +170,8 @@ func (s *session) sendControl(f frame) {
 	b.release()
 }
 
+// enqueue retains the frame's buffer, queues it and wakes the writer. s.mu must
+// be held.
 func (s *session) enqueue(it queuedFrame) {
 	it.b.retain()
 	s.queuedBytes += it.b.memorySize()
@@ -172,8 +179,9 @@ func (s *session) enqueue(it queuedFrame) {
 	await.Signal(s.queued)
 }
 
-// isKeepingUp reports whether the queue is within half of both the peer's limit
-// and the upload's. If not, it arranges for t to be woken after the next write.
+// isKeepingUp reports whether the session is running, its queue is at most half
+// full, and t has used at most half of its own allowance. If not, it arranges
+// for t to be woken after the next write.
 func (s *session) isKeepingUp(t *target) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -188,21 +196,24 @@ func (s *session) isKeepingUp(t *target) bool {
 // wakeAfterWrite arranges for t to be woken once, after the next write. s.mu
 // must be held.
 func (s *session) wakeAfterWrite(t *target) {
-	if !t.blocked {
-		t.blocked = true
-		s.blocked = append(s.blocked, t)
+	if !t.isWaitingForSpace {
+		t.isWaitingForSpace = true
+		s.waitingForSpace = append(s.waitingForSpace, t)
 	}
 }
 
-// graceExhausted reports whether uploads that don't need this peer should drop
-// it without waiting. The caller passes exhausted if it has used up its own
-// grace period, which marks the peer as slow for all uploads until its queue is
-// half empty. Otherwise a frozen peer would delay every message.
-func (s *session) graceExhausted(exhausted bool) bool {
+// updateSlow marks the peer as slow if graceExhausted is set, and reports
+// whether it's now marked as slow.
+//
+// An upload only waits for a peer it doesn't need for a short grace period, and
+// sets graceExhausted once that has run out. From then until the queue is half
+// empty, other uploads that don't need the peer drop it without waiting.
+// Otherwise a frozen peer would delay every message by a full grace period.
+func (s *session) updateSlow(graceExhausted bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.slow = s.slow || exhausted
-	return s.slow
+	s.peerIsSlow = s.peerIsSlow || graceExhausted
+	return s.peerIsSlow
 }
 
 // takeQueue removes and returns everything in the queue. It reuses previous,
@@ -229,14 +240,14 @@ func (s *session) releaseFrames(items []queuedFrame) {
 		it.b.release()
 	}
 	if s.queuedBytes <= s.link.r.MaxQueueBytes/2 {
-		s.slow = false
+		s.peerIsSlow = false
 	}
-	for _, t := range s.blocked {
-		t.blocked = false
+	for _, t := range s.waitingForSpace {
+		t.isWaitingForSpace = false
 		await.Signal(t.wake)
 	}
-	clear(s.blocked)
-	s.blocked = s.blocked[:0]
+	clear(s.waitingForSpace)
+	s.waitingForSpace = s.waitingForSpace[:0]
 }
 
 // writeFrames drains the send queue until the session ends. It sends periodic
@@ -285,18 +296,18 @@ type batchWriter struct {
 // blocked uploads can continue without waiting for the whole batch. If a write
 // fails, it releases the rest.
 func (w *batchWriter) writeBatch(batch []queuedFrame) error {
-	written := 0 // frames released so far
+	released := 0 // frames released so far
 	defer func() {
-		for _, it := range batch[written:] {
+		for _, it := range batch[released:] {
 			it.b.release()
 		}
 	}()
-	flush := func(end int) error { // writes w.buf, then releases frames up to batch[end-1]
+	flush := func(end int) error { // writes w.buf, then releases batch[released:end]
 		err := w.write(w.buf)
 		w.buf = w.buf[:0]
 		if err == nil {
-			w.s.releaseFrames(batch[written:end])
-			written = end
+			w.s.releaseFrames(batch[released:end])
+			released = end
 		}
 		return err
 	}
@@ -352,7 +363,7 @@ func (s *session) readResponses() error {
 		}
 		switch f.kind {
 		case kindPing, kindFull:
-			s.isFull.Store(f.kind == kindFull)
+			s.peerDiskFull.Store(f.kind == kindFull)
 		case kindAck, kindNack:
 			s.mu.Lock()
 			t := s.pending[f.id]

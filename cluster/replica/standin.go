@@ -9,13 +9,16 @@ import (
 
 // Uploads normally go only to the members of this member's shard. If too few of
 // them are available, members outside the shard act as stand-ins, so that mail
-// can still be accepted with the usual redundancy. This file chooses them.
+// can still be accepted with the usual redundancy. This file chooses them. An
+// upload tracks each peer as a target, and targets outside the shard are
+// "spare" until they're chosen.
 //
 // Stand-ins are first chosen when the upload sends its first frame, so that
 // they receive the content while the client is still sending. If a peer drops
 // out later, Close chooses again and sends the content from the local disk. A
-// peer with a slow or hung disk stays connected, so we also treat a peer as
-// missing if it hasn't responded within Limits.StragglerWait of the local sync.
+// peer with a slow or hung disk stays connected, so we also look for a
+// replacement if a peer is overdue, meaning that it hasn't responded within
+// Limits.StragglerWait of the local sync.
 
 // Rank is the order of preference among peers, for both uploads and pulls.
 // Lower ranks are tried first.
@@ -25,18 +28,20 @@ type Rank byte
 const (
 	OwnShard Rank = iota
 	OtherShard
-	Witness // last resort, since its disk is small and its link may be slow
+	Witness // belongs to no shard; the last resort, since its disk is small and its link may be slow
 )
 
-// chooseStandIns returns the spare targets to add to the participating voters
-// in order to satisfy Config.NeedsNoStandIn. If that isn't possible, it returns
-// all the candidates. The result is stable until a connection or a target
-// changes state. u.mu must be held.
+// chooseStandIns returns the spare targets that the upload must add to satisfy
+// Config.NeedsNoStandIn. If no choice would satisfy it, chooseStandIns returns
+// all the candidates. Repeated calls give the same result until a connection or
+// a target changes state. u.mu must be held.
 func (u *Upload) chooseStandIns() (chosen []*target) {
 	if !slices.ContainsFunc(u.targets, (*target).isSpare) {
 		return nil
 	}
 
+	// Start with the voters we can count on: this member, those that have
+	// confirmed, and those that are receiving the content and aren't overdue.
 	participants := append(make([]mail.MemberID, 0, 8), u.r.Self)
 	for _, t := range u.targets {
 		if t.peer.Voter && (t.state == streaming && !t.isOverdue || t.state == confirmed) {
@@ -47,8 +52,8 @@ func (u *Upload) chooseStandIns() (chosen []*target) {
 		return nil
 	}
 
-	// Stop as soon as any single candidate would complete the set. Until then,
-	// add candidates in order of preference.
+	// Look for a single candidate that would make the participants sufficient.
+	// If there isn't one, add the most preferred candidate and look again.
 	candidates := u.standInCandidates()
 	for len(candidates) > 0 {
 		completesSet := func(t *target) bool { return u.r.NeedsNoStandIn(append(participants, t.peer.ID)) }

@@ -315,8 +315,8 @@ func TestUploadFailsImmediatelyWithoutASecondDisk(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if _, _, err := u.Close(ctx, 1); !errors.Is(err, errRejected) {
-			t.Errorf("got %v, want %v", err, errRejected)
+		if _, _, err := u.Close(ctx, 1); !errors.Is(err, errTooManyRejections) {
+			t.Errorf("got %v, want %v", err, errTooManyRejections)
 		}
 	})
 }

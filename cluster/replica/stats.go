@@ -11,10 +11,15 @@ import (
 
 // counters holds a Replica's cumulative counts, for Stats and for tests.
 type counters struct {
-	sent, received          atomic.Int64
+	// sent and received count the bytes of content traffic on all connections.
+	sent, received atomic.Int64
+	// dropped counts peers dropped from an upload, waits counts frames that
+	// couldn't be queued immediately, and resends counts the times that an
+	// upload's entire content was sent to a peer from the local disk.
 	dropped, waits, resends atomic.Int64
-	redials                 atomic.Int64
-	pulls, pullsFailed      atomic.Int64
+	// redials counts upload connections that failed or couldn't be opened.
+	redials            atomic.Int64
+	pulls, pullsFailed atomic.Int64
 }
 
 // Stats is a snapshot of a Replica's counters and connections, for monitoring.
@@ -28,9 +33,10 @@ type Stats struct {
 
 // PeerStats describes the upload connection to one peer.
 type PeerStats struct {
-	ID          mail.MemberID
-	Connected   bool
-	Downtime    time.Duration // time since the last connection ended; 0 while connected
+	ID        mail.MemberID
+	Connected bool
+	Downtime  time.Duration // time since the last connection ended; 0 while connected
+	// QueuedBytes is the memory used by frames waiting to be sent to the peer.
 	QueuedBytes int64
 }
 

@@ -17,9 +17,14 @@ import (
 // sending, so there's little left to wait for at the end. A slow or unreachable
 // peer is dropped from the upload and pulls the content later.
 //
-// Create an Upload with Replica.Begin, and finish it with Close or Abort. It
-// holds the exclusive right to write the content on this member (see
-// claimContent) until the local copy is committed or discarded.
+// Content that fits in the first buffer is sent by Close as a single PUT frame.
+// Anything larger is streamed as a BEGIN frame, one DATA frame per buffer, and
+// END. Each peer responds with ACK once it has synced the content, or else
+// NACK.
+//
+// Create an Upload with Replica.Begin, and finish it with Close or Abort. Until
+// the local copy is committed or discarded, the Upload holds the claim, an
+// exclusive lock on writing this content to the local disk.
 //
 // Write, Close and Abort must be called from a single goroutine. Holders is
 // safe to call from any goroutine.
@@ -30,16 +35,16 @@ type Upload struct {
 	buf       *buffer       // data not yet written to disk or sent
 	err       error         // why Write or Close failed
 	finished  bool          // Close or Abort has been called
-	begun     bool          // BEGIN has been sent, so it's too late to use a single PUT
+	sentBegin bool          // streaming has started, so it's too late to use a single PUT
 	wake      chan struct{} // signaled when a peer or the local disk makes progress
-	graceUsed time.Duration // time spent waiting for peers that weren't needed
+	graceUsed time.Duration // time spent waiting for peers that weren't needed; limited by Limits.GracePeriod
 
-	mu       sync.Mutex
-	targets  []*target
-	content  mail.Content
-	sealed   bool  // all data has been written, and content is set
-	stored   bool  // the local disk has synced the content
-	localErr error // why the local commit failed
+	mu            sync.Mutex
+	targets       []*target
+	content       mail.Content
+	allWritten    bool  // Close has written the last data and set content
+	syncedLocally bool  // the local disk has synced the content
+	localErr      error // why the local commit failed
 }
 
 // target tracks an upload's progress with one peer.
@@ -47,16 +52,16 @@ type target struct {
 	upload *Upload
 	peer   Peer
 	link   *link
-	sess   *session      // nil before the first frame, or if the peer wasn't connected
+	sess   *session      // connection that carries this upload; nil before the first frame, or if the peer wasn't connected
 	wake   chan struct{} // signaled when the target's state or queue changes
 
-	hasFrame    bool        // the current frame has been queued; only used during offer
-	skipData    atomic.Bool // tells the session to discard any data that's still queued
-	queuedBytes int64       // bytes in the session's send queue; guarded by sess.mu
-	blocked     bool        // listed in sess.blocked; guarded by sess.mu
+	hasFrame          bool        // the frame that offer is currently sending has been queued for this peer
+	skipData          atomic.Bool // tells the session to discard any data that's still queued
+	queuedBytes       int64       // bytes in the session's send queue; guarded by sess.mu
+	isWaitingForSpace bool        // listed in sess.waitingForSpace; guarded by sess.mu
 
 	state     targetState // guarded by upload.mu
-	isOverdue bool        // streaming, but we no longer count on a response; guarded by upload.mu
+	isOverdue bool        // still streaming after Limits.StragglerWait, so a stand-in may replace it; guarded by upload.mu
 	err       error       // why the peer doesn't have the content; guarded by upload.mu
 }
 
@@ -113,6 +118,8 @@ func (r *Replica) createLocal(id mail.ContentID) (Sink, error) {
 	return sink, nil
 }
 
+// addTargets creates a target for each peer. Those in the shard start out as
+// streaming, the zero state, and the rest as spare.
 func (u *Upload) addTargets(peers []Peer) {
 	all := make([]target, len(peers)) // allocate all targets at once
 	for i, p := range peers {
@@ -135,7 +142,9 @@ func (u *Upload) Write(p []byte) (int, error) {
 			return done, err
 		}
 
-		if u.buf == nil && u.begun {
+		// Most messages fit in a small buffer, so only use large ones once that
+		// has filled up.
+		if u.buf == nil && u.sentBegin {
 			u.buf = newLargeBuffer()
 		} else if u.buf == nil {
 			u.buf = newSmallBuffer()
@@ -161,6 +170,7 @@ func (u *Upload) checkOpen() error {
 	return u.err
 }
 
+// fail discards the upload and records err, so that later calls return it too.
 func (u *Upload) fail(err error) error {
 	u.err = fmt.Errorf("upload content %s: %w", u.id, err)
 	u.discard()
@@ -179,6 +189,8 @@ func (u *Upload) Abort() {
 	}
 }
 
+// discard drops the partial content, both locally and on the peers, and
+// releases the claim. It must only be called once.
 func (u *Upload) discard() {
 	if u.buf != nil {
 		u.buf.release()
@@ -200,8 +212,8 @@ func (u *Upload) sendBuffer(ctx context.Context) error {
 	if _, err := u.local.Write(b.payload()); err != nil {
 		return fmt.Errorf("write to local disk: %w", err)
 	}
-	if !u.begun {
-		u.begun = true
+	if !u.sentBegin {
+		u.sentBegin = true
 		u.joinSessions()
 		u.sendControl(frame{kind: kindBegin, id: u.id})
 	}
@@ -210,8 +222,9 @@ func (u *Upload) sendBuffer(ctx context.Context) error {
 }
 
 // joinSessions binds each peer in the shard, and any required stand-ins, to its
-// current session. A target can't move to a later session, because the peer
-// discards incomplete uploads when a connection closes.
+// current session (the connection shared by all uploads to that peer). Peers
+// that aren't connected are dropped. A target can't move to a later session,
+// because the peer discards incomplete uploads when a connection closes.
 func (u *Upload) joinSessions() {
 	for _, t := range u.targets {
 		if t.peer.Rank == OwnShard {
@@ -236,7 +249,8 @@ func (u *Upload) joinSession(t *target) {
 	}
 }
 
-// sendControl queues a control frame for every peer that's still streaming.
+// sendControl queues f, a frame without a payload, for every peer that's still
+// streaming.
 func (u *Upload) sendControl(f frame) {
 	b := newControlBuffer(f)
 	defer b.release()
@@ -293,7 +307,7 @@ func (u *Upload) recordResponse(t *target, f frame) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if t.state == streaming {
-		matches := u.sealed && f.size == u.content.Size && f.sum == u.content.Sum
+		matches := u.allWritten && f.size == u.content.Size && f.sum == u.content.Sum
 		switch {
 		case f.kind == kindAck && matches:
 			t.state = confirmed
@@ -309,6 +323,8 @@ func (u *Upload) recordResponse(t *target, f frame) {
 	await.Signal(u.wake)
 }
 
+// stateAfterNack returns the target's new state and error for the reason code
+// in a NACK. Only a busy peer is worth retrying.
 func stateAfterNack(reason byte) (targetState, error) {
 	switch reason {
 	case reasonBusy:
@@ -331,7 +347,7 @@ func (u *Upload) Holders() []mail.MemberID {
 
 func (u *Upload) holdersLocked() []mail.MemberID {
 	h := make([]mail.MemberID, 0, 1+len(u.targets))
-	if u.stored {
+	if u.syncedLocally {
 		h = append(h, u.r.Self)
 	}
 	for _, t := range u.targets {

@@ -212,7 +212,7 @@ func TestAbortDiscardsTheContentEverywhere(t *testing.T) {
 			t.Errorf("another upload with the same id: %v", err)
 		}
 		synctest.Wait()
-		if n := tc.replicas[1].openUploads.Load(); n != 0 {
+		if n := tc.replicas[1].incomingUploads.Load(); n != 0 {
 			t.Errorf("%d uploads are open", n)
 		}
 	})

@@ -33,8 +33,8 @@ type Greeter interface {
 // A DialFunc connects to a member, given its address in the Raft configuration.
 type DialFunc func(ctx context.Context, addr, protocol string) (net.Conn, error)
 
-// stream implements raft.StreamLayer on top of the cluster port. It only hands
-// Raft connections that have completed the greeting.
+// stream implements raft.StreamLayer on top of the cluster port. Raft only gets
+// a connection once its greeting has succeeded.
 type stream struct {
 	net.Listener
 	addr         address

@@ -16,18 +16,26 @@ import (
 
 // reorderArguments lets users put flags anywhere on the command line. It
 // returns args in the only order the parser supports: program name, command,
-// flags, operands. name is the full command name, such as "queue list", and is
-// set even if err is non-nil.
+// flags, operands. For example:
+//
+//	mailraft -o json database show DB1 --addr mx1:8025
+//
+// becomes
+//
+//	mailraft database show -o json --addr mx1:8025 -- DB1
+//
+// name is the full command name, here "database show". It's set even if err is
+// non-nil.
 func reorderArguments(app *cli.App, args []string) (sorted []string, name string, err error) {
 	a := argumentSorter{app: app, subcommands: app.Commands, unread: args[1:], values: map[string]string{}}
 	for len(a.unread) > 0 {
 		err = cmp.Or(err, a.sortArgument(a.nextArgument()))
 	}
-	sorted = slices.Concat([]string{app.Name}, a.words, a.flags)
+	sorted = slices.Concat([]string{app.Name}, a.commandWords, a.flags)
 	if len(a.operands) > 0 {
 		sorted = slices.Concat(sorted, []string{"--"}, a.operands)
 	}
-	return sorted, strings.Join(a.words, " "), err
+	return sorted, strings.Join(a.commandWords, " "), err
 }
 
 // argumentSorter splits a command line into the command name, flags and operands.
@@ -37,9 +45,9 @@ type argumentSorter struct {
 	command     *cli.Command   // innermost command so far, or nil
 	subcommands []*cli.Command // candidates for the next word of the name
 
-	words    []string // command name, such as {"queue", "list"}
-	flags    []string // flags and their values
-	operands []string // positional arguments
+	commandWords []string // command name, such as {"queue", "list"}
+	flags        []string // flags and their values
+	operands     []string // positional arguments
 
 	values map[string]string // flag values seen so far, by canonical flag name
 }
@@ -50,7 +58,7 @@ func (a *argumentSorter) nextArgument() string {
 	return arg
 }
 
-// sortArgument appends arg to a.words, a.flags or a.operands.
+// sortArgument appends arg to a.commandWords, a.flags or a.operands.
 func (a *argumentSorter) sortArgument(arg string) error {
 	switch {
 	case arg == "--": // everything after this is an operand
@@ -58,7 +66,7 @@ func (a *argumentSorter) sortArgument(arg string) error {
 		a.unread = nil
 	case len(arg) > 1 && arg[0] == '-':
 		return a.addFlag(arg)
-	case arg == "help" && len(a.words) == 0:
+	case arg == "help" && len(a.commandWords) == 0:
 		a.flags = append(a.flags, "--help")
 	case len(a.subcommands) > 0:
 		i := slices.IndexFunc(a.subcommands, func(c *cli.Command) bool { return c.HasName(arg) })
@@ -67,7 +75,7 @@ func (a *argumentSorter) sortArgument(arg string) error {
 		}
 		a.command = a.subcommands[i]
 		a.subcommands = a.command.Subcommands
-		a.words = append(a.words, arg)
+		a.commandWords = append(a.commandWords, arg)
 	default:
 		a.operands = append(a.operands, arg)
 	}
@@ -77,10 +85,10 @@ func (a *argumentSorter) sortArgument(arg string) error {
 // unknownCommandError reports that word isn't a command, with suggestions if
 // there are any.
 func (a *argumentSorter) unknownCommandError(word string) error {
-	unknown := strings.Join(append(slices.Clone(a.words), word), " ")
-	names := suggestCommands(a.app.Commands, a.words, word)
+	unknown := strings.Join(append(slices.Clone(a.commandWords), word), " ")
+	names := suggestCommands(a.app.Commands, a.commandWords, word)
 	if len(names) == 0 {
-		group := strings.Join(append([]string{a.app.Name}, a.words...), " ")
+		group := strings.Join(append([]string{a.app.Name}, a.commandWords...), " ")
 		return usageError("unknown command %q; see: %s --help", unknown, group)
 	}
 	for i, name := range names {
@@ -90,8 +98,9 @@ func (a *argumentSorter) unknownCommandError(word string) error {
 }
 
 // addFlag records the flag arg, consuming the next argument if it's the flag's
-// value. Until the command name is complete, only common flags are allowed,
-// because we can't tell whether any other flag takes a value.
+// value. Until the command name is complete, only --help, --version and the
+// connection and output flags ([memberFlags]) are allowed, because we can't
+// tell whether any other flag takes a value.
 func (a *argumentSorter) addFlag(arg string) error {
 	name, value, includesValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
 	var flag cli.Flag
@@ -117,7 +126,7 @@ func (a *argumentSorter) addFlag(arg string) error {
 	case includesValue:
 	case isBool:
 		value = "true"
-	case len(a.unread) == 0 || a.isOwnFlag(a.unread[0]):
+	case len(a.unread) == 0 || a.isCommandFlag(a.unread[0]):
 		// Never use a flag as a value. If $WHY is unset, "--reason $WHY
 		// --dry-run" would swallow --dry-run and make the change for real.
 		return usageError("%s requires a value", arg)
@@ -128,8 +137,8 @@ func (a *argumentSorter) addFlag(arg string) error {
 	return a.recordValue(flag, value)
 }
 
-// isOwnFlag reports whether arg is one of the current command's flags.
-func (a *argumentSorter) isOwnFlag(arg string) bool {
+// isCommandFlag reports whether arg is one of the current command's flags.
+func (a *argumentSorter) isCommandFlag(arg string) bool {
 	if arg == "--help" || arg == "-h" { // the parser adds the help flag later
 		return true
 	}
@@ -137,9 +146,9 @@ func (a *argumentSorter) isOwnFlag(arg string) bool {
 	return strings.HasPrefix(arg, "-") && a.command != nil && lookupFlag(a.command.Flags, name) != nil
 }
 
-// recordValue records a flag's value. It fails if the value is blank and the
-// flag isn't [clearable], or if a single-valued flag already has a different
-// value.
+// recordValue records a flag's value. It fails if a single-valued flag already
+// has a different value, or if the value is blank. Only a [clearable] flag may
+// be blank, which means "none".
 func (a *argumentSorter) recordValue(flag cli.Flag, value string) error {
 	name := flag.Names()[0]
 	previous, isRepeated := a.values[name]
@@ -152,7 +161,7 @@ func (a *argumentSorter) recordValue(flag cli.Flag, value string) error {
 		return usageError("--%s must not be empty", name)
 	case isRepeated && !isList && value != previous:
 		return usageError("--%s takes a single value, but got %q and %q; see: %s %s --help",
-			name, previous, value, a.app.Name, strings.Join(a.words, " "))
+			name, previous, value, a.app.Name, strings.Join(a.commandWords, " "))
 	}
 	return nil
 }
@@ -177,7 +186,7 @@ func lookupFlag(flags []cli.Flag, name string) cli.Flag {
 // arity specifies how many positional arguments a command takes.
 type arity struct {
 	minArgs, maxArgs int
-	allowsEmpty      bool // blank arguments are allowed
+	allowsEmpty      bool // blank arguments are allowed, as in: config set NAME ""
 }
 
 var (

@@ -12,7 +12,8 @@ import (
 )
 
 // boundaryCommand returns the "boundary" commands, which manage the cluster
-// itself: its members, its certificates and remote CLI access.
+// itself: its members, its certificates and remote CLI access. "Boundary" is
+// the Exchange Server term for the cluster.
 func boundaryCommand() *cli.Command {
 	return newGroup("boundary", "manage cluster membership and remote access",
 		newQuery("members", "list cluster members", noArguments, listMembers),
@@ -72,6 +73,8 @@ func boundaryTokenCommand() *cli.Command {
 		flagWithDefault("ttl", "1h", "`TIME` until the token expires"))
 }
 
+// createToken implements "boundary token". With -o id, it prints just the
+// token, for scripts.
 func createToken(s *session) error {
 	ttl, err := mail.ParseDuration(s.String("ttl"))
 	if err != nil {
@@ -97,7 +100,9 @@ func createToken(s *session) error {
 }
 
 // printToken prints a new token and the command to redeem it. replaced names
-// the member that is rejoining, or is empty for a new host.
+// the member that is rejoining with an empty disk, or is empty for a new host.
+// A dry run creates no token, so we print the messages whose content exists
+// only on the replaced member instead.
 func printToken(w screen, token api.Token, replaced string) {
 	if token.Token == "" {
 		w.println("dry run: no token created")
@@ -159,8 +164,9 @@ func listMembers(s *session) error {
 	})
 }
 
-// newestFormat returns the newest log entry format that m supports, or "-" if
-// it's unknown.
+// newestFormat returns the newest version of the Raft log entry format that m's
+// software supports, or "-" if it's unknown. Members can differ during an
+// upgrade.
 func newestFormat(m api.MemberInfo) any {
 	if m.Progress == nil || m.Progress.Format == 0 {
 		return "-"
@@ -168,18 +174,20 @@ func newestFormat(m api.MemberInfo) any {
 	return m.Progress.Format
 }
 
-// memberHeader returns the table header for [memberRow]. It includes a shard
-// column only if the cluster has a witness or multiple shards.
+// memberHeader returns the table header for [memberRow]. The shard column shows
+// which group of members stores the same mail. It's omitted if the cluster has
+// a single shard and no witness.
 func memberHeader(st *api.Status) string {
-	if st.IsUniform() {
+	if st.IsUnsharded() {
 		return "member\tstate\trole\tsite\tsmtp\tbehind\tsince"
 	}
 	return "member\tstate\trole\tshard\tsite\tsmtp\tbehind\tsince"
 }
 
 // memberRow returns the columns shared by "status" and "boundary members". The
-// "behind" column counts the committed entries that m had yet to apply as of
-// its last report to the leader.
+// "behind" column counts the committed Raft log entries that m had yet to apply
+// as of its last report to the leader. In st, Member is the member that
+// responded to our request.
 func memberRow(now mail.Time, st *api.Status, m api.MemberInfo) cells {
 	behind := "-"
 	if commit := st.Member.CommitIndex; m.Progress != nil {
@@ -187,7 +195,7 @@ func memberRow(now mail.Time, st *api.Status, m api.MemberInfo) cells {
 	}
 	row := cells{m.Name, m.State, m.Role}
 	switch {
-	case st.IsUniform():
+	case st.IsUnsharded():
 	case m.Witness:
 		row = append(row, "witness")
 	default:

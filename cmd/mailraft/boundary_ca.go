@@ -14,21 +14,23 @@ import (
 // First they all trust both CAs, then they get certificates from the new one,
 // and finally the administrator retires the old one with "ca finish".
 func boundaryCACommand() *cli.Command {
-	change := func(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
+	rotationStep := func(op ops.Op, usage string, flags ...cli.Flag) *cli.Command {
 		return newChange(string(op), usage,
 			noArguments, func(s *session) error {
 				return s.sendChange(apiPath("ca", string(op)), nil, &api.CARequest{Now: s.Bool("now")})
 			},
-			own...)
+			flags...)
 	}
 	return newGroup("ca", "show or rotate the certificate authority (CA)",
 		newQuery("show", "show the CA and its rotation status", noArguments, showCA),
-		change(ops.Rotate, "create a new CA; members renew their certificates once they all trust it"),
-		change(ops.Finish, "stop trusting the old CA once all members have renewed their certificates",
+		rotationStep(ops.Rotate, "create a new CA; members renew their certificates once they all trust it"),
+		rotationStep(ops.Finish, "stop trusting the old CA once all members have renewed their certificates",
 			nowFlag("lagging members; they will have to rejoin")),
 	)
 }
 
+// showCA prints the current CA and each member's progress in a rotation. CAs
+// are identified by their pin, a hash of the public key.
 func showCA(s *session) error {
 	ca, err := get[api.CAInfo](s, "/v1/ca", nil)
 	if err != nil {
@@ -47,7 +49,7 @@ func showCA(s *session) error {
 		}
 
 		w.println()
-		const pinWidth = 13 // characters to show of a pin, the hash that identifies a CA
+		const pinWidth = 13 // leading characters of a pin to show in the table
 		t := newTable(w, "member\ttrusts\tsigned by\tnote")
 		for _, m := range ca.Members {
 			note := ""

@@ -56,6 +56,8 @@ func newClient(c *cli.Context) (*api.Client, error) {
 	}
 
 	client := api.NewRemoteClient(addrs, dial)
+	// A failed renewal is only a warning, since the current certificate hasn't
+	// expired yet.
 	if err := boundary.RenewClient(c.Context, dir, client, time.Now()); err != nil {
 		fmt.Fprintln(c.App.ErrWriter, "mailraft:", err)
 	}
@@ -64,8 +66,9 @@ func newClient(c *cli.Context) (*api.Client, error) {
 
 // socketPath returns the path of the local member's socket. It tries the
 // --socket value in flag, $MAILRAFT_SOCKET, the configuration file and the
-// default, in that order. In the last two cases, it falls back to the
-// monitoring socket if the user doesn't have access to the path.
+// default, in that order. In the last two cases, if the user doesn't have
+// access to the path, it falls back to the member's separate socket for
+// monitoring tools.
 func socketPath(flag string) string {
 	path := cmp.Or(flag, os.Getenv("MAILRAFT_SOCKET"))
 	if path != "" {

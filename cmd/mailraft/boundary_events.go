@@ -21,27 +21,31 @@ func boundaryEventsCommand() *cli.Command {
 }
 
 func listBoundaryEvents(s *session) error {
-	q, err := s.readQuery(api.EventFilterNames...)
+	q, err := s.readFilterFlags(api.EventFilterNames...)
 	if err != nil {
 		return err
 	}
 	return printEvents(s, q)
 }
 
+// printEvents prints the events that match the API query q, with timestamps in
+// the local time zone. A table shows only the newest events unless q sets its
+// own limit.
 func printEvents(s *session, q url.Values) error {
 	s.limitTable(q)
 	return printList(s, "/v1/events", q, listing[api.BoundaryEvent]{
 		// The API returns the newest events first so that a limit drops the
-		// oldest. Print them in chronological order.
+		// oldest. Sort them by Raft log index to print them in chronological
+		// order.
 		compare: func(a, b api.BoundaryEvent) int { return cmp.Compare(a.Index, b.Index) },
 		noun:    "event",
 		header:  "time\tevent\tby\treason\tfrom\tto\tdetail",
 		id:      func(e api.BoundaryEvent) any { return e.Index },
 		row: func(_ mail.Time, e api.BoundaryEvent) cells {
-			short := func(text string) string { return orDash(truncateText(localizeSentence(text), 60)) }
+			short := func(text string) string { return orDash(truncateText(localizeTimes(text), 60)) }
 			return cells{
-				e.Time, localizeSentence(e.Text), orDash(e.By),
-				short(e.Reason), short(e.From), short(e.To), localizeSentence(e.Detail),
+				e.Time, localizeTimes(e.Text), orDash(e.By),
+				short(e.Reason), short(e.From), short(e.To), localizeTimes(e.Detail),
 			}
 		},
 	})

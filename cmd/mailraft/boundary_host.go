@@ -19,20 +19,24 @@ import (
 
 const defaultClusterPort = "8025"
 
-// fillHostSettings sets this host's names and listen addresses in draft. Flags
-// override the values in the file, and anything still missing is detected.
+// fillHostSettings sets this host's member name, SMTP hostname and listen
+// addresses in draft, the configuration file being edited. The flags
+// (s.Hostname, s.Address and s.SMTPListen) override the values in the file. A
+// missing name or cluster address is detected. The hostname is only detected on
+// a host that hasn't been set up before, so that rerunning the command doesn't
+// change it.
 func (s *setup) fillHostSettings(draft *config.Draft) error {
 	current := draft.Values
-	isNew := current.Name == "" || current.Cluster.Listen == ""
-	needsHostname := isNew && current.Hostname == ""
-	system, err := os.Hostname()
+	isFirstSetup := current.Name == "" || current.Cluster.Listen == ""
+	needsHostname := isFirstSetup && current.Hostname == ""
+	systemHostname, err := os.Hostname()
 	if err != nil {
 		return fmt.Errorf("get hostname: %w", err)
 	}
 
 	hostname := s.Hostname
 	if hostname == "" && needsHostname {
-		if hostname, err = s.detectFQDN(system); err != nil {
+		if hostname, err = s.detectFQDN(systemHostname); err != nil {
 			return err
 		}
 	}
@@ -43,6 +47,7 @@ func (s *setup) fillHostSettings(draft *config.Draft) error {
 			return err
 		}
 	}
+	// If the address has no port, keep the one in the file or use the default.
 	if withPort, _ := netip.ParseAddrPort(address); address != "" && !withPort.IsValid() {
 		if _, err := netip.ParseAddr(address); err != nil {
 			return usageError("--address %s: expected an IP address, such as 192.0.2.11 or 192.0.2.11:8025", address)
@@ -53,9 +58,10 @@ func (s *setup) fillHostSettings(draft *config.Draft) error {
 
 	name := ""
 	if current.Name == "" {
-		name, _, _ = strings.Cut(system, ".")
+		name, _, _ = strings.Cut(systemHostname, ".")
 	}
 
+	// An empty value leaves the file's setting as it is.
 	for _, setting := range []struct{ key, value string }{
 		{"name", name},
 		{"hostname", hostname},
@@ -73,24 +79,24 @@ func (s *setup) fillHostSettings(draft *config.Draft) error {
 }
 
 // detectFQDN returns the fully qualified form of the system hostname, prompting
-// for it if the resolver doesn't know the domain. A witness doesn't send mail
-// to other servers, so it can make do with the short name.
-func (s *setup) detectFQDN(system string) (string, error) {
+// for it if the resolver doesn't know the domain. A witness (a member that
+// votes but doesn't accept or deliver mail) can make do with the short name.
+func (s *setup) detectFQDN(systemHostname string) (string, error) {
 	hasDomain := func(name string) bool { return strings.Contains(name, ".") && !strings.HasPrefix(name, "localhost") }
-	if hasDomain(system) {
-		return system, nil
+	if hasDomain(systemHostname) {
+		return systemHostname, nil
 	}
 
-	full, err := net.DefaultResolver.LookupCNAME(s.ctx, system) // also consults /etc/hosts
+	full, err := net.DefaultResolver.LookupCNAME(s.ctx, systemHostname) // also consults /etc/hosts
 	if full = strings.TrimSuffix(full, "."); err == nil && hasDomain(full) {
 		return full, nil
 	}
 
 	if s.isWitness() {
-		return system, nil
+		return systemHostname, nil
 	}
 	return s.ask(question{
-		problem: fmt.Sprintf("The hostname %q is not fully qualified, so strict mail servers will reject mail from it.", system),
+		problem: fmt.Sprintf("The hostname %q is not fully qualified, so strict mail servers will reject mail from it.", systemHostname),
 		prompt:  "Fully qualified hostname, such as mx1.example.org",
 		flag:    "--hostname NAME",
 		isValid: hasDomain,
@@ -98,7 +104,8 @@ func (s *setup) detectFQDN(system string) (string, error) {
 }
 
 // detectAddress returns the IP address to use for cluster traffic. If the host
-// has several, it prompts for one and suggests the one that routes to s.Peer.
+// has several, it prompts for one. When joining, it suggests the address that
+// routes to s.Peer, the member we're joining through.
 func (s *setup) detectAddress() (string, error) {
 	all, err := listAddresses()
 	if err != nil {

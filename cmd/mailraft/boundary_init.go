@@ -24,6 +24,9 @@ func boundaryInitCommand() *cli.Command {
 
 const defaultBoundaryName = "mailraft"
 
+// initBoundary implements "boundary init". Only a running member can create
+// join tokens, so without systemd we stop once the data directory exists and
+// leave the remaining steps to the user.
 func initBoundary(base *session) error {
 	s := newSetup(base)
 	s.Parameters = s.StringSlice("set")
@@ -35,10 +38,12 @@ func initBoundary(base *session) error {
 	return s.inviteMembers(st)
 }
 
-// createBoundary creates a cluster with this host as its only member. If
-// s.useSystemd is set, it also starts the member and returns its status.
+// createBoundary creates a cluster with this host as its only member, after
+// completing its configuration file. If we're root and the host has a systemd
+// unit for the member (s.useSystemd), it also starts the member and returns its
+// status.
 func (s *setup) createBoundary(name string) (st api.Status, err error) {
-	set, err := parseSettings(s.Parameters)
+	parameters, err := parseSettings(s.Parameters)
 	if err != nil {
 		return st, err
 	}
@@ -46,15 +51,17 @@ func (s *setup) createBoundary(name string) (st api.Status, err error) {
 		return st, err
 	}
 
-	// If another user owns the data directory, createMember reruns the command
-	// as that user with these arguments.
+	// The member's files must belong to the owner of the data directory.
+	// createMember normally just calls the function below. If we're root and
+	// another user owns the directory, it runs "mailraft boundary" with args as
+	// that user instead. The empty string is that command's standard input.
 	args := []string{"init", "--name", name}
 	for _, setting := range s.Parameters {
 		args = append(args, "--set", setting)
 	}
 
 	err = s.createMember(args, "", func() error {
-		id, err := boundary.Init(s.cfg, name, set)
+		id, err := boundary.Init(s.cfg, name, parameters)
 		if err != nil {
 			return err
 		}
@@ -72,10 +79,11 @@ func (s *setup) createBoundary(name string) (st api.Status, err error) {
 }
 
 // inviteMembers creates join tokens for the other hosts and prints them, along
-// with the command to run there.
+// with the command to run there. st is the new member's status.
 func (s *setup) inviteMembers(st api.Status) error {
 	s.printMembership(st)
-	if len(st.Members) > 1 && statusCheck(st, api.CheckVoters).OK { // the command was rerun after the others joined
+	// If the command was rerun after enough members joined, no tokens are needed.
+	if len(st.Members) > 1 && statusCheck(st, api.CheckVoters).OK {
 		s.printNextStep(st, s.cfg.Cluster.Advertise)
 		return nil
 	}

@@ -27,6 +27,7 @@ func boundaryJoinCommand() *cli.Command {
 
 func joinBoundary(base *session) error {
 	s := newSetup(base)
+	// The token may be needed more than once, but should only be prompted for once.
 	s.Peer, s.token = base.argument, sync.OnceValues(base.readToken)
 	st, err := s.join()
 	if err != nil || !s.useSystemd {
@@ -38,18 +39,25 @@ func joinBoundary(base *session) error {
 	return nil
 }
 
-// join adds this host to the cluster that s.Peer belongs to. If s.useSystemd is
-// set, it also starts the member and returns its status.
+// join completes the configuration file and adds this host to the cluster,
+// through the existing member at s.Peer. If an earlier run already created the
+// member (s.memberExists), it doesn't ask for a token or join again. If we're
+// root and the host has a systemd unit for the member (s.useSystemd), it also
+// starts the member and returns its status.
 func (s *setup) join() (st api.Status, err error) {
 	if err := s.prepare(); err != nil {
 		return st, err
 	}
-	if !s.isMember {
+	if !s.memberExists {
 		if s.Token, err = s.token(); err != nil {
 			return st, err
 		}
 	}
 
+	// The member's files must belong to the owner of the data directory.
+	// createMember normally just calls this function. If we're root and another
+	// user owns the directory, it runs "mailraft boundary join" as that user
+	// instead, with the token on standard input.
 	err = s.createMember([]string{"join", s.Peer}, s.Token, func() error {
 		id, err := boundary.Join(s.ctx, s.cfg, s.Peer, s.Token)
 		if err != nil {
@@ -73,7 +81,7 @@ func (s *setup) join() (st api.Status, err error) {
 // a host is already a member, so join skips the actual joining, but it's alone
 // in its own cluster rather than part of peer's.
 func (s *setup) checkJoined(st api.Status, peer string) error {
-	if !s.isMember || len(st.Members) > 1 {
+	if !s.memberExists || len(st.Members) > 1 {
 		return nil
 	}
 	return fmt.Errorf("cannot join the cluster at %s: this host is already the only member of another cluster, created by \"mailraft boundary init\". Run these commands, then try again:\n\n  systemctl stop %s\n  %s",

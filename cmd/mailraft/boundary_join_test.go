@@ -28,7 +28,7 @@ func TestJoinAfterInit(t *testing.T) {
 		{"join is repeated", true, joined, false},
 		{"new member", false, joined, false},
 	} {
-		s := setup{isMember: c.wasMember}
+		s := setup{memberExists: c.wasMember}
 		if err := s.checkJoined(c.st, "192.0.2.11:8025"); (err != nil) != c.fails {
 			t.Errorf("%s: %v", c.name, err)
 		}

@@ -18,9 +18,12 @@ import (
 // and the notes column of "boundary members".
 
 // memberChange returns a command that applies op (drain, undrain, remove or
-// set) to one member. own lists the flags that op supports. Reading any other
-// flag yields its zero value, which lets all four commands share one action.
-func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
+// set) to one member. To drain a member is to stop it from accepting mail and
+// hand its messages to the other members.
+//
+// flags lists the flags that op supports. Reading any other flag yields its
+// zero value, which lets all four commands share one action.
+func memberChange(op ops.Op, usage string, flags ...cli.Flag) *cli.Command {
 	isAsync := op == ops.Drain || op == ops.Remove
 	return newChange(string(op)+" NAME", usage,
 		oneArgument, func(s *session) error {
@@ -39,7 +42,7 @@ func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 			}
 			return err
 		},
-		own...)
+		flags...)
 }
 
 func transferLeader(s *session) error {
@@ -89,6 +92,9 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 	if m.RemainingMessages > 0 {
 		parts = append(parts, countItems(m.RemainingMessages, "message")+" left")
 	}
+	// The member once lost its disk, and with it the delivered mail that it was
+	// keeping for resubmission (its Primary Safety Net). Other members kept
+	// their copies.
 	if m.Gap != nil {
 		parts = append(parts, "lost Safety Net mail delivered before "+formatTime(m.Gap.Until))
 	}
@@ -96,17 +102,19 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 		parts = append(parts, refillText(*m.Refill))
 	}
 
-	return localizeSentence(strings.Join(parts, ", "))
+	return localizeTimes(strings.Join(parts, ", "))
 }
 
 // refillText describes a member's progress in fetching missing message content
 // from the other members.
 func refillText(r api.Refill) string {
-	least := ""
+	qualifier := ""
+	// While the member is still searching for missing content, the totals are
+	// only a lower bound.
 	if r.Counting {
-		least = "at least "
+		qualifier = "at least "
 	}
-	text := fmt.Sprintf("fetching content for %s%s (%s)", least, countItems(r.Missing, "message"), formatSize(r.MissingBytes))
+	text := fmt.Sprintf("fetching content for %s%s (%s)", qualifier, countItems(r.Missing, "message"), formatSize(r.MissingBytes))
 	if r.Unavailable > 0 {
 		text += fmt.Sprintf(", %s not yet available", formatCount(r.Unavailable))
 	}

@@ -33,8 +33,11 @@ All other members must rejoin, including any that survived. See docs/operations/
 			outputFlag(outputTable, outputJSON))...)
 }
 
+// recoverBoundary implements "boundary recover". It prints the report of what's
+// at risk even without --confirm, because that's what the administrator needs
+// in order to decide.
 func recoverBoundary(s *session, cfg config.Config) error {
-	r, err := recovery.Recover(cfg, recovery.RecoverRequest{
+	report, err := recovery.Recover(cfg, recovery.RecoverRequest{
 		DryRun:  s.isDryRun,
 		Confirm: s.String("confirm"),
 		Force:   s.Bool("force"),
@@ -46,21 +49,24 @@ func recoverBoundary(s *session, cfg config.Config) error {
 	}
 
 	if s.output == outputJSON {
-		err = errors.Join(err, writeJSON(s.out, r))
+		err = errors.Join(err, writeJSON(s.out, report))
 	} else {
-		printRecovery(s.screen, r)
+		printRecovery(s.screen, report)
 	}
 
 	switch {
-	case r.Done:
+	case report.Done:
 		directories := "empty data directories"
-		if r.Elsewhere > 0 {
+		// Elsewhere counts messages that this member was never meant to store,
+		// such as another shard's. Their content is only on the other members'
+		// disks, so it must be kept.
+		if report.Elsewhere > 0 {
 			directories = "data directories containing only their old content/"
 		}
 		s.errs.printf("%s is now the only member of the cluster. Start it:\n\n  %s\n\n"+
 			"Then create a token for each of the other members, which must rejoin with %s:\n\n"+
 			"  %s\n",
-			r.Member, s.startCommand(), directories, mail.ShellCommand("mailraft boundary token --replace NAME --socket", cfg.Socket))
+			report.Member, s.startCommand(), directories, mail.ShellCommand("mailraft boundary token --replace NAME --socket", cfg.Socket))
 	case s.isDryRun:
 		s.errs.println("dry run: no changes made")
 	case err != nil:
@@ -83,8 +89,10 @@ func newWarningLog(s *session) hclog.Logger {
 const maxMissingRows = 10
 
 // printRecovery prints what the administrator needs to know before confirming:
-// where this member's log ends and what we know about the lost members. The
-// generation it shows is a number that increases with each recovery.
+// where this member's Raft log ends, which messages it has no content for
+// (r.Unstored), and what we know about the members that the recovery removes
+// (r.Lost). In r, "active" means not yet delivered. The generation is a number
+// that increases with each recovery.
 func printRecovery(w screen, r recovery.Recovery) {
 	if r.Done && len(r.Lost) == 0 {
 		w.printf("Cluster %s has already been recovered from %s (generation %d)\n", r.Name, r.Member, r.Generation)
@@ -123,10 +131,13 @@ func printRecovery(w screen, r recovery.Recovery) {
 	printMissingContent(w, r.Unstored)
 	w.println()
 	for _, text := range r.Warnings() {
-		w.println("- " + localizeSentence(text))
+		w.println("- " + localizeTimes(text))
 	}
 }
 
+// printMissingContent lists the first few messages whose content may be lost.
+// Each is either undelivered, or already delivered and kept only for
+// resubmission (in the Safety Net).
 func printMissingContent(w screen, messages []api.Unstored) {
 	if len(messages) == 0 {
 		return

@@ -9,10 +9,11 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryReinstateCommand returns "boundary reinstate". When a member learns
-// that the cluster has moved on without it, it marks its data directory as
-// unusable and won't start again. This command clears the mark if that was a
-// mistake.
+// boundaryReinstateCommand returns "boundary reinstate". A member can learn
+// that it no longer belongs to the cluster, for example because "boundary
+// recover" was run on another member. It then marks its data directory as
+// unusable and won't start again. This command clears the mark, for cases where
+// the recovery was a mistake.
 func boundaryReinstateCommand() *cli.Command {
 	return newCommand("reinstate",
 		"reinstate a data directory that its member marked as unusable\n"+
@@ -29,7 +30,7 @@ Stop this member and the recovered member first. Otherwise, this one will again 
 			}
 
 			for _, reason := range reasons {
-				s.println("was marked as unusable:", localizeSentence(reason))
+				s.println("was marked as unusable:", localizeTimes(reason))
 			}
 			s.printf("Data directory reinstated. Start the member:\n\n  %s\n", s.startCommand())
 			return nil

@@ -42,15 +42,17 @@ func setupFlags() []cli.Flag {
 }
 
 // setup holds the state for turning this host into a member of a new or
-// existing cluster.
+// existing cluster. Callers run prepare, then createMember, and then
+// startService if useSystemd is set.
 type setup struct {
 	*session
 	install.MemberOptions
-	cfg        config.Config
-	useSystemd bool // the member runs under systemd, and we're root
-	isMember   bool // an earlier run already created the member
+	cfg          config.Config
+	useSystemd   bool // the member runs under systemd, and we're root
+	memberExists bool // an earlier run already created the member
 	// token returns the join token, reading it on first use. It's nil for
-	// "boundary init".
+	// "boundary init". Once join has called it, the result is also in
+	// MemberOptions.Token.
 	token func() (string, error)
 }
 
@@ -88,9 +90,10 @@ func (s *setup) prepare() error {
 	return draft.Save()
 }
 
-// isWitness reports whether the join token is for a witness, which doesn't need
-// an SMTP port or a fully qualified hostname. It ignores token errors, since
-// join reports them later.
+// isWitness reports whether the join token is for a witness, a member that
+// votes but doesn't accept or deliver mail. A witness doesn't need an SMTP port
+// or a fully qualified hostname. We ignore token errors here, since join
+// reports them later.
 func (s *setup) isWitness() bool {
 	if s.token == nil {
 		return false
@@ -101,16 +104,17 @@ func (s *setup) isWitness() bool {
 
 // checkHost returns an error if the data directory belongs to an established
 // member that isn't running, or if another program is using one of our ports.
-// It sets s.isMember if there's an earlier run to resume.
+// It sets s.memberExists if there's an earlier run to resume.
 func (s *setup) checkHost() error {
 	isRunning := isServiceRunning()
-	if err := datadir.CheckUnused(s.cfg.Dir); err != nil {
-		// If the existing member is running or has never been started, assume
-		// that an interrupted run created it.
+	if err := datadir.CheckNoIdentity(s.cfg.Dir); err != nil {
+		// The directory already belongs to a member. If that member is running
+		// or has never been started, assume that an interrupted run of this
+		// command created it.
 		id, readErr := datadir.ReadIdentity(s.cfg.Dir)
 		wasNeverStarted := readErr == nil && id.Starts == 0
-		s.isMember = isRunning || wasNeverStarted
-		if !s.isMember {
+		s.memberExists = isRunning || wasNeverStarted
+		if !s.memberExists {
 			return fmt.Errorf("%w\nTo start it: %s", err, s.startCommand())
 		}
 	}
@@ -120,6 +124,8 @@ func (s *setup) checkHost() error {
 	return s.checkPorts()
 }
 
+// checkPorts returns an error if we can't listen on the cluster port or, except
+// on a witness, on one of the SMTP ports.
 func (s *setup) checkPorts() error {
 	for _, addr := range s.cfg.SMTP.Addresses() {
 		switch err := checkPort(addr); {
@@ -146,20 +152,22 @@ func checkPort(addr string) error {
 // alongside it.
 func (s *setup) portConflictError(addr string) error {
 	host, _, _ := net.SplitHostPort(s.cfg.Cluster.Listen)
-	free := net.JoinHostPort(host, "25") // may be free if the other server only listens on loopback
-	if checkPort(free) != nil {
-		free = net.JoinHostPort(host, "2525")
+	alternativeAddr := net.JoinHostPort(host, "25") // may be free if the other server only listens on loopback
+	if checkPort(alternativeAddr) != nil {
+		alternativeAddr = net.JoinHostPort(host, "2525")
 	}
 	name, isUnit := detectListener(addr)
-	stop := "stop it"
-	if name == "postfix" { // if stopped, it would hold mail from cron and Sieve forever
-		stop = postfix.FreePortsCommand
+	stopAdvice := "stop it"
+	// If Postfix were stopped, mail submitted locally by cron and Sieve would
+	// stay in its queue forever. Suggest closing just its network listeners.
+	if name == "postfix" {
+		stopAdvice = postfix.FreePortsCommand
 	} else if isUnit {
-		stop = mail.ShellCommand("systemctl disable --now", name) + ", and provide another sendmail command for cron and Dovecot"
+		stopAdvice = mail.ShellCommand("systemctl disable --now", name) + ", and provide another sendmail command for cron and Dovecot"
 	}
 	return fmt.Errorf(`%s is already listening on %s. No changes made. Do one of the following, then run the command again:
 - To receive mail with mailraft instead: %s
-- To keep both: add --smtp-listen %s`, cmp.Or(name, "another program"), addr, stop, free)
+- To keep both: add --smtp-listen %s`, cmp.Or(name, "another program"), addr, stopAdvice, alternativeAddr)
 }
 
 // createMember creates the member's data as the owner of the data directory, so
@@ -170,7 +178,7 @@ func (s *setup) portConflictError(addr string) error {
 // writing input to its standard input. We can't drop privileges ourselves,
 // because we still have to start the service.
 func (s *setup) createMember(args []string, input string, create func() error) error {
-	if s.isMember {
+	if s.memberExists {
 		return nil
 	}
 
@@ -267,8 +275,10 @@ func (s *setup) printMembership(st api.Status) {
 		s.cfg.Name, st.Boundary.Name, smtp, s.cfg.Cluster.Advertise)
 }
 
-// printNextStep tells the user how to continue setting up a new cluster: by
-// joining more hosts, or by adding a database.
+// printNextStep tells the user how to continue setting up a new cluster. If it
+// has too few voters to accept mail, the next step is to join another host
+// through the member at address peer. After that, it's to add a mailbox
+// database.
 func (s *setup) printNextStep(st api.Status, peer string) {
 	if check := statusCheck(st, api.CheckVoters); !check.OK {
 		s.printf(

@@ -38,7 +38,8 @@ func showRates(s *session) error {
 }
 
 // printRates prints one row per interval, followed by the totals. It converts
-// the API's per-second rates to counts.
+// the API's per-second rates to counts. A negative rate means that there's no
+// data for the interval, so it's shown as "-" and left out of the total.
 func printRates(w screen, r api.Rates) {
 	step := r.Step.Std()
 	columns := [][]float64{r.Accepted, r.Delivered, r.Deferred, r.Rejected}
@@ -48,15 +49,15 @@ func printRates(w screen, r api.Rates) {
 	for i := range r.Accepted {
 		row := cells{formatTime(r.Start.Add(time.Duration(i) * step))}
 		for k, rates := range columns {
-			row = append(row, formatKnown(rates[i]*step.Seconds()))
+			row = append(row, formatCountOrDash(rates[i]*step.Seconds()))
 			totals[k] += max(rates[i], 0) * step.Seconds()
 		}
-		t.addRow(append(row, formatKnown(float64(r.Queue[i])))...)
+		t.addRow(append(row, formatCountOrDash(float64(r.Queue[i])))...)
 	}
 
 	row := cells{"total"}
 	for _, n := range totals {
-		row = append(row, formatKnown(n))
+		row = append(row, formatCountOrDash(n))
 	}
 	t.addRow(row...)
 	t.Flush()
@@ -64,9 +65,9 @@ func printRates(w screen, r api.Rates) {
 	w.printf("each row covers %s\n", mail.FormatDuration(step))
 }
 
-// formatKnown rounds n to a whole number, or returns "-" if n is negative,
-// meaning unknown.
-func formatKnown(n float64) string {
+// formatCountOrDash rounds n to a whole number, or returns "-" if n is
+// negative, meaning unknown.
+func formatCountOrDash(n float64) string {
 	if n < 0 {
 		return "-"
 	}

@@ -25,44 +25,48 @@ func boundaryTurnCommand() *cli.Command {
 		noArguments, func(s *session) error { return awaitTurn(s.ctx, s.fetchStatus) }))
 }
 
-// Cluster time is divided into turns, which are assigned round-robin in member
-// ID order. A member may only restart early in its turn, so that the next
-// member has time to notice. Unlike a lock, a turn can't be left held by a
-// crashed member.
+// Cluster time, the clock that all members share, is divided into turns.
+// They're assigned round-robin in member ID order, so with three members, each
+// gets 30 seconds out of every 90. A member may only restart early in its turn,
+// so that the next member has time to notice that it's down. Unlike a lock, a
+// turn can't be left held by a crashed member.
 const (
 	turnLength    = 30 * time.Second
 	restartWindow = 10 * time.Second // a restart may only begin within this time of the turn's start
 )
 
 const (
-	turnWait         = 10 * time.Minute // after this, restart even if it interrupts mail flow
-	maxTurnWait      = 2 * turnWait     // overall timeout; leaves time for every member's turn
-	turnPollInterval = time.Second
-	noQuorumTimeout  = 15 * time.Second // longer than a leader election
+	forceRestartAfter = 10 * time.Minute      // after this, restart even if it interrupts mail flow
+	maxTurnWait       = 2 * forceRestartAfter // overall timeout; leaves time for every member's turn
+	turnPollInterval  = time.Second
+	noQuorumTimeout   = 15 * time.Second // longer than a leader election
 )
 
 var errNoTurn = errors.New(
 	"do not restart this member now: another member is down or not accepting mail; see: mailraft status")
 
-// awaitTurn blocks until it's safe to restart the member whose status is
-// returned by status.
+// awaitTurn blocks until it's safe to restart a member. It polls status, which
+// must return that member's view of the cluster. There are four outcomes:
 //
-// Normally that means it's this member's turn and the others can handle mail
-// without it. If they still can't after turnWait, for example because one is
-// drained or has long been down, we take our next turn anyway: the restart may
-// be urgent, and the wait might never end.
-//
-// The exception is a member that failed during the wait or within
-// recentFailureWindow. The new version may be to blame, so the remaining
-// members should stay on the old one. In that case we keep waiting, and return
-// errNoTurn after maxTurnWait. If we never see a quorum, there's no mail flow
-// to protect, so we return nil after noQuorumTimeout.
+//   - Normally, it returns nil once it's the member's turn and the others can
+//     handle mail without it.
+//   - If the others still can't after forceRestartAfter, for example because
+//     one is drained or has long been down, it returns nil at the member's next
+//     turn anyway. The restart may be urgent, and the wait might never end.
+//   - However, it won't force a restart if another member failed during the
+//     wait or within recentFailureWindow. The new version may be to blame, so
+//     the remaining members should stay on the old one. It keeps waiting, and
+//     returns errNoTurn after maxTurnWait.
+//   - If it never sees a quorum, there's no mail flow to protect, so it returns
+//     nil after noQuorumTimeout.
 func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, error)) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, maxTurnWait, errNoTurn)
 	defer cancel()
 
 	start := time.Now()
-	mostReady := noQuorumSeen
+	// Track the highest number of other members that were ready at once. If the
+	// count later drops below it, one of them has failed while we were waiting.
+	peakReady := noQuorumSeen
 	var clock boundaryClock
 	for {
 		st, err := status(ctx)
@@ -70,15 +74,15 @@ func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, er
 		if hasQuorum := err == nil && st.Member.Leader != 0; hasQuorum {
 			clock.observe(st.Time)
 			ready := countOthersReady(st)
-			mostReady = max(mostReady, ready)
-			hasFailed := ready < mostReady || hasRecentFailure(st)
-			mayRestart := canSpare(st) || waited > turnWait && !hasFailed
+			peakReady = max(peakReady, ready)
+			otherHasFailed := ready < peakReady || hasRecentFailure(st)
+			mayRestart := canSpare(st) || waited > forceRestartAfter && !otherHasFailed
 			if mayRestart && hasTurn(st, clock) {
 				return nil
 			}
 		}
 
-		if mostReady == noQuorumSeen && waited > noQuorumTimeout {
+		if peakReady == noQuorumSeen && waited > noQuorumTimeout {
 			return nil // without a quorum, there's no mail flow to interrupt
 		}
 		if !await.Sleep(ctx, turnPollInterval) {
@@ -92,10 +96,13 @@ func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, er
 const noQuorumSeen = -1
 
 // isReadyVoter reports whether m is a running voter that can accept mail. A
-// witness qualifies as long as it can act as a stand-in.
+// witness doesn't accept mail itself, but qualifies as long as it's able to
+// store mail in place of an unavailable member.
 func isReadyVoter(m *api.MemberInfo) bool {
-	// A stopped member is still reported as up for a few seconds, so check
-	// Refill too. It's only set if the member responded to this status request.
+	// A stopped member is still reported as up for a few seconds, so we also
+	// require that it responded to this status request. Refill is non-nil only
+	// if it did; its contents don't matter here. Refusal is the member's reason
+	// for not accepting mail, if any.
 	isRunning := m.State == api.MemberUp && m.Refill != nil
 	return isRunning && m.Refusal == nil && m.Role != api.RoleNonVoter
 }
@@ -112,7 +119,9 @@ func countOthersReady(st api.Status) (n int) {
 }
 
 // canSpare reports whether the cluster can accept and deliver mail without the
-// member that reported st.
+// member that reported st. That takes a majority of the voters, and another
+// ready member in the same shard (the group of members that store the same
+// mail). If the member is alone in its shard, there's nobody to wait for.
 func canSpare(st api.Status) bool {
 	isSelf := func(m *api.MemberInfo) bool { return m.ID == st.Member.ID }
 	isReadyOther := func(m *api.MemberInfo) bool { return !isSelf(m) && isReadyVoter(m) }
@@ -127,7 +136,7 @@ func canSpare(st api.Status) bool {
 			voters++
 		}
 	}
-	return countOthersReady(st) >= min(voters/2+1, voters-1) // one or two voters never have a spare, so don't wait for one
+	return countOthersReady(st) >= min(voters/2+1, voters-1) // with one or two voters, settle for all the others
 }
 
 // recentFailureWindow is how long a failure is assumed to be caused by the
@@ -147,14 +156,14 @@ func hasRecentFailure(st api.Status) bool {
 // advances with each log entry, so on an idle cluster it can be many seconds
 // old. Using it directly could start a restart at the very end of a turn.
 type boundaryClock struct {
-	last    mail.Time // cluster time in the latest status
-	changed time.Time // local time at which the last field changed; zero until it does, as the first value's age is unknown
+	last      mail.Time // cluster time in the latest status
+	changedAt time.Time // local time when c.last was seen to change; zero until then, as the first value's age is unknown
 }
 
 // observe records the cluster time from a status.
 func (c *boundaryClock) observe(at mail.Time) {
 	if c.last != 0 && at != c.last {
-		c.changed = time.Now()
+		c.changedAt = time.Now()
 	}
 	c.last = at
 }
@@ -162,7 +171,7 @@ func (c *boundaryClock) observe(at mail.Time) {
 // hasTurn reports whether the member that reported st is within restartWindow
 // of the start of its turn.
 func hasTurn(st api.Status, clock boundaryClock) bool {
-	if clock.changed.IsZero() {
+	if clock.changedAt.IsZero() {
 		return false
 	}
 	var ids []mail.MemberID
@@ -170,7 +179,7 @@ func hasTurn(st api.Status, clock boundaryClock) bool {
 		ids = append(ids, m.ID)
 	}
 	slices.Sort(ids)
-	now := time.Duration(clock.last)*time.Millisecond + time.Since(clock.changed)
+	now := time.Duration(clock.last)*time.Millisecond + time.Since(clock.changedAt)
 	owner := int(now/turnLength) % len(ids)
 	return now%turnLength < restartWindow && owner == slices.Index(ids, st.Member.ID)
 }

@@ -126,13 +126,13 @@ func TestTurnWithMissingMembers(t *testing.T) {
 			return statusOf(1, 2), nil
 		}, maxTurnWait, true},
 		{"one member is drained, and the other fails after its upgrade", func(after time.Duration) (api.Status, error) {
-			if after < turnWait {
+			if after < forceRestartAfter {
 				return statusOf(1, 2), nil
 			}
 			return statusOf(1, 2, 3), nil
 		}, maxTurnWait, true},
 		{"one member is missing, and the quorum ends with the upgrade of the other", func(after time.Duration) (api.Status, error) {
-			if after < turnWait {
+			if after < forceRestartAfter {
 				return statusOf(1, 2), nil
 			}
 			return noQuorum, nil

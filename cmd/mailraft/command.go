@@ -20,8 +20,9 @@ func newCommand(synopsis, help string, action cli.ActionFunc, flags ...cli.Flag)
 	return c
 }
 
-// newQuery returns a command that connects to a member and calls run. It adds
-// the connection and output flags to the command's own.
+// newQuery returns a command that connects to a member and calls run. arguments
+// says how many positional arguments it takes. own lists the command's own
+// flags, to which newQuery adds the connection and output flags.
 func newQuery(synopsis, help string, arguments arity, run func(*session) error, own ...cli.Flag) *cli.Command {
 	return newCommand(synopsis, help, memberAction(arguments, run), memberFlags(own...)...)
 }
@@ -45,8 +46,8 @@ func hide(c *cli.Command) *cli.Command {
 	return c
 }
 
-// requireLinux makes group's subcommands fail unless goos is "linux". Their
-// help remains available.
+// requireLinux makes group's subcommands fail unless goos, normally
+// runtime.GOOS, is "linux". Their help remains available.
 func requireLinux(group *cli.Command, goos string) *cli.Command {
 	if goos == "linux" {
 		return group

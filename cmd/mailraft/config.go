@@ -56,6 +56,8 @@ func checkConfig(s *session, cfg config.Config) error {
 	return nil
 }
 
+// printDKIMRecord prints the DNS record that publishes the public half of the
+// member's DKIM signing key.
 func printDKIMRecord(s *session, cfg config.Config) error {
 	key, err := cfg.SigningKey()
 	if err == nil && key == nil {
@@ -72,6 +74,9 @@ func printDKIMRecord(s *session, cfg config.Config) error {
 	return nil
 }
 
+// showConfig lists the named parameters, or all of them. An asterisk marks
+// values that differ from the default, and the "exchange" column gives the
+// Exchange Server equivalent.
 func showConfig(s *session) error {
 	names, err := s.readNames(0)
 	if err != nil {
@@ -91,6 +96,8 @@ func showConfig(s *session) error {
 	})
 }
 
+// testAlert implements "config test-alert". It prints one result per
+// destination and exits with a failure status if any of them failed.
 func testAlert(s *session) error {
 	t, err := post[api.AlertTest](s, "/v1/alerts/test", nil, &api.ChangeRequest{})
 	if err != nil {

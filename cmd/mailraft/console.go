@@ -34,11 +34,14 @@ func consoleCommand() *cli.Command {
 		}, connectionFlags()...)...)
 }
 
+// runConsole starts the console with the session's API client. It also passes
+// the member list and a way to connect to each member, so that a remote console
+// can switch to another member if this one fails.
 func runConsole(s *session) error {
 	if s.IsSet("proxy-socket") && s.client.IsLocal() {
 		return usageError("--proxy-socket requires --addr and a client certificate; the member's socket would give every user full access")
 	}
-	open, err := memberOpener(s)
+	open, err := remoteClientFactory(s)
 	if err != nil {
 		return err
 	}
@@ -75,10 +78,11 @@ func fetchConsoleMembers(s *session) ([]api.MemberInfo, error) {
 	return members.Items, err
 }
 
-// memberOpener returns a function that creates a client for a given member
-// address, which lets the console fail over to another member. It returns nil
-// if we're connected through the Unix socket.
-func memberOpener(s *session) (func(string) *api.Client, error) {
+// remoteClientFactory returns a function that creates a client for a given
+// member address, which lets the console fail over to another member. It
+// returns nil if we're connected through the Unix socket, since other members
+// can only be reached with a client certificate.
+func remoteClientFactory(s *session) (func(string) *api.Client, error) {
 	if s.client.IsLocal() {
 		return nil, nil
 	}

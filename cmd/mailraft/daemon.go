@@ -13,22 +13,28 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// A daemonHandle controls a running member or frontend. It lets [runDaemon]
-// handle reloads and systemd notifications the same way for both.
+// A daemonHandle controls a running member or frontend (SMTP proxy). It lets
+// [runDaemon] handle reloads and systemd notifications the same way for both.
 type daemonHandle struct {
 	stop    func()
 	ready   <-chan struct{} // closed once the daemon accepts mail, or can't without an administrator's help
 	restart <-chan error    // receives the reason when a restart is needed; may be nil
-	// closedPorts returns the number of SMTP listeners that are closed, and why.
-	closedPorts func() (why string, n int)
+	// failedPorts returns the number of SMTP listeners that couldn't be
+	// opened, and the reason for one of them. A member keeps running without
+	// such listeners.
+	failedPorts func() (why string, n int)
 	log         hclog.Logger
 }
 
 // runDaemon starts a daemon with the configuration from load and runs it until
-// ctx is canceled. On SIGHUP, it restarts the daemon with the configuration
-// from reload. A bad reload must not cause an outage, so we keep the old
-// configuration if the new one is invalid, fails to start, or leaves more
-// listeners closed.
+// ctx is canceled. It restarts the daemon within this process if the daemon
+// asks for that, or on SIGHUP, when it switches to the configuration from
+// reload.
+//
+// A bad reload must not cause an outage, so we keep the old configuration if
+// the new one is invalid, fails to start, or has more listeners that can't be
+// opened. runDaemon only returns an error if the first load fails or the daemon
+// can't be started with the current configuration.
 func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start func(C) (daemonHandle, error)) error {
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, syscall.SIGHUP)
@@ -65,14 +71,14 @@ func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start
 			next, reloadErr := reload()
 			if reloadErr == nil {
 				log.Info("configuration loaded, restarting")
-				_, closed := d.closedPorts()
+				_, failedBefore := d.failedPorts()
 				d.stop()
 				if ctx.Err() != nil {
 					return nil
 				}
 
 				// Fall back to the old configuration if the new one doesn't work.
-				if d, reloadErr = startWithPorts(start, next, closed); reloadErr == nil {
+				if d, reloadErr = startAndCheckListeners(start, next, failedBefore); reloadErr == nil {
 					cfg = next
 				} else {
 					d, err = start(cfg)
@@ -86,14 +92,14 @@ func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start
 	return err
 }
 
-// startWithPorts calls start, but stops the daemon again and returns an error
-// if more than maxClosed of its listeners are closed.
-func startWithPorts[C any](start func(C) (daemonHandle, error), cfg C, maxClosed int) (daemonHandle, error) {
+// startAndCheckListeners calls start, but stops the daemon again and returns an
+// error if more than maxFailed of its listeners couldn't be opened.
+func startAndCheckListeners[C any](start func(C) (daemonHandle, error), cfg C, maxFailed int) (daemonHandle, error) {
 	d, err := start(cfg)
 	if err != nil {
 		return d, err
 	}
-	if why, closed := d.closedPorts(); closed > maxClosed {
+	if why, failed := d.failedPorts(); failed > maxFailed {
 		d.stop()
 		return d, errors.New(why)
 	}

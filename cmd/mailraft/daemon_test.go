@@ -45,7 +45,7 @@ func TestReload(t *testing.T) {
 			}
 			return "", 0
 		}
-		return daemonHandle{stop: func() { did = append(did, "stop "+cfg) }, closedPorts: closedPorts, log: hclog.NewNullLogger()}, nil
+		return daemonHandle{stop: func() { did = append(did, "stop "+cfg) }, failedPorts: closedPorts, log: hclog.NewNullLogger()}, nil
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- runDaemon(ctx, load, load, start) }()
@@ -95,7 +95,7 @@ func TestSystemdIsNotifiedWhenTheDaemonIsReady(t *testing.T) {
 	load := func() (string, error) { return "", nil }
 	go func() {
 		ended <- runDaemon(ctx, load, load, func(string) (daemonHandle, error) {
-			return daemonHandle{stop: func() {}, ready: ready, closedPorts: func() (string, int) { return "", 0 }, log: hclog.NewNullLogger()}, nil
+			return daemonHandle{stop: func() {}, ready: ready, failedPorts: func() (string, int) { return "", 0 }, log: hclog.NewNullLogger()}, nil
 		})
 	}()
 	if err := socket.SetReadDeadline(time.Now().Add(100 * time.Millisecond)); err != nil {

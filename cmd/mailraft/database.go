@@ -14,7 +14,13 @@ import (
 )
 
 // databaseCommand returns the "database" commands, which manage the mailbox
-// databases that the cluster delivers to, and their copies.
+// databases that the cluster delivers to.
+//
+// A database is a group of mailboxes, stored in one or more copies on mailbox
+// servers. Mail is delivered to the active copy. Activating another copy
+// resubmits the mail that it may be missing: everything delivered since its
+// data-through time (when it was last known to be in sync), minus its replay
+// lag (a deliberate replication delay) and its slack (a safety margin).
 func databaseCommand() *cli.Command {
 	copies := listFlag("copy",
 		"`NAME=ADDRESS` of a copy, such as a=lmtp://mbx1:24; also lmtps://, smtp:// or maildir:/path; can be repeated")
@@ -110,13 +116,14 @@ func (s *session) parseTime(name string) (mail.Time, error) {
 	if err != nil || !m.IsRelative() {
 		return m.Resolve(0), err
 	}
-	now, err := get[api.List[api.Database]](s, "/v1/databases", url.Values{"limit": {"1"}})
-	return m.Resolve(now.Time), err
+	// The response carries the cluster time, which is all we need from it.
+	resp, err := get[api.List[api.Database]](s, "/v1/databases", url.Values{"limit": {"1"}})
+	return m.Resolve(resp.Time), err
 }
 
-// readCopy builds a copy from text, which has the form NAME=ADDRESS, and the
+// parseCopy builds a copy from text, which has the form NAME=ADDRESS, and the
 // copy flags.
-func readCopy(s *session, text string) (api.Copy, error) {
+func parseCopy(s *session, text string) (api.Copy, error) {
 	name, addr, _ := strings.Cut(text, "=")
 	if name == "" || addr == "" {
 		return api.Copy{}, usageError("copy %q: expected NAME=ADDRESS, such as a=lmtp://host:24", text)
@@ -126,6 +133,9 @@ func readCopy(s *session, text string) (api.Copy, error) {
 	return c, err
 }
 
+// changeDatabase applies op to the database named by the first argument and
+// prints the result. copies are the copies that op adds, changes or selects. It
+// also sends --verify, --test-mailbox and --confirm if they were given.
 func changeDatabase(s *session, op ops.Op, copies ...api.Copy) error {
 	req := api.DatabaseRequest{Op: op, Name: s.argument, Copies: copies, Consent: s.String("confirm")}
 	if s.IsSet("verify") {
@@ -147,13 +157,14 @@ func setDatabase(s *session) error {
 func addDatabase(s *session) error {
 	var copies []api.Copy
 	for _, text := range s.StringSlice("copy") {
-		c, err := readCopy(s, text)
+		c, err := parseCopy(s, text)
 		if err != nil {
 			return err
 		}
 		copies = append(copies, c)
 	}
 
+	// Most copy flags describe one particular copy, so they'd be ambiguous.
 	if len(copies) != 1 {
 		for _, flag := range copyFlags() {
 			name := flag.Names()[0]
@@ -169,7 +180,7 @@ func addDatabase(s *session) error {
 
 func addCopy(s *session) error {
 	text := strings.Join(s.Args().Slice()[1:], "=") // also accept "NAME ADDRESS"
-	c, err := readCopy(s, text)
+	c, err := parseCopy(s, text)
 	if err != nil {
 		return err
 	}
@@ -246,6 +257,8 @@ func getDatabase(s *session) (api.One[api.Database], error) {
 	return get[api.One[api.Database]](s, apiPath("databases", s.argument), nil)
 }
 
+// showDatabase implements "database show". It prints the last activation, a
+// line for each notable setting or problem, and a table of the copies.
 func showDatabase(s *session) error {
 	one, err := getDatabase(s)
 	if err != nil {
@@ -267,6 +280,7 @@ func showDatabase(s *session) error {
 	if d.TestMailbox != "" {
 		s.printf("a test message is sent to %s if a copy appears unable to store mail\n", d.TestMailbox)
 	}
+	// A reboot moved users away from this copy, and they haven't returned yet.
 	if d.Designated != "" {
 		s.printf("users will fail back to designated copy %s when it is ready; see: mailraft status\n", d.Designated)
 	}
@@ -284,17 +298,19 @@ func showDatabase(s *session) error {
 		if c.Suspended != nil {
 			s.printf("automatic activation of copy %s was %s\n", c.Name, suspensionText(one.Time, c.Suspended))
 		}
+		// Some mailboxes exist only on this copy.
 		if c.Unreplicated != nil {
 			s.println(api.DescribeUnreplicated(c.Unreplicated))
 		}
 		if r := c.Replication; r != nil && r.Stale {
-			s.printf("copy %s is stale: %s\n", c.Name, localizeSentence(r.Describe(one.Time)))
+			s.printf("copy %s is stale: %s\n", c.Name, localizeTimes(r.Describe(one.Time)))
 		}
 		if r := c.Replication; r != nil && r.Failures > 0 {
 			s.printf("copy %s: %s\n", c.Name, r.DescribeFailures()+r.DescribeLoss(one.Time))
 		}
+		// Exceptions are mailboxes that are behind the rest of the copy.
 		if r := c.Replication; r != nil && r.Exceptions != nil {
-			s.printf("copy %s: %s\n", c.Name, localizeSentence(api.DescribeExceptions(r.Exceptions)))
+			s.printf("copy %s: %s\n", c.Name, localizeTimes(api.DescribeExceptions(r.Exceptions)))
 		}
 	}
 
@@ -311,6 +327,8 @@ func suspensionText(now mail.Time, stop *api.Stop) string {
 	return "suspended " + formatAge(now, stop.At) + " ago" + mail.Prefix(" by ", stop.By) + mail.Prefix(": ", stop.Reason)
 }
 
+// copyRow returns c's row in the "database show" table. An asterisk marks the
+// active copy, and "seen" is how long ago the copy was last healthy.
 func copyRow(now mail.Time, d api.Database, c api.DatabaseCopy) cells {
 	name := c.Name
 	if name == d.Active {

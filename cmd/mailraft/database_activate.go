@@ -8,18 +8,19 @@ import (
 )
 
 // activateCopy implements "database activate", a manual switchover or failover.
-// It makes another copy active, and the cluster then resubmits any mail that
-// copy may be missing. With --away-from or --back-to, it moves all of a
-// server's databases instead, for example for maintenance.
+// It makes another copy of a mailbox database the active one, which receives
+// its mail. The cluster then resubmits any delivered mail that the new active
+// copy may be missing. With --away-from or --back-to, the command moves all of
+// a server's databases instead, for example for maintenance.
 func activateCopy(s *session) error {
 	away, back := s.String("away-from"), s.String("back-to")
 	switch {
 	case away != "" && back != "":
 		return usageError("--away-from and --back-to cannot be used together")
 	case away != "":
-		return changeHost(s, away, ops.Vacate)
+		return changeMailboxServer(s, away, ops.Vacate)
 	case back != "":
-		return changeHost(s, back, ops.Return)
+		return changeMailboxServer(s, back, ops.Return)
 	case s.NArg() == 0 || s.String("copy") == "":
 		return usageError("specify a database and --copy, or use --away-from or --back-to")
 	}
@@ -38,17 +39,20 @@ func activateCopy(s *session) error {
 	return printDocument(s, a, a.Request, func(w screen) { printActivation(w, &a) })
 }
 
-// changeHost applies op to all databases on a mailbox server. It returns an
-// error if any of them was skipped, so that a script won't shut down a server
-// that's still in use.
-func changeHost(s *session, host string, op ops.Op) error {
+// changeMailboxServer applies op to all databases on the mailbox server host.
+// ops.Vacate moves them off the server and suspends automatic activation there,
+// ops.Return moves them back, and ops.Resume only resumes automatic activation.
+//
+// It returns an error if any database was skipped, so that a script won't shut
+// down a server that's still in use.
+func changeMailboxServer(s *session, host string, op ops.Op) error {
 	if s.NArg() > 0 || s.String("copy") != "" {
 		return usageError("specifying a host selects all of its databases; omit the database and --copy")
 	}
 	if s.IsSet("data-through") {
 		return usageError("--data-through applies to a single copy; specify a database and --copy")
 	}
-	c, err := s.change(apiPath("mailbox-hosts", host, string(op)), nil, &api.HostRequest{Force: s.Bool("force")})
+	c, err := s.sendChangeAllowingSkips(apiPath("mailbox-hosts", host, string(op)), nil, &api.HostRequest{Force: s.Bool("force")})
 	if err != nil {
 		return err
 	}
@@ -60,8 +64,13 @@ func changeHost(s *session, host string, op ops.Op) error {
 	return nil
 }
 
+// printActivation describes the outcome of "database activate". Activations are
+// numbered in increasing order.
 func printActivation(w screen, a *api.Activation) {
 	switch {
+	// The copy was already active because a reboot moved users to it. All that
+	// changes is that it becomes the designated copy, the one that users return
+	// to after a reboot, so they'll now stay there.
 	case a.IsDesignation && a.DryRun:
 		w.printf("dry run: copy %s of %s is already active and would become the designated copy\n", a.Copy, a.Database)
 		return
@@ -73,7 +82,7 @@ func printActivation(w screen, a *api.Activation) {
 	w.printf("%s: copy %s (activation %d) replaces copy %s (activation %d)\n",
 		a.Database, a.Copy, a.Activation, orDash(a.From), a.FromActivation)
 	w.printf("mail delivered from %s to %s will be resubmitted: %s\n",
-		formatTime(a.Start), formatTime(a.End), localizeSentence(a.StartReason))
+		formatTime(a.Start), formatTime(a.End), localizeTimes(a.StartReason))
 	if !a.DryRun {
 		printRequestAdded(w, a.Request)
 		return

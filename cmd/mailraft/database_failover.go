@@ -10,9 +10,11 @@ import (
 )
 
 // activationCommands returns the "database" subcommands related to failover.
-// They activate a copy, control automatic activation, list past activations,
-// and record how current a copy is, which reduces the mail resubmitted after a
-// failover.
+// Activating one of a database's copies makes it the one that receives mail,
+// and resubmits any delivered mail that it may be missing. The commands
+// activate a copy, control automatic activation, and list past activations.
+// There's also one to record how current a copy is, which reduces the mail
+// resubmitted after a failover.
 func activationCommands() []*cli.Command {
 	copyFlag := stringFlag("copy", "`NAME` of a copy; default: the whole database")
 	hostFlag := stringFlag("host", "`HOST` that the databases were moved away from; does not move them back")
@@ -57,6 +59,8 @@ func activationCommands() []*cli.Command {
 	}
 }
 
+// reportCopy implements "database report", which records the time up to which a
+// passive copy has all delivered mail (its data-through time).
 func reportCopy(s *session) error {
 	through, err := s.parseMoment("data-through")
 	if err != nil {
@@ -67,31 +71,33 @@ func reportCopy(s *session) error {
 	if report.From == "" {
 		return s.sendChange(path, nil, &report)
 	}
-	// A replication job may report both directions without knowing which copy
-	// is active, so a skipped report isn't an error.
-	_, err = s.change(path, nil, &report)
+	// The member skips reports about the active copy, which sendChange treats
+	// as an error. With --from, the caller may be a replication job that
+	// reports both directions without knowing which copy is active, so a skip
+	// isn't an error.
+	_, err = s.sendChangeAllowingSkips(path, nil, &report)
 	return err
 }
 
-// changeActivation suspends or resumes automatic activation for a database, or
-// for just the copy named by --copy.
-func changeActivation(s *session, op ops.Op) error {
+// changeAutoActivation suspends or resumes automatic activation for a database,
+// or for just the copy named by --copy.
+func changeAutoActivation(s *session, op ops.Op) error {
 	if name := s.String("copy"); name != "" {
 		return changeDatabase(s, op, api.Copy{Name: name})
 	}
 	return changeDatabase(s, op)
 }
 
-func suspendActivation(s *session) error { return changeActivation(s, ops.SuspendActivation) }
+func suspendActivation(s *session) error { return changeAutoActivation(s, ops.SuspendActivation) }
 
 func resumeActivation(s *session) error {
 	if host := s.String("host"); host != "" {
-		return changeHost(s, host, ops.Resume)
+		return changeMailboxServer(s, host, ops.Resume)
 	}
 	if s.NArg() == 0 {
 		return usageError("specify a database or --host")
 	}
-	return changeActivation(s, ops.ResumeActivation)
+	return changeAutoActivation(s, ops.ResumeActivation)
 }
 
 func databaseHistory(s *session) error {

@@ -11,9 +11,10 @@ import (
 )
 
 // verifyDatabaseCommand returns "database verify", which detects mail that a
-// mailbox server has lost. A member checks each mailbox for the delivered
-// messages that are still in the Safety Net, and with --restore, resubmits any
-// that are missing.
+// mailbox server has lost. Members keep delivered messages for a while, in the
+// Safety Net. The command has a member look for each of those messages in its
+// recipient's mailbox, in one copy of the database. With --restore, it
+// resubmits any that are missing.
 func verifyDatabaseCommand() *cli.Command {
 	flags := []cli.Flag{
 		stringFlag("copy", "`NAME` of the copy; default: the active copy"),
@@ -34,9 +35,9 @@ func verifyDatabaseCommand() *cli.Command {
 // verifySummary accumulates the results of mailbox checks.
 type verifySummary struct {
 	mailboxes, unreadable      int       // mailboxes tried, and how many of those couldn't be read
-	remaining                  int       // mailboxes not yet tried
-	present, deleted, notFound int       // message counts
-	first, last                mail.Time // earliest and latest delivery times of the missing messages
+	remaining                  int       // mailboxes not yet tried; stays nonzero if the member gives up early
+	present, deleted, notFound int       // message counts; deleted means found only in mail.ExpungedFolder
+	firstMissing, lastMissing  mail.Time // earliest and latest delivery times of the missing messages
 }
 
 func (v *verifySummary) add(c api.MailboxCheck) {
@@ -49,24 +50,27 @@ func (v *verifySummary) add(c api.MailboxCheck) {
 		v.unreadable++
 	}
 	for _, m := range c.NotFound {
-		v.first = min(cmp.Or(v.first, m.Delivered), m.Delivered)
-		v.last = max(v.last, m.Delivered)
+		v.firstMissing = min(cmp.Or(v.firstMissing, m.Delivered), m.Delivered)
+		v.lastMissing = max(v.lastMissing, m.Delivered)
 	}
 }
 
+// verifyDatabase implements "database verify". It exits with a failure status
+// if any mail was missing, even with --restore, which only requests the
+// resubmission.
 func verifyDatabase(s *session) error {
 	one, err := getDatabase(s)
 	if err != nil {
 		return err
 	}
 	d := one.Item
-	name := cmp.Or(s.String("copy"), d.Active)
-	if s.Bool("restore") && name != d.Active {
+	copyName := cmp.Or(s.String("copy"), d.Active)
+	if s.Bool("restore") && copyName != d.Active {
 		return usageError("--restore works only on the active copy (%s); to update copy %s, fix its replication or activate it",
-			d.Active, name)
+			d.Active, copyName)
 	}
 
-	v, err := checkMailboxes(s, name)
+	v, err := checkMailboxes(s, copyName)
 	if err != nil {
 		return err
 	}
@@ -75,11 +79,12 @@ func verifyDatabase(s *session) error {
 			s.String("recipient"), d.Name)
 	}
 
+	// With -o jsonl, keep the summary off standard output.
 	out := s.screen
 	if s.output != outputTable {
 		out = s.errs
 	}
-	printVerifySummary(out, v, d.Name, name)
+	printVerifySummary(out, v, d.Name, copyName)
 
 	switch {
 	case v.notFound == 0:
@@ -87,11 +92,12 @@ func verifyDatabase(s *session) error {
 		if err := restoreMail(s, out, v); err != nil {
 			return err
 		}
-	case name == d.Active:
+	case copyName == d.Active:
 		out.println("To resubmit these messages, add --restore.")
 	default:
-		// Don't suggest v.first as a value for --data-through. Older mail that
-		// we didn't check may be missing too.
+		// Don't suggest activating the copy with --data-through set to
+		// v.firstMissing. That would declare that the copy has all earlier
+		// mail, but older messages that we didn't check may be missing too.
 		out.println("To update this copy, wait for replication to catch up, or activate it and rerun with --restore.")
 	}
 
@@ -108,7 +114,7 @@ const progressInterval = 5 * time.Second
 // unreadable or missing mail. With -o jsonl, it prints every mailbox.
 func checkMailboxes(s *session, copy string) (v verifySummary, err error) {
 	s.warnIfWildcard("recipient", s.String("recipient"))
-	q, err := s.readQuery("recipient", "start")
+	q, err := s.readFilterFlags("recipient", "start")
 	if err != nil {
 		return v, err
 	}
@@ -148,7 +154,7 @@ func printVerifySummary(w screen, v verifySummary, database, copy string) {
 	w.println("Only messages in the Safety Net were checked, and only their headers.")
 	if v.notFound > 0 {
 		w.printf("The missing messages were delivered between %s and %s.\n",
-			formatTime(v.first), formatTime(v.last))
+			formatTime(v.firstMissing), formatTime(v.lastMissing))
 		w.println("They are not necessarily lost. A rule may have discarded or redirected them, " +
 			"or a user may have permanently deleted them.")
 	}
@@ -162,8 +168,8 @@ func restoreMail(s *session, w screen, v verifySummary) error {
 	if s.IsSet("recipient") {
 		req.Recipients = []string{s.String("recipient")}
 	}
-	req.Start = api.MomentAt(v.first)
-	req.End = api.MomentAt(v.last + 1) // End is exclusive
+	req.Start = api.MomentAt(v.firstMissing)
+	req.End = api.MomentAt(v.lastMissing + 1) // End is exclusive
 	added, err := post[api.AddedRequest](s, "/v1/requests", nil, &req)
 	if err == nil {
 		s.printWarnings(added.Warnings...)

@@ -27,9 +27,17 @@ const (
 )
 
 // demoCommand returns "demo", which shows that failures don't lose mail. It
-// starts three real members on this host, sends mail, and injects a series of
-// failures. Every accepted message is recorded in a ledger, which is checked
-// against the mailboxes at the end.
+// starts three real members on this host and sends mail to a mailbox database,
+// DB1. It then injects three failures:
+//
+//   - It kills the leader, and the other members take over its queued messages.
+//   - It wipes a member's disk, and the member fetches the mail from the
+//     others.
+//   - It destroys copy a of DB1, and the cluster fails over to copy b, an old
+//     backup, and resubmits the mail that b is missing.
+//
+// Every accepted message is recorded in a ledger, which is checked against copy
+// b's mailboxes at the end.
 func demoCommand() *cli.Command {
 	return newCommand("demo",
 		"inject failures into a local cluster and check for lost mail\n"+
@@ -52,11 +60,11 @@ type demo struct {
 	mu sync.Mutex // guards out while the sender is reporting progress
 
 	// Measured recovery times.
-	leader    time.Duration // from the kill until a new leader was elected
-	takeover  time.Duration // from the kill until the victim's messages were taken over
-	refill    time.Duration // from the wipe until the member had fetched all content
-	activated time.Duration // from copy a's failure until copy b was active
-	complete  time.Duration // from copy a's failure until copy b had all mail
+	electionTime time.Duration // from the kill until a new leader was elected
+	takeoverTime time.Duration // from the kill until the victim's messages were taken over
+	refillTime   time.Duration // from the wipe until the member had fetched all content
+	failoverTime time.Duration // from copy a's failure until copy b was active
+	resubmitTime time.Duration // from copy a's failure until copy b had all mail
 }
 
 func runDemo(ctx context.Context, out io.Writer) (err error) {
@@ -125,7 +133,8 @@ func (d *demo) sendMail(ctx context.Context) error {
 }
 
 // demoSize returns the size in bytes of message n. As with real mail, most
-// messages are small.
+// messages are small: 2% are 5 MiB, 8% are 200 KiB, and the rest are 1 to 19
+// KiB.
 func demoSize(n int) int {
 	switch {
 	case n%50 == 49:
@@ -150,7 +159,8 @@ func (d *demo) showProgress(accepted int) {
 	}
 }
 
-// printLine prints a line over the progress bar, which reappears with the next update.
+// printLine prints a line over the progress bar, which reappears with the next
+// update. The escape sequence erases the rest of the terminal's line.
 func (d *demo) printLine(format string, a ...any) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -161,9 +171,10 @@ func (d *demo) printLine(format string, a ...any) {
 }
 
 // killLeader kills the leader once a third of the messages have been accepted,
-// waits for the takeover, and restarts it. Delivery is suspended beforehand so
-// that the leader dies with mail in its queue. We also use that time to create
-// copy b.
+// waits for the other members to take over its messages, and restarts it.
+// Delivery is suspended beforehand so that the leader dies with mail in its
+// queue. While the mailboxes aren't changing, we also back them up as copy b,
+// for the failover at the end of the demo.
 func (d *demo) killLeader(ctx context.Context) error {
 	if err := d.waitAccepted(ctx, demoMessages/3); err != nil {
 		return err
@@ -180,7 +191,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err := d.waitAccepted(ctx, demoMessages/3+30); err != nil {
 		return err
 	}
-	if err := d.copyDatabase(ctx); err != nil {
+	if err := d.createCopyB(ctx); err != nil {
 		return err
 	}
 
@@ -220,8 +231,8 @@ func (d *demo) waitLeader(ctx context.Context, killed time.Time) error {
 		if err != nil {
 			return false, nil
 		}
-		d.leader = time.Since(killed)
-		d.printLine("  %s elected leader after %s", l.Name, formatSeconds(d.leader))
+		d.electionTime = time.Since(killed)
+		d.printLine("  %s elected leader after %s", l.Name, formatSeconds(d.electionTime))
 		return true, nil
 	})
 }
@@ -246,8 +257,8 @@ func (d *demo) waitTakeover(ctx context.Context, victim *loopback.Member, killed
 		return err
 	}
 
-	d.takeover = time.Since(killed)
-	d.printLine("  the other members took over the old leader's %d messages after %s", owned, formatSeconds(d.takeover))
+	d.takeoverTime = time.Since(killed)
+	d.printLine("  the other members took over the old leader's %d messages after %s", owned, formatSeconds(d.takeoverTime))
 	return nil
 }
 
@@ -268,9 +279,11 @@ func (d *demo) wipeMember(ctx context.Context) error {
 	}
 
 	return waitUntil(ctx, "for "+victim.Name+" to fetch all message content", func() (bool, error) {
-		if victim.Ready(ctx) != nil { // still replaying log entries about its predecessor
+		if victim.Ready(ctx) != nil { // the member is still replaying log entries from before the wipe
 			return false, nil
 		}
+		// Wait until it has no message content left to fetch (Refill) and no
+		// log entries left to apply (Lag).
 		s, err := d.cluster.Status(ctx, victim)
 		if err != nil || s.Member.Refill.IsPending() || s.Member.Lag > 0 {
 			return false, nil
@@ -278,10 +291,10 @@ func (d *demo) wipeMember(ctx context.Context) error {
 
 		for _, m := range s.Members {
 			if m.Name == victim.Name && isReadyVoter(&m) {
-				d.refill = time.Since(start)
+				d.refillTime = time.Since(start)
 				size := mail.FormatSize(s.Member.ContentBytes >> 20 << 20) // round down to whole MiB
 				d.printLine("  %s rejoined, fetched all %s of mail and became a voter after %s",
-					victim.Name, size, formatSeconds(d.refill))
+					victim.Name, size, formatSeconds(d.refillTime))
 				return true, nil
 			}
 		}
@@ -302,8 +315,8 @@ func (d *demo) printResult() error {
 	fmt.Fprintln(w, "accepted\tin copy b\tlost\tcorrupt\tduplicates\tnew leader\ttakeover\trefill\tfailover\tall resubmitted\t")
 	fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%s\t\n",
 		audit.Accepted, audit.Delivered, len(audit.Lost), len(audit.Corrupted), audit.Duplicates,
-		formatSeconds(d.leader), formatSeconds(d.takeover), formatSeconds(d.refill),
-		formatSeconds(d.activated), formatSeconds(d.complete))
+		formatSeconds(d.electionTime), formatSeconds(d.takeoverTime), formatSeconds(d.refillTime),
+		formatSeconds(d.failoverTime), formatSeconds(d.resubmitTime))
 	if err := w.Flush(); err != nil {
 		return err
 	}

@@ -22,9 +22,11 @@ const demoSlack = "2s"
 
 func (d *demo) copyDir(name string) string { return filepath.Join(d.mailDir, "DB1", name) }
 
-// copyDatabase creates copy b as a backup of copy a. Delivery to the database
-// must be suspended.
-func (d *demo) copyDatabase(ctx context.Context) error {
+// createCopyB backs up copy a and registers the backup as copy b.
+// --data-through tells the cluster that b has all mail delivered until now, so
+// a failover only has to resubmit later mail. Delivery to the database must be
+// suspended.
+func (d *demo) createCopyB(ctx context.Context) error {
 	through := time.Now()
 	if err := os.CopyFS(d.copyDir("b"), os.DirFS(d.copyDir("a"))); err != nil {
 		return fmt.Errorf("copy database: %w", err)
@@ -39,12 +41,14 @@ func (d *demo) copyDatabase(ctx context.Context) error {
 	return err
 }
 
-// failDatabase destroys copy a, then waits until copy b is active and has all the mail.
+// failDatabase destroys copy a, then waits until copy b is active and has all
+// the mail. To see what a copy is missing, it audits the copy's directory
+// against the ledger, our record of every accepted message.
 func (d *demo) failDatabase(ctx context.Context) error {
 	if err := d.waitDelivered(ctx, "a"); err != nil {
 		return err
 	}
-	behind, err := d.ledger.Audit(d.copyDir("b"))
+	auditOfB, err := d.ledger.Audit(d.copyDir("b"))
 	if err != nil {
 		return err
 	}
@@ -58,7 +62,8 @@ func (d *demo) failDatabase(ctx context.Context) error {
 		return err
 	}
 	died := time.Now()
-	d.printLine("\nSimulating a disk failure on copy a. Copy b is missing %d messages.", len(behind.Lost))
+	d.printLine("\nSimulating a disk failure on copy a. Copy b is missing %d messages.", len(auditOfB.Lost))
+	// The cluster's Active Manager detects the failure and activates copy b on its own.
 	var db api.One[api.Database]
 	err = waitUntil(ctx, "for copy b to become active", func() (bool, error) {
 		err := d.cluster.Get(ctx, "/v1/databases/DB1", &db)
@@ -67,9 +72,10 @@ func (d *demo) failDatabase(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.activated = time.Since(died)
+	d.failoverTime = time.Since(died)
 	d.printLine("  Active Manager activated copy b after %s and requested the missing mail",
-		formatSeconds(d.activated))
+		formatSeconds(d.failoverTime))
+	// The activation created a resubmit request for the mail that b is missing.
 	var request api.OneRequest
 	err = waitUntil(ctx, "for the resubmit request", func() (bool, error) {
 		err := d.cluster.Get(ctx, apiPath("requests", db.Item.Request), &request)
@@ -81,7 +87,7 @@ func (d *demo) failDatabase(ctx context.Context) error {
 	if err := d.waitDelivered(ctx, "b"); err != nil {
 		return err
 	}
-	d.complete = time.Since(died)
+	d.resubmitTime = time.Since(died)
 
 	d.printLine("  request %s is %s: %d messages resubmitted, %d of them discarded as duplicates",
 		request.ID, request.State, request.Total.Sent, request.Total.Duplicates)

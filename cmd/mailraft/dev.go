@@ -17,8 +17,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// devParams shortens the timeouts so that takeovers and failovers happen within
-// seconds.
+// devParams shortens two cluster timeouts so that failures are handled within
+// seconds. The first is how long before a dead member's messages are taken over
+// by the others, and the second is how long before a dead database copy fails
+// over.
 var devParams = map[string]string{"shadow-resubmit-time-span": "5s", "failover-after": "3s"}
 
 // devCommand returns "dev", which runs a real cluster and a web console on one
@@ -45,6 +47,8 @@ func devCommand() *cli.Command {
 		outputFlag(outputTable, outputJSON))
 }
 
+// runDev starts the cluster, prints how to use it, and serves the web console
+// until the user interrupts it.
 func runDev(s *session) error {
 	n, shards := s.Int("members"), s.Int("shards")
 	if shards < 1 || n < shards || n%shards != 0 {
@@ -56,7 +60,7 @@ func runDev(s *session) error {
 		return err
 	}
 
-	b, err := loopback.Start(s.ctx, loopback.Options{
+	cluster, err := loopback.Start(s.ctx, loopback.Options{
 		Dir:          dir,
 		Members:      n,
 		Shards:       shards,
@@ -71,27 +75,27 @@ func runDev(s *session) error {
 	if err != nil {
 		return err
 	}
-	defer b.Stop()
+	defer cluster.Stop()
 
-	if err := writeDevEnv(b); err != nil {
+	if err := writeDevEnv(cluster); err != nil {
 		return err
 	}
-	d, err := b.Describe(s.ctx)
+	description, err := cluster.Describe(s.ctx)
 	if err != nil {
 		return err
 	}
 	infoOut := s.screen
 	if s.output == outputJSON {
 		infoOut = s.errs // keep standard output valid JSON
-		err = json.NewEncoder(s.out).Encode(d)
+		err = json.NewEncoder(s.out).Encode(description)
 	} else {
-		err = describeDev(s.out, dir, d)
+		err = describeDev(s.out, dir, description)
 	}
 	if err != nil {
 		return err
 	}
 
-	for _, m := range b.Members {
+	for _, m := range cluster.Members {
 		go reportExit(s.ctx, infoOut, m)
 	}
 
@@ -100,7 +104,7 @@ func runDev(s *session) error {
 		return err
 	}
 	var clients []*api.Client
-	for _, m := range d.Members {
+	for _, m := range description.Members {
 		clients = append(clients, api.NewClient(m.Socket))
 	}
 	return serveConsole(s.ctx, l, infoOut, console.Config{Clients: clients})

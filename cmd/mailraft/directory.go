@@ -44,8 +44,9 @@ type objectKind[T any] struct {
 	example      string // example arguments for "add"
 	flags        []cli.Flag
 	list         listing[T]
-	// put applies the flags that are set to object and adds it to req. For
-	// "add", object is the zero value.
+	// put applies the command's flags to object and adds the result to req. For
+	// "add", object starts as the zero value, and for "set", it has the current
+	// settings. Flags that weren't given leave their fields unchanged.
 	put func(s *session, req *api.DirectoryRequest, object T) error
 }
 
@@ -71,8 +72,9 @@ func objectCommand[T any](kind objectKind[T]) *cli.Command {
 	)
 }
 
-// putObject implements "add" and "set". The API replaces the entire object, so
-// "set" fetches the current one first.
+// putObject implements "add" and "set", depending on whether mode is ops.Add or
+// ops.Set. The API replaces the entire object, so "set" fetches the current one
+// first.
 func putObject[T any](s *session, kind objectKind[T], mode ops.Op) error {
 	var one api.One[T]
 	if mode == ops.Set {
@@ -93,9 +95,12 @@ func getObject[T any](s *session, kind objectKind[T]) (api.One[T], error) {
 	return get[api.One[T]](s, apiPath(kind.api, s.argument), nil)
 }
 
+// listObjects lists all objects of the given kind, or just the one named by the
+// first argument. A single object is printed as a list of one, so that the
+// output has the same structure either way.
 func listObjects[T any](s *session, kind objectKind[T]) error {
 	if !s.Args().Present() {
-		q, err := s.readQuery("limit")
+		q, err := s.readFilterFlags("limit")
 		if err != nil {
 			return err
 		}
@@ -124,6 +129,9 @@ func removeObjects(s *session, kind ops.Object) error {
 	return s.sendChange("/v1/directory", nil, &req)
 }
 
+// domainKind defines the "directory domain" commands. A domain's mail is either
+// delivered to our own mailboxes (api.Accepted, the default) or forwarded to
+// another server, its next hop (api.Relay).
 func domainKind() objectKind[api.Domain] {
 	return objectKind[api.Domain]{
 		name:     "domain",
@@ -146,6 +154,8 @@ func domainKind() objectKind[api.Domain] {
 				d.Name, d.Kind = s.argument, api.Accepted
 			}
 
+			// --next-hop and --database select the kind of domain, so each
+			// clears the settings that only apply to the other kind.
 			if s.IsSet("next-hop") {
 				d.Kind, d.NextHop = api.Relay, s.String("next-hop")
 				d.Database, d.AnyMailbox = "", false
@@ -172,17 +182,20 @@ func domainKind() objectKind[api.Domain] {
 			noun:   "domain",
 			header: "domain\tkind\tdatabase\tmailboxes\tnext hop",
 			row: func(_ mail.Time, d api.Domain) cells {
-				boxes := "listed"
+				// Show which recipients we accept: those listed in the directory,
+				// any at all, or those that the destination server confirms
+				// ("verified"). "-" means a relay domain without a recipient list.
+				recipients := "listed"
 				if d.AnyMailbox {
-					boxes = "any"
+					recipients = "any"
 				}
 				if !d.HasAddresses() {
-					boxes = "-"
+					recipients = "-"
 				}
 				if d.Verify {
-					boxes = "verified"
+					recipients = "verified"
 				}
-				return cells{d.Name, d.Kind, orDash(d.Database), boxes, orDash(d.NextHop)}
+				return cells{d.Name, d.Kind, orDash(d.Database), recipients, orDash(d.NextHop)}
 			},
 		},
 	}
@@ -257,8 +270,9 @@ func setFromFlag[T any](s *session, name string, value *T) {
 	}
 }
 
-// editAddresses applies the flags --NAME, --add-NAME and --remove-NAME to list,
-// in that order, and returns the result.
+// editAddresses applies three flags to list and returns the result. If name is
+// "alias", --alias replaces the list, and then --add-alias and --remove-alias
+// edit it.
 func editAddresses(s *session, list []string, name string) []string {
 	isSame := func(a, b string) bool { return strings.EqualFold(mail.NormalizeAddress(a), mail.NormalizeAddress(b)) }
 	if s.IsSet(name) {
@@ -275,6 +289,9 @@ func editAddresses(s *session, list []string, name string) []string {
 	return list
 }
 
+// resolveAddresses implements "directory resolve". It prints a row for each
+// recipient that an address expands to, showing its database or next hop, or
+// the SMTP reply if delivery would fail.
 func resolveAddresses(s *session) error {
 	names, err := s.readNames(0)
 	if err != nil {
@@ -298,8 +315,9 @@ func resolveAddresses(s *session) error {
 	})
 }
 
-// describeVerification describes the mailbox server's latest reply to
-// verification of a recipient.
+// describeVerification summarizes what the mailbox server said when we asked
+// whether a recipient exists. "known for" is the time since it first accepted
+// the recipient, and "rejected for" is the time since it stopped doing so.
 func describeVerification(now mail.Time, a *api.RecipientVerification) string {
 	switch {
 	case a.Refused != 0:

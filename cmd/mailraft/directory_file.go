@@ -11,9 +11,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// directoryExportCommand returns "directory export", which writes the
-// parameters, databases and directory as one JSON document. The document can be
-// edited and loaded back with "directory import".
+// directoryExportCommand returns "directory export", which writes the cluster's
+// parameters, its mailbox databases and the directory (domains, mailboxes,
+// groups and next hops) as one JSON document. The document can be edited and
+// loaded back with "directory import".
 func directoryExportCommand() *cli.Command {
 	return newQuery("export [FILE|-]", "export parameters, databases and the directory to a file",
 		optionalArgument, exportDirectory)

@@ -15,9 +15,18 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// directoryImportCommand returns "directory import", which syncs the directory
-// with an address list maintained elsewhere, such as a Postfix table. We parse
-// the file locally, and the member works out what to add, change and remove.
+// directoryImportCommand returns "directory import", which updates the
+// directory (our list of recipients) to match a file. It accepts two kinds of
+// file:
+//
+//   - An address list maintained elsewhere, such as a Postfix table. Each list
+//     has a source name, so that a later import of the same list can remove the
+//     addresses that are no longer in it.
+//   - The JSON output of "directory export", which also contains routes and
+//     parameters.
+//
+// We parse the file locally, and the member works out what to add, change and
+// remove.
 func directoryImportCommand() *cli.Command {
 	return newChange("import FILE|-",
 		"add, update and remove addresses or settings to match a file\n"+
@@ -41,11 +50,13 @@ func directoryImportCommand() *cli.Command {
 		forceFlag("the import would remove or move many addresses, change a copy's address, or overwrite settings made by others"))
 }
 
-const noLDIF = `mailraft does not import LDIF, because the same entry means different things in different directories.
+const ldifUnsupportedHelp = `mailraft does not import LDIF, because the same entry means different things in different directories.
 If your recipients are in LDAP, keep Postfix in front of mailraft, or use one of these alternatives:
   Verify recipients with the mailbox server (does not cover aliases): mailraft directory domain set DOMAIN --verify
   Export a virtual alias table (cannot restrict who may send to a group): mailraft directory import virtual`
 
+// importFile determines the file's format and imports it, either as an export
+// or as an address list.
 func importFile(s *session) error {
 	name := s.argument
 	content, err := readFile(s, name)
@@ -61,13 +72,14 @@ func importFile(s *session) error {
 		Consent:  s.String("confirm"),
 	}
 
-	// An exported document can reroute mail, which whoever maintains an address
-	// list must not be able to do. So only the command line, never the content,
-	// can mark a file as an export. On standard input, address lists are
-	// distinguished by requiring --source.
+	// Importing an export can reroute mail, and whoever maintains an address
+	// list must not be able to do that by putting JSON in it. So we never
+	// recognize an export by its content. It takes --format json, a .json file
+	// name, or standard input without --source, a flag that piped address lists
+	// must have.
 	format := s.String("format")
 	if format == "ldif" || addressfile.IsLDIF(name, content) {
-		return exit{exitConfig, fmt.Errorf("%s: %s", name, noLDIF)}
+		return exit{exitConfig, fmt.Errorf("%s: %s", name, ldifUnsupportedHelp)}
 	}
 	isPipedExport := name == "-" && req.Source == ""
 	switch {
@@ -117,6 +129,8 @@ func importAddresses(s *session, name, format string, content []byte, req api.Im
 	}
 
 	req.Document = file.Document
+	// A recipient table lists every valid address in its domains, unlike an
+	// alias table, so relay domains can use it to reject all others.
 	req.ListsRecipients = format == addressfile.Recipients
 	req.SkipForeign = s.Bool("skip-unsupported")
 	if len(file.Problems) == 0 {
@@ -124,7 +138,9 @@ func importAddresses(s *session, name, format string, content []byte, req api.Im
 	}
 
 	// The import has already failed, but do a dry run of the valid entries so
-	// that we can also report the errors only the cluster can detect.
+	// that we can also report the errors only the cluster can detect. Leave out
+	// objections that --force would override, since they aren't errors in the
+	// file.
 	req.ChangeRequest = api.ChangeRequest{DryRun: true, Reason: s.String("reason"), By: currentUser()}
 	err := s.client.Post(s.ctx, "/v1/import", nil, req, new(api.Change))
 	var p *api.Problem
@@ -156,6 +172,8 @@ func locateProblems(file *addressfile.File, p *api.Problem) (problems []addressf
 	return problems
 }
 
+// newFileError returns a multiline error: the file's name and result, such as
+// "no changes made:", followed by one line per problem.
 func newFileError(name, result string, problems []addressfile.Problem) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s: %s", name, result)

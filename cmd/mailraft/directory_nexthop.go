@@ -44,13 +44,16 @@ func nextHopKind() objectKind[api.NextHop] {
 	}
 }
 
-// putNextHop applies the flags that are set to h and adds it to req. We send
-// the contents of the --ca file rather than its name, so the members don't need
+// putNextHop applies the command's flags to h and adds the result to req. h is
+// the zero value for "add", and has the current settings for "set". We send the
+// contents of the --ca file rather than its name, so the members don't need
 // their own copies.
 func putNextHop(s *session, req *api.DirectoryRequest, h api.NextHop) error {
 	h.Address = cmp.Or(h.Address, s.argument)
 
 	if s.IsSet("tls") {
+		// Zero means the default policy, which depends on the URL's scheme and
+		// the other settings.
 		h.TLS = 0
 		if t := s.String("tls"); t != "default" {
 			if err := h.TLS.UnmarshalText([]byte(t)); err != nil {

@@ -21,15 +21,15 @@ func diskCommand() *cli.Command {
 
 func checkDisk(s *session) error {
 	dir := s.String("dir")
-	found, err := datadir.Verify(dir, s.out)
+	corruptionCount, err := datadir.Verify(dir, s.out)
 	if err != nil {
 		return err
 	}
-	if found > 0 {
+	if corruptionCount > 0 {
 		return fmt.Errorf("%s: found corruption in %s. Start the member: as long as the other members are working, "+
 			"it will repair its message content, log and state. If that fails, or if its identity is corrupt, "+
 			"it must rejoin the cluster: mailraft boundary token --replace NAME",
-			dir, countItems(found, "place"))
+			dir, countItems(corruptionCount, "place"))
 	}
 	s.println(dir + ": ok")
 	return nil

@@ -16,9 +16,15 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// When messages disappear from a pair's active server without being deleted,
-// the passive server quarantines its copies. The commands in this file let an
-// administrator review that mail, and then recover it or accept the loss.
+// A pair is two Dovecot servers with replicated mailboxes: an active server
+// that users connect to, and a passive one. When messages disappear from the
+// active server without a recorded deletion, they may have been lost, so the
+// passive server sets its copies aside (quarantines them) instead of deleting
+// them.
+//
+// The commands in this file let an administrator review that mail, and then
+// recover it or accept the loss. "Accepted" mail in this file is mail whose
+// loss has been accepted. It can still be recovered for 30 days.
 
 func dovecotQuarantineCommand() *cli.Command {
 	help := "list mailboxes with quarantined mail or suspended replication, or one user's quarantined messages\n" +
@@ -26,7 +32,7 @@ func dovecotQuarantineCommand() *cli.Command {
 		"the passive server quarantines them until you recover them or accept the loss. " +
 		"Mailboxes of removed users are also listed. Run this on either server.\n\n" +
 		example("mailraft dovecot quarantine anna@example.org")
-	return newCommand("quarantine [USER]", help, controlService(optionalArgument, func(c *cli.Context, service scheduler.Control) error {
+	return newCommand("quarantine [USER]", help, replicationAction(optionalArgument, func(c *cli.Context, service scheduler.Control) error {
 		if c.Args().Present() {
 			return printMissingMessages(c, service, c.Args().First())
 		}
@@ -44,7 +50,7 @@ func dovecotRecoverCommand() *cli.Command {
 		"Messages are restored to their original folders, and replication resumes if it was suspended. " +
 		"No mail is deleted.\n\n" +
 		example("mailraft dovecot recover anna@example.org")
-	return newCommand("recover USER...", help, controlService(someArguments, recoverMail),
+	return newCommand("recover USER...", help, replicationAction(someArguments, recoverMail),
 		boolFlag("accepted", "recover mail previously written off with \"mailraft dovecot accept-loss\""), dovecotConfigFlag)
 }
 
@@ -53,7 +59,7 @@ func dovecotAcceptLossCommand() *cli.Command {
 		"Run this on either server to clear the warning and resume replication if it was suspended. " +
 		"The missing messages are kept for 30 days. Without --confirm, the command only counts them.\n\n" +
 		example("mailraft dovecot accept-loss --confirm anna@example.org anna@example.org")
-	return newCommand("accept-loss USER", help, controlService(oneArgument, acceptLoss),
+	return newCommand("accept-loss USER", help, replicationAction(oneArgument, acceptLoss),
 		confirmFlag("user", "the missing messages will be deleted after 30 days"), dovecotConfigFlag)
 }
 
@@ -62,13 +68,13 @@ func dovecotPurgedFoldersCommand() *cli.Command {
 		"Messages that disappear from these folders, in any mailbox, are treated as deleted and don't trigger a warning. " +
 		"Run this on either server.\n\n" +
 		example("mailraft dovecot purged-folders Junk")
-	return newCommand("purged-folders [FOLDER...]", help, controlService(anyArguments, editPurgedFolders),
+	return newCommand("purged-folders [FOLDER...]", help, replicationAction(anyArguments, editPurgedFolders),
 		boolFlag("remove", "remove the given folders from the list"), dovecotConfigFlag)
 }
 
-// controlService returns an action that calls run with a handle to the pair's
-// replication service.
-func controlService(arguments arity, run func(*cli.Context, scheduler.Control) error) cli.ActionFunc {
+// replicationAction returns an action that checks the arguments and calls run
+// with a client for the service that replicates the pair's mailboxes.
+func replicationAction(arguments arity, run func(*cli.Context, scheduler.Control) error) cli.ActionFunc {
 	return arguments.guard(func(c *cli.Context) error {
 		service, err := scheduler.OpenControl(c.Context, localDovecot(c))
 		if err != nil {
@@ -78,6 +84,8 @@ func controlService(arguments arity, run func(*cli.Context, scheduler.Control) e
 	})
 }
 
+// printWaiting explains the delay that follows. The replication service only
+// handles a request about a mailbox the next time it syncs that mailbox.
 func printWaiting(c *cli.Context) {
 	fmt.Fprintf(c.App.ErrWriter, "Waiting for %s to run its next sync.\n", hostconfig.Service)
 }
@@ -100,6 +108,8 @@ func printAffectedMailboxes(c *cli.Context, mailboxes []scheduler.AffectedMailbo
 	return table.Flush()
 }
 
+// printRemovedMailboxes lists the archived mailboxes of users who have been
+// removed, if there are any.
 func printRemovedMailboxes(c *cli.Context, mailboxes []replication.RemovedMailbox) error {
 	if len(mailboxes) == 0 {
 		return nil
@@ -134,6 +144,8 @@ func printMissingMessages(c *cli.Context, service scheduler.Control, user string
 	return table.Flush()
 }
 
+// recoverMail implements "dovecot recover". A failure for one user doesn't
+// prevent it from trying the others.
 func recoverMail(c *cli.Context, service scheduler.Control) (err error) {
 	restore := service.Recover
 	if c.Bool("accepted") {
@@ -151,6 +163,9 @@ func recoverMail(c *cli.Context, service scheduler.Control) (err error) {
 	return err
 }
 
+// acceptLoss implements "dovecot accept-loss". Unless --confirm names the same
+// user, it changes nothing and returns an error saying how many messages are at
+// stake.
 func acceptLoss(c *cli.Context, service scheduler.Control) error {
 	user := c.Args().First()
 	printWaiting(c)
@@ -174,8 +189,11 @@ func acceptLoss(c *cli.Context, service scheduler.Control) error {
 	return err
 }
 
+// editPurgedFolders adds the named folders to the list of externally purged
+// folders, or removes them with --remove, and prints the list.
 func editPurgedFolders(c *cli.Context, service scheduler.Control) error {
 	named := c.Args().Slice()
+	// Drop the named folders even when adding them, so they aren't listed twice.
 	folders := slices.DeleteFunc(service.PurgedFolders(), func(name string) bool { return slices.Contains(named, name) })
 	if !c.Bool("remove") {
 		folders = append(folders, named...)

@@ -14,8 +14,10 @@ import (
 )
 
 // dovecotSetupCommand returns "dovecot setup", which adds the settings needed
-// for failover to the local Dovecot's configuration. With --peer, it also
-// obtains a certificate for the replication service and starts it.
+// for failover to the local Dovecot's configuration. Two Dovecot servers can
+// form a pair, in which one of them runs a service that replicates the
+// mailboxes. With --peer, this server runs the service, so the command also
+// obtains a cluster certificate for it and starts it.
 func dovecotSetupCommand() *cli.Command {
 	return newCommand("setup", "configure the local Dovecot for failover\n"+
 		"Opens an LMTP port, keeps deleted mail in the Expunged folder, "+
@@ -54,6 +56,9 @@ func dovecotSetupCommand() *cli.Command {
 	)
 }
 
+// setUpDovecot turns the flags into options for [install.SetUpDovecot], which
+// does the work. Dovecot's settings are passed as an edit to those of the
+// previous setup, so that omitted flags keep their values.
 func setUpDovecot(c *cli.Context) error {
 	s := newSession(c, nil)
 	syncConfig, err := readSyncFlags(c)
@@ -84,9 +89,9 @@ func confirmations(c *cli.Context) []string {
 	return strings.FieldsFunc(c.String("confirm"), func(r rune) bool { return r == ',' })
 }
 
-// readSyncFlags returns the replication settings given on the command line. It
-// returns nil if there are none, meaning that this server doesn't run
-// replication for a pair.
+// readSyncFlags returns the replication settings given on the command line, or
+// nil if there are none. The flags must be given together, except for
+// --identity, which has a default.
 func readSyncFlags(c *cli.Context) (*hostconfig.Sync, error) {
 	required := []string{"peer", "database", "copy", "peer-copy", "addr"}
 	if !slices.ContainsFunc(required, c.IsSet) {

@@ -21,9 +21,13 @@ import (
 )
 
 // dovecotSyncCommand returns "dovecot sync", which replicates mailboxes from
-// the active Dovecot server to the passive one. After each round, it reports
-// the passive copy's data-through time to the cluster, so that a failover only
-// has to resubmit newer mail.
+// the active Dovecot server to the passive one. Each server holds one copy of
+// the mailbox database.
+//
+// Replication runs in rounds. After each round, the command tells the cluster
+// the passive copy's data-through time, which is the time up to which that copy
+// has all delivered mail. After a failover, the cluster only has to deliver
+// newer mail again.
 func dovecotSyncCommand() *cli.Command {
 	help := "replicate mailboxes between two Dovecot servers, remove duplicates, and report progress to the cluster\n" +
 		"\"host serve\" runs this on one of the two servers. " +
@@ -41,6 +45,8 @@ func dovecotSyncCommand() *cli.Command {
 	}, connectionFlags()...)...))
 }
 
+// localDovecot returns this host's Dovecot server, as selected by
+// --dovecot-config. Config is empty if the flag isn't set.
 func localDovecot(c *cli.Context) doveadm.Server {
 	return doveadm.Server{Config: c.String("dovecot-config")}
 }
@@ -58,6 +64,9 @@ func printRound(c *cli.Context, r scheduler.Result) error {
 	return err
 }
 
+// syncDovecot implements "dovecot sync". It replicates until it's interrupted,
+// or makes a single pass with --once. With "--peer -", it acts as the remote
+// end instead.
 func syncDovecot(c *cli.Context) error {
 	peer := strings.TrimPrefix(c.String("peer"), "tcp:") // also accept doveadm sync's address syntax
 	_, _, peerErr := net.SplitHostPort(peer)
@@ -75,27 +84,35 @@ func syncDovecot(c *cli.Context) error {
 		return usageError("--interval must be greater than 0")
 	}
 
-	service := &scheduler.Pair{Local: localDovecot(c), Peer: peer, Boundary: remoteBoundary(c), Logger: newLogger("dovecot", "info", false)}
-	service.PeerCopy = scheduler.CopyID{Database: c.String("database"), Copy: c.String("peer-copy")}
+	pair := &scheduler.Pair{Local: localDovecot(c), Peer: peer, Boundary: newRemoteBoundary(c), Logger: newLogger("dovecot", "info", false)}
+	pair.PeerCopy = scheduler.CopyID{Database: c.String("database"), Copy: c.String("peer-copy")}
 	if c.Bool("once") {
-		r, err := service.SynchronizeOnce(c.Context)
+		r, err := pair.SynchronizeOnce(c.Context)
+		// r lists the mailboxes that failed, whereas err is a problem with the
+		// service or the cluster. Print r too, unless no mailbox was reached.
 		if err != nil && r.Mailboxes == 0 {
 			return err
 		}
 		return errors.Join(printRound(c, r), err)
 	}
 
-	c.App.ErrWriter = logbuffer.Stderr // so that newClient's warnings can't block replication
-	return service.Run(c.Context, c.Duration("interval"))
+	// newClient writes its warnings to ErrWriter. Buffer them, so that a
+	// stalled log reader can't block replication.
+	c.App.ErrWriter = logbuffer.Stderr
+	return pair.Run(c.Context, c.Duration("interval"))
 }
 
-// servePeer implements "--peer -", the remote end of replication. It serves the
-// other server's commands over standard input and output.
+// servePeer implements "--peer -", the remote end of replication. "host serve"
+// starts it when the other server connects. It reads that server's commands
+// from standard input, runs them on the local Dovecot, and writes the results
+// to standard output.
 func servePeer(c *cli.Context) error {
 	server, err := dovecot.ResolveConfig(c.Context, localDovecot(c))
 	if err != nil {
 		return err
 	}
+	// With the default configuration file, doveadm can get its settings from
+	// the running Dovecot, which is faster.
 	server.UsesRunningConfig = localDovecot(c).Config == ""
 
 	type stdio struct {
@@ -105,13 +122,18 @@ func servePeer(c *cli.Context) error {
 	return remote.Serve(c.Context, server, stdio{Reader: os.Stdin, WriteCloser: os.Stdout})
 }
 
-func remoteBoundary(c *cli.Context) *scheduler.RemoteBoundary {
+// newRemoteBoundary returns the replication service's connection to the cluster
+// (the "boundary"). The service uses it to find out which server is active and
+// to report progress.
+func newRemoteBoundary(c *cli.Context) *scheduler.RemoteBoundary {
 	return &scheduler.RemoteBoundary{
 		Database:      c.String("database"),
 		Copy:          c.String("copy"),
 		PeerCopy:      c.String("peer-copy"),
 		IsSingleRound: c.Bool("once"),
 		NewClient: func(ctx context.Context) (*api.Client, error) {
+			// newClient takes its deadline from the cli.Context, so give it a
+			// copy that carries ctx.
 			limited := *c
 			limited.Context = ctx
 			return newClient(&limited)

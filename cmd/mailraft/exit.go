@@ -15,15 +15,24 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Exit codes. Those from 64 up come from sysexits.h.
+// The process's exit codes. Those from 64 up come from sysexits.h. Commands
+// just return an error, and this file turns it into an exit code ([exitCode])
+// and a message ([explainError]).
 const (
-	exitFailed      = 1
-	exitUsage       = 64
-	exitNotFound    = 66
+	// Any failure not listed below.
+	exitFailed = 1
+	// The command line is invalid.
+	exitUsage = 64
+	// The named object doesn't exist.
+	exitNotFound = 66
+	// No member could be reached.
 	exitUnreachable = 69
-	exitNoQuorum    = 75
-	exitNotAllowed  = 77
-	exitConfig      = 78
+	// Too few members are up. Trying again later may work.
+	exitNoQuorum = 75
+	// Permission was denied, or a required confirmation is missing.
+	exitNotAllowed = 77
+	// The configuration is invalid or incomplete.
+	exitConfig = 78
 )
 
 // exit is an error that carries an exit code. If err is nil, the command exits
@@ -101,8 +110,11 @@ func explainError(err error) string {
 	switch {
 	case err == nil:
 		return ""
+	// The member's error response includes an SMTP reply code and an enhanced
+	// status code (RFC 3463), so show both.
 	case errors.As(err, &p) && p.Enhanced != "":
 		return fmt.Sprintf("%s (%d %s)", p.Text, p.Code, p.Enhanced)
+	// The user isn't allowed to open the member's socket.
 	case errors.Is(err, fs.ErrPermission) && errors.Is(err, api.ErrUnreachable):
 		return err.Error() + "\ntry sudo; users in the group " + api.MonitorGroup + " can run status and check without it"
 	case errors.Is(err, api.ErrUnreachable):

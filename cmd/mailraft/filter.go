@@ -16,13 +16,14 @@ import (
 // flags, and flags back to query parameters, so that a filter behaves the same
 // way in every command.
 
-// filterFlags returns own followed by the flags that select messages.
+// filterFlags returns a command's own flags followed by the flags that select messages.
 func filterFlags(own ...cli.Flag) []cli.Flag {
 	return slices.Concat(own, newFilterFlags(api.FilterNames, api.States()))
 }
 
-// newFilterFlags returns flags for the named API filters. choices lists the
-// valid values of --state or --kind.
+// newFilterFlags returns a flag for each of the named API filters. If they
+// include "state" or "kind", choices lists that filter's valid values for the
+// help text.
 func newFilterFlags[T ~string](filters []string, choices []T) (flags []cli.Flag) {
 	for _, filter := range filters {
 		name, usage := flagName(filter), api.FilterHelp[filter]
@@ -31,7 +32,7 @@ func newFilterFlags[T ~string](filters []string, choices []T) (flags []cli.Flag)
 		}
 
 		switch filter {
-		case "id": // IDs are positional arguments
+		case "id": // no flag, because IDs are positional arguments
 		case "limit":
 			flags = append(flags, limitFlag(flagsFilter))
 		case "state", "kind":
@@ -62,9 +63,9 @@ func limitFlag(category string) cli.Flag {
 	return &cli.IntFlag{Name: "limit", Category: category, Usage: api.FilterHelp["limit"]}
 }
 
-// readQuery returns query parameters for the named filters, omitting any whose
-// flags aren't set.
-func (s *session) readQuery(filters ...string) (url.Values, error) {
+// readFilterFlags converts the flags for the named filters to query parameters,
+// omitting any flags that aren't set.
+func (s *session) readFilterFlags(filters ...string) (url.Values, error) {
 	q := url.Values{}
 	for _, filter := range filters {
 		name := flagName(filter)
@@ -86,11 +87,12 @@ func (s *session) readQuery(filters ...string) (url.Values, error) {
 	return q, nil
 }
 
-// readFilter returns a validated query built from [filterFlags] and the
-// positional arguments. The arguments become values of argFilter, which is "id"
-// or "queue".
-func (s *session) readFilter(argFilter string) (url.Values, error) {
-	q, err := s.readQuery(api.FilterNames...)
+// readSelection returns the query parameters that select what a command acts
+// on, and checks that they're valid. They come from the [filterFlags] and the
+// positional arguments. argFilter says what those arguments are: "id" for
+// message IDs, or "queue" for queue names.
+func (s *session) readSelection(argFilter string) (url.Values, error) {
+	q, err := s.readFilterFlags(api.FilterNames...)
 	if err != nil {
 		return nil, err
 	}
@@ -101,6 +103,7 @@ func (s *session) readFilter(argFilter string) (url.Values, error) {
 	if len(names) > 0 {
 		q[argFilter] = append(q[argFilter], names...)
 	}
+	// The error starts with the flag's name, so it only needs the dashes.
 	if _, err := api.ParseLabeledFilter(q, flagName); err != nil {
 		return nil, usageError("--%w", err)
 	}

@@ -23,10 +23,15 @@ func frontendCommand() *cli.Command {
 // short because we aren't accepting new connections during that time.
 const frontendGracePeriod = 5 * time.Second
 
+// runFrontend runs the proxy until it's interrupted. On SIGHUP, runDaemon stops
+// the frontend and starts another with the new configuration.
 func runFrontend(s *session) error {
+	// Open SMTP sessions outlive a reload, so they're counted here rather than
+	// in each frontend instance.
 	var sessions frontend.Sessions
 	defer sessions.Wait(frontendGracePeriod)
 	load := func() (frontend.Config, error) { return frontend.Load(s.String("config")) }
+	// The configuration is loaded the same way at startup and on reload.
 	return runDaemon(s.ctx, load, load, func(cfg frontend.Config) (daemonHandle, error) {
 		log := newLogger("frontend", cfg.LogLevel, cfg.LogJSON)
 		f, err := frontend.Start(cfg, &sessions, log)
@@ -35,7 +40,9 @@ func runFrontend(s *session) error {
 		}
 		ready := make(chan struct{}) // a frontend is ready even if no members are running
 		close(ready)
-		noClosedPorts := func() (string, int) { return "", 0 }
-		return daemonHandle{stop: f.Stop, ready: ready, closedPorts: noClosedPorts, log: log}, nil
+		// runDaemon undoes a reload that has more failed listeners than before.
+		// A frontend never reports any.
+		noFailedListeners := func() (string, int) { return "", 0 }
+		return daemonHandle{stop: f.Stop, ready: ready, failedPorts: noFailedListeners, log: log}, nil
 	})
 }

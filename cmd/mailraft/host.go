@@ -18,8 +18,13 @@ import (
 )
 
 // hostCommand returns the "host" commands, which manage a server that runs
-// Postfix, Dovecot and a member together. The packages under mailhost implement
-// them.
+// Postfix, Dovecot and a cluster member together. Two such servers form a pair:
+// the active one serves the users' mailboxes, and the passive one keeps a
+// replica. A third host, the witness, takes part in the cluster's votes but has
+// no mailboxes.
+//
+// This file only defines the command line. The work is done in the packages
+// under mailhost, mostly install (the installer) and daemon.
 func hostCommand() *cli.Command {
 	dryRun := boolFlag("dry-run", "run the checks and show the changes without making them")
 	verbose := boolFlag("verbose", "show every step and changed line")
@@ -32,26 +37,26 @@ func hostCommand() *cli.Command {
 				"then creates the cluster and prints a join token for each of the other hosts. It doesn't change Postfix or Dovecot. "+
 				"If the tokens expire, run it again.\n\n"+
 				example("mailraft host init 192.0.2.12"),
-			onHostWithAddress(install.Init), confirm, dryRun, verbose),
+			installerActionWithAddress(install.Init), confirm, dryRun, verbose),
 		newCommand("join",
 			"join the cluster as the witness or the second server\n"+
 				"Prompts for a token from \"host init\" or \"host replace\", or reads it from standard input. On a mail server, "+
 				"it also sets up Dovecot and runs the steps of \"host connect\".\n\n"+
 				example("mailraft host join"),
-			onHost(install.Join), confirm, dryRun, verbose, tokenFlag),
+			installerAction(install.Join), confirm, dryRun, verbose, tokenFlag),
 		newCommand("replace ADDRESS",
 			"permanently remove the other server and prepare for its replacement\n"+
 				"ADDRESS is the new server's IP address, which can be the same as the old one's. The command updates the firewall, "+
 				"HAProxy and Postfix, changes the pair's shared secret (unless it is your own doveadm_password), "+
 				"and prints a token for \"host join\". Mail clients are disconnected once.\n\n"+
 				example("mailraft host replace 192.0.2.14"),
-			onHostWithAddress(install.Replace), confirm, dryRun, verbose),
+			installerActionWithAddress(install.Replace), confirm, dryRun, verbose),
 		newCommand("firewall",
 			"restrict access to internal ports\n"+
 				"Adds an nftables table that protects the member's ports, LMTP, doveadm and Dovecot's relocated ports, "+
 				"including from local users. Your own rules are left in place. Run it again whenever a member's address changes.\n\n"+
 				example("mailraft host firewall --allow 192.0.2.50"),
-			onHost(install.ConfigureFirewall),
+			installerAction(install.ConfigureFirewall),
 			listFlag("allow", "`ADDRESS` or network allowed to access the HTTP port for monitoring"), confirm, dryRun, verbose),
 		newCommand("connect",
 			"route deliveries and mail clients to the active Dovecot\n"+
@@ -59,7 +64,7 @@ func hostCommand() *cli.Command {
 				"POP3 and ManageSieve ports. Restarts the member, Postfix and Dovecot, and starts a watchdog to monitor them. "+
 				"Run it to complete the installation started by \"host init\", or to restore lost settings.\n\n"+
 				example("mailraft host connect --dry-run"),
-			onHost(install.Connect), confirm, dryRun, verbose),
+			installerAction(install.Connect), confirm, dryRun, verbose),
 		newCommand("reconfigure",
 			"regenerate mailraft's Dovecot, HAProxy and nftables configuration\n"+
 				"Runs automatically on every package upgrade, including on hosts configured only with \"dovecot setup\". "+
@@ -82,7 +87,7 @@ func hostCommand() *cli.Command {
 				"Use this if the other server won't be back soon. If it does come back, it won't resend these messages. "+
 				"If the queue mirror may be stale, the command reports its age and requires --confirm.\n\n"+
 				example("mailraft host takeover-queue"),
-			onHost(install.TakeOverQueue),
+			installerAction(install.TakeOverQueue),
 			confirmFlag("action (send-stale or discard-copies)", "possibly stale mirrored messages will be sent or deleted")),
 		newCommand("queue-mirror on|off",
 			"enable or disable mirroring of the Postfix queue\n"+
@@ -94,7 +99,7 @@ func hostCommand() *cli.Command {
 				"Run this on the passive server first, where it stops all mail services, and then on the active server. "+
 				"It waits for the queues to empty and the servers to sync before it stops mailraft. No mail is deleted.\n\n"+
 				example("mailraft host disconnect"),
-			onHost(install.Disconnect),
+			installerAction(install.Disconnect),
 			confirmFlag("member", "this host immediately becomes a standalone server, without any mail still held elsewhere"), verbose),
 		hide(newCommand("reconcile-queue",
 			"set aside queued mail that the other server has taken over\n"+
@@ -139,12 +144,14 @@ func hostCompareCommand() *cli.Command {
 			"quota and active Sieve script. No mail is stored, and the password isn't saved. "+
 			"The exit code is 0 only if every step succeeds with the same result on both.\n\n"+
 			example("mailraft host compare --accept 'Postfix relayhost'"),
-		onHost(install.Compare),
+		installerAction(install.Compare),
 		listFlag("accept", "`NAME` of a difference to ignore on both servers until either value changes"),
 		boolFlag("accept-all", "accept all current differences"),
 		stringFlag("try", "existing `USER` account to test on both servers instead of comparing settings"))
 }
 
+// checkActive implements "host is-active". If this server isn't the active one,
+// it exits with status 1 and no message.
 func checkActive(c *cli.Context) error {
 	isActive, err := hostconfig.IsActive(c.Context)
 	if err == nil && !isActive {
@@ -182,6 +189,7 @@ func setMirror(c *cli.Context) error {
 	return install.SetMirror(c.Context, install.Options{Screen: screen{c.App.Writer}, Out: c.App.Writer}, choice == "on")
 }
 
+// serveHost implements "host serve", the long-running service on each server of a pair.
 func serveHost(c *cli.Context) error {
 	if c.Duration("interval") < time.Second {
 		return usageError("--interval must be at least 1s")
@@ -194,6 +202,8 @@ func serveHost(c *cli.Context) error {
 	signal.Notify(hangup, syscall.SIGHUP)
 	defer signal.Stop(hangup)
 
+	// This command has no --socket flag, so use the local member's usual
+	// socket. The member logs our requests under the name in Administrator.
 	member := api.NewClient(socketPath(""))
 	member.Administrator = "mailraft-host.service"
 	defer member.Close()
@@ -208,15 +218,16 @@ func serveHost(c *cli.Context) error {
 	})
 }
 
-// onHost adapts an installer function to a command without arguments. The
-// action passes the flags and an API client to run, and ignores SIGHUP.
-func onHost(run func(context.Context, install.Options) error) cli.ActionFunc {
+// installerAction turns run, an installer function, into the action for a command
+// without arguments. The action calls run with the options from
+// [session.readHostOptions], and ignores SIGHUP.
+func installerAction(run func(context.Context, install.Options) error) cli.ActionFunc {
 	return surviveHangup(memberAction(noArguments, func(s *session) error { return run(s.ctx, s.readHostOptions()) }))
 }
 
-// onHostWithAddress is like [onHost], for a command that takes another host's
+// installerActionWithAddress is like [installerAction], for a command that takes another host's
 // address as its argument.
-func onHostWithAddress(run func(context.Context, install.Options, string) error) cli.ActionFunc {
+func installerActionWithAddress(run func(context.Context, install.Options, string) error) cli.ActionFunc {
 	return surviveHangup(memberAction(oneArgument, func(s *session) error { return run(s.ctx, s.readHostOptions(), s.argument) }))
 }
 
@@ -229,7 +240,12 @@ func surviveHangup(action cli.ActionFunc) cli.ActionFunc {
 	}
 }
 
+// readHostOptions returns the installer's options: the flags, the API client,
+// and callbacks for prompting the user. All the installer commands share it, so
+// a flag that the current command doesn't define reads as its zero value.
 func (s *session) readHostOptions() install.Options {
+	// The installer writes its normal output to Screen, and step-by-step
+	// details to Out.
 	details := io.Discard
 	if s.isDryRun || s.Bool("verbose") {
 		details = s.out
@@ -252,12 +268,13 @@ func (s *session) readHostOptions() install.Options {
 	}
 }
 
-// createHostMember runs "boundary init" or, if o.Peer is set, "boundary join"
-// on behalf of the installer. It doesn't print the next steps, since the
-// installer has its own.
+// createHostMember makes this host a cluster member on behalf of the installer.
+// It creates a new cluster, like "boundary init", or joins an existing one if
+// o.Peer is set, like "boundary join". Unlike those commands, it doesn't print
+// the next steps, since the installer has its own.
 func (s *session) createHostMember(o install.MemberOptions) (err error) {
-	own := *s // copy the session, because setup replaces its client
-	member := &setup{session: &own, MemberOptions: o, token: func() (string, error) { return o.Token, nil }}
+	sessionCopy := *s // a copy, because setup replaces the session's API client
+	member := &setup{session: &sessionCopy, MemberOptions: o, token: func() (string, error) { return o.Token, nil }}
 	if o.Peer == "" {
 		_, err = member.createBoundary(defaultBoundaryName)
 	} else {

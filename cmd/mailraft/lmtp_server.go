@@ -47,6 +47,8 @@ func serveLMTP(c *cli.Context) error {
 	go func() { done <- s.Serve(l) }()
 	log.Info("serving Maildirs over LMTP", "address", l.Addr().String(), "dir", dir)
 
+	// Serve until we're interrupted, then allow up to 30 seconds for a graceful
+	// shutdown.
 	<-c.Context.Done()
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()

@@ -23,9 +23,14 @@ const (
 	priorityDebug   = "<7>"
 )
 
-// newLogger returns a logger for a long-running command. It writes to standard
-// error, dropping lines rather than blocking if the reader stalls.
+// newLogger returns a logger for a long-running command. name labels each line,
+// and level is the lowest level to log, such as "info".
+//
+// The logger writes to logbuffer.Stderr, a buffer in front of standard error
+// that drops lines rather than blocking if the reader stalls. It also becomes
+// the process's logger for warnings about dropped lines and state files.
 func newLogger(name, level string, asJSON bool) hclog.Logger {
+	// Log messages can quote untrusted text, so escape control characters.
 	var out io.Writer = mail.EscapingWriter{Writer: logbuffer.Stderr}
 	isJournal := writesToJournal(os.Stderr)
 	if isJournal {
@@ -53,7 +58,9 @@ func newLogger(name, level string, asJSON bool) hclog.Logger {
 func errorWriter(out io.Writer) io.Writer {
 	f, isFile := out.(*os.File)
 	if f == os.Stderr && logbuffer.Stderr.IsUsed() {
-		out = logbuffer.Stderr // print after any buffered log lines, without blocking exit
+		// A logger is using the buffer. Go through it too, so that the error
+		// appears after the queued log lines and can't block the exit.
+		out = logbuffer.Stderr
 	}
 	if isFile && writesToJournal(f) {
 		return priorityWriter{out, priorityError}

@@ -65,17 +65,21 @@ func inCategory(category string, commands ...*cli.Command) []*cli.Command {
 // run executes one command line and returns the exit code.
 func run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) int {
 	app := newApp(in, out, errs)
-	args, name, err := reorderArguments(app, args)
+	// Package cli needs flags to come before positional arguments, but we allow
+	// them anywhere. commandName is the full name, such as "queue list".
+	args, commandName, err := reorderArguments(app, args)
 	if err == nil {
 		err = app.RunContext(ctx, args)
 	}
 	if text := explainError(err); text != "" {
-		if name == checkName {
+		// "check" is a Nagios plugin, so even its errors must be printed to
+		// standard output in the plugin format.
+		if commandName == checkName {
 			return reportCheckFailure(out, text)
 		}
 		// Escape the message, since it can quote another program's output or
 		// names from an untrusted certificate.
-		fmt.Fprintln(mail.EscapingWriter{Writer: errorWriter(errs)}, "mailraft: "+localizeSentence(text))
+		fmt.Fprintln(mail.EscapingWriter{Writer: errorWriter(errs)}, "mailraft: "+localizeTimes(text))
 	}
 	return exitCode(err)
 }

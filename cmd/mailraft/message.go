@@ -18,9 +18,11 @@ import (
 )
 
 // messageCommand returns the "message" commands, which inspect individual
-// messages and control their delivery. A message stays in the queue until it's
-// delivered, and is then kept in the Safety Net for a while so that it can be
-// resubmitted.
+// messages and control their delivery.
+//
+// A message stays in the queue while any of its recipients is pending. After
+// that it's "finished", whether it was delivered or not, and is kept in the
+// Safety Net for a while so that it can be resubmitted (delivered again).
 func messageCommand() *cli.Command {
 	raw := boolFlag("raw", "print the message as stored, without the headers added at delivery")
 	remove := messageChange(ops.Remove, "remove messages for all pending recipients without notifying the sender")
@@ -50,19 +52,24 @@ func messageCommand() *cli.Command {
 	)
 }
 
+// messageListing defines the table printed by "message list".
 var messageListing = listing[api.Message]{
-	noun:   "message",
-	header: "id\tstate\tsize\tage\tsender\trcpt\tfirst recipient\tnext try\tlast error",
-	fit:    true,
+	noun:          "message",
+	header:        "id\tstate\tsize\tage\tsender\trcpt\tfirst recipient\tnext try\tlast error",
+	fitToTerminal: true,
 	row: func(now mail.Time, m api.Message) cells {
 		next := "-"
+		// A poison message has caused repeated internal errors. Like a
+		// suspended one, it isn't retried until an administrator resumes it.
 		isSuspended := m.State == api.StateSuspended || m.State == api.StatePoison
 		if m.NextAttempt != 0 && !isSuspended {
 			next = formatDue(now, m.NextAttempt)
 		}
 		recipients := fmt.Sprintf("%d/%d", m.RecipientsDone, m.RecipientsTotal)
 		state := string(m.State)
-		if m.Request != "" { // otherwise it looks like a duplicate of the original
+		// m was created by a resubmit request. Label it, or it would look like
+		// a duplicate of the original.
+		if m.Request != "" {
 			state += " (resubmitted)"
 		}
 		return cells{
@@ -73,7 +80,7 @@ var messageListing = listing[api.Message]{
 }
 
 func listMessages(s *session) error {
-	q, err := s.readFilter("id")
+	q, err := s.readSelection("id")
 	if err != nil {
 		return err
 	}
@@ -90,12 +97,14 @@ func listMessages(s *session) error {
 	return nil
 }
 
-// printFinishedHint prints how many finished messages would also match q.
-// Filters select only undelivered mail by default, so without this hint, a
-// delivered message would appear to be lost.
+// printFinishedHint prints how many finished messages would also match the
+// query q. Filters select only undelivered mail by default, so without this
+// hint, a delivered message would appear to be lost. shown is the number of
+// messages already printed.
 //
-// shown is the number of messages already printed. The hint is omitted if q
-// selects states itself, or if it has no filter and some messages were shown.
+// The hint is omitted if q names the states it wants or already includes
+// finished messages. It's also omitted for a plain listing, with no filter, of
+// a queue that isn't empty.
 func (s *session) printFinishedHint(q url.Values, shown int) {
 	const maxCount, countTimeout = 100, 2 * time.Second
 	f, err := api.ParseFilter(q)
@@ -105,6 +114,8 @@ func (s *session) printFinishedHint(q url.Values, shown int) {
 		return
 	}
 
+	// Repeat the query for finished messages. It's only a hint, so limit the
+	// number of results and the time we spend on it.
 	q = maps.Clone(q)
 	q.Set("state", string(api.StateSafetyNet))
 	q.Set("limit", fmt.Sprint(maxCount))
@@ -128,8 +139,10 @@ func (s *session) printFinishedHint(q url.Values, shown int) {
 // senderText formats a sender address for a table, using "<>" for the null sender.
 func senderText(address string) string { return truncateText(cmp.Or(address, "<>"), 40) }
 
+// showMessages implements "message show". A single ID is fetched directly, and
+// any other selection is fetched as a list.
 func showMessages(s *session) error {
-	q, err := s.readFilter("id")
+	q, err := s.readSelection("id")
 	switch {
 	case err != nil:
 		return err
@@ -183,6 +196,8 @@ func printMessage(w screen, m *api.Message) {
 	line("Expires", expiryText(m))
 	linef("Content", "%s, first stored by %s", detail.Content, strings.Join(detail.Holders, " "))
 	switch {
+	// Origin is the message that m was created from, either by a resubmit
+	// request or as a delivery status notification (DSN).
 	case m.Request != "":
 		linef("Resubmits", "%s, for request %s", m.Origin, m.Request)
 	case !m.Origin.IsZero():
@@ -191,9 +206,11 @@ func printMessage(w screen, m *api.Message) {
 	for _, id := range detail.Resubmitted {
 		line("Resubmitted as", id)
 	}
+	// A message to a large group is split into parts.
 	if !m.Parent.IsZero() {
 		line("Part of", m.Parent)
 	}
+	// A holder is a member that has the message content on disk.
 	if m.FewHolders {
 		line("Risk", "accepted with too few holders")
 	}
@@ -221,7 +238,10 @@ func printMessage(w screen, m *api.Message) {
 	events.Flush()
 }
 
-// primaryText describes the primary server's current responsibility for m.
+// primaryText describes what m's primary server is currently doing with it. The
+// primary server is the member responsible for delivering m. Once m is
+// finished, that member keeps it in its part of the Safety Net, called the
+// Primary Safety Net.
 func primaryText(m *api.Message) string {
 	switch {
 	case m.State != api.StateSafetyNet:
@@ -232,7 +252,10 @@ func primaryText(m *api.Message) string {
 	return m.Primary + " retains it in the Primary Safety Net"
 }
 
-// shadowText describes the shadow server's current responsibility for m.
+// shadowText describes what m's shadow server is currently doing with it. The
+// shadow server is a second member that stores m in case the primary server
+// fails. Once m is finished, the shadow server receives a "discard status"
+// saying so, and moves m to its Shadow Safety Net.
 func shadowText(m *api.Message) string {
 	switch {
 	case m.Shadow == "":
@@ -267,8 +290,11 @@ func repeatsReply(e api.Event, recipients []api.Recipient) bool {
 	})
 }
 
+// eventHeader is the table header for [eventRow].
 const eventHeader = "time\tevent\tmember\trecipient\ttext"
 
+// eventRow formats an event in a message's history. The time argument is
+// unused, and is only there to match [listing]'s row function.
 func eventRow(_ mail.Time, e api.Event) cells {
 	text := e.Describe()
 	if e.Times > 1 {
@@ -292,8 +318,8 @@ func allMessagesFlag() *cli.BoolFlag {
 	return boolFlag("all", "select all undelivered messages")
 }
 
-// messageChange returns a command that applies op to the messages selected by
-// ID or filter. own lists any flags specific to op.
+// messageChange returns a command, such as "message suspend", that applies op
+// to the messages selected by ID or filter. own lists any flags specific to op.
 func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 	all := allMessagesFlag()
 	if op == ops.Redirect {
@@ -301,11 +327,13 @@ func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 	}
 	return newChange(string(op)+" [ID…|-]", usage,
 		anyArguments, func(s *session) error {
-			q, err := s.readFilter("id")
+			q, err := s.readSelection("id")
 			if err != nil {
 				return err
 			}
 
+			// Only redirect has --to-database and --to, and only bounce has
+			// --text. They read as empty in the other commands.
 			req := api.MessageRequest{
 				All:      s.Bool("all"),
 				Database: s.String("to-database"),

@@ -24,7 +24,7 @@ func messageExportCommand() *cli.Command {
 }
 
 func exportMessages(s *session) error {
-	q, err := s.readFilter("id")
+	q, err := s.readSelection("id")
 	if err != nil {
 		return err
 	}
@@ -37,6 +37,7 @@ func exportMessages(s *session) error {
 		return fmt.Errorf("export: %w", err)
 	}
 
+	// Include each message's recipients and history, for ID.json.
 	q.Set("detail", "true")
 	n := 0
 	err = api.Each(s.ctx, s.client, "/v1/messages", q, func(m api.Message) error {
@@ -45,6 +46,8 @@ func exportMessages(s *session) error {
 			return fmt.Errorf("export %s: %w", m.ID, err)
 		}
 
+		// The table format only prints a total at the end. All other formats
+		// print each ID as it's exported.
 		if s.output == outputTable {
 			return nil
 		}

@@ -10,14 +10,18 @@ import (
 // in help and errors.
 const momentForms = "2h (two hours ago), 13:50, today, yesterday, friday, 2026-12-21 (all in local time) or 2026-12-21T13:50:00+01:00"
 
-// parseMoment parses the named flag as a time in one of the [momentForms]. The
-// API only accepts relative times and times with a zone, and only we know the
-// user's zone, so local times are converted here.
+// parseMoment parses the named flag as a time in one of the [momentForms]. An
+// [api.Moment] is either an absolute time or an age such as 2h, and is zero if
+// the flag isn't set. The member doesn't know the user's time zone, so local
+// times are made absolute here.
 func (s *session) parseMoment(name string) (api.Moment, error) {
 	text := s.String(name)
 	// A local time can occur twice when daylight saving time ends. Choose the
-	// occurrence that selects more mail.
-	edge := api.EdgeStart // errs on the early side, which is also safe for --data-through
+	// occurrence that selects more mail: the later one (EdgeEnd) for --end and
+	// --older-than, and the earlier one (EdgeStart) for all other flags.
+	// Earlier is also safer for --data-through, the time up to which a database
+	// copy has all its mail, since everything after it is resubmitted.
+	edge := api.EdgeStart
 	if name == "end" || name == flagName("older") {
 		edge = api.EdgeEnd
 	}

@@ -53,11 +53,11 @@ func (w screen) println(args ...any)               { fmt.Fprintln(w, args...) }
 
 // A listing describes how to print a list of T.
 type listing[T any] struct {
-	noun   string                            // singular name of an item
-	header string                            // tab-separated column names
-	row    func(now mail.Time, item T) cells // now is the cluster time of the response
-	id     func(T) any                       // output for "-o id"; nil means the first column
-	fit    bool                              // truncate the last column to fit the terminal
+	noun          string                            // singular name of an item
+	header        string                            // tab-separated column names
+	row           func(now mail.Time, item T) cells // now is the cluster time of the response, for computing ages
+	id            func(T) any                       // output for "-o id"; nil means the first column
+	fitToTerminal bool                              // truncate the last column to fit the terminal
 
 	// compare sorts the table's rows. If it's nil, they stay in the API's order.
 	compare func(a, b T) int
@@ -104,7 +104,7 @@ func (l listing[T]) printTable(w screen, doc api.List[T]) {
 		}
 		t.Flush()
 		text := b.String()
-		if width := terminalWidth(w.Writer); l.fit && width > 0 {
+		if width := terminalWidth(w.Writer); l.fitToTerminal && width > 0 {
 			text = fitTable(text, l.header, width)
 		}
 		w.printf("%s", text)
@@ -121,8 +121,10 @@ func (l listing[T]) printTable(w screen, doc api.List[T]) {
 	}
 }
 
-// printDocument prints doc in the selected format. "-o id" prints id, and the
-// table format calls printText, which may be nil if that format isn't selected.
+// printDocument prints doc, a single object, in the selected format. The JSON
+// formats encode doc itself, "-o id" prints only id, and the table format calls
+// printText. printText may be nil if the caller knows that the table format
+// isn't selected.
 func printDocument(s *session, doc, id any, printText func(screen)) error {
 	var err error
 	switch s.output {
@@ -147,10 +149,11 @@ func writeJSON(w io.Writer, doc any) error {
 // maxChangeRows limits the table of changed objects.
 const maxChangeRows = 50
 
-// sendChange submits a change and prints the result. It returns an error if
-// nothing changed and at least one item was skipped.
+// sendChange posts req, a request to change the cluster, and prints the result.
+// The member skips any items that the operation doesn't apply to. If it skipped
+// some and changed none, sendChange returns an error.
 func (s *session) sendChange(route string, q url.Values, req anyRequest) error {
-	c, err := s.change(route, q, req)
+	c, err := s.sendChangeAllowingSkips(route, q, req)
 	if err != nil {
 		return err
 	}
@@ -168,9 +171,9 @@ func sendEmptyRequest(route string) func(*session) error {
 	return func(s *session) error { return s.sendChange(route, nil, &api.ChangeRequest{}) }
 }
 
-// change submits a change, prints the result and returns it. Unlike sendChange,
-// it never treats skipped items as an error.
-func (s *session) change(route string, q url.Values, req anyRequest) (api.Change, error) {
+// sendChangeAllowingSkips is like [session.sendChange], but returns the result
+// and never treats skipped items as an error.
+func (s *session) sendChangeAllowingSkips(route string, q url.Values, req anyRequest) (api.Change, error) {
 	c, err := post[api.Change](s, route, q, req)
 	if err != nil {
 		return c, err
@@ -181,10 +184,14 @@ func (s *session) change(route string, q url.Values, req anyRequest) (api.Change
 
 func (s *session) printWarnings(warnings ...string) {
 	for _, w := range warnings {
-		s.errs.println("warning: " + localizeSentence(w))
+		s.errs.println("warning: " + localizeTimes(w))
 	}
 }
 
+// printChange prints the result of a change, one item per affected object. Two
+// actions mean that the object wasn't changed: ops.None, if it was already in
+// the requested state, and ops.Skip, if the operation doesn't apply to it. The
+// table omits the first kind, "-o id" omits both, and JSON includes everything.
 func (s *session) printChange(c api.Change) error {
 	switch s.output {
 	case outputJSON:
@@ -209,7 +216,7 @@ func (s *session) printChange(c api.Change) error {
 			continue
 		}
 		if rows++; rows <= maxChangeRows {
-			detail := truncateText(localizeSentence(changeText(item.From, item.To)+item.Reason), changeWidth)
+			detail := truncateText(localizeTimes(changeText(item.From, item.To)+item.Reason), changeWidth)
 			t.addRow(string(item.Action), string(item.Kind), item.Name, detail)
 		}
 	}
@@ -232,9 +239,9 @@ func (s *session) printChange(c api.Change) error {
 // changeWidth is the maximum width, in characters, of a change's description.
 const changeWidth = 100
 
-// changeText formats a change as "from -> to", or just "to" if either is empty.
-// If the result would exceed changeWidth, it omits the words that both values
-// share.
+// changeText formats a change as "from -> to". If either is empty, it just
+// returns to. If the result would exceed changeWidth, it omits the words that
+// both values share, so "a b c" and "a b d" would give "c -> d".
 func changeText(from, to string) string {
 	if from == "" || to == "" {
 		return to
@@ -252,12 +259,12 @@ func changeText(from, to string) string {
 }
 
 // formatTime formats t in the local time zone. It returns "" if t is zero.
-func formatTime(t mail.Time) string { return localizeSentence(t.String()) }
+func formatTime(t mail.Time) string { return localizeTimes(t.String()) }
 
-// localizeSentence converts any timestamps in text to the local time zone. It's
+// localizeTimes converts any timestamps in text to the local time zone. It's
 // for text generated by a member, which doesn't know the user's zone. Don't use
 // it on subjects or SMTP replies, which must be shown as received.
-func localizeSentence(text string) string { return mail.LocalizeTimes(text, time.Local) }
+func localizeTimes(text string) string { return mail.LocalizeTimes(text, time.Local) }
 
 // formatAge returns the time elapsed from t to now, or "-" if t is zero.
 func formatAge(now, t mail.Time) string {

@@ -36,8 +36,10 @@ func queueCommand() *cli.Command {
 	)
 }
 
+// listQueues implements "queue list". By default, it prints one row per queue.
+// With --ages or another --by key, it prints a summary instead.
 func listQueues(s *session) error {
-	q, err := s.readFilter("queue")
+	q, err := s.readSelection("queue")
 	if err != nil {
 		return err
 	}
@@ -46,22 +48,25 @@ func listQueues(s *session) error {
 	}
 
 	return printList(s, "/v1/queues", q, listing[api.Queue]{
-		noun:   "queue",
-		header: "queue\tstate\t" + groupColumns + "\tlast error",
-		fit:    true,
+		noun:          "queue",
+		header:        "queue\tstate\t" + groupColumns + "\tlast error",
+		fitToTerminal: true,
 		row: func(now mail.Time, queue api.Queue) cells {
-			state, last := "active", queue.LastError
+			state, lastError := "active", queue.LastError
 			switch {
 			case queue.Suspended:
 				state = "suspended"
 				if queue.Reason != "" {
-					last = "suspended: " + queue.Reason
+					lastError = "suspended: " + queue.Reason
 				}
+			// The database is switching over to another mailbox server, and
+			// delivery is on hold. Switchover is the deadline for that, so
+			// don't show an earlier time for the next try.
 			case queue.Switchover != 0:
-				state, last = "waiting", "switchover is waiting for replication"
+				state, lastError = "waiting", "switchover is waiting for replication"
 				queue.NextAttempt = max(queue.NextAttempt, queue.Switchover)
 			}
-			return slices.Concat(cells{queue.Name, state}, groupRow(now, queue.QueueGroup), cells{joinLines(last)})
+			return slices.Concat(cells{queue.Name, state}, groupRow(now, queue.QueueGroup), cells{joinLines(lastError)})
 		},
 	})
 }
@@ -69,6 +74,8 @@ func listQueues(s *session) error {
 // groupColumns is the table header for [groupRow].
 const groupColumns = "messages\trecipients\tdeferred\tsize\toldest\tnext try"
 
+// groupRow formats the totals for a group of pending messages, such as those
+// for one destination or from one sender.
 func groupRow(now mail.Time, g api.QueueGroup) cells {
 	next := "-"
 	if g.Recipients > 0 {
@@ -84,10 +91,12 @@ func groupRow(now mail.Time, g api.QueueGroup) cells {
 func summarizeQueues(s *session, q url.Values) error {
 	by := s.String("by")
 	q.Set("by", by)
-	l := listing[api.QueueGroup]{noun: "group", fit: true, id: func(group api.QueueGroup) any { return group.Name }}
+	l := listing[api.QueueGroup]{noun: "group", fitToTerminal: true, id: func(group api.QueueGroup) any { return group.Name }}
 	switch {
 	case s.Bool("ages"):
 		l.header, l.row = agesHeader(by), agesRow
+	// The group's name is the error text. Put it in the last column, which is
+	// the one that's truncated to fit the terminal.
 	case api.Grouping(by) == api.ByError:
 		l.header = groupColumns + "\terror"
 		l.row = func(now mail.Time, group api.QueueGroup) cells { return append(groupRow(now, group), group.Name) }
@@ -141,7 +150,8 @@ func queueChange(op ops.Op, usage string) *cli.Command {
 		all)
 }
 
-// checkSelection requires either a selection or --all, but not both, so that a
+// checkSelection returns a usage error unless the user either selected
+// something or passed --all, but not both. Requiring --all means that a
 // forgotten argument can't affect everything.
 func (s *session) checkSelection(selected bool) error {
 	switch {

@@ -10,12 +10,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file prints resubmit requests: their progress, what they skipped and
-// why, and the plan from a dry run.
+// This file prints resubmit requests, which deliver mail again from the Safety
+// Net, the cluster's store of recently delivered messages. It shows their
+// progress, what they skipped and why, and the plan from a dry run.
 //
 // A message is normally resubmitted by its primary server, the member that
-// delivered it. If that member isn't responding, a shadow request has the
-// shadow servers resubmit its messages instead.
+// delivered it. A second member, its shadow server, also keeps it. If the
+// primary server isn't responding, the request gets a child request, called a
+// shadow request, in which the shadow servers resubmit those messages instead.
 
 func showRequest(s *session) error {
 	if s.Bool("watch") {
@@ -44,6 +46,7 @@ func watchRequest(s *session, id string) error {
 			id, mail.ShellCommand("mailraft resubmit cancel", id))
 	}
 
+	// With jsonl, followRequest has already printed the final state.
 	if err == nil && s.output != outputLines {
 		err = printDocument(s, request, request.ID, func(w screen) {
 			w.println()
@@ -56,16 +59,17 @@ func watchRequest(s *session, id string) error {
 	return err
 }
 
-// followRequest polls a request until it ends and returns its final state. It
-// draws a progress bar on a terminal, and otherwise prints a line whenever the
-// progress changes.
+// followRequest polls a request until it ends and returns its final state. In
+// the table format, it draws a progress bar on a terminal. Elsewhere, and with
+// jsonl, it prints a line whenever the progress changes. It prints nothing in
+// the other formats.
 func followRequest(s *session, id string) (api.OneRequest, error) {
 	hasBar := s.output == outputTable && isTerminal(s.out)
 	if hasBar {
 		defer s.println()
 	}
 
-	last := ""
+	previousLine := ""
 	for {
 		request, err := getRequest(s, id)
 		if err != nil {
@@ -76,7 +80,7 @@ func followRequest(s *session, id string) (api.OneRequest, error) {
 		switch {
 		case hasBar:
 			fmt.Fprintf(s.out, "\r%s %s\x1b[K", progressBar(request.Progress), line) // \x1b[K erases the rest of the line
-		case line == last:
+		case line == previousLine:
 		case s.output == outputLines:
 			err = mail.NewJSONEncoder(s.out).Encode(request)
 		case s.output == outputTable:
@@ -86,7 +90,7 @@ func followRequest(s *session, id string) (api.OneRequest, error) {
 		if err != nil || request.Ended != 0 {
 			return request, err
 		}
-		last = line
+		previousLine = line
 
 		if !await.Sleep(s.ctx, watchInterval) {
 			return request, exit{code: exitFailed}
@@ -135,10 +139,13 @@ func progressText(request *api.OneRequest) string {
 // stored, were already in the mailbox, or weren't checked.
 func duplicateCheckText(request *api.OneRequest) string {
 	c := &request.Total
+	// Again is set by --allow-duplicates.
 	if request.Again && c.Duplicates == 0 {
 		return formatCount(c.Delivered) + " stored without a duplicate check"
 	}
 
+	// Missing counts the deliveries for which the mailbox was checked and
+	// didn't have the message, so it was stored.
 	var parts []string
 	if c.Missing > 0 || c.Duplicates > 0 {
 		parts = append(parts, formatCount(c.Missing)+" stored", formatCount(c.Duplicates)+" already in the mailbox")
@@ -149,6 +156,8 @@ func duplicateCheckText(request *api.OneRequest) string {
 	return strings.Join(parts, ", ")
 }
 
+// printRequest prints a request in full: its settings, its counts, and a table
+// of any shadow requests.
 func printRequest(w screen, request *api.OneRequest) {
 	t := newTable(w, "")
 	line, linef := t.addField, t.addFieldf
@@ -232,6 +241,7 @@ func printCounts(w screen, c *api.RequestCounts) {
 		t.Flush()
 	}
 
+	// These addresses were skipped because they've since become aliases.
 	for _, a := range c.Aliases {
 		w.printf("to send this mail to its owner: %s\n", api.AliasResubmitCommand(a))
 	}
@@ -257,7 +267,9 @@ var skipReasonTexts = map[api.LeftOutReason]string{
 	api.LeftOutAlias:    "the address is now an alias and may belong to someone else",
 }
 
-// gapText describes a period whose mail can't be resubmitted.
+// gapText describes a gap: a period for which mail is missing from the Safety
+// Net, and so can't be resubmitted. If g.Member is set, that member lost the
+// mail it was keeping as primary server (its Primary Safety Net).
 func gapText(g api.RequestGap) string {
 	text := fmt.Sprintf("from %s to %s", formatTime(g.Start), formatTime(g.End)) + mail.Prefix(", Primary Safety Net on ", g.Member)
 	if g.Count > 0 {

@@ -10,9 +10,10 @@ import (
 )
 
 // safetynetCommand returns the "safetynet" commands. The Safety Net retains
-// delivered mail so that it can be resubmitted. These commands show how much a
-// failover would resubmit and how much disk space it takes up, and can purge
-// mail early.
+// delivered mail for a period called the hold time, so that it can be
+// resubmitted (delivered again) if a mailbox server loses it. These commands
+// show how much a failover would resubmit and how much disk space the mail
+// takes up, and can purge it early.
 func safetynetCommand() *cli.Command {
 	disk := boolFlag("disk", "show disk usage per member; this scans all messages")
 	hours := boolFlag("hours", "show deliveries per hour")
@@ -36,7 +37,7 @@ func safetynetCommand() *cli.Command {
 }
 
 func purgeMail(s *session) error {
-	q, err := s.readQuery(api.PurgeFilterNames...)
+	q, err := s.readFilterFlags(api.PurgeFilterNames...)
 	if err != nil {
 		return err
 	}
@@ -44,6 +45,8 @@ func purgeMail(s *session) error {
 	return s.sendChange("/v1/safetynet/purge", q, &req)
 }
 
+// summarizeSafetyNet implements "safetynet summary". The response has one item
+// per mailbox database, and the flags choose which table to print from it.
 func summarizeSafetyNet(s *session) error {
 	q := url.Values{}
 	printTable := printCoverage
@@ -82,9 +85,10 @@ func summarizeSafetyNet(s *session) error {
 	})
 }
 
-// printCoverage prints one row per passive copy, showing what would be
-// resubmitted if it were activated. A database's totals appear only in its
-// first row.
+// printCoverage prints what a failover would resubmit. A mailbox database has
+// one active copy and may have passive ones, which lag behind it. Each row
+// shows the mail that one passive copy may be missing, and would be sent if it
+// became active. A database's totals appear only in its first row.
 func printCoverage(w screen, list api.CoverageList) {
 	t := newTable(w, "database\tdeliveries\tsize\tpassive copy\tto resubmit\tsize\tdelivered since\tduration")
 	for _, c := range list.Items {
@@ -101,6 +105,8 @@ func printCoverage(w screen, list api.CoverageList) {
 	t.Flush()
 }
 
+// printDiskUsage prints the table for --disk. "Projected" is the space that a
+// full hold time's mail would need at the last hour's delivery rate.
 func printDiskUsage(w screen, list api.CoverageList) {
 	t := newTable(w, "database\tdeliveries\tundelivered\toldest\tnewest\tdisk\tper hour\tprojected")
 	var projected int64

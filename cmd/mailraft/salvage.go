@@ -13,10 +13,10 @@ import (
 )
 
 // salvageCommand returns "salvage", which recovers mail from a former member's
-// data directory. After "boundary recover" or a restore from backup, that
-// directory may contain accepted messages that the running cluster has never
-// seen. The command asks a member which messages it's missing, then submits
-// them.
+// data directory. When a cluster is rebuilt with "boundary recover" or restored
+// from a backup, it can lose the most recently accepted messages, but an old
+// data directory may still have them. The command asks a running member which
+// of the directory's messages the cluster is missing, then submits those.
 func salvageCommand() *cli.Command {
 	return newCommand("salvage DIR",
 		"recover undelivered mail from a data directory no longer in use\n"+
@@ -35,13 +35,15 @@ func salvageCommand() *cli.Command {
 // salvageReport is the result of "salvage", and also its JSON output.
 type salvageReport struct {
 	Boundary  string                     `json:"boundary,omitempty"` // cluster name; empty if no member could check the messages
-	LastIndex uint64                     `json:"last_index"`         // last entry in the directory's log
+	LastIndex uint64                     `json:"last_index"`         // index, term and time of the last entry in the directory's Raft log
 	LastTerm  uint64                     `json:"last_term"`
 	LastTime  mail.Time                  `json:"last_time"`
 	Sent      int                        `json:"sent"`
 	Messages  []recovery.SalvagedMessage `json:"messages"`
 }
 
+// salvageMessages lists the messages that the cluster is missing, and sends
+// them if --confirm gives the cluster's name.
 func salvageMessages(s *session) error {
 	dir, err := recovery.OpenSalvage(s.argument, newWarningLog(s))
 	if err != nil {
@@ -49,6 +51,8 @@ func salvageMessages(s *session) error {
 	}
 	defer dir.Close()
 
+	// Corruption may hide some messages. The cluster assumes that any we don't
+	// list are finished, and would then reject them from other directories too.
 	if err := dir.Damage(); err != nil && !s.Bool("force") {
 		return fmt.Errorf("%w; some undelivered messages cannot be listed. Salvage the other members' directories first, "+
 			"then add --force to send the readable messages and abandon the rest", err)
@@ -74,12 +78,15 @@ func salvageMessages(s *session) error {
 		return err
 	}
 
-	// The user has confirmed. Repeat the comparison for real, which makes the
-	// cluster record the list and accept the messages on it.
+	// The user has confirmed. Repeat the query, this time not as a dry run. The
+	// cluster then records which messages it's missing, and will accept them
+	// from us.
 	if _, report.Messages, err = dir.Find(s.ctx, s.client, api.ChangeRequest{By: currentUser()}); err != nil {
 		return err
 	}
 
+	// Send the messages, except those marked Missing, whose content isn't in
+	// this directory.
 	for i := range report.Messages {
 		m := &report.Messages[i]
 		if m.Missing {
@@ -90,6 +97,8 @@ func salvageMessages(s *session) error {
 				report.Sent, len(report.Messages), err)
 			break
 		}
+		// If the content is corrupt or the cluster permanently rejects it, Send
+		// sets Refused instead of returning an error.
 		if m.Refused == "" {
 			report.Sent++
 		}
@@ -106,11 +115,11 @@ func (s *session) printSalvage(r salvageReport) error {
 	}
 
 	var size int64
-	missing := 0
+	withoutContent := 0
 	for _, m := range r.Messages {
 		size += m.Size
 		if m.Missing {
-			missing++
+			withoutContent++
 		}
 	}
 	if len(r.Messages) > 0 {
@@ -126,9 +135,9 @@ func (s *session) printSalvage(r salvageReport) error {
 		what = "missing from cluster " + r.Boundary
 	}
 	s.printf("%s (%s) %s\n", countItems(len(r.Messages), "message"), formatSize(size), what)
-	if missing > 0 {
+	if withoutContent > 0 {
 		s.printf("This directory is missing the content of %s. Try another member's directory.\n",
-			countItems(missing, "message"))
+			countItems(withoutContent, "message"))
 	}
 	if r.Sent > 0 {
 		s.printf("%s sent\n", countItems(r.Sent, "message"))

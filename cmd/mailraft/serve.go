@@ -15,7 +15,8 @@ import (
 )
 
 // serveCommand returns "serve", which runs a member in the foreground. This is
-// what the systemd unit runs.
+// what the systemd unit runs. The rest of this file loads the member's
+// configuration and tunes the garbage collector for it.
 func serveCommand() *cli.Command {
 	return newCommand("serve",
 		"run a cluster member\n"+
@@ -25,8 +26,9 @@ func serveCommand() *cli.Command {
 }
 
 // loadMember loads the configuration at startup. If the file is invalid, it
-// falls back to the last valid version, because the cluster needs this member's
-// vote and message content.
+// falls back to the last valid version that the member saved. Refusing to start
+// would be worse, because the cluster needs this member's Raft vote and the
+// messages it stores.
 func (s *session) loadMember() (config.Config, error) {
 	path := s.String("config")
 	cfg, err := config.Load(path)
@@ -50,51 +52,59 @@ func (s *session) reloadMember() (config.Config, error) {
 	return cfg, err
 }
 
+// startMember starts a member. [runDaemon] calls it at startup and again for
+// each reload.
 func startMember(cfg config.Config) (daemonHandle, error) {
-	setGarbageCollection(cfg.Pressure.MemoryBytes)
+	tuneGarbageCollector(cfg.Pressure.MemoryBytes)
 	log := newLogger(cfg.Name, cfg.LogLevel, cfg.LogJSON)
+	// With no handler for fatal errors, the member logs them and exits.
 	m, err := member.Start(cfg, log, nil)
 	if err != nil {
 		return daemonHandle{}, exit{datadir.ExitCode(err), err}
 	}
-	return daemonHandle{stop: m.Stop, ready: m.Ready(), restart: m.Restart(), closedPorts: m.ClosedPorts, log: log}, nil
+	return daemonHandle{stop: m.Stop, ready: m.Ready(), restart: m.Restart(), failedPorts: m.ClosedPorts, log: log}, nil
 }
 
 const noMemoryLimit = 0
 
-// heapGrowth returns the GC percentage to use for a live heap of the given size
-// in bytes. It aims for at most 128 MiB of garbage, within a range of 100% to
-// 300%. A fixed 300% would waste hundreds of megabytes once a search had filled
-// the stores' caches, which are on the heap.
-func heapGrowth(live uint64) int {
+// gcPercent returns the GC percentage (see GOGC) to use for a live heap of the
+// given size in bytes. It aims for at most 128 MiB of garbage, rounding down to
+// a multiple of 50% and staying between 100% and 300%. For example, a 20 MiB
+// heap gets 300%, 64 MiB gets 200%, and 200 MiB gets 100%.
+//
+// A fixed 300% would waste hundreds of megabytes once a search had filled the
+// stores' caches, which are on the heap.
+func gcPercent(live uint64) int {
 	const maxGarbage, step = 128 << 20, 50
 	percent := 100 * maxGarbage / max(live, 1) / step * step
 	return int(min(max(percent, 100), 300))
 }
 
-// adaptHeapGrowth sets the GC percentage for the current heap size and
-// schedules itself to run again after the next collection. previous is the
-// percentage it last set, or 0.
-func adaptHeapGrowth(previous int) {
+// adaptGCPercent sets the GC percentage for the current heap size and schedules
+// itself to run again after the next collection. previous is the percentage it
+// last set, or 0 on the first call.
+func adaptGCPercent(previous int) {
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	metrics.Read(live)
-	growth := heapGrowth(live[0].Value.Uint64())
-	if growth != previous {
-		debug.SetGCPercent(growth)
+	percent := gcPercent(live[0].Value.Uint64())
+	if percent != previous {
+		debug.SetGCPercent(percent)
 	}
-	runtime.AddCleanup(new(*byte), adaptHeapGrowth, growth) // runs once the next collection frees this object
+	// Nothing refers to this new object, so the next collection frees it and
+	// runs the cleanup.
+	runtime.AddCleanup(new(*byte), adaptGCPercent, percent)
 }
 
-// heapTuning keeps reloads from starting adaptHeapGrowth again, since it never stops.
+// heapTuning keeps reloads from starting adaptGCPercent again, since it never stops.
 var heapTuning sync.Once
 
-// setGarbageCollection tunes the garbage collector to run less often than by
+// tuneGarbageCollector tunes the garbage collector to run less often than by
 // default. Our live heap is small (tens of megabytes, mostly caches), but every
 // message allocates heavily. If maxMemory is positive, the soft memory limit is
 // set to 90% of that many bytes. $GOGC and $GOMEMLIMIT take precedence.
-func setGarbageCollection(maxMemory int64) {
+func tuneGarbageCollector(maxMemory int64) {
 	if os.Getenv("GOGC") == "" {
-		heapTuning.Do(func() { adaptHeapGrowth(0) })
+		heapTuning.Do(func() { adaptGCPercent(0) })
 	}
 	if os.Getenv("GOMEMLIMIT") == "" && maxMemory > noMemoryLimit {
 		debug.SetMemoryLimit(maxMemory / 10 * 9)

@@ -4,16 +4,16 @@ import "testing"
 
 func TestHeapGrowthShrinksAsLiveHeapGrows(t *testing.T) {
 	for liveMB, want := range map[uint64]int{0: 300, 40: 300, 60: 200, 90: 100, 4000: 100} {
-		if got := heapGrowth(liveMB << 20); got != want {
+		if got := gcPercent(liveMB << 20); got != want {
 			t.Errorf("%d MB in use: growth %d %%, want %d", liveMB, got, want)
 		}
 	}
 }
 
-// Each run of adaptHeapGrowth allocates the object that triggers the next one.
+// Each run of adaptGCPercent allocates the object that triggers the next one.
 func TestReloadDoesNotStartHeapTuningAgain(t *testing.T) {
 	t.Setenv("GOGC", "")
-	if n := testing.AllocsPerRun(100, func() { setGarbageCollection(noMemoryLimit) }); n > 0 {
+	if n := testing.AllocsPerRun(100, func() { tuneGarbageCollector(noMemoryLimit) }); n > 0 {
 		t.Errorf("each reload allocates %v objects, want none", n)
 	}
 }

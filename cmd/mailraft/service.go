@@ -61,8 +61,8 @@ func withMemberConfig(run func(*session, config.Config) error) cli.ActionFunc {
 }
 
 // dropPrivileges permanently switches from root to dir's owner, since the
-// service couldn't use files created by root. It does nothing if
-// [ownerCredential] returns nil.
+// service couldn't use files created by root. It does nothing if we aren't
+// root, dir doesn't exist, or root owns it.
 func dropPrivileges(dir string) error {
 	owner, err := ownerCredential(dir)
 	if err != nil || owner == nil {
@@ -133,10 +133,10 @@ func isServiceRunning() bool {
 
 // prepareDataDir creates dir if necessary and makes the service user its owner,
 // since a newly mounted disk belongs to root. It does nothing unless we're
-// root, the member runs under systemd, and dir is unused.
+// root, the member runs under systemd, and dir doesn't belong to a member yet.
 func (s *session) prepareDataDir(dir string) error {
 	setsUpService := os.Geteuid() == 0 && s.hasService()
-	if !setsUpService || datadir.CheckUnused(dir) != nil {
+	if !setsUpService || datadir.CheckNoIdentity(dir) != nil {
 		return nil
 	}
 
@@ -157,7 +157,8 @@ func (s *session) prepareDataDir(dir string) error {
 	return nil
 }
 
-// listeningProcess matches a process name and PID in the output of ss(8).
+// listeningProcess captures the process name and PID in the output of ss(8),
+// such as users:(("master",pid=812,fd=13)).
 var listeningProcess = regexp.MustCompile(`\("([^"]+)",pid=(\d+)`)
 
 // detectListener returns the name of the systemd service or, failing that, the
@@ -170,6 +171,8 @@ func detectListener(addr string) (name string, isService bool) {
 		return "", false
 	}
 	program, pid := string(m[1]), string(m[2])
+	// A service's cgroup is named after its unit, as in
+	// "0::/system.slice/exim4.service".
 	group, _ := os.ReadFile("/proc/" + pid + "/cgroup")
 	unit, isService := strings.CutSuffix(path.Base(strings.TrimSpace(string(group))), ".service")
 	if !isService {

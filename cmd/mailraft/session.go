@@ -53,7 +53,8 @@ func connectionFlags() []cli.Flag {
 	}
 }
 
-// memberFlags returns own followed by the connection and output flags.
+// memberFlags returns the flags for a command that talks to a member: its own,
+// followed by the connection and output flags.
 func memberFlags(own ...cli.Flag) []cli.Flag {
 	return slices.Concat(own, connectionFlags(), []cli.Flag{outputFlag()})
 }
@@ -103,8 +104,9 @@ var reasonFlag = clearable{&cli.StringFlag{
 func stringFlag(name, usage string) *cli.StringFlag { return &cli.StringFlag{Name: name, Usage: usage} }
 
 // clearable marks a string flag that accepts an empty value, meaning "none".
-// Never use it for a flag that selects objects, since an unset shell variable
-// could then select everything.
+// [reorderArguments] rejects an empty value for any other flag. Never use it
+// for a flag that selects objects, since an unset shell variable could then
+// select everything.
 type clearable struct{ *cli.StringFlag }
 
 func clearableFlag(name, usage string) cli.Flag { return clearable{stringFlag(name, usage)} }
@@ -150,8 +152,9 @@ func newSession(c *cli.Context, client *api.Client) *session {
 	}
 }
 
-// memberAction returns an action that checks the arguments and calls run with a
-// session that has an API client.
+// memberAction returns an action that connects to a member. It checks the
+// number of positional arguments, then calls run with a session that has an API
+// client.
 func memberAction(arguments arity, run func(*session) error) cli.ActionFunc {
 	return sessionAction(arguments, func(s *session) (err error) {
 		if s.client, err = newClient(s.Context); err != nil {
@@ -204,9 +207,9 @@ func currentUser() string {
 	return ""
 }
 
-// readNames returns the positional arguments, omitting the first skip of them.
-// An argument of "-" expands to the first word of each line on standard input,
-// so the output of "-o id" can be piped into a command.
+// readNames returns the positional arguments, starting at index skip. An
+// argument of "-" expands to the first word of each line on standard input, so
+// the output of "-o id" can be piped into a command.
 func (s *session) readNames(skip int) ([]string, error) {
 	var names []string
 	for _, arg := range s.Args().Slice()[min(skip, s.NArg()):] {

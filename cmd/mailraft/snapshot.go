@@ -18,8 +18,9 @@ import (
 
 // snapshotCommand returns the "snapshot" commands, which back up a cluster so
 // that it can be restored after losing every member. A backup is a single
-// stream containing the replicated state and message content. Its head
-// identifies the cluster, and its tail holds the counts and checksum.
+// stream containing the replicated state and the message content (headers and
+// bodies). It starts with a header (head) that identifies the cluster, and ends
+// with a trailer (tail) that holds the counts and checksum.
 func snapshotCommand() *cli.Command {
 	quiet := &cli.BoolFlag{Name: "quiet", Aliases: []string{"q"}, Usage: "don't show progress"}
 	output := outputFlag(outputTable, outputJSON)
@@ -50,9 +51,10 @@ func snapshotCommand() *cli.Command {
 	)
 }
 
-// reportProgress returns a callback that periodically prints progress to
-// standard error, or nil if --quiet is set.
-func reportProgress(s *session) func(h backup.Header, contents, bytes int64) {
+// newProgressReporter returns a callback that periodically prints progress to
+// standard error, or nil if --quiet is set. The callback takes the number of
+// messages and bytes processed so far, and gets the totals from h.
+func newProgressReporter(s *session) func(h backup.Header, contents, bytes int64) {
 	if s.Bool("quiet") {
 		return nil
 	}
@@ -62,11 +64,12 @@ func reportProgress(s *session) func(h backup.Header, contents, bytes int64) {
 		if now := time.Now(); now.After(next) {
 			next = now.Add(interval)
 			s.errs.printf("%s of %s messages, %s of %s\n",
-				formatCount(contents), formatCount(h.Contents), formatSize(bytes), formatSize(h.Bytes))
+				formatCount(contents), formatCount(h.ContentCount), formatSize(bytes), formatSize(h.ContentBytes))
 		}
 	}
 }
 
+// saveBackup implements "snapshot save".
 func saveBackup(s *session) error {
 	body, err := s.client.Backup(s.ctx, s.Bool("force"))
 	if err != nil {
@@ -78,6 +81,7 @@ func saveBackup(s *session) error {
 	var tail backup.Trailer
 	summary := s.screen
 	if file := s.argument; file == "-" {
+		// Standard output is taken by the backup itself.
 		summary = s.errs
 		head, tail, err = copyBackup(s, body, s.out)
 	} else {
@@ -92,7 +96,7 @@ func saveBackup(s *session) error {
 
 // copyBackup copies a backup from body to w, verifying it along the way.
 func copyBackup(s *session, body io.Reader, w io.Writer) (backup.Header, backup.Trailer, error) {
-	head, tail, err := backup.Check(io.TeeReader(body, w), reportProgress(s))
+	head, tail, err := backup.Check(io.TeeReader(body, w), newProgressReporter(s))
 	if errors.Is(err, backup.ErrDamaged) {
 		err = fmt.Errorf("received an incomplete backup; check the member's log: %w", err)
 	}
@@ -131,7 +135,7 @@ func inspectBackup(s *session) error {
 		return err
 	}
 	defer f.Close()
-	head, tail, err := backup.Check(f, reportProgress(s))
+	head, tail, err := backup.Check(f, newProgressReporter(s))
 	if err != nil {
 		return err
 	}
@@ -163,10 +167,10 @@ func printBackupSummary(w screen, head backup.Header, tail backup.Trailer) {
 
 	t := newTable(w, "")
 	t.addFieldf("messages", "%s, %s undelivered, %s in the Safety Net",
-		formatCount(counts.Messages), formatCount(counts.Active), formatCount(counts.Finished))
+		formatCount(counts.Messages), formatCount(counts.Active), formatCount(counts.InSafetyNet))
 	t.addRow("accepted", orDash(formatTime(counts.Oldest))+" to "+orDash(formatTime(counts.Newest)))
-	t.addRow("state", formatSize(tail.State))
-	t.addFieldf("content", "%s, %s", countItems(tail.Contents, "message"), formatSize(tail.Bytes))
+	t.addRow("state", formatSize(tail.StateBytes))
+	t.addFieldf("content", "%s, %s", countItems(tail.ContentCount, "message"), formatSize(tail.ContentBytes))
 	if tail.Expired > 0 {
 		t.addRow("expired during backup", "content of "+countItems(tail.Expired, "message"))
 	}
@@ -192,6 +196,9 @@ func printBackupSummary(w screen, head backup.Header, tail backup.Trailer) {
 	t.Flush()
 }
 
+// restoreBackup implements "snapshot restore". It runs offline, creating the
+// first member of a new cluster in the local data directory, and then prints
+// the remaining steps.
 func restoreBackup(s *session) error {
 	cfg, err := config.Load(s.String("config"))
 	if err != nil {
@@ -215,7 +222,7 @@ func restoreBackup(s *session) error {
 		Name:     s.String("name"),
 		By:       currentUser(),
 		Reason:   s.String("reason"),
-		Progress: reportProgress(s),
+		Progress: newProgressReporter(s),
 	}
 	r, err := recovery.Restore(cfg, f, req, newWarningLog(s))
 	if err != nil {
@@ -234,6 +241,8 @@ func restoreBackup(s *session) error {
 		s.printf("the content of %s was not in the backup; see: mailraft message list --state %s\n",
 			countItems(r.Unstored, "message"), api.StateLost)
 	}
+	// The original cluster had several shards (groups of members that each
+	// store part of the mail), so its backup left out the delivered mail.
 	if r.Backup.WithoutSafetyNet {
 		s.println("all mail is now in shard 1; mail delivered before the backup cannot be resubmitted")
 	}

@@ -27,6 +27,7 @@ func compareStateHashes(s *session) error {
 		return err
 	}
 
+	// "-o id" prints the common hash, or an empty line if there isn't one.
 	id := ""
 	if h.Equal {
 		id = h.Items[0].Hash

@@ -67,11 +67,14 @@ func showHealth(printText func(screen, api.Status)) func(*session) error {
 	}
 }
 
+// printStatus prints the report for "status". It covers the whole cluster first
+// (summary, servers, members, queue and databases), and then the member that
+// we're connected to, self.
 func printStatus(w screen, st api.Status) {
 	self, now := st.Member, st.Now()
 	var summary strings.Builder
 	st.WriteSummary(&summary)
-	w.println(localizeSentence(summary.String()))
+	w.println(localizeTimes(summary.String()))
 	printServers(w, st)
 
 	t := newTable(w, memberHeader(&st))
@@ -81,6 +84,7 @@ func printStatus(w screen, st api.Status) {
 	t.Flush()
 	w.println()
 
+	// A member that has no leader receives no updates, so its data may be stale.
 	if self.Leader == 0 {
 		w.printf("%s has no current queue or database information. Last known state, from %s ago:\n",
 			self.Name, shortDuration(self.StateAge.Std()))
@@ -105,6 +109,8 @@ func printStatus(w screen, st api.Status) {
 	}
 
 	printDatabases(w, st)
+	// NextFormatAt is set once every member supports a newer data format. It's
+	// the deadline for going back to the previous version.
 	if at := st.Boundary.NextFormatAt; at > now {
 		w.printf("Upgrade can be rolled back until %s; to use the new format now: mailraft boundary finish-upgrade\n", formatTime(at))
 	} else if at != 0 {
@@ -122,6 +128,8 @@ func printStatus(w screen, st api.Status) {
 	if text := self.Pressure.DescribeHeadroom(); text != "" {
 		w.printf("        pressure %s: %s\n", self.Pressure.Level, text)
 	}
+	// Refill fetches missing or corrupt message content from other members.
+	// Scrub is the background check that looks for corruption.
 	if self.Refill.Missing > 0 {
 		w.printf("        %s\n", refillText(self.Refill))
 	}
@@ -154,6 +162,8 @@ func printServers(w screen, st api.Status) {
 			disk += ", " + formatSize(s.DiskFree) + " free"
 		}
 
+		// behind is the replication lag. A passive server that isn't seeded
+		// hasn't finished its initial sync, so it has no lag to report yet.
 		role, behind := "passive", "not seeded"
 		switch {
 		case s.Active:
@@ -169,7 +179,10 @@ func printServers(w screen, st api.Status) {
 	w.println()
 }
 
-// printDatabases summarizes databases, the Safety Net and resubmit requests.
+// printDatabases summarizes the mailbox databases, the Safety Net (delivered
+// mail that's kept so it can be delivered again) and the open requests to
+// resubmit that mail. It also lists any reasons why mail is being kept longer
+// than the usual period, the hold time.
 func printDatabases(w screen, st api.Status) {
 	if len(st.Databases) > 0 {
 		counts := map[api.DatabaseState]int{}
@@ -221,6 +234,8 @@ func printDatabases(w screen, st api.Status) {
 	}
 }
 
+// formatLease formats the time left on a member's lease, which is the leader's
+// permission to deliver mail.
 func formatLease(d mail.Duration) string {
 	if d <= 0 {
 		return "none"
@@ -228,13 +243,16 @@ func formatLease(d mail.Duration) string {
 	return mail.FormatDuration(d.Std().Round(100 * time.Millisecond))
 }
 
-// printCheck prints the status as a single line in Nagios plugin format.
+// printCheck prints the status as a single line in Nagios plugin format:
+//
+//	MAILRAFT LEVEL - headline reasons [first suggested fix] | metrics
 func printCheck(w screen, st api.Status) {
-	word := map[int]string{api.Healthy: "OK", api.Degraded: "WARNING", api.Critical: "CRITICAL"}[api.HealthCode(st.Health)]
+	level := map[int]string{api.Healthy: "OK", api.Degraded: "WARNING", api.Critical: "CRITICAL"}[api.HealthCode(st.Health)]
 
+	// Leave out any reasons that the headline already mentions.
 	headline := strings.TrimSuffix(strings.ToLower(st.Headline.Text), ".")
-	isHeadline := func(reason string) bool { return strings.Contains(headline, strings.ToLower(reason)) }
-	reasons := strings.Join(slices.DeleteFunc(slices.Clone(st.Reasons), isHeadline), "; ")
+	isInHeadline := func(reason string) bool { return strings.Contains(headline, strings.ToLower(reason)) }
+	reasons := strings.Join(slices.DeleteFunc(slices.Clone(st.Reasons), isInHeadline), "; ")
 	if len(st.Reasons) == 0 {
 		reasons = fmt.Sprintf("%d of %d voters up, %d %s queued",
 			st.Boundary.VotersUp, st.Boundary.Voters, st.Queue.Messages, english.PluralWord(st.Queue.Messages, "message", ""))
@@ -248,7 +266,7 @@ func printCheck(w screen, st api.Status) {
 		}
 		text += fmt.Sprintf(" [%s: %s]", action.Label, action.Command)
 	}
-	w.printf("MAILRAFT %s - %s | %s\n", word, formatForPlugin(text), performanceData(st))
+	w.printf("MAILRAFT %s - %s | %s\n", level, formatForPlugin(text), performanceData(st))
 }
 
 // reportCheckFailure prints an UNKNOWN result for "check" and returns the
@@ -263,14 +281,14 @@ func reportCheckFailure(w io.Writer, reason string) int {
 // formatForPlugin makes text safe for Nagios by putting it on one line and
 // replacing "|", which introduces performance data.
 func formatForPlugin(text string) string {
-	return localizeSentence(joinLines(strings.ReplaceAll(text, "|", "/")))
+	return localizeTimes(joinLines(strings.ReplaceAll(text, "|", "/")))
 }
 
 // performanceData returns metrics in Nagios performance data format. Without a
 // leader, the member's view of the queue, databases and requests may be stale,
 // so those are reported as U (unknown).
 func performanceData(st api.Status) string {
-	known := func(n int, unit string) string {
+	valueIfKnown := func(n int, unit string) string {
 		if st.Member.Leader == 0 {
 			return "U"
 		}
@@ -281,14 +299,14 @@ func performanceData(st api.Status) string {
 	if st.Queue.Oldest != 0 {
 		oldest = int(st.Time.Sub(st.Queue.Oldest).Seconds())
 	}
-	dead := 0
+	deadCopies := 0
 	for _, d := range st.Databases {
-		dead += len(d.Dead())
+		deadCopies += len(d.Dead())
 	}
 
 	return fmt.Sprintf("voters_up=%d messages=%s deferred=%s oldest=%s disk_free=%dB pressure=%d copies_dead=%s requests=%s",
-		st.Boundary.VotersUp, known(st.Queue.Messages, ""), known(st.Queue.Deferred, ""), known(oldest, "s"),
-		st.Member.DiskFree, st.Member.Pressure.Number(), known(dead, ""), known(st.Requests.Open, ""))
+		st.Boundary.VotersUp, valueIfKnown(st.Queue.Messages, ""), valueIfKnown(st.Queue.Deferred, ""), valueIfKnown(oldest, "s"),
+		st.Member.DiskFree, st.Member.Pressure.Number(), valueIfKnown(deadCopies, ""), valueIfKnown(st.Requests.Open, ""))
 }
 
 func versionCommand() *cli.Command {

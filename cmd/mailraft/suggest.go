@@ -56,21 +56,25 @@ var commandSynonyms = map[string][]string{
 	"suspend-queue":                 {"queue suspend"},
 }
 
-// suggestCommands returns the commands that the user probably meant by the
-// unknown word. words is the part of the command name before it, and
-// suggestions within that group are preferred.
-func suggestCommands(all []*cli.Command, words []string, word string) []string {
-	group := strings.Join(append(slices.Clone(words), ""), " ")
-	if isObjectKind := len(words) == 2 && words[0] == "directory"; isObjectKind && word == "show" {
+// suggestCommands returns the commands that the user probably meant by an
+// unknown word. groupWords is the part of the command name before that word,
+// and suggestions within that group are preferred. For example, in "mailraft
+// queue hold", groupWords is ["queue"] and word is "hold", so we suggest "queue
+// suspend" but not "message suspend".
+func suggestCommands(all []*cli.Command, groupWords []string, word string) []string {
+	// group is a prefix such as "queue ", or "" at the top level.
+	group := strings.Join(append(slices.Clone(groupWords), ""), " ")
+	// Groups such as "directory mailbox" have "list" instead of "show".
+	if isObjectKind := len(groupWords) == 2 && groupWords[0] == "directory"; isObjectKind && word == "show" {
 		return []string{group + "list"}
 	}
 	names := commandSynonyms[strings.ToLower(word)]
 	if len(names) == 0 {
 		names = findSimilar(all, word)
 	}
-	own := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !strings.HasPrefix(name, group) })
-	if len(own) > 0 {
-		return own
+	inGroup := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !strings.HasPrefix(name, group) })
+	if len(inGroup) > 0 {
+		return inGroup
 	}
 	return slices.Clone(names)
 }
@@ -88,11 +92,11 @@ func findSimilar(all []*cli.Command, word string) (names []string) {
 		for _, c := range commands {
 			for _, name := range c.Names() {
 				const boostThreshold, prefixLength = 0.7, 4 // standard Jaro-Winkler parameters
-				similar := smetrics.JaroWinkler(strings.ToLower(word), name, boostThreshold, prefixLength)
-				if similar > best {
-					best, names = similar, nil
+				similarity := smetrics.JaroWinkler(strings.ToLower(word), name, boostThreshold, prefixLength)
+				if similarity > best {
+					best, names = similarity, nil
 				}
-				if similar == best && len(names) < maxSuggestions {
+				if similarity == best && len(names) < maxSuggestions {
 					names = append(names, group+name)
 				}
 			}

@@ -16,7 +16,7 @@ import (
 // textTable prints rows in aligned columns. Nothing is printed until Flush is called.
 type textTable struct {
 	out     io.Writer
-	columns *tabwriter.Writer // writes to aligned
+	columns *tabwriter.Writer // pads the cells and writes the result to the aligned buffer
 	aligned *bytes.Buffer
 }
 
@@ -105,12 +105,15 @@ func terminalWidth(w io.Writer) int {
 // if lines then wrap on a narrow terminal.
 const minLastColumn = 40
 
-// fitTable truncates the last column of the rendered table in text so that
-// lines fit within width, subject to minLastColumn.
+// fitTable truncates the lines of text, a rendered table, to width characters.
+// header is the one that was passed to [newTable]. Only the last column is ever
+// cut, and it keeps at least minLastColumn characters even if that exceeds
+// width.
 func fitTable(text, header string, width int) string {
 	names := columnNames(header)
-	first, _, _ := strings.Cut(text, "\n")
-	width = max(width, strings.LastIndex(first, names[len(names)-1])+minLastColumn)
+	headerLine, _, _ := strings.Cut(text, "\n")
+	// The last column starts where its name appears in the header line.
+	width = max(width, strings.LastIndex(headerLine, names[len(names)-1])+minLastColumn)
 	var b strings.Builder
 	for line := range strings.Lines(text) {
 		if r := []rune(strings.TrimSuffix(line, "\n")); len(r) > width {

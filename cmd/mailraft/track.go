@@ -27,8 +27,11 @@ func trackCommand() *cli.Command {
 		anyArguments, trackMessages, filterFlags()...)
 }
 
+// trackMessages implements "message track". The arguments are free text, such
+// as "invoice since friday". They're converted to query parameters, and any
+// filter flags override them.
 func trackMessages(s *session) error {
-	flags, err := s.readQuery(api.FilterNames...)
+	flags, err := s.readFilterFlags(api.FilterNames...)
 	if err != nil {
 		return err
 	}
@@ -40,12 +43,13 @@ func trackMessages(s *session) error {
 	}
 	maps.Copy(q, flags)
 
-	// Given only a queue ID or Message-ID, show that message's events. Treat
-	// anything else as a search.
-	isAlone := len(flags) == 0 && len(strings.Fields(text)) == 1
+	// Given only a queue ID or a <Message-ID>, show that message's events,
+	// which come from /v1/track. Treat anything else as a search, which uses
+	// /v1/tracking.
+	isOnlyTerm := len(flags) == 0 && len(strings.Fields(text)) == 1
 	switch {
-	case isAlone && q.Has("id"):
-	case isAlone && strings.HasPrefix(text, "<"):
+	case isOnlyTerm && q.Has("id"):
+	case isOnlyTerm && strings.HasPrefix(text, "<"):
 		q = url.Values{"message_id": {text}}
 	default:
 		return searchTracking(s, q)
@@ -83,6 +87,8 @@ func searchTracking(s *session, q url.Values) error {
 
 		w.printf("%d found", len(found.Items))
 		if found.TimedOut {
+			// found.Next is the queue ID at which the search stopped, and IDs
+			// contain a timestamp.
 			reached := formatTime(found.Next.Time().Add(time.Second)) // round up, since formatTime truncates
 			w.printf(" so far; the search timed out; to continue, add --older-than %s", reached)
 		} else if found.More {
@@ -106,6 +112,7 @@ func searchTracking(s *session, q url.Values) error {
 // that q searched for, or else the first.
 func trackingRow(m api.Message, q url.Values) cells {
 	others := len(m.Detail.Recipients) - 1
+	// If q names a recipient, this drops all the others.
 	m = m.ForRecipient(q)
 	subject := truncateText(orDash(m.Subject), 50)
 	if hasNoRecipient := others < 0; hasNoRecipient {
@@ -121,7 +128,9 @@ func trackingRow(m api.Message, q url.Values) cells {
 		recipient += fmt.Sprintf(" (+%d)", others)
 	}
 	if r.State == api.StateRejected {
-		at = r.Done // the record may have started with an attempt up to an hour earlier
+		// Repeated rejections share one record, so m.Accepted may be the time
+		// of an attempt up to an hour earlier. Show the latest one.
+		at = r.Done
 		if r.Attempts > 1 {
 			result += fmt.Sprintf(" %d times", r.Attempts)
 		}

@@ -18,7 +18,7 @@ import (
 )
 
 // userCommand returns the "user" commands, which edit the SMTP AUTH password
-// file. They don't need a running member, and any that are running will pick up
+// file. They work without a running member. Members that are running pick up
 // the changes automatically.
 func userCommand() *cli.Command {
 	file := &cli.StringFlag{Name: "file", Required: true, TakesFile: true, Usage: "password `FILE`, as set in smtp.auth.users"}
@@ -161,11 +161,13 @@ func readSecret(c *cli.Context, prompt string) (string, error) {
 		if saved, err := unix.IoctlGetTermios(int(f.Fd()), platform.GetTermios); err == nil {
 			silent := *saved
 			silent.Lflag &^= unix.ECHO
+			// Still echo the final newline, so that later output starts on its
+			// own line.
 			silent.Lflag |= unix.ECHONL
 			if err := unix.IoctlSetTermios(int(f.Fd()), platform.FlushAndSetTermios, &silent); err != nil {
 				return "", fmt.Errorf("disable terminal echo: %w", err)
 			}
-			// This can only fail if the terminal has been closed.
+			// Restoring the settings can only fail if the terminal has been closed.
 			defer func() { _ = unix.IoctlSetTermios(int(f.Fd()), platform.SetTermios, saved) }()
 		}
 	}
@@ -182,7 +184,9 @@ func readLine(c *cli.Context, prompt string) (string, error) {
 	var line string
 	var err error
 	read := make(chan struct{})
-	go func() { // don't block the caller, which must restore the terminal after a signal
+	// Read in the background so that we can return on Ctrl-C. The caller may
+	// need to turn echo back on before the process exits.
+	go func() {
 		defer close(read)
 		line, err = bufio.NewReader(io.LimitReader(byteReader{c.App.Reader}, maxLine)).ReadString('\n')
 	}()
@@ -192,6 +196,7 @@ func readLine(c *cli.Context, prompt string) (string, error) {
 		return "", c.Context.Err()
 	}
 
+	// Accept a last line that has no newline.
 	if err != nil && (err != io.EOF || line == "") {
 		return "", err
 	}

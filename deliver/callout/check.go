@@ -59,20 +59,22 @@ func randomRecipient(domain string) string {
 
 func randomName() string { return "no-such-user-" + strings.ToLower(rand.Text()[:12]) }
 
-// filterShareable decides which verifications to store in the replicated state.
-// It returns those that can be shared now and those that need to be checked
-// again later, and drops the rest.
+// filterShareable decides which verifications to share with the other members
+// by storing them in the replicated state. It returns those that can be shared
+// now and those that need to be checked again later, and drops the rest.
 //
-// If a server accepts every address in a domain, or every subaddress of a user
-// (user+detail@domain), untrusted clients could fill the replicated state with
-// made-up recipients. To prevent that, we query made-up addresses first:
+// If a server accepts every address in a domain, untrusted clients could fill
+// the replicated state with made-up recipients. Before sharing a new recipient,
+// we therefore query made-up addresses:
 //
-//   - New recipients are dropped if the server accepts every address in their
-//     domain.
-//   - A subaddress is only shared if the server accepts any detail for that
-//     user, because all of a user's subaddresses share one cache entry.
-//   - After an inconclusive result, the server isn't queried again during this
-//     call.
+//   - The server must reject a made-up user in the same domain.
+//   - For a subaddress such as anna+lists@example.org, it must also accept a
+//     made-up detail (the part after "+") for the same user. All of anna's
+//     subaddresses share one record, so storing this one vouches for all of
+//     them.
+//
+// After an inconclusive result, the server isn't queried again during this
+// call.
 func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Verification) {
 	ctx, cancel := context.WithTimeout(v.ctx, checkTimeout)
 	defer cancel()
@@ -86,11 +88,12 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 		}
 		r, ok := v.lookup(a)
 		if !ok {
-			continue // now listed in the directory
+			continue // now listed in the directory, so it needs no verification
 		}
 
 		if c.Rejection != "" || r.wasAccepted() {
-			// This doesn't add a recipient to the state, so no check is needed.
+			// Only an acceptance of a new recipient adds a record to the state.
+			// This just updates an existing one, so no check is needed.
 			ready = append(ready, c)
 			continue
 		}
@@ -122,8 +125,9 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 	return ready, later
 }
 
-// checkDomain queries r's server for a made-up recipient in domain, and records
-// whether the server accepts every address there.
+// checkDomain queries r's server for a made-up recipient in domain and returns
+// the result. If the server accepts it, that's recorded as an anomaly, which
+// Problems reports to the administrator.
 func (v *Verifier) checkDomain(ctx context.Context, r *Recipient, domain string) result {
 	_, res, _ := v.queryOnce(ctx, r.Server, randomRecipient(domain))
 	key := directory.DomainKey(domain)

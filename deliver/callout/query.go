@@ -18,8 +18,9 @@ import (
 // accepts another recipient, the "control", at the same time. See runQuery.
 //
 // There are two levels of caching. Each member caches its own queries, and the
-// replicated state records the recipients that a server has accepted (see
-// Recipient.Known).
+// replicated state records the recipients that a server has accepted.
+// Recipient.Known is that record, and "sharing" a result means storing it
+// there.
 
 // query is a pending or completed check of one recipient. Concurrent requests
 // for the same recipient share a query.
@@ -33,7 +34,7 @@ type query struct {
 	// isConfirmed is set if the server permanently rejected the recipient
 	// twice, for any reason, and accepted a control recipient in between.
 	isConfirmed bool
-	wasSlow     bool // took longer than clientTimeout
+	wasSlow     bool // took longer than clientTimeout, so any waiting SMTP client was deferred
 }
 
 // result is what a reply says about whether a recipient exists.
@@ -81,7 +82,8 @@ func (q *query) isDone() bool {
 	}
 }
 
-// isDoubtful reports whether the server rejected a recipient that it used to accept.
+// isDoubtful reports whether the server rejected a recipient that the
+// replicated state records as accepted.
 func (q *query) isDoubtful() bool {
 	return q.isDone() && interpret(q.reply) == missing && q.wasAccepted()
 }
@@ -94,7 +96,7 @@ func (q *query) isFresh(r *Recipient, maxAge time.Duration) bool {
 	switch {
 	case q.reply.Code == 0: // no reply
 		ttl = downBackoff
-	case q.isConfirmed && q.wasSlow: // the sender got a 450, so keep the rejection for its retry
+	case q.isConfirmed && q.wasSlow: // we had already replied 450, so keep the rejection for the client's retry
 		ttl = existsTTL
 	}
 	// Known.Forgotten changes when an administrator flushes this recipient's results.
@@ -104,11 +106,12 @@ func (q *query) isFresh(r *Recipient, maxAge time.Duration) bool {
 
 // startQuery returns a query for r without waiting for its result. It reuses
 // the last query if that's still pending or is fresh enough for maxAge, and
-// starts a new one otherwise.
+// starts a new one otherwise. If the server recently failed to reply, it
+// returns an inconclusive query instead of starting one.
 //
-// It blocks until one of the server's slots is available to client. If ctx is
-// done first, it returns an inconclusive query, which isn't cached and so
-// doesn't affect other clients.
+// Each server has a limited number of query slots, and startQuery blocks until
+// one is available to client. If ctx is done first, it returns an inconclusive
+// query, which isn't cached and so doesn't affect other clients.
 func (v *Verifier) startQuery(ctx context.Context, client mail.Client, r Recipient, maxAge time.Duration) *query {
 	for {
 		q, slotFreed := v.tryStartQuery(client, r, maxAge)
@@ -175,8 +178,8 @@ func domainOf(address string) string {
 }
 
 // evictIfFull evicts an arbitrary completed query if the cache is full.
-// Doubtful queries are kept, because recheckRejected needs them. v.mu must be
-// held.
+// Doubtful queries are kept, because recheckRejected repeats them to see
+// whether the rejection persists. v.mu must be held.
 func (v *Verifier) evictIfFull() {
 	if len(v.queries) < maxCacheSize {
 		return
@@ -212,6 +215,8 @@ func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
 	q.reply, q.at = r, time.Now()
 	q.isConfirmed = control == exists && r.Permanent()
 	q.wasSlow = q.at.Sub(start) > clientTimeout
+	// Always trust an acceptance, but only trust a rejection if a control was
+	// accepted. Otherwise q.result remains inconclusive.
 	if res == exists || control == exists {
 		q.result = res
 	}
@@ -219,6 +224,8 @@ func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
 	s.releaseSlot(client)
 	s.record(q, err)
 
+	// Update the domain's anomaly, which records that the server is accepting
+	// or rejecting every recipient in it.
 	switch domain := domainOf(q.Address); {
 	case res == exists:
 		s.setAccepted(q.Address)
@@ -237,13 +244,16 @@ func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
 // queryControls checks whether a server that just rejected q's recipient still
 // accepts recipients that it accepted before. It returns exists if one is
 // accepted, and missing if all are rejected, for example because the user
-// database is down.
+// database is down. It returns inconclusive if it can't tell.
 //
 // If there are no known recipients, it falls back to postmaster, which every
-// domain must have (RFC 5321 §4.5.1). Many domains don't, so a rejection of
-// postmaster is inconclusive. Many servers also accept postmaster without
-// consulting their user database, so the fallback isn't used if the server
-// accepted q's recipient within the last hour.
+// domain must have (RFC 5321 §4.5.1). That's weaker evidence in both
+// directions:
+//
+//   - Many domains have no postmaster, so a rejection is inconclusive.
+//   - Many servers accept postmaster without consulting their user database. We
+//     therefore skip the fallback if the server accepted q's recipient within
+//     the last hour, rather than risk confirming the rejection of a valid user.
 func (v *Verifier) queryControls(ctx context.Context, q *query, s *server) result {
 	controls := v.Controls(q.Recipient, maxControls)
 	v.mu.Lock()
@@ -251,8 +261,8 @@ func (v *Verifier) queryControls(ctx context.Context, q *query, s *server) resul
 	v.mu.Unlock()
 
 	// Start with the most recently accepted recipient, unless it's the one
-	// being checked. Older ones may have been deleted along with it, such as a
-	// whole class of students.
+	// being checked. Older controls are less reliable, because accounts are
+	// often deleted in bulk, as when a class of students graduates.
 	isRecent := time.Since(last.at) < existsTTL
 	if isRecent && last.address == q.Address && len(controls) == 0 {
 		return inconclusive

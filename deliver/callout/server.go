@@ -15,9 +15,10 @@ import (
 // whose replies are useless, so that the status can tell the administrator what
 // to fix.
 //
-// There are two kinds of server (see Recipient.MustVerify). Those for mailbox
-// databases and verified domains have to give conclusive replies, because mail
-// is deferred until they do. Other next hops are only queried to confirm a
+// There are two kinds of server (see Recipient.MustVerify). Servers for our own
+// mailbox databases, and for domains with recipient verification enabled, have
+// to give conclusive replies, because mail is deferred until they do. Other
+// next hops (servers that we relay mail to) are only queried to confirm a
 // rejected delivery, and may not support callouts at all.
 
 const (
@@ -76,9 +77,10 @@ func (v *Verifier) ensureServer(r *Recipient) *server {
 func (s *server) inBackoff() bool { return time.Since(s.failedAt) < downBackoff }
 
 // acquireSlot reserves a query slot for client and reports whether it
-// succeeded. A client only gets a slot if it holds fewer than are free. One
-// whose recipients are slow to be rejected thus ends up waiting for its own
-// queries, leaving slots for other clients. Verifier.mu must be held.
+// succeeded. A client only gets a slot if it holds fewer than are free, so no
+// client can take more than half of them. A client that triggers many slow
+// queries thus waits for its own to finish, leaving slots for the others.
+// Verifier.mu must be held.
 func (s *server) acquireSlot(client mail.Client) bool {
 	own := 0
 	for _, c := range s.active {
@@ -112,7 +114,9 @@ func (s *server) record(q *query, err error) {
 	}
 
 	if q.result != inconclusive || q.isConfirmed || !q.MustVerify {
-		// Nothing to report: either the reply was conclusive, or no mail depends on it.
+		// Nothing to report: the result was conclusive, the server confirmed a
+		// rejection for another reason (such as a full mailbox), or no mail
+		// depends on the result.
 		s.inconclusiveSince, s.problem = time.Time{}, ""
 		return
 	}
@@ -155,12 +159,13 @@ func (s *server) setAccepted(address string) {
 	s.clearAnomaly(domain, missing)
 }
 
-// rejectsOnlyCallouts reports whether s is a next hop that rejects every
-// callout, probably because of the null reverse-path, while still accepting
-// real mail. It would otherwise be mistaken for a server whose user database is
-// down.
+// rejectsOnlyCallouts reports whether s still accepts real mail, given that it
+// has just rejected the callouts for q's recipient and for other recipients
+// known to exist. Some next hops do this, probably because callouts use the
+// null reverse-path. They would otherwise be mistaken for servers whose user
+// database is down.
 //
-// The evidence is that it has accepted a recipient in the same domain since it
+// The evidence is that s has accepted a recipient in the same domain since it
 // first rejected the message that prompted q. Servers that are required to
 // support callouts never qualify. Verifier.mu must be held.
 func (s *server) rejectsOnlyCallouts(q *query) bool {
@@ -181,6 +186,7 @@ func (s *server) clearAnomaly(domain string, res result) {
 	}
 }
 
+// is reports whether f is an unexpired anomaly with the result res.
 func (f anomaly) is(res result) bool { return f.res == res && time.Since(f.seen) < existsTTL }
 
 // Problems returns a message for administrators about each server that accepts

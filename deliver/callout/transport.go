@@ -17,12 +17,12 @@ import (
 // Servers found through MX records aren't checked. They belong to third
 // parties, who might mistake the callouts for address harvesting.
 type Transport struct {
-	Prober   // the wrapped transport
-	Verifier *Verifier
+	ProbingTransport // the wrapped transport
+	Verifier         *Verifier
 }
 
-// Prober is a deliver.Transport that can also probe its destinations.
-type Prober interface {
+// ProbingTransport is a deliver.Transport that can also probe its destinations.
+type ProbingTransport interface {
 	deliver.Transport
 	deliver.Prober
 }
@@ -34,7 +34,7 @@ const minRejectionPeriod = time.Hour
 
 // Deliver implements deliver.Transport.
 func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
-	results := t.Prober.Deliver(ctx, a)
+	results := t.ProbingTransport.Deliver(ctx, a)
 	if a.IsTest || a.Destination.IsMX() {
 		return results
 	}
@@ -58,15 +58,16 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 		if q == nil {
 			continue
 		}
-		if doubt := t.evaluateRejection(ctx, q, a.Recipients[i].Doubt); doubt != (mail.Doubt{}) {
-			results[i].Doubt = doubt
+		if doubt := t.evaluateRejection(ctx, q, a.Recipients[i].RejectionDoubt); doubt != (mail.Doubt{}) {
+			results[i].RejectionDoubt = doubt
 			results[i].Reply = *mail.Replyf(450, "4.1.1", "%s: %s", describeDoubt(doubt), results[i].Reply.String())
 		}
 	}
 	return results
 }
 
-// newRecipient returns a Recipient for a.Recipients[i], with Known left empty.
+// newRecipient returns a Recipient for a.Recipients[i], without looking up its
+// record in the replicated state.
 func newRecipient(a *deliver.Attempt, i int) Recipient {
 	to := a.Destination
 	return Recipient{
@@ -74,13 +75,13 @@ func newRecipient(a *deliver.Attempt, i int) Recipient {
 		Server:         to.Addr,
 		Destination:    cmp.Or(to.Database, to.Addr),
 		MustVerify:     to.Database != "",
-		firstRejection: firstRejectionTime(a.Recipients[i].Doubt),
+		firstRejection: firstRejectionTime(a.Recipients[i].RejectionDoubt),
 	}
 }
 
-// firstRejectionTime returns the start of the current run of doubtful
-// rejections, given the previous attempt's Doubt. If there was no such run, it
-// starts now.
+// firstRejectionTime returns when the server started rejecting the message,
+// given the Doubt saved by the previous attempt. If that has no start time, the
+// current rejection counts as the first.
 func firstRejectionTime(previous mail.Doubt) time.Time {
 	if previous.Since.IsZero() {
 		return time.Now()
@@ -89,8 +90,9 @@ func firstRejectionTime(previous mail.Doubt) time.Time {
 }
 
 // recheck starts a query for a recipient that the server has just rejected. If
-// the recipient is in a verified domain, the query includes its record from the
-// replicated state.
+// recipient verification is enabled for its domain, the query includes its
+// record from the replicated state, which shows whether the server used to
+// accept it.
 func (t Transport) recheck(ctx context.Context, r Recipient) *query {
 	if a, err := mail.ParseAddress(r.Address); err == nil {
 		if known, ok := t.Verifier.lookup(a); ok {
@@ -104,15 +106,16 @@ func (t Transport) recheck(ctx context.Context, r Recipient) *query {
 }
 
 // evaluateRejection waits for q and returns the reason to doubt the server's
-// rejection, or the zero Doubt if the message should bounce. previous is what
-// it returned for the previous attempt.
+// rejection, or the zero Doubt if the message should bounce. The queue saves a
+// nonzero Doubt with the recipient, and it comes back as previous on the next
+// attempt.
 //
 // The message bounces in three cases:
 //
 //  1. q confirms the rejection, and the replicated state has no record of the
 //     recipient existing.
-//  2. The server accepts the recipient in q but rejects the message, for the
-//     second time in a row.
+//  2. The server rejects the message but accepts its recipient in a callout,
+//     for the second time in a row.
 //  3. The server isn't required to support callouts (most next hops aren't), q
 //     is inconclusive, there's no sign that its user database is down, and it
 //     has been rejecting the message for minRejectionPeriod.
@@ -120,8 +123,8 @@ func (t Transport) evaluateRejection(ctx context.Context, q *query, previous mai
 	first := firstRejectionTime(previous) // not q.firstRejection, since messages can share a query
 	switch res := q.wait(ctx); {
 	case res == missing && !q.wasAccepted():
-		// A previously accepted recipient only gets here once the state machine
-		// has dropped its record, after a long run of rejections.
+		// This also covers deleted users eventually, because the state machine
+		// drops a recipient's record after an hour of rejections.
 		return mail.Doubt{}
 	case res == exists && previous.RecipientExists:
 		return mail.Doubt{} // rejected twice, so the user database isn't the cause

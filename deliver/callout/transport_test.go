@@ -13,7 +13,7 @@ import (
 )
 
 // rejecting is a transport that rejects all mail.
-type rejecting struct{ Prober }
+type rejecting struct{ ProbingTransport }
 
 func (rejecting) Deliver(_ context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	return slices.Repeat([]deliver.RecipientResult{{Reply: mail.Reply{Code: 550, Enhanced: "5.1.1", Text: "refused"}}}, len(a.Recipients))
@@ -32,7 +32,7 @@ func deliverRejected(t *testing.T, v *Verifier, a *deliver.Attempt) (codes []int
 	t.Helper()
 	for i, answer := range (Transport{rejecting{}, v}).Deliver(t.Context(), a) {
 		codes = append(codes, answer.Reply.Code)
-		a.Recipients[i].Doubt = answer.Doubt
+		a.Recipients[i].RejectionDoubt = answer.RejectionDoubt
 	}
 	return codes
 }
@@ -130,7 +130,7 @@ func TestRejectedMailIsDeferredWhileServerHasLostItsUsers(t *testing.T) {
 }
 
 // accepting is a transport that delivers all mail.
-type accepting struct{ Prober }
+type accepting struct{ ProbingTransport }
 
 func (accepting) Deliver(_ context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	return slices.Repeat([]deliver.RecipientResult{{Reply: mail.Reply{Code: 250}}}, len(a.Recipients))
@@ -207,7 +207,7 @@ func TestNextHopThatOnlyRejectsCalloutsHasNotLostItsUsers(t *testing.T) {
 
 // replying is a transport that always returns the same reply.
 type replying struct {
-	Prober
+	ProbingTransport
 	reply mail.Reply
 }
 

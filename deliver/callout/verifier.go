@@ -37,7 +37,8 @@ type Config struct {
 	// if the directory alone determines whether the address exists.
 	Lookup func(mail.Address) (Recipient, bool)
 	// Controls returns up to n other recipients that r's server has accepted,
-	// from the same domain if there are any.
+	// from the same domain if there are any. We query them after a rejection,
+	// to check that the server isn't rejecting everyone.
 	Controls func(r Recipient, n int) []mail.Address
 	// Share stores verifications in the replicated state.
 	Share  func(context.Context, []Verification) error
@@ -52,9 +53,10 @@ type Recipient struct {
 	Destination string              // mailbox database or next hop
 	Known       directory.Recipient // the recipient's record in the replicated state
 	// MustVerify is set if mail is deferred until the server gives a conclusive
-	// reply, which is the case for mailbox databases and verified domains.
-	// Other next hops are only queried after they reject a delivery, and may
-	// not support callouts at all.
+	// reply. That's the case for our own mailbox databases, and for "verified
+	// domains", which have recipient verification enabled. Other next hops are
+	// only queried after they reject a delivery, and may not support callouts
+	// at all.
 	MustVerify bool
 
 	firstRejection time.Time // when the message that prompted the query was first rejected, if any
@@ -111,13 +113,14 @@ func New(ctx context.Context, c Config) *Verifier {
 
 // Verify decides whether to accept mail for a at RCPT. It returns nil to accept
 // it, and a *mail.Reply otherwise. It blocks for at most clientTimeout. client
-// is used to share the server's query slots fairly.
+// identifies the SMTP client, so that no one client can use up the server's
+// limit on concurrent queries.
 //
-// Known recipients are accepted immediately, so their mail is accepted even
-// while their server is down. The exception is when the server last rejected
-// this recipient, or all recipients in its domain. Verify then checks first,
-// but another rejection only causes a temporary failure, because the user
-// database may be at fault.
+// Known recipients, which the replicated state records as accepted, are
+// accepted immediately, even while their server is down. The exception is when
+// the server last rejected this recipient, or all recipients in its domain.
+// Verify then checks first, but another rejection only causes a temporary
+// failure, because the user database may be at fault.
 func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Client) error {
 	r, ok := v.lookup(a)
 	if !ok {
@@ -146,14 +149,16 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 		return reply.NoMailbox.Reply()
 	}
 
-	// Of the remaining rejections, only "mailbox full" is passed on as
-	// permanent. The others may be about our null reverse-path or our address.
-	// That holds even if the server accepted postmaster, which is exempt from
-	// most rules.
+	// We don't know whether the recipient exists, so the failure is normally
+	// temporary. The only permanent rejection that we pass on is a confirmed
+	// "mailbox full" for a new recipient. Others may be aimed at the callout
+	// itself, because of its null reverse-path or our IP address. Even a
+	// confirmed one may be, since the control recipient could have been
+	// postmaster, which is exempt from most rules.
 	const mailboxFull = "5.2.2"
 	hasReply := q.isDone() && q.reply.Code != 0
 	switch {
-	case !hasReply || interpret(q.reply) != inconclusive: // a conclusive reply here was late or unconfirmed
+	case !hasReply || interpret(q.reply) != inconclusive: // no reply, one that came too late, or an unconfirmed rejection
 		return reply.NotVerified.Reply()
 	case q.isConfirmed && !r.wasAccepted() && q.reply.Enhanced == mailboxFull:
 		return reply.ServerRejects.Reply(q.reply.String())
@@ -170,9 +175,11 @@ func (v *Verifier) lookup(a mail.Address) (Recipient, bool) {
 	local, _, _ := strings.Cut(r.Address, "@")
 	name, _, _ := strings.Cut(local, "+")
 	if !mail.IsASCII(name) && mail.IsASCII(r.Known.Address) {
-		// Characters such as the Kelvin sign map to the same key as an ASCII
-		// letter, but the server distinguishes them, so the ASCII address's
-		// record doesn't apply.
+		// The replicated state's keys are case-folded, so a name containing a
+		// character such as the Kelvin sign (U+212A) finds the record for the
+		// name with an ASCII "k". The server distinguishes the two, so ignore
+		// that record. Keep only Forgotten, the time of an administrator's last
+		// cache flush.
 		r.Known = directory.Recipient{Forgotten: r.Known.Forgotten}
 	}
 	if r.wasAccepted() {

@@ -37,7 +37,8 @@ func toASCII(s string) string {
 }
 
 // EscapeAddress encodes an internationalized address as utf-8-addr-xtext, or as
-// utf-8-addr-unitext if keepUTF8 is set (RFC 6533 §3).
+// utf-8-addr-unitext if keepUTF8 is set (RFC 6533 §3). For example, "é" becomes
+// \x{E9} in the former and is left alone in the latter.
 func EscapeAddress(s string, keepUTF8 bool) string {
 	var b strings.Builder
 	for _, r := range toOneLine(s) {

@@ -35,7 +35,7 @@ type Notification struct {
 // Recipient is the delivery status of one of the original message's recipients.
 type Recipient struct {
 	Action      Action
-	Final       string     // envelope address
+	Final       string     // envelope address, shown as Final-Recipient
 	Original    string     // decoded ORCPT, if any, such as "rfc822;bob@example.org"
 	Reply       mail.Reply // most recent reply, or zero
 	Remote      string     // server that sent Reply, or empty if we generated it
@@ -144,6 +144,7 @@ func writePart(report *message.Writer, contentType string, body []byte) error {
 	return errors.Join(err, p.Close())
 }
 
+// chooseType picks between a content type and its UTF-8 variant (RFC 6533).
 func (n *Notification) chooseType(ascii, international string) string {
 	if n.isInternational() {
 		return international

@@ -26,6 +26,7 @@ func (n *Notification) formatStatus() []byte {
 	return truncateLines(b.String()) // this part can't be encoded, so lines must fit as they are
 }
 
+// writeRecipient writes the block of status fields for r.
 func (n *Notification) writeRecipient(b *strings.Builder, r *Recipient) {
 	if kind, address, ok := strings.Cut(r.Original, ";"); ok { // only if the sender gave ORCPT (RFC 3461 §6.3)
 		fmt.Fprintf(b, "Original-Recipient: %s; %s\r\n", toASCII(kind), n.formatAddress(address))
@@ -43,6 +44,8 @@ func (n *Notification) writeRecipient(b *strings.Builder, r *Recipient) {
 	}
 
 	if r.Reply.Code != 0 && (r.Action == Failed || r.Action == Delayed) {
+		// Only label the reply as SMTP if it came from a delivery attempt.
+		// Otherwise we generated it, as when an address isn't in the directory.
 		kind := "x-mailraft"
 		if r.Tried {
 			kind = "smtp"

@@ -29,9 +29,10 @@ func listOwnFolders(c *imapclient.Client) (folders []string, err error) {
 		return nil, err
 	}
 
-	// Dovecot can hide a namespace while still listing its folders. The only
-	// clue is that its root isn't selectable, so treat any such top-level name
-	// as another namespace.
+	// An IMAP namespace is a folder name prefix, such as "Shared/". Dovecot can
+	// leave one out of its NAMESPACE response while still listing its folders.
+	// The only clue is that its root isn't selectable, so treat any such
+	// top-level name as another namespace.
 	own, others := splitNamespaces(namespaces)
 	for _, f := range all {
 		if isTopLevel(own, f) && slices.Contains(f.Attrs, imap.MailboxAttrNoSelect) {
@@ -91,6 +92,8 @@ func matchPrefix(namespaces []imap.NamespaceDescriptor, folder string) int {
 	return longest
 }
 
+// encodedText matches an encoded run in modified UTF-7, such as the "&APw-" in
+// "Entw&APw-rfe" ("Entwürfe").
 var encodedText = regexp.MustCompile(`&[A-Za-z0-9+,]*-`)
 
 // decodeName decodes modified UTF-7 (RFC 3501 §5.1.3). imapclient does this for

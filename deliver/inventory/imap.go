@@ -51,6 +51,8 @@ const stepTimeout = time.Minute
 
 var errNoResponse = fmt.Errorf("no response within %v", stepTimeout)
 
+// errLoginRejected means that the server turned down the login itself, as
+// opposed to being unreachable or unavailable.
 var errLoginRejected = errors.New("refused")
 
 // serverError wraps an error that may contain text from the server. It reduces
@@ -182,8 +184,9 @@ var dial = new(net.Dialer).DialContext
 // scan holds the state for reading one mailbox's inventory.
 type scan struct {
 	Inventory
-	client   *imapclient.Client
-	since    time.Time
+	client *imapclient.Client
+	since  time.Time
+	// watchdog cancels the session after stepTimeout. It's reset for each folder.
 	watchdog *time.Timer
 	nextUID  map[string]imap.UID // each folder's UIDNEXT when we last read it
 }
@@ -253,10 +256,11 @@ func (s *scan) readFolder(folder string) error {
 	messages, err := s.client.Fetch(uids, options).Collect()
 
 	for _, m := range messages {
-		// Messages that the user deleted count as present, so that they don't
-		// reappear. Skip those that we moved to the deleted mail folder as
-		// duplicates, though. The copy we kept may have been lost along with
-		// another server.
+		// The server keeps deleted mail in a special folder for a while.
+		// Messages that the user deleted count as present, so that we don't
+		// deliver them again. However, mailraft also moves duplicates there,
+		// marked with DuplicateKeyword. Those don't count, because the original
+		// that we kept may have been on a server that has since been lost.
 		if mail.IsExpungedFolder(folder) && slices.Contains(m.Flags, mail.DuplicateKeyword) {
 			continue
 		}

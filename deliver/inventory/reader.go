@@ -13,10 +13,10 @@ import (
 )
 
 // A Reader fetches mailbox inventories while keeping IMAP sessions to a
-// minimum. It caches inventories for Transport, because a resubmission after a
-// failover usually includes many messages for the same mailbox. It also tracks
-// failing servers and mailboxes, so that deliveries don't each have to wait for
-// a timeout.
+// minimum. It caches inventories for Transport, because a resubmit request,
+// which redelivers recent mail after a failover, usually includes many messages
+// for the same mailbox. It also tracks failing servers and mailboxes, so that
+// deliveries don't each have to wait for a timeout.
 //
 // Login must be set before first use. A Reader is safe for concurrent use.
 type Reader struct {
@@ -36,10 +36,13 @@ type failure struct {
 	mailboxes []string // the first maxFailures distinct mailboxes that failed
 }
 
-// maxFailures is the number of consecutive failures after which we consider a
-// problem persistent. Failure then reports it, and expectsFailure becomes true
-// for the mailboxes involved. Once this many distinct mailboxes have failed,
-// expectsFailure is true for the whole server.
+// maxFailures is the threshold for considering a problem persistent. It's used
+// in two ways:
+//
+//   - After this many consecutive failures on a server, Failure reports the
+//     problem, and we expect the mailboxes involved to keep failing.
+//   - Once this many distinct mailboxes have failed, we expect every mailbox on
+//     the server to fail.
 const maxFailures = 3
 
 // Read is like ReadUntracked, but also records the outcome for Failure.
@@ -75,11 +78,14 @@ func (r *Reader) ReadUntracked(ctx context.Context, addr, mailbox string, since 
 	return inventory, err
 }
 
+// subaddressPattern matches "anna+lists@" in anna+lists@example.org and
+// captures "anna". It doesn't match quoted local parts.
 var subaddressPattern = regexp.MustCompile(`^([^+"]+)\+[^@]*@`)
 
 // subaddressState records how a server treats one user's subaddresses. mu is
 // held for the whole read, so that concurrent callers cause only one rejected
-// login. Servers add a longer delay after each one.
+// login. That matters because servers delay logins for longer after each
+// rejection.
 type subaddressState struct {
 	mu          sync.Mutex
 	stripDetail bool // the server rejected user+detail as a login but accepted user
@@ -168,7 +174,9 @@ type cacheKey struct {
 
 type cacheEntry struct {
 	since mail.Time // covers messages accepted at or after this time
-	read  func() (Inventory, error)
+	// read fetches the inventory on its first call, and returns the same result
+	// from then on.
+	read func() (Inventory, error)
 }
 
 const (

@@ -25,9 +25,9 @@ import (
 //   - Otherwise the message is sent, since a duplicate is better than lost
 //     mail.
 type Transport struct {
-	callout.Prober // the wrapped transport
-	Reader         *Reader
-	Now            func() mail.Time // cluster time, which resubmit requests are timestamped in
+	callout.ProbingTransport // the wrapped transport
+	Reader                   *Reader
+	Now                      func() mail.Time // cluster time, the clock that Job.RequestedAt is based on
 }
 
 const (
@@ -47,7 +47,7 @@ const (
 // Deliver implements deliver.Transport.
 func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	if a.Destination.IMAP == "" || a.AllowDuplicates { // with AllowDuplicates, the operator wants it stored regardless
-		return t.Prober.Deliver(ctx, a)
+		return t.ProbingTransport.Deliver(ctx, a)
 	}
 	results, toSend := t.checkMailboxes(ctx, a)
 	if len(toSend) == 0 {
@@ -58,8 +58,10 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 	for _, i := range toSend {
 		rest.Recipients = append(rest.Recipients, a.Recipients[i])
 	}
-	for n, result := range t.Prober.Deliver(ctx, &rest) {
+	for n, result := range t.ProbingTransport.Deliver(ctx, &rest) {
 		i := toSend[n]
+		// Keep our finding that the mailbox lacked the message, unless the
+		// server has now reported it as a duplicate.
 		result.Missing = results[i].Missing && !result.Duplicate
 		results[i] = result
 	}
@@ -68,10 +70,11 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 
 // checkMailboxes looks for the message in each recipient's mailbox. It fills in
 // results for recipients that already have it or must be deferred, and returns
-// the indexes of those that it should be sent to. Recipients that it runs out
-// of time for get neither.
+// the indexes of those that it should be sent to. If time runs out, the
+// remaining recipients are left out of toSend and keep a zero result, which
+// means "not attempted".
 func (t Transport) checkMailboxes(ctx context.Context, a *deliver.Attempt) (results []deliver.RecipientResult, toSend []int) {
-	isResubmission := a.Request != 0
+	isResubmission := a.ResubmitRequest != 0
 	if !isResubmission {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, inDoubtTimeout)
@@ -95,11 +98,12 @@ func (t Transport) checkMailboxes(ctx context.Context, a *deliver.Attempt) (resu
 }
 
 // checkMailbox looks for the message in r's mailbox. A result with a zero Reply
-// means that the message should be sent.
+// means that the message should be sent. Its Missing field is then set if we
+// searched every folder, and so know that the message isn't there.
 func (t Transport) checkMailbox(ctx context.Context, a *deliver.Attempt, r deliver.Recipient) deliver.RecipientResult {
 	addr := a.Destination.IMAP
 	sendAt := a.RequestedAt.Add(MaxWait)
-	mayWait := a.Request != 0 && t.Now() < sendAt && !a.Last
+	mayWait := a.ResubmitRequest != 0 && t.Now() < sendAt && !a.IsLastAttempt
 	if !mayWait && t.Reader.expectsFailure(addr, r.Address) {
 		return deliver.RecipientResult{} // don't make every delivery wait for a timeout
 	}
@@ -110,7 +114,7 @@ func (t Transport) checkMailbox(ctx context.Context, a *deliver.Attempt, r deliv
 	if r.InDoubt { // a cached inventory could predate the last attempt
 		inventory, err = t.Reader.Read(ctx, addr, r.Address, accepted)
 	} else {
-		key := cacheKey{addr: addr, mailbox: r.Address, activation: a.Destination.Activation, request: a.Request}
+		key := cacheKey{addr: addr, mailbox: r.Address, activation: a.Destination.Activation, request: a.ResubmitRequest}
 		inventory, err = t.Reader.readCached(ctx, key, accepted)
 	}
 

@@ -24,7 +24,7 @@ type site struct {
 func runSite(t *testing.T, f func(*site)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &site{fakeServer: newFakeServer(t), t: t, requested: mail.At(time.Now())}
-		s.transport = Transport{Prober: s, Reader: &Reader{Login: master}, Now: func() mail.Time { return mail.At(time.Now()) }}
+		s.transport = Transport{ProbingTransport: s, Reader: &Reader{Login: master}, Now: func() mail.Time { return mail.At(time.Now()) }}
 		s.folders["INBOX"] = []stored{stamped(id(1))}
 		f(s)
 	})
@@ -44,7 +44,7 @@ func (s *site) newMail(n int) *deliver.Attempt {
 // resubmission returns an attempt to resubmit message n for request 1.
 func (s *site) resubmission(n int) *deliver.Attempt {
 	a := s.newMail(99)
-	a.Origin, a.Request, a.RequestedAt = id(n), 1, s.requested
+	a.Origin, a.ResubmitRequest, a.RequestedAt = id(n), 1, s.requested
 	return a
 }
 
@@ -93,7 +93,7 @@ func TestLaterRequestSeesThatAMailboxWasLost(t *testing.T) {
 		s.want(s.resubmission(1), "skipped")
 		s.folders["INBOX"] = nil
 		later := s.resubmission(1)
-		later.Request++
+		later.ResubmitRequest++
 		s.want(later, "was missing")
 	})
 }

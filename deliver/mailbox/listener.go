@@ -49,6 +49,8 @@ func (l *listener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
+// acquireSlot blocks until a connection slot is free. While it waits, it
+// periodically tries to free one by closing an idle connection.
 func (l *listener) acquireSlot() {
 	for {
 		select {
@@ -66,7 +68,8 @@ func (l *listener) acquireSlot() {
 }
 
 // closeIdlest closes the connection that has been idle the longest, provided it
-// has been idle for more than maxIdle.
+// has been idle for more than maxIdle. A connection is idle while it's blocked
+// in Read, waiting for the client.
 func (l *listener) closeIdlest() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -92,7 +95,8 @@ type conn struct {
 	net.Conn
 	readFailed   atomic.Bool
 	readingSince atomic.Int64 // start of the pending read in Unix nanoseconds, or 0
-	free         func()
+	// free releases the connection's slot. It's safe to call more than once.
+	free func()
 }
 
 func (c *conn) Read(b []byte) (int, error) {

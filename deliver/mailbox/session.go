@@ -98,8 +98,8 @@ func (s *session) Logout() error {
 	return nil
 }
 
-// endTransaction resets the envelope and marks any pending replies as sent.
-// s.mu must be held.
+// endTransaction resets the envelope and marks any pending replies as sent, so
+// that Server.Close stops waiting for them. s.mu must be held.
 func (s *session) endTransaction() {
 	s.reversePath = ""
 	s.hasReversePath = false
@@ -112,6 +112,10 @@ func (s *session) endTransaction() {
 
 // beginMessage registers a new message with the server and returns its
 // envelope. ok is false if the session has ended or the server is closing.
+//
+// This adds two to server.pending, which Server.Close waits for. LMTPData
+// releases one when it's done storing the message, and endTransaction releases
+// the other once the replies have been sent.
 func (s *session) beginMessage() (reversePath string, recipients []recipient, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -141,10 +145,15 @@ func (s *session) LMTPData(r io.Reader, status smtp.StatusCollector) error {
 	}
 	defer content.Close()
 
-	// Any message may have been sent before, so check for duplicates. The
-	// exception is a resubmission whose stamp isn't marked as repeated, which
-	// means that a duplicate was requested.
-	stamp, _ := mail.ReadStamp(io.NewSectionReader(content, 0, size)) // the header with the queue ID, if any
+	// The stamp is the header that members add with the message's queue ID. If
+	// stamp.Repeated is set, the store searches the mailbox for that ID and
+	// skips the message if it's already there.
+	//
+	// Any message may have been sent before, so we normally set Repeated
+	// ourselves. The exception is a resubmission (mail redelivered after a
+	// failover or restore). Members mark those as repeated unless the operator
+	// asked for duplicates, so we leave the flag as it is.
+	stamp, _ := mail.ReadStamp(io.NewSectionReader(content, 0, size)) // zero if there's none
 	stamp.Repeated = stamp.Repeated || !mail.IsResubmission(io.NewSectionReader(content, 0, size))
 
 	for _, to := range recipients {
@@ -196,7 +205,8 @@ func (s *session) receiveFailed(r io.Reader, err error) error {
 // which is non-nil even on success.
 func (s *session) store(to recipient, stamp mail.Stamp, reversePath string, content io.ReadSeeker) error {
 	// Clients other than mailraft may send a message with no headers, or with
-	// its own Return-Path. The overlay handles both.
+	// its own Return-Path. The overlay removes any Return-Path, since the store
+	// adds one, and inserts the blank line before the body if it's missing.
 	overlay := mail.Overlay{Omit: []string{"Return-Path"}}
 	r, err := s.server.store.Deliver(maildir.Message{
 		Mailbox:     to.addr,

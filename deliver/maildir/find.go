@@ -14,9 +14,10 @@ import (
 )
 
 // This file searches a mailbox for a message, so that repeating a delivery
-// doesn't create a duplicate. We look for the queue ID in each filename and
-// fall back to the stamp header (see mail.Stamp). There's no separate index,
-// because it could disagree with the mailbox after a restore.
+// doesn't create a duplicate. We look for the queue ID in each filename, and
+// fall back to the stamp, a header containing the queue ID that's added on
+// delivery. There's no separate index, because it could disagree with the
+// mailbox after a restore.
 
 // maxClockSkew is how far behind the mailbox server's clock may be.
 const maxClockSkew = time.Hour
@@ -60,11 +61,12 @@ func ListMessages(dir, mailbox string, since mail.Time) (map[mail.ID]string, err
 	}
 
 	folders := map[mail.ID]string{}
-	findFile(filepath.Join(dir, folderName(a)), func(dir, name string) bool {
+	findFile(filepath.Join(dir, mailboxPath(a)), func(dir, name string) bool {
 		id, ok := idInName(name)
 		if !ok {
 			id, _ = readFileID(filepath.Join(dir, name), since.Std().Add(-maxClockSkew)) // zero if unreadable
 		}
+		// Prefer any other folder over the one that holds deleted mail.
 		if known, ok := folders[id]; !ok || mail.IsExpungedFolder(known) {
 			folders[id] = filepath.Base(filepath.Dir(dir))
 		}
@@ -116,6 +118,8 @@ func (s *search) isMessage(dir, name string) bool {
 		return known == s.id
 	}
 	oldest := s.id.Time().Std().Add(-maxClockSkew)
+	// Maildir filenames look like "1700000000.M1P2.host:2,S". They start with
+	// the Unix time of delivery, and end with flags that mail clients change.
 	seconds, _, _ := strings.Cut(name, ".")
 	timestamp, err := strconv.ParseInt(seconds, 10, 64)
 	if err != nil || time.Unix(timestamp, 0).Before(oldest) {

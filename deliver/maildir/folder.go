@@ -21,14 +21,14 @@ import (
 // has been fully created and synced.
 const ownerFile = ".mailraft-mailbox"
 
-// ensureFolder returns the mailbox directory for a, creating it if necessary.
+// ensureMailbox returns the mailbox directory for a, creating it if necessary.
 // It fails if the directory belongs to another address.
-func (s *Store) ensureFolder(a mail.Address) (string, error) {
-	dir := filepath.Join(s.dir, folderName(a))
-	id := mailboxID(a)
+func (s *Store) ensureMailbox(a mail.Address) (string, error) {
+	dir := filepath.Join(s.dir, mailboxPath(a))
+	id := canonicalAddress(a)
 	owner, err := readOwner(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return dir, s.createFolder(dir, a)
+		return dir, s.createMailbox(dir, a)
 	}
 	if err == nil && owner != id {
 		err = fmt.Errorf("the folder %s belongs to %s, not to %s", dir, owner, id)
@@ -43,9 +43,9 @@ func readOwner(dir string) (string, error) {
 	return string(bytes.TrimSuffix(b, []byte("\n"))), err
 }
 
-// createFolder creates a Maildir at dir, or completes an existing one, and
+// createMailbox creates a Maildir at dir, or completes an existing one, and
 // records a as its owner.
-func (s *Store) createFolder(dir string, a mail.Address) error {
+func (s *Store) createMailbox(dir string, a mail.Address) error {
 	unlock, err := s.lock(s.dir)
 	if err != nil {
 		return err
@@ -65,7 +65,7 @@ func (s *Store) createFolder(dir string, a mail.Address) error {
 	}
 
 	// The owner file marks the directory as complete, so it must come last.
-	tmp, _, err := s.writeTmp(dir, strings.NewReader(mailboxID(a)+"\n"))
+	tmp, _, err := s.writeTmp(dir, strings.NewReader(canonicalAddress(a)+"\n"))
 	if err != nil {
 		return err
 	}

@@ -20,20 +20,20 @@ import (
 // Addresses can contain almost any character, so we escape them to prevent path
 // traversal and collisions between mailboxes.
 
-// maxFolderName stays below the usual file system limit of 255 bytes.
-const maxFolderName = 200
+// maxDirName stays below the usual file system limit of 255 bytes.
+const maxDirName = 200
 
-// folderName returns a mailbox's path relative to the Store's root, such as
+// mailboxPath returns a mailbox's path relative to the Store's root, such as
 // "example.org/alice". The path depends only on the address and is unique to
 // the mailbox.
-func folderName(a mail.Address) string {
+func mailboxPath(a mail.Address) string {
 	return filepath.Join(shorten(encodeName(a.Domain)), shorten(encodeName(a.Local)))
 }
 
-// mailboxID returns the canonical form of a, with ASCII letters lowercased.
-// Other letters are left alone, because systems disagree about how to fold them
-// and we must never merge two mailboxes.
-func mailboxID(a mail.Address) string {
+// canonicalAddress returns the form of a that identifies its mailbox, with
+// ASCII letters lowercased. Other letters are left alone, because systems
+// disagree about how to fold them and we must never merge two mailboxes.
+func canonicalAddress(a mail.Address) string {
 	return mail.Address{Local: lowerASCII(a.Local), Domain: lowerASCII(a.Domain)}.String()
 }
 
@@ -62,12 +62,12 @@ func encodeName(s string) string {
 // shorten replaces the end of an overlong name with "%-" and a hash. encodeName
 // never produces "%-", so the result can't collide with an unshortened name.
 func shorten(name string) string {
-	if len(name) <= maxFolderName {
+	if len(name) <= maxDirName {
 		return name
 	}
 	sum := sha256.Sum256([]byte(name))
 	end := "%-" + hex.EncodeToString(sum[:16])
-	return name[:maxFolderName-len(end)] + end
+	return name[:maxDirName-len(end)] + end
 }
 
 func lowerASCII(s string) string {
@@ -82,10 +82,12 @@ func lowerASCII(s string) string {
 
 var fileCounter atomic.Uint64
 
-// newFileName returns a unique Maildir filename built from the time, PID, a
-// counter, random digits and the host. Unless they're zero, it also includes
-// the queue ID, for duplicate detection, and the size in the ",S=" format used
-// by Dovecot and Courier.
+// newFileName returns a unique Maildir filename of this form:
+//
+//	SECONDS.M<microseconds>P<pid>Q<counter>R<random>_QUEUEID.HOST,S=SIZE
+//
+// The queue ID is for duplicate detection, and the size is in the format used
+// by Dovecot and Courier. Each is omitted if it's zero.
 func newFileName(host string, size int64, id mail.ID) string {
 	var random [6]byte
 	rand.Read(random[:])

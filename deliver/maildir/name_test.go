@@ -33,7 +33,7 @@ func TestFolderName(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", address, err)
 		}
-		if got := folderName(a); got != want && !(strings.HasSuffix(want, "%-") && strings.HasPrefix(got, want)) {
+		if got := mailboxPath(a); got != want && !(strings.HasSuffix(want, "%-") && strings.HasPrefix(got, want)) {
 			t.Errorf("%s: %q, want %q", address, got, want)
 		}
 	}
@@ -46,13 +46,13 @@ func FuzzFolderNames(f *testing.F) {
 		f.Add("bob", s, s, "example.test")
 	}
 	f.Fuzz(func(t *testing.T, l1, d1, l2, d2 string) {
-		a, b := folderName(mail.Address{Local: l1, Domain: d1}), folderName(mail.Address{Local: l2, Domain: d2})
+		a, b := mailboxPath(mail.Address{Local: l1, Domain: d1}), mailboxPath(mail.Address{Local: l2, Domain: d2})
 		parts := strings.Split(a, "/")
 		if len(parts) != 2 {
 			t.Fatalf("%q and %q: name %q", l1, d1, a)
 		}
 		for _, n := range parts {
-			if n == "" || filepath.Base(n) != n || n[0] == '.' || len(n) > maxFolderName || strings.ToLower(n) != n || strings.ContainsAny(n, "\\\x00:@") {
+			if n == "" || filepath.Base(n) != n || n[0] == '.' || len(n) > maxDirName || strings.ToLower(n) != n || strings.ContainsAny(n, "\\\x00:@") {
 				t.Fatalf("%q and %q: unsafe name %q", l1, d1, a)
 			}
 		}

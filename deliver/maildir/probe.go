@@ -55,10 +55,10 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 	if p == nil {
 		p = &runningProbe{done: make(chan struct{})}
 		if t.probes == nil {
-			t.probes, t.passed = map[string]*runningProbe{}, map[string]int{}
+			t.probes, t.passedProbes = map[string]*runningProbe{}, map[string]int{}
 		}
 		t.probes[path] = p
-		go t.runProbe(p, path, t.passed[path]%syncEvery == 0)
+		go t.runProbe(p, path, t.passedProbes[path]%syncEvery == 0)
 	}
 	t.mu.Unlock()
 	select {
@@ -69,9 +69,11 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 	}
 }
 
+// runProbe probes path and passes the result to p's waiters. It also updates
+// the count of consecutive successes, which determines when probes sync.
 func (t *Transport) runProbe(p *runningProbe, path string, mustSync bool) {
-	if t.probePath != nil {
-		p.err = t.probePath(mustSync)
+	if t.testProbe != nil {
+		p.err = t.testProbe(mustSync)
 	} else {
 		s := t.openStore(path)
 		if err := s.Probe(mustSync); err != nil {
@@ -80,9 +82,9 @@ func (t *Transport) runProbe(p *runningProbe, path string, mustSync bool) {
 	}
 	t.mu.Lock()
 	delete(t.probes, path)
-	t.passed[path]++
+	t.passedProbes[path]++
 	if p.err != nil {
-		delete(t.passed, path)
+		delete(t.passedProbes, path)
 	}
 	t.mu.Unlock()
 	close(p.done)

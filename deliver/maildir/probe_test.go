@@ -37,7 +37,7 @@ func TestProbeFailsWithoutDirectory(t *testing.T) {
 
 func TestProbesRarelySyncUnlessOneHasFailed(t *testing.T) {
 	var syncs []bool
-	tr := &Transport{Host: "mx", probePath: func(mustSync bool) error {
+	tr := &Transport{Host: "mx", testProbe: func(mustSync bool) error {
 		syncs = append(syncs, mustSync)
 		if n := len(syncs); n == 6 || n == 7 {
 			return errors.New("no space left on device")
@@ -56,7 +56,7 @@ func TestProbeOfHangingFileSystem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		result := make(chan error)
 		var started atomic.Int32
-		tr := &Transport{Host: "mx", probePath: func(bool) error { started.Add(1); return <-result }}
+		tr := &Transport{Host: "mx", testProbe: func(bool) error { started.Add(1); return <-result }}
 		probe := func() error {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()

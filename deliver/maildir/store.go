@@ -67,7 +67,7 @@ func (s *Store) Deliver(m Message) (Receipt, error) {
 	if err := s.checkDir(); err != nil {
 		return Receipt{}, err
 	}
-	dir, err := s.ensureFolder(m.Mailbox)
+	dir, err := s.ensureMailbox(m.Mailbox)
 	if err != nil {
 		return Receipt{}, err
 	}
@@ -89,7 +89,7 @@ func (s *Store) Deliver(m Message) (Receipt, error) {
 	defer os.Remove(tmp)
 
 	// Scan again under the lock, in case a concurrent delivery has stored the
-	// same message.
+	// same message since the first scan.
 	unlock, err := s.lock(dir)
 	if err != nil {
 		return r, err

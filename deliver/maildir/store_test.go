@@ -102,7 +102,7 @@ func TestIdenticalMessagesAreNotDuplicates(t *testing.T) {
 			t.Errorf("message %d is a duplicate", n)
 		}
 	}
-	wantMessages(t, filepath.Join(s.dir, folderName(message(alice, "").Mailbox)), 3)
+	wantMessages(t, filepath.Join(s.dir, mailboxPath(message(alice, "").Mailbox)), 3)
 }
 
 // Mail readers move and rename messages, and users or disk errors can remove them.

@@ -24,10 +24,10 @@ type Transport struct {
 	Host   string                 // hostname to use in filenames
 	Create func(path string) bool // reports whether a missing root directory may be created; nil means never
 
-	mu        sync.Mutex
-	probes    map[string]*runningProbe  // by path
-	passed    map[string]int            // consecutive successful probes, by path
-	probePath func(mustSync bool) error // overrides Store.Probe in tests
+	mu           sync.Mutex
+	probes       map[string]*runningProbe  // by path
+	passedProbes map[string]int            // consecutive successful probes, by path
+	testProbe    func(mustSync bool) error // overrides Store.Probe in tests
 }
 
 func (t *Transport) openStore(path string) *Store {
@@ -57,7 +57,7 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 			continue
 		}
 
-		id := mailboxID(to)
+		id := canonicalAddress(to)
 		if _, done := byMailbox[id]; !done {
 			skipDuplicate := r.Repeated && !a.AllowDuplicates
 			byMailbox[id] = s.deliverTo(to, skipDuplicate, a, header, content)
@@ -68,9 +68,11 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 }
 
 // deliverTo stores the message in one mailbox. If skipDuplicate is set, it
-// first checks whether the message is already there. If a.Final vetoes the
-// delivery, it returns a zero result, which leaves the recipient queued as
-// untried.
+// first checks whether the message is already there.
+//
+// Just before the message becomes visible, a.Final checks that this member is
+// still allowed to deliver it. If not, deliverTo returns a zero result, which
+// leaves the recipient queued as untried.
 func (s *Store) deliverTo(
 	to mail.Address, skipDuplicate bool, a *deliver.Attempt, header []byte, content io.ReadSeeker,
 ) deliver.RecipientResult {
@@ -98,7 +100,7 @@ func (s *Store) deliverTo(
 		result.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: deliver.DuplicateText}
 	case err == nil:
 		result.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: "delivered to " + r.Dir}
-		result.Missing = skipDuplicate // otherwise we didn't search
+		result.Missing = skipDuplicate // we searched the mailbox and didn't find the message
 	case denied != nil && errors.Is(err, denied):
 		return deliver.RecipientResult{}
 	default:

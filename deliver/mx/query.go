@@ -18,7 +18,7 @@ import (
 
 const (
 	queryTimeout = 5 * time.Second
-	rootTimeout  = 2 * time.Second // for deniesRoot, whose query some resolvers ignore
+	rootTimeout  = 2 * time.Second // for the query in deniesRoot, which some resolvers never respond to
 	maxAliases   = 8               // limits the queries made while following CNAMEs
 
 	// Cache limits. These override the records' own TTLs.
@@ -26,11 +26,12 @@ const (
 	maxTTL          = time.Hour
 	maxNegativeTTL  = 5 * time.Minute // for NXDOMAIN and NODATA
 	failureTTL      = 5 * time.Second // for failed queries
-	maxCacheEntries = 20_000          // answers
+	maxCacheEntries = 20_000          // beyond this, random entries are evicted
 
 	udpSize = 1232 // largest UDP response that avoids fragmentation on common networks
 )
 
+// question identifies a DNS query, and is the cache key.
 type question struct {
 	name       string // lowercase, with a trailing dot
 	recordType uint16
@@ -49,7 +50,8 @@ type answer struct {
 }
 
 // lookup returns the records of the given type for name, using the cache and
-// following CNAMEs.
+// following CNAMEs. A nonexistent name or missing record is an answer rather
+// than an error.
 func (r *Resolver) lookup(ctx context.Context, name string, recordType uint16) (*answer, error) {
 	for range maxAliases {
 		q := question{name: strings.ToLower(dns.Fqdn(name)), recordType: recordType}
@@ -96,6 +98,7 @@ func (r *Resolver) cacheAnswer(q question, a *answer) {
 }
 
 // query tries each resolver in turn until one gives a definitive answer to q.
+// If none does, the returned answer has err set.
 func (r *Resolver) query(ctx context.Context, q question) *answer {
 	m := new(dns.Msg)
 	m.SetQuestion(q.name, q.recordType)
@@ -178,9 +181,11 @@ func parseAnswer(m *dns.Msg, q question) *answer {
 	}
 
 	if len(a.mx) == 0 && len(a.addrs) == 0 {
+		// Either the records don't exist, or the resolver stopped at a CNAME.
+		// An SOA record means that it followed the chain to the end.
 		a.nxdomain = m.Rcode == dns.RcodeNameError
 		if !a.nxdomain && findSOA(m) == nil {
-			a.alias = target // if non-empty, we have to follow it ourselves
+			a.alias = target // empty unless there's a CNAME for lookup to follow
 		}
 		ttl = min(ttl, negativeTTL(m), maxNegativeTTL)
 	}

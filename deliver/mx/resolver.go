@@ -149,9 +149,9 @@ func (r *Resolver) Hosts(ctx context.Context, domain string) ([]Host, error) {
 	return nil, mail.Replyf(550, "5.4.4", "no IP address found for any mail server for %s", domain)
 }
 
-// selectRecords returns the usable MX records in order of preference. If one of
-// them names our own cluster, only more preferred records are kept, to prevent
-// a mail loop (RFC 5321 §5.1).
+// selectRecords returns the usable MX records from a, the answer to domain's MX
+// query, in order of preference. If one of them names our own cluster, only
+// more preferred records are kept, to prevent a mail loop (RFC 5321 §5.1).
 func (r *Resolver) selectRecords(domain string, a *answer) ([]*dns.MX, error) {
 	if a.nxdomain {
 		return nil, mail.Replyf(550, "5.1.2", "the domain %s does not exist", domain)
@@ -161,15 +161,17 @@ func (r *Resolver) selectRecords(domain string, a *answer) ([]*dns.MX, error) {
 		return nil, mail.Replyf(556, "5.1.10", "%s does not accept mail (null MX)", domain)
 	}
 	if len(records) == 0 {
-		records = []*dns.MX{{Mx: domain + "."}} // implicit MX
+		records = []*dns.MX{{Mx: domain + "."}} // without MX records, the domain is its own mail server
 	}
+	// Ignore a null MX that's mixed in with other records.
 	records = slices.DeleteFunc(records, func(mx *dns.MX) bool { return mx.Mx == "." })
 	rand.Shuffle(len(records), func(i, j int) { records[i], records[j] = records[j], records[i] })
 	slices.SortStableFunc(records, func(x, y *dns.MX) int { return cmp.Compare(x.Preference, y.Preference) })
 
 	ours := slices.IndexFunc(records, func(mx *dns.MX) bool { return r.isSelf(mx.Mx, netip.Addr{}) })
 	if ours >= 0 {
-		// Also drop hosts with the same preference as ours.
+		// Cut the list at the first record with the same preference as ours.
+		// Hosts of equal rank could send the mail straight back to us.
 		preference := records[ours].Preference
 		n := slices.IndexFunc(records, func(mx *dns.MX) bool { return mx.Preference == preference })
 		records = records[:n]

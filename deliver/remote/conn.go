@@ -41,8 +41,8 @@ type conn struct {
 	buffer      [4096]byte  // scratch space for reads
 	replySize   int         // bytes read since the last command
 	received    []byte      // input not yet consumed as a reply
-	interrupted atomic.Bool // listen saw the server send data or hang up
-	listenErr   error       // read error seen by listen
+	interrupted atomic.Bool // watchForInput saw the server send data or hang up
+	watchErr    error       // read error seen by watchForInput
 
 	secrets mail.Secrets // login credentials to redact from the server's replies
 }
@@ -50,9 +50,9 @@ type conn struct {
 // command is a command line and the reply that we expect for it.
 type command struct {
 	line     string
-	wantCode string // prefix of a successful reply code; empty accepts any reply
+	wantCode string // prefix of a successful reply code, such as "25"; empty accepts any reply
 	timeout  time.Duration
-	result   error // set by sendGroup; nil unless rejected
+	result   error // for a pipelined command, the server's rejection or nil; set by sendGroup
 }
 
 // exchange sends cmd and reads its reply. Errors are as for readReply.
@@ -102,14 +102,14 @@ func (c *conn) quoteReceived() string {
 	return mail.CleanText(c.secrets.Redact(string(c.received)), maxReplyLine)
 }
 
-// Write sends part of a message body, and must be called while listen is
+// Write sends part of a message body, and must be called while watchForInput is
 // running. It returns errEarlyReply if the server has already replied or hung
 // up.
 func (c *conn) Write(b []byte) (int, error) {
 	if err := c.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
 		return 0, err
 	}
-	if c.interrupted.Load() { // check after setting the deadline, in case we just overwrote listen's
+	if c.interrupted.Load() { // check last, or our new deadline could undo an interruption
 		return 0, errEarlyReply
 	}
 	return c.Conn.Write(b)
@@ -123,8 +123,8 @@ func (c *conn) readReply(cmd *command) (mail.Reply, error) {
 }
 
 // readLines is like readReply, but returns the text of each line separately.
-// The code is taken from the last line, because Postscreen starts with "220-"
-// and may then reject the connection with 521.
+// The code is taken from the last line, because Postfix's postscreen starts
+// with "220-" and may then reject the connection with 521.
 func (c *conn) readLines(cmd *command) (code int, lines []string, err error) {
 	_ = c.SetDeadline(time.Now().Add(cmd.timeout)) // only fails on a closed connection, which the read will report
 	defer c.SetDeadline(time.Time{})
@@ -210,14 +210,15 @@ func endsReply(line string, first bool) bool {
 // shouldn't send more than 512 (RFC 5321 §4.5.3.1.5).
 const maxReplyLine = 1000
 
-// listen watches the connection in the background at times when the server
-// should be silent: while we're sending a message, and while the session is
-// idle. If the server sends data or hangs up, any write in progress is
+// watchForInput reads from the connection in the background at times when the
+// server should be silent: while we're sending a message, and while the session
+// is idle. If the server sends data or hangs up, any write in progress is
 // interrupted.
 //
-// The returned function waits up to grace for that to happen, then stops
-// listening and reports whether it did.
-func (c *conn) listen() (stop func(grace time.Duration) bool) {
+// The caller must call stop before reading from c again. stop keeps watching
+// for up to grace, and then reports whether the server has sent data or hung
+// up.
+func (c *conn) watchForInput() (stop func(grace time.Duration) bool) {
 	c.interrupted.Store(len(c.received) > 0)
 	done := make(chan struct{})
 	go func() {
@@ -231,9 +232,9 @@ func (c *conn) listen() (stop func(grace time.Duration) bool) {
 			return // stop was called
 		}
 		c.received = append(c.received, c.buffer[:n]...)
-		c.listenErr = err
+		c.watchErr = err
 		c.interrupted.Store(true)
-		_ = c.SetWriteDeadline(time.Unix(1, 0)) // interrupt any write in progress
+		_ = c.SetWriteDeadline(time.Unix(1, 0)) // a deadline in the past interrupts any write in progress
 	}()
 
 	return func(grace time.Duration) bool {

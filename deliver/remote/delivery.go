@@ -24,7 +24,7 @@ import (
 //   - If a rejection may be due to an earlier message on the connection, we
 //     retry on a new connection.
 //   - If the reply to the final dot is missing or ambiguous, the recipients are
-//     marked Uncertain and retried later.
+//     marked Uncertain (possibly delivered) and retried later.
 //   - If the replies get out of sync with our commands, we disregard every
 //     rejection in the transaction.
 //   - If the server hangs up or sends the wrong number of replies when given
@@ -36,40 +36,40 @@ import (
 // server limits recipients or messages, or if we fall back to another of the
 // domain's servers.
 type delivery struct {
-	*session // current session, or nil if we couldn't open one
-	attempt  *deliver.Attempt
-	header   []byte                    // header fields to prepend to the content
-	from     string                    // encoded reverse-path
-	to       []string                  // encoded recipient addresses; empty for invalid ones
-	utf8     bool                      // the message or an address requires SMTPUTF8
-	results  []deliver.RecipientResult // one per recipient; Reply.Code is 0 while pending
-	vetoed   bool                      // Attempt.Final returned an error, so we must stop sending
-	servers  int                       // number of servers we've had a session with
-	peer     netip.Addr                // IP address of the last server that accepted a connection
+	*session       // current session, or nil if we couldn't open one
+	attempt        *deliver.Attempt
+	header         []byte                    // header fields to prepend to the content
+	from           string                    // encoded reverse-path
+	recipientAddrs []string                  // encoded addresses, indexed like attempt.Recipients; "" if invalid
+	utf8           bool                      // the message or an address requires SMTPUTF8
+	results        []deliver.RecipientResult // one per recipient; Reply.Code is 0 while pending
+	vetoed         bool                      // Attempt.Final told us to stop, for example because our lease lapsed
+	serversReached int                       // number of servers we've had a session with
+	peer           netip.Addr                // IP address of the last server that accepted a connection
 
-	respondsForOthers func(suspect string) bool // see Transport.checkControl
+	respondsForOthers func(suspect string) bool // tells a broken account from a broken server; see hangup.go
 
 	// Server limitations.
 	limits         *recipientLimits // recipients per transaction, by server
 	pipelineLimits *recipientLimits // servers for which pipelining is suspended
 	pipelineFailed bool             // pipelining failed earlier in this delivery
-	maxRecipients  int              // recipient limit that we hit in this delivery, or 0
+	maxRecipients  int              // recipients per transaction after this delivery hit a limit, or 0
 
 	// State of the current transaction.
-	reused    bool  // this isn't the session's first transaction
-	pipelined bool  // the commands through DATA were sent together (see tryPipelining)
-	sent      []int // indexes of recipients sent in RCPT commands
-	accepted  []int // the subset of sent that the server accepted
-	hasMore   bool  // some recipients need another transaction
+	sessionReused     bool  // this isn't the session's first transaction
+	pipelined         bool  // the commands through DATA were sent together (see tryPipelining)
+	sent              []int // indexes of recipients sent in RCPT commands
+	accepted          []int // the subset of sent that the server accepted
+	hasMoreRecipients bool  // some recipients didn't fit and need another transaction
 }
 
 // transact runs one transaction for the pending recipients and reports whether
 // the session can be reused. It returns errNewConnection if any recipients need
 // to be retried on a new connection.
 func (d *delivery) transact() (reusable bool, err error) {
-	d.hasMore = false
+	d.hasMoreRecipients = false
 	d.sent, d.accepted = nil, nil
-	d.reused = d.transactions > 0
+	d.sessionReused = d.transactions > 0
 	d.transactions++
 	d.encodeDomains()
 	d.dropUnsupportedSender()
@@ -86,39 +86,41 @@ func (d *delivery) transact() (reusable bool, err error) {
 		return false, errNewConnection
 	}
 
-	if d.reused && d.run(commands.reset) != nil {
+	// If the commands were pipelined, their replies have already been read, and
+	// runCommand just returns them.
+	if d.sessionReused && d.runCommand(commands.reset) != nil {
 		return false, errNewConnection
 	}
-	if err := d.run(commands.mail); err != nil {
-		if d.reused {
+	if err := d.runCommand(commands.mail); err != nil {
+		if d.sessionReused {
 			// The server may just be limiting messages per connection.
 			return false, errNewConnection
 		}
 		d.failTransaction(err)
-		return false, nil // it may reject every MAIL on this connection
+		return false, nil // don't reuse the session, since the server may reject every MAIL on it
 	}
 	if err := d.sendRecipients(chosen, commands.rcpts); err != nil {
-		if !d.reused { // on a reused session, an earlier transaction could be to blame
-			d.limitRecipients(err, len(d.sent)-1, rcptLimitTTL) // the last RCPT may have been one too many
+		if !d.sessionReused { // on a reused session, an earlier transaction could be to blame
+			d.lowerLimitOnHangup(err, len(d.sent)-1, rcptLimitTTL) // in case the last RCPT exceeded the server's limit
 			if d.isRecipientFailure(err) {
 				return false, d.deferLastRecipient(err)
 			}
 		}
-		return d.endTransaction(err)
+		return d.abortTransaction(err)
 	}
 	if len(d.accepted) == 0 {
 		return d.continueAfter(!d.pipelined) // if we pipelined, we've already sent DATA and maybe QUIT
 	}
 
-	if err := d.run(commands.data); err != nil {
-		if !d.reused {
-			d.halveRecipients(err)
+	if err := d.runCommand(commands.data); err != nil {
+		if !d.sessionReused {
+			d.halveLimitOnHangup(err)
 		}
 		r, _ := serverReply(err)
-		if d.reused && r.Permanent() {
+		if d.sessionReused && r.Permanent() {
 			return false, errNewConnection // could be a late reply to an earlier transaction
 		}
-		if r.Permanent() && !requiresAuthOrTLS(r) && d.hasMore {
+		if r.Permanent() && !requiresAuthOrTLS(r) && d.hasMoreRecipients {
 			// The rejection is final, but only for this transaction's
 			// recipients. The rest get a transaction of their own.
 			for _, i := range d.accepted {
@@ -126,7 +128,7 @@ func (d *delivery) transact() (reusable bool, err error) {
 			}
 			return false, errNewConnection
 		}
-		return d.endTransaction(err)
+		return d.abortTransaction(err)
 	}
 	if !d.sendMessage() {
 		return false, nil
@@ -141,41 +143,42 @@ func (d *delivery) transact() (reusable bool, err error) {
 // requesting a new connection if recipients remain and the session can't be
 // reused.
 func (d *delivery) continueAfter(reusable bool) (bool, error) {
-	if !reusable && d.hasMore {
+	if !reusable && d.hasMoreRecipients {
 		return false, errNewConnection
 	}
 	return reusable, nil
 }
 
 // chooseRecipients returns the indexes of the recipients for the next
-// transaction, omitting duplicate addresses. It sets d.hasMore if they don't
+// transaction, omitting duplicate addresses. It sets d.hasMoreRecipients if they don't
 // all fit.
 func (d *delivery) chooseRecipients() (chosen []int) {
 	isChosen := make(map[string]bool)
 	limit := d.limits.get(d.target.addr)
-	limit = min(limit, cmp.Or(d.target.hop.MaxRecipients, limit)) // configured limit
+	limit = min(limit, cmp.Or(d.target.settings.MaxRecipients, limit)) // configured limit
 	limit = min(limit, cmp.Or(d.maxRecipients, limit))
 	if slices.ContainsFunc(d.attempt.Recipients, func(r deliver.Recipient) bool { return r.DeliveredBefore }) {
-		// For a repeat delivery, suppressionFields puts the recipient's address
-		// in a header field, which other recipients must not see.
+		// For a mailbox that has had the message before, suppressionFields puts
+		// the recipient's address in a header field, which other recipients
+		// must not see.
 		limit = 1
 	}
 
 	// Start from a different recipient on each attempt. Otherwise one that
 	// always breaks the connection would block everyone after it.
 	first := d.attempt.Recipients[0].Attempts
-	for n := range d.to {
-		i := (first + n) % len(d.to)
-		to := d.to[i]
+	for n := range d.recipientAddrs {
+		i := (first + n) % len(d.recipientAddrs)
+		to := d.recipientAddrs[i]
 		if to == "" || d.results[i].Reply.Code != 0 || isChosen[to] {
 			continue
 		}
 		if len(chosen) >= limit {
-			d.hasMore = true
+			d.hasMoreRecipients = true
 			break
 		}
-		if r := d.checkCharacters(to); r != nil {
-			d.setResult(i, deliver.RecipientResult{Reply: *r, Remote: d.name})
+		if r := d.checkUTF8Support(to); r != nil {
+			d.setResult(i, deliver.RecipientResult{Reply: *r, Remote: d.serverName})
 			continue
 		}
 
@@ -185,14 +188,14 @@ func (d *delivery) chooseRecipients() (chosen []int) {
 	return chosen
 }
 
-// sendRecipients runs RCPT for each chosen recipient. Individual rejections are
-// recorded in d.results. It returns an error only if the transaction can't
-// continue.
+// sendRecipients runs RCPT for each chosen recipient, where rcpts[n] is the
+// command for chosen[n]. Individual rejections are recorded in d.results. It
+// returns an error only if the transaction can't continue.
 func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 	isFull := false // the server has reported too many recipients
 	for n, i := range chosen {
 		d.sent = append(d.sent, i)
-		err := d.run(rcpts[n])
+		err := d.runCommand(rcpts[n])
 		if err == nil {
 			d.accepted = append(d.accepted, i)
 			continue
@@ -207,14 +210,14 @@ func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 		}
 		r = softenRecipientLimit(r)
 		if isRecipientLimit(r) && len(d.accepted) > 0 {
-			d.hasMore, isFull = true, true
+			d.hasMoreRecipients, isFull = true, true
 			if !d.pipelined {
 				return nil
 			}
 			continue // the remaining RCPTs were already sent, and some may have been accepted
 		}
 
-		if d.reused && mayConcernSession(r) {
+		if d.sessionReused && mayBeDueToReuse(r) {
 			return err
 		}
 		d.setResult(i, d.rejectedResult(r))
@@ -226,17 +229,19 @@ func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 	return nil
 }
 
-// endTransaction handles an RCPT or DATA failure that aborts the transaction.
+// abortTransaction handles an RCPT or DATA failure that aborts the transaction.
 // It returns errNewConnection if an earlier transaction on the connection could
 // be the cause. Otherwise it fails all pending recipients.
-func (d *delivery) endTransaction(err error) (reusable bool, _ error) {
+func (d *delivery) abortTransaction(err error) (reusable bool, _ error) {
 	if isOutOfSync(err) {
 		for _, i := range d.sent {
-			d.setResult(i, deliver.RecipientResult{}) // the rejection may have been meant for another recipient
+			// Make it pending again. Its reply may have been meant for another
+			// recipient.
+			d.setResult(i, deliver.RecipientResult{})
 		}
 	}
 	r, replied := serverReply(err)
-	if d.reused && (!replied || isOutOfSync(err) || mayConcernSession(r)) {
+	if d.sessionReused && (!replied || isOutOfSync(err) || mayBeDueToReuse(r)) {
 		return false, errNewConnection
 	}
 	return d.failTransaction(err) && !d.pipelined, nil
@@ -254,7 +259,7 @@ func (d *delivery) sendMessage() bool {
 	defer content.Close()
 
 	source := &errorReader{Reader: content}
-	stopListening := d.conn.listen()
+	stopWatching := d.conn.watchForInput()
 	message := io.MultiReader(bytes.NewReader(d.header), strings.NewReader(d.suppressionFields()), source)
 	err = writeText(d.conn, message)
 
@@ -262,7 +267,7 @@ func (d *delivery) sendMessage() bool {
 	if err != nil && source.err == nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		grace = lastReplyTimeout // the server may have sent a reason before hanging up
 	}
-	interrupted := stopListening(grace)
+	interrupted := stopWatching(grace)
 	switch {
 	case source.err != nil:
 		d.failUnreadable(source.err)
@@ -299,7 +304,7 @@ func (d *delivery) finishSMTP() (reusable bool) {
 	r, err := d.conn.exchange(finalDot())
 	rejection, replied := serverReply(err)
 	if err != nil && !replied {
-		d.halveRecipients(err)
+		d.halveLimitOnHangup(err)
 	}
 	for _, i := range d.accepted {
 		if err == nil {
@@ -310,7 +315,7 @@ func (d *delivery) finishSMTP() (reusable bool) {
 	}
 	if replied && rejection.Temporary() {
 		// The server would defer any remaining recipients too, so don't try them.
-		d.failPending(rejection, d.isMailbox() && isClosing(rejection))
+		d.failPending(rejection, d.isMailboxServer() && isClosing(rejection))
 	}
 	first := d.results[d.accepted[0]]
 	return !first.Reply.Temporary() // after a 4xx, the server may not take more mail on this connection
@@ -353,12 +358,13 @@ func (d *delivery) finishLMTP() (reusable bool) {
 	case replies > 0:
 		d.limitToOneRecipient() // a server that sends too few replies will do it again
 	default:
-		d.halveRecipients(connErr)
+		d.halveLimitOnHangup(connErr)
 	}
 
 	if len(d.sent) > len(d.accepted) {
 		// Some servers also reply for recipients that they rejected at RCPT,
-		// which shifts the replies. Send QUIT to flush out any extras.
+		// which shifts the replies. Send QUIT to flush out any extras. A
+		// rejection can only be trusted if we get as far as the reply to QUIT.
 		surplus, complete := d.quit()
 		mayBeShifted := rejected && !(reusable && complete)
 		ambiguous = ambiguous || mayBeShifted || !d.matchReplies(surplus)
@@ -376,10 +382,13 @@ func (d *delivery) finishLMTP() (reusable bool) {
 	return reusable
 }
 
-// matchReplies corrects d.results after an LMTP server sent surplus replies.
+// matchReplies corrects d.results after an LMTP server sent surplus replies to
+// the final dot. It returns false if the replies can't be matched to recipients
+// unambiguously.
+//
 // Some servers violate RFC 2033 §4.2 by also replying for recipients that they
-// rejected at RCPT. It returns false if the replies can't be matched to
-// recipients unambiguously.
+// rejected at RCPT. If A was rejected and B accepted, the reply we took for B's
+// was really A's, and the surplus one is B's.
 func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 	if len(surplus) == 0 {
 		return true
@@ -423,10 +432,10 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 // setResult sets the result for recipient i and any others with the same address.
 func (d *delivery) setResult(i int, result deliver.RecipientResult) {
 	if result.Remote != "" {
-		result.TLS, result.Encrypted = d.tls, d.encrypted
+		result.TLS, result.Encrypted = d.tlsDescription, d.encrypted
 	}
-	for j, to := range d.to {
-		if j == i || to == d.to[i] {
+	for j, to := range d.recipientAddrs {
+		if j == i || to == d.recipientAddrs[i] {
 			d.results[j] = result
 		}
 	}
@@ -435,10 +444,10 @@ func (d *delivery) setResult(i int, result deliver.RecipientResult) {
 // failPending sets the reply r for every recipient that doesn't have one yet.
 // down means that the server is unusable for all mail, not just this message.
 func (d *delivery) failPending(r mail.Reply, down bool) {
-	d.hasMore = false
+	d.hasMoreRecipients = false
 	result := deliver.RecipientResult{Reply: r, Down: down}
 	if d.session != nil {
-		result.Remote, result.TLS, result.Encrypted = d.name, d.tls, d.encrypted
+		result.Remote, result.TLS, result.Encrypted = d.serverName, d.tlsDescription, d.encrypted
 	}
 	for i := range d.results {
 		if d.results[i].Reply.Code == 0 {
@@ -452,11 +461,11 @@ func (d *delivery) failPending(r mail.Reply, down bool) {
 // turning connections away.
 func (d *delivery) failUnreachable(to target, err error) {
 	d.session = nil
-	if greeting, ok := errors.AsType[greetingError](err); ok {
+	if greeting, ok := errors.AsType[setupError](err); ok {
 		d.peer = greeting.peer
 	}
-	if ours, ok := errors.AsType[*mail.Reply](err); ok {
-		d.failPending(*ours, true)
+	if ownReply, ok := errors.AsType[*mail.Reply](err); ok {
+		d.failPending(*ownReply, true)
 		return
 	}
 	// Defer even after a 5xx greeting, which concerns the server or us rather
@@ -467,7 +476,7 @@ func (d *delivery) failUnreachable(to target, err error) {
 	// of it may close the excess ones without replying. Treat that as busy too.
 	r, _ := serverReply(err)
 	hasHungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
-	isBusy := r.Temporary() || (hasHungUp && d.isMailbox())
+	isBusy := r.Temporary() || (hasHungUp && d.isMailboxServer())
 	for i := range d.results {
 		d.results[i].Busy = d.results[i].Down && isBusy
 	}
@@ -479,26 +488,27 @@ func (d *delivery) failTransaction(err error) (reusable bool) {
 	r, ok := serverReply(err)
 	switch {
 	case !ok:
-		d.failPending(*mail.Replyf(451, "4.4.2", "connection to %s lost: %v", d.name, err), d.isMailbox())
+		d.failPending(*mail.Replyf(451, "4.4.2", "connection to %s lost: %v", d.serverName, err), d.isMailboxServer())
 		return false
 	case isOutOfSync(err):
 		d.failPending(*mail.Replyf(451, "4.5.0", "unexpected reply: %s", r.String()), false)
 		return false
 	case requiresAuthOrTLS(r):
 		const text = "%s requires authentication or TLS; update the settings for its address: %s"
-		d.failPending(*mail.Replyf(451, "4.7.0", text, d.name, r.String()), true)
+		d.failPending(*mail.Replyf(451, "4.7.0", text, d.serverName, r.String()), true)
 		return false
 	}
 	r = softenRejection(r, d.target)
 	aboutServer := isClosing(r) || strings.HasPrefix(r.Enhanced, "4.3.") // mail system status (RFC 3463)
-	d.failPending(r, d.isMailbox() && aboutServer)
+	d.failPending(r, d.isMailboxServer() && aboutServer)
 	return !r.Temporary() // after a 4xx, the server may not take more mail on this connection
 }
 
-// isMailbox reports whether the destination is one of our mailbox servers. Only
-// those are marked down after a failed transaction. Other mail systems may
-// reply 421 or hang up on one sender while still accepting mail from others.
-func (d *delivery) isMailbox() bool { return d.attempt.Destination.Database != "" }
+// isMailboxServer reports whether the destination is one of our mailbox
+// servers. Only those are marked Down (unusable for all mail) after a failed
+// transaction. Other mail systems may reply 421 or hang up on one sender while
+// still accepting mail from others.
+func (d *delivery) isMailboxServer() bool { return d.attempt.Destination.Database != "" }
 
 // failUnreadable defers the pending recipients because we couldn't read the
 // stored message.
@@ -520,14 +530,14 @@ func (d *delivery) failInterrupted(interrupted bool, err error) {
 		err = cmp.Or(err, errEarlyReply)
 	}
 	if !ok {
-		r = *mail.Replyf(451, "4.4.2", "connection to %s lost while sending the message: %v", d.name, err)
+		r = *mail.Replyf(451, "4.4.2", "connection to %s lost while sending the message: %v", d.serverName, err)
 	}
 	if interrupted && (!ok || isClosing(r)) {
-		d.halveRecipients(cmp.Or(d.conn.listenErr, err))
+		d.halveLimitOnHangup(cmp.Or(d.conn.watchErr, err))
 	}
-	d.hasMore = false
+	d.hasMoreRecipients = false
 	for _, i := range d.accepted {
-		d.setResult(i, deliver.RecipientResult{Reply: r, Remote: d.name, Down: d.isMailbox() && isClosing(r)})
+		d.setResult(i, deliver.RecipientResult{Reply: r, Remote: d.serverName, Down: d.isMailboxServer() && isClosing(r)})
 	}
 }
 
@@ -536,7 +546,7 @@ func (d *delivery) failInterrupted(interrupted bool, err error) {
 func (d *delivery) acceptedResult(i int, r mail.Reply) deliver.RecipientResult {
 	return deliver.RecipientResult{
 		Reply:          r,
-		Remote:         d.name,
+		Remote:         d.serverName,
 		Duplicate:      d.target.lmtp && strings.HasSuffix(r.Text, deliver.DuplicateText),
 		NotifiesSender: d.notifiesSender(i),
 	}
@@ -546,14 +556,15 @@ func (d *delivery) acceptedResult(i int, r mail.Reply) deliver.RecipientResult {
 func (d *delivery) rejectedResult(r mail.Reply) deliver.RecipientResult {
 	r = softenRejection(r, d.target)
 
-	// A DSN that bounces is silently dropped. If the site's own server rejects
-	// one for policy reasons (X.7.X, RFC 3463) before seeing the content, it's
-	// probably rejecting them all. Defer it instead, so that the problem shows
-	// up in the status.
+	// ToNoticeHop means that this is one of our own DSNs, going to the server
+	// set in notice-next-hop. A DSN that bounces is silently dropped, and a
+	// server that rejects one for policy reasons (X.7.X, RFC 3463) before
+	// seeing the content is probably rejecting them all. Defer it instead, so
+	// that the problem shows up in the status.
 	if d.attempt.ToNoticeHop && strings.HasPrefix(r.Enhanced, "5.7.") {
 		r = *mail.Replyf(451, "4.7.1", "%s", r.String())
 	}
-	return deliver.RecipientResult{Reply: r, Remote: d.name}
+	return deliver.RecipientResult{Reply: r, Remote: d.serverName}
 }
 
 // resultAfterDot returns the result when the reply to the final dot is missing
@@ -566,12 +577,12 @@ func (d *delivery) resultAfterDot(err error) deliver.RecipientResult {
 	case isOutOfSync(err) && r.Code/100 != 2:
 		return d.uncertainResult("ambiguous reply")
 	}
-	return deliver.RecipientResult{Reply: softenRejection(r, d.target), Remote: d.name, Down: d.isMailbox() && isClosing(r)}
+	return deliver.RecipientResult{Reply: softenRejection(r, d.target), Remote: d.serverName, Down: d.isMailboxServer() && isClosing(r)}
 }
 
 // uncertainResult returns the result for when we can't tell whether the server
 // accepted the message. It will be retried and may arrive twice.
 func (d *delivery) uncertainResult(problem string) deliver.RecipientResult {
-	r := mail.Replyf(451, "4.4.2", "%s from %s after the end of the message, so the recipient may already have it", problem, d.name)
-	return deliver.RecipientResult{Reply: *r, Remote: d.name, Uncertain: true}
+	r := mail.Replyf(451, "4.4.2", "%s from %s after the end of the message, so the recipient may already have it", problem, d.serverName)
+	return deliver.RecipientResult{Reply: *r, Remote: d.serverName, Uncertain: true}
 }

@@ -16,9 +16,12 @@ import (
 // server supports.
 
 // encodeAddresses parses and re-encodes the envelope addresses into d.from and
-// d.to, so that they can't inject SMTP syntax. Invalid addresses are rejected.
-// If withDetail is set, each recipient's "+detail" is added back to the mailbox
-// address. It reports whether any recipients are left to deliver to.
+// d.recipientAddrs, so that they can't inject SMTP syntax. Recipients with
+// invalid addresses are rejected, and so are all of them if the sender's is
+// invalid. It reports whether any are left to deliver to.
+//
+// Mail for user+detail@domain is queued for the mailbox user@domain. If
+// withDetail is set, the "+detail" is added back.
 func (d *delivery) encodeAddresses(withDetail bool) bool {
 	a := d.attempt
 	if a.ReversePath != "" {
@@ -32,7 +35,7 @@ func (d *delivery) encodeAddresses(withDetail bool) bool {
 	}
 
 	anyValid := false
-	d.to = make([]string, len(a.Recipients))
+	d.recipientAddrs = make([]string, len(a.Recipients))
 	for i, r := range a.Recipients {
 		to, err := mail.ParseAddress(r.Address)
 		if err != nil {
@@ -43,7 +46,7 @@ func (d *delivery) encodeAddresses(withDetail bool) bool {
 		if withDetail {
 			to.Local += r.Detail
 		}
-		d.to[i] = to.String()
+		d.recipientAddrs[i] = to.String()
 		d.utf8 = d.utf8 || to.UTF8()
 		anyValid = true
 	}
@@ -66,8 +69,8 @@ func (d *delivery) encodeDomains() {
 		return a.String()
 	}
 	d.from = encode(d.from)
-	for i := range d.to {
-		d.to[i] = encode(d.to[i])
+	for i := range d.recipientAddrs {
+		d.recipientAddrs[i] = encode(d.recipientAddrs[i])
 	}
 }
 
@@ -76,7 +79,7 @@ func (d *delivery) encodeDomains() {
 // not getting the message. We can't do this for other servers, which relay the
 // message and need the sender for bounces.
 func (d *delivery) dropUnsupportedSender() {
-	if d.target.lmtp && d.isMailbox() && d.checkCharacters(d.from) != nil {
+	if d.target.lmtp && d.isMailboxServer() && d.checkUTF8Support(d.from) != nil {
 		d.from = ""
 	}
 }
@@ -88,25 +91,27 @@ func (d *delivery) dropUnsupportedSender() {
 // RFC 6152 §3 says to either bounce or convert them, and converting breaks
 // signatures. The same goes for UTF-8 headers without SMTPUTF8 (RFC 6531 §3.2).
 func (d *delivery) checkSupported() *mail.Reply {
-	if r := d.checkCharacters(d.from); r != nil {
+	if r := d.checkUTF8Support(d.from); r != nil {
 		return r
 	}
 	limit, err := strconv.ParseInt(strings.Join(d.extensions["SIZE"], " "), 10, 64)
 	if err == nil && limit > 0 && d.messageSize() > limit {
-		return mail.Replyf(552, "5.3.4", "%s does not accept messages larger than %d bytes", d.name, limit)
+		return mail.Replyf(552, "5.3.4", "%s does not accept messages larger than %d bytes", d.serverName, limit)
 	}
 	return nil
 }
 
-// checkCharacters returns a rejection if address requires SMTPUTF8 and the
+// checkUTF8Support returns a rejection if address requires SMTPUTF8 and the
 // server doesn't offer it, and nil otherwise.
-func (s *session) checkCharacters(address string) *mail.Reply {
+func (s *session) checkUTF8Support(address string) *mail.Reply {
 	if s.offers("SMTPUTF8") || mail.IsASCII(address) {
 		return nil
 	}
-	return mail.Replyf(550, "5.6.7", "%s does not support addresses such as %s (SMTPUTF8)", s.name, address)
+	return mail.Replyf(550, "5.6.7", "%s does not support addresses such as %s (SMTPUTF8)", s.serverName, address)
 }
 
+// messageSize returns the message's size in bytes, including the overlay (our
+// edits to the stored header) and the fields that we prepend.
 func (d *delivery) messageSize() int64 {
 	return d.attempt.Overlay.Size(d.attempt.Content.Size) + int64(len(d.header))
 }
@@ -117,13 +122,14 @@ func (d *delivery) messageSize() int64 {
 // received the message before, since we might otherwise suppress the first
 // reply or redirect.
 func (d *delivery) suppressionFields() string {
+	// A repeat delivery has only one recipient per transaction (see chooseRecipients).
 	i := d.accepted[0]
 	if !d.attempt.Recipients[i].DeliveredBefore {
 		return ""
 	}
 	// Cyrus only recognizes X-IgnoreVacation. Dovecot assumes a redirect loop
 	// if X-Sieve-Redirected-From exactly matches the RCPT address.
-	return "X-Auto-Response-Suppress: All\r\nX-IgnoreVacation: yes\r\nX-Sieve-Redirected-From: " + d.to[i] + "\r\n"
+	return "X-Auto-Response-Suppress: All\r\nX-IgnoreVacation: yes\r\nX-Sieve-Redirected-From: " + d.recipientAddrs[i] + "\r\n"
 }
 
 // mailCommand returns a MAIL command. It accepts any 25x reply, since clients
@@ -144,7 +150,7 @@ func rcptCommand(to string) *command {
 }
 
 // usesDSN reports whether to send DSN parameters (RFC 3461) to this server.
-func (d *delivery) usesDSN() bool { return d.offers("DSN") && !d.target.hop.NoDSN }
+func (d *delivery) usesDSN() bool { return d.offers("DSN") && !d.target.settings.NoDSN }
 
 // mailParameters returns the SIZE and DSN parameters for MAIL, each preceded by
 // a space.
@@ -166,8 +172,8 @@ func (d *delivery) mailParameters() (text string) {
 
 // rcptParameters returns the DSN parameters for recipient i, each preceded by a
 // space. We normally pass on what the sender requested (RFC 3461 §5.2.1).
-// Resubmitted mail gets NOTIFY=NEVER, because the sender was notified the first
-// time.
+// Resubmitted (redelivered) mail has SuppressDSN set and gets NOTIFY=NEVER,
+// because the sender was notified the first time.
 func (d *delivery) rcptParameters(i int) (text string) {
 	if !d.usesDSN() {
 		return ""
@@ -181,6 +187,7 @@ func (d *delivery) rcptParameters(i int) (text string) {
 		text = " NOTIFY=" + events
 	}
 
+	// Original is the sender's ORCPT value, such as "rfc822;user@example.org".
 	kind, address, _ := strings.Cut(params.Original, ";")
 	switch {
 	case address == "" || !mail.IsPrintable(address): // omit ORCPT

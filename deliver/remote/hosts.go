@@ -9,22 +9,23 @@ import (
 	"mailraft/internal/mail"
 )
 
-// hosts keeps a connection limit and a circuit breaker for each MX host.
-// Package deliver does the same per domain, but many domains can share a host,
-// and together they shouldn't open more connections to it than to any other
-// server. While a host is down, one delivery at a time probes it and the rest
-// move on to their next host.
-type hosts struct {
+// hostTable keeps a connection limit and a circuit breaker for each MX host.
+// Package deliver does the same per domain, but that isn't enough, because many
+// domains can share one host and together overload it.
+//
+// While a host is down, deliveries skip it and move on to their domain's next
+// host. Each time its backoff expires, one delivery is let through as a probe.
+type hostTable struct {
 	mu     sync.Mutex
 	byAddr map[string]*host // by IP address and port
 }
 
 type host struct {
-	open     int        // connections in use
-	failures int        // consecutive failures
-	reply    mail.Reply // from the most recent failure
-	limit    int        // reduced connection limit after the host turned a connection away, or 0
-	until    time.Time  // when the reduced limit or the backoff expires
+	open         int        // connections in use
+	failures     int        // consecutive failures
+	reply        mail.Reply // from the most recent failure
+	reducedLimit int        // reduced connection limit after the host turned a connection away, or 0
+	until        time.Time  // end of the backoff if failures > 0; reducedLimit also lasts until then
 }
 
 const (
@@ -35,7 +36,7 @@ const (
 // hostBackoff is the delay after each consecutive failure. The last value repeats.
 var hostBackoff = [...]time.Duration{5 * time.Second, 15 * time.Second, time.Minute}
 
-// hostState is the result of hosts.acquire.
+// hostState is the result of hostTable.acquire.
 type hostState int
 
 const (
@@ -48,10 +49,10 @@ const (
 // caller must call release. With hostDown, it also returns the reply from the
 // most recent failure.
 //
-// limit is the configured connection limit, or 0 for the default. last means
-// that this is the final attempt before the message expires, so the host is
+// limit is the configured connection limit, or 0 for the default. lastAttempt
+// means that the message will expire if this attempt fails, so the host is
 // tried even if it's down.
-func (h *hosts) acquire(addr string, limit int, last bool) (hostState, mail.Reply) {
+func (h *hostTable) acquire(addr string, limit int, lastAttempt bool) (hostState, mail.Reply) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
@@ -67,12 +68,12 @@ func (h *hosts) acquire(addr string, limit int, last bool) (hostState, mail.Repl
 
 	now := time.Now()
 	if !now.Before(server.until) {
-		server.limit = 0
+		server.reducedLimit = 0
 	}
 	switch {
-	case server.failures > 0 && now.Before(server.until) && !last:
+	case server.failures > 0 && now.Before(server.until) && !lastAttempt:
 		return hostDown, server.reply
-	case server.open >= cmp.Or(server.limit, limit, defaultMaxHostConns):
+	case server.open >= cmp.Or(server.reducedLimit, limit, defaultMaxHostConns):
 		return hostFull, server.reply
 	case server.failures > 0:
 		server.until = now.Add(server.backoff()) // hold off other deliveries while this one probes
@@ -85,10 +86,11 @@ func (h *hosts) acquire(addr string, limit int, last bool) (hostState, mail.Repl
 // release frees a connection reserved by acquire. failure is nil if the host
 // was usable.
 //
-// It returns true if the host turned this connection away while others were
-// open. In that case we lower its limit instead of marking it down, and the
-// caller should treat the delivery as untried.
-func (h *hosts) release(addr string, failure *deliver.RecipientResult) (full bool) {
+// It returns true if the host turned this connection away (failure.Busy) while
+// others were open. In that case we lower its limit to the number still open
+// instead of marking it down, and the caller should treat the delivery as
+// untried.
+func (h *hostTable) release(addr string, failure *deliver.RecipientResult) (full bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	server := h.byAddr[addr]
@@ -97,7 +99,7 @@ func (h *hosts) release(addr string, failure *deliver.RecipientResult) (full boo
 	case failure == nil:
 		server.failures, server.reply = 0, mail.Reply{}
 	case failure.Busy && server.open > 0:
-		server.limit = server.open
+		server.reducedLimit = server.open
 		server.until = time.Now().Add(hostBackoff[len(hostBackoff)-1])
 		return true
 	default:
@@ -112,7 +114,7 @@ func (h *hosts) release(addr string, failure *deliver.RecipientResult) (full boo
 func (h *host) backoff() time.Duration { return hostBackoff[min(h.failures, len(hostBackoff))-1] }
 
 // evictIfFull evicts an idle host if the table is full. h.mu must be held.
-func (h *hosts) evictIfFull() {
+func (h *hostTable) evictIfFull() {
 	if len(h.byAddr) < maxTrackedHosts {
 		return
 	}

@@ -62,11 +62,15 @@ func (l *recipientLimits) set(addr string, recipients int, ttl time.Duration) {
 	l.byAddr[addr] = recipientLimit{recipients: recipients, until: time.Now().Add(ttl)}
 }
 
-// transactWithFallback calls transact, but distrusts rejections if the
-// transaction had more than safeRecipients. A server can signal its limit with
-// any code and text, even as late as DATA or the final dot. We immediately
-// retry those recipients in a smaller transaction, unless the rejection was
-// about their address.
+// transactWithFallback runs one transaction, like transact, but distrusts its
+// rejections if it had more than safeRecipients. They may only mean "too many
+// recipients", which a server can signal with any code and text, even as late
+// as DATA or the final dot.
+//
+// The rejected recipients are made pending again, and errNewConnection is
+// returned so that they're retried right away in smaller transactions.
+// Rejections about the address itself stand, and so do Uncertain results, where
+// the message may have been delivered.
 func (d *delivery) transactWithFallback() (reusable bool, err error) {
 	reusable, err = d.transact()
 	if len(d.sent) <= safeRecipients {
@@ -85,10 +89,10 @@ func (d *delivery) transactWithFallback() (reusable bool, err error) {
 	return reusable, err
 }
 
-// limitRecipients sets this server's recipient limit for ttl if err shows that
-// it closed the connection. It does nothing if recipients is zero or we closed
-// the connection ourselves.
-func (d *delivery) limitRecipients(err error, recipients int, ttl time.Duration) {
+// lowerLimitOnHangup limits this server to the given number of recipients for
+// ttl if err is a 421 reply or a connection failure, including a timeout. It
+// does nothing if recipients is zero or we closed the connection ourselves.
+func (d *delivery) lowerLimitOnHangup(err error, recipients int, ttl time.Duration) {
 	r, replied := serverReply(err)
 	closedByServer := (!replied || isClosing(r)) && !errors.Is(err, net.ErrClosed)
 	if recipients > 0 && closedByServer {
@@ -96,11 +100,11 @@ func (d *delivery) limitRecipients(err error, recipients int, ttl time.Duration)
 	}
 }
 
-// halveRecipients calls limitRecipients with half the transaction's recipients.
-// It's used when the connection drops after the RCPT stage, which doesn't tell
-// us the server's actual limit.
-func (d *delivery) halveRecipients(err error) {
-	d.limitRecipients(err, len(d.sent)/2, lostReplyLimitTTL)
+// halveLimitOnHangup calls lowerLimitOnHangup with half the transaction's
+// recipients. It's used for errors after the RCPT stage, which don't tell us
+// the server's actual limit.
+func (d *delivery) halveLimitOnHangup(err error) {
+	d.lowerLimitOnHangup(err, len(d.sent)/2, lostReplyLimitTTL)
 }
 
 // limitToOneRecipient works around an LMTP server that sends the wrong number

@@ -14,9 +14,18 @@ import (
 )
 
 // This file handles external destinations with several addresses: domains with
-// MX records, and next hops whose names resolve to multiple IPs. Recipients
-// deferred by one server are retried on the next, since a server with a full
-// disk or a broken filter still sends a normal greeting.
+// MX records, and next hops (configured relay hosts) whose names resolve to
+// multiple IPs. We move on to the next server not only if one is unreachable,
+// but also if it defers recipients, since a server with a full disk or a broken
+// filter still sends a normal greeting.
+//
+// The choice depends on these parts of a deliver.RecipientResult:
+//
+//   - Reply.Code is 0 while the recipient is pending.
+//   - Down means that the server is unusable for all mail.
+//   - Busy means that a connection limit was hit: the server's if Down is also
+//     set, and otherwise our own.
+//   - Uncertain means that the server may have accepted the message.
 
 // Limits per delivery attempt.
 const (
@@ -35,15 +44,15 @@ func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 		d.failPending(*r, r.Temporary())
 		return
 	}
-	if !d.encodeAddresses(false) { // only configured servers get the +detail back
+	if !d.encodeAddresses(false) { // keep addresses as queued; only configured servers get a +detail restored
 		return
 	}
 	d.tryInTurn(ctx, targets, func(to target) { t.deliverToHost(ctx, d, to) })
 }
 
 // deliverToOtherAddresses tries a next hop's remaining addresses if the first
-// server deferred any recipients. It does nothing if we couldn't connect at
-// all, since the dialer will have tried every address.
+// server, at d.peer, deferred any recipients. It does nothing if we couldn't
+// connect at all, since the dialer will have tried every address.
 func (t *Transport) deliverToOtherAddresses(ctx context.Context, d *delivery, to target) {
 	if t.LookupIP == nil || !d.peer.IsValid() || !d.mayTryAnother(ctx) {
 		return
@@ -59,7 +68,8 @@ func (t *Transport) deliverToOtherAddresses(ctx context.Context, d *delivery, to
 }
 
 // tryInTurn calls try for each target until no recipients are retryable or we
-// reach a limit. Each recipient keeps its highest-ranked result (see
+// reach a limit. Deferred recipients are made pending again before each call.
+// Afterward, each keeps the higher ranked of its old and new results (see
 // rankResult).
 func (d *delivery) tryInTurn(ctx context.Context, targets []target, try func(target)) {
 	for _, to := range targets[:min(len(targets), maxAddressesTried)] {
@@ -72,7 +82,7 @@ func (d *delivery) tryInTurn(ctx context.Context, targets []target, try func(tar
 				d.results[i] = deliver.RecipientResult{}
 			}
 		}
-		d.session, d.hasMore = nil, false
+		d.session, d.hasMoreRecipients = nil, false
 		try(to)
 		for i, a := range earlier {
 			if !d.vetoed && rankResult(a) > rankResult(d.results[i]) {
@@ -82,9 +92,10 @@ func (d *delivery) tryInTurn(ctx context.Context, targets []target, try func(tar
 	}
 }
 
-// mayTryAnother reports whether the delivery should continue with another address.
+// mayTryAnother reports whether the delivery should continue with another
+// address. It returns false once Attempt.Final has told us to stop (d.vetoed).
 func (d *delivery) mayTryAnother(ctx context.Context) bool {
-	mustEnd := d.vetoed || ctx.Err() != nil || d.servers >= maxSessionsTried
+	mustEnd := d.vetoed || ctx.Err() != nil || d.serversReached >= maxSessionsTried
 	return !mustEnd && slices.ContainsFunc(d.results, isRetryable)
 }
 
@@ -102,7 +113,7 @@ func rankResult(a deliver.RecipientResult) int {
 	switch {
 	case a.Reply.Code != 0 && !a.Down: // a server replied about this message
 		return 4
-	case a.Busy && !a.Down: // we skipped a working server, so the message must not expire
+	case a.Busy && !a.Down: // we skipped a server at our own limit, so the message must not expire yet
 		return 3
 	case a.Busy:
 		return 2
@@ -128,7 +139,7 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 		hop = t.Hop(hop.Address)
 	}
 	version := hop.IPVersion                // 0 means either
-	if version == 0 && len(t.Source) == 1 { // we have no source address for the other IP version
+	if version == 0 && len(t.Source) == 1 { // with a single source address, we can only use its IP version
 		version = 6
 		if t.Source[0].Is4() {
 			version = 4
@@ -142,7 +153,7 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 				continue
 			}
 			addr := net.JoinHostPort(a.String(), cmp.Or(t.MXPort, "25"))
-			targets = append(targets, target{network: "tcp", addr: addr, host: h.Name, hop: hop})
+			targets = append(targets, target{network: "tcp", addr: addr, host: h.Name, settings: hop})
 		}
 	}
 
@@ -154,7 +165,7 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 
 // deliverToHost delivers to one MX host, unless it's down or at its connection limit.
 func (t *Transport) deliverToHost(ctx context.Context, d *delivery, to target) {
-	switch state, reply := t.hosts.acquire(to.addr, t.MaxHostConns, d.attempt.Last); state {
+	switch state, reply := t.hosts.acquire(to.addr, t.MaxHostConns, d.attempt.IsLastAttempt); state {
 	case hostFull:
 		d.markBusy()
 		return

@@ -176,7 +176,7 @@ func TestHostThatIsDownIsSkippedForAllDomains(t *testing.T) {
 	a.wantConnections(t, 1)
 
 	last := newAttempt("mx:one-host.test", "x@one-host.test")
-	last.Last = true
+	last.IsLastAttempt = true
 	wantResults(t, send(t, tr, last), "451d")
 	a.wantConnections(t, 2) // before the message expires, the host is tried
 }
@@ -289,7 +289,7 @@ func TestMessageDoesNotExpireWhileAHostIsFull(t *testing.T) {
 	tr := mxTransport(t, &fakeServer{}, nil)
 	tr.MaxHostConns = 1
 	last := newAttempt("mx:two-hosts.test", "y@two-hosts.test")
-	last.Last = true
+	last.IsLastAttempt = true
 	wantNotTried(t, deliverDuring(t, tr, last))
 }
 
@@ -298,7 +298,7 @@ func TestMessageDoesNotExpireWhileAHostIsFull(t *testing.T) {
 func TestMessageExpiresIfHostRefusesConnection(t *testing.T) {
 	tr := mxTransport(t, &fakeServer{script: script{"connect": "421 4.3.2 later"}}, nil)
 	a := newAttempt("mx:one-host.test", "x@one-host.test")
-	a.Last = true
+	a.IsLastAttempt = true
 	for range 3 {
 		wantResults(t, send(t, tr, a), "451d")
 	}
@@ -306,7 +306,7 @@ func TestMessageExpiresIfHostRefusesConnection(t *testing.T) {
 
 const hostAddr = "192.0.2.1:25"
 
-func wantState(t *testing.T, h *hosts, last bool, want hostState) {
+func wantState(t *testing.T, h *hostTable, last bool, want hostState) {
 	t.Helper()
 	if got, _ := h.acquire(hostAddr, 2, last); got != want {
 		t.Errorf("state %d, want %d", got, want)
@@ -315,7 +315,7 @@ func wantState(t *testing.T, h *hosts, last bool, want hostState) {
 
 func TestHostLimitIsLowerAfterRefusedConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var h hosts
+		var h hostTable
 		wantState(t, &h, false, hostReady)
 		wantState(t, &h, false, hostReady)
 		wantState(t, &h, false, hostFull)
@@ -332,7 +332,7 @@ func TestHostLimitIsLowerAfterRefusedConnection(t *testing.T) {
 
 func TestOneDeliveryTriesHostThatWasDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var h hosts
+		var h hostTable
 		down := &deliver.RecipientResult{Down: true}
 		wantState(t, &h, false, hostReady)
 		h.release(hostAddr, down)

@@ -11,17 +11,19 @@ import (
 
 // Waiting for each reply costs four round trips per message, plus one per
 // recipient. If the server offers PIPELINING (RFC 2920), we instead send all
-// the commands through DATA as one group.
+// the commands up to and including DATA as one group.
 //
-// Replies can then only be matched by position, so a single extra reply could
-// bounce the wrong recipient. We therefore don't act on any of them until the
-// last one confirms the count. That's either 354, which only DATA can produce,
-// or failing that, the 221 reply to QUIT. On any other outcome, we start over
-// on a new connection without pipelining. This can't cause a duplicate, because
-// the message hasn't been sent yet.
+// Replies can then only be matched to commands by position, so a single extra
+// reply could bounce the wrong recipient. We therefore don't act on any of them
+// until we know that they line up. A 354 in the last position proves it, since
+// only DATA gets that reply. If DATA is rejected, we send QUIT and check that
+// the very next reply is 221.
+//
+// Without such proof, we start over on a new connection without pipelining.
+// This can't cause a duplicate, because the message hasn't been sent yet.
 
 const (
-	noPipelining    = 0         // value in Transport.pipelineLimits that suspends pipelining
+	noPipelining    = 0         // stored as a server's limit in pipelineLimits, which is otherwise math.MaxInt
 	noPipeliningTTL = time.Hour // how long the suspension lasts
 )
 
@@ -33,6 +35,8 @@ type commands struct {
 	rcpts             []*command
 }
 
+// newCommands builds the commands for a transaction. recipients holds indexes
+// into d.recipientAddrs.
 func (d *delivery) newCommands(recipients []int) commands {
 	c := commands{
 		reset: resetCommand(),
@@ -41,16 +45,16 @@ func (d *delivery) newCommands(recipients []int) commands {
 	}
 	c.mail.line += d.mailParameters()
 	for _, i := range recipients {
-		rcpt := rcptCommand(d.to[i])
+		rcpt := rcptCommand(d.recipientAddrs[i])
 		rcpt.line += d.rcptParameters(i)
 		c.rcpts = append(c.rcpts, rcpt)
 	}
 	return c
 }
 
-// run returns nil if c succeeds. If c was pipelined, run returns the stored
-// result instead of sending it again.
-func (d *delivery) run(c *command) error {
+// runCommand sends c and returns nil if it succeeds. If c was already sent in a
+// pipelined group, runCommand just returns the stored result.
+func (d *delivery) runCommand(c *command) error {
 	if d.pipelined {
 		return c.result
 	}
@@ -58,8 +62,11 @@ func (d *delivery) run(c *command) error {
 	return err
 }
 
-// tryPipelining sends c as a group and sets d.pipelined, if the server supports
-// it. It returns false if pipelining was attempted and failed, in which case
+// tryPipelining sends c as a group, stores each command's result and sets
+// d.pipelined. It does nothing if the server doesn't offer pipelining or we've
+// turned it off.
+//
+// It returns false only if pipelining was attempted and failed, in which case
 // the caller must close the connection.
 func (d *delivery) tryPipelining(c commands) (ok bool) {
 	d.pipelined = d.offers("PIPELINING") && !d.pipelineFailed && d.pipelineLimits.get(d.target.addr) != noPipelining
@@ -68,11 +75,13 @@ func (d *delivery) tryPipelining(c commands) (ok bool) {
 	}
 
 	group := slices.Concat([]*command{c.mail}, c.rcpts, []*command{c.data})
-	if d.reused {
+	if d.sessionReused {
 		group = slices.Insert(group, 0, c.reset)
 	}
 	err := d.conn.sendGroup(group)
 	if err == nil && c.data.result != nil {
+		// DATA was rejected, so there's no 354 to confirm the order. The
+		// rejection is expected if every RCPT was rejected too.
 		err = d.conn.confirmCount()
 		hasRecipient := slices.ContainsFunc(c.rcpts, func(rcpt *command) bool { return rcpt.result == nil })
 		if err == nil && hasRecipient {
@@ -83,13 +92,15 @@ func (d *delivery) tryPipelining(c commands) (ok bool) {
 		return true
 	}
 
-	// Stop pipelining for this delivery. If it may have caused the failure,
-	// suspend it for other deliveries too.
+	// Stop pipelining for this delivery. If pipelining may have caused the
+	// failure, suspend it for other deliveries to this server too. A timeout
+	// counts, since we may have been waiting for a reply that the server left
+	// out.
 	d.pipelineFailed = true
 	_, replied := serverReply(err)
 	miscounted := isOutOfSync(err) || errors.Is(err, errMiscount) || errors.Is(err, os.ErrDeadlineExceeded)
 	hungUp := !replied && !errors.Is(err, net.ErrClosed)
-	if miscounted || hungUp && !d.reused { // a reused connection may be closed for unrelated reasons
+	if miscounted || hungUp && !d.sessionReused { // a reused connection may be closed for unrelated reasons
 		d.suspendPipelining()
 	}
 	return false
@@ -123,14 +134,15 @@ func (c *conn) sendGroup(group []*command) error {
 		if err != nil && (!isRejection(r) || isClosing(r)) {
 			return err
 		}
-		if r.Code == 503 && !anyRejected { // "bad sequence of commands", but our sequence was valid
+		if r.Code == 503 && !anyRejected { // "bad sequence of commands" only makes sense after an earlier rejection
 			return errMiscount
 		}
 		cmd.result = err
 		anyRejected = anyRejected || err != nil
 	}
 
-	_ = c.SetWriteDeadline(time.Now().Add(earlyReplyTimeout)) // in case the server replied without reading
+	// Don't wait forever on a server that replied without reading our commands.
+	_ = c.SetWriteDeadline(time.Now().Add(earlyReplyTimeout))
 	return errors.Join(<-written, c.checkUnsolicited())
 }
 

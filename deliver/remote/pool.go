@@ -6,15 +6,17 @@ import (
 	"time"
 )
 
-// This file pools idle sessions by target, so that the next message can skip
-// the greeting, TLS handshake and login. Each idle session has a timer that
-// closes it. To avoid racing with that timer, a caller may only use a session
-// if it succeeds in stopping the timer.
+// This file pools idle sessions by target (a server and its settings), so that
+// the next message can skip the greeting, TLS handshake and login. Each idle
+// session has a timer that closes it. To avoid racing with that timer, a caller
+// may only use a session if it succeeds in stopping the timer.
 
 const defaultMaxMessages = 100 // per connection
 
 // takeIdle removes and returns the most recently used idle session for a
-// target, or nil if there is none. The caller must call wake before using it.
+// target, or nil if there is none. Before using the session, the caller must
+// call its wake method, which reports whether the connection survived being
+// idle.
 func (t *Transport) takeIdle(to target) *session {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -40,7 +42,7 @@ func (t *Transport) setIdle(to target, list []*session) {
 
 // atMessageLimit reports whether s has reached its limit on messages per connection.
 func (t *Transport) atMessageLimit(s *session) bool {
-	return s.transactions >= cmp.Or(s.target.hop.MaxMessages, t.MaxMessages, defaultMaxMessages)
+	return s.transactions >= cmp.Or(s.target.settings.MaxMessages, t.MaxMessages, defaultMaxMessages)
 }
 
 // putIdle returns s to the pool, or quits it if it has reached its message
@@ -53,7 +55,7 @@ func (t *Transport) putIdle(s *session) {
 			t.idle = make(map[target][]*session)
 		}
 		t.idle[s.target] = append(t.idle[s.target], s)
-		s.stopListening = s.conn.listen()
+		s.stopWatching = s.conn.watchForInput()
 		s.idleTimer = time.AfterFunc(idleTimeout, func() { t.expireIdle(s) })
 	}
 	t.mu.Unlock()

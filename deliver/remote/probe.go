@@ -16,9 +16,9 @@ import (
 // EHLO (RFC 5321 §4.1.1.1). It only uses STARTTLS if TLS is required, since
 // deliveries would otherwise fall back to plaintext anyway.
 //
-// Servers log every connection, so for the next minute, probes just send NOOP
-// on the same one. They reconnect sooner if NOOP fails or a delivery runs into
-// trouble.
+// To avoid filling the server's log with connections, Probe keeps the session
+// in the idle pool. For the next minute, probes just send NOOP on it. They
+// reconnect sooner if NOOP fails or a delivery runs into trouble.
 func (t *Transport) Probe(ctx context.Context, addr string) error {
 	to, err := t.target(addr)
 	if err != nil {
@@ -27,7 +27,8 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 	to.isProbe = true
 	s := t.takeIdle(to)
 	if s == nil || !s.wake() || !s.recheck(ctx) {
-		s, err = t.connect(ctx, to, to.hop.Policy() >= directory.TLSRequired && !to.hop.ImplicitTLS())
+		// The last argument requests STARTTLS.
+		s, err = t.connect(ctx, to, to.settings.Policy() >= directory.TLSRequired && !to.settings.ImplicitTLS())
 	}
 	if err != nil {
 		if ctx.Err() != nil {
@@ -55,9 +56,11 @@ func (s *session) recheck(ctx context.Context) bool {
 	return true
 }
 
-// expireProbeSessions forces the server's next probe onto a new connection,
-// because a server can keep serving existing connections while refusing new
-// ones. Probes can overlap, so there may be several idle sessions.
+// expireProbeSessions forces the server's next probe onto a new connection, by
+// making the pooled probe sessions look too old to reuse. It's called when a
+// delivery runs into trouble, because a server can keep serving existing
+// connections while refusing new ones. Probes can overlap, so there may be
+// several sessions.
 func (t *Transport) expireProbeSessions(to target) {
 	to.isProbe = true
 	t.mu.Lock()

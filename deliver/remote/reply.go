@@ -60,14 +60,15 @@ func isClosing(r mail.Reply) bool { return r.Code == 421 }
 // problem with our settings for the server, so it shouldn't bounce mail.
 func requiresAuthOrTLS(r mail.Reply) bool { return r.Code == 530 }
 
-// mayConcernSession reports whether a rejection of RCPT or DATA could be due to
+// mayBeDueToReuse reports whether a rejection of RCPT or DATA could be due to
 // earlier messages on the connection, making it worth retrying on a new one. An
-// example is "452 4.4.5 Maximum number of messages per session exceeded".
+// example is "452 4.4.5 Maximum number of messages per session exceeded". A 421
+// or 503 ("bad sequence of commands") always qualifies.
 //
 // Address and mailbox statuses (X.1.X and X.2.X, RFC 3463) are taken at face
 // value. Any other permanent rejection is suspect, because getting it wrong
 // would bounce the message.
-func mayConcernSession(r mail.Reply) bool {
+func mayBeDueToReuse(r mail.Reply) bool {
 	if isClosing(r) || r.Code == 503 {
 		return true
 	}
@@ -95,6 +96,9 @@ var transientPhrases = []string{"greylist", "graylist", "try again later", "too 
 //   - A configured server denies relaying, which means that it's misconfigured
 //     or our address has changed. Postfix also defers in this case by default
 //     (defer_unauth_destination).
+//
+// from is the server that sent r. It's "configured" if the administrator gave
+// us its address, as opposed to our finding it through MX records.
 func softenRejection(r mail.Reply, from target) mail.Reply {
 	if !from.isMX() && isDiskFull(r) {
 		return *mail.Replyf(452, "4.3.1", "%s", r.String())
@@ -108,6 +112,7 @@ func softenRejection(r mail.Reply, from target) mail.Reply {
 		return *mail.Replyf(451, "4.7.0", "%s", r.String())
 	}
 
+	// qmail denies relaying with "that domain isn't in my list of allowed rcpthosts".
 	isRelay := func(word string) bool {
 		word = strings.Trim(word, ".,:;!()")
 		return word == "relay" || word == "relaying" || word == "rcpthosts"

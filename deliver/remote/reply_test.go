@@ -7,8 +7,8 @@ import (
 )
 
 func TestSoftenRejection(t *testing.T) {
-	configured := target{addr: "relay.test:25", hop: directory.NextHop{Address: "smtp://relay.test"}}
-	stranger := target{addr: "192.0.2.1:25", hop: directory.NextHop{Address: "mx:x.test"}}
+	configured := target{addr: "relay.test:25", settings: directory.NextHop{Address: "smtp://relay.test"}}
+	stranger := target{addr: "192.0.2.1:25", settings: directory.NextHop{Address: "mx:x.test"}}
 	for text, want := range map[string]struct{ configured, stranger int }{
 		"5.7.1 <a@x.test>: Relay access denied":                               {451, 550}, // Postfix
 		"relay not permitted":                                                 {451, 550}, // Exim

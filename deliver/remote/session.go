@@ -19,40 +19,41 @@ import (
 )
 
 // This file sets up and tears down sessions: greeting, EHLO, TLS, login and
-// QUIT. If a connection can't meet the security settings for its address
-// (target.hop), we don't use it, and return a temporary error so that the mail
-// stays queued.
+// QUIT. If a connection can't meet the security requirements in
+// target.settings, we don't use it, and return a temporary error so that the
+// mail stays queued.
 
 // session is a connection that's ready for MAIL. It has completed EHLO, along
 // with any TLS and authentication that the target requires.
 type session struct {
-	conn         *conn
-	extensions   map[string][]string // EHLO keywords and their parameters, in uppercase
-	target       target
-	name         string // server name, for replies and logs
-	helloName    string // our name in EHLO
-	opened       time.Time
-	encrypted    bool
-	tls          string // TLS description; see mail.Outcome.TLS
-	transactions int    // number started so far
-	rejections   int    // recipients rejected in VerifyRecipient
+	conn           *conn
+	extensions     map[string][]string // EHLO keywords and their parameters, in uppercase
+	target         target
+	serverName     string // for replies and logs
+	helloName      string // our name in EHLO
+	opened         time.Time
+	encrypted      bool
+	tlsDescription string // TLS version and cipher, or why TLS wasn't used
+	transactions   int    // number started so far
+	rejections     int    // recipients rejected in VerifyRecipient
 
 	// Set while the session is in the pool.
-	idleTimer     *time.Timer
-	stopListening func(grace time.Duration) bool // see conn.listen
+	idleTimer    *time.Timer
+	stopWatching func(grace time.Duration) bool // ends conn.watchForInput, and reports whether the server spoke or hung up
 }
 
 // errStartTLS marks a failure that falling back to plaintext would avoid.
 var errStartTLS = errors.New("STARTTLS failed")
 
-// greetingError wraps a setup error that occurred after the server at peer
-// accepted the connection.
-type greetingError struct {
+// setupError wraps an error in the greeting, EHLO or TLS negotiation. It
+// records which of the server's addresses accepted the connection, so that the
+// caller can try the others.
+type setupError struct {
 	error
 	peer netip.Addr
 }
 
-func (e greetingError) Unwrap() error { return e.error }
+func (e setupError) Unwrap() error { return e.error }
 
 // peerOf returns c's remote IP address, or the zero value for a Unix socket.
 func peerOf(c net.Conn) netip.Addr {
@@ -64,16 +65,18 @@ func peerOf(c net.Conn) netip.Addr {
 // With opportunistic TLS (RFC 7435), it reconnects in plaintext if STARTTLS
 // fails.
 func (t *Transport) openSession(ctx context.Context, to target) (*session, error) {
-	policy := to.hop.Policy()
-	// Try STARTTLS unless TLS is disabled or implicit.
-	s, err := t.connect(ctx, to, policy >= directory.TLSMay && !to.hop.ImplicitTLS())
+	policy := to.settings.Policy()
+	// Try STARTTLS unless TLS is disabled or implicit (negotiated before the
+	// greeting). Policies are ordered from weakest to strongest, and TLSMay is
+	// the opportunistic one.
+	s, err := t.connect(ctx, to, policy >= directory.TLSMay && !to.settings.ImplicitTLS())
 	if errors.Is(err, errStartTLS) && policy == directory.TLSMay {
 		reason := err
 		if s, err = t.connect(ctx, to, false); err == nil {
-			s.tls = describePlaintext(reason.Error())
+			s.tlsDescription = describePlaintext(reason.Error())
 		}
 	}
-	if err != nil || to.hop.Credential == "" {
+	if err != nil || to.settings.Credential == "" {
 		return s, err
 	}
 	if err := t.logIn(ctx, s); err != nil {
@@ -97,19 +100,19 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *s
 	defer func() {
 		if err != nil {
 			raw.Close()
-			err = greetingError{error: err, peer: peerOf(raw)}
+			err = setupError{error: err, peer: peerOf(raw)}
 		}
 	}()
 
 	s := &session{
-		conn:      &conn{Conn: raw},
-		target:    to,
-		name:      to.serverName(raw),
-		helloName: cmp.Or(to.hop.Hello, t.Host),
-		opened:    time.Now(),
-		tls:       describePlaintext("off"),
+		conn:           &conn{Conn: raw},
+		target:         to,
+		serverName:     to.serverName(raw),
+		helloName:      cmp.Or(to.settings.Hello, t.Host),
+		opened:         time.Now(),
+		tlsDescription: describePlaintext("off"),
 	}
-	if to.hop.ImplicitTLS() {
+	if to.settings.ImplicitTLS() {
 		config, err := to.tlsConfig()
 		if err != nil {
 			return nil, err
@@ -175,12 +178,12 @@ func (s *session) offers(extension string) bool {
 // policy. A server that doesn't offer STARTTLS is an error only if TLS is
 // required.
 func (s *session) startTLS() error {
-	required := s.target.hop.Policy() >= directory.TLSRequired
+	required := s.target.settings.Policy() >= directory.TLSRequired
 	if !s.offers("STARTTLS") {
 		if required {
-			return mail.Replyf(451, "4.7.4", "%s does not offer STARTTLS, but the settings for its address require TLS", s.name)
+			return mail.Replyf(451, "4.7.4", "%s does not offer STARTTLS, but the settings for its address require TLS", s.serverName)
 		}
-		s.tls = describePlaintext("not offered")
+		s.tlsDescription = describePlaintext("not offered")
 		return nil
 	}
 
@@ -224,16 +227,16 @@ func (s *session) encrypt(config *tls.Config) error {
 // problem such as a wrong password is for the administrator to fix and
 // shouldn't bounce mail.
 func (t *Transport) logIn(ctx context.Context, s *session) error {
-	name := s.target.hop.Credential
+	name := s.target.settings.Credential
 	if !s.encrypted {
-		return mail.Replyf(451, "4.7.11", "cannot log in to %s: the connection is not encrypted", s.name)
+		return mail.Replyf(451, "4.7.11", "cannot log in to %s: the connection is not encrypted", s.serverName)
 	}
 	if t.Credential == nil {
-		return mail.Replyf(451, "4.3.5", "cannot log in to %s: this member has no credential %q", s.name, name)
+		return mail.Replyf(451, "4.3.5", "cannot log in to %s: this member has no credential %q", s.serverName, name)
 	}
 	c, err := t.Credential(name, s.target.addr)
 	if err != nil {
-		return mail.Replyf(451, "4.3.5", "cannot log in to %s: this member has no credential %q for it: %v", s.name, name, err)
+		return mail.Replyf(451, "4.3.5", "cannot log in to %s: this member has no credential %q for it: %v", s.serverName, name, err)
 	}
 	stop := s.closeOnCancel(ctx)
 	defer stop()
@@ -243,8 +246,8 @@ func (t *Transport) logIn(ctx context.Context, s *session) error {
 	encode := base64.StdEncoding.EncodeToString
 	switch {
 	case c.IsToken && !slices.Contains(s.extensions["AUTH"], "XOAUTH2"):
-		return mail.Replyf(451, "4.7.0", "cannot log in to %s with a token: it does not offer AUTH XOAUTH2", s.name)
-	case c.IsToken: // the empty line acknowledges a 334 error challenge
+		return mail.Replyf(451, "4.7.0", "cannot log in to %s with a token: it does not offer AUTH XOAUTH2", s.serverName)
+	case c.IsToken: // on failure, the server sends a 334 and expects an empty line in response
 		encoded = encode([]byte("user=" + c.User + "\x01auth=Bearer " + c.Password + "\x01\x01"))
 		lines = []string{"AUTH XOAUTH2 " + encoded, ""}
 	case slices.Contains(s.extensions["AUTH"], "PLAIN"): // sent as an initial response (RFC 4616 §2)
@@ -254,7 +257,7 @@ func (t *Transport) logIn(ctx context.Context, s *session) error {
 		encoded = encode([]byte(c.Password))
 		lines = []string{"AUTH LOGIN", encode([]byte(c.User)), encoded}
 	default:
-		return mail.Replyf(451, "4.7.0", "cannot log in to %s: it offers neither AUTH PLAIN nor AUTH LOGIN", s.name)
+		return mail.Replyf(451, "4.7.0", "cannot log in to %s: it offers neither AUTH PLAIN nor AUTH LOGIN", s.serverName)
 	}
 
 	return s.sendLogin(lines, mail.Secrets{encoded, c.Password})
@@ -275,7 +278,7 @@ func (s *session) sendLogin(lines []string, secrets mail.Secrets) error {
 		if secrets.AppearIn(r.Text) {
 			r.Text = mail.WithheldReply
 		}
-		return mail.Replyf(451, "4.7.8", "%s rejected credential %q: %s", s.name, s.target.hop.Credential, r.String())
+		return mail.Replyf(451, "4.7.8", "%s rejected credential %q: %s", s.serverName, s.target.settings.Credential, r.String())
 	}
 
 	s.conn.secrets = secrets
@@ -309,7 +312,7 @@ func (s *session) reset() bool {
 // wake prepares an idle session for use. If the server hung up or sent anything
 // while it was idle, wake closes it and returns false.
 func (s *session) wake() bool {
-	if s.stopListening(0) {
+	if s.stopWatching(0) {
 		s.conn.Close()
 		return false
 	}

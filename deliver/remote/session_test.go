@@ -282,7 +282,7 @@ func TestParseTarget(t *testing.T) {
 		"lmtp:///run/lmtp.sock":   {network: "unix", addr: "/run/lmtp.sock", host: "/run/lmtp.sock", lmtp: true},
 		"lmtps://mx.example:2401": {network: "tcp", addr: "mx.example:2401", host: "mx.example", lmtp: true},
 	} {
-		want.hop.Address = addr
+		want.settings.Address = addr
 		if got, err := parseTarget(addr); err != nil || got != want {
 			t.Errorf("%s: %+v, %v", addr, got, err)
 		}

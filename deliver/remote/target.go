@@ -21,13 +21,13 @@ import (
 // target is also the connection pool's key. Since it includes the settings, a
 // session is never reused after they change.
 type target struct {
-	network string     // "tcp" or "unix"
-	addr    string     // host:port or socket path
-	host    string     // name used for certificate verification and in replies
-	ip      netip.Addr // specific address to dial; if zero, the dialer chooses
-	lmtp    bool
-	isProbe bool              // pools probe sessions separately, since they skip login and maybe TLS
-	hop     directory.NextHop // TLS, login and limit settings
+	network  string     // "tcp" or "unix"
+	addr     string     // host:port or socket path
+	host     string     // name used for certificate verification and in replies
+	ip       netip.Addr // specific address to dial; if zero, the dialer chooses
+	lmtp     bool
+	isProbe  bool              // keeps health check sessions apart in the pool, since they skip login and maybe TLS
+	settings directory.NextHop // TLS, login and limits
 }
 
 // Schemes lists the address schemes that Transport supports.
@@ -37,6 +37,7 @@ var defaultPorts = map[string]string{"lmtp": "24", "lmtps": "24", "smtp": "25", 
 
 var errInvalidTarget = errors.New("invalid mail server address; use lmtp://host:port or smtp://host:port")
 
+// parseTarget parses a configured address into a target with default settings.
 func parseTarget(addr string) (target, error) {
 	u, err := url.Parse(addr)
 	if err != nil {
@@ -48,10 +49,10 @@ func parseTarget(addr string) (target, error) {
 	}
 
 	t := target{
-		network: "tcp",
-		lmtp:    strings.HasPrefix(u.Scheme, "lmtp"),
-		host:    u.Hostname(),
-		hop:     directory.NextHop{Address: addr},
+		network:  "tcp",
+		lmtp:     strings.HasPrefix(u.Scheme, "lmtp"),
+		host:     u.Hostname(),
+		settings: directory.NextHop{Address: addr},
 	}
 	switch {
 	case u.Host == "" && u.Path != "" && u.Scheme == "lmtp":
@@ -69,19 +70,19 @@ func parseTarget(addr string) (target, error) {
 func (t *Transport) target(addr string) (target, error) {
 	to, err := parseTarget(addr)
 	if err == nil && t.Hop != nil {
-		to.hop = t.Hop(addr)
+		to.settings = t.Hop(addr)
 	}
 	return to, err
 }
 
 // isMX reports whether the server was found through MX records rather than configured.
-func (t target) isMX() bool { return strings.HasPrefix(t.hop.Address, directory.MX+":") }
+func (t target) isMX() bool { return strings.HasPrefix(t.settings.Address, directory.MX+":") }
 
 // dialNetwork returns the network for net.Dial, restricted to one IP version if
 // the settings specify it.
 func (t target) dialNetwork() string {
-	if t.network == "tcp" && t.hop.IPVersion != 0 {
-		return "tcp" + strconv.Itoa(t.hop.IPVersion)
+	if t.network == "tcp" && t.settings.IPVersion != 0 {
+		return "tcp" + strconv.Itoa(t.settings.IPVersion)
 	}
 	return t.network
 }

@@ -25,13 +25,14 @@ func writeText(to io.Writer, message io.Reader) error {
 	b.Reader.Reset(message)
 	b.Writer.Reset(to)
 
-	previous := byte('\n') // last byte written
+	previous := byte('\n') // last byte of the message written so far; '\n' at the start of a line
 	for {
 		part, err := b.ReadSlice('\n') // a line, or one block of a very long line
 		isEnd := err == io.EOF
 		if err != nil && !isEnd && err != bufio.ErrBufferFull {
 			return err
 		}
+		// Stop at the end of the input, unless the last line still needs its CRLF.
 		if len(part) == 0 && previous == '\n' {
 			return b.Flush()
 		}

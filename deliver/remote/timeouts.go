@@ -15,8 +15,8 @@ const (
 
 	deliveryTimeout   = time.Hour        // for the whole attempt
 	idleTimeout       = 30 * time.Second // how long an unused connection stays in the pool
-	probeSessionTTL   = time.Minute      // how long probes reuse a connection
-	slowGreeting      = time.Second      // slower session setup forces the next probe to reconnect
+	probeSessionTTL   = time.Minute      // how long health check probes reuse a connection
+	slowGreeting      = time.Second      // if opening a session takes longer, the next probe uses a new connection
 	quitTimeout       = 5 * time.Second
 	earlyReplyTimeout = 10 * time.Second // for the rest of a reply that started before the final dot
 	lastReplyTimeout  = time.Second      // for a reply that may still be in flight after a write fails

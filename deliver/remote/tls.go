@@ -18,21 +18,21 @@ import (
 // if the policy requires it. With a weaker policy such as opportunistic TLS, a
 // failed verification would just make us fall back to plaintext.
 func (t target) tlsConfig() (*tls.Config, error) {
-	c := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: cmp.Or(t.hop.TLSName, t.host)}
-	if t.hop.CA != "" {
+	c := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: cmp.Or(t.settings.TLSName, t.host)}
+	if t.settings.CA != "" {
 		c.RootCAs = x509.NewCertPool()
-		if !c.RootCAs.AppendCertsFromPEM([]byte(t.hop.CA)) {
-			return nil, mail.Replyf(451, "4.3.5", "the CA certificate in the settings for %s is invalid", t.hop.Address)
+		if !c.RootCAs.AppendCertsFromPEM([]byte(t.settings.CA)) {
+			return nil, mail.Replyf(451, "4.3.5", "the CA certificate in the settings for %s is invalid", t.settings.Address)
 		}
 	}
-	c.InsecureSkipVerify = t.hop.Policy() < directory.TLSVerified
+	c.InsecureSkipVerify = t.settings.Policy() < directory.TLSVerified
 	return c, nil
 }
 
 // tlsPolicyError returns a temporary reply for a connection that couldn't
 // satisfy the TLS policy.
 func tlsPolicyError(to target, err error) error {
-	return mail.Replyf(451, "4.7.5", "cannot connect to %s with tls=%s: %v", to.addr, to.hop.Policy(), err)
+	return mail.Replyf(451, "4.7.5", "cannot connect to %s with tls=%s: %v", to.addr, to.settings.Policy(), err)
 }
 
 // handshake performs the TLS handshake and replaces s.conn with the encrypted
@@ -47,15 +47,17 @@ func (s *session) handshake(config *tls.Config) error {
 	state := c.ConnectionState()
 	version := strings.Replace(tls.VersionName(state.Version), "TLS ", "TLSv", 1)
 	s.conn = &conn{Conn: c}
-	s.encrypted, s.tls = true, version+" "+tls.CipherSuiteName(state.CipherSuite)
+	s.encrypted, s.tlsDescription = true, version+" "+tls.CipherSuiteName(state.CipherSuite)
 	return nil
 }
 
-// maxPlaintextReason keeps the reason in describePlaintext short, since it's
-// replicated.
+// maxPlaintextReason limits the length of the reason in describePlaintext,
+// since the text is stored in the cluster's replicated state with the
+// delivery's outcome.
 const maxPlaintextReason = 120
 
-// describePlaintext returns the session.tls value for an unencrypted connection.
+// describePlaintext returns the session.tlsDescription for an unencrypted
+// connection, such as "no TLS: not offered".
 func describePlaintext(reason string) string {
 	return "no TLS: " + mail.CleanText(reason, maxPlaintextReason)
 }

@@ -35,23 +35,25 @@ type Transport struct {
 
 	// Dial opens a connection. If nil, we use a net.Dialer bound to Source.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// LookupIP resolves a next hop's hostname, like net.Resolver.LookupNetIP.
-	// If nil, we only try the first address that accepts a connection.
+	// LookupIP resolves the hostname of a next hop (a configured relay host),
+	// like net.Resolver.LookupNetIP. If nil, we only try the first address that
+	// accepts a connection.
 	LookupIP func(ctx context.Context, network, host string) ([]netip.Addr, error)
-	// Hop returns the settings for an address. If nil, the defaults apply.
+	// Hop returns the TLS, login and limit settings for an address. If nil, the
+	// defaults apply.
 	Hop func(addr string) directory.NextHop
 	// Credential returns the named credential. It's called on every login, with
 	// the host:port that the password would be sent to. If nil, no credentials
 	// are available.
 	Credential func(name, addr string) (Credential, error)
 
-	mu             sync.Mutex
-	idle           map[target][]*session // most recently used last
-	closed         bool
-	hosts          hosts
-	limits         recipientLimits // recipients per transaction, by server
-	pipelineLimits recipientLimits // noPipelining for servers where pipelining is suspended
-	controls       sync.Map        // mailbox server address to last successful recipient; see hangup.go
+	mu                sync.Mutex
+	idle              map[target][]*session // most recently used last
+	closed            bool
+	hosts             hostTable
+	limits            recipientLimits // recipients per transaction, by server
+	pipelineLimits    recipientLimits // servers for which pipelining is suspended; see pipeline.go
+	controlRecipients sync.Map        // mailbox server address to last successful recipient; see hangup.go
 }
 
 // Credential is a username and password for SMTP or LMTP authentication.
@@ -80,7 +82,7 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 		limits:         &t.limits,
 		pipelineLimits: &t.pipelineLimits,
 	}
-	d.respondsForOthers = func(suspect string) bool { return t.checkControl(ctx, a.Destination.Addr, suspect) }
+	d.respondsForOthers = func(suspect string) bool { return t.checkControlRecipient(ctx, a.Destination.Addr, suspect) }
 
 	if domain, ok := strings.CutPrefix(a.Destination.Addr, directory.MX+":"); ok {
 		t.deliverMX(ctx, d, domain)
@@ -92,16 +94,18 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 		d.failPending(*mail.Replyf(451, "4.3.5", "%v", err), false)
 		return d.results
 	}
-	if !d.encodeAddresses(to.hop.KeepDetail) {
+	if !d.encodeAddresses(to.settings.KeepDetail) {
 		return d.results
 	}
 
 	t.deliverTo(ctx, d, to)
+	// If the server looks unhealthy, make the next health check open a new
+	// connection. A pooled one could keep working and hide the problem.
 	if slices.ContainsFunc(d.results, func(a deliver.RecipientResult) bool { return a.Down || a.Uncertain || a.BlamesServer() }) {
 		t.expireProbeSessions(to)
 	}
-	if d.isMailbox() {
-		t.recordControl(d)
+	if d.isMailboxServer() {
+		t.recordControlRecipient(d)
 	} else {
 		t.deliverToOtherAddresses(ctx, d, to)
 	}
@@ -122,7 +126,7 @@ var errNewConnection = errors.New("the connection cannot be used for another mes
 func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 	defer func() {
 		if d.session != nil {
-			d.servers++
+			d.serversReached++
 		}
 	}()
 
@@ -132,6 +136,8 @@ func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 	}
 
 	for ctx.Err() == nil {
+		// A slow greeting is also a sign of trouble, so have the next health
+		// check reconnect without waiting for the outcome here.
 		slow := time.AfterFunc(slowGreeting, func() { t.expireProbeSessions(to) })
 		s, err := t.openSession(ctx, to)
 		slow.Stop()
@@ -154,13 +160,14 @@ func (t *Transport) useSession(ctx context.Context, d *delivery, s *session) err
 	defer stop()
 	d.session, d.peer = s, peerOf(s.conn)
 	reusable, err := d.transactWithFallback()
-	for reusable && d.hasMore {
+	for reusable && d.hasMoreRecipients {
 		if t.atMessageLimit(s) {
 			s.quit()
 			return errNewConnection
 		}
 		reusable, err = d.transactWithFallback()
 	}
+	// stop returns false if ctx has already closed the connection.
 	if !reusable || !stop() {
 		s.conn.Close() // skip QUIT, since we may be partway through a message
 		return err

@@ -19,11 +19,11 @@ func (t *Transport) VerifyRecipient(ctx context.Context, addr, recipient string)
 		return r, err
 	}
 	if s := t.takeIdle(to); s != nil && s.wake() {
-		if r, err := t.verifyOnSession(ctx, s, recipient); err == nil && !mayConcernSession(r) {
+		if r, err := t.verifyOnSession(ctx, s, recipient); err == nil && !mayBeDueToReuse(r) {
 			return r, nil
 		}
-		// The failure may be due to an earlier message on that connection, so
-		// retry on a new one.
+		// The error or rejection may be due to an earlier message on that
+		// connection, so retry on a new one.
 	}
 	s, err := t.openSession(ctx, to)
 	if err != nil {
@@ -46,6 +46,7 @@ func (t *Transport) verifyOnSession(ctx context.Context, s *session, recipient s
 		s.rejections++
 	}
 	reusable := err == nil && !isClosing(r) && s.rejections < maxRejections && s.reset()
+	// stop returns false if ctx has already closed the connection.
 	if !reusable || !stop() {
 		s.conn.Close()
 		return r, err
@@ -57,16 +58,16 @@ func (t *Transport) verifyOnSession(ctx context.Context, s *session, recipient s
 // verify sends MAIL with the null reverse-path followed by RCPT, and returns
 // the reply to RCPT.
 func (s *session) verify(recipient string) (r mail.Reply, err error) {
-	if rejection := s.checkCharacters(recipient); rejection != nil {
+	if rejection := s.checkUTF8Support(recipient); rejection != nil {
 		return *rejection, nil
 	}
 
 	s.transactions++
 	if s.transactions > 1 && !s.reset() {
-		return r, fmt.Errorf("cannot start another transaction with %s", s.name)
+		return r, fmt.Errorf("cannot start another transaction with %s", s.serverName)
 	}
 	if _, err := s.conn.exchange(s.mailCommand("", !mail.IsASCII(recipient))); err != nil {
-		return r, fmt.Errorf("%s rejected MAIL FROM:<>: %w", s.name, err)
+		return r, fmt.Errorf("%s rejected MAIL FROM:<>: %w", s.serverName, err)
 	}
 
 	_, err = s.conn.exchange(rcptCommand(recipient))
@@ -76,7 +77,9 @@ func (s *session) verify(recipient string) (r mail.Reply, err error) {
 
 	r, ok := serverReply(err)
 	if !ok || isOutOfSync(err) {
-		return r, fmt.Errorf("no reply to RCPT from %s: %w", s.name, err)
+		return r, fmt.Errorf("no reply to RCPT from %s: %w", s.serverName, err)
 	}
+	// Turn a 5xx into a 4xx if it isn't really about the recipient, such as
+	// "too many recipients" or greylisting.
 	return softenRejection(softenRecipientLimit(r), s.target), nil
 }

@@ -5,26 +5,31 @@ import (
 	"mailraft/internal/mail"
 )
 
-// These commands apply to the cluster as a whole, covering its creation, time,
-// parameters and disaster recovery. Package fsm handles them.
+// These commands apply to the cluster as a whole, which the code calls the
+// boundary. They cover its creation, time, parameters and disaster recovery.
+// Package fsm handles them.
+//
+// By and Reason fields name the administrator who issued a command and say why.
+// A Nonce is a random number that tells apart logs that have diverged but reuse
+// the same terms and indexes (see tables.Term).
 
 // Found creates (founds) the cluster. It's the first command in the log.
 type Found struct {
 	Boundary string        `cbor:"1,keyasint"` // random cluster ID
 	Name     string        `cbor:"2,keyasint"`
 	CA       []byte        `cbor:"3,keyasint"` // DER certificate
-	CAKey    []byte        `cbor:"4,keyasint"` // sealed by package pki
+	CAKey    []byte        `cbor:"4,keyasint"` // private key, encrypted by package pki
 	First    tables.Member `cbor:"5,keyasint"` // the initial member
 	// Set holds the initial parameters that differ from the defaults.
 	Set map[string]string `cbor:"6,keyasint,omitempty"`
 }
 
-// TermStart is a new leader's first command. The leader doesn't grant any
-// delivery leases until it has been applied.
+// TermStart is a new leader's first command. Until it has been applied, the
+// leader doesn't grant any leases, which members need in order to deliver mail.
 type TermStart struct {
 	Term   uint64        `cbor:"1,keyasint"`
 	Leader mail.MemberID `cbor:"2,keyasint"`
-	Nonce  uint64        `cbor:"3,keyasint,omitempty"` // random; see tables.Term
+	Nonce  uint64        `cbor:"3,keyasint,omitempty"`
 }
 
 // Tick advances the state machine's time and records how much content each
@@ -70,19 +75,22 @@ type Configure struct {
 	Reason string            `cbor:"2,keyasint,omitempty"`
 }
 
-// UseFormat allows entries in a newer format, which every member must support.
-// It cancels any change scheduled by an earlier UseFormat.
+// UseFormat completes a rolling upgrade by allowing log entries in a newer
+// format, which every member must support. It cancels any change scheduled by
+// an earlier UseFormat.
 type UseFormat struct {
 	Format uint64    `cbor:"1,keyasint"`
 	At     mail.Time `cbor:"2,keyasint,omitempty"` // if set, only schedule the change for this time
 }
 
-// Rollback reports that a majority of members have resumed from older disks, so
-// mail may be missing. If From is zero, it's an administrator's confirmation of
-// that report instead.
+// Rollback reports that disks were reverted to an older state, such as a VM
+// snapshot. It has three forms:
 //
-// If Member is set, the command reports that only that member's disk was
-// reverted, to the time From.
+//   - With Member set, only that member's disk was reverted, to the time From.
+//   - With From set but not Member, a majority of members have resumed from
+//     older disks, so mail may be missing.
+//   - With neither, an administrator confirms having seen the majority's
+//     report.
 type Rollback struct {
 	From   mail.Time `cbor:"1,keyasint,omitempty"` // time of the newest of the old disks
 	By     string    `cbor:"2,keyasint,omitempty"`
@@ -116,7 +124,7 @@ type Recover struct {
 	CertainIndex uint64        `cbor:"3,keyasint"` // last index known to be committed
 	By           string        `cbor:"4,keyasint,omitempty"`
 	Reason       string        `cbor:"5,keyasint,omitempty"`
-	Nonce        uint64        `cbor:"6,keyasint,omitempty"` // random; see tables.Term
+	Nonce        uint64        `cbor:"6,keyasint,omitempty"`
 	Config       []byte        `cbor:"7,keyasint,omitempty"` // encoded raft.Configuration before the recovery
 	LastIndex    uint64        `cbor:"8,keyasint,omitempty"` // last log index before the recovery
 }
@@ -130,10 +138,10 @@ type Refound struct {
 	Boundary string        `cbor:"1,keyasint"`           // random ID for the new cluster
 	Name     string        `cbor:"2,keyasint,omitempty"` // empty keeps the old name
 	CA       []byte        `cbor:"3,keyasint"`           // DER certificate
-	CAKey    []byte        `cbor:"4,keyasint"`           // sealed by package pki
+	CAKey    []byte        `cbor:"4,keyasint"`           // private key, encrypted by package pki
 	First    tables.Member `cbor:"5,keyasint"`           // the initial member
 	Index    uint64        `cbor:"6,keyasint"`           // last log index in the backup
 	By       string        `cbor:"7,keyasint,omitempty"`
 	Reason   string        `cbor:"8,keyasint,omitempty"`
-	Nonce    uint64        `cbor:"9,keyasint,omitempty"` // random; see tables.Term
+	Nonce    uint64        `cbor:"9,keyasint,omitempty"`
 }

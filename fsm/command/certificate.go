@@ -23,13 +23,13 @@ type CAChange struct {
 	Op          ops.Op `cbor:"1,keyasint"` // rotate, use or finish
 	Pin         string `cbor:"2,keyasint"`
 	CA          []byte `cbor:"3,keyasint,omitempty"` // rotate: the new CA's DER certificate
-	CAKey       []byte `cbor:"4,keyasint,omitempty"` // rotate: its key, sealed by package pki
+	CAKey       []byte `cbor:"4,keyasint,omitempty"` // rotate: its private key, encrypted with a new secret
 	PreviousPin string `cbor:"5,keyasint,omitempty"` // rotate: the current CA's pin
-	Now         bool   `cbor:"6,keyasint,omitempty"` // don't wait for members to complete the previous step
+	SkipWait    bool   `cbor:"6,keyasint,omitempty"` // proceed even if members haven't completed the previous step
 	By          string `cbor:"7,keyasint,omitempty"`
 	Reason      string `cbor:"8,keyasint,omitempty"`
-	// Secrets is used by rotate. It holds the secret that unseals CAKey,
-	// encrypted separately for each member and keyed by Member.Key.
+	// Secrets is used by rotate. It maps each member's public key to the secret
+	// that decrypts CAKey, encrypted for that member.
 	Secrets map[string][]byte `cbor:"9,keyasint,omitempty"`
 }
 
@@ -44,7 +44,8 @@ type MemberCert struct {
 	TrustedCA string `cbor:"4,keyasint,omitempty"`
 }
 
-// PeerChange enrolls an API client, renews its certificate or removes it.
+// PeerChange enrolls a peer (an admin API client), renews its certificate or
+// removes it. Field comments start with the operations that use the field.
 type PeerChange struct {
 	Op             ops.Op   `cbor:"1,keyasint"` // join, renew or remove
 	Name           string   `cbor:"2,keyasint"`

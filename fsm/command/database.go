@@ -6,17 +6,26 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// These commands manage mailbox databases and their copies, including
-// activation. Package failover handles them.
+// These commands manage mailbox databases. A database has one active copy,
+// which receives mail, and may have passive copies that a replication service
+// keeps in sync with it. Activating a passive copy is called a failover if it's
+// automatic, and a switchover if it's planned. Package failover handles these
+// commands.
 
 // DatabaseChange changes a mailbox database or its copies.
 type DatabaseChange struct {
-	// Op is put, remove, report, catch-up, switchover, shutdown, boot,
-	// suspend-activation or resume-activation.
+	// Op is one of:
 	//
-	// Put creates the database if necessary, and adds or replaces the listed
-	// copies without affecting the others. It's the only operation that changes
-	// a database's settings.
+	//   - put: create the database if necessary, and add or replace the listed
+	//     copies without affecting the others. It's the only operation that
+	//     changes a database's settings.
+	//   - remove: delete the database.
+	//   - report: record the results of a replication run.
+	//   - catch-up, switchover: have the replication service clear its backlog,
+	//     and then do the final sync, before a planned activation.
+	//   - shutdown, boot: record that a copy's server is going down or is back.
+	//   - suspend-activation, resume-activation: exclude copies from automatic
+	//     failover, or allow it again.
 	Op     ops.Op        `cbor:"1,keyasint"`
 	Name   string        `cbor:"2,keyasint"`
 	Copies []tables.Copy `cbor:"3,keyasint,omitempty"` // suspend-activation, resume-activation: empty means the whole database
@@ -28,26 +37,33 @@ type DatabaseChange struct {
 	TestMailbox  *string  `cbor:"11,keyasint,omitempty"`
 	RemoveCopies []string `cbor:"12,keyasint,omitempty"`
 
-	Vacate bool `cbor:"16,keyasint,omitempty"` // suspend-activation: the server is being vacated for maintenance
+	// Vacate is set for suspend-activation if databases are being moved off the
+	// server for maintenance.
+	Vacate bool `cbor:"16,keyasint,omitempty"`
 
 	// Fields for ops.Report, which describes a mailbox replication run. Copies
-	// lists the copies that the run updated, each with the run's start time as
-	// its DataThrough.
-	From       string                 `cbor:"13,keyasint,omitempty"` // source copy; empty means the active one
-	Failures   int                    `cbor:"14,keyasint,omitempty"` // number of mailboxes that failed to replicate
-	Failed     []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first few of those mailboxes
-	Run        tables.RunState        `cbor:"20,keyasint,omitempty"`
-	Quarantine *tables.Quarantine     `cbor:"25,keyasint,omitempty"`
+	// lists the copies that the run updated. Each one's DataThrough, the time
+	// up to which it's known to have all delivered mail, is the run's start
+	// time.
+	From     string                 `cbor:"13,keyasint,omitempty"` // source copy; empty means the active one
+	Failures int                    `cbor:"14,keyasint,omitempty"` // number of mailboxes that failed to replicate
+	Failed   []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first few of those mailboxes
+	Run      tables.RunState        `cbor:"20,keyasint,omitempty"`
+	// Quarantine describes mail that replication has set aside because it can't
+	// tell whether the mail was lost or deleted.
+	Quarantine *tables.Quarantine `cbor:"25,keyasint,omitempty"`
 	// Unreplicated describes mailboxes that exist on only one copy. A copy that
 	// isn't listed keeps its previous value.
 	Unreplicated []tables.Unreplicated `cbor:"26,keyasint,omitempty"`
-	// If Exceptions is set, DataThrough applies only to the mailboxes in
-	// Healthy. Healthy is omitted if the set matching HealthyDigest is already
+	// Exceptions describes mailboxes that are behind the rest. If it's set,
+	// DataThrough applies only to the mailboxes in Healthy. HealthyDigest is a
+	// hash of that set, and Healthy is omitted if the same set is already
 	// stored.
 	Exceptions    *tables.Exceptions `cbor:"22,keyasint,omitempty"`
 	Healthy       tables.NameSet     `cbor:"23,keyasint,omitempty"`
 	HealthyDigest uint64             `cbor:"24,keyasint,omitempty"`
-	// Compared is only set if the run was made for a switchover.
+	// Compared lists the mailboxes found to be identical on both copies. It's
+	// only set if the run was made for a switchover.
 	Compared *tables.Compared `cbor:"27,keyasint,omitempty"`
 
 	// Wait is how long ops.CatchUp or ops.Switchover waits for replication.
@@ -70,10 +86,10 @@ type Activate struct {
 	Term       uint64 `cbor:"7,keyasint,omitempty"` // with Auto, that leader's term
 	Reason     string `cbor:"8,keyasint,omitempty"`
 	By         string `cbor:"9,keyasint,omitempty"`
-	Vacate     bool   `cbor:"10,keyasint,omitempty"` // From's server is being vacated for maintenance
+	Vacate     bool   `cbor:"10,keyasint,omitempty"` // databases are being moved off From's server for maintenance
 
-	// IsHandover means that From's server is only rebooting, so the designated
-	// copy doesn't change.
+	// IsHandover means that From's server is only rebooting, so the copy that
+	// users return to afterward (the designated copy) doesn't change.
 	IsHandover bool `cbor:"11,keyasint,omitempty"`
 }
 

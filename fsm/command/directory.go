@@ -17,14 +17,15 @@ type Directory struct {
 	Groups    []directory.Group   `cbor:"3,keyasint,omitempty"` // versions are assigned when the command is applied
 	Remove    []ObjectName        `cbor:"4,keyasint,omitempty"`
 	Force     bool                `cbor:"5,keyasint,omitempty"` // remove objects even if they're in use
-	// GroupsAsOf is an optimistic concurrency check for a proposer that has
-	// searched the groups for removed addresses. It's Boundary.LastGroupVersion
-	// at the time of the search, plus one. The command is rejected if any group
-	// has been written since. Zero disables the check.
+	// GroupsAsOf is an optimistic concurrency check. A proposer that removes
+	// addresses first searches the groups for them, and the command is rejected
+	// if any group has been written since that search. The value is the group
+	// write counter (Boundary.LastGroupVersion) at the time of the search, plus
+	// one so that zero can disable the check.
 	GroupsAsOf uint64 `cbor:"6,keyasint,omitempty"`
-	// RejectedImports records imports that need an administrator's
-	// confirmation. An element with no text clears the record after a
-	// successful import.
+	// RejectedImports records bulk imports of the directory that were held back
+	// for an administrator's confirmation. An element with no text clears the
+	// record after a successful import.
 	RejectedImports []tables.RejectedImport `cbor:"7,keyasint,omitempty"`
 }
 

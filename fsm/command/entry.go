@@ -21,8 +21,14 @@ import (
 // kind, follow the steps in CONTRIBUTING.md.
 type Kind uint8
 
-// Entry kinds. Each comment starts with the type of the entry's body. A
-// message's owner is its current primary server.
+// Entry kinds. Each comment starts with the type of the entry's body, whose doc
+// comment has the details.
+//
+// A message's owner, or primary server, is the member responsible for
+// delivering it. Its shadow server takes over if the owner fails, and its
+// holders are the members that store its content. Delivered messages stay in
+// the Safety Net for the hold time, so that a resubmit request can redeliver
+// them.
 const (
 	KindTermStart     Kind = 1  // TermStart: start a leader's term
 	KindTick          Kind = 2  // Tick: advance the time and record how much content members have
@@ -46,7 +52,7 @@ const (
 	KindMark          Kind = 20 // Mark: hash the state at this entry
 	KindFound         Kind = 21 // Found: create the cluster
 	KindMemberRemove  Kind = 24 // MemberRemove: permanently remove a member
-	KindDrain         Kind = 25 // Drain: start or stop draining a member
+	KindDrain         Kind = 25 // Drain: start or stop moving a member's mail to the others
 	KindHandOver      Kind = 26 // HandOver: transfer a running member's messages to others
 	KindMemberSet     Kind = 27 // MemberSet: change a member's address or settings
 	KindMemberCert    Kind = 28 // MemberCert: record a member's renewed certificate
@@ -79,14 +85,14 @@ const KindSkippable Kind = 0x80
 // Entry versions, stored in the second byte.
 const (
 	Version         byte = 1
-	versionRecorded byte = 2 // a Record precedes the body
+	versionRecorded byte = 2 // an audit Record precedes the body
 )
 
 // Entry sizes and limits.
 const (
 	HeaderSize       = 10      // bytes: kind, version and an 8-byte timestamp
 	MaxEntrySize     = 1 << 20 // bytes, including the header
-	RecipientsPerRow = 1000    // envelope recipients per message, and group members added per entry
+	RecipientsPerRow = 1000    // maximum envelope recipients per message, and group members expanded per entry
 )
 
 // ErrInvalidEntry indicates an entry with an unknown kind or version, or a

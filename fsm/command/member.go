@@ -6,7 +6,8 @@ import (
 )
 
 // These commands cover a member's lifecycle: joining with a token, going down
-// and coming back up, being drained of its mail, and being removed.
+// and coming back up, being drained (having its mail moved to other members),
+// and being removed.
 
 // TokenAdd creates or revokes a join token. The state stores only the token's hash.
 type TokenAdd struct {
@@ -20,8 +21,9 @@ type TokenAdd struct {
 	By      string `cbor:"6,keyasint,omitempty"` // the administrator who created it
 	Reason  string `cbor:"7,keyasint,omitempty"` // only used in the audit log
 	Revoke  bool   `cbor:"8,keyasint,omitempty"` // delete the token with this hash instead
-	// Shard and Witness apply to the new member. If Replace is set, they're
-	// inherited from the replaced member instead.
+	// Shard is the group of members whose mail the new member will store.
+	// Witness makes it a witness instead, which votes but never delivers mail.
+	// If Replace is set, both are inherited from the replaced member.
 	Shard   tables.Shard `cbor:"9,keyasint,omitempty"`
 	Witness bool         `cbor:"10,keyasint,omitempty"`
 }
@@ -33,8 +35,9 @@ type MemberAdd struct {
 	Token  [32]byte      `cbor:"2,keyasint"` // hash of the token
 }
 
-// MemberChange is the body of MemberDown, MemberUp and Takeover. Takeover
-// reassigns a batch of a failed or drained member's messages to other members.
+// MemberChange is the body of three kinds of entry. MemberDown marks a member
+// as failed, Takeover reassigns a batch of a failed or drained member's
+// messages to other members, and MemberUp returns the member to service.
 type MemberChange struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
 	Rows   int           `cbor:"2,keyasint,omitempty"` // Takeover: maximum number of messages to examine
@@ -72,26 +75,30 @@ type Drain struct {
 type HandOver struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
 	IDs    []mail.ID     `cbor:"2,keyasint,omitempty"`
-	// Number is the Member.HandOverNumber that the proposer saw. Each HandOver
-	// increments that counter, and is rejected if Number is stale.
+	// Number is the member's handover counter (Member.HandOverNumber) as the
+	// proposer saw it. Each HandOver increments that counter, and is rejected
+	// if Number is stale.
 	//
-	// If the proposer never learns a HandOver's result, the command might still
-	// be applied later. It can only resume delivering those messages after
-	// seeing a later HandOver applied, which invalidates the earlier one.
+	// This lets the proposer cancel a HandOver whose result it never learned,
+	// and which might therefore still be applied. Once it has seen a later
+	// HandOver applied, the earlier one's Number is stale, and it can safely
+	// resume delivering those messages.
 	Number uint64 `cbor:"3,keyasint,omitempty"`
 	// To lists the members that may receive the messages. Empty means any
 	// member, which is only allowed during a drain.
 	To []mail.MemberID `cbor:"4,keyasint,omitempty"`
-	// Queue is set if the owner can't reach that destination. Only the
-	// recipients in that queue are then retried immediately.
+	// Queue is set if the reason for the handover is that the owner can't reach
+	// that queue's destination. The new owner then immediately retries only the
+	// recipients in that queue.
 	Queue mail.QueueKey `cbor:"5,keyasint,omitempty"`
 }
 
-// MemberRemove removes a member from the cluster, draining it first unless Now is set.
+// MemberRemove removes a member from the cluster, draining it first unless
+// SkipDrain is set.
 type MemberRemove struct {
 	Member      mail.MemberID `cbor:"1,keyasint"`
-	Now         bool          `cbor:"2,keyasint,omitempty"`
+	SkipDrain   bool          `cbor:"2,keyasint,omitempty"`
 	By          string        `cbor:"3,keyasint,omitempty"`
 	Reason      string        `cbor:"4,keyasint,omitempty"`
-	Compromised bool          `cbor:"5,keyasint,omitempty"` // with Now: an attacker has the member's disk
+	Compromised bool          `cbor:"5,keyasint,omitempty"` // with SkipDrain: an attacker has the member's disk
 }

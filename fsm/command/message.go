@@ -9,6 +9,11 @@ import (
 // These commands track a message from acceptance to final delivery, and let
 // administrators modify queued mail. Package queue handles them. They never
 // include message content, which members store beforehand.
+//
+// A message's primary server is the member that delivers it, its shadow server
+// is the member that takes over if the primary fails, and its holders are the
+// members that store its content. A message is finished once none of its
+// recipients is waiting for delivery.
 
 // Accept accepts a message, queueing it on its primary server for delivery and
 // on its shadow server as a backup.
@@ -30,10 +35,13 @@ type StrandedID struct {
 // MaxStranded is the maximum number of messages in a Salvage command.
 const MaxStranded = 2000
 
-// Salvage lists the undelivered messages in an old data directory that were
-// accepted in one term, between log indexes From and End. Every other message
-// in that range is finished, and won't be salvaged from an even older disk that
-// still has it queued.
+// Salvage is the first step in rescuing mail from an old data directory whose
+// log has diverged from the cluster's. It lists the undelivered messages there
+// that were accepted in one term, between log indexes From and End. Each can
+// then be accepted again; see Accept.Salvages.
+//
+// Any other message in that range is known to be finished, so it won't be
+// salvaged from an even older disk that still has it queued.
 type Salvage struct {
 	Term     tables.Term       `cbor:"1,keyasint"`
 	From     uint64            `cbor:"2,keyasint"`
@@ -41,15 +49,18 @@ type Salvage struct {
 	Messages []tables.Stranded `cbor:"4,keyasint,omitempty"` // sorted by log index
 }
 
-// Withdraw prevents a submission from being accepted after its client has been
-// given a temporary error (4xx), since the client will retry. Only the member
-// that sent that reply proposes it. If the submission was already accepted,
-// it's too late to withdraw, and the result contains its queue ID.
+// Withdraw prevents a submission from being accepted later, for example by an
+// Accept that's still in flight. It's used when the client is given a temporary
+// error (4xx), since the client's retry would then create a duplicate. Only the
+// member that's replying to that client proposes it. If the submission was
+// already accepted, it's too late to withdraw, and the result contains its
+// queue ID.
 type Withdraw struct {
 	Content mail.ContentID `cbor:"1,keyasint"`
 }
 
-// Expand expands the next part of a message's large groups.
+// Expand replaces the next part of a message's large groups (mailing lists)
+// with their members. A large group takes several log entries to expand.
 type Expand struct {
 	ID mail.ID `cbor:"1,keyasint"`
 }

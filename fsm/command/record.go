@@ -32,7 +32,7 @@ type Record struct {
 const (
 	recordLengthSize = 4                       // bytes in the record's length prefix
 	maxRecordedSize  = MaxEntrySize - 1<<10    // a larger entry couldn't be forwarded to the leader
-	maxPlainSize     = maxRecordedSize - 2<<10 // limit without the record; leaves space for a shortened one
+	maxPlainSize     = maxRecordedSize - 2<<10 // limit before adding the record; leaves 2 KiB for a shortened one
 )
 
 // encode returns the log entry for r, shortening the record if the entry would

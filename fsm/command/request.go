@@ -14,24 +14,31 @@ import (
 // the given filters. At least one of Database, Recipients, Sender, MessageID,
 // IDs and Unrestored is required.
 type RequestAdd struct {
-	Database        string    `cbor:"1,keyasint,omitempty"`
-	Recipients      []string  `cbor:"2,keyasint,omitempty"`
-	Sender          string    `cbor:"3,keyasint,omitempty"`
-	MessageID       string    `cbor:"4,keyasint,omitempty"`
-	Start           mail.Time `cbor:"5,keyasint,omitempty"`  // earliest delivery time; zero means the oldest in the Safety Net
-	End             mail.Time `cbor:"6,keyasint,omitempty"`  // exclusive upper bound on delivery time; zero means now
-	ResubmitTo      string    `cbor:"7,keyasint,omitempty"`  // send to this mailbox instead of the original recipients
-	Unresponsive    string    `cbor:"8,keyasint,omitempty"`  // name of a member not to wait for
-	Correlation     string    `cbor:"9,keyasint,omitempty"`  // free-form label for finding the request later
-	Rate            int       `cbor:"10,keyasint,omitempty"` // messages per second; if zero, only resubmit-rate applies
-	AllowDuplicates bool      `cbor:"11,keyasint,omitempty"` // deliver even if the mailbox already has the message
-	Reason          string    `cbor:"12,keyasint,omitempty"`
-	By              string    `cbor:"13,keyasint,omitempty"`
-	IdempotencyKey  string    `cbor:"14,keyasint,omitempty"` // prevents a retry from creating a second request
-	OwnMail         bool      `cbor:"15,keyasint,omitempty"` // see tables.Request
-	Bounced         bool      `cbor:"16,keyasint,omitempty"` // select bounced mail instead of delivered mail
-	IDs             []mail.ID `cbor:"17,keyasint,omitempty"` // queue IDs
-	Unrestored      uint64    `cbor:"18,keyasint,omitempty"` // see tables.Request
+	Database   string    `cbor:"1,keyasint,omitempty"`
+	Recipients []string  `cbor:"2,keyasint,omitempty"`
+	Sender     string    `cbor:"3,keyasint,omitempty"`
+	MessageID  string    `cbor:"4,keyasint,omitempty"`
+	Start      mail.Time `cbor:"5,keyasint,omitempty"` // earliest delivery time; zero means the oldest in the Safety Net
+	End        mail.Time `cbor:"6,keyasint,omitempty"` // exclusive upper bound on delivery time; zero means now
+	ResubmitTo string    `cbor:"7,keyasint,omitempty"` // send to this mailbox instead of the original recipients
+	// Unresponsive names a member not to wait for. Other members resubmit its
+	// mail instead.
+	Unresponsive    string `cbor:"8,keyasint,omitempty"`
+	Correlation     string `cbor:"9,keyasint,omitempty"`  // free-form label for finding the request later
+	Rate            int    `cbor:"10,keyasint,omitempty"` // messages per second; if zero, only resubmit-rate applies
+	AllowDuplicates bool   `cbor:"11,keyasint,omitempty"` // deliver even if the mailbox already has the message
+	Reason          string `cbor:"12,keyasint,omitempty"`
+	By              string `cbor:"13,keyasint,omitempty"`
+	IdempotencyKey  string `cbor:"14,keyasint,omitempty"` // prevents a retry from creating a second request
+	// OwnMail selects only mail that the mailbox in Recipients itself received.
+	// It's set for helpdesk requests.
+	OwnMail bool      `cbor:"15,keyasint,omitempty"`
+	Bounced bool      `cbor:"16,keyasint,omitempty"` // select bounced mail instead of delivered mail
+	IDs     []mail.ID `cbor:"17,keyasint,omitempty"` // queue IDs
+	// Unrestored, if nonzero, is the ID of a request created by a failover or
+	// other activation. It selects only the mail that request failed to
+	// restore.
+	Unrestored uint64 `cbor:"18,keyasint,omitempty"`
 }
 
 // Advance processes the next batch of a resubmit request. The leader proposes
@@ -44,8 +51,9 @@ type Advance struct {
 	Unresponsive []mail.MemberID `cbor:"3,keyasint,omitempty"`
 }
 
-// RequestChange suspends, resumes or cancels a resubmit request, along with its
-// shadow requests.
+// RequestChange suspends, resumes or cancels a resubmit request. It also
+// applies to the request's shadow requests, which track the mail that other
+// members resubmit on behalf of an unavailable one.
 type RequestChange struct {
 	Op      ops.Op `cbor:"1,keyasint"` // suspend, resume or cancel
 	Request uint64 `cbor:"2,keyasint"`
@@ -54,8 +62,9 @@ type RequestChange struct {
 	ByBackPressure bool   `cbor:"3,keyasint,omitempty"`
 	Reason         string `cbor:"4,keyasint,omitempty"`
 	By             string `cbor:"5,keyasint,omitempty"`
-	// Dismiss makes a cancellation also clear the warning about unrestored
-	// mail, and stop retaining that mail.
+	// Dismiss makes a cancellation also give up on any mail that the request
+	// failed to restore to its mailbox. That clears the warning about the mail,
+	// and lets it expire from the Safety Net.
 	Dismiss bool `cbor:"6,keyasint,omitempty"`
 }
 

@@ -12,11 +12,13 @@ import (
 // are expressed as SMTP replies, so a rejected message's reply can be passed on
 // to the client.
 type Result struct {
-	Rejected *mail.Reply   `cbor:"1,keyasint,omitempty"` // why the command had no effect; nil on success
-	ID       mail.ID       `cbor:"2,keyasint,omitempty"` // Accept: the message's queue ID
-	Index    uint64        `cbor:"3,keyasint,omitempty"` // the entry's log index
-	Items    []*mail.Reply `cbor:"4,keyasint,omitempty"` // Report: one rejection per message, or nil if applied
-	Count    int           `cbor:"5,keyasint,omitempty"` // number of objects changed
+	Rejected *mail.Reply `cbor:"1,keyasint,omitempty"` // why the command had no effect; nil on success
+	ID       mail.ID     `cbor:"2,keyasint,omitempty"` // Accept: the message's queue ID
+	Index    uint64      `cbor:"3,keyasint,omitempty"` // the entry's log index
+	// Items is set by Report. It has one element per message, which is a
+	// rejection, or nil if that message's outcome was applied.
+	Items []*mail.Reply `cbor:"4,keyasint,omitempty"`
+	Count int           `cbor:"5,keyasint,omitempty"` // number of objects changed
 
 	// More means that the command did only part of its work, and the proposer
 	// should repeat it. It's set by Takeover, Expire, Expand, Protect, Advance

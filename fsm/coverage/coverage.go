@@ -1,6 +1,8 @@
-// Package coverage maintains a materialized view of the Safety Net, totaling
-// its deliveries by database and time. This lets a member report how much mail
-// a failover would resubmit without scanning all of it.
+// Package coverage maintains a materialized view of the Safety Net, the
+// cluster's store of recently delivered mail. It totals the deliveries by
+// mailbox database and time, where a delivery is one message to one recipient.
+// This lets a member report how much mail a failover would resubmit without
+// scanning all of it.
 //
 // Each member keeps its own [Sums] in memory. [Sums.Rebuild] scans the
 // deliveries once, at startup or after a snapshot is installed, and
@@ -21,8 +23,8 @@ import (
 type Sums struct {
 	mu           sync.Mutex
 	complete     bool               // guarded by mu; see Complete
-	databases    map[string]*series // guarded by mu; keyed by the database's prefix in TabSafetyNet
-	scannedIndex uint64             // guarded by mu; log index of the view that Rebuild scanned
+	databases    map[string]*series // guarded by mu; keyed by tables.SafetyNetPrefix, not by name
+	scannedIndex uint64             // guarded by mu; last log index included in Rebuild's scan
 	backlog      *backlog           // guarded by mu; nil unless Rebuild is running
 }
 
@@ -47,9 +49,12 @@ type commit struct {
 	changes []tables.SafetyNetChange
 }
 
-// New returns a Sums with no deliveries. If empty is set, the state is empty
-// too, so the sums are already complete. Otherwise the caller must run Rebuild.
-func New(empty bool) *Sums { return &Sums{complete: empty, databases: map[string]*series{}} }
+// New returns a Sums with no deliveries. If isStateEmpty is set, there's
+// nothing to count, so the sums are already complete. Otherwise the caller must
+// run Rebuild.
+func New(isStateEmpty bool) *Sums {
+	return &Sums{complete: isStateEmpty, databases: map[string]*series{}}
+}
 
 // Reset discards the sums after the state has been replaced. They remain
 // incomplete until the next Rebuild.
@@ -59,7 +64,9 @@ func (s *Sums) Reset() {
 	s.complete, s.databases, s.backlog = false, nil, nil
 }
 
-// Update applies the changes from a commit whose last entry has the given log index.
+// Update applies the changes from a commit whose last entry has the given log
+// index. While the sums are incomplete, it buffers the changes if Rebuild is
+// running, and otherwise drops them, since the next scan will see them.
 func (s *Sums) Update(index uint64, changes []tables.SafetyNetChange) {
 	if len(changes) == 0 {
 		return
@@ -67,7 +74,7 @@ func (s *Sums) Update(index uint64, changes []tables.SafetyNetChange) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.complete && index > s.scannedIndex: // Rebuild may already have seen this commit
+	case s.complete && index > s.scannedIndex: // Rebuild has already counted older commits
 		s.apply(changes...)
 	case s.backlog != nil:
 		s.backlog.commits = append(s.backlog.commits, commit{index: index, changes: changes})
@@ -80,23 +87,24 @@ func (s *Sums) apply(changes ...tables.SafetyNetChange) {
 		if c.Removed {
 			n = -1
 		}
-		s.seriesOf(databaseOf(c.Key)).change(tables.ParseDelivery(c.Key).At, n, int64(n)*c.Size)
+		s.ensureSeries(databasePrefix(c.Key)).change(tables.ParseDelivery(c.Key).At, n, int64(n)*c.Size)
 	}
 }
 
-func (s *Sums) seriesOf(database string) *series {
-	x := s.databases[database]
+func (s *Sums) ensureSeries(prefix string) *series {
+	x := s.databases[prefix]
 	if x == nil {
 		x = &series{}
-		s.databases[database] = x
+		s.databases[prefix] = x
 	}
 	return x
 }
 
-// databaseOf returns the database prefix of a TabSafetyNet key.
-func databaseOf(k []byte) string { return string(k[:len(k)-suffixLength]) }
+// databasePrefix returns the part of a TabSafetyNet key that identifies the
+// database. That table is an index with one key per delivery.
+func databasePrefix(k []byte) string { return string(k[:len(k)-suffixLength]) }
 
-const suffixLength = 8 + len(mail.ID{}) + 2 // time, ID and recipient
+const suffixLength = 8 + len(mail.ID{}) + 2 // what follows the prefix: time, message ID and recipient index
 
 // Complete reports whether the sums include every delivery in the Safety Net.
 func (s *Sums) Complete() bool {
@@ -109,12 +117,12 @@ func (s *Sums) Complete() bool {
 func (s *Sums) Total(database string) Sum {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.read(database).total
+	return s.lookupSeries(database).total
 }
 
-// read returns a shallow copy of database's series, which may be empty. s.mu
-// must be held for as long as it's in use.
-func (s *Sums) read(database string) series {
+// lookupSeries returns a shallow copy of the named database's series, which may
+// be empty. s.mu must be held for as long as the copy is in use.
+func (s *Sums) lookupSeries(database string) series {
 	if x := s.databases[string(tables.SafetyNetPrefix(database))]; x != nil {
 		return *x
 	}
@@ -126,7 +134,7 @@ func (s *Sums) read(database string) series {
 func (s *Sums) Hours(database string) (hours []Hour) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, p := range s.read(database).spans {
+	for _, p := range s.lookupSeries(database).spans {
 		if at := hourOf(p.begin); len(hours) == 0 || hours[len(hours)-1].Begin != at {
 			hours = append(hours, Hour{Begin: at})
 		}
@@ -135,27 +143,31 @@ func (s *Sums) Hours(database string) (hours []Hour) {
 	return hours
 }
 
-// Since returns the sum of the deliveries to database at or after start. Totals
-// are stored per span of time, so if start falls inside a span, Since reads the
-// rest of that span from t.
+// Since returns the sum of the deliveries to database at or after start.
+//
+// We only store a total for each span, a run of a few dozen consecutive
+// deliveries. If start falls inside a span, part of that total doesn't count,
+// so Since reads the span's remaining deliveries from t instead.
 func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum) {
-	// Add up the spans that begin at or after start.
+	// Add up the spans that begin at or after start. find returns the last span
+	// that begins at or before start, or -1 if there's none, so unless it's an
+	// exact match we begin with the next one.
 	s.mu.Lock()
-	x := s.read(database)
+	x := s.lookupSeries(database)
 	i := x.find(start)
-	isWithin := i >= 0 && x.spans[i].begin < start
-	if isWithin || i < 0 {
+	startsInsideSpan := i >= 0 && x.spans[i].begin < start
+	if startsInsideSpan || i < 0 {
 		i++
 	}
 	for _, p := range x.spans[i:] {
 		sum.add(p.Deliveries, p.Bytes)
 	}
-	var end mail.Time // end of the span containing start; zero if it's the last
+	var end mail.Time // where the spans counted above begin; zero (no limit) if there are none
 	if i < len(x.spans) {
 		end = x.spans[i].begin
 	}
 	s.mu.Unlock()
-	if !isWithin {
+	if !startsInsideSpan {
 		return sum
 	}
 
@@ -176,7 +188,7 @@ func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum
 func (s *Sums) Oldest(t tables.Tables, database string) mail.Time {
 	s.mu.Lock()
 	var begin mail.Time // scanning from zero would have to skip every recently deleted key
-	if spans := s.read(database).spans; len(spans) > 0 {
+	if spans := s.lookupSeries(database).spans; len(spans) > 0 {
 		begin = spans[0].begin
 	}
 	s.mu.Unlock()

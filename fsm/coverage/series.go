@@ -39,8 +39,10 @@ func (s *series) find(at mail.Time) int {
 // remove them.
 func (s *series) change(at mail.Time, n int, bytes int64) {
 	i := s.find(at)
-	// Only start a new span after a full one if this delivery is later than all
-	// the others. Otherwise find would assign some of them to the new span.
+	// Start a new span if there's none for this hour, or if the current one is
+	// full. A full span is only closed by a delivery that's later than all the
+	// others. Otherwise, find would look in the new span for deliveries that
+	// were counted in the old one.
 	isLatest := i == len(s.spans)-1 && at > s.last
 	hasSpan := i >= 0 && hourOf(s.spans[i].begin) == hourOf(at)
 	if !hasSpan || isLatest && s.spans[i].Deliveries >= maxSpanDeliveries {

@@ -13,9 +13,13 @@ import (
 )
 
 // This file validates and applies an administrator's changes to a database's
-// copies. A data-through time that's too late would lose mail in a failover, so
-// we cap any time the administrator supplies at what the copy could actually
-// have received. See the invariant on tables.Copy.DataThrough.
+// copies.
+//
+// The delicate part is Copy.DataThrough, the time up to which a copy has all
+// mail, or zero if that's unknown. A failover only resubmits newer mail, so a
+// time that's too late would lose messages. We therefore cap any time that the
+// administrator supplies at what the copy could actually have received. See the
+// invariant on tables.Copy.DataThrough.
 
 // addCopy adds c to the database. A database's first copy becomes active immediately.
 func addCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
@@ -23,6 +27,7 @@ func addCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 	if r := checkCopy(t, &e.Database, c); r != nil {
 		return r
 	}
+	// A new copy has no previous data-through time, hence the zero.
 	limitToSources(t, e, &c, 0)
 	e.Copies = append(e.Copies, c)
 	if e.Active == "" {
@@ -33,12 +38,14 @@ func addCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 	return nil
 }
 
-// setCopy replaces the settings of an existing copy, preserving any suspension.
+// setCopy replaces the settings of an existing copy, preserving any suspension
+// of automatic activation. A new address is taken to mean a different mail
+// store, so a passive copy's old data-through time no longer applies.
 func setCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 	old := e.Copy(c.Name)
 	c.Suspended = old.Suspended
 	switch sameAddr := c.Addr == old.Addr; {
-	case c.Name == e.Active: // its resubmit request determines what the active copy has
+	case c.Name == e.Active: // its resubmit request, not an edit, determines what the active copy has
 		c.DataThrough = old.DataThrough
 	case sameAddr && c.DataThrough == 0: // no time was specified
 		c.DataThrough = old.DataThrough
@@ -49,17 +56,18 @@ func setCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 		return r
 	}
 	if c.DataThrough != old.DataThrough {
-		known := old.DataThrough
+		previous := old.DataThrough
 		if c.Addr != old.Addr {
-			known = 0
+			previous = 0
 		}
-		limitToSources(t, e, &c, known)
+		limitToSources(t, e, &c, previous)
 
-		// The administrator may have supplied a time that only holds for the
-		// healthy mailboxes, so don't advance it. The next report will correct
-		// it.
+		// If some mailboxes are behind the rest (r.Exceptions), the
+		// administrator may have supplied a time that only holds for the
+		// others. Allow the time to move back, but not forward. The next
+		// replication report will correct it.
 		if r := e.ReplicationOf(c.Name); r.Exceptions != nil && c.Addr == old.Addr {
-			c.DataThrough, r.Exceptions = min(c.DataThrough, known), nil
+			c.DataThrough, r.Exceptions = min(c.DataThrough, previous), nil
 		}
 	}
 	if c.Addr != old.Addr && c.Name == e.Active {
@@ -90,22 +98,25 @@ func removeCopies(e *databaseEdit, names []string) *mail.Reply {
 }
 
 // limitToSources caps a manually supplied c.DataThrough, and adds a warning if
-// that lowers it. We don't know which copy c was replicated from, so we can
-// only trust the time as far as every possible source is in sync.
+// that lowers it. We don't know which copy c was replicated from, so we assume
+// the worst and use the earliest data-through time of any other copy.
 //
-// Passive copies that we know nothing about are ignored. The other passive
-// copies can't lower the time below known, which is c's previous data-through
-// time.
-func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, known mail.Time) {
-	limitDataThrough(t, e, c)
+// Passive copies that we know nothing about are ignored. previous is c's
+// data-through time before this change, or zero. c already had that mail, so
+// another passive copy can't lower the time below it.
+func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, previous mail.Time) {
+	limitToActiveCopy(t, e, c)
 	given := c.DataThrough
 	for _, source := range e.Copies {
 		if source.Name == c.Name || source.Name == e.Active {
 			continue
 		}
 		through := computeStart(t.Tables, e.Database, source.Name, 0, t.Now()).Through
+		// A zero time normally means that we know nothing about the source. If
+		// it has exceptions, though, we know that some of its mailboxes are
+		// behind, so it does count.
 		if through != 0 || e.ReplicationOf(source.Name).Exceptions != nil {
-			c.DataThrough = min(c.DataThrough, max(through, known))
+			c.DataThrough = min(c.DataThrough, max(through, previous))
 		}
 	}
 	if c.DataThrough < given {
@@ -115,12 +126,14 @@ func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, known mail.Ti
 	}
 }
 
-// limitDataThrough caps c.DataThrough at the time up to which the active copy
-// has all mail, since no replica can have mail that the active copy is still
-// waiting for. It adds a warning if such mail lowers the time.
-func limitDataThrough(t *tables.Tx, e *databaseEdit, c *tables.Copy) {
+// limitToActiveCopy caps c.DataThrough at the time up to which the active copy
+// has all mail. That's normally the current time, but it's earlier if the
+// active copy is still missing mail, for example during the resubmission after
+// a failover. No replica can have that mail either, so we lower the time and
+// add a warning.
+func limitToActiveCopy(t *tables.Tx, e *databaseEdit, c *tables.Copy) {
 	c.DataThrough = min(c.DataThrough, t.Now()) // the reporter's clock may be ahead of ours
-	if to := completeThrough(t, e.Database); to < c.DataThrough {
+	if to := activeCompleteThrough(t, e.Database); to < c.DataThrough {
 		c.DataThrough = to
 		e.warnf("copy %s of %s is only considered in sync as of %s because the active copy %s has not received newer mail yet",
 			c.Name, e.Name, to, e.Active)
@@ -193,9 +206,12 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 }
 
 var (
-	copyAddr = regexp.MustCompile(`^((lmtps?|smtp)://[^ \r\n\x00]+|maildir:/[^\r\n\x00]*)$`) // delivery address
+	// copyAddr matches a delivery address, such as lmtp://mbx1:24 or maildir:/var/mail.
+	copyAddr = regexp.MustCompile(`^((lmtps?|smtp)://[^ \r\n\x00]+|maildir:/[^\r\n\x00]*)$`)
 
-	// Both of these patterns capture the host in their first group.
+	// imapAddr matches an IMAP address, such as imaps://mbx1 or
+	// imap://[2001:db8::1]:143. hostInAddr matches the start of any
+	// SCHEME://HOST address. Both capture the host in their first group.
 	imapAddr   = regexp.MustCompile(`^imaps?://(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(:\d{1,5})?$`)
 	hostInAddr = regexp.MustCompile(`^\w+://(\[[^]]+\]|[^:/]+)`)
 )

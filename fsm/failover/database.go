@@ -31,6 +31,8 @@ func ChangeDatabase(t *tables.Tx, c command.DatabaseChange) command.Result {
 		return command.Reject(501, "5.5.4", "invalid database name %q: use 1 to 64 letters, digits, dots, hyphens or underscores", c.Name)
 	case !ok:
 		d.Name = c.Name
+		// If the name has been used before, continue its activation numbers.
+		// Late delivery reports may still carry the old ones.
 		d.Activation, _ = t.LastActivation(c.Name)
 	case c.Op == ops.Remove:
 		return removeDatabase(t, d)
@@ -40,10 +42,13 @@ func ChangeDatabase(t *tables.Tx, c command.DatabaseChange) command.Result {
 	if r := applyOperation(t, e, c); r != nil {
 		return command.Result{Rejected: r}
 	}
-	if len(e.Copies) < 2 { // without replication, no report would ever clear these warnings
+	// Without a second copy, no replication report would ever clear the
+	// warnings about quarantined mail and unreplicated mailboxes.
+	if len(e.Copies) < 2 {
 		e.Quarantine, e.ReplicationOf(e.Active).Unreplicated = nil, nil
 	}
 
+	// Update each copy's history of data-through times before saving.
 	recordProgress(t, &e.Database)
 	t.PutDatabase(e.Database)
 
@@ -52,7 +57,7 @@ func ChangeDatabase(t *tables.Tx, c command.DatabaseChange) command.Result {
 	pruneServers(t, e.Database)
 	for _, name := range c.RemoveCopies {
 		t.PutCompared(e.Name, name, nil)
-		if e.ReplicationOf(name).HealthyDigest == 0 { // nonzero means the copy still exists
+		if e.ReplicationOf(name).HealthyDigest == 0 { // nonzero if this command added the copy back
 			t.PutHealthyMailboxes(e.Name, name, nil)
 		}
 	}
@@ -84,12 +89,19 @@ func (e *databaseEdit) warnf(format string, a ...any) {
 	e.warnings = append(e.warnings, fmt.Sprintf(format, a...))
 }
 
+// applyOperation applies c to e, or returns a rejection. It handles every
+// operation except ops.Remove.
 func applyOperation(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
 	switch c.Op {
 	case ops.Put:
 		return putDatabase(t, e, c)
 	case ops.Report:
 		return reportCopies(t, e, c)
+	// A planned switchover has two phases. During catch-up, replication works
+	// through its backlog while users carry on. During the switchover proper,
+	// users are locked out for a final replication run. e.CatchUp and
+	// e.Switchover are the phases' deadlines, and a zero c.Wait cancels the
+	// phase.
 	case ops.CatchUp:
 		e.CatchUp = 0
 		if c.Wait > 0 {
@@ -121,6 +133,7 @@ func applyOperation(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 // putDatabase applies ops.Put, which updates a database's settings and removes,
 // adds or replaces copies.
 func putDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
+	// A nil setting in c leaves the current value unchanged.
 	e.Verify = *cmp.Or(c.Verify, &e.Verify)
 	e.TestMailbox = *cmp.Or(c.TestMailbox, &e.TestMailbox)
 	if e.TestMailbox != "" && !isValidTestMailbox(e.TestMailbox) {
@@ -156,7 +169,7 @@ func removeDatabase(t *tables.Tx, d tables.Database) command.Result {
 		return command.Reject(550, "5.5.0", "database %s still has queued mail; deliver or delete it first", d.Name)
 	}
 	for r := range t.OpenRequests() {
-		if r.Parent == 0 && tables.SameName(r.Database, d.Name) { // report the top-level request, not its parts
+		if r.Parent == 0 && tables.SameName(r.Database, d.Name) { // skip shadow requests, which are created on behalf of a parent
 			return command.Reject(550, "5.5.0", "resubmit request %s for database %s is %s; wait for it to finish or cancel it",
 				r.Name(), d.Name, r.State)
 		}
@@ -199,6 +212,8 @@ func findDatabaseReference(t *tables.Tx, name string) string {
 // mailboxes, which findDatabaseReference covers.
 func hasQueuedMail(t *tables.Tx, name string) bool {
 	for _, queue := range mail.DatabaseQueues(name) {
+		// Parked mail can't be attempted at the moment. All other mail is
+		// listed by Due, under the member that will deliver it.
 		if t.HasParked(queue) {
 			return true
 		}

@@ -9,13 +9,14 @@ import (
 )
 
 // While a mail disk is unmounted, Dovecot writes deliveries to the directory
-// underneath the mount point, and remounting the disk hides them. A failover
-// would resubmit that mail. This file handles the case where the disk comes
-// back without one.
+// underneath the mount point, and remounting the disk hides them. If there's a
+// failover in the meantime, it resubmits that mail. This file resubmits it when
+// the disk comes back and there hasn't been a failover.
 
-// trackDisk follows the state of the active server's mail disks, given its
-// previous record and a new report. While a disk is missing, it returns the
-// last time the disk was known to be present. Otherwise it returns zero.
+// trackDisk follows the state of the active server's mail disks, given the
+// server's previous record and a new report. It returns the new value for
+// ServerRecord.DiskMissingSince: the last time the disk was known to be present
+// if it's missing now, and zero otherwise.
 //
 // When a disk comes back or the server has rebooted, trackDisk creates a
 // resubmit request for the deliveries that may be hidden.
@@ -29,6 +30,8 @@ func trackDisk(t *tables.Tx, d tables.Database, last tables.ServerRecord, report
 
 	since := last.DiskMissingSince
 	if isMissing || hasBooted {
+		// The disk was last seen at the previous report, unless it was already
+		// missing then or the server gives an earlier time in LostSince.
 		since = cmp.Or(since, last.Reported, t.Now())
 		since = min(since, cmp.Or(report.LostSince, since))
 	}
@@ -36,15 +39,18 @@ func trackDisk(t *tables.Tx, d tables.Database, last tables.ServerRecord, report
 		return since
 	}
 
-	// There's no need to go back past the activation. Earlier mail went to
-	// another copy, and is covered by the activation's own resubmit request.
+	// The disk is back. Resubmit the mail delivered since it was last seen,
+	// plus a safety margin (the slack). There's no need to go back past
+	// d.Since, when this copy was activated. Earlier mail went to another copy,
+	// and is covered by the activation's own resubmit request.
 	start := max(since.Add(-safetynet.Slack(t.Params(), *d.ActiveCopy())), d.Since)
 	safetynet.AddDatabaseRequest(t, tables.Request{
 		Database: d.Name,
 		Start:    start,
-		End:      t.Now() + 1,
-		By:       activeManager,
-		Reason:   "the mail disk of copy " + d.Active + " was remounted",
+		// End is exclusive, so add 1 to include deliveries made at this instant.
+		End:    t.Now() + 1,
+		By:     activeManager,
+		Reason: "the mail disk of copy " + d.Active + " was remounted",
 	})
 	return 0
 }

@@ -9,17 +9,25 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A replication report can list exceptions, which are mailboxes that are behind
-// the reported time (see tables.Exceptions). Copy.DataThrough then tracks the
-// exception that's furthest behind. That keeps it valid for every mailbox, so
-// code that relies on it needn't know about exceptions.
+// One mailbox that fails to replicate shouldn't make a failover resubmit old
+// mail to everyone. A replication report can therefore list exceptions, which
+// are mailboxes that are behind the reported time. The rest are called healthy.
+// We keep three kinds of data-through time for such a copy:
 //
-// The later times of the other mailboxes only serve to let them skip older mail
-// when this copy is activated. Copies replicated from this one don't inherit
-// them.
+//   - Copy.DataThrough is that of the exception that's furthest behind. It's
+//     valid for every mailbox, so code that relies on it needn't know about
+//     exceptions.
+//   - Replication.HealthyThrough is that of the healthy mailboxes. They're
+//     stored as a set of names, identified by its hash, HealthyDigest.
+//   - The first few exceptions are listed in Exceptions.Named, each with its
+//     own time.
+//
+// The last two only serve to let those mailboxes skip older mail when this copy
+// is activated. Copies replicated from this one don't inherit them.
 
-// applyExceptions records a report that lists exceptions for target. The
-// reported time, runStart, only applies to the healthy mailboxes.
+// applyExceptions records a report of a replication run from source to target
+// that lists exceptions. The reported time, runStart, only applies to the
+// healthy mailboxes.
 func applyExceptions(t *tables.Tx, e *databaseEdit, target *tables.Copy, source tables.Copy, runStart mail.Time, c command.DatabaseChange) {
 	r := e.ReplicationOf(target.Name)
 
@@ -31,6 +39,10 @@ func applyExceptions(t *tables.Tx, e *databaseEdit, target *tables.Copy, source 
 	}
 	applyReportedTime(t, e, &healthy, source, runStart)
 
+	// The copy as a whole gets the earliest exception's time. The time becomes
+	// unknown if that exception has none, or if the run found that the copy has
+	// lost old mail (Damage). Discard any warnings, since the call above has
+	// already warned about this report.
 	if earliest := min(c.Exceptions.Earliest, healthy.DataThrough); earliest > 0 && c.Run.Damage == tables.Undamaged {
 		withoutWarnings := &databaseEdit{Database: e.Database}
 		applyReportedTime(t, withoutWarnings, target, source, earliest)
@@ -38,9 +50,10 @@ func applyExceptions(t *tables.Tx, e *databaseEdit, target *tables.Copy, source 
 		target.DataThrough = 0
 	}
 
-	// An exception's time only tells us when it last matched the source. That
-	// doesn't mean it has all mail unless the source has been active since
-	// then.
+	// Store the named exceptions. An exception's time only tells us when it
+	// last matched the source, which doesn't mean that it has all mail unless
+	// the source has been active since then. Keep each time between that of the
+	// whole copy and that of the healthy mailboxes.
 	exceptions := *c.Exceptions
 	exceptions.Earliest, exceptions.Named = target.DataThrough, nil
 	for _, m := range c.Exceptions.Named[:min(len(c.Exceptions.Named), tables.MaxNamed)] {
@@ -52,9 +65,10 @@ func applyExceptions(t *tables.Tx, e *databaseEdit, target *tables.Copy, source 
 	}
 	r.Exceptions, r.HealthyThrough = &exceptions, healthy.DataThrough
 
-	// The proposer omits the set if it believes we already have it. If it was
-	// wrong, we store an empty set, and the next report will supply the real
-	// one.
+	// Store the set of healthy mailboxes if it has changed. The set is large,
+	// so the proposer only sends its digest if it believes we already have it.
+	// If it was wrong, we store an empty set, and the next report will supply
+	// the real one.
 	if r.HealthyDigest != c.HealthyDigest {
 		r.HealthyDigest = c.Healthy.Digest()
 		t.PutHealthyMailboxes(e.Name, target.Name, c.Healthy)
@@ -76,6 +90,8 @@ func MissingSince(t tables.Tables, d tables.Database, name string, through, now 
 		return computeStart(t, d, name, through, now)
 	}
 
+	// Compute two start times: all covers every mailbox, and s, which becomes
+	// the result, only covers the healthy ones.
 	all := computeStart(t, d, name, 0, now)
 	if through == 0 {
 		through = max(r.HealthyThrough, all.Through)
@@ -83,8 +99,10 @@ func MissingSince(t tables.Tables, d tables.Database, name string, through, now 
 	s := computeStart(t, d, name, through, now)
 	s.HasExpiredException = all.BeyondSafetyNet
 
-	// A disabled account may stay further behind than the Safety Net reaches
-	// indefinitely. Don't let that make every failover report a gap.
+	// A disabled account can stay behind indefinitely, long after the mail it's
+	// missing has left the Safety Net. If those are the only exceptions, start
+	// no earlier than the Safety Net reaches. Otherwise every failover would
+	// report mail that it couldn't resubmit.
 	if r.Exceptions.Disabled == r.Exceptions.Count {
 		all.At = max(all.At, safetynet.HeldSince(t, d.Name, now))
 	}
@@ -92,6 +110,9 @@ func MissingSince(t tables.Tables, d tables.Database, name string, through, now 
 		return s
 	}
 
+	// The request has to start early enough for the exceptions. The exemption
+	// lets the healthy mailboxes, and each named exception with a known time,
+	// skip the mail from before their own start times.
 	s.Earliest = all.At
 	s.Exemption = &tables.Exemption{Copy: name, Digest: r.HealthyDigest, Before: s.At, Naming: r.Exceptions.Naming}
 	for _, m := range r.Exceptions.Named {

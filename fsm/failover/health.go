@@ -69,8 +69,10 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 		r.Healthy, r.Since = result.Healthy, t.Now()
 	}
 
-	// Once a copy fails to store a test message, it must store one successfully
-	// before it's considered healthy again.
+	// Unwritable means that the copy responds, but failed to store a test
+	// message. It must then store one successfully before it's considered
+	// healthy again, so NeedsTest stays set even if the next verdict has
+	// another cause.
 	r.Unwritable = result.Unwritable
 	r.NeedsTest = !result.Healthy && (r.NeedsTest || result.Unwritable)
 	r.Text = tables.Sanitize(result.Text)
@@ -79,8 +81,10 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 		r.LastHealthy = t.Now()
 	}
 
+	// Advance the data-through time. We record it for every copy, but it's only
+	// used for live ones.
 	if result.Healthy && feedsLiveCopies(d) {
-		r.DataThrough = completeThrough(t, d) // now, unless the active copy is itself missing mail
+		r.DataThrough = activeCompleteThrough(t, d) // now, unless the active copy is itself missing mail
 		// Nothing is replicated while the active copy is down, so the others
 		// are only in sync as of the last time it was healthy, however long ago
 		// that was.
@@ -94,9 +98,10 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 }
 
 // feedsLiveCopies reports whether mail delivered to the active copy also
-// reaches the database's live copies. Live copies share mail with each other
-// and with the database's original active copy, but not with any other copy
-// that's activated later.
+// reaches the database's live copies. We assume that it does if the active copy
+// is itself live, or is the first one that the database has had. If a copy that
+// isn't live is activated later, such as a nightly backup, the live copies
+// don't get its mail.
 func feedsLiveCopies(d tables.Database) bool {
 	isFirstActivation := d.Request == 0 // every later activation creates a resubmit request
 	return isFirstActivation || d.ActiveCopy().Live

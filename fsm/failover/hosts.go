@@ -14,12 +14,13 @@ import (
 // host, and another copy must be in sync.
 
 const (
-	// maxSyncGap is the longest gap between reports while replication is
-	// working. It allows for brief failures, which the replication service
-	// doesn't report.
+	// maxSyncGap is the longest gap between successful replication reports at
+	// which we still consider a copy in sync. It allows for brief failures,
+	// which the replication service doesn't report.
 	maxSyncGap = 30 * time.Second
-	// maxRoundGap is the normal interval between reports, plus a margin.
-	maxRoundGap = 10 * time.Second
+	// maxSyncGapIfBroken replaces maxSyncGap if the latest replication run
+	// failed entirely. It's the normal interval between reports, plus a margin.
+	maxSyncGapIfBroken = 10 * time.Second
 )
 
 // FindHostMember returns the member that runs on the same host as c, or nil if
@@ -47,29 +48,36 @@ func FindHostMember(t tables.Tables, d tables.Database, c tables.Copy) *tables.M
 // trimPort returns the HOST in HOST:PORT, or "" if addr has no port.
 func trimPort(addr string) string { return addr[:max(strings.LastIndex(addr, ":"), 0)] }
 
-// WasInSync reports whether replication to the passive copy c was working up to
-// the recent time until, typically when the active host died. Later failures
-// don't count, since losing that host breaks replication too. Individual
-// mailboxes may still have been failing or behind.
+// WasInSync reports whether replication to the passive copy c was still working
+// at the time until, which is typically when the active host died and must be
+// recent. Later failures don't count, since losing that host breaks replication
+// too. Individual mailboxes may still have been failing or behind.
 //
-// It returns false for the active copy and for lagged copies.
+// It returns false for the active copy, and for copies with a deliberate
+// replication delay (Lag).
 func WasInSync(d tables.Database, c tables.Copy, until mail.Time) bool {
 	r := d.ReplicationOf(c.Name)
 	lastSync := r.LastSuccess
-	if c.Name == d.Previous && !d.IsFailover { // it was the source until a switchover, so it may not have a report yet
+	// If c was active until a planned switchover, it was in sync at that moment
+	// (d.Since), even if there hasn't been a report about it yet.
+	if c.Name == d.Previous && !d.IsFailover {
 		lastSync = max(lastSync, d.Since)
 	}
 
 	switch {
 	case c.Name == d.Active, c.Lag != 0:
 		return false
+	// A continuously replicated copy is in sync as long as the active copy's
+	// mail reaches it.
 	case c.Live:
 		return feedsLiveCopies(d)
 	case r.IsBroken():
-		// We can't use the failed report's timestamp to tell whether it came
-		// after until, because a new leader's clock resumes from the last log
-		// entry. Require a very recent success instead.
-		return until.Sub(lastSync) <= maxRoundGap
+		// The latest run failed, which only matters if it happened before
+		// until. Its timestamp can't tell us, because a new leader's clock
+		// resumes from the last log entry and so may be behind. Instead,
+		// require a success so close to until that there was no time for
+		// another run in between.
+		return until.Sub(lastSync) <= maxSyncGapIfBroken
 	}
 	return until.Sub(lastSync) <= maxSyncGap
 }

@@ -9,9 +9,9 @@ import (
 )
 
 // RankCopies returns a database's copies, with the best candidate for
-// activation first. Automatic failover and requests to vacate a server both use
-// this order, so they make the same choice. It doesn't take health or
-// suspensions into account.
+// activation first. The same order is used for automatic failover and when an
+// administrator moves users off a server for maintenance, so both make the same
+// choice. It doesn't take health or suspensions into account.
 func RankCopies(t tables.Tables, d tables.Database, now mail.Time) []tables.Copy {
 	through := map[string]mail.Time{}
 	for _, c := range d.Copies {
@@ -29,6 +29,7 @@ func RankCopies(t tables.Tables, d tables.Database, now mail.Time) []tables.Copy
 //     maps each copy's name to its time.
 //   - Remaining ties are broken by name.
 func sortCopies(copies []tables.Copy, through map[string]mail.Time) []tables.Copy {
+	// lagged is 1 for a copy with any replication delay, and 0 otherwise.
 	lagged := func(c tables.Copy) int { return min(int(c.Lag), 1) }
 	preference := func(c tables.Copy) uint { return uint(c.Preference) - 1 } // 0 wraps around to the maximum
 	return slices.SortedFunc(slices.Values(copies), func(a, b tables.Copy) int {

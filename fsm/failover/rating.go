@@ -20,7 +20,7 @@ import (
 //	Unusable  no           no                   no              only if named explicitly
 //
 // A handover is the switchover that the active server requests before it
-// reboots (see reboot.go).
+// reboots, and a failback moves users back afterward (see reboot.go).
 //
 // Suspensions don't affect the rating, since they reflect an administrator's
 // decision rather than the state of a server.
@@ -72,12 +72,15 @@ func (r Rating) Describe(server string) string {
 	return r[0].Describe(server)
 }
 
-// StandbyState holds the facts about a passive copy and its server that
-// determine its rating. The zero value describes a copy with no problems.
+// StandbyState holds the facts about a passive (standby) copy and its server
+// that determine its rating. The zero value describes a copy with no problems.
 type StandbyState struct {
 	IsShutDown bool // the server announced a shutdown and hasn't booted since
 	IsDead     bool // the members don't consider the copy healthy
+	// IsUnseeded means that the copy is new or was emptied, and its initial
+	// sync hasn't finished.
 	IsUnseeded bool
+	// MayBeEmpty means that it responds, but may have lost its mailboxes.
 	MayBeEmpty bool
 	IsReverted bool // the server came back with an older disk and hasn't been resynced
 
@@ -87,12 +90,16 @@ type StandbyState struct {
 	HasFailedMailboxes bool // replication is failing for some or all mailboxes
 	IsBehind           bool // mailboxes are waiting to be synced, or replication has stopped reporting
 	Differs            bool // the servers have different settings or users
-	IsUncompared       bool
+	// IsUncompared means that a server couldn't reach the other one to look for
+	// such differences.
+	IsUncompared bool
 }
 
 // Rate returns the rating for a copy in state s. Within a grade, causes are
 // listed before their symptoms.
 func Rate(s StandbyState) (r Rating) {
+	// Each group of checks below sets level, which supplies the Grade and
+	// AffectsAll for the problems that follow.
 	var level Problem
 	add := func(applies bool, format string) {
 		if applies {
@@ -142,8 +149,9 @@ const (
 	// MaxServerSilence is how long a server can go without reporting before
 	// it's considered silent. Servers normally report every ten seconds.
 	MaxServerSilence = 90 * time.Second
-	// maxPartnerSilence is the equivalent for a pair's replication service,
-	// which doesn't report failures until they've lasted 15 seconds.
+	// maxPartnerSilence is the equivalent for the replication service that
+	// keeps a pair of copies, called partners, in sync. The service doesn't
+	// report failures until they've lasted 15 seconds.
 	maxPartnerSilence = time.Minute
 )
 
@@ -159,11 +167,12 @@ func RateCopy(t tables.Tables, d tables.Database, c tables.Copy, now mail.Time) 
 		IsReverted: server.Revert.IsPending,
 	}
 
-	// Ignore exceptions for disabled accounts, which don't need repair. Only a
-	// pair's replication service is expected to report regularly, and it
-	// doesn't report on the active copy, so measure its silence from the last
-	// activation at the earliest.
+	// Exceptions are mailboxes that are behind the rest. Ignore those that
+	// belong to disabled accounts, which don't need repair.
 	hasException := r.Exceptions != nil && r.Exceptions.Count > r.Exceptions.Disabled
+	// Only the replication service between partners is expected to report
+	// regularly. It doesn't report on a copy while that copy is active, so
+	// measure its silence from the last activation (d.Since) at the earliest.
 	isPartnerSilent := d.ArePartners(d.Active, c.Name) && now.Sub(max(r.Reported, d.Since)) > maxPartnerSilence
 	s.HasFailedMailboxes = r.Failures > 0 || hasException
 	s.IsBehind = r.Waiting > 0 || isPartnerSilent
@@ -182,6 +191,7 @@ func (s *StandbyState) addReports(t tables.Tables, d tables.Database, own tables
 	}
 
 	servers := t.Servers(d.Name)
+	// If none of the database's servers has ever reported, we don't expect this one to.
 	s.IsSilent = len(servers) > 0 && isSilent(own)
 	if !s.IsSilent {
 		s.Report = own.Report

@@ -21,23 +21,27 @@ import (
 //
 //  1. If the source was the active copy for the whole run, DataThrough is the
 //     run's start time. It's earlier if the active copy is itself still missing
-//     mail (see limitDataThrough).
+//     mail (see limitToActiveCopy).
 //  2. Otherwise, the target inherits the data-through time that the source had
 //     when the run started.
 //  3. A run in which some mailboxes failed may be reported without a time,
 //     which leaves DataThrough unchanged.
-//  4. If the run finds that the target has lost mail, DataThrough becomes
-//     unknown.
-//  5. A reported time may apply only to the healthy mailboxes. See
+//  4. If the run finds that the target has lost old mail, which it reports as
+//     Damage, DataThrough becomes unknown (zero).
+//  5. A report may list exceptions, which are mailboxes that are behind. Its
+//     time then only applies to the other, healthy mailboxes. See
 //     exceptions.go.
 //
 // A live (continuously replicated) copy is also considered in sync as of its
 // last successful health check. See health.go.
 
 // reportCopies applies ops.Report, which describes a replication run to one or
-// more copies. A report about the active copy is ignored with a warning,
-// because the replication service doesn't know what mail is still waiting to be
-// resubmitted to it.
+// more copies. c.Copies lists the targets, each with the run's start time in
+// its DataThrough field.
+//
+// A report about the active copy is ignored with a warning, because the
+// replication service doesn't know what mail is still waiting to be resubmitted
+// to it.
 func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
 	source := e.ActiveCopy()
 	if c.From != "" {
@@ -51,59 +55,64 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 	// The set of healthy mailboxes describes a single copy.
 	case c.Exceptions != nil && len(c.Copies) > 1:
 		return mail.Replyf(501, "5.5.4", "report: specify only one copy of %s when reporting exceptions", e.Name)
-	case c.Run.Switchover != 0 && len(c.Copies) > 1: // likewise for the compared mailboxes
+	case c.Run.Switchover != 0 && len(c.Copies) > 1: // this writes its list of compared mailboxes immediately too
 		return mail.Replyf(501, "5.5.4", "report: specify only one copy of %s for a switchover", e.Name)
 	}
 
 	// Validate every copy first, because recordResync writes immediately.
-	for _, n := range c.Copies {
-		if e.Copy(n.Name) == nil {
-			return unknownCopy(&e.Database, n.Name)
+	for _, entry := range c.Copies {
+		if e.Copy(entry.Name) == nil {
+			return unknownCopy(&e.Database, entry.Name)
 		}
-		if n.DataThrough == 0 && len(c.Failed) == 0 && c.Run == (tables.RunState{}) {
-			return mail.Replyf(501, "5.5.4", "report: missing data-through time for copy %s of %s", n.Name, e.Name)
+		if entry.DataThrough == 0 && len(c.Failed) == 0 && c.Run == (tables.RunState{}) {
+			return mail.Replyf(501, "5.5.4", "report: missing data-through time for copy %s of %s", entry.Name, e.Name)
 		}
-		if r := checkDataThrough(e.Name, n.Name, n.DataThrough, t.Now()); r != nil {
+		if r := checkDataThrough(e.Name, entry.Name, entry.DataThrough, t.Now()); r != nil {
 			return r
 		}
 	}
 
-	for _, n := range c.Copies {
-		target := e.Copy(n.Name)
-		if n.Name == e.Active {
+	for _, entry := range c.Copies {
+		target := e.Copy(entry.Name)
+		if entry.Name == e.Active {
 			e.warnf("copy %s of %s is active, so the report was ignored; if the copy was restored, run: %s",
-				n.Name, e.Name,
-				mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", n.DataThrough.String()))
+				entry.Name, e.Name,
+				mail.ShellCommand("mailraft database activate", e.Name, "--copy", entry.Name, "--data-through", entry.DataThrough.String()))
 			continue
 		}
 
-		r := e.ReplicationOf(n.Name)
+		r := e.ReplicationOf(entry.Name)
 		if c.Run.Damage != tables.Undamaged {
 			target.DataThrough, r.Exceptions = 0, nil
 		}
 		switch {
-		case n.DataThrough == 0 || c.Run.Damage == tables.Emptied:
+		// Don't set a data-through time if the report has none, or if the copy
+		// is new or has lost most of its mail.
+		case entry.DataThrough == 0 || c.Run.Damage == tables.Emptied:
 		case c.Exceptions != nil:
-			applyExceptions(t, e, target, *source, n.DataThrough, c)
+			applyExceptions(t, e, target, *source, entry.DataThrough, c)
 		case c.Run.Damage == tables.Undamaged:
-			known := target.DataThrough
-			applyReportedTime(t, e, target, *source, n.DataThrough)
+			previous := target.DataThrough
+			applyReportedTime(t, e, target, *source, entry.DataThrough)
 
 			// A report with no run state comes from an administrator, who may
 			// have supplied a time that only holds for the healthy mailboxes.
+			// Don't advance the time on the first such report. Clearing the
+			// exceptions lets a repeated one through.
 			isManual := c.Run == tables.RunState{}
-			if isManual && r.Exceptions != nil && target.DataThrough > known {
-				target.DataThrough = known
+			if isManual && r.Exceptions != nil && target.DataThrough > previous {
+				target.DataThrough = previous
 				e.warnf("the data-through time of copy %s of %s was not advanced because some mailboxes were behind; "+
-					"if you have synced those too, repeat the report", n.Name, e.Name)
+					"if you have synced those too, repeat the report", entry.Name, e.Name)
 			}
 			r.Exceptions = nil
 		}
-		recordReport(t, &e.Database, n, source.Name, c)
-		recordQuarantine(&e.Database, n, c)
-		recordResync(t, e.Database, n, c)
+		recordReport(t, &e.Database, entry, source.Name, c)
+		recordQuarantine(&e.Database, entry, c)
+		recordResync(t, e.Database, entry, c)
 	}
 
+	// Record the mailboxes that exist on only one copy. A zero count clears the record.
 	for _, u := range c.Unreplicated {
 		r := e.ReplicationOf(u.Copy)
 		if r.Unreplicated = nil; u.Count > 0 {
@@ -118,11 +127,12 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 // which is intentional: the copy may have been restored from a backup.
 func applyReportedTime(t *tables.Tx, e *databaseEdit, target *tables.Copy, source tables.Copy, runStart mail.Time) {
 	if hasStayedActive(&e.Database, source, runStart) {
-		// It doesn't matter that mail may have been resubmitted to the source
-		// after the run started. Each resubmission is a new delivery with its
-		// own timestamp, so a failover will resubmit it again.
+		// Mail may have been resubmitted to the source after the run started,
+		// in which case the target may be missing older messages too. That's
+		// safe, because each resubmission is a new delivery with its own
+		// timestamp, so a failover will resubmit it again.
 		target.DataThrough = runStart
-		limitDataThrough(t, e, target)
+		limitToActiveCopy(t, e, target)
 	} else {
 		// Keep the target's own time if it's later than the source's.
 		// Otherwise, two passive copies that sync with each other would both
@@ -154,12 +164,15 @@ func hasStayedActive(d *tables.Database, c tables.Copy, since mail.Time) bool {
 func inheritedThrough(t *tables.Tx, d tables.Database, target, source tables.Copy, runStart mail.Time) mail.Time {
 	through := d.ReplicationOf(source.Name).DataThroughAt(runStart)
 	health := t.HealthOf(d, source.Name)
+	// A live source's health checks count too, provided that it has been
+	// healthy, and there's been no activation, since before the run started.
 	if source.Live && health.Healthy && max(health.Since, d.Since) < runStart {
 		through = max(through, health.DataThrough)
 	}
-	// A failover resubmits from DataThrough minus the copy's lag and slack.
-	// Subtract the source's lag and any extra slack, so that a failover to
-	// target goes back at least as far as a failover to source would.
+	// A failover resubmits from DataThrough minus the copy's lag (deliberate
+	// replication delay) and slack (safety margin). Subtract the source's lag
+	// and any extra slack, so that a failover to target goes back at least as
+	// far as a failover to source would.
 	extraSlack := max(safetynet.Slack(t.Params(), source)-safetynet.Slack(t.Params(), target), 0)
 	return max(through.Add(-source.Lag.Std()-extraSlack), 0)
 }
@@ -180,8 +193,14 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 		t.PutCompared(d.Name, reported.Name, c.Compared)
 	}
 
+	// An emptied copy stays unseeded until its initial sync is done. The
+	// service can say so explicitly, or imply it by reporting a time that holds
+	// for every mailbox.
 	isSeeded := c.Run.Seeded || reported.DataThrough != 0 && c.Exceptions == nil
 	r.Unseeded = c.Run.Damage == tables.Emptied || r.Unseeded && !isSeeded
+	// Two copies are partners if the service that replicates them takes part in
+	// switchovers (Prepares). The link can be stored on either copy, so clear
+	// both before recording the latest one.
 	r.Partner, d.ReplicationOf(source).Partner = "", ""
 	if c.Run.Prepares {
 		r.Partner = source
@@ -196,10 +215,16 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	}
 }
 
-// recordQuarantine stores a report's summary of quarantined mail. A report
-// without one clears the warning, except in two cases where the omission proves
-// nothing. A run with no time may not have read any mailboxes, and if there are
-// more than two copies, a manual report may concern a different pair of them.
+// recordQuarantine stores a report's summary of quarantined mail, which the
+// replication service has set aside because it can't tell whether the mail was
+// lost or deleted.
+//
+// A report without a summary clears the stored one, except in two cases where
+// the omission proves nothing:
+//
+//   - The report has no time, so the run may not have read any mailboxes.
+//   - The report is manual and there are more than two copies, so it may
+//     concern a different pair of them.
 func recordQuarantine(d *tables.Database, reported tables.Copy, c command.DatabaseChange) {
 	isManual := c.Run == tables.RunState{}
 	mayBeUnrelated := isManual && len(d.Copies) > 2
@@ -235,6 +260,9 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 			r = tables.Replication{Copy: c.Name, Addr: c.Addr}
 		}
 		if n := len(r.Progress); n == 0 || r.Progress[n-1].DataThrough != c.DataThrough {
+			// Make room for the new entry by dropping the oldest one if the
+			// history is full. If the latest entry was only a small step,
+			// replace that one instead.
 			kept := slices.Clone(r.Progress[max(n+1-maxProgressEntries, 0):])
 			if n := len(kept); n >= 2 && isSmallStep(kept[n-2], kept[n-1]) {
 				kept = slices.Clone(r.Progress[:len(r.Progress)-1])

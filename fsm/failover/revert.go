@@ -28,6 +28,8 @@ import (
 func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 	for _, d := range slices.Collect(t.Databases()) {
 		records := t.Servers(d.Name)
+		// Skip databases with no copy on this member's host, or that already
+		// know about this revert.
 		i := slices.IndexFunc(records, func(r tables.ServerRecord) bool { return r.Member == c.Member })
 		if i < 0 || records[i].Revert.ID == c.RevertID {
 			continue
@@ -40,12 +42,16 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 		}
 		r.Revert = tables.Revert{ID: c.RevertID, ReportedAt: t.Now(), SnapshotAt: snapshotAt, IsPending: true}
 		t.PutServers(d.Name, records)
+		// If users were due to move back to this copy, a long revert means that
+		// an administrator has to check it first.
 		if f := d.Failback; f != nil && f.Copy == r.Copy && isLongRevert(r.Revert) {
 			f.IsManual = true
 		}
 
-		// If the reverted copy is active, replication may already have run from
-		// it, so we can't trust the passive copies' times either.
+		// Cap the reverted copy's time. If it's the active copy, replication
+		// may already have run from it, so we can't trust the passive copies'
+		// times either. Clearing Exceptions discards any later times that were
+		// recorded for individual mailboxes.
 		for k := range d.Copies {
 			if x := &d.Copies[k]; x.Name == r.Copy || r.Copy == d.Active {
 				x.DataThrough = min(x.DataThrough, snapshotAt)
@@ -59,8 +65,10 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 	return result
 }
 
-// isLongRevert reports whether a pending revert has undone more than maxDowntime.
-// Replication restores the mail, but not changed passwords or disabled accounts.
+// isLongRevert reports whether a pending revert has undone more than
+// maxDowntime's worth of changes. Users aren't moved back to such a server
+// automatically, because replication restores the mail, but not changed
+// passwords or disabled accounts.
 func isLongRevert(r tables.Revert) bool {
 	return r.IsPending && r.ReportedAt.Sub(r.SnapshotAt) > maxDowntime
 }
@@ -72,7 +80,9 @@ func IsReverted(t tables.Tables, d tables.Database, copy string) bool {
 }
 
 // CanReplaceReverted reports whether the active copy has been reverted and
-// users would be better off on c. The caller must still check for suspensions.
+// users would be better off on c, meaning that c hasn't been reverted too and
+// has no problem that affects every user. The caller must still check whether
+// automatic activation is suspended.
 func CanReplaceReverted(t tables.Tables, d tables.Database, c tables.Copy, now mail.Time) bool {
 	if !IsReverted(t, d, d.Active) || IsReverted(t, d, c.Name) {
 		return false
@@ -80,9 +90,14 @@ func CanReplaceReverted(t tables.Tables, d tables.Database, c tables.Copy, now m
 	return !slices.ContainsFunc(RateCopy(t, d, c, now), func(f Problem) bool { return f.AffectsAll })
 }
 
-// recordResync clears a passive copy's pending revert if the reported run
-// started after the revert and brought every mailbox up to date.
+// recordResync clears a passive copy's pending revert if the replication run
+// reported in c brought every mailbox up to date. The run must have started
+// after both the revert and the last activation, and the active copy must not
+// be reverted itself. reported names the copy, and its DataThrough is the run's
+// start time.
 func recordResync(t *tables.Tx, d tables.Database, reported tables.Copy, c command.DatabaseChange) {
+	// Exceptions are mailboxes that are behind. Those of disabled accounts
+	// don't matter.
 	hasException := c.Exceptions != nil && c.Exceptions.Count > c.Exceptions.Disabled
 	if hasException || c.Failures > 0 || c.Run.Waiting > 0 || c.Run.Damage != tables.Undamaged {
 		return

@@ -43,6 +43,9 @@ func RecordServerReport(t *tables.Tx, c command.ServerReport) command.Result {
 
 	records, r := ensureServerRecord(t, d, *reporting)
 	last := *r
+	// Report.Users says whether the server can serve users, and UsersSince is
+	// when it started saying so. Restart that period if the result changes or
+	// reports were missed.
 	hasGap := t.Now().Sub(r.Reported) > maxReportGap
 	if hasGap || r.Report.Users != c.Report.Users {
 		r.UsersSince = t.Now()
@@ -103,13 +106,16 @@ func MayBeEmpty(t tables.Tables, d tables.Database, c tables.Copy) bool {
 		return true
 	}
 
+	// health.Since is when the copy started responding again. If that's well
+	// after the last sign of its mailboxes, from either a server report or
+	// replication, it has had an outage and we've heard nothing since.
 	lastSeen := max(server.Reported, c.DataThrough, d.ReplicationOf(c.Name).HealthyThrough)
 	return health.Since.Sub(lastSeen) > maxReportGap
 }
 
 // HasSlowLookups reports whether a copy's server has recently reported slow
-// user lookups in Dovecot. A test message would then time out too, which
-// mustn't cause a failover.
+// user lookups in Dovecot. The test message that members deliver to check the
+// copy would then time out too, which mustn't cause a failover.
 func HasSlowLookups(t tables.Tables, d tables.Database, copy string) bool {
 	r := t.ServerOf(d.Name, copy)
 	return r.Report.Has(tables.FindingLookupSlow) && t.Applied().Time.Sub(r.Reported) <= maxReportGap
@@ -129,6 +135,7 @@ func FindServingCopy(t tables.Tables, d tables.Database, now mail.Time) (name, f
 		return "", ""
 	}
 
+	// Ignore servers that haven't reported recently.
 	records := slices.DeleteFunc(t.Servers(d.Name), func(r tables.ServerRecord) bool { return now.Sub(r.Reported) > maxReportGap })
 	i := slices.IndexFunc(records, func(r tables.ServerRecord) bool { return r.Copy == d.Active })
 	if i < 0 {
@@ -141,6 +148,8 @@ func FindServingCopy(t tables.Tables, d tables.Database, now mail.Time) (name, f
 		failure = active.Report.UsersError
 	case hasBootedWithoutIMAP(active):
 		failure = "IMAP sessions cannot start"
+		// It's the self-test that found the problem, so only consider servers
+		// that pass it.
 		records = slices.DeleteFunc(records, func(r tables.ServerRecord) bool { return !r.Report.HasPassedSelfTest })
 	default:
 		return "", ""

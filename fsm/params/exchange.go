@@ -40,9 +40,11 @@ var binarySize = regexp.MustCompile(`(?i)^(\d+) ?([KMG])B$`) // Exchange's KB, M
 
 // fromExchange converts a value from Exchange syntax, based on the parameter's
 // type. Validation is left to Parameter.Set. Durations are passed through,
-// because Set already understands Exchange's time span format.
+// because Set already understands Exchange's time span format, such as
+// 2.00:00:00 for two days.
 func (d Parameter) fromExchange(value string) string {
 	switch d.Value(Params{}).(type) {
+	// Only sizes have this type. 10MB becomes 10MiB.
 	case int64:
 		if m := binarySize.FindStringSubmatch(value); m != nil {
 			return m[1] + strings.ToUpper(m[2]) + "iB"
@@ -55,4 +57,5 @@ func (d Parameter) fromExchange(value string) string {
 	return value
 }
 
+// wordStart matches the boundary between two words in a CamelCase name.
 var wordStart = regexp.MustCompile(`([a-z])([A-Z])`)

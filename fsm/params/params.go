@@ -62,7 +62,7 @@ type Params struct {
 // documentation are all driven by it, which keeps them consistent.
 type Parameter struct {
 	Name         string
-	SinceFormat  uint64 // earliest log format that can set it (see fsm.Format); required
+	SinceFormat  uint64 // earliest Raft log format that can set it (see fsm.Format); required
 	Default      string
 	Unit         string              // suffix for an integer value, such as "/s"; optional in input
 	ExchangeName string              // name of the equivalent Exchange Server parameter, if any
@@ -90,6 +90,11 @@ func (d Parameter) Choices() []string { return d.constraint.choices }
 const Day = 24 * time.Hour
 
 // Parameters lists all parameters in display order.
+//
+// A message's primary server is the member that delivers it, and its shadow
+// server is the member that takes over if the primary fails. To resubmit mail
+// is to deliver it again from the Safety Net, the cluster's store of recently
+// delivered messages.
 var Parameters = bindFields([]Parameter{
 	{
 		Name:         "safety-net-hold-time",
@@ -344,9 +349,11 @@ const excludedFromPreset = "reject-message-on-shadow-failure"
 
 // ExchangePreset returns Exchange Server's defaults for the parameters that
 // have one, keyed by mailraft parameter name. It omits
-// reject-message-on-shadow-failure, where Exchange's default is unsafe, and any
-// parameter that the cluster can't set yet. usesFormat reports whether the
-// cluster has adopted the given log format.
+// reject-message-on-shadow-failure, where Exchange's default is unsafe.
+//
+// It also omits parameters that are too new for the cluster to set, as during a
+// rolling upgrade. usesFormat reports whether the cluster has adopted the given
+// log format.
 func ExchangePreset(usesFormat func(format uint64) bool) map[string]string {
 	set := map[string]string{}
 	for _, d := range Parameters {
@@ -408,6 +415,7 @@ func validNextHop(text string) (any, error) {
 	if text == "" {
 		return text, nil
 	}
+	// Validate the next hop by building a default route that uses it.
 	route, _ := directory.SingleHop(text).Domain(directory.DefaultRoute)
 	return text, route.Validate()
 }
@@ -439,6 +447,7 @@ func sizeBetween(low, high int64) constraint {
 	return newRange(low, high, mail.ParseSize, mail.FormatSize)
 }
 
+// newRange returns a constraint that accepts values from low to high, inclusive.
 func newRange[T cmp.Ordered](low, high T, parse func(string) (T, error), format func(T) string) constraint {
 	return constraint{text: format(low) + " to " + format(high), parse: func(text string) (any, error) {
 		n, err := parse(text)

@@ -14,32 +14,36 @@ import (
 // This file decides whether an SMTP client gets a 250 reply for its message.
 //
 // By the time the receiving member (the primary server) proposes Accept, it has
-// stored the content and replicated it to other members. The members that have
+// stored the content and uploaded it to other members. The members that have
 // the content are its holders. The command carries a submission, which
 // describes the content, envelope and holders.
 //
 // Unless the parameters relax this, we only accept a message that can survive
-// the loss of its primary server: enough voters must be holders, and one of the
-// holders must be able to act as the shadow server. We recheck this when
+// the loss of its primary server: enough Raft voters must be holders, and one
+// of the holders must be able to act as the shadow server. We recheck this when
 // applying the entry, because membership may have changed since the upload.
 //
-// Delivery status notifications (DSNs) are admitted the same way; see admitDSN.
+// Acceptance has two steps. admitSubmission checks the submission without
+// changing anything, and createMessage then queues it. The delivery status
+// notifications (DSNs) that we generate go through the same steps; see
+// admitDSN.
 
 // Accept turns a submission into a queued message and returns its queue ID, or
 // rejects it with an SMTP reply. It's idempotent: a retried command gets the
 // original result and doesn't create a second message.
 func Accept(t *tables.Tx, c command.Accept) command.Result {
 	s := c.Submission
-	if a, ok := lookupResult(t, s.Content.ID); ok {
-		return a
+	if stored, ok := lookupResult(t, s.Content.ID); ok {
+		return stored
 	}
 
-	// Salvages is set for a message recovered from an old disk (see
-	// salvage.go). Accepting it removes it from the stranded list, so it's only
-	// accepted once even if several disks have it.
-	from := c.Salvages
-	if from != nil && !t.IsStranded(from.Term, from.ID) {
-		result := command.Reject(550, "5.5.0", "message %s has already been sent, or is recorded as finished on another disk", from.ID)
+	// c.Salvages is set for a message recovered from an old disk. Such messages
+	// are first listed in the state as stranded (see salvage.go). Accepting one
+	// removes it from the list, so it's only accepted once even if several
+	// disks have it.
+	stranded := c.Salvages
+	if stranded != nil && !t.IsStranded(stranded.Term, stranded.ID) {
+		result := command.Reject(550, "5.5.0", "message %s has already been sent, or is recorded as finished on another disk", stranded.ID)
 		return rejectSubmission(t, s.Content.ID, result.Rejected)
 	}
 
@@ -48,8 +52,8 @@ func Accept(t *tables.Tx, c command.Accept) command.Result {
 		return rejectSubmission(t, s.Content.ID, rejection)
 	}
 
-	if from != nil {
-		t.DeleteStranded(from.Term, from.ID)
+	if stranded != nil {
+		t.DeleteStranded(stranded.Term, stranded.ID)
 	}
 	var noOrigin mail.ID // only DSNs that we generate have an origin
 	return command.Result{ID: createMessage(t, s, admitted, noOrigin)}
@@ -58,7 +62,7 @@ func Accept(t *tables.Tx, c command.Accept) command.Result {
 // admission holds what admitSubmission decided, for use by createMessage.
 type admission struct {
 	shadow mail.MemberID // zero if there's no shadow server yet
-	risks  tables.Risks  // missing redundancy that the parameters allow
+	risks  tables.Risks  // missing redundancy that the parameters allow; Protect restores it later
 }
 
 // admitSubmission checks whether s can become a message, without modifying the
@@ -70,7 +74,9 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 		return a, rejection
 	}
 
-	// Make sure the message can survive the loss of a disk.
+	// Make sure the message can survive the loss of a disk. The number of
+	// holders it needs depends on the size of the primary server's shard, the
+	// group of members that store the same mail.
 	settings := t.Settings()
 	p, voters := &settings.Params, settings.Boundary.Voters
 	holds := func(id mail.MemberID) bool { return slices.Contains(s.Holders, id) }
@@ -89,7 +95,8 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 	}
 
 	// A shadow server is required, but no holder in service qualifies. Fall
-	// back to one that's draining or drained.
+	// back to one that an administrator is draining, or has drained, for
+	// maintenance or removal.
 	if a.shadow = chooseDrainedShadow(t, s); a.shadow == 0 {
 		return a, reply.NoShadow.Reply()
 	}
@@ -109,9 +116,9 @@ func CheckRecipientCount(s mail.Submission) *mail.Reply {
 }
 
 // checkPrimary returns a rejection if the primary server can't accept mail
-// right now or doesn't have the content, or if the upload's not-after time is
-// out of range. Once that time has passed, members may delete the content
-// unless a message refers to it.
+// right now or doesn't have the content, or if s.Content.NotAfter is out of
+// range. NotAfter is the upload's expiry time, after which members may delete
+// the content unless a message refers to it.
 func checkPrimary(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member) bool) *mail.Reply {
 	settings := t.Settings()
 	primary := settings.Member(s.Primary)
@@ -123,8 +130,9 @@ func checkPrimary(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member
 	case t.Now() >= s.Content.NotAfter: // the content may have been deleted
 		return reply.UploadExpired.Reply()
 	case s.Content.NotAfter > t.Now().Add(maxNotAfter):
-		// The stored result could expire before the upload does, allowing a
-		// retried Accept to create a second message.
+		// We only remember a submission's result for a limited time. If the
+		// upload outlived that record, a retried Accept could create a second
+		// message.
 		return reply.ClocksDiffer.Reply()
 	case !isAccepting:
 		return reply.PrimaryNotAccepting.Reply()
@@ -161,7 +169,7 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 
 	e.RecordEventBy(s.Primary, t.Now(), tables.EventReceive, describeClient(s.Trace))
 	RecordShadow(t, e.Message)
-	ReopenDrain(t, a.shadow) // a drained shadow server now has mail to move again
+	ReopenDrain(t, a.shadow) // if the shadow server was drained, it now has mail to move again
 	addFilterResults(t, e.Message, s)
 
 	// Resolve the envelope recipients to their destinations.
@@ -221,7 +229,9 @@ func addFilterResults(t *tables.Tx, m *tables.Message, s mail.Submission) {
 // history.
 const maxRecipientEvents = 20
 
-// addRecipients appends the resolved recipients to m, due for immediate delivery.
+// addRecipients appends the resolved recipients to m, due for immediate
+// delivery. In each one, Original is the address from the envelope, Address is
+// what it resolved to, and Via lists any groups in between.
 func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolved) {
 	positions := dsnPositions(m)
 	for _, r := range resolved {

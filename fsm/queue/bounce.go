@@ -28,9 +28,10 @@ func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 		reply.Text += ": " + tables.Sanitize(c.Text)
 	}
 
-	// Stop any group expansion in progress. The messages (pieces) that it has
-	// already created are still on hold, and queuePieces will bounce them when
-	// it sees Abort.
+	// A large group is expanded in stages, into separate messages called
+	// pieces. Stop any such expansion. The pieces that it has already created
+	// haven't been queued yet, and queuePieces will bounce them when it sees
+	// Abort.
 	expanding := e.Status == tables.StatusExpanding
 	if expanding {
 		addGroupsAsRecipients(e.Message)
@@ -61,6 +62,7 @@ func addGroupsAsRecipients(m *tables.Message) {
 func bouncePending(t *tables.Tx, m *tables.Message, reply *mail.Reply) (changed bool) {
 	for r := range m.PendingRecipients() {
 		if !r.BouncedByOperator {
+			// This flag is what puts the recipient in mail.FailQueue.
 			r.BouncedByOperator = true
 			r.Reply, r.Remote = reply, ""
 			r.Next = t.Now()

@@ -24,16 +24,27 @@ import (
 // The same passes reassign a failed member's finished messages after it's
 // removed.
 //
-// A maintenance drain only moves active messages, because moving the Safety Net
-// can take hours in a large cluster. A failover may still need those finished
-// messages while the member is offline, so the drain also waits until a partner
-// has all the content. A partner is another member of the same shard (a group
-// of members that store the same mail). If there's no partner, the drain moves
-// everything.
+// A full drain moves every message. A maintenance drain only moves active ones,
+// because moving the Safety Net can take hours in a large cluster. A failover
+// may still need those finished messages while the member is offline, so the
+// drain also waits until a partner has all the content. A partner is another
+// member of the same shard (a group of members that store the same mail). If
+// there's no partner, the maintenance drain becomes a full one.
 //
 // As a last resort, Accept can make a drained member the shadow server for a
 // new message. The drain then resumes until that message has been reassigned
 // too.
+//
+// These fields of tables.Member describe the drain:
+//
+//   - Draining: a drain was requested. It stays set once the drain is complete.
+//   - Drained: when the drain completed, or zero.
+//   - MaintenanceIndex: the log index at which a maintenance drain started, or
+//     zero for a full drain.
+//   - Leaving: the member will be removed once it's drained.
+//   - Retired: when the member was removed, or zero.
+//   - RemainingInPass: the number of messages that the current pass couldn't
+//     move. Remaining is the last pass's total.
 
 // Drain starts draining a member, or stops if c.Stop is set. Stopping also
 // cancels any removal that was waiting for the drain to complete.
@@ -76,9 +87,11 @@ func BeginDrain(t *tables.Tx, m *tables.Member) {
 		}
 	}
 
+	// We're done unless m was the last member of its shard that wasn't
+	// draining. A witness doesn't belong to a shard.
 	members := t.Settings().Members
 	inSameShard := func(other tables.Member) bool { return other.ID != m.ID && other.InShard(m.Shard) }
-	stays := func(other tables.Member) bool { return inSameShard(other) && staysInBoundary(&other) }
+	stays := func(other tables.Member) bool { return inSameShard(other) && isStaying(&other) }
 	if m.Witness || slices.ContainsFunc(members, stays) {
 		return
 	}
@@ -97,9 +110,9 @@ func BeginDrain(t *tables.Tx, m *tables.Member) {
 // isMaintenanceDrain reports whether m's drain leaves finished messages in place.
 func isMaintenanceDrain(m *tables.Member) bool { return m.MaintenanceIndex != 0 }
 
-// staysInBoundary reports whether m is neither removed nor draining. Unlike
+// isStaying reports whether m is neither removed nor draining. Unlike
 // InService, it's also true for a member that's down.
-func staysInBoundary(m *tables.Member) bool { return m.Retired == 0 && !m.Draining }
+func isStaying(m *tables.Member) bool { return m.Retired == 0 && !m.Draining }
 
 // StopDrain cancels m's drain and any pending removal. The caller must save m.
 func StopDrain(m *tables.Member) {
@@ -134,10 +147,11 @@ func ReopenDrain(t *tables.Tx, id mail.MemberID) {
 // If no member qualifies, the current one keeps the message and delivers it.
 //
 // If the member never learns the result, it must not deliver the messages,
-// because they may now belong to someone else. To let it recover, every
-// HandOver must carry the member's current HandOverNumber, and increments it.
-// Applying a later HandOver therefore invalidates the one in doubt, and the
-// member can resume delivery.
+// because they may now belong to someone else. HandOverNumber lets it recover.
+// Every HandOver must carry the member's current number, and increments it.
+// Once the member sees a later HandOver applied, even an empty one, it knows
+// that the lost command can no longer take effect, and can resume delivering
+// whatever it still owns.
 func HandOver(t *tables.Tx, c command.HandOver) command.Result {
 	m, ok := t.Member(c.Member)
 	needsDrain := len(c.IDs) > 0 && len(c.To) == 0 // only a draining member may leave To empty
@@ -154,7 +168,7 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Result {
 	m.HandOverNumber++
 	t.PutMember(m)
 
-	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
+	return editMessages(t, c.IDs, func(e *tables.Edit) bool {
 		next := choosePrimary(t, e.Message, m.ID, c.To)
 		isOwn := e.Active() && e.Primary == m.ID
 		canMove := isOwn && next != 0
@@ -239,7 +253,8 @@ func activeMessages(t *tables.Tx, member mail.MemberID, after mail.ID, rows int)
 }
 
 // partnerProgress returns the highest log index up to which one of m's partners
-// has all the content. ok is false if m has no partner in service.
+// has all the content. ok is false if m has no partner in service. m itself
+// never counts, since a draining or removed member isn't in service.
 func partnerProgress(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) {
 	for _, other := range t.Settings().Members {
 		isPartner := !m.Witness && other.InShard(m.Shard) // witnesses don't belong to a shard
@@ -252,8 +267,9 @@ func partnerProgress(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) 
 
 // isSecondHolder reports whether m's drain must wait for msg even though m is
 // neither its primary nor its shadow server. This happens when the entire shard
-// is draining and the message has moved to a member outside it, with no shadow
-// server. If the shard's members left, the message would be on a single disk.
+// is draining, and the message has moved to a primary server outside the shard
+// and has no shadow server. The shard's members are then its only backup, so if
+// they left, it would be on a single disk.
 func isSecondHolder(s *tables.Settings, msg *tables.Message, m *tables.Member) bool {
 	if msg.Shadow != 0 || m.Retired != 0 {
 		return false
@@ -284,7 +300,7 @@ func endPass(t *tables.Tx, m *tables.Member) {
 		return
 	}
 
-	if m.Phase == tables.PhaseHolders { // the final phase for a removed member
+	if m.Phase == tables.PhaseHolders { // the last step in taking over a removed member's mail
 		m.Phase = tables.PhaseDone
 	}
 	if m.Draining {
@@ -307,10 +323,12 @@ func replaceMember(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 		return
 	}
 
-	// Keep a running shadow server until it has a successor, unless the content
-	// is lost or there can never be one. In a two-member shard, waiting would
-	// let a deferred message hold up the drain for days.
-	waitIsPointless := t.IsContentMissing(msg) || mustKeepAlone(t, msg, msg.Primary, m)
+	// Keep m as the shadow server until another member can replace it. Don't
+	// wait if m is down, if the content is lost, or if the primary server
+	// should keep the message alone because the shard has no third member (see
+	// shouldBeSoleHolder). In a two-member shard, waiting would let a deferred
+	// message hold up the drain for days.
+	waitIsPointless := t.IsContentMissing(msg) || shouldBeSoleHolder(t, msg, msg.Primary, m)
 	shouldWait := m.Up && !waitIsPointless
 	if shouldWait && nextShadow(t, msg) == 0 {
 		return

@@ -15,7 +15,7 @@ import (
 // Each of these DSNs is generated exactly once:
 //
 //  1. The log entry that triggers the DSN marks it as pending, in
-//     Recipient.PendingDSNs or, for a group, in Message.Expanded.
+//     Recipient.PendingDSNs or, for a group, in Message.PendingExpansionDSNs.
 //  2. The primary server composes the DSN and includes it in a Report command.
 //  3. Report accepts the DSN as a new message and clears the mark in the same
 //     entry.
@@ -40,16 +40,16 @@ func addExpansionDSNs(m *tables.Message, pendingGroups []directory.GroupRef) {
 		isThisGroup := func(g directory.GroupRef) bool { return g.Original == address }
 		isGroupMember := func(r tables.Recipient) bool { return len(r.Via) > 0 && r.DSNPosition == position }
 		if slices.ContainsFunc(pendingGroups, isThisGroup) || slices.ContainsFunc(m.Recipients, isGroupMember) {
-			m.Expanded = append(m.Expanded, i)
+			m.PendingExpansionDSNs = append(m.PendingExpansionDSNs, i)
 		}
 	}
 }
 
 // Delays marks delay warnings as pending for any of the listed messages that
-// have been queued for at least the delay notification timeout.
+// have been queued for at least delay-notification-timeout.
 func Delays(t *tables.Tx, c command.Delays) command.Result {
 	acceptedBy := t.Now().Add(-t.Params().DelayNotificationTimeout)
-	return changeMessages(t, c.IDs, func(e *tables.Edit) bool { return addDelayWarnings(e.Message, acceptedBy) })
+	return editMessages(t, c.IDs, func(e *tables.Edit) bool { return addDelayWarnings(e.Message, acceptedBy) })
 }
 
 // NeedsDelayWarning reports whether applying Delays at time now would change m.
@@ -79,9 +79,10 @@ func addDelayWarnings(m *tables.Message, acceptedBy mail.Time) (added bool) {
 	return added
 }
 
-// applyPendingDSN accepts the DSN in r.Notice and clears the pending marks for
-// the events listed in r.Notified. If the sender can't be notified, r.Notice is
-// nil and the marks are simply cleared.
+// applyPendingDSN performs step 3 above. It accepts r.StatusDSN as a new
+// message, and clears the pending marks for the events that it reports, which
+// are listed in r.Notified. If the sender can't be notified, r.StatusDSN is nil
+// and the marks are simply cleared.
 //
 // If any of the events is no longer pending, or the DSN is rejected,
 // applyPendingDSN changes nothing and returns the reason.
@@ -102,7 +103,7 @@ func applyPendingDSN(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mai
 
 	for _, x := range r.Notified {
 		if isGroupEvent(x) {
-			m.Expanded = slices.DeleteFunc(m.Expanded, func(i int) bool { return i == x.Recipient })
+			m.PendingExpansionDSNs = slices.DeleteFunc(m.PendingExpansionDSNs, func(i int) bool { return i == x.Recipient })
 		} else {
 			m.Recipients[x.Recipient].PendingDSNs &^= x.Event
 		}
@@ -114,29 +115,31 @@ func applyPendingDSN(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mai
 	return nil
 }
 
-// isGroupEvent reports whether x is a group expansion. If so, x.Recipient is an
+// isGroupEvent reports whether x is a group expansion, which has no mail.Notify
+// flag of its own and is represented by a zero Event. If so, x.Recipient is an
 // index into the envelope's recipients rather than the message's.
 func isGroupEvent(x mail.DSNEvent) bool { return x.Event == 0 }
 
 // isDSNPending reports whether the DSN for x still has to be sent.
 func isDSNPending(m *tables.Message, x mail.DSNEvent) bool {
 	if isGroupEvent(x) {
-		return slices.Contains(m.Expanded, x.Recipient)
+		return slices.Contains(m.PendingExpansionDSNs, x.Recipient)
 	}
 	return hasRecipient(m, x.Recipient) && m.Recipients[x.Recipient].PendingDSNs&x.Event == x.Event
 }
 
 // dropPendingDSNs discards all of m's pending DSNs.
 func dropPendingDSNs(m *tables.Message) {
-	m.Expanded = nil
+	m.PendingExpansionDSNs = nil
 	for i := range m.Recipients {
 		m.Recipients[i].PendingDSNs = 0
 	}
 }
 
 // The sender's DSN parameters (RFC 3461) are stored once, in
-// Envelope.DSNParams, and recipients refer to them by DSNPosition. This avoids
-// storing a thousand copies for a group with a thousand members.
+// Envelope.DSNParams, and recipients refer to them by DSNPosition, a 1-based
+// index that's zero if there are none. This avoids storing a thousand copies
+// for a group with a thousand members.
 
 // dsnPositions maps each envelope recipient that has DSN parameters to their
 // 1-based position in Envelope.DSNParams. If an address is listed more than
@@ -156,8 +159,8 @@ func dsnPositions(m *tables.Message) map[string]int {
 
 // usedDSNParams returns a copy of Envelope.DSNParams containing only the
 // entries that m's recipients refer to. Unused entries are zeroed so that
-// positions don't change. It's used when mail to a large group is split into
-// pieces.
+// positions don't change. This keeps the rows small when mail to a large group
+// is split into several messages.
 func usedDSNParams(m *tables.Message) (used []mail.DSNParams) {
 	for i := range m.Recipients {
 		n := m.Recipients[i].DSNPosition

@@ -64,7 +64,7 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	recipients, remaining := directory.Expand(t.Tables, e.PendingGroups, command.RecipientsPerRow, seen)
 	pinGroups(t, e.Message, remaining)
 	e.PendingGroups = remaining
-	if e.Request != 0 { // a resubmit request may only apply to some of the recipients
+	if e.Request != 0 { // a resubmission, which may only be meant for some of the recipients
 		recipients = filterExpanded(t, e.Message, recipients)
 	}
 	if len(recipients) == 0 {
@@ -105,6 +105,7 @@ const maxPiecesPerEntry = 8
 // reports whether it was the last. If an administrator deleted or bounced
 // parent during the expansion, the pieces are deleted or bounced too.
 func queuePieces(t *tables.Tx, parent *tables.Message) bool {
+	// Read one more piece than we'll queue, to find out whether this is the last batch.
 	var ids []mail.ID
 	for id := range t.Pieces(parent.ID) {
 		if ids = append(ids, id); len(ids) > maxPiecesPerEntry {
@@ -112,7 +113,7 @@ func queuePieces(t *tables.Tx, parent *tables.Message) bool {
 		}
 	}
 
-	changeMessages(t, ids[:min(len(ids), maxPiecesPerEntry)], func(p *tables.Edit) bool {
+	editMessages(t, ids[:min(len(ids), maxPiecesPerEntry)], func(p *tables.Edit) bool {
 		p.Status = tables.StatusQueued
 		switch abort := parent.Abort; {
 		case abort == nil: // deliver normally
@@ -139,11 +140,13 @@ func markReached(t *tables.Tx, parent mail.ID, r *tables.Recipient) {
 }
 
 // pinGroups takes a reference to each group version in refs that m still has to
-// expand, so that editing a group doesn't affect an expansion in progress. The
-// references are held until unpinGroups.
+// expand, and lists it in m.PinnedGroups. Editing a group creates a new
+// version, and the reference keeps the old one from being deleted, so an
+// expansion in progress isn't affected. The references are held until
+// unpinGroups.
 func pinGroups(t *tables.Tx, m *tables.Message, refs []directory.GroupRef) {
 	pinned := map[directory.GroupRef]bool{}
-	for _, g := range m.Groups {
+	for _, g := range m.PinnedGroups {
 		pinned[g] = true
 	}
 	for _, g := range refs {
@@ -153,15 +156,15 @@ func pinGroups(t *tables.Tx, m *tables.Message, refs []directory.GroupRef) {
 		}
 		if exists := t.RefGroup(g.Address, g.Version, 1); exists {
 			pinned[version] = true
-			m.Groups = append(m.Groups, version)
+			m.PinnedGroups = append(m.PinnedGroups, version)
 		}
 	}
 }
 
 // unpinGroups releases the references taken by pinGroups.
 func unpinGroups(t *tables.Tx, m *tables.Message) {
-	for _, g := range m.Groups {
+	for _, g := range m.PinnedGroups {
 		t.RefGroup(g.Address, g.Version, -1)
 	}
-	m.Groups = nil
+	m.PinnedGroups = nil
 }

@@ -6,10 +6,12 @@ import (
 )
 
 // A finished message is kept in the Safety Net so that it can be resubmitted if
-// a mailbox server loses it. Up to two members are responsible for holding it:
-// the primary server in its Primary Safety Net, and the shadow server in its
-// Shadow Safety Net. This file replaces a holder that's draining or has been
-// removed (retired), keeping two holders wherever possible.
+// a mailbox server loses it. Up to two members are responsible for it: the
+// primary server keeps it in its Primary Safety Net, and the shadow server in
+// its Shadow Safety Net. In this file, "holder" means one of those two,
+// although other members may have the content as well. We replace a holder
+// that's draining or has been removed (retired), keeping two holders wherever
+// possible.
 //
 // Holders normally belong to the message's shard, a group of members that store
 // the same mail. If too few of those are available, a member from outside the
@@ -17,47 +19,50 @@ import (
 // stand-in, but never delivers mail.
 //
 // A finished message's status tracks whether the shadow server has
-// acknowledged, with Discard, that delivery is complete:
+// acknowledged, with the Discard command, that delivery is complete:
 //
 //   - StatusFinished: it hasn't yet, or there's no shadow server.
 //   - StatusAcknowledged: it has.
 //   - StatusShadowOnly: it never did, and the message has since expired from
 //     the Primary Safety Net.
 
-// replaceHolder replaces m as a holder of the finished message msg, choosing a
-// member that has the content. If none qualifies yet but one might later, m
-// keeps the message for now. If there can be no replacement, the other holder
-// may be left to keep it alone; see mustKeepAlone.
-func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
+// replaceHolder replaces the member leaving as a holder of the finished message
+// msg, choosing a member that has the content. If none qualifies yet but one
+// might later, nothing changes for now. If there can never be a replacement,
+// the other holder may be left to keep the message alone; see
+// shouldBeSoleHolder.
+func replaceHolder(t *tables.Tx, msg *tables.Message, leaving *tables.Member) {
 	// If the message is only in the Shadow Safety Net, it must keep a shadow
 	// server, but its primary server doesn't need the content.
 	isShadowOnly := msg.Status == tables.StatusShadowOnly
-	isLost := t.IsContentMissing(msg) // if so, any member can wait for it to turn up
+	isLost := t.IsContentMissing(msg) // if the content is lost, any member will do
 	hasContent := func(holder tables.Member) bool { return isLost || holder.HasContent(msg) }
 
-	// Replace m as the shadow server. If it's running, wait for its Discard first.
-	awaitsDiscard := m.Up && msg.Status == tables.StatusFinished
-	if msg.Shadow == m.ID && !awaitsDiscard {
+	// Replace the shadow server. If it's running, wait for its Discard first.
+	// chooseMember never returns its second argument, so the two holders will
+	// be different members.
+	awaitsDiscard := leaving.Up && msg.Status == tables.StatusFinished
+	if msg.Shadow == leaving.ID && !awaitsDiscard {
 		switch shadow := chooseMember(t, msg.Primary, msg.Content.ID, hasContent); {
 		case shadow != 0:
 			msg.Shadow = shadow
-			msg.RecordEventBy(shadow, t.Now(), tables.EventHolder, "Shadow Safety Net, from "+m.ID.String())
-		case !isShadowOnly && mustKeepAlone(t, msg, msg.Primary, m):
+			msg.RecordEventBy(shadow, t.Now(), tables.EventHolder, "Shadow Safety Net, from "+leaving.ID.String())
+		case !isShadowOnly && shouldBeSoleHolder(t, msg, msg.Primary, leaving):
 			dropShadow(msg)
 		}
 	}
-	if msg.Primary != m.ID {
+	if msg.Primary != leaving.ID {
 		return
 	}
 
-	// Replace m as the primary server, promoting the shadow server if there's
-	// no prospect of a third member. Witnesses are excluded in both cases
-	// because they can't resubmit mail.
+	// Replace the primary server, promoting the shadow server if there's no
+	// prospect of a third member. Witnesses are excluded in both cases because
+	// they can't resubmit mail.
 	primary := chooseMember(t, msg.Shadow, msg.Content.ID, func(holder tables.Member) bool {
 		return !holder.Witness && (isShadowOnly || hasContent(holder))
 	})
 	mayPromoteShadow := primary == 0 && !isShadowOnly
-	if mayPromoteShadow && mustKeepAlone(t, msg, msg.Shadow, m) {
+	if mayPromoteShadow && shouldBeSoleHolder(t, msg, msg.Shadow, leaving) {
 		primary = msg.Shadow
 		dropShadow(msg)
 	}
@@ -66,14 +71,15 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 		return
 	}
 
-	if m.Retired != 0 && msg.LostWith == 0 {
-		// m left without handing the message over. Record that, so a later
-		// resubmission counts as coming from a shadow server in place of m,
-		// even though the message has a new primary server.
-		msg.LostWith = m.ID
+	if leaving.Retired != 0 && msg.LostWith == 0 {
+		// The old primary server was removed without handing the message over,
+		// so its Primary Safety Net was lost. Remember which member that was. A
+		// later resubmission is then reported as coming from a shadow server on
+		// its behalf, even though the message has a new primary server.
+		msg.LostWith = leaving.ID
 	}
 	msg.Primary = primary
-	msg.RecordEventBy(primary, t.Now(), tables.EventHolder, "Primary Safety Net, from "+m.ID.String())
+	msg.RecordEventBy(primary, t.Now(), tables.EventHolder, "Primary Safety Net, from "+leaving.ID.String())
 }
 
 // dropShadow removes a finished message's shadow server without replacing it.
@@ -81,14 +87,14 @@ func dropShadow(msg *tables.Message) {
 	msg.Shadow, msg.Status = 0, tables.StatusFinished
 }
 
-// mustKeepAlone reports whether keeper should become msg's only holder because
-// the other holder is leaving and can't be replaced.
-func mustKeepAlone(t *tables.Tx, msg *tables.Message, keeper mail.MemberID, leaving *tables.Member) bool {
+// shouldBeSoleHolder reports whether keeper should become msg's only holder
+// because the other holder is leaving and can't be replaced.
+func shouldBeSoleHolder(t *tables.Tx, msg *tables.Message, keeper mail.MemberID, leaving *tables.Member) bool {
 	// Wait if the shard has a third member. Even if it's down or doesn't have
 	// the content yet, it can take over later.
 	for m := range t.Members() {
 		isThird := m.ID != leaving.ID && m.ID != keeper
-		if isThird && m.InShard(msg.Shard) && staysInBoundary(&m) {
+		if isThird && m.InShard(msg.Shard) && isStaying(&m) {
 			return false
 		}
 	}

@@ -8,18 +8,21 @@ import (
 )
 
 // Message content is stored outside the replicated state. Members fetch it from
-// each other, and report the log index up to which they have all of it. Content
-// that no member has would block that progress forever, so we mark the affected
-// messages as lost and members skip them.
+// each other, and report the log index up to which they have all of it. If no
+// member had some message's content, none of them could ever get past that
+// index, so we mark the message as lost and members skip it.
 //
 // A marked message stays queued, and is delivered if its content turns up. The
-// mark is never cleared, so from then on only the members listed in
-// Message.Holders are assumed to have the content.
+// mark is never cleared. Since members skip the message, their reported index
+// says nothing about it, and only those listed in Message.Holders are assumed
+// to have the content.
 //
-// After "boundary recover", the content may be on the disk of a member that
-// hasn't rejoined yet. Such a member stays in Holders so that resubmit requests
-// wait for its mail. Once it has been replaced or written off, the members
-// propose ContentLost again.
+// "mailraft boundary recover" restarts a cluster from one surviving member, so
+// the content may be on the disk of a former member that hasn't rejoined yet.
+// We call such a member awaited, and keep it in Holders so that resubmit
+// requests wait for its mail. Once it has been replaced or an administrator has
+// given up on it, the members propose ContentLost again, which removes it from
+// Holders.
 
 // ContentLost marks the listed messages' content as lost or, if c.FoundOn is
 // set, records that it has turned up on that member. It rejects a command with
@@ -33,7 +36,7 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Result {
 		return recordContentFound(t, c)
 	}
 
-	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
+	return editMessages(t, c.IDs, func(e *tables.Edit) bool {
 		awaited := t.AwaitedMembers(e.Message)
 		if e.ContentLost && slices.Equal(e.Holders, awaited) { // already marked, and not found since
 			return false
@@ -49,13 +52,13 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Result {
 }
 
 // recordContentFound adds c.FoundOn to the holders of the listed messages,
-// whose content was lost or only on unreachable members. Protect will then
-// assign a primary server to any that need one.
+// whose content was lost or only on unreachable members. A later Protect
+// command will assign a primary server to any that need one.
 func recordContentFound(t *tables.Tx, c command.ContentLost) command.Result {
 	if m, ok := t.Member(c.FoundOn); !ok || m.Retired != 0 {
 		return command.MemberNotFound(c.FoundOn)
 	}
-	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
+	return editMessages(t, c.IDs, func(e *tables.Edit) bool {
 		if slices.Contains(e.Holders, c.FoundOn) {
 			return false
 		}

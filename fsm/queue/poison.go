@@ -15,7 +15,8 @@ import (
 const maxFaults = 2
 
 // recordFault updates m's fault count after an attempt to deliver it or to
-// generate one of its DSNs. A nil f means there was no fault, and resets the
+// generate one of its delivery status notifications (DSNs). by is the member
+// that reported the attempt. A nil f means there was no fault, and resets the
 // count. f.Count is the new total rather than an increment, so a duplicate
 // report is harmless.
 //

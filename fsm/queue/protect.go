@@ -22,11 +22,11 @@ func Protect(t *tables.Tx, c command.Limit) command.Result {
 		return command.Result{}
 	}
 
-	keys, last := t.NextKeys(tables.Tab(tables.TabAtRisk), b.ProtectCursor, c.Rows) // TabAtRisk indexes the messages needing repair
+	keys, isPassOver := t.NextKeys(tables.Tab(tables.TabAtRisk), b.ProtectCursor, c.Rows) // TabAtRisk indexes the messages needing repair
 	n := 0
 	for _, k := range keys {
 		if t.BudgetExhausted() { // this log entry has reached its work limit
-			last = false
+			isPassOver = false
 			break
 		}
 		b.ProtectCursor = k
@@ -43,18 +43,19 @@ func Protect(t *tables.Tx, c command.Limit) command.Result {
 		}
 	}
 
-	if last {
+	if isPassOver {
 		b.ProtectCursor = nil
 	}
 	t.PutBoundary(b)
 	return command.Result{Count: n, More: b.ProtectCursor != nil}
 }
 
-// repairMessage fixes whichever of these problems it currently can:
+// repairMessage fixes whichever of these problems it currently can. The first
+// and last are flagged in m.Risks.
 //
-//  1. NoOwner: the primary server went down, and no running member had the
-//     content to take over. It may have returned, or another member may have
-//     the content by now.
+//  1. NoOwner: the primary server (the owner) went down, and no running member
+//     had the content to take over. By now the owner may have returned, or
+//     another member may have the content.
 //  2. There's no shadow server. We don't choose one until the primary server is
 //     settled.
 //  3. FewHolders: too few members had the content. Members fetch content on

@@ -16,9 +16,11 @@ import (
 // outcome of a delivery that was already in progress. If that delivery
 // succeeds, the replacement is dropped to avoid a duplicate.
 //
-// Recipient.RedirectedTo is the replacement's 1-based position. It's left at
-// zero if the new address was already an ordinary recipient of the message,
-// because that recipient must never be dropped.
+// The old recipient's RedirectedTo is its replacement's index plus one, so zero
+// means none. It's left at zero if the new address was already an ordinary
+// recipient of the message. For example, if a message is addressed to Ann and
+// Bob, and Ann is redirected to Bob, a late delivery to Ann must not cancel
+// Bob's.
 
 // maxRecipientsAfterRedirect keeps repeated redirects from growing a message
 // indefinitely, since the old recipients are never removed.
@@ -89,7 +91,7 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 		return false
 	}
 
-	target, _ := RedirectTarget(t.Tables, c) // already validated by Message
+	target, _ := RedirectTarget(t.Tables, c) // already validated by ChangeMessage
 	var from []int                           // indexes of the recipients to redirect
 	for i := range e.Recipients {
 		r := &e.Recipients[i]
@@ -129,6 +131,9 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 // replacement, so the message is only delivered there once. isOrdinary is true
 // if the address was already a recipient in its own right.
 func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Resolved) (n int, isOrdinary bool) {
+	// Look for a recipient that's already going to the target address. There's
+	// nothing to share when the target is a database, since each recipient
+	// keeps its own address.
 	n = slices.IndexFunc(m.Recipients, func(r tables.Recipient) bool { return target.Address != "" && isRoutedTo(&r, target) })
 	if n >= 0 {
 		return n, len(replacedRecipients(m, n)) == 0

@@ -30,11 +30,11 @@ import (
 // never generate DSNs of their own.
 
 // Report records the outcomes of a member's delivery attempts. The result's
-// Items has one element per report. It's nil unless the report's failures
-// couldn't be recorded or its DSN was rejected, in which case it gives the
-// reason.
+// Items has one element per report. An element is nil unless that report's
+// failures couldn't be recorded or its DSN was rejected, in which case it gives
+// the reason.
 func Report(t *tables.Tx, c command.Report) command.Result {
-	a := command.Result{Items: make([]*mail.Reply, len(c.Reports))}
+	result := command.Result{Items: make([]*mail.Reply, len(c.Reports))}
 	// A message with many destinations has many reports. Save its row only once
 	// for each consecutive run of them.
 	var e *tables.Edit
@@ -45,7 +45,7 @@ func Report(t *tables.Tx, c command.Report) command.Result {
 		if e == nil { // the message has been removed
 			continue
 		}
-		a.Items[i] = applyReport(t, e, r, c.Member)
+		result.Items[i] = applyReport(t, e, r, c.Member)
 
 		isLastOfMessage := i+1 == len(c.Reports) || c.Reports[i+1].ID != r.ID
 		if isLastOfMessage {
@@ -53,14 +53,15 @@ func Report(t *tables.Tx, c command.Report) command.Result {
 			e = nil
 		}
 	}
-	return a
+	return result
 }
 
 // unrecordedFailureDelay is how long to wait before retrying a recipient whose
 // failure couldn't be recorded.
 const unrecordedFailureDelay = 10 * time.Second
 
-// applyReport applies one report to e, which the caller must save.
+// applyReport applies one report to e, which the caller must save. by is the
+// member that sent the report.
 //
 // A successful delivery counts no matter who reports it or how late, because
 // the mailbox has the message (unless another copy has been activated; see
@@ -72,11 +73,16 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 	isUp := m != nil && m.Up
 	isOwner := isUp && e.Primary == by
 
-	if isOwner || r.Fault != nil { // a crashed member's messages may already have been taken over
+	// A fault is a crash or internal error during the attempt. Accept one from
+	// any member, because a crashed member's messages may already have been
+	// taken over. Only the owner can reset the count by reporting no fault.
+	if isOwner || r.Fault != nil {
 		recordFault(t, e.Message, r.Fault, by)
 	}
 	if isOwner {
-		rerouteUndelivered(t, e.Message, r.Outcomes) // do this first, so failures at an old destination don't count
+		// Apply any directory changes first, so that failures at an old
+		// destination don't count.
+		rerouteUndelivered(t, e.Message, r.Outcomes)
 	}
 
 	// Failures are recorded together with their DSN or not at all, so check
@@ -90,6 +96,7 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		dsn, rejection = admitFailures(t, e.Message, r)
 	}
 
+	// restored collects the recipients that a resubmission has just reached.
 	var restored []int
 	for _, o := range r.Outcomes {
 		if !hasRecipient(e.Message, o.Recipient) {
@@ -112,7 +119,7 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 			e.Recipients[o.Recipient].Next = t.Now().Add(unrecordedFailureDelay)
 		}
 	}
-	recordRestored(t, e.Message, restored)
+	clearEarlierFailures(t, e.Message, restored)
 
 	failuresRecorded := hasFailures && rejection == nil
 	hasDSN := r.Bounce != nil && !e.SuppressesDSN()
@@ -208,8 +215,9 @@ func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) 
 // the database's latest activation.
 func isStaleActivation(t *tables.Tx, database string, o mail.Outcome) bool {
 	d, ok := t.SharedDatabase(database)
-	// An unrouted recipient keeps its last database, but its attempts don't go
-	// to any copy.
+	// An unrouted recipient, which the directory no longer has a destination
+	// for, keeps the name of its last database. Its attempts don't go to any
+	// copy, so they can't be stale.
 	hasTriedCopy := database != "" && o.Queue != mail.UnroutedQueue
 	return ok && hasTriedCopy && o.Activation < d.Activation
 }
@@ -241,8 +249,10 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		return
 	}
 
-	if r.State == tables.Undelivered || r.IsReturned() { // a request may be waiting to resubmit this failed delivery
-		stopWaiting(t, m, o.Recipient)
+	// We had recorded this delivery as failed, so a resubmit request may be
+	// waiting to send it again.
+	if r.State == tables.Undelivered || r.IsReturned() {
+		cancelResubmitWaits(t, m, o.Recipient)
 	}
 
 	// The directory may have changed during the attempt. The Safety Net needs
@@ -261,14 +271,15 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		r.Duplicate, r.Missing = o.Duplicate, o.Missing
 		markRestored(r)
 
-		// Each delivery normally stays in the Safety Net for the hold time. If
-		// that also applied when the mailbox already had the message, repeated
-		// requests could keep it forever, and bring it back after the user
-		// deleted it. Such a delivery therefore leaves the Safety Net
-		// immediately if the original is older than the hold time.
+		// A delivery normally stays in the Safety Net for safety-net-hold-time,
+		// and so does each resubmission of it. If that applied even when the
+		// mailbox already had the message, repeated requests could keep it
+		// forever, and bring it back after the user deleted it. A duplicate
+		// therefore leaves the Safety Net immediately if the original message
+		// (m.Origin) is older than the hold time.
 		//
-		// If InDoubt is set, one of our earlier attempts may have stored the
-		// duplicate, so we treat it as a real delivery.
+		// If InDoubt is set, the duplicate may be the result of one of our own
+		// earlier attempts, so we treat it as a real delivery.
 		alreadyInMailbox := o.Duplicate && !r.InDoubt
 		r.LeftSafetyNet = alreadyInMailbox && m.Origin.Time() < t.Ago(t.Params().SafetyNetHoldTime)
 	}
@@ -297,9 +308,10 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		return
 	}
 
-	// An administrator has bounced the message, so retry the bounce soon.
-	// Either its DSN couldn't be generated, or this outcome is from an earlier
-	// attempt.
+	// An administrator has bounced the message, so the recipient is only
+	// pending until its failure is reported. Either the DSN couldn't be
+	// generated, or this outcome is from an attempt that started before the
+	// bounce. Try again soon.
 	if r.BouncedByOperator {
 		r.Next = min(max(o.Next, t.Now()), t.Now().Add(unrecordedFailureDelay))
 		return
@@ -321,12 +333,15 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 
 	r.Attempts++
 	r.Next = min(max(o.Next, t.Now()), t.Now().Add(maxRetryDelay))
-	// Doubt explains why a rejection was treated as a deferral. It's unrelated
-	// to InDoubt.
-	r.Reply, r.Remote, r.Doubt = &o.Reply, o.Remote, o.Doubt
+	// r.Doubt is set if the server rejected the message permanently, but we're
+	// treating that as a deferral for now. It's unrelated to InDoubt, which
+	// means that the recipient may already have the message.
+	r.Reply, r.Remote, r.RejectionDoubt = &o.Reply, o.Remote, o.Doubt
 }
 
-// applyFailure records a final failure. The report must have passed admitFailures.
+// applyFailure records a final failure. The report must have passed
+// admitFailures. A failed resubmission becomes Undelivered instead, which keeps
+// it in the Safety Net for a later request.
 func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.MemberID) {
 	r := &m.Recipients[o.Recipient]
 	kind := tables.EventFail
@@ -348,7 +363,7 @@ func finishRecipient(t *tables.Tx, r *tables.Recipient, o mail.Outcome) {
 	r.PendingDSNs &^= mail.NotifyDelay
 	r.Done, r.Next = t.Now(), 0
 	r.Reply, r.Remote = &o.Reply, o.Remote
-	r.Doubt = mail.Doubt{}
+	r.RejectionDoubt = mail.Doubt{}
 	r.Copy, r.Activation = o.Copy, o.Activation
 }
 
@@ -365,9 +380,11 @@ func attemptEvent(t *tables.Tx, kind tables.EventKind, by mail.MemberID, r *tabl
 	}
 }
 
-// finishMessage moves an active message to the Primary Safety Net if it has no
-// pending recipients and isn't being expanded. Saving the row then adds an
-// index key, which prompts the shadow server to acknowledge with Discard.
+// finishMessage marks an active message as finished, which moves it to the
+// primary server's Safety Net. It does nothing if the message has pending
+// recipients or is still being expanded, so it's safe to call after any change.
+// Once the row is saved, the shadow server will notice and acknowledge it with
+// Discard.
 func finishMessage(t *tables.Tx, m *tables.Message) {
 	if !m.Active() || m.Status == tables.StatusExpanding {
 		return
@@ -385,10 +402,10 @@ func finishMessage(t *tables.Tx, m *tables.Message) {
 // finished. It no longer has to be ready to deliver them, and keeps them in its
 // Shadow Safety Net. The result's More is set if the entry reached its work
 // limit before the end of the list.
-func Discard(t *tables.Tx, c command.Discard) (a command.Result) {
+func Discard(t *tables.Tx, c command.Discard) (result command.Result) {
 	for _, id := range c.IDs {
 		if t.BudgetExhausted() {
-			a.More = true
+			result.More = true
 			break
 		}
 
@@ -400,7 +417,7 @@ func Discard(t *tables.Tx, c command.Discard) (a command.Result) {
 		e.Status = tables.StatusAcknowledged
 		e.RecordEventBy(c.Member, t.Now(), tables.EventDiscard, "")
 		t.Save(e)
-		a.Count++
+		result.Count++
 	}
-	return a
+	return result
 }

@@ -27,7 +27,7 @@ import (
 // Reroute updates the listed messages' pending recipients to match the current
 // directory.
 func Reroute(t *tables.Tx, c command.Reroute) command.Result {
-	return changeMessages(t, c.IDs, func(e *tables.Edit) (moved bool) {
+	return editMessages(t, c.IDs, func(e *tables.Edit) (moved bool) {
 		for i := range e.Recipients {
 			moved = rerouteRecipient(t, e.Message, i) || moved
 		}
@@ -61,51 +61,56 @@ func rerouteRecipient(t *tables.Tx, m *tables.Message, i int) bool {
 }
 
 // resolveRoute returns a copy of recipient i, updated with its current
-// destination in the directory. moved reports whether the destination changed.
+// destination in the directory. moved reports whether the destination changed,
+// which includes gaining or losing one.
 func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, moved bool) {
 	to = m.Recipients[i]
+	// A nonzero Request means that m is a resubmission.
 	isQueued := m.Status == tables.StatusQueued && m.Request == 0
 	isPending := to.State == tables.Pending && !to.BouncedByOperator
-	// An Unrouted recipient keeps its last Database or NextHop, so hasRoute is
-	// only false for an address that never had a destination and is waiting to
-	// fail.
-	hasRoute := to.Database != "" || to.NextHop != ""
-	mayMove := isQueued && isPending && hasRoute
+	// An Unrouted recipient keeps its last Database or NextHop, so
+	// hadDestination is only false for an address that never had one and is
+	// waiting to fail.
+	hadDestination := to.Database != "" || to.NextHop != ""
+	mayMove := isQueued && isPending && hadDestination
 	if !mayMove {
 		return to, false
 	}
 
-	// If the address's domain has been removed from the directory, the mail has
-	// to wait. Falling back to the default route would send it outside the
-	// organization.
+	// hadOwnDomain means that the address was routed by its domain's entry in
+	// the directory, rather than by the default route. If that entry has been
+	// removed, Relocate fails and the mail waits. Falling back to the default
+	// route would send it outside the organization.
 	var lookup directory.Lookup = t
 	hadOwnDomain := to.Database != "" || to.HasDomainRoute
 	isDSN := !m.Origin.IsZero()
 	if isDSN && t.Params().NoticeNextHop != "" { // our own DSNs all go to notice-next-hop
 		lookup, hadOwnDomain = t.DSNDirectory(), false
 	}
-	current, ok := directory.Relocate(lookup, to.Address, hadOwnDomain)
+	current, hasDestination := directory.Relocate(lookup, to.Address, hadOwnDomain)
 
-	renamed := ok && !isSameAddress(to.Address, current.Address)
+	renamed := hasDestination && !isSameAddress(to.Address, current.Address)
 	sameDestination := tables.SameName(to.Database, current.Database) && to.NextHop == current.NextHop
 	isUnchanged := !to.Unrouted && sameDestination && !renamed
 	switch {
-	case !ok && to.Unrouted: // still no destination
+	case !hasDestination && to.Unrouted: // still no destination
 		return to, false
-	case ok && isUnchanged:
+	case hasDestination && isUnchanged:
 		return to, false
 	case isRedirectedToDatabase(m, i): // an administrator's redirect overrides the directory
 		return to, false
 	}
 
-	to.Unrouted = !ok
+	to.Unrouted = !hasDestination
 	// Discard the results of attempts at the old destination.
 	to.Attempts = 0
-	to.Reply, to.Remote, to.Doubt = nil, "", mail.Doubt{}
-	if !ok {
+	to.Reply, to.Remote, to.RejectionDoubt = nil, "", mail.Doubt{}
+	if !hasDestination {
 		return to, true
 	}
 
+	// The mailbox has a new address. Carry over any subaddress detail, such as
+	// "+shop", if it's still valid there.
 	if renamed {
 		if to.Original == "" {
 			to.Original = to.Address

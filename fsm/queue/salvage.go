@@ -17,12 +17,14 @@ import (
 // The old disk's log has diverged from the cluster's, so it has different
 // entries at the same indexes. Each Salvage command covers entries From through
 // End in one Raft term of that log, and lists the undelivered messages that
-// they created. All other messages in the range are considered finished. The
-// state only records how far each term has been covered (SalvagedTo), so there
-// can't be gaps between ranges.
+// they created. (A queue ID includes the index of the entry that created it.)
+// All other messages in the range are considered finished. The state only
+// records how far each term has been covered (SalvagedTo), so a range must not
+// leave a gap: once entries up to 200 are covered, the next range must start at
+// 201 or earlier.
 //
 // If two disks cover the same range, a message is only stranded if both list
-// it. Otherwise one of them knows that it was delivered.
+// it. A disk that doesn't list it knows that it was delivered.
 
 // Salvage records the listed messages as stranded, so that each can be accepted
 // once from any disk with the same history. It rejects a command that's

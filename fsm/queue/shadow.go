@@ -15,9 +15,10 @@ import (
 // random number generator.
 
 // ChooseShadow returns a shadow server for a message owned by primary.
-// Candidates must be in service and satisfy both Settings.CanShadow and
-// qualifies, and contentID breaks ties. It returns zero if there's no candidate
-// or shadow redundancy is disabled.
+// Candidates must be in service (up, and neither draining nor removed), be at a
+// site that shadow-message-preference allows, and satisfy qualifies. contentID
+// breaks ties. It returns zero if there's no candidate or shadow redundancy is
+// disabled.
 func ChooseShadow(t *tables.Tx, primary mail.MemberID, contentID mail.ContentID,
 	qualifies func(tables.Member) bool) mail.MemberID {
 	if !t.Params().ShadowRedundancyEnabled {
@@ -29,21 +30,23 @@ func ChooseShadow(t *tables.Tx, primary mail.MemberID, contentID mail.ContentID,
 	})
 }
 
-// chooseMember returns a member in service that satisfies qualifies and isn't
-// other, or zero if there's none. It prefers a member at a different site from
-// other, or at the same site if shadow-message-preference is local-only.
-func chooseMember(t *tables.Tx, other mail.MemberID, contentID mail.ContentID,
+// chooseMember returns a member to share responsibility for a message with
+// peer, which is the message's primary or shadow server. The result is in
+// service, satisfies qualifies and isn't peer, or is zero if there's no such
+// member. We prefer a member at a different site from peer, or at the same site
+// if shadow-message-preference is local-only.
+func chooseMember(t *tables.Tx, peer mail.MemberID, contentID mail.ContentID,
 	qualifies func(tables.Member) bool) mail.MemberID {
 	settings := t.Settings()
 	prefersLocal := settings.Params.ShadowMessagePreference == params.LocalOnly
 
 	var preferred, fallback []mail.MemberID
 	for _, m := range settings.Members {
-		isCandidate := m.ID != other && m.InService()
+		isCandidate := m.ID != peer && m.InService()
 		if !isCandidate || !qualifies(m) {
 			continue
 		}
-		if settings.SameSite(&m, other) == prefersLocal {
+		if settings.SameSite(&m, peer) == prefersLocal {
 			preferred = append(preferred, m.ID)
 		} else {
 			fallback = append(fallback, m.ID)
@@ -86,7 +89,9 @@ func RecordShadow(t *tables.Tx, m *tables.Message) {
 		m.RecordEventBy(m.Primary, t.Now(), tables.EventUnshadowed, "")
 		return
 	}
-	// As in Exchange's message tracking log, the sender and receiver each get an event.
+	// As in Exchange's message tracking log, both sides get an event:
+	// HAREDIRECT for the primary server, which sends the shadow copy, and
+	// HARECEIVE for the shadow server, which receives it.
 	m.RecordEventBy(m.Primary, t.Now(), tables.EventHARedirect, "")
 	m.RecordEventBy(m.Shadow, t.Now(), tables.EventShadow, "")
 }

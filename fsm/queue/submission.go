@@ -6,17 +6,18 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A member that has received a message proposes it, as a submission, with
-// Accept. It retries until it learns the result, and those retries must not
-// create a second message. It may also give up and send the client a temporary
-// error, in which case no late Accept may succeed after its Withdraw. To
+// A member that has received a message proposes Accept with a submission, which
+// describes the message. It retries until it learns the result, and those
+// retries must not create a second message. It may also give up, send the
+// client a temporary error and propose Withdraw. The client will then send the
+// message again, so a delayed Accept must not succeed after the Withdraw. To
 // guarantee both, we store a submission's first result under its content ID and
 // never change it.
 
-// maxNotAfter limits how far in the future an upload's not-after time can be.
-// Stored results may be deleted after SubmissionRetention, and a late Accept could
-// then create a second message. This limit ensures that the upload has expired
-// by then, so the Accept is rejected.
+// maxNotAfter limits how far in the future Content.NotAfter can be. That's the
+// time at which the uploaded content expires and Accept starts rejecting it.
+// Stored results may be deleted after SubmissionRetention, so the upload must
+// have expired by then, or a late Accept could create a second message.
 const maxNotAfter = tables.SubmissionRetention / 2
 
 // lookupResult returns the stored result for a submission, if it has one.
@@ -26,8 +27,8 @@ func lookupResult(t *tables.Tx, id mail.ContentID) (command.Result, bool) {
 }
 
 // rejectSubmission stores a rejection as the submission's result, and returns
-// it. There's no counterpart for accepted submissions, because their content
-// row serves as the result.
+// it. Accepted submissions need no such record, because creating the message
+// also stores its queue ID under the content ID.
 func rejectSubmission(t *tables.Tx, id mail.ContentID, rejection *mail.Reply) command.Result {
 	t.PutSubmitted(id, tables.Submitted{At: t.Now(), Rejection: rejection})
 	return command.Result{Rejected: rejection}

@@ -73,22 +73,24 @@ func MemberUp(t *tables.Tx, c command.MemberChange) command.Result {
 
 // Takeover reassigns the next batch of up to c.Rows messages from a member
 // that's down, draining or removed. It does nothing if there's no work left.
-func Takeover(t *tables.Tx, c command.MemberChange) (a command.Result) {
+func Takeover(t *tables.Tx, c command.MemberChange) (result command.Result) {
 	m, ok := t.Member(c.Member)
+	// Draining stays set after a drain is complete, so check Drained, the
+	// completion time, too.
 	isDraining := m.Draining && m.Drained == 0 && m.Retired == 0
 	switch {
 	case !ok:
 		return command.Result{}
 	case !m.Up && m.Phase.MovesActive(): // a failed member's active messages are the most urgent
-		a = reassignMessages(t, &m, c.Rows)
+		result = reassignMessages(t, &m, c.Rows)
 	case m.Phase == tables.PhaseHolders || isDraining:
-		a = drainMessages(t, &m, c.Rows)
+		result = drainMessages(t, &m, c.Rows)
 	default:
 		return command.Result{}
 	}
 	t.PutMember(m)
 	DeleteRetired(t, m)
-	return a
+	return result
 }
 
 // reassignMessages processes the next batch of a failed member's active
@@ -106,10 +108,10 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 		m.TakenOver = 0 // restart the count reported in the takeover event
 	}
 
-	keys, last := t.NextKeys(tables.Tab(table).Member(m.ID), m.TakeoverCursor, rows)
+	keys, isPhaseOver := t.NextKeys(tables.Tab(table).Member(m.ID), m.TakeoverCursor, rows)
 	for i, k := range keys {
 		if t.BudgetExhausted() { // this log entry has reached its work limit
-			keys, last = keys[:i], false
+			keys, isPhaseOver = keys[:i], false
 			break
 		}
 
@@ -129,7 +131,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 		t.Save(e)
 	}
 
-	if last { // advance to the next phase
+	if isPhaseOver { // advance to the next phase
 		m.TakeoverCursor = nil
 		switch {
 		case movesPrimaries:
@@ -143,9 +145,9 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 	return command.Result{Count: len(keys), More: m.Phase.MovesActive()}
 }
 
-// replacePrimary moves an active message to a new primary server and makes its
-// pending recipients due. If no running member has the content, the message has
-// to wait.
+// replacePrimary moves an active message to a new primary server, and makes all
+// its pending recipients due. from is the current primary server. If no running
+// member has the content, the message has to wait.
 func replacePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID) {
 	next := choosePrimary(t, m, from, nil)
 	if next == 0 {
@@ -170,12 +172,13 @@ func setPrimary(t *tables.Tx, m *tables.Message, next mail.MemberID, queue mail.
 
 // choosePrimary returns a member to replace from as an active message's primary
 // server, or zero if there isn't one. If allowed isn't empty, only those
-// members are considered. Witnesses are never chosen, because they can't
-// deliver mail.
+// members are considered. Witnesses, which are members that only vote and store
+// backup content, are never chosen because they can't deliver mail.
 func choosePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed []mail.MemberID) mail.MemberID {
-	// The new primary server normally needs the content. If that's been lost,
-	// though, a draining or removed member could never leave, so we let any
-	// member take the message and wait for the content to turn up.
+	// The new primary server normally needs the content. If the content has
+	// been lost, though, no member would qualify, and a draining or removed
+	// owner could never leave. In that case, we let any member take the message
+	// and wait for the content to turn up.
 	owner, _ := t.Member(from)
 	isOwnerLeaving := owner.Draining || owner.Retired != 0
 	needsNoContent := isOwnerLeaving && t.IsContentMissing(m)
@@ -192,7 +195,8 @@ func choosePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed 
 		return shadow.ID
 	}
 
-	// Otherwise use any member in service.
+	// Otherwise use any member in service, meaning that it's up and neither
+	// draining nor removed.
 	var candidates []mail.MemberID
 	for mb := range t.Members() {
 		isCandidate := mb.InService() && mb.ID != from
@@ -201,7 +205,9 @@ func choosePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed 
 		}
 	}
 	if len(candidates) > 0 {
-		return candidates[int(m.ID[len(m.ID)-3])%len(candidates)] // spread the load deterministically by queue ID
+		// Spread the load deterministically. This byte of the queue ID is the
+		// low byte of the log index that created the message.
+		return candidates[int(m.ID[len(m.ID)-3])%len(candidates)]
 	}
 
 	// As a last resort, use a draining shadow server if the message would

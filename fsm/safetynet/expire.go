@@ -16,22 +16,26 @@ import (
 // A message normally expires one hold time (safety-net-hold-time) after its
 // last recipient's outcome was recorded. There are four exceptions:
 //
-//  1. Expiry is paused after a loss of quorum or a restore, because mailbox
-//     servers may have lost mail that nobody has requested yet. It's also
-//     paused after a clock step. See hold_time.go.
+//  1. Expiry is paused after a loss of quorum or a restore from backup, because
+//     mailbox servers may have lost mail that nobody has requested yet. It's
+//     also paused after a clock step (Boundary.ClockStep), a forward jump in
+//     the cluster's time that could expire everything at once. See
+//     hold_time.go.
 //  2. A message that an open resubmit request needs is pinned until the request
 //     has nothing left to send. See pinned.go.
 //  3. A message is kept longer if its shadow server hasn't acknowledged the
 //     delivery. See expireMessage.
-//  4. A delivery is retained if a failover couldn't restore it (unrestored.go)
-//     or its database has had an outage (outage.go). It moves to the
-//     TabRetained index so that it doesn't hold up the expiry of other mail.
+//  4. A single delivery is retained past its hold time if a failover couldn't
+//     redeliver it (unrestored.go) or its database has had an outage
+//     (outage.go). It moves to the TabRetained index so that it doesn't hold up
+//     the expiry of other mail.
 
 // Expire applies a KindExpire command. It processes up to c.Rows messages that
 // have reached their hold time, oldest first, and removes those that are no
 // longer needed. Each delivery has its own hold time, which starts even if
 // other recipients are still pending. Expire also deletes old submission
-// results, ended requests and cluster events.
+// results (the records that keep a retried submission from being queued twice),
+// ended requests and cluster events.
 //
 // The result's Count is the number of messages processed, and More is set if
 // there may be more to do.
@@ -39,12 +43,12 @@ func Expire(t *tables.Tx, c command.Limit) command.Result {
 	limit := tables.LimitRows(c.Rows)
 	moreSubmissions := t.DeleteSubmitted(t.Ago(tables.SubmissionRetention), limit) == limit
 	morePins := unpinMessages(t, limit)
-	if t.Settings().Boundary.Step.Pauses(t.Now()) {
+	if t.Settings().Boundary.ClockStep.PausesExpiry(t.Now()) {
 		return command.Result{More: moreSubmissions || morePins}
 	}
 
 	due := expiredMessages(t, limit)
-	requests := slices.Collect(t.OpenRequests())
+	openRequests := slices.Collect(t.OpenRequests())
 	retaining := retainingActivations(t.Tables, t.Now())
 	n := 0
 	for i, id := range due {
@@ -53,7 +57,7 @@ func Expire(t *tables.Tx, c command.Limit) command.Result {
 			continue
 		}
 		if e := t.Open(id); e != nil {
-			expireMessage(t, e, requests, retaining)
+			expireMessage(t, e, openRequests, retaining)
 			n++
 		}
 	}
@@ -70,7 +74,7 @@ func Expire(t *tables.Tx, c command.Limit) command.Result {
 // time, or have a delivery that is. An ID may appear several times in a row. It
 // returns nil while expiry is paused after a loss of quorum or a restore.
 func expiredMessages(t *tables.Tx, limit int) (due []mail.ID) {
-	if _, kept := t.PausedByRestore(t.Now()); kept || checkExpiryPause(t) {
+	if _, isPausedByRestore := t.PausedByRestore(t.Now()); isPausedByRestore || updateQuorumLossPause(t) {
 		return nil
 	}
 	for _, k := range t.KeysBefore(tables.TabExpiry, t.Ago(t.Params().SafetyNetHoldTime), limit) {
@@ -79,19 +83,24 @@ func expiredMessages(t *tables.Tx, limit int) (due []mail.ID) {
 	return append(due, releasedMessages(t.Tables, t.Now(), limit-len(due))...)
 }
 
-// releasedMessages returns up to limit IDs of messages with a retained delivery
-// that no longer needs to be retained.
+// releasedMessages returns up to limit IDs of messages with a delivery that was
+// retained past its hold time but no longer needs to be.
+//
+// Retained deliveries are grouped by database and by reason. If the reason is
+// an outage (Request is zero), we release those that are older than the outage
+// still requires. If it's an activation's request that failed to restore them,
+// we release the whole group once that activation stops retaining mail.
 func releasedMessages(t tables.Tables, now mail.Time, limit int) (ids []mail.ID) {
-	for _, r := range t.Retainers() {
-		end := r.Prefix().End()
-		if r.Request == 0 {
+	for _, group := range t.Retainers() {
+		end := group.Prefix().End()
+		if group.Request == 0 {
 			cutoff := max(now.Add(-t.Params().SafetyNetHoldTime), 0)
-			end = r.Prefix().Time(extendForOutage(t, r.Database, cutoff, now))
-		} else if slices.ContainsFunc(retainingActivations(t, now), func(a *activation) bool { return a.request.ID == r.Request }) {
+			end = group.Prefix().Time(extendForOutage(t, group.Database, cutoff, now))
+		} else if slices.ContainsFunc(retainingActivations(t, now), func(a *activation) bool { return a.request.ID == group.Request }) {
 			continue
 		}
 
-		for k := range t.Scan(r.Prefix(), end) {
+		for k := range t.Scan(group.Prefix(), end) {
 			if len(ids) == limit {
 				return ids
 			}
@@ -109,10 +118,13 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 		return t.FirstKey(tables.Tab(table), tables.Tab(table).Time(cutoff)) != nil
 	}
 
+	// Submission results and pins are cleaned up even while expiry is paused.
+	// The extra minute lets old results accumulate, so that they're deleted in
+	// batches.
 	if hasOlder(tables.TabSubmitted, tables.SubmissionRetention+time.Minute) || len(requestsWithStalePins(t)) > 0 {
 		return true
 	}
-	if t.Settings().Boundary.Step.Pauses(now) {
+	if t.Settings().Boundary.ClockStep.PausesExpiry(now) {
 		return false
 	}
 
@@ -128,12 +140,13 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 }
 
 // expireMessage removes a message's expired deliveries from the Safety Net,
-// then deletes the message if its own hold time has passed too. If one of the
-// open requests needs the message, it's pinned instead. Deliveries that an
-// activation in retaining failed to restore are retained, as are those affected
-// by a database outage.
-func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request, retaining []*activation) {
-	e.KeptForRequest = pinningRequest(t.Tables, e.Message, requests)
+// then deletes the message if its own hold time has passed too. If one of
+// openRequests needs the message, it's pinned instead.
+//
+// An expired delivery is retained if its database has had an outage, or if one
+// of the activations in retaining failed to restore it.
+func expireMessage(t *tables.Tx, e *tables.Edit, openRequests []tables.Request, retaining []*activation) {
+	e.KeptForRequest = pinningRequest(t.Tables, e.Message, openRequests)
 	if e.KeptForRequest != 0 {
 		t.Save(e)
 		return
@@ -142,9 +155,10 @@ func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request, reta
 	p := t.Params()
 	cutoff := t.Ago(p.SafetyNetHoldTime)
 	for i := range e.Recipients {
-		// Each delivery's hold time starts at Done. Once only the shadow server
-		// has the message, though, its deliveries remain in the Safety Net
-		// until the whole message is deleted.
+		// Decide afresh whether each expired delivery is retained or leaves the
+		// Safety Net. There's one exception: once only the shadow server has
+		// the message (StatusShadowOnly), its deliveries stay until the whole
+		// message is deleted.
 		r := &e.Recipients[i]
 		r.Retained, r.RetainedFor = false, 0
 		if !r.InSafetyNet() || r.Done >= cutoff {
@@ -161,11 +175,13 @@ func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request, reta
 	}
 
 	switch {
+	// A retained delivery keeps the whole message.
 	case e.IsRetained():
 	case e.Active() || max(e.Finished, e.ShadowHoldStart) >= cutoff:
 		// Keep the message: it has pending recipients, or its own hold time
-		// hasn't passed. That time starts at Finished, and restarts at
-		// ShadowHoldStart if the next case has set it.
+		// hasn't passed. The hold time starts at Finished, when the last
+		// recipient's outcome was recorded. For a message that only the shadow
+		// server still has, it starts again at ShadowHoldStart.
 	case e.Shadow != 0 && e.Status == tables.StatusFinished:
 		// The message has expired on its primary server, but the shadow server
 		// never acknowledged the delivery. The shadow server considers it

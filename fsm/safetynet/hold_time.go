@@ -25,13 +25,15 @@ const AllDatabases = ""
 func HeldSince(t tables.Tables, database string, now mail.Time) mail.Time {
 	s := t.Settings()
 	// While expiry is paused, measure the hold time from the last moment at
-	// which mail could expire.
-	isPausedByStep := s.Boundary.Step.Pauses(now)
+	// which mail could expire. There are three causes: a loss of quorum, a
+	// clock step (a forward jump in the cluster's time), and a restore of the
+	// cluster from a backup.
+	isPausedByStep := s.Boundary.ClockStep.PausesExpiry(now)
 	if pause, ok := PausedByQuorumLoss(t, now); ok {
 		now = pause.From
 	}
 	if isPausedByStep {
-		now = min(now, s.Boundary.Step.From)
+		now = min(now, s.Boundary.ClockStep.From)
 	}
 	if r, ok := t.PausedByRestore(now); ok {
 		now = min(now, r.BackupTime)
@@ -67,8 +69,9 @@ func PausedByQuorumLoss(t tables.Tables, now mail.Time) (pause ExpiryPause, ok b
 	}
 
 	for d := range t.Databases() {
-		// The database may still need a failover unless its active copy was
-		// activated or seen to be healthy after quorum returned.
+		// The database may still need a failover, unless its active copy was
+		// activated (d.Since) or seen to be healthy after quorum returned
+		// (pause.Since).
 		wasAlreadyActive := d.Active != "" && d.Since < pause.Since
 		if wasAlreadyActive && t.HealthOf(d, d.Active).LastHealthy < pause.Since {
 			pause.Databases = append(pause.Databases, d.Name)
@@ -87,12 +90,13 @@ type ExpiryPause struct {
 	From      mail.Time // time of the last log entry before quorum was lost
 	Since     mail.Time // time of the first log entry after it returned
 	Until     mail.Time // when the pause ends, at the latest
-	Databases []string  // databases whose active copy hasn't been healthy or replaced since then
+	Databases []string  // databases that may still need a failover
 }
 
-// checkExpiryPause reports whether expiry is paused after a loss of quorum. If
-// the pause is over, it also clears the record of that loss from the state.
-func checkExpiryPause(t *tables.Tx) bool {
+// updateQuorumLossPause reports whether expiry is paused after a loss of
+// quorum. If the pause is over, it also clears the record of that loss from the
+// state.
+func updateQuorumLossPause(t *tables.Tx) bool {
 	if t.Settings().Boundary.QuorumReturned == 0 {
 		return false
 	}
@@ -108,9 +112,10 @@ func checkExpiryPause(t *tables.Tx) bool {
 // HoldWarnings returns a warning for each copy whose failover could need mail
 // that's older than the hold time.
 //
-// A copy may be behind by its replay lag plus its replication slack. The
-// failover then waits for failover-after, and resubmission may wait another
-// unresponsive-primary-timeout for a member that's down.
+// A copy may be behind by its replay lag (a deliberate delay in replication)
+// plus a safety margin, its Slack. The failover then waits for failover-after,
+// and resubmission may wait another unresponsive-primary-timeout for a member
+// that's down.
 func HoldWarnings(p params.Params, database string, copies ...tables.Copy) (warnings []string) {
 	format := mail.FormatDuration
 	for _, c := range copies {
@@ -127,8 +132,9 @@ func HoldWarnings(p params.Params, database string, copies ...tables.Copy) (warn
 	return warnings
 }
 
-// Slack returns a copy's replication slack, the safety margin that's subtracted
-// from its data-through time. It defaults to the replication-slack parameter.
+// Slack returns a copy's replication slack. A failover starts resubmitting this
+// much earlier than replication reports suggest is necessary, as a safety
+// margin. It defaults to the replication-slack parameter.
 func Slack(p params.Params, c tables.Copy) time.Duration {
 	if c.Slack != 0 {
 		return c.Slack.Std()

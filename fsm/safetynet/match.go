@@ -10,9 +10,10 @@ import (
 )
 
 // These read-only searches help explain why a resubmit request would select
-// less mail than the administrator expects. They find nothing if the command is
-// invalid. They also end early once stop returns true, in which case they may
-// miss a match.
+// less mail than the administrator expects. Each takes the command c that would
+// create the request, and finds nothing if c is invalid. A search can be slow,
+// so it polls the caller's stop function and gives up once that returns true,
+// in which case it may miss a match.
 
 // HasMatch reports whether the request described by c would select any delivery.
 func HasMatch(t tables.Tables, c command.RequestAdd, now mail.Time, stop func() bool) bool {
@@ -45,6 +46,8 @@ func UnmatchedRecipients(t tables.Tables, c command.RequestAdd, now mail.Time, s
 
 // HasRelayedMatch reports whether the filter in c matches any mail that was
 // relayed to another mail system. Relayed mail is kept, but never resubmitted.
+// It doesn't go to a mailbox database, so a filter that names one can't match
+// it.
 func HasRelayedMatch(t tables.Tables, c command.RequestAdd, now mail.Time, stop func() bool) bool {
 	r, rejection := parseRequest(t, c, now)
 	if rejection != nil || r.Database != "" {

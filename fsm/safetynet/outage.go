@@ -24,15 +24,19 @@ const maxOutageRetention = 14 * params.Day
 func TrackOutages(t *tables.Tx) {
 	for _, d := range slices.Collect(t.Databases()) {
 		health := t.HealthOf(d, d.Active)
+		// Since is zero if the copy's health hasn't been reported yet.
 		isDown := health.Since != 0 && !health.Healthy
 		isUnavailable := isDown || t.Settings().IsSuspended(mail.QueueDatabase.Key(d.Name))
 
 		switch o := &d.Outage; {
 		case isUnavailable && o.Since == 0:
-			// Start retaining immediately, since we don't know how long the
-			// outage will last.
+			// An outage has begun. Start retaining immediately, since we don't
+			// know how long it will last. HeldFrom records how far back the
+			// Safety Net reaches now, and mail from then on is retained.
 			o.Since, o.HeldFrom = t.Now(), HeldSince(t.Tables, d.Name, t.Now())
 		case !isUnavailable && o.Since != 0:
+			// The outage has ended. If it was a long one, keep its mail for
+			// another hold time.
 			if IsLongOutage(*o, t.Params(), t.Now()) {
 				o.RetainUntil = t.Now().Add(t.Params().SafetyNetHoldTime)
 			}

@@ -16,9 +16,11 @@ import (
 // administrator how much mail the request would send, and which periods would
 // be missing (its gaps).
 //
-// A dry run makes the same decisions as Advance, but only counts them. It
-// assumes that no time passes and no member comes back up. Its requests aren't
-// stored, so their IDs are zero.
+// A dry run uses the same decider as Advance, which returns a choice for each
+// message: which recipients to resubmit it to, and from which member. Advance
+// carries out the choices, whereas a dry run only counts them. It assumes that
+// no time passes and no member comes back up. Its requests aren't stored, so
+// their IDs are zero.
 //
 // Mail that shadow servers would send on behalf of an unavailable member is
 // counted separately, in one shadow request per member.
@@ -84,7 +86,7 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 		found := nextDeliveries(t, &r, planBatchSize)
 		for i, m := range readMessages(t, found) {
 			if m != nil {
-				p.add(d, d.decide(m, found[i].recipients))
+				p.add(d, d.decide(m, found[i].recipientIndexes))
 			}
 		}
 	}
@@ -108,7 +110,7 @@ func (p *Plan) add(d *decider, c choice) {
 		countWaiting(r, c, d.now)
 		return
 	}
-	if c.source.onBehalf != 0 { // a shadow server would send it instead
+	if c.source.onBehalf != 0 { // the primary server can't send it, so count it in a shadow request
 		r = p.shadowRequestFor(r, c)
 	}
 
@@ -118,8 +120,9 @@ func (p *Plan) add(d *decider, c choice) {
 		d.planned.add(c.origin, c.recipients)
 	}
 
-	// Advance leaves large groups for later log entries to expand. A dry run
-	// has none, so expand them here.
+	// c.groups lists the mailing lists that are too large to expand in one log
+	// entry. Advance leaves them for later entries, but a dry run has no later
+	// entries, so expand them here.
 	for groups := c.groups; len(groups) > 0; {
 		var next []directory.Resolved
 		wasSent := func(addressKey string) bool { return d.wasSentKey(&c, addressKey) }
@@ -134,7 +137,8 @@ func (p *Plan) add(d *decider, c choice) {
 		d.planned.add(c.origin, recipients)
 	}
 
-	// Keep later choices from resolving the same envelope recipients again.
+	// If the recipients came from looking up the original envelope addresses in
+	// the directory again, keep later choices from repeating that lookup.
 	if c.resolvedAgain && c.sends() {
 		d.planned.envelopes[c.origin] = append(d.planned.envelopes[c.origin], c.envelope...)
 	}
@@ -164,8 +168,9 @@ func (p *Plan) shadowRequestFor(r *tables.Request, c choice) *tables.Request {
 }
 
 // mayRecur reports whether the dry run could encounter the same original
-// message again. Most mail has a single delivery and can't recur, so we save
-// memory by not tracking it.
+// message (c.origin) again, through another of its deliveries or an earlier
+// resubmission of it. Most mail has a single delivery and can't recur, so we
+// save memory by not tracking it.
 func (c *choice) mayRecur() bool {
 	isOnlyDelivery := c.origin == c.message.ID && len(c.message.Recipients) == 1
 	return !isOnlyDelivery || c.resolvedAgain || c.sent.exists
@@ -178,6 +183,7 @@ type plannedSends struct {
 	envelopes  map[mail.ID][]string // envelope recipients already resolved again, by original message
 }
 
+// hashSend identifies the sending of the original message origin to one address.
 func hashSend(origin mail.ID, addressKey string) uint64 {
 	return xxhash.Sum64String(string(origin[:]) + addressKey)
 }

@@ -7,8 +7,8 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// readMessages loads the messages in found and returns them in the same order.
-// A message that has since been deleted is nil.
+// readMessages loads the messages that a request's scan has found, and returns
+// them in the same order. A message that has since been deleted is nil.
 //
 // A dry run spends nearly all its time here while an administrator waits, so we
 // read the rows in storage order, using several goroutines.

@@ -44,13 +44,16 @@ func Purge(t *tables.Tx, c command.Purge) (res command.Result) {
 // KeepReason reports whether m must be kept rather than purged and, if so,
 // returns a human-readable reason. requests must be the open resubmit requests.
 func KeepReason(t tables.Tables, m *tables.Message, requests []tables.Request) (reason string, isKept bool) {
-	isMissing := func(r tables.Recipient) bool { return r.State == tables.Undelivered && r.InSafetyNet() && !r.Retained }
+	// Undelivered means that m is a resubmission and this recipient didn't get
+	// it. That only prevents a purge during the hold time, and not once the
+	// delivery is merely being retained beyond it.
+	isFailedResubmission := func(r tables.Recipient) bool { return r.State == tables.Undelivered && r.InSafetyNet() && !r.Retained }
 	switch {
 	case m.Active():
 		return "it is still in the queue", true
 	case m.NeedsDSN():
 		return "a DSN to its sender is still pending", true
-	case slices.ContainsFunc(m.Recipients, isMissing) && !isDismissed(t, m.Request):
+	case slices.ContainsFunc(m.Recipients, isFailedResubmission) && !isDismissed(t, m.Request):
 		return "it is missing from a mailbox because resubmission failed", true
 	}
 	if id := pinningRequest(t, m, requests); id != 0 {

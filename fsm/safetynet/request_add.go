@@ -91,9 +91,11 @@ func describeSelection(c command.RequestAdd) string {
 // Limits on resubmit requests.
 const (
 	maxRequestsOpen = 1000 // Expire has to check every open request
-	maxOwnMailOpen  = 100  // leaves slots for administrators, since a helpdesk can't cancel its requests
-	maxRequestText  = 1024 // bytes per text field
-	maxRequestList  = 1000 // queue IDs or recipients; both lists are rewritten on every update
+	// A helpdesk can't cancel its requests, so it gets a lower limit that
+	// leaves slots for administrators.
+	maxOwnMailOpen = 100
+	maxRequestText = 1024 // bytes per text field
+	maxRequestList = 1000 // queue IDs or recipients; both lists are rewritten on every update
 )
 
 // requestByIdempotencyKey returns the request that was created with key, if
@@ -115,6 +117,10 @@ func requestByIdempotencyKey(t tables.Tables, key string) (r tables.Request, ok 
 
 // parseRequest validates c and converts it to a request, including its gaps. It
 // doesn't store the request.
+//
+// If the cluster's time has jumped forward (Boundary.ClockStep) and c.Start
+// falls within the jump, it's converted to the time that deliveries were
+// stamped with before the jump, so that the request doesn't skip them.
 func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r tables.Request, rejection *mail.Reply) {
 	r = tables.Request{
 		IDs:             slices.Compact(slices.SortedFunc(slices.Values(c.IDs), mail.ID.Compare)),
@@ -123,7 +129,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		OwnMail:         c.OwnMail,
 		Returned:        c.Bounced,
 		Unrestored:      c.Unrestored,
-		Start:           t.Settings().Boundary.Step.Rewind(c.Start),
+		Start:           t.Settings().Boundary.ClockStep.Rewind(c.Start),
 		End:             now + 1, // exclusive, so this includes the current millisecond
 		Correlation:     c.Correlation,
 		Rate:            c.Rate,
@@ -181,7 +187,10 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		r.Unresponsive = []mail.MemberID{m.ID}
 	}
 
-	if r.Unrestored != 0 { // unrestored mail is retained past the hold time, so there are no gaps to compute
+	// The request selects the mail that an activation's request, whose ID is
+	// r.Unrestored, failed to restore. That mail is retained past the hold
+	// time, so there are no gaps to compute.
+	if r.Unrestored != 0 {
 		rejection = limitToUnrestored(t, &r)
 		return r, rejection
 	}

@@ -11,7 +11,7 @@ import (
 
 // Activating a database copy creates a resubmit request for the mail that the
 // copy is missing. If yet another copy is activated before that request has
-// sent everything, it may be missing the remainder too. The new request
+// sent everything, that copy may be missing the remainder too. The new request
 // therefore takes over the unsent mail, and each database has at most one
 // activation request that's still scanning.
 //
@@ -22,15 +22,16 @@ import (
 //  2. it's waiting for an unavailable member, or
 //  3. it's in a known gap of the request or one of its shadow requests.
 //
-// A gap is a period for which mail couldn't be sent. In a known gap (Count >
-// 0), the deliveries were found but no member had their content, so a later
-// request may still succeed. In any other gap, the mail is gone for good.
+// A gap is a period for which mail couldn't be sent. In a known gap, the number
+// of missing deliveries is known (Count > 0). They were found but no member had
+// their content, so a later request may still succeed. In any other gap, the
+// mail is gone for good.
 
 // NewActivationRequest builds, but doesn't store, the request for d's next
 // activation. It covers the mail delivered from start to now, and starts
-// earlier if it takes over unsent mail from previous activations. exemption, which
-// may be nil, describes the mailboxes that are known to have the older part of
-// that mail.
+// earlier if it takes over unsent mail from previous activations. exemption,
+// which may be nil, describes the mailboxes that can skip the older part of the
+// interval because replication has already given them that mail.
 func NewActivationRequest(t tables.Tables, d tables.Database, start mail.Time, exemption *tables.Exemption, now mail.Time) tables.Request {
 	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start, End: now + 1, Exemption: exemption}
 	r.Gaps = computeGaps(t, r, now)
@@ -59,7 +60,7 @@ func AddActivationRequest(t *tables.Tx, r tables.Request) tables.Request {
 		endRequest(t, e, tables.RequestCancelled, reason, "")
 		e.UnsentFrom = 0 // the new request is now responsible for that mail
 	}
-	r.RetryCursor = tables.Tab(tables.TabDue) // start by retrying queued mail; see retryQueuedMail
+	r.RetryCursor = tables.Tab(tables.TabDue) // a non-nil cursor makes Advance retry the database's queued mail first
 	return addRequest(t, r)
 }
 
@@ -74,9 +75,10 @@ func AddDatabaseRequest(t *tables.Tx, r tables.Request) {
 // takeOverUnsent extends next to cover old's unsent mail, which starts at
 // unsentFrom.
 //
-// It also corrects next's gaps. They were computed from the hold time, but old
-// has pinned the mail it still needed for longer than that. Without the
-// correction, next would report mail as lost when it's still available.
+// It also corrects next's gaps. They were computed on the assumption that mail
+// expires after the hold time, but old has pinned the mail it still needed,
+// which keeps that mail from expiring. Without the correction, next would
+// report mail as lost when it's still available.
 func takeOverUnsent(t tables.Tables, next, old *tables.Request, unsentFrom, now mail.Time) {
 	next.Start = min(next.Start, unsentFrom)
 	addGap := func(g tables.RequestGap) {
@@ -84,9 +86,10 @@ func takeOverUnsent(t tables.Tables, next, old *tables.Request, unsentFrom, now 
 		slices.SortFunc(next.Gaps, func(a, b tables.RequestGap) int { return cmp.Compare(a.Start, b.Start) })
 	}
 
-	// A request doesn't pin all the mail that its scan has passed. If some of
-	// that mail is unsent and old predates the hold time, the mail may have
-	// expired, so the usual gaps apply.
+	// Position is the delivery time that old's scan has reached. Unsent mail
+	// before that point isn't necessarily pinned. If old was also created
+	// longer ago than the Safety Net reaches, such mail may have expired, so
+	// compute the gaps as we would for any request.
 	hasPassedUnsentMail := unsentFrom < old.Position()
 	if hasPassedUnsentMail && old.Created < HeldSince(t, old.Database, now) {
 		for _, g := range computeGaps(t, tables.Request{Database: old.Database, Start: unsentFrom, End: old.End}, now) {
@@ -163,12 +166,13 @@ func unsentRequests(t tables.Tables, database string) (rs []unsentRequest) {
 // earliestUnsent returns the time of the earliest delivery that r hasn't sent
 // or couldn't send. ok is false if r has sent everything.
 func earliestUnsent(t tables.Tables, r *tables.Request) (first mail.Time, ok bool) {
-	// The numbers refer to the cases at the top of this file. MayStillSend is
-	// also true while deliveries are waiting, so it sets ok for both 1 and 2.
+	// The numbered comments refer to the three kinds of unsent delivery at the
+	// top of this file. MayStillSend covers both 1 and 2, so only 3 needs to
+	// set ok again.
 	first, ok = r.Position(), MayStillSend(r) // 1. Deliveries that the scan hasn't reached.
 
-	//  2. Waiting deliveries. Their keys are sorted by time, so we only need
-	//     the first of each wait.
+	//  2. Waiting deliveries. They're grouped by the member they're waiting for
+	//     and sorted by time, so we only need the first of each group.
 	for _, w := range r.Waiting {
 		for k := range t.ScanPrefix(tables.WaitingKey(r.ID, w)) {
 			first = min(first, tables.ParseDelivery(k).At)

@@ -59,13 +59,14 @@ func Advance(t *tables.Tx, c command.Advance) command.Result {
 	}
 
 	d, rejection := newDecider(t.Tables, r.Request, t.Now())
-	if rejection != nil { // the ResubmitTo mailbox or the Unrestored request no longer exists
+	if rejection != nil { // the mailbox in r.ResubmitTo or the request in r.Unrestored no longer exists
 		endRequest(t, r, tables.RequestFailed, rejection.String(), "")
 		return command.Result{}
 	}
 	d.unresponsive = c.Unresponsive // avoid these members even if they aren't marked as down yet
 
-	// Deliveries that have finished waiting take priority over the rest of the scan.
+	// Deliveries that were set aside for a member take priority over the rest
+	// of the scan once their wait is over.
 	if w, ok := nextFinishedWait(t.Tables, r.Request, t.Now()); ok {
 		resumeWaiting(t, r, d, w, rows)
 	} else {
@@ -76,11 +77,15 @@ func Advance(t *tables.Tx, c command.Advance) command.Result {
 
 // Limits on a single Advance, regardless of its Rows. They're checked between
 // steps of the scan, so the last step may exceed them.
+//
+// The last two apply if shadow-resubmit-recipients=original, which makes a
+// shadow server look up (resolve) a message's original envelope addresses in
+// the directory again. One address may be a group with many recipients.
 const (
-	maxMessages = 200  // messages created
-	maxResolved = 2000 // recipients resolved again in the directory
+	maxMessages           = 200  // messages created
+	maxResolvedRecipients = 2000 // recipients produced by those lookups
 
-	maxResolvedMessages = 8 // waiting deliveries resolved again; each may have many recipients
+	maxResolvedMessages = 8 // waiting deliveries reevaluated
 )
 
 // CanAdvance reports whether Advance has any work to do for r as of now.
@@ -145,8 +150,9 @@ func deferredMail(t *tables.Tx, database string, cursor tables.Key, limit int) (
 	return ids, nil
 }
 
-// resumeWaiting removes up to rows deliveries from the finished wait w and
-// reevaluates them. Each may be sent, wait again, or become a gap.
+// resumeWaiting removes up to rows deliveries from w, a group of deliveries
+// whose wait for a member is over, and reevaluates them. Each may be sent, wait
+// again, or become a gap.
 func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.RequestWait, rows int) {
 	if d.resolveAgain {
 		// Resolving the original envelopes can produce many recipients per
@@ -166,10 +172,10 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 	// then, deliveries without content go back to waiting. After that they can
 	// become a gap.
 	s := t.Settings()
-	m := s.Member(w.Member)
-	isRunning := m != nil && m.Up
+	member := s.Member(w.Member)
+	isRunning := member != nil && member.Up
 	if w.ContentMissing && isRunning {
-		d.awaitFetch = t.Now() < fetchDeadline(s, w, m)
+		d.awaitFetch = t.Now() < fetchDeadline(s, w, member)
 	}
 
 	for _, f := range found {
@@ -179,7 +185,7 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 
 // continueScan scans up to rows more deliveries and resubmits those that match.
 func continueScan(t *tables.Tx, r *tables.RequestEdit, d *decider, rows int) {
-	hasCapacity := func() bool { return t.MessagesCreated < maxMessages && d.resolved < maxResolved }
+	hasCapacity := func() bool { return t.MessagesCreated < maxMessages && d.resolvedCount < maxResolvedRecipients }
 	for rows > 0 && !r.Scanned && hasCapacity() {
 		n := min(rows, maxMessages)
 		if d.resolveAgain {
@@ -201,7 +207,7 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 		return
 	}
 
-	c := d.decide(m, f.recipients)
+	c := d.decide(m, f.recipientIndexes)
 	switch {
 	case len(c.matched) == 0:
 		return
@@ -210,7 +216,7 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 		return
 	}
 
-	if c.source.onBehalf != 0 { // sent from a Shadow Safety Net, or lost
+	if c.source.onBehalf != 0 { // the primary server can't send it, so a shadow request counts it
 		r = shadowRequestFor(t, r, c)
 	}
 
@@ -229,9 +235,10 @@ func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.Req
 			continue
 		}
 
-		// The shadow request may only cover the member's time in the cluster.
-		// The member could have held older mail too, so widen the interval to
-		// include these deliveries.
+		// If the shadow request was created for a removed member, its interval
+		// only covers that member's time in the cluster. The member could have
+		// held older mail too, so widen the interval to include these
+		// deliveries.
 		for _, i := range c.matched {
 			done := c.message.Recipients[i].Done
 			s.Start, s.End = min(s.Start, done), max(s.End, done+1)
@@ -262,7 +269,8 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	e.Shard, e.ContentLost = old.Shard, old.ContentLost
 
 	// Assign the primary server, the shadow server and the holders (the members
-	// that have the content).
+	// that have the content). If the primary server had finished draining, it
+	// now has mail again, so its drain has to resume.
 	e.Primary = c.source.member
 	queue.ReopenDrain(t, e.Primary)
 	e.Shadow = queue.ChooseShadow(t, e.Primary, old.Content.ID, func(m tables.Member) bool { return m.HasContent(old) })

@@ -37,7 +37,7 @@ func countChoice(r *tables.Request, c choice) {
 		}
 		r.Last = max(r.Last, at)
 		if c.source.state == contentLost && slices.Contains(c.selected, i) {
-			countLost(r, at, c.source.onBehalf) // onBehalf is the member that should have had the content
+			countLost(r, at, c.source.onBehalf)
 		}
 	}
 }
@@ -48,13 +48,13 @@ func countSkipped(r *tables.Request, c choice) {
 	n := &r.Counts
 	n.Matched += c.alreadySent + c.moved + c.removed + c.aliased
 	n.AlreadySent += c.alreadySent
-	n.Underway += c.underway // a subset of AlreadySent
+	n.Underway += c.underway // the part of AlreadySent that another request is still sending
 	n.Moved += c.moved
 	n.Removed += c.removed
-	n.Outside += c.outside // external addresses aren't included in Matched
+	n.Outside += c.external // external addresses aren't included in Matched
 	n.Aliased += c.aliased
 
-	for _, rc := range c.aliases {
+	for _, rc := range c.aliasedRecipients {
 		i := slices.IndexFunc(r.Aliases, func(a tables.RequestAlias) bool { return a.Address == rc.Address })
 		switch {
 		case i >= 0:
@@ -66,9 +66,11 @@ func countSkipped(r *tables.Request, c choice) {
 	}
 }
 
-// countLost records a delivery whose content no member has. r has one gap for
-// each member that should have had such content, and that gap is extended to
-// cover the delivery. Gaps with a zero Count are left alone, because they
+// countLost records a delivery, made at the given time, whose content no member
+// has anymore. member is the one that should have had the content.
+//
+// r keeps one gap per such member, which grows to cover all of that member's
+// lost deliveries. Gaps with a zero Count are left alone, because they
 // represent an unknown amount of expired or purged mail.
 func countLost(r *tables.Request, at mail.Time, member mail.MemberID) {
 	for i := range r.Gaps {

@@ -28,19 +28,20 @@ import (
 // Plan only counts them, so dry runs agree with real requests.
 type decider struct {
 	tables.Tables
-	request      *tables.Request
-	now          mail.Time
-	resubmitTo   directory.Resolved // resolved request.ResubmitTo, or zero
-	healthy      tables.NameSet     // mailboxes that can skip older mail; see resubmit_exemption.go
-	compared     tables.Compared    // mailboxes that a switchover verified as complete
-	unresponsive []mail.MemberID    // members not responding to the leader; empty in a dry run
-	unrestored   *activation        // activation identified by request.Unrestored, or nil
+	request          *tables.Request
+	now              mail.Time
+	resubmitTo       directory.Resolved // mailbox that replaces all recipients (request.ResubmitTo), or zero
+	healthyMailboxes tables.NameSet     // mailboxes that replication has kept in sync; see resubmit_exemption.go
+	compared         tables.Compared    // mailboxes found to be identical on both copies before a planned activation
+	unresponsive     []mail.MemberID    // members not responding to the leader; empty in a dry run
+	unrestored       *activation        // if non-nil, only select mail that this activation failed to restore
 
 	// resolveAgain makes a Shadow Safety Net send a message to whatever its
 	// original envelope resolves to now, rather than to its previous
-	// recipients. It's enabled by shadow-resubmit-recipients=original.
-	resolveAgain bool
-	resolved     int // number of recipients resolved again so far
+	// recipients. For example, mail to a group goes to the group's current
+	// members. It's enabled by shadow-resubmit-recipients=original.
+	resolveAgain  bool
+	resolvedCount int // number of recipients resolved again so far
 
 	// awaitFetch is true while a running member may still fetch missing
 	// content, so deliveries should wait for it rather than become a gap.
@@ -55,16 +56,18 @@ type decider struct {
 // longer resolves to a mailbox, or if the request identified by r.Unrestored
 // has expired.
 func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, rejection *mail.Reply) {
-	// Never resolve the envelope again for these requests, since it could
-	// include mailboxes that they must not reach.
+	// Helpdesk requests (OwnMail), requests for bounced mail (Returned) and
+	// requests for the mail that an activation failed to restore (Unrestored)
+	// never resolve the envelope again, since the result could include
+	// mailboxes that they must not reach.
 	keepsRecipients := r.OwnMail || r.Returned || r.Unrestored != 0
 	d = &decider{
-		Tables:       t,
-		request:      r,
-		now:          now,
-		healthy:      loadHealthy(t, r),
-		resolveAgain: t.Params().ShadowResubmitRecipients == params.OriginalRecipients && !keepsRecipients,
-		awaitFetch:   true,
+		Tables:           t,
+		request:          r,
+		now:              now,
+		healthyMailboxes: loadHealthy(t, r),
+		resolveAgain:     t.Params().ShadowResubmitRecipients == params.OriginalRecipients && !keepsRecipients,
+		awaitFetch:       true,
 	}
 	if r.Exemption != nil && r.Exemption.ComparedBefore != 0 {
 		d.compared = t.Compared(r.Database, r.Exemption.Copy)
@@ -84,8 +87,10 @@ func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, 
 
 // A choice is a decider's result for one message.
 type choice struct {
-	message  *tables.Message
-	origin   mail.ID    // the originally accepted message; see tables.OriginOf
+	message *tables.Message
+	// origin is the originally accepted message. It's message.ID, unless
+	// message is a resubmission or part of a group expansion.
+	origin   mail.ID
 	matched  []int      // indexes of the recipients that match the request
 	selected []int      // subset of matched that isn't skipped
 	source   source     // member that sends the message
@@ -102,10 +107,10 @@ type choice struct {
 	underway    int // subset of alreadySent that another request is sending
 	moved       int // the mailbox moved to another database
 	removed     int // the mailbox was removed
-	outside     int // the address is now external
+	external    int // the address is now external
 	aliased     int // the address is now an alias
 
-	aliases []*tables.Recipient // aliased recipients that may be missing the message
+	aliasedRecipients []*tables.Recipient // recipients counted in aliased that may be missing the message
 }
 
 // sends reports whether c creates a new message.
@@ -129,17 +134,17 @@ func (c *choice) wasDeliveredTo(address string) bool {
 	})
 }
 
-// decide returns the choice for m's deliveries. recipients lists the indexes to
-// consider, or is nil for all of them.
-func (d *decider) decide(m *tables.Message, recipients []int) choice {
+// decide returns the choice for m's deliveries. indexes lists the elements of
+// m.Recipients to consider, or is nil for all of them.
+func (d *decider) decide(m *tables.Message, indexes []int) choice {
 	c := choice{message: m, origin: tables.OriginOf(m)}
-	if recipients == nil {
+	if indexes == nil {
 		for i := range m.Recipients {
-			recipients = append(recipients, i)
+			indexes = append(indexes, i)
 		}
 	}
 
-	for _, i := range recipients {
+	for _, i := range indexes {
 		if !matches(d.Tables, d.request, m, i) || d.isExempt(&m.Recipients[i]) {
 			continue
 		}
@@ -151,6 +156,8 @@ func (d *decider) decide(m *tables.Message, recipients []int) choice {
 		return c
 	}
 
+	// Choose the sending member first, because the recipients can depend on
+	// whether it's standing in for the primary server.
 	c.source = d.chooseSource(m)
 	c.sent = d.loadPriorSends(c.origin)
 	switch {
@@ -208,8 +215,9 @@ func (d *decider) chooseSource(m *tables.Message) source {
 
 	switch {
 	case isRemoved || m.LostWith != 0:
-		// The primary server, or an earlier one (LostWith), was removed without
-		// handing over the message.
+		// The primary server was removed without handing over the message. If
+		// the message has been reassigned since, LostWith identifies the
+		// removed member.
 		return d.shadowSource(m)
 	case m.Status == tables.StatusShadowOnly:
 		// The message has expired from the Primary Safety Net.
@@ -218,8 +226,9 @@ func (d *decider) chooseSource(m *tables.Message) source {
 		// The administrator chose not to wait for the primary server.
 		return d.shadowSource(m)
 	case primary.Draining:
-		// It may be down for maintenance. That isn't a failure, so pick another
-		// member below, without waiting.
+		// The primary server is being taken out of service, and may be down for
+		// maintenance. That isn't a failure, so pick another member below,
+		// without waiting.
 	case !primary.Up && d.now < primary.Since.Add(s.Params.UnresponsivePrimaryTimeout):
 		// It only recently went down and may come back.
 		return source{state: waitsForPrimary, member: primary.ID}
@@ -279,8 +288,9 @@ func (d *decider) selectSender(m *tables.Message, preferred ...mail.MemberID) ma
 }
 
 // missingContent returns the source for a message that no running member can
-// send. A request never retries a gap, so it waits as long as some member may
-// still provide the content. Only otherwise is the message considered lost.
+// send. Lost mail becomes a gap, which the request never retries, so we wait as
+// long as some member may still provide the content. onBehalf is zero unless
+// the primary server has already been ruled out.
 func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) source {
 	if id := d.likelyContentProvider(m); id != 0 {
 		return source{state: waitsForContent, member: id, onBehalf: onBehalf}
@@ -314,15 +324,17 @@ func (d *decider) likelyContentProvider(m *tables.Message) mail.MemberID {
 		return id
 	}
 
-	// The same goes for a member that hasn't rejoined since "boundary recover".
-	// Waiting for it also ends if a running member fetches the content.
+	// So may a member that was excluded when "boundary recover" rebuilt the
+	// cluster after a lost majority, and hasn't rejoined yet. Waiting for it
+	// also ends if a running member fetches the content.
 	if s.Boundary.Recovery != nil {
 		if id := findFormerHolder(d.Tables, m); id != 0 {
 			return id
 		}
 	}
 
-	// A running member may still fetch the content, for example from a witness.
+	// A running member may still fetch the content, for example from a witness,
+	// a member that can store mail but not deliver it.
 	if d.awaitFetch || isOnlyOnWitness(s, m) {
 		return up
 	}
@@ -345,16 +357,17 @@ func (d *decider) selectSameRecipients(c *choice) {
 			// The alias may point to a different person, and delivering to the
 			// old address would make the server create an ownerless mailbox.
 			c.aliased++
+			// Only report the address if the activated copy may not have the message.
 			if !d.isReplicated(rc) {
-				c.aliases = append(c.aliases, rc)
+				c.aliasedRecipients = append(c.aliasedRecipients, rc)
 			}
 		case !ok:
 			c.removed++
 		case !tables.SameName(database, rc.Database) && !followsMailbox:
 			c.moved++
-		case d.wasSent(c, rc.Address) || c.sent.hasEnvelopeOf(rc):
+		case d.wasSent(c, rc.Address) || c.sent.hasHandledEnvelopeOf(rc):
 			c.alreadySent++
-			if c.sent.recipients[directory.AddressKey(rc.Address)] == sentPending {
+			if c.sent.recipients[directory.AddressKey(rc.Address)] == pendingInOtherRequest {
 				c.underway++
 			}
 		default:
@@ -378,7 +391,7 @@ func (d *decider) selectResubmitTo(c *choice) {
 	to := d.resubmitTo
 	if d.wasSent(c, to.Address) {
 		c.alreadySent = len(c.matched)
-		if c.sent.recipients[directory.AddressKey(to.Address)] == sentPending {
+		if c.sent.recipients[directory.AddressKey(to.Address)] == pendingInOtherRequest {
 			c.underway = c.alreadySent
 		}
 		return
@@ -404,12 +417,15 @@ func (d *decider) selectFromEnvelope(c *choice) {
 	const relay = true // also resolve external addresses, so that we can count them
 	var found []directory.Resolved
 	found, c.groups = directory.Resolve(d, envelope, relay, command.RecipientsPerRow)
-	d.resolved += len(found)
+	d.resolvedCount += len(found)
 
+	// The new recipients don't correspond one-to-one to the old deliveries, so
+	// they only count as already replicated to the activated copy if all of
+	// those deliveries were.
 	mayBeMissing := slices.ContainsFunc(c.matched, func(i int) bool { return !d.isReplicated(&c.message.Recipients[i]) })
 	for _, x := range found {
 		if x.Kind == directory.ToRelay {
-			c.outside++
+			c.external++
 		}
 		if d.request.Wants(d.Tables, x) && !d.wasSent(c, x.Address) {
 			rc := resubmissionTo(x)

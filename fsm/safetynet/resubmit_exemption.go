@@ -8,21 +8,22 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file lets an activation's resubmit request skip deliveries that
-// the newly active copy already has. Suppose replication has been failing for
-// Ann's mailbox since Monday, but worked for everyone else until today. The
-// request has to start on Monday. The other mailboxes already have that mail,
-// though, and resending it could restore messages that their users have
-// deleted.
+// This file lets an activation's resubmit request skip deliveries that the
+// newly active copy already has. Suppose replication has been failing for Ann's
+// mailbox since Monday, but worked for everyone else until today. The request
+// has to start on Monday. The other mailboxes already have that mail, though,
+// and resending it could restore messages that their users have deleted.
 //
-// Request.Exemption holds what replication reported: the healthy mailboxes, which
-// are in sync as of Exemption.Before, and exceptions like Ann's, each with its own
-// time. Skipping the wrong delivery would lose mail, so a delivery is only
-// exempt if the report explicitly covers its mailbox.
+// Request.Exemption holds what replication reported: the healthy mailboxes,
+// which are in sync as of Exemption.Before, and exceptions like Ann's
+// (Exemption.Named), each with its own time. Skipping the wrong delivery would
+// lose mail, so a delivery is only exempt if the report explicitly covers its
+// mailbox.
 
 // loadHealthy returns the set of healthy mailboxes from the replication report
-// that r is based on. It returns nil if there was no report, or if a later one
-// has replaced the set.
+// that r is based on. The request only stores a digest of the set. loadHealthy
+// returns nil if there was no report, or if a later report has replaced the set
+// and the digest no longer matches.
 func loadHealthy(t tables.Tables, r *tables.Request) tables.NameSet {
 	report := cmp.Or(r.Copied.Healthy, r.Exemption)
 	if report == nil {
@@ -40,10 +41,14 @@ func loadHealthy(t tables.Tables, r *tables.Request) tables.NameSet {
 func (d *decider) isExempt(rc *tables.Recipient) bool { return d.isCovered(d.request.Exemption, rc) }
 
 // isReplicated reports whether a delivery is known to have reached the
-// activated copy, so that failing to resubmit it costs the user nothing. It's
-// also true for an earlier failed resubmission, which was already reported by
-// its own request. It's always false unless the request was created by an
-// activation.
+// activated copy, so that failing to resubmit it costs the user nothing. Unlike
+// isExempt, it decides whether a failure deserves a warning, not whether to
+// send the message. It uses Request.Copied, whose times have no safety margin,
+// so a delivery may be replicated and still be resubmitted as a precaution.
+//
+// It's also true for an earlier failed resubmission (Undelivered), which was
+// already reported by its own request. It's always false unless the request was
+// created by an activation.
 func (d *decider) isReplicated(rc *tables.Recipient) bool {
 	if d.request.Activation == 0 {
 		return false
@@ -75,6 +80,8 @@ func (d *decider) isCovered(exemption *tables.Exemption, rc *tables.Recipient) b
 // delivered at the given time.
 func (d *decider) hasDelivery(exemption *tables.Exemption, address mail.Address, at mail.Time) bool {
 	switch {
+	// Before a planned activation, the mailbox was found to be identical on
+	// both copies.
 	case at < exemption.ComparedBefore && d.compared.Covers(address, at):
 		return true
 	case exemption.Naming.IsUnknown: // we can't map addresses to the report's mailbox names
@@ -84,6 +91,6 @@ func (d *decider) hasDelivery(exemption *tables.Exemption, address mail.Address,
 	}
 
 	name := exemption.Naming.Username(address)
-	isComplete := func(m tables.Exception) bool { return m.Mailbox == name && at < m.Through }
-	return d.healthy.Has(name) || slices.ContainsFunc(exemption.Named, isComplete)
+	isExceptionInSync := func(m tables.Exception) bool { return m.Mailbox == name && at < m.Through }
+	return d.healthyMailboxes.Has(name) || slices.ContainsFunc(exemption.Named, isExceptionInSync)
 }

@@ -22,18 +22,18 @@ import (
 // foundMessage is a message found by the scan. Deliveries of the same message
 // that are adjacent in the index are resubmitted together.
 type foundMessage struct {
-	id         mail.ID
-	recipients []int // indexes of the recipients found; nil means all
+	id               mail.ID
+	recipientIndexes []int // indexes of the recipients found; nil means all
 }
 
 // appendDelivery adds d to found, merging it into the last element if it's for
 // the same message.
 func appendDelivery(found []foundMessage, d tables.Delivery) []foundMessage {
 	if n := len(found); n > 0 && found[n-1].id == d.ID {
-		found[n-1].recipients = append(found[n-1].recipients, d.Recipient)
+		found[n-1].recipientIndexes = append(found[n-1].recipientIndexes, d.Recipient)
 		return found
 	}
-	return append(found, foundMessage{id: d.ID, recipients: []int{d.Recipient}})
+	return append(found, foundMessage{id: d.ID, recipientIndexes: []int{d.Recipient}})
 }
 
 // nextDeliveries scans up to limit more deliveries and advances r.Cursor. It
@@ -53,10 +53,9 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 		start = tables.KeyAfter(r.Cursor)
 	}
 
-	// database is the prefix of a database's index keys, rather than its name.
-	database := nextDatabase(t, r, start)
-	for database != nil && limit > 0 {
-		from, to := tables.DeliveredBetween(database, r.Start, r.End)
+	databasePrefix := nextDatabasePrefix(t, r, start)
+	for databasePrefix != nil && limit > 0 {
+		from, to := tables.DeliveredBetween(databasePrefix, r.Start, r.End)
 		if bytes.Compare(start, from) > 0 {
 			from = start
 		}
@@ -72,18 +71,18 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 		}
 
 		// Move on to the next database.
-		start = database.End()
+		start = databasePrefix.End()
 		r.Cursor = start // not an actual key, so resuming after it skips nothing
-		database = nextDatabase(t, r, start)
+		databasePrefix = nextDatabasePrefix(t, r, start)
 		limit-- // even an empty database costs a lookup
 	}
 
-	r.Scanned = database == nil
+	r.Scanned = databasePrefix == nil
 	return found
 }
 
-// scanIndex returns the prefix of the index that r scans. Bounced mail has a
-// separate index so that it's never mistaken for delivered mail.
+// scanIndex returns the prefix of the index that r scans. Bounced (returned)
+// mail has a separate index so that it's never mistaken for delivered mail.
 func scanIndex(r *tables.Request) tables.Key {
 	if r.Returned {
 		return tables.Tab(tables.TabReturned)
@@ -91,8 +90,8 @@ func scanIndex(r *tables.Request) tables.Key {
 	return tables.Tab(tables.TabSafetyNet)
 }
 
-// nextByID implements nextDeliveries for a request with queue IDs. The cursor
-// is the last ID scanned.
+// nextByID implements nextDeliveries for a request with queue IDs. r.IDs is
+// sorted, and the cursor is the last ID scanned.
 func nextByID(t tables.Tables, r *tables.Request, limit int) (found []foundMessage) {
 	for _, id := range r.IDs {
 		if bytes.Compare(id[:], r.Cursor) <= 0 {
@@ -132,9 +131,9 @@ func nextByMessageID(t tables.Tables, r *tables.Request, limit int) (found []fou
 	return found
 }
 
-// nextDatabase returns the index prefix of the first database at or after start
-// that matches r, or nil if there is none.
-func nextDatabase(t tables.Tables, r *tables.Request, start tables.Key) tables.Key {
+// nextDatabasePrefix returns the index prefix of the first database at or after
+// start that matches r, or nil if there is none.
+func nextDatabasePrefix(t tables.Tables, r *tables.Request, start tables.Key) tables.Key {
 	if r.Database != "" {
 		prefix := scanIndex(r).Str(strings.ToLower(r.Database))
 		if bytes.Compare(start, prefix.End()) >= 0 {
@@ -158,9 +157,9 @@ func ScanProgress(t tables.Tables, r *tables.Request, limit int) (passed, ahead 
 		return 0, 0, false
 	}
 
-	database := nextDatabase(t, r, scanIndex(r))
-	for database != nil {
-		for k := range t.Scan(tables.DeliveredBetween(database, r.Start, r.End)) {
+	databasePrefix := nextDatabasePrefix(t, r, scanIndex(r))
+	for databasePrefix != nil {
+		for k := range t.Scan(tables.DeliveredBetween(databasePrefix, r.Start, r.End)) {
 			switch {
 			case passed+ahead == limit:
 				return 0, 0, false
@@ -170,13 +169,14 @@ func ScanProgress(t tables.Tables, r *tables.Request, limit int) (passed, ahead 
 				ahead++
 			}
 		}
-		database = nextDatabase(t, r, database.End())
+		databasePrefix = nextDatabasePrefix(t, r, databasePrefix.End())
 	}
 	return passed, ahead, true
 }
 
-// isAhead reports whether r's scan has yet to reach the delivery to m's i-th recipient.
-func isAhead(r *tables.Request, m *tables.Message, i int) bool {
+// isAheadOfScan reports whether r's scan has yet to reach the delivery to m's
+// i-th recipient.
+func isAheadOfScan(r *tables.Request, m *tables.Message, i int) bool {
 	switch {
 	case r.Scanned:
 		return false
@@ -184,6 +184,7 @@ func isAhead(r *tables.Request, m *tables.Message, i int) bool {
 		return true
 	}
 
+	// Build the value that the cursor would have at this delivery.
 	k := scanIndex(r).Bytes(m.DeliverySuffix(i))
 	switch {
 	case len(r.IDs) > 0:
@@ -194,7 +195,9 @@ func isAhead(r *tables.Request, m *tables.Message, i int) bool {
 	return bytes.Compare(k, r.Cursor) > 0
 }
 
-// matches reports whether r applies to the delivery to m's i-th recipient.
+// matches reports whether r applies to the delivery to m's i-th recipient. A
+// request selects either bounced mail (r.Returned) or mail in the Safety Net,
+// never both.
 func matches(t tables.Tables, r *tables.Request, m *tables.Message, i int) bool {
 	if i >= len(m.Recipients) {
 		return false
@@ -226,13 +229,14 @@ func passesFilter(t tables.Tables, r *tables.Request, m *tables.Message, rc *tab
 	case !r.SelectsRecipient(t, rc):
 		return false
 	case r.OwnMail && m.Suspension != nil:
-		// The new message wouldn't be suspended, so a helpdesk could use it to
-		// release mail that an administrator is holding back.
+		// This is a helpdesk request, and the message is suspended. Its
+		// resubmission wouldn't be, so a helpdesk could use it to release mail
+		// that an administrator is holding back.
 		return false
 	case r.Activation != 0 && rc.Activation >= r.Activation:
-		// An activation's request only needs deliveries from before that
-		// activation. This one went to the activated copy or a later one, so it
-		// isn't missing.
+		// A database's activations are numbered in order, and each delivery
+		// records the number that was current. This one went to the copy that r
+		// is filling in, or to a later one, so it isn't missing.
 		return false
 	}
 	return true

@@ -29,9 +29,9 @@ import (
 type priorSends struct {
 	exists     bool                 // the message has been resubmitted before
 	recipients map[string]sendState // keyed by directory.AddressKey
-	// envelope lists the original envelope recipients that this request has
-	// already handled. It's only used when the request resolves envelopes again
-	// instead of reusing the previous recipients.
+	// envelope lists the original envelope addresses that this request has
+	// already handled. It's only used when the request looks those addresses up
+	// in the directory again, instead of reusing the previous recipients.
 	envelope []string
 }
 
@@ -40,24 +40,25 @@ type priorSends struct {
 type sendState uint8
 
 const (
-	sentPending sendState = 1 // sent by another request; has no outcome yet and may still fail
-	sentDone    sendState = 2 // sent by this request, regardless of the outcome
+	pendingInOtherRequest sendState = 1 // has no outcome yet, and may still fail
+	sentByThisRequest     sendState = 2 // regardless of the outcome
 )
 
-// add records a resubmission to address. If there are several, sentDone takes
-// precedence.
+// add records a resubmission to address. If there are several,
+// sentByThisRequest takes precedence.
 func (s *priorSends) add(address string, state sendState) {
 	k := directory.AddressKey(address)
 	s.recipients[k] = max(s.recipients[k], state)
 }
 
-// hasEnvelopeOf reports whether this request has already handled the envelope
+// hasHandledEnvelopeOf reports whether this request has already handled the envelope
 // address that resolved to rc.
-func (s *priorSends) hasEnvelopeOf(rc *tables.Recipient) bool {
+func (s *priorSends) hasHandledEnvelopeOf(rc *tables.Recipient) bool {
 	return slices.Contains(s.envelope, cmp.Or(rc.Original, rc.Address))
 }
 
-// loadPriorSends returns the recipients that rules 1 and 2 above exclude.
+// loadPriorSends returns the recipients that this request has already sent the
+// message to (rule 1), or that another request is still sending it to (rule 2).
 // origin is the ID of the original message.
 func (d *decider) loadPriorSends(origin mail.ID) (s priorSends) {
 	if d.planned != nil {
@@ -81,9 +82,9 @@ func (d *decider) loadPriorSends(origin mail.ID) (s priorSends) {
 			rc := &m.Recipients[i]
 			switch {
 			case own: // rule 1
-				s.add(rc.Address, sentDone)
+				s.add(rc.Address, sentByThisRequest)
 			case rc.State == tables.Pending && skipsPending: // rule 2
-				s.add(rc.Address, sentPending)
+				s.add(rc.Address, pendingInOtherRequest)
 			}
 		}
 	}
@@ -106,7 +107,8 @@ func (d *decider) wasSentKey(c *choice, addressKey string) bool {
 // resubmittedIDs is a cache for checking whether a message has been resubmitted
 // before. The scan visits messages mostly in ID order, and few have been
 // resubmitted. A single index seek finds the next one that has, and so rules
-// out every ID before it.
+// out every ID before it. For example, if a query for message 10 finds that the
+// next resubmitted one is 50, queries for 11 to 49 need no seek.
 type resubmittedIDs struct {
 	last mail.ID // most recently queried ID
 	next mail.ID // first resubmitted ID at or after last, as of the latest seek

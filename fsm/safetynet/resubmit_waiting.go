@@ -13,9 +13,10 @@ import (
 // (tables.RequestWait). When a wait is over, the request reevaluates its
 // deliveries.
 //
-//  1. A wait for the primary server is over when that member is up or draining,
-//     or has been down for unresponsive-primary-timeout. In the last two cases,
-//     another member sends the message.
+//  1. A wait for the primary server is over when that member is up, is draining
+//     (being taken out of service), or has been down for
+//     unresponsive-primary-timeout. In the last two cases, another member sends
+//     the message.
 //  2. A wait for content (ContentMissing) is over when a member that can
 //     deliver has the content, or when the awaited member has been running for
 //     that same timeout without fetching it. There's no time limit while the
@@ -23,9 +24,10 @@ import (
 //     there one while the content is only on a witness, which can store mail
 //     but not deliver it.
 //  3. Either kind of wait is over if the member is removed. The exception is a
-//     member excluded by "boundary recover", whose disk may be intact. We wait
-//     for its content until another member has it, the content is marked as
-//     lost, or an administrator abandons the member.
+//     member that was excluded when "boundary recover" rebuilt the cluster
+//     after a lost majority, since its disk may be intact. We wait for its
+//     content until another member has it, the content is marked as lost, or an
+//     administrator abandons the member.
 
 // nextFinishedWait returns the first of r's waits that is over. ok is false if
 // there is none.
@@ -62,7 +64,7 @@ func isWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait, now ma
 // isContentWaitOver reports whether a wait for missing content is over. It only
 // checks the wait's first message.
 func isContentWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait, now mail.Time) bool {
-	first, ok := firstWaiting(t, r, w)
+	firstMessage, ok := firstWaiting(t, r, w)
 	if !ok {
 		return true
 	}
@@ -70,7 +72,7 @@ func isContentWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait,
 	s := t.Settings()
 	m := s.Member(w.Member)
 	former, isFormer := t.FormerMember(w.Member)
-	canSend := func(mb tables.Member) bool { return mb.CanDeliver() && mb.HasContent(first) }
+	canSend := func(mb tables.Member) bool { return mb.CanDeliver() && mb.HasContent(firstMessage) }
 
 	switch {
 	case slices.ContainsFunc(s.Members, canSend): // the content is available again
@@ -79,16 +81,17 @@ func isContentWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait,
 		// Keep waiting only for a member that was excluded by a recovery and
 		// may rejoin with its old disk. For an unknown member, former is the
 		// zero value and MayHaveContent returns false.
-		return !former.MayHaveContent(first)
+		return !former.MayHaveContent(firstMessage)
 	case !m.Up: // it may be the last member with the content
 		return false
 	default: // it's running, and has a limited time to fetch the content
-		return now >= fetchDeadline(s, w, m) && !isOnlyOnWitness(s, first)
+		return now >= fetchDeadline(s, w, m) && !isOnlyOnWitness(s, firstMessage)
 	}
 }
 
 // fetchDeadline returns the time by which the running member m must fetch the
-// content that w is waiting for.
+// content that w is waiting for. The timeout starts when the wait began or when
+// m came up, whichever is later.
 func fetchDeadline(s *tables.Settings, w tables.RequestWait, m *tables.Member) mail.Time {
 	return max(w.Since, m.Since).Add(s.Params.UnresponsivePrimaryTimeout)
 }
@@ -123,8 +126,9 @@ func findFormerHolder(t tables.Tables, m *tables.Message) mail.MemberID {
 	return 0
 }
 
-// addWaiting sets aside c's selected deliveries to wait for c.source.member.
-// Skipped deliveries don't wait, and are counted immediately.
+// addWaiting sets aside the deliveries that c, the decision for one message,
+// has selected for resubmission. They will wait for c.source.member. Skipped
+// deliveries don't wait, and are counted immediately.
 func addWaiting(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	countSkipped(r.Request, c)
 	w := countWaiting(r.Request, c, t.Now())

@@ -24,9 +24,11 @@ const (
 // administrator. Mail that the copy was known to have (tables.Copied) is
 // excluded.
 type Shortfall struct {
-	Failed  int // failed resubmissions that no later request has delivered
-	Unsent  int // deliveries that a stalled or ended request hasn't resubmitted
-	Queued  int // resubmissions still queued after overdueAfter
+	Failed int // failed resubmissions that no later request has delivered
+	Unsent int // deliveries that a stalled or ended request hasn't resubmitted
+	Queued int // resubmissions still queued after overdueAfter
+	// Gaps lists the periods whose mail was no longer available, and Aliases
+	// the addresses that were skipped because they've become aliases.
 	Gaps    []tables.RequestGap
 	Aliases []tables.RequestAlias
 
@@ -53,6 +55,7 @@ func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Sh
 	mailboxes := map[string]bool{}
 	for _, r := range withChildren(t, root) {
 		s.Failed += r.Counts.Unrestored
+		// Gaps before Copied.Before are harmless, since the copy already had that mail.
 		s.Gaps = append(s.Gaps, subtractInterval(r.Gaps, 0, root.Copied.Before)...)
 		s.Aliases = append(s.Aliases, r.Aliases...)
 		if isOverdue {
@@ -63,7 +66,9 @@ func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Sh
 		}
 	}
 
-	// Evaluate a stalled request as if it had just ended.
+	// UnsentFrom, the time of the earliest unsent delivery, is normally set
+	// when a request ends. If the request is overdue or suspended, set it in
+	// our copy as if the request had just ended.
 	if MayStillSend(&root) && (isOverdue || root.State == tables.RequestSuspended) {
 		root.UnsentFrom, _ = earliestUnsent(t, &root)
 	}
@@ -94,13 +99,16 @@ func (s *Shortfall) addFailed(t tables.Tables, request uint64, mailboxes map[str
 // addUnsent counts the missing deliveries that the activation's request left
 // unsent, and adds their recipients to mailboxes.
 func (s *Shortfall) addUnsent(a *activation, mailboxes map[string]bool) {
+	// Repeat the scan on a copy of the request, from its first unsent delivery.
+	// Skip the period for which every mailbox is known to have its mail.
 	r := *a.request
 	r.Start, r.Cursor, r.Scanned = min(max(r.UnsentFrom, r.Copied.Before), r.End), nil, false
 	found := nextDeliveries(a.Tables, &r, maxShortfallRows)
 	s.IsPartial = !r.Scanned
 
 	for n, m := range readMessages(a.Tables, found) {
-		for _, i := range found[n].recipients {
+		for _, i := range found[n].recipientIndexes {
+			// The request's own resubmissions are counted in Failed instead.
 			if m != nil && !r.Owns(m) && a.isMissing(m, i) {
 				mailboxes[m.Recipients[i].Address] = true
 				s.Unsent++

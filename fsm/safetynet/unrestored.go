@@ -12,16 +12,24 @@ import (
 )
 
 // This file determines which deliveries are unrestored, meaning that users may
-// still be missing them after a failover. The status warning, the retention of
-// that mail and "resubmit add --unrestored" all use the same check, so they
-// can't disagree.
+// still be missing them after a failover. That happens if the activation's
+// resubmit request:
+//
+//   - resubmitted the message, but the delivery failed (Recipient.Unrestored),
+//   - ended with mail still unsent, starting at Request.UnsentFrom, or
+//   - skipped the recipient because its address has become an alias.
+//
+// The status warning, the retention of that mail and "resubmit add
+// --unrestored" all use the same check, so they can't disagree.
 
 // maxUnrestoredRetention limits how long unrestored mail is kept after its
 // request has ended.
 const maxUnrestoredRetention = 30 * params.Day
 
 // An activation wraps the resubmit request created by activating a database
-// copy, and checks which deliveries that request failed to restore.
+// copy, and checks which deliveries that request failed to restore. It embeds
+// the request's decider, so that it selects deliveries by the same rules as the
+// request did.
 type activation struct {
 	*decider
 	hasAliases bool // the request skipped addresses that have become aliases
@@ -32,6 +40,8 @@ type activation struct {
 	redelivered map[string]bool // keyed by lowercase address
 }
 
+// loadActivation returns the activation for root, which must be an activation's
+// request rather than one of its shadow requests.
 func loadActivation(t tables.Tables, root tables.Request, now mail.Time) *activation {
 	d, _ := newDecider(t, &root, now) // can only fail for ResubmitTo or Unrestored, which activations don't set
 	hasAliases := slices.ContainsFunc(withChildren(t, root), func(r tables.Request) bool { return len(r.Aliases) > 0 })
@@ -47,17 +57,23 @@ func withChildren(t tables.Tables, root tables.Request) []tables.Request {
 // the activation's request won't make another attempt.
 func (a *activation) isMissing(m *tables.Message, i int) bool {
 	r, rc := a.request, &m.Recipients[i]
+	// If m is one of the request's own resubmissions, it records whether it failed.
 	if r.Owns(m) {
 		return rc.Unrestored && rc.InSafetyNet()
 	}
+	// Ignore mail that the request doesn't cover, or that the copy is known to have.
 	if !matches(a.Tables, r, m, i) || a.isExempt(rc) || a.isReplicated(rc) {
 		return false
 	}
 
 	isUnsent := r.UnsentFrom != 0 && rc.Done >= r.UnsentFrom
+	// The request skips aliases, so their mail can be missing even if the scan
+	// got past it.
 	if directory.IsAlias(a, rc.Address) {
 		return (isUnsent || a.hasAliases) && !a.wasResubmitted(m, rc)
 	}
+	// Unsent mail doesn't count if the mailbox has since been removed or moved
+	// to another database.
 	database, _ := directory.MailboxDatabase(a, rc.Address)
 	return isUnsent && tables.SameName(database, rc.Database) && !a.wasResubmitted(m, rc)
 }
@@ -80,7 +96,9 @@ func (a *activation) wasResubmitted(m *tables.Message, rc *tables.Recipient) boo
 	return a.redelivered[strings.ToLower(rc.Address)]
 }
 
-// retainingActivations returns the activations whose unrestored mail must not expire.
+// retainingActivations returns the activations whose unrestored mail must not
+// expire. It's kept until an administrator dismisses the warning, or until
+// RetainedUntil once the request has ended.
 func retainingActivations(t tables.Tables, now mail.Time) (all []*activation) {
 	for r := range tables.LoadEach(t.IncompleteIDs(), t.Request) {
 		if !r.Dismissed && (r.Open() || now < RetainedUntil(t.Params(), &r)) {
@@ -122,6 +140,9 @@ func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 			`request %d was not created by a failover; see "mailraft status" for the request number`, r.Unrestored)
 	}
 
+	// Failed resubmissions are timed by when they failed, so the interval has
+	// to extend to the completion of the activation's request rather than to
+	// root.End.
 	r.Start = max(r.Start, root.Start)
 	if root.CompletedAt() != 0 {
 		r.End = min(r.End, root.CompletedAt()+1)
@@ -137,6 +158,9 @@ func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 // UnsentFrom. Those deliveries then no longer need to be checked individually,
 // and replicas of the active copy can be considered complete again.
 func clearUnsent(t *tables.Tx, r *tables.Request) {
+	// r proves nothing if it may have left out some mail, because of a filter
+	// or an exemption, or because it skipped an alias or a recipient that
+	// another request was still sending to (Underway).
 	isFiltered := len(r.Recipients) > 0 || r.Sender != "" || r.SelectsByID() || r.Returned || r.ResubmitTo != ""
 	hasSkipped := func(part tables.Request) bool { return part.Counts.Underway+part.Counts.Aliased > 0 }
 	if r.Parent != 0 || r.Exemption != nil || isFiltered || slices.ContainsFunc(withChildren(t.Tables, *r), hasSkipped) {
@@ -144,9 +168,10 @@ func clearUnsent(t *tables.Tx, r *tables.Request) {
 	}
 
 	for old := range tables.LoadEach(t.IncompleteIDs(), t.Request) {
+		// r's Unrestored and Database filters must each be unset or match old.
 		selectsOld := cmp.Or(r.Unrestored, old.ID) == old.ID && tables.SameName(cmp.Or(r.Database, old.Database), old.Database)
-		// An --unrestored request created while old was open didn't select
-		// old's unsent mail.
+		// "resubmit add --unrestored" only selects unsent mail once old has
+		// ended, so a request created before then may have missed some.
 		if r.Unrestored != 0 && r.Created <= old.Ended {
 			continue
 		}

@@ -6,9 +6,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Boundary is the single row that holds cluster-wide state. A command's result
-// must depend only on the replicated state, so commands read things like the
-// current leader and voters from here instead of querying Raft.
+// Boundary is the single row that holds cluster-wide state ("boundary" is our
+// name for the cluster). A command's result must depend only on the replicated
+// state, so commands read things like the current leader and voters from here
+// instead of querying Raft.
 type Boundary struct {
 	// The cluster's identity, and the certificate authority (CA) that signs
 	// member certificates.
@@ -37,11 +38,12 @@ type Boundary struct {
 	// LastGroupVersion is the most recently assigned version number. All groups
 	// (mailing lists) share this counter.
 	LastGroupVersion uint64 `cbor:"14,keyasint,omitempty"`
-	// ProtectCursor is where the next Protect command resumes its scan of
-	// queued messages that need more holders, an owner or a shadow server.
+	// ProtectCursor is the index key at which the next Protect command resumes.
+	// That command scans the queued messages that have too little redundancy
+	// and repairs them.
 	ProtectCursor []byte `cbor:"15,keyasint,omitempty"`
-	// PreviousSpan is the value that shadow-resubmit-time-span had until it was
-	// changed at SpanChanged. See Tables.LongestSpan.
+	// PreviousSpan is the value that the shadow-resubmit-time-span parameter
+	// had until it was changed at SpanChanged. See Tables.LongestSpan.
 	PreviousSpan mail.Duration `cbor:"16,keyasint,omitempty"`
 	SpanChanged  mail.Time     `cbor:"17,keyasint,omitempty"`
 	LastRequest  uint64        `cbor:"21,keyasint,omitempty"` // number of the newest resubmit request
@@ -50,16 +52,17 @@ type Boundary struct {
 	// after the hold time. These fields keep an outage or a clock jump from
 	// expiring everything at once.
 
-	// QuorumLost and QuorumReturned are the start and end of a recent outage.
-	// No delivered mail expires while they're set, in case a pending failover
+	// QuorumLost and QuorumReturned are the start and end of a recent cluster
+	// outage, meaning a gap of more than ten minutes between log entries. No
+	// delivered mail expires while they're set, in case a pending failover
 	// needs it. They're cleared once the mailbox databases are healthy again,
 	// or one hold time after QuorumReturned at the latest.
 	QuorumReturned mail.Time `cbor:"22,keyasint,omitempty"`
 	QuorumLost     mail.Time `cbor:"23,keyasint,omitempty"`
-	// GraceFrom is the end of the outage that started the latest grace period.
-	// Mail accepted before then couldn't be retried during the outage, so it
-	// won't bounce until GraceUntil. That's an hour later, or
-	// message-expiration-timeout after a ClockStep.
+	// GraceFrom and GraceUntil are the grace period that follows an outage,
+	// starting when the outage ends. Mail accepted before GraceFrom couldn't be
+	// retried during the outage, so it won't bounce until GraceUntil. The
+	// period lasts an hour, or message-expiration-timeout after a ClockStep.
 	GraceFrom  mail.Time `cbor:"40,keyasint,omitempty"`
 	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
 	// FollowJumpAt is when log time will catch up with member clocks that have
@@ -67,13 +70,15 @@ type Boundary struct {
 	// pending. The delay allows time to correct a mistake, such as a wrong
 	// year.
 	FollowJumpAt mail.Time `cbor:"42,keyasint,omitempty"`
-	// StartedAheadAt is when the pending jump was detected, if the clocks were
-	// already ahead when the members started. Step records the last such jump
-	// that log time followed.
+	// StartedAheadAt is set along with FollowJumpAt if the clocks were already
+	// far ahead when the members started, so we can't tell how much time really
+	// passed. It's the log time at which that was detected. Once log time
+	// catches up, it's cleared and ClockStep describes the jump.
 	StartedAheadAt mail.Time `cbor:"43,keyasint,omitempty"`
-	Step           ClockStep `cbor:"44,keyasint,omitzero"`
-	// Resumed lists recently resumed queues, whose mail gets a grace period.
-	Resumed []QueueGrace `cbor:"45,keyasint,omitempty"`
+	ClockStep      ClockStep `cbor:"44,keyasint,omitzero"`
+	// ResumedQueues lists the suspended queues that were recently resumed.
+	// Their mail gets a grace period too.
+	ResumedQueues []QueueGrace `cbor:"45,keyasint,omitempty"`
 	// HeldFrom is how far back the Safety Net reached when the hold time was
 	// last raised. Mail delivered earlier may already have been deleted, even
 	// if it's within the new hold time.
@@ -135,8 +140,9 @@ func (b *Boundary) Uses(format uint64) bool { return format <= max(b.Format, 1) 
 const PreviousSpanTTL = 30 * time.Second
 
 // LongestSpan returns how long a member must be unreachable before its mail can
-// be taken over. This is normally shadow-resubmit-time-span, because the lease
-// that allows a member to deliver expires within that time.
+// be taken over. This is normally shadow-resubmit-time-span. A member can only
+// deliver while it has a lease from the leader, and a lease expires within that
+// time.
 //
 // Just after the parameter is lowered, a lease granted under the old value may
 // still be valid. LongestSpan returns the old value during that period, so that

@@ -32,9 +32,10 @@ type BoundaryEvent struct {
 	Count  int    `cbor:"7,keyasint,omitempty"`
 	By     string `cbor:"8,keyasint,omitempty"`
 	Reason string `cbor:"9,keyasint,omitempty"`
-	// Detail explains the resubmission's start time for BoundaryActivate.
+	// Detail is set for a BoundaryActivate event. It explains how far back mail
+	// is being resubmitted, and why.
 	Detail string `cbor:"10,keyasint,omitempty"`
-	// Failover is set if the Active Manager initiated the activation.
+	// Failover is set for a BoundaryActivate event if the activation was automatic.
 	Failover bool `cbor:"11,keyasint,omitempty"`
 }
 
@@ -45,7 +46,7 @@ type BoundaryEventKind string
 // must never change.
 const (
 	BoundaryLeader        BoundaryEventKind = "leader"         // a member became the leader
-	BoundaryOutage        BoundaryEventKind = "outage"         // the cluster regained its quorum
+	BoundaryOutage        BoundaryEventKind = "outage"         // the cluster regained its quorum after an outage
 	BoundaryVoters        BoundaryEventKind = "voters"         // the set of voters changed
 	BoundaryMemberJoined  BoundaryEventKind = "member-joined"  // attributed to the administrator who created the token
 	BoundaryMemberDown    BoundaryEventKind = "member-down"    // a member stopped responding
@@ -124,13 +125,18 @@ func (t Tables) HasExpiredEvents(before mail.Time) bool {
 func (t *Tx) AddEvent(e BoundaryEvent) { t.Events = append(t.Events, e) }
 
 // PutBoundaryEvents writes the events for one log entry, evicting the oldest
-// row of frequent events if there are more than MaxFrequentEvents. An index
-// numbers those rows sequentially, so we don't have to count them.
+// row of frequent events if there are more than MaxFrequentEvents.
+//
+// To avoid counting those rows, we give each one a sequence number in the
+// tabFrequent index, whose keys are (sequence number, log index). Adding number
+// n evicts number n-MaxFrequentEvents.
 func (t *Tx) PutBoundaryEvents(e BoundaryEvents) {
 	t.Put(Tab(tabEvents).U64(e.Index), e)
 	if !e.isFrequent() {
 		return
 	}
+	// Continue from the last key's sequence number, which follows the two-byte
+	// table prefix.
 	number := uint64(0)
 	for k := range t.ScanBack(Tab(tabFrequent), Tab(tabFrequent).End()) {
 		number = binary.BigEndian.Uint64(k[2:]) + 1

@@ -32,8 +32,9 @@ func (r *CARotation) Next() ops.Op {
 }
 
 // MemberBehindCA returns the name of a member that the rotation step op would
-// lock out, or false if all members are ready. pin identifies the new CA. API
-// clients never hold up a rotation, because they can simply be enrolled again.
+// lock out, or false if all members are ready. pin is the hash of the new CA's
+// public key. API clients never hold up a rotation, because they can simply be
+// enrolled again.
 func (t Tables) MemberBehindCA(op ops.Op, pin string) (name string, ok bool) {
 	for m := range t.Members() {
 		if m.Retired == 0 && m.BehindCA(op, pin) {
@@ -43,9 +44,9 @@ func (t Tables) MemberBehindCA(op ops.Op, pin string) (name string, ok bool) {
 	return "", false
 }
 
-// BehindCA reports whether the rotation step op would lock m out. pin
-// identifies the new CA. A member must trust that CA before ops.Use, and have a
-// certificate from it before ops.Finish.
+// BehindCA reports whether the rotation step op would lock m out. pin is the
+// hash of the new CA's public key. A member must trust that CA before ops.Use,
+// and have a certificate from it before ops.Finish.
 func (m *Member) BehindCA(op ops.Op, pin string) bool {
 	if op == ops.Use {
 		return m.TrustedCA != pin

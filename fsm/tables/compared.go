@@ -9,15 +9,18 @@ import (
 
 // This file lets a switchover skip mail that the new active copy already has.
 //
-// A replication report's time comes from the mailbox server's clock, and may be
-// based only on a quick check of the files. To be safe, an activation subtracts
-// the replication slack, which resubmits several minutes of mail that the copy
-// almost always has.
+// An activation normally resubmits everything delivered since the copy's
+// data-through time. That time comes from the mailbox server's clock, and may
+// be based only on a quick check of the files. The activation therefore starts
+// earlier by a safety margin (the replication slack), which resubmits several
+// minutes of mail that the copy almost always has.
 //
 // A switchover has better evidence. The replication service lists the mailboxes
-// that it actually compared, each with a log time read before the comparison.
-// Deliveries are stamped with log time after they finish, so a comparison has
-// seen every delivery with an earlier time, regardless of clock skew.
+// that it actually compared between the two copies. Before comparing them, it
+// fetches the copies' roles (active or passive) from the cluster, and the
+// response includes the current log time. Deliveries are stamped with log time
+// after they finish, so a comparison has seen every delivery with an earlier
+// time, regardless of clock skew.
 
 // Compared lists the mailboxes that were identical on both copies when the
 // replication service last compared them.
@@ -39,8 +42,10 @@ type ComparedMailbox struct {
 const MaxCompared = 2000
 
 // Covers reports whether the mailbox for address was compared after the log
-// time at. An unsorted list can cause false negatives, but never false
-// positives.
+// time at. If so, and the active copy has a message that was delivered at that
+// time, the other copy has it too. It returns false if we can't tell which
+// mailbox the address belongs to. An unsorted list can cause false negatives,
+// but never false positives.
 func (c Compared) Covers(address mail.Address, at mail.Time) bool {
 	byName := func(m ComparedMailbox, name string) int { return strings.Compare(m.Mailbox, name) }
 	i, isListed := slices.BinarySearchFunc(c.Mailboxes, c.Naming.Username(address), byName)

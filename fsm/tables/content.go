@@ -9,15 +9,18 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Message content isn't part of the replicated state. Each member keeps it in
-// its own content store, under an ID assigned at upload. This file defines two
-// tables keyed by that ID.
+// Message content isn't part of the replicated state. When a client submits a
+// message, the content is first uploaded to the members' own content stores
+// under a content ID, and an Accept command then creates the message. This file
+// defines two tables keyed by that ID.
 //
 // The content table holds reference counts, which tell members what they can
 // delete. A row also proves that the submission was accepted, so retrying
-// Accept can't create a second message. The submission table keeps the results
-// of recent submissions that have no message, either because they were rejected
-// or because their messages have been removed.
+// Accept can't create a second message.
+//
+// The submission table answers retries when there's no content row. It keeps
+// the results of recent submissions that were rejected or whose messages have
+// since been removed.
 
 // SubmissionRetention is the minimum time that a submission's result is kept,
 // measured in log time.
@@ -117,6 +120,7 @@ func (t Tables) Submitted(id mail.ContentID) (s Submitted, ok bool) {
 // PutSubmitted records the result of a submission that has no message.
 func (t *Tx) PutSubmitted(id mail.ContentID, s Submitted) {
 	t.Put(Tab(tabSubmission).Bytes(id[:]), s)
+	// Index the result by time, so that DeleteSubmitted can find the oldest.
 	t.Set(Tab(TabSubmitted).Time(s.At).Bytes(id[:]), nil)
 }
 

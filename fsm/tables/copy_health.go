@@ -13,9 +13,10 @@ type CopyRecord struct {
 	Since       mail.Time `cbor:"4,keyasint" json:"since"`                           // when Healthy last changed
 	LastHealthy mail.Time `cbor:"5,keyasint,omitempty" json:"last_healthy,omitzero"` // when it was last seen healthy; zero if never
 	Text        string    `cbor:"6,keyasint,omitempty" json:"text,omitempty"`        // last probe error
-	// DataThrough is only set for live (continuously replicated) copies. The
-	// copy has all mail delivered before this time. It never passes the time
-	// when the active copy was last healthy.
+	// DataThrough is recorded for any copy, but is only meaningful for live
+	// ones, which an administrator has declared to be in sync whenever they're
+	// healthy. Such a copy has all mail delivered before this time. The value
+	// is never later than the time when the active copy was last healthy.
 	DataThrough mail.Time `cbor:"7,keyasint,omitempty" json:"data_through,omitzero"`
 
 	// Unwritable is set if the copy responds but can't store a test message.

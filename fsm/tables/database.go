@@ -31,9 +31,10 @@ type Database struct {
 	// Request is the current activation's resubmit request, or zero for the
 	// first activation.
 	Request uint64 `cbor:"7,keyasint,omitempty"`
-	// MissingFrom is the time of the earliest delivery that Request left
-	// unsent, if it ended early. It's cleared when a later request sends all
-	// the remaining mail.
+	// MissingFrom is set if Request ended without resubmitting all its mail,
+	// for example because it was canceled. It's the delivery time of the
+	// earliest message left unsent, so the active copy may be missing mail from
+	// then on. It's cleared when a later request sends all the remaining mail.
 	//
 	// Invariant: no copy replicated from the active one is considered in sync
 	// past this time.
@@ -42,11 +43,12 @@ type Database struct {
 	// members check with the mailbox server that a recipient exists.
 	Verify bool `cbor:"9,keyasint,omitempty"`
 
-	// TestMailbox receives a test message when a copy seems unable to store
-	// mail. If it's empty, that condition doesn't trigger a failover.
+	// TestMailbox receives a test message when a copy responds but seems unable
+	// to store mail. If no test mailbox is set, such a copy doesn't trigger a
+	// failover.
 	TestMailbox string `cbor:"11,keyasint,omitempty"`
 
-	Replication []Replication `cbor:"13,keyasint,omitempty"` // one record per copy
+	Replication []Replication `cbor:"13,keyasint,omitempty"` // what the replication service reported, one record per copy
 
 	// Previous is the copy that was active before the current one. Vacated
 	// lists the copies that the database was moved off for server maintenance
@@ -54,10 +56,10 @@ type Database struct {
 	Previous string   `cbor:"14,keyasint,omitempty"`
 	Vacated  []string `cbor:"15,keyasint,omitempty"`
 
-	// Switchover is the deadline for a planned activation that's waiting for a
-	// final replication run, or zero. Until the deadline or the next
-	// activation, the replication service locks users out of the active copy
-	// and mail stays queued.
+	// Switchover is set during the final phase of a planned activation, which
+	// waits for one last replication run. It's the deadline for that phase, or
+	// zero. Until the deadline or the next activation, the replication service
+	// locks users out of the active copy and mail stays queued.
 	Switchover mail.Time `cbor:"20,keyasint,omitempty"`
 	// CatchUp is the deadline for the phase before Switchover, or zero. In this
 	// phase, the replication service works through its backlog while logins and
@@ -67,22 +69,27 @@ type Database struct {
 	// IsFailover is set if the current activation was automatic.
 	IsFailover bool `cbor:"21,keyasint,omitempty"`
 
-	// Quarantine is reported by the replication service. It's stored here
+	// Quarantine describes mail that the replication service has set aside
+	// because it can't tell whether it was lost or deleted. It's stored here
 	// instead of on a copy so that it survives a failover.
 	Quarantine *Quarantine `cbor:"22,keyasint,omitempty"`
 
 	// UnservedAt is the time of the last failover from a copy that was
-	// responding but couldn't serve any users.
+	// responding but couldn't serve any users. It's used to enforce a cooldown
+	// between such failovers.
 	UnservedAt mail.Time `cbor:"23,keyasint,omitempty"`
 
-	// Failback is set while a reboot has moved users off the designated copy.
+	// Failback is set while a reboot or a revert to a snapshot has moved users
+	// to another copy and they're due to be moved back.
 	Failback *Failback `cbor:"24,keyasint,omitempty"`
 
 	// Outage keeps delivered mail from expiring while the database is being repaired.
 	Outage Outage `cbor:"40,keyasint,omitzero"`
 }
 
-// Failback tracks a pending switchover back to a database's designated copy.
+// Failback tracks a pending switchover back to a database's designated copy,
+// the one that users were on before its server rebooted or was reverted to a
+// snapshot.
 type Failback struct {
 	Copy        string    `cbor:"1,keyasint"`
 	TriedAt     mail.Time `cbor:"2,keyasint,omitempty"` // when a switchover phase last started or failed; zero if never
@@ -100,8 +107,9 @@ func (d *Database) Designated() string {
 	return d.Active
 }
 
-// PendingSwitchover returns the deadline of the switchover that's holding up
-// users and mail, or zero if there's none or the deadline has passed.
+// PendingSwitchover returns the deadline of the switchover that's currently
+// locking out users and pausing delivery, or zero if there's none or the
+// deadline has passed.
 func (d *Database) PendingSwitchover(now mail.Time) mail.Time {
 	if d.Switchover <= now {
 		return 0
@@ -190,7 +198,7 @@ func (t Tables) SharedDatabase(name string) (Database, bool) {
 func (t Tables) Databases() iter.Seq[Database] { return Rows[Database](t, Tab(tabDatabase)) }
 
 // PutDatabase writes a database. Its domains inherit Verify, so changing that
-// field also sets t.DirectoryChanged.
+// field also sets t.DirectoryChanged, as changing a domain would.
 func (t *Tx) PutDatabase(d Database) {
 	if old, _ := t.Database(d.Name); old.Verify != d.Verify {
 		t.DirectoryChanged = true

@@ -8,10 +8,13 @@ import (
 )
 
 // This file stores the directory, which maps addresses to destinations, and
-// implements directory.Lookup on top of it. A mailbox is stored under each of
-// its addresses so that a lookup takes one read. Groups are versioned because
-// expanding a large one takes many log entries, and its membership must not
-// change partway through.
+// implements directory.Lookup on top of it. The directory consists of domains,
+// mailboxes, groups (mailing lists) and next hops (servers that we relay mail
+// to).
+//
+// A mailbox is stored under each of its addresses so that a lookup takes one
+// read. Groups are versioned because expanding a large one into its recipients
+// takes many log entries, and its membership must not change partway through.
 
 // Sections of the directory table. The section byte follows tabDirectory in a
 // key, and the comments list the rest of the key.
@@ -21,15 +24,17 @@ const (
 	dirGroup        = 'G' // address; the value is the current version number
 	dirGroupVersion = 'g' // address, version
 	dirNextHop      = 'n' // address
-	dirRejection    = 'r' // import source
+	dirRejection    = 'r' // name of the source whose import was rejected
 )
 
 // directoryKey returns the key prefix for a section of the directory.
 func directoryKey(section byte) Key { return Tab(tabDirectory).Byte(section) }
 
-// Domain implements directory.Lookup. An accepted domain, other than the
-// default route, inherits its database's Verify setting, which makes members
-// check recipients with the mailbox server.
+// Domain implements directory.Lookup. An accepted domain (one whose mail goes
+// to our own mailboxes) has Verify set if either the domain or its database
+// enables it. Members then check with the mailbox server that a recipient
+// exists. The default route, which stands for all unlisted domains, doesn't
+// inherit the setting.
 func (t Tables) Domain(name string) (directory.Domain, bool) {
 	return t.lookupCache().Domains.get(name, func() (directory.Domain, bool) {
 		d, ok := t.StoredDomain(name)
@@ -55,14 +60,15 @@ func (t Tables) StoredDomain(name string) (directory.Domain, bool) {
 	return load[directory.Domain](t, directoryKey(dirDomain).Text(name))
 }
 
-// Mailbox implements directory.Lookup.
+// Mailbox implements directory.Lookup. k is an address normalized by directory.Key.
 func (t Tables) Mailbox(k string) (directory.Mailbox, bool) {
 	return t.lookupCache().Mailboxes.get(k, func() (directory.Mailbox, bool) {
 		return load[directory.Mailbox](t, directoryKey(dirMailbox).Text(k))
 	})
 }
 
-// Group implements directory.Lookup. Version 0 selects the current version.
+// Group implements directory.Lookup. k is an address normalized by
+// directory.Key. Version 0 selects the current version.
 func (t Tables) Group(k string, version uint64) (g directory.Group, ok bool) {
 	if version == 0 {
 		version, ok = t.lookupCache().Groups.get(k, func() (uint64, bool) { return load[uint64](t, directoryKey(dirGroup).Text(k)) })
@@ -210,8 +216,8 @@ func (t Tables) RejectedImports() iter.Seq[RejectedImport] {
 	return Rows[RejectedImport](t, directoryKey(dirRejection))
 }
 
-// SenderKey normalizes a reverse-path for comparison. It returns NullSender if
-// the path is empty.
+// SenderKey normalizes a reverse-path (the envelope sender) for comparison. It
+// returns NullSender if the path is empty.
 func SenderKey(reversePath string) string {
 	if reversePath == "" {
 		return NullSender

@@ -10,8 +10,8 @@ import (
 // recipient takes several, and most mail goes to a few domains and to addresses
 // we've seen before. For groups, only the current version number is cached.
 //
-// The cache can't go stale, because it's part of Settings, which is discarded
-// whenever one of these rows changes.
+// The cache can't go stale, because it's part of Settings, and Tx discards the
+// cached Settings whenever it changes one of these rows.
 type directoryCache struct {
 	Domains   cache[directory.Domain]
 	Mailboxes cache[directory.Mailbox]
@@ -26,7 +26,7 @@ func (t Tables) lookupCache() *directoryCache {
 	if t.CachedSettings == nil {
 		return new(directoryCache)
 	}
-	return &t.CachedSettings.Names
+	return &t.CachedSettings.Lookups
 }
 
 // maxCache is the maximum number of entries per cache. A full cache is cleared.

@@ -7,16 +7,21 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file reads the delivery queues, which are stored in the TabDue index.
-// Its keys are sorted by primary server, destination and next attempt time. A
-// member can therefore find its next deliveries with one seek per destination,
-// and a backlog for one destination doesn't slow down the others.
+// This file reads the delivery queues, which are stored in the TabDue index. A
+// destination is a mailbox database or a server that we relay to, and each key
+// has the form
+//
+//	table prefix (2 bytes), primary server (8), destination, NUL, next attempt time (8), message ID
+//
+// A member can therefore find its next deliveries with one seek per
+// destination, and a backlog for one destination doesn't slow down the others.
 //
 // mail.DSNQueue is a pseudo-destination for messages whose sender is owed a
-// success or delay DSN. Those messages can be in other queues at the same time.
+// success or delay DSN (delivery status notification). Those messages can be in
+// other queues at the same time.
 
-// Waiting is an entry in a delivery queue.
-type Waiting struct {
+// QueueEntry is a message's entry in a delivery queue.
+type QueueEntry struct {
 	ID   mail.ID
 	Next mail.Time // time of the next attempt
 }
@@ -41,22 +46,24 @@ func SplitDueKey(k Key) (primary mail.MemberID, destination mail.QueueKey, next 
 	return mail.MemberID(LastU64(k[:queueOffset])), mail.QueueKey(k[queueOffset : timeOffset-1]), timeAt(k, timeOffset)
 }
 
-// IsWaiting reports whether an entry returned by Due is still queued for the
-// same attempt.
-func (t Tables) IsWaiting(primary mail.MemberID, destination mail.QueueKey, w Waiting) bool {
+// HasQueueEntry reports whether an entry returned by Due is still queued for
+// the same attempt.
+func (t Tables) HasQueueEntry(primary mail.MemberID, destination mail.QueueKey, w QueueEntry) bool {
 	return t.Has(Tab(TabDue).Member(primary).Queue(destination).Time(w.Next).ID(w.ID))
 }
 
-// Due iterates over primary's queue for a destination, ordered by next attempt time.
-func (t Tables) Due(primary mail.MemberID, destination mail.QueueKey) iter.Seq[Waiting] {
+// Due iterates over primary's queue for a destination, ordered by next attempt
+// time. It includes attempts that aren't due yet.
+func (t Tables) Due(primary mail.MemberID, destination mail.QueueKey) iter.Seq[QueueEntry] {
 	return t.DueFrom(primary, destination, 0)
 }
 
-// DueFrom is like Due, but starts at the given time. This avoids scanning past
-// the tombstones left by earlier attempts.
-func (t Tables) DueFrom(primary mail.MemberID, destination mail.QueueKey, from mail.Time) iter.Seq[Waiting] {
+// DueFrom is like Due, but starts at the given time. Each attempt deletes a
+// key, and deleted keys linger in storage as tombstones, so starting later
+// avoids scanning past them.
+func (t Tables) DueFrom(primary mail.MemberID, destination mail.QueueKey, from mail.Time) iter.Seq[QueueEntry] {
 	base := Tab(TabDue).Member(primary).Queue(destination)
-	return convertRows(t.Scan(slices.Clone(base).Time(from), base.End()), func(k, _ []byte) Waiting {
-		return Waiting{ID: LastID(k), Next: timeAt(k, len(base))}
+	return convertRows(t.Scan(slices.Clone(base).Time(from), base.End()), func(k, _ []byte) QueueEntry {
+		return QueueEntry{ID: LastID(k), Next: timeAt(k, len(base))}
 	})
 }

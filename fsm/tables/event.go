@@ -37,7 +37,8 @@ func (e *Event) Describe() string {
 // are stored, so they must never change.
 type EventKind uint8
 
-// Message events. Each comment starts with the name shown in message tracking.
+// Message events. Each comment starts with the name shown in message tracking,
+// where HA stands for high availability.
 const (
 	EventReceive       EventKind = 1  // RECEIVE: accepted
 	EventHARedirect    EventKind = 2  // HAREDIRECT: copied to a shadow server
@@ -56,7 +57,7 @@ const (
 	EventUnshadowed    EventKind = 15 // HAREDIRECTFAIL: no shadow server was available
 	EventAdmin         EventKind = 16 // ADMIN: changed by an administrator
 	EventStale         EventKind = 17 // DELIVERSTALE: delivered to a database copy that was no longer active
-	EventHolder        EventKind = 18 // HOLDER: another member took over its Safety Net entry
+	EventHolder        EventKind = 18 // HOLDER: the finished message got a new primary or shadow server
 	EventRedirected    EventKind = 19 // REDIRECT: rerouted by an administrator or a directory change
 	EventPoison        EventKind = 20 // POISONMESSAGE: set aside after repeatedly causing crashes or internal errors
 	EventResubmit      EventKind = 21 // RESUBMIT: created from the Safety Net by a resubmit request
@@ -102,12 +103,15 @@ func (m *Message) RecordEvent(e Event) {
 	if n := len(m.Events); isDeferral && n > 0 {
 		last := &m.Events[n-1]
 		if last.Kind == e.Kind && last.Recipient == e.Recipient && last.Member == e.Member {
+			// Times is zero in an event that hasn't been merged yet.
 			e.Times = max(last.Times, 1) + 1
 			*last = e
 			return
 		}
 	}
 	if len(m.Events) >= maxEvents {
+		// Some events are the only sign that a recipient may already have the
+		// message. If we drop one, remember it for MayHaveArrived.
 		m.HasHiddenAttempts = m.HasHiddenAttempts || hidesAttempt(m.Events[keepFirstEvents])
 		m.Events = append(m.Events[:keepFirstEvents], m.Events[keepFirstEvents+1:]...)
 	}

@@ -12,8 +12,12 @@ import (
 
 // One mailbox that fails to replicate shouldn't make the whole copy look out of
 // date. A replication report therefore gives one data-through time for the
-// healthy mailboxes, and lists the rest as exceptions. After a failover, the
-// healthy mailboxes can skip the older mail that the exceptions need.
+// healthy mailboxes, and lists the rest as exceptions.
+//
+// For example, suppose that Ann's mailbox last replicated at 9:00 and all the
+// others at 12:00. A failover has to resubmit mail from 9:00, but only Ann
+// needs the first three hours of it. The resubmit request gets an Exemption
+// that lets everyone else skip that mail.
 //
 // We can't enumerate the addresses that deliver to an exception, because the
 // mailbox server's user database can map any address to it. Instead, the report
@@ -94,8 +98,9 @@ func (s NameSet) Digest() uint64 { return hashBytes(s) }
 // Exemption describes the deliveries that an activation's resubmit request can
 // skip because the mailbox already has them.
 type Exemption struct {
-	// Copy and Digest identify the set of healthy mailboxes. If a later report
-	// replaces the set, no mailbox counts as healthy.
+	// Copy is the activated copy, and Digest is the NameSet.Digest of its
+	// Tables.HealthyMailboxes at the time. If a later report replaces that set,
+	// the digest won't match and no mailbox counts as healthy.
 	Copy   string    `cbor:"1,keyasint"`
 	Digest uint64    `cbor:"2,keyasint"`
 	Before mail.Time `cbor:"3,keyasint"` // healthy mailboxes can skip deliveries before this time
@@ -103,15 +108,16 @@ type Exemption struct {
 	// before its Through time, which already has the safety margins subtracted.
 	Named  []Exception `cbor:"4,keyasint,omitempty"`
 	Naming mail.Naming `cbor:"5,keyasint,omitempty"`
-	// ComparedBefore is set for a switchover. Earlier deliveries can be skipped
-	// if Compared.Covers confirms them.
+	// ComparedBefore is only set for a switchover. A delivery before this time
+	// can be skipped if the replication service compared the mailbox on both
+	// copies afterward (see Compared.Covers).
 	ComparedBefore mail.Time `cbor:"6,keyasint,omitempty"`
 }
 
 // Copied describes the mail that a copy was known to have when it was
-// activated. Unlike the resubmit request's start time, these times don't allow
-// for slack. The request only resends this mail as a precaution, so failing to
-// deliver it doesn't raise an alert.
+// activated. The activation's resubmit request starts earlier by a safety
+// margin (the replication slack), so it resends some of this mail as a
+// precaution. Failing to deliver such mail doesn't raise an alert.
 type Copied struct {
 	Before  mail.Time  `cbor:"1,keyasint,omitempty"` // every mailbox has the deliveries before this time
 	Healthy *Exemption `cbor:"2,keyasint,omitempty"` // later, per-mailbox times if the copy has exceptions

@@ -22,7 +22,8 @@ type FormerMember struct {
 	Reason    string        `cbor:"9,keyasint,omitempty" json:"reason,omitempty"`
 	// Set if the member left without being drained, so its Safety Net was lost.
 	SafetyNetLost bool `cbor:"10,keyasint,omitempty" json:"safety_net_lost,omitempty"`
-	// Shard and Witness are inherited by the member's replacement.
+	// Shard and Witness determine which mail the member stored; see shard.go.
+	// Its replacement inherits them.
 	Shard   Shard `cbor:"11,keyasint,omitempty" json:"-"`
 	Witness bool  `cbor:"12,keyasint,omitempty" json:"-"`
 	// GivenUp is set once an administrator no longer expects a lost member's
@@ -30,17 +31,20 @@ type FormerMember struct {
 	GivenUp bool `cbor:"13,keyasint,omitempty" json:"-"`
 }
 
-// IsAwaited reports whether the member was excluded by a recovery and may still
-// rejoin with the content on its disk.
+// IsAwaited reports whether the cluster still expects a lost member to rejoin
+// with the message content on its disk. That's the case until the member is
+// replaced or an administrator gives up on it.
 func (f *FormerMember) IsAwaited() bool {
 	return f.Cause == CauseLost && f.Successor == 0 && !f.GivenUp
 }
 
-// MayHaveContent reports whether f was excluded by a recovery and may have m's
-// content on its disk.
+// MayHaveContent reports whether f is a lost member whose disk may have m's
+// content, unless an administrator has given up on that disk. A member stored
+// the messages that its shard accepted before it left, apart from content that
+// was declared lost, and any message that lists it in Holders.
 func (f *FormerMember) MayHaveContent(m *Message) bool {
-	hasKept := !f.Witness && f.Shard == m.Shard && m.Accepted <= f.At && !m.ContentLost
-	return f.Cause == CauseLost && !f.GivenUp && (hasKept || slices.Contains(m.Holders, f.ID))
+	storedForShard := !f.Witness && f.Shard == m.Shard && m.Accepted <= f.At && !m.ContentLost
+	return f.Cause == CauseLost && !f.GivenUp && (storedForShard || slices.Contains(m.Holders, f.ID))
 }
 
 // AwaitedMembers returns the former members that may still rejoin with m's content.
@@ -57,7 +61,7 @@ func (t Tables) AwaitedMembers(m *Message) (ids []mail.MemberID) {
 const (
 	CauseReplaced = "replaced" // lost its disk and rejoined with an empty one
 	CauseRemoved  = "removed"
-	CauseLost     = "lost" // lost before the cluster was recovered or restored
+	CauseLost     = "lost" // was missing when the cluster was recovered from one survivor or restored from a backup
 )
 
 // FormerMember looks up a former member by ID.
@@ -73,15 +77,18 @@ func (t Tables) FormerMembers() iter.Seq[FormerMember] { return Rows[FormerMembe
 
 // RecentlyLostMembers iterates over the former members whose disks were lost
 // recently enough that they could still have held unexpired mail. Each one
-// leaves a gap: mail it delivered before At is missing from its successor's
-// Primary Safety Net. Members removed by an administrator have no successor and
-// are skipped.
+// leaves a gap: its successor starts with an empty disk, so mail that the
+// member delivered before At is missing from the successor's Primary Safety Net
+// (the delivered mail that it keeps as primary server). Members removed by an
+// administrator have no successor and are skipped.
 func (t Tables) RecentlyLostMembers() iter.Seq[FormerMember] {
 	p := t.Params()
-	held := t.Applied().Time.Add(-p.SafetyNetHoldTime - p.MessageExpirationTimeout)
+	// A message can spend up to the expiration timeout in the queue, followed
+	// by the hold time in the Safety Net.
+	cutoff := t.Applied().Time.Add(-p.SafetyNetHoldTime - p.MessageExpirationTimeout)
 	return func(yield func(FormerMember) bool) {
 		for f := range t.FormerMembers() {
-			if f.Cause != CauseRemoved && f.At > held && !yield(f) {
+			if f.Cause != CauseRemoved && f.At > cutoff && !yield(f) {
 				return
 			}
 		}

@@ -10,8 +10,8 @@ import (
 // outdated disks, or recovered without the others, the log can fork into two
 // histories, and mixing them would corrupt the state. This file finds the point
 // where two histories diverge. Members check for a fork when they connect, and
-// salvage uses it to tell which messages on an old disk the cluster already
-// knows about.
+// "mailraft salvage" uses the fork point to tell which messages on an old disk
+// the cluster already knows about.
 
 // Term records the start of a Raft term. Diverged histories reuse the same term
 // numbers, so an index and term aren't enough to identify an entry. The random
@@ -27,8 +27,8 @@ type Term struct {
 type Position struct {
 	Last    Term   `cbor:"1,keyasint" json:"last"` // the latest term recorded in the state
 	Applied uint64 `cbor:"2,keyasint" json:"applied"`
-	// Term is the term of the last applied entry. It's ahead of Last while a
-	// new term's first entries are being applied.
+	// Term is the term of the last applied entry. It's ahead of Last.Term
+	// between a new term's first entry and the entry that records the term.
 	Term uint64 `cbor:"3,keyasint" json:"Term"`
 }
 
@@ -77,9 +77,10 @@ func (t *Tx) PutTerm(n Term) {
 }
 
 // LastCommonIndex returns the last log index that this history shares with
-// another, given the other's terms (oldest first) and last index. It finds the
-// latest term they have in common, and returns the earlier of the two indexes
-// at which that term ends. ok is false if they have no term in common.
+// another, given the other history's terms (oldest first) and its last index,
+// end. It finds the latest term they have in common. That term may have run
+// longer in one history than in the other, so the result is the earlier of its
+// two ends. ok is false if they have no term in common.
 func (t Tables) LastCommonIndex(other []Term, end uint64) (last uint64, ok bool) {
 	own := slices.Collect(t.Terms())
 	for i, n := range slices.Backward(other) {
@@ -110,7 +111,7 @@ func (t Tables) FindFork(p Position) (fork uint64, known bool) {
 		return 0, true
 	}
 
-	var own, next, oldest Term // our records of the peer's last term, the term after it, and our oldest term
+	var own, next, oldest Term // our records of the peer's last term, the next term we know of, and our oldest term
 	for n := range t.Terms() {
 		if oldest.Term == 0 {
 			oldest = n
@@ -127,17 +128,18 @@ func (t Tables) FindFork(p Position) (fork uint64, known bool) {
 	hasTerm := own.Term != 0
 	hasLater := next.Term != 0
 	switch {
-	case p.Last.Term < oldest.Term: // too old to compare; the peer may have been rolled back
+	case p.Last.Term < oldest.Term: // too old for our records; the peer may have been rolled back
 		return 0, true
 	case hasTerm && own != p.Last: // same term number, but a different start
 		return min(own.Begin, p.Last.Begin), true
-	case hasTerm && hasLater && p.Applied >= next.Begin && p.Term < next.Term: // the term ran longer on the peer
+	case hasTerm && hasLater && p.Applied >= next.Begin && p.Term < next.Term: // the peer was still in that term after our next one began
 		return next.Begin, true
 	case hasTerm: // same term, with no sign of a fork
 		return 0, true
-	case hasLater: // our history skipped that term
+	case hasLater: // we have a later term, but never had the peer's
 		return min(next.Begin, p.Last.Begin), true
-	case t.Applied().Index >= p.Last.Begin && t.Applied().Term != p.Last.Term: // we have those entries under a different term
+	// We've applied the index where the peer's term begins, but under a different term.
+	case t.Applied().Index >= p.Last.Begin && t.Applied().Term != p.Last.Term:
 		return p.Last.Begin, true
 	}
 	return 0, false

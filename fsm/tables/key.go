@@ -12,13 +12,19 @@ import (
 // is a range of keys. An index is a table whose keys have no values. These
 // letters are stored on disk, so they must never change.
 //
-// A replicated row's key consists of 'r', the table's letter, and the
-// components listed in the comments below. Their order determines what a single
-// scan can find. Times and IDs are big-endian, so they sort chronologically.
+// A replicated row's key consists of 'r', the table's letter, and then the
+// table's components. Their order determines what a single scan can find. Times
+// and IDs are big-endian, so they sort chronologically.
 //
-// In the comments, "id" is a message ID, and a message is active until all its
-// recipients have an outcome. A "request" is a resubmit request. See
-// fsm/DESIGN.md for group expansion, resubmission and salvage.
+// Each comment below lists the components, followed by a colon and the table's
+// contents if they aren't obvious. Indexes are marked "index:". For example, a
+// TabOwner key is "ro", a primary server's member ID and a message ID, and
+// there's one for each active message.
+//
+// In the comments, "id" is a message ID and a "request" is a resubmit request.
+// Expansion splits mail for a large group (mailing list) into smaller messages,
+// called pieces. Mail is unrestored if an activation's request failed to
+// redeliver it. See salvage.go for salvage and diverged histories.
 const (
 	tabApplied    = 'a' // single row
 	tabBoundary   = 'b' // single row
@@ -29,7 +35,7 @@ const (
 	tabMember     = 'g' // member ID
 	tabLost       = 'h' // index: id: messages whose content was declared lost
 	TabMessageID  = 'i' // index: Message-ID hash, id
-	tabQueueStop  = 'j' // destination: suspended queues
+	tabSuspension = 'j' // destination: suspended queues
 	tabToken      = 'k' // hash of the token's secret
 	tabChild      = 'l' // index: parent, id: pieces created by expanding the parent
 	TabMessage    = 'm' // id
@@ -50,17 +56,17 @@ const (
 	tabRequestOpen  = 'A' // index: request number: open requests
 	TabRequestEnded = 'E' // index: end time, request number: ended requests
 	tabParked       = 'Z' // index: destination, id: active messages that can't be attempted right now
-	TabOrigin       = 'B' // index: origin, id: resubmissions
+	TabOrigin       = 'B' // index: original message's id, id: resubmissions
 	TabPinned       = 'P' // index: request, id: messages kept past their hold time for a request
-	TabWaiting      = 'S' // request, member, database, delivery time, id, recipient: deliveries waiting for that member
+	TabWaiting      = 'S' // request, member, content-missing flag, database, delivery time, id, recipient: see WaitingKey
 	TabReturned     = 'N' // index: like TabSafetyNet, for bounced mail
 	tabUnrestored   = 'I' // index: request, id: resubmissions with an Unrestored recipient that's still held
 	TabRetained     = 'O' // index: request or 0, database, delivery time, id: deliveries retained past their hold time
-	tabIncomplete   = 'L' // index: root request, request: activations that left mail unrestored
+	tabIncomplete   = 'L' // index: parent request (or itself), request: activations that left mail unrestored
 	tabRemoved      = 'D' // lowercase name: a removed database's last activation number
 	tabHealth       = 'H' // lowercase database name: health of its copies
 	tabServer       = 'W' // lowercase database name: latest reports from its servers
-	tabHealthy      = 'Y' // lowercase database name, copy: healthy mailboxes of a copy with exceptions
+	tabHealthy      = 'Y' // lowercase database name, copy: mailboxes that are in sync, if some others are behind
 	tabCompared     = 'X' // lowercase database name, copy: mailboxes compared for the last switchover
 	tabPeer         = 'F' // lowercase name: API clients
 	tabTerm         = 'T' // term number: how each Raft term started

@@ -7,10 +7,11 @@ import (
 	"mailraft/internal/directory"
 )
 
-// For verified domains, members check with the mailbox server that a recipient
-// exists. This table is a cluster-wide cache of the recipients it has
-// confirmed, so that their mail can still be accepted while the server is down.
-// Rows are sorted by domain so that they can be listed one domain at a time.
+// If a domain has recipient verification enabled, members check with the
+// mailbox server that a recipient exists. This table is a cluster-wide cache of
+// the recipients that the server has confirmed, so that their mail can still be
+// accepted while it's down. Rows are sorted by domain so that they can be
+// listed one domain at a time.
 
 // RecipientTotals is the recipient cache's bookkeeping row. It lets us enforce
 // the size limit without counting rows.
@@ -22,7 +23,9 @@ type RecipientTotals struct {
 // totalsKey sorts before every recipient's key, because a domain can't be empty.
 var totalsKey = Tab(tabRecipient).Str("")
 
-// recipientRowKey converts a directory.RecipientKey to a row key.
+// recipientRowKey converts a directory.RecipientKey, which is a normalized
+// address such as "ann@example.org", to a row key consisting of the domain and
+// then the whole address.
 func recipientRowKey(key string) Key {
 	return Tab(tabRecipient).Str(key[strings.LastIndexByte(key, '@')+1:]).Text(key)
 }
@@ -43,8 +46,8 @@ func (t Tables) KnownRecipients(domain, after string) iter.Seq[directory.Recipie
 	return rowsBetween[directory.Recipient](t, low, base.End())
 }
 
-// KnownRecipientsAfter iterates over the cached recipients of all domains that
-// sort after the given one.
+// KnownRecipientsAfter iterates over the cached recipients of every domain
+// whose name sorts after domain.
 func (t Tables) KnownRecipientsAfter(domain string) iter.Seq[directory.Recipient] {
 	return rowsBetween[directory.Recipient](t, Tab(tabRecipient).Str(domain).End(), Tab(tabRecipient).End())
 }
@@ -65,9 +68,10 @@ func (t *Tx) PutKnownRecipient(key string, r directory.Recipient) { t.Put(recipi
 // DeleteKnownRecipient removes a cached recipient. It doesn't update RecipientTotals.
 func (t *Tx) DeleteKnownRecipient(key string) { t.Delete(recipientRowKey(key)) }
 
-// NextRecipients returns up to rows cached recipients following the cursor
-// after, normally RecipientTotals.Next. A nil cursor starts at the beginning.
-// next is the cursor for the following call, or nil at the end of the table.
+// NextRecipients returns the next page of cached recipients, with at most rows
+// entries. after is the cursor from the previous call, normally kept in
+// RecipientTotals.Next, or nil to start at the beginning. next is the cursor
+// for the following call, or nil at the end of the table.
 func (t *Tx) NextRecipients(after []byte, rows int) (list []directory.Recipient, next []byte) {
 	if after == nil {
 		after = totalsKey

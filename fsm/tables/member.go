@@ -12,10 +12,11 @@ import (
 // log. This lets all members agree on who can be assigned a message.
 //
 // The row also tracks the reassignment of the member's mail, so that any leader
-// can continue the work. A takeover reassigns mail after a failure. A drain is
-// requested by an administrator, and makes repeated passes over the messages
-// until none refers to the member. The draining member gives up its own active
-// (unfinished) messages with the HandOver command.
+// can continue the work. There are two kinds:
+//   - A takeover reassigns mail after a failure.
+//   - A drain is requested by an administrator, and makes repeated passes over
+//     the messages until none refers to the member. The draining member gives
+//     up its own active (unfinished) messages with the HandOver command.
 //
 // A removed member is marked as retired, and keeps its row until nothing refers
 // to it.
@@ -27,14 +28,16 @@ type Member struct {
 	SMTP   string        `cbor:"5,keyasint,omitempty"` // SMTP address, for display only
 	Host   string        `cbor:"6,keyasint,omitempty"` // hostname used in mail
 	Serial string        `cbor:"7,keyasint,omitempty"` // certificate serial number
-	// Up is set while the leader grants the member leases. Otherwise, its
-	// messages are taken over.
+	// Up is set while the leader grants the member leases, which are
+	// short-lived permissions to deliver mail. Otherwise, its messages are
+	// taken over.
 	Up       bool      `cbor:"8,keyasint,omitempty"`
 	Draining bool      `cbor:"9,keyasint,omitempty"`  // an administrator has requested a drain
 	Since    mail.Time `cbor:"10,keyasint,omitempty"` // when Up last changed
 	Joined   mail.Time `cbor:"11,keyasint,omitempty"`
 	// Complete is the log index up to which the member has stored the content
-	// of every message in its shard, except for lost content.
+	// of every message in its shard (the group of members that store the same
+	// mail), except for content that was declared lost.
 	//
 	// Invariant: it never advances past a message whose content the member
 	// hasn't stored. A takeover relies on it to assign messages without
@@ -53,7 +56,8 @@ type Member struct {
 	RemainingInPass int    `cbor:"20,keyasint,omitempty"` // running count for the current pass
 	DrainCursor     []byte `cbor:"21,keyasint,omitempty"` // where the current pass resumes
 	// HandOverNumber is the sequence number that the next HandOver must carry.
-	// Each HandOver increments it.
+	// Each HandOver increments it, so a member that never learned the result of
+	// one can send another to make sure that the first can't be applied later.
 	HandOverNumber uint64 `cbor:"22,keyasint,omitempty"`
 	By             string `cbor:"23,keyasint,omitempty"` // the administrator who requested the drain or removal
 	Reason         string `cbor:"24,keyasint,omitempty"`
@@ -63,7 +67,7 @@ type Member struct {
 	// with a shorter log, it has lost entries and must not vote until it
 	// catches up.
 	Commit uint64 `cbor:"25,keyasint,omitempty"`
-	Starts uint64 `cbor:"26,keyasint,omitempty"` // how many times it reports having opened its data directory
+	Starts uint64 `cbor:"26,keyasint,omitempty"` // highest startup count it has reported; a lower one reveals an older disk
 	// CompleteActive is like Complete, but only covers active messages.
 	CompleteActive uint64 `cbor:"27,keyasint,omitempty"`
 	TrustedCA      string `cbor:"28,keyasint,omitempty"` // pin (public key hash) of the newest CA it trusts
@@ -74,11 +78,13 @@ type Member struct {
 	// Key is the public key in all of the member's certificates. A certificate
 	// with this member's ID but a different key is forged.
 	Key string `cbor:"33,keyasint,omitempty"`
-	// NewSecret is the secret that decrypts the CA key from the last rotation.
-	// It's encrypted to Key.
+	// NewSecret is the secret that decrypts the CA key from the last CA
+	// rotation. It's encrypted with the public key in Key, so only this member
+	// can read it.
 	NewSecret []byte `cbor:"34,keyasint,omitempty"`
-	// Shard and Witness determine which mail the member stores; see shard.go.
-	// They're set by its token and never change.
+	// Shard and Witness determine which mail the member stores. A witness
+	// votes, but belongs to no shard; see shard.go. They're set by the member's
+	// token and never change.
 	Shard   Shard `cbor:"35,keyasint,omitempty"`
 	Witness bool  `cbor:"36,keyasint,omitempty"`
 	// MaintenanceIndex is the log index at which a maintenance drain started.

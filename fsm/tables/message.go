@@ -12,6 +12,14 @@ import (
 // content. The primary and shadow servers share this one row, both in the queue
 // and later in the Safety Net, so they can't disagree about the message's
 // state.
+//
+// Most messages are submitted by a client, but three kinds are created from
+// another message:
+//   - A resubmission redelivers an earlier message. Request and Origin are set.
+//   - A piece carries some of the recipients of a large group (mailing list).
+//     Parent is set.
+//   - A DSN (delivery status notification), such as a bounce, reports on the
+//     message in Origin.
 type Message struct {
 	ID       mail.ID       `cbor:"1,keyasint,omitzero"`
 	Content  mail.Content  `cbor:"2,keyasint"`
@@ -28,9 +36,10 @@ type Message struct {
 	// the owner hands the message over or its lease expires.
 	Primary mail.MemberID `cbor:"7,keyasint"`
 	Shadow  mail.MemberID `cbor:"8,keyasint,omitempty"`  // takes over if Primary fails; zero if there's none
-	Shard   Shard         `cbor:"30,keyasint,omitempty"` // the shard that accepted the content; unchanged by takeovers
-	// Holders lists members known to have the content. It may omit those
-	// covered by Member.Complete.
+	Shard   Shard         `cbor:"30,keyasint,omitempty"` // the group of members that stores the content; unchanged by takeovers
+	// Holders lists members known to have the content. It may omit members of
+	// the shard that have reported having all content up to this message
+	// (Member.Complete).
 	Holders []mail.MemberID `cbor:"12,keyasint,omitempty"`
 	// ContentLost is set if the content was found to be missing on every
 	// member. From then on, only members in Holders can be assumed to have it.
@@ -43,29 +52,30 @@ type Message struct {
 	Faults     int         `cbor:"27,keyasint,omitempty"`
 	Recipients []Recipient `cbor:"11,keyasint"`
 	Events     []Event     `cbor:"13,keyasint,omitempty"`
-	// HasHiddenAttempts is set if an event matching hidesAttempt was dropped
-	// from Events.
+	// HasHiddenAttempts is set if Events was trimmed and lost the evidence of a
+	// possible earlier delivery attempt. See hidesAttempt.
 	HasHiddenAttempts bool `cbor:"40,keyasint,omitempty"`
 	// GraceUntil is set when the message is resumed. It won't expire before then.
 	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
 
 	// Safety Net.
 	Finished        mail.Time     `cbor:"10,keyasint,omitempty"` // when the last recipient finished; zero while active
-	ShadowHoldStart mail.Time     `cbor:"20,keyasint,omitempty"` // start of the shadow's hold time, in StatusShadowOnly
+	ShadowHoldStart mail.Time     `cbor:"20,keyasint,omitempty"` // in StatusShadowOnly, when the shadow server's own hold time starts
 	KeptForRequest  uint64        `cbor:"24,keyasint,omitempty"` // the resubmit request keeping it past its hold time
-	LostWith        mail.MemberID `cbor:"23,keyasint,omitempty"` // the former member whose lost Primary Safety Net held it
+	LostWith        mail.MemberID `cbor:"23,keyasint,omitempty"` // a former primary server that left without handing the message over
 
 	// Expansion, which splits mail for large groups into smaller messages
 	// called pieces.
 	Parent        mail.ID              `cbor:"15,keyasint,omitzero"`  // for a piece, the message it was expanded from
 	PendingGroups []directory.GroupRef `cbor:"16,keyasint,omitempty"` // large groups still to be expanded
-	Groups        []directory.GroupRef `cbor:"21,keyasint,omitempty"` // group versions pinned for the expansion
+	PinnedGroups  []directory.GroupRef `cbor:"21,keyasint,omitempty"` // group versions kept from deletion during the expansion
 	// Abort is set if the pieces of a message in StatusExpanding should be
 	// bounced or deleted instead of delivered.
 	Abort *Abort `cbor:"19,keyasint,omitempty"`
-	// Expanded holds the indexes of the envelope recipients for which an
-	// "expanded" DSN is still pending.
-	Expanded []int `cbor:"28,keyasint,omitempty"`
+	// PendingExpansionDSNs holds the indexes of the envelope recipients that
+	// are groups and for which the sender is still owed an "expanded" DSN (RFC
+	// 3461).
+	PendingExpansionDSNs []int `cbor:"28,keyasint,omitempty"`
 
 	// DSNs and resubmissions.
 	Origin  mail.ID `cbor:"14,keyasint,omitzero"`  // the message that this DSN or resubmission was created from
@@ -87,10 +97,13 @@ func (m *Message) HasNullSender() bool { return m.Envelope.ReversePath == "" }
 // delivery.
 func (m *Message) SuppressesDSN() bool { return m.HasNullSender() || m.Request != 0 }
 
-// NeedsExpansion reports whether group expansion has work to do, either
-// creating pieces for the group members or queuing them. Pieces aren't queued
-// while the message is suspended, so that deleting or bouncing it later also
-// applies to them.
+// NeedsExpansion reports whether group expansion has work to do. It first
+// creates pieces for the PendingGroups, and then queues the pieces for
+// delivery.
+//
+// The second step waits while the message is suspended, so that deleting or
+// bouncing the message later also applies to its pieces. Such an action sets
+// Abort, which lets the step proceed.
 func (m *Message) NeedsExpansion() bool {
 	mayProceed := m.Suspension == nil || m.Abort != nil
 	return m.Status == StatusExpanding && (len(m.PendingGroups) > 0 || mayProceed)
@@ -98,7 +111,7 @@ func (m *Message) NeedsExpansion() bool {
 
 // NeedsDSN reports whether a success, delay or expansion DSN is pending.
 func (m *Message) NeedsDSN() bool {
-	return len(m.Expanded) > 0 ||
+	return len(m.PendingExpansionDSNs) > 0 ||
 		slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.PendingDSNs != 0 })
 }
 
@@ -135,8 +148,8 @@ func (m *Message) MayHaveArrived(r *Recipient) bool {
 	if m.Request != 0 || r.Attempts > 0 || r.InDoubt {
 		return true
 	}
-	// Check the recipients as well, because redirecting many of them at once
-	// doesn't record an event.
+	// Check for redirected recipients as well as events, because redirecting
+	// many recipients at once doesn't record an event.
 	isRedirected := func(r Recipient) bool { return r.State == Redirected }
 	return m.HasHiddenAttempts || slices.ContainsFunc(m.Events, hidesAttempt) || slices.ContainsFunc(m.Recipients, isRedirected)
 }
@@ -158,8 +171,12 @@ func (m *Message) ResubmitHeader() []byte {
 }
 
 // Lost reports whether the content was declared lost and no member has reported
-// having it since. See also Tables.IsContentMissing, which ignores holders that
-// are down, and WaitsForContent, which reports whether delivery is blocked.
+// having it since. A member that finds the content later is added to Holders.
+//
+// Two related checks are broader. Tables.IsContentMissing is also true if lost
+// content has only turned up on members that are down. WaitsForContent asks
+// whether an active message's delivery is blocked, even if the content was
+// never declared lost.
 func (m *Message) Lost() bool { return m.ContentLost && len(m.Holders) == 0 }
 
 // IsContentMissing reports whether m's content was declared lost and no running
@@ -171,8 +188,10 @@ func (t Tables) IsContentMissing(m *Message) bool {
 	})
 }
 
-// WaitsForContent reports whether delivery is blocked because no running member
-// that could deliver the message has its content.
+// WaitsForContent reports whether delivery is blocked by unavailable content.
+// Either the primary server is down and no running member has the content
+// (Risks.NoOwner), or the content was declared lost and the primary server
+// doesn't have it.
 func (m *Message) WaitsForContent() bool {
 	return m.Risks.NoOwner || m.Active() && m.ownerMissingContent()
 }

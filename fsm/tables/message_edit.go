@@ -9,9 +9,12 @@ import (
 )
 
 // Edit is a message being modified by the current log entry. A command gets one
-// from Open or Create, changes its fields, and then calls Save or Drop. Edit
-// tracks the stored row's index keys and outcome counts, so those methods can
-// apply the difference and commands never have to.
+// from Open or Create, changes its fields, and then calls Save or Drop.
+//
+// Two things are derived from a message: its index keys and, for a
+// resubmission, its share of the resubmit request's progress counts. Edit
+// remembers their values for the stored row, so those methods can apply the
+// difference and commands never have to.
 type Edit struct {
 	*Message
 	StoredKeys []Key    // index keys of the stored row
@@ -30,12 +33,13 @@ func (t *Tx) Open(id mail.ID) *Edit {
 
 // Create returns a new message for newly accepted content, and records the
 // first reference to that content. The message isn't stored until Save is
-// called. The caller must first check that Submitted has no result for c.ID.
+// called. The caller must first check with Tables.Submitted that the submission
+// c.ID hasn't already been accepted or rejected.
 //
 // The content itself is stored outside the state and can be shared by several
 // messages. Members may delete it once the last reference is dropped.
 func (t *Tx) Create(c mail.Content) *Edit {
-	c.NotAfter = 0 // only relevant until the upload is accepted
+	c.NotAfter = 0 // the deadline for accepting the upload no longer matters
 	e := t.newMessage(c)
 	t.putContent(c.ID, contentRow{Refs: 1, Content: c, First: e.ID})
 	return e
@@ -76,6 +80,8 @@ func (t *Tx) Save(e *Edit) {
 	e.StoredKeys = after
 	t.countOutcomes(e.Message, e.counted)
 	e.counted = e.Message.outcomes()
+	// Compact clears fields in place, including the ID, so restore them for the
+	// caller after writing the row.
 	id := e.ID
 	e.Compact()
 	t.Put(Tab(TabMessage).ID(id), e.Message)
@@ -99,8 +105,8 @@ func (t *Tx) deleteIndex(m *Message, k Key) {
 }
 
 // recordSafetyNetChange appends to t.SafetyNetChanges if the added or removed
-// key k belongs to the Safety Net index. The member uses that list to update
-// its statistics after the commit.
+// key k belongs to the Safety Net index (k[1] identifies the table). The member
+// uses that list to update its statistics after the commit.
 func (t *Tx) recordSafetyNetChange(m *Message, k Key, removed bool) {
 	if k[1] == TabSafetyNet {
 		t.SafetyNetChanges = append(t.SafetyNetChanges, SafetyNetChange{Key: k, Removed: removed, Size: m.Content.Size})
@@ -132,6 +138,8 @@ func (m *Message) Compact() {
 			m.Events[i].At = 0
 		}
 	}
+	// Go backward, so that each recipient is compared with one that hasn't been
+	// cleared yet.
 	for i := len(m.Recipients) - 1; i > 0; i-- {
 		if r := &m.Recipients[i]; r.sharesRoute(&m.Recipients[i-1]) {
 			r.copyRoute(&Recipient{})
@@ -170,9 +178,9 @@ func (m *Message) uncompact(id mail.ID) {
 	}
 }
 
-// MarkReached records that a message's expansion has reached address. Expanding
-// a large group takes many log entries, and later ones use these marks to skip
-// duplicates.
+// MarkReached records that expanding a message's groups (mailing lists) has
+// produced address. Expanding a large group takes many log entries, and later
+// ones use these marks to skip duplicates.
 func (t *Tx) MarkReached(id mail.ID, address string) {
 	t.Set(Tab(tabReached).ID(id).Text(address), nil)
 }

@@ -29,14 +29,18 @@ func (m *Message) Indexes() []Key {
 		if m.NeedsExpansion() { // large groups are being split into child messages
 			keys = append(keys, Tab(tabExpand).ID(m.ID))
 		}
+		// A child message waits under its parent until the expansion finishes.
 		if m.Status == StatusPiece {
 			keys = append(keys, Tab(tabChild).ID(m.Parent).ID(m.ID))
 		}
 		keys = append(keys, m.dueKeys()...)
 	} else {
-		if m.Shadow != 0 && m.Status == StatusFinished { // not yet acknowledged by the shadow server
+		if m.Shadow != 0 && m.Status == StatusFinished { // the shadow server doesn't know yet that it's finished
 			keys = append(keys, Tab(tabDiscard).Member(m.Shadow).ID(m.ID))
 		}
+		// Schedule the message's expiry, unless it or one of its deliveries is
+		// being kept past the hold time. ShadowHoldStart is only set if the
+		// hold time has restarted on the shadow server.
 		if m.KeptForRequest == 0 && !m.IsRetained() {
 			keys = append(keys, Tab(TabExpiry).Time(max(m.Finished, m.ShadowHoldStart)).ID(m.ID))
 		}
@@ -52,7 +56,9 @@ func (m *Message) Indexes() []Key {
 	if m.Fields.MessageID != "" {
 		keys = append(keys, MessageIDPrefix(m.Fields.MessageID).ID(m.ID))
 	}
-	if m.NeedsDSN() && !m.IsSuspended(AsPoison) { // a DSN is due
+	// Queue any DSN that's due, unless the message is poison (suspended for
+	// repeatedly causing crashes).
+	if m.NeedsDSN() && !m.IsSuspended(AsPoison) {
 		keys = append(keys, Tab(TabDue).Member(m.Primary).Queue(mail.DSNQueue).Time(0).ID(m.ID))
 	}
 	if m.Request != 0 { // a resubmission of m.Origin
@@ -62,15 +68,21 @@ func (m *Message) Indexes() []Key {
 	var lastExpiry mail.Time // recipients delivered together share one expiry key
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
+		// A bounced delivery can be resubmitted on request.
 		if r.IsReturned() {
 			keys = append(keys, Tab(TabReturned).Bytes(m.DeliverySuffix(i)))
 		}
+		// An activation's resubmission failed, so the user may be missing the message.
 		if r.Unrestored && r.InSafetyNet() {
 			keys = append(keys, Tab(tabUnrestored).U64(m.Request).ID(m.ID))
 		}
 		if r.InSafetyNet() {
 			keys = append(keys, m.DeliveryKey(i))
-			// Each delivery expires separately, unless the whole message is being kept.
+			// Each delivery expires separately, one hold time after r.Done. It
+			// gets no key here if a request is keeping the whole message. A
+			// retained delivery is already past its hold time, so it's indexed
+			// by the reason for keeping it instead. In StatusShadowOnly, all
+			// deliveries expire with the message.
 			switch {
 			case m.KeptForRequest != 0:
 			case r.Retained:
@@ -88,12 +100,12 @@ func (m *Message) Indexes() []Key {
 
 // dueKeys returns the index keys that schedule the message's pending
 // recipients. Each destination normally gets a TabDue key with the time of its
-// earliest next attempt. It gets a tabParked key instead if groups are still
-// being expanded, the message is suspended, or the primary server is missing
-// the content.
+// earliest next attempt. If delivery can't be attempted, the destination gets a
+// tabParked key instead. That happens while groups are still being expanded,
+// the message is suspended, or the primary server is missing the content.
 //
 // A recipient bounced by an administrator only needs a DSN, so it's parked only
-// if the message is poison.
+// if the message is poison (suspended for repeatedly causing crashes).
 func (m *Message) dueKeys() []Key {
 	parked := m.Status != StatusQueued || m.Suspension != nil || m.ownerMissingContent()
 	next := map[mail.QueueKey]mail.Time{}

@@ -100,8 +100,10 @@ func (t Tables) ByMessageID(s string) iter.Seq[*Message] {
 }
 
 // FinishedBetween iterates, in time order, over the IDs of messages that had an
-// outcome recorded in [from, to]. A message can appear more than once, and may
-// still be active.
+// outcome recorded in [from, to]. It uses the expiry index, which has a key for
+// the time when a message finished and for the time of each mailbox delivery. A
+// message can therefore appear more than once, and may still be active.
+// Messages that are being kept past their hold time may be missed.
 func (t Tables) FinishedBetween(from, to mail.Time) iter.Seq[mail.ID] {
 	return t.idsBetween(Tab(TabExpiry).Time(from), Tab(TabExpiry).Time(to+1))
 }
@@ -111,8 +113,9 @@ func (t Tables) Resubmissions(origin mail.ID) iter.Seq[*Message] {
 	return t.messagesWithPrefix(Tab(TabOrigin).ID(origin))
 }
 
-// Unrestored iterates over the request's resubmissions that have an Unrestored
-// recipient still in the Safety Net.
+// Unrestored iterates over the resubmissions that an activation's request
+// failed to deliver, so that a user may be missing them (Recipient.Unrestored).
+// It only includes those still in the Safety Net.
 func (t Tables) Unrestored(request uint64) iter.Seq[*Message] {
 	return t.messagesWithPrefix(Tab(tabUnrestored).U64(request))
 }
@@ -127,8 +130,9 @@ func (t Tables) Lost(from mail.ID) iter.Seq[*Message] {
 // with prefix k.
 func (t Tables) messagesWithPrefix(k Key) iter.Seq[*Message] { return LoadEach(t.IDs(k), t.Message) }
 
-// PendingDiscards iterates over the finished messages that their shadow server
-// hasn't yet acknowledged with a Discard command.
+// PendingDiscards iterates over the finished messages that the given shadow
+// server is still standing by to deliver. It acknowledges with a Discard
+// command that it no longer needs to.
 func (t Tables) PendingDiscards(shadow mail.MemberID) iter.Seq[mail.ID] {
 	return t.IDs(Tab(tabDiscard).Member(shadow))
 }
@@ -146,8 +150,9 @@ func (t Tables) Pieces(parent mail.ID) iter.Seq[mail.ID] { return t.IDs(Tab(tabC
 // attempted at the moment, for example because an administrator suspended them.
 func (t Tables) HasParked(queue mail.QueueKey) bool { return t.Any(Tab(tabParked).Queue(queue)) }
 
-// NeedsProtection reports whether any active message needs the Protect command
-// because it has no shadow server, has too few holders, or its owner is down.
+// NeedsProtection reports whether any active message has no shadow server, too
+// few holders, or an owner that's down. The Protect command repairs such
+// messages.
 func (t Tables) NeedsProtection() bool { return t.Any(Tab(TabAtRisk)) }
 
 // Unprotected iterates over the messages that need the Protect command,
@@ -170,7 +175,9 @@ func (m *Message) Placement() Placement {
 	return Placement{Content: m.Content, Holders: m.Holders, Shard: m.Shard}
 }
 
-// MustBeStoredBy reports whether m must store the content. See Member.MustStore.
+// MustBeStoredBy reports whether m must store the content, because it belongs
+// to the message's shard (a group of members that store the same mail) or is
+// listed in Holders.
 func (p Placement) MustBeStoredBy(m *Member) bool {
 	return m.MustStore(&Message{Shard: p.Shard, Holders: p.Holders})
 }

@@ -34,11 +34,13 @@ type Recipient struct {
 	Reply         *mail.Reply `cbor:"9,keyasint,omitempty"`  // reply to the last attempt
 	Remote        string      `cbor:"10,keyasint,omitempty"` // server that sent Reply
 	Copy          string      `cbor:"11,keyasint,omitempty"` // database copy used for the last attempt
-	Activation    uint64      `cbor:"12,keyasint,omitempty"` // database's activation number at that attempt
+	Activation    uint64      `cbor:"12,keyasint,omitempty"` // Database.Activation at that attempt
 	Via           []string    `cbor:"13,keyasint,omitempty"` // groups that expanded to this address
-	LeftSafetyNet bool        `cbor:"14,keyasint,omitempty"` // no longer in the Safety Net
+	LeftSafetyNet bool        `cbor:"14,keyasint,omitempty"` // was in the Safety Net, but no longer is
 
-	Resubmitted bool `cbor:"15,keyasint,omitempty"` // part of a resubmission; yields to new mail
+	// Resubmitted is set in a resubmission, which is queued separately and
+	// yields to new mail.
+	Resubmitted bool `cbor:"15,keyasint,omitempty"`
 	Duplicate   bool `cbor:"16,keyasint,omitempty"` // resubmitted, but already in the mailbox
 
 	// DSNPosition is the 1-based index of the recipient's DSN parameters in
@@ -47,11 +49,13 @@ type Recipient struct {
 	PendingDSNs   mail.Notify `cbor:"18,keyasint,omitempty"` // success or delay DSNs still to be sent
 	DelayNotified bool        `cbor:"19,keyasint,omitempty"` // delay warning sent, or in PendingDSNs
 
-	BouncedByOperator bool `cbor:"20,keyasint,omitempty"` // if Pending, Reply is to be sent in a bounce
+	// BouncedByOperator is set if an administrator bounced the recipient. It
+	// stays Pending until the bounce, which contains Reply, is sent.
+	BouncedByOperator bool `cbor:"20,keyasint,omitempty"`
 	// RedirectedTo is the 1-based index of the recipient that replaces a
 	// Redirected one. It's zero if the new address was already a recipient.
 	RedirectedTo   int  `cbor:"21,keyasint,omitempty"`
-	HasDomainRoute bool `cbor:"22,keyasint,omitempty"` // NextHop is the domain's route, not the default
+	HasDomainRoute bool `cbor:"22,keyasint,omitempty"` // NextHop comes from the domain's own route, not the default route
 	// Unrouted is set while the directory has no destination for a pending
 	// recipient. Database or NextHop keeps the last known destination.
 	Unrouted bool `cbor:"23,keyasint,omitempty"`
@@ -68,35 +72,42 @@ type Recipient struct {
 	// accepted the message for this mailbox.
 	DeliveredBefore bool `cbor:"26,keyasint,omitempty"`
 
-	// Doubt explains why the rejection in Reply isn't considered final yet,
-	// which keeps the recipient Pending. It's unrelated to InDoubt.
-	Doubt mail.Doubt `cbor:"27,keyasint,omitempty"`
+	// RejectionDoubt explains why the rejection in Reply isn't considered final
+	// yet, which keeps the recipient Pending. For example, a server whose user
+	// database is down may reject valid users.
+	RejectionDoubt mail.Doubt `cbor:"27,keyasint,omitempty"`
 
 	// SameAsPrevious is only set in stored rows. It marks a recipient whose
 	// Via, Original, Remote and Copy were omitted to save space because they
 	// match the previous recipient's. See Message.Compact.
 	SameAsPrevious bool `cbor:"28,keyasint,omitempty"`
 
-	Detail string `cbor:"29,keyasint,omitempty"` // "+detail" that may be added to Address on delivery
+	// Detail is a subaddress suffix, such as "+shop", that may be added to
+	// Address on delivery.
+	Detail string `cbor:"29,keyasint,omitempty"`
 
-	// IsReplicated is set in an activation's resubmission if the message is
-	// known to have replicated to the activated copy.
+	// IsReplicated and Unrestored only apply to the mail that's resubmitted
+	// after an activation. IsReplicated is set if the newly active copy is
+	// known to have the message already, so it's only being resent as a
+	// precaution. It's also set when retrying an earlier failed resubmission,
+	// whose own request has already reported the failure.
 	IsReplicated bool `cbor:"30,keyasint,omitempty"`
-	// Unrestored is set if an activation's resubmission is Undelivered and
+	// Unrestored is set if the resubmission failed (Undelivered) and
 	// IsReplicated is false, so the user may be missing the message. It's
 	// cleared when a later resubmission succeeds.
 	Unrestored bool `cbor:"31,keyasint,omitempty"`
 
-	// Retained is set while the delivery is kept past its hold time.
-	// RetainedFor is the request that failed to restore it, or zero if the
-	// reason is a database outage.
+	// Retained is set while the delivery is kept in the Safety Net past its
+	// hold time. RetainedFor is the resubmit request that failed to redeliver
+	// it, or zero if it's being kept because of a database outage.
 	Retained    bool   `cbor:"32,keyasint,omitempty"`
 	RetainedFor uint64 `cbor:"33,keyasint,omitempty"`
 }
 
 // sharesRoute reports whether r and other were resolved the same way and last
-// tried at the same server. It returns false if they have neither groups nor a
-// server, since SameAsPrevious would save no space.
+// tried at the same server, so that Message.Compact can store those fields
+// once. It returns false if they have neither groups nor a server, since that
+// would save no space.
 func (r *Recipient) sharesRoute(other *Recipient) bool {
 	sameResolution := slices.Equal(r.Via, other.Via) && r.Original == other.Original
 	sameServer := r.Remote == other.Remote && r.Copy == other.Copy
@@ -151,8 +162,9 @@ func (r *Recipient) InSafetyNet() bool {
 	return (r.State == Delivered || r.State == Undelivered) && !r.LeftSafetyNet
 }
 
-// IsReturned reports whether delivery to a mailbox failed or expired. It
-// excludes mail bounced by an administrator, because a resubmit request must
+// IsReturned reports whether the mail was returned to its sender because
+// delivery to a mailbox failed or expired. A resubmit request can select such
+// mail. It excludes mail bounced by an administrator, because a request must
 // not undo that decision.
 func (r *Recipient) IsReturned() bool {
 	hasFailed := r.State == Failed || r.State == Expired
@@ -160,9 +172,9 @@ func (r *Recipient) IsReturned() bool {
 }
 
 // BaseAddresses returns r.Address and r.Original without their subaddress
-// detail, such as "+shop". Each result is "" if the address isn't a subaddress.
-// Searches and resubmit requests both use it, so they agree on which mail
-// belongs to a user.
+// detail, such as ann@example.org for ann+shop@example.org. Each result is ""
+// if the address isn't a subaddress. Searches and resubmit requests both use
+// it, so they agree on which mail belongs to a user.
 func (t Tables) BaseAddresses(r *Recipient) (address, original string) {
 	address = directory.BaseAddress(t, r.Address, r.Address)
 	if address != "" {

@@ -7,8 +7,9 @@ import (
 )
 
 // Replication records what the replication service has reported about one
-// database copy at its current address. It lets administrators see whether
-// replication is working.
+// database copy at its current address. The service sends a report after each
+// run, in which it syncs mailboxes from a source copy to this one. The record
+// lets administrators see whether replication is working.
 //
 // It also keeps recent values of Copy.DataThrough, the time up to which the
 // copy has all mail. We need those when another copy is replicated from this
@@ -22,25 +23,33 @@ type Replication struct {
 	Progress []Progress      `cbor:"6,keyasint,omitempty"` // recent values of Copy.DataThrough, oldest first
 
 	// Unseeded is set if the copy is new or was emptied, and hasn't been seeded
-	// since. The Safety Net can't replace that much mail, so the copy won't be
-	// activated automatically.
+	// since, meaning that its initial sync of all existing mail hasn't
+	// finished. The Safety Net can't replace that much mail, so the copy won't
+	// be activated automatically.
 	Unseeded bool `cbor:"7,keyasint,omitempty"`
-	// Partner is the source copy of the last report if that report had
-	// RunState.Prepares set. Otherwise it's empty.
+	// Partner is the copy that this one is replicated from, if the program that
+	// sent the last report takes part in switchovers (RunState.Prepares).
+	// Otherwise it's empty.
 	Partner string `cbor:"8,keyasint,omitempty"`
-	// Switchover is the Database.Switchover deadline that the last report acknowledged.
+	// Switchover identifies the switchover for which the last report's run was
+	// the final sync, or is zero. A switchover is identified by its deadline,
+	// Database.Switchover.
 	Switchover mail.Time `cbor:"9,keyasint,omitempty"`
-	// CatchUp is the Database.CatchUp deadline that the last report acknowledged.
+	// CatchUp equals the deadline in Database.CatchUp once the service has
+	// worked through its backlog in preparation for a switchover.
 	CatchUp mail.Time `cbor:"19,keyasint,omitempty"`
-	// Waiting is the last report's RunState.Waiting.
+	// Waiting is the number of mailboxes waiting to be synced. Like the next
+	// two fields, it's copied from the last report's RunState.
 	Waiting int `cbor:"10,keyasint,omitempty"`
-	// Seeding is the last report's RunState.Seeding.
+	// Seeding is the progress of the initial sync.
 	Seeding Seeding `cbor:"21,keyasint,omitempty"`
-	// StaleSubscriptions is the last report's RunState.StaleSubscriptions.
+	// StaleSubscriptions is the number of mailboxes whose folder subscriptions
+	// couldn't be replicated.
 	StaleSubscriptions int `cbor:"23,keyasint,omitempty"`
 
-	// Exceptions is set if some mailboxes are behind. The last reported time
-	// then only applies to the healthy ones, and is kept in HealthyThrough.
+	// Exceptions is set if some mailboxes are behind the rest. Copy.DataThrough
+	// is then the time of the one furthest behind, and HealthyThrough is the
+	// data-through time of the healthy mailboxes.
 	Exceptions     *Exceptions `cbor:"11,keyasint,omitempty"`
 	HealthyThrough mail.Time   `cbor:"12,keyasint,omitempty"`
 	HealthyDigest  uint64      `cbor:"13,keyasint,omitempty"` // digest of Tables.HealthyMailboxes
@@ -80,8 +89,9 @@ func (u Unreplicated) Shorten() Unreplicated {
 	return short
 }
 
-// Damage indicates how much old mail a copy is missing. This is mail that it
-// used to have or that predates its replication.
+// Damage indicates how much old mail a copy is missing, as opposed to recent
+// mail that hasn't replicated yet. Old mail is mail that the copy used to have,
+// or that was delivered before its replication began.
 type Damage string
 
 // Degrees of damage.
@@ -131,7 +141,8 @@ type Seeding struct {
 }
 
 // ArePartners reports whether copies a and b are replicated, in either
-// direction, by a program that prepares switchovers.
+// direction, by a program that takes part in switchovers by running a final
+// sync.
 func (d *Database) ArePartners(a, b string) bool {
 	return d.ReplicationOf(a).Partner == b || d.ReplicationOf(b).Partner == a
 }
@@ -191,9 +202,10 @@ func (d *Database) ReplicationOf(copy string) *Replication {
 	return &Replication{}
 }
 
-// DataThroughAt returns a safe data-through time for a run that started reading
-// this copy at the given time. This is the lowest value the copy has had since
-// then, capped at that time. We take the minimum because the value can go
+// DataThroughAt returns the time up to which a replication run that started
+// reading this copy at the given time is sure to have found all mail. This is
+// the lowest data-through time that the copy has had since the run started, and
+// is never later than that start. We take the minimum because the value can go
 // backward, for example after a restore from backup.
 //
 // It returns zero if r.Progress doesn't reach back far enough.

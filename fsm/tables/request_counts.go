@@ -41,9 +41,12 @@ func (m *Message) outcomes() (o outcomes) {
 	for i := range m.Recipients {
 		switch rc := &m.Recipients[i]; rc.State {
 		case Pending:
+			// If it's still pending after an attempt, it must have been deferred.
 			if rc.Attempts > 0 {
 				o.deferred++
 			}
+			// Unless the message is known to have replicated to the active
+			// copy, the user may be waiting for it.
 			if !rc.IsReplicated {
 				o.awaited++
 			}
@@ -89,7 +92,8 @@ func (t *Tx) countOutcomes(m *Message, before outcomes) {
 	c.Awaited += now.awaited - before.awaited
 	c.Deferred += now.deferred - before.deferred
 
-	// After a takeover, credit the pending recipients to the new primary server.
+	// r.ServedBy counts recipients by the member that sends to them. After a
+	// takeover, move the pending ones to the new primary server.
 	if now.server != before.server {
 		pending := before.sent - before.delivered - before.failed
 		r.AddServed(before.server, -pending)

@@ -11,7 +11,7 @@ import (
 // the entry, and write it back at the end.
 type RequestEdit struct {
 	*Request
-	storedIndex Key // nil if the request is new
+	storedIndex Key // the stored row's IndexKey; nil if the request is new
 	storedRow   []byte
 }
 
@@ -19,7 +19,7 @@ type RequestEdit struct {
 // modification, or nil if there isn't one. Changes are saved automatically at
 // the end of the log entry.
 func (t *Tx) EditRequest(id uint64) *RequestEdit {
-	if e, ok := t.Edited[id]; ok {
+	if e, ok := t.EditedRequests[id]; ok {
 		return e
 	}
 	k := Tab(tabRequest).U64(id)
@@ -29,12 +29,13 @@ func (t *Tx) EditRequest(id uint64) *RequestEdit {
 	}
 	r := new(Request)
 	t.Decode(k, b, r)
-	t.Edited[id] = &RequestEdit{Request: r, storedIndex: r.IndexKey(), storedRow: b}
-	return t.Edited[id]
+	t.EditedRequests[id] = &RequestEdit{Request: r, storedIndex: r.IndexKey(), storedRow: b}
+	return t.EditedRequests[id]
 }
 
 // EditChildren calls EditRequest for each of r's shadow requests, and returns
-// those that exist.
+// those that exist. A shadow request is a child that counts the mail
+// resubmitted by shadow servers in place of an unavailable primary server.
 func (t *Tx) EditChildren(r *RequestEdit) (children []*RequestEdit) {
 	for _, id := range r.Children {
 		if c := t.EditRequest(id); c != nil {
@@ -51,8 +52,8 @@ func (t *Tx) NewRequest(r Request) *RequestEdit {
 	b.LastRequest++
 	t.PutBoundary(b)
 	r.ID = b.LastRequest
-	t.Edited[r.ID] = &RequestEdit{Request: &r}
-	return t.Edited[r.ID]
+	t.EditedRequests[r.ID] = &RequestEdit{Request: &r}
+	return t.EditedRequests[r.ID]
 }
 
 // DropRequest deletes a request, if it exists. It must not be called for a
@@ -65,14 +66,14 @@ func (t *Tx) DropRequest(id uint64) {
 	t.Delete(r.storedIndex)
 	t.Delete(Tab(tabRequest).U64(id))
 	t.markIncomplete(r.Request, false)
-	delete(t.Edited, id)
+	delete(t.EditedRequests, id)
 }
 
 // EditedRequestIDs returns the IDs of the requests that the current log entry
 // has created or passed to EditRequest. They're sorted so that every member
 // processes them in the same order.
 func (t *Tx) EditedRequestIDs() (ids []uint64) {
-	for id := range t.Edited {
+	for id := range t.EditedRequests {
 		ids = append(ids, id)
 	}
 	slices.Sort(ids)
@@ -95,6 +96,9 @@ func (t *Tx) SaveRequest(r *RequestEdit) {
 		}
 		t.Set(k, nil)
 	}
+	// Index an activation's request as incomplete if users may still be missing
+	// mail, because deliveries failed, were never sent, or were skipped as
+	// aliases.
 	if r.Activation != 0 {
 		t.markIncomplete(r.Request, r.Counts.Unrestored > 0 || r.UnsentFrom != 0 || len(r.Aliases) > 0)
 	}

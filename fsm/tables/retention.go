@@ -11,8 +11,9 @@ import (
 )
 
 // Outage tracks the periods when a database's active copy is down or its queue
-// is suspended. Package safetynet uses it to retain delivered mail past the
-// hold time.
+// is suspended. Repairing the database may require mail that would normally
+// have expired by then, so package safetynet retains its delivered mail past
+// the hold time.
 type Outage struct {
 	Since       mail.Time `cbor:"1,keyasint,omitempty"` // start of the current outage, or zero
 	RetainUntil mail.Time `cbor:"2,keyasint,omitempty"` // one hold time after the last long outage ended
@@ -23,9 +24,10 @@ type Outage struct {
 func (o Outage) Retains(now mail.Time) bool { return o.Since != 0 || now < o.RetainUntil }
 
 // Retainer identifies a group of deliveries to one database that are retained
-// past their hold time for the same reason.
+// past their hold time for the same reason. The reason is either an Outage, or
+// that an activation's resubmit request failed to redeliver them.
 type Retainer struct {
-	Request  uint64 // see Recipient.RetainedFor
+	Request  uint64 // the request that failed, or zero for an outage
 	Database string
 }
 
@@ -53,9 +55,10 @@ func (m *Message) IsRetained() bool {
 	return slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.Retained && r.InSafetyNet() })
 }
 
-// IncompleteIDs iterates over the IDs of the activation requests that may have
-// left mail unrestored, including dismissed ones. An incomplete shadow request
-// yields its parent's ID, so IDs can repeat.
+// IncompleteIDs iterates over the IDs of the activations' resubmit requests
+// that may have left users missing mail, even if an administrator has dismissed
+// the warning. If the incomplete request is a shadow request (a child of
+// another), its parent's ID is yielded instead, so IDs can repeat.
 func (t Tables) IncompleteIDs() iter.Seq[uint64] {
 	return convertRows(t.ScanPrefix(Tab(tabIncomplete)), func(k, _ []byte) uint64 { return LastU64(k[:len(k)-8]) })
 }
@@ -64,7 +67,8 @@ func (t Tables) IncompleteIDs() iter.Seq[uint64] {
 func (t Tables) HasIncomplete() bool { return t.Any(Tab(tabIncomplete)) }
 
 // markIncomplete adds r to the index behind IncompleteIDs, or removes it if
-// isIncomplete is false.
+// isIncomplete is false. The key consists of the parent's ID, or r's own if it
+// has no parent, followed by r's ID.
 func (t *Tx) markIncomplete(r *Request, isIncomplete bool) {
 	k := Tab(tabIncomplete).U64(cmp.Or(r.Parent, r.ID)).U64(r.ID)
 	if isIncomplete {

@@ -64,7 +64,8 @@ func (m *Message) DeliveryKey(i int) Key {
 }
 
 // DeliverySuffix returns the key suffix that identifies the delivery to
-// m.Recipients[i]. It's used in TabSafetyNet, TabReturned and TabWaiting.
+// m.Recipients[i]: the database, delivery time, message ID and i. It's used in
+// TabSafetyNet, TabReturned and TabWaiting.
 func (m *Message) DeliverySuffix(i int) Key {
 	rc := &m.Recipients[i]
 	return make(Key, 0, 64).Str(strings.ToLower(rc.Database)).Time(rc.Done).ID(m.ID).u16(i)
@@ -110,8 +111,9 @@ func (r *HeldRecipient) InSafetyNet() bool {
 func (t Tables) HeldRows() iter.Seq[*HeldRow] { return Rows[*HeldRow](t, Tab(TabMessage)) }
 
 // Purged iterates over the intervals from which an administrator purged
-// deliveries before their hold time was up. Each database has at most one. An
-// empty database name selects all databases.
+// deliveries before their hold time was up, so that resubmit requests can
+// report them as gaps. Each database has at most one. An empty database name
+// selects all databases.
 func (t Tables) Purged(database string) iter.Seq[RequestGap] {
 	if database == "" {
 		return Rows[RequestGap](t, Tab(tabPurged))
@@ -121,8 +123,8 @@ func (t Tables) Purged(database string) iter.Seq[RequestGap] {
 
 // RecordPurged extends database's purged interval to cover a delivery made at
 // the given time. heldSince is how far back the Safety Net reaches. If the
-// existing interval ended by then, its mail would have expired anyway, so it's
-// replaced instead.
+// existing interval ended by then, its mail would have expired anyway, so we
+// start a new interval instead.
 func (t *Tx) RecordPurged(database string, at, heldSince mail.Time) {
 	gap := RequestGap{Start: at, End: at + 1, Purged: true}
 	var old RequestGap

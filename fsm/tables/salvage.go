@@ -24,8 +24,13 @@ type Stranded struct {
 	Recipients []int `cbor:"2,keyasint,omitempty" json:"recipients,omitempty"`
 }
 
+// salvageKey returns the prefix of term n's keys in table. Diverged histories
+// reuse term numbers, so a term is identified by its first log index and random
+// nonce instead.
 func salvageKey(table byte, n Term) Key { return Tab(table).U64(n.Begin).U64(n.Nonce) }
 
+// strandedKey returns the key for a stranded message. id.Index is the log index
+// that created it.
 func strandedKey(n Term, id mail.ID) Key { return salvageKey(tabStranded, n).U64(id.Index()).ID(id) }
 
 // SalvagedTo returns the log index up to which old disks have reported the
@@ -45,8 +50,9 @@ func (t Tables) Stranded(n Term, from, to uint64) []Stranded {
 // can still be salvaged.
 func (t Tables) IsStranded(n Term, id mail.ID) bool { return t.Has(strandedKey(n, id)) }
 
-// PutStranded replaces term n's stranded messages with log indexes in [from,
-// to], and advances SalvagedTo if to is beyond it.
+// PutStranded records what an old disk reported for term n's log indexes in
+// [from, to]. It replaces the stranded messages in that range with list, and
+// advances SalvagedTo to the end of the range unless it's already further.
 func (t *Tx) PutStranded(n Term, from, to uint64, list []Stranded) {
 	t.DeleteRange(salvageKey(tabStranded, n).U64(from), salvageKey(tabStranded, n).U64(to+1))
 	for _, s := range list {

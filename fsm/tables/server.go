@@ -8,8 +8,10 @@ import (
 
 // This file defines the health reports of servers. A server is a host that runs
 // a member, a database copy, and the user-facing services: Postfix, HAProxy and
-// Dovecot. They can only all be tested locally, so each server has a watchdog
-// that reports problems with them.
+// Dovecot. Some of these can only be tested locally, so each server has a
+// watchdog that reports problems with them. Servers come in pairs, one active
+// and one passive. Each mirrors the other's Postfix queue (the spool) and
+// compares its configuration with the other's.
 //
 // The reports are replicated because a failover can depend on them, and so that
 // every member can tell when a server stops reporting.
@@ -47,14 +49,16 @@ type Reboot struct {
 	ShutDownAt mail.Time `cbor:"1,keyasint,omitempty"`
 	BootedAt   mail.Time `cbor:"2,keyasint,omitempty"` // zero until the server is back
 	// DelaysFailover is set if the server was active and the other copy was
-	// impaired. Automatic failover then waits for the server to come back.
+	// impaired, meaning that it was running but had a problem such as a full
+	// disk. Automatic failover then waits for the server to come back.
 	DelaysFailover bool `cbor:"3,keyasint,omitempty"`
 	// WaitingSince is the start of that wait. For back-to-back reboots, it is
 	// the first shutdown.
 	WaitingSince mail.Time `cbor:"4,keyasint,omitempty"`
 	// WasBroken is set if the server was already unable to serve users when it shut down.
 	WasBroken bool `cbor:"5,keyasint,omitempty"`
-	// IsVerified is set once the server has passed its self-test after booting.
+	// IsVerified is set once the server has passed its self-test (a trial
+	// delivery to a temporary mailbox) after booting.
 	IsVerified bool `cbor:"6,keyasint,omitempty"`
 }
 

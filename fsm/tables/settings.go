@@ -17,7 +17,7 @@ type Settings struct {
 	Boundary  Boundary
 	Members   []Member        // sorted by ID
 	Suspended []mail.QueueKey // suspended queues; may include mail.EveryQueue
-	Names     directoryCache
+	Lookups   directoryCache
 }
 
 // Settings returns t.CachedSettings if it's set. Otherwise it loads the
@@ -54,16 +54,19 @@ func (s *Settings) IsVoter(id mail.MemberID) bool { return slices.Contains(s.Bou
 
 // CanShadow reports whether m can be the shadow server for primary's messages.
 // It must be a different member, be running, and be at a site that
-// shadow-message-preference allows. Uploads wait for such a member to store the
-// content, because Accept is rejected without one.
+// shadow-message-preference allows. A member that's receiving a message waits
+// for such a member to store the content, because the Accept command is
+// rejected without one.
 //
-// A drained member qualifies as long as it's a voter, so that a working quorum
-// can accept mail. Callers should only use it as a last resort, and prefer
-// members that are in service.
+// A member that's being drained (emptied of mail, for maintenance or removal)
+// isn't in service, but still qualifies as long as it's a voter. Otherwise, a
+// cluster could have a quorum and yet be unable to accept mail. Callers should
+// only use such a member as a last resort.
 func (s *Settings) CanShadow(m *Member, primary mail.MemberID) bool {
 	isDrainedVoter := m.Up && m.Draining && m.Retired == 0 && s.IsVoter(m.ID)
-	// When one of two voters is leaving, there's nowhere to move its shadow
-	// messages. If it kept getting new ones, it could never leave.
+	// The exception is when one of only two voters is being removed. There's
+	// nowhere to move its shadow messages, so if it kept getting new ones, it
+	// could never leave.
 	isLeavingPair := m.Leaving && len(s.Boundary.Voters) == 2
 	isAvailable := m.InService() || isDrainedVoter && !isLeavingPair
 	if m.ID == primary || !isAvailable {
@@ -123,15 +126,15 @@ type Suspension struct {
 }
 
 // Suspensions iterates over the suspended destinations.
-func (t Tables) Suspensions() iter.Seq[Suspension] { return Rows[Suspension](t, Tab(tabQueueStop)) }
+func (t Tables) Suspensions() iter.Seq[Suspension] { return Rows[Suspension](t, Tab(tabSuspension)) }
 
 // PutSuspension suspends delivery to the destination s.Key.
-func (t *Tx) PutSuspension(s Suspension) { t.Put(Tab(tabQueueStop).Text(string(s.Key)), s) }
+func (t *Tx) PutSuspension(s Suspension) { t.Put(Tab(tabSuspension).Text(string(s.Key)), s) }
 
 // DeleteSuspension resumes delivery to destination, and reports whether it was
 // suspended.
 func (t *Tx) DeleteSuspension(destination mail.QueueKey) bool {
-	k := Tab(tabQueueStop).Text(string(destination))
+	k := Tab(tabSuspension).Text(string(destination))
 	found := t.Has(k)
 	if found {
 		t.Delete(k)

@@ -7,8 +7,9 @@ import (
 )
 
 // This file determines which members must store a message's content. The rule
-// is the same for any cluster size: the members of a shard store the same mail,
-// and if too few of them can, another member acts as a stand-in.
+// is the same for any cluster size: the members of a shard store the same mail.
+// If too few of them can, a member from outside the shard stores the message as
+// a stand-in, and is listed in Message.Holders.
 //
 // A message belongs to the shard of the member that accepted it, and never
 // moves. A witness is a member without a shard. It votes, but only stores mail
@@ -57,11 +58,12 @@ func (m *Member) MustStore(msg *Message) bool {
 
 // HasContent reports whether m is known to have msg's content. Either m is
 // listed in msg.Holders, or it has reported having all its shard's content up
-// to the log entry that created msg.
+// to the log entry that created msg. Such a report doesn't cover content that
+// was marked as lost.
 //
-// Such a report doesn't cover content that was marked as lost. m.CompleteActive
-// only counts while msg is active, because m may not have fetched the content
-// of finished messages.
+// Members report two log indexes. Complete covers all messages, while
+// CompleteActive only covers active ones, and so stops counting once msg is
+// finished.
 func (m *Member) HasContent(msg *Message) bool {
 	if slices.Contains(msg.Holders, m.ID) {
 		return true
@@ -75,6 +77,8 @@ func (m *Member) HasContent(msg *Message) bool {
 // accepted before since, the time when m joined or returned. A member starts
 // voting and accepting mail long before it has fetched all the delivered mail.
 func (t Tables) IsBackfilling(m *Member, since mail.Time) bool {
+	// Only the newest message created before since matters. If m has all
+	// content up to that message's log index, it has everything older too.
 	for id := range t.PlacementsBack(mail.ID{}, mail.NewID(since, 0, 0)) {
 		return m.Complete < id.Index()
 	}

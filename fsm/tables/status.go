@@ -2,9 +2,10 @@ package tables
 
 import "mailraft/internal/mail"
 
-// Status is a message's stage in its lifecycle. After delivery, a message is
-// kept in its primary server's Primary Safety Net and its shadow server's
-// Shadow Safety Net.
+// Status is a message's stage in its lifecycle. After delivery, the primary
+// server keeps the message in its Primary Safety Net, and the shadow server
+// keeps it in its Shadow Safety Net. The shadow server considers the message
+// queued until it learns of the delivery and acknowledges it.
 //
 // The values are stored, so they must never change. TestRandomCommands checks
 // that only the transitions listed below occur.
@@ -15,11 +16,12 @@ const (
 	// StatusQueued means that the message can be delivered, unless
 	// Message.Suspension is set. It's followed by StatusFinished.
 	StatusQueued Status = 0
-	// StatusExpanding means that large groups are being expanded. Nothing is
-	// delivered until that finishes. It's followed by StatusQueued or
-	// StatusFinished.
+	// StatusExpanding means that the message is addressed to large groups
+	// (mailing lists), which are being expanded into smaller messages called
+	// pieces. Nothing is delivered until that finishes. It's followed by
+	// StatusQueued or StatusFinished.
 	StatusExpanding Status = 1
-	// StatusPiece means that the message was created by an expansion that's
+	// StatusPiece means that the message is a piece of an expansion that's
 	// still in progress, and can't be delivered yet. It's followed by
 	// StatusQueued or StatusFinished.
 	StatusPiece Status = 2
@@ -32,8 +34,9 @@ const (
 	// loses its shadow server.
 	StatusAcknowledged Status = 4
 	// StatusShadowOnly means that the message expired from the Primary Safety
-	// Net without being acknowledged by the shadow server, which keeps it for
-	// longer.
+	// Net without being acknowledged by the shadow server. The shadow server
+	// keeps it for longer, because its hold time only starts after
+	// message-expiration-timeout.
 	StatusShadowOnly Status = 5
 )
 

@@ -7,7 +7,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file tracks disk usage per client. When space runs low, the clients
+// This file tracks disk usage per SMTP client. When space runs low, the clients
 // using the most are deferred first (see mail.Space). The totals are
 // replicated, so a client can't get around this by using several members or
 // waiting for a restart.
@@ -26,8 +26,9 @@ type Stored struct {
 const recipientBytes = 1 << 10
 
 // ChargedBytes returns the number of bytes charged to the client that sent m.
-// Resubmissions and the pieces of a group expansion are free, because they
-// share the original message's content.
+// Mail that the cluster generates has no client and is free. So are messages
+// derived from another one (resubmissions and the pieces of a mailing list
+// expansion), because they share the original's content.
 func (m *Message) ChargedBytes() int64 {
 	if m.Trace.Client == (mail.Client{}) || OriginOf(m) != m.ID {
 		return 0

@@ -20,11 +20,11 @@ import (
 type Tables struct {
 	state.Reader
 	Fatal          func(error) // called on corruption; normally stops the process
-	CachedSettings *Settings   // nil if the settings need to be loaded
+	CachedSettings *Settings   // frequently read rows; nil if they need to be loaded
 
-	// Edited holds the resubmit requests in use by the current log entry, by
-	// ID. It's only set in a Tx. See Tx.EditRequest.
-	Edited map[uint64]*RequestEdit
+	// EditedRequests holds the resubmit requests in use by the current log
+	// entry, by ID. It's only set in a Tx. See Tx.EditRequest.
+	EditedRequests map[uint64]*RequestEdit
 }
 
 // View is a read-only snapshot of the state at one applied log index. The
@@ -135,7 +135,7 @@ func (t Tables) idsBetween(low, high Key) iter.Seq[mail.ID] {
 type Applied struct {
 	Index uint64    `cbor:"1,keyasint"`
 	Term  uint64    `cbor:"2,keyasint"`
-	Time  mail.Time `cbor:"3,keyasint"` // state machine time; see Tx.Now
+	Time  mail.Time `cbor:"3,keyasint"` // log time; see Tx.Now
 }
 
 // Applied returns the position and time of the last log entry applied.

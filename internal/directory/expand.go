@@ -10,22 +10,27 @@ import (
 // with the group's members. (In this file, "member" always means a group
 // member, not a cluster member.)
 //
+// Every resulting recipient is attributed to its "original", the first envelope
+// recipient (RCPT TO address) that expanded to it. For example, suppose a
+// message is sent to all@, a group that contains anna@ and the group sales@,
+// which contains bob@. The recipients are anna@ and bob@, and the original of
+// both is all@.
+//
 // A group may be too large for one Raft log entry, so expansion runs in bounded
 // steps. Between steps, its state is stored with the message as a []GroupRef.
 // The following rules hold across steps:
 //
 //   - Each group is expanded at most once per message, and each recipient is
 //     added at most once.
-//   - Each recipient is attributed to its "original", the first envelope
-//     recipient that expanded to it.
-//   - An original is "reached" once it yields any recipient, even a failed or
-//     duplicate one. An original that is never reached fails, so that its mail
-//     doesn't vanish silently.
+//   - An original is marked "reached" once it yields any recipient, even a
+//     failed or duplicate one. If it yields none, as when two groups contain
+//     only each other, the original fails so that its mail doesn't vanish
+//     silently.
 //   - Editing a group creates a new version. An expansion in progress keeps
 //     using the version it started with, unless that version is deleted.
 
 const (
-	maxVia    = 16     // maximum length of Resolved.Via
+	maxVia    = 16     // limit on the length of Resolved.Via, a recipient's chain of nested groups
 	maxGroups = 10_000 // per message; bounds the state stored with it
 )
 
@@ -36,12 +41,12 @@ const (
 // follows its parent. Finished groups remain in the list so that they aren't
 // expanded again.
 type GroupRef struct {
-	Address  string `cbor:"1,keyasint"`           // the group's key
+	Address  string `cbor:"1,keyasint"`           // the group's normalized address; see Key
 	Version  uint64 `cbor:"2,keyasint,omitempty"` // version being expanded; 0 once finished
-	Next     int    `cbor:"3,keyasint,omitempty"` // index of the next member, or expanded
+	Next     int    `cbor:"3,keyasint,omitempty"` // index of the next member, or -1 (expanded) once finished
 	Original string `cbor:"4,keyasint"`           // envelope recipient that resolved to the group
 	Reached  bool   `cbor:"5,keyasint,omitempty"` // Original has yielded a recipient
-	Detail   string `cbor:"6,keyasint,omitempty"` // "+detail" the group was addressed with; inherited by its mailboxes
+	Detail   string `cbor:"6,keyasint,omitempty"` // such as "+news" for list+news@; passed on to the members' mailboxes
 }
 
 // expanded is the value of GroupRef.Next for a finished group.
@@ -66,27 +71,28 @@ func Expand(l Lookup, groups []GroupRef, limit int, seen func(key string) bool) 
 // expansion is the state of one step in the depth-first expansion of a
 // message's groups.
 type expansion struct {
-	lookup    Lookup
-	seen      func(key string) bool // reports whether an earlier step returned the recipient; may be nil
-	found     map[string]bool       // keys of the recipients in resolved
-	resolved  []Resolved            // recipients added in this step
-	stack     []GroupRef            // unfinished groups; the last one is expanded next
-	done      []GroupRef            // finished groups
-	startedBy map[string]string     // group key to the envelope recipient that started its expansion
-	reached   map[string]bool       // envelope recipients that have yielded a recipient
-	members   map[string][]string   // cached members of the groups on the stack, by group key
+	lookup       Lookup
+	addedEarlier func(key string) bool // reports whether an earlier step returned the recipient; may be nil
+	addedNow     map[string]bool       // keys of the recipients in resolved
+	resolved     []Resolved            // recipients added in this step
+	stack        []GroupRef            // unfinished groups; the last one is expanded next
+	done         []GroupRef            // finished groups
+	startedBy    map[string]string     // for each group started so far, by key, the original it was expanded for
+	reached      map[string]bool       // originals that have yielded at least one recipient
+	members      map[string][]string   // cached members of the groups on the stack, by group key
 }
 
 func newExpansion(l Lookup, seen func(string) bool) *expansion {
-	return &expansion{lookup: l, seen: seen, found: map[string]bool{}}
+	return &expansion{lookup: l, addedEarlier: seen, addedNow: map[string]bool{}}
 }
 
 // run processes up to limit group members. It returns the new recipients and
 // the state for the next step, which is nil if expansion is complete.
 func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
-	if len(groups) == 0 { // the common case
+	if len(groups) == 0 { // most messages aren't addressed to any group
 		return x.resolved, nil
 	}
+	// Rebuild the working state from the saved list.
 	x.startedBy = map[string]string{}
 	x.reached = map[string]bool{}
 	x.members = map[string][]string{}
@@ -111,6 +117,7 @@ func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
 	if len(x.stack) == 0 {
 		return x.resolved, nil
 	}
+	// Save the state for the next step.
 	remaining := append(x.done, x.stack...)
 	for i := range remaining {
 		remaining[i].Reached = x.reached[remaining[i].Original]
@@ -123,11 +130,12 @@ func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
 // the number of members processed.
 func (x *expansion) expandTop(limit int) int {
 	ref := &x.stack[len(x.stack)-1]
+	// If none of the group's members have been processed yet, mark it as started.
 	if ref.Next == 0 {
 		if owner, ok := x.startedBy[ref.Address]; ok {
-			// This group is in the envelope, but was already expanded as part
-			// of an earlier group.
-			x.recordRepeat(ref.Original, owner)
+			// The envelope names this group, but it was also nested in an
+			// earlier envelope recipient and has already been expanded there.
+			x.recordRepeatedGroup(ref.Original, owner)
 			x.pop()
 			return 0
 		}
@@ -175,16 +183,18 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	var g *Group
 	a, err := mail.ParseAddress(text)
 	key := Key(a)
-	owner, started := x.startedBy[key] // check this first, since looking up a group loads all its members
+	owner, started := x.startedBy[key] // checked before resolveAddress, which would load all of a group's members
 	switch {
 	case err != nil:
 		r = Resolved{Address: text, Kind: Failed, Reply: mail.Replyf(553, "5.1.3", "Invalid address")}
-	case key == parent.Address: // a group that includes itself delivers to the mailbox at that address, if any
+	case key == parent.Address: // a group that includes itself means "forward and keep a copy"
+		// Look up the mailbox that shares the group's address. If there isn't
+		// one, skip this member.
 		if r = findListed(x.lookup, a).destination(x.lookup); r.Kind == Failed {
 			return false
 		}
 	case started:
-		x.recordRepeat(original, owner)
+		x.recordRepeatedGroup(original, owner)
 		return false
 	default:
 		r, g = resolveAddress(x.lookup, a)
@@ -199,6 +209,7 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	case g != nil:
 		r = Resolved{Address: g.Key(), Kind: Failed,
 			Reply: mail.Replyf(550, "5.2.4", "Recipients expand to more than %d groups", maxGroups)}
+	// Pass on the group's detail, so that list+news@ reaches anna+news@.
 	case r.Kind == ToMailbox && r.Detail == "":
 		r.Detail = UsableDetail(x.lookup, r.Address, parent.Detail)
 	}
@@ -209,19 +220,21 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	return false
 }
 
-// recordRepeat records that the envelope recipient original expands to a group
-// that was already started for the envelope recipient owner. If owner has been
-// reached, so has original, and it won't bounce. If the two are the same, the
-// repeat contributes nothing.
-func (x *expansion) recordRepeat(original, owner string) {
+// recordRepeatedGroup handles a group that's encountered again, and so won't be
+// expanded a second time. The group was first expanded for the envelope
+// recipient owner, and has now turned up while expanding original.
+//
+// If owner has yielded recipients, original is marked as reached too. Otherwise
+// original would bounce merely because its members were attributed to owner.
+func (x *expansion) recordRepeatedGroup(original, owner string) {
 	if owner != original && x.reached[owner] {
 		x.reached[original] = true
 	}
 }
 
-// pop removes the group on top of the stack. If that finishes an envelope
-// recipient that yielded no recipients at all, pop fails it so that the sender
-// gets a bounce.
+// pop removes the group on top of the stack. If it's the outermost group of an
+// envelope recipient that has yielded no recipients at all, pop adds a failed
+// recipient so that the sender gets a bounce.
 func (x *expansion) pop() {
 	i := len(x.stack) - 1
 	ref := x.stack[i]
@@ -254,8 +267,11 @@ func (x *expansion) loadMembers(ref *GroupRef) ([]string, bool) {
 	return g.Members, true
 }
 
-// viaPath returns the Resolved.Via value for the current envelope recipient,
-// considering only the bottom n groups on the stack.
+// viaPath returns the chain of nested groups that led to the current position,
+// outermost first, for use as Resolved.Via. It takes up to maxVia groups from
+// x.stack[:n], skipping the entries at the bottom that belong to other envelope
+// recipients. Pass len(x.stack) to include the top group, or one less to omit
+// it.
 func (x *expansion) viaPath(n int) []string {
 	original := x.stack[len(x.stack)-1].Original
 	first := n
@@ -272,9 +288,9 @@ func (x *expansion) viaPath(n int) []string {
 // add adds r to the recipients unless it's a duplicate.
 func (x *expansion) add(r Resolved) {
 	key := r.Key()
-	if x.found[key] || x.seen != nil && x.seen(key) {
+	if x.addedNow[key] || x.addedEarlier != nil && x.addedEarlier(key) {
 		return
 	}
-	x.found[key] = true
+	x.addedNow[key] = true
 	x.resolved = append(x.resolved, r)
 }

@@ -32,8 +32,9 @@ func Key(a mail.Address) string {
 
 func localKey(local string) string { return norm.NFC.String(strings.ToLower(norm.NFC.String(local))) }
 
-// DomainKey returns the directory key for a domain: its lowercase A-label form
-// (RFC 5890 §2.3.2.1) without a trailing dot. An invalid name is just
+// DomainKey returns the directory key for a domain, which is its lowercase
+// ASCII form (A-labels, RFC 5890 §2.3.2.1) without a trailing dot. For example,
+// "Bücher.example." becomes "xn--bcher-kva.example". An invalid name is just
 // lowercased, and won't match any entry.
 func DomainKey(name string) string {
 	name = strings.TrimSuffix(name, ".")

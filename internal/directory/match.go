@@ -9,20 +9,24 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// An address can match several directory entries. They take precedence in this
-// order:
+// This file matches an address against the directory and works out where its
+// mail goes. If several entries match, they take precedence in this order:
 //
 //  1. The mailbox, alias or group with that exact address. A group may share
 //     its address with a mailbox only if it includes itself as a member, which
 //     means "forward and keep a copy". The group then takes precedence.
-//  2. For a subaddress (user+detail), the mailbox, alias or group for user.
-//  3. An alias domain, which is a group *@DOMAIN whose only member is *@OTHER.
-//     Matching restarts with the same local part in OTHER. DOMAIN thus rejects
-//     whatever OTHER rejects, and accepts every address if OTHER isn't in the
-//     directory.
-//  4. A catch-all, which is any other group *@DOMAIN. It only matches addresses
-//     that are known not to exist, so it never takes mail from a mailbox that
-//     only the mailbox server knows about.
+//  2. For a subaddress such as anna+shop@, the mailbox, alias or group for
+//     anna@. The "+shop" suffix is called the detail.
+//  3. An alias domain, which is stored as a wildcard group with a single
+//     wildcard member. If the group *@old.example contains only *@new.example,
+//     then anna@old.example is matched again as anna@new.example, and is
+//     accepted or rejected just as that address would be. If new.example isn't
+//     in the directory, every address in old.example is accepted, provided
+//     there's a default route.
+//  4. A catch-all, which is any other wildcard group. It only applies if the
+//     directory is the complete list of the domain's addresses
+//     (Domain.RejectsUnlisted), so it never takes mail from a mailbox that only
+//     the mailbox server knows about.
 
 // Wildcard is the local part of a group that defines a catch-all or an alias domain.
 const Wildcard = "*"
@@ -40,6 +44,7 @@ type match struct {
 	detail    string // suffix removed to match the mailbox or group, including the delimiter
 }
 
+// isListed reports whether the address matched a mailbox, alias or group.
 func (m match) isListed() bool { return m.mailbox != nil || m.group != nil }
 
 // findMatch matches a against the directory, following alias domains and catch-alls.
@@ -74,7 +79,9 @@ func findListed(l Lookup, a mail.Address) match {
 	m := match{address: a}
 	m.domain, m.hasDomain = lookupDomain(l, a)
 	if !m.hasDomain {
-		// A default route to a database acts as the entry for every unlisted domain.
+		// If the default route points to a database (its Kind is Accepted), it
+		// acts as the entry for every unlisted domain. A default route to a
+		// next hop is handled later, by destination.
 		if route, _ := l.Domain(DefaultRoute); route.Kind == Accepted {
 			route.Name = a.Domain
 			m.domain, m.hasDomain = route, true
@@ -96,12 +103,13 @@ func findListed(l Lookup, a mail.Address) match {
 }
 
 // lookupEntries returns the mailbox and group for the exact address a. Either
-// or both may be nil.
+// or both may be nil. The literal address *@DOMAIN doesn't match that domain's
+// wildcard group.
 func lookupEntries(l Lookup, a mail.Address) (mailbox *Mailbox, group *Group) {
 	key := Key(a)
 	if m, ok := l.Mailbox(key); ok {
 		mailbox = &m
-		key = m.Key() // a mailbox's forwarding also applies to its aliases
+		key = m.Key() // a group at the primary address also forwards mail sent to the aliases
 	}
 	if g, ok := l.Group(key, CurrentVersion); ok && a.Local != Wildcard {
 		group = &g
@@ -109,8 +117,9 @@ func lookupEntries(l Lookup, a mail.Address) (mailbox *Mailbox, group *Group) {
 	return mailbox, group
 }
 
-// destination returns where mail for the address goes, ignoring m.group. It
-// leaves Original and Via unset.
+// destination returns the database or next hop that the address's mail goes to,
+// or a Failed result. It ignores m.group, so callers that expand groups must
+// check for one first. The result's Original and Via are left unset.
 func (m match) destination(l Lookup) Resolved {
 	a, d := m.address, m.domain
 	switch {
@@ -133,6 +142,7 @@ func (m match) destination(l Lookup) Resolved {
 		return d.relay(a)
 	}
 
+	// The address is unlisted, but goes to the domain's database anyway.
 	// Mailbox servers expect a lowercase username. Preserve the case of the
 	// detail, which may be a token or a folder name.
 	user, detail := d.cutDetail(a)
@@ -148,19 +158,21 @@ func resolveMailbox(l Lookup, m Mailbox, detail string) Resolved {
 	detail = UsableDetail(l, m.Address, detail)
 	database := cmp.Or(m.Database, home.Database)
 	switch {
+	// A relay domain's mail goes to its next hop. The exception is a mailbox
+	// that still names a database although the domain has no recipient list.
 	case home.Kind == Relay && (home.HasList || database == ""):
 		a.Local += detail
 		return home.relay(a)
-	case database == "": // the domain was forcibly removed
+	case database == "": // the domain has been removed, and the mailbox has no database of its own
 		return Resolved{Address: a.String(), Kind: Failed, Reply: reply.NoMailbox.Reply()}
 	}
 	return Resolved{Address: a.String(), Kind: ToMailbox, Database: database, Detail: detail}
 }
 
-// UsableDetail returns detail if it can safely be appended to the local part of
-// mailbox, or "" otherwise. The combined address must be valid and must not
-// itself be a mailbox or alias, which would receive the mail instead. detail
-// includes its delimiter.
+// UsableDetail returns detail, such as "+shop", if it can safely be appended to
+// the local part of mailbox. Otherwise it returns "". The combined address must
+// be valid and must not itself be a mailbox or alias, which would receive the
+// mail instead.
 func UsableDetail(l Lookup, mailbox, detail string) string {
 	if len(detail) <= 1 { // empty, or just a delimiter
 		return ""
@@ -186,8 +198,9 @@ func (d Domain) cutDetail(a mail.Address) (user mail.Address, detail string) {
 	if i <= 0 || d.Delimiters == NoDelimiters {
 		return a, ""
 	}
-	// Don't split list-request or owner-list, or mail for a list's manager
-	// could go to the list itself (RFC 2142 §6).
+	// If "-" is a delimiter, don't split addresses like list-request or
+	// owner-list. They belong to a mailing list's manager, whose mail could
+	// otherwise go to the list itself (RFC 2142 §6).
 	local := strings.ToLower(a.Local)
 	isForManager := strings.HasPrefix(local, "owner-") || strings.HasSuffix(local, "-request")
 	if a.Local[i] == '-' && isForManager {

@@ -17,8 +17,9 @@ import (
 
 // A next hop is a server that the cluster sends mail to. This file defines the
 // connection settings that an administrator can give one, such as TLS and
-// authentication, and rejects contradictory or unsafe combinations. Database
-// copies use the same settings.
+// authentication, and rejects contradictory or unsafe combinations. The same
+// settings are used to connect to a database copy, meaning one of the mailbox
+// servers that hold a mailbox database.
 
 // MX is the scheme for next hops that are resolved through MX records.
 // "mx:example.org" uses that domain's records, and a bare "mx:" uses those of
@@ -44,9 +45,9 @@ type NextHop struct {
 	// password are kept in each member's own configuration so that they aren't
 	// replicated.
 	Credential string `cbor:"5,keyasint,omitempty" json:"credential,omitempty"`
-	// KeepDetail passes the full user+detail address to the mailbox server
-	// instead of just user, for example so that it can pick a folder (RFC
-	// 5233).
+	// KeepDetail passes a subaddress such as anna+shop@ to the mailbox server
+	// unchanged, instead of as anna@, for example so that the server can pick a
+	// folder (RFC 5233).
 	KeepDetail bool `cbor:"6,keyasint,omitempty" json:"keep_detail,omitempty"`
 	// IPVersion restricts connections to IPv4 (4) or IPv6 (6). Zero allows both.
 	IPVersion     int    `cbor:"7,keyasint,omitempty" json:"ip_version,omitempty"`

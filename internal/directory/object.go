@@ -58,11 +58,14 @@ func (k *DomainKind) UnmarshalText(b []byte) error {
 }
 
 // DefaultRoute is the name of the Domain entry that covers all unlisted
-// domains. It only applies to group members and to mail from clients that are
-// allowed to relay. Otherwise, the cluster would be an open relay.
+// domains. It only applies to the members of distribution groups and to mail
+// from clients that are allowed to relay. Otherwise, the cluster would be an
+// open relay.
 //
-// The default route points to a next hop, or to a database if a mail server in
-// front of the cluster already knows the domains and recipients.
+// The default route usually has Kind Relay and points to a next hop. If a mail
+// server in front of the cluster has already checked the domains and
+// recipients, the route can have Kind Accepted instead, and point to a
+// database.
 const DefaultRoute = "*"
 
 // Domain is a domain that the cluster accepts mail for, or the default route.
@@ -73,8 +76,9 @@ type Domain struct {
 	// directory.
 	AnyMailbox bool `cbor:"3,keyasint,omitempty" json:"any_mailbox,omitempty"`
 	// Database receives the mail for an accepted domain's unlisted mailboxes.
-	// Unless the domain accepts any mailbox or verifies recipients, the only
-	// one is postmaster, which must always exist (RFC 5321 §4.5.1).
+	// Without AnyMailbox or Verify, the only such mailbox is postmaster.
+	// Database is still required then, because mail for postmaster must always
+	// be accepted (RFC 5321 §4.5.1).
 	Database string `cbor:"4,keyasint,omitempty" json:"database,omitempty"`
 	// NextHop is where a relay domain's mail is sent: smtp://host:port,
 	// smtps://host:port, mx: or mx:DOMAIN.
@@ -85,9 +89,9 @@ type Domain struct {
 	// HasList indicates that the directory lists a relay domain's recipients,
 	// as is needed for a backup MX.
 	HasList bool `cbor:"7,keyasint,omitempty" json:"has_list,omitempty"`
-	// Delimiters is the set of characters that separate the user from the
-	// detail in a subaddress. The default is "+", and "none" disables
-	// subaddresses.
+	// Delimiters is the set of characters that start the suffix (the "detail")
+	// of a subaddress such as anna+shop@example.org. The default is "+", and
+	// "none" disables subaddresses.
 	Delimiters string `cbor:"8,keyasint,omitempty" json:"delimiters,omitempty"`
 }
 
@@ -104,13 +108,15 @@ type Mailbox struct {
 	Address  string   `cbor:"1,keyasint" json:"address"` // primary address, used for delivery
 	Database string   `cbor:"2,keyasint" json:"database"`
 	Aliases  []string `cbor:"3,keyasint,omitempty" json:"aliases,omitempty"` // additional addresses
-	// Sources lists the imports that contain the mailbox. It may be empty if an
-	// administrator created the mailbox.
+	// Sources lists the imports (address lists loaded from another system) that
+	// contain the mailbox. It may be empty if an administrator created the
+	// mailbox.
 	Sources []Source `cbor:"4,keyasint,omitempty" json:"sources,omitempty"`
 }
 
 // Group is one version of a distribution group. Changing its members creates a
-// new version.
+// new version, so that a message that's partway through expanding the group can
+// finish with the old list.
 type Group struct {
 	Address string `cbor:"1,keyasint" json:"address"`
 	Version uint64 `cbor:"2,keyasint" json:"version"`
@@ -121,7 +127,7 @@ type Group struct {
 	Sources []string `cbor:"4,keyasint,omitempty" json:"sources,omitempty"`
 }
 
-// Key returns the directory key for d.
+// Key returns d's normalized name, under which the directory stores it.
 func (d Domain) Key() string { return DomainKey(d.Name) }
 
 // Validate returns an error describing the first invalid field. It doesn't

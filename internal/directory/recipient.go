@@ -4,10 +4,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Recipient is a cached verification result, shared by all members. In a domain
-// with [Domain.Verify] set, a member checks unlisted recipients with the
-// mailbox server. Caching the result lets the cluster keep accepting their mail
-// while that server is down.
+// Recipient is a cached answer to the question "does this address exist?",
+// shared by all cluster members. In a domain with [Domain.Verify] set, a member
+// checks unlisted recipients with the mailbox server. Caching the result lets
+// the cluster keep accepting their mail while that server is down.
 //
 // Rejections are only cached for recipients that were previously accepted,
 // since anyone can make up an unlimited number of invalid addresses.
@@ -22,33 +22,39 @@ type Recipient struct {
 	RejectedSince mail.Time `cbor:"4,keyasint,omitempty" json:"refused,omitzero"`
 	LastRejected  mail.Time `cbor:"5,keyasint,omitempty" json:"repeated,omitzero"` // time of the latest rejection in that run
 	Reply         string    `cbor:"6,keyasint,omitempty" json:"reply,omitempty"`   // text of the latest rejection
-	// Forgotten is when an administrator last invalidated this recipient's
-	// cached results, including those held locally by individual members.
+	// Forgotten is when an administrator last flushed this recipient from the
+	// cache. Members also keep results in memory, and discard them when this
+	// time changes.
 	Forgotten mail.Time `cbor:"7,keyasint,omitempty" json:"forgotten,omitzero"`
 }
 
 // RecipientKey returns the cache key for a's verification result. All of a
-// user's user+detail@domain addresses share the key "user+@domain", because
-// untrusted clients can make up any number of details.
+// user's "+" subaddresses share one key, because untrusted clients can make up
+// any number of them. For example, anna+shop@example.org and
+// anna+news@example.org both have the key "anna+@example.org". Subaddresses
+// with other delimiters are verified individually.
 func RecipientKey(a mail.Address) string {
 	a, _ = ReplaceDetail(a, "")
 	return Key(a)
 }
 
-// ReplaceDetail replaces the part of a's local part that follows "+" with
-// detail. If a has no detail, it returns a unchanged and false.
+// ReplaceDetail replaces a's detail, the text after "+" in its local part, with
+// the given one. If a has no "+" suffix, it returns a unchanged and false.
 func ReplaceDetail(a mail.Address, detail string) (mail.Address, bool) {
-	user, old := Domain{}.cutDetail(a) // "+" only; addresses with other delimiters are verified individually
+	user, old := Domain{}.cutDetail(a) // the zero Domain only splits at "+"; other delimiters aren't recognized here
 	if old != "" {
 		a.Local = user.Local + "+" + detail
 	}
 	return a, old != ""
 }
 
-// SubaddressUser returns the key of the base address if a is an unlisted
-// user+detail address that would be passed to the mailbox server as a separate
-// recipient. Otherwise it returns "". The server may store a copy of the
-// message for each such subaddress.
+// SubaddressUser returns the key of a's base address, such as anna@example.org
+// for anna+shop@example.org, if neither address is in the directory and the
+// mail goes to a mailbox database. Otherwise it returns "".
+//
+// Such subaddresses can't be merged into one recipient, so the mailbox server
+// may store a copy of the message for each. Callers use the key to limit how
+// many of them a message has per user.
 func SubaddressUser(l Lookup, a mail.Address) string {
 	m := findMatch(l, a)
 	user, detail := m.domain.cutDetail(m.address)
@@ -59,23 +65,29 @@ func SubaddressUser(l Lookup, a mail.Address) string {
 }
 
 // IsOwnAddress reports whether a belongs to user, meaning that it's the user's
-// mailbox or one of its aliases, possibly with a detail or in an alias domain.
+// mailbox or one of its aliases, possibly with a "+detail" suffix or in an
+// alias domain.
 //
-// Imports store aliases as groups, so an imported group with a single member
-// counts as an alias. No other group belongs to its members, and a forwarded
-// mailbox still belongs to its own user rather than to the forwarding target.
+// Imports (address lists loaded from another system) store aliases as groups,
+// so an imported group with a single member counts as an alias of that member.
+// Being in any other group doesn't make its address the user's own. Neither
+// does forwarding: if Anna's mailbox forwards to Bob, the address still belongs
+// to Anna.
 func IsOwnAddress(l Lookup, user, a mail.Address) bool {
 	own := Key(user)
+	// Follow a chain of imported aliases, with a limit in case it loops.
 	for range maxAliasDomains {
 		m := findMatch(l, a)
 		switch g := m.group; {
 		case m.mailbox != nil:
 			return m.mailbox.Key() == own
+		// The address is unlisted, so all we can do is compare it with the user's.
 		case g == nil:
 			withoutDetail, _ := m.domain.cutDetail(m.address)
 			return Key(withoutDetail) == own
 		case g.Key() == own:
 			return true
+		// This is a real group or a catch-all, not an imported alias.
 		case len(g.Sources) == 0 || len(g.Members) > 1 || g.IsCatchAll():
 			return false
 		}

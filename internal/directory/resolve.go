@@ -7,14 +7,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Resolve routes each recipient when a message is accepted. Every member runs
-// it while applying the same log entry, so the result must depend only on the
-// directory.
+// This file routes each recipient when a message is accepted. Every cluster
+// member does this while applying the same Raft log entry, so the result must
+// depend only on the directory.
 //
 // Routing depends on the recipient's domain:
 //
-//  1. In an accepted domain, the address is matched against the directory's
-//     mailboxes and groups. See match.go.
+//  1. In an accepted domain (one whose mailboxes we host), the address is
+//     matched against the directory's mailboxes and groups. See match.go.
 //  2. In a relay domain, mail goes to the domain's next hop. If the directory
 //     lists the domain's recipients (Domain.HasList), they're matched first, as
 //     for an accepted domain.
@@ -68,7 +68,7 @@ type Resolved struct {
 	Address  string // the mailbox's address, or an external address as given
 	Kind     Kind
 	Database string      // for ToMailbox
-	Detail   string      // for ToMailbox: "+detail" from the sender or a group, unless it's part of Address
+	Detail   string      // for ToMailbox: subaddress suffix such as "+shop", unless Address already includes it
 	NextHop  string      // for ToRelay
 	Listed   bool        // for ToRelay: NextHop comes from a listed domain, not the default route
 	Reply    *mail.Reply // for Failed: the reason
@@ -92,21 +92,21 @@ func (r Resolved) Key() string {
 // expanding up to limit group members. If remaining is not empty, pass it to
 // [Expand] to continue.
 //
-// relay specifies whether the client may send to unlisted domains. If it's
+// mayRelay specifies whether the client may send to unlisted domains. If it's
 // false, envelope recipients in those domains fail, but group members can still
 // use the default route.
 //
 // Each recipient is returned only once. One that appears both in the envelope
 // and in a group is attributed to the envelope, and one that appears in several
 // groups is attributed to the first.
-func Resolve(l Lookup, recipients []string, relay bool, limit int) (resolved []Resolved, remaining []GroupRef) {
+func Resolve(l Lookup, recipients []string, mayRelay bool, limit int) (resolved []Resolved, remaining []GroupRef) {
 	l = &groupCache{Lookup: l}
 	x := newExpansion(l, nil)
 
 	// Add individual recipients before expanding any groups, so that they take
 	// precedence over duplicates in a group.
 	var groups []GroupRef
-	named := map[string]bool{} // keys of the groups seen in the envelope so far
+	seenGroups := map[string]bool{} // keys of the groups seen in the envelope so far
 	for _, original := range recipients {
 		a, err := mail.ParseAddress(original)
 		if err != nil {
@@ -117,7 +117,7 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (resolved []R
 
 		r, g := resolveAddress(l, a)
 		if g == nil {
-			if _, listed := lookupDomain(l, a); !listed && !relay {
+			if _, listed := lookupDomain(l, a); !listed && !mayRelay {
 				r = Resolved{Address: a.String(), Kind: Failed, Reply: relayDenied(a)}
 			}
 			r.Original = original
@@ -125,10 +125,10 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (resolved []R
 			continue
 		}
 
-		if named[g.Key()] { // another address for the same group
+		if seenGroups[g.Key()] { // another address for the same group
 			continue
 		}
-		named[g.Key()] = true
+		seenGroups[g.Key()] = true
 		groups = append(groups, GroupRef{Address: g.Key(), Version: g.Version, Original: original, Detail: r.Detail})
 	}
 
@@ -139,8 +139,8 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (resolved []R
 // ResolveOne returns the destination for a single address, with relaying
 // allowed. It returns false if the address is a group.
 func ResolveOne(l Lookup, address string) (Resolved, bool) {
-	const relay, limit = true, 1
-	found, remaining := Resolve(l, []string{address}, relay, limit)
+	const mayRelay, limit = true, 1
+	found, remaining := Resolve(l, []string{address}, mayRelay, limit)
 	if len(found) != 1 || len(remaining) > 0 || len(found[0].Via) > 0 {
 		return Resolved{}, false
 	}
@@ -152,18 +152,18 @@ func ResolveOne(l Lookup, address string) (Resolved, bool) {
 // different databases, next hops or recipients. It returns false if the address
 // was already being rejected.
 func IsMoved(before, after Lookup, address string) bool {
-	const relay, limit = true, 1000 // only sample the first members of a large group
+	const mayRelay, limit = true, 1000 // only sample the first members of a large group
 	type destination struct{ recipient, database, nextHop string }
 
 	destinations := map[destination]bool{}
-	old, _ := Resolve(before, []string{address}, relay, limit)
+	old, _ := Resolve(before, []string{address}, mayRelay, limit)
 	for _, r := range old {
 		if r.Kind != Failed {
 			destinations[destination{recipient: r.Key(), database: r.Database, nextHop: r.NextHop}] = true
 		}
 	}
 
-	next, _ := Resolve(after, []string{address}, relay, limit)
+	next, _ := Resolve(after, []string{address}, mayRelay, limit)
 	stays := func(r Resolved) bool {
 		return destinations[destination{recipient: r.Key(), database: r.Database, nextHop: r.NextHop}]
 	}
@@ -215,12 +215,14 @@ func lookupDomain(l Lookup, a mail.Address) (Domain, bool) {
 }
 
 // Relocate returns the current destination for a recipient that was resolved
-// earlier. It returns false if the address no longer has one, or is now a group
-// that doesn't include itself.
+// earlier, so that queued mail can follow a change to the directory. It returns
+// false if the address no longer has a destination, or is now a group that
+// doesn't include itself.
 //
-// listed specifies whether the recipient's domain was listed when it was first
-// resolved. If so, Relocate won't relay it through the default route, because
-// removing a domain by mistake must not send its mail out of the cluster.
+// domainWasListed specifies whether the recipient's domain was in the directory
+// when it was first resolved. If so, Relocate won't relay the recipient through
+// the default route, because removing a domain by mistake must not send its
+// mail out of the cluster.
 //
 // Unlike Resolve, Relocate doesn't expand groups or follow alias domains and
 // catch-alls. For example:
@@ -230,7 +232,7 @@ func lookupDomain(l Lookup, a mail.Address) (Domain, bool) {
 //     the group again would send Bob a duplicate.
 //   - If Alice's mailbox is removed while she has queued mail, that mail
 //     doesn't go to the domain's catch-all, since it was accepted for her.
-func Relocate(l Lookup, address string, listed bool) (r Resolved, ok bool) {
+func Relocate(l Lookup, address string, domainWasListed bool) (r Resolved, ok bool) {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
 		return r, false
@@ -238,9 +240,9 @@ func Relocate(l Lookup, address string, listed bool) (r Resolved, ok bool) {
 
 	m := findListed(l, a)
 	switch {
-	case listed && !m.hasDomain:
+	case domainWasListed && !m.hasDomain:
 		return r, false
-	case m.domain.Kind == Relay: // already accepted, so let the next hop decide even if it's no longer listed
+	case m.domain.Kind == Relay: // we've accepted the mail, so relay it even if the address is now unlisted
 		return m.domain.relay(a), true
 	case m.group != nil && !m.group.IncludesSelf():
 		return r, false
@@ -253,8 +255,8 @@ func Relocate(l Lookup, address string, listed bool) (r Resolved, ok bool) {
 // MailboxDatabase returns the database that holds the mailbox for address, or
 // false if the address isn't a mailbox.
 func MailboxDatabase(l Lookup, address string) (database string, ok bool) {
-	const listed = true
-	r, ok := Relocate(l, address, listed)
+	const domainWasListed = true
+	r, ok := Relocate(l, address, domainWasListed)
 	return r.Database, ok && r.Kind == ToMailbox
 }
 
@@ -274,6 +276,8 @@ func IsAlias(l Lookup, address string) bool {
 	case m.mailbox == nil:
 		return false
 	}
+	// Apart from any "+detail", an address that isn't the mailbox's primary
+	// address must be one of its aliases.
 	a.Local = strings.TrimSuffix(a.Local, m.detail)
 	return Key(a) != m.mailbox.Key()
 }

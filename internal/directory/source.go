@@ -117,8 +117,9 @@ func (m Mailbox) HasManualAlias(alias string) bool {
 	return containsAddress(m.Aliases, alias) && !isImported(m.Sources, alias)
 }
 
-// mergeAliases returns the aliases that old should have once its sources are
-// replaced: its manually added aliases plus those from the new sources.
+// mergeAliases returns the aliases that the mailbox old should have once
+// old.Sources is replaced by sources. That's its manually added aliases plus
+// every alias listed in sources.
 func mergeAliases(old Mailbox, sources []Source) (aliases []string) {
 	for _, a := range old.Aliases {
 		if !isImported(old.Sources, a) || isImported(sources, a) {
@@ -149,6 +150,7 @@ func simplifySources(sources []Source) []Source {
 	return sources
 }
 
+// isImported reports whether any of the sources lists address as an alias.
 func isImported(sources []Source, address string) bool {
 	return slices.ContainsFunc(sources, func(s Source) bool { return containsAddress(s.Aliases, address) })
 }

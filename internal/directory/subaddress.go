@@ -7,6 +7,9 @@ import (
 	"mailraft/internal/mail"
 )
 
+// A subaddress (RFC 5233) is an address such as anna+shop@example.org, whose
+// mail goes to the base address anna@example.org. The "+shop" suffix is called
+// the detail, and each domain can choose which delimiter characters start it.
 const (
 	// ValidDelimiters are the characters allowed in Domain.Delimiters.
 	ValidDelimiters = "+-_.="
@@ -15,17 +18,21 @@ const (
 )
 
 // DelimitersFor converts a mailbox server's recipient_delimiter setting to a
-// value for Domain.Delimiters. Unsupported characters are dropped.
+// value for Domain.Delimiters. Unsupported characters are dropped, and the
+// result is NoDelimiters if none are left.
 func DelimitersFor(setting string) string {
 	isInvalid := func(r rune) bool { return !strings.ContainsRune(ValidDelimiters, r) }
 	return cmp.Or(strings.Join(strings.FieldsFunc(setting, isInvalid), ""), NoDelimiters)
 }
 
-// BaseAddress strips the detail from a subaddress (RFC 5233) and returns the
-// resulting key, such as anna@example.org for anna+shop@example.org. mailbox is
-// where the subaddress's mail was delivered. The result is "" unless both
-// addresses are known to resolve to the same place.
-func BaseAddress(l Lookup, address, mailbox string) string {
+// BaseAddress returns the normalized base address of a subaddress, so that a
+// search for anna@example.org's mail also finds anna+shop@example.org's. It
+// returns "" if address isn't a subaddress, or may belong to someone other than
+// the user at the base address.
+//
+// deliveredTo is the recipient that address resolved to when the mail was
+// accepted. The directory may have changed since then.
+func BaseAddress(l Lookup, address, deliveredTo string) string {
 	a, err := mail.ParseAddress(address)
 	if err != nil || !strings.ContainsAny(a.Local, ValidDelimiters) {
 		return ""
@@ -36,10 +43,12 @@ func BaseAddress(l Lookup, address, mailbox string) string {
 	switch {
 	case detail == "" || !m.domain.HasAddresses():
 		return ""
-	case m.isListed() && m.detail == "": // a mailbox, alias or group in its own right
+	case m.isListed() && m.detail == "": // anna+shop@ has its own mailbox, alias or group entry
 		return ""
-	case m.group == nil && m.domain.RejectsUnlisted() && AddressKey(m.destination(l).Address) != AddressKey(mailbox):
-		return "" // a separate mailbox or alias that has since been removed
+	// The address now resolves to a different mailbox than the one that got the
+	// mail. It must have had an entry of its own that has since been removed.
+	case m.group == nil && m.domain.RejectsUnlisted() && AddressKey(m.destination(l).Address) != AddressKey(deliveredTo):
+		return ""
 	}
 	return Key(user)
 }

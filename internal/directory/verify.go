@@ -9,23 +9,29 @@ import (
 
 // Verify checks a recipient at RCPT time, so that mail for unknown addresses
 // can be rejected instead of bounced later. It returns nil or a *mail.Reply.
-// relay specifies whether the client may send to unlisted domains. The rules
+// mayRelay specifies whether the client may send to unlisted domains. The rules
 // are:
 //
-//  1. An unlisted domain requires both relay and a default route.
-//  2. Without relay, a local part that embeds another address, such as
-//     user%host, is rejected unless it exactly matches one of our mailboxes or
-//     groups.
-//  3. Any other address in a relay domain without a recipient list is accepted.
-//  4. In all other domains, the address must resolve to a mailbox or group.
+//  1. An address in an unlisted domain is only accepted if mayRelay is set and
+//     the directory has a default route.
+//  2. Unless mayRelay is set, a local part that embeds another address, such as
+//     user%host, is rejected if it doesn't exactly match one of our mailboxes
+//     or groups.
+//  3. An unlisted address in an alias domain is accepted only if the same local
+//     part has a destination in the target domain.
+//  4. Otherwise, if the directory has the complete list of a domain's addresses
+//     (see [Domain.RejectsUnlisted]), the address must resolve to a mailbox or
+//     group, or be postmaster.
+//  5. Any other address is accepted here, though [NeedsVerification] may call
+//     for a further check with its server.
 //
 // Verify routes addresses the same way as [Resolve], which runs once the whole
-// message has arrived. A recipient that passes can only fail there if the
-// directory has changed or it's a group with no valid members.
-func Verify(l Lookup, a mail.Address, relay bool) error {
+// message has arrived. A recipient that passes Verify can only fail in Resolve
+// if the directory has changed or it's a group with no valid members.
+func Verify(l Lookup, a mail.Address, mayRelay bool) error {
 	d, ok := lookupDomain(l, a)
 	switch {
-	case !ok && relay:
+	case !ok && mayRelay:
 		// Defer rather than reject, so that the client keeps the mail until an
 		// administrator adds a default route.
 		if _, hasRoute := l.Domain(DefaultRoute); !hasRoute {
@@ -34,7 +40,7 @@ func Verify(l Lookup, a mail.Address, relay bool) error {
 		return nil
 	case !ok:
 		return relayDenied(a)
-	case !relay && isSourceRouted(a) && (!d.HasAddresses() || !isListed(l, a)):
+	case !mayRelay && isSourceRouted(a) && (!d.HasAddresses() || !hasExactEntry(l, a)):
 		return reply.RouteInAddress.Reply()
 	}
 	if r, g := resolveAddress(l, a); g == nil && r.Kind == Failed {
@@ -69,10 +75,12 @@ func relayDenied(a mail.Address) *mail.Reply {
 // there.
 func isSourceRouted(a mail.Address) bool { return strings.ContainsAny(a.Local, "%!@") }
 
-// isListed reports whether the directory has a mailbox, alias or group for the
-// exact address a. A subaddress of a listed mailbox doesn't count, because the
-// detail may be passed on to the mailbox server (NextHop.KeepDetail).
-func isListed(l Lookup, a mail.Address) bool {
+// hasExactEntry reports whether the directory has a mailbox, alias or group for
+// the exact address a. A subaddress of a listed mailbox doesn't count.
+// Otherwise, a client could hide a source route in the suffix, as in
+// anna+user%host@, which may be passed on to the mailbox server
+// (NextHop.KeepDetail).
+func hasExactEntry(l Lookup, a mail.Address) bool {
 	mailbox, group := lookupEntries(l, a)
 	return mailbox != nil || group != nil
 }

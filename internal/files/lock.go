@@ -26,8 +26,10 @@ func LockDir(dir string) (unlock func(), err error) {
 		return nil, err
 	}
 	f, err := os.OpenFile(lockFile(dir), os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
+	// To explain a permission error, name the lock file's owner if the file
+	// exists, and the directory's otherwise.
 	if errors.Is(err, fs.ErrPermission) {
-		if owner := ownerOf(lockFile(dir)); owner != noOwner { // for example, left by an earlier run as root
+		if owner := ownerOf(lockFile(dir)); owner != noOwner { // for example, root, after an earlier run with sudo
 			return nil, newWrongOwnerError(dir, owner)
 		}
 		return nil, newWrongOwnerError(dir, ownerOf(dir))
@@ -89,8 +91,9 @@ func userName(uid int) string {
 	return "user " + id
 }
 
-// LockForReading takes the same exclusive lock as [LockDir], but never creates
-// anything. If the lock file doesn't exist, it succeeds without locking.
+// LockForReading takes the same exclusive lock as [LockDir], for commands that
+// only inspect a data directory and must leave it untouched. It never creates
+// anything, so if the lock file doesn't exist, it succeeds without locking.
 func LockForReading(dir string) (unlock func(), err error) {
 	f, err := os.Open(lockFile(dir))
 	if errors.Is(err, os.ErrNotExist) {

@@ -17,9 +17,10 @@ type Watch struct {
 	seen []os.FileInfo // state of each file just before the last read; nil for a missing file
 }
 
-// Reload calls read if any of the files has changed, and stores the result in
-// w.Err. It also retries if the last read failed with an *fs.PathError, since a
-// disk or system error can clear up without the files changing.
+// Reload calls read, which should load the files at paths, if any of them has
+// changed since the last call. The result is stored in w.Err. If the last read
+// failed with an *fs.PathError, Reload calls it again even without a change,
+// since a disk or system error can clear up on its own.
 //
 // It reports whether there's anything new to log: either a successful read or a
 // different error than before.

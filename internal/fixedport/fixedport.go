@@ -32,6 +32,7 @@ func AddrOfRange(count int) (string, error) {
 
 	low, high := nonEphemeralRange(string(text))
 	for range maxAttempts {
+		// Pick a random block of count ports that lies entirely within [low, high].
 		first, isFree := low+rand.IntN(high-low+2-count), true
 		for port := first; port < first+count && isFree; port++ {
 			ok, err := platform.ReservePort(port)
@@ -48,9 +49,11 @@ func AddrOfRange(count int) (string, error) {
 	return "", fmt.Errorf("find a port: %d ports between %d and %d are in use", maxAttempts, low, high)
 }
 
-// nonEphemeralRange parses the ephemeral port range in text and returns the
-// larger of the ranges below and above it, inclusive. If text is invalid or
-// both ranges are too small, it falls back to all ports from 5000 up.
+// nonEphemeralRange returns the ports to choose from, with both ends inclusive.
+// text is the kernel's ephemeral range, such as "32768 60999". The result is
+// whichever is larger of the range below it (starting at 5000) and the range
+// above it. If text is invalid or both ranges are too small, the result is all
+// ports from 5000 up.
 func nonEphemeralRange(text string) (low, high int) {
 	const first, last, enough = 5000, 65535, 1000
 	var from, to int

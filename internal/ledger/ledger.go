@@ -24,8 +24,9 @@ import (
 	"time"
 )
 
-// Marker is the name of the header that identifies a test message. It's sent as
-// the first header, so anything above it was added in transit.
+// Marker is the name of the header that identifies a test message. The header's
+// value, which is unique, is called the message's marker. It's sent as the
+// first header, so anything above it was added in transit.
 const Marker = "X-Ledger"
 
 // Entry records one test message.
@@ -97,8 +98,9 @@ type Audit struct {
 	Lost       []string // markers of acknowledged messages not found in any mailbox
 	Corrupted  []string // markers of messages whose content was altered
 	Duplicates int      // extra copies beyond the first of each message
-	// Explained is the number of Duplicates that may be due to our own retries
-	// after a lost reply or a temporary failure.
+	// Explained is how many of the Duplicates belong to messages that we sent
+	// more than once, after a lost reply or a temporary failure. Those may not
+	// be the server's fault.
 	Explained      int
 	Unacknowledged int // messages that were delivered but never acknowledged
 }

@@ -24,9 +24,10 @@ import (
 // along with their acknowledgments, in a Ledger. Like a real mail server, it
 // retries each message on the next target until one accepts it.
 type Sender struct {
-	Ledger     *Ledger
-	Targets    []string // host:port of each server, tried in turn after a failure
-	From       string   // envelope sender
+	Ledger  *Ledger
+	Targets []string // host:port of each server, tried in turn after a failure
+	From    string   // envelope sender
+	// Recipient returns the address to send message n to. Messages are numbered from 0.
 	Recipient  func(n int) string
 	Size       func(n int) int // approximate body size of message n, in bytes
 	Count      int             // number of messages; 0 to send until the context is done
@@ -34,7 +35,9 @@ type Sender struct {
 	Timeout    time.Duration   // per transaction; defaults to one minute
 	RetryDelay time.Duration   // wait between attempts
 	Interval   time.Duration   // minimum time between messages in each session
-	Progress   func(accepted int)
+	// Progress, if not nil, is called after each acknowledgment with the total
+	// so far. Sessions may call it concurrently.
+	Progress func(accepted int)
 
 	next  atomic.Int64 // number of the next message
 	runID string       // random prefix that keeps markers unique across runs
@@ -55,6 +58,8 @@ func (s *Sender) Run(ctx context.Context) {
 	wg.Wait()
 }
 
+// runSession sends messages one at a time until the run is over. target is the
+// index of the first server to try, modulo len(s.Targets).
 func (s *Sender) runSession(ctx context.Context, target int) {
 	var c *conn
 	defer func() { c.close() }()
@@ -70,7 +75,9 @@ func (s *Sender) runSession(ctx context.Context, target int) {
 }
 
 // sendUntilAccepted sends message n, retrying until it's acknowledged or ctx is
-// done. It returns the connection to reuse for the next message, or nil.
+// done. It starts with c, the previous message's connection, which may be nil.
+// After each failure, it increments *target to move on to the next server. It
+// returns the connection to reuse for the next message, or nil.
 func (s *Sender) sendUntilAccepted(ctx context.Context, c *conn, n int, target *int) *conn {
 	text, e := s.compose(n)
 	for ctx.Err() == nil {
@@ -138,6 +145,7 @@ func (s *Sender) compose(n int) ([]byte, *Entry) {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "%s: %s\r\nFrom: <%s>\r\nTo: <%s>\r\nSubject: message %d\r\nMessage-ID: <%s@ledger.invalid>\r\nDate: Thu, 01 Jan 2026 00:00:00 +0000\r\n\r\n",
 		Marker, marker, s.From, s.Recipient(n), n, marker)
+	// Base64 expands every 3 bytes to 4.
 	raw := make([]byte, s.Size(n)*3/4)
 	_, _ = rand.Read(raw)
 	for line := range slices.Chunk(raw, 57) { // 76 characters per line in base64

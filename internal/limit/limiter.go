@@ -23,8 +23,9 @@ import (
 // takes about 450 bytes.
 const MaxNetworks = 50_000
 
-// Limiter is a token bucket rate limiter with a separate bucket for each
-// network. It is safe for concurrent use.
+// Limiter is a token bucket rate limiter with a separate bucket for each client
+// network (an IP prefix whose length the caller chooses). It is safe for
+// concurrent use.
 //
 // To bound memory use, it evicts a network once it has been idle for Rate.Per
 // and its bucket has refilled, since a new bucket starts out full anyway.
@@ -77,8 +78,9 @@ func (l *Limiter) Delay(prefix netip.Prefix, now time.Time, maxWait time.Duratio
 	return wait, true
 }
 
-// Backlog returns the time remaining until all of the network's waits from
-// [Limiter.Delay] have elapsed. It doesn't take a token.
+// Backlog returns how long it will be until the last of the waits that
+// [Limiter.Delay] has imposed on the network is over, or 0 if there are none.
+// It doesn't take a token.
 func (l *Limiter) Backlog(prefix netip.Prefix, now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -13,8 +13,8 @@ const meterSeconds = 10
 // for concurrent use.
 type Meter struct {
 	mu     sync.Mutex
-	second int64                 // Unix time of the newest count
-	counts [meterSeconds + 1]int // ring buffer of per-second counts, indexed by Unix time
+	second int64                 // Unix time, in seconds, of the newest element of counts
+	counts [meterSeconds + 1]int // ring buffer indexed by Unix time; the extra element is the current second
 }
 
 // Add records n events at the current time.

@@ -20,9 +20,9 @@ import (
 //   - Some slots are reserved for known clients, such as our own users. All
 //     other clients are untrusted.
 //   - When no slot is free, a new connection evicts the one that has wasted the
-//     most time (see Slot.wastedTime). A connection that is waiting for our
-//     reply is never evicted, since its client would have to resend the
-//     request.
+//     most time by sitting idle or sending slowly (see Slot.wastedTime). A
+//     connection that is waiting for our reply is never evicted, since its
+//     client would have to resend the request.
 type Slots struct {
 	max, reserved int
 
@@ -48,9 +48,10 @@ type Slot struct {
 	state   state
 	revoke  func()        // closes the connection
 	network *networkUsage // nil if not set, or for a known client
-	// progress is the time of the last successful request. While a request is
-	// arriving, it also advances in proportion to the bytes received.
-	progress time.Time
+	// lastProgress is the point from which wasted time is measured. It starts
+	// as the connection time. RecordProgress resets it to the present, and
+	// RecordInput moves it forward in proportion to the bytes received.
+	lastProgress time.Time
 }
 
 type state int
@@ -65,8 +66,9 @@ const (
 	// normalSpeed is the transfer rate, in bytes per second, that a client must
 	// sustain to avoid accumulating wasted time.
 	normalSpeed = 64 << 10
-	// busyNetworkSlots is the number of connections from one network at which a
-	// stalled request weighs as much as an idle connection.
+	// busyNetworkSlots scales the wasted time of a connection that is partway
+	// through a request. If its network holds this many slots, the time counts
+	// in full, as it does for an idle connection.
 	busyNetworkSlots = 10
 	// protected is the wastedTime of a slot that can't be evicted.
 	protected time.Duration = -1
@@ -76,16 +78,18 @@ const (
 // evicted. The score is the time since the connection last made progress,
 // weighted by its state:
 //
-//   - An idle connection counts in full.
-//   - A receiving connection is weighted by its network's connection count
-//     divided by busyNetworkSlots. Eviction would force the client to resend
-//     its request, so we tolerate a lone slow client, but don't let a few
-//     networks lock others out with many slow requests. The slot is protected
-//     if it's the only one from its network, or if it has no network, as is the
-//     case for known clients.
+//   - For an idle connection, the time counts in full.
+//   - For a receiving connection, it's multiplied by the number of slots that
+//     the client's network holds, divided by busyNetworkSlots. For example, a
+//     10-second stall scores 2 seconds if the network holds 2 slots, and 50
+//     seconds if it holds 50. Eviction forces the client to resend its request,
+//     so this spares the occasional slow client without letting a few networks
+//     fill every slot with slow requests.
+//   - A receiving connection is protected if it's the only one from its
+//     network, or if it has no network, as is the case for known clients.
 //   - A connection that is being served is protected.
 func (sl *Slot) wastedTime(now time.Time) time.Duration {
-	wasted := now.Sub(sl.progress)
+	wasted := now.Sub(sl.lastProgress)
 	switch {
 	case sl.state == idle:
 		return wasted
@@ -96,7 +100,7 @@ func (sl *Slot) wastedTime(now time.Time) time.Duration {
 }
 
 // Shortage describes the most recent period during which new connections found
-// no free slot.
+// no free slot. Since and Last are the first and latest times that happened.
 type Shortage struct {
 	Since, Last time.Time
 	Evicted     int // idle or slow connections evicted to admit new ones
@@ -137,43 +141,44 @@ func (sl *Slot) list() *list.List {
 // revoke is called if the new connection is later evicted. It must close the
 // connection without blocking.
 func (s *Slots) Acquire(known bool, revoke func()) *Slot {
-	slot, revoked := s.acquire(known, revoke)
-	if revoked != nil {
-		revoked()
+	slot, revokeEvicted := s.acquire(known, revoke)
+	if revokeEvicted != nil {
+		revokeEvicted()
 	}
 	return slot
 }
 
-// acquire is the part of Acquire that runs with the lock held. revoked is the
-// evicted connection's revoke function, if any, to be called after unlocking.
-func (s *Slots) acquire(known bool, revoke func()) (slot *Slot, revoked func()) {
+// acquire is the part of Acquire that runs with the lock held. If it evicts a
+// connection, it also returns that connection's revoke function, to be called
+// after unlocking.
+func (s *Slots) acquire(known bool, revoke func()) (slot *Slot, revokeEvicted func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	slot = &Slot{pool: s, isKnown: known, revoke: revoke, progress: time.Now()}
+	slot = &Slot{pool: s, isKnown: known, revoke: revoke, lastProgress: time.Now()}
 	untrustedSlots, knownSlots := &s.untrusted, &s.known
 	switch {
 	case !known && untrustedSlots.Len() >= s.max-s.reserved:
-		revoked = s.evictSlowest(untrustedSlots)
+		revokeEvicted = s.evictSlowest(untrustedSlots)
 	case untrustedSlots.Len()+knownSlots.Len() >= s.max:
-		// Untrusted clients can't use reserved slots, so if every slot is
-		// taken, known clients hold at least their share. Evict one of them
-		// first.
-		revoked = s.evictSlowest(knownSlots, untrustedSlots)
+		// Every slot is taken. Untrusted clients can't use the reserved slots,
+		// so known clients must be holding at least that many. Evict one of
+		// them if possible, and an untrusted client otherwise.
+		revokeEvicted = s.evictSlowest(knownSlots, untrustedSlots)
 	default:
 		slot.element = slot.list().PushBack(slot)
 		return slot, nil
 	}
-	if revoked == nil {
+	if revokeEvicted == nil {
 		return nil, nil
 	}
 	slot.element = slot.list().PushBack(slot)
-	return slot, revoked
+	return slot, revokeEvicted
 }
 
 // evictSlowest frees the slot with the most wasted time in the first list that
 // has an evictable one, and records the shortage. It returns the slot's revoke
 // function, or nil if nothing can be evicted. s.mu must be held.
-func (s *Slots) evictSlowest(lists ...*list.List) (revoked func()) {
+func (s *Slots) evictSlowest(lists ...*list.List) (revokeEvicted func()) {
 	now := time.Now()
 	if now.Sub(s.shortage.Last) > shortageExpiry {
 		s.shortage = Shortage{Since: now}
@@ -266,7 +271,8 @@ func (sl *Slot) update(change func()) {
 	change()
 }
 
-// SetNetwork records the network that an untrusted client is connecting from.
+// SetNetwork records the network that an untrusted client is connecting from,
+// so that slow requests are evicted sooner if their network holds many slots.
 // Only the first valid prefix is used.
 func (sl *Slot) SetNetwork(prefix netip.Prefix) {
 	sl.update(func() {
@@ -282,7 +288,7 @@ func (sl *Slot) SetNetwork(prefix netip.Prefix) {
 // RecordProgress records that a request succeeded, resetting the connection's
 // wasted time.
 func (sl *Slot) RecordProgress() {
-	sl.update(func() { sl.progress = time.Now() })
+	sl.update(func() { sl.lastProgress = time.Now() })
 }
 
 // RecordInput records the arrival of part of a request. It reduces the
@@ -290,9 +296,9 @@ func (sl *Slot) RecordProgress() {
 // but not below zero.
 func (sl *Slot) RecordInput(bytes int) {
 	sl.update(func() {
-		sl.progress = sl.progress.Add(time.Duration(bytes) * time.Second / normalSpeed)
-		if now := time.Now(); sl.progress.After(now) {
-			sl.progress = now
+		sl.lastProgress = sl.lastProgress.Add(time.Duration(bytes) * time.Second / normalSpeed)
+		if now := time.Now(); sl.lastProgress.After(now) {
+			sl.lastProgress = now
 		}
 	})
 }

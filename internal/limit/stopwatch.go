@@ -13,9 +13,9 @@ const HangThreshold = 10 * time.Second
 // report it in the status. The zero value is ready to use, and a Stopwatch is
 // safe for concurrent use.
 type Stopwatch struct {
-	mu           sync.Mutex    // guards all fields
-	began, ended time.Time     // start of the current write (zero if none) and end of the last one
-	last, before time.Duration // durations of the last two writes
+	mu             sync.Mutex    // guards all fields
+	began, ended   time.Time     // start of the current write (zero if none) and end of the last one
+	last, previous time.Duration // durations of the last write and the one before it
 }
 
 // Start records the start of a write.
@@ -29,14 +29,14 @@ func (w *Stopwatch) Start() {
 func (w *Stopwatch) Stop() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.before, w.last = w.last, time.Since(w.began)
+	w.previous, w.last = w.last, time.Since(w.began)
 	w.began, w.ended = time.Time{}, time.Now()
 }
 
-// Latency returns the current write latency, or 0 if there have been no recent
-// writes. If a write is hung, that's the time it has taken so far. Otherwise
-// it's the shorter of the last two writes, since even a healthy disk stalls
-// occasionally.
+// Latency returns the current write latency. If a write is hung, that's the
+// time it has taken so far. Otherwise it's the shorter of the last two writes,
+// since even a healthy disk stalls occasionally, or 0 if no write has finished
+// within twice HangThreshold.
 func (w *Stopwatch) Latency() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -46,5 +46,5 @@ func (w *Stopwatch) Latency() time.Duration {
 	case time.Since(w.ended) > 2*HangThreshold:
 		return 0
 	}
-	return min(w.last, w.before)
+	return min(w.last, w.previous)
 }

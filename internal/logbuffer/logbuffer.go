@@ -31,22 +31,24 @@ type Buffer struct {
 	mu        sync.Mutex
 	pending   []byte
 	closed    bool
-	written   chan struct{} // closed once pending has drained; nil if no writer goroutine is running
+	drained   chan struct{} // closed once pending has been written; nil if writePending isn't running
 	dropped   int           // total number of lines dropped
-	reported  int           // how many of those have been passed to reportGap
+	reported  int           // how many of the dropped lines have been passed to reportGap
 	lastDrop  time.Time
 	reportGap func(lines int)
 }
 
-// Use marks b as the process's log output. When writing resumes after lines
-// have been dropped, b calls reportGap with their number.
+// Use records that the process's logger writes to b. When writing resumes after
+// lines have been dropped, b calls reportGap with their number so that the loss
+// can be logged.
 func (b *Buffer) Use(reportGap func(lines int)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.reportGap = reportGap
 }
 
-// IsUsed reports whether [Buffer.Use] has been called.
+// IsUsed reports whether [Buffer.Use] has been called. If so, other output
+// should go through b too, to keep it in order with the queued log lines.
 func (b *Buffer) IsUsed() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -64,8 +66,8 @@ func (b *Buffer) Write(lines []byte) (int, error) {
 		return len(lines), nil
 	}
 	b.pending = append(b.pending, lines...)
-	if b.written == nil {
-		b.written = make(chan struct{})
+	if b.drained == nil {
+		b.drained = make(chan struct{})
 		go b.writePending()
 	}
 	return len(lines), nil
@@ -85,8 +87,8 @@ func (b *Buffer) writePending() {
 		_, _ = b.out.Write(lines) // there's nowhere to report an error
 		b.mu.Lock()
 	}
-	close(b.written)
-	b.written = nil
+	close(b.drained)
+	b.drained = nil
 }
 
 // Close waits up to flushTimeout for the queued lines to be written. Later
@@ -95,13 +97,13 @@ func (b *Buffer) writePending() {
 func (b *Buffer) Close() {
 	b.mu.Lock()
 	b.closed = true
-	written := b.written
+	drained := b.drained
 	b.mu.Unlock()
-	if written == nil {
+	if drained == nil {
 		return
 	}
 	select {
-	case <-written:
+	case <-drained:
 	case <-time.After(flushTimeout):
 	}
 }

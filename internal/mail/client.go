@@ -1,12 +1,15 @@
 package mail
 
-// SMTP clients share the members' disk space and the connections used to verify
-// recipients with mailbox servers. To stop any one client from exhausting
-// either, every message and recipient lookup is charged to a Client.
+// SMTP clients share the disk space of the cluster's members (its mailraft
+// servers), as well as the connections used to verify recipients with mailbox
+// servers. To stop any one client from exhausting either, every message and
+// recipient lookup is charged to a Client.
 //
-// When a resource runs low, a client only gets more while it's using less than
-// what is still free. This throttles the heaviest users first and always leaves
-// some capacity for everyone else.
+// When a resource runs low, a client only gets more of it while it's using less
+// than what is still free. For example, with 1 GB to spare, a client whose
+// messages occupy 2 GB is deferred (gets a 4xx reply), but one with 10 MB
+// isn't. This throttles the heaviest users first and always leaves some
+// capacity for everyone else.
 
 // Client is the identity that an SMTP session's resource usage is charged to.
 // It's never based on the sender address, which anyone can forge. The zero
@@ -38,27 +41,34 @@ const (
 // Space holds a member's free disk space and its configured thresholds, in bytes.
 type Space struct {
 	Free int64 // negative if unknown
-	// Min and Medium are the disk.space-min and disk.space-medium settings.
+	// Min is the disk.space-min setting, below which all new mail is deferred.
+	// Medium is the higher disk.space-medium setting, below which the member
+	// pauses resubmission (delivering retained mail again after a failover).
 	Min, Medium int64
 }
 
 // LowThreshold returns the amount of free space below which we start deferring
 // the heaviest clients. It's well above Medium so that a flood of incoming mail
-// doesn't cause resubmission to pause.
+// is throttled before it can pause resubmission.
 func (s Space) LowThreshold() int64 { return 2 * s.Medium }
 
 // IsLow reports whether free space is known to be below LowThreshold.
 func (s Space) IsLow() bool { return s.Free >= 0 && s.Free < s.LowThreshold() }
 
 // ShouldDefer reports whether to defer new mail from c, whose messages
-// currently occupy stored bytes. The lower half of the range between Min and
-// Medium is a reserve that untrusted clients can't use.
-func (s Space) ShouldDefer(c Client, stored int64) bool {
+// currently occupy storedBytes. That happens when space is low and c is using
+// more than remains available to it.
+//
+// For an authenticated user, the available space is everything above Min. For
+// an untrusted client, it's only the space above the midpoint of Min and
+// Medium, which leaves a reserve for users. Other clients are never deferred by
+// this check.
+func (s Space) ShouldDefer(c Client, storedBytes int64) bool {
 	switch c.Kind {
 	case UserClient:
-		return s.IsLow() && stored > s.Free-s.Min
+		return s.IsLow() && storedBytes > s.Free-s.Min
 	case UntrustedClient:
-		return s.IsLow() && stored > s.Free-(s.Min+s.Medium)/2
+		return s.IsLow() && storedBytes > s.Free-(s.Min+s.Medium)/2
 	}
 	return false
 }

@@ -10,6 +10,11 @@ import (
 // This file splits a message into header fields and a body. Both the receiving
 // code and the delivery code (see Overlay) use it, because they must agree on
 // where each field starts and ends, even in a malformed header.
+//
+// Two things complicate the job. Input arrives in arbitrary chunks, so the
+// start of a line may have to be buffered until we can tell what kind of line
+// it is. And some programs put an mbox "From " line (with no colon) above the
+// header, which has to be dropped without mistaking body text for one.
 
 // FieldPart classifies a chunk of a message returned by FieldScanner.
 type FieldPart uint8
@@ -69,7 +74,7 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 	// We're at the start of a line. If p doesn't hold enough of it to classify,
 	// buffer what we have in lineStart.
 	if len(s.lineStart) == 0 && (endsLine(line) || canClassify(line)) {
-		kind, part = s.beginOrDefer(line)
+		kind, part = s.beginOrHoldLine(line)
 		return kind, part, p[len(line):]
 	}
 
@@ -81,15 +86,18 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 	}
 
 	s.lineStart = s.lineStart[:0]
-	kind, part = s.beginOrDefer(line)
+	kind, part = s.beginOrHoldLine(line)
 	return kind, part, p[n:]
 }
 
-// beginOrDefer classifies and returns a new line, or holds it back and returns
-// PartNone. It holds back an initial "From " line that doesn't have the usual
-// mbox date, since that could be either an mbox separator or the start of a
-// message with no header.
-func (s *FieldScanner) beginOrDefer(line []byte) (FieldPart, []byte) {
+// beginOrHoldLine classifies and returns a new line, or holds it back in
+// s.fromLine and returns PartNone.
+//
+// It only holds back an initial "From " line that doesn't end in the usual mbox
+// date. Such a line could be an mbox separator ("From anna") or the start of a
+// message with no header ("From now on, ..."), and only the next line will
+// tell.
+func (s *FieldScanner) beginOrHoldLine(line []byte) (FieldPart, []byte) {
 	isFirstLine := s.continuation == PartNone && endsLine(line) && len(line) <= maxLineStart
 	if isFirstLine && beginsWithFrom(line) && fieldNameLength(line) == 0 && !mboxLine.Match(line) {
 		s.fromLine = bytes.Clone(line)
@@ -98,10 +106,12 @@ func (s *FieldScanner) beginOrDefer(line []byte) (FieldPart, []byte) {
 	return s.beginLine(line), line
 }
 
-// flushFromLine returns the held-back "From " line once the following line can
+// flushFromLine returns the held-back "From " line once the line after it can
 // be classified. The "From " line is omitted if a header field follows, and is
-// body text otherwise. line is the part of the following line at the start of
-// p.
+// body text otherwise.
+//
+// p is the input to Next, and line is p up to and including its first newline,
+// if any. Unless more input is needed, p is returned unconsumed.
 func (s *FieldScanner) flushFromLine(line, p []byte) (kind FieldPart, part, rest []byte) {
 	next := slices.Concat(s.lineStart, line[:min(len(line), maxLineStart-len(s.lineStart))])
 	switch {
@@ -167,8 +177,12 @@ func (s *FieldScanner) beginLine(line []byte) FieldPart {
 }
 
 // mboxLine matches an mbox "From " separator, which some programs send before
-// the header. We drop it because it would otherwise end the header, and mail
-// clients would display the real fields as body text.
+// the header:
+//
+//	From anna@example.org Mon Jan  5 09:30:00 2026
+//
+// We drop it because it would otherwise end the header, and mail clients would
+// display the real fields as body text.
 var mboxLine = regexp.MustCompile(`^>*From .* \w{3} \w{3} [ \d]\d \d\d:\d\d.* \d{4}\r?\n$`)
 
 func endsLine(line []byte) bool { return len(line) > 0 && line[len(line)-1] == '\n' }
@@ -184,21 +198,23 @@ func canClassify(line []byte) bool {
 	if beginsWithFrom(line) {
 		return false // mboxLine can only match a complete line
 	}
-	name, rest := cutFieldName(line)
-	// The first non-blank byte after the name settles it. The exception is a CR
-	// at the start of the line, which may be the first half of a CRLF.
-	return len(rest) > 0 && (rest[0] != '\r' || name > 0)
+	nameLength, rest := cutFieldName(line)
+	// The first non-blank byte after the name settles it: the line is a field
+	// only if that's a colon. The exception is a CR at the start of the line.
+	// It may be the first half of the CRLF that ends the header, so we need one
+	// more byte.
+	return len(rest) > 0 && (rest[0] != '\r' || nameLength > 0)
 }
 
 // fieldNameLength returns the length of the field name at the start of line, or
 // 0 if line doesn't start a field. Whitespace is allowed before the colon (RFC
 // 5322 §4.5).
 func fieldNameLength(line []byte) int {
-	name, rest := cutFieldName(line[:min(len(line), maxLineStart)])
+	nameLength, rest := cutFieldName(line[:min(len(line), maxLineStart)])
 	if len(rest) == 0 || rest[0] != ':' {
 		return 0
 	}
-	return name
+	return nameLength
 }
 
 // cutFieldName returns the number of leading bytes in line that are valid in a

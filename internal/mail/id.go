@@ -20,7 +20,8 @@ import (
 //
 // An ID consists of three big-endian integers:
 //
-//   - the state machine's time, in milliseconds (6 bytes)
+//   - the replicated state machine's time, which is the same on every member,
+//     in milliseconds (6 bytes)
 //   - the index of the Raft log entry that created the message (7 bytes)
 //   - the message's position within that entry (2 bytes)
 type ID [15]byte
@@ -36,8 +37,9 @@ var ErrID = errors.New("malformed ID")
 // NewID returns the ID for the nth message (counting from 0) created at time t
 // by the log entry at index.
 func NewID(t Time, index uint64, n int) (id ID) {
-	// Order matters: the first two writes are left-aligned in 8 bytes, and the
-	// following write overwrites their unused low bytes.
+	// The shifts move the time and the index to the top of their 8-byte words.
+	// Order matters, because each word's unused low bytes overlap the next
+	// field and are overwritten by it.
 	binary.BigEndian.PutUint64(id[:], uint64(t)<<16)
 	binary.BigEndian.PutUint64(id[6:], index<<8)
 	binary.BigEndian.PutUint16(id[13:], uint16(n))
@@ -91,12 +93,12 @@ func (id *ID) UnmarshalText(b []byte) (err error) {
 }
 
 // ContentID identifies a message's stored content. Each submission gets its
-// own, which lets the state machine recognize a retried Accept command and
-// avoid creating the message twice.
+// own. If the command that adds a message to the queue (Accept) is retried, the
+// state machine recognizes the ID and doesn't create the message twice.
 //
 // The first 6 bytes are the member's local time in milliseconds, and the rest
-// are random. The timestamp only improves index locality, so the clock doesn't
-// need to be accurate.
+// are random. The timestamp only keeps recent IDs close together in indexes, so
+// the clock doesn't need to be accurate.
 type ContentID [16]byte
 
 // NewContentID returns an ID made from now and 10 bytes read from rand.

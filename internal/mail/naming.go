@@ -3,7 +3,9 @@ package mail
 import "strings"
 
 // Naming describes how a mailbox server maps a recipient address to the
-// username that it looks up in its user database.
+// username that it looks up in its user database. For example, with Delimiters
+// set to "+" and both IsLowerCase and DropsDomain set, Anna+shop@example.org
+// maps to "anna".
 type Naming struct {
 	Delimiters  string `cbor:"1,keyasint,omitempty" json:"delimiters,omitempty"`   // characters that start a subaddress, such as "+"
 	IsLowerCase bool   `cbor:"2,keyasint,omitempty" json:"lower_case,omitempty"`   // ASCII letters are lowercased

@@ -22,6 +22,7 @@ const (
 	NotifyDelay
 )
 
+// notifyNames[i] is the keyword for the bit 1<<i.
 var notifyNames = []string{"NEVER", "SUCCESS", "FAILURE", "DELAY"}
 
 // ParseNotify parses the keywords of a NOTIFY parameter, ignoring case. It

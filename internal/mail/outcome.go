@@ -55,9 +55,10 @@ type Outcome struct {
 	Result    Result `cbor:"2,keyasint"`
 	Reply     Reply  `cbor:"3,keyasint"`           // the server's last reply, or one generated locally
 	Remote    string `cbor:"4,keyasint,omitempty"` // name and address of the server that replied, or a Maildir
-	Copy      string `cbor:"5,keyasint,omitempty"` // the database copy that was tried
-	// Activation is the database's activation number when the attempt started.
-	// It increases whenever another copy becomes active.
+	Copy      string `cbor:"5,keyasint,omitempty"` // the database copy (mailbox server) that was tried
+	// Activation is the mailbox database's activation number when the attempt
+	// started. The number increases with every failover or switchover to
+	// another copy of the database.
 	Activation uint64 `cbor:"6,keyasint,omitempty"`
 	Next       Time   `cbor:"7,keyasint,omitempty"` // when to retry, if deferred
 	Duplicate  bool   `cbor:"8,keyasint,omitempty"` // delivered, but the mailbox already had the message
@@ -76,8 +77,8 @@ type Outcome struct {
 	// Queue is the destination that was tried, such as "db/DB1". The recipient
 	// may have been rerouted since the attempt started.
 	Queue QueueKey `cbor:"13,keyasint,omitempty"`
-	// Missing is set if we searched the mailbox before this delivery and the
-	// message wasn't there.
+	// Missing is set if we searched the mailbox before this delivery, to avoid
+	// creating a duplicate, and the message wasn't there.
 	Missing bool `cbor:"14,keyasint,omitempty"`
 	// Doubt is set if the recipient was deferred because we don't trust the
 	// server's rejection.
@@ -86,16 +87,23 @@ type Outcome struct {
 	Encrypted bool `cbor:"16,keyasint,omitempty"`
 }
 
-// Doubt records why a rejected recipient hasn't been bounced yet. For example,
-// a server whose user database is down may reject valid users. It's stored with
-// the recipient so that it's available to the next attempt, even if another
-// member makes it. The zero value means there's no doubt.
+// Doubt records why a rejected recipient hasn't been bounced yet. A server
+// whose user database is down may reject valid users. So when a mailbox server
+// or a fixed next hop rejects a recipient as unknown, we check separately
+// whether the recipient exists, and retry the message while the rejection is in
+// doubt. Package deliver/callout decides when to stop retrying and bounce.
+//
+// The Doubt is stored with the recipient so that it's available to the next
+// attempt, even if another member makes it. The zero value means there's no
+// doubt.
 type Doubt struct {
-	// Since is the time of the first of a series of rejections after which we
-	// couldn't determine whether the recipient exists.
+	// Since is set while we can't tell whether the recipient exists, because
+	// the check was inconclusive or it rejected a recipient that the server
+	// used to accept. It's the time of the first rejection in that series.
 	Since Time `cbor:"1,keyasint,omitempty"`
-	// RecipientExists is set if the server accepted the recipient in a check
-	// made right after it rejected the message.
+	// RecipientExists is set if the server rejected the message, but accepted
+	// the recipient in the check that followed. If that happens twice in a row,
+	// the user database isn't the cause, and the message bounces.
 	RecipientExists bool `cbor:"2,keyasint,omitempty"`
 }
 
@@ -103,14 +111,15 @@ type Doubt struct {
 type AttemptResult struct {
 	ID       ID        `cbor:"1,keyasint"`
 	Outcomes []Outcome `cbor:"2,keyasint"`
-	// Bounce is the DSN for failed and expired recipients. It's committed
-	// atomically with Outcomes, so a recipient can't fail without its bounce
-	// being queued.
+	// Bounce is the delivery status notification (DSN) for failed and expired
+	// recipients. It's committed atomically with Outcomes, so a recipient can't
+	// fail without its bounce being queued.
 	Bounce *Submission `cbor:"3,keyasint,omitempty"`
 
-	// Notified lists the other events, such as delays, for which the sender is
-	// no longer owed a DSN. StatusDSN is the message that reports them, or nil
-	// if one couldn't be generated or sent.
+	// Notified lists the successes, delays and group expansions whose DSNs this
+	// attempt has dealt with, and StatusDSN is the message that reports them to
+	// the sender. If StatusDSN is nil, no DSN could be generated or sent, and
+	// the events are marked as handled anyway.
 	Notified  []DSNEvent  `cbor:"4,keyasint,omitempty"`
 	StatusDSN *Submission `cbor:"5,keyasint,omitempty"`
 
@@ -125,7 +134,8 @@ type DSNEvent struct {
 }
 
 // Fault describes a member crash or internal error that may have been caused by
-// trying to deliver a message.
+// trying to deliver a message. A message that causes repeated faults is
+// suspended as a poison message, so that it can't keep crashing members.
 type Fault struct {
 	Count int    `cbor:"1,keyasint"` // consecutive attempts that ended this way, including this one
 	Text  string `cbor:"2,keyasint"`

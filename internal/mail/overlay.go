@@ -8,7 +8,7 @@ import (
 // Overlay is a set of changes to a message's header. Members store content as
 // it streams in and never modify it, so the changes are kept separately and
 // applied whenever the message is delivered, resubmitted, exported or quoted in
-// a DSN.
+// a bounce or other DSN.
 //
 // Applying an overlay also inserts the blank line between the header and body
 // if it's missing. A nil *Overlay makes no changes.
@@ -60,6 +60,8 @@ const overlayBufferSize = 8 << 10
 func (r *overlayReader) Read(p []byte) (int, error) {
 	for len(r.out) == 0 {
 		switch {
+		// Only the header is changed. Once it ends, return whatever is still
+		// buffered, and then read straight from the source.
 		case !r.scanner.InHeader() && len(r.in) > 0:
 			r.out, r.in = r.in, nil
 		case r.err != nil:

@@ -20,7 +20,8 @@ const (
 	// expires.
 	UnroutedQueue QueueKey = "unrouted"
 
-	// DSNQueue holds messages whose sender is owed a success DSN or delay warning.
+	// DSNQueue holds messages whose sender is owed a delivery status
+	// notification (DSN) that reports a success or a delay.
 	DSNQueue QueueKey = "notice"
 )
 
@@ -33,7 +34,7 @@ type QueueKind string
 // Kinds of queue that deliver to a server.
 const (
 	QueueDatabase QueueKind = "db"       // new mail for a mailbox database
-	QueueResubmit QueueKind = "resubmit" // resubmitted mail that a mailbox database may have lost
+	QueueResubmit QueueKind = "resubmit" // mail being delivered again because a failover may have lost it
 	QueueRelay    QueueKind = "relay"    // mail for a next hop
 )
 
@@ -88,7 +89,9 @@ func (k QueueKey) Covers(queue QueueKey) bool {
 	return k == EveryQueue || k == queue
 }
 
-// RecipientsPerEntry bounds the work done by a single log entry, since new mail
-// has to wait while an entry is applied. No more messages are added to an entry
-// once it has this many recipients in total, including those it doesn't modify.
+// RecipientsPerEntry bounds the work done by a single Raft log entry that
+// updates a batch of messages, since new mail has to wait while an entry is
+// applied. No more messages are added to the batch once they have this many
+// recipients in total. Unchanged recipients count too, because updating a
+// message rewrites its whole recipient list.
 const RecipientsPerEntry = 2000

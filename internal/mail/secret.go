@@ -2,9 +2,10 @@ package mail
 
 import "strings"
 
-// A server may echo our credentials in its reply to a login. Replies are
-// logged, stored, shown to helpdesk staff and included in bounces, so our
-// clients must redact any secrets before passing a reply on.
+// When mailraft logs in to another server, that server may echo our credentials
+// in its reply. Replies are logged, stored, shown to helpdesk staff and
+// included in bounces, so any secrets must be removed before a reply is passed
+// on.
 
 // minSecretMatch is the shortest match with a secret, in bytes, that we don't
 // consider a coincidence.
@@ -14,12 +15,13 @@ const minSecretMatch = 8
 // both in plain text and as encoded on the wire.
 type Secrets []string
 
-// AppearIn reports whether text contains part of any secret, ignoring case and
-// whitespace. It looks for partial matches because a server may truncate or
-// wrap what it echoes.
+// AppearIn reports whether text contains minSecretMatch consecutive bytes of
+// any secret, or all of a shorter one, ignoring case and whitespace. It looks
+// for partial matches because a server may truncate or wrap what it echoes.
 //
-// Only use it on the reply to a login. An attacker who could choose the text
-// and observe the result could guess a secret a piece at a time.
+// Only use it on the reply to a login. Other replies can echo text that an
+// attacker chose, such as a recipient address, and seeing which of them are
+// withheld would reveal the secret a piece at a time.
 func (s Secrets) AppearIn(text string) bool {
 	fold := func(x string) string { return strings.ToLower(strings.Join(strings.Fields(x), "")) }
 	text = fold(text)
@@ -36,9 +38,10 @@ func (s Secrets) AppearIn(text string) bool {
 	return false
 }
 
-// Redact replaces each complete secret in text with "[hidden]". It skips very
-// short secrets, which could occur in ordinary words or status codes, where the
-// gap would give them away.
+// Redact replaces each complete secret in text with "[hidden]". It skips
+// secrets shorter than minSecretMatch, which could occur by chance in ordinary
+// words or status codes. Redacting those would reveal them: anyone could guess
+// the password from "mail[hidden] is full".
 func (s Secrets) Redact(text string) string {
 	for _, secret := range s {
 		if len(secret) >= minSecretMatch {

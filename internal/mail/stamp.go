@@ -9,33 +9,39 @@ import (
 )
 
 // Stamp identifies a delivered message in a mailbox. When a mailbox database
-// fails over to another copy, members resubmit recent mail. Stamps reveal which
-// messages a mailbox already has, so that the user doesn't get them twice.
-// Every delivery to a mailbox database adds one to the header:
+// fails over to another copy (a replica on another server), that copy may be
+// missing recent mail, so mailraft delivers the mail again. This is called
+// resubmission. Stamps reveal which messages a mailbox already has, so that the
+// user doesn't get them twice. Every delivery to a mailbox database adds one to
+// the header:
 //
 //	X-Mailraft-Id: QUEUE-ID; activation=3; repeated
 //
-// No standard header field is safe for this purpose. The sender chooses the
-// Message-ID, and mailbox servers copy the sender's address into their Received
-// field. If a message has several stamps, only the topmost counts.
+// No standard header field is safe for this purpose, because a sender could
+// make it mimic another message's. The sender chooses the Message-ID, and
+// mailbox servers copy the sender's address into their own Received field. If a
+// message has several stamps, only the topmost counts.
 type Stamp struct {
 	ID         ID     // the original queue ID, even for a resubmitted message
 	Activation uint64 // the receiving copy's activation number, which increases whenever the active copy changes
 	// Repeated is set if an earlier delivery may already have put the message
-	// in the mailbox, in which case this one is redundant.
+	// in the mailbox, so this one may be a duplicate.
 	Repeated bool
 }
 
-// Header fields reserved for mailraft. Members strip them from incoming mail so
-// that senders can't forge them.
+// Header fields reserved for mailraft. StampField holds the Stamp.
+// ResubmitField marks a resubmitted message, and holds the number of the
+// resubmit request that sent it. Both are stripped from incoming mail so that
+// senders can't forge them.
 const (
 	StampField    = "X-Mailraft-Id"
 	ResubmitField = "X-Mailraft-Resubmit"
 )
 
 // DuplicateKeyword is the IMAP keyword on duplicate deliveries that mailraft
-// itself has put in ExpungedFolder. A message with this keyword isn't evidence
-// that the user has the original, or that they deleted it.
+// itself has put in ExpungedFolder, where deleted mail is retained. A message
+// in that folder normally shows that the user received and deleted it, but one
+// with this keyword proves neither.
 const DuplicateKeyword = "$MailraftDuplicate"
 
 // Field formats the stamp as a header field, including the trailing CRLF.

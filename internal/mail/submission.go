@@ -1,8 +1,9 @@
 package mail
 
 // This file defines Submission, the form in which a received message is written
-// to the Raft log. The message content isn't part of the log. Members store it
-// first, and the log entry only records which of them have it.
+// to the Raft log. The message content isn't part of the log. The cluster's
+// members (its mailraft servers) store it first, and the log entry only records
+// which of them have it.
 
 // Content refers to a message's stored bytes, as received but with SMTP
 // dot-stuffing removed.
@@ -10,9 +11,10 @@ type Content struct {
 	ID   ContentID `cbor:"1,keyasint,omitzero"`
 	Size int64     `cbor:"2,keyasint"` // in bytes
 	Sum  uint64    `cbor:"3,keyasint"` // XXH64 checksum, with seed 0
-	// NotAfter is the deadline for the log entry that accepts the message.
-	// Later entries are rejected, so once it has passed, a member can safely
-	// delete the content if no message refers to it.
+	// NotAfter is the deadline for accepting the message. The state machine
+	// rejects a log entry that tries to accept it any later. Once the deadline
+	// has passed, a member can therefore safely delete content that no message
+	// refers to.
 	NotAfter Time `cbor:"4,keyasint,omitempty"`
 }
 
@@ -24,8 +26,9 @@ type Envelope struct {
 	EightBit    bool     `cbor:"3,keyasint,omitempty"` // BODY=8BITMIME (RFC 6152)
 	UTF8        bool     `cbor:"4,keyasint,omitempty"` // SMTPUTF8 (RFC 6531)
 
-	// Relay is set if the client may send to recipients in other domains.
-	// Otherwise those recipients fail, even if they were accepted by mistake.
+	// Relay is set if the client may send to domains that the cluster doesn't
+	// handle. If it's false, such recipients fail when the message is routed,
+	// even if they were accepted by mistake at RCPT time.
 	Relay bool `cbor:"5,keyasint,omitempty"`
 
 	EnvelopeID string      `cbor:"6,keyasint,omitempty"` // decoded ENVID (RFC 3461 §4.4); may be empty
@@ -57,14 +60,17 @@ type Trace struct {
 	// that authorized relaying. It appears in logs and command output, but not
 	// in the Received header.
 	User string `cbor:"7,keyasint,omitempty"`
-	// Client is charged for the message's disk space. It's zero for our own DSNs.
+	// Client is who the message's disk space is charged to. It's zero for
+	// bounces and other DSNs that we generate.
 	Client Client `cbor:"8,keyasint,omitzero"`
 
 	Forwarded Forwarded `cbor:"9,keyasint,omitzero"`
 }
 
-// Forwarded holds the details that an upstream mail server in a relay network
-// passed with XFORWARD. They're informational and don't grant any privileges.
+// Forwarded holds the details about the original client that an upstream mail
+// server, such as Postfix, passed with the XFORWARD command. Only servers in
+// the relay-networks setting may send it. The details are informational and
+// don't grant any privileges.
 type Forwarded struct {
 	Address string `cbor:"1,keyasint,omitempty"` // original client's IP address, formatted like Trace.Address
 	ID      string `cbor:"2,keyasint,omitempty"` // queue ID on the upstream server
@@ -78,8 +84,9 @@ type Fields struct {
 	Subject   string `cbor:"3,keyasint,omitempty"`
 }
 
-// Submission is a message offered to the queue: either a client's mail in an
-// Accept command, or a DSN in an AttemptResult.
+// Submission is a message offered to the queue. It's either a client's mail,
+// sent to the state machine in an Accept command, or a delivery status
+// notification (DSN) that we generated, sent in an AttemptResult.
 type Submission struct {
 	Content  Content    `cbor:"1,keyasint"`
 	Envelope Envelope   `cbor:"2,keyasint"`

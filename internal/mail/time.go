@@ -65,13 +65,14 @@ func (t *Time) UnmarshalText(b []byte) error {
 var timeInText = regexp.MustCompile(`(^|[\s(=])(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)`)
 
 // LocalizeTimes converts the timestamps in text, as produced by Time.String, to
-// the given time zone. It operates on text because members embed timestamps in
-// sentences without knowing the reader's zone.
+// the given time zone. For example, 2026-01-05T09:30:00.250Z might become
+// 2026-01-05T10:30:00+01:00. It operates on text because servers embed
+// timestamps in sentences without knowing the reader's zone.
 //
 // Readers may paste the result into a command-line flag, so each timestamp
-// includes its UTC offset and means the same thing on any host. It's rounded
-// down to the second, which can only make the flags that set a resubmission's
-// starting point (--start and --data-through) select more mail, never less.
+// includes its UTC offset and means the same thing on any host. Dropping the
+// milliseconds is safe too. The flags that set how far back to redeliver mail
+// (--start and --data-through) will select slightly more mail, never less.
 func LocalizeTimes(text string, zone *time.Location) string {
 	return timeInText.ReplaceAllStringFunc(text, func(match string) string {
 		parts := timeInText.FindStringSubmatch(match)
@@ -102,8 +103,9 @@ func (d *Duration) UnmarshalText(b []byte) error {
 	return err
 }
 
-// timeSpan matches Exchange Server's duration syntax, [d.]hh:mm[:ss]. Hours are
-// limited to 23 because Exchange interprets 36:00:00 as 36 days.
+// timeSpan matches Exchange Server's duration syntax, [d.]hh:mm[:ss], as in
+// "1:30" or "3.00:00:00". Its groups are the days, hours, minutes and seconds.
+// Hours are limited to 23 because Exchange interprets 36:00:00 as 36 days.
 var timeSpan = regexp.MustCompile(`^(?:(\d+)\.)?([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?$`)
 
 // ParseDuration is like time.ParseDuration, but also accepts days, as in "2d"
@@ -111,7 +113,10 @@ var timeSpan = regexp.MustCompile(`^(?:(\d+)\.)?([01]?\d|2[0-3]):([0-5]\d)(?::([
 // negative durations.
 func ParseDuration(s string) (time.Duration, error) {
 	var days time.Duration
-	rest := timeSpan.ReplaceAllString(s, "0${1}d${2}h${3}m0${4}s") // the leading zeros fill in for omitted days and seconds
+	// Rewrite an Exchange time span with unit suffixes, turning "1:30" into
+	// "0d1h30m0s". The leading zeros fill in for omitted days and seconds. Any
+	// other syntax is left unchanged.
+	rest := timeSpan.ReplaceAllString(s, "0${1}d${2}h${3}m0${4}s")
 	if before, after, ok := strings.Cut(rest, "d"); ok {
 		n, err := strconv.ParseUint(before, 10, 16)
 		if err != nil {

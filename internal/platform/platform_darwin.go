@@ -60,9 +60,10 @@ func ReadPortRange() ([]byte, error) { return []byte("49152 65535"), nil }
 // doesn't close them.
 var reservations sync.Map
 
-// ReservePort takes an advisory reservation on a TCP port until the process
-// exits, by binding the UDP port with the same number. It returns false if the
-// port is already reserved.
+// ReservePort claims a TCP port until the process exits, by binding the UDP
+// port with the same number. The reservation is advisory: it only excludes
+// other callers of ReservePort, and the TCP port stays free to listen on. It
+// returns false if the port is already reserved.
 func ReservePort(port int) (bool, error) {
 	socket, err := net.ListenPacket("udp", fmt.Sprintf("127.0.0.1:%d", port))
 	if errors.Is(err, syscall.EADDRINUSE) {

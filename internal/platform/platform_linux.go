@@ -54,8 +54,10 @@ func StartServer(cmd *exec.Cmd) error {
 }
 
 // startWithTimerSlack starts cmd with the same timer slack as TimerSlackNSec=
-// in the systemd unit. Without it, a member under load uses about 10% more CPU,
-// because the Go runtime wakes up every 20 µs while files are being synced.
+// in the systemd unit. Timer slack is how long the kernel may delay a timer in
+// order to combine wakeups. Without it, a mailraft server under load uses about
+// 10% more CPU, because the Go runtime wakes up every 20 µs while files are
+// being synced.
 func startWithTimerSlack(cmd *exec.Cmd) error {
 	const slack = 2 * time.Millisecond
 	runtime.LockOSThread() // timer slack is per thread, and is inherited by the child
@@ -69,8 +71,9 @@ func startWithTimerSlack(cmd *exec.Cmd) error {
 // numbers. Each network namespace has its own range; see ip(7).
 func ReadPortRange() ([]byte, error) { return os.ReadFile("/proc/sys/net/ipv4/ip_local_port_range") }
 
-// ReservePort takes an advisory reservation on a port until the process exits.
-// It returns false if the port is already reserved.
+// ReservePort claims a port until the process exits, and returns false if it's
+// already reserved. The reservation is advisory: it only excludes other callers
+// of ReservePort, and the port stays free to listen on.
 //
 // The reservation is an abstract Unix socket, which the kernel cleans up on
 // exit and which is scoped to the same network namespace as the port.

@@ -28,7 +28,7 @@ var (
 	// QuickAlerts makes the status report warn about a destination that isn't
 	// accepting mail after 3 seconds instead of 15 minutes.
 	QuickAlerts = []Edit{
-		{"admin/status/mail.go", "maxUnusable = 15 * time.Minute", "maxUnusable = 3 * time.Second"},
+		{"admin/status/mail.go", "maxUnusable    = 15 * time.Minute", "maxUnusable = 3 * time.Second"},
 	}
 
 	// Disk lets a test inject disk faults. The MAILRAFT_TEST_DISK environment

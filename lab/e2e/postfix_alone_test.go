@@ -139,12 +139,12 @@ func (b *boundary) connectPostfix(o postfix.Options, d *dovecot) postfix.Options
 	}
 
 	maxRecipients := "0" // an earlier way may have set a limit
-	if ways.SplitsAtDelivery(ways.Settings) {
+	if ways.SplitsAtDelivery(ways.Originals) {
 		maxRecipients = "1"
 	}
 	b.cli("directory", "next-hop", "set", "lmtp://"+d.addr, "--recipients-max", maxRecipients)
 
-	plan := ways.Plan(ways.Settings, hostpostfix.Transport([]string{b.Members[0].SMTP}))
+	plan := ways.Plan(ways.Originals, hostpostfix.Transport([]string{b.Members[0].SMTP}))
 	if err := ways.Connect(b.ctx, plan); err != nil {
 		b.t.Fatal(err)
 	}

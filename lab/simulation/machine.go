@@ -54,8 +54,10 @@ type clock struct {
 	skew time.Duration
 }
 
-// Boot implements cluster.Clock.
-func (c *clock) Boot() time.Duration { return time.Duration(float64(time.Since(c.start)) * c.rate) }
+// SinceBoot implements cluster.Clock.
+func (c *clock) SinceBoot() time.Duration {
+	return time.Duration(float64(time.Since(c.start)) * c.rate)
+}
 
 // Wall implements cluster.Clock.
 func (c *clock) Wall() mail.Time { return mail.At(time.Now().Add(c.offset())) }

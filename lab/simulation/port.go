@@ -143,13 +143,13 @@ func (c *clusterPort) start(id *datadir.Identity) (err error) {
 		Log:       p.log,
 		Isolate:   func() { w.net.breakConns(m.i, -1) },
 		Fatal:     p.fatal,
-		ReportRollback: func(context.Context, mail.Time) error {
+		ReportPossibleLoss: func(context.Context, mail.Time) error {
 			w.violate("%s reports possible mail loss, but no majority was rolled back", m.name)
 			return nil
 		},
 		Logger: log,
 	})
-	c.peers = &boundary.Peers{State: p.engine.State(), Accept: c.greeter.Accept}
+	c.peers = &boundary.Peers{State: p.engine.State(), CheckMember: c.greeter.CheckPeerAllowed}
 	close(c.started)
 
 	row := m.row()

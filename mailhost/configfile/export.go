@@ -10,11 +10,13 @@ import (
 	"mailraft/internal/system"
 )
 
-// Export reads a file so that it can be installed on the other server. It fails
-// unless the file's state is Custom or Default and its contents still match
-// digest, which identifies the version that the admin confirmed.
+// Export reads a file so that it can be installed on the other server. digest
+// identifies the version that the admin agreed to copy, and Export fails if the
+// file has changed since. It also fails unless the file's state is Custom or
+// PackageDefault, which rules out certificates, symlinks and paths outside the
+// scope.
 func (in Inventory) Export(name string, digest [sha256.Size]byte) (File, error) {
-	if state := in.Entry(name).State; state != Custom && state != Default {
+	if state := in.Entry(name).State; state != Custom && state != PackageDefault {
 		return File{}, fmt.Errorf("%s is not included in the comparison", name)
 	}
 	f, err := read(name)
@@ -38,21 +40,27 @@ func (in Inventory) Export(name string, digest [sha256.Size]byte) (File, error) 
 	return f, nil
 }
 
-// checkExposure returns an error if f is protected by a private directory on
-// the exporting server, but would be world-readable on this one.
+// checkExposure returns an error if installing f on this host would let every
+// local user read a file that the exporting server keeps private.
+//
+// For example, a DKIM key with mode 0644 is safe in a directory with mode 0700.
+// But installing a file doesn't change existing directories, so the key would
+// be exposed if that directory has mode 0755 here.
 func (f File) checkExposure() error {
 	const worldRead, worldSearch = 0o004, 0o001
 
+	// Look for the deepest directory that protects f on the exporting server.
 	privateDir := ""
-	for dir, source := range f.Parents {
-		mode := source.Mode // a missing directory is created with this mode
+	for dir, exported := range f.Parents {
+		localMode := exported.Mode // a missing directory is created with this mode
 		if info, err := system.Stat(dir); err == nil {
-			mode = info.Mode()
+			localMode = info.Mode()
 		}
-		if mode&worldSearch == 0 {
+		// One private ancestor on this host is enough to protect the file.
+		if localMode&worldSearch == 0 {
 			return nil
 		}
-		if source.Mode&worldSearch == 0 {
+		if exported.Mode&worldSearch == 0 {
 			privateDir = max(privateDir, dir)
 		}
 	}
@@ -64,7 +72,7 @@ func (f File) checkExposure() error {
 }
 
 // resolveNames sets User and Group from the numeric IDs. An ID without a name
-// is left as a number, which resolveIDs will reject.
+// is left as a number, which resolveIDs will reject on the other server.
 func (a *Access) resolveNames() {
 	a.User, a.Group = strconv.Itoa(a.uid), strconv.Itoa(a.gid)
 	if u, err := system.LookupUserID(a.User); err == nil {

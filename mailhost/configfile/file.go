@@ -29,7 +29,8 @@ const maxFileSize = 128 << 20
 
 var errSpecial = errors.New("the path contains a symlink or special file")
 
-// File is a regular file with its contents.
+// File is a regular file with its contents, along with everything needed to
+// recreate it on the other server.
 type File struct {
 	Path    string // absolute
 	Data    []byte
@@ -50,25 +51,28 @@ type Access struct {
 	uid, gid int
 }
 
+// accessOf returns a file's numeric owner and permission bits. It leaves User
+// and Group empty.
 func accessOf(info fs.FileInfo) *Access {
 	stat := info.Sys().(*syscall.Stat_t)
 	return &Access{Mode: info.Mode().Perm(), uid: int(stat.Uid), gid: int(stat.Gid)}
 }
 
-// openDir opens a directory without following symlinks. Missing components are
-// created if they have an entry in create.
-func openDir(name string, create map[string]*Access) (*os.Root, error) {
+// openDir opens the directory at the absolute path name without following
+// symlinks. If that directory or an ancestor is missing and its path is a key
+// in creatable, it's created with the owner and mode given there.
+func openDir(name string, creatable map[string]*Access) (*os.Root, error) {
 	if name == "/" {
 		return os.OpenRoot(system.Path("/"))
 	}
-	parent, err := openDir(path.Dir(name), create)
+	parent, err := openDir(path.Dir(name), creatable)
 	if err != nil {
 		return nil, err
 	}
 	defer parent.Close()
 
-	base, access := path.Base(name), create[name]
-	seen, err := parent.Lstat(base)
+	base, access := path.Base(name), creatable[name]
+	expected, err := parent.Lstat(base)
 	isNew := errors.Is(err, fs.ErrNotExist) && access != nil
 	if isNew {
 		if err := access.resolveIDs(); err != nil {
@@ -77,17 +81,19 @@ func openDir(name string, create map[string]*Access) (*os.Root, error) {
 		if err := parent.Mkdir(base, 0o700); err != nil {
 			return nil, err
 		}
-		seen, err = parent.Lstat(base)
+		expected, err = parent.Lstat(base)
 	}
-	if err != nil || !seen.IsDir() {
+	if err != nil || !expected.IsDir() {
 		return nil, cmp.Or(err, errSpecial)
 	}
 
+	// OpenRoot would follow a symlink that was swapped in after Lstat, so check
+	// that we get the same directory.
 	dir, err := parent.OpenRoot(base)
 	if err != nil {
 		return nil, err
 	}
-	if opened, _ := dir.Stat("."); !os.SameFile(seen, opened) {
+	if opened, _ := dir.Stat("."); !os.SameFile(expected, opened) {
 		err = errSpecial
 	} else if isNew {
 		err = errors.Join(dir.Chown(".", access.uid, access.gid), dir.Chmod(".", access.Mode))
@@ -107,28 +113,30 @@ func read(name string) (File, error) {
 	}
 	defer dir.Close()
 
-	seen, err := dir.Lstat(path.Base(name))
-	if err != nil || !seen.Mode().IsRegular() {
+	expected, err := dir.Lstat(path.Base(name))
+	if err != nil || !expected.Mode().IsRegular() {
 		return File{}, cmp.Or(err, errSpecial)
 	}
-	if seen.Size() > maxFileSize {
+	if expected.Size() > maxFileSize {
 		return File{}, fmt.Errorf("the file is larger than %d MiB", maxFileSize>>20)
 	}
 
-	f, err := dir.OpenFile(path.Base(name), os.O_RDONLY|syscall.O_NONBLOCK, 0) // it could be a FIFO by now
+	f, err := dir.OpenFile(path.Base(name), os.O_RDONLY|syscall.O_NONBLOCK, 0) // don't block if it was swapped for a FIFO after Lstat
 	if err != nil {
 		return File{}, err
 	}
 	defer f.Close()
-	if opened, _ := f.Stat(); !os.SameFile(seen, opened) {
+	if opened, _ := f.Stat(); !os.SameFile(expected, opened) {
 		return File{}, errSpecial
 	}
 
 	data, err := io.ReadAll(io.LimitReader(f, maxFileSize))
-	return File{Path: name, Data: data, Access: accessOf(seen), modTime: seen.ModTime()}, err
+	return File{Path: name, Data: data, Access: accessOf(expected), modTime: expected.ModTime()}, err
 }
 
-// write atomically creates or replaces the file.
+// write atomically creates or replaces the file, creating any missing
+// directories that are listed in f.Parents. f.Access must already have its
+// numeric IDs for this host.
 func (f File) write() error {
 	dir, err := openDir(path.Dir(f.Path), f.Parents)
 	if err != nil {

@@ -28,7 +28,9 @@ var validators = map[string][]string{
 	"opendkim": {"opendkim", "-n"},
 }
 
-// compiledSuffixes maps each indexed Postfix table type to its filename suffix.
+// compiledSuffixes lists the Postfix table types that are indexed, meaning that
+// Postfix reads a compiled index instead of the text file. The value is the
+// index's filename suffix: hash:/etc/aliases is read from /etc/aliases.db.
 var compiledSuffixes = map[string]string{"hash": ".db", "btree": ".db", "lmdb": ".lmdb", "cdb": ".cdb"}
 
 // Install writes files exported by the other server, rebuilds their compiled
@@ -58,7 +60,8 @@ func (s Scope) Install(ctx context.Context, incoming []File, backupDir string) (
 		return "", tx.rollBack(context.WithoutCancel(ctx), err)
 	}
 
-	// Leave out the new backup, which may not sort last if the clock was wrong.
+	// Delete the oldest backups, whose names are timestamps ending in "Z".
+	// Leave out the new one, which may not sort last if the clock was wrong.
 	older, _ := filepath.Glob(filepath.Join(backupDir, "*Z")) // the pattern is valid
 	older = slices.DeleteFunc(older, func(dir string) bool { return dir == tx.backup })
 	for ; len(older) >= maxBackups; older = older[1:] {
@@ -74,10 +77,14 @@ type transaction struct {
 	scratch string // directory for compiler output, since compilers follow symlinks
 	log     string // file for a failed command's output, which may quote secrets
 
+	// undo has a function for each file written so far, which restores the old
+	// version or removes a new file.
 	undo     []func() error
 	reloaded []string // services that may have loaded the new files
 }
 
+// apply installs and compiles the incoming files, then validates and reloads
+// the services that use them. If it fails, the caller must call rollBack.
 func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) error {
 	affected := map[string]bool{}
 	for _, f := range incoming {
@@ -85,9 +92,12 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 			return fmt.Errorf("%s is not included in the comparison on this server", f.Path)
 		}
 
+		// The usage determines whether we build a Postfix index. If this server
+		// doesn't list the file as an indexed table, go by the exporting
+		// server, because our main.cf may not have been updated yet.
 		usage := scope.Included[f.Path]
 		if _, isIndexed := compiledSuffixes[usage.MapType]; !isIndexed {
-			usage = f.Usage // this server's main.cf may not have been updated yet
+			usage = f.Usage
 		}
 		if err := tx.install(ctx, f, usage); err != nil {
 			return fmt.Errorf("install %s: %w", f.Path, err)
@@ -104,8 +114,9 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 		}
 	}
 
-	// Validate every service before reloading any. A file whose service is
-	// unknown could belong to any of them.
+	// Validate every service before reloading any. affected[""] means that we
+	// don't know which service reads one of the files, so all of them are
+	// affected.
 	var services []string
 	for service, validator := range validators {
 		if isAffected := affected[service] || affected[""]; isAffected && isInstalled(validator[0]) {
@@ -127,9 +138,10 @@ func (tx *transaction) install(ctx context.Context, f File, usage Usage) error {
 		return err
 	}
 
-	// Write the index before the source. After a crash in between, the source
-	// will still differ, so the next run will fix both. Backdate the source,
-	// because Postfix warns unless it's older than the index.
+	// Write the index before the source file. If we crash in between, the
+	// source will still differ from the other server's, so the next run will
+	// install both. Backdate the source, because Postfix warns unless it's
+	// older than the index.
 	if suffix, isIndexed := compiledSuffixes[usage.MapType]; isIndexed {
 		f.modTime = time.Now().Add(-time.Second)
 		compiler, source := "postmap", filepath.Join(tx.scratch, "map")
@@ -150,16 +162,18 @@ func (tx *transaction) install(ctx context.Context, f File, usage Usage) error {
 	return tx.replace(f)
 }
 
-// compileSieve validates and compiles f if it's a Sieve script. Mail users
-// usually can't save the compiled form of a global script themselves.
+// compileSieve validates and compiles f if it's a Sieve script. Dovecot would
+// otherwise compile it as a mail user, who usually can't save the result next
+// to a global script.
 func (tx *transaction) compileSieve(ctx context.Context, f File) error {
 	stem, isScript := strings.CutSuffix(f.Path, ".sieve")
 	if !isScript {
 		return nil
 	}
 
-	// Spam training scripts use plugins that a site may enable only for IMAP.
-	// Mail plugins are disabled so that last_login doesn't record root.
+	// Enable the Sieve plugins (-P) and extensions (-x) that spam training
+	// scripts use, since a site may enable them only for IMAP. Disable mail
+	// plugins, so that last_login doesn't record a login by root.
 	output := filepath.Join(tx.scratch, "script.svbin")
 	err := tx.run(ctx, "sievec", "-o", "mail_plugins=", "-P", "sieve_imapsieve", "-P", "sieve_extprograms",
 		"-x", "+vnd.dovecot.pipe +vnd.dovecot.execute +vnd.dovecot.environment", f.Path, output)
@@ -169,8 +183,9 @@ func (tx *transaction) compileSieve(ctx context.Context, f File) error {
 	return tx.installCompiled(f, output, stem+".svbin")
 }
 
-// installCompiled moves a compiler's output to target. As with postmap, an
-// existing target keeps its permissions, and a new one inherits the source's.
+// installCompiled moves the file at output, which was compiled from source, to
+// target. As with postmap, an existing target keeps its permissions, and a new
+// one inherits the source's.
 func (tx *transaction) installCompiled(source File, output, target string) error {
 	defer os.Remove(output)
 	data, err := os.ReadFile(output)
@@ -232,6 +247,8 @@ func (tx *transaction) rollBack(ctx context.Context, cause error) error {
 	return errors.Join(fmt.Errorf("%w; the previous files were restored", cause), reload(ctx, tx.reloaded))
 }
 
+// run runs a command. If it fails, its output is saved in tx.log instead of
+// being included in the error.
 func (tx *transaction) run(ctx context.Context, words ...string) error {
 	out, messages, err := program.Capture(ctx, nil, words[0], words[1:]...)
 	if err != nil {

@@ -15,8 +15,9 @@ import (
 	"mailraft/internal/system"
 )
 
-// Inventory describes the files in a server's scope. Its digests would allow
-// offline password guessing, so it must only be sent to the other server.
+// Inventory describes the files in a server's [Scope], the set of paths that
+// should be identical on both servers. Its digests would allow offline password
+// guessing, so it must not be sent anywhere but to the other server.
 type Inventory struct {
 	Scope
 	Entries map[string]Entry // by absolute path
@@ -34,27 +35,27 @@ type State int
 
 // A path is only worth comparing if it's Custom on at least one server.
 const (
-	Missing     State = iota
-	Custom            // created or edited by the site
-	Default           // unchanged since its package installed it
-	Certificate       // TLS certificate, key or parameters
-	Special           // not a regular file, or behind a symlink
-	Uncovered         // outside the server's scope
+	Missing        State = iota
+	Custom               // created or edited by the site
+	PackageDefault       // unchanged since its package installed it
+	Certificate          // TLS certificate, key or parameters; never copied
+	Special              // not a regular file, or behind a symlink
+	OutOfScope           // outside the server's scope
 )
 
 // String describes the state without revealing anything about the contents.
 func (s State) String() string {
 	return map[State]string{
-		Missing: "(none)", Custom: "present", Default: "package default",
-		Certificate: "certificate", Special: "symlink or special file", Uncovered: "not a compared path",
+		Missing: "(none)", Custom: "present", PackageDefault: "package default",
+		Certificate: "certificate", Special: "symlink or special file", OutOfScope: "not a compared path",
 	}[s]
 }
 
 // Entry returns the entry for name. Unlike indexing Entries, it distinguishes
-// paths outside the scope (Uncovered) from missing files.
+// paths that are OutOfScope from files that are Missing.
 func (in Inventory) Entry(name string) Entry {
 	if !in.Covers(name) {
-		return Entry{State: Uncovered}
+		return Entry{State: OutOfScope}
 	}
 	return in.Entries[name]
 }
@@ -70,6 +71,7 @@ func Scan(ctx context.Context) (Inventory, error) {
 	defaults := readPackageDefaults()
 
 	visit := func(name string, entry fs.DirEntry, err error) error {
+		// Undo system.Path, which tests use to redirect paths to a fake root.
 		name = strings.TrimPrefix(name, system.Root)
 		if _, isDone := in.Entries[name]; isDone || scope.Excludes(name) {
 			return nil
@@ -101,34 +103,42 @@ func Scan(ctx context.Context) (Inventory, error) {
 }
 
 var (
-	certificate = regexp.MustCompile(`-----BEGIN [A-Z0-9 ]*(CERTIFICATE|PARAMETERS|CRL)`)
-	tlsKeyPath  = regexp.MustCompile(`^/etc/(postfix|dovecot)/|\b(ssl|tls)\b`)
+	// pemCertificate matches a certificate, DH parameters or a revocation list.
+	pemCertificate = regexp.MustCompile(`-----BEGIN [A-Z0-9 ]*(CERTIFICATE|PARAMETERS|CRL)`)
+	// tlsKeyPath matches paths where a key is probably for TLS, such as
+	// /etc/postfix/smtpd.key or /srv/ssl/mail.key.
+	tlsKeyPath = regexp.MustCompile(`^/etc/(postfix|dovecot)/|\b(ssl|tls)\b`)
 
-	// pemKey matches both halves of a key pair, which must be treated alike. If
-	// we only replaced mail_crypt's public key, Dovecot would store mail that
-	// it can't decrypt.
+	// pemKey matches both halves of a key pair, so that we never copy one
+	// without the other. For example, if we replaced only the public key of
+	// Dovecot's mail_crypt plugin, it would store mail that it can't decrypt.
 	pemKey = regexp.MustCompile(`-----BEGIN [A-Z ]*(PRIVATE|PUBLIC) KEY`)
 
 	// secretPath matches paths that suggest a secret. Rspamd stores Ed25519
 	// keys as bare base64, so only the path gives them away.
 	secretPath = regexp.MustCompile(`passw|\.(key|private)$|^/var/lib/.*dkim/`)
-	// passwordLine matches a database password or a passwd-file entry.
+	// passwordLine matches a database password ("password = x", "bind_pw = x")
+	// or a passwd-file entry ("ann:{PLAIN}x", "ann:$6$...").
 	passwordLine = regexp.MustCompile(`(?m)^\s*((password|bind_pw)\s*=|[^\s:#]+:[{$])`)
 )
 
 // classify describes a regular file. defaultMD5 is the checksum of the packaged
 // version, if there is one.
 func (s Scope) classify(f File, defaultMD5 string) Entry {
+	// A TLS key belongs to one host's certificate, but other keys, such as DKIM
+	// keys, must match on both servers. The contents look the same, so we guess
+	// from the path. A key that the scope lists by its exact path is assumed
+	// not to be for TLS.
 	entry := Entry{State: Custom, Digest: sha256.Sum256(f.Data)}
 	isKey := pemKey.Match(f.Data)
 	_, isListed := s.Included[f.Path]
 	isTLSKey := isKey && !isListed && tlsKeyPath.MatchString(f.Path) && !strings.Contains(f.Path, "dkim")
 
 	switch {
-	case isTLSKey || certificate.Match(f.Data):
+	case isTLSKey || pemCertificate.Match(f.Data):
 		entry.State = Certificate
 	case fmt.Sprintf("%x", md5.Sum(f.Data)) == defaultMD5:
-		entry.State = Default
+		entry.State = PackageDefault
 	default:
 		// Searching all of a large blocklist line by line would take seconds.
 		head := f.Data[:min(len(f.Data), 16<<10)]
@@ -138,6 +148,8 @@ func (s Scope) classify(f File, defaultMD5 string) Entry {
 	return entry
 }
 
+// conffile matches a configuration file's line in dpkg's status file, capturing
+// its path and the MD5 checksum of the packaged version.
 var conffile = regexp.MustCompile(`\n (/\S+) ([0-9a-f]{32})`)
 
 // readPackageDefaults returns the MD5 checksums of dpkg's conffiles, by path.

@@ -121,7 +121,7 @@ func TestScan(t *testing.T) {
 		"/etc/ssl/signer":               {text: key, state: Custom, isSecret: true},
 		"/opt/added/file":               {state: Custom},
 		"/etc/rspamd/edited.conf":       {text: "edited", state: Custom},
-		"/etc/rspamd/rspamd.conf":       {text: "stock", state: Default},
+		"/etc/rspamd/rspamd.conf":       {text: "stock", state: PackageDefault},
 		"/etc/postfix/smtpd.key":        {text: key, state: Certificate},
 		"/etc/postfix/smtpd.cert":       {text: "-----BEGIN CERTIFICATE-----", state: Certificate},
 		"/etc/dovecot/ecpubkey.pem":     {text: "-----BEGIN PUBLIC KEY-----", state: Certificate},

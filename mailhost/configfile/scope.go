@@ -18,11 +18,13 @@ import (
 // excludes a path instead.
 const PathsFile = "/etc/mailraft/compare-paths"
 
-// Scope is the set of paths that a server compares, whether or not they exist.
-// Patterns use path.Match syntax, and a directory includes everything below it.
-// Sites keep their tables and keys in many places, so besides the standard
-// directories, the scope includes the files that the Postfix, Dovecot, OpenDKIM
-// and Rspamd configurations refer to.
+// Scope is the set of paths that a server compares with the other server,
+// whether or not they exist. Sites keep their tables and keys in many places,
+// so besides the standard directories, the scope includes the files that the
+// Postfix, Dovecot, OpenDKIM and Rspamd configurations refer to.
+//
+// Both fields hold patterns in path.Match syntax. A pattern that matches a
+// directory also matches everything below it. Exclusions take precedence.
 type Scope struct {
 	Included map[string]Usage // by pattern
 	Excluded []string
@@ -36,18 +38,22 @@ type Usage struct {
 	IsSecret  bool   // holds passwords or a DKIM key
 }
 
-// ignoredPath matches paths that aren't compared, even if the admin adds them,
-// unless the mail software names them as a table, password file or key.
+// ignoredPath matches paths that normally aren't compared, even if the admin
+// adds them to PathsFile. The exception is a file that the mail software's
+// configuration names as a table, password file or key, such as a password file
+// called passwd.db.
 var ignoredPath = regexp.MustCompile(strings.Join([]string{
-	// Compiled files and live databases.
+	// Compiled files and live databases, such as virtual.db or bayes.sqlite-wal.
 	`\.(db|lmdb|cdb|svbin|sqlite3?)(-\w+)?$`,
-	// Backups, including iRedMail's dated ones, and hidden or temporary files.
+	// Backups and hidden or temporary files, such as virtual~, virtual.bak2,
+	// virtual.dpkg-old, iRedMail's virtual.2024.01.31, or anything in .git.
 	`(~|#|\.(bak|backup|old|orig|save|swp|tmp)[\d._-]*|\.(dpkg|ucf)-\w+|\.20\d\d([._-]?\d\d){2,})(/|$)`, `/\.`,
 	// Dovecot settings, which package drift compares one by one.
 	`^/etc/dovecot/.*\.(conf|ext)(\.[^/]*)?$`,
 }, "|"))
 
-// forbiddenPath matches paths that are never compared.
+// forbiddenPath matches paths that are never compared. Unlike ignoredPath, it
+// has no exceptions.
 var forbiddenPath = regexp.MustCompile(strings.Join([]string{
 	// Postfix settings, which package drift compares one by one.
 	`/(main|master)\.cf[^/]*$`,
@@ -55,7 +61,8 @@ var forbiddenPath = regexp.MustCompile(strings.Join([]string{
 	`^/etc/postfix/(dynamicmaps\.cf|makedefs\.out|post-install|postfix-(files|script))`,
 	// Files that belong to one host, including our own state and backups.
 	`^/(etc|etc/dovecot|var/lib)/mailraft`, `^/etc/(passwd|shadow|mailname|hostname)$`,
-	// Names that could forge lines in the confirmation prompt.
+	// Names with control characters, which could forge lines in the list that
+	// the admin is asked to confirm.
 	`[[:cntrl:]]`,
 }, "|"))
 
@@ -67,11 +74,14 @@ func (s Scope) Excludes(name string) bool {
 	return forbiddenPath.MatchString(name) || slices.ContainsFunc(s.Excluded, func(pattern string) bool { return Matches(pattern, name) })
 }
 
-// Covers reports whether a path is compared. It's safe to call with untrusted input.
+// Covers reports whether a path is compared: it must be included and not
+// excluded. It's safe to call with untrusted input, because it rejects unclean
+// paths such as /etc/postfix/../shadow.
 func (s Scope) Covers(name string) bool {
 	return name == path.Clean(name) && len(s.usages(name)) > 0 && !s.Excludes(name)
 }
 
+// usages returns the Usage of every included pattern that matches name.
 func (s Scope) usages(name string) (found []Usage) {
 	for pattern, usage := range s.Included {
 		if Matches(pattern, name) {
@@ -130,13 +140,17 @@ func readScope(ctx context.Context) (Scope, error) {
 	return s, err
 }
 
-// add includes a pattern, and merges its usage with any that is already known.
+// add includes a pattern. If it's already included, the two usages are merged.
 func (s *Scope) add(pattern string, usage Usage) {
 	pattern = path.Clean(pattern)
 	old, isKnown := s.Included[pattern]
+	// An empty Service stands for "several", so Install will reload every
+	// service in validators.
 	if isKnown && old.Service != usage.Service {
 		usage.Service = ""
 	}
+	// Don't let a usage without an index, such as "texthash", replace one such
+	// as "hash", or we'd stop rebuilding the index when the file is installed.
 	if _, isIndexed := compiledSuffixes[usage.MapType]; !isIndexed && old.MapType != "" {
 		usage.MapType = old.MapType
 	}
@@ -151,9 +165,12 @@ func isInstalled(name string) bool {
 	return err == nil
 }
 
+// postfixTable matches a table such as hash:/etc/postfix/virtual, capturing its
+// type and path.
 var postfixTable = regexp.MustCompile(`\b(hash|btree|lmdb|cdb|texthash|regexp|pcre|cidr|mysql|pgsql|sqlite|ldap):(/[^/\s,{}][^\s,{}]*)`)
 
-// postfixList matches a bare file name in a list of domains or networks.
+// postfixList captures a bare file name in a list of domains or networks, as in
+// "mynetworks = 127.0.0.1, /etc/postfix/networks".
 var postfixList = regexp.MustCompile(`[\s,!](/[^/\s,][^\s,]*)`)
 
 // addPostfix adds the tables and lists named in postconf's output.
@@ -185,17 +202,26 @@ func (s *Scope) addPostfix(settings string) {
 	}
 }
 
-// These match the output of "doveconf -n", first for Dovecot 2.3 and then for 2.4.
+// These match the output of "doveconf -n". passwordFile and sieveScript capture
+// the path in group 1 for Dovecot 2.3's syntax, or in group 2 for 2.4's. The
+// other group is empty.
 var (
+	// passwordFile matches "args = scheme=CRYPT /PATH" followed by "driver =
+	// passwd-file" in the same block (2.3), or "passwd_file_path = /PATH"
+	// (2.4).
 	passwordFile = regexp.MustCompile(`(?m)^ *args = (?:.* )?(/\S+)\n(?:.* = .*\n)*? *driver = passwd-file$|passwd_file_path = (/\S+)`)
-	sieveScript  = regexp.MustCompile(`sieve_\w*(?:before|after|default|discard|global|global_dir|global_path)\d* = (?:file:)?(/[^;\s]+)|` +
+	// sieveScript matches a setting such as "sieve_before2 = file:/PATH" (2.3),
+	// or "path = /PATH" in a "sieve_script NAME {" block (2.4).
+	sieveScript = regexp.MustCompile(`sieve_\w*(?:before|after|default|discard|global|global_dir|global_path)\d* = (?:file:)?(/[^;\s]+)|` +
 		`sieve_script .*\{\n(?:.* = .*\n)*? *(?:sieve_script_)?path = (/\S+)`)
 
+	// dovecotVariable matches a variable such as %d, %Ln or %{user | domain}.
 	dovecotVariable = regexp.MustCompile(`%(\{[^}]*}|[\d.A-Z]*[a-z])`)
 )
 
 // addDovecot adds the password files and global Sieve scripts named in doveconf's output.
 func (s *Scope) addDovecot(settings string) {
+	// Turn a path such as /srv/auth/%d/users into a pattern for all domains.
 	settings = dovecotVariable.ReplaceAllString(settings, "*")
 	for _, match := range passwordFile.FindAllStringSubmatch(settings, -1) {
 		s.add(match[1]+match[2], Usage{Service: "dovecot", IsSecret: true})
@@ -207,8 +233,9 @@ func (s *Scope) addDovecot(settings string) {
 			continue // a per-user script
 		}
 
-		// Dovecot doesn't descend into subdirectories, and Mail-in-a-Box keeps
-		// its users' scripts there.
+		// For a directory, include only the scripts directly inside it. Dovecot
+		// doesn't descend into subdirectories, and Mail-in-a-Box keeps its
+		// users' own scripts in them.
 		info, err := system.Stat(name)
 		if isFile := path.Ext(name) == ".sieve" || err == nil && !info.IsDir(); !isFile {
 			name += "/*.sieve"
@@ -218,8 +245,12 @@ func (s *Scope) addDovecot(settings string) {
 }
 
 var (
+	// openDKIMFile matches a setting such as "KeyTable refile:/PATH", capturing
+	// its name and path.
 	openDKIMFile = regexp.MustCompile(`(?mi)^\s*(KeyFile|Domain|\w+(?:Table|Hosts|List))\s+(?:file:|refile:)?(/\S+)`)
-	keyTableRow  = regexp.MustCompile(`(?m)^[^#\n]*:(/[^/\s]\S*)`)
+	// keyTableRow captures the path in a row such as "mykey
+	// example.com:selector:/PATH".
+	keyTableRow = regexp.MustCompile(`(?m)^[^#\n]*:(/[^/\s]\S*)`)
 )
 
 // addOpenDKIM adds the files named in opendkim.conf, and the keys in its KeyTable.
@@ -240,7 +271,9 @@ func (s *Scope) addOpenDKIM() {
 }
 
 var (
-	rspamdComment   = regexp.MustCompile(`#.*`)
+	rspamdComment = regexp.MustCompile(`#.*`)
+	// rspamdFile matches a setting such as path = "/PATH" (a private key) or
+	// selector_map = "/PATH", capturing its name and path.
 	rspamdFile      = regexp.MustCompile(`\b(path|\w+_map|\w+_table)\s*[=:]\s*["']?(/[^/\s"';,][^\s"';,]*)`)
 	rspamdVariables = strings.NewReplacer("${DBDIR}", "/var/lib/rspamd", "$DBDIR", "/var/lib/rspamd",
 		"${domain}", "*", "$domain", "*", "${selector}", "*", "$selector", "*")
@@ -257,6 +290,8 @@ func (s *Scope) addRspamd() {
 	}
 }
 
+// addPathsFile applies the admin's additions and exclusions from PathsFile, if
+// it exists. A pattern that is already included keeps its Usage.
 func (s *Scope) addPathsFile() error {
 	text, err := system.ReadFile(PathsFile)
 	if errors.Is(err, fs.ErrNotExist) {

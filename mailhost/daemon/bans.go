@@ -19,14 +19,18 @@ import (
 
 // This file shares fail2ban bans between the two servers.
 //
-// Only the active Dovecot logs failed logins, so only that server's fail2ban
-// bans the attacker, who could carry on through the other server's HAProxy.
-// Each server therefore sends its bans to the other, which adds them to its
-// firewall. They expire there unless they're refreshed, so a failure can't lock
-// a user out for long.
+// Both servers accept connections through HAProxy, which forwards them to the
+// active server's Dovecot. Failed logins are therefore only logged on the
+// active server, and only its fail2ban bans the attacker, who could carry on
+// through the other server's HAProxy. To prevent that, each server sends its
+// bans to the other, which adds them to its firewall. They expire there unless
+// they're refreshed, so if sharing breaks, nobody stays locked out for long.
 
 const (
+	// banInterval is how often we poll fail2ban and send its bans.
 	banInterval = 10 * time.Second
+	// banLifetime is how long a shared ban lasts unless it's sent again. It
+	// also serves as the timeout for reading and sending bans.
 	banLifetime = time.Minute
 )
 
@@ -37,8 +41,9 @@ var loginJail = regexp.MustCompile(`(?i)dovecot|imap|pop3|sieve|sasl|recidive`)
 // shareBans periodically sends this server's bans to the other server until ctx
 // is done.
 func shareBans(ctx context.Context, log hclog.Logger) {
-	// Send from a separate goroutine. If a ban has cut off the other server, we
-	// need to keep polling fail2ban in order to lift it.
+	// Send from a separate goroutine, and skip a round if it's still busy. If
+	// fail2ban has banned the other server itself, sending can hang, and we
+	// need to keep calling readBans to lift that ban.
 	outgoing := make(chan []netip.Addr)
 	defer close(outgoing)
 	go keepSendingBans(ctx, log, outgoing)
@@ -58,8 +63,9 @@ func shareBans(ctx context.Context, log hclog.Logger) {
 	}
 }
 
-// keepSendingBans sends each list from outgoing to the other server, skipping
-// consecutive empty lists. It logs only the first of a series of failures.
+// keepSendingBans sends each list from outgoing to the other server. An empty
+// list is only sent after a non-empty one, to clear those bans. Only the first
+// of a series of failures is logged.
 func keepSendingBans(ctx context.Context, log hclog.Logger, outgoing <-chan []netip.Addr) {
 	var hadBans, hasFailed bool
 	for bans := range outgoing {
@@ -76,6 +82,8 @@ func keepSendingBans(ctx context.Context, log hclog.Logger, outgoing <-chan []ne
 	}
 }
 
+// sendBans calls banReceiver.Replace on the other server. It does nothing if
+// this server isn't part of a pair.
 func sendBans(ctx context.Context, bans []netip.Addr) error {
 	ctx, cancel := context.WithTimeout(ctx, banLifetime)
 	defer cancel()
@@ -94,10 +102,11 @@ func sendBans(ctx context.Context, bans []netip.Addr) error {
 // readBans returns the addresses banned in fail2ban's login jails, or nil if
 // fail2ban isn't running.
 //
-// It also lifts any bans on loopback addresses or on hosts, the site's own
-// servers. All webmail users share such an address, and a ban on all ports
-// would partition the cluster.
-func readBans(ctx context.Context, log hclog.Logger, hosts []string) (bans []netip.Addr) {
+// If a login jail has banned a loopback address or one of clusterHosts,
+// readBans lifts the ban and tells the jail to ignore that address. All webmail
+// users log in from such an address, and a ban on all ports would partition the
+// cluster.
+func readBans(ctx context.Context, log hclog.Logger, clusterHosts []string) (bans []netip.Addr) {
 	ctx, cancel := context.WithTimeout(ctx, banLifetime)
 	defer cancel()
 	fail2ban := func(words ...string) (string, error) {
@@ -116,7 +125,7 @@ func readBans(ctx context.Context, log hclog.Logger, hosts []string) (bans []net
 				addr, err := netip.ParseAddr(text) // jails can also ban networks and hostnames
 				switch {
 				case err != nil || !loginJail.MatchString(name):
-				case addr.IsLoopback() || slices.Contains(hosts, addr.String()):
+				case addr.IsLoopback() || slices.Contains(clusterHosts, addr.String()):
 					_, ignoreErr := fail2ban("set", name, "addignoreip", text)
 					_, unbanErr := fail2ban("set", name, "unbanip", text)
 					log.Warn("fail2ban banned one of this site's hosts, lifting the ban", "address", text, "jail", name,

@@ -20,8 +20,10 @@ import (
 //
 // To the other hosts, a reboot would look like a crash, leaving users waiting
 // for a failover and missing their latest changes. Instead, the server
-// announces its shutdown and requests a switchover, then requests a failback
-// once it has booted. The cluster members decide whether to move the users.
+// announces its shutdown and requests a handover, which is a switchover (a
+// planned move of the users) to the other server. Once it has booted, it
+// requests a failback, which is a switchover in the opposite direction. The
+// cluster members decide whether to grant each request.
 
 // These must add up to less than TimeoutStopSec in mailraft-handover.service.
 const (
@@ -38,26 +40,28 @@ const (
 //
 // Only o.Member and o.Logger are used.
 func HandOver(ctx context.Context, o Options) error {
-	if !hostconfig.IsConnected() { // nothing would announce the next boot
+	if !hostconfig.IsConnected() { // without "host connect", runFailback wouldn't announce the next boot
 		return nil
 	}
 
-	// The unit can also be stopped by an admin or an upgrade, so check for a
-	// real shutdown. Ignore the error: systemctl fails in every state but
-	// "running".
+	// We're called whenever mailraft-handover.service stops, which an admin or
+	// an upgrade can also cause, so check for a real shutdown. Ignore the
+	// error: systemctl fails in every state but "running".
 	if state, _ := program.Run(ctx, "", "systemctl", "is-system-running"); strings.TrimSpace(state) != "stopping" {
 		return nil
 	}
 
 	releaseAddress(ctx)
 
+	// Announce the shutdown first, so that the cluster won't move users to this
+	// server, then ask it to move away any who are here.
 	handoverCtx, cancel := context.WithTimeout(ctx, handoverTimeout)
 	defer cancel()
-	change, err := o.changeOwnHost(handoverCtx, ops.Shutdown, "")
+	change, err := o.requestHostOp(handoverCtx, ops.Shutdown, "")
 	if err == nil {
-		change, err = o.changeOwnHost(handoverCtx, ops.Handover, "server shutdown")
+		change, err = o.requestHostOp(handoverCtx, ops.Handover, "server shutdown")
 	}
-	if err != nil && handoverCtx.Err() != nil { // the API client's error would blame the member
+	if err != nil && handoverCtx.Err() != nil { // report our own timeout rather than an unresponsive member
 		err = fmt.Errorf("switchover timed out after %s", handoverTimeout)
 	}
 	if err != nil {
@@ -90,9 +94,9 @@ func releaseAddress(ctx context.Context) {
 // Intervals between failback requests.
 const (
 	failbackInterval = 3 * time.Second
-	// idleInterval applies when there's nothing to fail back. We keep polling
-	// because users can still be moved away if Dovecot fails to start after the
-	// boot.
+	// idleInterval applies when there's nothing to fail back. We still poll,
+	// because the cluster may move the users away later if Dovecot fails to
+	// start after the boot.
 	idleInterval = time.Minute
 )
 
@@ -100,17 +104,22 @@ const (
 // done, requesting a failback whenever a reboot has left users on the other
 // server.
 func (o Options) runFailback(ctx context.Context) {
-	for { // it can take minutes to reach a quorum
-		if _, err := o.changeOwnHost(ctx, ops.Boot, ""); err == nil || !await.Sleep(ctx, time.Second) {
+	for { // retry, since the cluster can take minutes to reach a quorum
+		if _, err := o.requestHostOp(ctx, ops.Boot, ""); err == nil || !await.Sleep(ctx, time.Second) {
 			break
 		}
 	}
 
 	for ctx.Err() == nil {
-		change, err := o.changeOwnHost(ctx, ops.Failback, "server startup")
+		change, err := o.requestHostOp(ctx, ops.Failback, "server startup")
 
 		// Only log the results of actual switchover attempts. Anything that
-		// blocks an attempt is already shown in the status.
+		// prevents an attempt is already shown in the cluster's status.
+		//
+		// A Forceable problem means that a switchover began but was aborted.
+		// change.Count is the number of databases moved back. change.Items also
+		// lists those that can't move yet, so it's empty if there's nothing to
+		// do.
 		delay := failbackInterval
 		switch problem, isProblem := errors.AsType[*api.Problem](err); {
 		case isProblem && problem.Forceable:
@@ -124,19 +133,20 @@ func (o Options) runFailback(ctx context.Context) {
 	}
 }
 
-// changeOwnHost asks the cluster to apply op, a shutdown or boot operation, to
-// the database copies on this host.
-func (o Options) changeOwnHost(ctx context.Context, op ops.Op, reason string) (change api.Change, err error) {
+// requestHostOp asks the cluster to apply op to the database copies on this
+// host. op is ops.Shutdown, ops.Handover, ops.Boot or ops.Failback.
+func (o Options) requestHostOp(ctx context.Context, op ops.Op, reason string) (change api.Change, err error) {
+	// The API identifies a mailbox server by the host in its copy's URL.
 	place, _, err := o.queryPlace(ctx)
 	if err != nil {
 		return change, err
 	}
-	own, err := url.Parse(place.Database.LookupCopy(place.Servers.Self().Copy).Addr)
+	copyURL, err := url.Parse(place.Database.LookupCopy(place.Servers.Self().Copy).Addr)
 	if err != nil {
 		return change, err
 	}
 
 	req := api.HostRequest{ChangeRequest: api.ChangeRequest{Reason: reason}}
-	err = o.Member.Post(ctx, "/v1/mailbox-hosts/"+url.PathEscape(own.Hostname())+"/"+string(op), nil, req, &change)
+	err = o.Member.Post(ctx, "/v1/mailbox-hosts/"+url.PathEscape(copyURL.Hostname())+"/"+string(op), nil, req, &change)
 	return change, err
 }

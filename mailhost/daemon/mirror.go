@@ -19,16 +19,19 @@ import (
 )
 
 // This file integrates the Postfix queue mirror (package queuemirror) with the
-// host's boot sequence and with the cluster.
+// host's boot sequence and with the cluster. Each server keeps a copy of the
+// other's Postfix queue, and takes over (delivers) those messages if the other
+// server stays down.
 
 const (
 	// reconcileTimeout limits how long we delay Postfix at boot while waiting
 	// for the other server. After that, we'd rather risk duplicates than hold
 	// up mail.
 	reconcileTimeout = 30 * time.Second
-	// routeTimeout limits the preceding wait for the network to come up, which
-	// can be slow with DHCP.
+	// routeTimeout limits the wait for the network to come up, which can be
+	// slow with DHCP. It comes before, and in addition to, reconcileTimeout.
 	routeTimeout = time.Minute
+	// probeTimeout limits queryMemberState's request to the local member.
 	probeTimeout = 5 * time.Second
 )
 
@@ -80,10 +83,15 @@ func awaitRoute(ctx context.Context, addr string) error {
 	}
 }
 
-// queryMemberState returns the quorum's view of the member at IP address addr.
-// It ignores members that are retired or joined after since: a replacement has
-// a new disk, so it tells us nothing about the queue that we mirrored.
-func (o Options) queryMemberState(ctx context.Context, addr string, since time.Time) queuemirror.MemberState {
+// queryMemberState reports whether the cluster can reach the member (cluster
+// node) at IP address addr. The mirror uses this to decide whether the other
+// server is dead.
+//
+// syncedAt is when our copy of that server's queue was last current. A member
+// that joined after that is a replacement with a new disk, so it tells us
+// nothing about the queue that we copied. Such members are ignored, as are
+// retired ones.
+func (o Options) queryMemberState(ctx context.Context, addr string, syncedAt time.Time) queuemirror.MemberState {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var status api.Status
@@ -93,10 +101,10 @@ func (o Options) queryMemberState(ctx context.Context, addr string, since time.T
 
 	for _, m := range status.Members {
 		host, _, _ := net.SplitHostPort(m.Address)
-		isOtherDisk := m.State == api.MemberRetired || m.Joined.Std().After(since)
+		isOtherDisk := m.State == api.MemberRetired || m.Joined.Std().After(syncedAt)
 		switch {
 		case host != addr || isOtherDisk:
-			// This member's disk isn't the source of the mirrored messages.
+			// This isn't the member whose queue we copied.
 		case m.Reach == api.ReachHeard:
 			return queuemirror.MemberUp
 		case m.Reach == api.ReachUnheard:
@@ -109,7 +117,9 @@ func (o Options) queryMemberState(ctx context.Context, addr string, since time.T
 // addMirrorStatus adds the queue mirror's counts and findings to a watchdog report.
 func addMirrorStatus(r *api.ServerReport, s queuemirror.Status) {
 	// Prefer the mirror's count of queued messages. The watchdog's is only
-	// updated once a minute, so it could be inconsistent with Uncopied.
+	// updated once a minute, so it could be inconsistent with Uncopied, the
+	// number that the other server has no copy of. If the mirror has no counts,
+	// assume that nothing has been copied.
 	r.IsMirrorOff, r.Uncopied = s.IsOff, r.Queued
 	if s.HasCounts {
 		r.Queued, r.Uncopied = s.Queued, s.Unmirrored
@@ -118,6 +128,9 @@ func addMirrorStatus(r *api.ServerReport, s queuemirror.Status) {
 	if s.Problem != nil {
 		r.Findings = append(r.Findings, api.Finding{Kind: api.FindingSpoolUncopied, Detail: s.Problem.Error()})
 	}
+	// Stranded messages are our copies of mail whose original server or queue
+	// appears to be lost. Losing the same queue repeatedly suggests that the
+	// other server was cloned.
 	if s.Stranded > 0 {
 		kind := api.FindingSpoolStranded
 		if s.SuspectsClone {

@@ -17,15 +17,19 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// This file gets mail moving again after a cluster outage. Left alone, Postfix
-// would keep deferring mailbox deliveries for minutes, even for new mail. We
-// poll the two members that Postfix delivers to, and trigger retries when one
+// This file gets mail moving again after a cluster outage. Postfix delivers
+// mailbox mail through the cluster member on either of the two servers. When
+// neither responds, it keeps deferring that mail for minutes after they're
+// back, even new mail. So we poll both members, and trigger retries when one
 // becomes ready.
 
 const (
+	// readinessInterval is how often we poll the members, and each poll's timeout.
 	readinessInterval = 2 * time.Second
-	listingTimeout    = 5 * time.Second
-	retryInterval     = 7 * time.Second
+	// listingTimeout limits the wait for Dovecot's list of users.
+	listingTimeout = 5 * time.Second
+	// retryInterval is the minimum time between retries within retryWindow.
+	retryInterval = 7 * time.Second
 	// retryWindow is how long we keep retrying after a member becomes ready. It
 	// covers delivery attempts that started during the outage and time out
 	// later.
@@ -37,6 +41,7 @@ const (
 // resumePostfix makes Postfix retry deferred mailbox deliveries after each
 // outage. It runs until ctx is done.
 func resumePostfix(ctx context.Context, log hclog.Logger, saved hostconfig.Host) {
+	// This only applies to a pair whose Postfix delivers through the cluster.
 	if !saved.HasPostfixPair() {
 		return
 	}
@@ -46,6 +51,7 @@ func resumePostfix(ctx context.Context, log hclog.Logger, saved hostconfig.Host)
 	var users []string
 	for await.Sleep(ctx, readinessInterval) {
 		ready := findReadyMember(saved.Servers)
+		// Open a new retry window whenever the first ready member changes.
 		if ready != lastReady {
 			lastReady, readySince, users = ready, time.Now(), nil
 		}
@@ -54,6 +60,8 @@ func resumePostfix(ctx context.Context, log hclog.Logger, saved hostconfig.Host)
 			continue
 		}
 
+		// RetryMailboxMail needs the usernames to tell mailbox deliveries from
+		// outgoing mail. One listing per window is enough.
 		if users == nil {
 			listing, cancel := context.WithTimeout(ctx, listingTimeout)
 			users, _ = doveadm.Server{}.ListUsers(listing) // the watchdog reports this error
@@ -67,7 +75,8 @@ func resumePostfix(ctx context.Context, log hclog.Logger, saved hostconfig.Host)
 }
 
 // findReadyMember returns the index of the first server whose member is
-// accepting mail, or noneReady.
+// accepting mail, or noneReady. It assumes that both members use the same HTTP
+// port.
 func findReadyMember(servers hostconfig.Servers) int {
 	member, err := config.LoadDraft(system.Path(config.DefaultPath))
 	if err != nil {

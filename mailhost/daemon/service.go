@@ -1,11 +1,15 @@
 // Package daemon implements mailraft-host, the service that runs on both
 // mailbox servers in a pair. It serves the SSH link between them and supervises
 // mailbox replication. Once "mailraft host connect" has been run, it also runs
-// the watchdog and the Postfix queue mirror, shares fail2ban bans, and requests
-// a failback after a reboot.
+// the watchdog (this server's health checks) and the Postfix queue mirror,
+// shares fail2ban bans, and asks for its users back after a reboot.
 //
 // Start reading at [Serve]. [ReconcileQueue] and [HandOver] are run separately,
 // at boot and at shutdown. DESIGN.md explains how outages are kept short.
+//
+// The daemon talks to the cluster through the local member, the mailraft node
+// on the same host. To the cluster, the pair's mailboxes are a "database", and
+// each server holds one "copy" of it.
 //
 // The daemon must be able to start while the local member or Dovecot is down,
 // because it's responsible for restoring the firewall. It never changes
@@ -39,13 +43,13 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// settleTime is how long after an activation HAProxy may still route users to
-// the previously active server.
+// settleTime is how long HAProxy may keep routing users to the old server after
+// the other one becomes active.
 const settleTime = 5 * time.Second
 
 // Options configures the daemon.
 type Options struct {
-	Dovecot       doveadm.Server   // if Config is set, only replication and the SSH link run
+	Dovecot       doveadm.Server   // if Dovecot.Config is set, only replication and the SSH link run
 	CheckInterval time.Duration    // normal interval between runs of a watchdog check
 	Member        *api.Client      // client for the local member
 	Reload        <-chan os.Signal // a signal runs all checks immediately
@@ -73,6 +77,10 @@ func Serve(ctx context.Context, o Options) error {
 		Subsystems: map[string]sshlink.Subsystem{remote.Service: o.serveRemoteCommands, scheduler.ControlService: o.serveControl},
 	}
 
+	// Only one server in the pair has a syncConfig, and it runs replication for
+	// both. The other just watches the cluster for failovers and switchovers,
+	// so that it won't reuse IMAP UIDs if it takes over while the first is
+	// down.
 	var running sync.WaitGroup
 	if syncConfig != nil {
 		running.Go(func() { o.superviseSync(ctx, *syncConfig) })
@@ -93,8 +101,9 @@ func Serve(ctx context.Context, o Options) error {
 // and registers their RPCs with methods. It returns the watchdog, which the
 // caller must run.
 func (o Options) startHostServices(ctx context.Context, saved hostconfig.Host, methods *rpc.Server) *watchdog.Watchdog {
-	server := drift.NewServer(hostconfig.ReadLink, system.Path(hostconfig.AcceptedFile))
-	server.Register(ctx, methods)
+	// The drift server compares the two servers' configurations.
+	driftServer := drift.NewServer(hostconfig.ReadLink, system.Path(hostconfig.AcceptedFile))
+	driftServer.Register(ctx, methods)
 
 	mirror := saved.NewMirror(o.Logger)
 	mirror.LostAfter = o.TakeoverAfter
@@ -123,8 +132,8 @@ func (o Options) startHostServices(ctx context.Context, saved hostconfig.Host, m
 		Locate:       o.locate,
 		Send:         send,
 		SelfTest:     runSelfTest,
-		Compare:      func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, server) },
-		CompareFiles: func(ctx context.Context) ([]string, error) { return o.compareFiles(ctx, server) },
+		Compare:      func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, driftServer) },
+		CompareFiles: func(ctx context.Context) ([]string, error) { return o.compareFiles(ctx, driftServer) },
 
 		ListOldFiles:    install.ListOldFiles,
 		ListOldPrograms: install.ListOldPrograms,
@@ -141,7 +150,8 @@ func runSelfTest(ctx context.Context) error {
 }
 
 // queryPlace asks the local member which database has a copy on this host, and
-// which servers hold that database. It fails if there is no such database.
+// which servers hold that database. It also returns the cluster status that it
+// got this from. It fails if there is no such database.
 func (o Options) queryPlace(ctx context.Context) (place hostconfig.Placement, status api.Status, err error) {
 	if err := o.Member.Get(ctx, "/v1/status", url.Values{"recent": {"true"}}, &status); err != nil {
 		return place, status, err
@@ -152,7 +162,8 @@ func (o Options) queryPlace(ctx context.Context) (place hostconfig.Placement, st
 	return place, status, err
 }
 
-// compareServers compares this server's configuration with its peer's.
+// compareServers compares this server's configuration with its peer's. Files
+// such as lookup tables and keys are checked separately, by compareFiles.
 func (o Options) compareServers(ctx context.Context, server *drift.Server) (c api.Comparison, isEqual bool, err error) {
 	place, _, err := o.queryPlace(ctx)
 	if err != nil {
@@ -191,6 +202,8 @@ func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
 		return watchdog.Site{}, err
 	}
 
+	// db.Switchover is the deadline of a switchover in progress, or zero.
+	// db.Since is when the active server last changed.
 	db, own := place.Database, place.Servers.Self()
 	site := watchdog.Site{Database: db.Name, Copy: own.Copy, OwnAddr: own.Addr}
 	switching := db.Switchover != 0 || time.Since(db.Since.Std()).Abs() < settleTime
@@ -200,6 +213,9 @@ func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
 		}
 	}
 
+	// status.Servers has each watchdog's latest report. A server is Silent if
+	// it has stopped reporting, and UsersFailed means that its Dovecot failed
+	// for every user that the watchdog tested.
 	for _, s := range status.Servers {
 		if s.Database == db.Name && s.Active {
 			hasDovecotFault := s.Users == api.UsersFailed || s.Has(api.FindingDovecotPort, api.FindingDovecotSettings)
@@ -212,6 +228,7 @@ func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
 	return site, nil
 }
 
+// sendReport sends a watchdog report to the cluster through the local member.
 func (o Options) sendReport(ctx context.Context, database string, req api.ServerRequest) error {
 	return o.Member.Post(ctx, "/v1/databases/"+url.PathEscape(database)+"/server", nil, req, new(api.Change))
 }

@@ -17,11 +17,12 @@ import (
 
 // This file runs mailbox replication in child processes: the replication
 // service on one server, and the helper that executes its commands on the
-// other.
+// other. Both are modes of "mailraft dovecot sync".
 //
-// Both hold doveadm's output in memory, and users control how large that gets.
-// If the systemd unit reaches its memory limit, the kernel kills a child and
-// the watchdog keeps running.
+// They're separate processes because they hold doveadm's output in memory, and
+// users control how large that gets. If the systemd unit reaches its memory
+// limit, the kernel kills a child, while this process and its health checks
+// keep running.
 
 const (
 	restartDelay = 5 * time.Second
@@ -47,7 +48,9 @@ func (o Options) superviseSync(ctx context.Context, s hostconfig.Sync) {
 }
 
 // serveRemoteCommands starts a child to execute the commands that the other
-// server's replication service sends over channel. See package remote.
+// server's replication service sends over channel. from is that server's IP
+// address. The flag "--peer -" makes the child read the commands from stdin.
+// See package remote.
 func (o Options) serveRemoteCommands(ctx context.Context, channel io.ReadWriteCloser, from string) {
 	defer channel.Close()
 	if err := o.runSync(ctx, channel, "--peer", "-"); err != nil && ctx.Err() == nil {
@@ -55,8 +58,8 @@ func (o Options) serveRemoteCommands(ctx context.Context, channel io.ReadWriteCl
 	}
 }
 
-// serveControl handles mailbox administration commands that were entered on the
-// other server.
+// serveControl handles mailbox administration commands that an admin entered on
+// the other server, which forwards them over channel.
 func (o Options) serveControl(ctx context.Context, channel io.ReadWriteCloser, from string) {
 	defer channel.Close()
 	control, err := scheduler.OpenControl(ctx, o.Dovecot)

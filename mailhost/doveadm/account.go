@@ -23,7 +23,8 @@ func LookupCommand(user string) Command {
 	return Command{Args: []string{"-f", "tab", "user", "--", user}}
 }
 
-// ParseAccount parses the output of a LookupCommand. It passes err through unchanged.
+// ParseAccount parses the output of a LookupCommand. It passes err through
+// unchanged, so that it can wrap a call to Execute directly.
 func ParseAccount(out []byte, err error) (Account, error) {
 	fields := map[string]string{}
 	for line := range strings.Lines(string(out)) {
@@ -44,9 +45,12 @@ func (s Server) LookupAccount(ctx context.Context, user string) (Account, error)
 		return Account{}, fmt.Errorf("%q is not a valid username", user)
 	}
 
-	// Try the doveadm server first, which responds in JSON. It doesn't provide
-	// an exit code, so on any failure we fall back to the doveadm program.
-	if s.pool != nil && s.pool.isPreferred {
+	// If s came from PreferConnections, avoid starting a process by querying
+	// Dovecot's doveadm server, which responds with JSON such as {"ann":
+	// {"uid": "5000", ...}}. Callers need an exit code to tell why a lookup
+	// failed, and the doveadm server doesn't provide one, so on any failure we
+	// fall back to the doveadm program.
+	if s.pool != nil && s.pool.isAlwaysUsed {
 		var reply strings.Builder
 		var users map[string]map[string]any
 		o := s.pool.execute(ctx, Command{Name: "user", Args: []string{"--", user}, sink: &reply})

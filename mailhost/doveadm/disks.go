@@ -11,13 +11,14 @@ import (
 )
 
 // This file detects missing mail disks. If a disk isn't mounted, Dovecot just
-// creates empty mailboxes under the mount point, usually on the disk that holds
-// the queues, and they're hidden once the disk is mounted again. To catch this,
-// each server records the mount points under which it has seen mailboxes.
+// creates empty mailboxes under the mount point. They usually end up on the
+// disk that holds the mail queues, and are hidden once the real disk is mounted
+// again. To catch this, each server records the mount points under which it has
+// seen mailboxes, and checks that they're still mounted.
 //
-// We can't rely on /etc/fstab, because a missing entry there is a common cause.
-// Nor can we check for mail files, because an old copy of the mail is often
-// left underneath the mount point.
+// We can't rely on /etc/fstab, because a missing entry there is a common reason
+// for an unmounted disk. Nor can we check for mail files, because an old copy
+// of the mail is often left underneath the mount point.
 
 // DisksFile is the file in mailraft's state directory that stores Disks. An
 // admin deletes it to stop mailraft from expecting a decommissioned disk.
@@ -32,7 +33,9 @@ type Disks struct {
 }
 
 // MassLoss describes the disappearance of most of the active server's mailboxes
-// while no known disk is missing. The zero value means there is no such loss.
+// while no known disk is missing, for example because an empty disk was
+// mounted. The replication service detects it, and it's saved in DisksFile for
+// the watchdog to report. The zero value means there is no such loss.
 type MassLoss struct {
 	Dir   string    `json:"Dir"`   // common parent directory of the lost mailboxes
 	Since time.Time `json:"Since"` // when they were last known to be intact
@@ -48,12 +51,14 @@ func (d Disks) ListUnmounted() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(d.Mounts)), userfiles.IsMountPoint)
 }
 
-// listParents returns the ancestors of the mailbox's directories. It omits the
-// home directory and anything inside it, where the user could mount and unmount
-// filesystems.
+// listParents returns the ancestors of the mailbox's directories, other than
+// "/". These are the places where its disk could be mounted. The home directory
+// and anything inside it are omitted, because the user could mount and unmount
+// filesystems there.
 func (l Location) listParents() (parents []string) {
-	for _, own := range []string{l.Home, userfiles.TrimInbox(l.Mail), userfiles.TrimInbox(l.Index)} {
-		for dir := filepath.Dir(own); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+	// l.Mail and l.Index belong to INBOX. TrimInbox gives the mailbox's root.
+	for _, root := range []string{l.Home, userfiles.TrimInbox(l.Mail), userfiles.TrimInbox(l.Index)} {
+		for dir := filepath.Dir(root); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 			if !IsInside(dir, l.Home) && !slices.Contains(parents, dir) {
 				parents = append(parents, dir)
 			}

@@ -68,7 +68,7 @@ func TestOnlyMailboxesWithFilesAreStored(t *testing.T) {
 		{User: "anna", Mail: t.TempDir()}, {User: "uncopied", Mail: t.TempDir() + "/Maildir"}, {User: "unlocated"},
 	}})
 
-	if got := ListStored(s.StateDir); !slices.Equal(got, []string{"anna"}) {
+	if got := ListStoredUsers(s.StateDir); !slices.Equal(got, []string{"anna"}) {
 		t.Errorf("got %q", got)
 	}
 }

@@ -18,13 +18,15 @@ import (
 // Dovecot records changes to INBOX in that folder's index log, and changes to
 // other folders in the folder list's log. It does so before acknowledging a
 // delivery, and its own IMAP NOTIFY watches the same two files. Unlike change
-// events, these can't be missed while the service is down.
+// notifications, changes to these files can't be missed while the service is
+// down.
 //
 // There's one exception: a delivery to a Maildir folder that another process
-// has locked isn't recorded until the folder is next read. To cover that, the
-// hook touches the marker file in the user's home directory before each
-// delivery. The fingerprint changes when the delivery starts, and again once it
-// must have finished.
+// has locked isn't recorded until the folder is next read. To cover that,
+// Dovecot runs our hook program before each delivery, and the hook touches a
+// marker file in the user's home directory. Nothing records the end of a
+// delivery, so the fingerprint changes when it starts, and again once enough
+// time has passed for it to have finished.
 
 // A delivery finishes within usualDeliveryTime unless the disk hangs. Cluster
 // members time it out after maxDeliveryTime.
@@ -32,10 +34,10 @@ const usualDeliveryTime, maxDeliveryTime = 10 * time.Second, 10 * time.Minute
 
 // Location holds a mailbox's directories on one server.
 type Location struct {
-	User  string `json:"User"`  // set only in surveys
+	User  string `json:"User"`  // set only when the location is sent to a Surveyor
 	Index string `json:"Index"` // INBOX index directory; empty if unknown
 	Mail  string `json:"Mail"`  // INBOX message directory, possibly on another disk
-	Home  string `json:"Home"`  // home directory, which holds the marker
+	Home  string `json:"Home"`  // home directory, which holds the marker file
 }
 
 // IsDbox reports whether the mailbox is in sdbox or mdbox format, where every
@@ -51,7 +53,9 @@ func (l Location) IsDbox() bool { return strings.HasSuffix(l.Mail, "/dbox-Mails"
 type Fingerprint uint64
 
 const (
-	deliveryBits  Fingerprint = 1<<24 - 1
+	// deliveryBits masks the low bits, which track deliveries.
+	deliveryBits Fingerprint = 1<<24 - 1
+	// inProgressBit is set for usualDeliveryTime after a delivery starts.
 	inProgressBit Fingerprint = 1
 )
 
@@ -68,7 +72,12 @@ func (f Fingerprint) IsDelivering() bool { return f&inProgressBit != 0 }
 
 // NewFingerprint computes a fingerprint from index, an arbitrary description of
 // the index files' state, and deliveredAt, the start of the last delivery (zero
-// if none). The result also depends on how long ago that delivery started.
+// if none).
+//
+// The result also depends on the current time. It changes usualDeliveryTime
+// after deliveredAt, so that the caller checks the mailbox again once the
+// message has been stored. For Maildir, it changes once more after
+// maxDeliveryTime, in case the delivery was stuck.
 func (l Location) NewFingerprint(index string, deliveredAt time.Time) Fingerprint {
 	f := hashText(index).IndexPart()
 	if deliveredAt.IsZero() {
@@ -76,8 +85,8 @@ func (l Location) NewFingerprint(index string, deliveredAt time.Time) Fingerprin
 	}
 
 	age := time.Since(deliveredAt).Abs()
-	mayHang := age <= maxDeliveryTime && !l.IsDbox()
-	f |= hashText(fmt.Sprint(deliveredAt.UnixNano(), mayHang)).DeliveryPart() &^ inProgressBit
+	mayBeStuck := age <= maxDeliveryTime && !l.IsDbox()
+	f |= hashText(fmt.Sprint(deliveredAt.UnixNano(), mayBeStuck)).DeliveryPart() &^ inProgressBit
 	if age < usualDeliveryTime {
 		f |= inProgressBit
 	}
@@ -89,8 +98,11 @@ func hashText(text string) Fingerprint {
 	return Fingerprint(binary.BigEndian.Uint64(sum[:]))
 }
 
+// takeFingerprint returns the mailbox's current fingerprint. It returns zero if
+// the index directory is unknown, or if the folder list's log or INBOX's
+// message directory is missing.
 func (l Location) takeFingerprint() Fingerprint {
-	list, err := os.Stat(userfiles.TrimInbox(l.Index) + "/dovecot.list.index.log")
+	folderListLog, err := os.Stat(userfiles.TrimInbox(l.Index) + "/dovecot.list.index.log")
 	if err == nil && l.Mail != l.Index {
 		_, err = os.Stat(l.Mail)
 	}
@@ -98,9 +110,9 @@ func (l Location) takeFingerprint() Fingerprint {
 		return 0
 	}
 
-	index := fmt.Sprintln(list.Size(), list.ModTime().UnixNano())
-	if inbox, err := os.Stat(l.Index + "/dovecot.index.log"); err == nil {
-		index += fmt.Sprintln(inbox.Size(), inbox.ModTime().UnixNano())
+	index := fmt.Sprintln(folderListLog.Size(), folderListLog.ModTime().UnixNano())
+	if inboxLog, err := os.Stat(l.Index + "/dovecot.index.log"); err == nil {
+		index += fmt.Sprintln(inboxLog.Size(), inboxLog.ModTime().UnixNano())
 	}
 	return l.NewFingerprint(index, userfiles.LastDelivery(l.Home))
 }

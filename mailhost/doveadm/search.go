@@ -5,15 +5,19 @@ import (
 	"context"
 )
 
-// This file implements Command.FindsPrefix. Users control the size of their
-// messages' headers, so we search doveadm's output as it streams in rather than
-// buffering it.
+// This file implements Command.FindsPrefix, which checks whether any value in a
+// command's output starts with a given prefix. It's used to search message
+// headers. Users control the size of those, so we search doveadm's output as it
+// streams in rather than buffering it.
 
-// findPrefix runs a command that has FindsPrefix set.
+// findPrefix runs a command that has FindsPrefix set. The Outcome's Output is
+// non-empty only if a value matched.
 func (s Server) findPrefix(ctx context.Context, c Command) *Outcome {
-	// The doveadm server terminates each value with a tab and escapes any tabs
-	// inside it, so a tab always marks the start of the next value.
-	if s.pool != nil && s.pool.isPreferred {
+	// If s came from PreferConnections, use Dovecot's doveadm server. It
+	// terminates each value with a tab and escapes any tabs inside it, so a tab
+	// always marks the start of the next value. The first value has no tab
+	// before it, so we supply one in tail.
+	if s.pool != nil && s.pool.isAlwaysUsed {
 		values := &searcher{wanted: []byte("\t" + c.FindsPrefix), tail: []byte("\t")}
 		c.sink = values
 		if o := s.pool.execute(ctx, c); o != nil {
@@ -21,15 +25,16 @@ func (s Server) findPrefix(ctx context.Context, c Command) *Outcome {
 		}
 	}
 
-	// The doveadm program prints JSON. Quotes inside values are escaped, so a
-	// value can't forge the start of another row.
+	// Otherwise, or if we couldn't connect, run the doveadm program, which
+	// prints each row as {"COLUMN":"VALUE"}. Quotes inside values are escaped,
+	// so a value can't forge the start of another row.
 	rows := &searcher{wanted: []byte(`{"` + c.Columns + `":"` + c.FindsPrefix)}
 	c.sink = rows
-	return rows.setOutput(s.startProgram(ctx, c))
+	return rows.setOutput(s.runProcess(ctx, c))
 }
 
 // searcher is an io.Writer that looks for wanted in a stream. It retains only
-// enough data to detect a match that spans writes.
+// the last few bytes, in tail, to detect a match that spans writes.
 type searcher struct {
 	wanted, tail []byte
 	isFound      bool

@@ -20,9 +20,10 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// This file lets the watchdog detect when Dovecot has lost our settings, for
-// example because a third-party installer rewrote its configuration or an admin
-// overrode them. Nothing here modifies the configuration.
+// This file lets the watchdog, which monitors each mailbox server, detect when
+// Dovecot has lost our settings, for example because a third-party installer
+// rewrote its configuration or an admin overrode them. Nothing here modifies
+// the configuration.
 
 // CheckSetup returns an error if Dovecot is missing any settings that "mailraft
 // host connect" would apply now. It compares parsed settings rather than text,
@@ -41,13 +42,16 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 	if err != nil {
 		return err
 	}
-	// s.Moved records the ports as they were when HAProxy took them over.
+	// HAProxy has taken over the IMAP, POP3 and ManageSieve ports, and s.Moved
+	// records what they were at the time. The site's settings must still
+	// specify the same ones.
 	if !reflect.DeepEqual(ports, s.Moved) {
 		return errors.New("the mail client ports have changed")
 	}
 
-	// A fresh plan lists exactly the files that are out of date. Skip the
-	// userdb checks, since a userdb outage isn't a configuration problem.
+	// Plan a new setup without applying it. The plan lists exactly the files
+	// that are out of date. Skip the userdb checks, since a userdb outage isn't
+	// a configuration problem.
 	s.skipUserdb = true
 	plan, err := s.Plan(ctx)
 	if err != nil {
@@ -91,17 +95,20 @@ func (s *Setup) PlanReconfigure(ctx context.Context) (*Plan, error) {
 	return plan, nil
 }
 
-// checkFile returns an error if f is missing or if applying it would change any
-// settings.
+// checkFile returns an error if the file that f would rewrite is missing, or if
+// going from its current text (f.Old) to the planned one (f.New) would change
+// any Dovecot settings. Files that don't hold Dovecot settings, such as the
+// hook and our Sieve script, only have to exist.
 func (s *Setup) checkFile(ctx context.Context, f File) error {
 	var want, got settings
 	switch {
 	case !f.exists:
 		return fmt.Errorf("%s is missing", f.Path)
 	case f.Path == s.Config:
-		// The admin has probably added lines after our include. That's harmless
-		// as long as moving the include back to the end yields the same
-		// settings.
+		// The main configuration file differs, probably because the admin has
+		// added lines after our include. The planned text moves the include
+		// back to the end. If that yields the settings already in effect, the
+		// added lines are harmless.
 		err := s.withConfig(f.New, func(path string) (err error) {
 			want, err = readSettings(ctx, path)
 			return err
@@ -114,6 +121,8 @@ func (s *Setup) checkFile(ctx context.Context, f File) error {
 		want, got = parseSettings(f.New), parseSettings(f.Old)
 	}
 
+	// Our imapsieve settings are derived from the site's, so a difference there
+	// means that the site has changed its rules.
 	switch name := firstDifference(want, got); {
 	case strings.HasPrefix(name, "imapsieve_"), name == "sieve_script_type":
 		return errors.New("the imapsieve rules have changed since setup, so moving mail or spam training may fail")
@@ -138,6 +147,8 @@ func firstDifference(a, b settings) string {
 	return ""
 }
 
+// configErrorLocation captures the file and line in a message such as "Error in
+// configuration file /etc/dovecot/dovecot.conf line 12: ...".
 var configErrorLocation = regexp.MustCompile(`Error in configuration file ([^\s:]+(?: line \d+)?)`)
 
 // IsConfigError reports whether err comes from a Dovecot program that couldn't
@@ -173,7 +184,7 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 	err = fs.WalkDir(os.DirFS(system.Path(filepath.Dir(config))), ".", func(name string, _ fs.DirEntry, _ error) error {
 		info, err := system.Stat(filepath.Join(filepath.Dir(config), name))
 		if err != nil || strings.HasPrefix(info.Name(), files.TemporaryPrefix) {
-			return nil // omitting the entry also changes the digest
+			return nil // no need to fail: leaving out a file that can't be read also changes the digest
 		}
 
 		owner := info.Sys().(*syscall.Stat_t)
@@ -182,7 +193,7 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 		case info.IsDir():
 			// Ignore a directory's mtime, which our temporary files change.
 		case strings.HasPrefix(name, "mailraft/"):
-			fmt.Fprintln(digest, info.Size()) // no mtime: a rolled-back reconfigure changes it
+			fmt.Fprintln(digest, info.Size()) // our own file; ignore its mtime, which even a rolled-back plan changes
 		default:
 			fmt.Fprintln(digest, info.Size(), info.ModTime().UnixNano())
 		}
@@ -202,8 +213,9 @@ func ReadLMTPPorts(ctx context.Context, s doveadm.Server) []string {
 	return (&Setup{current: parseSettings(out)}).ListLMTPPorts()
 }
 
-// Instance locates the files of a Dovecot installation. Its methods don't run
-// any Dovecot programs, so they keep working if the configuration later breaks.
+// Instance locates the files of a Dovecot installation: ours are in ownDir, and
+// Dovecot's runtime files are in baseDir. Its methods don't run any Dovecot
+// programs, so they keep working if the configuration later breaks.
 type Instance struct{ ownDir, baseDir string }
 
 // DetectInstance returns the Instance for s. On error, it returns the zero Instance.

@@ -13,8 +13,10 @@
 // the settings are still in effect, and [Layout] describes the server's
 // mailboxes for other packages.
 //
-// Two terms appear throughout. The hook is mailraft-hook, the program that
-// Dovecot runs during logins and deliveries (see package hook). Expunged is the
-// folder in which Dovecot's lazy_expunge plugin temporarily retains deleted
-// mail.
+// These terms appear throughout. A pair is two Dovecot servers whose mailboxes
+// our replication service keeps in sync. Members are the mailraft processes
+// that queue mail and deliver it to Dovecot over LMTP. The hook is
+// mailraft-hook, the program that Dovecot runs during logins and deliveries
+// (see package hook). Expunged is the folder in which Dovecot's lazy_expunge
+// plugin temporarily retains deleted mail.
 package dovecot

@@ -14,19 +14,22 @@ import (
 	"mailraft/mailhost/hook"
 )
 
-// Nobody can log in if the hook is missing or doesn't match its settings.
-// Dovecot therefore runs a copy that we keep next to our configuration, rather
-// than the packaged binary. Reconfiguring replaces the copy atomically, and
-// removing the package leaves it in place.
+// This file installs the hook and writes the settings file that it reads.
+//
+// Nobody can log in if the hook is missing or doesn't match that file. Dovecot
+// therefore runs a copy that we keep next to our configuration, rather than the
+// packaged binary. Reconfiguring replaces the copy atomically, and removing the
+// package leaves it in place.
 
-// Hook returns the path of the copy of the hook that Dovecot runs. Only root
-// can read the file, which stops users from attaching to the hook even when it
-// runs unprivileged. See ptrace(2).
+// Hook returns the path of the copy of the hook that Dovecot runs. Anyone can
+// execute the file, but only root can read it. That stops users from attaching
+// a debugger to the hook even when it runs unprivileged. See ptrace(2).
 func (l Layout) Hook() string { return filepath.Join(l.Server().OwnDir(), doveadm.Hook) }
 
 // addHook loads the hook binary from the directory of the running executable
 // and records which accounts run it at login. It must run after addLock, which
-// fills in a.Logins.
+// fills in a.Logins with an entry each for IMAP and POP3, if they will run the
+// hook.
 func (a *additions) addHook(ctx context.Context) error {
 	self, err := system.Executable()
 	if err != nil {
@@ -40,11 +43,13 @@ func (a *additions) addHook(ctx context.Context) error {
 
 	s := &a.hookSettings
 	s.BaseDir, err = a.Server().ReadSetting(ctx, "base_dir")
+	// The hook normally runs as root. Otherwise it runs either as one fixed
+	// account (ScriptUser) or as the owner of each mailbox (RunsAsMailUser).
 	for _, l := range a.Logins {
 		s.IsLoginUnprivileged = s.IsLoginUnprivileged || l.ScriptUser != "" || l.RunsAsMailUser
 		s.LoginUser = cmp.Or(s.LoginUser, l.ScriptUser)
-		if l.SiteOwner != "" {
-			s.ScriptOwners = append(s.ScriptOwners, l.SiteOwner)
+		if l.SiteScriptOwner != "" {
+			s.ScriptOwners = append(s.ScriptOwners, l.SiteScriptOwner)
 		}
 	}
 
@@ -54,8 +59,9 @@ func (a *additions) addHook(ctx context.Context) error {
 	return err
 }
 
-// addUserdbSocket adds a socket on which the mail_uid account can query the
-// userdb. Dovecot needs the socket's owner as a name, so a numeric mail_uid is
+// addUserdbSocket adds a socket on which a hook that isn't root can query the
+// userdb. The socket belongs to the mail_uid account, and is omitted if there
+// is none. Dovecot needs the socket's owner as a name, so a numeric mail_uid is
 // resolved first.
 func (a *additions) addUserdbSocket() {
 	a.MailUser = a.site.get("imap", "mail_uid")
@@ -75,22 +81,25 @@ func (a *additions) addUserdbSocket() {
 	}
 }
 
-// wrapSendmail makes Dovecot 2.3 send Sieve redirects and replies through the
-// hook. Otherwise sendmail would inherit LMTP's sockets, which the recipient
-// could use to read the pair's secret.
+// wrapSendmail makes a Dovecot 2.3 pair send Sieve redirects and replies
+// through the hook. Otherwise sendmail, which runs as the recipient, would
+// inherit LMTP's sockets. The recipient could use those to read the doveadm
+// password that the two servers share.
 func (a *additions) wrapSendmail(ctx context.Context) {
 	if a.Version != "2.3" || !a.isPair() || a.Sendmail(ctx) == "" {
 		return
 	}
 	a.SendmailPath = a.Hook() + " " + hook.OpSendmail + " " + a.site.get("lmtp", "sendmail_path")
 
-	// The hook inherits LMTP's vsz_limit, and the Go runtime reserves about 1
-	// GB of address space at startup.
-	const needed, unlimited, unset = 2 << 30, 0, "18446744073709551615 B"
+	// The hook inherits LMTP's limit on address space (vsz_limit), and the Go
+	// runtime reserves about 1 GB at startup, so raise the limit if it's too
+	// low. When a service has no limit of its own, doveconf prints the largest
+	// uint64, and default_vsz_limit applies.
+	const neededBytes, unlimited, unset = 2 << 30, 0, "18446744073709551615 B"
 	serviceLimit := strings.TrimPrefix(a.site.get("", "service lmtp/vsz_limit"), unset)
 	limit := parseSize(cmp.Or(serviceLimit, a.site.get("", "default_vsz_limit")))
-	if limit != unlimited && limit < needed {
-		a.LMTPSizeLimit = fmt.Sprint(needed>>30, "G")
+	if limit != unlimited && limit < neededBytes {
+		a.LMTPSizeLimit = fmt.Sprint(neededBytes>>30, "G")
 	}
 }
 

@@ -11,15 +11,21 @@ import (
 	"mailraft/internal/mail"
 )
 
-// With lazy_expunge, an IMAP MOVE copies the message twice: to its destination,
-// and to Expunged. If an imapsieve script matches the second copy, the MOVE
-// fails, because our ACL doesn't let imapsieve open Expunged. Relaxing the ACL
-// is no solution, since the usual training rule would learn deleted spam as ham.
+// Dovecot's imapsieve plugin runs Sieve scripts when a message is copied to a
+// folder, typically to train a spam filter. This file keeps those scripts from
+// running on copies to Expunged.
 //
-// Dovecot 2.4 can disable scripts for one folder, which the template does.
-// Dovecot 2.3 can't, but it skips all the scripts for a copy if one of them has
-// an unknown storage driver. We add such a script for Expunged. It logs an error
-// each time, so it's limited to the source folders that need it.
+// With lazy_expunge, an IMAP MOVE copies the message twice: to its destination,
+// and to Expunged. If a script matches the second copy, the MOVE fails, because
+// the ACL that hides Expunged from users doesn't let imapsieve open it either.
+// Relaxing the ACL is no solution, since the usual training rule would learn
+// deleted spam as ham.
+//
+// Dovecot 2.4 can disable scripts for one folder, which files/2.4.conf does for
+// Expunged. Dovecot 2.3 can't, but it skips all the scripts for a copy if one
+// of them has an unknown storage driver. We add a rule with such a script,
+// called a skip rule. Dovecot logs an error each time a skip rule matches, so
+// we only add them for the source folders that need one.
 
 // skipRule is an imapsieve rule for Dovecot 2.3 that keeps scripts from running
 // on copies to Expunged.
@@ -44,21 +50,28 @@ func (a *additions) exemptFromImapsieve() error {
 	return a.overrideNestedScripts()
 }
 
-// nestedScript is a Dovecot 2.4 script whose filter is specific enough to take
-// precedence over our general setting for Expunged.
+// nestedScript is a Dovecot 2.4 script that is defined inside a namespace or
+// mailbox section. That makes it specific enough to take precedence over the
+// setting with which we disable all scripts for Expunged.
 type nestedScript struct {
 	Name string
 	From string // pattern of its imapsieve_from filter, or empty
 }
 
-// overrideNestedScripts finds the scripts that we have to disable by name.
+// overrideNestedScripts fills in a.NestedScripts with the nested scripts that
+// might run on a copy to Expunged, so that the template can disable each by
+// name. It returns an error for scripts in a conditional section, such as
+// "remote 10.0.0.0/8" or "protocol !pop3".
 func (a *additions) overrideNestedScripts() error {
 	var found preflightErrors
 	for _, s := range a.site {
 		script := nestedScript{Name: s.enclosing("sieve_script"), From: s.enclosing("imapsieve_from")}
 		folder := cmp.Or(s.enclosing("mailbox"), "*")
-		hasCause := strings.HasSuffix(s.name, "cause") || strings.EqualFold(s.name, "copy") // doveconf may print the list as a section
-		if script.Name == "" || !hasCause || !mayMatchFolder(folder, mail.ExpungedFolder) {
+		// We recognize an imapsieve script by its cause setting, which lists
+		// the IMAP events that trigger it. doveconf may print that list as a
+		// section, with a setting named "copy" inside.
+		isCauseSetting := strings.HasSuffix(s.name, "cause") || strings.EqualFold(s.name, "copy")
+		if script.Name == "" || !isCauseSetting || !mayMatchFolder(folder, mail.ExpungedFolder) {
 			continue
 		}
 
@@ -66,7 +79,8 @@ func (a *additions) overrideNestedScripts() error {
 		case conditionalSection.MatchString(s.sections[0]):
 			found.add(conditionalRuleFormat, s.sections[0])
 		case s.enclosing("namespace") == "" && s.enclosing("mailbox") == "":
-			// Our general setting wins.
+			// The script isn't nested, so disabling all scripts for Expunged
+			// already covers it.
 		case !slices.Contains(a.NestedScripts, script):
 			a.NestedScripts = append(a.NestedScripts, script)
 		}
@@ -76,8 +90,11 @@ func (a *additions) overrideNestedScripts() error {
 
 const conditionalRuleFormat = `the imapsieve rules in "%s" could keep users from moving mail; move them to "protocol imap"`
 
-// addSkipRules appends our rules to the site's. It returns an error for rules
-// that would still break MOVE or stop working.
+// addSkipRules appends a skip rule for each source folder from which one of the
+// site's Dovecot 2.3 rules could match a copy to Expunged. It returns an error
+// for site rules that we can't handle: those in a conditional section, which
+// could still break MOVE, and those for Expunged itself, which would stop
+// working.
 func (a *additions) addSkipRules() error {
 	var found preflightErrors
 	for _, s := range a.site {
@@ -86,7 +103,10 @@ func (a *additions) addSkipRules() error {
 		}
 	}
 
-	// Dovecot reads rules until it finds one without a name.
+	// Collect the source folders. Rule N consists of the settings
+	// imapsieve_mailboxN_name (the destination folder), _from and _causes.
+	// Dovecot reads rules until it finds one without a name, so the loop leaves
+	// number at the first one that we can use.
 	var sources []string
 	number := 1
 	get := func(field string) string { return a.site.getPluginSetting("imap", rulePrefix(number)+"_"+field) }
@@ -113,6 +133,9 @@ func (a *additions) addSkipRules() error {
 		a.SkipRules = append(a.SkipRules, skipRule{Prefix: rulePrefix(number), From: source})
 		number++
 	}
+	// The template clears the next rule's name. Otherwise our rules could
+	// bridge a gap in the numbering and activate site rules that Dovecot has
+	// ignored so far.
 	a.EndOfRules = rulePrefix(number)
 
 	a.addNote(`Dovecot will log a harmless error that mentions "mailraft-skips-expunged" when a user moves mail out of %s. `+

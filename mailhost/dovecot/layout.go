@@ -12,26 +12,27 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// RemovedFolder retains messages that doveadm expunges, including all those
-// removed by replication. It lives in a namespace that is defined only for
-// doveadm, so users can't see it. It isn't replicated, so each server has its
-// own. The double slash in its prefix rules out a collision, because users
-// can't create such a name.
+// RemovedFolder is doveadm's counterpart to Expunged. In a pair, it retains the
+// messages that doveadm expunges, including all those removed by replication.
+// It lives in a namespace that is defined only for doveadm, so users can't see
+// it. It isn't replicated, so each server has its own. The double slash in its
+// prefix rules out a collision, because users can't create such a name.
 const (
 	RemovedPrefix = "Mailraft//Removed/"
 	RemovedFolder = RemovedPrefix + "mail"
 )
 
-// Layout describes how a Dovecot server organizes its mailboxes. Both servers
-// in a pair must have the same layout.
+// Layout describes how a Dovecot server organizes its mailboxes, as read from
+// its configuration by ReadLayout. Both servers in a pair must have the same
+// layout.
 type Layout struct {
 	Version  string // "2.3" or "2.4"
 	Config   string // absolute path of the main configuration file
 	StateDir string // our subdirectory of Dovecot's state_dir
 
 	inbox    string // section of the INBOX namespace, such as "namespace inbox"
-	Prefix   string // prefix of the INBOX namespace
-	Expunged string // Prefix + mail.ExpungedFolder
+	Prefix   string // prefix of the INBOX namespace, usually "" or "INBOX."
+	Expunged string // full name of the Expunged folder, including Prefix
 	Format   string // such as "maildir"; empty if autodetected or set by the userdb
 	// Patterns are the doveadm mailbox patterns that match a user's own
 	// folders, meaning those in the INBOX namespace. They rely on "*" not
@@ -41,16 +42,19 @@ type Layout struct {
 
 	Naming mail.Naming // how LMTP maps an address to a username
 
-	TrustsIndexes bool // doveadm may use a Maildir's index without checking for new files
+	TrustsIndexes bool // doveadm may miss new Maildir files because it relies on the index
 
 	HasListIndex    bool        // mailbox_list_index is enabled (the default)
 	HasQuota        bool        // doveadm loads the quota plugin
 	HasWelcome      bool        // logins or deliveries load the welcome plugin
 	HasShared       bool        // a shared namespace is enabled
 	MayShare        bool        // a shared namespace exists, even if only the userdb can enable it
-	foreignPrefixes []string    // name prefixes of shared and public folders
-	namespaces      []namespace // enabled namespaces, except the INBOX namespace
-	views           []namespace // all that expose a user's folders, even if disabled; INBOX's is first
+	foreignPrefixes []string    // name prefixes of shared and public folders, which aren't the user's own
+	otherNamespaces []namespace // enabled namespaces, except the INBOX namespace
+	// userFolderViews are the namespaces through which a user's folders can be
+	// reached: the INBOX namespace, followed by its aliases and the shared
+	// namespaces. Disabled ones are included.
+	userFolderViews []namespace
 }
 
 // namespace is an IMAP namespace (RFC 2342) as configured in Dovecot.
@@ -64,6 +68,9 @@ type namespace struct {
 // showsOwnFolders reports whether n exposes the same folders as the INBOX namespace.
 func (n namespace) showsOwnFolders() bool { return n.kind == personal && !n.hasOwnLocation }
 
+// namespaceKind says whose folders a namespace holds: the user's own
+// (personal), saved searches (virtual), other users' (shared) or nobody's
+// (public).
 type namespaceKind int
 
 const (
@@ -101,6 +108,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 		return Layout{}, nil, err
 	}
 
+	// The INBOX namespace is the one with "inbox = yes", whatever its name.
 	l.inbox = "namespace inbox"
 	if inbox, exists := all.findWithValue("namespace*/inbox", "yes"); exists {
 		l.inbox = inbox.sections[0]
@@ -113,29 +121,32 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	l.HasWelcome = all.loadsPlugin("welcome")
 	l.Naming = readNaming(all)
 	l.Expunged = l.Prefix + mail.ExpungedFolder
+	// INBOX itself never has the prefix, so it may need a pattern of its own.
 	l.Patterns = []string{l.Prefix + "*"}
 	if l.Prefix != "" {
 		l.Patterns = append(l.Patterns, "INBOX")
 	}
 
-	home := cmp.Or(namespaceLocation(all, l.inbox), all.get("imap", "mail_location"), all.get("imap", "mail_driver"))
-	l.Format, _, _ = strings.Cut(home, ":")
+	// The location is a value such as "maildir:~/Maildir" in Dovecot 2.3, and
+	// just the driver, such as "maildir", in 2.4.
+	inboxLocation := cmp.Or(namespaceLocation(all, l.inbox), all.get("imap", "mail_location"), all.get("imap", "mail_driver"))
+	l.Format, _, _ = strings.Cut(inboxLocation, ":")
 
-	// Classify the other namespaces. Expunged must be locked in every view,
-	// since each is another way to reach it.
-	l.views = []namespace{{section: l.inbox, prefix: l.Prefix}}
+	// Classify the other namespaces. Each view of the user's folders is another
+	// way to reach Expunged, so setup has to block access to it in all of them.
+	l.userFolderViews = []namespace{{section: l.inbox, prefix: l.Prefix}}
 	for _, p := range all.find("namespace*/prefix") {
-		n := readNamespace(all, p, home)
+		n := readNamespace(all, p, inboxLocation)
 		aliasesInbox := n.showsOwnFolders() && n.section != l.inbox
 		if aliasesInbox || n.kind == shared {
-			l.views = append(l.views, n)
+			l.userFolderViews = append(l.userFolderViews, n)
 		}
 		if n.kind == shared || n.kind == public { // even if disabled, since the userdb may enable it
 			l.foreignPrefixes = append(l.foreignPrefixes, prefixEnd.ReplaceAllString(n.prefix, ""))
 			l.MayShare = l.MayShare || n.kind == shared
 		}
 		if n.section != l.inbox && all.get("imap", n.section+"/disabled") != "yes" {
-			l.namespaces = append(l.namespaces, n)
+			l.otherNamespaces = append(l.otherNamespaces, n)
 			l.HasShared = l.HasShared || n.kind == shared
 		}
 	}
@@ -156,13 +167,13 @@ func limitsLockTimeout(s setting) bool {
 }
 
 // readNamespace returns the namespace that contains the given prefix setting.
-// home is the mail location of the INBOX namespace.
-func readNamespace(all settings, prefix setting, home string) namespace {
+// inboxLocation is the mail location of the INBOX namespace.
+func readNamespace(all settings, prefix setting, inboxLocation string) namespace {
 	n := namespace{section: prefix.sections[0], prefix: prefix.value}
 	get := func(name string) string { return all.get("imap", n.section+"/"+name) }
 	location := namespaceLocation(all, n.section)
 
-	isElsewhere := location != "" && location != home
+	isElsewhere := location != "" && location != inboxLocation
 	n.hasOwnLocation = isElsewhere || get("mail_path") != ""
 	n.isAlias = len(all.find(n.section+"/alias_for")) > 0 // in Dovecot 2.3, the value is a prefix and may be empty
 	n.isHidden, n.isListed = get("hidden") == "yes", get("list") != "no"
@@ -183,7 +194,8 @@ func namespaceLocation(all settings, section string) string {
 }
 
 // userNameFormats lists the auth_username_format values that cluster members
-// can emulate. The keys have their spaces removed.
+// can emulate when they work out which user an address belongs to. The keys
+// have their spaces removed.
 var userNameFormats = map[string]mail.Naming{
 	"":                       {},
 	"%u":                     {},
@@ -206,8 +218,9 @@ func readNaming(all settings) mail.Naming {
 }
 
 // prefixEnd matches the end of a namespace prefix that isn't common to all of
-// its folders: either everything from the first owner variable on, or the
-// trailing separator, which the root folder's name doesn't have.
+// its folders. That's either everything from the first variable on
+// ("shared/%%u/" becomes "shared/"), or else the trailing separator, which the
+// root folder's name doesn't have ("Public/" becomes "Public").
 var prefixEnd = regexp.MustCompile(`[%$].*|.$`)
 
 // IsForeign reports whether folder's name suggests that it is shared or public,

@@ -17,8 +17,9 @@ import (
 	"mailraft/internal/system"
 )
 
-// This file uses Dovecot's acl plugin to lock users out of Expunged. They must
-// not see or modify that folder, because it's our evidence that a message was
+// This file uses Dovecot's acl plugin to lock users out of Expunged. "The lock"
+// always means these access rules, never a mutex or file lock. Users must not
+// see or modify that folder, because it's our evidence that a message was
 // deleted rather than lost, and because it's exempt from their quota.
 //
 //   - The lock applies to every protocol that acts for a user, including those
@@ -33,8 +34,10 @@ import (
 // ACLs can't stop a user from renaming a folder to an unused name, so the hook
 // also creates Expunged at login.
 
+// lockedProtocols are the protocols that act for a user: logins and deliveries.
 var lockedProtocols = []string{"imap", "pop3", "lmtp", "lda"}
 
+// indexer is the protocol name of Dovecot's full-text search indexer.
 const indexer = "indexer-worker"
 
 // protocolsToLock returns lockedProtocols, plus the search indexer if there are
@@ -53,13 +56,16 @@ type lockAdditions struct {
 	LockedNames []string // every name under which Expunged is reachable; Dovecot 2.3 only
 	// OpenNames are patterns for the shared and public folders that must remain
 	// open to all users in protocols where the site has no ACLs (Dovecot 2.3
-	// only). A namespace added later is inaccessible until setup is rerun,
-	// because our settings override any ACLs that come with it.
+	// only). If the admin later adds such a namespace, it's inaccessible until
+	// setup is rerun: it isn't in this list, and our settings override any ACLs
+	// that come with it.
 	OpenNames []string
-	// DoveadmACL overrides doveadm's acl setting if the site's value names a
-	// file that we add our rules to.
+	// DoveadmACL is a new acl setting for doveadm, or empty to keep the site's.
+	// It's needed if doveadm would otherwise read a file that contains our
+	// rules.
 	DoveadmACL string
 
+	// aclFiles are the pending changes to global ACL files.
 	aclFiles []File
 }
 
@@ -72,8 +78,9 @@ type lock struct {
 	ACL string // new acl setting for Dovecot 2.3, or empty to keep the site's
 
 	Namespaces []lockedNamespace // Dovecot 2.4 only
-	// IgnoresOwnACL is set if the site has dormant Dovecot 2.4 ACL settings,
-	// which must not take effect when we load the plugin.
+	// IgnoresOwnACL is set if the site has Dovecot 2.4 ACL settings but doesn't
+	// load the acl plugin for this protocol. Those settings must not take
+	// effect when we load it.
 	IgnoresOwnACL bool
 }
 
@@ -83,21 +90,21 @@ type lockedNamespace struct {
 	HasOwnACL bool
 }
 
-// addLock locks users out of Expunged and adds the login hook. If the site's
-// settings make that impossible, it returns an error for a pair, because
-// replication depends on the lock. For a single server, it adds a note and
-// continues without either.
+// addLock locks users out of Expunged, and makes Dovecot run the hook at login
+// to create that folder. If the site's settings make either step impossible, it
+// returns an error for a pair, because replication depends on the lock. For a
+// single server, it skips both steps, sets a.LockMissing and warns the admin.
 func (a *additions) addLock(ctx context.Context) error {
-	// Expunged needs no lock if every protocol already retains deleted mail in
-	// a folder of the site's choosing.
+	// a.Readers says where each protocol puts deleted mail. Expunged needs no
+	// lock if they all use a folder of the site's choosing instead.
 	usesExpunged := slices.ContainsFunc(a.Readers, func(r expungeConfig) bool { return r.Folder == a.Expunged })
 	if !usesExpunged {
 		return nil
 	}
 
-	lockFolder := a.lockBySettings
+	lockFolder := a.lockWithSettings24
 	if a.Version == "2.3" {
-		lockFolder = a.lockByFiles
+		lockFolder = a.lockWithFiles23
 	}
 	err := errors.Join(a.addLogins(ctx), a.checkACLSettings(), a.checkUserFields(ctx), lockFolder())
 
@@ -105,6 +112,7 @@ func (a *additions) addLock(ctx context.Context) error {
 		return prefixErrors("replication requires blocking user access to folder "+a.Expunged+", but", err)
 	}
 	if a.LockMissing = err != nil; a.LockMissing {
+		// Discard what was added above, and remove any rules left by an earlier setup.
 		a.lockAdditions, a.Logins = lockAdditions{aclFiles: a.aclFilesWithoutRules()}, nil
 		a.addNote("Users can see and modify folder %s because %v. Then rerun this command.", a.Expunged, err)
 	}
@@ -139,6 +147,9 @@ func (a *additions) checkACLSettings() error {
 			found.add(`"%s" contains ACL settings; move them to the top level or to a section such as "protocol imap"`, s.sections[0])
 		}
 
+		// acl_ignore_namespace turns off ACLs for the namespace with a given
+		// prefix, which may end in "*". That must not be the INBOX namespace,
+		// which contains Expunged.
 		matchesPrefix := s.value != "" && strings.HasPrefix(a.Prefix, strings.TrimSuffix(s.value, "*"))
 		if strings.HasPrefix(s.name, "acl_ignore_namespace") && matchesPrefix {
 			found.add("%s disables ACLs for %s; remove that setting", s.name, a.inbox)
@@ -148,7 +159,8 @@ func (a *additions) checkACLSettings() error {
 }
 
 // conditionalSection matches filter sections other than a plain "protocol
-// NAME". We can't tell in advance whether their settings apply.
+// NAME", such as "protocol !pop3" or "remote 10.0.0.0/8". We can't tell in
+// advance whether their settings apply.
 var conditionalSection = regexp.MustCompile(`^(protocol !|local|remote)`)
 
 func (s setting) concernsACL() bool {
@@ -164,11 +176,14 @@ func (s setting) isACLRule() bool {
 }
 
 // checkUserFields checks a sample of users for userdb fields that conflict with
-// the lock. Fields that enable ACLs or add namespaces are rejected because we
-// only see what's in the configuration files. It also returns an error if
-// adding the hook would break logins.
+// the lock. Fields that enable ACLs or add namespaces are rejected, because we
+// derive the lock from the configuration files and can't allow for per-user
+// differences. It also returns an error if adding the hook would break logins.
 func (a *additions) checkUserFields(ctx context.Context) error {
-	if a.skipUserdb && a.LockMissing { // the userdb may be the cause, in which case the hook would break logins
+	// The last setup couldn't add the lock, possibly because of the userdb. If
+	// we aren't allowed to query the userdb now, assume that the problem
+	// remains, rather than add a hook that might break logins.
+	if a.skipUserdb && a.LockMissing {
 		return errors.New("a preflight check failed during the last setup")
 	}
 	if a.skipUserdb {
@@ -177,11 +192,11 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 
 	var found preflightErrors
 	reported := map[string]bool{} // report each field once, not once per user
-	hasUID := a.site.get("", "mail_uid") != ""
+	hookKnowsUID := a.site.get("", "mail_uid") != ""
 	users, _ := a.Server().ListUsers(ctx) // a single server doesn't have to list its users
 	for _, user := range SampleUsers(users) {
 		fields, _ := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", user)
-		hasUID = hasUID || a.hasUIDField(ctx, user)
+		hookKnowsUID = hookKnowsUID || a.hasUIDField(ctx, user)
 
 		for _, field := range unreportedFields(aclField, fields, reported) {
 			found.add("the userdb entry for %s sets %s; move it to Dovecot's configuration", user, field)
@@ -194,12 +209,13 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 		}
 	}
 
-	// The hook can't see per-protocol settings or the service's user, and it
-	// won't accept root as a mailbox owner. It needs a global mail_uid or a uid
-	// from the userdb.
+	// The hook finds a mailbox's owner from the userdb's uid field or the
+	// global mail_uid. If the site only sets the owner in a protocol section or
+	// as the service's user, the hook can't see it. It won't fall back to root
+	// either, so logins would fail.
 	for _, l := range a.Logins {
-		hasOwnUID := l.User != "" || a.site.get(l.Service, "mail_uid") != ""
-		if hasOwnUID && !hasUID {
+		serviceSetsUID := l.User != "" || a.site.get(l.Service, "mail_uid") != ""
+		if serviceSetsUID && !hookKnowsUID {
 			found.add("mailraft's hook cannot determine the mail owner in %s; set mail_uid and mail_gid globally", l.Service)
 		}
 	}
@@ -213,21 +229,25 @@ func (a *additions) hasUIDField(ctx context.Context, user string) bool {
 	return strings.TrimSpace(string(uid)) != ""
 }
 
-// These capture field names in the output of "doveadm user".
+// These capture field names in the output of "doveadm user". aclField matches
+// the fields that can enable or bypass ACLs or add a namespace. capitalField
+// matches a field with an uppercase letter after a slash, such as
+// "namespace/inbox/mailbox/Sent/auto".
 var (
 	aclField     = regexp.MustCompile(`(?m)^(acl|acl_driver|mail_plugins|mail_plugins/acl|mail_full_filesystem_access|namespace)\t`)
 	capitalField = regexp.MustCompile(`(?m)^([^\t\n]*/[^\t\n]*[A-Z][^\t\n]*)\t`)
 )
 
-// lockBySettings locks Expunged in Dovecot 2.4, where ACLs are ordinary
+// lockWithSettings24 locks Expunged in Dovecot 2.4, where ACLs are ordinary
 // settings that are enabled per namespace. They don't apply to access through a
 // shared namespace, so the hook also writes an ACL file for the folder.
-func (a *additions) lockBySettings() error {
+func (a *additions) lockWithSettings24() error {
 	hasRules := slices.ContainsFunc(a.site, setting.isACLRule)
 	hasDriver := slices.ContainsFunc(a.site, func(s setting) bool { return s.name == "acl_driver" && s.value != "" })
-	// If the site has rules that IMAP doesn't use, loading the plugin would
-	// activate them. We can't ignore ACLs there either, or LIST would show
-	// Expunged.
+	// If the site has ACL rules but doesn't load the plugin for IMAP, loading
+	// it would activate them. In other protocols we prevent that by telling
+	// Dovecot to ignore ACLs (see lock.IgnoresOwnACL), but in IMAP that would
+	// make LIST show Expunged.
 	if hasRules && !a.site.listContains("imap", "mail_plugins", "acl") {
 		return errors.New("your ACL rules aren't enabled for IMAP; load the acl plugin for imap, or remove the rules")
 	}
@@ -252,7 +272,7 @@ func (a *additions) lockBySettings() error {
 		l.IgnoresOwnACL = hasSettings && l.LoadPlugin
 
 		// Lock each personal namespace, and warn about shared ones that have no ACLs.
-		for _, n := range a.views {
+		for _, n := range a.userFolderViews {
 			hasACL := !l.LoadPlugin && cmp.Or(a.site.get(protocol, n.section+"/acl_driver"), a.site.get(protocol, "acl_driver")) != ""
 			switch {
 			case n.kind == personal:
@@ -271,54 +291,57 @@ func (a *additions) lockBySettings() error {
 	return nil
 }
 
-// lockByFiles locks Expunged in Dovecot 2.3, which reads a single global ACL
-// file. If the site already has one, we add our rules to it instead of making a
-// copy, so that the admin's later edits still take effect immediately.
-func (a *additions) lockByFiles() error {
-	for _, n := range a.views {
+// lockWithFiles23 locks Expunged in Dovecot 2.3, which reads a single global
+// ACL file. If the site already has one, we add our rules to it instead of
+// making a copy, so that the admin's later edits still take effect immediately.
+func (a *additions) lockWithFiles23() error {
+	for _, n := range a.userFolderViews {
 		a.LockedNames = append(a.LockedNames, ownerVariable.ReplaceAllString(n.prefix, "*")+mail.ExpungedFolder)
 	}
 	a.OpenNames = a.foreignPatterns()
 
-	rules := a.render("acl")
+	lockRules := a.render("acl")
 	ownPath, openPath := filepath.Join(a.Dir, "acl"), filepath.Join(a.Dir, "acl-open")
-	texts := map[string]string{}
+	textByPath := map[string]string{}
 
 	// Choose the file that will hold our rules for each protocol.
 	for _, protocol := range a.protocolsToLock() {
-		site := a.globalACLFor(protocol)
-		siteRules, err := site.readRules()
-		l := lock{Protocol: protocol, LoadPlugin: !a.site.listContains(protocol, "mail_plugins", "acl"), HasOwnACL: site.enabled}
+		siteACL := a.globalACLFor(protocol)
+		siteRules, err := siteACL.readRules()
+		l := lock{Protocol: protocol, LoadPlugin: !a.site.listContains(protocol, "mail_plugins", "acl"), HasOwnACL: siteACL.enabled}
 
 		// If the site has no ACLs, loading the plugin must not restrict any
-		// other folder. The "acl-open" rules take care of that.
+		// other folder, so we add the "acl-open" template, which grants full
+		// access. If it has ACLs but no global file, we supply one. Otherwise
+		// our rules go at the top of the site's file.
 		switch {
-		case !site.enabled:
-			l.ACL, texts[openPath] = "vfile:"+openPath, a.render("acl-open")+rules
-		case site.path == "":
-			l.ACL, texts[ownPath] = "vfile:"+ownPath+site.options, rules
+		case !siteACL.enabled:
+			l.ACL, textByPath[openPath] = "vfile:"+openPath, a.render("acl-open")+lockRules
+		case siteACL.path == "":
+			l.ACL, textByPath[ownPath] = "vfile:"+ownPath+siteACL.options, lockRules
 		case errors.Is(err, fs.ErrNotExist):
-			texts[site.path] = rules + createdMarker
+			textByPath[siteACL.path] = lockRules + createdMarker
 		case err != nil:
 			return fmt.Errorf("mailraft cannot add rules to your global ACLs: %w; point the acl setting to a single file for all users",
 				err)
 		default:
-			texts[site.path] = rules + siteRules
+			textByPath[siteACL.path] = lockRules + siteRules
 		}
 		a.Locks = append(a.Locks, l)
 	}
 
-	for _, path := range slices.Sorted(maps.Keys(texts)) {
-		a.aclFiles = append(a.aclFiles, File{Path: path, New: texts[path], Mode: 0o644})
+	for _, path := range slices.Sorted(maps.Keys(textByPath)) {
+		a.aclFiles = append(a.aclFiles, File{Path: path, New: textByPath[path], Mode: 0o644})
 	}
 
-	// If doveadm shares a file with our rules, they would lock out the
-	// replication service too. Give it a copy without them.
-	if site := a.globalACLFor("doveadm"); site.enabled && texts[site.path] != "" {
-		siteRules := strings.TrimPrefix(texts[site.path], rules)
-		copied := File{Path: filepath.Join(a.Dir, "acl-doveadm"), New: siteRules, Mode: 0o644, original: site.path}
-		a.DoveadmACL, a.aclFiles = "vfile:"+copied.Path+site.options, append(a.aclFiles, copied)
-		a.addNote("doveadm uses a copy of %s. Rerun this command whenever you change that file.", site.path)
+	// If doveadm reads a file that now has our rules, they would lock out the
+	// replication service too, since it works through doveadm. Give doveadm a
+	// copy without them.
+	if siteACL := a.globalACLFor("doveadm"); siteACL.enabled && textByPath[siteACL.path] != "" {
+		siteRules := strings.TrimPrefix(textByPath[siteACL.path], lockRules)
+		copied := File{Path: filepath.Join(a.Dir, "acl-doveadm"), New: siteRules, Mode: 0o644, copyOf: siteACL.path}
+		a.DoveadmACL, a.aclFiles = "vfile:"+copied.Path+siteACL.options, append(a.aclFiles, copied)
+		a.addNote("doveadm uses a copy of %s. Rerun this command whenever you change that file.", siteACL.path)
 	}
 	return nil
 }
@@ -339,7 +362,8 @@ func (s *Setup) foreignPatterns() (patterns []string) {
 	return patterns
 }
 
-// ownerVariable matches a variable in a namespace prefix, such as %%u.
+// ownerVariable matches a variable in a namespace prefix, such as the %%u that
+// stands for the folder's owner in "shared/%%u/".
 var ownerVariable = regexp.MustCompile(`%+(\{[^}]*\}|[^a-z]*[a-z])`)
 
 // globalACL is the parsed form of the site's Dovecot 2.3 acl setting, such as

@@ -14,33 +14,40 @@ import (
 	"mailraft/mailhost/hook"
 )
 
-// This file makes Dovecot run the hook after every IMAP and POP3 login. Dovecot
-// allows only one post-login service per protocol, so if the site has one, ours
-// replaces it and chains to the site's scripts under their original user. The
-// hook then runs a second time, in case users were moved to the other server
-// while those scripts ran.
+// This file makes Dovecot run the hook after every IMAP and POP3 login, using a
+// post-login service. That's a service that runs Dovecot's script-login program
+// with a chain of commands, each of which execs the next.
+//
+// Dovecot allows only one such service per protocol. If the site has one, ours
+// replaces it and runs the site's scripts after the hook, under their original
+// user. The hook then runs a second time (hook.OpConfirm), in case users were
+// moved to the pair's other server while those scripts ran.
 //
 // A post-login script holds the socket from which Dovecot, still running as
 // root, reads the session's username and uid. Anyone who could attach a
 // debugger to the script could choose both. The hook therefore runs as root,
 // and switches to the user's privileges only for individual file operations.
 //
-// The exception is an imap or pop3 service with a user configured. That user
-// can connect to our socket and pass arbitrary environment variables, such as
-// LD_PRELOAD. Our service then runs as the same user, unless the site's script
-// already ran as root.
+// The exception is an imap or pop3 service that is configured to run as a
+// non-root account. That account can connect to our socket and pass arbitrary
+// environment variables, such as LD_PRELOAD. To keep it from becoming root, our
+// service runs as the same account, unless the site's script already ran as
+// root.
 
 // login holds the template values for adding the hook to the imap or pop3 service.
 type login struct {
+	// Service is "imap" or "pop3". Executable is its command line, minus the
+	// site's post-login socket. User is the account it runs as, or empty for
+	// root.
 	Service, Executable, User string
-	EndsAfterSession          bool // override the site's setting that reuses processes
+	EndsAfterSession          bool // start a new process for each session, although the site reuses them
 
 	// The remaining fields describe our post-login service, which runs the hook
 	// followed by the site's scripts.
 	Command, ExtraGroups    string
 	ScriptUser, ScriptGroup string // empty for root
-	RunsAsMailUser          bool   // script-login is run with -d
-	SiteOwner               string // USER:GROUP of the site's scripts, if they aren't root but the hook is
+	RunsAsMailUser          bool   // runs as each mailbox's owner, using "script-login -d"
+	SiteScriptOwner         string // USER:GROUP of the site's scripts, if they aren't root but the hook is
 }
 
 // addLogins adds the hook to IMAP and POP3, if they're enabled.
@@ -58,7 +65,8 @@ func (a *additions) addLogin(ctx context.Context, service string) (errs error) {
 	get := func(name string) string { return a.siteServices.get("", "service "+service+"/"+name) }
 	l := login{Service: service, User: get("user"), Command: "script-login " + a.Hook() + " " + hook.OpLogin}
 
-	// An argument to the executable is the socket of the site's post-login service.
+	// In a setting such as "executable = imap imap-postlogin", the argument is
+	// the socket of the site's post-login service.
 	l.Executable = cmp.Or(a.site.get("", "service "+service+"/executable"), service)
 	if _, socket, hasPostLogin := strings.Cut(programOptions.ReplaceAllString(l.Executable, ""), " "); hasPostLogin {
 		l.Executable = strings.TrimSuffix(l.Executable, " "+socket)
@@ -86,7 +94,8 @@ func (a *additions) addLogin(ctx context.Context, service string) (errs error) {
 	return errs
 }
 
-// programOptions matches the command-line options in a service's executable setting.
+// programOptions matches the command-line options in a service's executable
+// setting, such as " -D" or " -o name=value".
 var programOptions = regexp.MustCompile(` -\S+( \S+=\S*)?`)
 
 // chainSiteScripts updates l to run the scripts of the site's post-login
@@ -109,6 +118,8 @@ func (a *additions) chainSiteScripts(ctx context.Context, l *login, socket strin
 			l.Service, socket)
 	}
 
+	// Take the site's commands from the arguments to script-login. A relative
+	// path is relative to libexec_dir.
 	scripts := slices.DeleteFunc(slices.Clone(words[1:]), func(word string) bool { return word == "-d" })
 	if len(scripts) > 0 && !filepath.IsAbs(scripts[0]) {
 		scripts[0] = filepath.Join(read("libexec_dir"), scripts[0])
@@ -117,39 +128,42 @@ func (a *additions) chainSiteScripts(ctx context.Context, l *login, socket strin
 	scripts = append(scripts, a.Hook(), hook.OpConfirm)
 	groups := a.extraGroups(ctx, a.site, section)
 
-	// If both of the site's services are unprivileged, ours has to be as well.
-	// Otherwise their user could become root through our socket.
-	ours := a.Hook() + " " + hook.OpLogin
-	caller, user := cmp.Or(expandSettings(l.User, read), "root"), cmp.Or(get("user"), "root")
-	if caller != "root" && user != "root" {
-		if caller != user {
+	// If neither the imap or pop3 service nor the site's post-login service
+	// runs as root, ours must not either. Otherwise their account could become
+	// root through our socket.
+	hookCommand := a.Hook() + " " + hook.OpLogin
+	serviceUser, scriptUser := cmp.Or(expandSettings(l.User, read), "root"), cmp.Or(get("user"), "root")
+	if serviceUser != "root" && scriptUser != "root" {
+		if serviceUser != scriptUser {
 			return fmt.Errorf("%s runs as %s while its post-login service %s runs as %s; set user = %[2]s in both",
-				l.Service, caller, socket, user)
+				l.Service, serviceUser, socket, scriptUser)
 		}
-		l.Command, l.ExtraGroups = "script-login "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, groupSeparator)
-		l.ScriptUser, l.ScriptGroup = user, get("group")
+		l.Command, l.ExtraGroups = "script-login "+hookCommand+" "+strings.Join(scripts, " "), strings.Join(groups, groupSeparator)
+		l.ScriptUser, l.ScriptGroup = scriptUser, get("group")
 		return nil
 	}
 
-	// With -d, script-login runs the scripts as the mailbox owner. The site's
-	// scripts need the socket too, so running the hook as root would gain
-	// nothing.
+	// With -d, script-login runs the scripts as the mailbox owner, who thereby
+	// gets hold of the socket that determines the session's uid. Running the
+	// hook as root wouldn't close that hole, so keep -d and warn the admin.
 	if l.RunsAsMailUser = words[1] == "-d"; l.RunsAsMailUser {
-		l.Command, l.ExtraGroups = "script-login -d "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, groupSeparator)
+		l.Command, l.ExtraGroups = "script-login -d "+hookCommand+" "+strings.Join(scripts, " "), strings.Join(groups, groupSeparator)
 		a.addNote(`Your post-login service %s runs "script-login -d", which allows mail users with shell access to become root. `+
 			"If you have such users, remove -d, run the service as a dedicated user, and rerun this command.", socket)
 		return nil
 	}
 
-	// Run as root, which can act first as the mailbox owner and then as the
-	// user of the site's service. chroot(1) is only used to switch users.
+	// In all other cases our service runs as root, so that the hook can act as
+	// the mailbox owner. chroot(1) then starts the site's scripts under their
+	// original account. It's only used to switch users, so the new root
+	// directory is "/".
 	chroot, err := system.LookPath("chroot")
-	owner := strings.TrimSuffix(user+":"+get("group"), ":")
-	if user != "root" {
-		l.SiteOwner = owner
+	owner := strings.TrimSuffix(scriptUser+":"+get("group"), ":")
+	if scriptUser != "root" {
+		l.SiteScriptOwner = owner
 	}
 	l.Command = fmt.Sprintf("script-login %s %s --userspec=%s --groups=%s --skip-chdir / %s",
-		ours, chroot, owner, strings.Join(groups, ","), strings.Join(scripts, " "))
+		hookCommand, chroot, owner, strings.Join(groups, ","), strings.Join(scripts, " "))
 	return err
 }
 

@@ -16,28 +16,34 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Root runs the hook at every login, writes to the state directory, and runs
-// doveadm with Dovecot's configuration. An account that can modify any of these,
-// or a directory above them, can become root.
+// This file checks for file permissions that would allow privilege escalation.
+// Root runs the hook at every login, writes to our state directory, and runs
+// doveadm with Dovecot's configuration. An account that can modify any of
+// these, or a directory above them, can become root.
 
 // CheckPermissions returns an error if another account can modify the hook, our
 // state or Dovecot's configuration. The error ends with a command that fixes it.
 func (l Layout) CheckPermissions() error {
-	paths := addConfig(nil, l.Config)
+	paths := appendConfigPaths(nil, l.Config)
 	for _, dir := range []string{l.Server().OwnDir(), l.StateDir} {
 		paths = append(append(paths, dir), glob(dir+"/*")...)
 	}
 
-	// Slots are empty lock files, which the hook gives to the account that runs logins.
+	// Skip the slot-N files. They are empty lock files that limit how many hook
+	// processes work at once, and the hook deliberately gives them to the
+	// account that runs logins.
 	isSlot := func(path string) bool { return strings.HasPrefix(path, l.StateDir+"/slot-") }
 	return CheckPaths(slices.DeleteFunc(paths, isSlot)...)
 }
 
+// includedFiles captures the path or glob in a line such as "!include
+// conf.d/*.conf" or "!include_try local.conf".
 var includedFiles = regexp.MustCompile(`(?m)^[ \t]*!include(?:_try)?[ \t]+(\S+)`)
 
-// addConfig appends a config file to paths, followed by everything it includes,
-// directly or not, and the directories in which those files are looked up.
-func addConfig(paths []string, file string) []string {
+// appendConfigPaths appends a config file to paths, followed by everything it
+// includes, directly or not, and the directories in which those files are
+// looked up.
+func appendConfigPaths(paths []string, file string) []string {
 	if slices.Contains(paths, file) {
 		return paths
 	}
@@ -51,12 +57,14 @@ func addConfig(paths []string, file string) []string {
 		}
 		paths = append(paths, filepath.Dir(pattern))
 		for _, included := range glob(pattern) {
-			paths = addConfig(paths, included)
+			paths = appendConfigPaths(paths, included)
 		}
 	}
 	return paths
 }
 
+// glob is like filepath.Glob, but works under system.Root, the directory that
+// tests substitute for "/".
 func glob(pattern string) []string {
 	matches, _ := filepath.Glob(system.Path(pattern)) // a malformed pattern matches nothing
 	for i, match := range matches {
@@ -73,11 +81,13 @@ func CheckPaths(paths ...string) error {
 		audit.visit(path)
 	}
 
-	// Report links on their own, so that we never suggest a chown through one.
+	// Report untrusted symlinks first and on their own. The chown that we
+	// suggest for writable paths would follow a link to wherever its owner
+	// pointed it.
 	switch {
-	case len(audit.links) > 0:
+	case len(audit.untrustedLinks) > 0:
 		return fmt.Errorf("the symlink %s belongs to another account, which could use it to become root; to remove it, run: %s",
-			audit.links[0], mail.ShellCommand("rm", audit.links[0]))
+			audit.untrustedLinks[0], mail.ShellCommand("rm", audit.untrustedLinks[0]))
 	case len(audit.writable) > 0:
 		return fmt.Errorf("another account can modify %s and use that to become root; make sure that Dovecot's accounts keep "+
 			`read access, and run: %s; do chown root "$f"; chmod go-w "$f"; done`,
@@ -86,12 +96,16 @@ func CheckPaths(paths ...string) error {
 	return nil
 }
 
-// pathAudit collects unsafe paths, parents first.
+// pathAudit collects unsafe paths, parents first: files and directories that
+// another account can modify (writable), and symlinks that another account owns
+// (untrustedLinks).
 type pathAudit struct {
-	seen            map[string]bool
-	writable, links []string
+	seen                     map[string]bool
+	writable, untrustedLinks []string
 }
 
+// visit audits path and all of its parents. If path is a symlink owned by root
+// or the caller, its target is audited too.
 func (a *pathAudit) visit(path string) {
 	if a.seen[path] {
 		return
@@ -104,17 +118,20 @@ func (a *pathAudit) visit(path string) {
 		return // the parent decides who can create it
 	}
 	uid := int(info.Sys().(*syscall.Stat_t).Uid)
-	isForeign := uid != 0 && uid != os.Geteuid()
-	isShared := isWritableByOthers(path, info) && info.Mode()&(fs.ModeSticky|fs.ModeDevice) == 0 // allow /tmp and /dev/null
+	hasOtherOwner := uid != 0 && uid != os.Geteuid()
+	// Allow write access to devices, such as /dev/null, and to sticky
+	// directories, such as /tmp, where others can add files but can't replace
+	// ours.
+	othersCanWrite := isWritableByOthers(path, info) && info.Mode()&(fs.ModeSticky|fs.ModeDevice) == 0
 
 	switch isLink := info.Mode()&fs.ModeSymlink != 0; {
-	case isLink && isForeign:
-		a.links = append(a.links, path)
+	case isLink && hasOtherOwner:
+		a.untrustedLinks = append(a.untrustedLinks, path)
 	case isLink:
 		if target, err := filepath.EvalSymlinks(system.Path(path)); err == nil {
 			a.visit(strings.TrimPrefix(target, system.Root))
 		}
-	case isForeign || isShared:
+	case hasOtherOwner || othersCanWrite:
 		a.writable = append(a.writable, path)
 	}
 }
@@ -122,7 +139,8 @@ func (a *pathAudit) visit(path string) {
 // isWritableByOthers reports whether anyone but the owner and the root group has
 // write access. iRedMail, for one, installs dovecot.conf as root:root 0664.
 func isWritableByOthers(path string, info fs.FileInfo) bool {
-	// With an ACL, the group bits also cover the accounts that it names.
+	// If the file has a POSIX ACL, the group bits also cover the accounts that
+	// the ACL names, so group write access is unsafe even if the group is root.
 	_, err := unix.Getxattr(system.Path(path), "system.posix_acl_access", nil)
 	if hasACL := err == nil; hasACL || info.Sys().(*syscall.Stat_t).Gid != 0 {
 		return info.Mode()&0o022 != 0

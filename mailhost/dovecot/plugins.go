@@ -23,20 +23,23 @@ type pluginAdditions struct {
 	NestedScripts []nestedScript // only for Dovecot 2.4
 
 	// The remaining fields only apply to Dovecot 2.3.
-	QuotaRules     []quotaRule // one per quota root
+	QuotaRules     []quotaRule // one per quota root (the settings quota, quota2 and so on)
 	SkipRules      []skipRule
-	EndOfRules     string // prefix of the first imapsieve rule after ours
+	EndOfRules     string // prefix of the first imapsieve rule after SkipRules, such as "imapsieve_mailbox4"
 	IndexExclusion string // setting that keeps the indexer out of RemovedFolder, or empty
 }
 
-// quotaRule names the settings that exempt our two folders from a quota root.
+// quotaRule names the settings, such as "quota_rule2", that exempt deleted mail
+// from a quota root. The mail is in two folders: Expunged if a user deleted it,
+// and RemovedFolder if doveadm did.
 type quotaRule struct {
 	ForExpunged []string
 	ForRemoved  string
 }
 
-// adaptPlugins adds the settings that the site's plugins need. It must run after
-// addExpunged.
+// adaptPlugins adds the settings that the site's plugins need. It must run
+// after addExpunged, which fills in a.Readers with the folder where each
+// protocol puts deleted mail.
 func (a *additions) adaptPlugins(ctx context.Context) error {
 	a.exemptFromAntispam()
 	a.exemptFromIndexing()
@@ -47,8 +50,10 @@ func (a *additions) adaptPlugins(ctx context.Context) error {
 	return errors.Join(a.exemptFromQuota(), a.exemptFromImapsieve(), a.checkFolderKeys(), a.checkPluginFields(ctx))
 }
 
-// exemptFromAntispam declares our folders as trash. The antispam plugin reports
-// a copy from the spam folder to anywhere else as ham.
+// exemptFromAntispam adds the folders for deleted mail to antispam_trash. The
+// antispam plugin treats a copy out of the spam folder as a report of ham
+// unless the destination is a trash folder, so deleting spam would mistrain the
+// filter.
 func (a *additions) exemptFromAntispam() {
 	for i, r := range a.Readers {
 		if r.Folder != "" && a.site.listContains(r.Protocol, "mail_plugins", "antispam") {
@@ -66,9 +71,11 @@ func (a *additions) exemptFromIndexing() {
 	}
 }
 
-// quotaRuleRepeats is the number of slots that get our rule for Expunged. The
-// userdb can override any slot, and Dovecot 2.3 stops reading at the first empty
-// one, so no single slot is safe.
+// quotaRuleRepeats is how many times we repeat our quota rule for Expunged.
+// Dovecot 2.3 reads rules from numbered slots (quota_rule, quota_rule2 and so
+// on) and stops at the first empty one, so we have to use the lowest free
+// slots. But the userdb can override any slot for a user, so no single one is
+// safe.
 const quotaRuleRepeats = 9
 
 var quotaRootName = regexp.MustCompile(`^quota\d?$`)
@@ -79,9 +86,11 @@ func (a *additions) exemptFromQuota() error {
 	var found preflightErrors
 	var roots []string
 	if a.Version == "2.3" && a.site.loadsPlugin("quota") {
-		roots = append(roots, "quota") // the userdb may define it
+		roots = append(roots, "quota") // even if it isn't in the configuration, since the userdb may define it
 	}
 
+	// Find the quota roots, which Dovecot 2.3 defines in the plugin section.
+	// (The parsed name of an unnamed section ends in a space.)
 	for _, s := range a.site {
 		if !quotaRootName.MatchString(s.name) || !slices.Contains(s.sections, "plugin ") {
 			continue
@@ -103,8 +112,10 @@ func (a *additions) exemptFromQuota() error {
 	return found.join()
 }
 
-// warnAboutSkippedLimits names the limits that follow an empty slot. Dovecot has
-// ignored them so far, unless the userdb fills that slot.
+// warnAboutSkippedLimits warns about the site's quota limits (rules that start
+// with "*:") that come after emptySlot, the first gap in root's numbered rules.
+// Dovecot has ignored them so far, unless the userdb fills the gap. Our rule is
+// about to fill it for everyone, which activates them.
 func (a *additions) warnAboutSkippedLimits(root, emptySlot string) {
 	for _, rule := range a.site.find("plugin/" + root + "_rule[2-9]") {
 		if rule.name > emptySlot && strings.HasPrefix(rule.value, "*:") {
@@ -121,9 +132,14 @@ func (a *additions) warnAboutFilesystemQuota() {
 	}
 }
 
-// moveWelcomeToHook makes our hook responsible for triggering the welcome script.
-// The script runs when Dovecot creates INBOX, which our own commands would
-// otherwise do on both servers, or without the plugin noticing.
+// moveWelcomeToHook makes our hook responsible for triggering the site's
+// welcome script, which the welcome plugin runs when Dovecot creates a user's
+// INBOX. After setup, it's often one of our doveadm commands that creates
+// INBOX. If doveadm loads the plugin, the script would run on both servers of a
+// pair. If it doesn't, the script wouldn't run at all.
+//
+// We therefore disable the script for doveadm in a pair, and give the hook the
+// overrides that enable it for a single command.
 func (a *additions) moveWelcomeToHook() {
 	if !a.HasWelcome {
 		return
@@ -138,7 +154,7 @@ func (a *additions) moveWelcomeToHook() {
 }
 
 func (a *additions) warnAboutVirtualFolders() {
-	for _, n := range a.namespaces {
+	for _, n := range a.otherNamespaces {
 		if n.kind != virtual {
 			continue
 		}
@@ -152,11 +168,14 @@ func (a *additions) warnAboutVirtualFolders() {
 	}
 }
 
-// warnAboutQResync asks the admin of a Dovecot 2.3 pair to disable QRESYNC. We
-// can't do it for them, because that version only accepts a complete capability
-// list, which would hide whatever plugins and updates add to it.
+// warnAboutQResync asks the admin of a Dovecot 2.3 pair to disable the QRESYNC
+// extension (RFC 7162). We can't do it for them, because that version can't
+// remove a single capability. We'd have to hardcode the complete list, which
+// would hide any capabilities added later by plugins or updates.
 func (a *additions) warnAboutQResync() {
 	list := a.site.get("imap", "imap_capability")
+	// An empty list means Dovecot's defaults, which include QRESYNC, and a
+	// leading "+" adds to them.
 	isAdvertised := list == "" || strings.HasPrefix(list, "+") || hasWord(list, "QRESYNC")
 	if a.isPair() && a.Version == "2.3" && isAdvertised {
 		a.addNote(`Mail clients that use QRESYNC can show stale messages after a failover. See "Disable QRESYNC" in docs/install/clients.md.`)
@@ -164,7 +183,8 @@ func (a *additions) warnAboutQResync() {
 }
 
 // checkFolderKeys rejects a pair that uses mail_crypt with per-folder keys.
-// Dovecot stores those keys under the folder's GUID, which a merge can change.
+// Dovecot stores those keys under the folder's GUID, which can change when the
+// two servers' mailboxes are merged after a failover.
 func (a *additions) checkFolderKeys() error {
 	if !a.isPair() || !a.site.loadsPlugin("mail_crypt") {
 		return nil
@@ -177,6 +197,8 @@ func (a *additions) checkFolderKeys() error {
 	isSet := func(name string) bool {
 		return cmp.Or(a.site.getPluginSetting("imap", name), a.site.getPluginSetting("lmtp", name)) != ""
 	}
+	// Folder keys are in use if a curve is configured for generating them and
+	// there's no global key.
 	if !isSet(curve) || isSet(globalKey) {
 		return nil
 	}

@@ -29,8 +29,9 @@ func (l *preflightErrors) add(format string, args ...any) {
 
 func (l preflightErrors) join() error { return errors.Join(l...) }
 
-// checkStorage returns an error if some personal folders couldn't be replicated
-// or merged.
+// checkStorage returns an error if some personal folders couldn't be
+// replicated, or if the two servers' changes to them couldn't be merged after a
+// failover.
 func (a *additions) checkStorage() error {
 	var found preflightErrors
 	if a.Format == "mbox" {
@@ -40,7 +41,7 @@ func (a *additions) checkStorage() error {
 			`see "Convert mbox" in docs/standalone/dovecot.md`)
 	}
 
-	for _, n := range a.namespaces {
+	for _, n := range a.otherNamespaces {
 		if n.kind == personal && n.hasOwnLocation {
 			found.add("%s has its own location, which would not be replicated; move its folders into %s", n.section, a.inbox)
 		}
@@ -67,9 +68,10 @@ func (s *Setup) CheckPublicFolders() error {
 }
 
 // checkReplicator returns an error if Dovecot 2.3's own replicator might run.
-// It would merge two mailboxes while our replication service is removing their
-// duplicates, which would restore deleted mail. Even a partial configuration is
-// rejected, because the userdb can supply mail_replica.
+// It could sync the two copies of a mailbox while our replication service is
+// removing duplicate messages from them, which would restore deleted mail. Even
+// a partial configuration is rejected, because the userdb can supply
+// mail_replica.
 func (a *additions) checkReplicator() error {
 	var parts []string
 	for _, protocol := range []string{"imap", "pop3", "lmtp", "lda", "doveadm"} {
@@ -97,8 +99,10 @@ func (a *additions) checkReplicator() error {
 }
 
 // checkPrefixes returns an error if "doveadm sync" would replicate the wrong
-// namespace, or the same folders twice. It syncs the namespace with an empty
-// prefix or, failing that, the one whose prefix is INBOX.
+// namespace, or the same folders twice. That command syncs the namespace with
+// an empty prefix or, failing that, the one whose prefix is INBOX plus a
+// separator, such as "INBOX.". It has to pick the INBOX namespace, whose prefix
+// is a.Prefix.
 func (a *additions) checkPrefixes() error {
 	var found preflightErrors
 	if a.Prefix != "" && a.Prefix[:len(a.Prefix)-1] != "INBOX" {
@@ -106,8 +110,8 @@ func (a *additions) checkPrefixes() error {
 			a.inbox, a.Prefix)
 	}
 
-	// a.namespaces doesn't include the INBOX namespace.
-	for _, n := range a.namespaces {
+	// None of the other namespaces may be picked instead of it, or along with it.
+	for _, n := range a.otherNamespaces {
 		isUndeclaredAlias := n.showsOwnFolders() && !n.isAlias
 		switch {
 		case n.prefix == "":
@@ -120,15 +124,17 @@ func (a *additions) checkPrefixes() error {
 	return found.join()
 }
 
-// checkHiddenNamespaces returns an error if a cluster member that inspects a
-// mailbox over IMAP could mistake shared mail for the user's own.
+// checkHiddenNamespaces returns an error if a cluster member could mistake
+// shared mail for the user's own. Members log in over IMAP as a Dovecot master
+// user to find out which messages a mailbox is missing, so the check only
+// applies if the site has master users.
 func (a *additions) checkHiddenNamespaces() error {
 	if _, hasMasterUser := a.site.findWithValue("passdb*/master", "yes"); !hasMasterUser {
 		return nil
 	}
 
 	var found preflightErrors
-	for _, n := range a.namespaces {
+	for _, n := range a.otherNamespaces {
 		looksPersonal := n.isHidden && n.isListed // its folders appear in LIST, but NAMESPACE doesn't show who owns them
 		if n.kind != personal && looksPersonal {
 			found.add("%s is hidden but listed, so a master user checking for missing mail would mistake its folders for the user's "+
@@ -178,8 +184,9 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 var ErrDomainStripped = errors.New("user lookups fail because Dovecot's LMTP service strips the domain from each address; " +
 	`remove auth_username_format from "protocol lmtp" (/etc/dovecot/conf.d/20-lmtp.conf on Debian 13) and reload Dovecot`)
 
-// CheckDomainKept returns ErrDomainStripped if any of users exists but can't be
-// found by LMTP once the domain has been stripped.
+// CheckDomainKept returns ErrDomainStripped if any of users exists under its
+// full name, such as anna@example.org, but can't be found by LMTP, which strips
+// the domain first.
 func (l Layout) CheckDomainKept(ctx context.Context, users []string) error {
 	for _, name := range users {
 		losesDomain := l.Naming.DropsDomain && strings.Contains(name, "@")
@@ -187,7 +194,9 @@ func (l Layout) CheckDomainKept(ctx context.Context, users []string) error {
 			continue
 		}
 
-		if _, err := l.Server().Doveadm(ctx, "user", "-u", "--", name); err == nil { // otherwise the account is disabled
+		// Repeat the lookup without LMTP's settings. If that fails too, the
+		// account is probably disabled, and the domain isn't to blame.
+		if _, err := l.Server().Doveadm(ctx, "user", "-u", "--", name); err == nil {
 			return ErrDomainStripped
 		}
 	}

@@ -10,12 +10,14 @@ import (
 	"strings"
 )
 
-// Mail clients must only ever reach the active server, so HAProxy takes over
-// the mail client ports on both servers. This file moves Dovecot's listeners to
-// other ports and enables the PROXY protocol there, so that Dovecot's
-// connection limits and TLS rules still see the real client address.
+// Mail clients must only ever reach the active server of a pair, so HAProxy
+// takes over the mail client ports (IMAP, POP3 and ManageSieve) on both
+// servers. This file moves Dovecot's listeners to other ports and enables the
+// PROXY protocol there, so that Dovecot's connection limits and TLS rules still
+// see the real client address.
 
 // Offsets from a mail client port to the ports that Dovecot listens on instead.
+// For example, port 143 is replaced by 10143 and 20143.
 const (
 	MovedPortOffset  = 10000 // for connections from HAProxy
 	DirectPortOffset = 20000 // IMAP without the PROXY protocol, for members that query a specific server
@@ -111,13 +113,15 @@ var wildcards = map[string]string{"*": anyIPv4 + "/0", anyIPv4: anyIPv4 + "/0", 
 
 var anyIPv4 = net.IPv4zero.String()
 
-// listenAddresses returns the addresses of the site's listener that contains
-// listenerSetting. It falls back to listen, the value of the global setting.
-func (s *Setup) listenAddresses(listenerSetting setting, listen string) []string {
+// listenAddresses returns the addresses of one of the site's listeners, which
+// is identified by any setting inside its section. If neither the listener nor
+// its service specifies addresses, it uses globalListen, the value of the
+// top-level listen setting.
+func (s *Setup) listenAddresses(listenerSetting setting, globalListen string) []string {
 	service, listener := listenerSetting.sections[0], strings.Join(listenerSetting.sections, "/")
 	get := func(section, name string) string { return s.siteServices.get("", section+"/"+name) }
 
-	list := cmp.Or(get(listener, "address"), get(listener, "listen"), get(service, "listen"), listen)
+	list := cmp.Or(get(listener, "address"), get(listener, "listen"), get(service, "listen"), globalListen)
 	return strings.Fields(strings.NewReplacer(",", " ", "[", "", "]", "").Replace(list))
 }
 
@@ -128,7 +132,8 @@ type localLogin struct {
 	RequiresTLS bool // other clients are subject to "ssl = required"
 }
 
-// addProxy adds the settings for running behind HAProxy, if a.Proxies is set.
+// addProxy adds the settings for running behind HAProxy. It does nothing until
+// a.Proxies, the list of addresses that HAProxy connects from, has been set.
 func (a *additions) addProxy() {
 	if len(a.Proxies) == 0 {
 		return
@@ -144,14 +149,17 @@ func (a *additions) addProxy() {
 	}
 
 	// Behind a proxy, Dovecot 2.3 can't tell that webmail is local and would
-	// require TLS. login_trusted_networks would fix that too, but it would let
-	// any local user spoof their address and inject login fields.
+	// require TLS, so we exempt clients at the addresses in a.Proxies. Listing
+	// them in login_trusted_networks would work too, but it would let any local
+	// user spoof their address and inject login fields.
 	for _, protocol := range []string{"imap", "pop3", "sieve"} {
 		if a.site.serves(protocol) {
 			a.LocalLogins = append(a.LocalLogins, localLogin{Protocol: protocol, RequiresTLS: a.site.get(protocol, "ssl") == "required"})
 		}
 	}
 
-	// Dovecot 2.4 treats every proxied connection as secure unless TLS is required.
+	// Dovecot 2.4 treats every proxied connection as secure unless TLS is
+	// required. If the site forbids cleartext logins, we have to set "ssl =
+	// required" to keep it that way.
 	a.RequiresTLS = a.site.get("", "ssl") != "no" && a.site.get("", "auth_allow_cleartext") != "yes"
 }

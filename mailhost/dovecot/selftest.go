@@ -17,10 +17,11 @@ import (
 	"mailraft/mailhost/hook"
 )
 
-// Package selftest delivers mail to a temporary user, using the site's real
-// configuration. Some settings would let that mail escape, for example to
-// shared storage, an SQL table or another address. This file finds those
-// settings and builds userdb fields that override them.
+// The self-test (package selftest) checks our setup by delivering mail to a
+// temporary user, using the site's real configuration. Some settings would let
+// that mail escape, for example to shared storage, an SQL table or another
+// address. This file finds those settings and builds userdb fields that
+// override them for the test user.
 
 // SelfTestConfig holds the Dovecot settings needed to run a self-test.
 type SelfTestConfig struct {
@@ -32,15 +33,15 @@ type SelfTestConfig struct {
 	HookSettings hook.Settings
 
 	// These describe the lmtp service. User and Group are empty if it runs as root.
-	Program, User, Group string
-	ExtraGroups          []string
-	MailUID, MailGID     string // LMTP's mail_uid and mail_gid settings
+	LMTPProgram, User, Group string
+	ExtraGroups              []string
+	MailUID, MailGID         string // LMTP's mail_uid and mail_gid settings
 
 	// These describe the imap service. IMAPProgram is empty if IMAP is disabled.
 	IMAPProgram string
 	IMAPGroups  []string
 
-	all settings
+	allSettings settings
 }
 
 // ErrIMAPBroken means that the self-test couldn't start an IMAP session with
@@ -59,7 +60,7 @@ func ReadSelfTestConfig(ctx context.Context, server doveadm.Server) (*SelfTestCo
 	if err != nil {
 		return nil, err
 	}
-	s := &SelfTestConfig{Layout: l, Dir: l.SelfTestDir(), all: all}
+	s := &SelfTestConfig{Layout: l, Dir: l.SelfTestDir(), allSettings: all}
 	s.MailUID, s.MailGID = all.get("lmtp", "mail_uid"), all.get("lmtp", "mail_gid")
 
 	var options Options
@@ -94,7 +95,7 @@ func ReadSelfTestConfig(ctx context.Context, server doveadm.Server) (*SelfTestCo
 		return groups
 	}
 
-	s.Program = filepath.Join(values.get("", "libexec_dir"), "lmtp")
+	s.LMTPProgram = filepath.Join(values.get("", "libexec_dir"), "lmtp")
 	s.User, s.Group = get("user"), get("group")
 	s.ExtraGroups = listGroups("lmtp")
 	if all.serves("imap") {
@@ -128,13 +129,15 @@ var localPlugins = []string{"acl", "lazy_expunge", "mail_compress", "mail_crypt"
 
 var (
 	// storageName matches the settings and userdb fields that specify where a
-	// user's files are stored.
+	// user's files are stored, such as "home", "mail_index_path" and
+	// "namespace/inbox/location".
 	storageName = regexp.MustCompile(`^(namespace/[^/]+/)?(home|mail|location|mail_(home|location|path|attachment_dir|` +
 		`(inbox|index|index_private|cache|control|alt|volatile|ext_attachment)_path))$|^sieve_user_log(_path)?$`)
 	// absolutePath matches each path in a value such as "maildir:/srv/mail:INDEX=/srv/index".
 	absolutePath = regexp.MustCompile(`(^|[:=])(/[^:]*)`)
-	// These match variables that can start a path. Dovecot doesn't expand them
-	// in userdb fields.
+	// These match variables that can start a path: %h or %{home}, and
+	// references such as %{userdb:maildir}. Dovecot doesn't expand them in
+	// userdb fields, so Confine has to replace them.
 	homeVariable  = regexp.MustCompile(`(^|[:=])%(h|\{home\})`)
 	fieldVariable = regexp.MustCompile(`%\{userdb:[^}]*\}`)
 	// namedHome matches the start of a path such as "~anna/Maildir", which
@@ -144,26 +147,30 @@ var (
 	scriptName = regexp.MustCompile(`^sieve(_(before\d*|after\d*|default|discard))?$`)
 )
 
-// Confine returns userdb fields that sandbox the test user for protocol.
-// Starting from the site's settings and the fields in user, it moves all
-// storage paths under root and replaces each of the site's Sieve scripts with
-// the one at stubScript. It also returns the new locations of the absolute
-// paths.
+// Confine returns userdb fields that sandbox the test user for protocol. It
+// starts from the site's settings and from userFields, the userdb fields of the
+// real user on whom the test user is modeled. It moves all storage paths under
+// root and replaces each of the site's Sieve scripts with the one at
+// stubScript. For example, "maildir:/srv/mail" becomes "maildir:ROOT/srv/mail".
+//
+// It also returns the new locations of the absolute paths, so that the caller
+// can create their parent directories.
 func (s *SelfTestConfig) Confine(
-	protocol string, user map[string]string, root, stubScript string,
+	protocol string, userFields map[string]string, root, stubScript string,
 ) (fields map[string]string, paths []string) {
 	fields = map[string]string{}
-	values := s.all.flatten(protocol)
-	maps.Copy(values, user)
+	values := s.allSettings.flatten(protocol)
+	maps.Copy(values, userFields)
 
-	// Override every setting that points outside root.
+	// Override every setting that points outside root. The suffixes 23 and 24
+	// below refer to Dovecot 2.3 and 2.4.
 	for name, value := range values {
 		script, isScript24 := strings.CutPrefix(name, "sieve_script/")
 		script, _, _ = strings.Cut(script, "/")
 		isOurs := script == "mailraft" || value == filepath.Join(s.Server().OwnDir(), "mailraft.sieve")
 		isScript23 := scriptName.MatchString(name) && value != ""
 		isDictionary := name == "mail_attribute_dict" || name == "acl_shared_dict"
-		_, isUserField := user[name]
+		_, isUserField := userFields[name]
 		changesRoot := name == "chroot" || name == "chdir"
 		isHarmless := !changesRoot && !strings.HasPrefix(name, "mail_plugins")
 
@@ -195,6 +202,7 @@ func (s *SelfTestConfig) Confine(
 			// Drop these. They select whose ACL rights apply, and the real user
 			// has none in the test user's mailbox.
 		case isUserField && isHarmless:
+			// Keep the real user's other fields. Plugins are handled below.
 			fields[name] = value
 		}
 	}
@@ -206,18 +214,20 @@ func (s *SelfTestConfig) Confine(
 	if s.Version == "2.3" {
 		fields["mail"] = cmp.Or(fields["mail"], "maildir:~/Maildir") // Dovecot can't autodetect the format in an empty home
 	} else {
+		// Dovecot 2.4 configures the attribute dictionary as a section, which
+		// the loop above doesn't cover. Point it to a file under root as well.
 		fields["mail_attribute/dict"], fields["mail_attribute/dict/mailraft/driver"] = "mailraft", "file"
 		fields["mail_attribute/dict/mailraft/dict_file_path"] = root + "/attributes"
 	}
 
-	// Of the user's plugins, load only the safe ones.
-	isUnused := func(plugin string) bool {
-		if userPlugins, ok := user["mail_plugins"]; ok {
+	// Of the plugins that the real user would get, load only those in localPlugins.
+	isNotLoaded := func(plugin string) bool {
+		if userPlugins, ok := userFields["mail_plugins"]; ok {
 			return !hasWord(userPlugins, plugin)
 		}
-		return !s.all.listContains(protocol, "mail_plugins", plugin)
+		return !s.allSettings.listContains(protocol, "mail_plugins", plugin)
 	}
-	fields["mail_plugins"] = strings.Join(slices.DeleteFunc(slices.Clone(localPlugins), isUnused), " ")
+	fields["mail_plugins"] = strings.Join(slices.DeleteFunc(slices.Clone(localPlugins), isNotLoaded), " ")
 	return fields, paths
 }
 
@@ -230,6 +240,10 @@ func (all settings) flatten(protocol string) map[string]string {
 			continue
 		}
 
+		// Build the key from the enclosing sections, leaving out "plugin" and
+		// any protocol filter that applies, such as "protocol lmtp" or
+		// "protocol !imap" for LMTP. Other filters stay in the key, so their
+		// settings don't override anything.
 		var parts []string
 		for _, section := range s.sections {
 			kind, name, _ := strings.Cut(section, " ")

@@ -20,6 +20,9 @@ import (
 // settings is parsed doveconf output, in its original order.
 type settings []setting
 
+// setting is one "name = value" line of doveconf output. Its path, which
+// queries match against, is its sections and name joined with slashes, such as
+// "service lmtp/inet_listener lmtp/port".
 type setting struct {
 	sections []string // outermost first, such as "service lmtp", "inet_listener lmtp"
 	name     string
@@ -84,9 +87,13 @@ func isNumber(text string) bool {
 func parseSize(text string) uint64 {
 	digits, unit, _ := strings.Cut(text, " ")
 	number, _ := strconv.ParseUint(digits, 10, 64) // validated by doveconf
+	// Each unit is 1024 times the previous one.
 	return number << (10 * max(strings.Index("BkMGT", unit), 0))
 }
 
+// parseSettings parses text in doveconf's format. Sections are recorded as
+// their kind and name with a space between them, even if the name is empty.
+// Sections that contain no settings are dropped.
 func parseSettings(text string) (all settings) {
 	var sections []string
 	for line := range strings.Lines(text) {
@@ -136,8 +143,9 @@ func (all settings) find(pattern string) (found settings) {
 }
 
 // get returns the value of the first setting that matches pattern, or "" if
-// there is none. A value in protocol's section takes precedence over the global
-// one.
+// there is none. A value in protocol's section, such as "protocol imap", takes
+// precedence over the global one. Pass "" as the protocol to get the global
+// value.
 func (all settings) get(protocol, pattern string) string {
 	found := slices.Concat(all.find("protocol "+protocol+"/"+pattern), all.find(pattern))
 	if len(found) == 0 {
@@ -153,8 +161,9 @@ func (all settings) getPluginSetting(protocol, name string) string {
 }
 
 // listContains reports whether a list setting, such as mail_plugins, contains
-// item for the given protocol. It handles both space-separated lists and
-// Dovecot 2.4's section syntax.
+// item for the given protocol. It handles both space-separated lists, whose
+// items may start with "+", and Dovecot 2.4's section syntax, as in
+// "mail_plugins { acl = yes }".
 func (all settings) listContains(protocol, list, item string) bool {
 	words := all.getPluginSetting(protocol, list)
 	inWords := hasWord(words, item) || hasWord(words, "+"+item)
@@ -196,8 +205,9 @@ func (all settings) findWithValue(pattern, value string) (setting, bool) {
 }
 
 // findUnused returns the first count names that protocol doesn't use in a
-// numbered series such as "quota_rule", "quota_rule2". It fills gaps first,
-// because Dovecot stops reading at the first one.
+// numbered series of plugin settings, such as "quota_rule", "quota_rule2",
+// "quota_rule3". It returns any gaps in the numbering first, because Dovecot
+// stops reading at the first gap.
 func (all settings) findUnused(protocol, series string, count int) (names []string) {
 	name := series
 	for next := 2; len(names) < count; next++ {
@@ -234,6 +244,9 @@ func addWord(list, word string) string {
 	return strings.TrimSpace(list + " " + word)
 }
 
+// doveconfHeading captures the version ("2.3") and the path of the main
+// configuration file from a line such as "# 2.3.19.1 (9b53102964):
+// /etc/dovecot/dovecot.conf".
 var doveconfHeading = regexp.MustCompile(`(?m)^# (\d+\.\d+)\S* .*?: (.+)$`)
 
 // detectInstallation returns the version of Dovecot, such as "2.3", and the path

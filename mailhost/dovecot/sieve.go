@@ -14,9 +14,10 @@ import (
 	"mailraft/internal/system"
 )
 
-// Our Sieve script calls the hook to detect duplicates and bump UIDs. This file
-// adds it to a site that may have its own scripts and external programs, while
-// maintaining two invariants:
+// Our Sieve script calls the hook on delivery, to detect messages that the
+// mailbox already has and, after a failover, to advance the mailbox's next IMAP
+// UID so that none is reused. This file adds the script to a site that may have
+// its own scripts and external programs, while maintaining two invariants:
 //
 //   - Our script runs first, because a script that files a message ends the
 //     sequence. The site's scripts follow in their original order.
@@ -38,13 +39,15 @@ const (
 type sieveAdditions struct {
 	ExecuteDir string // socket directory for the execute extension
 	// PipeDir is the socket directory for the pipe extension. It's set only if
-	// the site has a discard script. In that case we drop duplicates by piping
-	// them to the hook, because "discard" would run that script, which
-	// typically files them in the trash.
+	// the site has a discard script, which Dovecot runs for every discarded
+	// message and which typically files it in the trash. Duplicates must not
+	// end up there, so our script then pipes them to the hook instead of using
+	// "discard".
 	PipeDir     string
 	ProgramTime string // timeout for external programs
-	// GlobalExtensions are the extensions that we restrict to the admin's
-	// global scripts.
+	// GlobalExtensions are the extensions that we add to
+	// sieve_global_extensions, which makes them available to global scripts
+	// (the admin's and ours), but not to users'.
 	GlobalExtensions []string
 	// LaterScripts reorders the site's scripts so that ours can run first.
 	LaterScripts []laterScript
@@ -53,6 +56,9 @@ type sieveAdditions struct {
 	LMTPGroups  string // LMTP's extra_groups plus SocketGroup, or empty if already included
 
 	// These are only needed for Dovecot 2.3, since 2.4 can append to a list.
+	// LoadSieve is set if LMTP doesn't load the sieve plugin yet. SievePlugins
+	// is the site's sieve_plugins plus sieve_extprograms, and
+	// OwnGlobalExtensions is the site's sieve_global_extensions.
 	LoadSieve                         bool
 	SievePlugins, OwnGlobalExtensions string
 }
@@ -65,14 +71,14 @@ type laterScript struct{ Name, Value string }
 // addSieve configures our script to run before the site's and the user's.
 func (a *additions) addSieve() {
 	a.SieveKey = cmp.Or(a.SieveKey, rand.Text())
-	a.ExecuteDir, a.PipeDir = a.replaceUnusedDir(a.socketDir(executeDirSetting)), a.replaceUnusedDir(a.pipeSocketDir())
+	a.ExecuteDir, a.PipeDir = a.chooseSocketDir(a.siteSocketDir(executeDirSetting)), a.chooseSocketDir(a.pipeSocketDir())
 
 	// On a server that's busy after a failover, the duplicate check can exceed
 	// Dovecot's default timeout of 10 seconds, and the message would be stored
 	// twice. Raise the timeout unless the site has chosen its own.
 	a.ProgramTime = a.site.getPluginSetting("lmtp", "sieve_execute_exec_timeout")
 	if a.ProgramTime == "" || a.ProgramTime == "10 secs" {
-		a.ProgramTime = "2min" // all calls still finish well within doveadm.maxDeliveryTime
+		a.ProgramTime = "2min" // all of a delivery's calls still finish before a member times it out
 	}
 
 	a.LoadSieve = !a.site.listContains("lmtp", "mail_plugins", "sieve")
@@ -112,21 +118,27 @@ func (a *additions) addSocketGroup(ctx context.Context) (err error) {
 // These settings name Sieve's socket directories, relative to base_dir.
 const executeDirSetting, pipeDirSetting = "sieve_execute_socket_dir", "sieve_pipe_socket_dir"
 
-// defaultSocketDir is the only directory that Dovecot 2.3 creates automatically
-// and that mail users can access.
+// defaultSocketDir names a subdirectory of base_dir that is literally called
+// "empty". It's the only one that Dovecot 2.3 creates automatically and that
+// mail users can access.
 const defaultSocketDir = "empty"
 
-// socketDir returns the site's value for a socket directory setting, or
+// siteSocketDir returns the site's value for a socket directory setting, or
 // defaultSocketDir.
-func (s *Setup) socketDir(setting string) string {
+func (s *Setup) siteSocketDir(setting string) string {
 	return cmp.Or(s.site.getPluginSetting("lmtp", setting), defaultSocketDir)
 }
 
-// replaceUnusedDir returns dir if it's in use, and defaultSocketDir otherwise.
-// Dovecot 2.3 won't start if our socket's directory is missing. That's a real
-// risk, because many sites copied the name from Dovecot's examples, and a
-// manually created directory doesn't survive a reboot.
-func (a *additions) replaceUnusedDir(dir string) string {
+// chooseSocketDir returns the directory for the hook's socket, given the one
+// that the site has configured. It keeps dir if something already uses it, and
+// otherwise switches to defaultSocketDir. An empty dir, meaning that no socket
+// is needed, is returned as is.
+//
+// An unused directory may not exist, and Dovecot 2.3 won't start if our
+// socket's directory is missing. That's a real risk, because many sites copied
+// the name from Dovecot's examples, and a manually created directory doesn't
+// survive a reboot.
+func (a *additions) chooseSocketDir(dir string) string {
 	hasListener := len(a.siteServices.find("service */unix_listener "+dir+"/*/*")) > 0
 	if hasListener || slices.Contains([]string{"", ".", defaultSocketDir}, dir) {
 		return dir
@@ -152,7 +164,7 @@ func (s *Setup) pipeSocketDir() string {
 	hasScript24 := hasScript || hasScriptForLMTP
 	hasScript23 := s.site.get("lmtp", "plugin/sieve_discard") != ""
 	if hasScript24 || hasScript23 {
-		return s.socketDir(pipeDirSetting)
+		return s.siteSocketDir(pipeDirSetting)
 	}
 	return ""
 }
@@ -166,16 +178,16 @@ func (a *additions) ListSocketDirs() []string {
 // the hook from running.
 func (a *additions) checkSieve() error {
 	var found preflightErrors
-	for _, dir := range slices.Compact([]string{a.socketDir(executeDirSetting), a.pipeSocketDir()}) {
+	for _, dir := range slices.Compact([]string{a.siteSocketDir(executeDirSetting), a.pipeSocketDir()}) {
 		if strings.ContainsAny(dir, "%~") {
 			found.add("mailraft cannot add its socket to the per-user directory %s; set %s and %s to fixed directories",
 				dir, executeDirSetting, pipeDirSetting)
 		}
 	}
 
-	// A setting nested two levels deep is in a plugin section inside a filter.
-	// We can only handle a filter for a single protocol, such as "protocol
-	// lmtp".
+	// Look for sieve_before settings in a plugin section that is itself inside
+	// a filter, which makes two levels of sections. We can only handle a filter
+	// for a single protocol, such as "protocol lmtp".
 	for _, s := range a.site {
 		if !strings.HasPrefix(s.name, "sieve_before") || len(s.sections) < 2 {
 			continue
@@ -191,8 +203,10 @@ func (a *additions) checkSieve() error {
 var plainProtocol = regexp.MustCompile(`^protocol \w+$`)
 
 // reserveExtensions fills in GlobalExtensions, so that loading
-// sieve_extprograms doesn't give users any new extensions. It skips those they
-// can already use, because making an extension global takes it away from users.
+// sieve_extprograms doesn't give users any new extensions. That covers the
+// extensions our script needs, and any that the site lists in sieve_extensions
+// but that had no effect without the plugin. It skips those that users can
+// already use, because making an extension global takes it away from them.
 func (a *additions) reserveExtensions() {
 	hasPlugin := a.site.listContains("lmtp", "sieve_plugins", "sieve_extprograms")
 
@@ -208,9 +222,10 @@ func (a *additions) reserveExtensions() {
 	}
 }
 
-// renumberScripts frees up Dovecot 2.3's sieve_before setting by shifting each
-// of the site's scripts to the next number. It appends an empty value so that
-// the series still stops after the same script.
+// renumberScripts frees up Dovecot 2.3's sieve_before setting for our script.
+// The site's sieve_before becomes sieve_before2, its sieve_before2 becomes
+// sieve_before3, and so on. It appends an empty value so that the series still
+// stops after the same script.
 func (a *additions) renumberScripts() {
 	name := "sieve_before"
 	for number := 2; ; number++ {
@@ -223,8 +238,9 @@ func (a *additions) renumberScripts() {
 	}
 }
 
-// postponeScripts frees up precedence 0 in Dovecot 2.4. If the site uses it,
-// every script's precedence is increased by one.
+// postponeScripts frees up precedence 0, which runs first in Dovecot 2.4, for
+// our script. If the site uses it, every script's precedence is increased by
+// one.
 func (a *additions) postponeScripts() {
 	numbered := append(a.site.find("sieve_script */precedence"), a.site.find("protocol lmtp/sieve_script */precedence")...)
 

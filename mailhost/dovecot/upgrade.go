@@ -39,6 +39,7 @@ func detectUpgrade(ctx context.Context, args []string) error {
 	version, config := heading[1], heading[2]
 	ours := filepath.Join(doveadm.Server{Config: config}.OwnDir(), "mailraft.conf")
 	text, _ := system.ReadFile(ours) // if it's missing, it can't be the cause
+	// Only our Dovecot 2.3 template sets sieve_before.
 	isFor23 := parseSettings(string(text)).get("lmtp", "plugin/sieve_before") != ""
 	if version == "2.4" && isFor23 && strings.HasPrefix(location[1], ours) {
 		return upgradeError{config: config}

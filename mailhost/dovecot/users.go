@@ -74,7 +74,8 @@ const firstUID, lastUID = 1000, 59999
 
 // checkSystemAccounts returns an error if users includes service accounts, such
 // as nobody. They can't have a mailbox, so replication would report a failure
-// on every pass.
+// on every pass. An account outside the regular uid range is accepted if it
+// owns its home directory, since it could store mail there.
 func (a *additions) checkSystemAccounts(users []string) error {
 	if !slices.Contains(a.site.drivers("userdb"), "passwd") {
 		return nil
@@ -113,7 +114,7 @@ func (a *additions) checkUserOverrides(ctx context.Context, users []string) erro
 	reported := map[string]bool{} // report each field once, not once per user
 	sample := SampleUsers(users)
 	for _, name := range sample {
-		fields, err := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", name) // replication reports other failures
+		fields, err := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", name) // replication reports errors other than "unknown user"
 		if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
 			unknown = append(unknown, name)
 		}
@@ -131,8 +132,9 @@ func (a *additions) checkUserOverrides(ctx context.Context, users []string) erro
 }
 
 // checkHomes returns an error if two sampled users have different mailboxes but
-// the same home directory, which is where we keep quarantined mail and the UID
-// bump marker. Aliases for one mailbox may share a home.
+// the same home directory. That's where we keep a mailbox's quarantined mail
+// and the marker file that records its last UID bump, so the two users' state
+// would get mixed up. Aliases for one mailbox may share a home.
 func (a *additions) checkHomes(ctx context.Context, users []string) error {
 	query := func(args ...string) string {
 		out, _ := a.Server().Doveadm(ctx, args...) // a disabled account has no home; replication reports other failures

@@ -29,11 +29,11 @@ import (
 // Comparing settings can't prove that a password works, so this file tests a
 // real account. Each server runs the test against its own Postfix and Dovecot.
 //
-// The test never sends a message or logs in over IMAP or POP3, because either
-// would mark a passive mailbox as used and trigger a merge. The password only
-// travels over the SSH link, a pipe and local connections. Only root on the two
-// servers has the link's key, so other users can't use the test to guess
-// passwords.
+// The test never sends a message or logs in over IMAP or POP3, because on the
+// passive server, either would count as using the mailbox and force replication
+// to merge its two copies. The password only travels over the SSH link, a pipe
+// and local connections. Only root on the two servers has the link's key, so
+// other users can't use the test to guess passwords.
 
 // stepTimeout limits each step of an account test. Dovecot can delay a failed
 // login by up to 15 seconds.
@@ -46,7 +46,7 @@ type Account struct{ User, Password string }
 // contains no secrets.
 type Outcome struct {
 	Step  string
-	Text  string // identical on servers that behave the same
+	Text  string // result or error message; identical on servers that behave the same
 	Works bool
 }
 
@@ -69,6 +69,8 @@ type accountTest struct {
 	layout dovecot.Layout
 }
 
+// tryAccount runs every step of the test on this host, even if an earlier one
+// fails. It returns an error only if the test can't start.
 func tryAccount(ctx context.Context, a Account) (outcomes []Outcome, err error) {
 	// Prevent injection: doveadm would expand wildcards, and LMTP would treat a
 	// second line as a command.
@@ -131,8 +133,8 @@ func (t accountTest) logInToDovecot(ctx context.Context) (string, error) {
 	return "accepted", nil
 }
 
-// logInToPostfix authenticates on each privileged submission port, or on port
-// 25 if there are none.
+// logInToPostfix authenticates on each of Postfix's public ports below 1024,
+// typically 465 and 587. It uses port 25 only if there are no others.
 func (t accountTest) logInToPostfix(ctx context.Context) (string, error) {
 	listeners, err := postfix.ListPublicListeners(ctx)
 	if err != nil && !errors.Is(err, exec.ErrNotFound) {
@@ -162,8 +164,8 @@ func (t accountTest) logInToPostfix(ctx context.Context) (string, error) {
 	return cmp.Or(strings.Join(slices.Compact(results), ", "), "no listener"), nil
 }
 
-// logInAt authenticates on one Postfix listener. Its result includes the SASL
-// mechanisms offered.
+// logInAt authenticates on one Postfix listener. Its result, which is
+// meaningful only if the error is nil, includes the SASL mechanisms offered.
 func (t accountTest) logInAt(ctx context.Context, l postfix.Listener) (string, error) {
 	conn, err := dial(ctx, "tcp", net.JoinHostPort(l.Host, strconv.Itoa(l.Port)))
 	if err != nil {
@@ -200,8 +202,8 @@ func (t accountTest) logInAt(ctx context.Context, l postfix.Listener) (string, e
 }
 
 // probeRecipient checks that LMTP accepts the user as a recipient, and quits
-// before DATA. It uses Dovecot's Unix socket, which exists even before "host
-// connect" has run.
+// before DATA. It uses Dovecot's Unix socket, which exists even before the
+// admin has run "mailraft host connect".
 func (t accountTest) probeRecipient(ctx context.Context) (string, error) {
 	dir, err := t.layout.Server().ReadSetting(ctx, "base_dir")
 	if err != nil {
@@ -225,6 +227,8 @@ func (t accountTest) probeRecipient(ctx context.Context) (string, error) {
 	return "accepted", err
 }
 
+// activeScript captures the name of the active script in the output of "doveadm
+// sieve list".
 var activeScript = regexp.MustCompile(`(?m)^(.*)\tACTIVE$`)
 
 // describeScript returns the name and checksum of the user's active Sieve

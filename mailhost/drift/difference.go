@@ -11,21 +11,26 @@ import (
 	"unicode"
 )
 
-// This file diffs two inventories. Even identically configured servers have
-// different hostnames and addresses, so we first replace those with
-// placeholders. Both hosts are masked in both inventories, which ensures that
-// equal values remain equal even if a host has a generic name such as "mail".
+// This file diffs two inventories, "own" from this server and "other" from its
+// peer. Even identically configured servers have different hostnames and
+// addresses, so we first mask those with the placeholders HOST and ADDRESS.
+//
+// Both hosts are masked in both inventories. If each masked only its own, then
+// on a host named "mail", a setting such as "mail_privileged_group = mail"
+// would no longer match the peer's identical one.
 
 // Difference is an item that differs between the two servers. Its exported
 // fields contain no secrets.
 type Difference struct {
 	Name       string
-	Own, Other string // display values on this server and the peer
+	Own, Other string // redacted values on this server and the peer, for display
+	// IsAccepted is set if an admin has chosen to ignore this difference.
 	IsAccepted bool
 
 	id string // see differenceID
-	// countsOnPeer is set if the peer's last Compare reported this difference.
-	countsOnPeer bool
+	// isReportedByPeer is set if the peer's last Server.Compare reported this
+	// difference.
+	isReportedByPeer bool
 }
 
 // missing is the value of an item that a server doesn't have. It can't collide
@@ -33,7 +38,9 @@ type Difference struct {
 const missing = " "
 
 // diffInventories returns the differences between two inventories, including
-// accepted ones, sorted by name. isOtherFirst is Peer.IsFirst.
+// accepted ones, sorted by name. If the Dovecot versions differ, it only
+// compares the items that mean the same in both. See differenceID for
+// isOtherFirst.
 func diffInventories(own, other *Inventory, isOtherFirst bool) (differences []Difference) {
 	if own.Version != other.Version {
 		own, other = own.versionNeutral(), other.versionNeutral()
@@ -41,7 +48,7 @@ func diffInventories(own, other *Inventory, isOtherFirst bool) (differences []Di
 
 	h := newHostMasker(own, other)
 	ownItems, otherItems := h.normalizedItems(own, other), h.normalizedItems(other, own)
-	accepted, lasting := makeSet(slices.Concat(own.Accepted, other.Accepted)), makeSet(other.Lasting)
+	accepted, reportedByPeer := makeSet(slices.Concat(own.Accepted, other.Accepted)), makeSet(other.Lasting)
 
 	both := maps.Clone(ownItems)
 	maps.Copy(both, otherItems)
@@ -60,24 +67,25 @@ func diffInventories(own, other *Inventory, isOtherFirst bool) (differences []Di
 		switch {
 		case a.Value == b.Value:
 			continue
-		case a.IsOurs || b.IsOurs: // mailraft manages it per server
+		case a.IsOurs || b.IsOurs: // mailraft writes this setting itself, separately for each server
 			continue
 		case a.IsDefault && b.IsDefault: // not set explicitly on either server
 			continue
-		case parentDiffers: // only the parent is reported
+		case parentDiffers: // for example, report a missing user but not their missing quota
 			continue
 		}
 
 		d := Difference{Name: name, id: differenceID(name, a.Value, b.Value, isOtherFirst)}
 		d.Own, d.Other = dropCommonWords(cmp.Or(a.Shown, "(empty)"), cmp.Or(b.Shown, "(empty)"))
-		d.IsAccepted, d.countsOnPeer = accepted[d.id], lasting[d.id]
+		d.IsAccepted, d.isReportedByPeer = accepted[d.id], reportedByPeer[d.id]
 		differences = append(differences, d)
 	}
 	return differences
 }
 
 // differenceID returns an ID that is the same on both servers and changes
-// whenever either value does.
+// whenever either value does. isOtherFirst must be true on exactly one of the
+// servers, so that both hash the values in the same order.
 func differenceID(name, own, other string, isOtherFirst bool) string {
 	values := []string{own, other}
 	if isOtherFirst {
@@ -86,12 +94,16 @@ func differenceID(name, own, other string, isOtherFirst bool) string {
 	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q %q", name, values)))
 }
 
-// isPresent reports whether an item exists and isn't disabled.
-func isPresent(parent Item) bool { return parent.Value != "" && parent.Value != disabled }
+// isPresent reports whether an item exists and isn't a disabled user. It's
+// false for the zero Item that a failed map lookup returns.
+func isPresent(item Item) bool { return item.Value != "" && item.Value != disabled }
 
 // hostMasker replaces the two servers' hostnames and addresses with placeholders.
 type hostMasker struct {
-	names                         map[string]bool
+	// names holds the hostnames that belong to just one of the servers.
+	names map[string]bool
+	// These match all of those names, only the fully qualified ones, and either
+	// server's IP addresses, respectively.
 	anyName, fullName, anyAddress *regexp.Regexp
 }
 
@@ -112,6 +124,8 @@ func newHostMasker(own, other *Inventory) hostMasker {
 // matchWords returns a case-insensitive regexp that matches any of words,
 // preferring the longest. If words is empty, it matches nothing.
 func matchWords(words []string) *regexp.Regexp {
+	// Start with a pattern that can never match, since an empty group would
+	// match at every word boundary.
 	patterns := []string{`\b\B`}
 	for _, word := range words {
 		patterns = append(patterns, regexp.QuoteMeta(word))
@@ -123,11 +137,13 @@ func matchWords(words []string) *regexp.Regexp {
 }
 
 // normalizedItems returns in's items, masked and normalized for comparison with
-// other's. It omits certificate names that belong to just one host or that
-// other covers with a wildcard.
+// other's. It omits a name in a certificate if it's one server's own hostname,
+// or if other's certificate covers it with a wildcard.
 func (h hostMasker) normalizedItems(in, other *Inventory) map[string]Item {
 	items := map[string]Item{}
-	for _, name := range slices.Sorted(maps.Keys(in.Items)) { // masked names can collide, and both servers must keep the same item
+	// Sort so that if two names are equal after masking, both servers keep the
+	// same item.
+	for _, name := range slices.Sorted(maps.Keys(in.Items)) {
 		item := in.Items[name]
 		switch item.Kind {
 		case postfixItem, dovecotItem:
@@ -157,10 +173,14 @@ func (h hostMasker) maskName(name string) string {
 }
 
 var (
+	// singleAddress matches the ways to write one masked address, such as
+	// "ADDRESS/32" and "[ADDRESS]/128".
 	singleAddress = regexp.MustCompile(`\[?ADDRESS]?(/32|/128)?`)
 	myHostName    = regexp.MustCompile(`\$(myhostname\b|\{myhostname})`)
 )
 
+// maskValue masks the hosts in a setting's value, including references to
+// Postfix's $myhostname.
 func (h hostMasker) maskValue(value string) string {
 	value = h.anyName.ReplaceAllString(value, "HOST")
 	value = myHostName.ReplaceAllString(value, "HOST")
@@ -181,7 +201,8 @@ func normalizeList(value string, isUnordered bool) string {
 }
 
 // dropCommonWords shortens two long lists to the part that differs, with one
-// word of context on each side.
+// word of context on each side. If they look the same, the difference must be
+// in a redacted part, so it returns "(hidden)" for both.
 func dropCommonWords(a, b string) (string, string) {
 	const shortLength = 40
 	if max(len(a), len(b)) <= shortLength {

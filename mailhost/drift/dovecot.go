@@ -16,21 +16,35 @@ import (
 // example if each server has its own SQL database.
 
 var (
+	// versionHeading captures "2.3" from the first line of doveconf's output,
+	// such as "# 2.3.19.1 (9b53102964): /etc/dovecot/dovecot.conf".
 	versionHeading = regexp.MustCompile(`^# (\d+\.\d+)\.`)
+	// sectionHeading captures a section's kind and optional name from lines
+	// such as `passdb {`, `service imap {` and `mailbox "Sent Items" {`.
 	sectionHeading = regexp.MustCompile(`^([^\s"]+)(?: ("(?:[^"\\]|\\.)*"|[^\s=]\S*))? \{$`)
 
-	// These match a setting's full path, including its sections. Dovecot 2.4
-	// prints ssl_server_cert_file inside an ssl_server section.
+	// These four patterns match a setting's full path, including its sections,
+	// such as "service imap/process_limit".
+	//
+	// dovecotCertificate matches the settings that name a certificate file.
+	// Dovecot 2.4 prints ssl_server_cert_file as "ssl_server/cert_file".
 	dovecotCertificate = regexp.MustCompile(`\bssl_(alt_)?cert$|\bssl_server[_/](alt_)?cert_file$`)
-	dovecotKeyPath     = regexp.MustCompile(`\bssl_(\w+[_/])?(cert|key|dh)(_file|_password)?$`)
-	dovecotOurs        = regexp.MustCompile(` mailraft[\w-]*(/|$)|\bdoveadm_password$`)
-	dovecotUnordered   = regexp.MustCompile(`(protocols|plugins|networks|listen|address|mechanisms|extensions|capability)$`)
+	// dovecotKeyPath matches the settings for certificates, keys and DH
+	// parameters. Their values can differ between servers, so we only compare
+	// whether they're set.
+	dovecotKeyPath = regexp.MustCompile(`\bssl_(\w+[_/])?(cert|key|dh)(_file|_password)?$`)
+	// dovecotOurs matches what mailraft configures itself: doveadm_password,
+	// and any section with a name like "service mailraft-imap".
+	dovecotOurs = regexp.MustCompile(` mailraft[\w-]*(/|$)|\bdoveadm_password$`)
+	// dovecotUnordered matches lists whose order doesn't matter.
+	dovecotUnordered = regexp.MustCompile(`(protocols|plugins|networks|listen|address|mechanisms|extensions|capability)$`)
 
 	// quotaField matches the userdb fields that set a quota limit. It excludes
 	// fields that depend on usage, such as quota_over_flag.
 	quotaField = regexp.MustCompile(`quota.*(rule\d*|size|count|percentage|extra)$`)
 )
 
+// readDovecot adds Dovecot's version, settings and certificates.
 func (in *Inventory) readDovecot(ctx context.Context, d doveadm.Server) error {
 	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", d.Config, "-n")
 	mechanisms, mechanismsErr := doveadm.RunProgram(ctx, "doveconf", "-c", d.Config, "auth_mechanisms")
@@ -84,7 +98,10 @@ func (in *Inventory) addDovecot(text string) {
 			name := redactSection(heading[1], strings.Trim(heading[2], `"`))
 			in.addDatabaseOrder(heading[1], name)
 
-			// Dovecot 2.3's passdb and userdb sections are unnamed, so number them.
+			// Number repeated sections that have no visible name, so that they
+			// don't overwrite each other: "passdb", "passdb 2" and so on. That
+			// applies to Dovecot 2.3's passdb and userdb, and to redacted
+			// names.
 			counts[within(name)]++
 			isNameless := isDatabase(name) || strings.Contains(name, hidden)
 			if count := counts[within(name)]; count > 1 && isNameless {
@@ -118,6 +135,8 @@ func (in *Inventory) addDatabaseOrder(kind, section string) {
 	}
 }
 
+// addDovecotSetting adds the setting with the given full path. If it refers to
+// a certificate file, the DNS names in that file are added too.
 func (in *Inventory) addDovecotSetting(name, value string) {
 	if dovecotCertificate.MatchString(name) {
 		in.addCertificates("Dovecot", strings.TrimPrefix(value, "<"))
@@ -150,8 +169,10 @@ func (in *Inventory) readUsers(ctx context.Context, d doveadm.Server) error {
 
 	const usersPerCommand = 500
 	for batch := range slices.Chunk(slices.Compact(users), usersPerCommand) {
-		// The exit code only reflects the last unknown or failed user, so use
-		// the output to tell a disabled account from a failed lookup.
+		// Ignore the error, because the exit code only reflects the last
+		// unknown or failed user. The output tells us more: a disabled account
+		// is reported as not existing, while a failed lookup leaves the user
+		// out.
 		out, _ := d.Doveadm(ctx, append([]string{"user", "-u", "--"}, batch...)...)
 		in.addUsers(string(out))
 
@@ -167,6 +188,12 @@ func (in *Inventory) readUsers(ctx context.Context, d doveadm.Server) error {
 var unknownUser = regexp.MustCompile(`^userdb lookup: user (.*) doesn't exist$`)
 
 // addUsers adds the users and quota fields in the output of "doveadm user -u".
+// A user who was listed but "doesn't exist" is recorded as disabled. The output
+// looks like this:
+//
+//	userdb: anna@example.org
+//	  quota_rule: *:storage=1G
+//	userdb lookup: user bert@example.org doesn't exist
 func (in *Inventory) addUsers(text string) {
 	var user string
 	for line := range strings.Lines(text) {
@@ -186,7 +213,7 @@ func (in *Inventory) addUsers(text string) {
 			quota := in.Items["quota for "+user]
 			quota.Kind, quota.Parent, quota.IsUnordered = quotaItem, "user "+user, true
 			quota.Value += " " + strings.TrimSpace(field) + "=" + value
-			quota.Shown = strings.TrimSpace(quota.Shown + " " + redactQuota(value))
+			quota.Shown = strings.TrimSpace(quota.Shown + " " + redactUnlessScalar(value))
 			in.Items["quota for "+user] = quota
 		}
 	}

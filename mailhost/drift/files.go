@@ -11,10 +11,13 @@ import (
 	"mailraft/mailhost/configfile"
 )
 
-// Configuration files are compared separately from settings, using their own
-// RPCs. The result of Compare affects automatic switchover and failback, and an
-// updated blocklist or an unreadable file must not turn a reboot into an
-// outage.
+// This file compares configuration files, such as maps and DKIM keys, and
+// copies them from the peer on request.
+//
+// Files are deliberately left out of [Server.Compare] and have their own RPCs.
+// Differences that Compare reports can hold up an automatic switchover or
+// failback, and an updated blocklist or an unreadable file must not turn a
+// reboot into an outage.
 
 // FileDifference is a file that differs between the servers. Name is its path.
 type FileDifference struct {
@@ -28,7 +31,7 @@ type FileDifference struct {
 // FileInventory is the response to the ScanFiles RPC.
 type FileInventory struct {
 	Files    configfile.Inventory
-	Accepted []string // IDs of accepted differences
+	Accepted []string // IDs of the differences that an admin has chosen to ignore
 }
 
 // ScanFiles takes an inventory of this host's configuration files.
@@ -37,7 +40,8 @@ func (o *rpcService) ScanFiles(_ struct{}, reply *FileInventory) (err error) {
 	return err
 }
 
-// ExportFiles returns the files with the given paths and digests.
+// ExportFiles returns the contents of the files whose paths are the keys of
+// digests. It fails if a file no longer has the given digest.
 func (o *rpcService) ExportFiles(digests map[string][sha256.Size]byte, reply *[]configfile.File) error {
 	in, err := o.server.takeFileInventory(o.ctx)
 	if err != nil {
@@ -73,10 +77,14 @@ func (s *Server) CompareFiles(ctx context.Context, peer Peer) ([]FileDifference,
 	if err != nil {
 		return nil, err
 	}
-	return findFileDifferences(own, other, peer.IsFirst), nil
+	return diffFiles(own, other, peer.IsFirst), nil
 }
 
-func findFileDifferences(own, other FileInventory, isOtherFirst bool) (differences []FileDifference) {
+// diffFiles returns the files whose contents differ, sorted by path. A file is
+// only compared if neither server excludes it and it's Custom (created or
+// edited by the site) on at least one of them. See differenceID for
+// isOtherFirst.
+func diffFiles(own, other FileInventory, isOtherFirst bool) (differences []FileDifference) {
 	accepted := makeSet(slices.Concat(own.Accepted, other.Accepted))
 	names := slices.AppendSeq(slices.Collect(maps.Keys(own.Files.Entries)), maps.Keys(other.Files.Entries))
 	slices.Sort(names)
@@ -103,8 +111,10 @@ func findFileDifferences(own, other FileInventory, isOtherFirst bool) (differenc
 	return differences
 }
 
-// PullFiles installs the peer's version of some files; see configfile.Scope.Install.
-// It changes nothing if one of them was edited on either server since CompareFiles.
+// PullFiles installs the peer's version of the chosen files, and returns the
+// subdirectory of backupDir that holds the replaced ones; see
+// configfile.Scope.Install. It changes nothing if one of them was edited on
+// either server since CompareFiles.
 func (s *Server) PullFiles(ctx context.Context, peer Peer, chosen []FileDifference, backupDir string) (backup string, err error) {
 	own, err := s.scanFiles(ctx)
 	if err != nil {

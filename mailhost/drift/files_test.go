@@ -19,7 +19,7 @@ func oneFile(state configfile.State, text string) configfile.Inventory {
 }
 
 func TestFindFileDifferences(t *testing.T) {
-	custom, stock := oneFile(configfile.Custom, "a"), oneFile(configfile.Default, "b")
+	custom, stock := oneFile(configfile.Custom, "a"), oneFile(configfile.PackageDefault, "b")
 	absent := configfile.Inventory{Scope: custom.Scope}
 	excluded := configfile.Inventory{Scope: configfile.Scope{Excluded: []string{"/etc/a*"}}}
 
@@ -33,13 +33,13 @@ func TestFindFileDifferences(t *testing.T) {
 		"edited default":             {a: custom, b: stock, want: 1},
 		"covered on one server":      {a: custom, want: 1},
 		"excluded on one server":     {a: custom, b: excluded},
-		"defaults of two releases":   {a: stock, b: oneFile(configfile.Default, "c")},
+		"defaults of two releases":   {a: stock, b: oneFile(configfile.PackageDefault, "c")},
 		"default of one release":     {a: stock, b: absent},
 		"copy of the peer's default": {a: stock, b: oneFile(configfile.Custom, "b")},
 		"certificates":               {a: oneFile(configfile.Certificate, "a"), b: oneFile(configfile.Certificate, "b")},
 	} {
 		a, b := FileInventory{Files: tt.a}, FileInventory{Files: tt.b}
-		if onA, onB := findFileDifferences(a, b, false), findFileDifferences(b, a, true); len(onA) != tt.want || len(onB) != tt.want {
+		if onA, onB := diffFiles(a, b, false), diffFiles(b, a, true); len(onA) != tt.want || len(onB) != tt.want {
 			t.Errorf("%s: got %d and %d differences, want %d", name, len(onA), len(onB), tt.want)
 		}
 	}

@@ -13,6 +13,9 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
+// This file defines the inventory and takes one of this host. The Postfix and
+// Dovecot parts are in postfix.go and dovecot.go.
+//
 // Taking an inventory is all or nothing. If we skipped a part that couldn't be
 // read, such as the users while the userdb is down, every item in it would show
 // up as a difference.
@@ -24,10 +27,10 @@ type Inventory struct {
 	HostNames []string        // short and fully qualified, in lowercase
 	Addresses []string
 	Version   string   // Dovecot version, such as "2.3"
-	Stored    []string // users who have a mailbox on this server
+	Stored    []string // users whose replicated mailbox is stored on this server
 
-	Accepted []string // IDs of the differences that an admin has accepted
-	Lasting  []string // IDs of the differences that this server's last Compare reported
+	Accepted []string // IDs of the differences that an admin has chosen to ignore
+	Lasting  []string // IDs of the differences that lasted long enough for the last Server.Compare to report them
 }
 
 // Item is one entry in an inventory: a setting, user, quota or certificate name.
@@ -35,13 +38,13 @@ type Item struct {
 	Kind   itemKind
 	Value  string
 	Shown  string // Value with possible secrets redacted
-	Parent string // name of the containing item; if one server doesn't have it, only the parent is reported
+	Parent string // containing item, such as a quota's user; if only one server has the parent, this item isn't compared
 
 	IsDefault   bool // not set explicitly; two defaults are never compared
 	IsUnordered bool // Value is a list whose order doesn't matter
-	IsOurs      bool // set by "mailraft host connect" and checked separately on each server
+	IsOurs      bool // written by mailraft itself; checked on each server rather than compared
 
-	Program, DNSName string // only set for a certificate name
+	Program, DNSName string // for a certificateItem: "Postfix" or "Dovecot", and one name in its certificate
 }
 
 type itemKind int
@@ -52,10 +55,11 @@ const (
 	userItem
 	quotaItem
 	certificateItem
-	behaviorItem // Dovecot behavior, described in a version-independent way
+	behaviorItem // Dovecot behavior that can be compared across versions, such as an enforced quota
 )
 
 const (
+	// Special values for Item.Value.
 	present  = "present"  // for items where only existence matters
 	disabled = "disabled" // for users that Dovecot lists but can't look up
 )
@@ -66,7 +70,7 @@ func readInventory(ctx context.Context) (*Inventory, error) {
 	if err != nil {
 		return nil, commandError("doveconf -n")
 	}
-	inventory := &Inventory{Items: map[string]Item{}, Stored: doveadm.ListStored(l.StateDir)}
+	inventory := &Inventory{Items: map[string]Item{}, Stored: doveadm.ListStoredUsers(l.StateDir)}
 
 	name, err := os.Hostname()
 	if err != nil {
@@ -118,6 +122,8 @@ func (in *Inventory) addCertificates(program, path string) {
 		}
 
 		names := certificate.DNSNames
+		// Fall back to the common name, unless a space shows that it isn't a
+		// hostname, as in a CA's certificate.
 		if len(names) == 0 && !strings.Contains(certificate.Subject.CommonName, " ") {
 			names = []string{certificate.Subject.CommonName}
 		}

@@ -18,11 +18,16 @@ import (
 // up in every parameter that refers to it.
 
 var (
-	// Certificate and key paths aren't compared. Only the names in the
-	// certificates matter.
+	// postfixCertificate matches the parameters that name the SMTP server's
+	// certificate files, such as smtpd_tls_cert_file. We compare the DNS names
+	// in those files.
 	postfixCertificate = regexp.MustCompile(`^smtpd_tls_((|d|ec)cert_file|chain_files)$`)
-	postfixKeyPath     = regexp.MustCompile(`_tls_((|d|ec)(cert|key)_file|chain_files)$`)
+	// postfixKeyPath matches the certificate and key parameters of both the
+	// server and the client. The paths can differ between hosts, so we only
+	// compare whether they're set.
+	postfixKeyPath = regexp.MustCompile(`_tls_((|d|ec)(cert|key)_file|chain_files)$`)
 
+	// postfixUnordered matches lists whose order doesn't matter.
 	postfixUnordered = regexp.MustCompile(`^(mydestination|inet_protocols)$|(networks|_interfaces|_domains|_hosts|_exceptions)$`)
 
 	// serviceOption matches "-o name=value" and "-o {name = value}" in a
@@ -32,9 +37,11 @@ var (
 
 // postconfOutput holds the output of the postconf commands that readPostfix runs.
 type postconfOutput struct {
-	all, explicit, builtIn, expanded string // main.cf parameters
-	services                         string // master.cf entries
-	options, expandedOptions         string // -o overrides in master.cf
+	// These list main.cf parameters: all of them, those set explicitly (-n),
+	// the built-in defaults (-d), and all with $names expanded (-x).
+	all, explicit, builtIn, expanded string
+	services                         string // master.cf entries (-M)
+	options, expandedOptions         string // -o overrides in master.cf (-P and -Px), keyed like "smtp/inet/myhostname"
 }
 
 // readPostfix adds Postfix's settings and certificates. It does nothing if
@@ -58,6 +65,9 @@ func (in *Inventory) readPostfix(ctx context.Context) (err error) {
 	return nil
 }
 
+// addPostfix adds an item for each parameter, service and override in out.
+// They're all descendants of an item named "Postfix", so they aren't reported
+// one by one if a server doesn't have Postfix.
 func (in *Inventory) addPostfix(out postconfOutput) {
 	explicit, builtIn, expanded := parseParameters(out.explicit), parseParameters(out.builtIn), parseParameters(out.expanded)
 	delete(explicit, "config_directory") // postconf always prints it, but main.cf can't set it
@@ -76,8 +86,8 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 		_, isSet := explicit[name]
 
 		// Expand defaults that depend on compatibility_level. Debian 12 and 13
-		// each set different ones explicitly, so one server may have the
-		// formula where the other has its result.
+		// ship main.cf files that set different parameters explicitly, so one
+		// server may have the default formula where the other has its result.
 		if !isSet && strings.Contains(value, "$compatibility_level") {
 			value = expanded[name]
 		}
@@ -107,7 +117,10 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 	}
 }
 
-// addServices adds the master.cf entries, without their -o options.
+// addServices adds the master.cf entries, without their -o options. An entry
+// has eight columns, of which the first two (name and type) identify it. The
+// rest of the line holds the command's arguments, which may contain secrets and
+// aren't shown.
 func (in *Inventory) addServices(lines string) {
 	const nameColumns, argumentColumn = 2, 8
 	for line := range strings.Lines(lines) {
@@ -127,9 +140,12 @@ func (in *Inventory) addServices(lines string) {
 	}
 }
 
+// isOurService reports whether mailraft added the master.cf service with the
+// given name/type.
 func isOurService(name string) bool { return name == "mailraft/unix" || name == postfix.BounceService }
 
-// parameterItem returns the Item for a main.cf parameter or a master.cf override.
+// parameterItem returns the Item for a main.cf parameter or a master.cf
+// override. isBuiltIn is false for a parameter that the site defined itself.
 func parameterItem(name, value string, isBuiltIn bool) Item {
 	switch {
 	case postfixKeyPath.MatchString(name) && value != "":
@@ -140,6 +156,8 @@ func parameterItem(name, value string, isBuiltIn bool) Item {
 	}
 
 	item := Item{Value: value, Shown: hidden, IsUnordered: postfixUnordered.MatchString(name)}
+	// mailraft points the site's transport parameter at its own master.cf
+	// service, as in "virtual_transport = mailraft:[127.0.0.1]:2525".
 	item.IsOurs = strings.HasPrefix(value, "mailraft:")
 	if isBuiltIn { // a user-defined parameter could hold anything, including a password
 		item.Shown = redactParameter(name, value)

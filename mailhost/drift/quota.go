@@ -21,25 +21,28 @@ import (
 // user for each distinct set of quota fields.
 
 const (
-	maxSample    = 20
+	// maxSample is the most users we query in one comparison.
+	maxSample = 20
+	// quotaTimeout applies to each user, so that a full sample finishes within
+	// inventoryTimeout.
 	quotaTimeout = inventoryTimeout / maxSample
 )
 
-// chooseSample returns one replicated user for each distinct set of quota
-// fields, up to maxSample in total. It skips users whose fields are already
-// known to differ.
+// chooseSample returns one user for each distinct set of quota fields, up to
+// maxSample in total. It only picks users who are enabled and have a mailbox on
+// both servers, and skips those whose quota fields already appear in known.
 func chooseSample(own, other *Inventory, known []Difference) (users []string) {
 	differs := map[string]bool{}
 	for _, d := range known {
 		differs[d.Name] = true
 	}
 
-	isReplicated, isChosen := makeSet(other.Stored), map[[2]string]bool{}
+	isStoredOnPeer, isChosen := makeSet(other.Stored), map[[2]string]bool{}
 	for _, user := range slices.Sorted(slices.Values(own.Stored)) {
 		name := "quota for " + user
 		fields := [2]string{own.Items[name].Value, other.Items[name].Value}
-		isKnown := isPresent(own.Items["user "+user]) && isPresent(other.Items["user "+user])
-		if isKnown && isReplicated[user] && !differs[name] && !isChosen[fields] {
+		isEnabledOnBoth := isPresent(own.Items["user "+user]) && isPresent(other.Items["user "+user])
+		if isEnabledOnBoth && isStoredOnPeer[user] && !differs[name] && !isChosen[fields] {
 			users, isChosen[fields] = append(users, user), true
 		}
 	}
@@ -47,7 +50,8 @@ func chooseSample(own, other *Inventory, known []Difference) (users []string) {
 }
 
 // compareLimits returns the differences in the quotas that the two servers
-// enforce for users.
+// enforce for users. It replaces the items in its copies of own and other with
+// those quotas, so that diffInventories can compare them.
 func (s *Server) compareLimits(ctx context.Context, peer Peer, own, other Inventory, users []string) ([]Difference, error) {
 	if len(users) == 0 {
 		return nil, nil
@@ -60,8 +64,9 @@ func (s *Server) compareLimits(ctx context.Context, peer Peer, own, other Invent
 		return nil, err
 	}
 
-	// Don't report a difference just because one mailbox is slow or damaged.
-	// The replication service reports those.
+	// A user is missing from one side if doveadm failed or timed out there.
+	// Don't report that as a difference, because the replication service
+	// already reports slow and damaged mailboxes.
 	isIncomplete := func(d Difference) bool { return !isPresent(own.Items[d.Name]) || !isPresent(other.Items[d.Name]) }
 	return slices.DeleteFunc(diffInventories(&own, &other, peer.IsFirst), isIncomplete), nil
 }

@@ -14,35 +14,51 @@ import (
 const hidden = "(hidden)"
 
 var (
-	plainName  = regexp.MustCompile(`^[\w .*!/-]*$`)
-	plainValue = regexp.MustCompile(`(?i)^(|yes|no|` + present + `|unlimited|\d+ ?([kmgt]?b?|[smhdw]|(sec|min|hour|day|week)s?))$`)
-	quotaRule  = regexp.MustCompile(`^[\w*/. -]+:(ignore|((storage|bytes|messages)=[+-]?\d+[a-zA-Z%]*:?)+)$`)
+	// safeName matches the Dovecot setting and section names that we can show.
+	safeName = regexp.MustCompile(`^[\w .*!/-]*$`)
+	// safeScalar matches an empty value, boolean, number, size or duration,
+	// such as "yes", "50M" or "30 secs".
+	safeScalar = regexp.MustCompile(`(?i)^(|yes|no|` + present + `|unlimited|\d+ ?([kmgt]?b?|[smhdw]|(sec|min|hour|day|week)s?))$`)
+	// quotaRule matches a Dovecot quota rule, such as "*:storage=1G" or "Trash:ignore".
+	quotaRule = regexp.MustCompile(`^[\w*/. -]+:(ignore|((storage|bytes|messages)=[+-]?\d+[a-zA-Z%]*:?)+)$`)
 
-	// plainWord matches a keyword, path, TLS version, file-based table, address
-	// with a mask or port, or Unix socket.
-	plainWord = regexp.MustCompile(`^([\w$!%~\\/.()*+<>-]+|[<>]=TLSv[\d.]+|(proxy:)?[a-z]+:[/~$][\w${}%/.-]*|` +
+	// safeWord matches the list elements that we can show. In order, its
+	// alternatives are:
+	//
+	//   - a keyword, domain or path: permit_mynetworks, /etc/aliases
+	//   - a TLS version: >=TLSv1.2
+	//   - a file-based table: hash:/etc/postfix/virtual
+	//   - an IPv4 address and port: 127.0.0.1:10024
+	//   - an IPv6 address or network: fe80::/10
+	//   - a host in brackets: smtp:[relay.example.org]:587
+	//   - a socket: lmtp:unix:private/dovecot-lmtp, inet:localhost:11332
+	safeWord = regexp.MustCompile(`^([\w$!%~\\/.()*+<>-]+|[<>]=TLSv[\d.]+|(proxy:)?[a-z]+:[/~$][\w${}%/.-]*|` +
 		`[\d.]+:\d+|[\da-f]*::[\da-f:/]*|([\w-]+:)?\[[\w.:-]+]([:/]\d+)?|(lmtp:)?(unix:[\w/.-]+|inet:[\w.-]+:\d+))$`)
 
-	// plainChoice matches a Postfix conditional that chooses between two
+	// safeConditional matches a Postfix conditional that chooses between two
 	// keywords, such as "${stress?{10}:{300}}".
-	plainChoice = regexp.MustCompile(`\$\{\w+\?\{[\w$]*}:\{[\w$]*}}`)
+	safeConditional = regexp.MustCompile(`\$\{\w+\?\{[\w$]*}:\{[\w$]*}}`)
 
 	// inlineData matches the start of an inline table or URL. The words that
 	// follow it in a list may be data rather than keywords.
 	inlineData = regexp.MustCompile(`(^|[^$])\{|static:|://`)
-	blockList  = regexp.MustCompile(`rbl|dnsbl|dnswl|rhsbl|rhswl`)
+	// blockList matches Postfix names and values that involve a DNS blocklist
+	// or allowlist, whose domain may include an API key.
+	blockList = regexp.MustCompile(`rbl|dnsbl|dnswl|rhsbl|rhswl`)
 
 	// dovecotSecret matches Dovecot settings whose values are hidden even if
 	// they look harmless, such as a number.
 	dovecotSecret = regexp.MustCompile(`(?i)(pass|pw|secret|key|token|salt|nonce|credential|args)[^/]*$|fields|environment|parameters`)
-	dovecotPlain  = regexp.MustCompile(`(^|[/_])(driver|protocols?|plugins|mechanisms|extensions|networks|listen|address|ssl|` +
+	// dovecotNonSecret matches Dovecot settings that are known to hold
+	// keywords, paths or addresses.
+	dovecotNonSecret = regexp.MustCompile(`(^|[/_])(driver|protocols?|plugins|mechanisms|extensions|networks|listen|address|ssl|` +
 		`location|home|path|dir|prefix|separator|special_use|auto|type|user|group|uid|gid|hostname|format)$`)
 )
 
 // redactParameter returns the value of a built-in Postfix parameter with
 // possible secrets hidden.
 func redactParameter(name, value string) string {
-	isCommandLine := strings.Contains(name, "command") && !plainValue.MatchString(value)
+	isCommandLine := strings.Contains(name, "command") && !safeScalar.MatchString(value)
 	if isCommandLine || strings.HasSuffix(name, "_environment") {
 		return hidden
 	}
@@ -55,17 +71,17 @@ func redactDovecotSetting(name, value string) string {
 	switch {
 	case dovecotSecret.MatchString(name) && value != present:
 		return hidden
-	case dovecotPlain.MatchString(name):
+	case dovecotNonSecret.MatchString(name):
 		const hidesDomains = false // only Postfix blocklists have keys in their domain names
 		return redactWords(value, hidesDomains)
 	}
-	return redactQuota(value)
+	return redactUnlessScalar(value)
 }
 
-// redactQuota returns value if it's a number, size, duration, boolean or quota
-// rule, and hidden otherwise.
-func redactQuota(value string) string {
-	if plainValue.MatchString(value) || quotaRule.MatchString(value) {
+// redactUnlessScalar returns value if it's a number, size, duration, boolean or
+// quota rule. Otherwise it returns "(hidden)".
+func redactUnlessScalar(value string) string {
+	if safeScalar.MatchString(value) || quotaRule.MatchString(value) {
 		return value
 	}
 	return hidden
@@ -76,14 +92,16 @@ func redactQuota(value string) string {
 func redactWords(value string, hidesDomains bool) string {
 	var shown []string
 	for _, word := range splitList(value) {
-		form := plainChoice.ReplaceAllString(word, "keyword")
+		// Treat a safe conditional as a keyword, so that its braces aren't
+		// mistaken for an inline table.
+		form := safeConditional.ReplaceAllString(word, "keyword")
 		if inlineData.MatchString(form) {
 			return strings.Join(append(shown, hidden), " ")
 		}
 
 		isDomain := strings.Contains(word, ".") && !strings.Contains(word, "/")
-		mayHaveKey := hidesDomains && isDomain
-		if !plainWord.MatchString(form) || mayHaveKey {
+		mayHaveAPIKey := hidesDomains && isDomain
+		if !safeWord.MatchString(form) || mayHaveAPIKey {
 			word = hidden
 		}
 		shown = append(shown, word)
@@ -91,7 +109,9 @@ func redactWords(value string, hidesDomains bool) string {
 	return strings.Join(shown, " ")
 }
 
-// redactSection returns the display name of a Dovecot section, such as "service imap".
+// redactSection returns the display name of a Dovecot section, such as "service
+// imap". The name of a "local" or "remote" section is an IP address or network,
+// so it's always shown.
 func redactSection(kind, name string) string {
 	if hasAddress := kind == "local" || kind == "remote"; !hasAddress {
 		name = redactName(name)
@@ -100,7 +120,7 @@ func redactSection(kind, name string) string {
 }
 
 func redactName(name string) string {
-	if !plainName.MatchString(name) {
+	if !safeName.MatchString(name) {
 		return hidden
 	}
 	return name

@@ -22,8 +22,9 @@ import (
 )
 
 // This file fetches both inventories and decides which differences to report.
-// Not all of them are problems: admins update the servers one at a time, and
-// may want some settings to differ.
+// Not all of them are problems. Admins update the servers one at a time, so
+// Compare waits to see whether a difference lasts. They may also want some
+// settings to differ, and can "accept" those differences to have them ignored.
 
 // inventoryTimeout limits how long taking an inventory can take, in case the
 // userdb hangs.
@@ -46,8 +47,8 @@ type Server struct {
 // Peer identifies the other server in the pair.
 type Peer struct {
 	Addr string // host only, without a port
-	// IsFirst must be true on exactly one of the two servers, so that both
-	// compute the same ID for a difference.
+	// IsFirst puts the two servers in a fixed order, so that both compute the
+	// same ID for a difference. It must be true on exactly one of them.
 	IsFirst bool
 }
 
@@ -100,9 +101,10 @@ func (o *rpcService) TryAccount(a Account, reply *[]Outcome) (err error) {
 // Accept records the IDs of differences that were accepted on the peer.
 func (o *rpcService) Accept(ids []string, _ *struct{}) error { return o.server.addAccepted(o.ctx, ids) }
 
-// Compare compares the two servers and summarizes their unaccepted differences.
-// To avoid flagging a change that is still being rolled out, it only includes a
-// difference if the previous call also saw it or the peer already reports it.
+// Compare compares the two servers. It returns the number of unaccepted
+// differences in c.Count and the first few names in c.First. To avoid flagging
+// a change that is still being rolled out, it only includes a difference if the
+// previous call also saw it or the peer already reports it.
 //
 // isEqual is false as soon as there is any unaccepted difference, even one that
 // isn't included yet, so that the caller knows to check again soon.
@@ -123,7 +125,7 @@ func (s *Server) Compare(ctx context.Context, peer Peer) (c api.Comparison, isEq
 			continue
 		}
 		s.seen = append(s.seen, d.id)
-		if wasSeen[d.id] || d.countsOnPeer {
+		if wasSeen[d.id] || d.isReportedByPeer {
 			s.reported = append(s.reported, d.id)
 			c.First = append(c.First, d.Name)
 		}
@@ -135,9 +137,9 @@ func (s *Server) Compare(ctx context.Context, peer Peer) (c api.Comparison, isEq
 }
 
 // ListDifferences returns all current differences, including accepted ones, in
-// a deterministic order. isMixed reports that the servers run different Dovecot
-// versions, in which case Dovecot's settings aren't compared.
-func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference, isMixed bool, _ error) {
+// a deterministic order. versionsDiffer reports that the servers run different
+// Dovecot versions, in which case Dovecot's settings aren't compared.
+func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference, versionsDiffer bool, _ error) {
 	var other Inventory
 	if err := s.callPeer(ctx, peer, "Drift.TakeInventory", struct{}{}, &other); err != nil {
 		return nil, false, err
@@ -154,6 +156,8 @@ func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference
 	}
 
 	differences := diffInventories(own, &other, peer.IsFirst)
+	// Equal settings can still produce different quotas, so also compare the
+	// limits that Dovecot enforces for a sample of users.
 	enforced, err := s.compareLimits(ctx, peer, *own, other, chooseSample(own, &other, differences))
 	if err != nil {
 		return nil, false, err
@@ -161,6 +165,8 @@ func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference
 	return append(differences, enforced...), own.Version != other.Version, nil
 }
 
+// takeInventory returns a fresh inventory of this host, along with the IDs of
+// the differences that we have reported and accepted.
 func (s *Server) takeInventory(ctx context.Context) (*Inventory, error) {
 	ctx, cancel := context.WithTimeout(ctx, inventoryTimeout)
 	defer cancel()
@@ -187,6 +193,8 @@ func (s *Server) Accept(ctx context.Context, peer Peer, differences []Difference
 	return errors.Join(s.addAccepted(ctx, ids), s.callPeer(ctx, peer, "Drift.Accept", ids, new(struct{})))
 }
 
+// callPeer makes an RPC over the SSH link. It waits longer than
+// inventoryTimeout, so that the peer has time to report its own timeout.
 func (s *Server) callPeer(ctx context.Context, peer Peer, method string, request, reply any) error {
 	config, err := s.readLink(ctx)
 	if err != nil {

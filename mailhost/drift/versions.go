@@ -13,7 +13,8 @@ import (
 // versions.
 
 // versionNeutral returns a copy of in without Dovecot's settings, and with each
-// quota converted to a limit in bytes.
+// quota converted to a limit in bytes. Unlimited quotas are dropped, so that
+// they compare equal to having no quota fields.
 func (in *Inventory) versionNeutral() *Inventory {
 	kept := *in
 	kept.Items = maps.Clone(in.Items)
@@ -36,7 +37,8 @@ func (in *Inventory) versionNeutral() *Inventory {
 }
 
 // storageLimit matches Dovecot 2.3's "quota_rule=*:storage=1G" and
-// "quota_rule=*:bytes=1024", and 2.4's "quota_storage_size=1G".
+// "quota_rule=*:bytes=1024", and 2.4's "quota_storage_size=1G". It captures the
+// keyword (2.3 only), the number and the unit.
 var storageLimit = regexp.MustCompile(`(?i)(?:=\*:(?:\S*:)?(storage|bytes)|storage_size)=(\d+) ?([BKMGT]?)`)
 
 // noLimit is Dovecot's value for an unlimited quota.
@@ -48,6 +50,7 @@ func parseStorageLimit(fields string) (lowest uint64) {
 	shifts := map[string]int{"K": 10, "M": 20, "G": 30, "T": 40}
 	for _, match := range storageLimit.FindAllStringSubmatch(fields, -1) {
 		keyword, digits, unit := match[1], match[2], strings.ToUpper(match[3])
+		// A bare number means kilobytes after "storage=", and bytes in the other forms.
 		if keyword == "storage" && unit == "" {
 			unit = "K"
 		}

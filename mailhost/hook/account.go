@@ -10,14 +10,19 @@ import (
 
 // account is a request together with the mailbox it applies to. home and owner
 // are either supplied by the hook's caller or filled in by loadFromUserdb.
+//
+// There are two ways to run doveadm commands for an account: by starting a
+// doveadm process for each one, which is the default, or over the doveadm
+// server's socket.
 type account struct {
 	*request
 	user  string
 	home  string
 	owner owner
 
-	// dovecot runs this account's doveadm commands. It is request.server unless
-	// preferConnections is in effect.
+	// dovecot runs this account's doveadm commands. It's a copy of
+	// request.server, which starts processes, until preferDoveadmSocket is
+	// called.
 	dovecot doveadm.Server
 }
 
@@ -26,30 +31,31 @@ func (r *request) newAccount(user string) *account {
 	return &account{request: r, user: user, dovecot: r.server}
 }
 
-// preferConnections sends subsequent commands over the doveadm server's socket,
-// which is many times faster than starting a process for each. It does nothing
-// if we aren't root (only root may connect) or during a self-test (the server
-// doesn't know the test user).
-func (a *account) preferConnections() {
+// preferDoveadmSocket sends subsequent commands over the doveadm server's
+// socket, which is many times faster than starting a process for each. It does
+// nothing if we aren't root (only root may connect) or during a self-test (the
+// server doesn't know the test user).
+func (a *account) preferDoveadmSocket() {
 	if isRoot() && !a.isSelfTest() {
 		a.dovecot = a.server.PreferConnections(a.BaseDir)
 	}
 }
 
-// avoidConnections goes back to starting a doveadm process for each command,
-// which may still work when the doveadm server is failing.
-func (a *account) avoidConnections() { a.dovecot = a.server }
+// avoidDoveadmSocket goes back to starting a doveadm process for each command,
+// which may still work when the doveadm server is failing. It also applies any
+// changes to a.server.Overrides.
+func (a *account) avoidDoveadmSocket() { a.dovecot = a.server }
 
 // disableACLs runs subsequent commands as separate processes that ignore ACLs.
-// Bumping UIDs requires the "a" right, which a site may withhold from the
-// owner.
+// Bumping UIDs requires the "a" (administer) right, which a site may withhold
+// from the mailbox's user.
 func (a *account) disableACLs() {
 	override := "acl_driver="
 	if a.Version == "2.3" {
 		override = "plugin/acl="
 	}
 	a.server.Overrides = append(a.server.Overrides, override)
-	a.avoidConnections()
+	a.avoidDoveadmSocket()
 }
 
 func (a *account) client() mailbox.Client {

@@ -18,15 +18,16 @@ import (
 // This file implements the UID bump.
 //
 // The passive server may be missing the active server's latest messages, so
-// after a failover it could assign their IMAP UIDs to different ones. To
-// prevent that, the first use of a mailbox in each activation raises UIDNEXT
-// and HIGHESTMODSEQ in every folder past anything the other server can have
-// used. The bump is recorded in a marker file in the home directory, and later
-// uses only need to read the marker.
+// after a failover it could assign their IMAP UIDs to different messages. To
+// prevent that, the first use of a mailbox after an activation (a failover or
+// switchover) raises UIDNEXT and HIGHESTMODSEQ in every folder past anything
+// the other server can have used. The bump is recorded in a marker file in the
+// home directory, and later uses only need to read the marker.
 //
-// The UID space is divided into blocks. One server uses the even-numbered
+// The UID space is divided into numbered blocks. One server uses the even
 // blocks and the other the odd ones, so their bumps never land in the same
-// block.
+// block. The block for the current activation is part of the server's role
+// (role.go), which also says whether the server is closed to logins.
 
 const (
 	blockSize = 1 << 16
@@ -39,16 +40,22 @@ const (
 )
 
 // planBump returns the change that moves f to the next of this server's blocks
-// that starts more than half a block above its UIDNEXT. first is the server's
-// first block in this activation, and sets both the minimum and the parity of
-// the result. It returns an error if the folder has run out of UIDs.
+// that starts more than half a block above its UIDNEXT. It returns an error if
+// the folder has run out of UIDs.
+//
+// first is the server's first block in this activation. The target block is at
+// least first and has the same parity. For example, if first is 4, a folder
+// that's still in block 0 moves to block 4, and one that's already in block 4
+// moves to block 6.
 func planBump(f mailbox.Folder, first uint64) (mailbox.Change, error) {
 	target := max(uint64(f.UIDNext+blockSize/2)/blockSize+1, first)
+	// If that block belongs to the other server, take the next one.
 	target += (target + first) % 2
 	if target >= maxBlocks {
 		return mailbox.Change{}, fmt.Errorf("folder %s has run out of UIDs", f.Name)
 	}
 
+	// Mod-sequences are wider than UIDs, so they advance in steps of 2^32.
 	modSeq := max(f.HighestModSeq+1<<32, mailbox.Number(first<<32))
 	return mailbox.Change{MinUIDNext: mailbox.Number(target * blockSize), MinHighestModSeq: modSeq}, nil
 }
@@ -57,14 +64,15 @@ func planBump(f mailbox.Folder, first uint64) (mailbox.Change, error) {
 type purpose int
 
 const (
-	forLogin    purpose = iota // skip the bump if the role changes while waiting
-	forDelivery                // bump INBOX without waiting for a slot
+	forLogin    purpose = iota // a login, which skips the bump if the role changed while it was waiting
+	forDelivery                // a delivery, which bumps INBOX right away even if no slot is free
 	// forService is a bump requested by the replication service.
 	forService
 )
 
-// readMarker returns the mailbox's marker, or the zero Marker on any error. The
-// resulting bump will either write a new marker or report why it can't.
+// readMarker returns the mailbox's marker, or the zero Marker on any error.
+// Callers then treat the mailbox as not yet bumped, and the bump will either
+// write a new marker or report why it can't.
 func (a *account) readMarker() (m userfiles.Marker) {
 	_ = a.owner.impersonate(func() (err error) {
 		m, err = userfiles.ReadMarker(a.home)
@@ -81,7 +89,9 @@ func (a *account) bumpUIDs(ctx context.Context, block uint64, p purpose) error {
 		return err
 	}
 
-	a.welcome(ctx)
+	// The site's welcome script only runs if INBOX doesn't exist yet, and it
+	// may deliver mail, so it has to come before the lock and the bump.
+	a.runWelcomeScript(ctx)
 
 	var lock *os.File
 	err := a.owner.impersonate(func() (err error) {
@@ -99,8 +109,9 @@ func (a *account) bumpUIDs(ctx context.Context, block uint64, p purpose) error {
 	return nil
 }
 
-// lockAndBump acquires the home directory lock and a semaphore slot, and then
-// bumps all folders.
+// lockAndBump acquires the home directory lock and a slot, and then bumps all
+// folders. The lock serializes bumps of this mailbox. Slots limit how many
+// bumps run at once on the whole server (slot.go).
 //
 // It never waits for one while holding the other. Users can hold their own home
 // directory lock indefinitely, and that must not tie up a slot. Conversely, a
@@ -112,7 +123,7 @@ func (a *account) lockAndBump(ctx context.Context, lock *os.File, block uint64, 
 			return err
 		}
 
-		held, gotSlot := a.trySlots()
+		held, gotSlot := a.tryAcquireSlot()
 		if !gotSlot {
 			if p == forDelivery {
 				logError(a.bumpLocked(ctx, block, onlyInbox))
@@ -125,6 +136,8 @@ func (a *account) lockAndBump(ctx context.Context, lock *os.File, block uint64, 
 			}
 		}
 
+		// If we had to wait for the slot, we gave up the lock and need it back.
+		// If someone else has it now, release the slot and start over.
 		if gotSlot || files.TryLock(lock) {
 			defer held.release()
 			current, err := a.readRole()
@@ -174,24 +187,28 @@ func (a *account) bumpLocked(ctx context.Context, block uint64, scope bumpScope)
 		err = a.bumpFolders(ctx, &m, scope)
 	}
 
+	// An incomplete bump stays in the Begun state, with the GUIDs of the
+	// finished folders in m.BumpedFolders. A mailbox with no folders isn't Done
+	// either, since it may still receive some from the other server.
 	switch {
 	case err != nil || scope == onlyInbox:
-	case len(m.Raised) == 0:
+	case len(m.BumpedFolders) == 0:
 		m.State = userfiles.Empty
 	default:
-		m.State, m.Raised = userfiles.Done, nil
+		m.State, m.BumpedFolders = userfiles.Done, nil
 	}
 	return errors.Join(err, a.owner.impersonate(writeMarker))
 }
 
-// bumpFolders bumps the outstanding folders in scope and adds each success to
-// m. It continues past broken folders and returns the first error. If the
-// mailbox is exempt, all folders are added to m without being bumped.
+// bumpFolders bumps the outstanding folders in scope and adds each one's GUID
+// to m.BumpedFolders. It continues past broken folders and returns the first
+// error. If the replication service has exempted the mailbox from this bump
+// (exemption.go), all folders are added without being bumped.
 func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker, scope bumpScope) error {
 	folders, firstErr := a.listFolders(ctx)
-	if firstErr == nil && len(m.Raised) == 0 && a.isExempt(a.user, folders, m.Block) {
+	if firstErr == nil && len(m.BumpedFolders) == 0 && a.isExempt(a.user, folders, m.Block) {
 		for _, f := range folders {
-			m.Raised = append(m.Raised, f.GUID)
+			m.BumpedFolders = append(m.BumpedFolders, f.GUID)
 		}
 		return nil
 	}
@@ -201,7 +218,7 @@ func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker, scope bu
 	// rest.
 	folders = slices.DeleteFunc(folders, func(f mailbox.Folder) bool {
 		outOfScope := scope == onlyInbox && f.Name != "INBOX"
-		return outOfScope || slices.Contains(m.Raised, f.GUID)
+		return outOfScope || slices.Contains(m.BumpedFolders, f.GUID)
 	})
 	if i := slices.IndexFunc(folders, func(f mailbox.Folder) bool { return f.Name == "INBOX" }); i > 0 {
 		folders[0], folders[i] = folders[i], folders[0]
@@ -215,7 +232,7 @@ func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker, scope bu
 				err := a.bumpFolder(ctx, f, m.Block)
 				mu.Lock()
 				if err == nil {
-					m.Raised = append(m.Raised, f.GUID)
+					m.BumpedFolders = append(m.BumpedFolders, f.GUID)
 				}
 				firstErr = cmp.Or(firstErr, err)
 				mu.Unlock()
@@ -253,8 +270,11 @@ func (a *account) listFolders(ctx context.Context) ([]mailbox.Folder, error) {
 	return folders, err
 }
 
-// createExpunged creates the deleted-mail folder unless it's already in
-// folders, and reports whether it was missing. We create it up front because no
+// createExpunged creates the deleted-mail folder (a.Expunged), where Dovecot
+// keeps the messages that users delete. It skips that step if the folder is
+// already in folders, and reports whether it was missing.
+//
+// Users must not have access to this folder. We create it up front because no
 // ACL can stop a user from renaming another folder to that name.
 func (a *account) createExpunged(ctx context.Context, folders []mailbox.Folder) (isNew bool, err error) {
 	isNew = !slices.ContainsFunc(folders, func(f mailbox.Folder) bool { return f.Name == a.Expunged })
@@ -267,10 +287,11 @@ func (a *account) createExpunged(ctx context.Context, folders []mailbox.Folder) 
 		return isNew, nil
 	}
 
-	// Our settings don't apply in a shared namespace, where the folder could
-	// inherit INBOX's rights, so it needs its own ACL. Write the file directly.
-	// After "doveadm acl set", syncing would fail unless doveadm has the acl
-	// plugin loaded.
+	// On Dovecot 2.4, the folder also needs its own ACL file. The restrictions
+	// in our configuration don't apply in a shared namespace, where the folder
+	// could inherit INBOX's rights. Write the file directly, because after
+	// "doveadm acl set", syncing would fail unless doveadm has the acl plugin
+	// loaded.
 	dir, err := a.client().LookupPath(ctx, mailbox.MailPath, a.Expunged)
 	if err != nil {
 		return isNew, err

@@ -16,11 +16,14 @@ import (
 // don't know about. Those mailboxes don't need a UID bump. This is only an
 // optimization: if anything here fails, the mailbox is bumped as usual.
 
-// exemptionFile contains a block number on its first line, followed by one
-// mailbox.Exemption per line.
+// exemptionFile starts with a line that holds the UID block (see bump.go) that
+// the exemptions apply to. Each remaining line is a mailbox.Exemption: a digest
+// of a username and that user's folder counters, which stops matching as soon
+// as the mailbox changes.
 const exemptionFile = "waivers"
 
-// storeExemptions replaces the contents of exemptionFile.
+// storeExemptions replaces the contents of exemptionFile. lines holds the block
+// number, followed by the exemptions.
 func (r *request) storeExemptions(lines []string) error {
 	text := []byte(strings.Join(lines, "\n") + "\n")
 	return files.WriteOwned(filepath.Join(r.roleDir, exemptionFile), text, os.Getuid(), os.Getgid(), 0o644)

@@ -46,7 +46,7 @@ func TestStampOfADeliveryCanOnlyAdvanceTheBlockALittle(t *testing.T) {
 func newTestRequest(t *testing.T) *request { return &request{roleDir: t.TempDir()} }
 
 func TestMissingRoleMeansASingleServer(t *testing.T) {
-	if got, err := newTestRequest(t).readRole(); !got.isSingle() || err != nil {
+	if got, err := newTestRequest(t).readRole(); !got.isSingleServer() || err != nil {
 		t.Errorf("got %+v and %v", got, err)
 	}
 }
@@ -138,7 +138,7 @@ func TestBumpWaitsWhileAllSlotsAreTaken(t *testing.T) {
 		}
 	}
 
-	if _, isFree := r.trySlots(); isFree {
+	if _, isFree := r.tryAcquireSlot(); isFree {
 		t.Error("a slot is free")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)

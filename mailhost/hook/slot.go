@@ -39,10 +39,10 @@ func (r *request) openSlot(number int) slot {
 	return slot{file: file}
 }
 
-// trySlots acquires any free slot without blocking, and reports whether it
-// succeeded. A slot whose file can't be opened counts as free. The slot is
+// tryAcquireSlot acquires any free slot without blocking, and reports whether
+// it succeeded. A slot whose file can't be opened counts as free. The slot is
 // released automatically after maxSlotHold.
-func (r *request) trySlots() (slot, bool) {
+func (r *request) tryAcquireSlot() (slot, bool) {
 	for number := range numSlots() {
 		s := r.openSlot(number)
 		if s.file == nil || files.TryLock(s.file) {
@@ -70,7 +70,9 @@ func (r *request) awaitSlot(ctx context.Context) (slot, error) {
 	return s, nil
 }
 
-// chownSlots makes LoginUser, if set, the owner of the slot files. Errors are ignored.
+// chownSlots gives the slot files to LoginUser, the non-root user that runs the
+// login hook on some sites, so that it can open them. It does nothing if there
+// is no such user, and ignores errors.
 func (r *request) chownSlots() {
 	o, err := parseOwner(r.LoginUser, "0")
 	if err != nil {

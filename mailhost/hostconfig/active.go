@@ -14,16 +14,21 @@ import (
 	"mailraft/internal/system"
 )
 
-// Cron jobs often run as the mail user, who can't read /etc/mailraft or use the
-// member's socket. They ask the member's health listener instead. It's already
-// open to local users, and our firewall table stops them from impersonating it.
+// A cron job that modifies mailboxes should only run on the server that has the
+// active copy of the mail. This file implements the check behind "mailraft host
+// is-active".
+//
+// Such jobs often run as the mail user, who can't read /etc/mailraft or use the
+// Unix socket of the local cluster member (the mailraft service). So we query
+// the member's HTTP health listener instead. It's already open to local users,
+// and our firewall rules stop them from impersonating it.
 
 // ActiveURLFile holds the health check URL for this server's database copy.
 // It's world-readable.
 const ActiveURLFile = "/var/lib/mailraft-active.url"
 
-// activeTimeout only matters if the member hangs. Without a quorum, it responds
-// after one second.
+// activeTimeout only matters if the member hangs. Even a member that can't
+// reach a quorum responds after one second.
 const activeTimeout = 5 * time.Second
 
 // Errors returned by IsActive.

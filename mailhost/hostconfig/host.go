@@ -1,8 +1,12 @@
 // Package hostconfig holds a mailbox server's local configuration: the choices
 // saved by the installer, the names of our files and systemd units, and how to
-// reach the other server in the pair. The installer writes this configuration
-// and the mailraft-host service reads it. The package doesn't reconfigure
-// Postfix, Dovecot or any other program.
+// reach the other server in the pair (the peer). The installer writes this
+// configuration and the mailraft-host service reads it. The package doesn't
+// reconfigure Postfix, Dovecot or any other program.
+//
+// A cluster has two mailbox servers, each with a copy of the database (the set
+// of mailboxes), and a witness, a third host that votes but has no mailboxes.
+// Each of the three runs a member, the mailraft cluster service.
 //
 // Start with [Host], which ReadHost loads from HostFile. [Sync] configures
 // mailbox replication, and [Placement] is the cluster's view of where this host
@@ -27,13 +31,15 @@ const (
 	HostFile     = "/etc/mailraft/host.json"
 	FirewallFile = "/etc/mailraft/firewall.nft"
 	HAProxyFile  = "/etc/mailraft/haproxy.cfg"
-	AcceptedFile = "/etc/mailraft/accepted.json" // configuration differences that the admin has accepted
+	// AcceptedFile lists the differences between the two servers'
+	// configurations that the admin has accepted.
+	AcceptedFile = "/etc/mailraft/accepted.json"
 	StateDir     = "/var/lib/mailraft-host"
 	BackupDir    = StateDir + "/config-backups"       // files replaced by "host pull-config"
 	ProxySocket  = "/run/mailraft-haproxy/stats.sock" // HAProxy's stats socket, as set in HAProxyFile
 )
 
-// Service is the name of the systemd unit that runs package daemon.
+// Service is the systemd unit for the mailbox server's daemon (see package daemon).
 const Service = "mailraft-host"
 
 // Host is the configuration saved in HostFile.
@@ -41,14 +47,18 @@ type Host struct {
 	Addresses
 	// Allow lists the additional addresses and networks that may use the
 	// member's HTTP port.
-	Allow   []string         `json:"allow,omitempty"`
-	Postfix postfix.Settings `json:"postfix,omitempty"` // original values from before "host connect"
-	// AddsOriginalTo is set if a Postfix transport that "host connect" replaced
-	// used to add an X-Original-To header.
+	Allow []string `json:"allow,omitempty"`
+	// Postfix holds the original values of the main.cf parameters that "host
+	// connect" changed. It's empty if Postfix isn't connected to mailraft.
+	Postfix postfix.Settings `json:"postfix,omitempty"`
+	// AddsOriginalTo is set if Postfix added an X-Original-To header before
+	// "host connect" replaced its transports. We save it because the original
+	// transports can't be detected on later runs.
 	AddsOriginalTo bool `json:"original_to,omitempty"`
-	// FilterUsers are the uids of the content filter between Postfix and the
-	// member. They're kept if the filter is removed, so that admitting a
-	// different user later still requires confirmation.
+	// FilterUsers are the uids that run the content filter between Postfix and
+	// the member. The firewall lets them send mail to the member. They're kept
+	// if the filter is removed, so that admitting a different user later still
+	// requires confirmation.
 	FilterUsers []int `json:"filter_users,omitempty"`
 	HasFilter   bool  `json:"has_filter,omitempty"` // a filter is currently configured
 
@@ -65,6 +75,8 @@ type Host struct {
 
 // Server is a host that runs a cluster member and has a copy of the database.
 type Server struct {
+	// Copy is the name of the server's database copy, such as "a", and Addr is
+	// the server's IP address.
 	Copy string `json:"Copy"`
 	Addr string `json:"Addr"`
 }
@@ -92,9 +104,10 @@ func (a Addresses) ListWitnesses() []string {
 	return slices.DeleteFunc(slices.Clone(a.Hosts), func(addr string) bool { return slices.Contains(a.MailHosts, addr) })
 }
 
-// Pairing holds the parameters for the Dovecot setup that must be completed
-// before this server can be connected.
+// Pairing holds the parameters for setting up Dovecot as one of a pair. It's
+// saved until that setup is done and the server has been connected.
 type Pairing struct {
+	// Secret authenticates the two servers to each other.
 	Secret        string   `json:"secret,omitempty"`
 	IsDriver      bool     `json:"is_driver,omitempty"`     // this server runs the replication scheduler
 	AddsDatabase  bool     `json:"adds_database,omitempty"` // this is the first server of a new cluster
@@ -120,7 +133,8 @@ func readJSON[T any](path string) (value T, err error) {
 	return value, nil
 }
 
-// IsConnected reports whether "host connect" has succeeded on this host.
+// IsConnected reports whether "host connect", which writes HAProxyFile, has
+// succeeded on this host.
 func IsConnected() bool {
 	_, err := system.Stat(HAProxyFile)
 	return err == nil

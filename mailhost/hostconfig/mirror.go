@@ -50,7 +50,7 @@ func (s Host) NewMirror(log hclog.Logger) *queuemirror.Mirror {
 		Logger:   log,
 		QueueDir: findQueue,
 		WakePostfix: func(ctx context.Context) {
-			_, _ = program.Run(ctx, "", "postkick", "public", "qmgr", "I") // if Postfix is stopped, it picks up the mail at startup
+			_, _ = program.Run(ctx, "", "postkick", "public", "qmgr", "I") // scan the incoming queue; a stopped Postfix does so at startup
 		},
 		Dial: func(ctx context.Context) (queuemirror.Conn, error) {
 			link, err := ReadLink(ctx)
@@ -77,6 +77,9 @@ type queueDirCache struct {
 	fetchedAt time.Time
 }
 
+// get returns the queue directory. It returns an error if Postfix splits a
+// queue that the mirror writes to into hashed subdirectories, since Postfix
+// wouldn't find the mirror's files there.
 func (q *queueDirCache) get(ctx context.Context) (string, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

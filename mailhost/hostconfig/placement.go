@@ -14,7 +14,7 @@ import (
 // the cluster.
 type Placement struct {
 	Database api.Database
-	// Servers lists the database's copies that are on a member's host.
+	// Servers lists the hosts that have a copy of Database and run a member.
 	Servers Servers
 	// HasOwnCopy is set if this host has a copy, which is then Servers[0].
 	HasOwnCopy bool
@@ -30,7 +30,7 @@ func FindPlacement(ctx context.Context, status api.Status, member string) (p Pla
 		for _, c := range db.Copies {
 			u, err := url.Parse(c.Addr)
 			if err != nil {
-				continue // a Maildir path
+				continue // a Maildir path rather than a server's URL
 			}
 
 			addrs, _ := net.DefaultResolver.LookupHost(ctx, u.Hostname()) // an unresolvable copy matches no member
@@ -51,8 +51,9 @@ func FindPlacement(ctx context.Context, status api.Status, member string) (p Pla
 	return p
 }
 
-// DriftPeer returns the other server in the form that package drift needs. It
-// panics if p has fewer than two servers.
+// DriftPeer identifies the other server for package drift, which compares the
+// two servers' configurations. Ordering the servers by copy name ensures that
+// both agree on which is first. It panics if p has fewer than two servers.
 func (p Placement) DriftPeer() drift.Peer {
 	own, other := p.Servers.Self(), p.Servers.Peer()
 	return drift.Peer{Addr: other.Addr, IsFirst: other.Copy < own.Copy}

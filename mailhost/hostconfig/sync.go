@@ -20,7 +20,8 @@ func ReadLink(ctx context.Context) (sshlink.Config, error) {
 }
 
 // Sync configures mailbox replication for a pair. It only exists on the driver,
-// the server that runs the replication scheduler.
+// the server that runs the replication scheduler. Copy and PeerCopy name the
+// driver's and the peer's copies of Database.
 type Sync struct {
 	Peer        string   `json:"peer"` // HOST:PORT of the peer's doveadm listener
 	Database    string   `json:"database"`
@@ -30,9 +31,10 @@ type Sync struct {
 	IdentityDir string   `json:"identity"` // holds the certificate for connecting to Members
 }
 
-// syncFile returns the path of the Sync file for d. For the default instance,
-// it's outside Dovecot's configuration directory, because sites often copy that
-// directory to the peer, which must not become a second driver.
+// syncFile returns the path of the Sync file for the Dovecot instance d. For
+// the default instance, which has no explicit Config, the file is kept outside
+// Dovecot's configuration directory. Sites often copy that directory to the
+// peer, and the peer must not become a second driver.
 func syncFile(d doveadm.Server) string {
 	if d.Config == "" {
 		return "/etc/mailraft/sync.json"

@@ -26,8 +26,8 @@ var rewrite = flag.Bool("rewrite", false, "regenerate the golden files")
 const BaseSite = "dovecot-2.3"
 
 // sites lists all recordings: BaseSite, its Debian 13 equivalent, and the
-// setups in docs/install/installers.md. The "-prepared" variants have that
-// page's fixes applied.
+// setups in docs/install/installers.md. A "-prepared" variant has that page's
+// fixes applied.
 var sites = []string{BaseSite, "dovecot-2.4", "Debian", "Debian-prepared", "ISPConfig", "ISPmail", "iRedMail", "iRedMail-prepared",
 	"Mail-in-a-Box", "Modoboa"}
 
@@ -49,6 +49,8 @@ func CompareSites(t *testing.T, name string, scenario func(*testing.T, *Host) (s
 			continue
 		}
 
+		// Show "X-prepared" as a diff against X, if X succeeded. Show any other
+		// site as a diff against BaseSite.
 		baseline := strings.TrimSuffix(site, "-prepared")
 		if results[baseline] == "" {
 			baseline = BaseSite
@@ -64,7 +66,8 @@ func CompareSites(t *testing.T, name string, scenario func(*testing.T, *Host) (s
 	Compare(t, name, all)
 }
 
-// randomText matches secrets and tokens. It also matches the HAProxy
+// randomText matches a host invitation token ("mailraft-host1.…"), a secret (26
+// base32 characters) or a SHA-256 in hex. The last of these covers the HAProxy
 // configuration's checksum, which changes whenever a comment does.
 var randomText = regexp.MustCompile(`mailraft-host1\.[\w-]+|\b[A-Z2-7]{26}\b|\b[0-9a-f]{64}\b`)
 
@@ -99,6 +102,8 @@ func Diff(old, text string) (changed string) {
 
 	var consumed int // lines of old consumed so far
 	var lastHeading string
+	// isInChange is set if the previous line was added or removed. We never
+	// print a heading in the middle of such a run.
 	var isInChange bool
 	for line := range strings.Lines(hunks) {
 		switch line[0] {
@@ -122,8 +127,8 @@ func Diff(old, text string) (changed string) {
 }
 
 // findHeading returns the opening line of the top-level section that is still
-// open at the end of lines. If there isn't one, it returns the last "=="
-// heading.
+// open at the end of lines, such as "service lmtp {". If there isn't one, it
+// returns the last "== NAME" heading, as written by the Describe methods.
 func findHeading(lines []string) string {
 	isClosed := false
 	for _, line := range slices.Backward(lines) {
@@ -136,10 +141,15 @@ func findHeading(lines []string) string {
 }
 
 var (
-	outerSection   = regexp.MustCompile(`^\S.*\{\n`)
+	// an unindented line that opens a section, such as "service lmtp {"
+	outerSection = regexp.MustCompile(`^\S.*\{\n`)
+	// a blank line, a comment line, or a trailing " # comment"
 	commentOrBlank = regexp.MustCompile(`(?m)^[ \t]*(#.*)?\n| # .*`)
-	jsonField      = regexp.MustCompile(`,("[a-z_]+":)`)
-	internalPorts  = regexp.MustCompile(`dport != \{ ([^}]*), \}`) // repeated in many firewall rules
+	// a comma followed by a key, such as ,"hosts":
+	jsonField = regexp.MustCompile(`,("[a-z_]+":)`)
+	// The list in "dport != { 24, 8125, }". Many firewall rules repeat it, so
+	// DescribeFiles abbreviates it to INNER.
+	internalPorts = regexp.MustCompile(`dport != \{ ([^}]*), \}`)
 )
 
 // DescribeFiles returns the name, mode and contents of every file under dir.

@@ -77,6 +77,7 @@ func New(t *testing.T, site string) *Host {
 	replace(t, &system.Listen, h.listen)
 	replace(t, &system.DialWith, dial)
 
+	// Create the files that setup expects on a host running systemd and Dovecot.
 	h.WriteFile(DovecotConfig, "!include_try local.conf\n")
 	baseDir := strings.TrimSpace(h.Outputs["doveconf -hPx base_dir"])
 	for _, name := range []string{"/usr/bin/mailraft-hook", "/usr/lib/dovecot/lmtp", "/run/systemd/system", baseDir + "/master.pid"} {
@@ -85,6 +86,7 @@ func New(t *testing.T, site string) *Host {
 	return h
 }
 
+// replace sets *variable to value until the test ends.
 func replace[T any](t *testing.T, variable *T, value T) {
 	old := *variable
 	*variable = value
@@ -137,6 +139,7 @@ func dial(*net.Dialer, context.Context, string, string) (net.Conn, error) {
 	return connection{near}, far.Close()
 }
 
+// connection reports Addr as its local address.
 type connection struct{ net.Conn }
 
 func (connection) LocalAddr() net.Addr { return &net.UDPAddr{IP: net.ParseIP(Addr)} }

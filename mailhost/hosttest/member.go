@@ -19,17 +19,20 @@ import (
 const PeerAddr, WitnessAddr = "192.0.2.12", "192.0.2.13"
 
 const (
+	// packagedConfig is the member's configuration file before setup fills it in.
 	packagedConfig = "name = \"\"\nhostname = \"\"\ndir = \"/var/lib/mailraft\"\n[cluster]\nlisten = \"\"\n" +
 		"[smtp]\nlisten = \":25\"\n[http]\nlisten = \"127.0.0.1:8125\"\n"
 	memberPIDCommand = "systemctl show --value --property=MainPID " + config.ServiceName
 )
 
-// Member is a stub for the admin API of the member on a Host. It accepts every
-// write request and logs it in the host's Changes.
+// Member is a stub for the admin API of the cluster member (the mailraft
+// service) on a Host. It accepts every write request and logs it in the host's
+// Changes.
 type Member struct {
 	Client *api.Client
 	Status api.Status // tests may modify this between commands
 
+	// NextHops is the response to GET /v1/next-hops.
 	NextHops []api.NextHop
 
 	host      *Host

@@ -30,18 +30,26 @@ var commonOutputs = map[string]string{
 
 	"doveadm -f flow fetch -A uid mailbox Expunged":    "",
 	"doveadm -f flow mailbox status -A messages INBOX": "",
-	// The self-test needs a real Dovecot. A nonexistent base_dir makes it skip.
+	// The self-test (package selftest) needs a real Dovecot. With a nonexistent
+	// base_dir, it concludes that Dovecot isn't running and skips itself.
 	"doveconf -x base_dir libexec_dir default_internal_user default_internal_group service": "base_dir = /nowhere\n",
 }
 
 var (
-	// These two match commands that succeed without a recording.
+	// These two match commands that succeed without a recording. A
+	// mutatingCommand is logged in Host.Changes, and a silentCheck isn't.
 	mutatingCommand = regexp.MustCompile(`^(systemctl|nft|sievec|doveadm reload|postfix stop|postqueue -f)\b`)
 	silentCheck     = regexp.MustCompile(`^(systemctl (cat|show|is-enabled)|nft --check|haproxy -c|bash|ss) `)
 
+	// configOption matches Dovecot's "-c FILE" option, which is ignored when
+	// looking up a command's recording.
 	configOption = regexp.MustCompile(` -c \S*/etc/dovecot/\S+`)
-	exitStatus   = regexp.MustCompile(`exit status (\d+)\n$`)
-	hunkHeader   = regexp.MustCompile(`^@@ -(\d+)(,0)?`)
+	// exitStatus matches the last line recorded for a command that failed.
+	exitStatus = regexp.MustCompile(`exit status (\d+)\n$`)
+	// hunkHeader captures the line number in "@@ -12,3 +12 @@". It also
+	// captures a count of ",0", which means that the hunk only inserts text
+	// after that line.
+	hunkHeader = regexp.MustCompile(`^@@ -(\d+)(,0)?`)
 )
 
 // readRecording returns the output of each command on site. A site is stored
@@ -63,7 +71,9 @@ func readRecording(t *testing.T, site string) map[string]string {
 	return outputs
 }
 
-// applyPatch applies a patch in "diff -U0" format to text.
+// applyPatch applies a patch in "diff -U0" format to text. To keep the original
+// line numbers valid throughout, it blanks removed lines and appends added ones
+// to the preceding line.
 func applyPatch(text, patch string) string {
 	lines := slices.Insert(strings.SplitAfter(text, "\n"), 0, "") // line numbers start at 1
 	var next int
@@ -85,6 +95,8 @@ func applyPatch(text, patch string) string {
 	return strings.Join(lines, "")
 }
 
+// run stands in for system.Run. It writes the command's recorded output to
+// cmd.Stdout and returns an error if the recorded exit status isn't zero.
 func (h *Host) run(cmd *exec.Cmd) error {
 	out, code := h.replay(cmd.Args), "0"
 	if match := exitStatus.FindStringSubmatch(out); match != nil {
@@ -137,8 +149,14 @@ func (h *Host) replay(words []string) string {
 
 // Postconf simulates running postconf(1) with one flag and one argument, and
 // returns its output. An unsupported flag fails the test.
+//
+// It reads and edits three entries in h.Outputs: "postconf -n" (the parameters
+// set in main.cf), "postconf -x" (all parameters, expanded) and "postconf -M"
+// (master.cf).
 func (h *Host) Postconf(flag, arg string) string {
 	name, value, isAssignment := strings.Cut(arg, "=")
+	// These are the prefixes of arg's line in main.cf ("myhostname =") and
+	// master.cf ("smtp inet " for smtp/inet).
 	parameter, service := name+" =", strings.Replace(name, "/", " ", 1)+" "
 
 	switch {

@@ -17,38 +17,46 @@ import (
 	"mailraft/mailhost/hostconfig"
 )
 
-// This file contains the admin API requests that the installer sends to the
-// local member.
+// This file contains the changes that the installer makes to the cluster (the
+// "boundary") rather than to this host: the mailbox database, delivery settings
+// and join tokens. Each one is an admin API request to the local member,
+// h.Member.
 
-// addDatabase creates the pair's database in a new cluster and routes all
-// domains to it.
+// addDatabase creates the pair's mailbox database in a new cluster, with one
+// copy on each server, and routes all domains to it. This server has the
+// existing mail, so the other server's copy is marked as empty.
 func (h *host) addDatabase() error {
 	name, own, other := h.saved.Database, h.saved.Servers.Self(), h.saved.Servers.Peer()
 	exists := slices.ContainsFunc(h.status.Databases, func(d api.Database) bool { return d.Name == name })
 	if !exists {
+		// The replication slack is a safety margin for mail that may not have
+		// reached a copy before a failover activates it.
 		slack := mail.DurationOf(10 * time.Minute)
 		err := h.changeDatabase(ops.Add,
 			api.Copy{Name: own.Copy, Addr: h.lmtpURL(own), Slack: slack},
 			api.Copy{Name: other.Copy, Addr: h.lmtpURL(other), Slack: slack})
 		if err == nil {
-			err = h.reportEmpty(other)
+			err = h.markCopyEmpty(other)
 		}
 		if err != nil {
 			return err
 		}
 	}
 
+	// The cluster has no list of users, so treat every address in every domain
+	// as a mailbox.
 	all := api.Domain{Name: "*", Kind: api.Accepted, Database: name, AnyMailbox: true}
-	all.Delimiters = directory.DelimitersFor(h.setup.Naming.Delimiters) // Dovecot decides which addresses share a mailbox
+	all.Delimiters = directory.DelimitersFor(h.dovecot.Naming.Delimiters) // Dovecot decides whether anna+shop@ shares anna@'s mailbox
 	return h.changeBoundary("route all domains to "+name, "/v1/directory", &api.DirectoryRequest{Mode: ops.Add, Domains: []api.Domain{all}})
 }
 
 func (h *host) lmtpURL(s hostconfig.Server) string {
-	return "lmtp://" + net.JoinHostPort(s.Addr, strconv.Itoa(h.setup.LMTPPort))
+	return "lmtp://" + net.JoinHostPort(s.Addr, strconv.Itoa(h.dovecot.LMTPPort))
 }
 
 // limitRecipients makes the members deliver to both Dovecot servers one
-// recipient at a time. Other next-hop settings are preserved.
+// recipient at a time, because Dovecot only adds a Delivered-To header if there
+// is a single recipient. Other next-hop settings are preserved.
 func (h *host) limitRecipients() error {
 	var req api.DirectoryRequest
 	for _, s := range h.Servers {
@@ -76,8 +84,9 @@ func (h *host) copyNextHop(from, to string) error {
 	return h.changeBoundary("copy settings from "+from+" to "+to, "/v1/directory", &api.DirectoryRequest{NextHops: []api.NextHop{hop}})
 }
 
-// readNextHop returns the next-hop settings for addr. If there are none, it
-// returns the defaults with found set to false.
+// readNextHop returns the next-hop settings for addr, which control how the
+// members deliver to that address. If there are none, it returns the defaults
+// with found set to false.
 func (h *host) readNextHop(addr string) (hop api.NextHop, found bool, err error) {
 	var all api.List[api.NextHop]
 	if err := h.Member.Get(h.ctx, "/v1/next-hops", nil, &all); err != nil {
@@ -91,18 +100,20 @@ func (h *host) readNextHop(addr string) (hop api.NextHop, found bool, err error)
 	return api.NextHop{Address: addr}, false, nil
 }
 
-// reportEmpty marks the copy on s as empty, so that the cluster won't activate
-// it automatically until replication has seeded it.
-func (h *host) reportEmpty(s hostconfig.Server) error {
+// markCopyEmpty tells the cluster that the database copy on s has no mail yet,
+// so that it won't be activated automatically until replication has seeded it.
+// We send the same kind of report as the replication service would.
+func (h *host) markCopyEmpty(s hostconfig.Server) error {
 	report := api.CopyReport{Copy: s.Copy, From: h.saved.Servers.Self().Copy, RunState: api.RunState{Damage: api.Emptied}}
 	return h.Member.Post(h.ctx, "/v1/databases/"+url.PathEscape(h.saved.Database)+"/report", nil, report, new(api.Change))
 }
 
-// createSyncToken returns a token that the replication service can exchange for
-// a client certificate. It first removes any certificate that was issued to an
-// interrupted run and then lost.
+// createSyncToken returns a token that this host's replication service can
+// exchange for a client certificate. It first removes any existing client for
+// that service, since an interrupted run may have obtained a certificate
+// without saving it.
 func (h *host) createSyncToken() (string, error) {
-	if err := h.removeSyncClient(h.member.Values.Name); err != nil {
+	if err := h.removeSyncClient(h.memberConfig.Values.Name); err != nil {
 		return "", err
 	}
 	token, err := h.createToken(api.TokenRequest{Role: api.TokenMailbox})
@@ -117,6 +128,8 @@ func (h *host) removeSyncClient(member string) error {
 		return err
 	}
 
+	// A client's name includes its hostname, which may be fully qualified. For
+	// example, dovecot@mx1.example.org belongs to member mx1.
 	for _, c := range clients.Items {
 		if name, _, _ := strings.Cut(c.Name, "."); name == syncClientPrefix+member {
 			return h.changeBoundary("remove client "+c.Name, "/v1/clients/"+url.PathEscape(c.Name)+"/remove", &api.ClientRequest{})
@@ -132,10 +145,10 @@ func (h *host) createToken(req api.TokenRequest) (token api.Token, err error) {
 	return token, nil
 }
 
-// revokeTokens revokes all unused member tokens. A token printed by an earlier
-// run may have been left lying around, and anyone who joins with it receives
-// the CA key.
-func (h *host) revokeTokens() error {
+// revokeMemberTokens revokes all unused tokens for joining as a member. A token
+// printed by an earlier run may have been left lying around, and anyone who
+// joins with it receives the cluster's CA key.
+func (h *host) revokeMemberTokens() error {
 	var tokens api.List[api.TokenInfo]
 	if err := h.Member.Get(h.ctx, "/v1/tokens", nil, &tokens); err != nil {
 		return fmt.Errorf("cannot list tokens: %w", err)
@@ -152,22 +165,25 @@ func (h *host) revokeTokens() error {
 	return nil
 }
 
+// changeDatabase applies op to the given copies of h.Database, the pair's
+// database. In a dry run, it only prints the step.
 func (h *host) changeDatabase(op ops.Op, copies ...api.Copy) error {
 	req := &api.DatabaseRequest{Op: op, Name: h.Database.Name, Copies: copies}
 	return h.changeBoundary(fmt.Sprintf("update database %s (%s)", req.Name, op), "/v1/databases", req)
 }
 
-// changeBoundary prints step and then, unless this is a dry run, posts req to
-// route on the local member.
-func (h *host) changeBoundary(step, route string, req interface{ Common() *api.ChangeRequest }) error {
-	fmt.Fprintln(h.Out, step)
+// changeBoundary makes one change to the cluster. It prints description and
+// then, unless this is a dry run, posts req to the local member at the API path
+// route.
+func (h *host) changeBoundary(description, route string, req interface{ Common() *api.ChangeRequest }) error {
+	fmt.Fprintln(h.Out, description)
 	if h.IsDryRun {
 		return nil
 	}
 
 	req.Common().By = h.Member.Administrator
 	if err := h.Member.Post(h.ctx, route, nil, req, new(api.Change)); err != nil {
-		return fmt.Errorf("%s: %w", step, err)
+		return fmt.Errorf("%s: %w", description, err)
 	}
 	return nil
 }

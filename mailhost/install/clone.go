@@ -19,31 +19,38 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// A new server is often a clone of the one that invites it. These preflight
-// checks detect the state it has inherited. They can't prove that the original
-// still has the same data, so the fixes they suggest move files aside rather
-// than deleting them.
+// Admins often build a new server by cloning the disk of the existing one. The
+// clone then inherits the original's member identity, hostname, Postfix queue
+// and mailboxes. These preflight checks for "mailraft host join" detect that
+// inherited state. They can't prove that the original still has the same data,
+// so the fixes they suggest move files aside rather than deleting them.
 
-// hasCopiedMember reports whether this host has the configuration or data of
-// another member. own is this host's address.
-func (h *host) hasCopiedMember(invited invitation, own string) bool {
-	switch hostOf(h.member.Values.Cluster.Listen) {
-	case own:
+// hasClonedMember reports whether this host has the configuration or data of
+// another host's member. invited is the decoded join token, and ownAddr is this
+// host's IP address.
+func (h *host) hasClonedMember(invited invitation, ownAddr string) bool {
+	// The configured cluster address tells us which host the member was set up for.
+	switch hostOf(h.memberConfig.Values.Cluster.Listen) {
+	case ownAddr:
 		return false
 	case "":
-		// The admin may have reset the configuration but left the data.
-		_, err := system.Stat(h.member.Values.Dir + "/identity")
+		// No member is configured, but the admin may have reset the
+		// configuration and left the member's identity in the data directory.
+		_, err := system.Stat(h.memberConfig.Values.Dir + "/identity")
 		return err == nil
 	case hostOf(invited.Member):
+		// It's the address of the server that printed the token.
 		return true
 	default:
-		return h.readStatus() != nil // a working member may use another of this host's addresses
+		return h.readStatus() != nil // if the member responds, it's ours and just uses another local address
 	}
 }
 
-// copiedMemberError explains how to retire a copied member and all its state.
-func (h *host) copiedMemberError() error {
-	dirs := []string{"/etc/mailraft", h.member.Values.Dir, hostconfig.StateDir, "/var/lib/mailraft-console"}
+// clonedMemberError returns an error with the shell commands that stop a cloned
+// member and move all its state aside, by renaming each directory to
+// DIR.cloned.
+func (h *host) clonedMemberError() error {
+	dirs := []string{"/etc/mailraft", h.memberConfig.Values.Dir, hostconfig.StateDir, "/var/lib/mailraft-console"}
 
 	// These lookups fail on a witness, which has neither Dovecot nor Postfix.
 	if layout, err := dovecot.ReadLayout(h.ctx, doveadm.Server{}); err == nil {
@@ -64,13 +71,15 @@ func (h *host) copiedMemberError() error {
   dpkg-reconfigure mailraft    # or reinstall the package`, strings.Join(units, " "), mail.ShellCommand("for dir in", dirs...))
 }
 
-// checkCopiedMailboxes returns an error if a replacement server was cloned from
-// the survivor and still has its mail. The cloned mailboxes are marked as used,
+// checkClonedMailboxes returns an error if this host is replacing a lost
+// server, was cloned from the surviving one, and still has the survivor's mail.
+// The cloned mailboxes include the marker files that say they've been in use,
 // so replication would merge their stale contents into the live ones.
-func (h *host) checkCopiedMailboxes(invited invitation, own string) error {
-	// Once the copied member has been moved aside, its directory is the only sign of a clone.
-	_, err := system.Stat(h.member.Values.Dir + ".cloned")
-	isClone := err == nil || h.hasCopiedMember(invited, own)
+func (h *host) checkClonedMailboxes(invited invitation, ownAddr string) error {
+	// If the admin has already followed the advice in clonedMemberError, the
+	// renamed data directory is the only sign of a clone.
+	_, err := system.Stat(h.memberConfig.Values.Dir + ".cloned")
+	isClone := err == nil || h.hasClonedMember(invited, ownAddr)
 	if !invited.IsReplacement || !isClone {
 		return nil
 	}
@@ -81,10 +90,11 @@ func (h *host) checkCopiedMailboxes(invited invitation, own string) error {
 	return nil
 }
 
-// checkQueue returns an error if mail is queued in a new server's Postfix.
-// Comparing queue IDs with the original wouldn't be enough, because it may have
+// checkClonedQueue returns an error if a new server's Postfix queue isn't
+// empty, unless the admin has confirmed that the mail wasn't cloned. We can't
+// decide that by comparing queue IDs with the original server, which may have
 // sent those messages since the clone was taken.
-func (h *host) checkQueue() error {
+func (h *host) checkClonedQueue() error {
 	if !h.isBehindPostfix() || slices.Contains(h.Confirmations, confirmOwnQueue) {
 		return nil
 	}
@@ -107,11 +117,11 @@ if "postqueue -p" shows mail that only this server has, add --confirm %s instead
 // checkHostname returns an error if a new member would share its short or fully
 // qualified name with an existing one.
 func (h *host) checkHostname(invited invitation) error {
-	hostname, _ := os.Hostname() // "boundary join" will report any error
+	hostname, _ := os.Hostname() // creating the member will report any error
 	name, _, _ := strings.Cut(hostname, ".")
 	const otherPlaces = "update /etc/hosts and Postfix's myhostname"
 
-	if slices.ContainsFunc(invited.Names, func(other string) bool { return strings.EqualFold(other, name) }) {
+	if slices.ContainsFunc(invited.TakenNames, func(other string) bool { return strings.EqualFold(other, name) }) {
 		return fmt.Errorf(`another host is also named %s; run "hostnamectl set-hostname NAME", and %s`, name, otherPlaces)
 	}
 	if fqdn, _ := h.detectFQDN(); fqdn != "" && strings.EqualFold(fqdn, invited.Hostname) {

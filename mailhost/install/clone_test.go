@@ -49,7 +49,7 @@ func TestJoinListsLeftoversOfPartlyCleanedClone(t *testing.T) {
 	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
 	hostname, err := os.Hostname()
 	s.Must(err)
-	s.invited.Names = strings.Split(hostname, ".")[:1]
+	s.invited.TakenNames = strings.Split(hostname, ".")[:1]
 	s.WriteFile("/var/lib/mailraft/identity/member.json", "{}")
 	s.Outputs["postqueue -j"] = queuedMessage
 	s.Outputs["postfix status"] = "exit status 1\n"

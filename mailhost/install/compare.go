@@ -17,17 +17,21 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file implements "mailraft host compare", which shows root every
-// difference between the two servers and lets intentional ones be accepted.
-// "mailraft status" lists only the names of the first few, because the values
-// must not be disclosed to the members.
+// After a failover, users depend on the other server having the same
+// configuration. This file implements "mailraft host compare", which lists
+// every difference between the two servers (found by package drift) with both
+// values. The admin can accept an intentional difference, which is then ignored
+// until one of its values changes.
+//
+// The values are only shown to root, because they must not be disclosed to the
+// members. "mailraft status" just names the first few differences.
 
-const notCompared = `
+const notComparedNote = `
 Not compared: passwords, aliases and other data in SQL or LDAP, and Dovecot's query files.
 You need to keep these in sync yourself. To test an account: mailraft host compare --try USER
 `
 
-const notComparable = `
+const mixedVersionsNote = `
 The servers run different versions of Dovecot, so its settings other than the authentication
 mechanisms are not compared. See docs/install/debian-13.md for how to check passwords and paths.
 `
@@ -48,15 +52,19 @@ func Compare(ctx context.Context, o Options) error {
 	return runOnHost(ctx, o, (*host).tryAccount)
 }
 
-// tryAccount tests one account on both servers and prints the results side by side.
+// tryAccount tests one account on both servers and prints the results side by
+// side. The steps include logging in, checking the address over LMTP and
+// reading the quota.
 func (h *host) tryAccount() error {
 	if len(h.saved.Servers) != 2 {
 		return errors.New(`no second server is configured; run "mailraft host init" or "mailraft host connect"`)
 	}
 	peer := drift.Peer{Addr: h.saved.Servers.Peer().Addr}
 
-	// Until "host connect" has run, the first server has the pair's secret only
-	// in the saved pairing and not in Dovecot's settings.
+	// We reach the other server over an SSH link, whose port and secret
+	// normally come from Dovecot's settings. Until "host connect" has run on
+	// the first server, they're only in the saved pairing, the record of the
+	// unfinished installation.
 	readLink := hostconfig.ReadLink
 	if pairing := h.saved.Pairing; pairing != nil {
 		readLink = func(context.Context) (sshlink.Config, error) {
@@ -83,7 +91,8 @@ func (h *host) tryAccount() error {
 }
 
 // printOutcomes prints a table of both servers' results, followed by any
-// errors. It returns the steps that failed or differ.
+// errors. own and other must list the same steps in the same order. It returns
+// the steps that failed or differ.
 func (h *host) printOutcomes(own, other []drift.Outcome) (failedSteps []string) {
 	peer, table := h.saved.Servers.Peer().Addr, h.newTable()
 	var failures string
@@ -110,8 +119,9 @@ func (h *host) printOutcomes(own, other []drift.Outcome) (failedSteps []string) 
 	return failedSteps
 }
 
-// newDriftServer locates the other server and returns a drift.Server for
-// comparing with it.
+// newDriftServer returns the drift.Server that compares this server with the
+// other one. It also sets h.Servers, which h.DriftPeer needs in order to return
+// the other server's address.
 func (h *host) newDriftServer() (*drift.Server, error) {
 	if h.locateDatabase(); len(h.Servers) != 2 || !h.HasOwnCopy {
 		return nil, errors.New("no database has one copy on this host and one on another member's host")
@@ -119,6 +129,8 @@ func (h *host) newDriftServer() (*drift.Server, error) {
 	return drift.NewServer(hostconfig.ReadLink, system.Path(hostconfig.AcceptedFile)), nil
 }
 
+// compare implements [Compare] when no account is being tested. It checks both
+// settings and files.
 func (h *host) compare() error {
 	server, err := h.newDriftServer()
 	if err != nil {
@@ -141,8 +153,9 @@ func (h *host) compare() error {
 		return errors.Join(err, filesErr)
 	}
 
-	// Make the service compare again now, so that "mailraft status" is up to
-	// date. Ignore errors, since a stopped service is reported separately.
+	// The mailraft-host service runs the same comparison for "mailraft status".
+	// Make it do so now, so that the status is up to date. Ignore errors, since
+	// a stopped service is reported separately.
 	_ = h.runProgram("systemctl", "reload", hostconfig.Service)
 
 	switch {
@@ -159,23 +172,25 @@ func (h *host) compare() error {
 		h.println("Maps, password files, global Sieve scripts, filter configuration and DKIM keys match.")
 	}
 	if mixedVersions {
-		h.printf(notComparable)
+		h.printf(mixedVersionsNote)
 	}
-	h.printf(notCompared)
+	h.printf(notComparedNote)
 
 	unaccepted := slices.DeleteFunc(differences, func(d drift.Difference) bool { return d.IsAccepted })
 	if len(unaccepted) > 0 {
 		err = fmt.Errorf("found %s; make the servers match, or run: mailraft host compare --accept NAME",
 			english.Plural(len(unaccepted), "unaccepted difference", ""))
 	}
+	// One setting must differ: each Postfix should fall back to the other
+	// server's member. Copying main.cf between the servers breaks that.
 	if fallbackErr := postfix.CheckFallback(h.ctx, h.Servers.Self().Addr); fallbackErr != nil {
 		err = errors.Join(err, fmt.Errorf("%w; run: mailraft host connect", fallbackErr))
 	}
 	return errors.Join(err, filesErr)
 }
 
-// acceptDifferences accepts the differences selected by h.Accept or
-// h.AcceptAll, and sets their IsAccepted field in place.
+// acceptDifferences tells both servers to ignore the differences selected by
+// --accept or --accept-all. It also sets their IsAccepted field in place.
 func (h *host) acceptDifferences(server *drift.Server, differences []drift.Difference) error {
 	for _, name := range h.Accept {
 		if !slices.ContainsFunc(differences, func(d drift.Difference) bool { return d.Name == name }) {

@@ -21,8 +21,11 @@ import (
 )
 
 // connect implements "mailraft host connect", which routes deliveries and mail
-// clients to the active Dovecot. It runs every check it can before changing
-// anything.
+// clients to whichever server's Dovecot is active. Afterwards, Postfix delivers
+// through the members, HAProxy owns the IMAP, POP3 and ManageSieve ports, and
+// the mailraft-host service replicates mailboxes and monitors everything. It
+// runs every check it can before changing anything, and can be rerun to repair
+// the configuration.
 func (h *host) connect() error {
 	// resolvePair must come first, because the other checks use the database
 	// and servers that it sets.
@@ -30,10 +33,12 @@ func (h *host) connect() error {
 		return err
 	}
 
-	// The pairing is the Dovecot setup that "host init" or "host join" left for
-	// us to finish, or nil if that has been done.
+	// The pairing holds the shared secret and ports that "host init", "host
+	// join" or "host replace" saved for us to apply to Dovecot. It's nil once a
+	// run has succeeded. Keep it for the summary, because configureServer
+	// clears it.
 	pairing := h.saved.Pairing
-	if pairing != nil && h.IsDryRun { // later steps need our settings in Dovecot
+	if pairing != nil && h.IsDryRun { // later steps can't be previewed until Dovecot has our settings
 		return h.endDryRun()
 	}
 	if err := h.configureServer(); err != nil {
@@ -59,12 +64,13 @@ func (h *host) configureServer(steps ...func() error) error {
 		}
 	}
 
-	// The branches differ only in order. detectTransports normally comes first,
-	// because connectMember uses its results. However, it needs Dovecot's LMTP
-	// port, so if Dovecot has lost the settings from an earlier run,
-	// moveClientPorts must restore them first.
-	wasConnected := len(h.setup.Moved) > 0
-	if wasConnected && h.reachLMTP() != nil {
+	// The branches differ only in order. detectTransports records how Postfix
+	// delivers to Dovecot, and normally comes first because connectMember uses
+	// the result. However, it fails unless Dovecot is listening for LMTP. If an
+	// earlier run moved the client ports to HAProxy but Dovecot has since lost
+	// our settings, moveClientPorts must restore them first.
+	wasConnected := len(h.dovecot.Moved) > 0
+	if wasConnected && h.checkLMTPListening() != nil {
 		steps = append(steps, h.connectMember, h.moveClientPorts, h.detectTransports, h.save)
 	} else {
 		steps = append(steps, h.detectTransports, h.save, h.connectMember, h.moveClientPorts)
@@ -101,12 +107,12 @@ func (h *host) resolvePair() error {
 
 	// The cluster knows the pair if a database has one copy here and one on
 	// another member's host.
-	isReported, isSaved := h.HasOwnCopy && len(h.Servers) == 2, len(h.saved.Servers) == 2
+	isInCluster, isSaved := h.HasOwnCopy && len(h.Servers) == 2, len(h.saved.Servers) == 2
 	switch {
-	case !isReported && !isSaved:
+	case !isInCluster && !isSaved:
 		return errors.New("no database has one copy on this host and one on another member's host; " +
 			`run "mailraft host init" first, or add a database using the addresses from "mailraft boundary members"`)
-	case !isReported || h.saved.Pairing != nil:
+	case !isInCluster || h.saved.Pairing != nil:
 		// While pairing, the saved servers are the admin's choice, and the
 		// cluster may not have the database yet.
 		h.useSavedPair()
@@ -124,6 +130,8 @@ func (h *host) resolvePair() error {
 	return nil
 }
 
+// joinAddresses returns a list such as "192.0.2.11,192.0.2.12", which is also
+// the --confirm value that accepts those addresses.
 func joinAddresses(servers hostconfig.Servers) string {
 	var addrs []string
 	for _, s := range servers {
@@ -146,10 +154,12 @@ func (h *host) useSavedPair() {
 func (h *host) checkOtherHosts() error {
 	pairing := h.saved.Pairing
 	switch {
-	case pairing == nil && h.setup.DoveadmPort == 0:
+	case pairing == nil && h.dovecot.DoveadmPort == 0:
 		return errors.New(`this Dovecot server is not part of a pair; first run "mailraft dovecot setup" with --doveadm-port or --peer`)
 	case len(h.status.Members) < 3:
 		return errors.New(`the cluster has fewer than three members; first run "mailraft host join" on the witness and the second server`)
+	// Only a new cluster's first server goes on to test the login. It's
+	// connected last, so the second server should already be listening.
 	case pairing == nil || !pairing.AddsDatabase:
 		return nil
 	}
@@ -164,9 +174,9 @@ func (h *host) checkOtherHosts() error {
 	return nil
 }
 
-// printSummary prints what connect changed and what to do next. done is the
+// printSummary prints what connect changed and what to do next. finished is the
 // pairing that it completed, or nil.
-func (h *host) printSummary(done *hostconfig.Pairing) {
+func (h *host) printSummary(finished *hostconfig.Pairing) {
 	var ports []string
 	for _, p := range h.Ports {
 		ports = append(ports, strconv.Itoa(p.Port))
@@ -178,14 +188,16 @@ func (h *host) printSummary(done *hostconfig.Pairing) {
 		h.println("  Postfix   delivers to mailboxes through mailraft")
 	}
 	h.printf("  HAProxy   listens on %s and routes users to the active Dovecot\n", strings.Join(ports, ", "))
-	h.printf("  Dovecot   loads mailraft's settings from %s and keeps deleted mail for %d days\n", h.setup.Dir, h.setup.KeepDeletedDays)
+	h.printf("  Dovecot   loads mailraft's settings from %s and keeps deleted mail for %d days\n", h.dovecot.Dir, h.dovecot.KeepDeletedDays)
 	h.println("  nftables  restricts access to the internal ports")
 	h.printf("  systemd   runs %s, which replicates mailboxes and monitors these services\n\n", hostconfig.Service)
 
 	switch {
-	case done == nil:
+	case finished == nil:
 		// This was only a repair, so there's no next step.
-	case len(h.Database.Copies) == 0 && !done.AddsDatabase:
+	case len(h.Database.Copies) == 0 && !finished.AddsDatabase:
+		// This is the second server. The database won't exist until the first
+		// one is connected.
 		h.printf("Next, run \"mailraft host connect\" on %s.\n", other.Addr)
 	default:
 		h.println(`The initial sync is in progress. Check "mailraft status" to see when failover is available.`)
@@ -218,8 +230,9 @@ func (h *host) withServiceStopped(steps ...func() error) error {
 }
 
 // checkIMAPAddresses returns an error if a copy's IMAP address doesn't use a
-// direct port. The members would reach HAProxy instead, which could route them
-// to a different copy.
+// direct port, the one that bypasses HAProxy (such as 20993 for 993). The
+// members would otherwise reach HAProxy, which could route them to a different
+// copy.
 func (h *host) checkIMAPAddresses() error {
 	for _, c := range h.Database.Copies {
 		u, err := url.Parse(c.IMAP)
@@ -236,7 +249,9 @@ func (h *host) checkIMAPAddresses() error {
 }
 
 // trustedAddrs returns the addresses that Postfix and HAProxy on either server
-// connect from.
+// connect from. The order matters: dovecot.Options.Proxies must end with an
+// address in the family (IPv4 or IPv6) that the servers use to reach each
+// other.
 func (h *host) trustedAddrs() []string {
 	return []string{"127.0.0.1", "::1", h.Servers.Self().Addr, h.Servers.Peer().Addr}
 }
@@ -245,36 +260,41 @@ func (h *host) trustedAddrs() []string {
 // Postfix and to serve both servers' HAProxy health checks. It then restarts
 // the member.
 func (h *host) connectMember() error {
-	old, smtp := h.member.Text(), h.member.Values.SMTP
+	old, smtp := h.memberConfig.Text(), h.memberConfig.Values.SMTP
+	// Keep the admin's own entries, but drop the addresses of a server that's
+	// being replaced.
 	addTrusted := func(list []string) []string {
 		list = slices.DeleteFunc(slices.Clone(list), func(addr string) bool { return slices.Contains(h.formerAddrs, addr) })
 		return slices.Compact(slices.Sorted(slices.Values(slices.Concat(list, h.trustedAddrs()))))
 	}
 
-	err := h.member.Set("http.listen", ":"+h.HTTPPort)
+	// Serve health checks on all addresses. Relaying is only needed if
+	// detectTransports has found Postfix settings for us to redirect.
+	err := h.memberConfig.Set("http.listen", ":"+h.HTTPPort)
 	if len(h.saved.Postfix) > 0 {
-		err = errors.Join(err, h.member.SetList("smtp.relay-networks", addTrusted(smtp.RelayNetworks)),
-			h.member.SetList("smtp.limits.exempt-networks", addTrusted(smtp.Limits.ExemptNetworks)))
+		err = errors.Join(err, h.memberConfig.SetList("smtp.relay-networks", addTrusted(smtp.RelayNetworks)),
+			h.memberConfig.SetList("smtp.limits.exempt-networks", addTrusted(smtp.Limits.ExemptNetworks)))
 	}
-	if _, invalidErr := h.member.Complete(); err != nil || invalidErr != nil {
+	if _, invalidErr := h.memberConfig.Complete(); err != nil || invalidErr != nil {
 		return ConfigError{cmp.Or(err, invalidErr)}
 	}
 
-	printDiff(h.Out, config.DefaultPath, old, h.member.Text())
+	printDiff(h.Out, config.DefaultPath, old, h.memberConfig.Text())
 	if !h.IsDryRun {
-		if err := h.member.Save(); err != nil {
+		if err := h.memberConfig.Save(); err != nil {
 			return err
 		}
 	}
 	return h.runSystemctl("restart", config.ServiceName)
 }
 
-// moveClientPorts hands the mail client ports over from Dovecot to HAProxy. If
-// they can't be started with the new configuration, it rolls both back.
+// moveClientPorts hands the mail client ports over from Dovecot to HAProxy.
+// Dovecot then listens on other ports, to which HAProxy forwards. If either
+// program fails to start with its new configuration, both are rolled back.
 func (h *host) moveClientPorts() error {
 	oldProxy, _ := system.ReadFile(hostconfig.HAProxyFile) // doesn't exist on the first run
-	h.setup.Proxies, h.setup.Moved = h.trustedAddrs(), h.Ports
-	plan, err := h.setup.Plan(h.ctx)
+	h.dovecot.Proxies, h.dovecot.Moved = h.trustedAddrs(), h.Ports
+	plan, err := h.dovecot.Plan(h.ctx)
 	if err != nil {
 		return ConfigError{err}
 	}
@@ -282,7 +302,7 @@ func (h *host) moveClientPorts() error {
 	if err := h.writeTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil {
 		return err
 	}
-	printFileChanges(h.Out, h.setup, plan)
+	printFileChanges(h.Out, h.dovecot, plan)
 	printNotes(h.Screen, plan)
 	if !h.IsDryRun {
 		if err := plan.Apply(h.ctx); err != nil {
@@ -315,11 +335,11 @@ func (h *host) reloadClientPorts() error {
 		return h.runSystemctl("restart", "dovecot", haproxyService)
 	}
 
-	// We've just restarted the surviving server's member, so wait for a leader.
-	// A restarted HAProxy can't serve users until a quorum tells it which
-	// server is active.
+	// The other server is being replaced, so restarting our member has just
+	// broken the quorum. Wait for a new leader. A restarted HAProxy can't serve
+	// users until a quorum tells it which server is active.
 	hasLeader := func() (bool, error) {
-		var status api.Status // h.status must keep the other server's new address
+		var status api.Status // don't overwrite h.status, which adoptAddress has edited
 		err := h.Member.Get(h.ctx, "/v1/status", nil, &status)
 		return status.Member.Leader != 0, err
 	}
@@ -327,9 +347,9 @@ func (h *host) reloadClientPorts() error {
 		return err
 	}
 
-	// No ports are moving, so reloading Dovecot is enough. A restart would kill
-	// duplicate checks in progress, and the failover may still be resubmitting
-	// mail.
+	// No ports are moving, so reloading Dovecot is enough. A restart would be
+	// risky: the cluster may still be resubmitting mail after the failover, and
+	// we'd kill the checks that keep Dovecot from storing it twice.
 	if err := h.runSystemctl("reload-or-restart", "dovecot"); err != nil {
 		return err
 	}

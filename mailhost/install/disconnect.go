@@ -21,8 +21,10 @@ import (
 )
 
 // disconnect implements "mailraft host disconnect", which takes mailraft out of
-// service on this host. Once it has run on both servers, only the active one
-// accepts mail, and it has every message that either of them accepted.
+// service on this host. The admin runs it on the passive server first, which
+// hands over its mail and shuts down Postfix and Dovecot. The active server
+// then returns to its original, standalone configuration, with every message
+// that either of them accepted.
 func (h *host) disconnect() error {
 	h.locateDatabase()
 	isActive := h.HasOwnCopy && h.Database.Active == h.Servers.Self().Copy
@@ -32,14 +34,16 @@ func (h *host) disconnect() error {
 	// theirs.
 	steps := []func() error{h.drainPostfix, h.removeCopy, h.disableService, h.disconnectPostfix, h.awaitDelivery}
 	switch {
-	case slices.Contains(h.Confirmations, h.member.Values.Name):
+	// With --confirm MEMBER, skip all the waiting and leave Dovecot running, as
+	// on the active server.
+	case slices.Contains(h.Confirmations, h.memberConfig.Values.Name):
 		isActive, steps = true, []func() error{h.disableService, h.disconnectPostfix}
 	case len(h.Confirmations) > 0:
-		return UsageError{fmt.Errorf("--confirm must be %s", h.member.Values.Name)}
+		return UsageError{fmt.Errorf("--confirm must be %s", h.memberConfig.Values.Name)}
 	case len(h.Servers) == 0:
 		return fmt.Errorf("no database has a copy on a member's host; to restore the original configuration anyway, add --confirm %s",
-			h.member.Values.Name)
-	case isActive && len(h.Servers) > 1: // if the peer is only down, it would later take over and store mail too
+			h.memberConfig.Values.Name)
+	case isActive && len(h.Servers) > 1: // an offline peer could come back, take over and store mail too
 		return fmt.Errorf("this is the active server; run this command on %s first, or if that server will never return, run: "+
 			"mailraft database copy remove %s %s", h.Servers.Peer().Addr, h.Database.Name, h.Servers.Peer().Copy)
 	case isActive:
@@ -54,16 +58,18 @@ func (h *host) disconnect() error {
 		return err
 	}
 
-	h.printf("removing %s, the last line of %s, and any mailraft entries in the global ACL file\n", h.setup.Dir, h.setup.Config)
-	restart := []string{"disable", "--now", "dovecot"}
+	h.printf("removing %s, the last line of %s, and any mailraft entries in the global ACL file\n", h.dovecot.Dir, h.dovecot.Config)
+	dovecotAction := []string{"disable", "--now", "dovecot"}
 	if isActive {
-		restart = []string{"restart", "dovecot"}
+		dovecotAction = []string{"restart", "dovecot"}
 	}
-	err := runSteps(h.removeMirror, h.setup.Remove,
+	// Take our settings out of Dovecot, then stop our remaining units and
+	// unload the firewall rules.
+	err := runSteps(h.removeMirror, h.dovecot.Remove,
 		func() error { return h.runSystemctl("stop", handoverService) },
-		func() error { return h.runSystemctl(restart...) },
+		func() error { return h.runSystemctl(dovecotAction...) },
 		func() error { return h.runSystemctl("disable", "--now", config.ServiceName, firewallService) },
-		func() error { return h.runProgram("nft", deleteTable) })
+		func() error { return h.runProgram("nft", nftDeleteTable) })
 	if err != nil {
 		return err
 	}
@@ -77,7 +83,7 @@ This host no longer uses mailraft. The following data was left in place:
 To remove the deleted-mail folders: cd / && doveadm mailbox delete -A -s %[3]s
 You can ignore errors about users who don't have the folder.
 Remove "mailraft host is-active" from your cron jobs, or they will no longer run.
-`, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
+`, h.memberConfig.Values.Dir, h.dovecot.StateDir, h.dovecot.Expunged)
 	h.warnAboutMariaDB()
 
 	return errors.Join(
@@ -88,6 +94,7 @@ Remove "mailraft host is-active" from your cron jobs, or they will no longer run
 		system.RemoveAll(hostconfig.HAProxyFile),
 		system.RemoveAll(hostconfig.StateDir),
 		system.RemoveAll(hostconfig.ActiveURLFile),
+		// Saving nil removes the replication settings.
 		hostconfig.WriteSync(doveadm.Server{}, nil),
 	)
 }
@@ -102,9 +109,10 @@ func (h *host) warnAboutMariaDB() {
 	}
 }
 
-// disableService stops and disables mailraft-host and retires the queue mirror.
-// If it kept running, the service would report the remaining steps as failures
-// and reload the firewall.
+// disableService stops and disables mailraft-host, our monitoring and
+// replication service. If it kept running, it would report the remaining steps
+// as failures and reload the firewall. disableService also retires the queue
+// mirror, each server's copy of the other's Postfix queue.
 func (h *host) disableService() error {
 	if err := h.runSystemctl("disable", "--now", hostconfig.Service); err != nil {
 		return err
@@ -118,6 +126,7 @@ func (h *host) resumeService() error {
 	if !hostconfig.IsConnected() {
 		return nil
 	}
+	// Do this even if the disconnect failed because it was interrupted.
 	h.ctx = context.WithoutCancel(h.ctx)
 	return h.runSystemctl("enable", "--now", hostconfig.Service)
 }
@@ -126,32 +135,33 @@ func (h *host) resumeService() error {
 // disables Postfix, which would otherwise deliver to mailboxes that nobody
 // reads.
 func (h *host) drainPostfix() error {
+	// There's nothing to do if "host connect" didn't reroute Postfix.
 	if len(h.saved.Postfix) == 0 {
 		return nil
 	}
 
 	var drain postfix.Drain
 	return h.await(`the Postfix queue is empty; see "postqueue -p"`, func() (bool, error) {
-		n, stuck, err := drain.Flush(h.ctx)
-		if stuck > 0 { // don't wait: it could take days
+		queued, stuck, err := drain.Flush(h.ctx)
+		if stuck > 0 { // deferred or held mail could take days, so don't wait
 			return false, fmt.Errorf(`the Postfix queue still has %s deferred or on hold (see "postqueue -p"); `+
 				`forward the mail to %s as shown in "Transfer the Postfix queue" in docs/install/uninstall.md, then rerun this command`,
 				english.Plural(stuck, "message", ""), h.saved.Servers.Peer().Addr)
 		}
 
-		if n == 0 && err == nil {
+		if queued == 0 && err == nil {
 			if err := h.runSystemctl("disable", "--now", "postfix"); err != nil {
 				return false, err
 			}
 			_ = h.runProgram("postfix", "stop") // systemctl may return before all instances exit
-			n, _, err = drain.Flush(h.ctx)      // a message may have just arrived
+			queued, _, err = drain.Flush(h.ctx) // a message may have just arrived
 		}
 
 		// If mail is left, Postfix has to be running to deliver it.
-		if n > 0 && !postfix.IsRunning(h.ctx) {
+		if queued > 0 && !postfix.IsRunning(h.ctx) {
 			err = h.runSystemctl("enable", "--now", "postfix")
 		}
-		return n == 0, err
+		return queued == 0, err
 	})
 }
 
@@ -163,6 +173,10 @@ func (h *host) removeCopy() error {
 		return nil
 	}
 
+	// DataThrough is the time up to which a copy has all the mail, so a value
+	// after start means that a round has completed since. Also wait until no
+	// mailbox has failed or fallen behind, other than those of disabled
+	// accounts, which are checked below.
 	start, own := time.Now(), h.Servers.Self().Copy
 	err := h.awaitStatus(`the servers are in sync; see "mailraft status"`, func() bool {
 		h.locateDatabase()
@@ -186,8 +200,9 @@ func (h *host) removeCopy() error {
 	return h.changeDatabase(ops.CopyRemove, api.Copy{Name: own})
 }
 
-// checkQuarantine returns an error if any mail is quarantined. The quarantine
-// holds the last copy, and only the replication service can restore it.
+// checkQuarantine returns an error if replication has quarantined any mail,
+// that is, set it aside for the admin to review. That mail exists nowhere else,
+// and can only be restored while the replication service is still in use.
 func checkQuarantine(q *api.Quarantine) error {
 	if q == nil {
 		return nil
@@ -199,15 +214,19 @@ func checkQuarantine(q *api.Quarantine) error {
 // may exist only on the passive copy. Replication can't compare those
 // mailboxes, and this copy may have been active when the mail arrived.
 func checkDisabledAccounts(database string, passive api.DatabaseCopy) error {
-	x := passive.Replication.Exceptions
-	if x == nil {
+	// Exceptions are the mailboxes that are behind the rest. removeCopy has
+	// already waited for those of enabled accounts to catch up.
+	behind := passive.Replication.Exceptions
+	if behind == nil {
 		return nil
 	}
 	return fmt.Errorf("some mail for disabled accounts may exist only on this server: %s; enable them until they have been replicated, "+
 		"or abandon that mail with: %s; then rerun this command",
-		api.DescribeExceptions(x), mail.ShellCommand("mailraft database copy remove", database, passive.Name, "--confirm", database))
+		api.DescribeExceptions(behind), mail.ShellCommand("mailraft database copy remove", database, passive.Name, "--confirm", database))
 }
 
+// awaitDelivery waits until the members have no queued mail and no open
+// resubmit requests, which would queue more.
 func (h *host) awaitDelivery() error {
 	return h.awaitStatus(`mailraft has delivered all mail; see "mailraft queue list"`, func() bool {
 		// Without a leader, this member may not know about the latest mail.
@@ -216,6 +235,7 @@ func (h *host) awaitDelivery() error {
 	})
 }
 
+// awaitStatus is like await, but refreshes h.status before each call to isReached.
 func (h *host) awaitStatus(goal string, isReached func() bool) error {
 	return h.await(goal, func() (bool, error) {
 		err := h.readStatus()
@@ -223,8 +243,9 @@ func (h *host) awaitStatus(goal string, isReached func() bool) error {
 	})
 }
 
-// await prints goal and polls isReached until it returns true or an error. It
-// times out after five minutes.
+// await polls isReached until it returns true or an error, and times out after
+// five minutes. goal is shown to the admin, and completes the sentence "waiting
+// until ...".
 func (h *host) await(goal string, isReached func() (bool, error)) error {
 	h.println("waiting until", goal)
 	for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); time.Sleep(3 * time.Second) {

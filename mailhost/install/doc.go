@@ -11,7 +11,11 @@
 // [Options] and are implemented as methods on host (host.go).
 //
 // The two servers are called a pair. They authenticate each other with a shared
-// secret, and one of them, the driver, runs mailbox replication.
+// secret, and one of them, the driver, runs mailbox replication. Each server
+// holds one copy of the mailbox database, and only the active copy serves
+// users. A member is the mailraft process that each of the three hosts runs as
+// part of the cluster (called a boundary in code). The witness is the third
+// host, which is there for quorum and has no mailboxes.
 //
 // The package doesn't parse command lines, and never changes another host's
 // settings.

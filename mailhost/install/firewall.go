@@ -38,15 +38,19 @@ import (
 // because the other server sees only an IP address.
 
 const (
-	rootUID      = 0
+	rootUID = 0
+	// probeTimeout limits each test connection.
 	probeTimeout = 15 * time.Second
-	deleteTable  = "table inet mailraft; delete table inet mailraft"
+	// nftDeleteTable is the nft command that unloads our rules. It declares the
+	// table first so that it also succeeds if there is none.
+	nftDeleteTable = "table inet mailraft; delete table inet mailraft"
 )
 
 // firewall is the data for the files/firewall.nft template.
 type firewall struct {
 	hostconfig.Addresses
-	Monitors  []string // addresses and networks allowed to use the HTTP port
+	Monitors []string // monitoring hosts and networks that may use the member's HTTP port
+	// MemberUID is the uid that the local member runs as.
 	MemberUID int
 	Inner     []internalPort
 }
@@ -54,10 +58,12 @@ type firewall struct {
 // internalPort describes who may use an internal port. Users are identified by
 // uid, because a directory service may not be available early in boot.
 type internalPort struct {
-	Number      int
-	Owner       int      // uid of the listener
-	Clients     []int    // uids allowed to connect, besides root
-	KeptAt      []string // addresses left open because the site already listened there and may have other clients
+	Number  int
+	Owner   int      // uid of the listener
+	Clients []int    // uids allowed to connect, besides root
+	KeptAt  []string // addresses left open because the admin's own Dovecot settings listen there
+	// carriesMail is set if deliveries use the port, in which case applyRules
+	// tests that the new rules don't block it.
 	carriesMail bool
 }
 
@@ -75,6 +81,8 @@ func (h *host) checkFirewall() error {
 	return err
 }
 
+// lookupServiceUIDs returns the uids of the member, Postfix and HAProxy. The
+// error lists every configured user that doesn't exist.
 func (h *host) lookupServiceUIDs() (users serviceUIDs, err error) {
 	lookupUID := func(name string) int {
 		found, lookupErr := system.LookupUser(cmp.Or(strings.TrimSpace(name), "root"))
@@ -110,6 +118,7 @@ func (h *host) configureFirewall() error {
 		return errors.New("the other server and the witness must join first, because the firewall needs their addresses")
 	}
 
+	// --allow replaces the saved list of monitoring hosts.
 	if len(h.Allow) > 0 {
 		h.saved.Allow = h.Allow
 	}
@@ -123,14 +132,16 @@ func (h *host) configureFirewall() error {
 	return errors.Join(h.save(), h.runSystemctl("enable", firewallService), h.runSystemctl("reload-or-restart", firewallService))
 }
 
-// resolveHosts adds the addresses of both servers and the witness to h.Firewall.
+// resolveHosts fills in the addresses in h.Firewall: MailHosts for the two
+// servers, Hosts for those plus the witness, and OwnAddresses for the ones that
+// belong to a local interface.
 func (h *host) resolveHosts() error {
 	var servers, witnesses []string
 	for _, s := range h.saved.Servers { // includes a server that hasn't joined yet
 		servers = append(servers, s.Addr)
 	}
 	for _, m := range h.status.Members {
-		if m.Witness && m.State == api.MemberRetired { // HAProxy must not trust a former witness
+		if m.Witness && m.State == api.MemberRetired { // HAProxy also uses these addresses, and must not trust a former witness
 			continue
 		}
 
@@ -168,15 +179,20 @@ func (h *host) collectInternalPorts() error {
 	}
 	member, haproxy := []int{users.member}, []int{users.haproxy}
 
-	pair := sshlink.Port{Number: cmp.Or(h.setup.DoveadmPort, defaultDoveadmPort)}
+	// The two replication ports have no Clients, because only root may use them.
+	doveadmPort := sshlink.Port{Number: cmp.Or(h.dovecot.DoveadmPort, defaultDoveadmPort)}
 	ports := []internalPort{
-		{Number: h.setup.LMTPPort, Clients: member, carriesMail: true},
-		{Number: pair.Number},       // Dovecot's doveadm server
-		{Number: pair.LinkNumber()}, // the SSH link between the servers
+		{Number: h.dovecot.LMTPPort, Clients: member, carriesMail: true},
+		{Number: doveadmPort.Number},       // Dovecot's doveadm server
+		{Number: doveadmPort.LinkNumber()}, // the SSH link between the servers
+		// HAProxy sends its health checks to itself on this port, and forwards
+		// them to a member.
 		{Number: proxyCheckPort, Clients: haproxy},
 	}
 	if h.isBehindPostfix() {
 		number, _ := strconv.Atoi(h.SMTPPort) // already validated by the member
+		// If a content filter such as spampd sits between Postfix and the
+		// member, it needs to connect too.
 		senders := []int{users.postfix}
 		if h.saved.HasFilter {
 			senders = append(senders, h.saved.FilterUsers...)
@@ -193,7 +209,7 @@ func (h *host) collectInternalPorts() error {
 	}
 
 	for i, p := range ports {
-		if ports[i].KeptAt, err = h.setup.SiteListenNetworks(h.ctx, p.Number); err != nil {
+		if ports[i].KeptAt, err = h.dovecot.SiteListenNetworks(h.ctx, p.Number); err != nil {
 			return err
 		}
 		if at := strings.Join(ports[i].KeptAt, " and "); at != "" {
@@ -229,7 +245,7 @@ func (h *host) applyRules() error {
 	case err == nil:
 		return nil
 	case len(old) == 0:
-		return errors.Join(err, os.Remove(system.Path(hostconfig.FirewallFile)), h.runProgram("nft", deleteTable))
+		return errors.Join(err, os.Remove(system.Path(hostconfig.FirewallFile)), h.runProgram("nft", nftDeleteTable))
 	}
 	return errors.Join(err, files.WriteFile(system.Path(hostconfig.FirewallFile), old), h.runProgram("nft", "-f", hostconfig.FirewallFile))
 }
@@ -240,6 +256,8 @@ type mailPath struct {
 	addr      string
 }
 
+// listMailPaths returns a mailPath for each permitted client of each port that
+// carries mail.
 func (h *host) listMailPaths() (paths []mailPath) {
 	addr := cmp.Or(cmp.Or(h.Firewall.OwnAddresses...), "127.0.0.1")
 	for _, p := range h.Firewall.Inner {
@@ -252,14 +270,15 @@ func (h *host) listMailPaths() (paths []mailPath) {
 	return paths
 }
 
-// works reports whether p.uid can connect to the port. It uses a subprocess,
-// because all threads in this process share the same uid.
+// works reports whether p.uid can connect to the port. It runs bash as that
+// user and opens the connection through /dev/tcp, because all threads in this
+// process share the same uid.
 func (p mailPath) works(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
 	cmd := exec.CommandContext(ctx, "bash", "-c", `exec 3<>"/dev/tcp/$0/$1"`, p.addr, strconv.Itoa(p.port))
-	cmd.Env, cmd.Dir = []string{}, "/" // the user can attach a debugger, so hide root's environment and terminal
+	cmd.Env, cmd.Dir = []string{}, "/" // that user could attach a debugger, so hide root's environment and terminal
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: &syscall.Credential{Uid: uint32(p.uid), Gid: uint32(p.uid)}}
 	return system.Run(cmd) == nil
 }

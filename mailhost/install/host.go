@@ -23,17 +23,19 @@ import (
 	"mailraft/member/config"
 )
 
-// This file contains the code shared by the "mailraft host" commands. They
-// target a site with two servers that each run Postfix, Dovecot and a member,
-// and connect or disconnect those programs on the local server.
+// This file defines host, the type on which the "mailraft host" commands are
+// implemented, along with their options and shared helpers. It also has the
+// entry points for the firewall, connect and disconnect commands.
 
 const (
+	// Our systemd units. The first two load the nftables rules and run HAProxy.
+	// The third moves users to the other server when this one shuts down.
 	firewallService = "mailraft-firewall"
 	haproxyService  = "mailraft-haproxy"
 	handoverService = "mailraft-handover"
 
 	defaultDoveadmPort = 12345
-	proxyCheckPort     = 8124 // opened by files/haproxy.cfg
+	proxyCheckPort     = 8124 // where HAProxy sends its health checks; see files/haproxy.cfg
 )
 
 //go:embed files
@@ -41,8 +43,8 @@ var hostTemplates embed.FS
 
 // Options holds the command-line options and I/O for the "mailraft host" commands.
 type Options struct {
-	// Allow lists additional addresses and networks that may use the monitoring
-	// port. If it's empty, the saved list is kept.
+	// Allow lists additional addresses and networks that may use the member's
+	// HTTP port for monitoring. If it's empty, the saved list is kept.
 	Allow []string
 	// Confirmations holds the values of --confirm, each of which accepts a
 	// specific risk. When one is required, the error message says which.
@@ -58,7 +60,7 @@ type Options struct {
 
 	Screen io.Writer   // summaries and warnings; may sanitize control characters
 	Out    io.Writer   // individual steps and diffs; must preserve tabs
-	Member *api.Client // client for the local member
+	Member *api.Client // admin API client for the local member
 	// ReadToken prompts for the token that Join needs.
 	ReadToken func() (string, error)
 	// ReadPassword prompts for TryUser's password.
@@ -72,9 +74,11 @@ type Options struct {
 // MemberOptions describes a new member. Empty fields default to the values in
 // its configuration file, or to the system's.
 type MemberOptions struct {
+	// The member's IP address, its fully qualified name, and its SMTP listen
+	// address, such as ":2525".
 	Address, Hostname, SMTPListen string
 
-	Peer, Token string   // member to join and its token; if Peer is empty, create a cluster
+	Peer, Token string   // address of a member to join through, and the token; if Peer is empty, create a cluster
 	Parameters  []string // NAME=VALUE parameters for a new cluster
 }
 
@@ -96,6 +100,8 @@ func ConfigureFirewall(ctx context.Context, o Options) error {
 // [ConfigureFirewall] does, and routes deliveries and mail clients to the
 // active Dovecot. This restarts Dovecot, Postfix and the local member.
 func Connect(ctx context.Context, o Options) error {
+	// After a Dovecot upgrade, our old settings may stop it from loading its
+	// configuration. If so, take them out until connect regenerates them.
 	if !o.IsDryRun {
 		if err := dovecot.ExcludeOldSettings(ctx, doveadm.Server{}); err != nil {
 			return err
@@ -126,22 +132,30 @@ func Disconnect(ctx context.Context, o Options) error {
 // also the data for the templates in files/, which use its exported fields.
 type host struct {
 	Options
-	ctx    context.Context
-	status api.Status
-	member *config.Draft
-	setup  *dovecot.Setup
-	saved  hostconfig.Host
+	ctx context.Context
+	// What we know about the cluster and this server: the status from the last
+	// readStatus, the member's editable configuration file, Dovecot's
+	// configuration, and the choices that earlier commands saved in
+	// hostconfig.HostFile.
+	status       api.Status
+	memberConfig *config.Draft
+	dovecot      *dovecot.Setup
+	saved        hostconfig.Host
 
 	isDriver    bool     // this server runs mailbox replication
 	portsErr    error    // why Dovecot's client ports can't be moved, or nil
-	formerAddrs []string // addresses of the server being replaced
+	formerAddrs []string // addresses of the server being replaced; only set by "host replace"
 
+	// The member's SMTP and HTTP ports, Dovecot's mail client ports (IMAP, POP3
+	// and ManageSieve), and the data for the firewall rules.
 	SMTPPort, HTTPPort string
 	Ports              []dovecot.UserPort
 	Firewall           firewall
 
-	hostconfig.Placement // set by locateDatabase
+	hostconfig.Placement // Database, Servers and HasOwnCopy; set by locateDatabase
 
+	// MovedBy is added to a mail client port, such as 993, to get the port that
+	// Dovecot listens on behind HAProxy, such as 10993.
 	MovedBy int
 }
 
@@ -157,7 +171,8 @@ func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
 	}
 
 	err = h.readStatus()
-	if err != nil && h.member.Values.Name == "" {
+	// A member has no name until it has created or joined a cluster.
+	if err != nil && h.memberConfig.Values.Name == "" {
 		return errors.New(`this host is not a member yet; run "mailraft host init" on the server that has the mail ` +
 			`(or "mailraft host replace" on the surviving server), then "mailraft host join" on each new host`)
 	}
@@ -178,34 +193,42 @@ func newHost(ctx context.Context, o Options) (h *host, err error) {
 	if h.saved, err = hostconfig.ReadHost(); err != nil {
 		return nil, err
 	}
+	// Only the driver has replication settings.
 	syncConfig, err := hostconfig.ReadSync(doveadm.Server{})
 	h.isDriver = syncConfig != nil
-	return h, errors.Join(err, h.readMember())
+	return h, errors.Join(err, h.readMemberConfig())
 }
 
-func (h *host) readMember() (err error) {
-	if h.member, err = config.LoadDraft(system.Path(config.DefaultPath)); err != nil {
+// readMemberConfig loads the local member's configuration file, and sets
+// h.SMTPPort and h.HTTPPort from it.
+func (h *host) readMemberConfig() (err error) {
+	if h.memberConfig, err = config.LoadDraft(system.Path(config.DefaultPath)); err != nil {
 		return ConfigError{err}
 	}
 
-	_, h.SMTPPort, _ = net.SplitHostPort(h.member.Values.SMTP.Listen)
-	_, h.HTTPPort, _ = net.SplitHostPort(h.member.Values.HTTP.Listen)
+	_, h.SMTPPort, _ = net.SplitHostPort(h.memberConfig.Values.SMTP.Listen)
+	_, h.HTTPPort, _ = net.SplitHostPort(h.memberConfig.Values.HTTP.Listen)
 	if h.SMTPPort == "" || h.HTTPPort == "" {
 		return ConfigError{fmt.Errorf("%s must set listen in both [smtp] and [http]", config.DefaultPath)}
 	}
 	return nil
 }
 
+// readStatus refreshes h.status from the local member. The old status is
+// discarded even if the request fails.
 func (h *host) readStatus() error {
 	h.status = api.Status{}
 	return h.Member.Get(h.ctx, "/v1/status", nil, &h.status)
 }
 
+// readDovecot loads Dovecot's configuration and mail client ports. A problem
+// with the ports is kept in h.portsErr, so that it can be reported with the
+// other preflight failures.
 func (h *host) readDovecot() (err error) {
-	if h.setup, err = dovecot.NewSetup(h.ctx, doveadm.Server{}); err != nil {
+	if h.dovecot, err = dovecot.NewSetup(h.ctx, doveadm.Server{}); err != nil {
 		return err
 	}
-	h.Ports, h.portsErr = h.setup.ListUserPorts(h.ctx)
+	h.Ports, h.portsErr = h.dovecot.ListUserPorts(h.ctx)
 	return nil
 }
 
@@ -215,15 +238,20 @@ func (h *host) endDryRun() error {
 	return nil
 }
 
-// isBehindPostfix reports whether another MTA receives mail from the Internet,
-// which we assume unless the member listens on port 25.
+// isBehindPostfix reports whether Postfix, rather than the member, receives
+// mail from the Internet. We assume so unless the member listens on port 25.
 func (h *host) isBehindPostfix() bool { return h.SMTPPort != "25" }
 
+// locateDatabase searches h.status for the mailbox database that has a copy on
+// this host, and sets h.Database, h.Servers and h.HasOwnCopy. If there is none,
+// HasOwnCopy is false and the other two describe the cluster's last database,
+// if any.
 func (h *host) locateDatabase() {
-	h.Placement = hostconfig.FindPlacement(h.ctx, h.status, h.member.Values.Name)
+	h.Placement = hostconfig.FindPlacement(h.ctx, h.status, h.memberConfig.Values.Name)
 }
 
-// render returns the generated contents of path, a file in /etc/mailraft.
+// render returns the generated contents of path, a file in /etc/mailraft. It
+// uses the template of the same name in files/.
 func (h *host) render(path string) string {
 	var text strings.Builder
 	isIPv6 := func(addr string) bool { return strings.Contains(addr, ":") }
@@ -243,8 +271,9 @@ func (h *host) render(path string) string {
 }
 
 // writeTemplate renders path, prints the diff and, unless this is a dry run,
-// installs the file. It first validates the new contents by running checker
-// with a temporary file as its last argument.
+// installs the file. checker is a command that validates the new contents
+// first, such as "haproxy -c -f". The name of a temporary file is appended to
+// it.
 func (h *host) writeTemplate(path string, checker ...string) error {
 	text := h.render(path)
 	old, _ := system.ReadFile(path) // may not exist yet

@@ -33,7 +33,10 @@ import (
 //     interrupts users.
 //
 // Any step can be rerun after a failure, because the outstanding work is saved
-// in hostconfig.HostFile.
+// in hostconfig.HostFile. That record is called the pairing (h.saved.Pairing).
+// It holds the shared secret, the ports and this server's role until Connect
+// has applied them to Dovecot. Its AddsDatabase field is set only on the server
+// that ran Init.
 
 // Names and ports for the standard topology.
 const (
@@ -73,9 +76,10 @@ func Init(ctx context.Context, o Options, second string) error {
 	}
 
 	// Keep the secret from an earlier run, because the second server may
-	// already have it.
+	// already have it. The exception is if the site has its own
+	// doveadm_password, which always serves as the secret.
 	pairing := h.newPairing()
-	if earlier := h.saved.Pairing; earlier != nil && !h.setup.HasSiteSecret {
+	if earlier := h.saved.Pairing; earlier != nil && !h.dovecot.HasSiteSecret {
 		pairing.Secret = earlier.Secret
 	}
 	pairing.IsDriver, pairing.AddsDatabase = true, true
@@ -99,44 +103,47 @@ func Init(ctx context.Context, o Options, second string) error {
 	if err := h.createMember(MemberOptions{Address: own, SMTPListen: ":" + h.SMTPPort, Parameters: parameters}); err != nil {
 		return err
 	}
-	return runSteps(h.readMember, h.readStatus, h.revokeTokens, h.inviteHosts)
+	return runSteps(h.readMemberConfig, h.readStatus, h.revokeMemberTokens, h.printInvitations)
 }
 
 // initialParameters returns the parameters for a new cluster. Later commands
 // never set them again, since that would override the admin's changes.
 func (h *host) initialParameters() ([]string, error) {
-	// A member goes down together with its Dovecot, so a failover shouldn't
-	// wait long for it.
+	// After a failover, mail is resubmitted from the member that accepted it,
+	// or from another member once this timeout expires. Here a member goes down
+	// together with its Dovecot, so it's not worth waiting long.
 	parameters := []string{"unresponsive-primary-timeout=10s"}
 	if !h.isBehindPostfix() {
 		return parameters, nil
 	}
 
+	// Retry undeliverable mail for as long as Postfix would have.
 	lifetime, err := postfix.ReadQueueLifetime(h.ctx)
 	return append(parameters, "message-expiration-timeout="+mail.FormatDuration(lifetime)), err
 }
 
 // newPairing returns a pairing based on Dovecot's current options. It generates
-// a new secret unless the site has set its own.
+// a new secret unless the site has its own doveadm_password.
 func (h *host) newPairing() *hostconfig.Pairing {
 	pairing := &hostconfig.Pairing{
 		Secret:          rand.Text(),
 		Confirmations:   slices.Clone(h.Confirmations),
 		IsDriver:        h.isDriver,
-		LMTPPort:        h.setup.LMTPPort,
-		DoveadmPort:     cmp.Or(h.setup.DoveadmPort, defaultDoveadmPort),
-		KeepDeletedDays: h.setup.KeepDeletedDays,
+		LMTPPort:        h.dovecot.LMTPPort,
+		DoveadmPort:     cmp.Or(h.dovecot.DoveadmPort, defaultDoveadmPort),
+		KeepDeletedDays: h.dovecot.KeepDeletedDays,
 	}
-	if h.setup.HasSiteSecret {
-		pairing.Secret = h.setup.Secret
+	if h.dovecot.HasSiteSecret {
+		pairing.Secret = h.dovecot.Secret
 	}
 	return pairing
 }
 
-// chooseSMTPPort picks a free SMTP port for the member, unless the member
-// already exists. It starts at 2525, which some sites already use for Postfix.
+// chooseSMTPPort picks an SMTP port for the member, unless the member already
+// exists (has a name). Some sites already use 2525 for Postfix, so it tries the
+// next few ports too. If they're all taken, checkMemberPorts reports it.
 func (h *host) chooseSMTPPort() {
-	if h.member.Values.Name != "" {
+	if h.memberConfig.Values.Name != "" {
 		return
 	}
 
@@ -147,9 +154,9 @@ func (h *host) chooseSMTPPort() {
 	h.SMTPPort = strconv.Itoa(port)
 }
 
-// inviteHosts prints the tokens for the witness and the second server, along
+// printInvitations prints the tokens for the witness and the second server, along
 // with the remaining steps.
-func (h *host) inviteHosts() error {
+func (h *host) printInvitations() error {
 	forWitness, err := h.createToken(api.TokenRequest{Witness: true, Lifetime: invitationLifetime})
 	if err != nil {
 		return err
@@ -159,7 +166,9 @@ func (h *host) inviteHosts() error {
 		return err
 	}
 
-	second := h.inviteServer(forServer.Token, forServer.Address)
+	second := h.newServerInvitation(forServer.Token, forServer.Address)
+	// The second server compares this with its own count, to detect that Init
+	// was run on the wrong server.
 	second.Messages = h.countMessages()
 
 	h.printf(`All checks passed and the cluster has been created. Postfix and Dovecot haven't been changed yet.
@@ -173,7 +182,7 @@ func (h *host) inviteHosts() error {
 %s
 
 3. On this server, run "mailraft host connect".
-`, h.invite(forWitness.Token, forWitness.Address), h.saved.Servers.Peer().Addr, second)
+`, h.newInvitation(forWitness.Token, forWitness.Address), h.saved.Servers.Peer().Addr, second)
 	return nil
 }
 
@@ -201,7 +210,7 @@ func Join(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	if !h.hasCopiedMember(invited, own) { // a cloned member may never finish starting
+	if !h.hasClonedMember(invited, own) { // a member inherited from a disk clone may never finish starting
 		if err := h.awaitRestart(); err != nil {
 			return err
 		}
@@ -214,7 +223,11 @@ func Join(ctx context.Context, o Options) error {
 	return h.joinAsServer(invited, own, failures)
 }
 
+// joinAsWitness finishes [Join] on the witness. own is this host's IP address,
+// and failures holds the preflight errors found so far.
 func (h *host) joinAsWitness(invited invitation, own string, failures error) error {
+	// Every invitation lists the servers from the second server's point of
+	// view, so Self is the second server even here.
 	if own == invited.Servers.Self().Addr {
 		return fmt.Errorf(`this token is for the witness, but "mailraft host init" specified %s as the second server; `+
 			"paste the other token, or rerun that command with the correct address", own)
@@ -233,6 +246,10 @@ func (h *host) joinAsWitness(invited invitation, own string, failures error) err
 	return nil
 }
 
+// joinAsServer finishes [Join] on the second server or a replacement. It runs
+// the remaining preflight checks, creates the member and connects the server.
+// own is this host's IP address, and failures holds the preflight errors found
+// so far.
 func (h *host) joinAsServer(invited invitation, own string, failures error) error {
 	if wanted := invited.Servers.Self().Addr; own != wanted {
 		return fmt.Errorf("this token is for %s, but this host's address is %s; "+
@@ -241,28 +258,29 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 	if err := h.readDovecot(); err != nil {
 		return err
 	}
-	failures = errors.Join(failures, h.checkTokenCurrent(invited), h.checkInitServer(invited))
+	failures = errors.Join(failures, h.checkTokenCurrent(invited), h.checkInitRanOnRightServer(invited))
 
 	h.saved.Pairing, h.saved.Database, h.saved.Servers = &invited.Pairing, invited.Database, invited.Servers
 	h.SMTPPort = invited.SMTPPort
 
-	// A replacement may have been given the survivor's Postfix configuration,
-	// which already points to mailraft, so take the original settings from the
-	// invitation. On a rerun, keep the ones we saved, since Disconnect needs
-	// them.
+	// Disconnect will need Postfix's original settings. A replacement may have
+	// been given the surviving server's Postfix configuration, which already
+	// points to mailraft, so take the originals from the invitation. On a
+	// rerun, keep the ones we saved.
 	if len(h.saved.Postfix) == 0 {
 		h.saved.Postfix, h.saved.AddsOriginalTo = invited.Postfix, invited.AddsOriginalTo
 	}
 
-	// Skip the checks for cloned mail once this server has its own member,
-	// because its mail is then its own. Check the queue before checkServer, so
-	// that the admin reads about it before any advice to start Postfix.
-	hasCopiedMember := h.hasCopiedMember(invited, own)
-	if hasCopiedMember || h.member.Values.Name == "" {
-		failures = errors.Join(failures, h.checkQueue(), h.checkCopiedMailboxes(invited, own))
+	// This server may be a disk clone of the other one. Skip the checks for
+	// cloned mail once it has its own member, because its mail is then its own.
+	// Check the queue before checkServer, so that the admin reads about it
+	// before any advice to start Postfix.
+	isClone := h.hasClonedMember(invited, own)
+	if isClone || h.memberConfig.Values.Name == "" {
+		failures = errors.Join(failures, h.checkClonedQueue(), h.checkClonedMailboxes(invited, own))
 	}
 	failures = errors.Join(failures, h.checkServer())
-	if !hasCopiedMember { // otherwise, retiring the cloned member will free the ports
+	if !isClone { // otherwise, retiring the cloned member will free the ports
 		failures = errors.Join(failures, h.checkMemberPorts())
 	}
 	if err := reportPreflight(failures); err != nil {
@@ -281,20 +299,22 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 	if err := h.createMember(member); err != nil {
 		return err
 	}
-	if err := runSteps(h.readMember, h.readStatus, h.connect); err != nil {
+	if err := runSteps(h.readMemberConfig, h.readStatus, h.connect); err != nil {
 		return fmt.Errorf("%w\nThis server has joined the cluster. To continue, run: mailraft host connect", err)
 	}
 	return nil
 }
 
+// createMember creates and starts the local member. It sets o.Hostname only if
+// the system has no fully qualified name for the member to use by default.
 func (h *host) createMember(o MemberOptions) error {
 	if name, isFromPostfix := h.detectFQDN(); isFromPostfix {
 		o.Hostname = name
 	}
 
-	// A clone inherits this file, which would make "host is-active" report the
-	// original's state.
-	if h.member.Values.Name == "" {
+	// A disk clone inherits this file, which would make "host is-active" report
+	// the original server's state. Remove it unless the member already exists.
+	if h.memberConfig.Values.Name == "" {
 		if err := system.RemoveAll(hostconfig.ActiveURLFile); err != nil {
 			return err
 		}
@@ -319,13 +339,14 @@ func (h *host) detectFQDN() (name string, isFromPostfix bool) {
 func (h *host) pairDovecot() error {
 	o := h.setupOptions()
 	return runSteps(h.readDovecot,
-		func() error { return o.apply(h.ctx, h.setup) },
+		func() error { return o.apply(h.ctx, h.dovecot) },
 		func() error { return hostconfig.WriteSync(o.Dovecot, o.Sync) },
 		h.readDovecot)
 }
 
-// setupOptions returns the options that apply the saved pairing to Dovecot. If
-// there is no pairing, they leave its current options unchanged.
+// setupOptions converts the saved pairing to the options that "mailraft dovecot
+// setup" takes. If there is no pairing, the result leaves Dovecot's current
+// options unchanged.
 func (h *host) setupOptions() SetupOptions {
 	o := SetupOptions{Out: h.Out, Confirmations: h.Confirmations, IsDryRun: h.IsDryRun, Edit: func(*dovecot.Options) {}}
 	pairing := h.saved.Pairing
@@ -345,9 +366,12 @@ func (h *host) setupOptions() SetupOptions {
 		return o
 	}
 
-	members := []string{h.member.Values.Cluster.Listen}
+	// The driver also needs the replication settings. List the local member
+	// first, because the service's certificate is requested from the first
+	// entry.
+	members := []string{h.memberConfig.Values.Cluster.Listen}
 	for _, m := range h.status.Members {
-		if m.Name != h.member.Values.Name && m.State != api.MemberRetired {
+		if m.Name != h.memberConfig.Values.Name && m.State != api.MemberRetired {
 			members = append(members, m.Address)
 		}
 	}
@@ -373,6 +397,8 @@ func localAddrFor(other string) (string, error) {
 		return "", UsageError{fmt.Errorf("invalid address %q; expected another host's IP, such as 192.0.2.12 or 2001:db8::12", other)}
 	}
 
+	// Connecting a UDP socket only makes the kernel choose a route and a source
+	// address.
 	conn, err := system.DialWith(new(net.Dialer), context.Background(), "udp", net.JoinHostPort(other, defaultClusterPort))
 	if err != nil {
 		return "", fmt.Errorf("no route to %s: %w", other, err)
@@ -393,8 +419,8 @@ func (h *host) isMemberRunning() bool {
 }
 
 // awaitRestart waits for systemd to finish starting or stopping the local
-// member. A job can outlive an interrupted command, and the rerun must not
-// mistake the member for a stopped one.
+// member. An interrupted command may have left a restart in progress, and the
+// rerun must not mistake the member for a stopped one.
 func (h *host) awaitRestart() error {
 	hasNoJob := func() (bool, error) {
 		job, err := program.Run(h.ctx, "", "systemctl", "show", "--value", "--property=Job", config.ServiceName)

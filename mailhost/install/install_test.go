@@ -48,12 +48,12 @@ func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
 		Servers:  hostconfig.Servers{first, second},
 		Pairing:  &hostconfig.Pairing{Secret: "secret", IsDriver: true, AddsDatabase: true},
 	}}
-	h.member = &config.Draft{Values: config.Config{Hostname: "mbx1.example.org"}}
-	if forWitness := h.invite("token", "10.0.0.1:8025"); forWitness.Pairing.Secret != "" {
+	h.memberConfig = &config.Draft{Values: config.Config{Hostname: "mbx1.example.org"}}
+	if forWitness := h.newInvitation("token", "10.0.0.1:8025"); forWitness.Pairing.Secret != "" {
 		t.Error("the witness gets the secret")
 	}
 
-	got, err := parseInvitation(h.inviteServer("token", "10.0.0.1:8025").String())
+	got, err := parseInvitation(h.newServerInvitation("token", "10.0.0.1:8025").String())
 	want := invitation{
 		Token: "token", Member: "10.0.0.1:8025", SMTPPort: "2525", Database: "DB1", Hostname: "mbx1.example.org",
 		Servers: hostconfig.Servers{second, first}, Pairing: hostconfig.Pairing{Secret: "secret"},
@@ -107,7 +107,7 @@ func newStartingHost(t *testing.T, first, later api.Status) *host {
 		return new(net.Dialer).DialContext(ctx, "tcp", addr)
 	}
 	client := api.NewRemoteClient([]string{member.Listener.Addr().String()}, dial)
-	return &host{Options: Options{Screen: io.Discard, Member: client}, ctx: t.Context(), member: &config.Draft{}}
+	return &host{Options: Options{Screen: io.Discard, Member: client}, ctx: t.Context(), memberConfig: &config.Draft{}}
 }
 
 func TestTruncatedTokenIsRejected(t *testing.T) {

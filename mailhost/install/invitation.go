@@ -15,9 +15,10 @@ import (
 
 // To join, a host needs a cluster token. The second server also needs the
 // pair's secret and the first server's address. Those two can't be passed
-// through the cluster, because the witness has the CA key and could use them to
-// take over both servers. Instead, everything is packed into an invitation,
-// which the admin copies from one host to the other as a single token.
+// through the cluster, because the witness has the CA key and so can read or
+// alter anything in it. With the secret, a compromised witness could take over
+// both servers. Instead, everything is packed into an invitation, which the
+// admin copies from one host to the other as a single token.
 
 const invitationPrefix = "mailraft-host1."
 
@@ -31,44 +32,53 @@ type invitation struct {
 	Member string `json:"member"`          // HOST:PORT of the inviting member
 
 	// These fields let the invited host catch mistakes before it changes anything.
-	Boundary      string   `json:"boundary,omitempty"` // cluster ID
-	Names         []string `json:"names,omitempty"`    // member names already in use
-	Hostname      string   `json:"hostname,omitempty"` // the inviting server's FQDN
-	Messages      int      `json:"messages,omitempty"` // inbox messages on the first server
-	IsReplacement bool     `json:"is_replacement,omitempty"`
+	Boundary   string   `json:"boundary,omitempty"` // cluster ID
+	TakenNames []string `json:"names,omitempty"`    // member names already in use
+	Hostname   string   `json:"hostname,omitempty"` // the inviting server's FQDN
+	Messages   int      `json:"messages,omitempty"` // inbox messages on the first server
+	// IsReplacement is set if the invitation is from "host replace".
+	IsReplacement bool `json:"is_replacement,omitempty"`
 
+	// These are the settings that the invited server adopts. A witness only
+	// gets Servers and Pairing.Confirmations.
 	Pairing  hostconfig.Pairing `json:"pairing,omitzero"`
 	SMTPPort string             `json:"smtp_port,omitempty"`
 	Database string             `json:"database,omitempty"`
-	Servers  hostconfig.Servers `json:"servers,omitempty"` // the invited server comes first
-	Postfix  postfix.Settings   `json:"postfix,omitempty"` // original settings, for Disconnect
+	Servers  hostconfig.Servers `json:"servers,omitempty"` // the new server (Self), then the inviting one (Peer)
+	Postfix  postfix.Settings   `json:"postfix,omitempty"` // main.cf values from before "host connect", for Disconnect
 
-	AddsOriginalTo bool `json:"original_to,omitempty"` // see hostconfig.Host
+	AddsOriginalTo bool `json:"original_to,omitempty"` // Postfix originally added an X-Original-To header
 }
 
-// invite returns an invitation with only the fields that every host needs,
-// including the witness.
-func (h *host) invite(token, member string) invitation {
-	i := invitation{Token: token, Member: member, Boundary: h.status.Boundary.ID}
+// newInvitation returns an invitation with only the fields that every host
+// needs, including the witness. token is the cluster token, and memberAddr is
+// the local member's HOST:PORT.
+func (h *host) newInvitation(token, memberAddr string) invitation {
+	i := invitation{Token: token, Member: memberAddr, Boundary: h.status.Boundary.ID}
 	i.Servers = hostconfig.Servers{h.saved.Servers.Peer(), h.saved.Servers.Self()}
 	i.Pairing.Confirmations = h.saved.Pairing.Confirmations
 
+	// Leave out any member at the new server's address, so that a replacement
+	// can reuse its predecessor's name.
 	for _, m := range h.status.Members {
 		if m.State != api.MemberRetired && hostOf(m.Address) != i.Servers.Self().Addr {
-			i.Names = append(i.Names, m.Name)
+			i.TakenNames = append(i.TakenNames, m.Name)
 		}
 	}
 	return i
 }
 
-// inviteServer returns the invitation for the other server in the saved
-// pairing. It includes the secret.
-func (h *host) inviteServer(token, member string) invitation {
-	i := h.invite(token, member)
+// newServerInvitation is like newInvitation, but for the other server of the
+// pair. It adds the settings that both servers share, including the secret.
+func (h *host) newServerInvitation(token, memberAddr string) invitation {
+	i := h.newInvitation(token, memberAddr)
 	i.SMTPPort, i.Database, i.Postfix = h.SMTPPort, h.saved.Database, h.saved.Postfix
 	i.AddsOriginalTo = h.saved.AddsOriginalTo
-	i.Hostname = h.member.Values.Hostname
+	i.Hostname = h.memberConfig.Values.Hostname
 
+	// Convert our pairing (the pending Dovecot setup) to the other server's.
+	// Exactly one of us is the driver. Only "host init" sets AddsDatabase, and
+	// only for its own server, so without it we must be replacing a server.
 	i.Pairing = *h.saved.Pairing
 	i.IsReplacement = !i.Pairing.AddsDatabase
 	i.Pairing.IsDriver, i.Pairing.AddsDatabase = !i.Pairing.IsDriver, false

@@ -14,13 +14,21 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Each server mirrors the mail that is waiting in the other's Postfix queue.
+// Each server keeps a mirror of the mail that is waiting in the other's Postfix
+// queue. If a server is lost, the survivor "takes over" that mail by moving it
+// into its own queue. Mirrored mail is stale if the mirror was out of date when
+// the other server was lost, in which case it may already have been sent.
+//
 // This file implements the related commands. The mirroring itself is in package
-// queuemirror.
+// queuemirror, and runs in the mailraft-host service.
 
 const (
+	// reconcileService runs at boot, before Postfix starts. It moves aside any
+	// queued mail that the other server has taken over, so that it isn't sent
+	// twice.
 	reconcileService = "mailraft-fence"
 
+	// Values for --confirm, which send or delete stale mirrored mail.
 	confirmSendStale = "send-stale"
 	confirmDiscard   = "discard-copies"
 )
@@ -31,8 +39,8 @@ func (h *host) openMirror() *queuemirror.Mirror {
 	return h.saved.NewMirror(log)
 }
 
-// runOnMirror is like runOnHost, but for queue mirror commands, which need
-// neither a member nor Dovecot.
+// runOnMirror calls run with a host that has only its saved settings loaded.
+// Unlike runOnHost, it needs neither a member nor Dovecot.
 func runOnMirror(ctx context.Context, o Options, run func(*host) error) (err error) {
 	if system.Geteuid() != 0 {
 		return errors.New("this command must be run as root")
@@ -75,11 +83,13 @@ func (h *host) takeOverMessages() (messages int, err error) {
 		return 0, nil
 	}
 
-	choice := queuemirror.SendCurrent
+	// Discard only deletes the stale messages, so it's followed by a normal
+	// takeover of the rest.
+	mode := queuemirror.SendCurrent
 	var deleted int
 	switch {
 	case slices.Contains(h.Confirmations, confirmSendStale):
-		choice = queuemirror.SendAll
+		mode = queuemirror.SendAll
 	case slices.Contains(h.Confirmations, confirmDiscard):
 		if deleted, err = h.openMirror().TakeOver(h.ctx, queuemirror.Discard); err != nil {
 			return 0, err
@@ -89,7 +99,7 @@ func (h *host) takeOverMessages() (messages int, err error) {
 		h.printf("Deleted %s from the queue mirror.\n", english.Plural(deleted, "message", ""))
 	}
 
-	messages, err = h.openMirror().TakeOver(h.ctx, choice)
+	messages, err = h.openMirror().TakeOver(h.ctx, mode)
 	isStale := errors.As(err, new(queuemirror.StaleError))
 	hasFailed := err != nil && !isStale
 	if messages > 0 && !hasFailed {
@@ -102,7 +112,8 @@ func (h *host) takeOverMessages() (messages int, err error) {
 	return deleted + messages, err
 }
 
-// SetMirror turns Postfix queue mirroring on or off in both directions.
+// SetMirror turns Postfix queue mirroring on or off in both directions. Turning
+// it off deletes the mirrored messages, which would otherwise go stale.
 func SetMirror(ctx context.Context, o Options, isOn bool) error {
 	return runOnMirror(ctx, o, func(h *host) error {
 		set := func() error {
@@ -141,11 +152,12 @@ func (h *host) retireMirror() error {
 }
 
 // removeMirror disables the reconcile unit and removes our files from Postfix's
-// queue directory. Mail that was moved aside is kept.
+// queue directory. It keeps any mail that was moved aside because the other
+// server took it over.
 func (h *host) removeMirror() error {
 	if dir, err := h.openMirror().QueueDir(h.ctx); err == nil {
-		if left := queuemirror.RemoveOwnFiles(dir); left != "" {
-			h.printf("%s contains mail that the other server has taken over; you can delete it\n", left)
+		if keptDir := queuemirror.RemoveOwnFiles(dir); keptDir != "" {
+			h.printf("%s contains mail that the other server has taken over; you can delete it\n", keptDir)
 		}
 	}
 	return h.runSystemctl("disable", "--now", reconcileService)

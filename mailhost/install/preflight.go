@@ -53,7 +53,8 @@ func describeFailures(texts []string, err error) []string {
 	}
 
 	// Split only the results of errors.Join. fmt.Errorf can also wrap multiple
-	// errors, but splitting those would lose the surrounding text.
+	// errors, but splitting those would lose the surrounding text. To tell them
+	// apart, check whether rejoining the parts gives the same message.
 	if joined, isJoined := err.(interface{ Unwrap() []error }); isJoined && errors.Join(joined.Unwrap()...).Error() == err.Error() {
 		for _, part := range joined.Unwrap() {
 			texts = describeFailures(texts, part)
@@ -74,7 +75,7 @@ func (h *host) checkServer() error {
 	if _, err := system.LookPath("haproxy"); err != nil {
 		noProxy = errors.New("HAProxy is not installed; on Debian, run: apt install haproxy")
 	}
-	needsPostfix := h.isBehindPostfix() && len(h.saved.Postfix) == 0 // no earlier run has saved its transports
+	needsPostfix := h.isBehindPostfix() && len(h.saved.Postfix) == 0 // no earlier run has recorded how Postfix delivers
 	if needsPostfix && !postfix.IsRunning(h.ctx) {
 		noPostfix = errors.New("the Postfix service is not running; run: systemctl start postfix")
 	}
@@ -82,27 +83,28 @@ func (h *host) checkServer() error {
 	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.portsErr, h.checkDovecot(), h.checkTransports())
 }
 
-// checkDovecot checks that Dovecot can be configured, using the saved pairing
-// if there is one. In a dry run, it also prints the file changes for that
-// pairing.
+// checkDovecot checks that Dovecot can be configured. During an installation or
+// replacement, it includes the secret and ports that are waiting to be applied
+// (h.saved.Pairing), and in a dry run it prints the resulting file changes.
 func (h *host) checkDovecot() error {
 	if h.saved.Pairing == nil {
-		_, err := h.setup.Plan(h.ctx)
+		_, err := h.dovecot.Plan(h.ctx)
 		return err
 	}
 
-	plan, err := h.setupOptions().plan(h.ctx, h.setup)
+	plan, err := h.setupOptions().plan(h.ctx, h.dovecot)
 	if err == nil && h.IsDryRun {
-		printFileChanges(h.Out, h.setup, plan)
+		printFileChanges(h.Out, h.dovecot, plan)
 	}
 	return err
 }
 
 // checkMember returns an error unless this host is already a member of the
-// inviting cluster or can become one. own is this host's address.
-func (h *host) checkMember(invited invitation, own string) error {
-	if h.hasCopiedMember(invited, own) {
-		return errors.Join(h.checkHostname(invited), h.copiedMemberError())
+// inviting cluster or can become one. invited is the decoded join token, and
+// ownAddr is this host's IP address.
+func (h *host) checkMember(invited invitation, ownAddr string) error {
+	if h.hasClonedMember(invited, ownAddr) {
+		return errors.Join(h.checkHostname(invited), h.clonedMemberError())
 	}
 	isMember := h.readStatus() == nil
 
@@ -122,7 +124,8 @@ func (h *host) checkMember(invited invitation, own string) error {
 		return errors.New("this host and the token belong to different clusters; check both, or " + startOverHint)
 	case isMember:
 		return nil
-	case h.member.Values.Name == "":
+	// No member has been created yet, and a new one will be named after the host.
+	case h.memberConfig.Values.Name == "":
 		return h.checkHostname(invited)
 	}
 	return nil
@@ -131,8 +134,9 @@ func (h *host) checkMember(invited invitation, own string) error {
 // checkTokenCurrent returns an error if the inviting server's secret has
 // changed since it printed the token.
 func (h *host) checkTokenCurrent(invited invitation) error {
-	// Try the secret on the SSH link, which both servers listen on. A first
-	// server doesn't open it until "host connect", so ignore connection errors.
+	// Try the secret on the SSH link between the servers. Only a rejected
+	// secret counts as a failure, because in a new installation the first
+	// server doesn't listen until "host connect".
 	link := sshlink.Config{Port: sshlink.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
 	c, err := link.Dial(h.ctx, invited.Servers.Peer().Addr)
 	if err == nil {
@@ -145,30 +149,30 @@ func (h *host) checkTokenCurrent(invited invitation) error {
 	return nil
 }
 
-// checkInitServer returns an error if this server has more mail than the one
+// checkInitRanOnRightServer returns an error if this server has more mail than the one
 // that ran Init. The admin has then probably run Init on the empty server,
 // which would become the active one.
-func (h *host) checkInitServer(invited invitation) error {
+func (h *host) checkInitRanOnRightServer(invited invitation) error {
 	switch {
 	case invited.IsReplacement:
-		return nil // the survivor is already serving users
+		return nil // the surviving server is already serving users
 	case h.isMemberRunning():
 		return nil // checked by an earlier run
 	case slices.Contains(h.Confirmations, confirmMoreMail):
 		return nil
 	}
 
-	if own := h.countMessages(); own > invited.Messages {
+	if ownMessages := h.countMessages(); ownMessages > invited.Messages {
 		return fmt.Errorf(`users would be moved to %s, which has fewer inbox messages (%d) than this server (%d); "mailraft host init" `+
 			"must be run on the server that has the mail; %s; if the mail here is just a replica or isn't needed, add --confirm %s",
-			invited.Servers.Peer().Addr, invited.Messages, own, startOverHint,
+			invited.Servers.Peer().Addr, invited.Messages, ownMessages, startOverHint,
 			strings.Join(append(slices.Clone(h.Confirmations), confirmMoreMail), ","))
 	}
 	return nil
 }
 
 // countMessages returns the total number of messages in all inboxes that
-// Dovecot can read.
+// Dovecot can read. doveadm prints "messages=N" for each user.
 func (h *host) countMessages() (sum int) {
 	out, _ := doveadm.Server{}.Doveadm(h.ctx, "-f", "flow", "mailbox", "status", "-A", "messages", "INBOX")
 	for _, field := range strings.Fields(string(out)) {
@@ -210,8 +214,9 @@ func (h *host) checkReachable(addr string) error {
 // routed on the Internet either (RFC 6890).
 var unroutedNetworks = []string{"100.64.0.0/10", "192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32"}
 
-// checkNetwork returns an error if any of addrs is public, unless the admin has
-// confirmed that plain text is acceptable.
+// checkNetwork returns an error if any of addrs is public, because some traffic
+// between the hosts isn't encrypted. confirmed holds the --confirm values, and
+// confirmPlainText overrides the check.
 func checkNetwork(confirmed []string, addrs ...string) error {
 	isPublic := func(text string) bool {
 		addr, err := netip.ParseAddr(text)

@@ -15,9 +15,10 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// PullConfig copies differing configuration files from the other server, once
-// the admin has confirmed the list. If paths are given, it only considers those
-// files and directories.
+// PullConfig implements "mailraft host pull-config". It copies the files that
+// differ, such as Postfix maps and DKIM keys, from the other server to this
+// one, once the admin has confirmed the list. Replaced files are backed up. If
+// paths are given, it only considers those files and directories.
 func PullConfig(ctx context.Context, o Options, paths []string) error {
 	return runOnHost(ctx, o, func(h *host) error { return h.pullConfig(paths) })
 }
@@ -56,11 +57,12 @@ func (h *host) pullConfig(paths []string) error {
 	}
 
 	h.printf("Copied %s. Any replaced files are in %s.\n", summary, backup)
-	_ = h.runProgram("systemctl", "reload", hostconfig.Service) // just clears the warning sooner
+	_ = h.runProgram("systemctl", "reload", hostconfig.Service) // just clears the warning in "mailraft status" sooner
 	return nil
 }
 
-// printSettingsToEdit lists the differences that copying files won't fix. An
+// printSettingsToEdit lists the differences in settings, which copying files
+// won't fix. It leaves out those that the admin has accepted as intentional. An
 // error isn't fatal, because its cause may be the very file that we're about to
 // copy.
 func (h *host) printSettingsToEdit(server *drift.Server) {
@@ -80,7 +82,9 @@ func (h *host) printSettingsToEdit(server *drift.Server) {
 	}
 }
 
-// chooseFiles prints what will happen to each file, and returns those to copy.
+// chooseFiles prints what will happen to each differing file, and returns those
+// to copy. If args isn't empty, only files at or under those paths are
+// considered, and each path must match at least one difference.
 func (h *host) chooseFiles(differences []drift.FileDifference, args []string) (chosen []drift.FileDifference, err error) {
 	var paths []string
 	for _, arg := range args {
@@ -107,7 +111,7 @@ func (h *host) chooseFiles(differences []drift.FileDifference, args []string) (c
 		switch {
 		case d.OwnState == configfile.Missing:
 			h.printf("create   %s\n", d.Name)
-		case d.OtherState == configfile.Default:
+		case d.OtherState == configfile.PackageDefault:
 			h.printf("replace  %s (WARNING: reverts your changes to the package default)\n", d.Name)
 		default:
 			h.printf("replace  %s\n", d.Name)
@@ -116,14 +120,16 @@ func (h *host) chooseFiles(differences []drift.FileDifference, args []string) (c
 	return chosen, nil
 }
 
-// skipReason explains why a file must not be copied, or returns "" if it may be.
-// isNamed means that the admin gave its exact path.
+// skipReason explains why a file must not be copied, or returns "" if it may
+// be. isNamed means that the admin gave its exact path, rather than a parent
+// directory. In d, OwnState describes this server's file and OtherState the one
+// we'd copy.
 func skipReason(d drift.FileDifference, isNamed bool) string {
 	either := func(state configfile.State) bool { return d.OwnState == state || d.OtherState == state }
 	switch {
 	case d.IsAccepted:
 		return "accepted difference"
-	case either(configfile.Uncovered):
+	case either(configfile.OutOfScope):
 		return "compared on only one server; add it to " + configfile.PathsFile + " on both"
 	case either(configfile.Special), either(configfile.Certificate):
 		return "symlink, special file or certificate"

@@ -24,7 +24,7 @@ func TestChooseFiles(t *testing.T) {
 		"named key":            {d: drift.FileDifference{OwnState: custom, OtherState: custom, IsSecret: true}, args: "/etc/a", want: 1},
 		"only here":            {d: drift.FileDifference{OwnState: custom}, args: "/etc/a"},
 		"symlink":              {d: drift.FileDifference{OwnState: configfile.Special, OtherState: custom}, args: "/etc/a"},
-		"not covered":          {d: drift.FileDifference{OwnState: configfile.Uncovered, OtherState: custom}, args: "/etc/a"},
+		"not covered":          {d: drift.FileDifference{OwnState: configfile.OutOfScope, OtherState: custom}, args: "/etc/a"},
 		"accepted":             {d: drift.FileDifference{Difference: drift.Difference{IsAccepted: true}, OtherState: custom}, args: "/etc/a"},
 	} {
 		h := &host{Options: Options{Screen: io.Discard}}

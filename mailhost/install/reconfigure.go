@@ -24,11 +24,12 @@ import (
 	"mailraft/member/config"
 )
 
-// A package upgrade replaces our executable, but not the copy of the hook or
-// the configuration that we generated for Dovecot, HAProxy and nftables. This
-// file brings those up to date and detects anything that is still outdated. It
-// relies only on locally saved state, because upgrades are often unattended and
-// the other hosts may be down.
+// A package upgrade replaces our executable, but not the configuration that we
+// generated for Dovecot, HAProxy and nftables, or Dovecot's copy of the hook
+// (our helper program that it runs during logins and deliveries). This file
+// brings those up to date, and tells the watchdog in mailraft-host about
+// anything that is still outdated. It relies only on locally saved state,
+// because upgrades are often unattended and the other hosts may be down.
 
 const proxyReloadTimeout = 30 * time.Second
 
@@ -43,12 +44,13 @@ func Reconfigure(ctx context.Context, server doveadm.Server, screen io.Writer) e
 	}
 	dovecotErr := updateDovecot(ctx, screen, setup)
 
-	// There's nothing more to update if only "dovecot setup" has been run on
-	// this host, or for a non-default Dovecot instance.
+	// Without our firewall rules, only "dovecot setup" has been run on this
+	// host, so there's nothing more to update. The same goes for a non-default
+	// Dovecot instance.
 	if _, err := system.Stat(hostconfig.FirewallFile); err != nil || server.Config != "" {
 		return dovecotErr
 	}
-	h, err := loadHost(ctx, setup)
+	h, err := loadHostOffline(ctx, setup)
 	if err != nil {
 		return errors.Join(dovecotErr, err)
 	}
@@ -57,23 +59,26 @@ func Reconfigure(ctx context.Context, server doveadm.Server, screen io.Writer) e
 	return errors.Join(dovecotErr, h.updateFirewall(), h.updateProxy(), h.writeActiveURL(), h.restartOldPrograms())
 }
 
-// loadHost returns a host with the template data restored from saved state,
-// without contacting the member.
-func loadHost(ctx context.Context, setup *dovecot.Setup) (*host, error) {
+// loadHostOffline returns a host that can render the firewall and HAProxy
+// templates. It uses the state saved by "host connect" instead of contacting
+// the member.
+func loadHostOffline(ctx context.Context, setup *dovecot.Setup) (*host, error) {
 	h, err := newHost(ctx, Options{Screen: io.Discard, Out: io.Discard})
 	if err != nil {
 		return nil, err
 	}
-	if len(h.saved.MailHosts) == 0 { // the new rules would block the other server
+	if len(h.saved.MailHosts) == 0 { // without the servers' addresses, the new rules would block the other server
 		return nil, fmt.Errorf(`server addresses are missing from %s; run "mailraft host connect"`, hostconfig.HostFile)
 	}
 
-	h.setup, h.Ports = setup, setup.Moved
+	h.dovecot, h.Ports = setup, setup.Moved
 	h.Database, h.Servers = api.Database{Name: h.saved.Database}, h.saved.Servers
 	h.Firewall = firewall{Addresses: h.saved.Addresses, Monitors: h.saved.Allow}
 	return h, h.collectInternalPorts()
 }
 
+// updateDovecot regenerates our files in Dovecot's configuration. If Dovecot
+// then fails to reload, it restores the old ones.
 func updateDovecot(ctx context.Context, screen io.Writer, setup *dovecot.Setup) error {
 	plan, err := setup.PlanReconfigure(ctx)
 	if err != nil || len(plan.Files) == 0 {
@@ -87,7 +92,7 @@ func updateDovecot(ctx context.Context, screen io.Writer, setup *dovecot.Setup) 
 	}
 
 	// Reloading disconnects users, so skip it unless the configuration changed.
-	// A new hook takes effect without one.
+	// A new hook takes effect without a reload.
 	hasSettings := func(f dovecot.File) bool { return filepath.Ext(f.Path) == ".conf" }
 	if slices.ContainsFunc(plan.Files, hasSettings) {
 		if err := reloadDovecot(ctx, screen, setup); err != nil {
@@ -100,7 +105,7 @@ func updateDovecot(ctx context.Context, screen io.Writer, setup *dovecot.Setup) 
 }
 
 func (h *host) updateFirewall() error {
-	if !h.isOutdated(hostconfig.FirewallFile) {
+	if !h.isFileOutdated(hostconfig.FirewallFile) {
 		return nil
 	}
 	if err := h.applyRules(); err != nil {
@@ -115,18 +120,22 @@ func (h *host) updateFirewall() error {
 // necessary. A reload keeps the ports open and also switches to an upgraded
 // executable.
 func (h *host) updateProxy() error {
-	isOld := func() bool { return h.proxyRunsOldConfig() || program.IsUnitStale(h.ctx, haproxyService) }
-	if !h.isOutdated(hostconfig.HAProxyFile) && !isOld() {
+	// There are two separate questions: whether the file on disk is outdated,
+	// and whether the running process is using an old configuration or
+	// executable.
+	needsReload := func() bool { return h.proxyRunsOldConfig() || program.IsUnitStale(h.ctx, haproxyService) }
+	if !h.isFileOutdated(hostconfig.HAProxyFile) && !needsReload() {
 		return nil
 	}
 
 	old, _ := system.ReadFile(hostconfig.HAProxyFile) // HAProxy couldn't have started without it
-	if err := h.writeTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil || !isOld() {
+	if err := h.writeTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil || !needsReload() {
 		return err
 	}
 
-	// Only the running process remembers the active server. If no member can
-	// report it, a new process would lock out all users.
+	// HAProxy learns from the members which server is active, and remembers
+	// that only in memory. If no member can tell it now, a new process would
+	// lock out all users.
 	if !slices.ContainsFunc(h.Servers, h.isKnownActive) {
 		return errors.New(`HAProxy was not reloaded: no member reports an active server; see "mailraft status"`)
 	}
@@ -136,7 +145,7 @@ func (h *host) updateProxy() error {
 
 	// Verify the reload. If the new process fails, the old one keeps running
 	// and systemd doesn't report an error.
-	for start := time.Now(); isOld(); time.Sleep(time.Second) {
+	for start := time.Now(); needsReload(); time.Sleep(time.Second) {
 		if time.Since(start) > proxyReloadTimeout {
 			err := fmt.Errorf("HAProxy failed to reload and is still using its old configuration; see: journalctl -u %s", haproxyService)
 			return errors.Join(err, files.WriteFile(system.Path(hostconfig.HAProxyFile), old))
@@ -164,7 +173,8 @@ func (h *host) restartOldPrograms() (err error) {
 	for _, unit := range ListOldPrograms(h.ctx) {
 		switch unit {
 		case haproxyService:
-			// updateProxy would have reloaded it if a new process could work.
+			// Leave HAProxy alone. updateProxy has already reloaded it, unless
+			// a new process wouldn't work.
 		case config.ServiceName:
 			err = errors.Join(err, h.runSystemctl("start", "--no-block", "mailraft-restart"))
 			h.println("Scheduled a rolling restart of this member. To follow its progress: journalctl -fu mailraft-restart")
@@ -193,7 +203,7 @@ func ListOldFiles(ctx context.Context) (names []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	h, err := loadHost(ctx, setup)
+	h, err := loadHostOffline(ctx, setup)
 	if err != nil {
 		return nil, err
 	}
@@ -201,26 +211,30 @@ func ListOldFiles(ctx context.Context) (names []string, err error) {
 	for _, f := range plan.Files {
 		names = append(names, filepath.Base(f.Path))
 	}
-	if h.isOutdated(hostconfig.FirewallFile) {
+	if h.isFileOutdated(hostconfig.FirewallFile) {
 		names = append(names, filepath.Base(hostconfig.FirewallFile))
 	}
-	if h.isOutdated(hostconfig.HAProxyFile) || h.proxyRunsOldConfig() {
+	if h.isFileOutdated(hostconfig.HAProxyFile) || h.proxyRunsOldConfig() {
 		names = append(names, filepath.Base(hostconfig.HAProxyFile))
 	}
 	return names, nil
 }
 
-// isOutdated reports whether path exists and differs from what this version
+// isFileOutdated reports whether path exists and differs from what this version
 // would generate.
-func (h *host) isOutdated(path string) bool {
+func (h *host) isFileOutdated(path string) bool {
 	text, err := system.ReadFile(path)
 	return err == nil && string(text) != h.render(path)
 }
 
+// proxyDescription matches the "description: CHECKSUM" line in the output of
+// HAProxy's "show info" command.
 var proxyDescription = regexp.MustCompile(`(?m)^description: (\S+)`)
 
 // proxyRunsOldConfig reports whether HAProxy is running with a configuration
-// other than the one this version would generate.
+// other than the one this version would generate. We can tell because render
+// embeds a checksum in the configuration as its description, which HAProxy
+// reports back.
 func (h *host) proxyRunsOldConfig() bool {
 	info, err := watchdog.QueryProxy(h.ctx, system.Path(hostconfig.ProxySocket), "show info")
 	if errors.Is(err, os.ErrNotExist) { // systemd removes the socket when HAProxy stops

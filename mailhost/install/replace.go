@@ -30,6 +30,7 @@ func Replace(ctx context.Context, o Options, addr string) error {
 	return runOnHost(ctx, o, func(h *host) error { return h.replace(addr) })
 }
 
+// replace implements [Replace]. addr is the new server's IP address.
 func (h *host) replace(addr string) error {
 	if !hostconfig.IsConnected() {
 		return errors.New(`this server is not connected; ` +
@@ -52,6 +53,8 @@ func (h *host) replace(addr string) error {
 		return h.endDryRun()
 	}
 
+	// Send the mail that was waiting in the lost server's Postfix queue, from
+	// our mirror of it.
 	if err := h.takeOverQueue(); err != nil {
 		return err
 	}
@@ -64,16 +67,21 @@ func (h *host) replace(addr string) error {
 	}
 
 	// Rotate the secret, so that the lost server's disk no longer grants access
-	// to this one.
+	// to this one. The pairing holds the new secret until configureServer
+	// applies it to Dovecot.
 	h.saved.Pairing = h.newPairing()
-	if h.setup.SkipsPublic {
+	// The admin has already accepted that public folders aren't replicated, so
+	// don't make them confirm it again on the new server.
+	if h.dovecot.SkipsPublic {
 		h.saved.Pairing.Confirmations = append(h.saved.Pairing.Confirmations, confirmPublic)
 	}
 
+	// The invitation needs both the new address and the pairing, which
+	// configureServer clears when it's done. So build it inside the step.
 	var invited invitation
 	adopt := func() error {
 		err := h.adoptAddress(lost, addr)
-		invited = h.inviteServer(token, h.member.Values.Cluster.Listen)
+		invited = h.newServerInvitation(token, h.memberConfig.Values.Cluster.Listen)
 		return err
 	}
 	if err := h.configureServer(adopt); err != nil {
@@ -89,10 +97,10 @@ On the new server, run "mailraft host join" and paste this token. It grants root
 	return nil
 }
 
-// awaitOtherServer returns the other server's member once we have either heard
-// from it or know that it's down. An interrupted run may have just restarted
-// our member, which considers a dead peer to be running for the first few
-// seconds.
+// awaitOtherServer returns the other server's member once the cluster has
+// either heard from it or marked it as down. An interrupted run may have just
+// restarted our member, which considers a dead peer to be running for the first
+// few seconds.
 func (h *host) awaitOtherServer() (api.MemberInfo, error) {
 	isKnown := func() bool {
 		other, err := h.otherServer()
@@ -111,7 +119,7 @@ func (h *host) awaitOtherServer() (api.MemberInfo, error) {
 func (h *host) otherServer() (api.MemberInfo, error) {
 	others := slices.DeleteFunc(slices.Clone(h.status.Members), func(m api.MemberInfo) bool {
 		isServer := !m.Witness && m.State != api.MemberRetired
-		return !isServer || m.Name == h.member.Values.Name
+		return !isServer || m.Name == h.memberConfig.Values.Name
 	})
 	if len(others) != 1 {
 		return api.MemberInfo{}, errors.New(`this command requires a cluster of two servers and a witness; ` +
@@ -121,12 +129,15 @@ func (h *host) otherServer() (api.MemberInfo, error) {
 }
 
 // checkLost returns an error if the other server is still running or active, or
-// has the only copy of some mail.
+// has the only copy of some mail. lost is that server's member, and addr is the
+// new server's address.
 func (h *host) checkLost(lost api.MemberInfo, addr string) error {
 	own, other := h.Servers.Self(), h.Database.LookupCopy(h.Servers.Peer().Copy)
 
-	// A running member is fine if it's the replacement itself. The admin reruns
-	// this command when the new server has joined but a later step failed.
+	// A running member is fine if it's the replacement itself, which we
+	// recognize by its address and by its copy not being seeded yet. The admin
+	// reruns this command when the new server has joined but a later step
+	// failed.
 	isUnseeded := other.Replication != nil && other.Replication.Unseeded
 	hasJoined := hostOf(lost.Address) == addr && isUnseeded
 
@@ -146,7 +157,8 @@ func (h *host) checkLost(lost api.MemberInfo, addr string) error {
 const confirmLastCopy = "last-copy"
 
 // checkUnreplicated returns an error if the replaced server has the only copy
-// of some mailboxes, unless the admin has agreed to abandon them.
+// of some mailboxes, unless the admin has agreed to abandon them. u lists those
+// mailboxes, or is nil if there are none.
 func checkUnreplicated(u *api.Unreplicated, confirmed []string) error {
 	if u == nil || slices.Contains(confirmed, confirmLastCopy) {
 		return nil
@@ -166,6 +178,7 @@ func (h *host) checkNewAddress(own, addr string) error {
 			"specify the new server's address on the cluster network", addr, own, h.Servers.Self().Addr)
 	case slices.ContainsFunc(h.status.Members, isWitness):
 		return fmt.Errorf("%s is the witness; specify the new server's address", addr)
+	// Reusing the lost server's address needs no new confirmation.
 	case addr == h.Servers.Peer().Addr:
 		return nil
 	}
@@ -173,18 +186,20 @@ func (h *host) checkNewAddress(own, addr string) error {
 }
 
 // decommission revokes unused member tokens and the lost server's replication
-// certificate, and returns a token for the member that will replace it. If the
-// member is running, the replacement has already joined, and decommission
-// returns "".
+// certificate, and returns a token for the member that will replace it. If lost
+// is running, then this is a rerun and lost is really the replacement, which
+// has already joined. In that case, decommission does nothing and returns "".
 func (h *host) decommission(lost api.MemberInfo) (string, error) {
 	if lost.IsRunning() {
 		return "", nil
 	}
 
-	if err := h.revokeTokens(); err != nil {
+	if err := h.revokeMemberTokens(); err != nil {
 		return "", err
 	}
 
+	// If the lost disk may hold the only copy of some mail, the cluster
+	// requires the member's name as confirmation.
 	req := api.TokenRequest{Replace: lost.Name, Lifetime: invitationLifetime}
 	if slices.Contains(h.Confirmations, lost.Name) {
 		req.Consent = lost.Name
@@ -200,18 +215,24 @@ func (h *host) decommission(lost api.MemberInfo) (string, error) {
 	return token.Token, h.removeSyncClient(lost.Name)
 }
 
-// adoptAddress moves the other database copy to addr and marks it as empty,
-// both in the cluster and in h. mailraft-host must be stopped, or it could send
-// another report about the lost server.
+// adoptAddress points the lost server's database copy at the new server's
+// address, addr, both in the cluster and in h. It also marks that copy as
+// empty, so that it isn't activated before it has been seeded. mailraft-host
+// must be stopped, or it could overwrite that mark with another report about
+// the lost server.
 func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
-	if err := scheduler.ForgetSeeding(dovecot.Layout{StateDir: system.Path(h.setup.StateDir)}); err != nil {
+	// Make the local replication service treat the other server as empty too.
+	if err := scheduler.ForgetSeeding(dovecot.Layout{StateDir: system.Path(h.dovecot.StateDir)}); err != nil {
 		return err
 	}
 
+	// Remember the old addresses, so that connectMember stops trusting them.
+	// Servers[1] is the other server.
 	h.formerAddrs = []string{h.Servers.Peer().Addr, hostOf(lost.Address)}
 	h.Servers[1].Addr = addr
 	h.saved.Servers = h.Servers
 
+	// Change the copy's LMTP and IMAP addresses, and keep its other settings.
 	other := h.Servers.Peer()
 	old := h.Database.LookupCopy(other.Copy)
 	moved := old.Copy
@@ -237,8 +258,10 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	i := slices.IndexFunc(h.status.Members, func(m api.MemberInfo) bool { return m.ID == lost.ID })
 	h.status.Members[i].Address = net.JoinHostPort(addr, defaultClusterPort)
 
-	// If the lost server handed its users over, cancel the failback. They must
-	// not be moved to a new server that the admin hasn't tested.
+	// If the lost server handed its users over when it shut down, its copy is
+	// Designated to get them back automatically. Cancel that by activating our
+	// own copy. Users must not be moved to a new server that the admin hasn't
+	// tested.
 	if h.Database.Designated != "" {
 		route, req := "/v1/databases/"+url.PathEscape(h.Database.Name)+"/activate", &api.ActivateRequest{Copy: h.Servers.Self().Copy}
 		if err := h.changeBoundary("keep users on this server", route, req); err != nil {
@@ -246,9 +269,9 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 		}
 	}
 
-	// A switchover may have suspended activation of the old copy. That's no
-	// longer needed once the new copy is marked as empty.
-	if err := h.reportEmpty(other); err != nil || old.Suspended == nil {
+	// A switchover may have suspended activation of the old copy. The
+	// suspension is no longer needed once the new copy is marked as empty.
+	if err := h.markCopyEmpty(other); err != nil || old.Suspended == nil {
 		return err
 	}
 	return h.changeDatabase(ops.ResumeActivation, api.Copy{Name: other.Copy})
@@ -258,6 +281,7 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 // which case this is the only server available to users and senders.
 func (h *host) isReplacing() bool { return len(h.formerAddrs) > 0 }
 
+// hostOf returns the host part of a HOST:PORT address, or "" if addr is invalid.
 func hostOf(addr string) string {
 	host, _, _ := net.SplitHostPort(addr)
 	return host

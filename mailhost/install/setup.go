@@ -30,13 +30,21 @@ import (
 // This file implements "mailraft dovecot setup". It saves the admin from
 // editing Dovecot's configuration manually, and from working out the order in
 // which to set up a pair's secret, ports and service.
+//
+// For a pair, the command is run on the first server with --doveadm-port, which
+// generates and prints the secret. It's then run on the other server with
+// --peer, which prompts for the secret and makes that server the driver. The
+// secret is Dovecot's doveadm_password, so if the site has already set one
+// (Setup.HasSiteSecret), we use that instead. A DoveadmPort of 0 means that the
+// server isn't part of a pair.
 
 // syncClientPrefix, followed by the hostname, is the replication service's
 // client name in the cluster.
 const syncClientPrefix = "dovecot@"
 
-// minSecretLen is the minimum length of a pair's secret. Anyone who can connect
-// to the SSH link can test guesses offline against its public key.
+// minSecretLen is the minimum length of a pair's secret. The key for the SSH
+// link between the servers is derived from the secret, so anyone who can
+// connect to the link can test guesses offline against its public key.
 const minSecretLen = 16
 
 var errStoppedPostfix = errors.New("redirects and vacation replies would never be sent: Dovecot uses Postfix's sendmail, but Postfix " +
@@ -45,14 +53,14 @@ var errStoppedPostfix = errors.New("redirects and vacation replies would never b
 
 // Values for --confirm.
 const (
-	confirmExpunged = "Expunged" // let Dovecot expire mail in an existing folder of that name
+	confirmExpunged = "Expunged" // let Dovecot expire mail in an existing folder named Expunged, where we keep deleted mail
 	confirmPublic   = "public"   // accept that public folders aren't replicated
 )
 
 // SetupOptions holds the command-line options and I/O for [SetUpDovecot].
 type SetupOptions struct {
 	Dovecot       doveadm.Server
-	Sync          *hostconfig.Sync // makes this server the pair's driver; nil keeps its role
+	Sync          *hostconfig.Sync // replication settings (--peer), which make this server the driver; nil keeps its role
 	Confirmations []string         // confirmExpunged, confirmPublic, or both
 	Secret        string           // the pair's secret; if empty, it's kept, generated or prompted for
 	IsDryRun      bool
@@ -86,17 +94,18 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 		return err
 	}
 
-	isPaired, isDefault := setup.DoveadmPort != 0, o.Dovecot.Config == ""
-	switch hasUnit := isDefault && program.HasUnit(hostconfig.Service); {
+	isPaired, isDefaultInstance := setup.DoveadmPort != 0, o.Dovecot.Config == ""
+	switch hasUnit := isDefaultInstance && program.HasUnit(hostconfig.Service); {
 	case isPaired && hasUnit:
 		err = errors.Join(controlService(ctx, "enable"), controlService(ctx, "restart"))
 		fmt.Fprintf(o.Out, "The %s service connects the two servers. To follow its log: journalctl -fu %[1]s\n", hostconfig.Service)
 	case isPaired:
 		command := "mailraft host serve"
-		if !isDefault {
+		if !isDefaultInstance {
 			command = mail.ShellCommand(command, "--dovecot-config", setup.Config)
 		}
 		fmt.Fprintf(o.Out, "Keep this command running as root:\n\n  %s\n\n", command)
+	// The server has just left its pair, so stop replicating.
 	case wasPaired && hasUnit:
 		err = errors.Join(hostconfig.WriteSync(o.Dovecot, nil), controlService(ctx, "disable"), controlService(ctx, "stop"))
 	}
@@ -111,9 +120,10 @@ func controlService(ctx context.Context, verb string) error {
 	return err
 }
 
-// apply adds our settings to Dovecot, reloads it and runs the self-test. On the
-// driver, it also obtains the replication service's certificate. If the reload
-// or the self-test fails, the settings are rolled back.
+// apply adds our settings to Dovecot, reloads it and runs the self-test, which
+// checks that a message delivered twice is stored only once. On the driver, it
+// also obtains the replication service's certificate. If the reload or the
+// self-test fails, the settings are rolled back.
 func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 	plan, err := o.plan(ctx, setup)
 	if err != nil {
@@ -127,7 +137,7 @@ func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 		return nil
 	}
 
-	if o.Sync != nil { // before opening any ports, or an empty server would look healthy
+	if o.Sync != nil { // before opening any ports, or an empty server would look healthy to the members
 		if err := o.enrollSync(ctx); err != nil {
 			return err
 		}
@@ -149,8 +159,9 @@ func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 	return nil
 }
 
-// plan applies o to setup and returns the changes to Dovecot's files, or an
-// error listing all failed checks. It doesn't write anything.
+// plan copies the admin's choices from o into setup and returns the changes to
+// Dovecot's files, or an error listing all failed checks. It doesn't write
+// anything.
 func (o SetupOptions) plan(ctx context.Context, setup *dovecot.Setup) (*dovecot.Plan, error) {
 	o.Edit(&setup.Options)
 	setup.SkipsPublic = setup.SkipsPublic || slices.Contains(o.Confirmations, confirmPublic)
@@ -179,6 +190,7 @@ func (o SetupOptions) plan(ctx context.Context, setup *dovecot.Setup) (*dovecot.
 func (o SetupOptions) checkSecret(setup *dovecot.Setup) error {
 	switch {
 	case setup.DoveadmPort == 0:
+	// These only differ if chooseSecret had to keep the site's password.
 	case o.Secret != "" && o.Secret != setup.Secret:
 		return errors.New("doveadm_password differs from the other server's; set the same password on both servers")
 	case len(setup.Secret) < minSecretLen:
@@ -201,8 +213,9 @@ func (o SetupOptions) checkSendmail(ctx context.Context, setup *dovecot.Setup) e
 	return errStoppedPostfix
 }
 
-// checkFolders returns an error for each kind of folder that requires
-// --confirm. plan is nil if earlier checks failed.
+// checkFolders returns an error if the server has public folders or an existing
+// Expunged folder, unless the admin has accepted that with --confirm. plan is
+// nil if earlier checks failed.
 func (o SetupOptions) checkFolders(ctx context.Context, setup *dovecot.Setup, plan *dovecot.Plan) (failures error) {
 	if err := setup.CheckPublicFolders(); err != nil {
 		failures = fmt.Errorf("%w; to continue anyway, add --confirm %s", err, o.confirmWith(confirmPublic))
@@ -224,10 +237,11 @@ func (o SetupOptions) confirmWith(value string) string {
 	return strings.Join(append(slices.Clone(o.Confirmations), value), ",")
 }
 
-// chooseSecret sets the password that the two servers use to log in to each
-// other's doveadm port. The server that is set up first, without --peer,
-// generates it. With --peer, we prompt for it unless the peer accepts the
-// current one.
+// chooseSecret sets setup.Secret, the password that the two servers use to log
+// in to each other's doveadm port. It never replaces a password that the site
+// has set itself. Otherwise, o.Secret is used if given. Failing that, the
+// server that is set up first, without --peer, generates one. With --peer, we
+// prompt for it unless the peer accepts the current one.
 func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) error {
 	if o.Secret != "" {
 		if !setup.HasSiteSecret {
@@ -245,7 +259,8 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 		return nil
 	}
 
-	// Prompt only if the peer doesn't accept the current secret.
+	// Prompt only if the peer doesn't accept the current secret. Having no
+	// secret counts as a rejection.
 	peer := o.Sync.Peer
 	err := sshlink.ErrSecret
 	if setup.Secret != "" {

@@ -23,6 +23,15 @@ import (
 
 // This file reroutes Postfix's mailbox deliveries from Dovecot to the members,
 // and restores the original routing on disconnect.
+//
+// A route is one way in which Postfix delivers to Dovecot, such as
+// virtual_transport. h.saved.Postfix holds the original values of the main.cf
+// parameters that we change. If it's empty, we haven't found any routes on this
+// server, and there is nothing to connect or restore.
+//
+// Some sites have a content filter, such as spampd, between Postfix and
+// Dovecot. It stays in the path, so the admin has to point it at the member
+// instead.
 
 // checkTransports returns every problem that would prevent connecting Postfix.
 // It changes nothing and doesn't need a running member.
@@ -32,48 +41,52 @@ func (h *host) checkTransports() error {
 	}
 
 	users, _ := h.listRecipients() // checkDovecot reports any error
-	paths, err := postfix.DetectRoutes(h.ctx, users, h.setup.ListLMTPPorts())
-	noTransport := h.isBehindPostfix() && len(paths.Settings)+len(h.saved.Postfix) == 0
+	routes, err := postfix.DetectRoutes(h.ctx, users, h.dovecot.ListLMTPPorts())
+	noTransport := h.isBehindPostfix() && len(routes.Originals)+len(h.saved.Postfix) == 0
 	if err == nil && noTransport {
 		err = errNoTransport
 	}
 
-	// Check usernames only during the initial installation. One new user must
-	// not block a repair or a replacement.
-	if len(paths.Settings) > 0 && len(h.saved.Postfix) == 0 {
-		err = errors.Join(err, h.setup.CheckLowerCase(h.ctx, users))
+	// The members deliver to the lowercase form of an address, so check that
+	// this works for every user. Do so only during the initial installation,
+	// because one new user must not block a repair or a replacement.
+	if len(routes.Originals) > 0 && len(h.saved.Postfix) == 0 {
+		err = errors.Join(err, h.dovecot.CheckLowerCase(h.ctx, users))
 	}
-	if paths.AddsDeliveredTo {
-		err = errors.Join(err, h.setup.CheckDeliveredTo())
+	if routes.AddsDeliveredTo {
+		err = errors.Join(err, h.dovecot.CheckDeliveredTo())
 	}
-	return errors.Join(err, h.setup.CheckLMTP(h.ctx, paths.Samples, paths.Delimiters), postfix.CheckBouncePort(h.ctx))
+	return errors.Join(err, h.dovecot.CheckLMTP(h.ctx, routes.Samples, routes.Delimiters), postfix.CheckBouncePort(h.ctx))
 }
 
 var errNoTransport = errors.New("the Postfix service is stopped or does not deliver to Dovecot on this host; " +
 	"start it and set virtual_transport or mailbox_transport")
 
-// listRecipients returns Dovecot's users. The first entry is used as a sample,
-// so an enabled account is prepended if one can be found.
+// listRecipients returns Dovecot's users. postfix.DetectRoutes uses the first
+// suitable entry as a sample recipient, so we prepend an account that Dovecot
+// can look up (one that isn't disabled), if we find one.
 func (h *host) listRecipients() ([]string, error) {
-	users, err := h.setup.Server().ListUsers(h.ctx)
+	users, err := h.dovecot.Server().ListUsers(h.ctx)
 	for _, name := range dovecot.SampleUsers(users) {
-		if _, lookupErr := h.setup.Server().Doveadm(h.ctx, "user", "-u", "--", name); lookupErr == nil {
+		if _, lookupErr := h.dovecot.Server().Doveadm(h.ctx, "user", "-u", "--", name); lookupErr == nil {
 			return append([]string{name}, users...), err
 		}
 	}
 	return users, err
 }
 
-func (h *host) detectDeliveryPaths() (postfix.Routes, error) {
+// detectRoutes returns the routes by which Postfix currently delivers to
+// Dovecot's users.
+func (h *host) detectRoutes() (postfix.Routes, error) {
 	users, err := h.listRecipients()
 	if err != nil {
 		return postfix.Routes{}, err
 	}
-	paths, err := postfix.DetectRoutes(h.ctx, users, h.setup.ListLMTPPorts())
+	routes, err := postfix.DetectRoutes(h.ctx, users, h.dovecot.ListLMTPPorts())
 	if err != nil {
-		return paths, ConfigError{err}
+		return routes, ConfigError{err}
 	}
-	return paths, nil
+	return routes, nil
 }
 
 // detectTransports finds the Postfix parameters that deliver to Dovecot and
@@ -81,22 +94,22 @@ func (h *host) detectDeliveryPaths() (postfix.Routes, error) {
 // or by the other server.
 func (h *host) detectTransports() error {
 	if postfix.IsRunning(h.ctx) {
-		paths, err := h.detectDeliveryPaths()
+		routes, err := h.detectRoutes()
 		if err != nil {
 			return err
 		}
-		if err := h.reachLMTP(); err != nil {
+		if err := h.checkLMTPListening(); err != nil {
 			return ConfigError{err}
 		}
 
-		// Detected values override saved ones. If an installer has reset a
+		// Detected values override saved ones. If another tool has reset a
 		// parameter since we changed it, Disconnect should restore the newer
 		// value.
 		all := postfix.Settings{}
 		maps.Copy(all, h.saved.Postfix)
-		maps.Copy(all, paths.Settings)
+		maps.Copy(all, routes.Originals)
 		h.saved.Postfix = all
-		h.saved.AddsOriginalTo = h.saved.AddsOriginalTo || paths.AddsOriginalTo
+		h.saved.AddsOriginalTo = h.saved.AddsOriginalTo || routes.AddsOriginalTo
 	}
 	if h.isBehindPostfix() && len(h.saved.Postfix) == 0 {
 		return errNoTransport
@@ -104,10 +117,10 @@ func (h *host) detectTransports() error {
 	return nil
 }
 
-// reachLMTP returns an error unless Dovecot is listening on the LMTP port that
-// the members use.
-func (h *host) reachLMTP() error {
-	addr := net.JoinHostPort(h.Servers.Self().Addr, strconv.Itoa(h.setup.LMTPPort))
+// checkLMTPListening returns an error unless Dovecot is listening on the LMTP
+// port that the members use.
+func (h *host) checkLMTPListening() error {
+	addr := net.JoinHostPort(h.Servers.Self().Addr, strconv.Itoa(h.dovecot.LMTPPort))
 	c, err := system.DialWith(new(net.Dialer), context.Background(), "tcp", addr)
 	if err != nil {
 		return fmt.Errorf("cannot connect to Dovecot: %w; check that it is running and listening for LMTP on that address", err)
@@ -121,43 +134,47 @@ func (h *host) connectPostfix() error {
 	if len(h.saved.Postfix) == 0 {
 		return nil
 	}
-	paths, err := h.detectDeliveryPaths()
+	routes, err := h.detectRoutes()
 	if err != nil {
 		return err
 	}
-	paths.AddsOriginalTo = h.saved.AddsOriginalTo // a rerun can't see the original transports
-	if paths.SplitsAtDelivery(h.saved.Postfix) {
+	routes.AddsOriginalTo = h.saved.AddsOriginalTo // a rerun can't tell whether the original transports added X-Original-To
+	// Dovecot only adds Delivered-To if it gets one recipient at a time. If the
+	// site needs that and Postfix won't split the messages, the members must.
+	if routes.SplitsAtDelivery(h.saved.Postfix) {
 		if err := h.limitRecipients(); err != nil {
 			return err
 		}
 	}
 
-	own, _, _ := net.SplitHostPort(h.member.Values.SMTP.Listen)
+	own, _, _ := net.SplitHostPort(h.memberConfig.Values.SMTP.Listen)
 	members := []string{net.JoinHostPort(cmp.Or(own, "127.0.0.1"), h.SMTPPort), net.JoinHostPort(h.Servers.Peer().Addr, h.SMTPPort)}
-	plan := paths.Plan(h.saved.Postfix, postfix.Transport(members))
+	plan := routes.Plan(h.saved.Postfix, postfix.Transport(members))
 	fmt.Fprintf(h.Out, "\nPostfix: add the mailraft and %s services to master.cf, and set in main.cf:\n", postfix.BounceService)
 	for _, name := range slices.Sorted(maps.Keys(plan)) {
 		fmt.Fprintf(h.Out, "+ %s = %s\n", name, plan[name])
 	}
 
 	if !h.IsDryRun {
-		if err := paths.Connect(h.ctx, plan); err != nil {
+		if err := routes.Connect(h.ctx, plan); err != nil {
 			return err
 		}
 	}
 
 	verb := "restart"
-	if h.isReplacing() { // only the fallback address has changed
+	if h.isReplacing() { // only the fallback address has changed, and no other server is accepting mail
 		verb = "reload-or-restart"
 	}
 	if err := h.runSystemctl(verb, "postfix"); err != nil {
 		return err
 	}
 
-	if paths.Filter != "" && postfix.ProbeFilter(paths.Filter) != postfix.SMTPBackend {
+	// The members speak SMTP and Dovecot speaks LMTP, which tells us where the
+	// filter currently delivers.
+	if routes.Filter != "" && postfix.ProbeFilter(routes.Filter) != postfix.SMTPBackend {
 		h.printf("ACTION REQUIRED: mail will stay queued in Postfix until you configure the filter at %s "+
 			"to deliver to %s instead of Dovecot\n"+
-			"(spampd: DESTPORT in /etc/default/spampd) and restart it. Once it is up, run: postqueue -f\n\n", paths.Filter, members[0])
+			"(spampd: DESTPORT in /etc/default/spampd) and restart it. Once it is up, run: postqueue -f\n\n", routes.Filter, members[0])
 	}
 	return h.routeDSNs()
 }
@@ -166,7 +183,7 @@ func (h *host) connectPostfix() error {
 // between Postfix and the member, if there is one. The result goes in h.saved,
 // so that the firewall still allows the filter when it's temporarily stopped.
 func (h *host) detectFilterUsers() {
-	_, port, err := net.SplitHostPort(postfix.DetectFilter(h.ctx, h.setup.ListLMTPPorts()))
+	_, port, err := net.SplitHostPort(postfix.DetectFilter(h.ctx, h.dovecot.ListLMTPPorts()))
 	if err != nil || !h.isBehindPostfix() {
 		h.saved.HasFilter = false
 		return
@@ -175,13 +192,13 @@ func (h *host) detectFilterUsers() {
 	// A compromised webmail account could bind a stopped filter's port and so
 	// gain access to the member. We therefore show the admin which user we
 	// allow on the first run, and require confirmation for any later change.
-	found := h.listenerUIDs(port)
-	names, confirmation := joinUsernames(found), "filter-"+joinUsernames(found)
+	uids := h.listenerUIDs(port)
+	names, confirmation := joinUsernames(uids), "filter-"+joinUsernames(uids)
 	switch {
-	case len(found) == 0 || slices.Equal(found, h.saved.FilterUsers):
+	case len(uids) == 0 || slices.Equal(uids, h.saved.FilterUsers):
 		// The filter is stopped or unchanged.
 	case len(h.saved.FilterUsers) == 0 || slices.Contains(h.Confirmations, confirmation):
-		h.saved.FilterUsers = found
+		h.saved.FilterUsers = uids
 		h.printf("Note: the filter on port %s runs as %s, so that user is allowed to submit mail to mailraft.\n", port, names)
 	default:
 		h.printf("WARNING: user %s is listening on filter port %s, but the filter used to run as %s. Check the process with \"ss -ltnp\". "+
@@ -218,6 +235,8 @@ func joinUsernames(uids []int) string {
 	return strings.Join(names, "+")
 }
 
+// listeningProcess extracts the PIDs from ss output such as
+// users:(("spampd",pid=812,fd=5)).
 var listeningProcess = regexp.MustCompile(`,pid=(\d+),`)
 
 // routeDSNs makes each member send its DSNs through the Postfix on its own
@@ -238,14 +257,17 @@ func (h *host) routeDSNs() error {
 	return h.changeBoundary("set "+parameter+" to "+postfix.BounceHop, "/v1/parameters", req)
 }
 
+// disconnectPostfix restores the main.cf values from before "host connect", so
+// that Postfix delivers straight to Dovecot again.
 func (h *host) disconnectPostfix() error {
 	if len(h.saved.Postfix) == 0 {
 		return nil
 	}
 
-	// The filter must not still point at the member, which would reject
-	// Postfix's LMTP and cause mail to bounce.
-	filter := postfix.DetectFilter(h.ctx, h.setup.ListLMTPPorts())
+	// A filter with an SMTP backend still points at the member. The member
+	// would reject the LMTP that Postfix is about to use again, and mail would
+	// bounce.
+	filter := postfix.DetectFilter(h.ctx, h.dovecot.ListLMTPPorts())
 	if filter != "" && postfix.ProbeFilter(filter) == postfix.SMTPBackend {
 		return fmt.Errorf("first point the filter at %s back to Dovecot and restart it; "+
 			"mail will then stay queued until you rerun this command", filter)

@@ -26,7 +26,7 @@ var ErrDenied = errors.New("MariaDB denied root login via its socket")
 type Source struct {
 	Host      string
 	IsWorking bool   // both the I/O and SQL threads are running
-	Failure   string // error number that stopped replication; empty if running, retrying or stopped manually
+	Failure   string // MariaDB error number that stopped replication; empty if running, retrying or stopped manually
 }
 
 // ListSources returns the configured replication sources, if any. It returns an

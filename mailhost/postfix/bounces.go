@@ -9,9 +9,10 @@ import (
 	"mailraft/internal/system"
 )
 
-// The members generate bounces, but rely on Postfix to route them. Since the
-// site's restrictions on port 25 might reject them, we add a dedicated listener
-// that treats them like Postfix's own bounces.
+// When a mailraft member can't deliver a message, it generates a bounce and
+// hands it to Postfix for routing. The site's restrictions on port 25 might
+// reject the bounce, so we add a dedicated listener that treats it like one of
+// Postfix's own.
 
 // BouncePort is the port on 127.0.0.1 where Postfix accepts bounces from the
 // member. The listener relays to any address, so the firewall must block every
@@ -20,7 +21,8 @@ import (
 const BouncePort = 925
 
 // The bounce listener's address, its service name for postconf, and its URL for
-// the notice-next-hop parameter.
+// notice-next-hop, the cluster parameter that tells the members where to send
+// bounces.
 var (
 	bounceAddress = "127.0.0.1:" + strconv.Itoa(BouncePort)
 	BounceService = bounceAddress + "/inet"

@@ -58,6 +58,7 @@ func ListPublicListeners(ctx context.Context) (listeners []Listener, err error) 
 			continue
 		}
 
+		// A service's "-o" options in master.cf take precedence over main.cf.
 		get := func(parameter string) string {
 			if value, isSet := overrides[name+"/inet/"+parameter]; isSet {
 				return value
@@ -116,9 +117,10 @@ func (all Settings) resolvePublicAddress(ctx context.Context, service string) (h
 
 func splitList(value string) []string { return strings.Fields(strings.ReplaceAll(value, ",", " ")) }
 
-// CheckConnected returns an error if Postfix no longer routes mail for users
-// through the members. connected names the parameters that [Routes.Connect]
-// set, and lmtpPorts are Dovecot's local LMTP ports.
+// CheckConnected returns an error if Postfix no longer routes mail for the
+// given Dovecot users through the members. The keys of connected are the
+// parameters that [Routes.Connect] set, and each transport among them must
+// still start with "mailraft:". lmtpPorts are Dovecot's local LMTP ports.
 //
 // Unreadable settings and tables aren't reported, because they make Postfix
 // defer mail rather than bypass the members.
@@ -141,6 +143,8 @@ func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []
 		return fmt.Errorf("bounce listener %s is missing from master.cf", bounceAddress)
 	}
 
+	// Our own settings are intact, but the site may have added another route to
+	// Dovecot.
 	routes, err := DetectRoutes(ctx, users, lmtpPorts)
 	if ctx.Err() != nil {
 		return nil
@@ -148,10 +152,11 @@ func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []
 	return cmp.Or(err, routes.checkBypass())
 }
 
-// CheckFallback returns an error if Postfix's fallback member is at ownAddr,
-// this server's IP address, instead of on the other server. That happens when
-// main.cf is copied between the servers. Unreadable settings are left for other
-// checks to report.
+// CheckFallback returns an error if Postfix would fall back to this server's
+// own member. Our transport lists the local member first and the other server's
+// second, as in "mailraft:[127.0.0.1]:2525, [192.0.2.12]:2525". If the second
+// is ownAddr, this server's IP address, main.cf was probably copied from the
+// other server. Unreadable settings are left for other checks to report.
 func CheckFallback(ctx context.Context, ownAddr string) error {
 	all, _ := readSettings(ctx, "-x")
 	for _, name := range append(slices.Clone(transportParameters), ourTransportParameter) {
@@ -166,17 +171,22 @@ func CheckFallback(ctx context.Context, ownAddr string) error {
 // checkBypass returns an error if any route delivers to Dovecot without going
 // through the members.
 func (r Routes) checkBypass() error {
+	// DetectRoutes only lists a transport in Originals if it still needs to be
+	// redirected.
 	for _, name := range transportParameters {
-		if _, isFound := r.Settings[name]; isFound {
+		if _, isFound := r.Originals[name]; isFound {
 			return fmt.Errorf("%s delivers directly to Dovecot", name)
 		}
 	}
 
+	// Lookup tables keep their entries for Dovecot, and main.cf translates the
+	// results to our transport (see tables.go). If planning that translation
+	// again would change main.cf, some entry isn't being translated.
 	plan := r.planTranslations()
-	for _, list := range tableParameters {
-		isTranslated := plan[list] == r.explicit[list] && plan[translationsParameter] == r.explicit[translationsParameter]
-		if len(r.inTables[list]) > 0 && !isTranslated {
-			return fmt.Errorf("%s delivers directly to Dovecot via %s", list, strings.Join(r.inTables[list], " and "))
+	for _, param := range tableParameters {
+		isTranslated := plan[param] == r.mainCF[param] && plan[translationsParameter] == r.mainCF[translationsParameter]
+		if len(r.tableRoutes[param]) > 0 && !isTranslated {
+			return fmt.Errorf("%s delivers directly to Dovecot via %s", param, strings.Join(r.tableRoutes[param], " and "))
 		}
 	}
 
@@ -189,7 +199,7 @@ func (r Routes) checkBypass() error {
 // Queue summarizes the Postfix queue.
 type Queue struct {
 	Messages int
-	Overdue  int    // see ReadQueue
+	Overdue  int    // messages for Dovecot's users that have waited too long; see ReadQueue
 	Reason   string // why one of the overdue messages was deferred; empty if none has been tried
 }
 
@@ -219,6 +229,7 @@ type queueEntry struct {
 	} `json:"recipients"`
 }
 
+// parseQueue summarizes listing, the output of "postqueue -j", for ReadQueue.
 func (all Settings) parseQueue(listing string, users []string, cutoff time.Time) (q Queue) {
 	isMailbox := all.mailboxMatcher(users)
 	for line := range strings.Lines(listing) {

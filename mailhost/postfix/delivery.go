@@ -22,19 +22,23 @@ import (
 //     single recipient, so our transport must not add another.
 //   - Return-Path is always added by Dovecot's LMTP server.
 //
-// The first two require one transaction per recipient, so we only impose that
-// limit on sites that already had these headers. Where possible, the members
-// split the message at delivery time, which lets them store it just once.
+// X-Original-To and Delivered-To require one transaction per recipient, so we
+// only impose that limit on sites that already had those headers. Where
+// possible, the members split the message at delivery time, which lets them
+// store it just once.
 
 const (
 	limitSuffix    = "_destination_recipient_limit" // appended to a transport name
 	recipientLimit = "mailraft" + limitSuffix
 
-	memberMaxRecipients = "1000" // a member's default limit; Postfix's is only 50
+	// memberMaxRecipients is the most recipients per message that a member
+	// accepts by default. Postfix would otherwise send only 50 at a time.
+	memberMaxRecipients = "1000"
 )
 
 // flagsAttribute matches the flags attribute of a pipe(8) or lmtp(8) entry in
-// master.cf.
+// master.cf, such as "flags=DRhu". D adds Delivered-To, and O adds
+// X-Original-To.
 var flagsAttribute = regexp.MustCompile(`\sflags=(\S*)`)
 
 // builtInFlags are the flags equivalent to the headers that local(8) and
@@ -61,21 +65,25 @@ func (s *detector) recordHeaders(ctx context.Context, transport string) {
 	s.AddsOriginalTo = s.AddsOriginalTo || strings.Contains(flags, "O")
 	s.AddsDeliveredTo = s.AddsDeliveredTo || strings.Contains(flags, "D")
 
-	dovecotAddsHeader := command == "lmtp" && s.all[name+limitSuffix] == "1"
-	if strings.ContainsAny(flags, "DO") || dovecotAddsHeader {
-		s.Settings[recipientLimit] = ""
+	// Listing recipientLimit in Originals tells Plan to set it. The empty value
+	// makes Disconnect remove it again.
+	dovecotAddsDeliveredTo := command == "lmtp" && s.all[name+limitSuffix] == "1"
+	if strings.ContainsAny(flags, "DO") || dovecotAddsDeliveredTo {
+		s.Originals[recipientLimit] = ""
 	}
 }
 
 // SplitsAtDelivery reports whether the members, rather than Postfix, must split
-// messages so that Dovecot gets one recipient per transaction. See
-// [Routes.Plan] for old.
+// messages so that Dovecot gets one recipient per transaction. originals holds
+// the main.cf parameters that we change, as for [Routes.Plan]. It only includes
+// recipientLimit if messages need to be split at all.
 //
 // Postfix has to do the splitting if X-Original-To is needed. The members can't
-// derive that header from ORCPT, which any sender can set. Postfix also splits
-// messages for a filter, which may treat each recipient differently.
-func (r Routes) SplitsAtDelivery(old Settings) bool {
-	_, needsLimit := old[recipientLimit]
+// derive that header from SMTP's ORCPT parameter, which any sender can set.
+// Postfix also splits messages for a filtering proxy (r.Filter), which may
+// treat each recipient differently.
+func (r Routes) SplitsAtDelivery(originals Settings) bool {
+	_, needsLimit := originals[recipientLimit]
 	return needsLimit && !r.AddsOriginalTo && r.Filter == ""
 }
 

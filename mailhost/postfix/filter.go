@@ -11,10 +11,11 @@ import (
 )
 
 // Some sites run a filtering proxy such as spampd between Postfix and Dovecot.
-// It relays each command as is, and we keep it in the path. That takes two
-// changes: we switch Postfix from LMTP to SMTP, and the admin points the filter
-// at the member instead of Dovecot. In between, Dovecot rejects the SMTP
-// commands, but soft_bounce on our transport keeps the mail queued.
+// It relays each command as is, and we keep it in the path. Dovecot speaks LMTP
+// but the members speak SMTP, so this takes two changes: we switch Postfix from
+// LMTP to SMTP, and the admin points the filter at the member instead of
+// Dovecot. Between those two steps, Dovecot rejects the SMTP commands, but
+// soft_bounce on our transport keeps the mail queued.
 
 // filterTimeout is short because mailraft-host probes the filter every minute.
 const filterTimeout = 5 * time.Second
@@ -30,9 +31,13 @@ func DetectFilter(ctx context.Context, lmtpPorts []string) string {
 func (all Settings) detectFilter(ctx context.Context, lmtpPorts []string) string {
 	transport := all["virtual_transport"]
 	host, port := localNextHop(transport)
-	isConnected := strings.HasPrefix(transport, Transport(nil)) && !strings.Contains(transport, ",") // a route to the members has two hops
+	// A filter listens on this host. Before we reconfigure Postfix, it shows up
+	// as an LMTP destination other than Dovecot. Afterwards, it's our
+	// "mailraft:" transport with a single hop, whereas a route to the members
+	// has two.
+	isOurSingleHop := strings.HasPrefix(transport, Transport(nil)) && !strings.Contains(transport, ",")
 	isOtherLMTP := all.classifyTransport(ctx, transport) == lmtpAgent && !isLocalDovecot(transport, lmtpPorts)
-	isFilter := isConnected || isOtherLMTP
+	isFilter := isOurSingleHop || isOtherLMTP
 	if host == "" || !isFilter {
 		return ""
 	}

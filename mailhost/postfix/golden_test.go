@@ -20,12 +20,12 @@ func TestGoldenPlans(t *testing.T) {
 		if err := errors.Join(err, CheckBouncePort(ctx)); err != nil {
 			return "", err
 		}
-		if CheckConnected(ctx, ways.Settings, users, recordedLMTPPorts) == nil {
+		if CheckConnected(ctx, ways.Originals, users, recordedLMTPPorts) == nil {
 			t.Error("Postfix counts as connected before it is")
 		}
 
-		h.Must(ways.Connect(ctx, ways.Plan(ways.Settings, members)))
-		h.Must(CheckConnected(ctx, ways.Settings, users, recordedLMTPPorts))
+		h.Must(ways.Connect(ctx, ways.Plan(ways.Originals, members)))
+		h.Must(CheckConnected(ctx, ways.Originals, users, recordedLMTPPorts))
 		lifetime, err := ReadQueueLifetime(ctx)
 		h.Must(err)
 
@@ -36,7 +36,7 @@ func TestGoldenPlans(t *testing.T) {
 			}
 		}
 
-		h.Must(errors.Join(Disconnect(ctx, ways.Settings), RemoveBounceListener(ctx)))
+		h.Must(errors.Join(Disconnect(ctx, ways.Originals), RemoveBounceListener(ctx)))
 		if left := hosttest.Diff(before, h.DescribePostfix()); left != "" {
 			t.Errorf("the way back leaves:\n%s", left)
 		}

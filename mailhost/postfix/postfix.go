@@ -1,7 +1,7 @@
 // Package postfix reconfigures the local Postfix to send mailbox deliveries
-// through the mailraft members instead of straight to Dovecot. It only changes
-// final delivery, leaving the site's domains, aliases, filters and outgoing
-// mail alone.
+// through the mailraft members (the cluster's SMTP servers, one on each mailbox
+// server) instead of straight to Dovecot. It only changes final delivery,
+// leaving the site's domains, aliases, filters and outgoing mail alone.
 //
 // Start with [DetectRoutes], which works out how Postfix currently reaches
 // Dovecot. [Routes.Plan] computes the new main.cf [Settings], [Routes.Connect]
@@ -61,7 +61,9 @@ var dovecotProgram = regexp.MustCompile(`dovecot-lda|dovecot/deliver`)
 const verifyPrefix = "address_verify_"
 
 // Settings maps main.cf parameter names to values. An empty value means that
-// the parameter isn't set in the file.
+// the parameter isn't set in the file. Methods whose receiver is named all need
+// every parameter, expanded and including defaults, as printed by "postconf
+// -x".
 type Settings map[string]string
 
 // IsRunning reports whether Postfix is running on this host.
@@ -84,11 +86,15 @@ func SwallowsMail(ctx context.Context, sendmail string) bool {
 
 // Routes describes the ways in which Postfix delivers to Dovecot's mailboxes.
 type Routes struct {
-	Settings Settings // parameters to change, with the values to restore on uninstall
-	Filter   string   // host:port of the filtering proxy, if any; see DetectFilter
+	// Originals maps the main.cf parameters that must be changed to the values
+	// to restore on uninstall, with "" for a parameter that wasn't set. It
+	// omits tableParameters, whose changes are undone by removeTranslators
+	// instead.
+	Originals Settings
+	Filter    string // host:port of the filtering proxy, if any; see DetectFilter
 	// Samples are recipient addresses in the form that Postfix will pass on.
 	// The caller should check that Dovecot accepts them over LMTP, which looks
-	// up users differently from the current delivery agent. It's empty if
+	// up users differently from the current delivery agent. There are none if
 	// Postfix already uses LMTP.
 	Samples    []string
 	Delimiters string // recipient_delimiter: characters that start an address extension
@@ -97,8 +103,8 @@ type Routes struct {
 	// X-Original-To and Delivered-To headers. See delivery.go.
 	AddsOriginalTo, AddsDeliveredTo bool
 
-	explicit Settings            // parameters set in main.cf, unexpanded
-	inTables map[string][]string // transports to Dovecot found in lookup tables, by table parameter
+	mainCF      Settings            // parameters set in main.cf, unexpanded
+	tableRoutes map[string][]string // transports to Dovecot found in lookup tables, keyed by a parameter such as transport_maps
 }
 
 // An agent is a kind of Postfix delivery agent.
@@ -111,7 +117,8 @@ const (
 	wrappedAgent              // dovecot-lda run by another program, such as a spam filter
 )
 
-// A detector holds the state of one DetectRoutes call.
+// A detector holds the state of one DetectRoutes call. It builds up the
+// embedded Routes, and collects the routes that can't be replaced in errs.
 type detector struct {
 	Routes
 	all              Settings // every parameter, expanded, including defaults
@@ -126,15 +133,17 @@ type detector struct {
 // does more than store mail. The remaining routes are still returned.
 func DetectRoutes(ctx context.Context, users, lmtpPorts []string) (Routes, error) {
 	all, err := readSettings(ctx, "-x")
-	explicit, explicitErr := readSettings(ctx, "-n")
-	if err := cmp.Or(err, explicitErr); err != nil {
+	mainCF, mainCFErr := readSettings(ctx, "-n")
+	if err := cmp.Or(err, mainCFErr); err != nil {
 		return Routes{}, err
 	}
 	s := &detector{all: all, users: users, lmtpPorts: lmtpPorts}
-	s.Routes = Routes{Settings: Settings{}, Filter: all.detectFilter(ctx, lmtpPorts), explicit: explicit, inTables: map[string][]string{}}
+	s.Routes = Routes{Originals: Settings{}, Filter: all.detectFilter(ctx, lmtpPorts), mainCF: mainCF, tableRoutes: map[string][]string{}}
 
 	s.Delimiters = all["recipient_delimiter"]
 
+	// Without a mailbox_transport, local(8) delivers to system users itself, so
+	// its mailbox_command is what we need to inspect.
 	usesLocal := strings.HasPrefix(all["local_transport"], "local") && all["mailbox_transport"] == ""
 	for _, name := range transportParameters {
 		if name == "mailbox_transport" && usesLocal {
@@ -142,12 +151,12 @@ func DetectRoutes(ctx context.Context, users, lmtpPorts []string) (Routes, error
 		} else {
 			s.addParameter(name, all.classifyTransport(ctx, all[name]))
 		}
-		if _, isReplaced := s.Settings[name]; isReplaced {
+		if _, isReplaced := s.Originals[name]; isReplaced {
 			s.recordHeaders(ctx, all[name])
 		}
 	}
-	for _, list := range tableParameters {
-		s.inspectTables(ctx, list)
+	for _, param := range tableParameters {
+		s.inspectTables(ctx, param)
 	}
 	return s.Routes, errors.Join(s.errs...)
 }
@@ -163,6 +172,8 @@ func (s *detector) inspectLocalAgent() {
 		_, err := system.LookupUser(name)
 		return err == nil
 	})
+	// If local(8) doesn't use Dovecot, that only matters when one of Dovecot's
+	// users is also a system user, whose mail would bypass the members.
 	if a == otherAgent && i >= 0 {
 		s.reject("Postfix or procmail delivers directly to system users such as %s, even on the passive server; hide them from Dovecot, "+
 			"or replace that delivery method with: postconf -e mailbox_command=/usr/lib/dovecot/dovecot-lda && postfix reload", s.users[i])
@@ -170,8 +181,13 @@ func (s *detector) inspectLocalAgent() {
 	}
 }
 
-// addParameter marks the named parameter for replacement if its agent delivers
-// to Dovecot, or records an error if it can't safely be replaced.
+// addParameter adds the named transport parameter to s.Originals if its agent,
+// a, delivers to Dovecot. If the parameter can't safely be replaced, it records
+// an error instead.
+//
+// Only virtual_transport may point to the filtering proxy directly. Any other
+// parameter that uses the proxy must be set to $virtual_transport, so that it
+// follows our change.
 func (s *detector) addParameter(name string, a agent) {
 	isVirtual := name == "virtual_transport"
 	usesFilter := a == lmtpAgent && net.JoinHostPort(localNextHop(s.all[name])) == s.Filter
@@ -181,26 +197,28 @@ func (s *detector) addParameter(name string, a agent) {
 		s.reject("mail passes through another program on its way to dovecot-lda, and %s = mailraft would bypass it; "+
 			"run that program as a milter or a content filter", name)
 	case a == directAgent:
-		s.Settings[name] = s.explicit[name]
+		s.Originals[name] = s.mainCF[name]
+		// mailbox_transport serves system users, and the others serve virtual ones.
 		s.addSample(name != "mailbox_transport")
 	case usesFilter && isVirtual:
-		s.Settings[name] = s.explicit[name]
-	case usesFilter && s.explicit[name] != "$virtual_transport":
+		s.Originals[name] = s.mainCF[name]
+	case usesFilter && s.mainCF[name] != "$virtual_transport":
 		s.reject("%s also points to the filter at %s; run: postconf -e '%[1]s = $virtual_transport'", name, s.Filter)
 	case a == lmtpAgent && isLocalDovecot(s.all[name], s.lmtpPorts):
-		s.Settings[name] = s.explicit[name]
+		s.Originals[name] = s.mainCF[name]
 		s.preserveVerification(name)
 	}
 }
 
 // preserveVerification arranges for address verification probes to keep using
 // the named parameter's current value, unless the site already routes them
-// separately. Parameters of local(8), such as mailbox_transport, have no
-// address_verify_ counterpart, so they're skipped.
+// separately. It lists the address_verify_ counterpart in s.Originals, which
+// makes Plan set it. Parameters of local(8), such as mailbox_transport, have no
+// such counterpart, so they're skipped.
 func (s *detector) preserveVerification(name string) {
 	_, exists := s.all[verifyPrefix+name]
-	if exists && s.explicit[verifyPrefix+name] == "" {
-		s.Settings[verifyPrefix+name] = ""
+	if exists && s.mainCF[verifyPrefix+name] == "" {
+		s.Originals[verifyPrefix+name] = ""
 	}
 }
 
@@ -257,6 +275,9 @@ func localNextHop(transport string) (host, port string) {
 	return host, port
 }
 
+// classifyCommand returns the kind of agent for a delivery command line,
+// depending on whether dovecot-lda is the program, one of its arguments, or
+// absent.
 func classifyCommand(command string) agent {
 	program, _, _ := strings.Cut(command, " ")
 	switch {
@@ -283,7 +304,9 @@ func (s *detector) addSample(isVirtual bool) {
 }
 
 // Transport returns a transport value that makes our SMTP client try servers in
-// order. Each server is given as host:port.
+// order, such as "mailraft:[127.0.0.1]:2525, [192.0.2.12]:2525". Each server is
+// given as host:port. Transport(nil) returns just "mailraft:", the prefix by
+// which we recognize our transport.
 func Transport(servers []string) string {
 	var hops []string
 	for _, server := range servers {
@@ -293,24 +316,31 @@ func Transport(servers []string) string {
 	return "mailraft:" + strings.Join(hops, ", ")
 }
 
-// Plan returns the main.cf settings that redirect every route to transport. old
-// holds the parameters to change and their original values: r.Settings, merged
-// with those saved by earlier runs.
-func (r Routes) Plan(old Settings, transport string) Settings {
+// Plan returns the main.cf settings that redirect every route to transport.
+// originals holds the parameters to change and their original values:
+// r.Originals, merged with those saved by earlier runs.
+func (r Routes) Plan(originals Settings, transport string) Settings {
 	plan := Settings{}
-	for name := range old {
-		verified, isForProbes := strings.CutPrefix(name, verifyPrefix)
+	for name := range originals {
+		baseName, isForProbes := strings.CutPrefix(name, verifyPrefix)
 		switch {
 		case name == translationsParameter:
+			// Some routes are in lookup tables; see tables.go.
 			maps.Copy(plan, r.planTranslations())
-		case name == recipientLimit && r.SplitsAtDelivery(old):
+		case name == recipientLimit && r.SplitsAtDelivery(originals):
+			// Dovecot needs one recipient per transaction (see delivery.go),
+			// but the members take care of that. Otherwise Postfix must, in the
+			// next case.
 			plan[name] = memberMaxRecipients
 		case name == recipientLimit:
 			plan[name] = "1"
-		case isForProbes && slices.Contains(tableParameters, verified):
-			plan[name] = removeTranslators(r.explicit[verified])
+		case isForProbes && slices.Contains(tableParameters, baseName):
+			// Verification probes must still reach Dovecot, so they get the
+			// site's tables without our translations or, in the next case, the
+			// original transport.
+			plan[name] = removeTranslators(r.mainCF[baseName])
 		case isForProbes:
-			plan[name] = old.resolve(verified)
+			plan[name] = originals.resolve(baseName)
 		case name == "virtual_transport" && r.Filter != "":
 			plan[name] = Transport([]string{r.Filter})
 		default:
@@ -350,19 +380,20 @@ func (r Routes) Connect(ctx context.Context, plan Settings) error {
 	return setParameters(ctx, plan)
 }
 
-// Disconnect restores the main.cf values in old, and removes our translator
-// tables and transport. It leaves the bounce listener in place; see
-// [RemoveBounceListener]. The caller must restart Postfix.
-func Disconnect(ctx context.Context, old Settings) error {
-	explicit, err := readSettings(ctx, "-n")
+// Disconnect restores the main.cf values in originals, and removes our
+// transport and our additions to the lookup table lists (see tables.go). It
+// leaves the bounce listener in place; see [RemoveBounceListener]. The caller
+// must restart Postfix.
+func Disconnect(ctx context.Context, originals Settings) error {
+	mainCF, err := readSettings(ctx, "-n")
 	if err != nil {
 		return err
 	}
 
-	plan := maps.Clone(old)
-	for _, list := range tableParameters {
-		if tables := removeTranslators(explicit[list]); tables != explicit[list] {
-			plan[list] = tables
+	plan := maps.Clone(originals)
+	for _, param := range tableParameters {
+		if tables := removeTranslators(mainCF[param]); tables != mainCF[param] {
+			plan[param] = tables
 		}
 	}
 	if err := setParameters(ctx, plan); err != nil {
@@ -399,7 +430,9 @@ func configure(ctx context.Context, flag string, settings ...string) error {
 	return err
 }
 
-// readSettings runs postconf with flag and parses its "name = value" output.
+// readSettings runs postconf with flag and parses its "name = value" output. We
+// use -n for the parameters set in main.cf, -x for all parameters with
+// variables expanded, and -Px for the overrides in master.cf.
 func readSettings(ctx context.Context, flag string) (Settings, error) {
 	out, err := program.Run(ctx, "", "postconf", flag)
 	found := Settings{}

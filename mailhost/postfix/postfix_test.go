@@ -57,8 +57,8 @@ func TestEachRouteToDovecotIsDetected(t *testing.T) {
 		"transport_maps = inline:{other.example=lmtp:x}":        {},
 	} {
 		useConfig(t, text+"\n")
-		if ways, err := DetectRoutes(t.Context(), []string{"anna@example.org"}, []string{"24"}); err != nil || !maps.Equal(ways.Settings, want) {
-			t.Errorf("%s: found %q, want %q: %v", text, ways.Settings, want, err)
+		if ways, err := DetectRoutes(t.Context(), []string{"anna@example.org"}, []string{"24"}); err != nil || !maps.Equal(ways.Originals, want) {
+			t.Errorf("%s: found %q, want %q: %v", text, ways.Originals, want, err)
 		}
 	}
 }
@@ -72,7 +72,7 @@ var testUsers = []string{"anna@example.org", "ben@example.com", "cy@example.net"
 func connect(t *testing.T, old Settings, transport string) {
 	t.Helper()
 	ways, err := DetectRoutes(t.Context(), testUsers, nil)
-	maps.Copy(old, ways.Settings)
+	maps.Copy(old, ways.Originals)
 	if err := errors.Join(err, ways.Connect(t.Context(), ways.Plan(old, transport))); err != nil {
 		t.Fatal(err)
 	}

@@ -19,9 +19,9 @@ type Drain struct {
 const stuckAfter = 3
 
 // Flush tells Postfix to retry all queued mail. It returns the number of queued
-// messages, and how many of those are stuck: still queued several calls after
-// being seen deferred or on hold. The counts are valid even if Postfix is
-// stopped.
+// messages, and how many of those are stuck: still queued stuckAfter calls
+// after first being seen deferred or on hold. The counts are valid even if
+// Postfix is stopped.
 func (d *Drain) Flush(ctx context.Context) (queued, stuck int, err error) {
 	// List before flushing. A message doesn't appear as deferred while it's
 	// being retried, which can take minutes.
@@ -34,6 +34,8 @@ func (d *Drain) Flush(ctx context.Context) (queued, stuck int, err error) {
 
 		var m queueEntry
 		_ = json.Unmarshal([]byte(line), &m) // an unreadable entry still counts as queued
+		// Keep counting a message once it has been deferred, even if it's now
+		// in the active queue for a retry.
 		if d.tries[m.ID] > 0 || m.Queue == "deferred" || m.Queue == "hold" {
 			tries[m.ID] = d.tries[m.ID] + 1
 		}

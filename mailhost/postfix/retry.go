@@ -10,11 +10,12 @@ import (
 )
 
 // RetryMailboxMail makes Postfix retry the deferred messages that are waiting
-// for a member. peer is the other server's IP address.
+// for a member. users are Dovecot's usernames, and peer is the other server's
+// IP address.
 //
 // When neither member responds, Postfix defers the mail and marks our transport
-// as dead, both for at least minimal_backoff_time. "postqueue -f" would clear
-// that, but would also retry all outgoing mail. So we run "postqueue -i" on
+// as dead, both for at least minimal_backoff_time. "postqueue -f" would end the
+// wait, but would also retry all outgoing mail. So we run "postqueue -i" on
 // each message, which only revives that message's destinations.
 func RetryMailboxMail(ctx context.Context, users []string, peer string) error {
 	all, err := readSettings(ctx, "-x")
@@ -34,9 +35,10 @@ func RetryMailboxMail(ctx context.Context, users []string, peer string) error {
 // listDeferredForMembers returns the queue IDs of the deferred messages that
 // are waiting for a member. listing is the output of "postqueue -j".
 func (all Settings) listDeferredForMembers(listing string, users []string, peer string) (ids []string) {
-	// The listing doesn't show transports, so match on the recipient. That
-	// misses aliases from /etc/aliases, but their deferral reason mentions our
-	// transport's last hop.
+	// The listing doesn't show transports, so look for recipients that are
+	// Dovecot users. That misses aliases from /etc/aliases, so also look at the
+	// deferral reason. It names the last host that our transport tried, which
+	// is the peer, in the form "192.0.2.12[192.0.2.12]".
 	isMailbox, lastHop := all.mailboxMatcher(users), peer+"["+peer+"]"
 
 	for line := range strings.Lines(listing) {

@@ -15,6 +15,12 @@ import (
 // pipemap (see DATABASE_README) that queries the table and maps any result that
 // points to Dovecot to our transport. Other results don't match and fall
 // through to the original table, so the tables' precedence is unchanged.
+//
+// For example, if the table hash:/t returns "dovecot" for local domains:
+//
+//	mailraft_transport = mailraft:[127.0.0.1]:2525, [192.0.2.12]:2525
+//	mailraft_translations = {dovecot=$mailraft_transport}
+//	transport_maps = pipemap:{hash:/t,inline:{$mailraft_translations}} hash:/t
 
 // tableParameters are the main.cf parameters that list transport lookup tables.
 var tableParameters = []string{"transport_maps", "mailbox_transport_maps"}
@@ -78,10 +84,10 @@ func splitTables(list string) (tables []string) {
 	return tables
 }
 
-// inspectTables looks up every user and user domain in a list of tables, and
-// records the results that point to Dovecot. list is the name of one of
-// tableParameters.
-func (s *detector) inspectTables(ctx context.Context, list string) {
+// inspectTables looks up every Dovecot user and user domain in the tables
+// listed in param, which is one of tableParameters. It records the results that
+// point to Dovecot in s.tableRoutes.
+func (s *detector) inspectTables(ctx context.Context, param string) {
 	keys := slices.Clone(s.users)
 	for _, name := range s.users {
 		keys = append(keys, name[strings.LastIndex(name, "@")+1:])
@@ -89,7 +95,9 @@ func (s *detector) inspectTables(ctx context.Context, list string) {
 	slices.Sort(keys)
 	input := strings.Join(slices.Compact(keys), "\n") + "\n"
 
-	tables := slices.DeleteFunc(splitTables(s.all[list]), func(table string) bool { return strings.Contains(table, Transport(nil)) })
+	// Skip the translators from an earlier run. Once expanded, they contain
+	// "mailraft:", which is what Transport(nil) returns.
+	tables := slices.DeleteFunc(splitTables(s.all[param]), func(table string) bool { return strings.Contains(table, Transport(nil)) })
 	isSeen := map[string]bool{} // most entries share the same transport
 	for _, table := range tables {
 		rows, _ := program.Run(ctx, input, "postmap", "-q", "-", table) // fails if no key matches
@@ -97,20 +105,23 @@ func (s *detector) inspectTables(ctx context.Context, list string) {
 			key, transport, _ := strings.Cut(strings.TrimSpace(row), "\t")
 			if !isSeen[transport] {
 				isSeen[transport] = true
-				s.addTableRoute(ctx, list, fmt.Sprintf("table %s routes mail for %s to %s", table, key, transport), transport)
+				s.addTableRoute(ctx, param, fmt.Sprintf("table %s routes mail for %s to %s", table, key, transport), transport)
 			}
 		}
 	}
 
-	if len(s.inTables[list]) > 0 && len(tables) != len(splitTables(removeTranslators(s.explicit[list]))) {
-		s.reject("%s contains a variable that expands to several tables; list each table explicitly", list)
+	// Translators are added to the unexpanded text in main.cf, so each entry
+	// there must stand for exactly one table.
+	if len(s.tableRoutes[param]) > 0 && len(tables) != len(splitTables(removeTranslators(s.mainCF[param]))) {
+		s.reject("%s contains a variable that expands to several tables; list each table explicitly", param)
 	}
 }
 
-// addTableRoute records a transport found in one of list's tables, if it
-// delivers to Dovecot. description identifies the table entry in error
-// messages.
-func (s *detector) addTableRoute(ctx context.Context, list, description, transport string) {
+// addTableRoute records a transport found in one of param's tables, if it
+// delivers to Dovecot. If it reaches the mailboxes in a way that we can't
+// replace, it records an error. description identifies the table entry in that
+// error.
+func (s *detector) addTableRoute(ctx context.Context, param, description, transport string) {
 	switch a := s.all.classifyTransport(ctx, transport); {
 	case a == otherAgent:
 		return
@@ -120,23 +131,28 @@ func (s *detector) addTableRoute(ctx context.Context, list, description, transpo
 			description)
 		return
 	case a == directAgent:
-		s.addSample(list == "transport_maps")
+		// transport_maps serves virtual users, and mailbox_transport_maps
+		// serves system users.
+		s.addSample(param == "transport_maps")
 	case a == lmtpAgent:
-		s.preserveVerification(list)
+		s.preserveVerification(param)
 	}
 
 	s.recordHeaders(ctx, transport)
-	s.inTables[list] = append(s.inTables[list], transport)
-	s.Settings[ourTransportParameter], s.Settings[translationsParameter] = "", ""
+	s.tableRoutes[param] = append(s.tableRoutes[param], transport)
+	// Listing our parameters in Originals tells Plan to set them. The empty
+	// values make Disconnect remove them again.
+	s.Originals[ourTransportParameter], s.Originals[translationsParameter] = "", ""
 }
 
-// planTranslations returns the settings that translate every table route to
-// Dovecot, including those found by earlier runs.
+// planTranslations returns the main.cf settings that translate every route in
+// r.tableRoutes to our transport. It keeps the translations that earlier runs
+// added.
 func (r Routes) planTranslations() Settings {
-	plan := Settings{translationsParameter: r.explicit[translationsParameter]}
-	for _, list := range tableParameters {
-		for _, transport := range r.inTables[list] {
-			plan[list] = addTranslators(r.explicit[list])
+	plan := Settings{translationsParameter: r.mainCF[translationsParameter]}
+	for _, param := range tableParameters {
+		for _, transport := range r.tableRoutes[param] {
+			plan[param] = addTranslators(r.mainCF[param])
 			if entry := formatTranslation(transport); !strings.Contains(plan[translationsParameter], entry) {
 				plan[translationsParameter] = strings.TrimSpace(plan[translationsParameter] + " " + entry)
 			}

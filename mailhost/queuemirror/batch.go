@@ -10,31 +10,43 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
+// The sender uploads queue files in batches, so that a burst of mail doesn't
+// need an RPC for every message. A batch is sent as soon as it reaches either
+// of these limits.
 const (
 	maxBatchBytes = 8 << 20
 	maxBatchFiles = 200
 )
 
-// A batch collects the copies for one Put call.
+// A batch collects the copies for one call to the receiver's Put method.
 type batch struct {
+	// copies holds the CBOR-encoded messages, by queue ID.
 	copies map[string][]byte
 	bytes  int
 }
 
 func (b *batch) isFull() bool { return len(b.copies) >= maxBatchFiles || b.bytes >= maxBatchBytes }
 
-// addToBatch adds a file to b if its copy is missing or outdated and the quota
-// allows. The file is marked as copied immediately. That's safe because a
-// failed Put causes a disconnect, which clears that state.
+// addToBatch adds f, whose queue ID is name, to b if its copy is missing or
+// outdated and the receiver's disk quota allows.
+//
+// It updates f.copyVersion right away, as if the receiver had already stored
+// the copy. That's safe because a failed Put makes the sender disconnect, which
+// resets copyVersion for every file.
 func (s *sender) addToBatch(b *batch, sp *spool, name string, f *queueFile) {
-	isCurrent := f.hasCopy() && f.read == f.copied
+	// f.diskVersion is the message as we last read it, and is reset to zero
+	// whenever the file changes. f.queue is empty if the file has left the
+	// queues. Files in maildrop aren't mirrored, because Postfix hasn't checked
+	// them yet.
+	isUpToDate := f.hasCopy() && f.diskVersion == f.copyVersion
 	isInQueue := f.queue != maildrop && f.queue != ""
-	if isCurrent || !isInQueue {
+	if isUpToDate || !isInQueue {
 		return
 	}
 
-	// Check the quota before reading as well as after, so that we don't reread
-	// a flood of mail in every round.
+	// Check the quota before reading the file, so that we don't reread a flood
+	// of mail in every round only to find that it doesn't fit. We check again
+	// below, once we know the exact size, including the logs.
 	if !s.hasSpaceFor(f) {
 		return
 	}
@@ -43,23 +55,24 @@ func (s *sender) addToBatch(b *batch, sp *spool, name string, f *queueFile) {
 		return // keep any old copy; a file without one counts as unmirrored
 	}
 	encoded, _ := cbor.Marshal(msg) // can't fail for this type
-	f.read = Version{Digest: sha256.Sum256(encoded), Bytes: copyCost(encoded)}
-	if f.read == f.copied || !s.hasSpaceFor(f) {
+	f.diskVersion = Version{Digest: sha256.Sum256(encoded), Bytes: copyCost(encoded)}
+	if f.diskVersion == f.copyVersion || !s.hasSpaceFor(f) {
 		return
 	}
 
 	if b.copies == nil {
 		b.copies = map[string][]byte{}
 	}
-	s.available -= f.growth()
-	b.copies[name], f.copied = encoded, f.read
+	s.availableQuota -= f.growth()
+	b.copies[name], f.copyVersion = encoded, f.diskVersion
 	b.bytes += len(encoded)
 }
 
 // hasSpaceFor reports whether a new copy of f would fit in the receiver's
-// quota. If not, it sets outOfSpace.
+// quota. If not, it sets s.outOfSpace so that the status can report why mail
+// isn't being mirrored.
 func (s *sender) hasSpaceFor(f *queueFile) bool {
-	fits := fitsQuota(f.growth(), s.available)
+	fits := fitsQuota(f.growth(), s.availableQuota)
 	if !fits {
 		s.outOfSpace = true
 	}
@@ -71,6 +84,9 @@ func (s *sender) send(ctx context.Context, sp *spool, b *batch) error {
 	if len(b.copies) == 0 {
 		return nil
 	}
+	// Each Put carries a new mark, a unique ID that both servers store. The
+	// receiver later uses it to detect a spool that was restored from a
+	// snapshot (see history.go).
 	if err := s.recordNextMark(sp); err != nil {
 		return err
 	}
@@ -80,8 +96,9 @@ func (s *sender) send(ctx context.Context, sp *spool, b *batch) error {
 		return err
 	}
 
-	// During a flood, use only half of the network and disk time, so that
-	// mailbox replication can keep up.
+	// A full batch of several files suggests a mail flood. Sleep for as long as
+	// the call took, up to one round, to leave half of the network and disk
+	// time for mailbox replication.
 	if len(b.copies) > 1 && b.isFull() {
 		await.Sleep(ctx, min(time.Since(start), roundInterval))
 	}

@@ -9,17 +9,28 @@ import (
 	"time"
 )
 
-// If a server and its clone take turns connecting, every turn looks like a lost
-// spool, and taking it over each time would multiply the queued mail. We can't
-// tell which machine is the original, and either may have accepted mail. So we
-// keep mirroring both, but block repeated takeovers until an admin decides.
+// This file limits the damage when the other server has been cloned, for
+// example from a VM snapshot, and both machines are running.
+//
+// The two machines have the same spool ID but different mail. When they take
+// turns connecting, each looks like a spool that has lost the other's mail (see
+// history.go). We would normally respond with a takeover, but doing so on every
+// turn would send the same messages over and over.
+//
+// We can't tell which machine is the original, and either may have accepted
+// mail, so we keep mirroring both. After the first takeover, though, we block
+// further sets instead of taking them over. A blocked set is renamed to
+// SPOOL.blocked-RANDOM, where no sender can change it, and stays there until an
+// admin sends or discards it.
 
 const (
-	// cloneWindow is how long after a spool was lost a second loss suggests a clone.
+	// cloneWindow is the period in which losing the same spool twice suggests a clone.
 	cloneWindow = time.Hour
 
 	blockedInfix = ".blocked-" // follows the spool ID in a blocked set's name
-	lossPrefix   = ".lost-"    // prefix of a spool's marker file in takenDir; its mtime is the last loss
+	// lossPrefix, followed by a spool ID, names an empty file in takenDir whose
+	// mtime is when that spool was last lost.
+	lossPrefix = ".lost-"
 )
 
 func (s set) isBlocked() bool { return strings.Contains(s.name, blockedInfix) }
@@ -33,12 +44,12 @@ func (st store) takeOrBlock(s set) error {
 	}
 
 	spoolID, _, _ := strings.Cut(s.name, ".")
-	lastLoss, now := path.Join(takenDir, lossPrefix+spoolID), time.Now()
-	info, err := st.Lstat(lastLoss)
+	lossFile, now := path.Join(takenDir, lossPrefix+spoolID), time.Now()
+	info, err := st.Lstat(lossFile)
 	isRepeated := err == nil && now.Sub(info.ModTime()).Abs() < cloneWindow
 
 	// Record the loss first, so that a crash can't allow a second takeover.
-	if err := errors.Join(ignoreMissing(err), st.replace(lastLoss, nil), st.Chtimes(lastLoss, now, now), st.sync(takenDir)); err != nil {
+	if err := errors.Join(ignoreMissing(err), st.replace(lossFile, nil), st.Chtimes(lossFile, now, now), st.sync(takenDir)); err != nil {
 		return err
 	}
 	if !isRepeated {
@@ -49,9 +60,13 @@ func (st store) takeOrBlock(s set) error {
 	return errors.Join(st.rename(s.dir(), path.Join(copiesDir, spoolID+blockedInfix+rand.Text())), st.sync(copiesDir))
 }
 
-// deduplicateDetached removes duplicate copies from the sets that are waiting
-// for an admin. Otherwise we'd store the whole queue again each time a clone
-// connected, and a confirmed takeover would send it that many times.
+// deduplicateDetached removes duplicate copies from the detached sets. Those
+// are the sets that were renamed, because they were blocked or their spool was
+// rolled back, and now wait for an admin.
+//
+// Without this, we'd store the whole queue again each time a clone connected.
+// If the admin then took over those sets, each message would be sent once per
+// set.
 func (st store) deduplicateDetached() error {
 	sets, err := st.listSets()
 	sets = slices.DeleteFunc(sets, func(s set) bool { return !s.isDetached() })
@@ -59,8 +74,8 @@ func (st store) deduplicateDetached() error {
 		return err
 	}
 
-	// Put blocked sets first so that they keep their copies. An empty one would
-	// no longer be reported as a sign of a clone.
+	// The first set that holds a copy keeps it, so put the blocked sets first.
+	// Status only warns about a clone while a blocked set has messages in it.
 	slices.SortFunc(sets, func(a, b set) int { return strings.Count(b.name, blockedInfix) - strings.Count(a.name, blockedInfix) })
 
 	type key struct {
@@ -69,7 +84,8 @@ func (st store) deduplicateDetached() error {
 	}
 	kept := map[key]bool{}
 	for _, s := range sets {
-		// Only remove a duplicate if the copy we're keeping is durable and intact.
+		// We're about to rely on this set's copies when removing their
+		// duplicates, so sync it to disk first.
 		names, err := st.listCopies(s.dir())
 		if err := errors.Join(err, st.sync(s.dir())); err != nil {
 			return err
@@ -78,6 +94,8 @@ func (st store) deduplicateDetached() error {
 		for _, name := range names {
 			file := path.Join(s.dir(), name)
 			k := key{queueID: name, digest: st.readDigest(file)}
+			// A copy only counts as kept if it's intact. Otherwise, the next
+			// set's duplicate gets a chance.
 			if !kept[k] {
 				_, err := st.readCopy(file)
 				kept[k] = err == nil

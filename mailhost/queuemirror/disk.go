@@ -24,7 +24,7 @@ type disk struct {
 // A step describes one file operation, for fault injection in tests.
 type step struct {
 	kind     stepKind
-	name, to string // absolute paths
+	name, to string // absolute paths; to is only meaningful for a rename
 }
 
 type stepKind int
@@ -37,8 +37,9 @@ const (
 	stepSync
 )
 
-// run performs the file operation op. It first calls beforeStep, which tests
-// set to simulate a crash at any point.
+// run performs the file operation op, which kind, name and to describe as in
+// [step]. It first calls beforeStep, which tests set to simulate a crash at any
+// point.
 func (d disk) run(kind stepKind, name, to string, op func() error) error {
 	if d.beforeStep != nil {
 		if err := d.beforeStep(step{kind: kind, name: path.Join(d.Name(), name), to: path.Join(d.Name(), to)}); err != nil {

@@ -12,18 +12,22 @@ import (
 	"mailraft/internal/files"
 )
 
-// This file distinguishes a spool from its snapshots, backups and clones. These
-// have the original's ID but are missing its newer mail. Their sender would
-// assume that the mail had been delivered, and drop the last remaining copies.
-// A simple counter can't detect this, because a clone's counter can overtake
-// the original's.
+// This file distinguishes a spool from its snapshots, backups and clones. Such
+// a spool has the original's ID but is missing its newer mail. Its sender would
+// assume that the missing mail had been delivered, and tell the receiver to
+// drop the last remaining copies. A simple counter can't detect this, because a
+// clone's counter can overtake the original's.
 //
-// Instead, each Put call carries a unique mark. The sender records the mark in
-// the spool's history before the call, and the receiver stores it with the set.
-// The mark includes the session's random token, which only one running sender
-// ever sees. A spool whose history includes a set's mark must therefore have
-// held every message in that set. Any other spool has been rolled back, and is
-// treated as lost.
+// Instead, each Put call, which uploads a batch of copies, carries a unique ID
+// called a mark. The sender records the mark in a history file in the spool
+// before the call, and the receiver stores it with the set. The mark includes
+// the session's random token, which only one running sender ever sees. A spool
+// whose history includes a set's mark must therefore have held every message in
+// that set. Any other spool has been rolled back, and is treated as lost.
+//
+// For example, a snapshot is taken when the history ends with session A, serial
+// 7, and the set's mark later reaches A/9. If the snapshot is restored, its
+// history doesn't include A/9, so the receiver knows not to trust it.
 
 // maxSessions limits the length of a spool's history. Sessions before the
 // latest one only matter if the other server is restored from a snapshot and
@@ -54,16 +58,21 @@ func (h History) includes(mark Mark) bool {
 	return slices.ContainsFunc(h, func(last Mark) bool { return last.Session == mark.Session && last.Serial >= mark.Serial })
 }
 
-// trimAround returns the sessions worth keeping, given a set's mark, leaving
-// space for one more. Sessions after the mark usually stored nothing, and a
-// long run of them must not push the mark out. We keep the last few anyway,
-// because they may have reached a clone of the other server. If we forgot them,
-// the clone would consider this spool rolled back and take over our mail.
+// trimAround returns the part of h that's worth keeping when a new session
+// starts, leaving space for that session within maxSessions. mark is the one
+// that the receiver has stored with our set.
+//
+// It keeps the sessions up to and including mark's, plus the last maxLater of
+// those that follow. The later sessions usually stored nothing, and keeping
+// them all could push mark's session out of the history. We keep a few because
+// they may have stored copies on a clone of the other server. If we forgot
+// those, the clone would consider this spool rolled back and take over our
+// mail.
 func (h History) trimAround(mark Mark) History {
 	const maxLater = 5
 
-	// end is 0 if no session matches. Clip the result so that the caller's
-	// append copies it.
+	// h[:end] ends with mark's session, or is empty if h doesn't have it. The
+	// result is clipped so that appending to it allocates a new array.
 	end := 1 + slices.IndexFunc(h, func(last Mark) bool { return last.Session == mark.Session })
 	kept := slices.Concat(h[:end], h[max(end, len(h)-maxLater):])
 	return slices.Clip(kept[max(0, len(kept)-maxSessions+1):])
@@ -76,6 +85,7 @@ func (sp *spool) readOrigin() (Origin, error) {
 	origin := Origin{Spool: sp.id}
 	decodeErr := cbor.Unmarshal(encoded, &origin.History)
 	if err == nil {
+		// Let the admin know if the file is corrupt.
 		files.ReportState(historyFile, decodeErr)
 	}
 	if decodeErr != nil {
@@ -117,9 +127,10 @@ func (st store) writeMark(dir string, mark Mark) error {
 	return st.replace(path.Join(dir, markFile), encoded)
 }
 
-// detachIfRolledBack checks that the spool's history includes its set's mark.
-// If not, it renames the set to SPOOL.RANDOM so that the sender can't drop the
-// copies.
+// detachIfRolledBack checks that the history in origin includes the mark stored
+// with that spool's set. If not, the spool was rolled back, and the set may
+// hold the last copies of some mail. The set is then detached: it's renamed
+// from SPOOL to SPOOL.RANDOM, where the sender can't drop its copies.
 func (st store) detachIfRolledBack(origin Origin) error {
 	dir := path.Join(copiesDir, origin.Spool)
 	mark, err := st.readMark(dir)

@@ -69,9 +69,10 @@ type Mirror struct {
 	// Dial connects to the other server. It must verify that the server knows
 	// the pair's shared secret.
 	Dial func(context.Context) (Conn, error)
-	// PeerMemberState returns the current state of the member that belonged to
-	// the other server at the given time. It must ignore a replacement that
-	// joined later.
+	// PeerMemberState returns the current state of the other server's member,
+	// meaning its mailraft cluster node. at selects the member that the server
+	// had at that time, so that a replacement that joined later isn't mistaken
+	// for it.
 	PeerMemberState func(ctx context.Context, at time.Time) MemberState
 	// IsPeerSMTPOpen reports whether the other server accepts connections on port 25.
 	IsPeerSMTPOpen func(context.Context) bool
@@ -97,7 +98,8 @@ type Conn interface {
 	Close() error
 }
 
-// MemberState is a member's state, as seen by a quorum.
+// MemberState is the state of the other server's cluster member, as seen by a
+// quorum of the cluster.
 type MemberState int
 
 // Member states.
@@ -113,10 +115,11 @@ type Status struct {
 	IsOff      bool // disabled on either server
 	HasCounts  bool // Queued and Unmirrored are valid
 	Queued     int  // messages in the local Postfix queue
-	Unmirrored int  // those queued for at least 5s without an up-to-date copy
+	Unmirrored int  // how many of those have gone 5s or more without an up-to-date copy
 	Stranded   int  // copies whose server or spool appears to be lost
-	// SuspectsClone is set if some stranded copies are blocked because the same
-	// spool was lost repeatedly.
+	// SuspectsClone is set if we've declined to take over some stranded copies
+	// because the same spool appeared to be lost repeatedly. That happens when
+	// the other server and a clone of it are both running.
 	SuspectsClone bool
 	// Problem explains why mail has gone unmirrored for 90 seconds or more, and
 	// is nil otherwise. Its text never includes a filename.
@@ -180,8 +183,9 @@ func (m *Mirror) repeat(ctx context.Context, warning string, interval time.Durat
 		}
 		hasFailed = err != nil
 
-		// Leave time for other programs during a mail flood. Even after a long
-		// run, sleep for half as long as it took, up to one interval.
+		// Normally, wait out the rest of the interval. If work used up most of
+		// it, as in a mail flood, still sleep for half as long as work took, up
+		// to one interval, to leave time for other programs.
 		elapsed := time.Since(start)
 		delay := max(interval-elapsed, min(elapsed/2, interval))
 		if hasFailed {
@@ -193,7 +197,8 @@ func (m *Mirror) repeat(ctx context.Context, warning string, interval time.Durat
 	}
 }
 
-// publish records the sender's status, preserving the fields that maintain sets.
+// publish records the sender's status. It preserves Stranded and SuspectsClone,
+// which describe the receiver and are updated by [Mirror.maintain].
 func (m *Mirror) publish(s Status) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -235,6 +240,8 @@ func (m *Mirror) Reconcile(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		// Connecting moves the mail aside as part of the greeting, so there's
+		// no need to run a round.
 		err = s.connect(ctx, sp)
 		sp.Close()
 		if err == nil || !await.Sleep(ctx, roundInterval) {

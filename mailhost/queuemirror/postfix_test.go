@@ -28,7 +28,7 @@ func (p *postfix) must(err error) {
 }
 
 func (p *postfix) install() {
-	for _, dir := range append([]string{"defer", "deferred/A"}, append(queues, logs...)...) {
+	for _, dir := range append([]string{"defer", "deferred/A"}, append(queues, logDirs...)...) {
 		p.must(os.MkdirAll(filepath.Join(p.dir, dir), 0o700))
 	}
 }

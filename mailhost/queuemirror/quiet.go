@@ -10,20 +10,24 @@ import (
 )
 
 // Deferred mail can sit untouched for hours, and checking each file in every
-// round would cost more than everything else we do. This file lets the sender
-// skip deferred subdirectories that haven't changed.
+// round would cost more than everything else we do. Postfix spreads the
+// deferred queue over hashed subdirectories, such as deferred/3. This file lets
+// the sender skip the quiet ones, meaning those that haven't changed since it
+// last listed them.
 //
-// We can't afford to miss a file that's new, finished, or has lost a recipient.
-// Fortunately, Postfix moves a deferred file to the active queue before
-// delivering it, and adding or removing a file changes its directory's ctime.
+// We can't afford to miss a file that has been added, removed, or delivered to
+// some of its recipients. Fortunately, Postfix moves a deferred file to the
+// active queue before delivering it, and adding or removing a file changes its
+// directory's ctime. So all three cases show up in the ctime.
 
-// fullCheckRounds is how often, in rounds, we check every file regardless,
-// because "postsuper -e" modifies files in place.
+// fullCheckRounds is how often, in rounds, we check the files in a quiet
+// directory anyway. "postsuper -e" modifies a file in place, which doesn't
+// change the directory's ctime.
 const fullCheckRounds = 5
 
-// quietDirs tracks the hashed subdirectories of the deferred queue that don't
-// need to be listed again, because the sender has every file from the last
-// listing open. It's keyed by path within the spool.
+// quietDirs holds the quiet directories, by path within the spool. A directory
+// only belongs here while the sender has every file from its last listing open,
+// since a file that wasn't opened can only be retried by listing it again.
 type quietDirs map[string]*quietDir
 
 type quietDir struct {
@@ -37,6 +41,8 @@ type quietDir struct {
 func (q quietDirs) recordListing(dir string, info fs.FileInfo) {
 	q.forget(dir)
 
+	// Don't rely on a very recent ctime. Timestamps are coarse, so the
+	// directory could change again and keep the same one.
 	isDeferred := strings.HasPrefix(dir, deferred+"/")
 	if q != nil && isDeferred && isSettled(platform.ChangeTime(info), time.Now()) {
 		q[dir] = &quietDir{info: info}
@@ -62,8 +68,9 @@ func (q quietDirs) beginRound(sp *spool) {
 	}
 }
 
-// skipsFiles reports whether this round can skip checking the files in dir. The
-// first round after a listing can't, because a file may have moved or changed
+// skipsFiles reports whether this round can skip checking the files in dir.
+// Files in a quiet directory are only checked in rounds 1, 6, 11 and so on
+// after its listing. Round 1 is needed because a file may have moved or changed
 // between our last check and the listing.
 func (q quietDirs) skipsFiles(dir string) bool {
 	d := q[dir]

@@ -23,13 +23,17 @@ const (
 
 var errQuotaExceeded = errors.New("the queue mirror would use too much disk space on the other server")
 
-// fitsQuota reports whether a set may grow by growth bytes. available can be
-// negative if other files have filled the disk. Even then, we allow updates
-// that don't grow a copy, so that a takeover won't redeliver to recipients who
-// already have the message.
+// fitsQuota reports whether a set with available bytes of unused quota may grow
+// by growth bytes.
+//
+// available can be negative if other files have filled the disk. Even then, we
+// allow updates that don't grow a copy. Postfix marks a recipient as delivered
+// without changing the file's size, and if we rejected that update, a takeover
+// would deliver to that recipient again.
 func fitsQuota(growth, available int64) bool { return growth <= max(0, available) }
 
-// copyCost returns the quota needed to store an encoded message, in bytes.
+// copyCost returns the quota needed to store an encoded message and the digest
+// that precedes it on disk, in bytes.
 func copyCost(encoded []byte) int64 { return sha256.Size + int64(len(encoded)) + copyOverhead }
 
 // storedCost returns the quota used by a stored copy, or 0 if it doesn't exist.
@@ -41,8 +45,8 @@ func (st store) storedCost(file string) int64 {
 	return info.Size() + copyOverhead
 }
 
-// availableBytes returns the unused quota of the current session's set. It can
-// be negative.
+// availableBytes returns the unused quota of the current session's set, which
+// already occupies st.usedBytes. It can be negative.
 func (st store) availableBytes() (int64, error) {
 	var fs syscall.Statfs_t
 	if err := syscall.Statfs(st.Dir, &fs); err != nil {
@@ -56,8 +60,8 @@ func (st store) availableBytes() (int64, error) {
 	return min(maxQuota, (free+st.usedBytes)/quotaDivisor) - st.usedBytes, nil
 }
 
-// checkQuota returns errQuotaExceeded if storing copies would take the set in
-// dir over its quota.
+// checkQuota returns errQuotaExceeded if storing copies, which are encoded
+// messages by queue ID, would take the set in dir over its quota.
 func (st store) checkQuota(dir string, copies map[string][]byte) error {
 	var growth int64
 	for name, encoded := range copies {

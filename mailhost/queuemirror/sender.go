@@ -14,7 +14,8 @@ import (
 
 // The sender keeps the other server's copies of our queue files up to date.
 // Once a second, runRound scans the queues, sends new and changed files, and
-// drops the copies of finished mail.
+// drops the copies of finished files. A file is finished once it has left the
+// queues, usually because it was delivered.
 //
 // The order matters, because Postfix often hands a recipient over to a new
 // queue file, for example after a content filter or when generating a bounce.
@@ -39,7 +40,7 @@ const (
 	// getting a new ctime.
 	ctimeGranularity = 50 * time.Millisecond
 
-	maxFiles = 20_000 // each one needs a file descriptor
+	maxFiles = 20_000 // limit on tracked files, since each one needs a file descriptor
 
 	peerOffInterval = 20 * time.Second // between checks on a peer that has turned the mirror off
 	dialTimeout     = 5 * time.Second
@@ -51,20 +52,22 @@ const (
 // isn't safe for concurrent use.
 type sender struct {
 	*Mirror
-	spoolID  string
-	incoming fs.FileInfo // detects a spool copied to another disk: same ID, different inodes
+	spoolID      string
+	incomingInfo fs.FileInfo // the "incoming" directory; a new inode reveals that the spool was copied to another disk
+	// files holds the queue files that we're tracking, by queue ID.
 	files    map[string]*queueFile
 	unopened int // files that the last listing found but didn't open
-	quiet    quietDirs
+	// quiet holds the unchanged directories that a scan can skip.
+	quiet quietDirs
 
-	conn         Conn // nil while disconnected
-	token        string
-	mark         Mark    // latest mark that the receiver may have stored
-	priorHistory History // history before this session
-	isPeerOff    bool
-	orphans      map[string]orphan // copies with no entry in files, by queue ID
-	available    int64             // remaining quota on the receiver, in bytes
-	outOfSpace   bool              // a file didn't fit in the quota this round
+	conn           Conn // nil while disconnected
+	sessionToken   string
+	mark           Mark    // ID of the latest Put call that the receiver may have stored; see history.go
+	priorHistory   History // the last mark from each earlier session
+	isPeerOff      bool
+	orphans        map[string]orphan // copies with no entry in files, by queue ID
+	availableQuota int64             // remaining quota on the receiver, in bytes
+	outOfSpace     bool              // a file didn't fit in the quota this round
 }
 
 // A queueFile is a Postfix queue file that we're tracking. We keep it open,
@@ -75,31 +78,35 @@ type queueFile struct {
 	file      *os.File
 	firstSeen time.Time
 	state     fileState
-	isSettled bool // any further change will produce a new ctime
+	isSettled bool // state's ctime is old enough that any further change will produce a new one
 	isListed  bool // seen in a listing since the previous round began
-	queue     string
-	dir       string // the queue directory or one of its hashed subdirectories
+	// queue is the Postfix queue that holds the file, such as "deferred". It's
+	// empty once the file is finished.
+	queue string
+	dir   string // the queue directory or one of its hashed subdirectories, such as "deferred/3"
 
-	read   Version // as last read from disk; zero if it must be reread
-	copied Version // as stored on the receiver; zero if there's no copy
+	diskVersion Version // as last read from disk; zero if it must be reread
+	copyVersion Version // as stored on the receiver; zero if there's no copy
 }
 
-func (f *queueFile) hasCopy() bool { return f.copied != Version{} }
+func (f *queueFile) hasCopy() bool { return f.copyVersion != Version{} }
 
 // isOutdated reports whether the message is known to differ from its copy.
-func (f *queueFile) isOutdated() bool { return f.read != Version{} && f.read != f.copied }
+func (f *queueFile) isOutdated() bool {
+	return f.diskVersion != Version{} && f.diskVersion != f.copyVersion
+}
 
 // growth returns the additional quota needed to update the copy, in bytes. It
 // may be an underestimate until the message and its logs have been read.
 func (f *queueFile) growth() int64 {
-	return max(0, max(f.read.Bytes, f.state.Size)-f.copied.Bytes)
+	return max(0, max(f.diskVersion.Bytes, f.state.Size)-f.copyVersion.Bytes)
 }
 
 // An orphan is a copy with no matching queue file. Either the file is gone, or
 // we haven't managed to open it since connecting.
 type orphan struct {
-	copied     Version
-	roundsLeft int // rounds before the copy is dropped
+	copyVersion Version
+	roundsLeft  int // rounds to wait for the file to turn up; at 0, it counts as finished and the copy is dropped
 }
 
 func newSender(m *Mirror) *sender {
@@ -124,7 +131,7 @@ func (s *sender) disconnect() {
 	}
 	s.conn, s.orphans = nil, map[string]orphan{}
 	for _, f := range s.files {
-		f.copied = Version{}
+		f.copyVersion = Version{}
 	}
 }
 
@@ -159,6 +166,7 @@ func (s *sender) runRound(ctx context.Context) error {
 	}
 	s.publish(s.computeStatus())
 
+	// The other server has turned the mirror off. Wait a while before asking it again.
 	if err == nil && s.isPeerOff {
 		s.disconnect()
 		await.Sleep(ctx, peerOffInterval)
@@ -191,13 +199,14 @@ func (s *sender) computeStatus() Status {
 
 // scan detects changed and finished files, and opens new ones.
 func (s *sender) scan(sp *spool) error {
-	if sp.id != s.spoolID || !os.SameFile(sp.incoming, s.incoming) {
+	if sp.id != s.spoolID || !os.SameFile(sp.incomingInfo, s.incomingInfo) {
 		s.reset()
-		s.spoolID, s.incoming = sp.id, sp.incoming
+		s.spoolID, s.incomingInfo = sp.id, sp.incomingInfo
 	}
 
-	// A file that's no longer in any queue is finished. Its copy becomes an
-	// orphan, to be dropped in this round.
+	// Refresh the files that we're tracking. One that's no longer in any queue
+	// is finished. Its copy becomes an orphan with no rounds left, so it's
+	// dropped in this round.
 	s.quiet.beginRound(sp)
 	for name, f := range s.files {
 		dir := f.dir
@@ -208,7 +217,7 @@ func (s *sender) scan(sp *spool) error {
 			return err
 		}
 		if f.dir != dir {
-			s.quiet.forget(dir) // a restore may have put another file there under the same name
+			s.quiet.forget(dir) // list the old directory again, in case a restore put another file there under the same name
 		}
 		f.isListed = false
 		if f.queue != "" {
@@ -218,15 +227,17 @@ func (s *sender) scan(sp *spool) error {
 		f.file.Close()
 		delete(s.files, name)
 		if f.hasCopy() {
-			s.orphans[name] = orphan{copied: f.copied}
+			s.orphans[name] = orphan{copyVersion: f.copyVersion}
 		}
 	}
 	return s.openNew(sp)
 }
 
-// refresh updates the file's state and location, and marks it for rereading if
-// its ctime has changed. Every write, rename and unlink changes the ctime, but
-// so does a retry that leaves the content as it was.
+// refresh updates the file's state and location. If the file may have changed,
+// it clears diskVersion so that the file is read again. Every write, rename and
+// unlink changes the ctime, but so does a delivery attempt that leaves the
+// content as it was. Only reading the file can tell whether its copy is
+// outdated.
 func (f *queueFile) refresh(sp *spool, name string) error {
 	now := time.Now()
 	state, err := readState(f.file)
@@ -236,7 +247,7 @@ func (f *queueFile) refresh(sp *spool, name string) error {
 	case err != nil:
 		return err
 	case !isUnchanged:
-		f.state, f.read = state, Version{}
+		f.state, f.diskVersion = state, Version{}
 		f.isSettled = isSettled(state.changed, now)
 	case f.isListed:
 		return nil
@@ -300,15 +311,15 @@ func (s *sender) openListed(sp *spool, file string) error {
 		return nil
 	case err != nil:
 		s.unopened++
-		if hasCopy { // the file may be corrupt, so keep its copy
-			s.orphans[name] = orphan{copied: old.copied, roundsLeft: maxListings}
+		if hasCopy { // the file exists but may be corrupt, so put off dropping its copy
+			s.orphans[name] = orphan{copyVersion: old.copyVersion, roundsLeft: maxListings}
 		}
 		return nil
 	case !state.isReady():
 		return opened.Close()
 	}
 
-	f := &queueFile{file: opened, firstSeen: time.Now(), isListed: true, copied: old.copied}
+	f := &queueFile{file: opened, firstSeen: time.Now(), isListed: true, copyVersion: old.copyVersion}
 	s.files[name] = f
 	delete(s.orphans, name)
 	return f.refresh(sp, name)
@@ -334,16 +345,18 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 	}
 	s.conn = conn
 
-	// The receiver won't start a session until our greeting confirms that we've
-	// processed all of its takeovers.
+	// The receiver won't start a session while it has takeovers that we haven't
+	// processed. Move their mail aside and greet it again, listing the ones
+	// we've dealt with, until it reports none.
 	for {
 		var welcome Welcome
 		if err := s.call(ctx, "Greet", greeting, &welcome, 0); err != nil {
 			return err
 		}
 		if len(welcome.Takeovers) == 0 {
-			// Continue the spool's history from the last mark that the receiver
-			// stored. See history.go.
+			// welcome.Mark identifies the last Put that the receiver stored.
+			// Continue the spool's history of marks from there (see
+			// history.go).
 			s.mark, s.priorHistory = welcome.Mark, greeting.History.trimAround(welcome.Mark)
 			s.applyWelcome(welcome)
 			if welcome.IsOff && welcome.Origin.Spool != "" {
@@ -362,6 +375,8 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 		}
 
 		// Rescan so that we don't mirror the files we just moved.
+		// Mirror.Reconcile connects without ever scanning, so in that case
+		// spoolID is empty and there's nothing to update.
 		if s.spoolID == sp.id {
 			if err := s.scan(sp); err != nil {
 				return err
@@ -372,12 +387,14 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 
 // applyWelcome records the new session and the copies that the receiver already has.
 func (s *sender) applyWelcome(welcome Welcome) {
-	s.token, s.isPeerOff, s.available = welcome.Session, welcome.IsOff, welcome.Room
+	s.sessionToken, s.isPeerOff, s.availableQuota = welcome.Session, welcome.IsOff, welcome.Room
 	for name, copied := range welcome.Copies {
 		if f := s.files[name]; f != nil {
-			f.copied = copied
+			f.copyVersion = copied
 		} else {
-			s.orphans[name] = orphan{copied: copied, roundsLeft: maxListings}
+			// The file is probably finished, but a listing can miss one that
+			// Postfix is moving. Give it a few rounds to turn up.
+			s.orphans[name] = orphan{copyVersion: copied, roundsLeft: maxListings}
 		}
 	}
 }
@@ -403,7 +420,7 @@ func (s *sender) updateCopies(ctx context.Context, sp *spool, start time.Time) e
 		if o.roundsLeft == 0 {
 			finished = append(finished, name)
 		} else {
-			s.orphans[name] = orphan{copied: o.copied, roundsLeft: o.roundsLeft - 1}
+			s.orphans[name] = orphan{copyVersion: o.copyVersion, roundsLeft: o.roundsLeft - 1}
 		}
 	}
 
@@ -419,6 +436,9 @@ func (s *sender) updateCopies(ctx context.Context, sp *spool, start time.Time) e
 		}
 	}
 
+	// If we're about to replace or drop a copy, its successors must be mirrored
+	// first. Otherwise there's no hurry, so skip the extra listings and send
+	// only the new files that have reached minAge.
 	var err error
 	if len(changed.copies) > 0 || len(finished) > 0 {
 		err = s.sendAfterSuccessors(ctx, sp, &changed)
@@ -467,9 +487,9 @@ func (s *sender) awaitPickup(ctx context.Context, sp *spool) error {
 }
 
 // sendNew mirrors the files that have no copy and were first seen at least age
-// ago. It then relists the queues the given number of times, to catch files
-// created in the meantime.
-func (s *sender) sendNew(ctx context.Context, sp *spool, listings int, age time.Duration) error {
+// ago. It then lists the queues again relistings times, each time adding the
+// files that were created in the meantime.
+func (s *sender) sendNew(ctx context.Context, sp *spool, relistings int, age time.Duration) error {
 	var fresh batch
 	for {
 		for name, f := range s.files {
@@ -485,18 +505,19 @@ func (s *sender) sendNew(ctx context.Context, sp *spool, listings int, age time.
 			}
 		}
 
-		if listings == 0 {
+		if relistings == 0 {
 			return s.send(ctx, sp, &fresh)
 		}
-		listings--
+		relistings--
 		if err := s.openNew(sp); err != nil {
 			return err
 		}
 	}
 }
 
-// recordNextMark advances s.mark and durably records it in the spool's history.
-// It must be called before each Put.
+// recordNextMark advances s.mark and durably records it in the spool's history,
+// which lets the spool prove later that it hasn't been rolled back. It must be
+// called before each Put.
 func (s *sender) recordNextMark(sp *spool) error {
 	if err := s.checkSpool(sp); err != nil {
 		return err
@@ -504,8 +525,8 @@ func (s *sender) recordNextMark(sp *spool) error {
 
 	// Until the session's first Put, s.mark still belongs to an earlier
 	// session. Restart the serial number.
-	if s.mark.Session != s.token {
-		s.mark = Mark{Session: s.token}
+	if s.mark.Session != s.sessionToken {
+		s.mark = Mark{Session: s.sessionToken}
 	}
 	s.mark.Serial++
 	return sp.writeHistory(append(s.priorHistory, s.mark))
@@ -533,8 +554,9 @@ func (s *sender) finishRound(ctx context.Context, sp *spool, finished []string, 
 		return err
 	}
 
-	// Skip any orphan whose file has turned up in a listing since the round began.
-	end := RoundEnd{Session: s.token, Took: time.Since(start)}
+	// Drop only the copies that are still orphans with no rounds left. The
+	// others' files have turned up in a listing since the round began.
+	end := RoundEnd{Session: s.sessionToken, Took: time.Since(start)}
 	for _, name := range finished {
 		if o, isStillGone := s.orphans[name]; isStillGone && o.roundsLeft == 0 {
 			end.Drop = append(end.Drop, name)
@@ -543,5 +565,5 @@ func (s *sender) finishRound(ctx context.Context, sp *spool, finished []string, 
 	}
 
 	end.IsComplete = len(s.orphans) == 0
-	return s.call(ctx, "EndRound", end, &s.available, 0)
+	return s.call(ctx, "EndRound", end, &s.availableQuota, 0)
 }

@@ -22,16 +22,25 @@ import (
 // This file contains everything we know about Postfix's queue directory: where
 // the files are, which ones are complete, and how to add or remove one while
 // Postfix is running.
+//
+// Each message is one file, named after its queue ID, that Postfix renames from
+// queue to queue. Some queues are hashed, meaning split into subdirectories by
+// the first characters of the ID, as in deferred/3/3F2A1B04C7.
 
 const (
 	// ownDir holds our files. It's inside the spool so that it's lost along
 	// with the spool, and so that we can rename files between it and the
 	// queues.
-	ownDir      = "mailraft"
-	idFile      = ownDir + "/id"
+	ownDir = "mailraft"
+	// idFile is a symlink whose target is the spool ID.
+	idFile = ownDir + "/id"
+	// historyFile lets the other server detect a rollback (see history.go).
 	historyFile = ownDir + "/history"
-	stageDir    = ownDir + "/stage"
-	asideDir    = ownDir + "/aside"
+	// stageDir holds mail that we're taking over, until it's ready for Postfix.
+	stageDir = ownDir + "/stage"
+	// asideDir holds our own mail that the other server has taken over, so that
+	// we don't send it too.
+	asideDir = ownDir + "/aside"
 
 	incoming = "incoming"
 	deferred = "deferred"
@@ -40,8 +49,8 @@ const (
 	// yet. "postsuper -r" moves a queued file back there.
 	maildrop = "maildrop"
 
-	modeReady  = 0o700 // set by Postfix once a file is complete
-	modeExpire = 0o010 // set by "postsuper -e"
+	modeReady  = 0o700 // file mode that Postfix sets once a file is complete
+	modeExpire = 0o010 // mode bit that "postsuper -e" sets to make a message expire
 
 	maxFileSize = 256 << 20 // files are read into memory
 	// maxListings is how many listings must miss a file before we believe it's
@@ -53,11 +62,13 @@ var (
 	// queues lists the queues in the order that new mail passes through them,
 	// so that a walk follows a moving file instead of missing it.
 	queues = []string{maildrop, incoming, "active", deferred, hold}
-	// logs lists the directories where Postfix records the DSNs that it still
-	// has to send for finished recipients.
-	logs = []string{"bounce", "trace"}
+	// logDirs lists the directories where Postfix keeps a log for each message,
+	// named after its queue ID. The logs record the DSNs (bounces and delivery
+	// reports) that Postfix still has to send for finished recipients.
+	logDirs = []string{"bounce", "trace"}
 
-	// isValidID reports whether a string is a well-formed queue ID or spool ID.
+	// isValidID reports whether a string is a well-formed queue ID, such as
+	// "3F2A1B04C7", or spool ID. A valid ID is safe to use as a filename.
 	isValidID = regexp.MustCompile(`^[0-9A-Za-z]{6,40}$`).MatchString
 )
 
@@ -65,7 +76,7 @@ var (
 // includes a directory that we write to. We don't hash the files we add, so
 // Postfix wouldn't find them there.
 func CheckHashing(hashed []string) error {
-	for _, dir := range append([]string{incoming, hold}, logs...) {
+	for _, dir := range append([]string{incoming, hold}, logDirs...) {
 		if slices.Contains(hashed, dir) {
 			return errHashed
 		}
@@ -98,7 +109,7 @@ type message struct {
 	IsHeld     bool      `cbor:"IsHeld"`
 	IsExpiring bool      `cbor:"IsExpiring"`
 	Content    []byte    `cbor:"Content"`
-	Logs       [2][]byte `cbor:"Logs"` // indexed like logs
+	Logs       [2][]byte `cbor:"Logs"` // the bounce and trace logs, in the order of logDirs
 
 	// A note has no content or logs. Instead, it records the spool and queue ID
 	// that the message was given in the takeover.
@@ -128,7 +139,7 @@ func (s fileState) isReady() bool   { return s.isRegular() && s.mode&modeReady =
 type spool struct {
 	disk
 	id           string // random; stored in idFile
-	incoming     fs.FileInfo
+	incomingInfo fs.FileInfo
 	postfixOwner owner
 }
 
@@ -162,7 +173,7 @@ func (sp *spool) prepare() error {
 	if err != nil {
 		return err
 	}
-	sp.incoming, sp.postfixOwner = info, ownerOf(info)
+	sp.incomingInfo, sp.postfixOwner = info, ownerOf(info)
 
 	if info, err := sp.Lstat(ownDir); err == nil && ownerOf(info).uid != os.Geteuid() {
 		return fmt.Errorf("%q in the Postfix queue directory must be owned by root", ownDir)
@@ -189,8 +200,10 @@ func (sp *spool) prepare() error {
 }
 
 // walk calls visit with the path of every entry under dirs whose name is a
-// valid queue ID. It doesn't follow symlinks, and skips the directories that
-// quiet knows to be unchanged. quiet may be nil.
+// valid queue ID. It doesn't follow symlinks.
+//
+// quiet is the sender's cache of hashed subdirectories that haven't changed.
+// walk skips those and updates the cache. Pass nil to list everything.
 func (sp *spool) walk(dirs []string, quiet quietDirs, visit func(file string) error) error {
 	for _, dir := range dirs {
 		names, err := sp.list(dir)
@@ -226,7 +239,9 @@ func (sp *spool) walkHashed(entry string, quiet quietDirs, visit func(file strin
 		return ignoreMissing(err)
 	}
 
-	quiet.forget(path.Dir(entry)) // the parent's ctime doesn't reflect changes in here
+	// Never skip a directory with subdirectories, since its ctime doesn't
+	// reflect changes inside them.
+	quiet.forget(path.Dir(entry))
 	if quiet.isUnchanged(entry, info) {
 		return nil
 	}
@@ -297,7 +312,7 @@ func (sp *spool) readMessage(name string, qf *queueFile) (message, error) {
 	}
 	msg := message{Identity: qf.state.Identity, IsHeld: qf.queue == hold, IsExpiring: qf.state.mode&modeExpire != 0, Content: content}
 
-	for i, log := range logs {
+	for i, log := range logDirs {
 		f, state, err := sp.openFile(path.Join(log, name))
 		if err == nil {
 			msg.Logs[i], err = sp.readContent(f, state)
@@ -311,8 +326,11 @@ func (sp *spool) readMessage(name string, qf *queueFile) (message, error) {
 }
 
 // stage durably writes a message that we've taken over to stageDir, where
-// Postfix can't see it. It returns the queue ID under which to release the
-// message. Like Postfix's own IDs, it includes the inode number, which makes it
+// Postfix can't see it. staged is the filename to use there.
+//
+// It returns the queue ID that the message should get when [spool.release]
+// hands it to Postfix. Like Postfix's own IDs, this consists of the current
+// microsecond and the file's inode number, in hex. The inode number makes it
 // unique.
 func (sp *spool) stage(staged string, msg message) (string, error) {
 	staged = path.Join(stageDir, staged)
@@ -324,7 +342,7 @@ func (sp *spool) stage(staged string, msg message) (string, error) {
 		return "", err
 	}
 
-	for i, log := range logs {
+	for i, log := range logDirs {
 		if len(msg.Logs[i]) == 0 {
 			continue
 		}
@@ -341,14 +359,15 @@ func (sp *spool) stage(staged string, msg message) (string, error) {
 	return id, sp.sync(stageDir, ownDir)
 }
 
-// release moves a staged message into the Postfix queue, skipping any steps
-// completed before a crash. The caller must sync the queue directories.
+// release moves the message called staged from stageDir into the Postfix queue,
+// under the queue ID msg.NewID. It skips any steps completed before a crash.
+// The caller must sync the queue directories.
 func (sp *spool) release(staged string, msg message) error {
 	staged = path.Join(stageDir, staged)
 
 	// Move the logs first. Postfix immediately deletes a file with no pending
 	// recipients, and must find its logs by then to send the DSNs.
-	for _, log := range logs {
+	for _, log := range logDirs {
 		if sp.isMissing(staged + "." + log) {
 			continue
 		}
@@ -380,7 +399,7 @@ func (sp *spool) moveAside(t Takeover) (int, error) {
 	moved := map[string]bool{}
 	moveMessage := func(file string) error {
 		name := path.Base(file)
-		taken, isTaken := t.Messages[name]
+		takenIdentity, isTaken := t.Messages[name]
 		if !isTaken {
 			return nil
 		}
@@ -392,7 +411,7 @@ func (sp *spool) moveAside(t Takeover) (int, error) {
 			return ignoreMissing(err)
 		}
 		f.Close()
-		if state.Identity != taken {
+		if state.Identity != takenIdentity {
 			return nil
 		}
 
@@ -407,8 +426,10 @@ func (sp *spool) moveAside(t Takeover) (int, error) {
 		}
 	}
 
-	// Move the logs too, or Postfix would keep them forever.
-	err := sp.walk(append([]string{"defer"}, logs...), nil, func(file string) error {
+	// Move the logs too, or Postfix would keep them forever. That includes the
+	// "defer" log, which isn't mirrored and only records why delivery was
+	// delayed.
+	err := sp.walk(append([]string{"defer"}, logDirs...), nil, func(file string) error {
 		log, _, _ := strings.Cut(file, "/")
 		if name := path.Base(file); moved[name] {
 			return ignoreMissing(sp.rename(file, path.Join(aside, name+"."+log)))

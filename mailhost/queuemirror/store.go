@@ -18,10 +18,17 @@ import (
 )
 
 // This file implements the receiver, which stores the other server's copies,
-// and defines the RPC messages. Each set is a directory, which moves from
-// copiesDir through takingDir to takenDir during a takeover. Each copy is a
-// file named after its queue ID, containing a digest followed by the encoded
-// message.
+// and defines the RPC messages. The sender calls Greet to start a session. In
+// each round, it then calls Put for any new or changed files, followed by
+// EndRound.
+//
+// Each set is a directory named after its spool ID, which moves from copiesDir
+// through takingDir to takenDir during a takeover. Each copy is a file named
+// after its queue ID, containing a digest followed by the encoded message.
+//
+// Every Put carries a unique ID called a mark, which both sides store. If a
+// spool greets us without its set's mark in its history, it has been rolled
+// back, for example to a snapshot, and may be missing mail (see history.go).
 
 const (
 	copiesDir = "copies" // the other server is still responsible for the mail
@@ -29,9 +36,9 @@ const (
 	takenDir  = "taken"  // only notes remain, naming the files that the other server must move aside
 
 	// Metadata files in a set's directory.
-	markFile    = ".mark"    // holds the Mark of the last Put
-	currentFile = ".current" // mtime is when the set last matched its spool
-	failedFile  = ".failed"  // exists if the server was confirmed dead soon after that; mtime is our last check
+	markFile       = ".mark"    // holds the Mark of the last Put
+	upToDateFile   = ".current" // mtime is when the set last matched its spool
+	serverDeadFile = ".failed"  // exists if the server was confirmed dead soon after its last round; mtime is our last check
 )
 
 var errSessionEnded = errors.New("the other server restarted or took over the queue")
@@ -76,10 +83,13 @@ type PutRequest struct {
 
 // A RoundEnd is sent at the end of every round, so it also serves as a heartbeat.
 type RoundEnd struct {
-	Session    string
+	Session string
+	// Drop lists the queue IDs of finished mail, whose copies can be deleted.
 	Drop       []string
 	IsComplete bool // every remaining copy is known to have a queue file
-	Took       time.Duration
+	// Took is how long the round took. The set reflects the spool as of the
+	// start of the round.
+	Took time.Duration
 }
 
 // A store provides exclusive access to the sets in Mirror.Dir. It's only valid
@@ -128,7 +138,7 @@ type receiver struct {
 }
 
 // Greet starts a session, unless the mirror is off or there are takeovers that
-// the sender must process first.
+// the sender must process first by moving their mail aside.
 func (r *receiver) Greet(g Greeting, w *Welcome) error {
 	if !isValidID(g.Spool) {
 		return fmt.Errorf("invalid spool ID %q", g.Spool)
@@ -139,8 +149,9 @@ func (r *receiver) Greet(g Greeting, w *Welcome) error {
 	}
 
 	return r.mirror.withStore(func(st store) (err error) {
-		// End the previous session. If the sender has lost a spool, take over
-		// that spool's set unless it's stale.
+		// End the previous session. If the greeting shows that the sender's
+		// spool was replaced or rolled back, take over the old set unless it's
+		// stale.
 		st.session, st.peerSpool = "", g.Spool
 		if err := st.takeReplaced(g); err != nil {
 			return err
@@ -152,10 +163,10 @@ func (r *receiver) Greet(g Greeting, w *Welcome) error {
 	})
 }
 
-// declineSession responds to a greeting while the mirror is off. The sender may
-// have been down when it was turned off, so it still needs to process its
-// takeovers. It also gets our spool's origin, so that it can delete its copies
-// of our mail.
+// declineSession responds to a greeting while our mirror is off. The sender may
+// have been down when the mirror was turned off, so it still needs to process
+// its takeovers. It also gets our spool's ID and history, so that it can delete
+// its copies of our mail.
 func (r *receiver) declineSession(g Greeting, w *Welcome) error {
 	w.IsOff = true
 	if own, err := r.mirror.localOrigin(r.ctx); err == nil {
@@ -175,18 +186,19 @@ func (st store) beginSession(w *Welcome) error {
 	if err := st.makeDirs(dir); err != nil {
 		return err
 	}
-	if st.isMissing(path.Join(dir, currentFile)) {
-		if err := st.replace(path.Join(dir, currentFile), nil); err != nil {
+	if st.isMissing(path.Join(dir, upToDateFile)) {
+		if err := st.replace(path.Join(dir, upToDateFile), nil); err != nil {
 			return err
 		}
-		if err := st.recordCurrent(dir, time.Now()); err != nil {
+		if err := st.recordUpToDate(dir, time.Now()); err != nil {
 			return err
 		}
 	}
 
-	// Sync the set before listing it. A crash may have left a copy unsynced,
+	// The server is evidently alive, so clear any record of its death. Also
+	// sync the set before listing it. A crash may have left a copy unsynced,
 	// and the sender won't resend one that we claim to have.
-	if err := errors.Join(st.clearFailure(dir), st.sync(dir)); err != nil {
+	if err := errors.Join(st.clearServerDead(dir), st.sync(dir)); err != nil {
 		return err
 	}
 	mark, err := st.readMark(dir)
@@ -274,14 +286,16 @@ func (r *receiver) EndRound(end RoundEnd, available *int64) error {
 		}
 
 		if end.IsComplete {
-			if err := errors.Join(st.clearFailure(dir), st.recordCurrent(dir, time.Now().Add(-end.Took))); err != nil {
+			if err := errors.Join(st.clearServerDead(dir), st.recordUpToDate(dir, time.Now().Add(-end.Took))); err != nil {
 				return err
 			}
 		}
 
-		// An admin may have taken over a set from before this spool was rolled
-		// back, and the spool may still have some of that mail. End the session
-		// so that the sender greets us again and gets the notes.
+		// There normally can't be a takeover of this spool during a session.
+		// But if the spool was rolled back earlier, its old set was left for an
+		// admin, who may have just taken it over. The spool may still have some
+		// of that mail, so end the session. The sender will greet us again and
+		// be told which files to move aside.
 		if taken, err := st.listSetsOf(takenDir, st.peerSpool); err != nil || len(taken) > 0 {
 			return errors.Join(errSessionEnded, err)
 		}
@@ -290,9 +304,9 @@ func (r *receiver) EndRound(end RoundEnd, available *int64) error {
 	})
 }
 
-// Leave is called by a server that is turning the mirror off. It deletes that
-// server's set, and returns our spool's origin so that the caller can do the
-// same.
+// Leave is called by a server that is turning the mirror off. It deletes our
+// copies of that server's mail. It returns our spool's ID and history in own,
+// so that the caller can delete its copies of ours.
 func (r *receiver) Leave(leaving Origin, own *Origin) (err error) {
 	if *own, err = r.mirror.localOrigin(r.ctx); err != nil {
 		return err
@@ -320,8 +334,8 @@ func (m *Mirror) deletePeerSet(peer Origin) error {
 	return m.withStore(func(st store) error {
 		st.session, st.peerSpool = "", peer.Spool
 
-		// A spool that was rolled back may be missing some of the mail. Detach
-		// its set first, so that it survives the removal below.
+		// A spool that was rolled back may be missing some of the mail. In that
+		// case, rename its set first, so that it survives the removal below.
 		if err := st.detachIfRolledBack(peer); err != nil {
 			return err
 		}
@@ -368,17 +382,17 @@ func (st store) listSetsOf(parent, spool string) ([]string, error) {
 	return slices.DeleteFunc(names, func(name string) bool { return !strings.HasPrefix(name, spool+".") }), err
 }
 
-// recordCurrent records when a set last matched its spool. There's no need to
+// recordUpToDate records when a set last matched its spool. There's no need to
 // sync, since losing the update only makes the set look older.
-func (st store) recordCurrent(dir string, at time.Time) error {
-	return st.Chtimes(path.Join(dir, currentFile), at, at)
+func (st store) recordUpToDate(dir string, at time.Time) error {
+	return st.Chtimes(path.Join(dir, upToDateFile), at, at)
 }
 
-// clearFailure removes the record that a set's server was confirmed dead,
-// because it has run since then.
-func (st store) clearFailure(dir string) error {
-	if st.isMissing(path.Join(dir, failedFile)) {
+// clearServerDead removes the record that a set's server was confirmed dead.
+// Call it when the server is known to have run since then.
+func (st store) clearServerDead(dir string) error {
+	if st.isMissing(path.Join(dir, serverDeadFile)) {
 		return nil
 	}
-	return errors.Join(st.remove(path.Join(dir, failedFile)), st.sync(dir))
+	return errors.Join(st.remove(path.Join(dir, serverDeadFile)), st.sync(dir))
 }

@@ -21,9 +21,16 @@ import (
 // This file decides when to take over the other server's mail, and moves it
 // into our Postfix queue.
 //
-// The other server only learns of a takeover once the messages are durably in
-// our queue. Otherwise it could move its files aside, a crash here could undo
-// the takeover, and neither server would send the mail.
+// A current set is taken over when its server comes back without that spool
+// (takeReplaced), when the server has been dead for Mirror.LostAfter (watch),
+// or at an admin's request (TakeOver). A stale set is only taken over if the
+// admin confirms it.
+//
+// A takeover moves the set's directory from copiesDir to takingDir, hands each
+// message to Postfix, and then moves the directory to takenDir. The other
+// server only learns of it after that last step, when the messages are durably
+// in our queue. Otherwise it could move its files aside, a crash here could
+// undo the takeover, and neither server would send the mail.
 
 const (
 	// silenceThreshold is how long after its last complete round we stop
@@ -40,6 +47,8 @@ const (
 	// the meantime.
 	maxUnwatched = 15 * time.Minute
 
+	// How long we keep files that were moved aside, and notes that the other
+	// server hasn't collected.
 	asideTTL = 7 * 24 * time.Hour
 	noteTTL  = 90 * 24 * time.Hour // a server that returns after this will send duplicates
 )
@@ -59,25 +68,31 @@ func (e StaleError) Error() string {
 		english.Plural(e.Messages, "message", ""), e.Age.Round(time.Second))
 }
 
-// A set describes one directory in copiesDir.
+// A set describes one directory in copiesDir. Its name is the spool ID,
+// followed by a dot and a suffix if the set is detached.
 type set struct {
 	name         string
 	messages     int
-	syncedAt     time.Time // when it last matched its spool
-	isServerDead bool      // server confirmed dead within staleAfter of syncedAt, and watched ever since
+	upToDateAt   time.Time // when it last matched its spool
+	isServerDead bool      // server confirmed dead within staleAfter of upToDateAt, and watched ever since
 }
 
 func (s set) dir() string        { return path.Join(copiesDir, s.name) }
-func (s set) age() time.Duration { return time.Since(s.syncedAt).Abs() }
+func (s set) age() time.Duration { return time.Since(s.upToDateAt).Abs() }
 
 // isCurrent reports whether the set reflects the last state of its spool, and
-// so can be taken over without confirmation. A non-empty blocked set never
-// qualifies, because its server is probably still running.
+// so can be taken over without confirmation.
+//
+// A blocked set is one that we declined to take over because its server seems
+// to have been cloned (see clone.go). Unless it's empty, it never qualifies,
+// because that server is probably still running.
 func (s set) isCurrent() bool {
 	return s.messages == 0 || !s.isBlocked() && (s.isServerDead || s.age() < staleAfter)
 }
 
-// isDetached reports whether the set has been renamed so that no sender can modify it.
+// isDetached reports whether the set has been renamed so that no sender can
+// modify it. That happens when its spool is rolled back, for example to a
+// snapshot, or when the set is blocked.
 func (s set) isDetached() bool { return strings.Contains(s.name, ".") }
 
 // listSets returns the sets that haven't been taken over.
@@ -95,11 +110,12 @@ func (st store) listSets() (sets []set, err error) {
 		}
 		s.messages = len(copies)
 
-		// If neither file can be read, the set is treated as stale.
-		if info, err := st.Lstat(path.Join(s.dir(), currentFile)); err == nil {
-			s.syncedAt = info.ModTime()
+		// upToDateAt and isServerDead each come from the mtime of an empty
+		// file. If neither file can be read, the set is treated as stale.
+		if info, err := st.Lstat(path.Join(s.dir(), upToDateFile)); err == nil {
+			s.upToDateAt = info.ModTime()
 		}
-		if info, err := st.Lstat(path.Join(s.dir(), failedFile)); err == nil {
+		if info, err := st.Lstat(path.Join(s.dir(), serverDeadFile)); err == nil {
 			s.isServerDead = time.Since(info.ModTime()).Abs() < maxUnwatched
 		}
 		sets = append(sets, s)
@@ -141,6 +157,12 @@ func (m *Mirror) maintain(ctx context.Context) error {
 // watch checks on a set's server, and takes over the set once the server has
 // been dead for LostAfter. It reports whether the set is stranded, that is,
 // waiting for that timeout or for an admin.
+//
+// A server counts as dead if the cluster can't reach its member (its mailraft
+// cluster node) and its port 25 is closed. We must confirm that twice. The
+// first time is within staleAfter of the last round, which shows that the
+// server can't have sent much mail since, and keeps the set current. The second
+// is just before the takeover.
 func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	if s.isBlocked() {
 		return true, nil
@@ -150,19 +172,19 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 		return false, nil
 	}
 
-	// If the server came back with a different or rolled-back spool and the old
-	// set is still here, takeReplaced must have found it stale. Leave it for
-	// the admin.
+	// st.peerSpool is the spool that greeted us last. If the server came back
+	// with a different or rolled-back spool and the old set is still here,
+	// takeReplaced must have found it stale. Leave it for the admin.
 	isReplaced := st.peerSpool != "" && s.name != st.peerSpool
 	if s.isDetached() || isReplaced {
 		return true, nil
 	}
 
 	// If the member is running again, Postfix is probably sending mail too, so
-	// the set can no longer be considered current. But give the server a minute
-	// to greet us first. If it has a new spool, we want to take over the set
-	// without needing confirmation.
-	member := st.PeerMemberState(ctx, s.syncedAt)
+	// we must clear the record of the server's death, which makes the set
+	// stale. But give the server a minute to greet us first. If it has a new
+	// spool, we want to take over the set without needing confirmation.
+	member := st.PeerMemberState(ctx, s.upToDateAt)
 	if member == MemberUp {
 		if st.memberUpSince == nil {
 			st.memberUpSince = map[string]time.Time{}
@@ -171,7 +193,7 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 			st.memberUpSince[s.name] = time.Now()
 		}
 		if time.Since(st.memberUpSince[s.name]) > staleAfter {
-			err = st.clearFailure(s.dir())
+			err = st.clearServerDead(s.dir())
 		}
 		return false, err
 	}
@@ -190,23 +212,25 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	case ctx.Err() != nil: // a canceled probe proves nothing
 		return false, nil
 	case isDead && isNewlySilent:
-		return true, errors.Join(st.replace(path.Join(s.dir(), failedFile), nil), st.recordWatched(s), st.sync(s.dir()))
+		// Record the death, so that the set stays current while we wait.
+		return true, errors.Join(st.replace(path.Join(s.dir(), serverDeadFile), nil), st.recordWatched(s), st.sync(s.dir()))
 	case isDead:
 		return false, st.takeSet(s, "the other server is still down")
 	}
 	return s.isServerDead || s.age() > staleAfter, nil
 }
 
-// recordWatched records that we're still watching a dead server. There's no
-// need to sync, since at worst a lost update makes the takeover require
-// confirmation.
+// recordWatched records that we're still watching a dead server, so that the
+// record of its death doesn't lapse after maxUnwatched. There's no need to
+// sync, since at worst a lost update makes the takeover require confirmation.
 func (st store) recordWatched(s set) error {
 	now := time.Now()
-	return st.Chtimes(path.Join(s.dir(), failedFile), now, now)
+	return st.Chtimes(path.Join(s.dir(), serverDeadFile), now, now)
 }
 
 // takeReplaced takes over the sets of any spools that the greeting shows to be
-// lost or rolled back. Stale sets are left for the admin.
+// lost or rolled back. Stale sets are left for the admin, and so are those of a
+// spool that keeps getting lost, which suggests a clone.
 func (st store) takeReplaced(g Greeting) error {
 	if err := st.detachIfRolledBack(g.Origin); err != nil {
 		return err
@@ -214,6 +238,8 @@ func (st store) takeReplaced(g Greeting) error {
 
 	sets, err := st.listSets()
 	for _, s := range sets {
+		// A rolled-back spool's set was just renamed, so it no longer matches
+		// g.Spool either.
 		if s.name != g.Spool && s.isCurrent() {
 			err = errors.Join(err, st.takeOrBlock(s))
 		}
@@ -263,7 +289,7 @@ func (st store) enqueueSet(ctx context.Context, set string) error {
 	// Sync first. Once Postfix has the messages, a power failure must not undo
 	// the takeover or the progress of an earlier attempt.
 	dir := path.Join(takingDir, set)
-	if err := errors.Join(st.sync(takingDir, copiesDir, dir), sp.sync(logs...)); err != nil {
+	if err := errors.Join(st.sync(takingDir, copiesDir, dir), sp.sync(logDirs...)); err != nil {
 		return err
 	}
 	names, err := st.listCopies(dir)
@@ -287,10 +313,12 @@ func (st store) enqueueSet(ctx context.Context, set string) error {
 	return st.sync(takenDir, takingDir)
 }
 
-// enqueueMessage stages a message, replaces its copy with a note, and then
-// releases it to Postfix. This order allows crash recovery: if we find a copy,
-// Postfix never had the message, and if we find a note, the message is either
-// staged or already released.
+// enqueueMessage takes over one message in three steps. It stages the message
+// in our spool where Postfix can't see it, replaces its copy with a note, and
+// then releases the staged file to Postfix.
+//
+// This order allows crash recovery. If we find a copy, Postfix never had the
+// message. If we find a note, the message is either staged or already released.
 func (st store) enqueueMessage(sp *spool, set, name string) error {
 	file, staged := path.Join(takingDir, set, name), set+"."+name
 	msg, err := st.readCopy(file)
@@ -373,15 +401,15 @@ func (st store) listTakeovers(ctx context.Context, g Greeting) (takeovers []Take
 	return takeovers, err
 }
 
-// readNotes returns the messages in a taken set that went into our current
-// spool, whose ID is spool. It omits any that went into a spool we've since
-// lost. The other server has the only remaining files for those, and must not
-// move them aside.
-func (st store) readNotes(set, spool string) (Takeover, error) {
+// readNotes returns the messages in a taken set that the other server should
+// move aside. spoolID is the ID of our current spool. Messages that went into
+// an earlier spool, which we've since lost, are omitted, because the other
+// server has the only remaining files for those.
+func (st store) readNotes(set, spoolID string) (Takeover, error) {
 	t := Takeover{Name: set, Messages: map[string]Identity{}}
 	names, err := st.listCopies(path.Join(takenDir, set))
 	for _, name := range names {
-		if note, err := st.readCopy(path.Join(takenDir, set, name)); err == nil && note.NewSpool == spool {
+		if note, err := st.readCopy(path.Join(takenDir, set, name)); err == nil && note.NewSpool == spoolID {
 			t.Messages[name] = note.Identity
 		}
 	}
@@ -398,12 +426,14 @@ func (st store) expireOld(ctx context.Context) error {
 	return errors.Join(st.expire(takenDir, noteTTL), sp.expire(asideDir, asideTTL))
 }
 
-// A TakeoverMode tells [Mirror.TakeOver] what to do with a silent server's copies.
+// A TakeoverMode tells [Mirror.TakeOver] what to do with the copies of a server
+// that has stopped updating them.
 type TakeoverMode int
 
 // Takeover modes.
 const (
 	SendCurrent TakeoverMode = iota // send current copies; leave stale ones and return a StaleError
+	// SendAll sends both current and stale copies.
 	SendAll
 	Discard // delete stale copies and leave current ones
 )
@@ -472,7 +502,7 @@ var ErrStranded = errors.New("this server holds mail mirrored from the other ser
 // Retire must not be called while [Mirror.Run] is running.
 func (m *Mirror) Retire(ctx context.Context) error {
 	peer, err := m.leave(ctx)
-	if err != nil { // it will delete its copies when it next greets us
+	if err != nil { // the other server will delete its copies when it next greets us
 		m.Logger.Warn("cannot delete the queue mirror on the other server", "error", err)
 	} else if err := m.deletePeerSet(peer); err != nil {
 		return err
@@ -483,8 +513,9 @@ func (m *Mirror) Retire(ctx context.Context) error {
 			return err
 		}
 
-		// The other server hasn't confirmed that it still has the spool for any
-		// remaining set, so these may be the last copies.
+		// If the other server responded, we deleted the set of its current
+		// spool above. Any set that remains may hold the last copies of its
+		// mail.
 		sets, err := st.listSets()
 		if err != nil {
 			return err

@@ -24,14 +24,15 @@ type account struct {
 	active, passive Side
 	meter           *Meter
 
-	isLarge   bool // based on the latest folder counters; see large.go
-	isListing bool // whether it holds a slot in the Site.listings semaphore
+	isLarge          bool // has more than largeMailbox messages, according to the latest folder counters
+	holdsListingSlot bool // holds one of the slots that limit concurrent listings of large mailboxes (large.go)
 }
 
-// readStatus returns the status of the folders on side s that match patterns.
+// readStatus returns the counters of the folders on side s that match patterns.
 func (a *account) readStatus(ctx context.Context, s Side, patterns ...string) (status, error) {
-	// Status skips names that aren't real folders. If one used to hold mail,
-	// it's treated like any other missing folder.
+	// Status skips names that are listed but aren't real folders, such as a
+	// deleted parent that still has subfolders. If such a folder used to hold
+	// mail, it's treated like any other missing folder.
 	rows, err := a.on(s).Status(ctx, patterns...)
 	result := status{}
 	if err != nil {
@@ -55,21 +56,24 @@ const (
 	mergeLookBack = 60 * 24 * time.Hour
 )
 
-// fetchRecent is like fetchOwn, but returns only messages received within age.
+// fetchRecent lists the messages in the user's own folders that were received
+// within age, including their dates and stamps.
 func (a *account) fetchRecent(ctx context.Context, sides []Side, age time.Duration) (copies, error) {
 	since := time.Now().Add(-age)
 	return a.fetchFromOwn(ctx, sides, messageFields, func(q mailbox.Query) mailbox.Query { return q.ReceivedSince(since) })
 }
 
-// fetchOwn lists the messages in the user's own folders. Shared folders must
-// not be used as evidence: a message sent to both the user and a colleague has
-// the same stamp in both mailboxes.
+// fetchOwn lists the messages in the user's own folders, including Expunged.
+// Folders that other users share are left out because they would produce false
+// duplicates: a message sent to both the user and a colleague has the same
+// stamp in both mailboxes.
 func (a *account) fetchOwn(ctx context.Context, sides []Side, fields string) (copies, error) {
 	return a.fetchFromOwn(ctx, sides, fields, func(all mailbox.Query) mailbox.Query { return all })
 }
 
-// fetchFromOwn is like fetchOwn, but applies narrow to the query for each
-// folder pattern. For a large mailbox, it first waits for a listing slot.
+// fetchFromOwn is like fetchOwn, but calls narrow to add conditions to each
+// query. If the mailbox is large, it first waits until few enough other large
+// mailboxes are being listed.
 func (a *account) fetchFromOwn(ctx context.Context, sides []Side, fields string, narrow func(mailbox.Query) mailbox.Query) (copies, error) {
 	if err := a.beginListing(ctx); err != nil {
 		return nil, err
@@ -94,8 +98,9 @@ func (a *account) fetchFolders(ctx context.Context, sides []Side, fields, patter
 // fetch lists the messages that match q on each of the given sides. fields is a
 // space-separated list of "doveadm fetch" fields, such as messageFields.
 func (a *account) fetch(ctx context.Context, sides []Side, fields string, q mailbox.Query) (messages copies, err error) {
+	// The expected size only decides how doveadm is run. It doesn't limit the results.
 	size := mailbox.ShortListing
-	if a.isListing {
+	if a.holdsListingSlot {
 		size = mailbox.LongListing
 	}
 
@@ -106,6 +111,7 @@ func (a *account) fetch(ctx context.Context, sides []Side, fields string, q mail
 		}
 		for i := range rows {
 			m := &rows[i]
+			// Only the topmost stamp was added by our delivery.
 			if topmost, _, _ := strings.Cut(m.Stamps, "\n"); topmost != "" {
 				m.stamp, _ = mail.ParseStamp(topmost)
 			}
@@ -170,7 +176,8 @@ func (a *account) addFlags(ctx context.Context, messages []message, flags string
 	return nil
 }
 
-// Common options for transfer. The silent variants leave no tombstones.
+// Common options for transfer. The silent variants leave no tombstones, so they
+// won't later be mistaken for deletions.
 var (
 	byMove = mailbox.Transfer{IsMove: true}
 	// The user already had this mail, so it must not be rejected for being over quota.
@@ -199,7 +206,9 @@ func (a *account) on(s Side) mailbox.Client {
 		c.Meter = a.meter.CountTraffic
 		out, err := a.Servers.Execute(ctx, s, c)
 
-		// Syncs are left to runSync, which knows which server read the files.
+		// Hook commands have no Name. Sync commands, which use the tunnel, are
+		// left to runSync, because only it knows which server was reading the
+		// files.
 		if isMailCommand := c.Name != ""; isMailCommand && !c.UsesTunnel {
 			err = a.explainBadFile(s, err)
 		}
@@ -208,8 +217,10 @@ func (a *account) on(s Side) mailbox.Client {
 	return mailbox.Client{Server: execute, User: a.user}
 }
 
-// confirmRoles asks the cluster whether the activation is still the one that
-// the job started in. It returns an error if it isn't, or if the query fails.
+// confirmRoles checks with the cluster that no failover or switchover has
+// happened since the job started. It returns an error if one has, or if the
+// query fails. Call it before a destructive change to the passive mailbox, in
+// case that server is now serving users.
 func (a *account) confirmRoles(ctx context.Context) error {
 	current, err := a.ReadActivation(ctx)
 	if err != nil {
@@ -225,10 +236,11 @@ func (a *account) confirmRoles(ctx context.Context) error {
 // returns the new sync state. Success doesn't prove that everything was copied,
 // so the caller still has to compare the mailboxes.
 func (a *account) runSync(ctx context.Context, from Side, opts mailbox.SyncOptions) (state string, err error) {
-	a.endListing() // free the listing slot, since a sync can take hours
+	a.endListing() // let another large mailbox be listed, since a sync can take hours
 
 	// Extend doveadm's idle timeout. It would otherwise abort the sync while
-	// the other server is busy copying a large folder locally.
+	// the other server is busy copying a large folder locally. The timeout
+	// still expires before the caller would cancel the job as stalled.
 	if !opts.IsShort {
 		opts.IdleTimeout = StallTimeout*2/3 + a.meter.gracePeriod()
 	}

@@ -10,9 +10,14 @@ import (
 )
 
 // This file handles an administrator's requests to list, recover or write off
-// missing mail. They apply to quarantined messages, which vanished from the
-// active server and are being kept on the passive one (quarantine.go), and to
-// suspended mailboxes, which are too damaged to replicate (sync.go).
+// missing mail. There are two kinds of missing mail:
+//
+//   - Quarantined messages vanished from the active server, and are being kept
+//     in hidden folders on the passive one (quarantine.go). The folders' names
+//     start with quarantinePrefix, or with acceptedPrefix once the loss has
+//     been accepted.
+//   - In a suspended mailbox, which is too damaged to replicate (sync.go), the
+//     passive server may have messages that the active one doesn't.
 //
 // A request is carried out by the mailbox's next job, so that only one process
 // ever modifies mailboxes.
@@ -63,24 +68,26 @@ func (j *job) handleAdminRequest(ctx context.Context) (err error) {
 	if j.AdminRequest == nil {
 		return nil
 	}
-	if !j.last.summarize(j.user).AwaitsDecision() { // the suspension may have been lifted automatically
+	if !j.checkpoint.summarize(j.user).AwaitsDecision() { // nothing to act on; a suspension can lift by itself
 		return j.replyToAdmin(ctx, Answer{}, nil)
 	}
 	action := j.AdminRequest.Action
 
 	// Lifting a suspension archives the passive mailbox, so the cluster must
-	// first be told that it's incomplete. Stop this job and leave the request
-	// pending. A later job will carry it out, once MayReseed confirms that the
-	// damage has been reported.
+	// first be told not to rely on it. Record it as missing some mail
+	// (RolledBack), which stops this job and leaves the request pending. The
+	// scheduler reports that damage and then starts another job with MayReseed
+	// set.
 	isDecision := action == RecoverMissing || action == AcceptLoss
-	endsSuspension := j.last.isSuspended() && isDecision
-	isDamageReported := j.last.needsReseed() && j.MayReseed
+	endsSuspension := j.checkpoint.isSuspended() && isDecision
+	isDamageReported := j.checkpoint.needsReseed() && j.MayReseed
 	if endsSuspension && !isDamageReported {
 		return j.scheduleReseed(RolledBack)
 	}
 
-	// Make sure that new mail will be visible in every folder, including those
-	// that have nothing to restore.
+	// If the active server lost its mail but kept its indexes, Dovecot may
+	// store new mail in folders that it no longer lists. Bring those folders
+	// back, including the ones that have nothing to restore.
 	if endsSuspension {
 		if err := j.reviveUnlistedFolders(ctx); err != nil {
 			return j.failAdminRequest(ctx, err)
@@ -126,7 +133,7 @@ func (j *job) replyToAdmin(ctx context.Context, result Answer, err error) error 
 // passive server has, and ends the suspension.
 func (j *job) recoverMail(ctx context.Context) (int, error) {
 	restored, err := j.restoreQuarantined(ctx, quarantinePrefix)
-	if err != nil || !j.last.isSuspended() {
+	if err != nil || !j.checkpoint.isSuspended() {
 		return restored, err
 	}
 
@@ -145,7 +152,7 @@ func (j *job) acceptLoss(ctx context.Context) (int, error) {
 	if err == nil {
 		err = j.hideMessages(ctx, bySilentMove, acceptedPrefix, quarantined)
 	}
-	if err != nil || !j.last.isSuspended() {
+	if err != nil || !j.checkpoint.isSuspended() {
 		return len(quarantined), err
 	}
 
@@ -162,21 +169,26 @@ func (j *job) acceptLoss(ctx context.Context) (int, error) {
 }
 
 // endSuspension records the administrator's decision and archives the passive
-// mailbox. f is the status from the final comparison, and the call must follow
-// that comparison immediately. The checkpoint predates the damage, so it can't
-// tell us whether a later change is a deletion or another loss.
+// mailbox, so that the next push copies everything again.
+//
+// Call it immediately after the last search for missing mail, with the folder
+// status f that the search returned. If a message left the active server in
+// between, we couldn't tell whether it was deleted or lost, because the
+// checkpoint predates the damage.
 func (j *job) endSuspension(ctx context.Context, f folders) error {
-	j.last.recordDecision()
+	j.checkpoint.recordDecision()
 	return j.archivePassive(ctx, f[j.active])
 }
 
-// listMissing returns the messages that the other actions would affect.
+// listMissing returns all mail that can be recovered: what only the passive
+// server has if the mailbox is suspended, quarantined mail, and mail whose loss
+// was accepted.
 func (j *job) listMissing(ctx context.Context) (list []MissingMessage, err error) {
 	quarantined, quarantineErr := j.fetchQuarantined(ctx, quarantinePrefix)
 	accepted, acceptedErr := j.fetchQuarantined(ctx, acceptedPrefix)
 	f, err := j.readFolders(ctx)
 	var missing copies
-	if j.last.isSuspended() {
+	if j.checkpoint.isSuspended() {
 		missing, f, err = j.findMissing(ctx)
 	}
 	if err := errors.Join(quarantineErr, acceptedErr, err); err != nil {
@@ -195,6 +207,8 @@ func (j *job) listMissing(ctx context.Context) (list []MissingMessage, err error
 	return list, err
 }
 
+// describeMessages fetches the details of messages for display. now is the
+// current folder status, which determines where each would be restored.
 func (j *job) describeMessages(ctx context.Context, messages copies, now folders) (list []MissingMessage, err error) {
 	type row struct {
 		Received number `json:"date.received.unixtime"`

@@ -31,10 +31,13 @@ var badFiles = []struct {
 	advice  string
 }{
 	{
+		// Matches "... missing +r perm: /mail/ann/cur/123, dir owned by ...".
+		// The path ends at a comma or a closing parenthesis.
 		pattern: regexp.MustCompile(`(?m)missing \+[rx] perm: (/.*?)(?:, |\)$|\)[; ])`),
 		advice:  "on the %s server, the mailbox owner cannot read %q; fix it with chown or chmod",
 	},
 	{
+		// Matches "... failed: zlib.read(/mail/ann/cur/123): ...".
 		pattern: regexp.MustCompile(`failed: \w+\.read\((/.*?/(?:cur|new)/[^/)]+)\): `),
 		advice:  `on the %s server, the compressed file %q is corrupt; move it out of the Maildir`,
 	},
@@ -59,10 +62,13 @@ func (a *account) explainBadFile(s Side, err error) error {
 	return err
 }
 
-// checkLinks returns a badFileError if one folder is a symbolic link to
-// another. The two share a GUID, so every sync would change that GUID, even on
-// the active server. A folder that was copied along with its GUID is harmless,
-// because a single sync fixes it.
+// checkLinks returns a badFileError if one folder on side s is a symbolic link
+// to another. now is that side's status.
+//
+// Two folders can't share a GUID, so doveadm gives one of them a new one. With
+// a link, that changes both, so every sync would do it again, even on the
+// active server. Folders can also share a GUID because a directory was copied,
+// but that's harmless: a single sync fixes it.
 func (a *account) checkLinks(ctx context.Context, s Side, now status) error {
 	uses := map[string]int{} // number of folders with each GUID
 	for _, f := range now {

@@ -23,24 +23,28 @@ import (
 // Two-element arrays are indexed by Side. Only the methods in record.go and
 // state.go may modify the fields.
 type checkpoint struct {
+	// Whether the mailbox is suspended, damaged, or due for a merge (see state.go).
 	mailboxState
 
-	// State as of the last verified push.
-	Activation uint64    `json:"Activation"` // activation in which the push ran
+	// State as of the last verified push, meaning one after which we checked
+	// that the passive server had caught up.
+	Activation uint64    `json:"Activation"` // activation in which the push ran; 0 if there has never been one
 	Through    time.Time `json:"Through"`    // the passive mailbox is in sync as of this time; zero if unknown
 	SyncState  string    `json:"SyncState"`  // output of "doveadm sync -s"; if empty, the next sync compares everything
 	// Folders holds the active server's status from before the push and the
 	// passive server's from after it. Both are nil if there hasn't been a push,
 	// or if the passive mailbox has since been archived.
 	Folders folders `json:"Folders"`
-	// Deleted and Removed are the status of each server's Expunged and
-	// RemovedFolder, respectively. Only tombstones added after this point prove
-	// a deletion, because an older one may have been left by a move.
-	Deleted    [2]folder `json:"Deleted"`
-	Removed    [2]folder `json:"Removed"`
-	Subscribed string    `json:"Subscribed"` // the user's folder subscriptions before the push
-	// Former lists folders that no longer exist on either server, oldest first.
-	// Only Name, GUID and the last UIDNext are set.
+	// ExpungedStatus and RemovedStatus hold the counters of each server's two
+	// tombstone folders, Expunged and RemovedFolder. Only tombstones added
+	// since then prove a deletion, because an older one may have been left by a
+	// move.
+	ExpungedStatus [2]folder `json:"Deleted"`
+	RemovedStatus  [2]folder `json:"Removed"`
+	Subscribed     string    `json:"Subscribed"` // the user's folder subscriptions before the push
+	// Former lists folders that no longer exist on either server,
+	// oldest first, so that we can recognize them if a restored backup brings
+	// them back. Only Name, GUID and the last UIDNext are set.
 	Former []folder `json:"Former"`
 
 	// Fingerprints is zero unless the mailboxes were equal at the end of the
@@ -50,22 +54,24 @@ type checkpoint struct {
 	// are equal, regardless of which one is active. The only exception is a
 	// delivery that the fingerprints show as in progress.
 	Fingerprints Fingerprints `json:"Fingerprints"`
-	// Indexed is the active server's fingerprint when it last indexed all mail
-	// (see unindexed.go), or zero if unknown.
-	Indexed   doveadm.Fingerprint `json:"Indexed"`
+	// Indexed is the active server's fingerprint from when we last made Dovecot
+	// index all delivered mail (see unindexed.go), or zero if unknown.
+	Indexed doveadm.Fingerprint `json:"Indexed"`
+	// Locations holds the mailbox's directories, from which the fingerprints are taken.
 	Locations [2]doveadm.Location `json:"Locations"`
 	MovedAt   time.Time           `json:"MovedAt"` // when we last found that the username resolves to a different mailbox
 
-	// Unfinished is nonzero if a push may have replicated only half of a move
-	// (see unfinished.go).
+	// Unfinished is nonzero if a push may have removed a moved message from its
+	// old folder without adding it to the new one (see unfinished.go).
 	Unfinished unfinishedPush `json:"Unfinished"`
 	Merging    mergeAttempts  `json:"Merging"` // merge attempts since the last verified push
 
 	HasStaleSubscriptions bool `json:"HasStaleSubscriptions"` // the last push couldn't replicate the folder subscriptions
 
 	// UID bump tracking (see marker.go). FirstActivation is the activation in
-	// which the service first saw the mailbox, which may have been in use
-	// before the server was able to bump UIDs.
+	// which the service first saw the mailbox. A delivery in that activation
+	// doesn't imply a bump, because it may have arrived before the server was
+	// set up to bump UIDs.
 	FirstActivation uint64 `json:"FirstActivation"`
 	BumpedIn        uint64 `json:"Claimed"`     // latest activation in which the active server bumped the UIDs
 	IsBumpMissing   bool   `json:"IsUnclaimed"` // the mailbox was used on the active server without a UID bump
@@ -75,14 +81,16 @@ type checkpoint struct {
 	StrayUses   int       `json:"StrayUses"`   // consecutive stray uses, at most an hour apart
 	StrayUsedAt time.Time `json:"StrayUsedAt"` // time of the latest one
 
-	// Handling of removed users (see removed.go).
+	// Handling of removed users (see removed.go). Storage holds the mailbox's
+	// directories and their owner, which Dovecot can't tell us once the user is
+	// gone.
 	Storage [2]userfiles.Storage `json:"Storage"`
 	// LostAt is when a job failed while the active server was missing most of
 	// its mailboxes. While it's set, missing files don't prove that the user
 	// was removed.
 	LostAt    time.Time `json:"LostAt"`
 	Removal   *removal  `json:"Removal"`   // set if the user was removed but the passive mailbox isn't archived yet
-	IsRemoved bool      `json:"IsRemoved"` // the mailbox was archived, and both servers have denied the username since
+	IsRemoved bool      `json:"IsRemoved"` // the mailbox was archived, and the user has been unknown on both servers since
 
 	// Counts of messages that vanished from the active server (see quarantine.go).
 	Quarantined int `json:"Quarantined"` // awaiting an administrator's decision
@@ -93,18 +101,19 @@ type checkpoint struct {
 	// Untidied is the number of tombstones added to the passive server's
 	// Expunged or RemovedFolder since the last cleanup.
 	Untidied number `json:"Untidied"`
-	Unpurged number `json:"Unpurged"` // bytes destroyed on the passive server since its last purge
+	Unpurged number `json:"Unpurged"` // bytes deleted on the passive server since "doveadm purge" last reclaimed space
 
 	// RemovedWhileActive is the status of the passive server's RemovedFolder at
-	// the first job of activation RecordedIn. Tombstones older than that came
-	// from "doveadm expunge" rather than from a sync.
+	// the first job of activation RecordedIn. A tombstone that was already
+	// there by then isn't blamed on a sync: it may come from an administrator
+	// running "doveadm expunge" while that server was active.
 	RemovedWhileActive folder `json:"RemovedWhileActive"`
 	RecordedIn         uint64 `json:"NotedIn"`
 
 	// Initial sync (see initialsync.go).
-	SeedSize   int64 `json:"SeedSize"`   // size of the active mailbox at the time, in bytes
-	IsAdopted  bool  `json:"IsAdopted"`  // any replica that predates mailraft has been brought up to date
-	IsAdopting bool  `json:"IsAdopting"` // adoptReplica's sync has started, and may have copied Expunged
+	SeedSize   int64 `json:"SeedSize"`   // size of the active mailbox at its initial sync, in bytes
+	IsAdopted  bool  `json:"IsAdopted"`  // any replica that predates mailraft has been brought up to date, or there was none
+	IsAdopting bool  `json:"IsAdopting"` // the sync that updates such a replica has started, and may have copied Expunged
 
 	// Reseeds is the number of archived passive mailboxes that haven't been
 	// deleted yet, counted since an administrator's last decision (see

@@ -11,15 +11,20 @@ import (
 // Listing every message is expensive, so most jobs check for lost mail using
 // only the folder counters. Each message uses up one UID, so the changes in
 // UIDNext and the message count tell us how many messages entered a folder and
-// how many left it.
+// how many departed from it.
+//
+// For example, if INBOX's UIDNext rose by 5 and its message count by 3, then 2
+// messages departed. Moving or deleting a message adds a tombstone to Expunged,
+// so unless that folder gained 2, mail may have been lost.
 
 // uidBlock is the size of a block of UIDs. A UID bump advances UIDNext to the
 // start of a block, skipping at least half a block (see marker.go).
 const uidBlock = 1 << 16
 
 // countGainedSince returns the number of messages added to f since the snapshot
-// prev, which is the zero value for a new folder. If there has been a UID bump,
-// it counts only the messages added after the bump.
+// prev. For a new folder, prev is the zero value, and we count from the first
+// UID, which is 1. If there has been a UID bump, only the messages added after
+// the bump are counted.
 func (f folder) countGainedSince(prev folder) number {
 	gained := max(f.UIDNext, 1) - max(prev.UIDNext, 1)
 	if gained >= uidBlock/2 { // only a bump skips this many UIDs, and it lands on the start of a block
@@ -28,25 +33,27 @@ func (f folder) countGainedSince(prev folder) number {
 	return gained
 }
 
-// countLeftSince returns the number of messages that have left f since the
-// snapshot prev. For a deleted folder, f is the zero value.
-func (f folder) countLeftSince(prev folder) number {
+// countDepartedSince returns the number of messages that were moved, deleted or
+// lost from f since the snapshot prev. For a deleted folder, f is the zero
+// value.
+func (f folder) countDepartedSince(prev folder) number {
 	if f.GUID == "" {
 		return prev.Messages
 	}
 	return max(prev.Messages+f.countGainedSince(prev)-f.Messages, 0)
 }
 
-// countUnexplained returns the number of messages that have left the user's
-// folders since prev, minus the number added to Expunged. It's a cheap way to
-// decide whether all messages need to be compared.
+// countUnexplained returns the number of messages that have departed from the
+// user's folders since prev, minus the number of tombstones added to Expunged.
+// It's positive if messages departed without a tombstone, and negative if there
+// are surplus tombstones.
 func (now status) countUnexplained(prev status) number {
 	count := -now.expunged().countGainedSince(prev.expunged())
 
 	earlier := prev.byGUID()
 	for _, f := range now {
 		if !f.IsExpunged {
-			count += f.countLeftSince(earlier[f.GUID])
+			count += f.countDepartedSince(earlier[f.GUID])
 		}
 		delete(earlier, f.GUID)
 	}
@@ -60,21 +67,24 @@ func (now status) countUnexplained(prev status) number {
 	return count
 }
 
-// mayHaveShrunk reports whether any messages may have left a folder since prev.
-func (now status) mayHaveShrunk(prev status) bool {
-	hasDeletions := now.expunged() != prev.expunged() // countGone isn't enough, because deleting a folder lowers it
-	return hasDeletions || now.countGone() != prev.countGone()
+// mayHaveDepartures reports whether any message may have departed from a folder
+// since prev, for any reason, including an ordinary move or deletion.
+func (now status) mayHaveDepartures(prev status) bool {
+	hasDeletions := now.expunged() != prev.expunged() // countVacantUIDs isn't enough, because deleting a folder lowers it
+	return hasDeletions || now.countVacantUIDs() != prev.countVacantUIDs()
 }
 
-// mayHideLoss reports whether mail may have been lost since prev. It returns
-// false only if the counters account for every message as present or deleted.
-// passive is the passive server's current status.
-func (now status) mayHideLoss(prev, passive status) bool {
+// mayHaveLostMail reports whether mail may have been lost, as opposed to moved
+// or deleted, since prev. It returns false only if the counters account for
+// every message. now and prev describe the active server, and passive is the
+// passive server's current status.
+func (now status) mayHaveLostMail(prev, passive status) bool {
 	present, copied := now.byGUID(), passive.byGUID()
 	hasNewTombstones := now.expunged() != prev.expunged()
 	for _, old := range prev {
-		// A deleted folder's counters are gone, so tombstones for its new mail
-		// could mask a loss elsewhere. It's safe to ignore only if there are no
+		// If a folder was deleted, we can't tell how many messages it gained
+		// after prev. Their tombstones could make up for a loss in another
+		// folder and hide it. So ignore a deleted folder only if there are no
 		// new tombstones and it had no mail of its own to lose.
 		_, exists := present[old.GUID]
 		hadMail := old.Messages > 0 || copied[old.GUID].Messages > 0
@@ -85,12 +95,13 @@ func (now status) mayHideLoss(prev, passive status) bool {
 	return now.countUnexplained(prev) != 0 || now.isBehind(prev)
 }
 
-// isBehind reports whether the mailbox has regressed since prev in a way that
-// no user could cause: a folder's UIDNext or HighestModSeq decreased, or
-// folders lost their GUIDs.
+// isBehind reports whether the mailbox has gone backward since prev in a way
+// that no user could cause, as it does after a restore or the loss of an index.
+// Either a folder's UIDNext or HighestModSeq has decreased, or a used INBOX or
+// every folder has been replaced by one with another GUID.
 func (now status) isBehind(prev status) bool {
 	present := now.byGUID()
-	isAnyLeft := false
+	hasSurvivingFolder := false
 	for _, old := range prev {
 		f, exists := present[old.GUID]
 		isUsedInbox := old.Name == "INBOX" && old.UIDNext > 1
@@ -105,20 +116,21 @@ func (now status) isBehind(prev status) bool {
 		case exists && hasDecreased:
 			return true
 		}
-		isAnyLeft = isAnyLeft || exists
+		hasSurvivingFolder = hasSurvivingFolder || exists
 	}
 
 	// Dovecot may replace an INBOX that was never used, but it doesn't replace
 	// every folder at once.
-	return !isAnyLeft && prev.countVisible() > 0
+	return !hasSurvivingFolder && prev.countVisible() > 0
 }
 
-// soleShrunkFolder returns the GUID of the only folder that messages have left
-// since prev. It returns "" if there are none or several.
+// soleShrunkFolder returns the GUID of the only folder, other than Expunged,
+// that messages have departed from since prev. It returns "" if there are none
+// or several.
 func (now status) soleShrunkFolder(prev status) (guid string) {
 	present := now.byGUID()
 	for _, old := range prev {
-		if old.IsExpunged || present[old.GUID].countLeftSince(old) == 0 {
+		if old.IsExpunged || present[old.GUID].countDepartedSince(old) == 0 {
 			continue
 		}
 		if guid != "" {
@@ -136,7 +148,7 @@ func (now status) soleShrunkFolder(prev status) (guid string) {
 func (j *job) readFolders(ctx context.Context) (all folders, err error) {
 	for _, s := range BothSides {
 		all[s], err = j.readStatus(ctx, s, j.Patterns...)
-		if err == nil && all[s].isBehind(j.last.Folders[s]) {
+		if err == nil && all[s].isBehind(j.checkpoint.Folders[s]) {
 			all[s], err = j.readStatus(ctx, s, j.Patterns...)
 		}
 		if err != nil {
@@ -148,10 +160,13 @@ func (j *job) readFolders(ctx context.Context) (all folders, err error) {
 	return all, nil
 }
 
-// readAllFolders refreshes j.hidden, then returns the status of the user's
-// folders. recordHidden relies on this order, which ensures that any removal
-// visible in j.hidden is also visible in the result. It takes two commands,
-// because doveadm ignores other patterns when given "*".
+// readAllFolders stores the status of RemovedFolder and the quarantine folders
+// in j.hidden, then returns the status of the user's folders. Each server needs
+// two commands, because doveadm ignores other patterns when given "*".
+//
+// The order matters to checkpoint.recordHidden: if j.hidden includes a
+// message's tombstone, the result must show that the message has departed from
+// its folder.
 func (j *job) readAllFolders(ctx context.Context) (own folders, err error) {
 	for _, s := range BothSides {
 		if j.hidden[s], err = j.readStatus(ctx, s, dovecot.RemovedPrefix+"*"); err != nil {
@@ -162,17 +177,21 @@ func (j *job) readAllFolders(ctx context.Context) (own folders, err error) {
 }
 
 // fetchLatest lists the newest messages, from both servers, in each folder that
-// has changed on the active server. That includes the new messages and a few
-// before them. If any new message was resubmitted, it returns all recent
-// messages instead, because the duplicate could be in any folder.
+// has changed on the active server since the checkpoint. f is the current
+// status. The listing has the new messages and a few before them.
+//
+// If any new message may be a repeat delivery, fetchLatest returns all recent
+// messages instead, because the earlier delivery could be in any folder.
 func (j *job) fetchLatest(ctx context.Context, f folders) (latest copies, err error) {
-	// Including old UIDs exposes a restored backup that has reused them for new
-	// mail (see hasConflict). With a smaller window, we'd miss more of these
-	// conflicts and push as if the active server had lost nothing.
+	// Also list this many UIDs from before the checkpoint. If the active server
+	// was restored from a backup and has reused them for new mail, hasConflict
+	// will find different messages under the same UID. With a smaller window,
+	// we'd miss more of these conflicts and push as if the active server had
+	// lost nothing.
 	const oldUIDs = 100
 
 	for _, name := range f[j.active].names() {
-		now, old := f[j.active][name], j.last.Folders[j.active][name]
+		now, old := f[j.active][name], j.checkpoint.Folders[j.active][name]
 		if now == old {
 			continue
 		}

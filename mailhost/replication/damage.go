@@ -7,9 +7,9 @@ import (
 	"mailraft/mailhost/replication/loss"
 )
 
-// This file detects damaged mailboxes. It converts both servers' message
-// listings into input for package loss, which distinguishes lost mail from
-// deleted mail.
+// This file detects damaged mailboxes, meaning ones that have lost mail or been
+// rolled back. It converts both servers' message listings into input for
+// package loss, which distinguishes lost mail from deleted mail.
 //
 // A message has the same GUID on both servers. Its UID is specific to a folder,
 // and UIDs are assigned in ascending order, so a folder's UIDNext in the
@@ -28,9 +28,9 @@ func (f findings) hasMissingMail() bool {
 	return len(f.lost[Local])+len(f.lost[Peer])+len(f.passiveOnly) > 0
 }
 
-// evaluate compares all messages on both servers with the checkpoint. now must
-// have been read after the listing, so that its counters cover every listed
-// message.
+// evaluate compares all, a listing of every message on both servers, with the
+// checkpoint. now is the folder status. It must have been read after the
+// listing, so that its counters cover every listed message.
 func (c *checkpoint) evaluate(now folders, all copies, active Side) (f findings) {
 	passive := active.Other()
 	mailbox := loss.Mailbox{
@@ -45,8 +45,10 @@ func (c *checkpoint) evaluate(now folders, all copies, active Side) (f findings)
 	verdicts, isPassiveRolledBack := mailbox.Classify()
 	f.isRolledBack[active], f.isRolledBack[passive] = mailbox.IsActiveBehind, isPassiveRolledBack
 
-	// RemovedFolder doesn't record which folder a message came from, but we can
-	// infer it if messages have left only one passive folder.
+	// If the active server loses a file during a sync, doveadm moves the
+	// passive copy to RemovedFolder. That folder doesn't record where a message
+	// came from, but we can infer it if only one passive folder has had
+	// messages removed.
 	origin := now[passive].soleShrunkFolder(c.Folders[passive])
 	byVerdict := map[loss.Verdict]copies{}
 	for i, v := range verdicts {
@@ -69,7 +71,8 @@ func (c *checkpoint) evaluate(now folders, all copies, active Side) (f findings)
 func (c *checkpoint) lossEntries(now status, all copies, passive Side) []loss.Entry {
 	stored := make(map[copyKey][2]bool, len(all)/2) // which servers have each copy
 	// repeatedIn holds the latest activation in which each message was
-	// resubmitted to the active server.
+	// resubmitted, or delivered again, to the active server. Deliveries that
+	// we've since removed as duplicates don't count.
 	repeatedIn := map[mail.ID]uint64{}
 	for _, m := range all {
 		servers := stored[m.key()]
@@ -86,17 +89,17 @@ func (c *checkpoint) lossEntries(now status, all copies, passive Side) []loss.En
 	entries := make([]loss.Entry, 0, len(all))
 	for _, m := range all {
 		entries = append(entries, loss.Entry{
-			GUID:            m.GUID,
-			Folder:          m.Folder,
-			OnPassive:       m.side == passive,
-			IsUserTombstone: m.isExpunged,
-			IsSyncTombstone: m.isRemoved,
-			OnBoth:          stored[m.key()][m.side.Other()],
-			IsNew:           !isOld(m),
-			HasGap:          isGap(m),
-			InDeletedFolder: slices.ContainsFunc(c.Former, m.isBefore),
-			WasResubmitted:  repeatedIn[m.stamp.ID] > m.stamp.Activation,
-			PredatesRole:    m.isBefore(c.RemovedWhileActive),
+			GUID:                m.GUID,
+			Folder:              m.Folder,
+			OnPassive:           m.side == passive,
+			IsUserTombstone:     m.isExpunged,
+			IsSyncTombstone:     m.isRemoved,
+			OnBoth:              stored[m.key()][m.side.Other()],
+			IsNew:               !isOld(m),
+			HasGap:              isGap(m),
+			InDeletedFolder:     slices.ContainsFunc(c.Former, m.isBefore),
+			WasResubmitted:      repeatedIn[m.stamp.ID] > m.stamp.Activation,
+			PredatesPassiveRole: m.isBefore(c.RemovedWhileActive),
 		})
 	}
 	return entries
@@ -113,24 +116,25 @@ func (c *checkpoint) tombstonesAddUp(now status, all copies, s Side) bool {
 	// in RemovedFolder. Skip deduplicated messages, which have a tombstone in
 	// both and would be counted twice.
 	removed := all.filter(func(m message) bool {
-		isJustRemoved := m.isRemoved && !m.isBefore(c.Removed[s])
+		isJustRemoved := m.isRemoved && !m.isBefore(c.RemovedStatus[s])
 		return m.side == s && isJustRemoved && !m.hasFlag(mail.DuplicateKeyword)
 	})
 	return int(now.countUnexplained(c.Folders[s])) <= len(removed)
 }
 
 // isOldFunc returns a predicate that reports whether a copy was already in its
-// folder at the last push. Without a checkpoint, a copy counts as old if both
-// servers have it or have a later message in the same folder.
+// folder at the last push. If no push is recorded, we infer how far each folder
+// was synced from the listing all: a copy is old if its UID is no higher than
+// that of the last message that both servers have.
 func (c *checkpoint) isOldFunc(all copies) func(message) bool {
 	next := c.Folders.uidNextByGUID()
 	if len(next) == 0 {
-		isSeen := map[copyKey]bool{}
+		isListed := map[copyKey]bool{}
 		for _, m := range all {
-			if isSeen[m.key()] {
+			if isListed[m.key()] {
 				next[m.FolderGUID] = max(next[m.FolderGUID], m.UID+1)
 			}
-			isSeen[m.key()] = true
+			isListed[m.key()] = true
 		}
 	}
 
@@ -138,38 +142,41 @@ func (c *checkpoint) isOldFunc(all copies) func(message) bool {
 		// Tombstone folders are tracked separately for each server.
 		switch {
 		case m.isExpunged:
-			return m.isBefore(c.Deleted[m.side])
+			return m.isBefore(c.ExpungedStatus[m.side])
 		case m.isRemoved:
-			return m.isBefore(c.Removed[m.side])
+			return m.isBefore(c.RemovedStatus[m.side])
 		}
 		return m.UID < next[m.FolderGUID]
 	}
 }
 
-// hasGapFunc returns a predicate that reports whether the other server has
-// already used a message's UID, so that a missing copy there is a gap rather
-// than new mail.
+// hasGapFunc returns a predicate for a message that only one server has. It
+// reports whether the other server has already gone past that message's UID, in
+// which case the message was synced and then went missing, rather than being
+// new. now is the passive server's status.
 //
-// An interrupted sync leaves no checkpoint, so the mail that it copied still
-// looks new, and losing it would go unnoticed. The UIDs reveal such a loss:
-// either both servers have a later message, or the passive folder's UIDNext is
-// just past the missing UID. UIDs from before a UID bump don't count, because
-// the bump may have skipped them.
+// An interrupted sync doesn't update the checkpoint, so the mail that it copied
+// still looks new, and losing it would go unnoticed. The UIDs reveal such a
+// loss in two ways. Suppose that the missing UID is 7: either both servers have
+// UID 8, or the passive folder's UIDNext is 8 and it has no UID 7.
+//
+// A UID bump jumps to a new block of uidBlock UIDs, and never assigns the ones
+// that it skips. Only nearby UIDs therefore count as evidence.
 func (c *checkpoint) hasGapFunc(now status, all copies, passive Side) func(message) bool {
 	blockOf := func(m message) copyKey { return copyKey{folderGUID: m.FolderGUID, uid: m.UID / uidBlock} }
 	byGUID, recorded := now.byGUID(), c.Folders[passive].byGUID()
 
 	// Collect the UIDs in use on the passive server, and the highest UID in
 	// each block that both servers have.
-	isUsed, isSeen, lastCommon := map[copyKey]bool{}, map[copyKey]bool{}, map[copyKey]number{}
+	isUsed, isListed, lastCommon := map[copyKey]bool{}, map[copyKey]bool{}, map[copyKey]number{}
 	for _, m := range all {
 		if m.side == passive {
-			isUsed[m.slot()] = true
+			isUsed[m.uidKey()] = true
 		}
-		if isSeen[m.key()] {
+		if isListed[m.key()] {
 			lastCommon[blockOf(m)] = max(lastCommon[blockOf(m)], m.UID)
 		}
-		isSeen[m.key()] = true
+		isListed[m.key()] = true
 	}
 
 	return func(m message) bool {
@@ -177,8 +184,10 @@ func (c *checkpoint) hasGapFunc(now status, all copies, passive Side) func(messa
 			return true
 		}
 
-		// Folders that uniteFolders has combined since the checkpoint assigned
-		// their UIDs independently, so UIDNext proves nothing.
+		// A folder whose GUID isn't in the checkpoint may have been created
+		// separately on each server and then given a common GUID by
+		// uniteFolders. Each server assigned its own UIDs, so UIDNext proves
+		// nothing.
 		if _, isRecorded := recorded[m.FolderGUID]; !isRecorded {
 			return false
 		}
@@ -187,11 +196,12 @@ func (c *checkpoint) hasGapFunc(now status, all copies, passive Side) func(messa
 		// UIDNext was really assigned.
 		next := byGUID[m.FolderGUID].UIDNext
 		isPassed := m.UID < next && next-m.UID < uidBlock/2
-		return isPassed && !isUsed[m.slot()]
+		return isPassed && !isUsed[m.uidKey()]
 	}
 }
 
-// isBefore reports whether m is in folder f and was added before that status was read.
+// isBefore reports whether m was already in a folder when its status f was
+// read. It returns false if m is in a different folder.
 func (m message) isBefore(f folder) bool { return m.FolderGUID == f.GUID && m.UID < f.UIDNext }
 
 // hasConflict reports whether the two servers use the same folder and UID for
@@ -199,10 +209,10 @@ func (m message) isBefore(f folder) bool { return m.FolderGUID == f.GUID && m.UI
 func hasConflict(all copies) bool {
 	guids := map[copyKey]string{}
 	for _, m := range all {
-		if known, exists := guids[m.slot()]; exists && known != m.GUID {
+		if known, exists := guids[m.uidKey()]; exists && known != m.GUID {
 			return true
 		}
-		guids[m.slot()] = m.GUID
+		guids[m.uidKey()] = m.GUID
 	}
 	return false
 }

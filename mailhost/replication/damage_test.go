@@ -144,7 +144,7 @@ func (c evaluateCase) evaluate() string {
 	wasText := cmp.Or(c.was, synced)
 	was := parseStatus(nil, wasText)
 	removed := folder{GUID: "Removed", UIDNext: 1}
-	r := checkpoint{Folders: folders{was, was}, Deleted: [2]folder{was["Expunged"], was["Expunged"]}, Removed: [2]folder{removed, removed}}
+	r := checkpoint{Folders: folders{was, was}, ExpungedStatus: [2]folder{was["Expunged"], was["Expunged"]}, RemovedStatus: [2]folder{removed, removed}}
 	if c.edit != nil {
 		c.edit(&r)
 	}
@@ -274,12 +274,12 @@ func TestRestoredFolderIsNoLongerRecordedAsDeleted(t *testing.T) {
 
 func TestCheckpointKeepsOnlyTheLatestDeletedFolders(t *testing.T) {
 	var r checkpoint
-	for n := range maxFormer + 2 {
+	for n := range maxDeletedFolders + 2 {
 		now := folders{{"Work": {GUID: fmt.Sprint(n), UIDNext: 1}}}
 		r.recordDeletedFolders(now)
 		r.Folders = now
 	}
-	if len(r.Former) != maxFormer || r.Former[0].GUID != "1" {
+	if len(r.Former) != maxDeletedFolders || r.Former[0].GUID != "1" {
 		t.Errorf("former folders: %+v", r.Former)
 	}
 }

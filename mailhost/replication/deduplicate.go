@@ -17,16 +17,17 @@ import (
 // which delivery to remove. That one is tagged with mail.DuplicateKeyword and
 // moved to Expunged.
 
-// step is a duplicate.Step with its entries resolved to messages. Taking it
-// removes loser, adds loser's flags to keeper, and moves keeper to folder if
-// that is set.
+// step is one deduplication action: a duplicate.Step with its entries resolved
+// to messages. loser holds the copies of the delivery to remove, and keeper
+// those of the delivery that stays. Applying the step adds loser's flags to
+// keeper, moves keeper to folder if that is set, and removes loser.
 type step struct {
 	loser, keeper copies
 	folder        string
 }
 
-// chooseStep returns the next deduplication step for the copies of one message,
-// or the zero value if there is nothing to do.
+// chooseStep returns the next deduplication step, or the zero value if there is
+// nothing to do. all holds the copies that share one queue ID.
 func chooseStep(all copies) step {
 	entries := make(duplicate.Entries, len(all))
 	for i, m := range all {
@@ -55,10 +56,13 @@ func (m message) isVisible() bool { return m.entry().IsVisible() }
 
 // deduplicate removes duplicates among the messages that the given sides
 // received within age. It returns an up-to-date listing of those messages.
+//
+// A message can need several steps, each of which changes the mailbox. Every
+// pass therefore starts with a new listing and applies one step per message.
 func (a *account) deduplicate(ctx context.Context, sides []Side, age time.Duration) (copies, error) {
 	const (
 		maxSteps  = 10 // per message; the next sync picks up the rest
-		batchSize = 20 // bounds the memory used for bodies, and the window for races with the user
+		batchSize = 20 // duplicated messages at a time; bounds the memory for bodies, and the window for races with the user
 	)
 
 	for pass := 0; ; pass++ {
@@ -95,9 +99,10 @@ func findDuplicates(all copies) (duplicates []copies) {
 	return duplicates
 }
 
-// confirmSteps returns a step for each group in batch whose copies all have the
-// same sender, subject and body. It skips a group if any copy has left its
-// folder, because the listing is then out of date.
+// confirmSteps checks that the suspected duplicates in batch really are the
+// same message. It returns a step for each group whose copies all have the same
+// sender, subject and body. It skips a group if any copy has left its folder,
+// because the listing is then out of date.
 func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []step, err error) {
 	type content struct {
 		From    string `json:"hdr.from"`
@@ -124,7 +129,7 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 	// A stamp is just a header, so matching stamps alone aren't enough to
 	// justify removing a message.
 	contentOf := func(m message) (content, bool) {
-		c, exists := contents[m.side][m.slot()]
+		c, exists := contents[m.side][m.uidKey()]
 		return c, exists
 	}
 	for _, all := range batch {

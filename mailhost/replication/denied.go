@@ -8,40 +8,50 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// Dovecot won't reveal anything about a disabled account, so every job for one
-// fails. This file distinguishes those expected failures from ones that need
-// fixing.
+// Dovecot reports a disabled account as an unknown user, so every job for one
+// fails. Jobs also fail for a system account whose mailbox Dovecot can't read.
+// This file distinguishes those expected failures from ones that need fixing.
+//
+// A server "denies" a user if looking up the name returns ExitUnknownUser. We
+// can't tell from that whether the account is disabled, was removed or never
+// existed. A user database outage has a different exit code and doesn't count.
 
 // These errors wrap a job's error when nobody can be using the mailbox.
+// errDenied means that both servers deny the user. errUnusable means that only
+// the active server does, or that it can't read a mailbox that has never been
+// synced.
 var (
 	errDenied   = errors.New("user is unknown or disabled on both servers")
 	errUnusable = errors.New("the active server rejects the user or cannot read the mailbox")
 )
 
-// markUnused wraps a job's error in errDenied or errUnusable if either applies.
-// That depends on the active server, because a user who can log in there would
-// be missing mail after a failover. A user database outage has a different exit
-// code and doesn't count.
-func (j *job) markUnused(ctx context.Context, err error) error {
-	isNeverCopied := j.last.Activation == 0
+// explainAccountError checks whether a job's error is due to the user's
+// account. If nobody can use the mailbox on the active server, it wraps err in
+// errDenied or errUnusable. If the user has to be created on one of the
+// servers, it adds that advice. Otherwise, it returns err unchanged.
+//
+// A failure is never expected if the user can log in to the active server,
+// because they would be missing mail after a failover.
+func (j *job) explainAccountError(ctx context.Context, err error) error {
+	isNeverCopied := j.checkpoint.Activation == 0
 	hasInitialSyncFailed := err != nil && isNeverCopied
-	mayBeUnused := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) || hasInitialSyncFailed
-	if !mayBeUnused {
+	mayBeAccountProblem := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) || hasInitialSyncFailed
+	if !mayBeAccountProblem {
 		return err
 	}
 
 	lookupErr := j.on(j.active).CheckUser(ctx)
-	isDenied := doveadm.HasExitCode(lookupErr, doveadm.ExitUnknownUser)
+	isDeniedByActive := doveadm.HasExitCode(lookupErr, doveadm.ExitUnknownUser)
 	isDeniedByPassive := doveadm.HasExitCode(j.on(j.passive).CheckUser(ctx), doveadm.ExitUnknownUser)
 
 	switch {
-	case isDenied && isDeniedByPassive:
+	case isDeniedByActive && isDeniedByPassive:
 		return fmt.Errorf("%w: %w", errDenied, err)
-	case isDenied && j.last.IsOnlyOn[j.passive]:
-		// The user wasn't deleted from the active server. A failover left the
-		// mail behind.
+	case isDeniedByActive && j.checkpoint.IsOnlyOn[j.passive]:
+		// The user wasn't deleted from the active server. Only the other server
+		// had the mail, and a failover left it behind.
 		return fmt.Errorf("user is unknown on the active server but has mail on the passive server; create the user on both: %w", err)
-	case isDenied:
+	case isDeniedByActive:
 		return fmt.Errorf("%w: %w", errUnusable, err)
 	case lookupErr != nil:
 		// The lookup itself failed. The user may exist, so treat this as a real

@@ -8,19 +8,21 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// This file lists every message on both servers and checks for lost mail using
-// the rules in damage.go. It's the slow path, for when the folder counters
-// aren't conclusive.
+// This file lists every message on both servers and checks for lost mail (see
+// checkpoint.evaluate). It's the slow path, for when the folder counters aren't
+// conclusive.
 
 // Values for examine's opensAll parameter.
 const openingFiles, trustingIndex = true, false
 
 // examine lists all messages on both servers and compares them with the
-// checkpoint. If opensAll is set, it first makes Dovecot check every message
-// file instead of trusting its indexes.
+// checkpoint. f is the current folder status. If opensAll is set, it first
+// makes Dovecot check every message file instead of trusting its indexes, which
+// counts as the mailbox's daily scan.
 func (j *job) examine(ctx context.Context, f folders, opensAll bool) (found findings, err error) {
-	if f[j.passive].countMessages() == 0 && j.last.Folders[j.passive] == nil { // an initial sync to an empty mailbox can't destroy anything
-		j.last.recordScan(j.Began)
+	// An initial sync to an empty mailbox can't destroy anything.
+	if f[j.passive].countMessages() == 0 && j.checkpoint.Folders[j.passive] == nil {
+		j.checkpoint.recordScan(j.Began)
 		return found, nil
 	}
 	if opensAll {
@@ -29,8 +31,9 @@ func (j *job) examine(ctx context.Context, f folders, opensAll bool) (found find
 		}
 	}
 
-	// Fetching dates and stamps touches every file, and we need them only if
-	// mail is missing. For a large mailbox, try without them first.
+	// messageFields includes dates and stamps, which Dovecot has to read from
+	// every file. We need them only if mail is missing, so for a large mailbox,
+	// first try with just the fields in the index.
 	listings := []string{messageFields}
 	if j.isLarge {
 		listings = []string{indexedFields, messageFields}
@@ -45,7 +48,7 @@ func (j *job) examine(ctx context.Context, f folders, opensAll bool) (found find
 		if now, err = j.readFolders(ctx); err != nil {
 			return found, err
 		}
-		if found = j.last.evaluate(now, all, j.active); !found.hasMissingMail() {
+		if found = j.checkpoint.evaluate(now, all, j.active); !found.hasMissingMail() {
 			return found, nil
 		}
 	}
@@ -56,18 +59,20 @@ func (j *job) examine(ctx context.Context, f folders, opensAll bool) (found find
 		if all, now, err = j.listActiveAgain(ctx, all, now); err != nil {
 			return found, err
 		}
-		found = j.last.evaluate(now, all, j.active)
+		found = j.checkpoint.evaluate(now, all, j.active)
 	}
 
+	// Mail can legitimately vanish without a tombstone from some folders, such
+	// as shared ones. After a rollback, though, assume that it was really lost.
 	if !found.isRolledBack[j.active] {
 		found.lost[j.active] = j.excludeExpectedLosses(ctx, now, found.lost[j.active])
 	}
 	return found, nil
 }
 
-// listActiveAgain adds a second listing of the active server to all, and
-// returns the result with the updated folder status. before is the status read
-// between the two listings.
+// listActiveAgain lists the active server a second time, and returns the union
+// of that listing and all, along with the updated folder status. before is the
+// status read between the two listings.
 func (j *job) listActiveAgain(ctx context.Context, all copies, before folders) (copies, folders, error) {
 	again, err := j.fetchEverything(ctx, []Side{j.active}, messageFields)
 	if err != nil {
@@ -101,7 +106,7 @@ func (j *job) openAllMessages(ctx context.Context) (err error) {
 	}
 
 	if err == nil {
-		j.last.recordScan(j.Began)
+		j.checkpoint.recordScan(j.Began)
 	}
 	return err
 }

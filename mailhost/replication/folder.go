@@ -34,7 +34,9 @@ type folder struct {
 	UIDNext       number `json:"UIDNext"`
 	Messages      number `json:"Messages"`
 	HighestModSeq number `json:"HighestModSeq"` // increases with every change to the folder (RFC 7162)
-	IsExpunged    bool   `json:"IsExpunged"`    // whether this is the deleted-mail folder, mail.ExpungedFolder
+	// IsExpunged identifies the Expunged folder, which holds the tombstones of
+	// mail that the user deleted or moved.
+	IsExpunged bool `json:"IsExpunged"`
 }
 
 // number is a counter or a Unix time in seconds.
@@ -52,7 +54,7 @@ func (now status) byGUID() map[string]folder {
 	return result
 }
 
-// expunged returns the deleted-mail folder, or the zero value if there is none.
+// expunged returns the Expunged folder, or the zero value if there is none.
 func (now status) expunged() folder {
 	for _, f := range now {
 		if f.IsExpunged {
@@ -72,9 +74,9 @@ func (now status) countMessages() (count number) {
 // countVisible returns the number of messages outside Expunged.
 func (now status) countVisible() number { return now.countMessages() - now.expunged().Messages }
 
-// countGone returns the number of used UIDs that have no message. It increases
-// whenever a message leaves a folder.
-func (now status) countGone() (count number) {
+// countVacantUIDs returns the number of UIDs below each folder's UIDNext that
+// have no message. It increases whenever a message leaves a folder.
+func (now status) countVacantUIDs() (count number) {
 	for _, f := range now {
 		count += f.UIDNext - 1 - f.Messages
 	}

@@ -22,11 +22,11 @@ const bulkBytes, bulkMessages = 100 << 20, 5000
 // mailboxes can go first. It isn't a failure.
 var errPostponed = errors.New("initial sync is queued behind other large mailboxes")
 
-func (j *job) isInitialSync() bool { return j.last.Folders[j.passive] == nil }
+func (j *job) isInitialSync() bool { return j.checkpoint.Folders[j.passive] == nil }
 
-// measureInitialSync records the size of both mailboxes in the meter. It
-// returns errPostponed if the sync is large and the request allows postponing
-// it.
+// measureInitialSync records the size of both mailboxes for progress reports. f
+// is the current folder status. It returns errPostponed if the sync is large
+// and the request allows postponing it.
 func (j *job) measureInitialSync(ctx context.Context, f folders) error {
 	var sizes [2]int64
 	for _, s := range BothSides {
@@ -36,7 +36,7 @@ func (j *job) measureInitialSync(ctx context.Context, f folders) error {
 		sizes[s], _ = j.on(s).MeasureSize(ctx, j.Patterns...) // best effort; the sync itself will report any bad file
 	}
 
-	j.last.setSeedSize(sizes[j.active])
+	j.checkpoint.setSeedSize(sizes[j.active])
 	j.meter.Size.Store(sizes[j.active])
 	j.meter.Copied.Store(sizes[j.passive])
 
@@ -51,14 +51,15 @@ func (j *job) measureInitialSync(ctx context.Context, f folders) error {
 // adoptReplica updates a passive mailbox that was copied before mailraft was
 // installed, and returns the new folder status.
 //
-// Mail deleted since that copy was made may have no tombstone, so our rules
-// would consider it lost. Dovecot's indexes still record those deletions, so we
-// catch up with one sync that bypasses the rules. That sync keeps any mail that
-// only the replica ever had.
+// Mail deleted since that copy was made may have no tombstone, so the checks
+// for lost mail (see sync.go) would raise a false alarm. Dovecot's indexes
+// still record those deletions, so we catch up with one sync that skips the
+// checks. That sync keeps any mail that only the replica ever had.
 func (j *job) adoptReplica(ctx context.Context, f folders) (folders, error) {
-	// Bypassing the rules would hide a real loss, so it's allowed only before
-	// they've first been applied to this mailbox, and before any failover.
-	if j.last.IsAdopted || j.activation > 1 {
+	// Skipping the checks could hide a real loss, so it's allowed only once,
+	// before they first run for this mailbox. It also has to be in activation
+	// 1, before any failover.
+	if j.checkpoint.IsAdopted || j.activation > 1 {
 		return f, nil
 	}
 
@@ -70,21 +71,24 @@ func (j *job) adoptReplica(ctx context.Context, f folders) (folders, error) {
 		return f, err
 	}
 
-	j.last.endAdoption()
+	j.checkpoint.endAdoption()
 	return f, j.save()
 }
 
-// isReplica reports whether the passive mailbox is an unused copy that predates
-// mailraft's setup. A missing checkpoint doesn't prove that, since it may have
-// been lost. We check for Expunged instead: a copy that has it was made after
-// deletions started leaving tombstones, and doesn't need adopting.
+// isReplica reports whether the passive mailbox is a copy that predates
+// mailraft's setup and that nobody has used. A missing checkpoint doesn't prove
+// its age, since the checkpoint may have been lost. We check for Expunged
+// instead: a copy that has it was made after deletions started leaving
+// tombstones, and doesn't need adopting. The exception is if our own
+// interrupted adoption has copied that folder (IsAdopting).
 func (j *job) isReplica(ctx context.Context, f folders) (bool, error) {
 	isCopy := f[j.passive].countMessages() > 0 && f[j.passive]["INBOX"].GUID == f[j.active]["INBOX"].GUID
-	predatesSetup := j.last.IsAdopting || f[j.passive].expunged().GUID == ""
+	predatesSetup := j.checkpoint.IsAdopting || f[j.passive].expunged().GUID == ""
 	if !isCopy || !predatesSetup {
 		return false, nil
 	}
 
+	// Any login or delivery would have left a marker.
 	m, err := j.readMarker(ctx, j.passive)
 	return !m.exists, errors.Join(err, j.confirmRoles(ctx))
 }
@@ -94,14 +98,14 @@ func (j *job) updateReplica(ctx context.Context, f folders) (folders, error) {
 	if err := j.measureInitialSync(ctx, f); err != nil {
 		return f, err
 	}
-	j.last.beginAdoption()
+	j.checkpoint.beginAdoption()
 	if err := j.save(); err != nil {
 		return f, err
 	}
 
-	// Remove passive folders that the user has since deleted and recreated. The
-	// sync would otherwise mix the two and give the new folder the old
-	// UIDVALIDITY.
+	// Remove passive folders that the user has since deleted and recreated,
+	// which we recognize by a higher UIDVALIDITY on the active server. The sync
+	// would otherwise mix the two and give the new folder the old UIDVALIDITY.
 	replaced := f
 	replaced[j.passive] = maps.Clone(f[j.passive])
 	maps.DeleteFunc(replaced[j.passive], func(name string, old folder) bool { return f[j.active][name].UIDValidity <= old.UIDValidity })
@@ -116,18 +120,22 @@ func (j *job) updateReplica(ctx context.Context, f folders) (folders, error) {
 }
 
 // resumeInitialSync resets any partially copied passive folders that a push
-// couldn't complete, and returns the new folder status. It removes their
-// missing messages from found, so that the whole mailbox isn't reseeded.
+// couldn't complete, and returns the new folder status. found is the result of
+// comparing the mailboxes, which lists those folders' uncopied messages as
+// lost. They're removed from it, so that the whole mailbox isn't reseeded.
 //
 // doveadm stores all copies of a message at the same time, so an interrupted
 // sync can leave gaps in a folder's UIDs. So can an rsync of a mailbox that's
-// in use. The folder's mail is moved to RemovedFolder, where the next push can
-// reuse it without transferring it again.
+// in use. A push can't fill a gap, because a folder never assigns a UID below
+// its UIDNext, so the folder has to start over. Its mail is moved to
+// RemovedFolder, where the next push can reuse it without transferring it
+// again.
 func (j *job) resumeInitialSync(ctx context.Context, f folders, found *findings) (folders, error) {
 	// If the passive mailbox may have mail or changes that the active one
-	// doesn't, leave it to the damage rules.
-	hasOwnMail := found.isDamaged(j.active) || len(found.passiveOnly) > 0 || j.last.NeedsMerge
-	if hasOwnMail || !j.isInitialSync() || j.last.Phase != replicating {
+	// doesn't, a reset could lose them. Leave it to applyRules, which decides
+	// whether to merge, reseed or suspend.
+	hasOwnMail := found.isDamaged(j.active) || len(found.passiveOnly) > 0 || j.checkpoint.NeedsMerge
+	if hasOwnMail || !j.isInitialSync() || j.checkpoint.Phase != replicating {
 		return f, nil
 	}
 
@@ -135,6 +143,7 @@ func (j *job) resumeInitialSync(ctx context.Context, f folders, found *findings)
 	if err != nil || len(gapped) == 0 {
 		return f, err
 	}
+	// A marker means that someone has used the passive mailbox.
 	if m, err := j.readMarker(ctx, j.passive); err != nil || m.exists {
 		return f, err
 	}
@@ -156,6 +165,7 @@ func (j *job) findGappedFolders(ctx context.Context, f folders) (gapped []folder
 		copied := f[j.passive][name]
 		source, exists := sources[copied.GUID]
 		isComplete := copied.UIDNext == source.UIDNext && copied.Messages == source.Messages
+		// A UIDNext of 1 means that nothing has been copied yet.
 		if !exists || isComplete || copied.UIDNext == 1 {
 			continue
 		}
@@ -188,7 +198,8 @@ func (j *job) resetFolder(ctx context.Context, f folder) error {
 	}
 	j.Logger.Info("resuming initial sync of a partially copied folder", "mailbox", j.user, "folder", f.Name)
 
-	// Destroy the previous reset's tombstones first, so that repeated resets
+	// The Expunge below leaves a tombstone for every message. First destroy any
+	// that an earlier reset left for the same messages, so that repeated resets
 	// can't fill the disk.
 	isStored := map[string]bool{} // keyed by message GUID
 	for _, m := range stored {
@@ -212,6 +223,7 @@ func (j *job) resetFolder(ctx context.Context, f folder) error {
 	default:
 		err = j.resetPassiveFolder(ctx, f.Name)
 	}
+	// Maildir frees space at once, but mdbox needs a purge.
 	if err != nil || j.Format == "maildir" {
 		return err
 	}

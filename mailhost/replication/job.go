@@ -14,62 +14,67 @@ import (
 type job struct {
 	account
 	Request
-	last   *checkpoint
-	result Result // partly filled in as the job runs; Replicate sets the rest
+	// checkpoint belongs to the Mailbox. Changes stay in memory until save is called.
+	checkpoint *checkpoint
+	result     Result // partly filled in as the job runs; Replicate sets the rest
 
 	// These fields are set again on each attempt.
-	isRetry    bool    // an earlier attempt failed
-	hidden     folders // status of RemovedFolder and the quarantine folders
+	isRetry    bool    // an earlier attempt in this job failed
+	hidden     folders // status of the folders that users can't see: RemovedFolder and the quarantine folders
 	subscribed string  // folder subscriptions on the active server
 }
 
 func (m *Mailbox) newJob(r Request) *job {
 	a := account{Site: m.site, user: m.user, activation: r.Activation, active: r.Active, passive: r.Active.Other(), meter: r.Meter}
-	a.recordSize(m.last.Folders)
+	a.recordSize(m.checkpoint.Folders)
 
-	return &job{account: a, Request: r, last: &m.last}
+	return &job{account: a, Request: r, checkpoint: &m.checkpoint}
 }
 
 // run checks that the mailbox's disks are mounted, applies the sync rules, and
 // updates the checkpoint and result based on the outcome.
 func (j *job) run(ctx context.Context) error {
-	j.last.recordObservations(j.Through, j.PeerLocation)
+	j.checkpoint.recordObservations(j.Through, j.PeerLocation)
 
 	if err := j.checkMounts(ctx); err != nil {
-		return j.failAdminRequest(ctx, j.markUnused(ctx, err))
+		return j.failAdminRequest(ctx, j.explainAccountError(ctx, err))
 	}
 	if err := j.finishRemoval(ctx); err != nil {
 		return err
 	}
 
-	// Record missing files up front, because the job may fail before it can
-	// compare anything, for example on an empty disk.
-	isRecorded := j.last.Passive == j.passive && j.last.Damage == Emptied
-	if j.HasVanished && !isRecorded {
-		j.last.markDamage(j.passive, Emptied)
+	// If the scheduler saw that the passive mailbox's files are gone, record
+	// that damage up front. The job may fail before it can compare anything,
+	// for example on an empty disk.
+	isDamageRecorded := j.checkpoint.Passive == j.passive && j.checkpoint.Damage == Emptied
+	if j.HasPassiveVanished && !isDamageRecorded {
+		j.checkpoint.markDamage(j.passive, Emptied)
 		if err := j.save(); err != nil {
 			return err
 		}
 	}
 
-	isCheck := j.hasKnownFingerprints()
-	err := j.markUnused(ctx, j.synchronize(ctx))
+	// With unchanged fingerprints, this job is only a routine check. Test that
+	// now, because synchronize starts by clearing the recorded ones.
+	isRoutineCheck := j.matchesRecordedFingerprints()
+	err := j.explainAccountError(ctx, j.synchronize(ctx))
 
-	// If the job was only a routine check and it failed, restore the
-	// fingerprints. Dovecot can't be queried about a disabled account, so
-	// they're our only evidence that its mailbox is still in sync.
-	isIntact := j.last.Damage == Undamaged && !j.last.isSuspended() && !j.last.IsBumpMissing
-	hasCheckFailed := isCheck && err != nil
+	// If a routine check failed, put the fingerprints back, unless the mailbox
+	// has a known problem. Dovecot can't be queried about a disabled account,
+	// so they're our only evidence that its mailbox is still in sync.
+	isIntact := j.checkpoint.Damage == Undamaged && !j.checkpoint.isSuspended() && !j.checkpoint.IsBumpMissing
+	hasCheckFailed := isRoutineCheck && err != nil
 	if hasCheckFailed && isIntact {
-		j.last.setFingerprints(j.Seen)
+		j.checkpoint.setFingerprints(j.Seen)
 	}
 
-	// Count a denied user as checked, so that a disabled account isn't due
-	// again immediately.
+	// If Dovecot doesn't know the user, there are no paths to look up. Report
+	// the lookup as done, or the scheduler would check a disabled account again
+	// immediately.
 	if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
 		j.result.IsLocated = true
 	}
-	if errors.Is(err, errDenied) { // a denied user can't receive mail
+	if errors.Is(err, errDenied) { // neither server knows the user, so no mail can arrive at a path that we aren't watching
 		j.result.IsVerified = true
 	}
 
@@ -79,22 +84,25 @@ func (j *job) run(ctx context.Context) error {
 	return err
 }
 
-// hasKnownFingerprints reports whether the request's fingerprints match those
-// recorded when the mailboxes were last known to be equal.
-func (j *job) hasKnownFingerprints() bool { return j.Seen.IsKnown() && j.Seen == j.last.Fingerprints }
+// matchesRecordedFingerprints reports whether the request's fingerprints match
+// those recorded when the mailboxes were last known to be equal.
+func (j *job) matchesRecordedFingerprints() bool {
+	return j.Seen.IsKnown() && j.Seen == j.checkpoint.Fingerprints
+}
 
-// recordUnreplicated records that only the active server has the mail, if the
-// passive server never received it or has lost it all. The flag survives
-// failovers until a push succeeds.
+// recordUnreplicated records that only the active server has the mail, if no
+// push has ever been verified or the passive server has lost everything. It
+// leaves an existing IsOnlyOn flag alone, because the mail stays where it is in
+// a failover. Only a verified push clears the flag.
 func (j *job) recordUnreplicated() error {
-	isMissingAll := j.last.Activation == 0 || j.last.Damage == Emptied
-	if !isMissingAll || j.last.IsOnlyOn != [2]bool{} {
+	isMissingAll := j.checkpoint.Activation == 0 || j.checkpoint.Damage == Emptied
+	if !isMissingAll || j.checkpoint.IsOnlyOn != [2]bool{} {
 		return nil
 	}
 
-	j.last.markOnlyOn(j.active)
+	j.checkpoint.markOnlyOn(j.active)
 	return j.save()
 }
 
 // save writes the checkpoint to disk.
-func (j *job) save() error { return statedir.Store(j.Files, checkpointFileName(j.user), j.last) }
+func (j *job) save() error { return statedir.Store(j.Files, checkpointFileName(j.user), j.checkpoint) }

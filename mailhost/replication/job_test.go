@@ -36,7 +36,7 @@ func failAlways(err error) scriptedServers {
 func newMailbox(t *testing.T, servers Servers, last checkpoint) *Mailbox {
 	site := &Site{Servers: servers, Files: statedir.Dir(t.TempDir()), Logger: hclog.NewNullLogger()}
 	site.Patterns = []string{"*"}
-	return &Mailbox{site: site, user: "ann", last: last}
+	return &Mailbox{site: site, user: "ann", checkpoint: last}
 }
 
 func TestActiveServerDecidesWhetherAMailboxIsUnusable(t *testing.T) {
@@ -81,7 +81,7 @@ func TestDisabledAccountKeepsOnlyFingerprintsThatItStillHas(t *testing.T) {
 
 func TestVanishedFilesAreRecordedEvenIfTheJobFails(t *testing.T) {
 	m := newMailbox(t, failAlways(broken), checkpoint{Activation: 1})
-	m.Replicate(t.Context(), Request{Activation: 1, HasVanished: true, Meter: new(Meter)})
+	m.Replicate(t.Context(), Request{Activation: 1, HasPassiveVanished: true, Meter: new(Meter)})
 
 	if got := ReadSummary(m.site.Files, m.user).Copies[Peer].Damage; got != Emptied {
 		t.Errorf("the damage is %d", got)
@@ -121,7 +121,7 @@ func TestLongPushRenewsItsLease(t *testing.T) {
 // Go can't hide a field from the rest of its package, so this test inspects the
 // source instead.
 func TestOnlyItsOwnMethodsChangeTheCheckpoint(t *testing.T) {
-	assignment := regexp.MustCompile(`\.last\.[\w.\[\]]+(, [\w.\[\]]+)*( [-+]?= |\+\+)`)
+	assignment := regexp.MustCompile(`\.checkpoint\.[\w.\[\]]+(, [\w.\[\]]+)*( [-+]?= |\+\+)`)
 	names, _ := filepath.Glob("*.go") // the pattern is valid
 	for _, name := range names {
 		source, err := os.ReadFile(name)

@@ -19,8 +19,9 @@ const (
 	// single hung mailbox can't block the rest.
 	maxListings = 2
 
-	// scanInterval is an hour short of a day, so that each mailbox is still
-	// scanned daily after waiting for its next hourly check.
+	// scanInterval is the time between scans, which check that every message's
+	// file exists. It's an hour short of a day, because a scan that's due may
+	// have to wait for the mailbox's next hourly job.
 	scanInterval = 23 * time.Hour
 )
 
@@ -32,14 +33,14 @@ func (a *account) recordSize(f folders) {
 // beginListing waits for a listing slot if the mailbox is large. It's
 // idempotent, and fails only if ctx is canceled.
 func (a *account) beginListing(ctx context.Context) error {
-	if !a.isLarge || a.isListing {
+	if !a.isLarge || a.holdsListingSlot {
 		return nil
 	}
 
 	a.listingsOnce.Do(func() { a.listings = make(chan struct{}, maxListings) })
 	select {
 	case a.listings <- struct{}{}:
-		a.isListing = true
+		a.holdsListingSlot = true
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -48,18 +49,20 @@ func (a *account) beginListing(ctx context.Context) error {
 
 // endListing releases the listing slot, if one is held.
 func (a *account) endListing() {
-	if a.isListing {
+	if a.holdsListingSlot {
 		<-a.listings
-		a.isListing = false
+		a.holdsListingSlot = false
 	}
 }
 
 // isScanDue reports whether it's time for the daily scan of all message files.
 // Without it, Dovecot may not notice that a file is missing until it's needed.
-// The schedule is offset by a hash of the username, because all mailboxes have
-// their first scan at the same time.
+//
+// Scans are scheduled every scanInterval, at an offset derived from the
+// username. Counting from the previous scan wouldn't spread the load, because
+// all mailboxes have their first scan at the same time.
 func (j *job) isScanDue() bool {
 	offset := time.Duration(crc32.ChecksumIEEE([]byte(j.user))) * time.Second % scanInterval
-	dueAt := j.Began.Add(-offset).Truncate(scanInterval).Add(offset)
-	return j.last.ScannedAt.Before(dueAt)
+	lastScheduledAt := j.Began.Add(-offset).Truncate(scanInterval).Add(offset)
+	return j.checkpoint.ScannedAt.Before(lastScheduledAt)
 }

@@ -46,12 +46,12 @@ func TestDailyScansAreSpreadOverTheDay(t *testing.T) {
 
 	var byHour [23]int
 	for n := range users {
-		j := job{account: account{user: fmt.Sprintf("user%d@example.org", n)}, last: &checkpoint{ScannedAt: copiedAt}}
+		j := job{account: account{user: fmt.Sprintf("user%d@example.org", n)}, checkpoint: &checkpoint{ScannedAt: copiedAt}}
 
 		readings := 0
 		for hour := range byHour {
 			if j.Began = copiedAt.Add(time.Duration(hour+1) * time.Hour); j.isScanDue() {
-				j.last.recordScan(j.Began)
+				j.checkpoint.recordScan(j.Began)
 				byHour[hour]++
 				readings++
 			}
@@ -86,7 +86,7 @@ func TestOnlyAnEmptyFolderVanishesWithoutAListing(t *testing.T) {
 		inbox, expunged := inbox, expunged
 		inbox.Messages -= c.lost
 		expunged.UIDNext, expunged.Messages = 1+c.tombstones, c.tombstones
-		if got := (status{"INBOX": inbox, "Expunged": expunged}).mayHideLoss(was, passive); got != c.want {
+		if got := (status{"INBOX": inbox, "Expunged": expunged}).mayHaveLostMail(was, passive); got != c.want {
 			t.Errorf("%s: a listing is needed: %v, want %v", name, got, c.want)
 		}
 	}

@@ -26,11 +26,12 @@ const retention = 7 * 24 * time.Hour
 // accepts its loss.
 const acceptedRetention = 30 * 24 * time.Hour
 
-// trimExpunged trims the active server's Expunged to the quota if it has grown,
-// and returns the new folder status.
+// trimExpunged trims the active server's Expunged to the quota if it has grown
+// since the last push. It takes the current folder status and returns the new
+// one.
 func (j *job) trimExpunged(ctx context.Context, f folders) (folders, error) {
 	now := f[j.active].expunged()
-	if now.Messages == 0 || now.UIDNext == j.last.Folders[j.active].expunged().UIDNext {
+	if now.Messages == 0 || now.UIDNext == j.checkpoint.Folders[j.active].expunged().UIDNext {
 		return f, nil
 	}
 
@@ -54,9 +55,12 @@ func (j *job) trimExpunged(ctx context.Context, f folders) (folders, error) {
 
 // findDeletionEvidence returns the tombstones in the active server's Expunged
 // that are needed to tell a deletion from a loss, as a map from message GUID to
-// UID. It picks the latest new tombstone of each message that the passive
-// server still has, so they can't take more space than the passive mailbox
-// does.
+// UID.
+//
+// A tombstone is needed if it was added since the last push and the passive
+// server still has the message outside Expunged. Only the latest one for each
+// message is picked, so together they can't take more space than the passive
+// mailbox does.
 func (j *job) findDeletionEvidence(ctx context.Context) (map[string]number, error) {
 	deleted, err := j.fetchFolders(ctx, []Side{j.active}, indexedFields, j.Expunged)
 	onPassive, passiveErr := j.fetchEverything(ctx, []Side{j.passive}, indexedFields)
@@ -66,7 +70,7 @@ func (j *job) findDeletionEvidence(ctx context.Context) (map[string]number, erro
 		isOnPassive[m.GUID] = isOnPassive[m.GUID] || !m.isExpunged
 	}
 	for _, m := range deleted {
-		if isOnPassive[m.GUID] && !m.isBefore(j.last.Deleted[j.active]) {
+		if isOnPassive[m.GUID] && !m.isBefore(j.checkpoint.ExpungedStatus[j.active]) {
 			evidence[m.GUID] = max(evidence[m.GUID], m.UID)
 		}
 	}
@@ -78,16 +82,18 @@ func (j *job) findDeletionEvidence(ctx context.Context) (map[string]number, erro
 func (j *job) trimRemoved(ctx context.Context) error {
 	for _, s := range BothSides {
 		// Skip the folder if nothing has been added since it was last trimmed.
-		if j.last.Removed[s].UIDNext == j.last.TrimmedUIDNext[s] {
+		if j.checkpoint.RemovedStatus[s].UIDNext == j.checkpoint.TrimmedUIDNext[s] {
 			continue
 		}
 
 		excess, err := j.findOverQuota(ctx, s, removedPattern)
-		// Newer tombstones are still needed as evidence.
-		excess = excess.filter(func(m message) bool { return m.isBefore(j.last.Removed[s]) })
+		// Keep tombstones added since the checkpoint. The next job needs them
+		// to tell deleted mail from lost mail.
+		excess = excess.filter(func(m message) bool { return m.isBefore(j.checkpoint.RemovedStatus[s]) })
 
-		// Save first. Until the checkpoint is on disk, these tombstones are the
-		// evidence for the last push.
+		// Save first. If we crashed now and reloaded the previous checkpoint,
+		// the next job would need these tombstones to explain what the last
+		// push removed.
 		if err == nil && len(excess) > 0 {
 			err = j.save()
 		}
@@ -97,39 +103,41 @@ func (j *job) trimRemoved(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		j.last.recordTrim(s)
+		j.checkpoint.recordTrim(s)
 	}
 	return nil
 }
 
-// deleteExpiredHiddenMail deletes removed mail, accepted losses and archived
-// mailboxes that are past their retention period. It runs at most once a day,
-// and not while the mailbox is suspended.
+// deleteExpiredHiddenMail deletes three kinds of mail that users can't see,
+// once they're past their retention period: the contents of RemovedFolder,
+// quarantined mail whose loss an administrator has accepted, and archived
+// mailboxes. It runs at most once a day, and not while the mailbox is
+// suspended.
 func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
-	if j.last.isSuspended() || time.Since(j.last.ExpiredAt) < 24*time.Hour {
+	if j.checkpoint.isSuspended() || time.Since(j.checkpoint.ExpiredAt) < 24*time.Hour {
 		return nil
 	}
 
 	// Each reseed leaves the damaged mailbox in an archive directory, which
 	// Prune deletes.
-	isArchiveExpired := j.last.Reseeds > 0 && time.Since(j.last.ReseededAt) > retention
+	isArchiveExpired := j.checkpoint.Reseeds > 0 && time.Since(j.checkpoint.ReseededAt) > retention
 	for _, s := range BothSides {
 		var err error
 		if j.hidden[s][dovecot.RemovedFolder].Messages > 0 {
 			err = j.destroyOlder(ctx, s, removedPattern, retention)
 		}
-		if err == nil && j.last.Accepted > 0 {
+		if err == nil && j.checkpoint.Accepted > 0 {
 			err = j.destroyOlder(ctx, s, acceptedPrefix+"*", acceptedRetention)
 		}
 		if err == nil && isArchiveExpired {
-			err = j.on(s).Prune(ctx)
+			err = j.on(s).PruneArchives(ctx)
 		}
 		if err != nil {
 			return err
 		}
 	}
 
-	j.last.recordExpiry(time.Now(), isArchiveExpired)
+	j.checkpoint.recordExpiry(time.Now(), isArchiveExpired)
 	return nil
 }
 
@@ -140,7 +148,8 @@ func (j *job) destroyOlder(ctx context.Context, s Side, pattern string, age time
 }
 
 // findOverQuota returns the oldest messages that would have to be removed for
-// the named folder to fit within the user's quota.
+// the named folder to fit within the user's quota. It returns nil if the user
+// has no quota.
 func (j *job) findOverQuota(ctx context.Context, s Side, name string) (copies, error) {
 	if !j.HasQuota {
 		return nil, nil

@@ -21,24 +21,25 @@ func (j *job) locate(ctx context.Context) error {
 	for _, s := range BothSides {
 		// Ignore lookup errors. An in-memory index has no path, and the next
 		// command will report any other problem.
-		loc := doveadm.Location{Home: j.last.Locations[s].Home}
+		loc := doveadm.Location{Home: j.checkpoint.Locations[s].Home}
 		loc.Index, _ = j.on(s).LookupPath(ctx, mailbox.IndexPath, "INBOX")
 		loc.Mail, _ = j.on(s).LookupPath(ctx, mailbox.MailPath, "INBOX")
 		if loc.Mail == "" { // keep the old path on failure, or we couldn't detect a later move
-			loc.Mail = j.last.Locations[s].Mail
+			loc.Mail = j.checkpoint.Locations[s].Mail
 		} else if s == j.active {
 			j.recordLocation(loc.Mail)
 		}
 
-		// Record the directories and their owner now, because Dovecot can't
-		// tell us once the user has been removed.
-		if loc != j.last.Locations[s] || j.last.Storage[s].Owner == "" {
+		// Record the directories and their owner if the paths have changed or
+		// the owner isn't known yet. We'll need them to archive the mailbox if
+		// the user is removed, and by then Dovecot can't tell us.
+		if loc != j.checkpoint.Locations[s] || j.checkpoint.Storage[s].Owner == "" {
 			files, err := j.on(s).LookupStorage(ctx)
 			if err != nil {
 				return err
 			}
 			loc.Home = files.Home
-			j.last.setLocation(s, loc, files)
+			j.checkpoint.setLocation(s, loc, files)
 		}
 	}
 
@@ -47,22 +48,24 @@ func (j *job) locate(ctx context.Context) error {
 }
 
 // recordLocation records that the username currently resolves to path on the
-// active server, and whether that's a change.
+// active server. If that's a change, the scheduler may have been watching the
+// wrong files since j.VerifiedAt, so the mailbox no longer counts as in sync
+// past that time.
 func (j *job) recordLocation(path string) {
-	if old := j.last.Locations[j.active].Mail; old != "" && old != path {
-		j.last.recordRelocation(j.VerifiedAt, time.Now())
+	if old := j.checkpoint.Locations[j.active].Mail; old != "" && old != path {
+		j.checkpoint.recordRelocation(j.VerifiedAt, time.Now())
 	}
 	j.result.IsVerified = true
 }
 
 // MissingDiskHint is the advice appended to errors about an unmounted disk. It
-// also applies to a pair without watchdogs, where the cluster doesn't resubmit
-// mail automatically.
+// points to the docs because the advice must also suit a pair of servers
+// without watchdogs, where the cluster doesn't resubmit mail automatically.
 const MissingDiskHint = `see "The mail disk is missing" in docs/operations/failover.md`
 
-// checkMounts returns an error if a disk that holds the mailbox isn't mounted
-// on either server. The error wraps any failure to look up the user, so the
-// caller can tell whether Dovecot denies the account.
+// checkMounts returns an error if either server is missing a disk that holds
+// the mailbox. That error also wraps any failure to look up the user, so the
+// caller can tell if the account is merely disabled.
 func (j *job) checkMounts(ctx context.Context) error {
 	for _, s := range BothSides {
 		if len(j.Unmounted[s]) == 0 {
@@ -70,8 +73,9 @@ func (j *job) checkMounts(ctx context.Context) error {
 		}
 
 		// Look up the home again, since the user may be new or may have moved
-		// to another disk.
-		l := j.last.Locations[s]
+		// to another disk. If it has changed, the other recorded paths are out
+		// of date too.
+		l := j.checkpoint.Locations[s]
 		home, err := j.on(s).LookupHome(ctx)
 		if err == nil && home != l.Home {
 			l = doveadm.Location{Home: home}

@@ -30,19 +30,20 @@ import (
 // collide, and later activations get higher blocks.
 func FirstBlock(activation uint64, s Side) uint64 { return 2*activation + uint64(s) }
 
-// bumpExemption returns an exemption that lets side s skip the UID bump for
-// this mailbox. It returns "" unless s had all of the other server's UIDs and
-// mod-sequences at the last push.
+// bumpExemption returns a token that lets side s skip the UID bump for this
+// mailbox after a planned switchover, and continue the other server's UID
+// sequence instead. That's safe only if s had all of the other server's UIDs
+// and mod-sequences at the last push. Otherwise, it returns "".
 func (c *checkpoint) bumpExemption(user string, s Side) mailbox.Exemption {
-	next, former := c.Folders[s], c.Folders[s.Other()]
+	own, other := c.Folders[s], c.Folders[s.Other()]
 	wasDamaged := c.needsRepair() || c.Reseeds > 0 // if so, both servers may have lost UIDs that a client has seen
-	if len(next) == 0 || !next.hasSameCounters(former) || wasDamaged {
+	if len(own) == 0 || !own.hasSameCounters(other) || wasDamaged {
 		return ""
 	}
 
 	var all []mailbox.Folder
-	for name, f := range next {
-		if f.HighestModSeq < former[name].HighestModSeq {
+	for name, f := range own {
+		if f.HighestModSeq < other[name].HighestModSeq {
 			return ""
 		}
 		all = append(all, mailbox.Folder{
@@ -55,10 +56,12 @@ func (c *checkpoint) bumpExemption(user string, s Side) mailbox.Exemption {
 // marker describes a mailbox's marker file on one server.
 type marker struct {
 	exists     bool
-	block      uint64 // first UID block of the activation in which the mailbox was last used
-	isComplete bool   // every folder was bumped
+	block      uint64 // FirstBlock of the activation in which the mailbox was last used
+	isComplete bool   // every folder was bumped, or there were none
 }
 
+// readMarker returns the mailbox's marker on side s, or the zero value if there
+// is none.
 func (a *account) readMarker(ctx context.Context, s Side) (marker, error) {
 	found, err := a.on(s).ReadMarker(ctx)
 	if found == nil {
@@ -70,21 +73,25 @@ func (a *account) readMarker(ctx context.Context, s Side) (marker, error) {
 }
 
 // releasePassive disconnects the user from the passive server and removes the
-// marker there. Any further use will create a new one. It first confirms the
-// roles and saves the checkpoint.
+// marker there. Any further use will create a new one.
+//
+// It first confirms that the server is still passive. It also saves the
+// checkpoint, which will then be the only record that the mailbox was used.
 func (j *job) releasePassive(ctx context.Context) error {
 	if err := errors.Join(j.confirmRoles(ctx), j.save()); err != nil {
 		return err
 	}
-	return j.on(j.passive).Release(ctx)
+	return j.on(j.passive).RemoveMarker(ctx)
 }
 
-// detectLateUse catches a first use of the passive mailbox that came after we
-// read its status (before), but ahead of releasePassive. If there was one, it
-// schedules a merge for the next attempt and returns an error. With the marker
-// gone, the bumped UIDs would otherwise look like damage.
+// detectLateUse must follow releasePassive. before is the passive mailbox's
+// status from the start of the attempt. Someone may have first used the mailbox
+// between that reading and the marker's removal. With the marker gone, the UIDs
+// bumped by that use would look like damage. So if the status has changed,
+// detectLateUse schedules a merge and returns an error to force another
+// attempt.
 func (j *job) detectLateUse(ctx context.Context, before status) error {
-	if j.last.NeedsMerge {
+	if j.checkpoint.NeedsMerge {
 		return nil
 	}
 	now, err := j.readStatus(ctx, j.passive, j.Patterns...)
@@ -92,29 +99,32 @@ func (j *job) detectLateUse(ctx context.Context, before status) error {
 		return err
 	}
 
-	j.last.setNeedsMerge(true)
+	j.checkpoint.setNeedsMerge(true)
 	return errors.Join(errors.New("the passive mailbox was used during the comparison"), j.save())
 }
 
-// maxStrayUses limits consecutive merges caused by use of the passive server.
-// Each use bumps the UIDs there, and the merge passes the bump on to the active
-// server. A monitoring program that logs in every minute would exhaust the UIDs
-// within a week.
+// maxStrayUses limits consecutive merges caused by logins or deliveries on the
+// passive server. Beyond it, the mailbox is suspended. Each use bumps the UIDs
+// there, and the merge passes the bump on to the active server. A monitoring
+// program that logs in every minute would exhaust the UIDs within a week.
 const maxStrayUses = 10
 
-// readBumpState reads the active server's marker and records whether the UIDs
-// were bumped. If isUsed is set, a bump is expected even if there is no marker.
+// readBumpState reads the active server's marker and records in the checkpoint
+// whether the UIDs were bumped. isUsed means that the mailbox is known to have
+// been used in this activation, so the lack of a marker counts as a missing
+// bump.
 func (j *job) readBumpState(ctx context.Context, isUsed bool) error {
 	m, err := j.readMarker(ctx, j.active)
-	j.last.recordBumpState(j.active, m, isUsed)
+	j.checkpoint.recordBumpState(j.active, m, isUsed)
 	return err
 }
 
-// checkUIDBump returns an error, which appears in "mailraft status", until the
-// active server has bumped the mailbox's UIDs.
+// checkUIDBump rechecks a mailbox that was used on the active server without a
+// UID bump. If the bump is still missing, it returns an error, which appears in
+// "mailraft status".
 func (j *job) checkUIDBump(ctx context.Context) error {
 	const isUsed = true // an earlier job saw that the mailbox was used
-	if err := j.readBumpState(ctx, isUsed); err != nil || !j.last.IsBumpMissing {
+	if err := j.readBumpState(ctx, isUsed); err != nil || !j.checkpoint.IsBumpMissing {
 		return err
 	}
 	return errors.New("mail is replicated, but the active server has not bumped its UIDs, so mail clients may miss new mail; " +

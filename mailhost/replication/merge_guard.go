@@ -5,20 +5,24 @@ import (
 	"fmt"
 )
 
-// This file stops merges that would damage a mailbox. It suspends the mailbox
-// instead, and "mailraft dovecot recover" then copies the missing mail without
+// A merge can make things worse in two ways: repeated failed attempts can keep
+// adding copies of the same messages, and combining two folders can make
+// encrypted mail unreadable. This file detects both and suspends the mailbox
+// instead. "mailraft dovecot recover" then copies the missing mail without
 // merging.
 
-// checkMergeSafe suspends the mailbox if earlier attempts have multiplied its
-// mail, or if the merge would make encrypted mail unreadable.
+// checkMergeSafe suspends the mailbox if earlier attempts have kept adding
+// copies, or if the merge would make encrypted mail unreadable. f is the
+// current folder status.
 func (j *job) checkMergeSafe(ctx context.Context, f folders) error {
-	if j.last.Merging.isMultiplying() {
+	if j.checkpoint.Merging.isMultiplying() {
 		return j.suspend(multiplyingReason)
 	}
 
-	// Merging two folders with the same name changes a GUID, whether we do it or
-	// Dovecot does, and mail_crypt looks up folder keys by GUID. Setup rejects
-	// those keys, but they can be enabled later or through the userdb.
+	// If both servers created a folder with the same name, merging the two
+	// changes a folder's GUID. Dovecot's mail_crypt plugin looks up per-folder
+	// encryption keys by that GUID. Our setup command rejects per-folder keys,
+	// but they can be enabled later or through the user database.
 	for _, name := range f.findConflicts() {
 		for _, s := range BothSides {
 			hasKey, err := j.on(s).HasFolderKey(ctx, name)
@@ -33,12 +37,13 @@ func (j *job) checkMergeSafe(ctx context.Context, f folders) error {
 	return nil
 }
 
-// beginMergeAttempt records a merge attempt, given the messages on both servers. It
-// suspends the mailbox if earlier attempts have kept adding copies. Counting
-// before the attempt also catches attempts that are killed.
+// beginMergeAttempt records a merge attempt, given the messages on both
+// servers. It suspends the mailbox if earlier attempts have kept adding copies.
+// We count the copies before each attempt rather than after, so that we also
+// see the effect of an attempt that was killed.
 func (j *job) beginMergeAttempt(all copies) error {
-	j.last.recordMergeAttempt(countExtraCopies(all))
-	if j.last.Merging.isMultiplying() {
+	j.checkpoint.recordMergeAttempt(countExtraCopies(all))
+	if j.checkpoint.Merging.isMultiplying() {
 		return j.suspend(multiplyingReason)
 	}
 	return j.save()
@@ -62,8 +67,10 @@ func (m mergeAttempts) isMultiplying() bool { return m.Increases >= 2 }
 const usualTombstones = 10
 
 // countExtraCopies counts the repeated copies of messages within a folder, on
-// whichever server has more. Unlike the number of messages, it doesn't rise when
-// mail arrives or an interrupted merge makes progress.
+// whichever server has more. For example, a message that's in INBOX three times
+// on one server and once on the other counts as 2. Unlike the number of
+// messages, this doesn't rise when mail arrives or an interrupted merge makes
+// progress.
 func countExtraCopies(all copies) (extra int) {
 	type key struct {
 		folder, guid string

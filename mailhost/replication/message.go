@@ -24,9 +24,9 @@ type message struct {
 
 	side       Side
 	stamp      mail.Stamp // the topmost of Stamps, which our delivery added; zero if there is none
-	isExpunged bool       // in the deleted-mail folder, mail.ExpungedFolder
-	isRemoved  bool       // in RemovedFolder
-	origin     string     // for a message in RemovedFolder, its former folder's GUID, if evaluate could infer it
+	isExpunged bool       // a tombstone in Expunged: the user deleted or moved the message
+	isRemoved  bool       // a tombstone in RemovedFolder: doveadm removed the message
+	origin     string     // for a message in RemovedFolder, the GUID of the folder it came from, or "" if unknown
 }
 
 // Field lists for "doveadm fetch". indexedFields is cheap, because Dovecot can
@@ -47,13 +47,13 @@ type copyKey struct {
 
 func (m message) key() copyKey { return copyKey{folderGUID: m.FolderGUID, uid: m.UID, guid: m.GUID} }
 
-// slot returns a key with only the folder and UID. A damaged server may have a
-// different message in the same slot.
-func (m message) slot() copyKey { return copyKey{folderGUID: m.FolderGUID, uid: m.UID} }
+// uidKey returns a key with only the folder and UID. A damaged server may have
+// a different message under the same uidKey.
+func (m message) uidKey() copyKey { return copyKey{folderGUID: m.FolderGUID, uid: m.UID} }
 
-// isInFolder reports whether m is live mail in one of the user's folders,
-// rather than a tombstone.
-func (m message) isInFolder() bool { return !m.isExpunged && !m.isRemoved }
+// isLive reports whether m is in one of the user's ordinary folders, rather
+// than being a tombstone.
+func (m message) isLive() bool { return !m.isExpunged && !m.isRemoved }
 
 // hasFlagsOf reports whether m and o have the same flags and keywords. It
 // ignores \Recent, which is specific to a session (RFC 3501 §2.3.2).

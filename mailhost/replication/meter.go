@@ -25,9 +25,10 @@ type Meter struct {
 	messages     atomic.Int64 // number of messages in the active mailbox
 
 	HasSent atomic.Bool // whether any data has been transferred since Begin
-	// Size and Copied are the total and transferred bytes of an initial sync.
-	// They're meaningful only once a job has measured the mailbox. Until then,
-	// Size is zero.
+	// Size is the size of the active mailbox during an initial sync, in bytes,
+	// and Copied is how much of it the passive server has so far. They're
+	// meaningful only once a job has measured the mailbox. Until then, Size is
+	// zero.
 	Size, Copied atomic.Int64
 }
 

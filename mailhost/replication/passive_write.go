@@ -16,28 +16,29 @@ import (
 const cronHint = `guard cron jobs with "host is-active"`
 
 // warnOnPassiveWrite logs a warning if the passive mailbox's message count has
-// changed since the last push, unless a failover, a pending repair or an
-// interrupted job explains it. current is the passive mailbox's status.
+// changed since the last push. current is the passive mailbox's status. It
+// doesn't warn if the change could be due to a failover, a pending repair, or a
+// sync of ours that failed or was interrupted.
 func (j *job) warnOnPassiveWrite(current status) {
-	previous := j.last.Folders[j.passive]
-	if previous == nil || j.last.Activation != j.activation {
+	atLastPush := j.checkpoint.Folders[j.passive]
+	if atLastPush == nil || j.checkpoint.Activation != j.activation {
 		return
 	}
-	if j.isRetry || j.last.needsRepair() || j.last.Unfinished.isTo(j.passive) {
+	if j.isRetry || j.checkpoint.needsRepair() || j.checkpoint.Unfinished.isTo(j.passive) {
 		return
 	}
-	if current.countVisible() != previous.countVisible() {
+	if current.countVisible() != atLastPush.countVisible() {
 		j.Logger.Warn("mail was added or removed on the passive server; "+cronHint, "mailbox", j.user)
 	}
 }
 
-// wasExpungedOnPassive reports whether the passive server's RemovedFolder has
-// gained at least as many tombstones as the mailbox had messages at the last
-// push. This distinguishes a mailbox emptied by "doveadm expunge" from a lost
-// disk, which leaves no tombstones.
+// wasExpungedOnPassive is called when the passive mailbox has become empty, and
+// reports whether "doveadm expunge" explains that. The command leaves a
+// tombstone in RemovedFolder for each message, whereas a lost disk leaves none.
 func (j *job) wasExpungedOnPassive() bool {
-	tombstones := j.hidden[j.passive][dovecot.RemovedFolder].countGainedSince(j.last.Removed[j.passive])
-	return tombstones >= j.last.Folders[j.passive].countMessages()
+	// Compare RemovedFolder's current status with the one in the checkpoint.
+	newTombstones := j.hidden[j.passive][dovecot.RemovedFolder].countGainedSince(j.checkpoint.RemovedStatus[j.passive])
+	return newTombstones >= j.checkpoint.Folders[j.passive].countMessages()
 }
 
 // suspendWithCronHint is like suspend, but appends cronHint to the error. Use

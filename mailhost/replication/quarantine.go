@@ -24,29 +24,31 @@ const (
 	quarantinePrefix = dovecot.RemovedPrefix + "quarantine-" // awaiting review; never expired or trimmed
 	acceptedPrefix   = dovecot.RemovedPrefix + "accepted-"   // loss accepted by an admin; expires after acceptedRetention
 
-	// unknownOrigin replaces the GUID if the original folder is unknown. Such
-	// mail is restored to INBOX.
+	// unknownOrigin replaces the GUID in a quarantine folder's name if the
+	// original folder is unknown. Such mail is restored to INBOX.
 	unknownOrigin = "unknown"
 )
 
 // A loss is too large to quarantine if it exceeds maxQuarantine messages, or if
-// it exceeds both minQuarantine messages and half the mailbox.
-const minQuarantine, maxQuarantine = 10, 100
+// it exceeds both smallLoss messages and half the mailbox.
+const smallLoss, maxQuarantine = 10, 100
 
 // isMassLoss reports whether too many messages are missing to quarantine them.
-// It adds those already in quarantine to lost, because a failing disk or a slow
-// "rm -r" can spread a loss over many jobs.
-func (j *job) isMassLoss(lost int) bool {
+// newlyLost is the number that this job found. Messages already in quarantine
+// count too, because a failing disk or a slow "rm -r" can spread a loss over
+// many jobs.
+func (j *job) isMassLoss(newlyLost int) bool {
 	// The status at the last push excludes messages that were already
 	// quarantined, so add them back.
-	had := int(j.last.Folders[j.active].countVisible()) + j.last.Quarantined
-	missing := j.last.Quarantined + lost
-	isMost := missing > minQuarantine && missing > had/2
+	originalCount := int(j.checkpoint.Folders[j.active].countVisible()) + j.checkpoint.Quarantined
+	missing := j.checkpoint.Quarantined + newlyLost
+	isMost := missing > smallLoss && missing > originalCount/2
 	return missing > maxQuarantine || isMost
 }
 
-// quarantine moves the passive server's copies of lost messages into
-// quarantine, where the next push can't remove them.
+// quarantine moves messages into quarantine, where the next push can't remove
+// them. lost holds the passive server's copies of the messages that the active
+// server has lost.
 func (j *job) quarantine(ctx context.Context, lost copies) error {
 	if err := j.confirmRoles(ctx); err != nil {
 		return err
@@ -57,7 +59,7 @@ func (j *job) quarantine(ctx context.Context, lost copies) error {
 	if err := j.hideMessages(ctx, bySilentMove, quarantinePrefix, lost); err != nil {
 		return err
 	}
-	j.last.addQuarantined(len(lost))
+	j.checkpoint.addQuarantined(len(lost))
 	return nil
 }
 
@@ -82,8 +84,9 @@ func (m message) originGUID() string {
 	}
 
 	switch {
-	case m.isInFolder():
+	case m.isLive():
 		return m.FolderGUID
+	// A tombstone whose former folder we were able to infer.
 	case m.origin != "":
 		return m.origin
 	}
@@ -94,7 +97,7 @@ func (m message) originGUID() string {
 // INBOX. now is the current status of both servers.
 func (j *job) restoreTarget(m message, now folders) string {
 	origin := m.originGUID()
-	for _, known := range []status{now[j.active], now[j.passive], j.last.Folders[j.active]} {
+	for _, known := range []status{now[j.active], now[j.passive], j.checkpoint.Folders[j.active]} {
 		for _, f := range known {
 			if f.GUID == origin {
 				return f.Name
@@ -103,8 +106,8 @@ func (j *job) restoreTarget(m message, now folders) string {
 	}
 
 	// The folder is gone from both servers, but the checkpoint may still have its name.
-	if i := slices.IndexFunc(j.last.Former, func(f folder) bool { return f.GUID == origin }); i >= 0 {
-		return j.last.Former[i].Name
+	if i := slices.IndexFunc(j.checkpoint.Former, func(f folder) bool { return f.GUID == origin }); i >= 0 {
+		return j.checkpoint.Former[i].Name
 	}
 	return "INBOX"
 }
@@ -133,15 +136,15 @@ func (a *account) fetchQuarantined(ctx context.Context, prefix string) (copies, 
 // names start with prefix, and reports how many messages it restored. It's safe
 // to retry, because it skips messages that the user already has.
 func (j *job) restoreQuarantined(ctx context.Context, prefix string) (count int, err error) {
-	kept, err := j.fetchQuarantined(ctx, prefix)
-	if err != nil || len(kept) == 0 {
+	quarantined, err := j.fetchQuarantined(ctx, prefix)
+	if err != nil || len(quarantined) == 0 {
 		return 0, err
 	}
 
-	// An index can list a message whose file is lost. If we trusted it, we'd
-	// destroy the quarantined copy without restoring it. Unless Dovecot can
-	// open every file, treat all messages as missing, even though that may
-	// create duplicates.
+	// List the mail that the user already has. An index can include a message
+	// whose file is lost, and if we trusted it, we'd destroy the quarantined
+	// copy without restoring it. So unless Dovecot can open every file, treat
+	// all messages as missing, even though that may create duplicates.
 	var present copies
 	if j.dropLostEntries(ctx) {
 		if present, err = j.fetchOwn(ctx, []Side{j.active}, messageFields); err != nil {
@@ -155,28 +158,31 @@ func (j *job) restoreQuarantined(ctx context.Context, prefix string) (count int,
 
 	// Don't destroy the quarantined copies until the mail has been restored.
 	targetFolder := func(m message) string { return j.restoreTarget(m, now) }
-	missing := excludePresent(kept, present.filter(message.isInFolder), targetFolder)
+	missing := excludePresent(quarantined, present.filter(message.isLive), targetFolder)
 	if err := j.restoreMail(ctx, missing, targetFolder); err != nil {
 		return 0, err
 	}
-	return len(missing), j.destroy(ctx, kept)
+	return len(missing), j.destroy(ctx, quarantined)
 }
 
-// excludePresent returns the messages in kept that can be restored without
-// creating duplicates. It omits those that are already in their target folder
-// or were resubmitted from the Safety Net, and returns at most one copy of a
-// message per target folder.
-func excludePresent(kept, present copies, targetFolder func(message) string) (missing copies) {
+// excludePresent returns the messages in candidates that can be restored
+// without creating duplicates. present lists the mail that the user has now.
+//
+// It omits a message that's already in its target folder, or that the cluster
+// has since delivered again (resubmitted), as it does after a failover. It
+// returns at most one copy of a message per target folder.
+func excludePresent(candidates, present copies, targetFolder func(message) string) (missing copies) {
 	type folderEntry struct{ folder, guid string }
 	isFiled := map[folderEntry]bool{}
 	for _, m := range present {
 		isFiled[folderEntry{folder: m.Folder, guid: m.GUID}] = true
 	}
-	repeated := present.filter(func(m message) bool { return m.stamp.Repeated })
+	resubmitted := present.filter(func(m message) bool { return m.stamp.Repeated })
 
-	for _, m := range kept {
+	for _, m := range candidates {
 		target := folderEntry{folder: targetFolder(m), guid: m.GUID}
-		isResubmitted := repeated.has(func(o message) bool { return o.stamp.ID == m.stamp.ID && o.GUID != m.GUID })
+		// A second delivery has the same queue ID in its stamp, but its own GUID.
+		isResubmitted := resubmitted.has(func(o message) bool { return o.stamp.ID == m.stamp.ID && o.GUID != m.GUID })
 		if !isFiled[target] && !isResubmitted {
 			missing = append(missing, m)
 			isFiled[target] = true
@@ -186,49 +192,54 @@ func excludePresent(kept, present copies, targetFolder func(message) string) (mi
 }
 
 // excludeExpectedLosses filters lost, dropping messages from folders where mail
-// can legitimately disappear without a tombstone.
+// can legitimately disappear without a tombstone. lost holds the passive
+// server's copies of the messages that the active server is missing, and f is
+// the current status of both servers.
 func (j *job) excludeExpectedLosses(ctx context.Context, f folders, lost copies) copies {
 	if len(lost) == 0 {
 		return nil
 	}
 
-	cleaned := j.ListCleaned()
-	recorded := j.last.Folders[j.passive].byGUID()
-	removed := 0 // messages that a failed sync removed from such folders on the passive server
+	cleaned := j.ListPurgedFolders()
+	recorded := j.checkpoint.Folders[j.passive].byGUID()
+	// A failed sync may already have moved some of the passive copies from such
+	// folders to RemovedFolder. Count how many have left since the last push.
+	expectedInRemoved := 0
 	for _, name := range f[j.active].names() {
 		guid := f[j.active][name].GUID
 		isInFolder := func(m message) bool { return m.FolderGUID == guid }
-		left := f[j.passive].byGUID()[guid].countLeftSince(recorded[guid])
+		left := f[j.passive].byGUID()[guid].countDepartedSince(recorded[guid])
 
 		isAffected := left > 0 || lost.has(isInFolder)
 		if isAffected && j.isLossExpected(ctx, name, cleaned) {
 			lost = lost.without(isInFolder)
-			removed += int(left)
+			expectedInRemoved += int(left)
 		}
 	}
 
 	// RemovedFolder doesn't record where a message came from. We can only
-	// attribute its messages to those folders if the counts add up.
+	// attribute the lost messages in it to such folders if at least that many
+	// have left them.
 	isRemoved := func(m message) bool { return m.isRemoved }
-	if len(lost.filter(isRemoved)) <= removed {
+	if len(lost.filter(isRemoved)) <= expectedInRemoved {
 		return lost.without(isRemoved)
 	}
 	return lost
 }
 
 // isLossExpected reports whether mail can legitimately disappear from the named
-// folder without a tombstone. That applies to shared folders, and to those in
-// cleaned, which the site has declared that it empties itself (see
-// Site.ListCleaned).
+// folder without a tombstone. That applies to shared folders, and to the
+// folders in cleaned, which an admin has declared are emptied by the site's own
+// scripts.
 //
-// Shared folders aren't exempt while the mailbox is suspended. The damage has
-// probably affected them too, and lifting the suspension archives the passive
-// mailbox.
+// Shared folders aren't exempt while the mailbox is suspended. Whatever damaged
+// the mailbox has probably affected them too, and lifting the suspension
+// archives the passive mailbox, which has the only remaining copies.
 func (j *job) isLossExpected(ctx context.Context, name string, cleaned []string) bool {
 	if slices.Contains(cleaned, name) {
 		return true
 	}
-	return !j.last.isSuspended() && j.isShared(ctx, name)
+	return !j.checkpoint.isSuspended() && j.isShared(ctx, name)
 }
 
 // isShared reports whether the user shares the named folder. Dovecot leaves no

@@ -11,7 +11,8 @@ import (
 // delivery takes a UID that the merge was going to use, "doveadm sync"
 // renumbers the message by copying it within its folder and removing the
 // original. The original file is left behind, however, and later reappears with
-// yet another UID.
+// yet another UID. For example, UID 7 is renumbered to 9 and then comes back as
+// 10, so the user sees the message twice.
 //
 // An IMAP COPY within a folder also produces two messages with the same GUID,
 // and we must keep those. Only renumbering leaves a tombstone in RemovedFolder,
@@ -19,14 +20,16 @@ import (
 
 // removeReappeared moves duplicates caused by renumbering to the active
 // server's Expunged folder. before lists the messages before the sync, and
-// removed is the status of the active server's RemovedFolder at that time.
-func (j *job) removeReappeared(ctx context.Context, before copies, removed folder) error {
+// removedBefore is the status of the active server's RemovedFolder at that
+// time.
+func (j *job) removeReappeared(ctx context.Context, before copies, removedBefore folder) error {
 	active := []Side{j.active}
 	tombstones, err := j.fetchFolders(ctx, active, indexedFields, removedPattern)
-	tombstones = tombstones.without(func(m message) bool { return m.isBefore(removed) })
+	tombstones = tombstones.without(func(m message) bool { return m.isBefore(removedBefore) })
 	if err != nil || len(tombstones) == 0 {
 		return err
 	}
+	// Only Maildir is affected, so skip the sdbox and mdbox formats.
 	if path, err := j.on(j.active).LookupPath(ctx, mailbox.MailPath, "INBOX"); err != nil || (doveadm.Location{Mail: path}).IsDbox() {
 		return err
 	}
@@ -44,17 +47,19 @@ func (j *job) removeReappeared(ctx context.Context, before copies, removed folde
 	return j.applySteps(ctx, findReappeared(before, after, tombstones))
 }
 
-// findReappeared returns the steps that remove the duplicates. before and after
-// list one server's messages before and after the sync, and tombstones lists
-// what the sync added to its RemovedFolder.
+// findReappeared returns the deduplication steps that remove the duplicates.
+// Each step names one copy to keep (keeper) and the copies to remove (loser).
+// before and after list one server's messages before and after the sync, and
+// tombstones lists what the sync added to its RemovedFolder.
 func findReappeared(before, after, tombstones copies) (steps []step) {
 	renumbered := map[string]int{} // unexplained tombstones, by GUID
 	for _, m := range tombstones {
 		renumbered[m.GUID]++
 	}
 
-	// Discount tombstones for messages that have left their old place. In those
-	// cases, the sync simply replicated a move or deletion.
+	// Compare the two listings, leaving in isNew only the copies that the sync
+	// added. If a copy from before the sync is gone, discount its tombstone:
+	// the sync simply replicated a move or deletion.
 	isNew := map[copyKey]bool{}
 	for _, m := range after {
 		isNew[m.key()] = true
@@ -66,12 +71,14 @@ func findReappeared(before, after, tombstones copies) (steps []step) {
 		delete(isNew, m.key())
 	}
 
-	// Each renumbering creates two new copies, so never remove more than half.
-	fresh := after.filter(func(m message) bool { return isNew[m.key()] && m.isVisible() })
-	for _, same := range fresh.groupBy(func(m message) string { return m.FolderGUID + m.GUID }) {
-		if count := min(renumbered[same[0].GUID], len(same)/2); count > 0 {
-			renumbered[same[0].GUID] -= count
-			steps = append(steps, step{keeper: same[:1], loser: same[len(same)-count:]})
+	// Group the new copies by folder and message. Each renumbering creates two,
+	// the renumbered copy and the reappeared original, so never remove more
+	// than half of a group.
+	added := after.filter(func(m message) bool { return isNew[m.key()] && m.isVisible() })
+	for _, group := range added.groupBy(func(m message) string { return m.FolderGUID + m.GUID }) {
+		if count := min(renumbered[group[0].GUID], len(group)/2); count > 0 {
+			renumbered[group[0].GUID] -= count
+			steps = append(steps, step{keeper: group[:1], loser: group[len(group)-count:]})
 		}
 	}
 	return steps

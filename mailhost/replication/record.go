@@ -14,15 +14,26 @@ import (
 // This file contains all updates to a checkpoint, apart from the state machine
 // in state.go. These methods only change the checkpoint in memory. The caller
 // must save it before doing anything that relies on the change.
+//
+// Three of the checkpoint's fields are baselines that later jobs compare the
+// mailbox with. Each is indexed by Side:
+//
+//   - Folders is the status of the user's folders, including Expunged.
+//   - ExpungedStatus is the status of Expunged. Only tombstones added after
+//     that point prove a deletion. It can lag behind Folders (see recordPush).
+//   - RemovedStatus does the same for RemovedFolder.
 
 // verifiedPush holds the results of a push that passed verification.
 type verifiedPush struct {
-	activation     uint64
-	active         Side
-	began          time.Time
-	folders        folders   // active server's status before the sync, passive server's after it
-	removed        [2]folder // status of each RemovedFolder at those same times
-	subscribed     string
+	activation uint64
+	active     Side
+	// began is when the job started. The passive mailbox is in sync as of then.
+	began   time.Time
+	folders folders   // active server's status before the sync, passive server's after it
+	removed [2]folder // status of each RemovedFolder at those same times
+	// subscribed lists the active server's folder subscriptions before the sync.
+	subscribed string
+	// syncState is doveadm's token for the next incremental sync, or "".
 	syncState      string
 	overlappedMove bool // mail may have left a folder on the active server during the sync
 }
@@ -34,24 +45,28 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 	// Expunged and RemovedFolder, so only count the larger increase.
 	passive := p.active.Other()
 	expungedGain := p.folders[passive].expunged().countGainedSince(c.Folders[passive].expunged())
-	removedGain := p.removed[passive].countGainedSince(c.Removed[passive])
+	removedGain := p.removed[passive].countGainedSince(c.RemovedStatus[passive])
 	c.Untidied += max(expungedGain, removedGain, 0)
 
 	for _, s := range BothSides {
-		// Dovecot writes the tombstone before it removes the message, so a
-		// surplus tombstone may belong to a deletion that only the next sync
-		// will see. Don't advance past it, or that deletion would look like
-		// lost mail. Skip this for an initial sync, where there's no baseline
-		// and every old tombstone would look like a surplus.
-		hasSurplus := c.Folders[s] != nil && p.folders[s].countUnexplained(c.Folders[s]) < 0
-		if s == passive || !hasSurplus {
-			c.Deleted[s] = p.folders[s].expunged()
+		// Expunged may have gained more tombstones than messages have left the
+		// user's folders. Dovecot writes the tombstone before it removes the
+		// message, so the unmatched one may belong to a deletion that only the
+		// next sync will see. Don't advance the active server's baseline past
+		// it, or that deletion would look like lost mail. Skip this for an
+		// initial sync, where there's no baseline and every old tombstone would
+		// look unmatched.
+		hasUnmatchedTombstone := c.Folders[s] != nil && p.folders[s].countUnexplained(c.Folders[s]) < 0
+		if s == passive || !hasUnmatchedTombstone {
+			c.ExpungedStatus[s] = p.folders[s].expunged()
 		}
 	}
 
 	c.recordDeletedFolders(p.folders)
-	c.Folders, c.Removed, c.Subscribed, c.SyncState = p.folders, p.removed, p.subscribed, p.syncState
+	c.Folders, c.RemovedStatus, c.Subscribed, c.SyncState = p.folders, p.removed, p.subscribed, p.syncState
 	c.Activation, c.Through = p.activation, p.began
+	// Unfinished warns that the passive server may have only half of a move. It
+	// has to stay set if this push could have caused that too.
 	if !p.overlappedMove {
 		c.Unfinished = unfinishedPush{}
 	}
@@ -61,8 +76,9 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 
 func (c *checkpoint) setStaleSubscriptions(isStale bool) { c.HasStaleSubscriptions = isStale }
 
-// recordMergeAttempt counts a merge attempt, and tracks whether the number of
-// extra message copies has grown since the previous attempt started.
+// recordMergeAttempt counts a merge attempt. extraCopies is the number of
+// repeated copies of messages within folders. If it keeps growing from one
+// attempt to the next, failed merges are duplicating mail (see merge_guard.go).
 func (c *checkpoint) recordMergeAttempt(extraCopies int) {
 	if c.Merging.Count > 0 && extraCopies > c.Merging.ExtraCopies {
 		c.Merging.Increases++
@@ -75,7 +91,7 @@ func (c *checkpoint) recordMergeAttempt(extraCopies int) {
 // The mailbox is in sync as of through, and f holds its current fingerprints.
 func (c *checkpoint) recordUnchanged(active Side, through time.Time, f Fingerprints) {
 	c.Through, c.Fingerprints = through, f
-	c.Deleted[active] = c.Folders[active].expunged() // no deletion is in progress, so every tombstone is old
+	c.ExpungedStatus[active] = c.Folders[active].expunged() // no deletion is in progress, so every tombstone is old
 }
 
 // recordArchive records that the passive mailbox was archived. It clears the
@@ -83,19 +99,21 @@ func (c *checkpoint) recordUnchanged(active Side, through time.Time, f Fingerpri
 // of the active mailbox.
 func (c *checkpoint) recordArchive(remaining status, now time.Time) {
 	c.recordDeletedFolders(folders{remaining})
-	c.Folders, c.Deleted, c.SyncState = folders{}, [2]folder{}, ""
+	c.Folders, c.ExpungedStatus, c.SyncState = folders{}, [2]folder{}, ""
 	c.Unfinished = unfinishedPush{}
 	c.advance(passiveReplaced)
 	c.ReseededAt = now
 	c.Reseeds++
 }
 
-// maxFormer is the number of deleted folders that a checkpoint remembers. If a
-// restored backup brings back an older one, an admin has to intervene.
-const maxFormer = 100
+// maxDeletedFolders is the number of deleted folders that a checkpoint
+// remembers. If a restored backup brings one back, that lets us recognize its
+// mail as deleted rather than new. For an older folder, an admin has to
+// intervene.
+const maxDeletedFolders = 100
 
-// recordDeletedFolders updates the list of deleted folders, given the current
-// status of both servers. Call it before overwriting c.Folders.
+// recordDeletedFolders updates the checkpoint's list of deleted folders, given
+// the current status of both servers. Call it before overwriting c.Folders.
 func (c *checkpoint) recordDeletedFolders(now folders) {
 	// Add every folder from the last push.
 	present := now.uidNextByGUID()
@@ -106,7 +124,7 @@ func (c *checkpoint) recordDeletedFolders(now folders) {
 
 	// Then drop those that still exist, and keep the most recent of the rest.
 	former := slices.DeleteFunc(c.Former, func(f folder) bool { return present[f.GUID] > 0 })
-	c.Former = former[max(len(former)-maxFormer, 0):]
+	c.Former = former[max(len(former)-maxDeletedFolders, 0):]
 }
 
 // dropFolder removes a folder from server s's recorded status. Call it when
@@ -120,36 +138,40 @@ func (c *checkpoint) dropFolder(s Side, guid string) {
 // resetSyncState forces the next push to compare everything.
 func (c *checkpoint) resetSyncState() { c.SyncState = "" }
 
-// recordPushRunning records that a push to the given server is in progress. If
-// an earlier push to that server is unfinished, its baseline is kept.
+// recordPushRunning records that a push to the given server is in progress,
+// along with the status of that server's tombstone folders before the push. If
+// an earlier push to that server is unfinished, the earlier status is kept.
 func (c *checkpoint) recordPushRunning(to Side, now time.Time) {
 	if !c.Unfinished.isTo(to) {
-		c.Unfinished = unfinishedPush{To: to, Expunged: c.Folders[to].expunged(), Removed: c.Removed[to]}
+		c.Unfinished = unfinishedPush{To: to, Expunged: c.Folders[to].expunged(), Removed: c.RemovedStatus[to]}
 	}
 	c.Unfinished.SeenAt = now
 }
 
-// recordHidden records the hidden folders' counters. own is the status of the
-// user's folders, and must have been read after hidden.
+// recordHidden records the counters of the hidden folders, which are
+// RemovedFolder and the quarantine folders. own is the status of the user's
+// folders, and must have been read after hidden.
 func (c *checkpoint) recordHidden(hidden, own folders, passive Side) {
 	c.Quarantined, c.Accepted = hidden.countQuarantined(quarantinePrefix), hidden.countQuarantined(acceptedPrefix)
 
 	// If the user's folders are unchanged, new tombstones in RemovedFolder
-	// can't be evidence of a deletion. They were left by a backup, so skip past
-	// them.
+	// can't be evidence of a deletion. They were left by "doveadm backup", so
+	// move the baseline past them.
 	for _, s := range BothSides {
 		if maps.Equal(own[s], c.Folders[s]) {
 			removed := hidden[s][dovecot.RemovedFolder]
 			if s == passive {
-				c.Untidied += max(removed.countGainedSince(c.Removed[s]), 0)
+				c.Untidied += max(removed.countGainedSince(c.RemovedStatus[s]), 0)
 			}
-			c.Removed[s] = removed
+			c.RemovedStatus[s] = removed
 		}
 	}
 }
 
 // recordActivation is called by the first job in each activation. removed is
-// the status of the passive server's RemovedFolder at that point.
+// the status of the passive server's RemovedFolder at that point. No sync in
+// this activation has added to it yet, so we attribute its tombstones to
+// "doveadm expunge" commands run while that server was active.
 func (c *checkpoint) recordActivation(activation uint64, removed folder) {
 	c.RemovedWhileActive, c.RecordedIn = removed, activation
 	c.FirstActivation = cmp.Or(c.FirstActivation, activation)
@@ -158,16 +180,21 @@ func (c *checkpoint) recordActivation(activation uint64, removed folder) {
 // Mailbox files and fingerprints.
 
 // recordObservations stores what the scheduler has learned since the last job.
-// The arguments are Request.Through and Request.PeerLocation.
+// through is the latest time at which it knew the mailbox to be in sync, from
+// seeing unchanged fingerprints. onPeer is the mailbox location that the peer
+// has on record, which we only need if the checkpoint has none.
 func (c *checkpoint) recordObservations(through time.Time, onPeer doveadm.Location) {
 	c.Through = through
 	if c.Locations[Peer].Mail == "" {
 		c.Locations[Peer] = onPeer
-		c.IsAdopted = c.IsAdopted || onPeer.Mail != "" // replicated before; we've just lost the checkpoint
+		c.IsAdopted = c.IsAdopted || onPeer.Mail != "" // the peer knows the mailbox, so it isn't a replica from before mailraft
 	}
 }
 
-func (c *checkpoint) setFingerprints(f Fingerprints)      { c.Fingerprints = f }
+func (c *checkpoint) setFingerprints(f Fingerprints) { c.Fingerprints = f }
+
+// recordIndexed records that the active server had indexed every delivery when
+// its fingerprint was f.
 func (c *checkpoint) recordIndexed(f doveadm.Fingerprint) { c.Indexed = f }
 
 func (c *checkpoint) setLocation(s Side, l doveadm.Location, files userfiles.Storage) {
@@ -175,8 +202,9 @@ func (c *checkpoint) setLocation(s Side, l doveadm.Location, files userfiles.Sto
 }
 
 // recordRelocation records that the username now resolves to a different
-// mailbox. The fingerprints may have been tracking the wrong files since
-// verifiedAt, so the mailbox can't count as in sync past that time.
+// mailbox. verifiedAt is when it was last known to resolve to the old one. The
+// fingerprints may have been tracking the wrong files since then, so the
+// mailbox can't count as in sync past that time.
 func (c *checkpoint) recordRelocation(verifiedAt, now time.Time) {
 	c.MovedAt = now
 	if verifiedAt.Before(c.Through) {
@@ -189,7 +217,7 @@ func (c *checkpoint) recordRelocation(verifiedAt, now time.Time) {
 // markDamage records that the passive server is missing old mail, and therefore
 // isn't in sync as of any known time.
 func (c *checkpoint) markDamage(passive Side, d Damage) {
-	c.recordDamage(passive, d)
+	c.raiseDamageLevel(passive, d)
 	c.Through = time.Time{}
 }
 
@@ -204,9 +232,9 @@ func (c *checkpoint) recordDecision() {
 	c.Merging = mergeAttempts{}
 }
 
-// countStrayUse records a login or delivery on the passive server and returns
-// the number of consecutive ones. The count restarts after an hour without any,
-// or in a new activation.
+// countStrayUse records a stray use, meaning a login or delivery on the passive
+// server, and returns the number of consecutive ones. The count restarts after
+// an hour without any, or in a new activation.
 func (c *checkpoint) countStrayUse(activation uint64, now time.Time) int {
 	if now.Sub(c.StrayUsedAt) > time.Hour || c.Activation != activation {
 		c.StrayUses = 0
@@ -219,6 +247,8 @@ func (c *checkpoint) countStrayUse(activation uint64, now time.Time) int {
 // UIDs, according to its marker m. isUsed means that a bump is expected even if
 // there's no marker for this activation.
 func (c *checkpoint) recordBumpState(active Side, m marker, isUsed bool) {
+	// Each activation uses higher blocks of UIDs, so the marker's block tells
+	// us whether it was written during this one.
 	isCurrent := m.block >= FirstBlock(c.Activation, active)
 	if isCurrent && m.isComplete {
 		c.BumpedIn = c.Activation
@@ -231,26 +261,34 @@ func (c *checkpoint) recordBumpState(active Side, m marker, isUsed bool) {
 // Initial sync and removed users.
 
 func (c *checkpoint) setSeedSize(bytes int64) { c.SeedSize = bytes }
-func (c *checkpoint) beginAdoption()          { c.IsAdopting = true }
-func (c *checkpoint) endAdoption()            { c.IsAdopting, c.IsAdopted = false, true }
 
+// Adoption is the one-time sync of a passive mailbox that was copied before
+// mailraft was installed (see adoptReplica).
+func (c *checkpoint) beginAdoption() { c.IsAdopting = true }
+func (c *checkpoint) endAdoption()   { c.IsAdopting, c.IsAdopted = false, true }
+
+// setLostAt records when a job failed while the active server was missing most
+// of its mailboxes. The zero time clears that record.
 func (c *checkpoint) setLostAt(at time.Time) { c.LostAt = at }
 func (c *checkpoint) beginRemoval(r removal) { c.Removal = &r }
 
 // recordRemoval resets the checkpoint once a removed user's mailbox has been
 // archived, so that anyone who later gets the username starts from scratch.
 func (c *checkpoint) recordRemoval() {
-	*c = checkpoint{IsRemoved: true, Through: time.Unix(c.Removal.Stamp, 0), Locations: c.Locations}
+	*c = checkpoint{IsRemoved: true, Through: time.Unix(c.Removal.DetectedAt, 0), Locations: c.Locations}
 }
 
 // recordNewOwner records that a removed user's name is in use again.
 func (c *checkpoint) recordNewOwner() { c.Removal, c.IsRemoved = nil, false }
 
-// Housekeeping.
+// Housekeeping. A scan checks that every message file exists. Trimming cuts
+// RemovedFolder down to the user's quota, tidying destroys redundant
+// tombstones, and a purge reclaims the disk space of destroyed mail in an
+// mdbox.
 
 func (c *checkpoint) recordScan(at time.Time)  { c.ScannedAt = at }
-func (c *checkpoint) recordTrim(s Side)        { c.TrimmedUIDNext[s] = c.Removed[s].UIDNext }
-func (c *checkpoint) recordTidy(left int)      { c.Untidied = number(left) }
+func (c *checkpoint) recordTrim(s Side)        { c.TrimmedUIDNext[s] = c.RemovedStatus[s].UIDNext }
+func (c *checkpoint) recordTidy(remaining int) { c.Untidied = number(remaining) }
 func (c *checkpoint) addUnpurged(bytes number) { c.Unpurged += bytes }
 func (c *checkpoint) recordPurge()             { c.Unpurged = 0 }
 

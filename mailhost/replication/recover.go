@@ -15,7 +15,7 @@ import (
 
 // copyMissing copies mail that exists only on the passive server to the active
 // one, repeating until none is left. It returns the number of messages copied
-// and the resulting folder status.
+// and the resulting folder status of both servers.
 func (j *job) copyMissing(ctx context.Context) (count int, f folders, err error) {
 	for range syncAttempts {
 		var missing copies
@@ -44,8 +44,8 @@ func (j *job) findMissing(ctx context.Context) (missing copies, f folders, err e
 		}
 	}
 
-	// Include both new mail that only ever reached the passive server, and mail
-	// that the active server has lost.
+	// Include both new mail that only ever reached the passive server, and the
+	// passive copies of mail that the active server has lost.
 	return excludeStaged(append(found.passiveOnly, found.lost[j.active]...), j.Prefix+stagingPrefix), f, err
 }
 
@@ -55,8 +55,9 @@ func (j *job) findMissing(ctx context.Context) (missing copies, f folders, err e
 func (j *job) restoreMail(ctx context.Context, messages copies, targetFolder func(message) string) error {
 	isOnActive := func(m message) bool { return m.side == j.active }
 
-	// A target folder may have a leftover index, whose entries would make each
-	// restored message appear twice. See revive.go.
+	// If the active server lost its mail but not its indexes, their leftover
+	// entries would make each restored message appear twice. Have Dovecot list
+	// each target folder again, then drop those entries (see revive.go).
 	for target := range messages.groupBy(targetFolder) {
 		j.reviveFolder(ctx, target)
 	}
@@ -72,6 +73,8 @@ func (j *job) restoreMail(ctx context.Context, messages copies, targetFolder fun
 			return err
 		}
 
+		// Some messages may already be on the active server, for example if
+		// they were quarantined before the servers swapped roles.
 		if err := j.transfer(ctx, bySilentCopy, target, buildQueries(group.filter(isOnActive))...); err != nil {
 			return err
 		}
@@ -87,8 +90,9 @@ func (j *job) restoreMail(ctx context.Context, messages copies, targetFolder fun
 // stagingPrefix starts the name of each temporary folder that copyToActive creates.
 const stagingPrefix = "Recovered-"
 
-// excludeStaged filters out copies that a failed recovery left in its staging
-// folders, provided that the original is in missing too.
+// excludeStaged filters out the copies that a failed recovery left in staging
+// folders, whose names start with prefix. It keeps such a copy if missing has
+// no other copy of that message.
 func excludeStaged(missing copies, prefix string) copies {
 	isStaged := func(m message) bool { return strings.HasPrefix(m.Folder, prefix) }
 	hasOriginal := map[string]bool{} // by GUID

@@ -15,25 +15,27 @@ import (
 
 // When admins remove a user, they usually delete the mail on the active server
 // but not on the passive one, where it would go to whoever gets the address
-// next. To prevent that, we archive the passive mailbox, add it to RemovedFile
-// and delete it after removedRetention.
+// next. To prevent that, we archive the passive mailbox, list it in
+// RemovedUsersFile and delete it after removedUserRetention.
 //
 // The passive mailbox may be the last copy of that mail, so a user only counts
 // as removed if all of the following hold:
 //
-//  1. Both servers report the user as unknown.
+//  1. Both servers report the user as unknown. That isn't enough by itself,
+//     because Dovecot says the same about a disabled account.
 //  2. The active server used to have the mail, and no longer does.
 //  3. The mail didn't disappear along with most other mailboxes, which would
 //     suggest a lost disk.
 //  4. No username that's still in use resolves to the passive mailbox.
 //
-// We can't query Dovecot about an unknown user, so the checkpoint stores the
-// mailbox's directories and the system user that's allowed to move them.
+// We can't query Dovecot about an unknown user, so the checkpoint's Storage
+// field holds the mailbox's directories and the system user that's allowed to
+// move them.
 
 const (
-	removedRetention = 30 * 24 * time.Hour
-	// RemovedFile is the state file that lists removed users' archived mailboxes.
-	RemovedFile = "removed"
+	removedUserRetention = 30 * 24 * time.Hour
+	// RemovedUsersFile is the state file that lists removed users' archived mailboxes.
+	RemovedUsersFile = "removed"
 )
 
 // RemovedMailbox describes a removed user's archived mailbox.
@@ -50,20 +52,21 @@ type removal struct {
 	Storage    userfiles.Storage `json:"Storage"`
 	Side       Side              `json:"Side"`
 	Activation uint64            `json:"Activation"` // activation in which Side was passive
-	// Stamp is the Unix time, in seconds, at which the job that detected the
-	// removal started. It's appended to the names of the archived files.
-	Stamp int64 `json:"Stamp"`
+	// DetectedAt is the Unix time, in seconds, at which the job that detected
+	// the removal started. It's appended to the names of the archived files.
+	DetectedAt int64 `json:"Stamp"`
 }
 
-// checkRemoval archives the passive mailbox if the user has been removed. It
-// runs at the end of a job, and jobErr is that job's error.
+// checkRemoval archives the passive mailbox if the user has been removed,
+// according to the conditions at the top of this file. It runs at the end of a
+// job, and jobErr is that job's error.
 func (j *job) checkRemoval(ctx context.Context, jobErr error) error {
-	isDenied := errors.Is(jobErr, errDenied)
+	isUnknownOnBoth := errors.Is(jobErr, errDenied)
 
 	// We archived this mailbox earlier, but the servers no longer both report
 	// the user as unknown. The name has been reused.
-	if j.last.IsRemoved && !isDenied {
-		j.last.recordNewOwner()
+	if j.checkpoint.IsRemoved && !isUnknownOnBoth {
+		j.checkpoint.recordNewOwner()
 		return j.save()
 	}
 
@@ -71,11 +74,11 @@ func (j *job) checkRemoval(ctx context.Context, jobErr error) error {
 	case jobErr == nil:
 		// The mailbox works, so any lost files are back.
 		return j.setLostAt(time.Time{})
-	case j.IsMissingMostMailboxes && j.last.LostAt.IsZero():
-		// A disk may be missing. Don't treat the user as removed until the
-		// files have reappeared.
+	case j.IsMissingMostMailboxes && j.checkpoint.LostAt.IsZero():
+		// A disk may be missing. Note the time in the checkpoint, which stops
+		// us from treating the user as removed until the files have reappeared.
 		return j.setLostAt(time.Now())
-	case !isDenied || !j.mayBeRemoved():
+	case !isUnknownOnBoth || !j.mayBeRemoved():
 		return nil
 	}
 
@@ -86,9 +89,10 @@ func (j *job) checkRemoval(ctx context.Context, jobErr error) error {
 	case err != nil:
 		return nil
 	case !isGone:
-		// The account is disabled, not removed.
+		// The active server still has the mail, so the account is disabled
+		// rather than removed.
 		return errors.Join(j.setLostAt(time.Time{}), j.checkDisabledAccountFiles(ctx))
-	case !j.last.LostAt.IsZero() || j.IsInUse():
+	case !j.checkpoint.LostAt.IsZero() || j.IsUsedByOtherAccount():
 		// Either the mail disappeared along with most other mailboxes, or
 		// another username still needs the passive files.
 		return nil
@@ -98,12 +102,14 @@ func (j *job) checkRemoval(ctx context.Context, jobErr error) error {
 
 // checkDisabledAccountFiles marks the passive mailbox as damaged if a disabled
 // account's mail is gone from that server. No job can copy it again while the
-// account is disabled. After a switchover, the loss would look like a removal,
-// and we'd delete the last copy.
+// account is disabled. If the servers then swapped roles, the missing mail
+// would look like a removal, and we'd delete the last copy.
 //
-// Request.HasVanished usually catches this, but not if there are no earlier
-// fingerprints or the active server has lost its indexes.
+// The scheduler usually notices the missing files first (Request.HasPassiveVanished),
+// but not if it has no earlier fingerprints or the active server has lost its
+// indexes.
 func (j *job) checkDisabledAccountFiles(ctx context.Context) error {
+	// A nonzero fingerprint means that the scheduler has just seen the files.
 	if j.Seen[j.passive] != 0 {
 		return nil
 	}
@@ -111,43 +117,49 @@ func (j *job) checkDisabledAccountFiles(ctx context.Context) error {
 		return nil // the next job will check again
 	}
 
-	j.last.markDamage(j.passive, Emptied)
+	j.checkpoint.markDamage(j.passive, Emptied)
 	return j.save()
 }
 
+// setLostAt saves the time at which the mailbox may have been lost along with a
+// disk. The zero time clears it.
 func (j *job) setLostAt(at time.Time) error {
-	if at.Equal(j.last.LostAt) {
+	if at.Equal(j.checkpoint.LostAt) {
 		return nil
 	}
-	j.last.setLostAt(at)
+	j.checkpoint.setLostAt(at)
 	return j.save()
 }
 
 // mayBeRemoved reports whether missing files on the active server could be
 // taken as proof that the user was removed.
 func (j *job) mayBeRemoved() bool {
-	isLocated := j.last.Storage[Local].Owner != "" && j.last.Storage[Peer].Owner != ""
+	// Owner is empty until we've looked up the mailbox's directories.
+	isLocated := j.checkpoint.Storage[Local].Owner != "" && j.checkpoint.Storage[Peer].Owner != ""
 	if !j.WatchesFiles || !isLocated {
 		return false // we can't check for the files
 	}
-	if j.hasKnownFingerprints() {
+	if j.matchesRecordedFingerprints() {
 		return false // the files are unchanged, so the account is just disabled
 	}
 
-	// Unless the mailbox was known to be in sync, the active server may have
-	// lost the files, or never received them, while it was passive. And a
-	// passive server that isn't seeded may be missing the volume that holds the
-	// mailbox.
-	return !j.last.Through.IsZero() && j.IsPassiveSeeded
+	// Only trust missing files if the active server is known to have had them.
+	// Unless the mailbox was in sync, that server may have lost the files, or
+	// never received them, while it was passive.
+	//
+	// The passive server must also be seeded, meaning that it has received the
+	// users' existing mail. Otherwise, it may be missing the volume that holds
+	// the mailbox.
+	return !j.checkpoint.Through.IsZero() && j.IsPassiveSeeded
 }
 
 // isMailGone reports whether the mailbox's directory has been deleted on server
-// s. A directory that used to contain mail and is now empty also counts,
-// because our own commands recreate it for as long as Dovecot knows the user,
-// for example from its cache.
+// s. A directory that used to contain mail and is now empty also counts. That's
+// because Dovecot may still have the user in its cache, in which case our own
+// commands recreate the directory.
 func (j *job) isMailGone(ctx context.Context, s Side) (bool, error) {
-	content, err := j.on(s).Server.Inspect(ctx, j.last.Storage[s])
-	isEmptied := content == userfiles.HasNoMail && j.last.Folders[s].countMessages() > 0
+	content, err := j.on(s).Server.Inspect(ctx, j.checkpoint.Storage[s])
+	isEmptied := content == userfiles.HasNoMail && j.checkpoint.Folders[s].countMessages() > 0
 	return content == userfiles.IsMissing || isEmptied, err
 }
 
@@ -158,14 +170,14 @@ func (j *job) beginRemoval(ctx context.Context) error {
 		return err
 	}
 
-	r := removal{Storage: j.last.Storage[j.passive], Side: j.passive, Activation: j.activation, Stamp: j.Began.Unix()}
+	r := removal{Storage: j.checkpoint.Storage[j.passive], Side: j.passive, Activation: j.activation, DetectedAt: j.Began.Unix()}
 	r.User = j.user
 	r.Server = j.PeerHost
 	if j.passive == Local {
 		r.Server, _ = os.Hostname()
 	}
 
-	j.last.beginRemoval(r)
+	j.checkpoint.beginRemoval(r)
 	if err := j.save(); err != nil {
 		return err
 	}
@@ -173,20 +185,21 @@ func (j *job) beginRemoval(ctx context.Context) error {
 }
 
 // finishRemoval completes a pending removal, if there is one. It archives the
-// mailbox, adds it to RemovedFile and resets the checkpoint.
+// mailbox, lists it in RemovedUsersFile and resets the checkpoint.
 func (j *job) finishRemoval(ctx context.Context) error {
-	if j.last.Removal == nil {
+	if j.checkpoint.Removal == nil {
 		return nil
 	}
-	r := *j.last.Removal
+	r := *j.checkpoint.Removal
 
-	// There has been a failover since the decision. If the username was reused,
-	// this mailbox may hold the only copy of the new owner's mail.
+	// If there has been a failover since the decision, check that the user is
+	// still unknown. If the username was reused, this mailbox may hold the only
+	// copy of the new owner's mail.
 	if r.Activation != j.activation {
 		lookupErr := j.on(r.Side).CheckUser(ctx)
 		if lookupErr == nil {
 			j.Logger.Warn("a removed username was reused, but its old mailbox may still exist", "mailbox", j.user)
-			j.last.recordNewOwner()
+			j.checkpoint.recordNewOwner()
 			return j.save()
 		}
 		if !doveadm.HasExitCode(lookupErr, doveadm.ExitUnknownUser) {
@@ -194,49 +207,51 @@ func (j *job) finishRemoval(ctx context.Context) error {
 		}
 	}
 
-	// Record the removal on both servers, since the Safety Net could resubmit
-	// the previous owner's mail to either one.
+	// After a failover, the cluster delivers recent mail again from its Safety
+	// Net, which could give the previous owner's mail to a new one. Tell both
+	// servers to discard anything accepted before the removal.
 	for _, s := range BothSides {
-		if err := j.on(s).RecordRemoval(ctx, r.Stamp); err != nil {
+		if err := j.on(s).RecordRemoval(ctx, r.DetectedAt); err != nil {
 			return fmt.Errorf("cannot record the user's removal: %w", err)
 		}
 	}
 
 	var err error
-	if r.Path, err = j.on(r.Side).Server.Retire(ctx, r.Storage, r.Stamp); err != nil {
+	if r.Path, err = j.on(r.Side).Server.Retire(ctx, r.Storage, r.DetectedAt); err != nil {
 		return fmt.Errorf("cannot archive removed user's mailbox on %s: %w", r.Server, err)
 	}
 
+	// An empty path means that there was no mail to archive.
 	if r.Path != "" {
-		r.DeleteAt = time.Now().Add(removedRetention)
+		r.DeleteAt = time.Now().Add(removedUserRetention)
 		j.Logger.Warn("archived removed user's mailbox", "mailbox", j.user, "server", r.Server, "path", r.Path)
 		if err := j.updateRemoved(func(all []removal) []removal { return append(slices.DeleteFunc(all, r.isSame), r) }); err != nil {
 			return err
 		}
 	}
 
-	j.last.recordRemoval()
+	j.checkpoint.recordRemoval()
 	return j.save()
 }
 
-func (r removal) isSame(o removal) bool { return r.User == o.User && r.Stamp == o.Stamp }
+func (r removal) isSame(o removal) bool { return r.User == o.User && r.DetectedAt == o.DetectedAt }
 
-// updateRemoved applies change to the list in RemovedFile and saves the result.
+// updateRemoved applies change to the list in RemovedUsersFile and saves the result.
 func (s *Site) updateRemoved(change func([]removal) []removal) error {
 	s.removedMu.Lock()
 	defer s.removedMu.Unlock()
-	return statedir.Store(s.Files, RemovedFile, change(statedir.Load[[]removal](s.Files, RemovedFile)))
+	return statedir.Store(s.Files, RemovedUsersFile, change(statedir.Load[[]removal](s.Files, RemovedUsersFile)))
 }
 
 // DeleteRemoved deletes removed users' archived mailboxes once their DeleteAt
 // time has passed. Failures are logged, and are retried on the next call.
 func (s *Site) DeleteRemoved(ctx context.Context) {
-	for _, r := range statedir.Load[[]removal](s.Files, RemovedFile) {
+	for _, r := range statedir.Load[[]removal](s.Files, RemovedUsersFile) {
 		if time.Now().Before(r.DeleteAt) {
 			continue
 		}
 
-		err := ServerFor(s.Servers, r.Side).Erase(ctx, r.Storage, r.Stamp)
+		err := ServerFor(s.Servers, r.Side).Erase(ctx, r.Storage, r.DetectedAt)
 		if err == nil {
 			err = s.updateRemoved(func(all []removal) []removal { return slices.DeleteFunc(all, r.isSame) })
 		}
@@ -248,7 +263,7 @@ func (s *Site) DeleteRemoved(ctx context.Context) {
 
 // ListRemoved returns the archived mailboxes recorded in dir, oldest first.
 func ListRemoved(dir statedir.Files) (list []RemovedMailbox) {
-	for _, r := range statedir.Load[[]removal](dir, RemovedFile) {
+	for _, r := range statedir.Load[[]removal](dir, RemovedUsersFile) {
 		list = append(list, r.RemovedMailbox)
 	}
 	return list

@@ -44,22 +44,23 @@ const maxReseeds = 3
 const reseedLimitReason = "the passive mailbox was reseeded too often and could fill the disk"
 
 // reseedWithinLimit schedules a reseed, or suspends the mailbox if it has
-// reached maxReseeds. It always returns an error, which should end the job.
+// reached maxReseeds. d is how much mail the passive mailbox is missing. It
+// always returns an error, which should end the job.
 func (j *job) reseedWithinLimit(d Damage) error {
-	if j.last.Reseeds < maxReseeds {
+	if j.checkpoint.Reseeds < maxReseeds {
 		return j.scheduleReseed(d)
 	}
 
-	j.last.markDamage(j.passive, d)
-	j.last.markOverLimit()
+	j.checkpoint.markDamage(j.passive, d)
+	j.checkpoint.markOverReseedLimit()
 	return j.suspendWithCronHint(reseedLimitReason)
 }
 
 // scheduleReseed records that the mailbox needs a reseed. On success, it
 // returns errReseedPending to end the job.
 func (j *job) scheduleReseed(d Damage) error {
-	j.last.markDamage(j.passive, d)
-	j.last.advance(reseedScheduled)
+	j.checkpoint.markDamage(j.passive, d)
+	j.checkpoint.advance(reseedScheduled)
 	if err := j.save(); err != nil {
 		return err
 	}
@@ -67,11 +68,14 @@ func (j *job) scheduleReseed(d Damage) error {
 }
 
 // archivePassive disconnects any sessions on the passive mailbox and moves it
-// to an archive directory. remaining is the status of the active mailbox.
-func (j *job) archivePassive(ctx context.Context, remaining status) error {
+// to an archive directory. activeStatus is the status of the active mailbox.
+func (j *job) archivePassive(ctx context.Context, activeStatus status) error {
 	if err := j.releasePassive(ctx); err != nil {
 		return err
 	}
+	// If the passive server failed during a push while it was still active, the
+	// server that took over may have only half of a move. Repair that now,
+	// since no merge will.
 	if err := j.undoUnfinishedPush(ctx); err != nil {
 		return err
 	}
@@ -81,6 +85,6 @@ func (j *job) archivePassive(ctx context.Context, remaining status) error {
 		return err
 	}
 
-	j.last.recordArchive(remaining, time.Now())
+	j.checkpoint.recordArchive(activeStatus, time.Now())
 	return j.save()
 }

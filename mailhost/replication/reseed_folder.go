@@ -11,28 +11,30 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// This file reseeds individual folders, by deleting the passive copy so that
-// the next push recreates it from its source on the active server. This repairs
-// two problems that a push can't:
+// This file reseeds individual folders. We delete the passive copy of a folder,
+// so that the next push recreates it from its source, the same folder on the
+// active server. This repairs two problems that a push can't:
 //
 //   - If doveadm misses a deletion on the active server, it treats the passive
 //     copy of the message as new mail and gives it a new UID. The passive
-//     folder has then overtaken its source, which will assign that UID to a
-//     different message.
+//     folder's UIDNEXT has then overtaken that of its source, which will assign
+//     the same UID to a different message.
 //   - Something, usually a cron job, has changed the folder on the passive
 //     server. A push can't bring back an expunged UID.
 //
 // Until the next push is verified, the passive server keeps all of the folder's
-// mail in a spare folder. That way, our last report to the cluster remains true
-// if there's a failover, and the damage rules can still see any mail that
-// exists only on the passive server.
+// mail in a temporary spare folder. That way, the server still has the mail
+// that we told the cluster it had, in case there's a failover. And if any of
+// that mail exists only on the passive server, the next check for lost mail
+// (damage.go) will still find it.
 
 // sparePrefix starts the name of each spare folder.
 const sparePrefix = "Mailraft-spare-"
 
 // reseedOvertaking reseeds any passive folders whose UIDNEXT is ahead of their
-// source's, and returns errDiffers if it does. It does nothing if the passive
-// mailbox has been used. f is the status after a push.
+// source's. If there are any, it returns errDiffers, so that the job pushes
+// again. It does nothing if the passive mailbox has been used. f is the status
+// of both servers after a push.
 func (j *job) reseedOvertaking(ctx context.Context, f folders) error {
 	sources := f[j.active].byGUID()
 	var overtaking []folder
@@ -59,10 +61,11 @@ func (j *job) reseedOvertaking(ctx context.Context, f folders) error {
 	return err
 }
 
-// reseedDiverged reseeds the passive folders whose messages still differ after
-// a push. It only acts on a retry, which has just checked every message for
-// damage and done a full push. It does nothing if Expunged differs too, since
-// that requires reseeding the whole mailbox.
+// reseedDiverged reseeds diverged, the passive folders whose messages still
+// differ after a push. It only acts on a retry, because a retry has just
+// checked every message for damage and done a full push. It does nothing if
+// Expunged is one of the folders, since that requires reseeding the whole
+// mailbox.
 func (j *job) reseedDiverged(ctx context.Context, diverged status) error {
 	if !j.isRetry || len(diverged) == 0 || diverged.expunged().GUID != "" {
 		return nil
@@ -83,10 +86,10 @@ func (j *job) reseedDiverged(ctx context.Context, diverged status) error {
 
 // isPassiveUsed reports whether the passive mailbox may contain a user's
 // changes, which call for a merge rather than a reseed. A login or delivery
-// leaves a marker file, and NeedsMerge preserves that fact after we've removed
-// the marker.
+// leaves a marker file, and the checkpoint's NeedsMerge preserves that fact
+// after we've removed the marker.
 func (j *job) isPassiveUsed(ctx context.Context) (bool, error) {
-	if j.last.NeedsMerge {
+	if j.checkpoint.NeedsMerge {
 		return true, nil
 	}
 	m, err := j.readMarker(ctx, j.passive)
@@ -111,7 +114,9 @@ func (j *job) reseedFolder(ctx context.Context, f folder) error {
 		return err
 	}
 
-	j.last.dropFolder(j.passive, f.GUID)
+	// Drop the folder from the checkpoint before deleting it, or the next job
+	// would think that the passive server has lost mail.
+	j.checkpoint.dropFolder(j.passive, f.GUID)
 	if err := errors.Join(j.save(), j.confirmRoles(ctx)); err != nil {
 		return err
 	}
@@ -119,9 +124,9 @@ func (j *job) reseedFolder(ctx context.Context, f folder) error {
 		return err
 	}
 
-	// Dovecot recreates the inbox immediately, so give it back its old GUID.
-	// Otherwise a merge after a failover would replace the original's GUID,
-	// which would look like damage.
+	// Dovecot recreates the inbox immediately, with a new GUID, so give it back
+	// the old one. Otherwise, a merge after a failover would change the GUID of
+	// the other server's inbox, which would look like damage.
 	if err := j.confirmRoles(ctx); err != nil {
 		return err
 	}
@@ -134,6 +139,7 @@ func (j *job) reseedFolder(ctx context.Context, f folder) error {
 // entries. Reseeding the whole mailbox is safe, because dsync creates all folders
 // before it copies any ACL.
 func (a *account) checkInheritedACL(ctx context.Context, name string) error {
+	// Without a shared namespace, other users can't reach the folder anyway.
 	if !a.HasShared {
 		return nil
 	}
@@ -161,9 +167,9 @@ func (a *account) checkInheritedACL(ctx context.Context, name string) error {
 // resetPassiveFolder deletes a passive folder in such a way that the next push
 // copies it from scratch.
 func (a *account) resetPassiveFolder(ctx context.Context, name string) error {
-	// Change the GUID first. Dovecot remembers the GUIDs of deleted folders, so
-	// it would never copy the source again, and a merge would delete the
-	// source.
+	// Change the GUID first, because Dovecot remembers the GUIDs of deleted
+	// folders. If we deleted the folder under its source's GUID, a push would
+	// never copy the source again, and a merge would delete it.
 	if err := a.on(a.passive).Update(ctx, name, mailbox.Change{GUID: newGUID()}); err != nil {
 		return err
 	}
@@ -171,8 +177,9 @@ func (a *account) resetPassiveFolder(ctx context.Context, name string) error {
 		return a.on(a.passive).Delete(ctx, name)
 	}
 
-	// A Maildir's inbox can't be deleted, so empty it and discard its UIDs. Check
-	// the roles in between, because emptying a large inbox takes a while.
+	// A Maildir's inbox can't be deleted, so empty it and discard its UIDs.
+	// Emptying a large inbox takes a while, so confirm in between that this
+	// server is still the passive one.
 	err := a.on(a.passive).Expunge(ctx, mailbox.InFolders(name).All())
 	if err := errors.Join(err, a.confirmRoles(ctx)); err != nil {
 		return err

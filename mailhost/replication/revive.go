@@ -5,11 +5,14 @@ import (
 	"maps"
 )
 
-// With mdbox, the indexes can be on a separate disk and survive the loss of the
-// mail. The leftover indexes cause two problems for a recovery:
+// This file prepares the active server for a recovery, in which an admin has us
+// restore lost mail. With Dovecot's mdbox format, the indexes can be on a
+// separate disk and survive the loss of the mail. The leftover indexes cause
+// two problems:
 //
 //   - Dovecot no longer lists the old folders, but version 2.4 still stores new
-//     mail in them, where neither we nor the user can see it.
+//     mail in them, where neither we nor the user can see it. Creating such a
+//     folder again "revives" it.
 //   - Once such a folder is listed again, its index still has entries for the
 //     lost mail, so we'd assume that the user has it. If we restored the mail
 //     anyway, Dovecot would link those entries to the new copies and show every
@@ -29,17 +32,20 @@ func (j *job) reviveUnlistedFolders(ctx context.Context) (err error) {
 		return err
 	}
 
-	former := status{}
-	maps.Copy(former, j.last.Folders[j.active])
-	maps.Copy(former, now[j.passive])
+	// The candidates are the folders that the active server had at the last
+	// push, and those that the passive server has now.
+	candidates := status{}
+	maps.Copy(candidates, j.checkpoint.Folders[j.active])
+	maps.Copy(candidates, now[j.passive])
 
-	for _, name := range former.names() {
+	for _, name := range candidates.names() {
 		if _, isListed := now[j.active][name]; isListed {
 			continue
 		}
 
-		// Revive the folder on error too. An extra empty folder is better than
-		// hidden mail.
+		// An unlisted folder still has a status if we ask for it by name.
+		// Revive the folder on error too, since an extra empty folder is better
+		// than hidden mail.
 		byName, err := j.readStatus(ctx, j.active, name)
 		if _, isKnown := byName[name]; isKnown || err != nil {
 			j.reviveFolder(ctx, name)

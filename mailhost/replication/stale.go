@@ -15,11 +15,16 @@ import (
 
 // This file applies changes to the passive server that "doveadm sync" can't
 // replicate: a folder that was deleted and recreated, a folder that was moved
-// beneath its own former name, or a deletion that's no longer in the index log.
+// beneath its own former name, or a deletion that's no longer in Dovecot's
+// index log.
+//
+// A passive folder's source is the active folder with the same GUID. A folder
+// keeps its GUID when it's renamed, but gets a new one if it's recreated.
 
 // deleteStaleFolders deletes passive folders that no longer exist on the active
 // server, which moves their mail to RemovedFolder. This includes folders that
-// the user has deleted and recreated, which a push would fail to replace.
+// the user has deleted and recreated, which a push would fail to replace. f is
+// the status of both servers.
 func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 	current := f[a.active].byGUID()
 	for _, name := range f[a.passive].names() {
@@ -28,6 +33,9 @@ func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 		_, isNameUsed := f[a.active][name]
 		isReplacedByPush := isNameUsed && old.UIDNext == 1 // doveadm can replace a folder that was never used
 		isStale := !isCurrent && !isReplacedByPush
+		// A spare folder holds the mail of a folder that's being reseeded, so
+		// it's meant to exist only on the passive server (see
+		// reseed_folder.go).
 		mustStay := name == "INBOX" || a.isSpare(name)
 		if !isStale || mustStay {
 			continue
@@ -43,11 +51,11 @@ func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 	return nil
 }
 
-// renameStrayFolders renames passive folders to match the active server. If the
-// user moves a folder beneath its own former name, such as from "a" to "a/b",
+// fixFolderNames renames passive folders to match their sources. If the user
+// moves a folder beneath its own former name, such as from "a" to "a/b",
 // doveadm leaves it with a temporary name that no later push corrects.
-func (j *job) renameStrayFolders(ctx context.Context) error {
-	if j.last.NeedsMerge { // the user may have renamed it on the passive server
+func (j *job) fixFolderNames(ctx context.Context) error {
+	if j.checkpoint.NeedsMerge { // the user may have renamed folders on the passive server
 		return nil
 	}
 	f, err := j.readFolders(ctx)
@@ -55,10 +63,12 @@ func (j *job) renameStrayFolders(ctx context.Context) error {
 		return err
 	}
 
-	wanted := f[j.active].byGUID()
+	sources := f[j.active].byGUID()
 	passive := f[j.passive]
-	isStray := func(name string) bool {
-		source, hasSource := wanted[passive[name].GUID]
+	// A folder that already has the right name counts as taking that name, so
+	// this only matches misnamed folders whose correct name is free.
+	isMisnamed := func(name string) bool {
+		source, hasSource := sources[passive[name].GUID]
 		_, isNameTaken := passive[source.Name]
 		canTakeName := hasSource && !isNameTaken
 		return canTakeName && name != "INBOX"
@@ -68,12 +78,12 @@ func (j *job) renameStrayFolders(ctx context.Context) error {
 	// way, so allow two renames per folder.
 	for range 2 * len(passive) {
 		names := passive.names()
-		i := slices.IndexFunc(names, isStray)
+		i := slices.IndexFunc(names, isMisnamed)
 		if i < 0 {
 			break
 		}
 
-		if err := j.renameStray(ctx, passive, wanted[passive[names[i]].GUID]); err != nil {
+		if err := j.fixFolderName(ctx, passive, sources[passive[names[i]].GUID]); err != nil {
 			return err
 		}
 		if passive, err = j.readStatus(ctx, j.passive, j.Patterns...); err != nil {
@@ -83,8 +93,9 @@ func (j *job) renameStrayFolders(ctx context.Context) error {
 	return nil
 }
 
-// renameStray renames the passive copy of source to source.Name.
-func (j *job) renameStray(ctx context.Context, passive status, source folder) error {
+// fixFolderName renames the passive copy of source to source.Name. passive is
+// the passive server's status.
+func (j *job) fixFolderName(ctx context.Context, passive status, source folder) error {
 	rename := func() error {
 		if err := j.confirmRoles(ctx); err != nil {
 			return err
@@ -99,8 +110,8 @@ func (j *job) renameStray(ctx context.Context, passive status, source folder) er
 		return err
 	}
 
-	// The directory can't be deleted while it has subfolders, so move them to
-	// temporary names. renameStrayFolders will then treat them as strays too.
+	// The leftover directory can't be deleted while it has subfolders, so move
+	// them to temporary names. fixFolderNames will rename them back later.
 	isBelow := func(name string) bool {
 		return strings.HasPrefix(name, source.Name+"/") || strings.HasPrefix(name, source.Name+".")
 	}
@@ -128,7 +139,7 @@ func (j *job) renameStray(ctx context.Context, passive status, source folder) er
 // force-resync" discards. It would then treat these messages as new mail on the
 // passive server, and renumber the rest of the folder.
 func (j *job) removeStaleMessages(ctx context.Context, passive status) error {
-	if j.last.NeedsMerge || passive.countMessages() == 0 { // an incomplete merge may have left new mail there
+	if j.checkpoint.NeedsMerge || passive.countMessages() == 0 { // if a merge is due, such messages may be new mail
 		return nil
 	}
 	active, err := j.readStatus(ctx, j.active, j.Patterns...)
@@ -140,7 +151,7 @@ func (j *job) removeStaleMessages(ctx context.Context, passive status) error {
 	for _, name := range passive.names() {
 		copied := passive[name]
 		source, exists := current[copied.GUID]
-		hasShrunk := exists && source.countLeftSince(copied) != 0
+		hasShrunk := exists && source.countDepartedSince(copied) != 0
 		if !hasShrunk || copied.Messages == 0 {
 			continue
 		}
@@ -178,11 +189,13 @@ func (j *job) findStaleMessages(ctx context.Context, source, copied folder) (cop
 		return nil, nil // the folder was just renamed or deleted, so the listing proves nothing
 	}
 
+	// A UID has been expunged if it's below the source's UIDNEXT but isn't in
+	// use there.
 	isPresent := map[copyKey]bool{}
 	for _, m := range onActive {
-		isPresent[m.slot()] = true
+		isPresent[m.uidKey()] = true
 	}
-	return onPassive.filter(func(m message) bool { return m.isBefore(source) && !isPresent[m.slot()] }), nil
+	return onPassive.filter(func(m message) bool { return m.isBefore(source) && !isPresent[m.uidKey()] }), nil
 }
 
 // replacedFolders returns the folders that have the same name as in prev, but a
@@ -196,30 +209,36 @@ func (now status) replacedFolders(prev status) (replaced []folder) {
 	return replaced
 }
 
-// reseedReplaced handles folders that the user deleted and recreated just as a
-// push was starting. It gives each one a new GUID and UIDVALIDITY on the active
-// server, and returns an error if there were any. There are two symptoms:
+// renewReplacedFolderIDs handles folders that the user deleted and recreated
+// just as a push was starting, which doveadm confuses with their predecessors.
+// It gives each one a new GUID and UIDVALIDITY on the active server, and
+// returns an error if there were any, so that the job pushes again. before is
+// the active server's status before the push, and after is that of both servers
+// after it.
+//
+// There are two symptoms:
 //
 //   - The new folder has the old UIDVALIDITY, even though its UIDs restart at 1.
-//     Even a one-way sync does this.
+//     doveadm makes that change on the active server even in a one-way sync.
 //   - The passive folder's UIDNEXT is ahead of its source's, because doveadm
 //     gave the new GUID to the passive folder of the same name, old mail and
-//     all. This also catches the case where the user renamed the old folder.
-func (j *job) reseedReplaced(ctx context.Context, before status, after folders) (err error) {
+//     all. This also happens if the user renamed the old folder instead of
+//     deleting it.
+func (j *job) renewReplacedFolderIDs(ctx context.Context, before status, after folders) (err error) {
 	existed, copied := before.byGUID(), after[j.passive].byGUID()
 	for _, name := range after[j.active].names() {
 		f := after[j.active][name]
 		old, isNameOld := before[name]
-		_, isOld := existed[f.GUID]
+		_, isGUIDOld := existed[f.GUID]
 
 		isReplaced := isNameOld && old.GUID != f.GUID
 		hasOldValidity := isReplaced && old.UIDValidity == f.UIDValidity
-		isCreated := !isOld && name != "INBOX"
+		isCreated := !isGUIDOld && name != "INBOX"
 		hasOldMail := isCreated && copied[f.GUID].UIDNext > f.UIDNext
 		if hasOldValidity || hasOldMail {
 			validity := max(f.UIDValidity+1, number(time.Now().Unix()))
-			failure := j.on(j.active).Update(ctx, f.Name, mailbox.Change{GUID: newGUID(), UIDValidity: validity})
-			err = errors.Join(err, failure, fmt.Errorf("folder %s was replaced during sync", f.Name))
+			updateErr := j.on(j.active).Update(ctx, f.Name, mailbox.Change{GUID: newGUID(), UIDValidity: validity})
+			err = errors.Join(err, updateErr, fmt.Errorf("folder %s was replaced during sync", f.Name))
 		}
 	}
 	return err

@@ -3,15 +3,26 @@ package replication
 // This file implements the per-mailbox state machine, which is diagrammed in
 // DESIGN.md. Other files may read the state, but must change it through these
 // methods and save the checkpoint before acting on the change.
+//
+// There are two typical paths away from normal operation and back:
+//
+//   - If the passive mailbox is damaged: replicating, reseedPending, and then
+//     replicating again once that mailbox has been archived.
+//   - If syncing could destroy mail: replicating, suspended, resuming when an
+//     admin makes a decision, and suspended again once the passive mailbox has
+//     been archived. The next comparison finds that syncing is safe, and
+//     returns to replicating.
 
 // phase is a state in a mailbox's replication state machine.
 type phase string
 
 const (
-	replicating   phase = ""               // normal operation, and the initial phase
-	reseedPending phase = "reseed-pending" // waiting to report damage, as the cluster may still rely on the passive mailbox
-	suspended     phase = "suspended"      // waiting for an admin, because syncing could destroy mail
-	resuming      phase = "resuming"       // still suspended, but the reseed that should lift the suspension is scheduled
+	replicating phase = "" // normal operation, and the initial phase
+	// In reseedPending, we wait for the damage to be reported, because the
+	// cluster may still rely on the passive mailbox.
+	reseedPending phase = "reseed-pending"
+	suspended     phase = "suspended" // waiting for an admin, because syncing could destroy mail
+	resuming      phase = "resuming"  // still suspended, but the reseed that should lift the suspension is scheduled
 )
 
 // mailboxState holds a mailbox's phase, along with facts that persist across
@@ -20,17 +31,18 @@ const (
 // been verified.
 type mailboxState struct {
 	Phase      phase `json:"Phase"`
-	NeedsMerge bool  `json:"NeedsMerge"` // the passive mailbox was used; its marker may already be gone
+	NeedsMerge bool  `json:"NeedsMerge"` // the passive mailbox was used, and its changes haven't been merged yet
 
-	Passive     Side   `json:"Passive"` // the server that Damage and any scheduled reseed apply to
-	Damage      Damage `json:"Damage"`
-	IsOverLimit bool   `json:"IsOverLimit"` // suspended for reaching maxReseeds
+	Passive           Side   `json:"Passive"` // the server that Damage and any scheduled reseed apply to
+	Damage            Damage `json:"Damage"`
+	IsOverReseedLimit bool   `json:"IsOverLimit"` // suspended for reaching maxReseeds
 
-	IsEmptied [2]bool `json:"IsEmptied"` // by side: was active and had lost all mail at the last comparison
-	IsOnlyOn  [2]bool `json:"IsOnlyOn"`  // by side: the other server never received the mail, or lost all of it
+	IsEmptied [2]bool `json:"IsEmptied"` // by side: the last comparison found that it was active and had lost all mail
+	IsOnlyOn  [2]bool `json:"IsOnlyOn"`  // by side: only it has the mail, as the other never received it or lost it all
 }
 
-// Damage describes how much previously stored mail a mailbox or server is missing.
+// Damage describes how much previously stored mail a mailbox or server is
+// missing. In a mailboxState, it always refers to the passive mailbox.
 type Damage int
 
 // Damage levels, in increasing order of severity.
@@ -74,7 +86,7 @@ func (s *mailboxState) advance(e event) {
 		s.Phase = next
 	}
 	if e == passiveReplaced {
-		s.IsOverLimit = false
+		s.IsOverReseedLimit = false
 	}
 }
 
@@ -88,8 +100,8 @@ func (s *mailboxState) updateRoles(passive Side) {
 	}
 }
 
-// recordDamage records damage on the passive server. It never lowers the level.
-func (s *mailboxState) recordDamage(passive Side, d Damage) {
+// raiseDamageLevel records damage on the passive server. It never lowers the level.
+func (s *mailboxState) raiseDamageLevel(passive Side, d Damage) {
 	s.Passive, s.Damage = passive, max(s.Damage, d)
 }
 
@@ -100,7 +112,7 @@ func (s *mailboxState) recordComparison(active Side, isEmptied bool) {
 }
 
 func (s *mailboxState) markOnlyOn(server Side)   { s.IsOnlyOn[server] = true }
-func (s *mailboxState) markOverLimit()           { s.IsOverLimit = true }
+func (s *mailboxState) markOverReseedLimit()     { s.IsOverReseedLimit = true }
 func (s *mailboxState) setNeedsMerge(isDue bool) { s.NeedsMerge = isDue }
 
 // markVerified clears the damage and any pending merge, once a push has made

@@ -12,29 +12,32 @@ import (
 // switchover, so we compare subscriptions ourselves.
 
 // repairSubscriptions makes one attempt to copy the active server's
-// subscriptions to the passive server, and records whether any folder in
-// existing is still missing its subscription. No mail is at risk, so a failure
-// doesn't fail the job.
+// subscriptions to the passive server. existing is the active server's folder
+// status. If any of those folders is still missing its subscription afterwards,
+// that's logged and recorded in the checkpoint. No mail is at risk, so a
+// failure doesn't fail the job.
 func (j *job) repairSubscriptions(ctx context.Context, existing status) {
 	exists := func(name string) bool { return existing[name].GUID != "" }
 
-	// An extra subscription to an existing folder is harmless, and may be the only
+	// Add the subscriptions that only the active server has. Of those that only
+	// the passive server has, remove just the ones whose folder is gone. An
+	// extra subscription to an existing folder is harmless, and may be the only
 	// record left if the active server has lost its subscriptions file.
-	only, err := j.diffSubscriptions(ctx)
-	missing, obsolete := only[j.active], slices.DeleteFunc(only[j.passive], exists)
+	onlyOn, err := j.diffSubscriptions(ctx)
+	missing, obsolete := onlyOn[j.active], slices.DeleteFunc(onlyOn[j.passive], exists)
 
 	var repairErr error
 	if len(missing)+len(obsolete) > 0 {
 		passive := j.on(j.passive)
 		repairErr = errors.Join(passive.Subscribe(ctx, missing), passive.Unsubscribe(ctx, obsolete))
-		only, err = j.diffSubscriptions(ctx)
+		onlyOn, err = j.diffSubscriptions(ctx)
 	}
 
 	// Don't warn about deleted, shared or public folders, which one server may
 	// be unable to list.
-	differing := slices.DeleteFunc(only[j.active], func(name string) bool { return !exists(name) })
-	j.last.setStaleSubscriptions(err != nil || len(differing) > 0)
-	if j.last.HasStaleSubscriptions {
+	differing := slices.DeleteFunc(onlyOn[j.active], func(name string) bool { return !exists(name) })
+	j.checkpoint.setStaleSubscriptions(err != nil || len(differing) > 0)
+	if j.checkpoint.HasStaleSubscriptions {
 		j.Logger.Warn("cannot replicate folder subscriptions", "mailbox", j.user, "folders", differing,
 			"error", errors.Join(err, repairErr))
 	}
@@ -42,12 +45,12 @@ func (j *job) repairSubscriptions(ctx context.Context, existing status) {
 
 // diffSubscriptions returns, for each server, the folders that are only
 // subscribed there. Both lists are empty after an error.
-func (a *account) diffSubscriptions(ctx context.Context) (only [2][]string, err error) {
+func (a *account) diffSubscriptions(ctx context.Context) (onlyOn [2][]string, err error) {
 	var names [2][]string
 	for _, s := range BothSides {
 		list, err := a.on(s).ListSubscriptions(ctx)
 		if err != nil {
-			return only, err
+			return onlyOn, err
 		}
 		names[s] = slices.Sorted(strings.FieldsFuncSeq(list, func(r rune) bool { return r == '\n' }))
 	}
@@ -55,9 +58,9 @@ func (a *account) diffSubscriptions(ctx context.Context) (only [2][]string, err 
 	for _, s := range BothSides {
 		for _, name := range names[s] {
 			if _, isOnBoth := slices.BinarySearch(names[s.Other()], name); !isOnBoth {
-				only[s] = append(only[s], name)
+				onlyOn[s] = append(onlyOn[s], name)
 			}
 		}
 	}
-	return only, nil
+	return onlyOn, nil
 }

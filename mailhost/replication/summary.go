@@ -19,19 +19,20 @@ type Summary struct {
 	// identical. That holds for as long as both servers have these
 	// fingerprints, regardless of which one is active.
 	Fingerprints Fingerprints
-	Locations    [2]doveadm.Location
-	MovedAt      time.Time // when the username was last found to resolve to a different mailbox
-	Copies       [2]CopySummary
-	SeedSize     int64 // size of the active mailbox at its initial sync, in bytes
+	// Locations holds the mailbox's directories on each server.
+	Locations [2]doveadm.Location
+	MovedAt   time.Time // when the username was last found to resolve to a different mailbox
+	Copies    [2]CopySummary
+	SeedSize  int64 // size of the active mailbox at its initial sync, in bytes
 
 	IsSuspended bool
 	NeedsReseed bool
 	Quarantined int // messages in quarantine, awaiting an admin's decision
-	Accepted    int // messages still retained after an admin accepted their loss
+	Accepted    int // quarantined messages that an admin has written off, but that haven't expired yet
 
 	HasStaleSubscriptions bool // the passive server's folder subscriptions are out of date
 
-	LostAt         time.Time // when a job failed while the active server was missing most mailboxes; cleared on success
+	LostAt         time.Time // when a job failed while most mailboxes were missing; zero once the files are back
 	IsBeingRemoved bool      // the user was removed, but the passive mailbox hasn't been archived yet
 	IsRemoved      bool      // the mailbox was archived, and the user has been unknown on both servers since
 }
@@ -42,18 +43,20 @@ type CopySummary struct {
 	Messages   int  // message count at that push, including deleted mail
 	Visible    int  // message count at that push, excluding deleted mail
 
-	// Exemption lets this server skip its UID bump and continue the other
-	// server's UID sequence, provided that both still have
-	// Summary.Fingerprints. It's empty if that would be unsafe.
+	// Exemption lets this server skip its UID bump when it becomes active, and
+	// continue the other server's UID sequence instead. It's valid only while
+	// both servers still have Summary.Fingerprints, and is empty if skipping
+	// the bump would be unsafe.
 	Exemption mailbox.Exemption
 
-	Damage     Damage // detected while this server was passive
+	Damage     Damage // how much mail this server was found to be missing while it was passive
 	IsEmptied  bool   // this server was active and had lost all mail at the last comparison
 	IsOnlyCopy bool   // the other server never received the mail, or lost all of it
 }
 
 // AwaitsDecision reports whether an AdminRequest would have anything to act on:
-// a suspension, or quarantined or accepted mail.
+// a suspension, quarantined mail, or mail whose loss was accepted but that
+// hasn't expired yet.
 func (s Summary) AwaitsDecision() bool { return s.IsSuspended || s.Quarantined > 0 || s.Accepted > 0 }
 
 // ReadSummary loads user's checkpoint from dir and summarizes it. It returns
@@ -72,6 +75,7 @@ func (c *checkpoint) summarize(user string) Summary {
 		HasStaleSubscriptions: c.HasStaleSubscriptions,
 	}
 
+	// A server's status is nil if no push has been recorded.
 	for s, f := range c.Folders {
 		summary.Copies[s] = CopySummary{
 			IsRecorded: f != nil, Messages: int(f.countMessages()), Visible: int(f.countVisible()),

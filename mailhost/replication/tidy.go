@@ -18,31 +18,40 @@ import (
 // the copies share a file, but the passive server stores each one separately
 // and also keeps the old file in RemovedFolder.
 //
-// Tombstones are also evidence: without them, the rules in damage.go would
-// mistake a move or deletion for a lost file. A tombstone is therefore only
-// redundant if its server has another copy of the message, and either a new
-// copy also proves the move or a recorded push has already replicated it.
+// Tombstones are also evidence: without them, our check for lost mail
+// (damage.go) would mistake a move or deletion for a lost file. So we only
+// destroy a tombstone if it's superseded, meaning that its server has another
+// copy of the message, and one of the following holds:
+//
+//   - The other copy was added since the last push, so it proves the move by
+//     itself (dropNewTombstones).
+//   - A recorded push has already replicated the move (dropOldTombstones).
+//
+// Separately, dropExpiredTombstones destroys the passive copies of tombstones
+// that the active server has expired.
 
 const (
-	// tidyCost is the number of messages that we're willing to list for each
-	// one that a push has removed. A small mailbox is tidied after every move,
-	// and one with 50,000 messages after about 250 moves.
-	tidyCost = 200
+	// listedPerTombstone limits the cost of tidying, which has to list the
+	// whole mailbox. It's the number of messages that we're willing to list for
+	// each new tombstone on the passive server. A small mailbox is tidied after
+	// every move, and one with 50,000 messages after about 250 moves.
+	listedPerTombstone = 200
 
-	// Purging an mdbox rewrites entire files, so we wait until it would free
+	// Dovecot's mdbox format only frees the space of destroyed mail in a purge,
+	// which rewrites entire files. We therefore wait until a purge would free
 	// minPurge bytes, plus purgePerMessage bytes per message in the mailbox.
 	minPurge, purgePerMessage = 256 << 10, 1 << 10
 )
 
-// findSurplus takes one server's messages and returns the tombstones that have
-// another copy, either in a user folder or later in Expunged. If the user
+// findSuperseded takes one server's messages and returns the tombstones that
+// have another copy, either in a user folder or later in Expunged. If the user
 // deletes that copy, it will leave its own tombstone. Messages removed by
-// deduplication are never surplus, because later merges need them as evidence.
-func findSurplus(all copies) copies {
+// deduplication are never returned, because later merges need them as evidence.
+func findSuperseded(all copies) copies {
 	isTombstone := func(m message) bool { return m.isExpunged && !m.hasFlag(mail.DuplicateKeyword) }
 	isVisible, lastTombstone := map[string]bool{}, map[string]number{} // by GUID
 	for _, m := range all {
-		if m.isInFolder() {
+		if m.isLive() {
 			isVisible[m.GUID] = true
 		}
 		if isTombstone(m) {
@@ -58,9 +67,11 @@ func findSurplus(all copies) copies {
 // so that they aren't transferred. now is the active server's status, and is
 // updated in place.
 func (j *job) dropNewTombstones(ctx context.Context, now status) error {
-	was := j.last.Folders[j.active].byGUID()
-	hasGrown := func(f folder) bool { return f.UIDNext > max(was[f.GUID].UIDNext, 1) }
-	if j.last.Folders[j.active] == nil || !hasGrown(now.expunged()) {
+	// There's nothing to do unless Expunged has grown since the last push. UIDs
+	// start at 1, and a new folder has no recorded UIDNext.
+	atLastPush := j.checkpoint.Folders[j.active].byGUID()
+	hasGrown := func(f folder) bool { return f.UIDNext > max(atLastPush[f.GUID].UIDNext, 1) }
+	if j.checkpoint.Folders[j.active] == nil || !hasGrown(now.expunged()) {
 		return nil
 	}
 
@@ -68,7 +79,7 @@ func (j *job) dropNewTombstones(ctx context.Context, now status) error {
 	var fresh copies
 	for _, name := range now.names() {
 		if f := now[name]; hasGrown(f) {
-			uids := fmt.Sprintf("%d:%d", max(was[f.GUID].UIDNext, 1), f.UIDNext-1)
+			uids := fmt.Sprintf("%d:%d", max(atLastPush[f.GUID].UIDNext, 1), f.UIDNext-1)
 			listed, err := j.fetch(ctx, []Side{j.active}, indexedFields, mailbox.InFolders(name).WithUIDs(uids))
 			if err != nil {
 				return err
@@ -78,22 +89,24 @@ func (j *job) dropNewTombstones(ctx context.Context, now status) error {
 			fresh = append(fresh, listed.filter(func(m message) bool { return m.FolderGUID == f.GUID })...)
 		}
 	}
-	return j.destroyTombstones(ctx, j.active, now, findSurplus(fresh))
+	return j.destroyTombstones(ctx, j.active, now, findSuperseded(fresh))
 }
 
 // dropExpiredTombstones destroys passive tombstones that are no longer in the
-// active server's Expunged folder, and updates f. If we left this to doveadm,
-// it would keep them for another week in RemovedFolder, where they'd look like
-// mail that the active server has lost.
+// active server's Expunged folder, and updates f, the status of both servers.
+// If we left this to doveadm, it would keep them for another week in
+// RemovedFolder, where they'd look like mail that the active server has lost.
 func (j *job) dropExpiredTombstones(ctx context.Context, f folders) error {
-	source, copied := f[j.active].expunged(), f[j.passive].expunged()
-	hasShrunk := source.countLeftSince(copied) > 0 || j.last.NeedsMerge
-	hasCopies := copied.Messages != 0 && source.GUID == copied.GUID
+	onActive, onPassive := f[j.active].expunged(), f[j.passive].expunged()
+	// If a merge is due, both folders may have changed, so their counters can't
+	// tell us whether anything has expired.
+	hasShrunk := onActive.countDepartedSince(onPassive) > 0 || j.checkpoint.NeedsMerge
+	hasCopies := onPassive.Messages != 0 && onActive.GUID == onPassive.GUID
 	if !hasCopies || !hasShrunk {
 		return nil
 	}
 
-	both, err := j.fetchFolders(ctx, BothSides, sizedFields, source.Name)
+	both, err := j.fetchFolders(ctx, BothSides, sizedFields, onActive.Name)
 	if err != nil {
 		return err
 	}
@@ -107,7 +120,7 @@ func (j *job) dropExpiredTombstones(ctx context.Context, f folders) error {
 	// active one hasn't seen yet. To preserve those, only expire tombstones
 	// that predate the last push.
 	wasCopied := func(m message) bool {
-		return !j.last.NeedsMerge || m.isBefore(j.last.Folders[j.passive].expunged())
+		return !j.checkpoint.NeedsMerge || m.isBefore(j.checkpoint.Folders[j.passive].expunged())
 	}
 	expired := both.filter(func(m message) bool { return !isOnActive[m.key()] && wasCopied(m) })
 	return j.destroyTombstones(ctx, j.passive, f[j.passive], expired)
@@ -117,12 +130,14 @@ func (j *job) dropExpiredTombstones(ctx context.Context, f folders) error {
 // Call it after recording a push. It normally waits for enough tombstones to
 // accumulate, unless force is set.
 func (j *job) tidy(ctx context.Context, force bool) error {
-	hasCopies := j.last.Removed[j.passive].Messages+j.last.Folders[j.passive].expunged().Messages > 0
-	if hasCopies && force {
-		j.last.forceTidy(j.passive)
+	hasTombstones := j.checkpoint.RemovedStatus[j.passive].Messages+j.checkpoint.Folders[j.passive].expunged().Messages > 0
+	if hasTombstones && force {
+		j.checkpoint.forceTidy(j.passive)
 	}
 
-	hasPartialMove := j.last.Unfinished.isTo(j.passive) // RemovedFolder holds the evidence until the next push
+	// If the push may have replicated only half of a move, wait for the next
+	// one. Until then, a tombstone may be needed to restore the message.
+	hasPartialMove := j.checkpoint.Unfinished.isTo(j.passive)
 	if j.isTidyingDue() && !hasPartialMove {
 		if err := j.dropOldTombstones(ctx); err != nil {
 			return err
@@ -131,9 +146,9 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 
 	// An mdbox only frees space when it's purged. A failed purge doesn't affect
 	// the mail, and the next push will retry it.
-	threshold := minPurge + j.last.Folders[j.passive].countMessages()*purgePerMessage
-	isDailyPurge := j.last.Unpurged > 0 && j.last.ScannedAt.Equal(j.Began) // this job did the daily scan
-	isWorthwhile := j.last.Unpurged >= threshold || isDailyPurge
+	threshold := minPurge + j.checkpoint.Folders[j.passive].countMessages()*purgePerMessage
+	isDailyPurge := j.checkpoint.Unpurged > 0 && j.checkpoint.ScannedAt.Equal(j.Began) // this job did the daily check of all message files
+	isWorthwhile := j.checkpoint.Unpurged >= threshold || isDailyPurge
 	if j.Format == "maildir" || !isWorthwhile {
 		return nil
 	}
@@ -141,19 +156,19 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 		j.Logger.Warn("cannot purge deleted mail on the passive server, will retry", "mailbox", j.user, "error", err)
 		return nil
 	}
-	j.last.recordPurge()
+	j.checkpoint.recordPurge()
 	return nil
 }
 
 // isTidyingDue reports whether the passive server has accumulated enough
 // tombstones to justify listing all of its messages.
 func (j *job) isTidyingDue() bool {
-	return j.last.Untidied*tidyCost > j.last.Folders[j.passive].countMessages()
+	return j.checkpoint.Untidied*listedPerTombstone > j.checkpoint.Folders[j.passive].countMessages()
 }
 
-// dropOldTombstones destroys tombstones for moves that the checkpoint now
-// covers. It also removes messages from the passive server's RemovedFolder if
-// that server has another copy.
+// dropOldTombstones destroys the tombstones of moves that a recorded push has
+// replicated. It also removes messages from the passive server's RemovedFolder
+// if that server has another copy.
 func (j *job) dropOldTombstones(ctx context.Context) error {
 	onActive, activeErr := j.fetchOwn(ctx, []Side{j.active}, indexedFields)
 	onPassive, passiveErr := j.fetchOwn(ctx, []Side{j.passive}, sizedFields)
@@ -162,17 +177,19 @@ func (j *job) dropOldTombstones(ctx context.Context) error {
 		return err
 	}
 
-	// The user may be changing the mailbox, so a tombstone has to be surplus on
-	// both servers. It must also predate the recorded status of Expunged, since
-	// a newer one may belong to a deletion that was in progress during the
-	// push.
-	surplus := [2]copies{}
-	surplus[j.active], surplus[j.passive] = findSurplus(onActive), findSurplus(onPassive)
-	servers := map[copyKey]int{}
-	for _, m := range slices.Concat(surplus[Local], surplus[Peer]) {
-		servers[m.key()]++
+	// The user may be changing the mailbox, so a tombstone has to be superseded
+	// on both servers. It must also predate the checkpoint's status of
+	// Expunged, since a newer one may belong to a deletion that was in progress
+	// during the push.
+	superseded := [2]copies{}
+	superseded[j.active], superseded[j.passive] = findSuperseded(onActive), findSuperseded(onPassive)
+	serverCount := map[copyKey]int{}
+	for _, m := range slices.Concat(superseded[Local], superseded[Peer]) {
+		serverCount[m.key()]++
 	}
-	isRedundant := func(m message) bool { return servers[m.key()] == 2 && m.isBefore(j.last.Deleted[j.active]) }
+	isRedundant := func(m message) bool {
+		return serverCount[m.key()] == 2 && m.isBefore(j.checkpoint.ExpungedStatus[j.active])
+	}
 
 	// A tombstone in RemovedFolder is redundant if the message is stored
 	// elsewhere on the passive server.
@@ -187,17 +204,18 @@ func (j *job) dropOldTombstones(ctx context.Context) error {
 		return err
 	}
 	for _, s := range []Side{j.active, j.passive} {
-		now := maps.Clone(j.last.Folders[s])
-		if err := j.destroyTombstones(ctx, s, now, surplus[s].filter(isRedundant)); err != nil {
+		now := maps.Clone(j.checkpoint.Folders[s])
+		if err := j.destroyTombstones(ctx, s, now, superseded[s].filter(isRedundant)); err != nil {
 			return err
 		}
-		j.last.setStatus(s, now)
+		j.checkpoint.setStatus(s, now)
 	}
 	if err := j.destroy(ctx, removed.filter(func(m message) bool { return isStored[m.GUID] })); err != nil {
 		return err
 	}
 
-	j.last.recordTidy(len(surplus[j.passive].without(isRedundant)))
+	// The superseded tombstones that we had to keep count toward the next tidy.
+	j.checkpoint.recordTidy(len(superseded[j.passive].without(isRedundant)))
 	return nil
 }
 
@@ -235,7 +253,7 @@ func (j *job) destroy(ctx context.Context, messages copies) error {
 
 	for _, m := range messages {
 		if m.side == j.passive {
-			j.last.addUnpurged(m.Size)
+			j.checkpoint.addUnpurged(m.Size)
 		}
 	}
 	return nil

@@ -12,24 +12,39 @@ import (
 // process has locked a Maildir folder, a delivery stores its file without
 // updating the index. "doveadm mailbox status" may not wait for the lock
 // either, and then returns the old counters. We'd conclude that the mailboxes
-// match, and a switchover wouldn't resubmit the message. "doveadm fetch" does
-// wait for the lock, so we use it to open each folder first.
+// match, and after a switchover (a planned swap of roles), the message would be
+// neither on the new active server nor delivered again.
+//
+// "doveadm fetch" does wait for the lock, so we use it to open each folder
+// first.
 
 // indexDeliveries has the active server index any mail that may have been
-// delivered since the recorded fingerprint was taken. It reports whether all
-// deliveries are now known to be indexed. It returns false if it skipped the
-// work or couldn't finish it.
+// delivered since recorded was taken. That's its fingerprint from when the two
+// mailboxes were last equal.
+//
+// It reports whether all deliveries are now known to be indexed. A false result
+// isn't an error. It only means that the work was skipped or couldn't be
+// finished.
 func (j *job) indexDeliveries(ctx context.Context, recorded doveadm.Fingerprint) (isCertain bool) {
 	// Opening every folder is our most expensive query, so only do it if
-	// there's a sign of a delivery. It isn't part of the hourly check.
-	seen := j.Seen[j.active]
-	hasChanged := seen == 0 || seen != recorded || seen.IsDelivering()
-	isUnknown := seen == 0 || j.last.Indexed == 0 // mail from before the first round leaves no marker, for example
-	mayHaveDelivery := isUnknown || seen.DeliveryPart() != j.last.Indexed.DeliveryPart() || seen.IsDelivering()
+	// there's a sign of a delivery, or if the mailbox has changed during a
+	// switchover. A routine check of an unchanged mailbox doesn't need it.
+	//
+	// current is the fingerprint that the scheduler took for this job, or zero
+	// if it has none. Its DeliveryPart changes with every delivery, even an
+	// unindexed one. We compare that with the checkpoint's Indexed, the
+	// fingerprint from the last time we opened every folder. If either is
+	// missing, assume that there was a delivery. Mail from before the
+	// scheduler's first round, for example, leaves no marker.
+	current := j.Seen[j.active]
+	hasChanged := current == 0 || current != recorded || current.IsDelivering()
+	isUnknown := current == 0 || j.checkpoint.Indexed == 0
+	mayHaveDelivery := isUnknown || current.DeliveryPart() != j.checkpoint.Indexed.DeliveryPart() || current.IsDelivering()
 	switch {
 	case !hasChanged:
 		return false
-	case j.last.Locations[j.active].IsDbox():
+	// In the sdbox and mdbox formats, every delivery updates the index.
+	case j.checkpoint.Locations[j.active].IsDbox():
 		return true
 	case !mayHaveDelivery && !j.IsSwitching:
 		return false
@@ -37,8 +52,9 @@ func (j *job) indexDeliveries(ctx context.Context, recorded doveadm.Fingerprint)
 
 	began := time.Now()
 	for _, pattern := range j.Patterns {
-		// Don't fail the job. One unreadable folder shouldn't stop the others
-		// from being replicated.
+		// Fetching UID 1 is just a cheap way to open each folder. Don't fail
+		// the job on error, since one unreadable folder shouldn't stop the
+		// others from being replicated.
 		if _, err := j.fetch(ctx, []Side{j.active}, "uid", mailbox.InFolders(pattern).WithUIDs("1")); err != nil {
 			return false
 		}
@@ -49,6 +65,6 @@ func (j *job) indexDeliveries(ctx context.Context, recorded doveadm.Fingerprint)
 	if time.Since(began) >= time.Minute {
 		return false
 	}
-	j.last.recordIndexed(seen)
+	j.checkpoint.recordIndexed(current)
 	return true
 }

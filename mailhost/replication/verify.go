@@ -12,17 +12,21 @@ import (
 // This file verifies each push. "doveadm sync" can report success without
 // having copied everything, and it treats a lost file as a deletion.
 
-// verifyPush checks the outcome of a push and returns the new folder status. If
-// it returns an error, the push must not be recorded. It compares all messages
-// if isComparisonDue is set or the folder counters differ.
+// verifyPush checks the outcome of a push. before is both servers' folder
+// status before the push, and it returns their status after it. If it returns
+// an error, the push must not be recorded. It compares all messages if
+// isComparisonDue is set or the folder counters differ.
 func (j *job) verifyPush(ctx context.Context, before folders, isComparisonDue bool) (after folders, err error) {
 	active, passive := j.active, j.passive
 	if after, err = j.readFolders(ctx); err != nil {
 		return after, err
 	}
 
-	// Check for damage that the sync itself may have done.
-	if err := j.reseedReplaced(ctx, before[active], after); err != nil {
+	// Check for three kinds of damage that the sync itself may have done:
+	// confusing a recreated folder with the old one, replicating the loss of a
+	// file, and assigning UIDs on the passive server that the active one hasn't
+	// used yet.
+	if err := j.renewReplacedFolderIDs(ctx, before[active], after); err != nil {
 		return after, err
 	}
 	if err := j.checkNothingVanished(ctx, before[active], after); err != nil {
@@ -44,8 +48,9 @@ func (j *job) verifyPush(ctx context.Context, before folders, isComparisonDue bo
 // checkNothingVanished returns errVanished if mail may have been lost during
 // the push. before is the active server's status before the push. The counters
 // alone can't tell a loss from a "doveadm expunge", so if they don't add up, it
-// runs the damage rules.
+// lists all messages and checks each one for loss (see damage.go).
 func (j *job) checkNothingVanished(ctx context.Context, before status, after folders) error {
+	// Counters that go backward mean a restored backup or a lost index.
 	if after[j.active].isBehind(before) {
 		return errVanished
 	}
@@ -54,7 +59,7 @@ func (j *job) checkNothingVanished(ctx context.Context, before status, after fol
 	if after[j.active].countUnexplained(before) <= 0 {
 		return nil
 	}
-	if j.last.NeedsMerge { // redo the merge, which may have spread a loss in either direction
+	if j.checkpoint.NeedsMerge { // this push follows a merge, which may have spread a loss in either direction, so redo it
 		return errVanished
 	}
 
@@ -86,10 +91,10 @@ func (j *job) compareMessages(ctx context.Context, before status, after folders)
 		return err
 	}
 
-	// Fetch the first message in every personal folder, to find out whether the
-	// user has mail in another namespace. Ignore errors: this query also opens
-	// virtual folders and shared inboxes, and a problem there shouldn't block
-	// replication.
+	// We only replicate the namespace that contains INBOX. Fetch the first
+	// message in every personal folder, to find out whether the user has mail
+	// in another one. Ignore errors: this query also opens virtual folders and
+	// shared inboxes, and a problem there shouldn't block replication.
 	samples, _ := mailbox.Fetch[message](ctx, j.on(j.active), "mailbox", mailbox.FirstOfEachFolder(), mailbox.ShortListing)
 
 	now, err := j.readStatus(ctx, j.active, j.Patterns...)
@@ -99,7 +104,7 @@ func (j *job) compareMessages(ctx context.Context, before status, after folders)
 
 	for _, m := range samples {
 		isOwn := now[m.Folder].GUID != "" || before[m.Folder].GUID != ""
-		if !isOwn && !j.IsForeign(m.Folder) { // this folder would never be replicated
+		if !isOwn && !j.IsForeign(m.Folder) { // not shared or public, so it's the user's mail, but we'd never replicate it
 			return fmt.Errorf("folder %s is outside the INBOX namespace", m.Folder)
 		}
 	}
@@ -112,21 +117,27 @@ func (j *job) compareMessages(ctx context.Context, before status, after folders)
 }
 
 // findDifference describes a change that the push should have replicated but
-// didn't, or returns "" if there is none. before is the active server's status
-// before the push, and now is its status after the listing in all was taken.
-// Changes made in between don't have to have been replicated.
+// didn't, or returns "" if there is none. If the folders match but some
+// messages don't, diverged contains the affected passive folders.
 //
-// If the folders match but some messages don't, diverged contains the affected
-// passive folders.
+// The inputs were read in this order:
+//
+//  1. before, the active server's status before the push
+//  2. passive, the passive server's status after the push
+//  3. all, the messages on both servers
+//  4. now, the active server's status again
+//
+// Changes that the user made between before and now don't have to have been
+// replicated.
 func findDifference(before, now, passive status, all copies, active Side) (difference string, diverged status) {
-	was, is, copied := before.byGUID(), now.byGUID(), passive.byGUID()
+	earlier, latest, copied := before.byGUID(), now.byGUID(), passive.byGUID()
 
 	// Compare the folders.
-	for guid, f := range was {
+	for guid, f := range earlier {
 		c := copied[guid]
-		hasKeptName := is[guid].Name == f.Name // false if the user has since renamed or deleted it
+		hasKeptName := latest[guid].Name == f.Name // false if the user has since renamed or deleted it
 		isSameFolder := c.Name == f.Name && c.UIDValidity == f.UIDValidity
-		isUpToDate := f.UIDNext <= c.UIDNext && c.UIDNext <= is[guid].UIDNext
+		isUpToDate := f.UIDNext <= c.UIDNext && c.UIDNext <= latest[guid].UIDNext
 		isEqual := isSameFolder && isUpToDate
 		if hasKeptName && !isEqual {
 			return fmt.Sprintf("%s has UIDVALIDITY %d and UIDNEXT %d instead of %d and %d",
@@ -143,7 +154,7 @@ func findDifference(before, now, passive status, all copies, active Side) (diffe
 	diverged = status{}
 	for _, m := range all {
 		other, isOnBoth := stored[m.side.Other()][m.key()]
-		old, isKnown := was[m.FolderGUID]
+		old, isKnown := earlier[m.FolderGUID]
 
 		// The passive server must have a message that existed before the push,
 		// or whose UID is below the passive folder's UIDNEXT.
@@ -152,7 +163,7 @@ func findDifference(before, now, passive status, all copies, active Side) (diffe
 
 		// If the user hasn't touched the folder since the push began, both
 		// copies must match exactly.
-		isUnchanged := isKnown && old == is[m.FolderGUID]
+		isUnchanged := isKnown && old == latest[m.FolderGUID]
 		isEqual := isOnBoth && m.hasFlagsOf(*other)
 		isStale := isUnchanged && !isEqual
 

@@ -1,8 +1,13 @@
 // Package selftest checks that the mechanisms behind a failover work on the
-// local Dovecot. [Run] lists the users, delivers a stamped message twice, and
-// verifies that only one copy was stored and, on a pair, that UIDs were bumped.
-// Mail is still stored if mailraft's hook fails, so without this test a broken
-// hook would go unnoticed.
+// local Dovecot. They depend on the hook (mailraft-hook), a program that
+// Dovecot runs before each login and delivery. It detects duplicates by their
+// stamp, the X-Mailraft-Id header. On a pair of servers, it also bumps UIDs: it
+// advances each folder's next IMAP UID so that none is reused after a failover.
+//
+// [Run] lists the users, delivers a stamped message twice, and verifies that
+// only one copy was stored and, on a pair, that UIDs were bumped. Mail is still
+// stored if the hook fails, so without this test a broken hook would go
+// unnoticed.
 //
 // The test uses a temporary mailbox belonging to a fake user, who has the same
 // system user and userdb fields as a real one. The running Dovecot never learns

@@ -17,6 +17,9 @@ import (
 // The delivery test only covers running it as root, and an unprivileged user
 // may be unable to read the hook's settings or look up users.
 func (r *testRun) tryLoginHook(ctx context.Context) error {
+	// Each of the site's post-login scripts runs the hook with OpConfirm, as
+	// the script's owner. The hook checks that logins are allowed and then
+	// executes the next program, for which /bin/true stands in.
 	for _, owner := range r.HookSettings.ScriptOwners {
 		if out, err := r.runHook(ctx, owner, "", hook.OpConfirm, "/bin/true"); err != nil {
 			return loginHookError(owner, out, err)
@@ -26,14 +29,21 @@ func (r *testRun) tryLoginHook(ctx context.Context) error {
 		return nil
 	}
 
-	// The first step looks up the real user in the real userdb. The other two
-	// repeat the UID bump on the test mailbox.
+	// On this site, the hook bumps UIDs at login without being root, so try
+	// that as the mail's owner. The first step reads the marker (the file that
+	// records a mailbox's last bump) of the real user that the test user is
+	// modeled on, which exercises the real userdb. The other two remove the
+	// test mailbox's marker and bump it again.
 	owner := r.user.owner + ":" + cmp.Or(r.user.fields["lmtp"]["gid"], r.MailGID, r.serviceGID)
 	for _, step := range []struct {
 		home string
 		op   mailbox.Operation
 		user string
-	}{{"", mailbox.OpMarker, r.user.model}, {r.root(), mailbox.OpRelease, r.user.name}, {r.root(), mailbox.OpClaim, r.user.name}} {
+	}{
+		{"", mailbox.OpMarker, r.user.model},
+		{r.sandbox(), mailbox.OpRemoveMarker, r.user.name},
+		{r.sandbox(), mailbox.OpBump, r.user.name},
+	} {
 		if out, err := r.runHook(ctx, owner, step.home, step.op, step.user); err != nil {
 			return loginHookError(r.user.owner, out, err)
 		}
@@ -47,11 +57,13 @@ func loginHookError(owner, output string, err error) error {
 }
 
 // runHook runs the hook as owner, given as USER:GROUP, or as root if owner is
-// empty. It returns the combined stdout and stderr. If home is inside the
-// self-test directory, the hook acts on the test user.
+// empty. It returns the combined stdout and stderr. home becomes $HOME. If it's
+// inside the self-test directory, the hook looks users up in the test's userdb
+// instead of the site's.
 func (r *testRun) runHook(ctx context.Context, owner, home string, op mailbox.Operation, arg string) (string, error) {
 	args := []string{r.Hook(), string(op), arg}
 	if owner != "" {
+		// With "/" as the new root, chroot only switches users.
 		args = append([]string{"chroot", "--userspec=" + owner, "--groups=", "/"}, args...)
 	}
 

@@ -44,6 +44,8 @@ func (r *testRun) tryIMAP(ctx context.Context) error {
 		return fmt.Errorf("self-test timed out waiting for IMAP: %w", ctx.Err())
 	}
 
+	// extractCause reports the first error in the log, so append one of our own
+	// in case Dovecot logged none.
 	log := debugLine.ReplaceAllString(string(out), "") + fmt.Sprintf("\nError: INBOX was not opened (%s)", cmd.ProcessState)
 	if cmd.ProcessState == nil {
 		log = err.Error()

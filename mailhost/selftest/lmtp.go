@@ -23,8 +23,8 @@ import (
 // deliverTwice delivers a message, then delivers it again as a resubmission
 // after a failover would. It returns the lmtp process's log output.
 func (r *testRun) deliverTwice(ctx context.Context) (log string, err error) {
-	cmd := exec.CommandContext(ctx, r.Program, "-k", "-c", r.Config) // -k keeps the environment
-	noLimit := "lmtp_user_concurrency_limit=unlimited"               // enforcing a limit requires the running Dovecot
+	cmd := exec.CommandContext(ctx, r.LMTPProgram, "-k", "-c", r.Config) // -k keeps the environment
+	noLimit := "lmtp_user_concurrency_limit=unlimited"                   // enforcing a limit requires the running Dovecot
 	if r.Version == "2.3" {
 		noLimit = "lmtp_user_concurrency_limit=0"
 	}
@@ -73,8 +73,11 @@ func (r *testRun) deliverTwice(ctx context.Context) (log string, err error) {
 	return stderr.String(), err
 }
 
-// lmtpCommands returns the client's side of the LMTP session. It uses the null
-// sender so that Dovecot won't send an auto-reply or rejection.
+// lmtpCommands returns the client's side of the LMTP session, which sends the
+// same message twice. Both copies have the same ID in their stamp, and the
+// second is flagged as Repeated, so the hook should find the first in the
+// mailbox and have the second discarded. The session uses the null sender so
+// that Dovecot won't send an auto-reply or rejection.
 func (r *testRun) lmtpCommands() []string {
 	commands := []string{"LHLO localhost"}
 	stamp := mail.Stamp{ID: mail.NewID(mail.At(time.Now()), 1, 1), Activation: 1}
@@ -86,7 +89,8 @@ func (r *testRun) lmtpCommands() []string {
 }
 
 // serviceEnv returns the environment that Dovecot's master process would use to
-// set the lmtp service's user and groups.
+// set the lmtp service's user and groups. r.User is that user, or empty for
+// root.
 func (r *testRun) serviceEnv() []string {
 	env := []string{"PATH=/usr/bin:/bin", "RESTRICT_SETEXTRAGROUPS=" + strings.Join(r.ExtraGroups, ",")}
 	if r.User == "" {

@@ -28,9 +28,10 @@ const (
 	maxAttempts    = 3 // a concurrent reload or setup can make an attempt fail
 	attemptTimeout = 2 * time.Minute
 
-	// testRole is the content of the test's role file. It assigns UID block 2
-	// to the server, so the hook should bump INBOX's UIDs to bumpedUID, the
-	// start of that block.
+	// testRole is the content of the test's role file, which tells the hook
+	// which block of 65,536 UIDs to use and until when logins are closed. "2 0"
+	// means block 2, not closed. The hook should therefore bump INBOX's UIDs to
+	// bumpedUID, the start of that block.
 	testRole  = "2 0\n"
 	bumpedUID = 2 << 16
 )
@@ -66,30 +67,35 @@ type testRun struct {
 	serviceUID, serviceGID string // the lmtp service's IDs; empty if it runs as root
 }
 
+// runOnce makes one attempt. It checks the prerequisites, sets up the test user
+// and mailbox, and runs the checks.
 func runOnce(ctx context.Context, s doveadm.Server) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 
-	stage, err := dovecot.ReadSelfTestConfig(ctx, s)
+	config, err := dovecot.ReadSelfTestConfig(ctx, s)
 	switch {
 	case err != nil:
 		return fmt.Errorf(`self-test could not read the configuration: %s; run "mailraft dovecot setup"`, extractCause(err.Error()))
-	case !stage.IsRunning:
+	case !config.IsRunning:
 		return fmt.Errorf("%w because Dovecot is not running", ErrSkipped)
 	case os.Geteuid() != 0:
 		return fmt.Errorf("%w because it requires root", ErrSkipped)
-	case dovecot.CheckPaths(filepath.Dir(stage.Dir)) != nil: // our files could be swapped for symlinks
-		return fmt.Errorf("%w because another account can modify %s", ErrSkipped, filepath.Dir(stage.Dir))
-	case unix.Access(stage.Hook(), unix.X_OK) != nil:
+	case dovecot.CheckPaths(filepath.Dir(config.Dir)) != nil: // our files could be swapped for symlinks
+		return fmt.Errorf("%w because another account can modify %s", ErrSkipped, filepath.Dir(config.Dir))
+	case unix.Access(config.Hook(), unix.X_OK) != nil:
 		return fmt.Errorf(`self-test could not execute %s; remount its filesystem without noexec and run "mailraft dovecot setup"`,
-			stage.Hook())
+			config.Hook())
 	}
 
-	r := &testRun{SelfTestConfig: stage}
+	r := &testRun{SelfTestConfig: config}
 	if err := r.readServiceIDs(ctx); err != nil {
 		return fmt.Errorf("self-test could not start LMTP: %w; create the lmtp service's user", err)
 	}
 
+	// Having no usable user is only a failure on a pair. ErrDomainStripped,
+	// which means that LMTP drops the domain and then can't find the user,
+	// already describes its own fix.
 	err = r.chooseUser(ctx)
 	switch {
 	case errors.Is(err, dovecot.ErrDomainStripped) && r.IsPair:
@@ -143,7 +149,9 @@ func (r *testRun) perform(ctx context.Context) error {
 		return r.explain("could not bump UIDs", log)
 	}
 
-	if marker, _ := r.runHook(ctx, "", r.root(), mailbox.OpMarker, r.user.name); !strings.Contains(marker, "2 done") {
+	// The hook records each bump in a marker file. "2 done" means that every
+	// folder has been bumped to block 2.
+	if marker, _ := r.runHook(ctx, "", r.sandbox(), mailbox.OpMarker, r.user.name); !strings.Contains(marker, "2 done") {
 		return r.explain("could not bump UIDs in all folders", log+"\n"+marker)
 	}
 	return r.tryLoginHook(ctx)
@@ -160,8 +168,9 @@ func (r *testRun) runDoveadm(ctx context.Context, args ...string) (string, error
 func (r *testRun) dovecotOptions(protocol string) []string {
 	options := []string{"-c", r.Config, "-o", "auth_socket_path=" + r.socket(), "-o", "stats_writer_socket_path="}
 
-	// Some sites only configure the mail owner for LMTP. Pass that owner
-	// explicitly, just as the hook passes its caller's IDs to doveadm.
+	// Some sites only configure the mail's owner (mail_uid and mail_gid) for
+	// LMTP. If the userdb gives no uid for this protocol, pass LMTP's owner
+	// explicitly, just as the hook does when it runs doveadm.
 	if r.user.fields[protocol]["uid"] == "" {
 		forLMTP := r.user.fields["lmtp"]
 		uid, gid := cmp.Or(forLMTP["uid"], r.MailUID, r.serviceUID), cmp.Or(forLMTP["gid"], r.MailGID, r.serviceGID)
@@ -170,9 +179,10 @@ func (r *testRun) dovecotOptions(protocol string) []string {
 	return options
 }
 
-// explain returns the error for a failed step, extracting the cause from
-// messages, the output of Dovecot and the hook. If neither logged an error, it
-// blames our Sieve script.
+// explain returns the error for a failed step. failure completes the sentence
+// "self-test …", and messages is the output of Dovecot and the hook, from which
+// we extract the cause. If neither logged an error, we blame mailraft's Sieve
+// script, which is what calls the hook during delivery.
 func (r *testRun) explain(failure, messages string) error {
 	messages = debugLine.ReplaceAllString(messages, "")
 	if !errorLine.MatchString(messages) {
@@ -187,8 +197,10 @@ func (r *testRun) explain(failure, messages string) error {
 // many lines look like errors, such as a script being "not found".
 var debugLine = regexp.MustCompile(`(?m)^.*\bDebug: .*\n?`)
 
-// errorLine matches an error from Dovecot, the hook or this package. The
-// capture groups exclude Dovecot's log prefix.
+// errorLine matches an error from Dovecot, the hook or this package. For a line
+// such as "lmtp(anna): Error: CAUSE" or "mailraft-hook: CAUSE", group 1 is the
+// cause. For any other line with a known phrase, such as "Permission denied",
+// group 2 is the whole line.
 var errorLine = regexp.MustCompile(`(?m)^(?:.*(?:Error|Fatal|Panic)|mailraft-hook): (.+)|` +
 	`^(.*(?:Permission denied|not found|LMTP replied).*)`)
 

@@ -32,15 +32,17 @@ type testUser struct {
 }
 
 // stubScript replaces each of the site's Sieve scripts, which might redirect or
-// pipe mail. It files the message, as a spam rule would. That way, we'll find a
-// second copy if a site script runs before ours, or runs even though ours
-// discarded the message.
+// pipe mail. It files the message, as a spam rule would. mailraft's own script
+// must run first and discard the duplicate delivery. If a site script runs
+// before ours, or runs despite the discard, the stub stores a second copy and
+// the test fails.
 const stubScript = `require "fileinto"; fileinto "INBOX";`
 
-// root returns the directory that the test user can write to. Its parent is
-// writable only by the superuser.
-func (r *testRun) root() string { return filepath.Join(r.Dir, "files") }
+// sandbox returns the directory that holds the test user's files, and the only
+// one that the user can write to. Its parent, r.Dir, is writable only by root.
+func (r *testRun) sandbox() string { return filepath.Join(r.Dir, "files") }
 
+// socket returns the path of the socket on which we serve userdb lookups.
 func (r *testRun) socket() string { return filepath.Join(r.Dir, hook.SelfTestSocket) }
 
 // chooseUser picks a real user as a model and initializes r.user from it.
@@ -70,10 +72,11 @@ func (r *testRun) chooseUser(ctx context.Context) error {
 	return nil
 }
 
-// chooseModel samples the user list and returns the last user with the most
-// common UID, along with that user's userdb fields for LMTP. We can't just take
-// the first user: the list may include disabled accounts, and on Debian it
-// starts with system accounts that get no mail, such as nobody.
+// chooseModel picks the real user to model the test user on, and returns that
+// user's userdb fields for LMTP. It samples the user list and takes the last
+// user with the most common system UID. We can't just take the first user: the
+// list may include disabled accounts, and on Debian it starts with system
+// accounts that get no mail, such as nobody.
 func (r *testRun) chooseModel(ctx context.Context) (model string, fields map[string]string, err error) {
 	users, err := r.Server().ListUsers(ctx)
 	if err != nil {
@@ -94,6 +97,8 @@ func (r *testRun) chooseModel(ctx context.Context) (model string, fields map[str
 	}
 
 	if model == "" {
+		// No lookup succeeded. If that's because Dovecot strips the domain from
+		// usernames, say so.
 		return "", nil, cmp.Or(r.CheckDomainKept(ctx, dovecot.SampleUsers(users)), err)
 	}
 	return model, fields, nil
@@ -150,7 +155,7 @@ func (r *testRun) prepare(ctx context.Context) (cleanUp func(), err error) {
 
 	// The model's fields may include secrets, so keep other system users away
 	// from the socket.
-	_, err = doveadm.RunProgram(ctx, "chown", "-hR", "--", r.user.owner, r.root(), r.socket())
+	_, err = doveadm.RunProgram(ctx, "chown", "-hR", "--", r.user.owner, r.sandbox(), r.socket())
 	if err := errors.Join(err, os.Chmod(r.socket(), 0o600), os.Chmod(r.Dir, 0o755)); err != nil {
 		cleanUp()
 		return nil, err
@@ -163,18 +168,20 @@ func (r *testRun) prepare(ctx context.Context) (cleanUp func(), err error) {
 // createFiles recreates and populates the test directory, leaving it accessible
 // only to root. It returns the userdb reply for each protocol.
 func (r *testRun) createFiles() (replies map[string]string, err error) {
-	if err := errors.Join(os.RemoveAll(r.Dir), os.Mkdir(r.Dir, 0o700), os.Mkdir(r.root(), 0o700)); err != nil {
+	if err := errors.Join(os.RemoveAll(r.Dir), os.Mkdir(r.Dir, 0o700), os.Mkdir(r.sandbox(), 0o700)); err != nil {
 		return nil, err
 	}
 
-	stubPath := filepath.Join(r.root(), "site.sieve")
+	stubPath := filepath.Join(r.sandbox(), "site.sieve")
 	for path, text := range map[string]string{filepath.Join(r.Dir, hook.RoleFile): testRole, r.hookLog(): "", stubPath: stubScript} {
 		err = errors.Join(err, os.WriteFile(path, []byte(text), 0o644), os.Chmod(path, 0o644))
 	}
 
+	// Confine rewrites the model's fields so that all storage is inside the
+	// sandbox and the site's Sieve scripts are replaced by the stub.
 	replies = map[string]string{}
 	for protocol, userFields := range r.user.fields {
-		fields, paths := r.Confine(protocol, userFields, r.root(), stubPath)
+		fields, paths := r.Confine(protocol, userFields, r.sandbox(), stubPath)
 		replies[protocol] = formatReply(r.user.name, fields)
 
 		err = errors.Join(err, os.MkdirAll(fields["home"], 0o700))

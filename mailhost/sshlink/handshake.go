@@ -16,6 +16,7 @@ import (
 // it as both its host key and its client key, and accepts no other.
 
 const (
+	// peerTimeout limits connecting to a port, and the client's side of the handshake.
 	peerTimeout            = 20 * time.Second
 	serverHandshakeTimeout = 3 * time.Second // short, because the client isn't authenticated yet
 )

@@ -1,14 +1,17 @@
 // Package sshlink implements the SSH connection (RFC 4251) between the two
-// servers of a pair. It carries net/rpc calls and forwards ports for "doveadm
-// sync". Each server runs a [Server], and uses [Config.Dial] to open a [Conn]
-// to the other. Every RPC service gets its own SSH channel, with the service
-// name as the channel type.
+// Dovecot servers of a replicated pair. It carries net/rpc calls, and forwards
+// ports so that "doveadm sync" can reach the other server's doveadm port, where
+// Dovecot accepts administrative commands. Each server runs a [Server], and
+// uses [Config.Dial] to open a [Conn] to the other. Every RPC service gets its
+// own SSH channel, with the service name as the channel type.
 //
 // The link grants root access to the other server, so its key is derived from
-// the pair's shared secret, which no member knows. We can't use the cluster
-// port, because the witness has the CA's key. Dovecot's own TLS won't do
-// either: "ssl = no" disables it on every port, its certificates would have to
-// name the hosts' addresses, and doveadm has only one list of trusted CAs.
+// the pair's shared secret (the doveadm password), which no cluster member
+// knows. We can't use the cluster's own TLS port, because the witness, a third
+// machine that must not have that access, holds the CA's key. Dovecot's TLS
+// won't do either: "ssl = no" disables it on every port, its certificates would
+// have to name the hosts' addresses, and doveadm has only one list of trusted
+// CAs.
 package sshlink
 
 import (
@@ -79,7 +82,9 @@ func (c Config) Dial(ctx context.Context, peer string) (*Conn, error) {
 		return nil, err // a failed handshake closes conn
 	}
 
-	t := tunnel{ssh: sshConn, doveadm: c.Port, meters: new(sync.Map)}
+	// The other server opens channels back to us for connections to ports that
+	// we've forwarded with ForwardRemote.
+	t := tunnel{ssh: sshConn, target: c.Port, meters: new(sync.Map)}
 	go func() {
 		for request := range channels {
 			t.connectDoveadm(request)
@@ -115,6 +120,7 @@ func (c *Conn) Call(ctx context.Context, method string, request, reply any) erro
 	return err
 }
 
+// openClient returns the RPC client for service, opening its channel on first use.
 func (c *Conn) openClient(service string) (*rpc.Client, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

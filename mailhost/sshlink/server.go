@@ -124,8 +124,9 @@ func (s Server) listen(c Config) (stop func(), err error) {
 	}, nil
 }
 
-// resolveAddresses converts a Config.Addresses list to prefixes. A wildcard
-// address covers its entire address family.
+// resolveAddresses converts a Config.Addresses list, such as "192.0.2.1, [::1],
+// mail.example.com", to prefixes. A wildcard covers its entire address family:
+// "*" for IPv4 and "::" for IPv6.
 func resolveAddresses(list string) (networks []netip.Prefix, err error) {
 	normalizer := strings.NewReplacer("*", net.IPv4zero.String(), ",", " ", "[", "", "]", "")
 	for name := range strings.FieldsSeq(normalizer.Replace(cmp.Or(list, "*, ::"))) {
@@ -159,7 +160,7 @@ func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, 
 	if err != nil {
 		return // a port probe, or a client with the wrong secret, which will report the error
 	}
-	t := tunnel{ssh: sshConn, doveadm: doveadmPort, meters: new(sync.Map)}
+	t := tunnel{ssh: sshConn, target: doveadmPort, meters: new(sync.Map)}
 	from, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 
 	for request := range channels {
@@ -183,8 +184,9 @@ func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, 
 }
 
 // ServeCalls serves receiver's RPC methods on stream. When the client
-// disconnects, it calls cancel and waits for any running calls to return. On
-// its own, net/rpc would never tell them that the client is gone.
+// disconnects, it calls cancel and waits for any running calls to return.
+// cancel should cancel the context that those calls use, because net/rpc on its
+// own would never tell them that the client is gone.
 func ServeCalls(stream io.ReadWriteCloser, service string, receiver any, cancel context.CancelFunc) {
 	server := rpc.NewServer()
 	_ = server.RegisterName(service, receiver) // only fails if the type has no RPC methods

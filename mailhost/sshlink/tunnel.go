@@ -18,17 +18,24 @@ import (
 // "ssh -R". Local users can't abuse the port, because Dovecot still requires
 // the shared secret.
 
-// Channel types for port forwarding. Any other type names an RPC service.
+// SSH channel types for port forwarding. Any other type names an RPC service.
 const (
-	doveadmChannel = "doveadm" // connects to the accepting end's doveadm port; extra data is the forwarded address
-	forwardChannel = "forward" // the server sends a line with the forwarded address; the client replies when done
+	// doveadmChannel carries one TCP connection to the doveadm port of the end
+	// that accepts the channel. Its extra data is the address of the loopback
+	// port that the connection came in on, which identifies the Meter to use.
+	doveadmChannel = "doveadm"
+	// forwardChannel asks the server to open a loopback port for ForwardRemote.
+	// The server sends the port's address as a line of text, and keeps the port
+	// open until the client sends a line back.
+	forwardChannel = "forward"
 )
 
 // A tunnel provides port forwarding for either end of an SSH connection.
 type tunnel struct {
-	ssh     ssh.Conn
-	doveadm Port
-	meters  *sync.Map // Meter for each active ForwardRemote call, by forwarded address
+	ssh ssh.Conn
+	// target is this host's doveadm port, where forwarded connections end up.
+	target Port
+	meters *sync.Map // Meter for each active ForwardRemote call, by forwarded address
 }
 
 // A Meter is called with the number of bytes relayed through a forwarded port,
@@ -105,7 +112,7 @@ func (t tunnel) serveForward(channel ssh.Channel) {
 func (t tunnel) connectDoveadm(request ssh.NewChannel) {
 	// If doveadm has no specific listen address, use the link's local address.
 	ownHost, _, _ := net.SplitHostPort(t.ssh.LocalAddr().String())
-	conn, err := net.DialTimeout("tcp", net.JoinHostPort(cmp.Or(t.doveadm.Listen, ownHost), strconv.Itoa(t.doveadm.Number)), peerTimeout)
+	conn, err := net.DialTimeout("tcp", net.JoinHostPort(cmp.Or(t.target.Listen, ownHost), strconv.Itoa(t.target.Number)), peerTimeout)
 	if err != nil {
 		_ = request.Reject(ssh.ConnectionFailed, err.Error())
 		return

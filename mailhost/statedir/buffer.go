@@ -7,16 +7,17 @@ import (
 	"mailraft/internal/files"
 )
 
-// A Buffer wraps [Files] and keeps writes in memory while the disk is full,
-// until [Buffer.Flush] saves them. It deletes the outdated file from disk, so
-// that a restart finds the safe zero value rather than stale state. It is safe
-// for concurrent use.
+// A Buffer wraps [Files] so that the service can keep running while the disk is
+// full. If a write fails for lack of space, the Buffer keeps the contents in
+// memory until [Buffer.Flush] saves them. It also deletes the outdated file
+// from disk, so that a restart finds the safe zero value rather than stale
+// state. It is safe for concurrent use.
 type Buffer struct {
 	Disk    Files
-	Durable []string // files that must not be lost; writing them fails on a full disk
+	Durable []string // names of files that are never buffered; writing them fails on a full disk
 
-	flushing sync.RWMutex // keeps Flush from overwriting a newer version
-	unsaved  sync.Map     // contents by file name
+	flushing sync.RWMutex // held exclusively by Flush, so that it can't overwrite a concurrent Write or undo a Remove
+	unsaved  sync.Map     // maps each buffered file's name to its contents, a []byte
 }
 
 // Read implements Files.

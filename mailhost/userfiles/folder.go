@@ -65,6 +65,8 @@ func IsLink(dir string) bool {
 // rights to everyone. It does nothing if the ACL already includes that rule or
 // dir doesn't exist.
 func DenyAccess(dir string) error {
+	// The leading "-" denies the rights that follow, with one letter for each
+	// right (RFC 4314).
 	const rule = "-anyone lrwstipekxa"
 	path := filepath.Join(dir, "dovecot-acl")
 	old, _ := readRegularFile(path) // usually doesn't exist

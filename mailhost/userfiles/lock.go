@@ -8,9 +8,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lockFile serializes UID bumps and replication within a home directory. We
-// can't lock the directory itself, since any account that can read it could
-// hold that lock.
+// lockFile is the name of a file in the home directory. It's locked during a
+// UID bump, and the replication service takes the same lock to wait for a bump
+// to finish. We can't lock the directory itself, since any account that can
+// read it could hold that lock.
 const lockFile = MarkerFile + ".lock"
 
 // OpenLock opens a home directory's lock file for use with flock. It returns
@@ -25,8 +26,9 @@ func CreateLock(home string) (*os.File, error) {
 }
 
 func openLock(home string, flag int) (*os.File, error) {
-	// After a "chmod -R", another account may have the file open, so fixing its
-	// mode isn't enough.
+	// If the file has become accessible to other accounts, say after a "chmod
+	// -R", delete it so that CreateLock makes a private one. Fixing its mode
+	// isn't enough, because another account may already have it open.
 	path := filepath.Join(home, lockFile)
 	if info, err := os.Lstat(path); err == nil && info.Mode()&^0o700 != 0 {
 		_ = os.Remove(path) // an exposed lock is still better than none

@@ -15,10 +15,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The first time a mailbox is used in an activation, the server bumps the UIDs
-// in all of its folders so that none are reused after a failover. The marker
-// file records that bump. It's kept in the home directory, so that restoring a
-// mailbox from a backup also restores its old marker.
+// Each time a server becomes the active one (an activation), it gets a new
+// block, a numbered range of IMAP UIDs. The first time a mailbox is used after
+// that, the server bumps all of its folders' next UIDs to that block or beyond,
+// so that no UID is reused after a failover.
+//
+// The marker file records that bump. It's kept in the home directory, so that
+// restoring a mailbox from a backup also restores its old marker.
 
 // MarkerFile is the marker's filename within the home directory. The file's
 // modification time is the start of the last delivery.
@@ -30,9 +33,9 @@ const maxMarkerSize = 1 << 20
 // Marker is the content of [MarkerFile]. The zero value represents a missing or
 // corrupt marker.
 type Marker struct {
-	Block  uint64 // first UID block of the activation in which the mailbox was last used
-	State  BumpState
-	Raised []string // GUIDs of the folders bumped so far, while State is Begun
+	Block         uint64 // block number assigned to the activation in which the mailbox was last used
+	State         BumpState
+	BumpedFolders []string // GUIDs of the folders bumped so far, while State is Begun
 }
 
 // BumpState is the progress of a UID bump.
@@ -49,8 +52,9 @@ const (
 func (m Marker) Covers(block uint64) bool { return m.Block >= block && m.State == Done }
 
 // String formats m as it's stored in the file, without the trailing newline.
+// Examples are "4 done" and "4 begun GUID1 GUID2".
 func (m Marker) String() string {
-	return strings.TrimSpace(fmt.Sprint(m.Block, " ", m.State, " ", strings.Join(m.Raised, " ")))
+	return strings.TrimSpace(fmt.Sprint(m.Block, " ", m.State, " ", strings.Join(m.BumpedFolders, " ")))
 }
 
 // ParseMarker parses the format produced by [Marker.String]. It returns the
@@ -65,7 +69,7 @@ func ParseMarker(text string) Marker {
 	if err != nil {
 		return Marker{}
 	}
-	return Marker{Block: block, State: BumpState(words[1]), Raised: words[2:]}
+	return Marker{Block: block, State: BumpState(words[1]), BumpedFolders: words[2:]}
 }
 
 // ReadMarker reads the marker in home. It returns [fs.ErrNotExist] if the
@@ -79,17 +83,17 @@ func ReadMarker(home string) (Marker, error) {
 // locking. It preserves the modification time, so that a login isn't mistaken
 // for a delivery.
 func WriteMarker(home string, m Marker) error {
-	return replaceFile(filepath.Join(home, MarkerFile), m.String()+"\n", cmp.Or(LastDelivery(home), never))
+	return replaceFile(filepath.Join(home, MarkerFile), m.String()+"\n", cmp.Or(LastDelivery(home), neverDelivered))
 }
 
-// never is the modification time of a marker that no delivery has touched.
-var never = time.Unix(0, 0)
+// neverDelivered is the modification time of a marker that no delivery has touched.
+var neverDelivered = time.Unix(0, 0)
 
 // LastDelivery returns when [TouchMarker] was last called for home, or the zero
 // time if there's no marker or it was never touched.
 func LastDelivery(home string) time.Time {
 	info, err := os.Lstat(filepath.Join(home, MarkerFile))
-	if err != nil || info.ModTime().Equal(never) {
+	if err != nil || info.ModTime().Equal(neverDelivered) {
 		return time.Time{}
 	}
 	return info.ModTime()
@@ -105,8 +109,10 @@ func RemoveMarker(home string) error {
 	return ignoreMissing(os.Remove(filepath.Join(home, MarkerFile)))
 }
 
-// preparedFile indicates that the deleted-mail folder exists, so that logins on
-// a single server can skip checking for it.
+// preparedFile is an empty file in the home directory. Despite its filename, it
+// isn't a lock. It indicates that the folder where Dovecot keeps the user's
+// deleted mail has been created, so that later logins can skip checking for it.
+// It's only used on a server that isn't part of a pair.
 const preparedFile = "mailraft-locked"
 
 // IsPrepared reports whether [MarkPrepared] has succeeded for home.

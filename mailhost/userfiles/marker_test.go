@@ -10,7 +10,7 @@ import (
 )
 
 func TestMarkerIsReadAsItWasWritten(t *testing.T) {
-	tr, want := newTree(t), Marker{Block: 4, State: Begun, Raised: []string{"a1", "b2"}}
+	tr, want := newTree(t), Marker{Block: 4, State: Begun, BumpedFolders: []string{"a1", "b2"}}
 	tr.must(WriteMarker(tr.root, want))
 	if got, err := ReadMarker(tr.root); !reflect.DeepEqual(got, want) || err != nil {
 		t.Errorf("got %v and %v, want %v", got, err, want)

@@ -13,11 +13,12 @@ import (
 	"time"
 )
 
-// Replication never deletes a mailbox outright. It archives the mailbox by
-// renaming its directories, and deletes the archives later:
+// Replication never deletes a mailbox outright. It archives the passive
+// (standby) server's copy by renaming its directories, and deletes the archives
+// later:
 //
-//	NAME.mailraft-TIME         a damaged passive mailbox, before a reseed (Archive, Prune)
-//	NAME.mailraft-former-TIME  a removed user's passive mailbox (Retire, Erase)
+//	NAME.mailraft-TIME         a damaged mailbox, before it's copied afresh (Archive, Prune)
+//	NAME.mailraft-former-TIME  a removed user's mailbox (Retire, Erase)
 //
 // Only names that match these forms exactly are ever deleted, so an
 // administrator can keep an archive by renaming it.
@@ -25,19 +26,21 @@ import (
 // archiveRetention is how long Prune keeps an archive.
 const archiveRetention = 7 * 24 * time.Hour
 
-// removedDir is the subdirectory of a home that holds the hidden folders,
-// including quarantined mail. Only doveadm can see them.
-const removedDir = "mailraft-removed"
+// hiddenDir is the subdirectory of a home that holds the hidden folders, which
+// only doveadm can see. They contain quarantined mail and the messages that
+// doveadm has expunged, including those removed by replication.
+const hiddenDir = "mailraft-removed"
 
 // Storage describes where one server keeps a user's files.
 type Storage struct {
 	Owner string   `json:"Owner"` // UID:GID; empty if the storage is unknown
-	Home  string   `json:"Home"`  // holds Sieve scripts, and mail that doveadm has removed
+	Home  string   `json:"Home"`  // holds Sieve scripts and hiddenDir
 	Paths []string `json:"Paths"` // INBOX's mail, index and control directories; the mail directory comes first
 }
 
 // inboxSuffix matches the part of INBOX's path below the mailbox's root
-// directory, in any mailbox format.
+// directory, in any mailbox format: /INBOX, /.INBOX, /mailboxes/INBOX or
+// /mailboxes/INBOX/dbox-Mails, for example.
 var inboxSuffix = regexp.MustCompile(`^/(mailboxes/INBOX(/[^/]+)?|\.?INBOX)$`)
 
 // TrimInbox converts one of INBOX's directories to the mailbox root that holds
@@ -83,8 +86,8 @@ func (s Storage) Archive(now time.Time) error {
 
 		// If dir was also the home, move the hidden folders back. They may hold
 		// mail that must not expire with the archive.
-		if hidden := filepath.Join(archive, removedDir); isDirectory(hidden) {
-			if err := errors.Join(os.MkdirAll(dir, 0o700), os.Rename(hidden, filepath.Join(dir, removedDir))); err != nil {
+		if hidden := filepath.Join(archive, hiddenDir); isDirectory(hidden) {
+			if err := errors.Join(os.MkdirAll(dir, 0o700), os.Rename(hidden, filepath.Join(dir, hiddenDir))); err != nil {
 				return err
 			}
 		}
@@ -102,11 +105,12 @@ func (s Storage) Prune(now time.Time) (err error) {
 	return err
 }
 
-// archiveTime matches the Unix time in an archive's name. A date typed by an
-// administrator is safe from pruning: it's either too short to match or parses
-// as a time in the future.
+// archiveTime matches the ten-digit Unix time in an archive's name. A date
+// typed by an administrator is safe from pruning: 20250131 is too short to
+// match, and 2025013112 parses as a time in 2034.
 var archiveTime = regexp.MustCompile(`^[1-9][0-9]{9}$`)
 
+// pruneArchives does the work of Prune for the archives of one directory.
 func pruneArchives(dir string, now time.Time) error {
 	parent, name := filepath.Split(dir)
 	entries, _ := os.ReadDir(parent) // if the owner can't list the parent, there's nothing we can prune
@@ -120,7 +124,7 @@ func pruneArchives(dir string, now time.Time) error {
 		seconds, _ := strconv.ParseInt(suffix, 10, 64) // can't fail on ten digits
 		path := filepath.Join(parent, entry.Name())
 		isExpired := now.Sub(time.Unix(seconds, 0)) >= archiveRetention
-		wasInterrupted := isDirectory(filepath.Join(path, removedDir))
+		wasInterrupted := isDirectory(filepath.Join(path, hiddenDir))
 		if isExpired && isDirectory(path) && !wasInterrupted {
 			if err := removeAll(path); err != nil {
 				return err
@@ -172,58 +176,60 @@ func (s Storage) Inspect() (Content, error) {
 // even in an empty mailbox.
 var controlFile = regexp.MustCompile(`^(dovecot|maildir|subscriptions$|` + MarkerFile + `|` + preparedFile + `)`)
 
+// allDirectories is like Directories, but includes the hidden folders.
 func (s Storage) allDirectories() []string {
-	return s.Directories(filepath.Join(s.Home, removedDir))
+	return s.Directories(filepath.Join(s.Home, hiddenDir))
 }
 
-func retiredName(path string, stamp int64) string {
-	return fmt.Sprint(path, ".mailraft-former-", stamp)
+func retiredName(path string, removedAt int64) string {
+	return fmt.Sprint(path, ".mailraft-former-", removedAt)
 }
 
 // Retire archives a removed user's directories and Sieve scripts by renaming
-// them to NAME.mailraft-former-TIME, where TIME is stamp, in Unix seconds. It
-// also removes the marker. If it's interrupted, calling it again with the same
-// stamp finishes the job. It returns the path of the archive that holds the
-// mail, or "" if there is none.
-func (s Storage) Retire(stamp int64) (archive string, err error) {
+// them to NAME.mailraft-former-TIME, where TIME is removedAt, in Unix seconds.
+// It also removes the [Marker]. If it's interrupted, calling it again with the
+// same removedAt finishes the job. It returns the path of the archive that
+// holds the mail, or "" if there is none.
+func (s Storage) Retire(removedAt int64) (archive string, err error) {
 	for _, dir := range s.allDirectories() {
-		if retired := retiredName(dir, stamp); !exists(retired) && !isMissing(dir) {
+		if retired := retiredName(dir, removedAt); !exists(retired) && !isMissing(dir) {
 			if err := os.Rename(dir, retired); err != nil {
 				return "", err
 			}
 		}
 	}
 
-	// The scripts could forward a new user's mail to the username's previous owner.
+	// If the username is reused, the old scripts could forward the new user's
+	// mail to the previous owner.
 	err = s.visitScripts(func(path string) error {
 		if !isScript(path) {
 			return nil
 		}
-		return os.Rename(path, retiredName(path, stamp))
+		return os.Rename(path, retiredName(path, removedAt))
 	})
 	if err := errors.Join(err, RemoveMarker(s.Home)); err != nil {
 		return "", err
 	}
 
-	for _, dir := range []string{TrimInbox(s.Paths[0]), filepath.Join(s.Home, removedDir)} {
-		if retired := retiredName(filepath.Clean(dir), stamp); exists(retired) {
+	for _, dir := range []string{TrimInbox(s.Paths[0]), filepath.Join(s.Home, hiddenDir)} {
+		if retired := retiredName(filepath.Clean(dir), removedAt); exists(retired) {
 			return retired, nil
 		}
 	}
 	return "", nil
 }
 
-// Erase deletes everything that [Storage.Retire] renamed with the same stamp,
-// along with the mailbox's expired archives.
-func (s Storage) Erase(stamp int64, now time.Time) error {
+// Erase deletes everything that [Storage.Retire] renamed with the same
+// removedAt, along with the mailbox's expired archives.
+func (s Storage) Erase(removedAt int64, now time.Time) error {
 	for _, dir := range s.allDirectories() {
-		if err := errors.Join(removeAll(retiredName(dir, stamp)), pruneArchives(dir, now)); err != nil {
+		if err := errors.Join(removeAll(retiredName(dir, removedAt)), pruneArchives(dir, now)); err != nil {
 			return err
 		}
 	}
 
 	return s.visitScripts(func(path string) error {
-		if original, isRetired := strings.CutSuffix(path, retiredName("", stamp)); !isRetired || !isScript(original) {
+		if original, isRetired := strings.CutSuffix(path, retiredName("", removedAt)); !isRetired || !isScript(original) {
 			return nil
 		}
 		return os.Remove(path)

@@ -27,11 +27,12 @@ const (
 
 // check is a periodic health check, along with the state of its findings.
 type check struct {
-	kind     api.FindingKind // kind of finding to report if the check hangs
+	kind     api.FindingKind // kind of finding to report if the check hangs; run may return other kinds too
 	run      func(context.Context, runInfo) []api.Finding
 	timeout  time.Duration
 	isUrgent bool // runs every reportInterval, and its findings need no confirmation
-	forced   chan struct{}
+	// forced wakes runCheckLoop for an immediate run. See force.
+	forced chan struct{}
 
 	isSlow     bool          // the first report doesn't wait for this check
 	hasVerdict chan struct{} // closed once a run has passed or produced a confirmed finding
@@ -40,17 +41,17 @@ type check struct {
 	confirmed []api.Finding                 // findings to report; guarded by Watchdog.mu
 }
 
-// runInfo gives a check the context for its current run.
+// runInfo tells a check why it's being run and how its previous run went.
 type runInfo struct {
-	number      int  // number of previous runs
-	isForced    bool // triggered by an admin reloading the service
-	isSuspect   bool // the previous run had findings, confirmed or not
-	isConfirmed bool // this check has a confirmed finding
+	previousRuns        int  // runs since the watchdog started; zero on the first
+	isAfterReload       bool // triggered by an admin reloading the service
+	hadFindings         bool // the previous run had findings, confirmed or not
+	hasConfirmedFinding bool // this check has a confirmed finding
 }
 
-// isThorough reports whether this run should check everything, rather than skip
-// some of the work as routine runs do.
-func (t runInfo) isThorough() bool { return t.number == 0 || t.isForced || t.isSuspect }
+// isThorough reports whether this run should check everything. Routine runs
+// skip some work, for example by probing only half of the ports.
+func (r runInfo) isThorough() bool { return r.previousRuns == 0 || r.isAfterReload || r.hadFindings }
 
 // newCheck returns a check that calls run, and reports a finding of the given
 // kind if it hangs.
@@ -74,18 +75,19 @@ func (c *check) force() {
 	}
 }
 
-// runCheckLoop runs c periodically until ctx is done.
+// runCheckLoop runs c until ctx is done: normally every w.Interval, but more
+// often if c is urgent or is finding problems.
 func (w *Watchdog) runCheckLoop(ctx context.Context, c *check) {
 	announceVerdict := sync.OnceFunc(func() { close(c.hasVerdict) })
-	for t := (runInfo{}); ; t.number++ {
+	for info := (runInfo{}); ; info.previousRuns++ {
 		began := time.Now()
-		found := w.runOnce(ctx, c, t)
+		found := w.runOnce(ctx, c, info)
 		if ctx.Err() != nil {
 			return
 		}
 		confirmed := w.confirm(c, found, began)
-		t.isSuspect, t.isConfirmed = len(found) > 0, len(confirmed) > 0
-		if !t.isSuspect || t.isConfirmed {
+		info.hadFindings, info.hasConfirmedFinding = len(found) > 0, len(confirmed) > 0
+		if !info.hadFindings || info.hasConfirmedFinding {
 			announceVerdict()
 		}
 
@@ -93,12 +95,12 @@ func (w *Watchdog) runCheckLoop(ctx context.Context, c *check) {
 		// certificate. That warning can last two weeks, and the extra probes
 		// would fill the logs.
 		isOnlyExpiry := len(found) == 1 && found[0].Kind == api.FindingCertificateExpiring
-		isOnlyWarning := isOnlyExpiry && t.isConfirmed
+		isConfirmedExpiry := isOnlyExpiry && info.hasConfirmedFinding
 		delay := w.Interval - time.Since(began)
 		switch {
 		case c.isUrgent:
 			delay = min(w.Interval, reportInterval)
-		case t.isSuspect && !isOnlyWarning:
+		case info.hadFindings && !isConfirmedExpiry:
 			delay = w.retryDelay()
 		}
 
@@ -106,17 +108,17 @@ func (w *Watchdog) runCheckLoop(ctx context.Context, c *check) {
 		case <-ctx.Done():
 			return
 		case <-c.forced:
-			t.isForced = true
+			info.isAfterReload = true
 		case <-time.After(delay):
-			t.isForced = false
+			info.isAfterReload = false
 		}
 	}
 }
 
 // awaitVerdicts waits up to startupTimeout for every check, except the slow
-// ones, to pass or confirm a finding. Reporting any earlier would tell the
-// members that all problems were resolved, and a watchdog in a crash loop would
-// never correct that.
+// ones, to pass or confirm a finding. Each report replaces the previous one, so
+// reporting any earlier would tell the members that all problems were resolved.
+// A watchdog in a crash loop would never live long enough to correct that.
 func (w *Watchdog) awaitVerdicts(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, startupTimeout)
 	defer cancel()
@@ -132,19 +134,21 @@ func (w *Watchdog) awaitVerdicts(ctx context.Context) {
 	}
 }
 
-// retryDelay returns how long to wait before rerunning a failed check. It must
-// be long enough for a program to restart.
+// retryDelay returns how long to wait before rerunning a failed check, which is
+// also how long a finding must last to be confirmed. It must be long enough for
+// a program to restart. With the default Interval of one minute, it's 20
+// seconds.
 func (w *Watchdog) retryDelay() time.Duration {
 	return max(w.Interval/3, min(w.Interval, 10*time.Second))
 }
 
 // runOnce runs c and returns at most one finding of each kind. A timeout is
 // returned as a finding.
-func (w *Watchdog) runOnce(ctx context.Context, c *check, t runInfo) []api.Finding {
+func (w *Watchdog) runOnce(ctx context.Context, c *check, info runInfo) []api.Finding {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 
-	found, err := await(ctx, &w.guard, string(c.kind), func() ([]api.Finding, error) { return c.run(ctx, t), nil })
+	found, err := await(ctx, &w.guard, string(c.kind), func() ([]api.Finding, error) { return c.run(ctx, info), nil })
 	if err != nil {
 		return newFinding(c.kind, "check timed out after %s", c.timeout)
 	}
@@ -205,8 +209,8 @@ func newFinding(kind api.FindingKind, format string, args ...any) []api.Finding 
 
 var errNoResponse = errors.New("no response in time")
 
-// guard tracks the keys of the calls that await has started and that are still
-// running. The zero value is ready to use.
+// guard keeps await from starting a call while an earlier one with the same key
+// is still running. The zero value is ready to use.
 type guard struct{ running sync.Map }
 
 // await runs call in a new goroutine and returns its result, or errNoResponse

@@ -143,7 +143,7 @@ func TestComparisonIsRepeatedSoonerWhileItFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var runs atomic.Int32
 		var isBroken atomic.Bool
-		comparer := &Watchdog{Interval: time.Minute, measured: api.ServerReport{Users: api.UsersServed}}
+		comparer := &Watchdog{Interval: time.Minute, nextReport: api.ServerReport{Users: api.UsersServed}}
 		comparer.Compare = func(context.Context) (api.Comparison, bool, error) {
 			if runs.Add(1); isBroken.Load() {
 				return api.Comparison{}, false, errNoResponse
@@ -167,8 +167,8 @@ func TestComparisonIsRepeatedSoonerWhileItFails(t *testing.T) {
 
 func TestEachPortGetsItsTurn(t *testing.T) {
 	ports := []int{25, 587, 465}
-	tried := slices.Concat(alternatePorts(ports, runInfo{number: 1}), alternatePorts(ports, runInfo{number: 2}))
-	if !slices.Equal(tried, []int{587, 25, 465}) || len(alternatePorts(ports, runInfo{number: 1, isSuspect: true})) != len(ports) {
+	tried := slices.Concat(alternatePorts(ports, runInfo{previousRuns: 1}), alternatePorts(ports, runInfo{previousRuns: 2}))
+	if !slices.Equal(tried, []int{587, 25, 465}) || len(alternatePorts(ports, runInfo{previousRuns: 1, hadFindings: true})) != len(ports) {
 		t.Errorf("two turns try %v, or a suspicion does not try all", tried)
 	}
 }
@@ -194,13 +194,13 @@ func TestShortLivedCertificateIsReportedLater(t *testing.T) {
 func TestDiskIsLowOnlyIfLittleIsFree(t *testing.T) {
 	const gib = 1 << 30
 	for d, want := range map[disk]api.FindingKind{
-		{dir: "roomy", bytes: 100 * gib, freeBytes: 6 * gib}:                             "",
-		{dir: "huge", bytes: 4000 * gib, freeBytes: 50 * gib}:                            "",
-		{dir: "low", bytes: 100 * gib, freeBytes: 4 * gib}:                               api.FindingDiskLow,
-		{dir: "few inodes", bytes: gib, freeBytes: gib, inodes: 10_000, freeInodes: 400}: api.FindingDiskLow,
-		{dir: "no inodes", bytes: gib, freeBytes: gib, inodes: 10_000}:                   api.FindingDiskUnusable,
-		{dir: "full", bytes: gib, freeBytes: 4096}:                                       api.FindingDiskUnusable,
-		{dir: "read-only", bytes: gib, freeBytes: gib, isReadOnly: true}:                 api.FindingDiskUnusable,
+		{dir: "roomy", totalBytes: 100 * gib, freeBytes: 6 * gib}:                                  "",
+		{dir: "huge", totalBytes: 4000 * gib, freeBytes: 50 * gib}:                                 "",
+		{dir: "low", totalBytes: 100 * gib, freeBytes: 4 * gib}:                                    api.FindingDiskLow,
+		{dir: "few inodes", totalBytes: gib, freeBytes: gib, totalInodes: 10_000, freeInodes: 400}: api.FindingDiskLow,
+		{dir: "no inodes", totalBytes: gib, freeBytes: gib, totalInodes: 10_000}:                   api.FindingDiskUnusable,
+		{dir: "full", totalBytes: gib, freeBytes: 4096}:                                            api.FindingDiskUnusable,
+		{dir: "read-only", totalBytes: gib, freeBytes: gib, isReadOnly: true}:                      api.FindingDiskUnusable,
 	} {
 		expect(t, d.dir, d.findings(), want, d.dir)
 	}

@@ -8,18 +8,24 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// checkDirectories reports unsafe permissions on the hook and state
-// directories, and a full or read-only state disk. These are early warnings
-// that don't affect users yet.
+// checkDirectories reports two problems that don't affect users yet:
+//
+//   - An account other than root can modify Dovecot's configuration, our state,
+//     or the hook script that runs as root at every login. That account could
+//     become root.
+//   - The disk that holds Dovecot's state_dir is full or read-only.
 func (w *Watchdog) checkDirectories(ctx context.Context, _ runInfo) (found []api.Finding) {
 	layout, err := dovecot.ReadLayout(ctx, w.Dovecot)
 	if err != nil {
-		return nil // the settings check reports this
+		return nil // settingsCheck reports an unreadable Dovecot configuration
 	}
 
 	if err := layout.CheckPermissions(); err != nil {
 		found = newFinding(api.FindingPermissions, "%v", err)
 	}
+	// layout.StateDir is our subdirectory of state_dir. "state" just identifies
+	// this caller to readDisk. A disk that's merely low on space isn't
+	// reported.
 	if d, err := w.readDisk(ctx, "state", filepath.Dir(layout.StateDir)); err == nil {
 		if faults := d.findings(); hasKind(faults, api.FindingDiskUnusable) {
 			found = append(found, api.Finding{Kind: api.FindingStateDisk, Detail: faults[0].Detail})

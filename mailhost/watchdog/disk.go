@@ -15,17 +15,18 @@ import (
 )
 
 // This file checks for full, read-only or unresponsive mail disks. Only the
-// user database knows where mailboxes are stored, so we check the disks of the
-// users that userProbe has successfully looked up.
+// user database knows where mailboxes are stored, so we check the disks of a
+// few sample users. userProbe (users.go) looks them up and leaves their
+// directories in Watchdog.mailDirs.
 
 const (
 	diskTimeout = 3 * time.Second
 
-	// A disk is low on space if less than 1/lowDivisor (5%) of its bytes or
-	// inodes are free, unless it still has ampleBytes or ampleInodes left.
-	lowDivisor  = 20
-	ampleBytes  = 20 << 30
-	ampleInodes = 1_000_000
+	// A disk is low on space if less than 1/lowSpaceDivisor (5%) of its bytes
+	// or inodes are free, unless it still has ampleBytes or ampleInodes left.
+	lowSpaceDivisor = 20
+	ampleBytes      = 20 << 30
+	ampleInodes     = 1_000_000
 
 	// A disk is full below these thresholds. Free space rarely stays at zero,
 	// because Dovecot deletes any message that it couldn't finish writing.
@@ -37,11 +38,11 @@ const (
 
 // disk describes the file system that contains dir.
 type disk struct {
-	dir                string
-	device             uint64
-	freeBytes, bytes   uint64
-	freeInodes, inodes uint64 // zero on Btrfs
-	isReadOnly         bool
+	dir                     string
+	device                  uint64
+	freeBytes, totalBytes   uint64
+	freeInodes, totalInodes uint64 // both zero on Btrfs, which has no inode limit
+	isReadOnly              bool
 }
 
 // checkDisks returns a finding for the first mail disk that has a problem. It
@@ -60,13 +61,15 @@ func (w *Watchdog) checkDisks(ctx context.Context, _ runInfo) (found []api.Findi
 			break
 		}
 		found = d.findings()
-		hasLeastSpace := reported.bytes == 0 || d.freeBytes < reported.freeBytes
+		hasLeastSpace := reported.totalBytes == 0 || d.freeBytes < reported.freeBytes
 		if len(found) > 0 || hasLeastSpace {
 			reported = d
 		}
 	}
 
-	w.updateReport(func(r *api.ServerReport) { r.DiskFree, r.DiskTotal = int64(reported.freeBytes), int64(reported.bytes) })
+	w.updateReport(func(r *api.ServerReport) {
+		r.DiskFree, r.DiskTotal = int64(reported.freeBytes), int64(reported.totalBytes)
+	})
 	return found
 }
 
@@ -99,7 +102,7 @@ func addDisk(disks []disk, d disk) []disk {
 
 // findings returns d's most serious problem, or nil if it's healthy.
 func (d disk) findings() []api.Finding {
-	hasBytes, hasInodes := d.bytes > 0, d.inodes > 0
+	hasBytes, hasInodes := d.totalBytes > 0, d.totalInodes > 0
 	switch {
 	case d.isReadOnly:
 		return newFinding(api.FindingDiskUnusable, "%s is read-only", d.dir)
@@ -107,18 +110,21 @@ func (d disk) findings() []api.Finding {
 		return newFinding(api.FindingDiskUnusable, "%s is full", d.dir)
 	case hasInodes && d.freeInodes < fullInodes:
 		return newFinding(api.FindingDiskUnusable, "%s has no free inodes", d.dir)
-	case d.freeBytes < min(d.bytes/lowDivisor, ampleBytes):
-		return newFinding(api.FindingDiskLow, "%s has %s of %s free", d.dir, humanize.Bytes(d.freeBytes), humanize.Bytes(d.bytes))
-	case d.freeInodes < min(d.inodes/lowDivisor, ampleInodes):
-		return newFinding(api.FindingDiskLow, "%s has %d of %d inodes free", d.dir, d.freeInodes, d.inodes)
+	case d.freeBytes < min(d.totalBytes/lowSpaceDivisor, ampleBytes):
+		return newFinding(api.FindingDiskLow, "%s has %s of %s free", d.dir, humanize.Bytes(d.freeBytes), humanize.Bytes(d.totalBytes))
+	case d.freeInodes < min(d.totalInodes/lowSpaceDivisor, ampleInodes):
+		return newFinding(api.FindingDiskLow, "%s has %d of %d inodes free", d.dir, d.freeInodes, d.totalInodes)
 	}
 	return nil
 }
 
 // readDisk is like statDisk, but gives up after diskTimeout, since a failed
-// disk can block a system call forever. It fails immediately if the same
-// caller's previous read of dir is still blocked. caller is an arbitrary label
-// that keeps concurrent checks from failing each other this way.
+// disk can block a system call forever.
+//
+// caller is an arbitrary label for the calling check. If an earlier read with
+// the same caller and dir is still running, readDisk fails immediately rather
+// than block another thread. Each check uses its own label, so that two of them
+// can read a healthy directory at the same time.
 func (w *Watchdog) readDisk(ctx context.Context, caller, dir string) (disk, error) {
 	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()
@@ -137,18 +143,18 @@ func statDisk(dir string) (disk, error) {
 
 	// A new user's directory doesn't exist yet, and NFS may deny root access to
 	// a home directory.
-	isHidden := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR)
-	if parent := filepath.Dir(dir); isHidden && parent != dir {
+	isInaccessible := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR)
+	if parent := filepath.Dir(dir); isInaccessible && parent != dir {
 		return statDisk(parent)
 	}
 
 	return disk{
-		dir:        dir,
-		device:     uint64(file.Dev),
-		freeBytes:  s.Bavail * uint64(s.Bsize),
-		bytes:      s.Blocks * uint64(s.Bsize),
-		freeInodes: s.Ffree,
-		inodes:     s.Files,
-		isReadOnly: s.Flags&readOnlyFlag != 0,
+		dir:         dir,
+		device:      uint64(file.Dev),
+		freeBytes:   s.Bavail * uint64(s.Bsize),
+		totalBytes:  s.Blocks * uint64(s.Bsize),
+		freeInodes:  s.Ffree,
+		totalInodes: s.Files,
+		isReadOnly:  s.Flags&readOnlyFlag != 0,
 	}, err
 }

@@ -81,8 +81,8 @@ func TestOnlyEditsThatOverrideOurSettingsAreReported(t *testing.T) {
 	try := func() []api.Finding { return c.run(t.Context(), runInfo{}) }
 	expect(t, "after the setup", try(), "", "")
 
-	c.failure, c.checked = errNoResponse, time.Now().Add(-time.Hour)
-	expect(t, "long after a passing failure", c.run(t.Context(), runInfo{isConfirmed: true}), "", "")
+	c.failure, c.checkedAt = errNoResponse, time.Now().Add(-time.Hour)
+	expect(t, "long after a passing failure", c.run(t.Context(), runInfo{hasConfirmedFinding: true}), "", "")
 
 	s.write(ours, "# Another version has written this.\n"+s.read(ours))
 	s.write(main, original+"# a comment\nmail_max_userip_connections = 20\n")
@@ -152,7 +152,7 @@ func TestUsersFailOnlyIfNoneWorks(t *testing.T) {
 
 func TestSelfTestRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 	s := startServer(t, time.Now().AddDate(0, 0, 30))
-	s.measured.Users = api.UsersServed
+	s.nextReport.Users = api.UsersServed
 
 	var runs int
 	var failure error
@@ -167,8 +167,8 @@ func TestSelfTestRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 		if found := c.run(t.Context(), why); runs != want || (len(found) > 0) != (failure != nil) {
 			t.Errorf("%s: %d rehearsals with the findings %v; want %d", situation, runs, found, want)
 		}
-		if s.measured.HasPassedSelfTest != (failure == nil) {
-			t.Errorf("%s: the report says passed = %t", situation, s.measured.HasPassedSelfTest)
+		if s.nextReport.HasPassedSelfTest != (failure == nil) {
+			t.Errorf("%s: the report says passed = %t", situation, s.nextReport.HasPassedSelfTest)
 		}
 	}
 
@@ -178,17 +178,17 @@ func TestSelfTestRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 
 	failure = errNoResponse
 	must(t, os.Chmod(s.Dovecot.Config, 0o600))
-	expectRuns("another mode of a file", runInfo{number: 1}, 1)
-	expectRuns("the confirmation", runInfo{number: 2}, 1)
-	expectRuns("soon after the confirmation", runInfo{number: 3, isConfirmed: true}, 0)
+	expectRuns("another mode of a file", runInfo{previousRuns: 1}, 1)
+	expectRuns("the confirmation", runInfo{previousRuns: 2}, 1)
+	expectRuns("soon after the confirmation", runInfo{previousRuns: 3, hasConfirmedFinding: true}, 0)
 	c = start()
 	expectRuns("a restart after a failure", runInfo{}, 1)
 
 	failure = nil
-	expectRuns("a reload", runInfo{number: 1, isConfirmed: true, isForced: true}, 1)
+	expectRuns("a reload", runInfo{previousRuns: 1, hasConfirmedFinding: true, isAfterReload: true}, 1)
 
 	failure = dovecot.ErrIMAPBroken
-	expect(t, "a missing plugin", c.run(t.Context(), runInfo{isForced: true}), api.FindingIMAPBroken, "IMAP")
+	expect(t, "a missing plugin", c.run(t.Context(), runInfo{isAfterReload: true}), api.FindingIMAPBroken, "IMAP")
 }
 
 func TestWritableHookDirectoryIsOnlyAWarning(t *testing.T) {

@@ -139,7 +139,7 @@ func TestFirewallIsReloaded(t *testing.T) {
 	writeState(t, w, "file", "reject")
 	expect(t, "the table was flushed", c.run(t.Context(), runInfo{}), api.FindingFirewallRestored, w.FirewallFile)
 
-	c.restored = c.restored.Add(-time.Hour)
+	c.restoredAt = c.restoredAt.Add(-time.Hour)
 	expect(t, "some time later", c.run(t.Context(), runInfo{}), "", "")
 }
 
@@ -155,7 +155,7 @@ func TestSMTPProbeReadsWholeReplies(t *testing.T) {
 		go playReplies(l, strings.Split(replies, "|"))
 
 		o := probeListener(t.Context(), postfix.Listener{Host: "127.0.0.1", Port: l.Addr().(*net.TCPAddr).Port}, "")
-		if (o.err == nil) != (want == "") || o.err != nil && !strings.Contains(describe(o.err), want) {
+		if (o.err == nil) != (want == "") || o.err != nil && !strings.Contains(describeError(o.err), want) {
 			t.Errorf("%q gives %v; want %q", replies, o.err, want)
 		}
 		if isDeferral := errors.As(o.err, new(deferralError)); isDeferral != strings.Contains(replies, "454") {

@@ -20,25 +20,36 @@ const (
 	fileGraceIntervals = 60
 )
 
-// fileCheck reports configuration files that have differed between the servers
-// for fileGraceIntervals (an hour by default). Unlike comparisonCheck, it must
-// not set the report's MatchesPeer or Comparison fields, which control handover
-// and failback.
+// fileCheck reports configuration files, such as lookup tables and keys, that
+// have differed between the two servers for fileGraceIntervals (an hour by
+// default).
+//
+// Its findings are only warnings. Unlike comparisonCheck, which compares the
+// servers' settings, it must not set the report's MatchesPeer or Comparison
+// fields. Those control whether users are moved automatically when a server
+// shuts down (handover) or comes back (failback).
 type fileCheck struct {
 	*Watchdog
 
-	compared    time.Time
-	paths       []string             // paths that differed in the last successful comparison
-	since       map[string]time.Time // when each path first differed; further edits don't reset this
+	comparedAt     time.Time
+	differingPaths []string             // paths that differed in the last successful comparison
+	differingSince map[string]time.Time // when each path first differed; further edits don't reset this
+	// failure is the error from the last comparison, or nil. If it's set,
+	// failedSince is when the comparisons started failing.
 	failure     error
 	failedSince time.Time
 }
 
-func (c *fileCheck) run(ctx context.Context, t runInfo) []api.Finding {
-	if t.number == 0 {
-		c.load(differingFilesFile, &c.since)
+// run returns a finding if any files have differed for the whole grace period,
+// or if we've been unable to compare them for that long.
+func (c *fileCheck) run(ctx context.Context, info runInfo) []api.Finding {
+	if info.previousRuns == 0 {
+		c.loadState(differingFilesFile, &c.differingSince)
 	}
-	if t.isSuspect || c.isDue(t, c.compared, retryIntervals, c.failure) {
+	// Comparing is expensive, so normally do it only every retryIntervals, and
+	// use the last result in between. While there's a finding, compare on every
+	// run so that it clears promptly.
+	if info.hadFindings || c.isDue(info, c.comparedAt, retryIntervals, c.failure) {
 		c.compare(ctx)
 	}
 
@@ -48,8 +59,8 @@ func (c *fileCheck) run(ctx context.Context, t runInfo) []api.Finding {
 	}
 
 	var overdue []string
-	for _, path := range c.paths {
-		if time.Since(c.since[path]) >= grace {
+	for _, path := range c.differingPaths {
+		if time.Since(c.differingSince[path]) >= grace {
 			overdue = append(overdue, path)
 		}
 	}
@@ -66,9 +77,9 @@ func (c *fileCheck) run(ctx context.Context, t runInfo) []api.Finding {
 // each one first differed, so that a restart doesn't reset the grace period.
 func (c *fileCheck) compare(ctx context.Context) {
 	paths, err := c.CompareFiles(ctx)
-	c.compared = time.Now()
+	c.comparedAt = time.Now()
 	if c.failure == nil {
-		c.failedSince = c.compared
+		c.failedSince = c.comparedAt
 	}
 	if c.failure = err; err != nil {
 		return
@@ -76,10 +87,10 @@ func (c *fileCheck) compare(ctx context.Context) {
 
 	since := map[string]time.Time{}
 	for _, path := range paths {
-		since[path] = cmp.Or(c.since[path], c.compared)
+		since[path] = cmp.Or(c.differingSince[path], c.comparedAt)
 	}
-	if !maps.Equal(since, c.since) {
-		c.save(ctx, differingFilesFile, since)
+	if !maps.Equal(since, c.differingSince) {
+		c.saveState(ctx, differingFilesFile, since)
 	}
-	c.paths, c.since = paths, since
+	c.differingPaths, c.differingSince = paths, since
 }

@@ -15,7 +15,7 @@ func TestFileDifferencesAreReportedAfterAnHour(t *testing.T) {
 		var paths []string
 		var failure error
 		matching := api.ServerReport{MatchesPeer: true}
-		w := &Watchdog{Interval: time.Minute, StateDir: t.TempDir(), measured: matching}
+		w := &Watchdog{Interval: time.Minute, StateDir: t.TempDir(), nextReport: matching}
 		w.CompareFiles = func(context.Context) ([]string, error) { return paths, failure }
 
 		c, next := &fileCheck{Watchdog: w}, runInfo{}
@@ -23,10 +23,10 @@ func TestFileDifferencesAreReportedAfterAnHour(t *testing.T) {
 			for range minutes {
 				time.Sleep(time.Minute)
 				found = c.run(t.Context(), next)
-				next = runInfo{number: next.number + 1, isSuspect: len(found) > 0}
+				next = runInfo{previousRuns: next.previousRuns + 1, hadFindings: len(found) > 0}
 			}
-			if !reflect.DeepEqual(w.measured, matching) {
-				t.Errorf("the check changed the report to %+v", w.measured)
+			if !reflect.DeepEqual(w.nextReport, matching) {
+				t.Errorf("the check changed the report to %+v", w.nextReport)
 			}
 			return found
 		}

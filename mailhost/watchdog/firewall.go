@@ -18,9 +18,12 @@ const firewallGracePeriod = 2 * time.Second
 // ports open to everyone.
 type firewallCheck struct {
 	*Watchdog
-	restored time.Time
+	// restoredAt is when we last reloaded the table, or zero.
+	restoredAt time.Time
 }
 
+// run reloads the table if it's missing. It returns FindingFirewallMissing if
+// that fails, and FindingFirewallRestored for a while after it succeeds.
 func (c *firewallCheck) run(ctx context.Context, _ runInfo) []api.Finding {
 	if isFirewallLost(ctx) {
 		if _, err := program.Run(ctx, "", "nft", "-f", c.FirewallFile); err != nil {
@@ -29,19 +32,19 @@ func (c *firewallCheck) run(ctx context.Context, _ runInfo) []api.Finding {
 		if !isFirewallLoaded(ctx) {
 			return newFinding(api.FindingFirewallMissing, "%s does not block any ports", c.FirewallFile)
 		}
-		c.restored = time.Now()
+		c.restoredAt = time.Now()
 		c.Logger.Warn("reloaded missing firewall table", "file", c.FirewallFile)
 	}
 
 	// Keep reporting the reload long enough for monitoring to pick it up.
-	if time.Since(c.restored) < max(c.Interval, 3*reportInterval) {
-		return newFinding(api.FindingFirewallRestored, "reloaded %s at %s", c.FirewallFile, c.restored.UTC().Format("15:04:05 MST"))
+	if time.Since(c.restoredAt) < max(c.Interval, 3*reportInterval) {
+		return newFinding(api.FindingFirewallRestored, "reloaded %s at %s", c.FirewallFile, c.restoredAt.UTC().Format("15:04:05 MST"))
 	}
 	return nil
 }
 
-// isFirewallLost reports whether our rule is missing and still hasn't come back
-// after firewallGracePeriod.
+// isFirewallLost reports whether our table is missing and still hasn't come
+// back after firewallGracePeriod.
 func isFirewallLost(ctx context.Context) bool {
 	if isFirewallLoaded(ctx) {
 		return false
@@ -50,6 +53,8 @@ func isFirewallLost(ctx context.Context) bool {
 	return !isFirewallLoaded(ctx)
 }
 
+// isFirewallLoaded reports whether our table exists and still has a rule that
+// rejects connections.
 func isFirewallLoaded(ctx context.Context) bool {
 	rules, err := program.Run(ctx, "", "nft", "list", "chain", "inet", "mailraft", "input")
 	return err == nil && strings.Contains(rules, "reject")

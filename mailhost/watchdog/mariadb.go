@@ -14,43 +14,53 @@ const (
 	// outageIntervals is how long replication may be down before we report it,
 	// as a multiple of Watchdog.Interval. It must cover a restart of the other
 	// MariaDB, plus the minute between reconnection attempts.
-	outageIntervals = 5
-	deniedIntervals = 60 // backoff after a denied login, since MariaDB logs each one
+	outageIntervals       = 5
+	loginBackoffIntervals = 60 // intervals to wait after MariaDB denies our login, since it logs each attempt
 
 	replicationFile = "replication.json"
 )
 
-// replicationCheck monitors MariaDB replication. If that stops, user lookups
-// keep succeeding but return outdated passwords, so no other check would
-// notice.
+// replicationCheck monitors MariaDB replication, for sites that use it to keep
+// the user database the same on both servers. If replication stops, user
+// lookups keep succeeding but return outdated passwords, so no other check
+// would notice.
 type replicationCheck struct {
 	*Watchdog
-	deniedAt  time.Time
-	downSince time.Time // when replication was first seen down with the peer up, or zero
+	// loginDeniedAt is when MariaDB last denied our login as root, or zero.
+	loginDeniedAt time.Time
+	downSince     time.Time // when replication was first seen down while the other server was up, or zero
 
-	// isOverdue is set when we report a failure, and only cleared when
-	// replication works again. It's saved to disk, because otherwise every
-	// reboot would hide the problem for several minutes.
-	isOverdue bool
+	// hasFailed is set when we return a replication failure, and only cleared
+	// when replication works again. While it's set, an outage is reported
+	// without waiting for outageIntervals. It's saved in replicationFile,
+	// because otherwise every reboot would hide the problem for several
+	// minutes.
+	hasFailed bool
 }
 
-func (c *replicationCheck) run(ctx context.Context, t runInfo) []api.Finding {
-	if t.number == 0 {
-		c.load(replicationFile, &c.isOverdue)
+func (c *replicationCheck) run(ctx context.Context, info runInfo) []api.Finding {
+	if info.previousRuns == 0 {
+		c.loadState(replicationFile, &c.hasFailed)
 	}
-	found := c.checkSources(ctx, t)
+	found := c.checkSources(ctx, info)
 
-	// After a boot, MariaDB and the member may still be starting, so we can't
-	// tell yet whether the problem is fixed. Returning an unconfirmed finding
-	// holds back the first report until the next run.
-	if t.number == 0 && c.isOverdue && found == nil {
+	// Replication was failing before the watchdog restarted, and we haven't
+	// seen it work since. After a boot, that may be because MariaDB and the
+	// member are still starting. Return a finding anyway: it won't be reported
+	// unless the next run confirms it, but it makes the watchdog's first report
+	// wait for that run rather than declare the problem fixed.
+	if info.previousRuns == 0 && c.hasFailed && found == nil {
 		return newFinding(api.FindingUserReplication, "replication was failing before the last restart")
 	}
 	return found
 }
 
-func (c *replicationCheck) checkSources(ctx context.Context, t runInfo) []api.Finding {
-	if !t.isForced && time.Since(c.deniedAt) < deniedIntervals*c.Interval {
+// checkSources returns a finding if replication from any source (a server that
+// the local MariaDB replicates from) was stopped by an error, or has been down
+// for outageIntervals while the other server was up. It returns nil if it can't
+// query MariaDB.
+func (c *replicationCheck) checkSources(ctx context.Context, info runInfo) []api.Finding {
+	if !info.isAfterReload && time.Since(c.loginDeniedAt) < loginBackoffIntervals*c.Interval {
 		return nil
 	}
 
@@ -58,7 +68,7 @@ func (c *replicationCheck) checkSources(ctx context.Context, t runInfo) []api.Fi
 	// lookups will fail.
 	sources, err := mariadb.ListSources(ctx)
 	if errors.Is(err, mariadb.ErrDenied) {
-		c.deniedAt = time.Now()
+		c.loginDeniedAt = time.Now()
 	}
 	if err != nil {
 		return nil
@@ -67,35 +77,36 @@ func (c *replicationCheck) checkSources(ctx context.Context, t runInfo) []api.Fi
 	broken := slices.DeleteFunc(sources, func(s mariadb.Source) bool { return s.IsWorking })
 	if len(broken) == 0 {
 		c.downSince = time.Time{}
-		c.setOverdue(ctx, false)
+		c.setFailed(ctx, false)
 		return nil
 	}
 	if i := slices.IndexFunc(broken, func(s mariadb.Source) bool { return s.Failure != "" }); i >= 0 {
-		c.setOverdue(ctx, true)
+		c.setFailed(ctx, true)
 		return newFinding(api.FindingUserReplication, "stopped by error %s", broken[i].Failure)
 	}
 
 	// Replication is either trying to connect or was stopped manually. That
 	// doesn't matter while the other server is down, as there's nothing to
 	// miss.
-	if site, err := c.locate(ctx); err != nil || !site.IsPeerUp {
+	if site, err := c.querySite(ctx); err != nil || !site.IsPeerUp {
 		c.downSince = time.Time{}
 		return nil
 	}
 	if c.downSince.IsZero() {
 		c.downSince = time.Now()
 	}
-	if !c.isOverdue && time.Since(c.downSince) < outageIntervals*c.Interval {
+	if !c.hasFailed && time.Since(c.downSince) < outageIntervals*c.Interval {
 		return nil
 	}
 
-	c.setOverdue(ctx, true)
+	c.setFailed(ctx, true)
 	return newFinding(api.FindingUserReplication, "stopped or unable to connect to %s", broken[0].Host)
 }
 
-func (c *replicationCheck) setOverdue(ctx context.Context, isOverdue bool) {
-	if isOverdue != c.isOverdue {
-		c.isOverdue = isOverdue
-		c.save(ctx, replicationFile, isOverdue)
+// setFailed updates c.hasFailed, and saves it if it changed.
+func (c *replicationCheck) setFailed(ctx context.Context, hasFailed bool) {
+	if hasFailed != c.hasFailed {
+		c.hasFailed = hasFailed
+		c.saveState(ctx, replicationFile, hasFailed)
 	}
 }

@@ -72,7 +72,7 @@ func TestIdleReplicationIsReportedOnceThePeerIsUpForFiveMinutes(t *testing.T) {
 		c = &replicationCheck{Watchdog: c.Watchdog}
 		writeState(t, c.Watchdog, "state", "activating\n")
 		expect(t, "this server boots", c.run(t.Context(), runInfo{}), api.FindingUserReplication, "before the last restart")
-		expect(t, "MariaDB does not start", c.run(t.Context(), runInfo{number: 1}), "", "")
+		expect(t, "MariaDB does not start", c.run(t.Context(), runInfo{previousRuns: 1}), "", "")
 		writeState(t, c.Watchdog, "state", "active\n")
 		expect(t, "it has booted", runAfter(0), api.FindingUserReplication, "unable to connect to peer")
 

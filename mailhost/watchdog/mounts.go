@@ -13,33 +13,42 @@ import (
 )
 
 // This file detects a missing mail disk. Without its disk, Dovecot still
-// responds to lookups but shows empty mailboxes. The replication service knows
-// where every mailbox is stored, and saves that information on both servers
-// (doveadm.Disks). Before each report, we compare the local file with the
-// current mounts, which works even while the other server is down.
+// responds to lookups but shows empty mailboxes. The mailbox replication
+// service knows where every mailbox is stored, and saves the number of
+// mailboxes under each mount point in doveadm.DisksFile on both servers. Before
+// each report, we compare the local file with the current mounts, which works
+// even while the other server is down.
 
 const bootIDFile = "/proc/sys/kernel/random/boot_id"
 
 // mountState describes any mail disks that are missing from this server.
 type mountState struct {
 	problem     string // description of what's missing, or "" if nothing is
-	affectsMost bool   // most mailboxes are affected
-	lostSince   mail.Time
-	bootID      string // set only if mail is stored on a separate mount
+	affectsMost bool   // more than half of the mailboxes are missing
+	// lostSince is when the missing mailboxes were last intact. It's only set
+	// if they disappeared without any disk being unmounted.
+	lostSince mail.Time
+	// bootID changes on every boot, and is only set if mail is stored on a
+	// separate mount. Dovecot can start before that disk is mounted, too early
+	// for us to notice, so the members treat each boot as if the disk had been
+	// missing.
+	bootID string
 }
 
-// checkMounts updates p.mounts, and returns an error if most mailboxes are
-// missing. If a disk hangs, it uses the previous result.
+// checkMounts updates p.mounts for the next report. It returns an error if most
+// mailboxes are missing, in which case the caller reports that Dovecot can't
+// serve users. If a disk hangs, it uses the previous result.
 func (p *userProbe) checkMounts(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, usersTimeout)
 	defer cancel()
 
 	if p.state.StateDir == "" {
-		layout, _ := dovecot.ReadLayout(ctx, p.Dovecot) // the settings check reports errors
+		layout, _ := dovecot.ReadLayout(ctx, p.Dovecot) // settingsCheck reports errors
 		p.state.StateDir = layout.StateDir
 	}
 	dir := p.state.StateDir
 
+	// await stops waiting at the timeout, even if the read is stuck on a failed disk.
 	found, err := await(ctx, &p.guard, doveadm.DisksFile, func() (mountState, error) { return readMountState(doveadm.ReadDisks(dir)), nil })
 
 	p.mu.Lock()
@@ -53,6 +62,9 @@ func (p *userProbe) checkMounts(ctx context.Context) error {
 	return nil
 }
 
+// readMountState compares d, the replication service's record of where
+// mailboxes are stored, with what's mounted now. It can block on a failing
+// disk.
 func readMountState(d doveadm.Disks) (s mountState) {
 	if len(d.Mounts) > 0 {
 		id, _ := os.ReadFile(bootIDFile) // always present on Linux
@@ -60,17 +72,19 @@ func readMountState(d doveadm.Disks) (s mountState) {
 	}
 
 	var unmounted []string
-	mailboxes := 0
+	missingMailboxes := 0
 	for _, dir := range d.ListUnmounted() {
 		if d.Mounts[dir] > 0 { // ignore mount points that no longer hold any mailboxes
 			unmounted = append(unmounted, dir)
-			mailboxes += d.Mounts[dir]
+			missingMailboxes += d.Mounts[dir]
 		}
 	}
 
 	switch {
 	case len(unmounted) > 0:
-		s.problem, s.affectsMost = "nothing is mounted on "+strings.Join(unmounted, ", "), mailboxes > d.Mailboxes/2
+		s.problem, s.affectsMost = "nothing is mounted on "+strings.Join(unmounted, ", "), missingMailboxes > d.Mailboxes/2
+	// Everything is mounted, but the replication service saw most mailboxes
+	// vanish, for example because an empty disk was mounted instead.
 	case d.Loss.Dir != "":
 		s.problem, s.affectsMost = "most mailboxes have disappeared from "+d.Loss.Dir, true
 		s.lostSince = mail.At(d.Loss.Since)

@@ -17,24 +17,42 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// This file checks the IMAP, POP3 and ManageSieve ports. Mail clients can
-// connect to HAProxy on either server, and should always be routed to the
-// active Dovecot. Both Dovecots send the same greeting, so we query HAProxy to
-// find out where a probe went. If a probe fails, we connect to the active
-// Dovecot directly to work out which program is at fault.
+// This file checks the IMAP, POP3 and ManageSieve ports. Only one of the two
+// servers, the active one, serves users, while the passive one stands by. On
+// both, HAProxy listens on the public ports, and Dovecot has been moved to
+// other ports (143 becomes 10143). Mail clients can connect to either HAProxy,
+// and should always be routed to the active Dovecot.
+//
+// Both Dovecots send the same greeting, so we query HAProxy to find out where a
+// probe went. If a probe fails, we connect to the active Dovecot directly to
+// work out which program is at fault:
+//
+//   - FindingProxyDown: our HAProxy isn't answering on the port.
+//   - FindingProxyMisleads: it's running, but clients don't reach the active
+//     Dovecot through it.
+//   - FindingDovecotPort: Dovecot itself sends no greeting.
 
 const (
-	passiveIntervals = 10 // intervals between probes of the passive Dovecot, which has no users
-	// activeDetectIntervals is the number of intervals that we allow the active
-	// server to detect a dead port on its own Dovecot.
+	passiveIntervals = 10 // multiples of Watchdog.Interval between probes of the passive Dovecot
+	// activeDetectIntervals is how long the passive server gives the active one
+	// to notice that a port on its Dovecot is dead, as a multiple of
+	// Watchdog.Interval.
 	activeDetectIntervals = 3
 	statsTimeout          = 3 * time.Second
 )
 
 var (
-	errNoProxy      = errors.New("a program other than mailraft's HAProxy is listening")
+	errNoProxy = errors.New("a program other than mailraft's HAProxy is listening")
+	// sessionIdentity captures the session ID, client address and client port
+	// from each line of HAProxy's "show sess" output:
+	//
+	//	0x55d1c8e4a000: proto=tcpv4 src=127.0.0.1:54321 fe=...
 	sessionIdentity = regexp.MustCompile(`(?m)^(0x[0-9a-f]+): .*\bsrc=(\S+):(\d+) `)
-	sessionServer   = regexp.MustCompile(`(?m)^\s+server=.* addr=(\S+):\d+`)
+	// sessionServer captures the backend's address from the output of "show
+	// sess ID", which has an indented line such as:
+	//
+	//	server=a (id=1) addr=192.0.2.1:10143
+	sessionServer = regexp.MustCompile(`(?m)^\s+server=.* addr=(\S+):\d+`)
 )
 
 // misroutedError means that our HAProxy is running, but the greeting didn't
@@ -46,21 +64,23 @@ type portCheck struct {
 	*Watchdog
 	settings *settingsCheck
 
-	failingSince    time.Time // when the peer's active Dovecot stopped greeting us, or zero
+	failingSince time.Time // when the other server's active Dovecot stopped greeting us, or zero
+	// passivePassedAt is when checkPassiveDovecot last probed the ports, or
+	// zero if it found a fault.
 	passivePassedAt time.Time
 }
 
 // checkProxy probes the mail client ports through the local HAProxy.
-func (c *portCheck) checkProxy(ctx context.Context, t runInfo) []api.Finding {
-	all := c.settings.listPorts(ctx)
+func (c *portCheck) checkProxy(ctx context.Context, info runInfo) []api.Finding {
+	all := c.settings.listClientPorts(ctx)
 	var ports []dovecot.UserPort
 	for _, service := range []string{"imap-login", "pop3-login", "managesieve-login"} {
 		// Dovecot logs every probe, so alternate between each service's ports.
 		servicePorts := slices.DeleteFunc(slices.Clone(all), func(p dovecot.UserPort) bool { return p.Service != service })
-		ports = append(ports, alternatePorts(servicePorts, t)...)
+		ports = append(ports, alternatePorts(servicePorts, info)...)
 	}
 
-	site, _ := c.locate(ctx) // if this fails, we can still detect a dead HAProxy
+	site, _ := c.querySite(ctx) // on error, site is empty, but we can still detect a dead HAProxy
 	faults := slices.Concat(runAll(ports, func(p dovecot.UserPort) []portFault { return c.probeThroughProxy(ctx, site, p) })...)
 	if len(faults) == 0 {
 		c.failingSince = time.Time{}
@@ -69,64 +89,75 @@ func (c *portCheck) checkProxy(ctx context.Context, t runInfo) []api.Finding {
 
 	// If the active server changed while we were probing, the probes could have
 	// reached either one. Only a dead HAProxy is conclusive.
-	if after, _ := c.locate(ctx); after.ActiveAddr != site.ActiveAddr {
+	if after, _ := c.querySite(ctx); after.ActiveAddr != site.ActiveAddr {
 		faults = slices.DeleteFunc(faults, func(f portFault) bool { return f.kind != api.FindingProxyDown })
 	}
 	if !site.isActive() {
-		faults = c.leaveToActive(site, faults)
+		faults = c.dropActiveServerFaults(site, faults)
 	}
 	return summarize("Dovecot", c.dropExplained(ctx, faults))
 }
 
 // probeThroughProxy probes one port through HAProxy, and attributes any failure
-// to either HAProxy or Dovecot.
+// to either HAProxy or Dovecot. site.ActiveAddr is empty if we don't know which
+// server should be serving users, as during a switchover. In that case, either
+// Dovecot is acceptable, and a missing greeting isn't a fault as long as
+// HAProxy is running.
 func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovecot.UserPort) []portFault {
 	p := probe{dialect: dovecotDialects[port.Service], host: chooseAddress(port.Addresses), port: port.Port, hasTLS: port.HasTLS}
 	p.inspect = func(source netip.AddrPort) error { return c.checkSession(ctx, source, site.ActiveAddr) }
-	o := p.run(ctx)
+	result := p.run(ctx)
 
-	blame := func(kind api.FindingKind, text string) []portFault {
+	fault := func(kind api.FindingKind, text string) []portFault {
 		return []portFault{{kind: kind, port: port.Port, text: text}}
 	}
 	switch {
-	case o.err == nil && site.isActive():
-		return o.certificateFaults(time.Now())
-	case o.err == nil:
+	case result.err == nil && site.isActive():
+		return result.certificateFaults(time.Now())
+	case result.err == nil:
 		return nil // the other server checks its own certificate
-	case errors.As(o.err, new(misroutedError)):
-		return blame(api.FindingProxyMisleads, o.err.Error())
-	case !o.isConnected, errors.Is(o.err, errNoProxy):
-		return blame(api.FindingProxyDown, describe(o.err))
+	case errors.As(result.err, new(misroutedError)):
+		return fault(api.FindingProxyMisleads, result.err.Error())
+	case !result.isConnected, errors.Is(result.err, errNoProxy):
+		return fault(api.FindingProxyDown, describeError(result.err))
 	}
 
 	// The port is open, but we didn't get a greeting. Find out whether HAProxy
 	// or Dovecot is responsible.
 	if _, err := QueryProxy(ctx, c.ProxySocket, "show info"); err != nil {
-		return blame(api.FindingProxyDown, describe(o.err))
+		return fault(api.FindingProxyDown, describeError(result.err))
 	}
 	if site.ActiveAddr == "" {
 		return nil
 	}
 
+	// HAProxy is running, so try bypassing it. If Dovecot responds, or the
+	// other server can't be reached at all, the fault is in the route to
+	// Dovecot. Otherwise it's in Dovecot itself.
 	direct := probeDirectly(ctx, site.ActiveAddr, port)
 	isUnreachable := !direct.isConnected && !errors.Is(direct.err, syscall.ECONNREFUSED)
 	switch {
 	case direct.err == nil:
-		return blame(api.FindingProxyMisleads, describe(o.err)+", although the active Dovecot responds at "+site.ActiveAddr)
+		return fault(api.FindingProxyMisleads, describeError(result.err)+", although the active Dovecot responds at "+site.ActiveAddr)
 	case isUnreachable && !site.isActive():
-		return blame(api.FindingProxyMisleads, fmt.Sprintf("cannot reach %s: %s", site.ActiveAddr, describe(direct.err)))
+		return fault(api.FindingProxyMisleads, fmt.Sprintf("cannot reach %s: %s", site.ActiveAddr, describeError(direct.err)))
 	}
-	return []portFault{{kind: api.FindingDovecotPort, port: port.Moved(), text: describe(direct.err)}}
+	return []portFault{{kind: api.FindingDovecotPort, port: port.Moved(), text: describeError(direct.err)}}
 }
 
-// leaveToActive filters out faults in the active server's Dovecot, which that
-// server should report itself. It's only called when this server isn't active.
-// If the active server doesn't report them in time, the problem must be between
-// the servers, such as a firewall, and they're returned as routing faults.
-func (c *portCheck) leaveToActive(site Site, faults []portFault) (kept []portFault) {
-	// Track how long the failure has lasted. The timer restarts while the
-	// active server is reporting a problem, and is cleared if this run has no
-	// such failure.
+// dropActiveServerFaults is called when this server isn't active. It filters
+// out FindingDovecotPort faults, because they concern the active server's
+// Dovecot, and that server should report them itself.
+//
+// If the active server hasn't reported a problem after enough time to do so,
+// its Dovecot must be working locally. The problem is then between the servers,
+// such as a firewall, so those faults are kept and changed to
+// FindingProxyMisleads.
+func (c *portCheck) dropActiveServerFaults(site Site, faults []portFault) (kept []portFault) {
+	// c.failingSince times the failure across runs. Clear it here, and let the
+	// loop set it again if Dovecot is still failing. Time doesn't count while
+	// the active server is reporting a problem of its own
+	// (site.IsActiveFaulty), so restart the timer in that case.
 	since := c.failingSince
 	c.failingSince = time.Time{}
 	if since.IsZero() || site.IsActiveFaulty {
@@ -149,14 +180,15 @@ func (c *portCheck) leaveToActive(site Site, faults []portFault) (kept []portFau
 	return kept
 }
 
-// dropExplained filters out faults that have a known local cause. It drops all
-// of them if Dovecot has lost our settings, and those on Dovecot's own ports if
-// it isn't running.
+// dropExplained filters out faults whose cause is reported by another check. It
+// drops all of them if the local Dovecot's configuration is unreadable or has
+// lost our settings, and the FindingDovecotPort faults if the local Dovecot
+// isn't running.
 func (c *portCheck) dropExplained(ctx context.Context, faults []portFault) []portFault {
 	if len(faults) == 0 || c.settings.verify(ctx) != nil {
 		return nil
 	}
-	if c.settings.isRunning(ctx) {
+	if c.settings.isDovecotRunning(ctx) {
 		return faults
 	}
 	return slices.DeleteFunc(faults, func(f portFault) bool { return f.kind == api.FindingDovecotPort })
@@ -164,23 +196,23 @@ func (c *portCheck) dropExplained(ctx context.Context, faults []portFault) []por
 
 // checkPassiveDovecot probes the local Dovecot while this server is passive, to
 // make sure that it could serve users after a failover.
-func (c *portCheck) checkPassiveDovecot(ctx context.Context, t runInfo) []api.Finding {
-	if !t.isThorough() && time.Since(c.passivePassedAt) < passiveIntervals*c.Interval {
+func (c *portCheck) checkPassiveDovecot(ctx context.Context, info runInfo) []api.Finding {
+	if !info.isThorough() && time.Since(c.passivePassedAt) < passiveIntervals*c.Interval {
 		return nil
 	}
-	site, err := c.locate(ctx)
+	site, err := c.querySite(ctx)
 	if err != nil || site.isActive() {
 		return nil
 	}
 
-	ports := c.settings.listPorts(ctx)
+	ports := c.settings.listClientPorts(ctx)
 	var faults []portFault
-	for i, o := range runAll(ports, func(p dovecot.UserPort) probeResult { return probeDirectly(ctx, site.OwnAddr, p) }) {
-		if o.err != nil {
-			faults = append(faults, portFault{kind: api.FindingDovecotPort, port: o.port, text: describe(o.err)})
+	for i, result := range runAll(ports, func(p dovecot.UserPort) probeResult { return probeDirectly(ctx, site.OwnAddr, p) }) {
+		if result.err != nil {
+			faults = append(faults, portFault{kind: api.FindingDovecotPort, port: result.port, text: describeError(result.err)})
 		}
-		o.port = ports[i].Port // report the certificate under the public port, which the admin knows
-		faults = append(faults, o.certificateFaults(time.Now())...)
+		result.port = ports[i].Port // report the certificate under the public port, which the admin knows
+		faults = append(faults, result.certificateFaults(time.Now())...)
 	}
 
 	// Only wait passiveIntervals after a clean run. After a fault, probe again
@@ -193,7 +225,7 @@ func (c *portCheck) checkPassiveDovecot(ctx context.Context, t runInfo) []api.Fi
 }
 
 // probeDirectly probes the Dovecot on host the way HAProxy would connect to it:
-// on its relocated port, with a PROXY header.
+// on its moved port, with a PROXY protocol header.
 func probeDirectly(ctx context.Context, host string, port dovecot.UserPort) probeResult {
 	p := probe{dialect: dovecotDialects[port.Service], host: host, port: port.Moved(), hasTLS: port.HasTLS}
 	p.sendsProxyHeader, p.isRemote = true, true
@@ -237,6 +269,8 @@ func (c *portCheck) checkSession(ctx context.Context, source netip.AddrPort, act
 		}
 		return nil
 	}
+	// Our HAProxy is running but has no such session, so another program must
+	// have accepted the connection.
 	return misroutedError{errNoProxy}
 }
 

@@ -14,8 +14,8 @@ import (
 )
 
 // This file checks that Postfix is accepting mail and passing it on to the
-// members. They can't tell for themselves, since they only see the mail that
-// Postfix hands them.
+// cluster members, which deliver it to Dovecot. The members can't tell for
+// themselves, since they only see the mail that Postfix hands them.
 
 const (
 	smtpPort = 25
@@ -34,15 +34,18 @@ const (
 // postfixCheck holds the state shared by the Postfix checks, which run concurrently.
 type postfixCheck struct {
 	*Watchdog
+	// sampleNumber selects the users that checkBypass looks up. Only
+	// checkBypass uses it.
 	sampleNumber int
 
-	usersMu sync.Mutex
-	users   []string
-	listed  time.Time
+	// usersMu guards listUsers's cache of Dovecot usernames.
+	usersMu  sync.Mutex
+	users    []string
+	listedAt time.Time
 }
 
 // checkListeners probes the ports on which Postfix accepts mail from other hosts.
-func (c *postfixCheck) checkListeners(ctx context.Context, t runInfo) []api.Finding {
+func (c *postfixCheck) checkListeners(ctx context.Context, info runInfo) []api.Finding {
 	listeners, err := postfix.ListPublicListeners(ctx)
 	if err != nil {
 		return newFinding(api.FindingPostfixDown, "%s", firstLine(err))
@@ -54,21 +57,22 @@ func (c *postfixCheck) checkListeners(ctx context.Context, t runInfo) []api.Find
 		faults = append(faults, portFault{kind: api.FindingPostfixDown, port: smtpPort, text: text})
 	}
 
-	// Postfix logs every probe, so alternate between the listeners. The
-	// exception is postscreen, which delays its greeting. Its probes take a
-	// long time to fail, so we probe it on every run.
-	selected := alternatePorts(listeners, t)
+	// Postfix logs every probe, so each routine run only probes half of the
+	// listeners. The exception is postscreen, the only kind of listener with a
+	// GreetDelay, which we probe on every run. Waiting for its greeting already
+	// makes a failure slow to detect.
+	selected := alternatePorts(listeners, info)
 	listeners = slices.DeleteFunc(listeners, func(l postfix.Listener) bool { return l.GreetDelay == 0 && !slices.Contains(selected, l) })
 
-	recipient := probeRecipient(c.listUsers(ctx, t.isForced))
-	for _, o := range runAll(listeners, func(l postfix.Listener) probeResult { return probeListener(ctx, l, recipient) }) {
+	recipient := probeRecipient(c.listUsers(ctx, info.isAfterReload))
+	for _, result := range runAll(listeners, func(l postfix.Listener) probeResult { return probeListener(ctx, l, recipient) }) {
 		switch {
-		case errors.As(o.err, new(deferralError)):
-			faults = append(faults, portFault{kind: api.FindingPostfixDefers, port: o.port, text: describe(o.err)})
-		case o.err != nil:
-			faults = append(faults, portFault{kind: api.FindingPostfixDown, port: o.port, text: describe(o.err)})
+		case errors.As(result.err, new(deferralError)):
+			faults = append(faults, portFault{kind: api.FindingPostfixDefers, port: result.port, text: describeError(result.err)})
+		case result.err != nil:
+			faults = append(faults, portFault{kind: api.FindingPostfixDown, port: result.port, text: describeError(result.err)})
 		}
-		faults = append(faults, o.certificateFaults(time.Now())...)
+		faults = append(faults, result.certificateFaults(time.Now())...)
 	}
 	return summarize("Postfix", faults)
 }
@@ -85,40 +89,46 @@ func probeRecipient(users []string) string {
 	return "mailraft-probe@localhost"
 }
 
+// probeListener connects to l and checks its greeting and TLS. On port 25, it
+// also starts a message to recipient, but stops before DATA.
 func probeListener(ctx context.Context, l postfix.Listener, recipient string) probeResult {
 	p := probe{dialect: smtpDialect, host: l.Host, port: l.Port, hasTLS: l.HasTLS, sendsProxyHeader: l.IsBehindProxy, delay: l.GreetDelay}
 	if l.Port == smtpPort { // the other ports require authentication
 		p.recipient = recipient
 	}
-	o := p.run(ctx)
+	result := p.run(ctx)
 
 	// With smtpd_delay_reject = no, or at a connection limit, the site's policy
 	// can reject us as early as the greeting or the first EHLO. Postfix is
 	// still healthy.
-	if rejection, isRejected := o.err.(rejectionError); isRejected && policyReply.MatchString(rejection.reply) {
-		o.err = nil
+	if rejection, isRejected := result.err.(rejectionError); isRejected && policyReply.MatchString(rejection.reply) {
+		result.err = nil
 	}
-	return o
+	return result
 }
 
 // checkBypass reports mail that Postfix would deliver without going through the
 // members. It checks Postfix's settings, and the table entries for a rotating
 // sample of users.
-func (c *postfixCheck) checkBypass(ctx context.Context, t runInfo) []api.Finding {
+func (c *postfixCheck) checkBypass(ctx context.Context, info runInfo) []api.Finding {
 	// After a finding, keep the same sample so that we can confirm it.
-	if !t.isSuspect {
+	if !info.hadFindings {
 		c.sampleNumber++
 	}
 
+	// Split the users into samples of at most sampleSize by taking every nth
+	// one. With 250 users, for example, there are three samples, and the second
+	// consists of users 1, 4, 7 and so on.
 	var sample []string
-	users := c.listUsers(ctx, t.isForced)
-	samples := len(users)/sampleSize + 1
-	for i := c.sampleNumber % samples; i < len(users); i += samples {
+	users := c.listUsers(ctx, info.isAfterReload)
+	sampleCount := len(users)/sampleSize + 1
+	for i := c.sampleNumber % sampleCount; i < len(users); i += sampleCount {
 		sample = append(sample, users[i])
 	}
 
-	// Time out before the check does, so that a hung lookup table isn't
-	// reported as a bypass.
+	// A check that runs past checkTimeout is reported as a finding, in this
+	// case a bypass. Time out sooner, so that a hung lookup table doesn't cause
+	// that false alarm.
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 
@@ -131,9 +141,9 @@ func (c *postfixCheck) checkBypass(ctx context.Context, t runInfo) []api.Finding
 // checkFallback verifies that Postfix would use the other server's member if
 // the local one were down.
 func (c *postfixCheck) checkFallback(ctx context.Context, _ runInfo) []api.Finding {
-	site, err := c.locate(ctx)
+	site, err := c.querySite(ctx)
 	if err != nil {
-		return nil // there's no member to report to anyway
+		return nil // the local member is unavailable, so we couldn't report a finding anyway
 	}
 	if err := postfix.CheckFallback(ctx, site.OwnAddr); err != nil {
 		return newFinding(api.FindingPostfixFallback, "%v", err)
@@ -143,9 +153,9 @@ func (c *postfixCheck) checkFallback(ctx context.Context, _ runInfo) []api.Findi
 
 // checkBacklog records the queue size for the next report, and returns a
 // finding if too many messages for Dovecot users are overdue.
-func (c *postfixCheck) checkBacklog(ctx context.Context, t runInfo) []api.Finding {
+func (c *postfixCheck) checkBacklog(ctx context.Context, info runInfo) []api.Finding {
 	age := backlogIntervals * c.Interval
-	q, err := postfix.ReadQueue(ctx, c.listUsers(ctx, t.isForced), time.Now().Add(-age))
+	q, err := postfix.ReadQueue(ctx, c.listUsers(ctx, info.isAfterReload), time.Now().Add(-age))
 	c.updateReport(func(r *api.ServerReport) { r.Queued = q.Messages })
 
 	switch {
@@ -160,18 +170,18 @@ func (c *postfixCheck) checkBacklog(ctx context.Context, t runInfo) []api.Findin
 }
 
 // listUsers returns the cached list of Dovecot users, refreshing it every
-// listIntervals or if isForced is set. If the refresh fails, it returns the
+// listIntervals or if forceRefresh is set. If the refresh fails, it returns the
 // previous list.
-func (c *postfixCheck) listUsers(ctx context.Context, isForced bool) []string {
+func (c *postfixCheck) listUsers(ctx context.Context, forceRefresh bool) []string {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 
 	c.usersMu.Lock()
 	defer c.usersMu.Unlock()
 
-	if isForced || time.Since(c.listed) >= listIntervals*c.Interval {
+	if forceRefresh || time.Since(c.listedAt) >= listIntervals*c.Interval {
 		if users, err := c.Dovecot.ListUsers(ctx); err == nil {
-			c.users, c.listed = users, time.Now()
+			c.users, c.listedAt = users, time.Now()
 		}
 	}
 	return c.users

@@ -24,7 +24,8 @@ import (
 
 // This file implements a minimal SMTP, IMAP, POP3 and ManageSieve client for
 // probing ports. A probe reads the greeting and the TLS certificate, and
-// disconnects without logging in.
+// disconnects without logging in. The checks turn failed probes into
+// portFaults, which summarize combines into findings.
 
 const (
 	probeTimeout = 8 * time.Second
@@ -35,15 +36,20 @@ const (
 	expiryWarning = 14 * 24 * time.Hour
 )
 
-// dialect describes a mail protocol. Each command is paired with the prefix of
-// the last line of a successful reply.
+// dialect describes a mail protocol. Each command is paired with an "Accepted"
+// field, which is the prefix of the last line of a successful reply. For
+// example, SMTP's QUIT is paired with "221 ".
 type dialect struct {
+	// greeting is the prefix of the last line of the server's greeting.
 	greeting                          string
 	featuresCommand, featuresAccepted string // both empty if the greeting lists the capabilities
 	startTLS, tlsAccepted             string
-	tlsFeature                        string
-	quit, quitAccepted                string
-	rejection                         *regexp.Regexp
+	// tlsFeature is the capability that advertises the startTLS command.
+	tlsFeature string
+	// quit ends the session. rejection matches a line that rejects a command or
+	// the connection.
+	quit, quitAccepted string
+	rejection          *regexp.Regexp
 }
 
 var (
@@ -92,22 +98,25 @@ type probeResult struct {
 	err         error
 }
 
+// run connects to the port and runs the protocol exchange, giving up after
+// probeTimeout plus p.delay.
 func (p probe) run(ctx context.Context) probeResult {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout+p.delay)
 	defer cancel()
 
-	o := probeResult{port: p.port}
+	result := probeResult{port: p.port}
 	conn, err := p.dial(ctx)
 	if err != nil {
-		o.err = err
-		return o
+		result.err = err
+		return result
 	}
 	defer conn.Close()
+	// Interrupt any blocked read or write when ctx is done.
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
 
-	o.isConnected = true
-	o.certificate, o.err = p.converse(conn)
-	return o
+	result.isConnected = true
+	result.certificate, result.err = p.converse(conn)
+	return result
 }
 
 // dial connects to the port. It uses a loopback source address where possible,
@@ -131,6 +140,7 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 	s := &session{rejection: p.rejection}
 	s.use(conn)
 
+	// Give loopback as the client's address, so that fail2ban won't ban us.
 	if p.sendsProxyHeader {
 		fmt.Fprintf(conn, "PROXY TCP4 127.0.0.1 127.0.0.1 %d %d\r\n", source.Port(), p.port) // a write error will surface in the next read
 	}
@@ -155,7 +165,7 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 	offersTLS := !p.hasTLS && strings.Contains(features, p.tlsFeature)
 	if offersTLS {
 		if reply, err := s.roundTrip(p.startTLS, p.tlsAccepted); err != nil {
-			err = fmt.Errorf("%s: %s", p.tlsFeature, describe(err))
+			err = fmt.Errorf("%s: %s", p.tlsFeature, describeError(err))
 			if strings.HasPrefix(reply, "454") { // Postfix can't read its key, or a milter is down
 				err = deferralError{err}
 			}
@@ -175,7 +185,7 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 	if p.recipient != "" {
 		commands = append(commands, "MAIL FROM:<>", "RCPT TO:<"+p.recipient+">")
 	}
-	err = s.beginMail(commands)
+	err = s.trySMTPCommands(commands)
 
 	_, _ = s.roundTrip(p.quit, p.quitAccepted) // keep the server from logging a lost connection
 	return certificate, err
@@ -188,14 +198,17 @@ type session struct {
 	rejection *regexp.Regexp
 }
 
+// use makes the session read from and write to conn, reading at most maxReply
+// bytes in total.
 func (s *session) use(conn net.Conn) {
 	s.conn, s.lines = conn, bufio.NewReader(io.LimitReader(conn, maxReply))
 }
 
 // roundTrip sends command, unless it's empty, and returns the reply up to and
-// including the first line that starts with last. If the server rejects the
-// command, it returns just the rejecting line, along with a rejectionError.
-func (s *session) roundTrip(command, last string) (reply string, err error) {
+// including the first line that starts with lastLinePrefix. If the server
+// rejects the command, it returns just the rejecting line, along with a
+// rejectionError.
+func (s *session) roundTrip(command, lastLinePrefix string) (reply string, err error) {
 	if command != "" {
 		fmt.Fprintf(s.conn, "%s\r\n", command) // a write error will surface in the next read
 	}
@@ -206,7 +219,7 @@ func (s *session) roundTrip(command, last string) (reply string, err error) {
 		switch {
 		case err != nil:
 			return "", err
-		case strings.HasPrefix(line, last):
+		case strings.HasPrefix(line, lastLinePrefix):
 			return reply, nil
 		case s.rejection.MatchString(line):
 			return line, rejectionError{reply: line}
@@ -222,8 +235,9 @@ func (e rejectionError) Error() string {
 }
 
 // policyReply matches the replies that Postfix uses to enforce restrictions and
-// limits, or to demand a client certificate. A 421 only counts if its enhanced
-// status code is 4.7.x, meaning security or policy (RFC 3463 §3.8).
+// limits, or to demand a client certificate: any 5xx, 450, and 421 with
+// enhanced status code 4.7.x (security or policy, RFC 3463 §3.8). They show
+// that Postfix is working, even though it turned the probe away.
 var policyReply = regexp.MustCompile(`^(5|450|421 4\.7\.)`)
 
 // deferralError means that an SMTP server is responding but can't accept any
@@ -232,8 +246,8 @@ type deferralError struct{ error }
 
 func (e deferralError) Unwrap() error { return e.error }
 
-// beginMail sends SMTP commands, stopping at the first rejection. It returns a
-// deferralError if the server:
+// trySMTPCommands sends commands in order, stopping at the first rejection. It
+// returns a deferralError if the server:
 //
 //   - hangs or disconnects;
 //   - replies 451 (a milter or lookup table is down) or 452 (the disk is full);
@@ -242,7 +256,7 @@ func (e deferralError) Unwrap() error { return e.error }
 //
 // Other rejections aren't errors. They reflect the site's policy, which may
 // only affect the probe.
-func (s *session) beginMail(commands []string) error {
+func (s *session) trySMTPCommands(commands []string) error {
 	for _, command := range commands {
 		reply, err := s.roundTrip(command, "250 ")
 		isLocalFault := strings.HasPrefix(reply, "451") || strings.HasPrefix(reply, "452")
@@ -252,9 +266,9 @@ func (s *session) beginMail(commands []string) error {
 			return deferralError{err}
 		case errors.As(err, new(rejectionError)):
 			return nil
-		case err != nil: // not policy: Postfix replies before it deliberately disconnects
+		case err != nil: // a hang or disconnect; had it been policy, Postfix would have replied first
 			verb, _, _ := strings.Cut(command, " ")
-			return deferralError{fmt.Errorf("%s: %s", verb, describe(err))}
+			return deferralError{fmt.Errorf("%s: %s", verb, describeError(err))}
 		}
 	}
 	return nil
@@ -266,15 +280,15 @@ func (s *session) beginMail(commands []string) error {
 func (s *session) handshake() (*x509.Certificate, error) {
 	secured := tls.Client(s.conn, &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS10})
 	if err := secured.Handshake(); err != nil {
-		return nil, fmt.Errorf("TLS: %s", describe(err))
+		return nil, fmt.Errorf("TLS: %s", describeError(err))
 	}
 	s.use(secured)
 	return secured.ConnectionState().PeerCertificates[0], nil
 }
 
-// describe returns a short description of why a probe failed, without the
+// describeError returns a short description of why a probe failed, without the
 // connection's addresses.
-func describe(err error) string {
+func describeError(err error) string {
 	var errno syscall.Errno
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded):
@@ -303,10 +317,10 @@ func runAll[T, R any](items []T, try func(T) R) []R {
 // the number of probes in the server's log. It returns all of them if there's
 // only one, on the first run, after a reload, and after a run that had
 // findings.
-func alternatePorts[T any](ports []T, t runInfo) (chosen []T) {
+func alternatePorts[T any](ports []T, info runInfo) (chosen []T) {
 	for i, port := range ports {
-		hasTurn := len(ports) == 1 || i%2 == t.number%2
-		if t.isThorough() || hasTurn {
+		hasTurn := len(ports) == 1 || i%2 == info.previousRuns%2
+		if info.isThorough() || hasTurn {
 			chosen = append(chosen, port)
 		}
 	}
@@ -322,14 +336,14 @@ type portFault struct {
 
 // certificateFaults returns a fault if the probe saw a certificate that has
 // expired, isn't valid yet or is about to expire.
-func (o probeResult) certificateFaults(now time.Time) []portFault {
-	c := o.certificate
+func (r probeResult) certificateFaults(now time.Time) []portFault {
+	c := r.certificate
 	if c == nil {
 		return nil
 	}
 
 	const layout = "2006-01-02 15:04 MST"
-	f := portFault{kind: api.FindingCertificateExpired, port: o.port}
+	f := portFault{kind: api.FindingCertificateExpired, port: r.port}
 	switch {
 	case now.After(c.NotAfter):
 		f.text = "expired on " + c.NotAfter.UTC().Format(layout)
@@ -344,9 +358,12 @@ func (o probeResult) certificateFaults(now time.Time) []portFault {
 }
 
 // summarize converts faults to findings, grouping ports that have the same
-// problem. Certificate findings also include the name of the program.
+// problem, as in "ports 143, 993: connection refused". A certificate finding's
+// kind doesn't say whose certificate it is, so its detail starts with program,
+// such as "Postfix".
 func summarize(program string, faults []portFault) (found []api.Finding) {
 	for len(faults) > 0 {
+		// Remove the first fault and all others like it, collecting their ports.
 		first := faults[0]
 		var ports []string
 		faults = slices.DeleteFunc(faults, func(f portFault) bool {

@@ -253,9 +253,9 @@ func must(t *testing.T, err error) {
 }
 
 func TestFullProjectQuotaIsNotAFullDisk(t *testing.T) {
-	quota := disk{dir: "anna", device: 1, bytes: 1 << 30}
-	whole := disk{dir: "ben", device: 1, bytes: 1 << 40, freeBytes: 1 << 39}
-	other := disk{dir: "carl", device: 2, bytes: 1 << 40}
+	quota := disk{dir: "anna", device: 1, totalBytes: 1 << 30}
+	whole := disk{dir: "ben", device: 1, totalBytes: 1 << 40, freeBytes: 1 << 39}
+	other := disk{dir: "carl", device: 2, totalBytes: 1 << 40}
 
 	got := addDisk(addDisk(addDisk(nil, quota), whole), other)
 	if want := []disk{whole, other}; !slices.Equal(got, want) {

@@ -12,13 +12,28 @@ import (
 )
 
 // This file detects configuration drift, such as an installer rewriting
-// Dovecot's files, or an admin changing one server but not the other. These
-// checks are expensive, so they only run after a change or at long intervals.
+// Dovecot's files, or an admin changing one server but not the other. It has
+// four checks:
+//
+//   - settingsCheck: does Dovecot still have the settings that "mailraft host
+//     connect" added?
+//   - checkOutdated: has every program and file picked up the latest upgrade?
+//   - selfTestCheck: does delivery to a temporary mailbox still work?
+//   - comparisonCheck: are the two servers configured alike?
+//
+// They're called about once per Watchdog.Interval, but only do their expensive
+// work after a change or at longer intervals. In between, they reuse the last
+// result.
 
 const (
+	// settingsFile holds the digest of the last Dovecot configuration that
+	// passed verify.
 	settingsFile = "settings.json"
 
-	// How often the checks run, as multiples of Watchdog.Interval.
+	// How often the expensive work is repeated, as multiples of
+	// Watchdog.Interval (a minute by default). retryIntervals applies after a
+	// failed settings check or self-test, and while the servers differ.
+	// fileCheck also uses it.
 	selfTestIntervals   = 24 * 60
 	comparisonIntervals = 60
 	oldFilesIntervals   = 10
@@ -32,21 +47,22 @@ type settingsCheck struct {
 	*Watchdog
 
 	// checkMu guards the cached result of verify.
-	checkMu sync.Mutex
-	digest  string // digest of the configuration that failure applies to
-	failure error
-	checked time.Time // when the configuration was last fully checked
+	checkMu   sync.Mutex
+	digest    string // hash of the configuration that failure applies to; "" if nothing is cached
+	failure   error
+	checkedAt time.Time // when the configuration was last fully checked
 
+	// instanceMu guards the cached result of loadInstance.
 	instanceMu sync.Mutex
 	instance   dovecot.Instance
 }
 
-func (c *settingsCheck) run(ctx context.Context, t runInfo) []api.Finding {
-	// The failure may have been temporary, caused by a Dovecot upgrade or a
-	// full disk, for example. Clear the digest to make verify check again
-	// instead of returning its cached result.
+func (c *settingsCheck) run(ctx context.Context, info runInfo) []api.Finding {
+	// A cached failure may have been temporary, caused by a Dovecot upgrade or
+	// a full disk, for example. When a retry is due, clear the digest to make
+	// verify check again even though the configuration hasn't changed.
 	c.checkMu.Lock()
-	if c.failure != nil && c.isDue(t, c.checked, retryIntervals, c.failure) {
+	if c.failure != nil && c.isDue(info, c.checkedAt, retryIntervals, c.failure) {
 		c.digest = ""
 	}
 	c.checkMu.Unlock()
@@ -74,19 +90,20 @@ func (c *settingsCheck) verify(ctx context.Context) error {
 		return c.failure
 	}
 
-	var passed string
-	if c.load(settingsFile, &passed); digest == passed {
+	var passedDigest string
+	if c.loadState(settingsFile, &passedDigest); digest == passedDigest {
 		c.digest, c.failure = digest, nil
 		return nil
 	}
 
 	c.digest, c.failure = digest, dovecot.CheckSetup(ctx, c.Dovecot)
-	c.checked = time.Now()
+	c.checkedAt = time.Now()
+	// Don't cache the result of an interrupted check.
 	if ctx.Err() != nil {
 		c.digest = ""
 	}
 	if c.failure == nil {
-		c.save(ctx, settingsFile, digest)
+		c.saveState(ctx, settingsFile, digest)
 	}
 	return c.failure
 }
@@ -103,18 +120,22 @@ func (c *settingsCheck) loadInstance(ctx context.Context) dovecot.Instance {
 	return c.instance
 }
 
-func (c *settingsCheck) listPorts(ctx context.Context) []dovecot.UserPort {
+// listClientPorts returns the IMAP, POP3 and ManageSieve ports that HAProxy has
+// taken over from Dovecot.
+func (c *settingsCheck) listClientPorts(ctx context.Context) []dovecot.UserPort {
 	return c.loadInstance(ctx).MovedPorts()
 }
 
-func (c *settingsCheck) isRunning(ctx context.Context) bool { return c.loadInstance(ctx).IsRunning() }
+func (c *settingsCheck) isDovecotRunning(ctx context.Context) bool {
+	return c.loadInstance(ctx).IsRunning()
+}
 
 // checkOutdated reports programs and files that haven't picked up an upgrade.
 // Upgrading mailraft restarts the watchdog, so the files only need to be
 // checked occasionally.
-func (w *Watchdog) checkOutdated(ctx context.Context, t runInfo) []api.Finding {
+func (w *Watchdog) checkOutdated(ctx context.Context, info runInfo) []api.Finding {
 	old := w.ListOldPrograms(ctx)
-	if t.isThorough() || t.number%oldFilesIntervals == 0 {
+	if info.isThorough() || info.previousRuns%oldFilesIntervals == 0 {
 		files, err := w.ListOldFiles(ctx)
 		if err != nil {
 			return newFinding(api.FindingOutdated, "%s", firstLine(err))
@@ -128,8 +149,8 @@ func (w *Watchdog) checkOutdated(ctx context.Context, t runInfo) []api.Finding {
 	return newFinding(api.FindingOutdated, "%s", strings.Join(old, ", "))
 }
 
-// selfTestCheck runs the self-test at startup, whenever Dovecot's configuration
-// changes, and daily.
+// selfTestCheck runs the self-test, which tests delivery to a temporary
+// mailbox, at startup, whenever Dovecot's configuration changes, and daily.
 type selfTestCheck struct {
 	*Watchdog
 	settings *settingsCheck
@@ -139,7 +160,7 @@ type selfTestCheck struct {
 	failure  error
 }
 
-func (c *selfTestCheck) run(ctx context.Context, t runInfo) []api.Finding {
+func (c *selfTestCheck) run(ctx context.Context, info runInfo) []api.Finding {
 	if !c.servesUsers() || c.settings.verify(ctx) != nil {
 		return nil // the self-test would fail for a reason that's already reported
 	}
@@ -150,7 +171,7 @@ func (c *selfTestCheck) run(ctx context.Context, t runInfo) []api.Finding {
 		intervals = retryIntervals
 	}
 
-	if digest != c.digest || c.isDue(t, c.testedAt, intervals, c.failure) {
+	if digest != c.digest || c.isDue(info, c.testedAt, intervals, c.failure) {
 		c.failure = c.SelfTest(ctx)
 		c.digest, c.testedAt = digest, time.Now()
 		c.updateReport(func(r *api.ServerReport) { r.HasPassedSelfTest = c.failure == nil })
@@ -171,14 +192,17 @@ func (c *selfTestCheck) run(ctx context.Context, t runInfo) []api.Finding {
 type comparisonCheck struct {
 	*Watchdog
 
-	compared time.Time
-	isEqual  bool
-	failure  error
+	comparedAt time.Time
+	isEqual    bool
+	failure    error
 }
 
-func (c *comparisonCheck) run(ctx context.Context, t runInfo) []api.Finding {
-	if t.number == 0 || !c.servesUsers() {
-		return nil // programs may still be starting, or users can't be listed for a reason that's already reported
+func (c *comparisonCheck) run(ctx context.Context, info runInfo) []api.Finding {
+	// Skip the first run, when programs may still be starting. Also skip unless
+	// the latest user lookups succeeded, or the comparison would fail to list
+	// the users for a reason that's already reported.
+	if info.previousRuns == 0 || !c.servesUsers() {
+		return nil
 	}
 
 	intervals := comparisonIntervals
@@ -189,10 +213,10 @@ func (c *comparisonCheck) run(ctx context.Context, t runInfo) []api.Finding {
 		intervals = retryIntervals
 	}
 
-	if c.isDue(t, c.compared, intervals, c.failure) {
+	if c.isDue(info, c.comparedAt, intervals, c.failure) {
 		var comparison api.Comparison
 		comparison, c.isEqual, c.failure = c.Compare(ctx)
-		c.compared = time.Now()
+		c.comparedAt = time.Now()
 		c.updateReport(func(r *api.ServerReport) { r.MatchesPeer = c.isEqual })
 		if c.failure == nil {
 			c.updateReport(func(r *api.ServerReport) { r.Comparison = &comparison })
@@ -206,9 +230,11 @@ func (c *comparisonCheck) run(ctx context.Context, t runInfo) []api.Finding {
 }
 
 // isDue reports whether an expensive check should run again, given the time and
-// error of its last run. It's due after the given number of intervals, after a
-// reload, or when a failure still needs to be confirmed.
-func (w *Watchdog) isDue(t runInfo, last time.Time, intervals int, failure error) bool {
-	needsConfirmation := failure != nil && !t.isConfirmed
-	return t.isForced || needsConfirmation || time.Since(last) >= time.Duration(intervals)*w.Interval
+// error of its last run. It's due after the given multiple of w.Interval, or
+// when an admin reloads the service. It's also due while a failure is
+// unconfirmed, since a finding must be seen twice before it's reported, and a
+// cached result shouldn't count as the second time.
+func (w *Watchdog) isDue(info runInfo, last time.Time, intervals int, failure error) bool {
+	needsConfirmation := failure != nil && !info.hasConfirmedFinding
+	return info.isAfterReload || needsConfirmation || time.Since(last) >= time.Duration(intervals)*w.Interval
 }

@@ -18,18 +18,28 @@ import (
 )
 
 // This file checks whether Dovecot can serve users. Dovecot still sends a
-// greeting when its user database is down, so we look up real users, as it
-// would for a login or delivery. The result can trigger a failover, so we only
-// report UsersFailed if no user works, and UsersUntried whenever we're unsure.
+// greeting when its user database is down, so we look up real users in its
+// userdb (account details) and passdb (passwords), as it would for a login or
+// delivery.
+//
+// We first try the "known" users, a few whose lookups have worked before. If
+// they all fail, we "search" the full user list for one that works. The result
+// is one of:
+//
+//   - UsersServed: at least one user works.
+//   - UsersFailed: no user works, or most mailboxes are missing (see
+//     mounts.go). This can trigger a failover.
+//   - UsersUntried: we're unsure, for example because a search hasn't finished.
 
 const (
 	usersFile    = "users.json"
 	usersTimeout = 15 * time.Second // limit on all the lookups for one report
 	searchTime   = 5 * time.Second  // after this long, a search pauses until the next report
 	maxKnown     = 3
-	// minErrors is the number of other users whose lookups must also return
-	// errors before we conclude that the problem isn't limited to a few
-	// accounts.
+	// minErrors is how many lookups in a search must return errors, in addition
+	// to a known user's, before we conclude that the problem isn't limited to a
+	// few accounts. It's also how many users we try per report once the search
+	// has failed.
 	minErrors = 5
 	// learnInterval is how often we look for more working users, or retry a
 	// passdb that doesn't respond to lookups.
@@ -41,28 +51,40 @@ const (
 // users who have worked and tries them first. It isn't safe for concurrent use.
 type userProbe struct {
 	*Watchdog
+	// state is current. saved is what was last written to usersFile.
 	state, saved userState
 
-	denied      []string // known users that Dovecot reported as nonexistent in this run
+	notFound    []string // known users that Dovecot said don't exist in this run
 	hasTimedOut bool     // a lookup in this run timed out
 
 	// Progress of the search for a working user, which starts when all known
-	// users have failed.
-	listed, pending []string
-	errorCount      int
-	hasFailed       bool
+	// users have failed and can span many runs.
+	//
+	//   - searchList is the sorted user list. The search restarts if it
+	//     changes.
+	//   - searchQueue holds the users still to be tried, in random order.
+	//   - searchErrors counts failed lookups, except for nonexistent users.
+	//   - hasSearchFailed is set once we've concluded that no user works. We
+	//     keep trying users after that, to notice a recovery.
+	searchList, searchQueue []string
+	searchErrors            int
+	hasSearchFailed         bool
 
-	learned      time.Time
-	passdbMisses int
-	passdbPaused time.Time
+	// learnedAt is when learnUsers last looked for more users.
+	learnedAt time.Time
+	// passdbMisses counts consecutive passdb lookups that didn't succeed, but
+	// that tryPassdb didn't treat as errors. After too many, it sets
+	// passdbPausedAt and skips the passdb for learnInterval.
+	passdbMisses   int
+	passdbPausedAt time.Time
 }
 
 // userState is the part of userProbe that's saved across restarts. We need it
 // because Dovecot can't list users while its database is down.
 type userState struct {
 	Known     []knownUser `json:"known"`      // users whose lookups have succeeded
-	HasPassdb bool        `json:"has_passdb"` // the passdb has responded to a lookup
-	StateDir  string      `json:"state_dir"`  // mailraft's subdirectory of Dovecot's state directory
+	HasPassdb bool        `json:"has_passdb"` // a passdb lookup has succeeded, so later errors indicate a real fault
+	StateDir  string      `json:"state_dir"`  // our subdirectory of Dovecot's state_dir, cached by checkMounts
 }
 
 type knownUser struct {
@@ -72,8 +94,8 @@ type knownUser struct {
 
 func newUserProbe(w *Watchdog) *userProbe {
 	p := &userProbe{Watchdog: w}
-	w.load(usersFile, &p.state)
-	w.load(usersFile, &p.saved)
+	w.loadState(usersFile, &p.state)
+	w.loadState(usersFile, &p.saved)
 	p.publishDirs()
 	return p
 }
@@ -82,26 +104,29 @@ func newUserProbe(w *Watchdog) *userProbe {
 // the error gives the reason. With UsersUntried, it's errSlowLookup if a lookup
 // timed out.
 func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
-	limited, cancel := context.WithTimeout(ctx, usersTimeout)
+	lookupCtx, cancel := context.WithTimeout(ctx, usersTimeout)
 	defer cancel()
 
 	p.hasTimedOut = false
-	service, err := p.tryKnownThenOthers(limited)
+	service, err := p.tryKnownThenOthers(lookupCtx)
 
 	// Don't fail over just because lookups are slow. Anyone can slow them down,
 	// for example with wrong passwords that are delayed in PAM, and that load
-	// would follow the users to the other server.
+	// would follow the users to the other server. A timeout only counts as a
+	// failure if Dovecot can't connect to its database.
 	isSlow := p.hasTimedOut && service != api.UsersServed && !p.isDatabaseUnreachable(ctx)
 	if isSlow {
 		service, err = api.UsersUntried, errSlowLookup
 	}
 
+	// Discard any search in progress. Either a user works, or the search has
+	// counted timeouts that we've just decided to ignore.
 	if isSlow || service == api.UsersServed {
-		p.listed, p.pending, p.errorCount, p.hasFailed = nil, nil, 0, false
+		p.searchList, p.searchQueue, p.searchErrors, p.hasSearchFailed = nil, nil, 0, false
 	}
 	if service == api.UsersServed {
-		p.dropDenied()
-		p.learnUsers(limited)
+		p.forgetDeletedUsers()
+		p.learnUsers(lookupCtx)
 	}
 
 	// A configuration error breaks doveadm, but the running Dovecot carries on
@@ -111,18 +136,21 @@ func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 		service = api.UsersUntried
 	}
 
+	// Lookups still succeed when the mail disk is missing, but users would see
+	// empty mailboxes.
 	if missing := p.checkMounts(ctx); missing != nil {
 		service, err = api.UsersFailed, missing
 	}
 
-	// Sort before comparing. The order changes often and isn't worth a write.
+	// Save the state if it has changed. Sort the known users before comparing,
+	// because their order changes often and isn't worth a write.
 	byName := func(a, b knownUser) int { return strings.Compare(a.Name, b.Name) }
 	sorted := p.state
 	sorted.Known = slices.SortedFunc(slices.Values(p.state.Known), byName)
 	if !reflect.DeepEqual(sorted, p.saved) {
 		p.saved = sorted
 		p.publishDirs()
-		p.save(ctx, usersFile, p.saved)
+		p.saveState(ctx, usersFile, p.saved)
 	}
 	return service, err
 }
@@ -131,7 +159,7 @@ func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 // it searches the full user list.
 func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, error) {
 	var failure error // error for a known user who still exists
-	p.denied = nil
+	p.notFound = nil
 	for i, u := range slices.Clone(p.state.Known) {
 		err := p.tryUser(ctx, u.Name)
 		switch {
@@ -140,13 +168,15 @@ func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, er
 		case ctx.Err() != nil:
 			p.state.Known = slices.Concat(p.state.Known[i+1:], p.state.Known[:i+1]) // start with a different user next time
 			return api.UsersFailed, err
-		case isDenied(err):
-			p.denied = append(p.denied, u.Name)
+		case isUserNotFound(err):
+			p.notFound = append(p.notFound, u.Name)
 		default:
 			failure = err
 		}
 	}
 
+	// Without a user list, we can't search. That's a failure if we had known
+	// users and none of them worked. If we had none, we've learned nothing.
 	users, err := p.listUsers(ctx)
 	switch {
 	case err == nil:
@@ -159,56 +189,61 @@ func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, er
 	return api.UsersUntried, nil
 }
 
-// search tries users in random order until one works. Most accounts may be
-// disabled, so a search can span many reports, returning UsersUntried in the
-// meantime. hasKnownError means that a known user's lookup failed with an error
-// other than "unknown user". users must not be empty.
+// search tries users in random order until one works. Dovecot may list many
+// accounts that it then can't look up, such as disabled ones, so a search can
+// span many reports, returning UsersUntried in the meantime. users must not be
+// empty.
+//
+// It returns UsersFailed once every user has failed. If hasKnownError is set,
+// meaning that a known user's lookup failed with an error other than "unknown
+// user", then minErrors more such errors are enough.
 func (p *userProbe) search(ctx context.Context, users []string, hasKnownError bool) (api.UserService, error) {
 	slices.Sort(users)
-	if !slices.Equal(users, p.listed) {
-		p.listed, p.pending, p.errorCount, p.hasFailed = users, nil, 0, false
+	if !slices.Equal(users, p.searchList) {
+		p.searchList, p.searchQueue, p.searchErrors, p.hasSearchFailed = users, nil, 0, false
 	}
-	if len(p.pending) == 0 {
-		p.pending = shuffle(users)
+	if len(p.searchQueue) == 0 {
+		p.searchQueue = shuffle(users)
 	}
 
 	began := time.Now()
 	for tried := 1; ; tried++ {
-		err := p.tryUser(ctx, p.pending[0])
+		err := p.tryUser(ctx, p.searchQueue[0])
 		if err == nil {
 			return api.UsersServed, nil
 		}
-		p.pending = p.pending[1:]
-		if !isDenied(err) {
-			p.errorCount++
+		p.searchQueue = p.searchQueue[1:]
+		if !isUserNotFound(err) {
+			p.searchErrors++
 		}
 
-		// This can trigger a failover, so a few broken accounts mustn't be enough.
-		isGeneralFault := hasKnownError && p.errorCount >= minErrors
-		hasTriedAll := len(p.pending) == 0
+		// A failed search can trigger a failover, so a few broken accounts
+		// mustn't be enough.
+		isGeneralFault := hasKnownError && p.searchErrors >= minErrors
+		hasTriedAll := len(p.searchQueue) == 0
 		if isGeneralFault || hasTriedAll {
-			p.hasFailed = true
+			p.hasSearchFailed = true
 		}
 
 		// Once the search has failed, only try a few users per report, because
 		// Dovecot may log every failure.
-		isLate := time.Since(began) > searchTime || ctx.Err() != nil
+		isOutOfTime := time.Since(began) > searchTime || ctx.Err() != nil
 		hasTriedEnough := tried >= minErrors || hasTriedAll
-		mayEnd := hasTriedEnough || isLate
+		mayEnd := hasTriedEnough || isOutOfTime
 		switch {
-		case p.hasFailed && mayEnd:
+		case p.hasSearchFailed && mayEnd:
 			return api.UsersFailed, err
-		case isLate:
+		case isOutOfTime:
 			return api.UsersUntried, nil
 		}
 	}
 }
 
-// dropDenied removes deleted users from the known list. Only call it after
-// another user has worked. If none do, the database may just be temporarily
-// empty.
-func (p *userProbe) dropDenied() {
-	others := slices.DeleteFunc(slices.Clone(p.state.Known), func(u knownUser) bool { return slices.Contains(p.denied, u.Name) })
+// forgetDeletedUsers removes the users in p.notFound from the known list. Only
+// call it after another user has worked. If none do, the database may just be
+// temporarily empty.
+func (p *userProbe) forgetDeletedUsers() {
+	others := slices.DeleteFunc(slices.Clone(p.state.Known), func(u knownUser) bool { return slices.Contains(p.notFound, u.Name) })
 	if len(others) > 0 {
 		p.state.Known = others
 	}
@@ -217,10 +252,10 @@ func (p *userProbe) dropDenied() {
 // learnUsers occasionally tops up the list of known users, so that one broken
 // account doesn't trigger a search.
 func (p *userProbe) learnUsers(ctx context.Context) {
-	if len(p.state.Known) >= maxKnown || time.Since(p.learned) < learnInterval {
+	if len(p.state.Known) >= maxKnown || time.Since(p.learnedAt) < learnInterval {
 		return
 	}
-	p.learned = time.Now()
+	p.learnedAt = time.Now()
 
 	users, _ := p.listUsers(ctx) // best effort; we already have one working user
 	for _, name := range shuffle(users)[:min(len(users), 2*maxKnown)] {
@@ -231,14 +266,16 @@ func (p *userProbe) learnUsers(ctx context.Context) {
 }
 
 // tryUser looks up a user in the userdb and passdb, and checks that their disk
-// responds. On success, it adds them to the known list.
+// responds. On success, it adds them to the known list. If the user doesn't
+// exist, or has a name that we can't look up, the error satisfies
+// isUserNotFound.
 func (p *userProbe) tryUser(ctx context.Context, name string) error {
 	if strings.ContainsAny(name, "*?") {
 		return &doveadm.Outcome{Failure: "doveadm would treat the username as a wildcard pattern", ExitCode: doveadm.ExitUnknownUser}
 	}
 
 	fields, err := p.runDoveadm(ctx, "-f", "tab", "user", "--", name)
-	if isDenied(err) {
+	if isUserNotFound(err) {
 		return &doveadm.Outcome{Failure: "userdb has no entry for " + name, ExitCode: doveadm.ExitUnknownUser}
 	}
 	if err != nil {
@@ -255,8 +292,9 @@ func (p *userProbe) tryUser(ctx context.Context, name string) error {
 		}
 	}
 
-	// Start with this user next time, unless the passdb lookup missed and
-	// another user might do better.
+	// Put this user first, so that we start with them next time. But if their
+	// passdb lookup didn't succeed, put them last, since another user might let
+	// us test the passdb too.
 	others := slices.DeleteFunc(p.state.Known, func(other knownUser) bool { return other.Name == name })
 	others = others[:min(len(others), maxKnown-1)]
 	if p.passdbMisses > 0 {
@@ -267,12 +305,13 @@ func (p *userProbe) tryUser(ctx context.Context, name string) error {
 	return nil
 }
 
-// tryPassdb looks up a user in the passdb. It only returns an error if the
-// passdb has responded to lookups before, because some, such as PAM, require a
-// password. An unknown user isn't an error either, since some queries can't
-// find a user without the password.
+// tryPassdb looks up a user in the passdb, without a password. Not every passdb
+// supports that: PAM doesn't, and some queries can't find a user without the
+// password. So tryPassdb only returns an error if lookups have succeeded
+// before, and never for "unsupported" or "unknown user". Any other unsuccessful
+// lookup just counts as a miss.
 func (p *userProbe) tryPassdb(ctx context.Context, name string) error {
-	if time.Since(p.passdbPaused) < learnInterval {
+	if time.Since(p.passdbPausedAt) < learnInterval {
 		return nil
 	}
 
@@ -282,14 +321,14 @@ func (p *userProbe) tryPassdb(ctx context.Context, name string) error {
 		return nil
 	}
 	isUnsupported := strings.Contains(err.Error(), "support credentials lookups") // there's no distinct exit code for this
-	isFault := !isUnsupported && !isDenied(err)
+	isFault := !isUnsupported && !isUserNotFound(err)
 	if p.state.HasPassdb && isFault {
 		return err
 	}
 
 	// Back off after repeated misses, because Dovecot may log each one.
 	if p.passdbMisses++; p.passdbMisses >= 2*maxKnown {
-		p.state.HasPassdb, p.passdbMisses, p.passdbPaused = false, 0, time.Now()
+		p.state.HasPassdb, p.passdbMisses, p.passdbPausedAt = false, 0, time.Now()
 	}
 	return nil
 }
@@ -314,8 +353,12 @@ func (p *userProbe) runDoveadm(ctx context.Context, args ...string) ([]byte, err
 var errSlowLookup = fmt.Errorf("no response within %s", usersTimeout)
 
 // connectFailure matches the error that Dovecot logs when a driver can't reach
-// its database. It's anchored because other errors can quote text from
-// untrusted clients.
+// its database, such as:
+//
+//	Dec 31 07:11:40 Error: auth-worker(3814): mysql(127.0.0.1): Connect failed to database ...
+//
+// It's anchored to the start of the line because other errors can quote text
+// from untrusted clients.
 var connectFailure = regexp.MustCompile(`(?m)^\w+ +\d+ \S+ Error: auth\S*: (mysql|pgsql|ldap)\(\S*\): (Connect failed|Can't connect)`)
 
 // connectFailureAge is how far back we look for a connectFailure. Dovecot
@@ -330,16 +373,17 @@ func (p *userProbe) isDatabaseUnreachable(ctx context.Context) bool {
 	defer cancel()
 
 	since := time.Now().Add(-connectFailureAge).Unix()
-	out, _ := p.Dovecot.Doveadm(ctx, "log", "errors", "-s", fmt.Sprint(since)) // if we can't read the log, assume it's reachable
+	out, _ := p.Dovecot.Doveadm(ctx, "log", "errors", "-s", fmt.Sprint(since)) // if we can't read the log, assume the database is reachable
 	return connectFailure.Match(out)
 }
 
-// checkUserList verifies that Dovecot can list its users, which it never does
-// from its cache. This catches a dead database that userProbe misses, because
-// the lookups are cached or no users are known yet.
+// checkUserList verifies that Dovecot can list its users. Listing bypasses
+// Dovecot's cache, so this catches a dead database that userProbe misses when
+// its lookups are cached or it has no known users yet. It does nothing if
+// userProbe is already reporting a failure.
 func (w *Watchdog) checkUserList(ctx context.Context, _ runInfo) []api.Finding {
 	w.mu.Lock()
-	isReported := w.measured.Users == api.UsersFailed
+	isReported := w.nextReport.Users == api.UsersFailed
 	w.mu.Unlock()
 	if isReported {
 		return nil
@@ -390,8 +434,9 @@ func parseMailDir(output string) string {
 	return dir
 }
 
-// isDenied reports whether err means that Dovecot doesn't know the user.
-func isDenied(err error) bool { return doveadm.HasExitCode(err, doveadm.ExitUnknownUser) }
+// isUserNotFound reports whether err means that, according to Dovecot, the user
+// doesn't exist.
+func isUserNotFound(err error) bool { return doveadm.HasExitCode(err, doveadm.ExitUnknownUser) }
 
 func shuffle(users []string) []string {
 	shuffled := slices.Clone(users)

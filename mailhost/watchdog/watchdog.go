@@ -4,8 +4,10 @@
 // cluster member every 10 seconds. The members decide what to do about them,
 // including whether to fail over.
 //
-// The watchdog never logs in, opens a user's mailbox or sends mail. Apart from
-// its own state and self-test files, the only thing it changes is mailraft's
+// A site has two servers, and each runs its own watchdog. The active server's
+// Dovecot serves all users, and the passive one stands by to take over. The
+// watchdog never logs in, opens a user's mailbox or sends mail. Apart from its
+// own state and self-test files, the only thing it changes is mailraft's
 // firewall table.
 //
 // Start with [Watchdog.Run]. Checks are registered in listChecks and scheduled
@@ -47,7 +49,8 @@ type Watchdog struct {
 	Dovecot  doveadm.Server
 	Logger   hclog.Logger
 
-	StateDir     string // directory for state that survives a restart, such as known users
+	StateDir string // directory for state that survives a restart, such as known users
+	// FirewallFile is the nftables file to load if our table goes missing.
 	FirewallFile string
 	ProxySocket  string // path of our HAProxy's stats socket
 
@@ -71,18 +74,24 @@ type Watchdog struct {
 	ListOldFiles    func(context.Context) ([]string, error)
 	ListOldPrograms func(context.Context) []string
 
+	// guard tracks calls made through await, which may be stuck on a failed disk.
 	guard  guard
 	checks []*check
 
-	mu           sync.Mutex
-	measured     api.ServerReport // the next report, except for findings, which each check keeps
+	// mu guards the fields below, and each check's confirmed findings.
+	mu         sync.Mutex
+	nextReport api.ServerReport // measurements for the next report; buildReport adds the findings
+	// isLookupSlow is set if the last user probe was inconclusive because a
+	// lookup timed out.
 	isLookupSlow bool
 	mounts       mountState
-	mailDirs     []string // mail directories of the known users
+	mailDirs     []string // mail directories of the users that userProbe remembers, for checkDisks
 }
 
 // Site describes this server's place in the cluster.
 type Site struct {
+	// Database is the cluster's name for the mailboxes that the two servers
+	// hold, and Copy is its name for this server's copy of them.
 	Database, Copy string
 	OwnAddr        string // this server's IP address
 	ActiveAddr     string // active server's IP address; empty while users are being moved, or if none is active
@@ -122,7 +131,8 @@ func (w *Watchdog) Run(ctx context.Context, reload <-chan os.Signal) {
 	}
 }
 
-// listChecks returns the checks that are enabled for this server.
+// listChecks returns the checks that are enabled for this server. The kind
+// passed with each one is only the finding to report if that check hangs.
 func (w *Watchdog) listChecks() []*check {
 	settings := &settingsCheck{Watchdog: w}
 	ports := &portCheck{Watchdog: w, settings: settings}
@@ -166,8 +176,9 @@ func (w *Watchdog) listChecks() []*check {
 // is done. It never resends a report, because a stale one could trigger a
 // failover.
 func (w *Watchdog) reportLoop(ctx context.Context, probeUsers func(context.Context) (api.UserService, error)) {
-	// Probe once up front. Otherwise an ongoing failure would count as a first
-	// failure below, and be left out of the first report.
+	// The loop below only reports a user failure once it has seen two in a row.
+	// Probe once up front, so that a failure that predates this process still
+	// makes it into the first report.
 	service, _ := probeUsers(ctx)
 	haveUsersFailed := service == api.UsersFailed
 	w.awaitVerdicts(ctx)
@@ -175,31 +186,31 @@ func (w *Watchdog) reportLoop(ctx context.Context, probeUsers func(context.Conte
 	ticker := time.NewTicker(reportInterval)
 	defer ticker.Stop()
 
-	var hasFailed bool
+	var hasSendFailed bool
 	for {
 		service, failure := probeUsers(ctx)
 		if ctx.Err() != nil {
 			return // we're shutting down, so any failure is our own doing
 		}
 
-		// Don't report the first failure. Dovecot or its database may just be
-		// restarting.
-		isFirstFailure := service == api.UsersFailed && !haveUsersFailed
+		// Report the first failure as inconclusive (UsersUntried). Dovecot or
+		// its database may just be restarting.
+		isFirstUserFailure := service == api.UsersFailed && !haveUsersFailed
 		haveUsersFailed = service == api.UsersFailed
-		if isFirstFailure {
+		if isFirstUserFailure {
 			service = api.UsersUntried
 		}
 		w.recordUsers(service, failure)
 
 		err := w.sendReport(ctx)
-		isNewFailure := err != nil && !hasFailed
-		if isNewFailure && ctx.Err() == nil {
+		isFirstSendFailure := err != nil && !hasSendFailed
+		if isFirstSendFailure && ctx.Err() == nil {
 			w.Logger.Warn("cannot report to the local member, will retry", "error", err)
 		}
-		if err == nil && hasFailed {
+		if err == nil && hasSendFailed {
 			w.Logger.Info("resumed reporting to the local member")
 		}
-		hasFailed = err != nil
+		hasSendFailed = err != nil
 
 		select {
 		case <-ctx.Done():
@@ -217,22 +228,22 @@ func (w *Watchdog) recordUsers(service api.UserService, failure error) {
 
 	w.isLookupSlow = errors.Is(failure, errSlowLookup)
 
-	hasFailed := w.measured.Users == api.UsersFailed
-	w.measured.Users, w.measured.UsersError = service, ""
+	wasFailing := w.nextReport.Users == api.UsersFailed
+	w.nextReport.Users, w.nextReport.UsersError = service, ""
 	if service == api.UsersFailed {
-		w.measured.UsersError = failure.Error()
+		w.nextReport.UsersError = failure.Error()
 	}
 
-	if service == api.UsersFailed && !hasFailed {
+	if service == api.UsersFailed && !wasFailing {
 		w.Logger.Warn("Dovecot cannot serve any users", "error", failure)
 	}
-	if service == api.UsersServed && hasFailed {
+	if service == api.UsersServed && wasFailing {
 		w.Logger.Info("Dovecot is serving users again")
 	}
 }
 
 func (w *Watchdog) sendReport(ctx context.Context) error {
-	site, err := w.locate(ctx)
+	site, err := w.querySite(ctx)
 	if err != nil {
 		return err
 	}
@@ -242,7 +253,8 @@ func (w *Watchdog) sendReport(ctx context.Context) error {
 	return w.Send(ctx, site.Database, api.ServerRequest{Copy: site.Copy, ServerReport: w.buildReport()})
 }
 
-func (w *Watchdog) locate(ctx context.Context) (Site, error) {
+// querySite calls w.Locate with a timeout.
+func (w *Watchdog) querySite(ctx context.Context) (Site, error) {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
 	return w.Locate(ctx)
@@ -274,7 +286,7 @@ func (w *Watchdog) buildReport() api.ServerReport {
 		all = append(all, c.confirmed...)
 	}
 
-	report := w.measured
+	report := w.nextReport
 	report.HasPostfix = len(w.Postfix) > 0
 	w.mounts.addTo(&report)
 	for _, f := range mergeKinds(all) {
@@ -304,28 +316,28 @@ func mergeKinds(all []api.Finding) (merged []api.Finding) {
 func (w *Watchdog) updateReport(change func(*api.ServerReport)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	change(&w.measured)
+	change(&w.nextReport)
 }
 
 // servesUsers reports whether the last user probe succeeded.
 func (w *Watchdog) servesUsers() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.measured.Users == api.UsersServed
+	return w.nextReport.Users == api.UsersServed
 }
 
-// load decodes the named JSON state file into value. A missing or corrupt file
-// isn't fatal, since it only means that some work is repeated.
-func (w *Watchdog) load(name string, value any) {
+// loadState decodes the named JSON state file into value. A missing or corrupt
+// file isn't fatal, since it only means that some work is repeated.
+func (w *Watchdog) loadState(name string, value any) {
 	path := filepath.Join(w.StateDir, name)
 	text, err := os.ReadFile(path)
 	files.ReportState(path, cmp.Or(err, json.Unmarshal(text, value)))
 }
 
-// save writes value to the named state file as JSON, and logs any error. It
-// gives up after diskTimeout, because the state disk may be the one that's
+// saveState writes value to the named state file as JSON, and logs any error.
+// It gives up after diskTimeout, because the state disk may be the one that's
 // hanging.
-func (w *Watchdog) save(ctx context.Context, name string, value any) {
+func (w *Watchdog) saveState(ctx context.Context, name string, value any) {
 	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()
 

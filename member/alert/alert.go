@@ -54,7 +54,7 @@ type Config struct {
 type Alerter struct {
 	Config
 	mu      sync.Mutex
-	last    api.Alert // most recent alert sent by any member; guarded by mu
+	last    api.Alert // latest known alert, merged from all members by recordLast; guarded by mu
 	failing bool      // the previous alert failed for at least one destination
 }
 
@@ -79,7 +79,7 @@ const (
 
 // Run checks the cluster status periodically and sends alerts until ctx is done.
 func (a *Alerter) Run(ctx context.Context) {
-	var w *watch              // nil unless this member is responsible for alerts
+	var w *watch              // debounces problems; nil unless this member is responsible for alerts
 	var lastFailure time.Time // time of the last failed send
 	for await.Sleep(ctx, checkInterval) {
 		if !a.isResponsible(ctx) {
@@ -109,7 +109,7 @@ func (a *Alerter) Run(ctx context.Context) {
 		}
 
 		alert := w.newAlert(now)
-		alert.At = max(alert.At, a.Last().At+1) // the previous sender's clock may be ahead of ours
+		alert.At = max(alert.At, a.Last().At+1) // keep times increasing, even if the previous sender's clock is ahead
 		if !a.sendAlert(ctx, newMessage(&st, w.changes), alert) {
 			lastFailure = now
 			continue
@@ -126,8 +126,9 @@ const maxEventAge = 24 * time.Hour
 // reportFailovers sends a single alert covering any failovers that haven't been
 // reported yet. It returns false if sending fails.
 //
-// Except after a reboot or revert, failovers aren't reversed automatically, so
-// they're worth reporting even if service was restored within seconds. These
+// A failover is worth reporting even if service was restored within seconds,
+// because an administrator usually has to switch back. That only happens
+// automatically if the old server was rebooted or reverted to a snapshot. These
 // alerts don't count toward the alertInterval rate limit.
 func (a *Alerter) reportFailovers(ctx context.Context, st *api.Status) bool {
 	failovers := a.Failovers(max(a.Last().Failover, st.Time.Add(-maxEventAge)))
@@ -140,9 +141,10 @@ func (a *Alerter) reportFailovers(ctx context.Context, st *api.Status) bool {
 // reportOutages sends a single alert covering any quorum outages that haven't
 // been reported yet. It returns false if sending fails.
 //
-// The watch can miss an outage that's brief or that takes down every member, so
-// outages are reported separately, after the fact. To keep a flaky network from
-// causing a flood, at most one such alert is sent per alertInterval.
+// The periodic status checks can miss an outage that's brief or that takes down
+// every member, so outages are reported separately, after the fact. To keep a
+// flaky network from causing a flood, at most one such alert is sent per
+// alertInterval.
 func (a *Alerter) reportOutages(ctx context.Context, st *api.Status) bool {
 	last := a.Last().Outage
 	outages := a.Outages(max(last, st.Time.Add(-maxEventAge)))
@@ -172,8 +174,12 @@ func (a *Alerter) Last() api.Alert {
 	return a.last
 }
 
-// recordLast merges alerts into a.last, keeping the latest alert, failover time
-// and outage time. It saves the result to a.File if anything changed.
+// recordLast merges alerts into a.last, and saves the result to a.File if
+// anything changed.
+//
+// An api.Alert tracks three kinds of notification independently: health alerts
+// (At and Problems), failovers (Failover) and outages (Outage). We keep the
+// latest of each.
 func (a *Alerter) recordLast(alerts ...api.Alert) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -202,8 +208,9 @@ func (a *Alerter) recordLast(alerts ...api.Alert) {
 }
 
 // sendAlert sends m and reports whether it got through, meaning that the
-// command succeeded or at least one recipient was accepted. If so, it records
-// alert as the last one sent. Consecutive failures are only logged once.
+// command succeeded or at least one recipient was accepted. If so, it passes
+// alert, which records what m covered, to recordLast. Consecutive failures are
+// only logged once.
 //
 // Partial success has to count. Otherwise one bad address in a group would make
 // us resend the alert to the rest of the group indefinitely.

@@ -39,11 +39,13 @@ const maxRecipients = 100
 // error describing any failures. After a partial delivery, both are set.
 func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, error) {
 	v := m.State.View()
-	// Allow addresses outside our own domains. Recipients with the same
-	// destination are batched into one attempt.
+	// Expand the address into recipients, allowing those outside our own
+	// domains. Alerts are routed the same way as DSNs.
 	const mayRelay = true
 	resolved, _ := directory.Resolve(v.DSNDirectory(), []string{to}, mayRelay, maxRecipients)
 
+	// Build one attempt per destination. A queue key identifies a next hop or a
+	// mailbox database, although nothing is actually queued.
 	attempts := map[mail.QueueKey]*deliver.Attempt{}
 	var replies []string
 	var errs []error
@@ -88,7 +90,9 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 	return strings.Join(replies, "; "), errors.Join(errs...)
 }
 
-// newDirectAttempt returns a delivery attempt for a message that isn't in the queue.
+// newDirectAttempt returns a delivery attempt, with no recipients yet, for a
+// message that isn't in the queue. address is the alert's address before any
+// alias or group was expanded.
 func (m *Mailer) newDirectAttempt(to deliver.Destination, address string, text []byte) *deliver.Attempt {
 	now := mail.At(time.Now())
 	return &deliver.Attempt{
@@ -101,9 +105,9 @@ func (m *Mailer) newDirectAttempt(to deliver.Destination, address string, text [
 			EnvelopeRecipients: []string{address},
 			Trace:              mail.Trace{Helo: m.Hostname, Address: "127.0.0.1", By: m.Hostname, Protocol: "local"},
 		},
-		Open:  func() (io.ReadSeekCloser, error) { return textReader{bytes.NewReader(text)}, nil },
-		Final: func() error { return nil }, // no lease needed, since no other member could deliver this message
-		Last:  true,                        // try the server even if it's known to be down
+		Open:          func() (io.ReadSeekCloser, error) { return textReader{bytes.NewReader(text)}, nil },
+		Final:         func() error { return nil }, // never veto the delivery, since no other member could take it over
+		IsLastAttempt: true,                        // try the server even if it's known to be down
 	}
 }
 

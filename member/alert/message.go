@@ -94,7 +94,8 @@ func formatSubject(st *api.Status, text string) string {
 }
 
 // formatUnreachable lists the members that the reporting member can't reach. It
-// returns "" if there's a leader.
+// returns "" if there's a leader, since the list only serves to warn that a
+// member without one may have a partial view of the cluster.
 func formatUnreachable(st *api.Status) string {
 	var names []string
 	for _, m := range st.Members {

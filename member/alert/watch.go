@@ -20,8 +20,9 @@ const (
 	maxChanges    = 20 // maximum number of changes listed in one alert
 )
 
-// Overall cluster health is debounced like any other problem, using these names
-// as the problem keys.
+// Names of the overall health levels. degraded and critical also serve as
+// problem keys, so that a change in health is debounced like any other problem.
+// A healthy cluster has neither key.
 var (
 	healthy  = api.HealthName(api.Healthy)
 	degraded = api.HealthName(api.Degraded)
@@ -31,7 +32,8 @@ var (
 // watch debounces the cluster's problems and decides when an alert is due.
 // Administrators should hear when a persistent problem starts and ends, but not
 // about transient ones, so a problem is only confirmed once it has lasted for
-// settleTime.
+// settleTime. Each problem is identified by a key that stays the same even if
+// its description changes.
 type watch struct {
 	confirmed    map[string]string    // descriptions of confirmed problems, by key
 	pendingSince map[string]time.Time // when each problem appeared or disappeared, if it hasn't settled yet
@@ -39,7 +41,9 @@ type watch struct {
 	lastSent     time.Time            // when this member last sent an alert
 }
 
-// newWatch returns a watch that treats the problems in the last alert as confirmed.
+// newWatch returns a watch that treats the problems in the last alert as
+// confirmed. An alert only records their keys, so those double as the
+// descriptions.
 func newWatch(last api.Alert) *watch {
 	w := &watch{confirmed: map[string]string{}, pendingSince: map[string]time.Time{}}
 	for _, key := range last.Problems {
@@ -93,6 +97,8 @@ func (w *watch) hasSettled(now time.Time, key string) bool {
 	return true
 }
 
+// addChange adds a line to the next alert's list of changes. It skips the
+// health keys, which aren't problems in their own right.
 func (w *watch) addChange(now time.Time, key, text string) {
 	isHealth := key == degraded || key == critical
 	if !isHealth && len(w.changes) < maxChanges {
@@ -101,13 +107,13 @@ func (w *watch) addChange(now time.Time, key, text string) {
 }
 
 // isDue reports whether an alert should be sent now. That requires a change in
-// health or a new problem since the last alert, and is subject to
-// alertInterval.
+// health or a new problem since the last alert. It also has to wait for
+// alertInterval, unless the cluster has just become critical or healthy.
 func (w *watch) isDue(now time.Time, last api.Alert, st *api.Status) bool {
 	present := w.newAlert(now)
 	health, before := healthOf(present), healthOf(last)
 	if health != st.Health {
-		return false // health hasn't settled, so the message would contradict the alert
+		return false // the message is built from st, whose health isn't confirmed yet
 	}
 	isNew := func(key string) bool { return !slices.Contains(last.Problems, key) }
 	if health == before && !slices.ContainsFunc(present.Problems, isNew) {
@@ -126,7 +132,7 @@ func (w *watch) newAlert(now time.Time) api.Alert {
 	return api.Alert{At: mail.At(now), Problems: slices.Sorted(maps.Keys(w.confirmed))}
 }
 
-// healthOf returns the cluster health that a reported.
+// healthOf returns the cluster health that the given alert reported.
 func healthOf(a api.Alert) string {
 	for _, health := range []string{critical, degraded} {
 		if slices.Contains(a.Problems, health) {
@@ -139,8 +145,9 @@ func healthOf(a api.Alert) string {
 // currentProblems returns descriptions of the problems in st, by key.
 //
 // Without a leader, it takes only the overall health from st and assumes that
-// the confirmed problems are unchanged. Each member sees different problems in
-// that situation, so they would keep triggering new alerts.
+// the confirmed problems are unchanged. In that situation every member sends
+// alerts and each sees different problems, so they would otherwise keep
+// alerting about each other's omissions.
 func (w *watch) currentProblems(st *api.Status) map[string]string {
 	problems := map[string]string{}
 	if st.Member.Leader == 0 {

@@ -20,7 +20,11 @@ import (
 
 // This file is the server side of joining a cluster. A new member or API client
 // doesn't have a certificate yet, so it sends a certificate signing request
-// along with a join token that an administrator created.
+// (CSR) along with a join token that an administrator created.
+//
+// The member that receives the request signs it with the cluster's CA, then
+// proposes a Raft command to add the newcomer. The token is only validated when
+// the replicated state machine applies that command.
 
 // ServeJoins handles join requests from new members and API clients until l is closed.
 func (auth *Authority) ServeJoins(ctx context.Context, l net.Listener) {
@@ -37,6 +41,8 @@ func (auth *Authority) ServeJoins(ctx context.Context, l net.Listener) {
 	}
 }
 
+// handleJoin admits an API client if r.Client is set, and a member otherwise.
+// from is the request's remote address.
 func (auth *Authority) handleJoin(ctx context.Context, from string, r enroll.Request) enroll.Response {
 	r.Member.JoinedFrom = from
 	admit, name := auth.admitMember, r.Member.Name
@@ -54,14 +60,17 @@ func (auth *Authority) handleJoin(ctx context.Context, from string, r enroll.Req
 }
 
 // admitMember adds a member to the cluster and issues its certificate. The
-// certificate has to be signed first, because its serial number goes in the
-// member's row. It's only returned if the state machine accepts the token.
+// certificate has to be signed first, because its serial number is recorded in
+// the replicated state along with the member. The certificate is only returned
+// if the state machine accepts the token.
 func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enroll.Response, error) {
 	b, at := auth.boundaryAt()
 	if req.Member.ID == 0 || req.Member.Name == "" || req.Member.Addr == "" {
 		return enroll.Response{}, errors.New("join request is missing the member's ID, name or address")
 	}
-	if b.Format > max(req.Format, 1) { // it wouldn't be able to read the cluster's log entries
+	// Reject a member that couldn't read the cluster's log entries. req.Format
+	// is the newest entry format it supports, where zero means 1.
+	if b.Format > max(req.Format, 1) {
 		return enroll.Response{}, datadir.ErrTooOld
 	}
 
@@ -72,6 +81,9 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 	}
 	req.Member.Serial, req.Member.Key = issued.Serial, issued.Key
 
+	// Members sign certificates too, so the new one needs the secret that
+	// decrypts the CA's key. During a CA rotation, it also needs the new CA's
+	// secret.
 	response := newJoinResponse(&b, at, cert)
 	if _, response.Secret, err = auth.openCA(&b); err != nil {
 		return enroll.Response{}, err
@@ -89,8 +101,9 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 		return enroll.Response{}, err
 	}
 
-	// Whether the member is a witness depends on the token's record in the
-	// state, so read back what the state machine decided.
+	// The token's record in the state determines whether the member is a
+	// witness (one that votes but doesn't accept or deliver mail), so read back
+	// what the state machine decided.
 	added := auth.State.Settings().Member(req.Member.ID)
 	response.Witness = added != nil && added.Witness
 	auth.Logger.Info("member joined", "member", req.Member.Name, "address", req.Member.Addr)
@@ -98,7 +111,8 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 }
 
 // shareNewSecret returns the new CA's secret, encrypted to a joining member's
-// public key. It returns nil unless a CA rotation is in progress.
+// public key. It returns nil unless a rotation (replacement) of the CA is in
+// progress.
 func (auth *Authority) shareNewSecret(b *tables.Boundary, key string) ([]byte, error) {
 	if b.Rotation == nil {
 		return nil, nil
@@ -111,8 +125,8 @@ func (auth *Authority) shareNewSecret(b *tables.Boundary, key string) ([]byte, e
 }
 
 // newJoinResponse returns the response fields common to members and clients. b
-// is the cluster's row as of log index at. During a CA rotation, the response
-// includes both the old and new CAs.
+// is the cluster-wide state as of log index at. During a CA rotation, the
+// response includes both the old and new CAs.
 func newJoinResponse(b *tables.Boundary, at uint64, cert []byte) enroll.Response {
 	r := enroll.Response{Boundary: b.Boundary, Cert: cert, CA: b.CA, Index: at}
 	if b.Rotation != nil {
@@ -169,19 +183,21 @@ func (auth *Authority) propose(ctx context.Context, kind command.Kind, c any) er
 // NewToken generates a join token and the command that records its hash, which
 // the caller must propose. The token itself is never stored. If req.Replace is
 // set, the host that joins with the token replaces the member with that name.
-func (auth *Authority) NewToken(ctx context.Context, req api.TokenRequest) (text string, c command.TokenAdd, err error) {
+func (auth *Authority) NewToken(ctx context.Context, req api.TokenRequest) (text string, cmd command.TokenAdd, err error) {
 	b, now, err := auth.waitForCA(ctx)
 	if err != nil {
-		return "", c, err
+		return "", cmd, err
 	}
 	token, err := pki.NewToken(pki.Pin(b.CA), rand.Reader)
 	if err != nil {
-		return "", c, err
+		return "", cmd, err
 	}
 
 	v := auth.State.View()
 	replaced, _ := v.MemberNamed(req.Replace)
 	v.Close()
+	// A witness's replacement is also a witness. The flag is part of the
+	// token's text, so that the joining host can tell before it connects.
 	token.Witness = req.Witness || replaced.Witness
 
 	return token.String(), command.TokenAdd{
@@ -198,8 +214,8 @@ func (auth *Authority) NewToken(ctx context.Context, req api.TokenRequest) (text
 }
 
 // waitForCA waits up to commit-timeout for the cluster to have a CA, which it
-// may not if the first member has only just started. It returns the cluster's
-// row and the state machine's time.
+// may not if the first member has only just started. It returns the
+// cluster-wide state and the state machine's time.
 func (auth *Authority) waitForCA(ctx context.Context) (tables.Boundary, mail.Time, error) {
 	ctx, cancel := auth.Proposer.WithCommitTimeout(ctx)
 	defer cancel()

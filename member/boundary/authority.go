@@ -31,12 +31,12 @@ import (
 // Replacing the CA is called a rotation. During a rotation, both Boundary.CA
 // and Boundary.Rotation.CA are trusted, but only the former signs.
 type Authority struct {
-	Identity *datadir.Identity
-	State    *fsm.FSM
-	Proposer *proposal.Proposer
-	Recheck  func()       // revalidates open connections after the trusted CAs change
-	Spawn    func(func()) // starts a goroutine that the member waits for at shutdown
-	Logger   hclog.Logger
+	Identity     *datadir.Identity
+	State        *fsm.FSM
+	Proposer     *proposal.Proposer
+	RecheckConns func()       // revalidates open connections after the trusted CAs change
+	Spawn        func(func()) // starts a goroutine that the member waits for at shutdown
+	Logger       hclog.Logger
 
 	secretMu sync.Mutex // guards the CA secret in Identity
 }
@@ -51,11 +51,13 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 		return c, errors.New("the cluster state has no CA yet")
 	}
 
-	ca, sealed, secret, err := newCA(b.Boundary, auth.certTime())
+	ca, encryptedKey, secret, err := newCA(b.Boundary, auth.certTime())
 	if err != nil {
 		return c, err
 	}
 
+	// secrets maps each member's public key to its encrypted copy of the
+	// secret. Retired members have left the cluster, so they don't get one.
 	secrets := map[string][]byte{}
 	for _, m := range settings.Members {
 		if m.Retired != 0 {
@@ -71,7 +73,7 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 		Pin:         pki.Pin(ca.Cert()),
 		PreviousPin: pki.Pin(b.CA),
 		CA:          ca.Cert(),
-		CAKey:       sealed,
+		CAKey:       encryptedKey,
 		Secrets:     secrets,
 	}, nil
 }
@@ -96,8 +98,8 @@ func (auth *Authority) openCA(b *tables.Boundary) (ca *pki.CA, secret []byte, er
 	return ca, secret, auth.Identity.SetSecret(secret)
 }
 
-// openNewSecret decrypts this member's copy of the secret from the most recent
-// rotation.
+// openNewSecret returns the secret from the most recent rotation. The state
+// holds a copy for each member, encrypted to that member's public key.
 func (auth *Authority) openNewSecret() ([]byte, error) {
 	v := auth.State.View()
 	defer v.Close()
@@ -115,7 +117,8 @@ func (auth *Authority) CAExpiry(der []byte) (pin string, expiry mail.Time) {
 	return pki.Pin(der), mail.At(cert.NotAfter)
 }
 
-// boundaryAt returns the cluster's row and the log index as of which it was read.
+// boundaryAt returns the cluster-wide state, which includes the CAs, and the
+// log index as of which it was read.
 func (auth *Authority) boundaryAt() (tables.Boundary, uint64) {
 	v := auth.State.View()
 	defer v.Close()
@@ -123,9 +126,10 @@ func (auth *Authority) boundaryAt() (tables.Boundary, uint64) {
 	return b, v.Applied().Index
 }
 
-// isStateOutdated reports whether the state is older than the CA certificates
-// on disk. This can happen while a member is receiving or replaying the state,
-// which may then contain CAs that were replaced long ago.
+// isStateOutdated reports whether this member's copy of the replicated state is
+// older than the CA certificates on its disk, which are current as of log index
+// CAIndex. This can happen while the member is receiving or replaying the
+// state, which may then contain CAs that were replaced long ago.
 func (auth *Authority) isStateOutdated() bool {
 	at, _ := auth.State.Applied()
 	return at < auth.Identity.CAIndex

@@ -18,7 +18,9 @@ import (
 
 // This file keeps this member's certificate valid. The certificate is renewed
 // before it expires, and also when an administrator rotates (replaces) the
-// cluster's certificate authority (CA). A rotation has three steps:
+// cluster's certificate authority (CA). The replicated state holds the signing
+// CA in Boundary.CA, and the progress of a rotation in Boundary.Rotation. A
+// rotation has three steps:
 //
 //   - Trust: the new CA is added as Rotation.CA, while the old one continues to
 //     sign.
@@ -100,19 +102,19 @@ func (auth *Authority) RenewCertificate(now time.Time) error {
 // member trusts. A rotation can't move on to its next step until the state
 // shows that the members have caught up.
 func (auth *Authority) recordCertificate(ctx context.Context) {
-	peer, err := pki.IdentityOf(auth.Identity.Credentials().Cert.Leaf)
+	issued, err := pki.IdentityOf(auth.Identity.Credentials().Cert.Leaf)
 	settings := auth.State.Settings()
 	self := settings.Member(auth.Identity.ID)
 	if err != nil || self == nil {
 		return
 	}
 	newest, signer := auth.trustedPins(&settings.Boundary)
-	if self.Serial == peer.Serial && self.TrustedCA == newest && self.SigningCA == signer {
+	if self.Serial == issued.Serial && self.TrustedCA == newest && self.SigningCA == signer {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
-	change := command.MemberCert{Member: auth.Identity.ID, Serial: peer.Serial, SigningCA: signer, TrustedCA: newest}
+	change := command.MemberCert{Member: auth.Identity.ID, Serial: issued.Serial, SigningCA: signer, TrustedCA: newest}
 	if _, err := auth.Proposer.Propose(ctx, command.KindMemberCert, change); err != nil {
 		auth.Logger.Debug("cannot record certificate and trusted CAs, will retry", "error", err)
 	}
@@ -126,24 +128,25 @@ func (auth *Authority) recordCertificate(ctx context.Context) {
 // signed the certificate, even after a crash.
 func (auth *Authority) followCA(ctx context.Context) error {
 	b, at := auth.boundaryAt()
-	// If the state is older than the CA files on disk, it may list CAs that
-	// were replaced long ago.
+	// The CA files on disk are current as of log index CAIndex. An older state
+	// may list CAs that were replaced long ago.
 	if b.CA == nil || at < auth.Identity.CAIndex {
 		return nil
 	}
 
 	creds := auth.Identity.Credentials()
-	signed, err := signedBy(creds.Cert.Leaf, b.CA)
+	isFromSigningCA, err := signedBy(creds.Cert.Leaf, b.CA)
 	if err != nil {
 		return err
 	}
 
-	// Reissue the certificate if the signing CA has changed, which doesn't
-	// happen until a rotation's switch step.
-	if !signed && (b.Rotation == nil || b.Rotation.NewCASigns) {
+	// Reissue the certificate if it isn't from the current signing CA. Skip
+	// this during a rotation's trust step, since the signing CA doesn't change
+	// until the switch step.
+	if !isFromSigningCA && (b.Rotation == nil || b.Rotation.NewCASigns) {
 		// Keep trusting the current certificate's CA until the new certificate
 		// is on disk.
-		if err := auth.trustCAs(append(trustedCAs(&b), creds.CADER), at); err != nil {
+		if err := auth.trustCAs(append(trustedCAs(&b), creds.IssuerDER), at); err != nil {
 			return err
 		}
 		if err := auth.RenewCertificate(auth.certTime()); err != nil {
@@ -171,7 +174,7 @@ func (auth *Authority) trustCAs(cas [][]byte, at uint64) error {
 		return err
 	}
 	auth.Logger.Info("trusted CAs changed", "count", len(cas))
-	auth.Recheck()
+	auth.RecheckConns()
 	return nil
 }
 
@@ -189,9 +192,13 @@ func signedBy(leaf *x509.Certificate, caDER []byte) (bool, error) {
 
 // trustedPins returns the pins (fingerprints) of the newest CA that this member
 // trusts and the CA that signed its certificate.
+//
+// The newest CA is normally b.CA. The exception is a rotation's trust step,
+// when the new CA is still in b.Rotation. It counts once this member has saved
+// it.
 func (auth *Authority) trustedPins(b *tables.Boundary) (newest, signer string) {
 	creds := auth.Identity.Credentials()
-	newest, signer = pki.Pin(b.CA), pki.Pin(creds.CADER)
+	newest, signer = pki.Pin(b.CA), pki.Pin(creds.IssuerDER)
 	r := b.Rotation
 	isNewCA := func(ca []byte) bool { return bytes.Equal(ca, r.CA) }
 	if r != nil && !r.NewCASigns && slices.ContainsFunc(creds.CAs, isNewCA) {

@@ -62,11 +62,11 @@ func DialAPI(dir string) (func(ctx context.Context, addr string) (net.Conn, erro
 			"mailraft boundary token --role ROLE (the client's previous role); then on this host, run: %s",
 			dir, ErrExpired, remove, enrollAgain)
 	}
-	p, err := port.NewDialer(port.Config{Credentials: creds.Current})
+	dialer, err := port.NewDialer(port.Config{Credentials: creds.Current})
 	if err != nil {
 		return nil, err
 	}
-	return func(ctx context.Context, addr string) (net.Conn, error) { return p.Dial(ctx, addr, port.API) }, nil
+	return func(ctx context.Context, addr string) (net.Conn, error) { return dialer.Dial(ctx, addr, port.API) }, nil
 }
 
 // RenewClient renews the client certificate in dir if two thirds of its
@@ -78,7 +78,7 @@ func RenewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 	if err != nil || now.Before(pki.RenewAt(creds.Cert.Leaf)) {
 		return err
 	}
-	err = renewClient(ctx, dir, c, now)
+	err = lockAndRenew(ctx, dir, c, now)
 	if err == nil || now.Before(pki.WarnAt(creds.Cert.Leaf)) {
 		return nil
 	}
@@ -86,10 +86,10 @@ func RenewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 		dir, creds.Cert.Leaf.NotAfter.Format(time.DateOnly), err)
 }
 
-// renewClient locks dir and renews the certificate. Without the lock, two
+// lockAndRenew locks dir and renews the certificate. Without the lock, two
 // processes could renew concurrently and leave the earlier certificate on disk,
 // while the cluster only recognizes the later one.
-func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) error {
+func lockAndRenew(ctx context.Context, dir string, c *api.Client, now time.Time) error {
 	unlock, err := lockClient(dir)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		return nil // another process is renewing it
@@ -103,6 +103,8 @@ func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 	if err != nil || now.Before(pki.RenewAt(creds.Current().Cert.Leaf)) {
 		return err // if err is nil, another process has already renewed it
 	}
+	// Don't renew a certificate that other users rely on. The new files would
+	// only be readable by the current user.
 	if err := enroll.CheckOwner(dir); err != nil {
 		return err
 	}
@@ -112,6 +114,8 @@ func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 		return err
 	}
 
+	// The member gives up after ClientRenewTimeout. Allow an extra second for
+	// its response to arrive.
 	ctx, cancel := context.WithTimeout(ctx, ClientRenewTimeout+time.Second)
 	defer cancel()
 	var r enroll.Renewal
@@ -134,8 +138,8 @@ func lockClient(dir string) (unlock func(), err error) {
 	if err != nil {
 		return nil, fmt.Errorf("lock certificate: %w", err)
 	}
-	const write = 2 // W_OK in access(2)
-	if err = syscall.Access(dir, write); err == nil {
+	const writable = 2 // W_OK in access(2)
+	if err = syscall.Access(dir, writable); err == nil {
 		err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	}
 	if err != nil {

@@ -24,13 +24,17 @@ import (
 )
 
 // Init initializes the data directory as the first member of a new cluster. It
-// creates the member's identity and the cluster's CA, and saves the founding
-// command for CompleteInit to propose when the member first starts. set
-// overrides the defaults of the named cluster parameters.
-func Init(c config.Config, boundaryName string, set map[string]string) (*datadir.Identity, error) {
-	set, err := params.AllFromExchange(set)
+// creates the member's identity and the cluster's CA. overrides replaces the
+// defaults of the named cluster parameters.
+//
+// Raft isn't running yet, so Init can't write the replicated state. Instead, it
+// saves the "founding command", which records the cluster's ID, CA and first
+// member. CompleteInit proposes that command when the member first starts.
+func Init(c config.Config, boundaryName string, overrides map[string]string) (*datadir.Identity, error) {
+	// Parameters may be given by their Microsoft Exchange names, so translate those.
+	overrides, err := params.AllFromExchange(overrides)
 	if err == nil {
-		err = checkParameters(set)
+		err = checkParameters(overrides)
 	}
 	if err != nil {
 		return nil, err
@@ -52,7 +56,7 @@ func Init(c config.Config, boundaryName string, set map[string]string) (*datadir
 		CA:       f.CA,
 		CAKey:    f.CAKey,
 		First:    f.Row,
-		Set:      set,
+		Set:      overrides,
 	})
 	if err != nil {
 		return nil, err
@@ -64,10 +68,11 @@ func Init(c config.Config, boundaryName string, set map[string]string) (*datadir
 // Founder holds the identity and CA for the first member of a new cluster.
 type Founder struct {
 	Identity *datadir.Identity
-	Row      tables.Member
-	CA       []byte            // DER-encoded certificate
-	CAKey    []byte            // encrypted, since it's stored in the replicated state
-	Files    map[string][]byte // to pass to Identity.Create
+	// Row is the member's record in the replicated state.
+	Row   tables.Member
+	CA    []byte            // DER-encoded certificate
+	CAKey []byte            // encrypted, since it's stored in the replicated state
+	Files map[string][]byte // identity files by name, to pass to Identity.Create
 }
 
 // NewFounder generates a cluster ID, a CA, and the first member's identity and
@@ -75,13 +80,13 @@ type Founder struct {
 func NewFounder(c config.Config) (*Founder, error) {
 	var random [8]byte
 	_, _ = rand.Read(random[:]) // crypto/rand crashes rather than returning an error
-	boundary := fmt.Sprintf("%x", random)
-	ca, sealed, secret, err := newCA(boundary, cluster.WallTime())
+	boundaryID := fmt.Sprintf("%x", random)
+	ca, encryptedKey, secret, err := newCA(boundaryID, cluster.WallTime())
 	if err != nil {
 		return nil, err
 	}
 
-	id, err := newIdentity(c, boundary)
+	id, err := newIdentity(c, boundaryID)
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +105,7 @@ func NewFounder(c config.Config) (*Founder, error) {
 		Identity: id,
 		Row:      row,
 		CA:       ca.Cert(),
-		CAKey:    sealed,
+		CAKey:    encryptedKey,
 		Files: map[string][]byte{
 			enroll.FileKey:     key,
 			enroll.FileCert:    pki.EncodeCert(cert),
@@ -113,18 +118,18 @@ func NewFounder(c config.Config) (*Founder, error) {
 // checkParameters returns an error if the state machine would reject the
 // parameters. Otherwise the mistake wouldn't be noticed until the member
 // started.
-func checkParameters(set map[string]string) error {
+func checkParameters(overrides map[string]string) error {
 	p := params.Defaults
-	for name, text := range set {
-		d, ok := params.Lookup(name)
+	for name, text := range overrides {
+		def, ok := params.Lookup(name)
 		if !ok {
 			return fmt.Errorf("unknown parameter %q", name)
 		}
-		if d.SinceFormat > 1 { // new clusters start at format 1
+		if def.SinceFormat > 1 { // needs a newer log entry format than new clusters start with
 			return fmt.Errorf("%s: can only be set once the cluster is running: %s",
 				name, mail.ShellCommand("mailraft config set", name+"="+text))
 		}
-		if err := d.Set(&p, text); err != nil {
+		if err := def.Set(&p, text); err != nil {
 			return err
 		}
 	}
@@ -132,9 +137,9 @@ func checkParameters(set map[string]string) error {
 }
 
 // newIdentity returns an identity with a random member ID.
-func newIdentity(c config.Config, boundary string) (*datadir.Identity, error) {
+func newIdentity(c config.Config, boundaryID string) (*datadir.Identity, error) {
 	id, err := mail.NewMemberID(rand.Reader)
-	return &datadir.Identity{ID: id, Name: c.Name, Boundary: boundary, Addr: c.Cluster.Advertise}, err
+	return &datadir.Identity{ID: id, Name: c.Name, Boundary: boundaryID, Addr: c.Cluster.Advertise}, err
 }
 
 // memberRow returns this member's initial row for the replicated state.
@@ -191,11 +196,11 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node *cluster.Node,
 
 // newCA generates a cluster CA. It also returns the CA's private key, encrypted
 // for storage in the replicated state, and the secret that decrypts it.
-func newCA(boundary string, now time.Time) (ca *pki.CA, sealed, secret []byte, err error) {
-	if ca, err = pki.NewCA(boundary, now); err != nil {
+func newCA(boundaryID string, now time.Time) (ca *pki.CA, encryptedKey, secret []byte, err error) {
+	if ca, err = pki.NewCA(boundaryID, now); err != nil {
 		return nil, nil, nil, err
 	}
 	secret = pki.NewSecret()
-	sealed, err = ca.Seal(secret)
-	return ca, sealed, secret, err
+	encryptedKey, err = ca.Seal(secret)
+	return ca, encryptedKey, secret, err
 }

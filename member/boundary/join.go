@@ -25,9 +25,9 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 		return nil, err
 	}
 	defer unlock()
-	// Check the directory first. The request may replace an existing member, so
-	// we mustn't send it unless we can use the response.
-	if err := datadir.CheckUnused(c.Dir); err != nil {
+	// Check the directory first. Joining may replace an existing member, so we
+	// mustn't send the request unless we'll be able to save the new identity.
+	if err := datadir.CheckNoIdentity(c.Dir); err != nil {
 		return nil, err
 	}
 	token, err := pki.ParseToken(tokenText)
@@ -40,7 +40,8 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	}
 
 	// The directory has no identity yet, so any key in it was left by an
-	// interrupted join. Reuse it.
+	// interrupted join. Reuse that key, because the cluster only accepts a
+	// spent token again with the same one.
 	enroll.ResumeJoin(datadir.IdentityDir(c.Dir))
 	request := enroll.Request{Member: memberRow(&c, id.ID), Format: fsm.Format}
 	resp, err := enroll.Join(ctx, datadir.IdentityDir(c.Dir), addr, token, request)
@@ -56,7 +57,8 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	return id, os.Remove(id.Path(datadir.FilePending))
 }
 
-// IsWitnessToken reports whether text is a well-formed join token for a witness.
+// IsWitnessToken reports whether text is a well-formed join token for a
+// witness, a member that votes but doesn't accept or deliver mail.
 func IsWitnessToken(text string) bool {
 	token, err := pki.ParseToken(text)
 	return err == nil && token.Witness
@@ -74,6 +76,7 @@ func pendingIdentity(c config.Config) (*datadir.Identity, error) {
 		return saved, nil
 	}
 
+	// The cluster ID is left empty until the join response supplies it.
 	id, err := newIdentity(c, "")
 	if err != nil {
 		return nil, err

@@ -25,19 +25,20 @@ var ErrFormerMember = errors.New("is no longer a member of this cluster")
 // its certificate.
 type Peers struct {
 	State *fsm.FSM
-	// Accept returns an error if it isn't safe to exchange content or RPCs with
-	// the given member. See package peering.
-	Accept func(mail.MemberID) error
+	// CheckMember returns an error if it isn't safe to exchange message content
+	// or RPCs with the given member, even though it's authenticated. Package
+	// peering provides it.
+	CheckMember func(mail.MemberID) error
 }
 
-// Allow returns an error if peer isn't allowed to use the given protocol on the
-// cluster port. It's called during every handshake, for both incoming and
-// outgoing connections.
+// Allow returns an error if peer isn't allowed to use the given protocol (Raft,
+// the admin API, message content or RPCs) on the cluster port. It's called
+// during every handshake, for both incoming and outgoing connections.
 //
-// Members that aren't in the state can still open Raft connections, which
-// package peering vets instead. That's how a removed member finds out why it's
-// being rejected. An unknown member could also be a leader that joined while
-// this one was down.
+// A member that isn't in the state can still open Raft connections, which
+// package peering vets instead. This lets a removed member find out why it's
+// being rejected. It also lets in a leader that we don't know yet, because it
+// joined while we were down.
 func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 	if peer.Role == pki.RoleClient {
 		_, err := p.ClientRole(peer)
@@ -66,7 +67,7 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 
 	// Content and RPC connections have to pass further checks. For example, the
 	// peer's history must not have diverged from ours.
-	return p.Accept(peer.Member)
+	return p.CheckMember(peer.Member)
 }
 
 // checkFormer returns an error wrapping ErrFormerMember if peer was removed or
@@ -74,15 +75,15 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 func (p *Peers) checkFormer(peer pki.Identity) error {
 	v := p.State.View()
 	defer v.Close()
-	f, isFormer := v.FormerMember(peer.Member)
+	former, isFormer := v.FormerMember(peer.Member)
 	if !isFormer {
 		return nil
 	}
 	command := "mailraft boundary token"
-	if f.Cause != tables.CauseRemoved { // its name is still in use
-		command = mail.ShellCommand(command+" --replace", f.Name)
+	if former.Cause != tables.CauseRemoved { // replaced or lost, so its name is still in use
+		command = mail.ShellCommand(command+" --replace", former.Name)
 	}
-	return fmt.Errorf("%s (%s) was %s and %w; rejoin with a token from: %s", f.Name, f.ID, f.Cause, ErrFormerMember, command)
+	return fmt.Errorf("%s (%s) was %s and %w; rejoin with a token from: %s", former.Name, former.ID, former.Cause, ErrFormerMember, command)
 }
 
 // isRemoved reports whether peer's access has been revoked, so that its open
@@ -98,8 +99,8 @@ func (p *Peers) isRemoved(peer pki.Identity) bool {
 // applies their removal. Allow handles any attempts to reconnect. DropRemoved
 // runs until ctx is done.
 func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
-	const interval = 100 * time.Millisecond
-	for await.Sleep(ctx, interval) {
+	const minScanInterval = 100 * time.Millisecond
+	for await.Sleep(ctx, minScanInterval) {
 		changed := p.State.Changed()
 		removed := map[pki.Identity]bool{} // cached, since a peer may have many connections
 		conns.Drop(func(peer pki.Identity) bool {
@@ -122,10 +123,10 @@ func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
 func (p *Peers) ClientRole(peer pki.Identity) (tables.Role, error) {
 	v := p.State.View()
 	defer v.Close()
-	f, ok := v.Peer(peer.Name)
-	if !ok || f.Key != peer.Key || !f.HasSerial(peer.Serial) {
+	client, ok := v.Peer(peer.Name)
+	if !ok || client.Key != peer.Key || !client.HasSerial(peer.Serial) {
 		return "", fmt.Errorf("client %s is not enrolled or was removed; "+
 			"enroll it again with a token from: mailraft boundary token --role client", peer.Name)
 	}
-	return f.Role, nil
+	return client.Role, nil
 }

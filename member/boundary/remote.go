@@ -44,8 +44,12 @@ func (cl Clients) Role(r *http.Request) (tables.Role, error) {
 	}
 	r.TLS = &tls.ConnectionState{PeerCertificates: c.PeerCertificates()}
 	peer := c.Peer()
+	// A certificate's role (pki) only distinguishes members from API clients,
+	// while an API role (tables) determines permissions. Members trust each
+	// other, so they get tables.RoleClient, which has full administrative
+	// rights.
 	if peer.Role == pki.RoleMember {
-		return tables.RoleClient, cl.Peers.Allow(peer, port.API) // members trust each other
+		return tables.RoleClient, cl.Peers.Allow(peer, port.API)
 	}
 	return cl.Peers.ClientRole(peer)
 }

@@ -15,7 +15,8 @@ import (
 // RenewClient issues a replacement for leaf, an API client's current
 // certificate. Unlike members, clients don't have the CA's key and can't do
 // this themselves. csr must be for the same key as leaf. Early renewals are
-// rejected, since even a read-only client could otherwise flood the log.
+// rejected, since even a read-only client could otherwise flood the Raft log
+// with them.
 //
 // Members only accept client certificates whose serial numbers are in the
 // replicated state, so the new serial is recorded before the certificate is
@@ -31,8 +32,11 @@ func (auth *Authority) RenewClient(
 	case auth.isStateOutdated():
 		return r, mail.Replyf(450, "4.3.2", "this member has not caught up yet; try another member")
 	}
+	// Give up before the client does. Otherwise it could renew through another
+	// member in the meantime, and our late command could undo that newer
+	// renewal.
 	ctx, cancel := context.WithTimeout(ctx, ClientRenewTimeout)
-	defer cancel() // a late command could undo a newer renewal made through another member
+	defer cancel()
 	b, _ := auth.boundaryAt()
 	cert, issued, err := auth.issue(&b, csr, pki.Identity{Role: peer.Role, Name: peer.Name}, auth.certTime())
 	if err != nil {
@@ -45,14 +49,15 @@ func (auth *Authority) RenewClient(
 	return enroll.Renewal{Cert: cert, CAs: trustedCAs(&b)}, nil
 }
 
-// renewedRecently reports whether peer's certificate was already renewed within
-// the last minRenewInterval. After that, the client may renew it again, in case
-// the response was lost.
+// renewedRecently reports whether the certificate that peer presented has
+// already been replaced, less than minRenewInterval ago. Once that interval has
+// passed, the client may renew the same certificate again, since it may never
+// have received the replacement.
 func (auth *Authority) renewedRecently(peer pki.Identity) bool {
 	v := auth.State.View()
 	defer v.Close()
-	f, ok := v.Peer(peer.Name)
-	return ok && f.PreviousSerial == peer.Serial && v.Applied().Time < f.Renewed.Add(minRenewInterval)
+	client, ok := v.Peer(peer.Name)
+	return ok && client.PreviousSerial == peer.Serial && v.Applied().Time < client.Renewed.Add(minRenewInterval)
 }
 
 // minRenewInterval is the minimum time between renewals of the same client certificate.

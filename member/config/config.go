@@ -58,9 +58,9 @@ type Config struct {
 	Log      Log            `toml:"log"`
 	Content  Content        `toml:"content"`
 
-	Text     string `toml:"-"` // raw contents of the file
-	Restored bool   `toml:"-"` // the file is invalid, so this is the last known good version
-	file     string // path it was loaded from; empty in tests
+	Text       string `toml:"-"` // raw contents of the file
+	IsFallback bool   `toml:"-"` // the file is invalid, so this is the last known good version
+	file       string // path it was loaded from; empty in tests
 }
 
 // Cluster configures the cluster port, which carries traffic between members.
@@ -80,7 +80,10 @@ type HTTP struct {
 	Pprof  bool     `toml:"pprof"` // serve profiles under /debug/pprof/, without authentication
 }
 
-// Disk configures the free disk space thresholds.
+// Disk configures the free disk space thresholds. As space runs out, we first
+// defer mail from the heaviest clients (see LowSpaceThreshold). Then we pause
+// resubmission, the redelivery of mail that a mailbox server has lost, and
+// finally we reject all new mail.
 type Disk struct {
 	MinSpace    string `toml:"space-min"`    // new mail is rejected below this; default 1GiB
 	SpaceMedium string `toml:"space-medium"` // resubmission pauses below this; default twice space-min
@@ -95,7 +98,7 @@ type Pressure struct {
 	MaxMemory    string `toml:"memory-max"`    // process memory limit; defaults to the cgroup limit or total RAM
 	MemoryMedium int    `toml:"memory-medium"` // live heap as a percentage of memory-max; default 50
 	MemoryHigh   int    `toml:"memory-high"`   // default 75
-	QueueMedium  int64  `toml:"queue-medium"`  // active messages in the cluster; default 100,000
+	QueueMedium  int64  `toml:"queue-medium"`  // queued messages in the whole cluster; default 100,000
 	QueueHigh    int64  `toml:"queue-high"`    // default 1,000,000
 	MemoryBytes  int64  `toml:"-"`             // parsed from MaxMemory; 0 if unknown or unlimited
 }
@@ -149,7 +152,8 @@ func Parse(path, text string) (Config, error) {
 }
 
 // LoadChanged rereads the file that c was loaded from and reports whether its
-// settings differ from c's. A file that fails to load counts as changed.
+// settings differ from c's. changed is also true if the file fails to load, or
+// if c.IsFallback is set.
 func (c *Config) LoadChanged() (next Config, changed bool, err error) {
 	if c.file == "" {
 		return *c, false, nil
@@ -160,8 +164,9 @@ func (c *Config) LoadChanged() (next Config, changed bool, err error) {
 }
 
 // ExtractDir returns the dir setting from a configuration file's text, even if
-// other lines are invalid. It returns "" unless there's exactly one valid
-// top-level dir line.
+// other lines are invalid. It does this by parsing each line separately, up to
+// the first [table] header. It returns "" unless exactly one of those lines
+// sets dir.
 func ExtractDir(text string) (dir string) {
 	for line := range strings.Lines(text) {
 		var top struct {
@@ -185,8 +190,9 @@ func ExtractDir(text string) (dir string) {
 // returns the first error.
 //
 // The member can run without them, but with reduced functionality. Missing SMTP
-// files keep listeners closed, a missing password leaves its next hop's mail
-// queued, and a missing DKIM key means that DSNs are sent unsigned.
+// files keep listeners closed, a missing password leaves mail queued for the
+// server that requires it, and a missing DKIM key means that bounces are sent
+// unsigned.
 func (c *Config) Check() error {
 	if err := c.SMTP.Check(); err != nil {
 		return err
@@ -282,7 +288,7 @@ func (c *Config) parseQuantities() error {
 		return errors.New("content.refill-rate and log.size-max: must be greater than 0")
 	}
 
-	if err := c.parseLevels(); err != nil {
+	if err := c.parseThresholds(); err != nil {
 		return err
 	}
 
@@ -308,8 +314,8 @@ func parseSize(key string, text *string, defaultText string, size *int64) (err e
 	return nil
 }
 
-// parseLevels parses and validates the back pressure thresholds.
-func (c *Config) parseLevels() error {
+// parseThresholds parses and validates the back pressure thresholds.
+func (c *Config) parseThresholds() error {
 	p := &c.Pressure
 	err := cmp.Or(
 		parseSize("disk.space-medium", &c.Disk.SpaceMedium, mail.FormatSize(2*c.Disk.MinBytes), &c.Disk.MediumBytes),

@@ -15,19 +15,22 @@ import (
 )
 
 // Deliver configures this member's outgoing connections, including source
-// addresses, DNS resolvers and credentials. Per-next-hop delivery settings are
-// replicated instead; see "mailraft directory next-hop".
+// addresses, DNS resolvers and credentials. Settings for an individual next hop
+// (a server that mail is relayed to) are replicated instead; see "mailraft
+// directory next-hop".
 type Deliver struct {
-	Hello                 string                `toml:"hello"`           // EHLO name; defaults to Config.Hostname
-	SourceAddresses       []string              `toml:"source-address"`  // at most one IPv4 and one IPv6; chosen by the OS if unset
-	Resolvers             []string              `toml:"resolvers"`       // DNS resolvers as IP[:port]; default from /etc/resolv.conf
-	MaxConnections        int                   `toml:"connections-max"` // concurrent deliveries; default 100
-	MaxConnectionsPerHost int                   `toml:"connections-per-host"`
-	MaxMessages           int                   `toml:"messages-per-connection"`
-	Credentials           map[string]Credential `toml:"credential"`
-	DKIM                  []DKIM                `toml:"dkim"` // keys for signing DSNs and alerts
-	IMAP                  []IMAP                `toml:"imap"`
-	Sources               []netip.Addr          `toml:"-"` // parsed from SourceAddresses
+	Hello           string   `toml:"hello"`           // EHLO name; defaults to Config.Hostname
+	SourceAddresses []string `toml:"source-address"`  // at most one IPv4 and one IPv6; chosen by the OS if unset
+	Resolvers       []string `toml:"resolvers"`       // DNS resolvers as IP[:port]; default from /etc/resolv.conf
+	MaxConnections  int      `toml:"connections-max"` // concurrent deliveries; default 100
+	// MaxConnectionsPerHost limits the connections to one MX host. Zero means 20.
+	MaxConnectionsPerHost int `toml:"connections-per-host"`
+	// MaxMessages limits the messages sent over one connection. Zero means 100.
+	MaxMessages int                   `toml:"messages-per-connection"`
+	Credentials map[string]Credential `toml:"credential"`
+	DKIM        []DKIM                `toml:"dkim"` // keys for signing DSNs and alerts
+	IMAP        []IMAP                `toml:"imap"`
+	Sources     []netip.Addr          `toml:"-"` // parsed from SourceAddresses
 }
 
 // Credential is a username and password for a next hop. The password is the
@@ -38,7 +41,9 @@ type Deliver struct {
 // Hosts restricts which servers the password can be sent to. It's configured
 // locally because any cluster administrator can change the replicated state.
 type Credential struct {
-	Hosts        []string `toml:"hosts"` // as written in next hop or copy addresses; host:port also restricts the port
+	// Hosts lists the allowed servers, as "host:port" or just "host" for any
+	// port. Names are compared as text, without DNS lookups.
+	Hosts        []string `toml:"hosts"`
 	User         string   `toml:"user"`
 	PasswordFile string   `toml:"password-file"`
 	TokenFile    string   `toml:"token-file"` // alternative to PasswordFile; an OAuth token that another program refreshes
@@ -124,6 +129,7 @@ func (c Credential) allows(addr string) bool {
 	return slices.ContainsFunc(c.Hosts, func(name string) bool { return strings.EqualFold(name, host) || strings.EqualFold(name, addr) })
 }
 
+// readPassword returns the first line of the password file or token file.
 func (c Credential) readPassword() (string, error) {
 	b, err := os.ReadFile(cmp.Or(c.PasswordFile, c.TokenFile))
 	if err != nil {

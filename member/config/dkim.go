@@ -38,6 +38,8 @@ func (d *Deliver) completeDKIM() error {
 	for i := range d.DKIM {
 		k := &d.DKIM[i]
 		k.Domain = strings.ToLower(strings.TrimSuffix(k.Domain, "."))
+		// Validate the DNS record's name by parsing it as the domain of a dummy
+		// address.
 		name, err := mail.ParseAddress("x@" + k.Selector + "._domainkey." + k.Domain)
 		isValidName := err == nil && !name.UTF8()
 		if !isValidName || k.Domain == "" || k.KeyFile == "" {
@@ -52,9 +54,9 @@ func (d *Deliver) completeDKIM() error {
 	return nil
 }
 
-// SigningKey loads the DKIM key for DSNs and alerts, whose From address is at
-// c.Hostname. It picks the key for that name or its closest parent domain,
-// since DMARC's relaxed alignment accepts either.
+// SigningKey loads the DKIM key for delivery status notifications (DSNs) and
+// alerts, whose From address is at c.Hostname. It picks the key for that name
+// or its closest parent domain, since DMARC's relaxed alignment accepts either.
 //
 // It returns nil if no keys are configured, and an error if none matches or the
 // matching key can't be loaded.
@@ -122,6 +124,7 @@ func readPrivateKey(file string) (crypto.Signer, error) {
 		return nil, errors.New("no PEM-encoded key found")
 	}
 
+	// Accept either PKCS #8 or the older, RSA-only PKCS #1 format.
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if pkcs1, pkcs1Err := x509.ParsePKCS1PrivateKey(block.Bytes); pkcs1Err == nil {
 		key, err = pkcs1, nil

@@ -30,8 +30,9 @@ type Draft struct {
 	edited bool
 }
 
-// withoutDefaults is a Config with a no-op Complete method, so that
-// ingress.Parse skips defaults and validation.
+// withoutDefaults is a Config with a no-op Complete method. ingress.Parse
+// decodes the TOML and then calls Complete, so decoding into this type skips
+// defaults and validation.
 type withoutDefaults Config
 
 func (*withoutDefaults) Complete() error { return nil }
@@ -54,7 +55,8 @@ func (d *Draft) parse() error {
 	return err
 }
 
-// assignedValue matches an equals sign followed by a TOML string or single-line array.
+// assignedValue matches an equals sign followed by a TOML string or single-line
+// array, such as `= "mx1"` or `= ["a", "b"]`.
 var assignedValue = regexp.MustCompile(`=\s*("[^"]*"|'[^']*'|\[[^]]*])`)
 
 // Set sets a key, such as "cluster.listen", to a string value. It edits or adds
@@ -64,13 +66,18 @@ func (d *Draft) Set(key, value string) error { return d.setLiteral(key, strconv.
 
 // SetList is like Set, but for a list of strings.
 func (d *Draft) SetList(key string, values []string) error {
+	// %q formats the list as ["a" "b"], so add the commas that TOML requires.
 	return d.setLiteral(key, strings.ReplaceAll(fmt.Sprintf("%q", values), `" "`, `", "`))
 }
 
 // Text returns the file's contents, including unsaved changes.
 func (d *Draft) Text() string { return d.text }
 
+// setLiteral sets key to value, which must already be in TOML syntax, and
+// updates d.Values.
 func (d *Draft) setLiteral(key, value string) error {
+	// Split the key into a table and a name. For "smtp.auth.dovecot", the table
+	// is "smtp.auth" if the file has that table, and otherwise "smtp".
 	table, name, inTable := strings.Cut(key, ".")
 	if inner, rest, _ := strings.Cut(name, "."); ingress.FindKeyLine(d.text, table+"."+inner) > 0 && rest != "" {
 		table, name = table+"."+inner, rest

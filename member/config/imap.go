@@ -10,9 +10,10 @@ import (
 	"mailraft/deliver/inventory"
 )
 
-// IMAP configures a master user login for the mailbox servers. After a
-// failover, the member uses it to see which messages a mailbox already has, so
-// that it only redelivers the missing ones.
+// IMAP configures a master user login for the mailbox servers. A master user is
+// an account that can open any user's mailbox. After a failover, the member
+// uses it to see which messages a mailbox already has, so that it only
+// redelivers the missing ones.
 type IMAP struct {
 	Credential
 	CAFile string `toml:"ca-file"` // PEM bundle for verifying the servers; defaults to the system roots
@@ -41,6 +42,7 @@ func (d *Deliver) MasterLogin(host, port string) (inventory.Login, error) {
 		"add it to hosts under [[deliver.imap]] in the member's configuration", host)
 }
 
+// readLogin loads the password and, if CAFile is set, the CAs to trust.
 func (c IMAP) readLogin() (inventory.Login, error) {
 	password, err := c.readPassword()
 	login := inventory.Login{User: c.User, Password: password}

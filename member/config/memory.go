@@ -50,6 +50,7 @@ func cgroupFiles(self, root string) []string {
 	}
 	var files []string
 	for line := range bytes.Lines(b) {
+		// The cgroup v2 line looks like "0::/system.slice/mailraft.service".
 		path, ok := bytes.CutPrefix(bytes.TrimSpace(line), []byte("0::"))
 		if !ok {
 			continue

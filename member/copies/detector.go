@@ -28,23 +28,25 @@ const (
 	pingInterval     = 500 * time.Millisecond // also the timeout for each ping
 	roundsPerRefresh = 10                     // ping rounds between reloads of the host list
 	pollTimeout      = time.Second
-	// blockedAfter is how long pings must fail before they're considered
-	// blocked. It's long enough that a dead member's other connections will
-	// have dropped too.
+	// blockedAfter is how long pings must fail before IsBlocked suspects a
+	// firewall. If the member had died instead, its other connections would
+	// have dropped by then too.
 	blockedAfter = 30 * time.Second
 )
 
 // Detector is a failure detector for the hosts that run database copies. It
-// runs on every voter, including witnesses, and works without a leader, since
-// the dead host may be the leader's.
+// runs on every Raft voter, including witnesses (members that vote but don't
+// deliver mail), and works without a leader, since the dead host may be the
+// leader's.
 //
 // Set the exported fields before calling any methods. The methods are safe for
 // concurrent use.
 type Detector struct {
-	Self     mail.MemberID
-	State    *fsm.FSM
-	Caller   link.Caller
-	Manager  *resubmit.Manager
+	Self    mail.MemberID
+	State   *fsm.FSM
+	Caller  link.Caller
+	Manager *resubmit.Manager
+	// Pressure returns this member's back pressure, which accompanies its votes.
 	Pressure func() resubmit.Pressure
 	// Ping opens and closes a TCP connection to addr, which is either host:port
 	// or a member's contact (ID@ADDRESS).
@@ -57,21 +59,27 @@ type Detector struct {
 }
 
 // host holds the addresses at which another member's host can be pinged.
+// contact identifies the member's cluster port, as ID@ADDRESS.
 type host struct {
 	contact  string
 	copyAddr string // host:port of a database copy on this host, if any
 }
 
-// pingHistory summarizes a host's recent ping failures. The durations are
-// accumulated one round at a time rather than read from a clock, so a member
-// that was itself paused won't suspect the others when it resumes.
+// pingHistory summarizes a host's recent ping failures. A host is "silent" if
+// it neither accepts nor refuses connections, which suggests that it's dead. A
+// round only adds to silentFor if a majority of the voters responded, because
+// otherwise our own network may be at fault.
+//
+// The durations are accumulated one round at a time rather than read from a
+// clock, so a member that was itself paused won't suspect the others when it
+// resumes.
 type pingHistory struct {
-	silentFor  time.Duration // no response on any port, counting only rounds that reached a majority
-	failingFor time.Duration // no successful ping to the cluster port
+	silentFor  time.Duration // time without any response on any port
+	failingFor time.Duration // time without a successful connection to the cluster port
 }
 
-// Run pings the hosts until ctx is done. watch supplies the probe results that
-// are sent with this member's votes.
+// Run pings the hosts until ctx is done. watch runs this member's health checks
+// (probes) of the copies, whose results are sent with its votes.
 func (d *Detector) Run(ctx context.Context, watch *resubmit.Watch) {
 	d.mu.Lock()
 	d.watch = watch
@@ -108,14 +116,14 @@ func (d *Detector) listHosts() map[mail.MemberID]host {
 		}
 	}
 
-	s := v.Settings()
-	if len(copyAddrs) == 0 || !s.IsVoter(d.Self) {
+	settings := v.Settings()
+	if len(copyAddrs) == 0 || !settings.IsVoter(d.Self) {
 		return nil
 	}
 
 	hosts := map[mail.MemberID]host{}
-	for _, m := range s.Members {
-		if addr, hasCopy := copyAddrs[m.ID]; m.ID != d.Self && (hasCopy || s.IsVoter(m.ID)) {
+	for _, m := range settings.Members {
+		if addr, hasCopy := copyAddrs[m.ID]; m.ID != d.Self && (hasCopy || settings.IsVoter(m.ID)) {
 			hosts[m.ID] = host{contact: m.Contact(), copyAddr: addr}
 		}
 	}
@@ -124,10 +132,12 @@ func (d *Detector) listHosts() map[mail.MemberID]host {
 
 // pingAll runs one round of pings and updates the histories.
 func (d *Detector) pingAll(ctx context.Context, hosts map[mail.MemberID]host) {
-	start, s := time.Now(), d.State.Settings()
+	start, settings := time.Now(), d.State.Settings()
 	ctx, cancel := context.WithTimeout(ctx, pingInterval)
 	defer cancel()
 
+	// responded holds the hosts that accepted or refused a connection on any
+	// port. accepted holds only those that accepted one on the cluster port.
 	responded, accepted := map[mail.MemberID]bool{d.Self: true}, map[mail.MemberID]bool{}
 	ping := func(id mail.MemberID, addr string) {
 		err := d.Ping(ctx, addr)
@@ -140,7 +150,7 @@ func (d *Detector) pingAll(ctx context.Context, hosts map[mail.MemberID]host) {
 	// A firewall or full listen backlog could silence just the cluster port, so
 	// also ping a silent host on its copy's port. Witnesses skip this because
 	// they don't have access to the mailbox servers.
-	self := s.Member(d.Self)
+	self := settings.Member(d.Self)
 	mayPingCopies := self != nil && !self.Witness
 	var pings sync.WaitGroup
 	for id, h := range hosts {
@@ -153,11 +163,12 @@ func (d *Detector) pingAll(ctx context.Context, hosts map[mail.MemberID]host) {
 
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	reachesMajority := isMajority(s.Boundary.Voters, responded)
+	reachesMajority := isMajority(settings.Boundary.Voters, responded)
 	if reachesMajority {
 		d.majorityAt = start
 	}
 
+	// Hosts that accepted a connection are left out, which resets their history.
 	histories := map[mail.MemberID]pingHistory{}
 	for id := range hosts {
 		h := d.histories[id]
@@ -175,6 +186,7 @@ func (d *Detector) pingAll(ctx context.Context, hosts map[mail.MemberID]host) {
 	d.histories = histories
 }
 
+// isMajority reports whether members includes more than half of voters.
 func isMajority(voters []mail.MemberID, members map[mail.MemberID]bool) bool {
 	counted := slices.DeleteFunc(slices.Clone(voters), func(id mail.MemberID) bool { return !members[id] })
 	return len(counted) > len(voters)/2
@@ -207,6 +219,7 @@ type hostVote struct {
 	Findings findings `json:"findings"`
 }
 
+// hostVoteMethod is the RPC that requests a voter's vote on a member's host.
 var hostVoteMethod = link.Method[mail.MemberID, hostVote]{Kind: 0x39}
 
 // HandleRequests registers the RPC handler that the leader calls to get this
@@ -217,12 +230,16 @@ func (d *Detector) HandleRequests(mux link.Mux) {
 	})
 }
 
+// voteOn returns this member's vote on the given member's host. It votes dead
+// if the host has been silent for at least host-failover-after, unless none of
+// the last three rounds reached a majority. In that case, we may be the one
+// that's cut off.
 func (d *Detector) voteOn(id mail.MemberID) hostVote {
 	d.mu.Lock()
-	watch, isStale := d.watch, time.Since(d.majorityAt) > 3*pingInterval
+	watch, mayBeCutOff := d.watch, time.Since(d.majorityAt) > 3*pingInterval
 	d.mu.Unlock()
 
-	if isStale || d.SilentFor(id) < d.State.Settings().Params.HostFailoverAfter {
+	if mayBeCutOff || d.SilentFor(id) < d.State.Settings().Params.HostFailoverAfter {
 		return hostVote{}
 	}
 	return hostVote{IsDead: true, Findings: findings{Copies: watch.Findings(), Pressure: d.Pressure()}}
@@ -232,10 +249,12 @@ func (d *Detector) voteOn(id mail.MemberID) hostVote {
 // given member's host dead. It passes their probe results on to d.Manager. It's
 // called on the leader, and blocks for up to a second.
 func (d *Detector) ConfirmDead(id mail.MemberID) bool {
-	s := d.State.Settings()
+	settings := d.State.Settings()
+	// Skip voters that are silent themselves, since we'd only wait for them to
+	// time out.
 	contacts := map[mail.MemberID]string{}
-	for _, m := range s.Members {
-		if m.ID != d.Self && s.IsVoter(m.ID) && d.SilentFor(m.ID) == 0 {
+	for _, m := range settings.Members {
+		if m.ID != d.Self && settings.IsVoter(m.ID) && d.SilentFor(m.ID) == 0 {
 			contacts[m.ID] = m.Contact()
 		}
 	}
@@ -252,5 +271,5 @@ func (d *Detector) ConfirmDead(id mail.MemberID) bool {
 			d.Manager.RecordReport(voter, v.Findings.Copies, v.Findings.Pressure)
 		}
 	}
-	return isMajority(s.Boundary.Voters, agreeing)
+	return isMajority(settings.Boundary.Voters, agreeing)
 }

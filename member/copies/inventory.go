@@ -21,7 +21,7 @@ import (
 // twice.
 type Inventories struct {
 	State  *fsm.FSM
-	Reader *inventory.Reader // also tracks each server's last failure
+	Reader *inventory.Reader // IMAP client; also remembers each server's last failure
 }
 
 // Read returns the inventory of a mailbox in copy c, mapping each message's
@@ -55,6 +55,7 @@ func (in *Inventories) ProbeIMAP(ctx context.Context) {
 	lastSuccess := map[string]time.Time{} // last successful login, by IMAP address
 	for await.Sleep(ctx, imapRetryInterval) {
 		for _, c := range in.imapCopies() {
+			// Skip a server that passed recently, unless it has started failing since.
 			if time.Since(lastSuccess[c.IMAP]) < imapProbeInterval && in.Reader.Failure(c.IMAP) == nil {
 				continue
 			}
@@ -100,6 +101,7 @@ type imapCopy struct {
 	mailboxes []string // candidates for a test login
 }
 
+// imapCopies returns every healthy copy that has an IMAP address, across all databases.
 func (in *Inventories) imapCopies() (copies []imapCopy) {
 	v := in.State.View()
 	defer v.Close()
@@ -118,19 +120,21 @@ func (in *Inventories) imapCopies() (copies []imapCopy) {
 	return copies
 }
 
-// sampleMailboxes returns a few of d's mailboxes. It takes them from the oldest
-// deliveries in the Safety Net, because newer mailboxes may not have been
-// replicated to every copy yet.
+// sampleMailboxes returns a few of d's mailboxes. It takes them from the Safety
+// Net, the cluster's store of recently delivered mail. It uses the oldest
+// deliveries, because newer mailboxes may not have been replicated to every
+// copy yet.
 func sampleMailboxes(v *tables.View, d tables.Database) (mailboxes []string) {
 	const wanted, maxDeliveries = 3, 30
 	n := 0
-	for x := range v.SafetyNet(d.Name, 0, 0) {
+	// The zeros mean that the time range is unlimited.
+	for delivery := range v.SafetyNet(d.Name, 0, 0) {
 		n++
 		if n > maxDeliveries || len(mailboxes) == wanted {
 			break
 		}
-		if m, ok := v.Message(x.ID); ok && !slices.Contains(mailboxes, m.Recipients[x.Recipient].Address) {
-			mailboxes = append(mailboxes, m.Recipients[x.Recipient].Address)
+		if m, ok := v.Message(delivery.ID); ok && !slices.Contains(mailboxes, m.Recipients[delivery.Recipient].Address) {
+			mailboxes = append(mailboxes, m.Recipients[delivery.Recipient].Address)
 		}
 	}
 	return mailboxes

@@ -61,8 +61,9 @@ func NewWatch(c WatchConfig) *resubmit.Watch {
 	}
 }
 
-// targets returns the copies to probe. Witnesses don't probe, so it returns nil
-// on a witness, or on a new member that doesn't know yet whether it is one.
+// targets returns the copies to probe. Witnesses (members that vote but don't
+// deliver mail) don't probe, so it returns nil on a witness, or on a new member
+// that doesn't know yet whether it is one.
 func (w WatchConfig) targets() (list []resubmit.Target) {
 	if self := w.State.Settings().Member(w.Self); self == nil || self.Witness {
 		return nil
@@ -78,6 +79,11 @@ func (w WatchConfig) targets() (list []resubmit.Target) {
 				continue
 			}
 
+			// A copy that was declared dead for not storing mail needs a test,
+			// since it stays unhealthy until it passes one. Any other copy is
+			// exempt from tests while its server reports slow user lookups. The
+			// test message would time out and cause a needless failover. An
+			// empty mailbox disables tests.
 			needsTest := d.TestMailbox != "" && v.HealthOf(d, c.Name).NeedsTest
 			testMailbox := d.TestMailbox
 			if !needsTest && failover.HasSlowLookups(v.Tables, d, c.Name) {
@@ -99,7 +105,8 @@ func (w WatchConfig) targets() (list []resubmit.Target) {
 }
 
 // sendTest delivers a test message to a copy and returns the outcome and the
-// server's reply.
+// server's reply. A failure only counts as a rejection if it could affect all
+// of the server's mailboxes. Anything else is inconclusive.
 func (w WatchConfig) sendTest(ctx context.Context, t resubmit.Target) (resubmit.TestResult, string) {
 	result := w.Deliverer.SendTest(ctx, deliver.CopyID{Database: t.Database, Addr: t.Addr}, t.TestMailbox)
 	switch {

@@ -73,33 +73,37 @@ func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 	return a, nil
 }
 
-// openState loads a.State. Entries that may never have been committed are
-// applied too, because this could be the only record of their messages.
+// openState loads the state from disk, applies the rest of the log to it in
+// memory, and stores the result in a.State. Entries that may never have been
+// committed are applied too, because this could be the only record of their
+// messages.
 func (a *Archive) openState(dir string) error {
-	fatal := func(err error) { a.Damage = cmp.Or(a.Damage, err) }
+	recordDamage := func(err error) { a.Damage = cmp.Or(a.Damage, err) }
 	db, err := state.OpenReadOnly(state.Options{
 		FS:     vfs.Default,
 		Dir:    filepath.Join(dir, DirState),
-		Fatal:  fatal,
+		Fatal:  recordDamage,
 		Logger: hclog.NewNullLogger(),
 	})
 	if err != nil {
 		return err
 	}
 	a.closers = append(a.closers, func() { _ = db.Close() })
-	openErr := a.Damage // if set, some commits were lost, but every row is readable
+	openErr := a.Damage // non-nil if opening the state found lost commits; its rows are still readable
 
-	machine := fsm.New(db, fatal, hclog.NewNullLogger())
+	machine := fsm.New(db, recordDamage, hclog.NewNullLogger())
 	if err := checkFormat(machine); err != nil {
 		return fmt.Errorf("%s: %w", dir, err)
 	}
 
-	log, unlock, err := raftlog.OpenReadOnly(filepath.Join(dir, DirLog, fileLog), fatal)
+	log, unlock, err := raftlog.OpenReadOnly(filepath.Join(dir, DirLog, fileLog), recordDamage)
 	if err != nil {
 		return err
 	}
 	a.closers = append(a.closers, unlock)
 	at, _ := machine.Applied()
+	// Find the end of the log. If there's no log file, log is nil and there's
+	// nothing more to apply.
 	last := at
 	if log != nil {
 		if last, err = log.LastIndex(); err != nil {
@@ -116,7 +120,7 @@ func (a *Archive) openState(dir string) error {
 		for i := at + 1; i <= last && a.Damage == openErr; i++ {
 			var l raft.Log
 			if err := log.GetLog(i, &l); err != nil {
-				fatal(fmt.Errorf("read entry %d: %w", i, err))
+				recordDamage(fmt.Errorf("read entry %d: %w", i, err))
 			} else if !yield(&l) {
 				return
 			}

@@ -10,7 +10,8 @@ import (
 // crashFile receives the Go runtime's report when the process crashes, for
 // example from a panic or a failed allocation. It remains empty if the process
 // is killed by a signal such as SIGKILL. This lets the next process distinguish
-// a crash, which a poison message may have caused, from a kill. See [InFlight].
+// a crash, which may have been caused by a message that was being delivered (a
+// poison message), from a kill. See [InFlight].
 const crashFile = "crash"
 
 // OpenCrashReport directs the runtime's crash output to a file in dir. If the

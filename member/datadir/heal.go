@@ -17,20 +17,24 @@ import (
 )
 
 // The log and state are fully replicated, so a member can recover from
-// corruption in either by moving both aside and fetching them again. We call
-// this healing. The member keeps its identity and message content, and catches
-// up as if its disk had been rolled back.
+// corruption ("damage") in either by moving both aside and fetching them again.
+// We call this healing. The member keeps its identity and message content. It
+// has forgotten log entries that it acknowledged, so it's treated like a member
+// whose disk was rolled back to an older image: MarkRolledBack stops it from
+// voting until it has caught up.
 //
-// This file handles the on-disk steps. Package peering decides when it's safe
-// to take them.
+// This file handles the on-disk steps, and tracks their progress in marks,
+// which are small files in the identity directory. Package peering decides when
+// it's safe to heal.
 
 // Healing is the on-disk record of a member's most recent healing.
 type Healing struct {
-	At     mail.Time `json:"at"`
-	Damage string    `json:"damage"`
-	Start  uint64    `json:"start"` // Identity.Starts of the process that healed
-	Term   uint64    `json:"term"`  // highest term known to the other voters; older leaders must not be followed
-	Index  uint64    `json:"index"` // leader's last log index, which covers everything the member lost
+	At mail.Time `json:"at"`
+	// Damage describes the corruption that was found.
+	Damage string `json:"damage"`
+	Start  uint64 `json:"start"` // Identity.Starts of the process that healed
+	Term   uint64 `json:"term"`  // highest term known to the other voters; older leaders must not be followed
+	Index  uint64 `json:"index"` // leader's last log index, which covers everything the member lost
 }
 
 const (
@@ -41,13 +45,15 @@ const (
 	dirMoving  = "damaged.new"     // renamed to DirDamaged once it has the log, state and content
 	dirLinking = "damaged.content" // staging area for the hard links, filled before anything is moved
 
-	markDamaged = "damaged"         // corruption found while running, which startup might not detect
-	markHealing = "healing"         // pending Healing; separate from markHealed so that a failed attempt doesn't count
+	markDamaged = "damaged" // corruption found while running, which startup might not detect
+	// markHealing holds the Healing being attempted. It's only copied to
+	// markHealed once the move begins, so that a failed attempt doesn't count.
+	markHealing = "healing"
 	markHealed  = "healed"          // most recent Healing
 	markRestart = "restart-to-heal" // time of the last restart to heal
 
-	minHealInterval    = 7 * 24 * time.Hour // a disk that's corrupted again this soon must be replaced
-	minRestartInterval = time.Hour          // between restarts to heal, since each failed attempt can interrupt mail
+	minHealInterval        = 7 * 24 * time.Hour // a disk that's corrupted again this soon must be replaced
+	minHealRestartInterval = time.Hour          // between restarts to heal, since each failed attempt can interrupt mail
 )
 
 // IsDamage reports whether err was caused by a corrupt log or state, or by a
@@ -97,17 +103,21 @@ func (h Healing) isRecent(within time.Duration) bool {
 // caught up since it last healed. It doesn't check whether the other members
 // have a quorum.
 func (id *Identity) CheckCanHeal() error {
-	if _, waiting := id.Mark(MarkWaiting); waiting {
+	if _, waiting := id.Mark(MarkWaitingForAdmin); waiting {
 		return errors.New("it is waiting for an administrator")
 	}
 	h, err := id.LastHealing()
+	// h.At is zero if there's no healing on record. MarkRolledBack stays set
+	// until the member has caught up.
 	if _, isRolledBack := id.Mark(MarkRolledBack); h.isRecent(minHealInterval) || h.At != 0 && isRolledBack {
 		return fmt.Errorf("it already repaired corruption at %s, so its disk is unreliable", h.At)
 	}
 	return err
 }
 
-// RecordRestartToHeal records that the member is about to restart in order to heal.
+// RecordRestartToHeal records that the member is about to restart in order to
+// heal. A running member can't heal, because its stores have to be closed
+// first.
 func (id *Identity) RecordRestartToHeal() error {
 	return id.SetMark(markRestart, strconv.FormatInt(int64(cluster.WallNow()), 10))
 }
@@ -117,7 +127,7 @@ func (id *Identity) RecordRestartToHeal() error {
 func (id *Identity) RecentlyRestartedToHeal() bool {
 	text, _ := id.Mark(markRestart)
 	at, err := strconv.ParseInt(text, 10, 64)
-	return err == nil && cluster.WallNow().Sub(mail.Time(at)).Abs() < minRestartInterval
+	return err == nil && cluster.WallNow().Sub(mail.Time(at)).Abs() < minHealRestartInterval
 }
 
 // Heal moves the log and state to [DirDamaged] and marks the member as rolled
@@ -143,6 +153,8 @@ func (id *Identity) Heal(c *config.Config, fs vfs.FS, h Healing) error {
 	if err := id.SetMark(markHealing, string(text)); err != nil {
 		return err
 	}
+	// Creating dirMoving is the point of no return. Once it exists,
+	// FinishHealing will complete the move, even after a crash.
 	if err := errors.Join(fs.MkdirAll(c.Path(dirMoving), 0o700), syncDir(fs, c.Dir)); err != nil {
 		return fmt.Errorf("move corrupt files aside: %w", err)
 	}
@@ -161,7 +173,7 @@ func linkContent(c *config.Config, fs vfs.FS) error {
 		return err
 	}
 	for _, name := range names {
-		if name == "LOCK" { // sharing the running member's lock would block salvage
+		if name == "LOCK" { // the content store's lock file; sharing it with the running member would block salvage
 			continue
 		}
 		if err := fs.Link(c.Path(DirContent, name), c.Path(dirLinking, name)); err != nil {
@@ -213,6 +225,7 @@ func syncDir(fs vfs.FS, path string) error {
 // record of the healing. It does nothing until a week has passed and the member
 // has caught up, which proves that the cluster has every committed entry.
 func (id *Identity) ExpireHealing(c *config.Config) error {
+	// CheckCanHeal only succeeds once both conditions are met.
 	if h, _ := id.LastHealing(); h.At == 0 || id.CheckCanHeal() != nil {
 		return nil
 	}

@@ -39,17 +39,19 @@ import (
 // The member's certificate is issued by a certificate authority (CA) that the
 // whole cluster shares.
 type Identity struct {
-	ID       mail.MemberID `json:"queue_database_id"`
-	Name     string        `json:"name"`
-	Boundary string        `json:"boundary"`
-	Addr     string        `json:"address"`
-	Starts   uint64        `json:"starts"` // number of times the member has started
-	// Witness is duplicated from the replicated state, because a new member has
-	// to open its ports before it receives the state.
+	ID   mail.MemberID `json:"queue_database_id"`
+	Name string        `json:"name"`
+	// Boundary is the cluster's ID.
+	Boundary string `json:"boundary"`
+	Addr     string `json:"address"`
+	Starts   uint64 `json:"starts"` // number of times the member has started
+	// Witness is set if the member votes but doesn't accept or deliver mail.
+	// It's duplicated from the replicated state, because a new member has to
+	// open its ports before it receives the state.
 	Witness bool `json:"witness,omitempty"`
 	// CAIndex is the log index that this directory's CA certificates are
-	// current as of. A state that hasn't reached it has older CAs, and must not
-	// be used to update them.
+	// current as of. Until the member's replicated state reaches that index, it
+	// may list older CAs, and must not be used to update the certificates.
 	CAIndex uint64 `json:"ca_index,omitempty"`
 	Layout  int    `json:"layout"` // version of the directory's on-disk format; see checkLayout
 
@@ -71,8 +73,8 @@ const (
 )
 
 // ErrNoIdentity means that a data directory doesn't belong to a member. Its
-// text deliberately doesn't suggest creating one, since an existing member's
-// disk may just not be mounted.
+// text deliberately doesn't suggest creating a member, since the real problem
+// may be that an existing member's disk isn't mounted.
 var ErrNoIdentity = errors.New("no member found in the data directory")
 
 // ErrIdentityDamaged means that an identity file is missing or corrupt. These
@@ -155,6 +157,7 @@ func ReadIdentity(dir string) (*Identity, error) {
 		return nil, err
 	}
 
+	// err is still the result of reading member.json.
 	id := &Identity{dir: d}
 	if err == nil {
 		err = id.readFiles(b)
@@ -167,6 +170,8 @@ func ReadIdentity(dir string) (*Identity, error) {
 		return nil, fmt.Errorf("%w: %s: %w", ErrIdentityDamaged, d, err)
 	}
 
+	// The record of the last repair (see heal.go) is an identity file too, so
+	// check that it isn't corrupt.
 	_, err = id.LastHealing()
 	return id, err
 }
@@ -193,7 +198,7 @@ func CheckIdentity(dir string) (*Identity, error) {
 		return nil, err
 	}
 	own := id.Credentials()
-	ca, err := x509.ParseCertificate(own.CADER)
+	ca, err := x509.ParseCertificate(own.IssuerDER)
 	if err == nil {
 		err = cmp.Or(ca.CheckSignatureFrom(ca), own.Cert.Leaf.CheckSignatureFrom(ca))
 	}
@@ -204,11 +209,12 @@ func CheckIdentity(dir string) (*Identity, error) {
 }
 
 // CheckSecret returns an error wrapping [ErrIdentityDamaged] if the secret
-// can't decrypt the CA key in state.
+// can't decrypt the CA key in state. The check is skipped if:
 //
-// The check is skipped if the member isn't in state, or when a mismatch is
-// harmless: after a CA rotation, when the member can get the new secret from
-// the state, and while the state is older than the secret.
+//   - the member isn't in state
+//   - the CA is being or has been replaced, and state holds the new secret for
+//     this member
+//   - state hasn't reached CAIndex, so its CA may be older than the secret
 func (id *Identity) CheckSecret(state tables.Tables) error {
 	b, _ := state.Boundary()
 	self, isMember := state.Member(id.ID)
@@ -278,8 +284,9 @@ func (id *Identity) SetCAs(ders [][]byte, at uint64) error {
 	return id.credentials.SetCAs(ders)
 }
 
-// CheckUnused returns an error if the data directory dir already belongs to a member.
-func CheckUnused(dir string) error {
+// CheckNoIdentity returns an error if the data directory dir already belongs to
+// a member.
+func CheckNoIdentity(dir string) error {
 	if _, err := os.Stat(filepath.Join(IdentityDir(dir), fileMember)); err == nil {
 		return fmt.Errorf("data directory %s already belongs to a member: "+
 			"start that member, or rename the directory to start from scratch", dir)
@@ -288,13 +295,14 @@ func CheckUnused(dir string) error {
 }
 
 // Create writes a new identity to the data directory dir, which must not belong
-// to a member yet. contents holds the key, certificate, CA, secret and founding
-// command, keyed by filename. The member.json file is written last, so an
-// interrupted Create leaves the directory unused.
+// to a member yet. contents maps filenames to data, and may hold any of the
+// key, certificate, CA, FileSecret and FileFound. The member.json file is
+// written last, so after an interrupted Create the directory still doesn't
+// belong to a member.
 func (id *Identity) Create(dir string, contents map[string][]byte) error {
 	id.dir = IdentityDir(dir)
-	id.Layout = layout
-	if err := CheckUnused(dir); err != nil {
+	id.Layout = currentLayout
+	if err := CheckNoIdentity(dir); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(id.dir, 0o700); err != nil {

@@ -14,20 +14,24 @@ import (
 )
 
 // InFlight records the deliveries in progress in a file, so that a poison
-// message can't crash one member after another. After a crash, the next process
-// reports a fault for every message in the file before it starts delivering. A
-// message with a fault becomes a suspect, and is suspended if it causes
-// another. See fsm/queue/poison.go.
+// message (one whose delivery crashes the process) can't bring down one member
+// after another.
 //
-// The file is an array of fixed-size records, each holding a message ID and the
-// fault count to report if the process crashes. Free records are zeroed. Record
-// 0 is reserved for the most recently started suspect (see deliver/blocked.go).
-// Writes aren't synced, because they only have to survive a process crash, not
-// a power failure.
+// After a crash, the next process blames every message in the file, by
+// reporting a "fault" for it to the cluster before delivering anything. A
+// message with one fault is a "suspect". Suspects are retried one at a time, so
+// that another crash identifies the culprit, and a second fault suspends the
+// message. See fsm/queue/poison.go and deliver/blocked.go.
+//
+// The file is an array of fixed-size records, each holding a message ID and one
+// byte for the fault count to report if the process crashes. Free records are
+// zeroed. Record 0 is reserved for the most recently started suspect. Writes
+// aren't synced, because they only have to survive a process crash, not a power
+// failure.
 type InFlight struct {
-	f       *os.File
-	crashed []mail.AttemptResult // faults to report for the previous process's deliveries
-	fail    func(error)
+	f             *os.File
+	pendingFaults []mail.AttemptResult // faults to report for the previous process's deliveries
+	onWriteError  func(error)
 
 	// Restart loop detection; see restarts.go.
 	inRestartLoop atomic.Bool
@@ -45,17 +49,18 @@ const (
 
 // OpenInFlight opens or creates the in-flight file in the data directory dir.
 // crashed indicates whether the previous process crashed. If it was stopped or
-// killed instead, the file is cleared, and its messages are only blamed if
-// they're part of a restart loop. Write errors are passed to fail.
+// killed instead, the file is cleared, and its messages are only blamed if the
+// member keeps getting killed while delivering them (a restart loop). Write
+// errors are passed to fail.
 func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error) {
 	f, err := os.OpenFile(filepath.Join(dir, inFlightName), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open in-flight deliveries file: %w", err)
 	}
-	fl := &InFlight{f: f, fail: fail, ids: make([]mail.ID, 1), shortRunsPath: filepath.Join(dir, shortRunsName)}
+	fl := &InFlight{f: f, onWriteError: fail, ids: make([]mail.ID, 1), shortRunsPath: filepath.Join(dir, shortRunsName)}
 	interrupted, err := readFaults(f)
 	if crashed {
-		fl.crashed = interrupted
+		fl.pendingFaults = interrupted
 	} else {
 		err = f.Truncate(0)
 	}
@@ -115,25 +120,27 @@ func (fl *InFlight) Track(id mail.ID, faults int) (done func()) {
 	}
 }
 
+// write stores record n in memory and on disk. fl.mu must be held.
 func (fl *InFlight) write(n int, id mail.ID, faults int) {
 	fl.ids[n] = id
 	_, err := fl.f.WriteAt(append(id[:], byte(faults)), int64(n*recordSize))
 	if err != nil && !errors.Is(err, os.ErrClosed) {
-		fl.fail(err)
+		fl.onWriteError(err)
 	}
 }
 
-// Crashed returns a fault report for each message that was being delivered when
-// the previous process crashed, or that is suspected of causing a restart loop.
-func (fl *InFlight) Crashed() []mail.AttemptResult { return fl.crashed }
+// PendingFaults returns a fault report for each message that was being
+// delivered when the previous process crashed, or that is suspected of causing
+// a restart loop.
+func (fl *InFlight) PendingFaults() []mail.AttemptResult { return fl.pendingFaults }
 
 // Clear empties the file. Call it after reporting the faults from
-// [InFlight.Crashed], and before starting any deliveries.
+// [InFlight.PendingFaults], and before starting any deliveries.
 func (fl *InFlight) Clear() error { return fl.f.Truncate(0) }
 
 // Close records a clean shutdown and closes the file. It clears all records, so
 // a delivery that's still hanging won't be blamed for anything.
 func (fl *InFlight) Close() error {
-	_ = os.Remove(fl.shortRunsPath) // already gone if we ran for stableUptime
+	_ = os.Remove(fl.shortRunsPath) // reset the count of unclean exits; already gone if we ran for stableUptime
 	return errors.Join(fl.f.Truncate(0), fl.f.Close())
 }

@@ -42,7 +42,7 @@ func TestMessagesInFlightAreReportedAfterCrash(t *testing.T) {
 			t.Fatal(err)
 		}
 		got := map[mail.ID]int{}
-		for _, r := range f.Crashed() {
+		for _, r := range f.PendingFaults() {
 			got[r.ID] = r.Fault.Count
 		}
 		if !maps.Equal(got, want) {
@@ -103,8 +103,8 @@ func FuzzInFlightFile(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(i.Crashed()) > len(b)/recordSize {
-			t.Errorf("%d reports from %d bytes", len(i.Crashed()), len(b))
+		if len(i.PendingFaults()) > len(b)/recordSize {
+			t.Errorf("%d reports from %d bytes", len(i.PendingFaults()), len(b))
 		}
 		i.Close()
 	})

@@ -10,27 +10,32 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file detects restart loops. A member that keeps getting killed, for
-// example by the OOM killer, obtains a new lease each time it starts. Without
-// this check, no other member would take over, and it would retry the same
-// deliveries forever. We consider it a loop when the same message is in flight
-// at the end of several short-lived processes. A clean shutdown never leaves a
-// message in flight.
+// This file detects two ways in which a member can keep restarting.
 //
-// A witness or idle member in a restart loop doesn't delay any mail, but the
-// cluster still can't rely on it. We therefore also count consecutive short
-// runs that didn't shut down cleanly, regardless of deliveries. That count is
-// only used for status reporting.
+// A restart loop is when the same message is in flight (being delivered) at the
+// end of several short-lived processes, for example because it triggers the OOM
+// killer. A clean shutdown never leaves a message in flight. The member obtains
+// a new delivery lease from the leader each time it starts, so without this
+// check no other member would take over, and it would retry the same deliveries
+// forever.
+//
+// Flapping is a series of short runs that didn't shut down cleanly, whether or
+// not they were delivering anything. An idle member that's flapping doesn't
+// delay any mail, but the cluster still can't rely on it. Flapping is only used
+// for status reporting.
 
 const (
-	interruptedName = "interrupted" // JSON map from message ID to number of interrupted deliveries
-	// maxInterrupted is above the poison threshold, so a poison message is
-	// suspended before it moves to other members.
+	interruptedName = "interrupted" // file holding a JSON map from message ID to number of interrupted deliveries
+	// maxInterrupted is the number of interrupted deliveries of one message
+	// that makes a restart loop. It's higher than the two crashes that get a
+	// poison message suspended, so such a message is stopped before other
+	// members take over and crash too.
 	maxInterrupted = 3
 	stableUptime   = time.Minute // running this long resets both counts
 
-	shortRunsName = "short-runs" // one byte per process since the last stable run or clean shutdown
-	maxShortRuns  = 5
+	shortRunsName = "short-runs" // file holding one byte per process since the last stable run or clean shutdown
+	// maxShortRuns is the number of consecutive short runs that counts as flapping.
+	maxShortRuns = 5
 )
 
 // countInterruptions updates the interruption counts in the file at path with
@@ -64,17 +69,22 @@ func countInterruptions(path string, inFlight []mail.AttemptResult) (inLoop bool
 	return len(suspects) > 0, suspects, errors.Join(err, os.WriteFile(path, b, 0o600))
 }
 
-// watchRestarts checks for a restart loop at startup, and resets the counts
-// once the process has run for stableUptime. A whole loop counts as a single
-// fault, so a message that gets every member killed is suspended after the
-// second loop.
+// watchRestarts checks for a restart loop and for flapping at startup, and
+// resets both counts once the process has run for stableUptime. path is the
+// file of interruption counts, and inFlight lists the messages that the
+// previous process left in flight.
+//
+// The messages behind a loop are blamed for one fault, as if they had caused a
+// single crash. Two faults suspend a message, so one that gets every member
+// killed is suspended after the second loop.
 func (fl *InFlight) watchRestarts(path string, inFlight []mail.AttemptResult) {
 	inLoop, suspects, err := countInterruptions(path, inFlight)
 	if err != nil {
-		fl.fail(err)
+		fl.onWriteError(err)
 	}
-	if len(fl.crashed) == 0 {
-		fl.crashed = suspects
+	// If the previous process crashed, all of its messages are being blamed already.
+	if len(fl.pendingFaults) == 0 {
+		fl.pendingFaults = suspects
 	}
 	fl.inRestartLoop.Store(inLoop)
 	// Count this run as short until it reaches stableUptime. Errors are ignored
@@ -91,8 +101,8 @@ func (fl *InFlight) watchRestarts(path string, inFlight []mail.AttemptResult) {
 }
 
 // IsFlapping reports whether the last several processes all crashed or were
-// killed within a minute of starting. It becomes false once this process has
-// run for a minute.
+// killed within a minute of starting, regardless of deliveries. It becomes
+// false once this process has run for a minute.
 func (fl *InFlight) IsFlapping() bool { return fl.flapping.Load() }
 
 // KeepsRestarting reports whether the member is in a restart loop that

@@ -106,7 +106,7 @@ func TestRestartLoopCountsAsOneCrash(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got := len(fl.Crashed()); got != want {
+			if got := len(fl.PendingFaults()); got != want {
 				t.Errorf("after %d kills, %d messages are reported, want %d", kills, got, want)
 			}
 			fl.Track(messageID(1), 1)

@@ -24,7 +24,7 @@ func SaveConfig(c *config.Config) error {
 }
 
 // LoadSavedConfig returns the last known good version of the invalid
-// configuration file at path, with Restored set. The invalid file must still
+// configuration file at path, with IsFallback set. The invalid file must still
 // have a usable dir setting, which is how the saved copy is located. It's an
 // error for the copy to name a different directory, since the member would then
 // start with the wrong data.
@@ -42,7 +42,7 @@ func LoadSavedConfig(path string) (config.Config, error) {
 		return config.Config{}, fmt.Errorf("read the last valid configuration: %w", err)
 	}
 	c, err := config.Parse(path, string(saved))
-	c.Restored = true
+	c.IsFallback = true
 	if err == nil && filepath.Clean(c.Dir) != filepath.Clean(dir) {
 		err = fmt.Errorf("the last valid configuration in %s is for data directory %s; fix %s", dir, c.Dir, path)
 	}
@@ -61,6 +61,7 @@ func CheckConfigFile(c *config.Config, id *Identity) string {
 		return ""
 	}
 
+	// Check that the new settings still lead to a usable identity.
 	if next.Dir != c.Dir {
 		_, err = ReadIdentity(next.Dir)
 	} else {
@@ -73,7 +74,7 @@ func CheckConfigFile(c *config.Config, id *Identity) string {
 	if err := next.Check(); err != nil {
 		return fmt.Sprintf("the configuration file has changed and refers to an unusable file: %v", err)
 	}
-	if c.Restored {
+	if c.IsFallback {
 		return "the configuration file is valid again but has not been loaded; run: systemctl reload mailraft"
 	}
 	return ""

@@ -52,7 +52,7 @@ func OpenStores(c *config.Config, log hclog.Logger, fatal func(error)) (*Stores,
 		return nil, err
 	}
 	if err = s.OpenLog(); err == nil {
-		err = s.reconcile()
+		err = s.finishInterrupted()
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -124,6 +124,8 @@ func (s *Stores) OpenLog() (err error) {
 	if err := os.MkdirAll(s.config.Path(DirLog), 0o700); err != nil {
 		return fmt.Errorf("create log directory: %w", err)
 	}
+	// The salt stops mail senders from crafting data that looks like a record
+	// in the log's journal. It must be secret, and new for every run.
 	var salt [8]byte
 	_, _ = rand.Read(salt[:]) // crypto/rand.Read never returns an error
 	s.Log, err = raftlog.Open(raftlog.Options{
@@ -146,12 +148,12 @@ func HasLog(c *config.Config) bool {
 // [Stores.Close] will close it.
 func (s *Stores) UseLog(log *raftlog.Store) error {
 	s.Log = log
-	return s.reconcile()
+	return s.finishInterrupted()
 }
 
-// reconcile finishes any snapshot installation or cluster recovery that was
-// interrupted by a crash.
-func (s *Stores) reconcile() error {
+// finishInterrupted finishes any snapshot installation or cluster recovery that
+// was interrupted by a crash.
+func (s *Stores) finishInterrupted() error {
 	v := s.FSM.View()
 	at := v.Applied()
 	v.Close()
@@ -161,14 +163,18 @@ func (s *Stores) reconcile() error {
 	return s.FinishRecovery()
 }
 
-// Reconcile discards the log if it doesn't contain the last entry of a newly
-// installed snapshot. l is the log store as seen by Raft. If restart is true, a
+// Reconcile makes the log consistent with the state after a snapshot from the
+// leader has been installed. It discards the log if it ends before the
+// snapshot's last entry or has a conflicting entry there. If restart is true, a
 // running Raft instance depends on the discarded entries and must be restarted.
 //
-// index and term identify the last entry applied to the state. installing
-// indicates that the state has just been replaced by a snapshot from the
-// leader. That flag is persisted in the state and only cleared here, so a crash
-// can't cause this step to be skipped.
+// Entries are deleted through l, which is either s.Log or the wrapper around it
+// that a running Raft instance uses. index and term identify the last entry
+// applied to the state.
+//
+// installing indicates that the state has just been replaced by a snapshot.
+// That flag is persisted in the state and only cleared here, so a crash can't
+// cause this step to be skipped.
 func (s *Stores) Reconcile(l raft.LogStore, index, term uint64, installing bool) (restart bool, err error) {
 	discard, restart, err := s.Log.MatchState(index, term, installing)
 	if err != nil {
@@ -186,13 +192,15 @@ func (s *Stores) Reconcile(l raft.LogStore, index, term uint64, installing bool)
 	return restart, nil
 }
 
-// FinishRecovery completes a cluster recovery that has been written to the log
-// but not yet applied, and otherwise does nothing. A recovery is how an
-// administrator makes this member the only one after losing a majority.
+// FinishRecovery completes a cluster recovery, in which an administrator makes
+// this member the only one after losing a majority. If the log ends with a
+// Recover command that hasn't been applied, it applies the rest of the log.
+// Otherwise it does nothing.
 //
-// It's safe to apply the entire log, because the recovery makes it
-// authoritative. This must be done before contacting other members, since they
-// learn about the recovery from our state rather than our log.
+// It's safe to apply entries that were never committed, because the recovery
+// makes this log authoritative. This must be done before contacting other
+// members, since they learn about the recovery from our state rather than our
+// log.
 func (s *Stores) FinishRecovery() error {
 	last, err := s.Log.LastIndex()
 	if err != nil {

@@ -17,10 +17,11 @@ import (
 // member acknowledged, or the member has been removed from the cluster.
 var ErrUnusable = errors.New("this data directory must not be used")
 
-// fileUnusable marks a data directory as unusable and contains the reason. The
-// other members recognize an old disk image by its low start count. Without
-// this file, repeated restarts would increase the count until they accepted the
-// image.
+// fileUnusable marks a data directory as unusable and contains the reason.
+//
+// The other members recognize an old disk image because its Identity.Starts is
+// lower than the count they last saw. Every restart increments that count, so
+// without this file they would eventually accept the image.
 const fileUnusable = "unusable"
 
 // MarkUnusable prevents the member from starting with this data directory
@@ -36,16 +37,25 @@ func (id *Identity) MarkUnusable(why error) error {
 // A mark is a small file in the identity directory that makes a restriction or
 // a pending report survive restarts. Package peering manages the following
 // marks.
+//
+// A rollback means that the disk has gone back to an earlier state, as when a
+// VM snapshot is restored, so the member has lost data that it acknowledged.
 const (
-	MarkRolledBack = "rolled-back" // the disk was rolled back or healed; don't vote until caught up
-	MarkWaiting    = "waiting"     // the cluster was recovered without this member; don't connect to others
+	// MarkRolledBack stops the member from voting until it has caught up. It's
+	// set after a rollback, and after discarding a corrupt log and state
+	// (healing).
+	MarkRolledBack = "rolled-back"
+	// MarkWaitingForAdmin stops the member from connecting to the others. It's
+	// set if the cluster was recovered without this member.
+	MarkWaitingForAdmin = "waiting"
 	// MarkMissingFrom holds the time after which accepted mail may have been
-	// lost in a rollback. It's removed once that time has been committed to the
-	// log.
+	// lost in a rollback. It's removed once that time has been reported to the
+	// cluster through the Raft log.
 	MarkMissingFrom = "missing-from"
-	// MarkReverted describes a disk rollback that hasn't been committed to the
-	// log yet. Unlike MarkRolledBack, it isn't set by healing.
-	MarkReverted = "reverted"
+	// MarkUnreportedRollback describes a rollback that hasn't been reported to
+	// the cluster through the Raft log yet. Unlike MarkRolledBack, it isn't set
+	// by healing.
+	MarkUnreportedRollback = "reverted"
 )
 
 // SetMark durably sets a mark, storing reason as its contents.
@@ -78,7 +88,7 @@ func (id *Identity) ClearMark(mark string) error {
 // used when an administrator recovers the cluster from this member after losing
 // a majority, which makes its log complete by definition.
 func (id *Identity) ClearRestrictions() error {
-	return errors.Join(id.ClearMark(MarkRolledBack), id.ClearMark(MarkWaiting))
+	return errors.Join(id.ClearMark(MarkRolledBack), id.ClearMark(MarkWaitingForAdmin))
 }
 
 // Reinstate clears the unusable and waiting marks, which a member sets when it
@@ -95,7 +105,7 @@ func Reinstate(dir string) (reasons []string, err error) {
 	}
 	defer unlock()
 	id := &Identity{dir: IdentityDir(dir)}
-	for _, mark := range []string{fileUnusable, MarkWaiting} {
+	for _, mark := range []string{fileUnusable, MarkWaitingForAdmin} {
 		if reason, ok := id.Mark(mark); ok {
 			reasons = append(reasons, reason)
 			if err := id.ClearMark(mark); err != nil {
@@ -116,6 +126,7 @@ func checkUsable(identityDir string) error {
 	if err != nil {
 		return fmt.Errorf("read identity: %w", err)
 	}
+	// The saved reason may already end with ErrUnusable's text, so avoid repeating it.
 	text, _ := strings.CutSuffix(strings.TrimSpace(string(why)), ": "+ErrUnusable.Error())
 	return fmt.Errorf("%s: %w", text, ErrUnusable)
 }

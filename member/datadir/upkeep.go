@@ -18,30 +18,31 @@ import (
 //
 // It syncs every second while entries are arriving steadily. The occasional
 // entries of an idle cluster can wait for up to a minute, which lets the disk
-// stay idle. Real work never produces an isolated entry, because the leader
-// follows it with a tick every second.
+// stay idle. Even a single piece of real work counts as steady activity,
+// because the leader follows it with a Tick entry every second.
 func (s *Stores) SyncState(ctx context.Context) {
 	const maxActivityGap = 2500 * time.Millisecond // entries closer together than this count as steady activity
-	var index uint64
-	var changed, synced time.Time
+	var lastApplied uint64
+	var changedAt, syncedAt time.Time
 	for await.Sleep(ctx, time.Second) {
-		isDue := time.Since(synced) >= time.Minute
-		if applied, _ := s.FSM.Applied(); applied != index {
-			isDue = isDue || time.Since(changed) < maxActivityGap
-			index, changed = applied, time.Now()
+		isDue := time.Since(syncedAt) >= time.Minute
+		if applied, _ := s.FSM.Applied(); applied != lastApplied {
+			isDue = isDue || time.Since(changedAt) < maxActivityGap
+			lastApplied, changedAt = applied, time.Now()
 		}
 		if isDue {
 			s.FSM.Sync()
-			synced = time.Now()
+			syncedAt = time.Now()
 		}
 	}
 	s.FSM.Sync()
 }
 
-// CountDeliveries rebuilds the Safety Net's delivery totals when necessary.
-// They're only kept in memory, so all deliveries have to be scanned after
-// startup and after installing a snapshot. The scan is throttled to 20% of one
-// CPU so that it doesn't slow down mail.
+// CountDeliveries rebuilds FSM.Coverage when necessary. That holds the delivery
+// totals for the Safety Net, the store of recently delivered mail. The totals
+// are only kept in memory, so all deliveries have to be scanned after startup
+// and after installing a snapshot. The scan is throttled to 20% of one CPU so
+// that it doesn't slow down mail.
 func (s *Stores) CountDeliveries(ctx context.Context) {
 	for await.Sleep(ctx, time.Second) {
 		if s.FSM.Coverage().Complete() {
@@ -49,6 +50,8 @@ func (s *Stores) CountDeliveries(ctx context.Context) {
 		}
 		start := time.Now()
 		err := s.FSM.Coverage().Rebuild(s.FSM.View, func() error {
+			// Rebuild calls this periodically. Sleep four times as long as it
+			// just worked.
 			await.Sleep(ctx, 4*time.Since(start))
 			start = time.Now()
 			return ctx.Err()
@@ -70,8 +73,10 @@ func (s *Stores) CompactState(ctx context.Context) {
 	var compacted int64 // value of freed at the last compaction
 	for await.Sleep(ctx, interval) {
 		freed := s.FSM.Freed()
-		// The number of freed content blobs approximates the number of deleted
-		// messages.
+		// freed counts the blobs (message contents) released since startup,
+		// which approximates the number of deleted messages. Compaction
+		// rewrites the whole state, so wait until enough have accumulated
+		// relative to its size.
 		if freed == compacted || s.State.LiveSize() > bytesPerBlob*(freed-compacted) {
 			continue
 		}
@@ -89,14 +94,19 @@ func (s *Stores) CompactState(ctx context.Context) {
 func (s *Stores) EraseExpired(ctx context.Context, id *Identity, deleteEntries func(age time.Duration) error) {
 	const (
 		maxAttempts = 10 // a log that stays busy this long will overwrite its free pages anyway
-		passesKept  = 4  // log retention, in passes (one day by default)
+		passesKept  = 4  // log entries are kept for this many intervals (one day by default)
 	)
 
 	interval := s.config.Log.EraseInterval
 	for delay := s.firstEraseDelay(); await.Sleep(ctx, delay); delay = interval {
+		// Seal the content file that's being appended to, since expired content
+		// can't be removed from it while it's open.
 		s.Content.Roll()
 		deleteErr := deleteEntries(passesKept * interval)
 
+		// Deleted entries remain in the log file's free pages until they're
+		// erased. Erasing fails with ErrBusy if the log is written to in the
+		// meantime.
 		err := s.Log.EraseDeleted()
 		for n := 1; n < maxAttempts && errors.Is(err, raftlog.ErrBusy); n++ {
 			if !await.Sleep(ctx, time.Second) {
@@ -105,6 +115,8 @@ func (s *Stores) EraseExpired(ctx context.Context, id *Identity, deleteEntries f
 			err = s.Log.EraseDeleted()
 		}
 
+		// Compaction erases deleted rows from the state. ExpireHealing deletes
+		// any old stores that were moved aside because they were corrupt.
 		err = errors.Join(deleteErr, err, s.State.Compact(ctx), id.ExpireHealing(s.config))
 		if err == nil {
 			err = s.recordErasure()
@@ -128,10 +140,10 @@ func (s *Stores) recordErasure() error {
 // firstEraseDelay returns how long to wait after startup before the first
 // EraseExpired pass.
 func (s *Stores) firstEraseDelay() time.Duration {
-	const minDelayDivisor = 360 // let startup finish before an overdue pass (one minute by default)
+	const minDelayDivisor = 360 // an overdue pass waits interval/360 (one minute by default) so that startup can finish
 	interval := s.config.Log.EraseInterval
 	last, err := s.Log.GetUint64(keyErased)
-	if err != nil { // new member
+	if err != nil { // no time has been saved, as on a new member
 		_ = s.recordErasure() // the log store reports write failures
 		return interval
 	}

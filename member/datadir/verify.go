@@ -55,7 +55,7 @@ func (v *verifier) printf(format string, a ...any) { fmt.Fprintf(v.out, format+"
 //
 // It implements "mailraft disk check", which administrators run after a disk
 // error to decide whether to restart the member or replace it.
-func Verify(dir string, out io.Writer) (found int, err error) {
+func Verify(dir string, out io.Writer) (problems int, err error) {
 	v := &verifier{dir: dir, out: out}
 	if _, err := os.Stat(IdentityDir(dir)); err != nil {
 		return 0, fmt.Errorf("%s is not a mailraft data directory: %w", dir, err)
@@ -71,12 +71,12 @@ func Verify(dir string, out io.Writer) (found int, err error) {
 	defer unlock()
 
 	v.checkIdentity()
-	wanted, applied, err := v.checkState()
+	required, applied, err := v.checkState()
 	if err != nil {
 		return 0, err
 	}
 	v.checkLog(applied)
-	err = v.checkContent(wanted)
+	err = v.checkContent(required)
 	return v.problems, err
 }
 
@@ -94,13 +94,15 @@ func (v *verifier) checkIdentity() {
 	v.printf("identity  member %s, queue database ID %s, started %d times", id.Name, id.ID, id.Starts)
 }
 
-// checkState checks the state tables. It returns the content that this member
-// is required to store, and the last applied log entry. A value in wanted is
-// true if the member has acknowledged having that content. Corruption is
-// reported through v, so an error only means that the state's format is too
-// new.
-func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.Applied, err error) {
-	wanted = map[mail.ContentID]bool{}
+// checkState checks the state tables. Corruption is reported through v, so an
+// error only means that the state's format is too new.
+//
+// required has a key for each blob (a message's content) that this member
+// should store. The value is true if the member has told the cluster that it
+// has the blob, and false if it may still have to fetch it. applied is the last
+// log entry applied to the state.
+func (v *verifier) checkState() (required map[mail.ContentID]bool, applied tables.Applied, err error) {
+	required = map[mail.ContentID]bool{}
 	bad := func(err error) { v.reportDamage("state", err) }
 	db, err := state.OpenReadOnly(state.Options{
 		FS:     vfs.Default,
@@ -110,7 +112,7 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 	})
 	if err != nil {
 		bad(err)
-		return wanted, applied, nil
+		return required, applied, nil
 	}
 	defer db.Close()
 
@@ -122,12 +124,12 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 	view := machine.View()
 	defer view.Close()
 	applied = view.Applied()
-	messages := view.Verify(bad)
+	numMessages := view.Verify(bad)
 
 	self, _ := view.Member(v.identity.ID)
 	for m := range view.Messages(mail.ID{}) {
 		if self.MustStore(m) {
-			wanted[m.Content.ID] = wanted[m.Content.ID] || self.HasContent(m)
+			required[m.Content.ID] = required[m.Content.ID] || self.HasContent(m)
 		}
 	}
 
@@ -135,8 +137,8 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 		v.reportDamage("identity", err)
 	}
 	v.printf("state     applied entry %d of term %d; %d messages, %d content blobs required on this member",
-		applied.Index, applied.Term, messages, len(wanted))
-	return wanted, applied, nil
+		applied.Index, applied.Term, numMessages, len(required))
+	return required, applied, nil
 }
 
 // checkLog checks every log entry, and that there's no gap between the state
@@ -157,10 +159,11 @@ func (v *verifier) checkLog(applied tables.Applied) {
 }
 
 // checkContent checks every content file, and removes the intact blobs from
-// wanted. A missing blob only counts as a problem if the member had
-// acknowledged it.
-func (v *verifier) checkContent(wanted map[mail.ContentID]bool) error {
-	found := func(c mail.Content) { delete(wanted, c.ID) }
+// required, leaving the missing ones. A missing blob only counts as a problem
+// if its value in required is true, meaning that the member had acknowledged
+// storing it.
+func (v *verifier) checkContent(required map[mail.ContentID]bool) error {
+	found := func(c mail.Content) { delete(required, c.ID) }
 	bad := func(err error) { v.reportDamage("content", err) }
 	r, err := content.Check(vfs.Default, filepath.Join(v.dir, DirContent), found, bad)
 	if errors.Is(err, os.ErrNotExist) {
@@ -172,12 +175,12 @@ func (v *verifier) checkContent(wanted map[mail.ContentID]bool) error {
 	}
 
 	v.printf("content   %d blobs in %d segments, %d bytes", r.Contents, r.Segments, r.Bytes)
-	if n := tables.Count(slices.Collect(maps.Values(wanted)), func(acknowledged bool) bool { return acknowledged }); n > 0 {
+	if n := tables.Count(slices.Collect(maps.Values(required)), func(acknowledged bool) bool { return acknowledged }); n > 0 {
 		bad(fmt.Errorf("%d previously stored blobs are missing", n))
 	}
-	if len(wanted) > 0 {
+	if len(required) > 0 {
 		v.printf("content   %d required blobs are missing or corrupt; "+
-			"the member will fetch them from other members", len(wanted))
+			"the member will fetch them from other members", len(required))
 	}
 	return nil
 }

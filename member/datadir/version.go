@@ -13,10 +13,11 @@ import (
 	"mailraft/fsm"
 )
 
-// layout is the version of the data directory's on-disk format. A release must
-// record a higher number before writing any files that its predecessor can't
-// read, and may only do so once the upgrade is finished.
-const layout = 1
+// currentLayout is the version of the data directory's on-disk format, which is
+// saved in Identity.Layout. A release must save a higher number before writing
+// any files that its predecessor can't read, and may only do so once the
+// cluster's upgrade is finished.
+const currentLayout = 1
 
 // ErrTooOld means that the log entry format or data directory layout is newer
 // than this binary supports.
@@ -35,17 +36,18 @@ func checkLayout(dir string) error {
 	switch {
 	case err != nil || unmarshalChecked(text, &id) != nil || id.ID == 0:
 		return nil
-	case id.Layout < layout:
+	case id.Layout < currentLayout:
 		return fmt.Errorf("%s: %w", dir, errOldDirectory)
-	case id.Layout > layout:
+	case id.Layout > currentLayout:
 		return fmt.Errorf("%s was written by a newer version: %w", dir, ErrTooOld)
 	}
 	return nil
 }
 
 // checkFormat returns an error wrapping ErrTooOld if the cluster has enabled a
-// newer format than this version supports. We might misread the state or later
-// log entries.
+// newer format than this version supports, since we might misread the state or
+// later log entries. The format versions the replicated data and is shared by
+// the whole cluster, whereas the layout versions one member's files.
 func checkFormat(machine *fsm.FSM) error {
 	if format := machine.Settings().Boundary.Format; format > fsm.Format {
 		return fmt.Errorf("the state uses format %d, but this version only supports formats up to %d: %w", format, fsm.Format, ErrTooOld)

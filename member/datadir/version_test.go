@@ -12,7 +12,7 @@ import (
 
 func TestVersionMismatchIsNotReportedAsCorruption(t *testing.T) {
 	const layoutBeforeReleases = 0
-	for written, want := range map[int]error{layoutBeforeReleases: errOldDirectory, layout + 1: ErrTooOld} {
+	for written, want := range map[int]error{layoutBeforeReleases: errOldDirectory, currentLayout + 1: ErrTooOld} {
 		dir := t.TempDir()
 		id := &Identity{ID: 1}
 		if err := errors.Join(id.Create(dir, nil), os.Mkdir(filepath.Join(dir, DirState), 0o700)); err != nil {

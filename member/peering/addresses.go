@@ -36,11 +36,11 @@ import (
 // Trying the wrong address is harmless, because the peer's certificate
 // identifies it.
 type Addresses struct {
-	id    *datadir.Identity
-	state Settings
-	dial  DialFunc
-	peers []string // fallback addresses from the configuration file
-	log   hclog.Logger
+	identity        *datadir.Identity
+	state           Settings
+	dialAddr        DialFunc
+	configuredPeers []string // fallback addresses from the configuration file
+	log             hclog.Logger
 
 	mu         sync.Mutex
 	advertised map[mail.MemberID]string // address in each member's last greeting
@@ -59,13 +59,13 @@ type DialFunc func(ctx context.Context, addr, protocol string) (net.Conn, error)
 // directory. peers lists fallback addresses from the configuration file.
 func NewAddresses(id *datadir.Identity, state Settings, dial DialFunc, peers []string, log hclog.Logger) *Addresses {
 	return &Addresses{
-		id:         id,
-		state:      state,
-		dial:       dial,
-		peers:      peers,
-		log:        log,
-		advertised: map[mail.MemberID]string{},
-		reached:    readAddresses(id, log),
+		identity:        id,
+		state:           state,
+		dialAddr:        dial,
+		configuredPeers: peers,
+		log:             log,
+		advertised:      map[mail.MemberID]string{},
+		reached:         readAddresses(id, log),
 	}
 }
 
@@ -93,7 +93,7 @@ const attemptTimeout = 2 * time.Second
 func (a *Addresses) Dial(ctx context.Context, contact, protocol string) (net.Conn, error) {
 	id, addr := mail.SplitContact(contact)
 	if id == 0 {
-		return a.dial(ctx, addr, protocol)
+		return a.dialAddr(ctx, addr, protocol)
 	}
 
 	fallbacks := a.fallbacks(id, addr)
@@ -143,7 +143,7 @@ func (a *Addresses) Ping(ctx context.Context, contact string) error {
 
 // dialMember connects to addr, and fails if the peer is a member other than id.
 func (a *Addresses) dialMember(ctx context.Context, addr, protocol string, id mail.MemberID) (net.Conn, error) {
-	c, err := a.dial(ctx, addr, protocol)
+	c, err := a.dialAddr(ctx, addr, protocol)
 	if err != nil {
 		return nil, err
 	}
@@ -154,9 +154,9 @@ func (a *Addresses) dialMember(ctx context.Context, addr, protocol string, id ma
 	return c, nil
 }
 
-// recorded returns a member's address in the replicated state, or "" if the
+// addressInState returns a member's address in the replicated state, or "" if the
 // member is unknown.
-func (a *Addresses) recorded(id mail.MemberID) string {
+func (a *Addresses) addressInState(id mail.MemberID) string {
 	if m := a.state.Settings().Member(id); m != nil {
 		return m.Addr
 	}
@@ -166,11 +166,11 @@ func (a *Addresses) recorded(id mail.MemberID) string {
 // fallbacks returns the addresses to try, in order, if member id doesn't
 // respond at addr. It excludes duplicates and our own current address.
 func (a *Addresses) fallbacks(id mail.MemberID, addr string) (list []string) {
-	ownFormer := a.recorded(a.id.ID) // differs from a.id.Addr if we've moved, possibly swapping with id
+	ownFormer := a.addressInState(a.identity.ID) // differs from a.identity.Addr if we've moved, possibly swapping with id
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, other := range append([]string{a.reached[id], a.advertised[id], ownFormer}, a.peers...) {
-		isCandidate := other != "" && other != addr && other != a.id.Addr
+	for _, other := range append([]string{a.reached[id], a.advertised[id], ownFormer}, a.configuredPeers...) {
+		isCandidate := other != "" && other != addr && other != a.identity.Addr
 		if isCandidate && !slices.Contains(list, other) {
 			list = append(list, other)
 		}
@@ -185,9 +185,10 @@ func (a *Addresses) recordAdvertised(id mail.MemberID, addr string) {
 	a.advertised[id] = addr
 }
 
-// isTaken reports whether the state assigns addr to another member that hasn't
-// retired or advertised a different address. That usually means our own
-// configuration is wrong.
+// isTaken reports whether addr, which this member wants to use, still belongs
+// to another member in the replicated state. That usually means our own
+// configuration is wrong. A member gives up its address when it retires (leaves
+// the cluster) or advertises a different one.
 func (a *Addresses) isTaken(addr string) bool {
 	members := a.state.Settings().Members
 	a.mu.Lock()
@@ -195,7 +196,7 @@ func (a *Addresses) isTaken(addr string) bool {
 	for _, m := range members {
 		hasMoved := a.advertised[m.ID] != "" && a.advertised[m.ID] != addr
 		hasLeft := m.Retired != 0 || hasMoved
-		isOtherMember := m.ID != a.id.ID
+		isOtherMember := m.ID != a.identity.ID
 		if isOtherMember && m.Addr == addr && !hasLeft {
 			return true
 		}
@@ -213,14 +214,14 @@ func (a *Addresses) recordReached(id mail.MemberID, addr, remote string) {
 		return
 	}
 
-	if recorded := a.recorded(id); recorded != "" && addr != recorded {
+	if recorded := a.addressInState(id); recorded != "" && addr != recorded {
 		a.log.Info("member address changed", "member", id, "from", recorded, "to", addr)
 	}
 	a.reached[id] = remote
 
 	b, err := json.Marshal(a.reached)
 	if err == nil {
-		err = files.WriteFile(a.id.Path(datadir.FileAddresses), b)
+		err = files.WriteFile(a.identity.Path(datadir.FileAddresses), b)
 	}
 	if err != nil {
 		a.log.Warn("cannot save member addresses", "error", err)

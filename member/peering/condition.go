@@ -29,15 +29,14 @@ import (
 //   - A member is rolled back if its disk was restored from an old image, and
 //     intact otherwise.
 //   - A clone is a second process running on a copy of a member's disk.
-//   - A member is serving while it holds a lease from the leader, which proves
-//     that it's part of a working majority. It has served if it held one at any
-//     time in the last two minutes.
+//   - A lease is the leader's permission to accept and deliver mail for a few
+//     seconds. Holding one proves that a member is part of a working majority.
 //   - A recovery restarts the cluster from one survivor after the majority is
 //     lost. It starts a new generation.
-//   - A peer denies this member by responding that this member doesn't belong
-//     to its cluster.
-//   - A rival is a serving peer in a cluster that was recovered without this
-//     member and has multiple voters again.
+//   - A denial is one member's statement that another doesn't belong to its
+//     cluster. In a peer, theirDenial is aimed at us and ourDenial at the peer.
+//   - A rival is a peer that holds a lease in a cluster that was recovered
+//     without this member and has multiple voters again.
 
 // condition describes whether this member's participation in the cluster is
 // restricted, and why. It's persisted in the data directory so that a restart
@@ -73,8 +72,11 @@ func (g *Greeter) Restriction() (reason string, waits bool) {
 	return g.condition.reason, g.condition.kind == waiting
 }
 
+// readCondition loads the condition that enterCondition saved as a mark, which
+// is a small file in the data directory. It never returns unusable, since a
+// member in that condition can't start.
 func readCondition(id *datadir.Identity) condition {
-	if text, ok := id.Mark(datadir.MarkWaiting); ok {
+	if text, ok := id.Mark(datadir.MarkWaitingForAdmin); ok {
 		return condition{kind: waiting, reason: text}
 	}
 	if text, ok := id.Mark(datadir.MarkRolledBack); ok {
@@ -85,10 +87,10 @@ func readCondition(id *datadir.Identity) condition {
 
 // localMember is decideCondition's view of this member.
 type localMember struct {
-	id         mail.MemberID
-	generation uint64          // incremented by each cluster recovery
-	served     bool            // recently held a lease; see hasServed
-	voters     []mail.MemberID // from the latest known configuration; see lastVoters
+	id               mail.MemberID
+	generation       uint64          // incremented by each cluster recovery
+	hadLeaseRecently bool            // held a lease in the last two minutes
+	voters           []mail.MemberID // from the latest known configuration; see lastVoters
 }
 
 // decideCondition returns the condition implied by recent greetings from peers.
@@ -101,12 +103,12 @@ type localMember struct {
 func decideCondition(self localMember, peers map[mail.MemberID]peer) condition {
 	// Check whether the cluster has continued without this data directory. A
 	// denial proves nothing in itself, since the peer could be the clone. We
-	// only count denials from serving voters, and those must make up a majority
-	// of all the voters.
+	// only count denials from voters that hold a lease, and those must make up
+	// a majority of all the voters.
 	var denials []string
 	for _, id := range self.voters {
 		p := peers[id]
-		deniesWithQuorum := p.theirDenial != "" && p.Serving
+		deniesWithQuorum := p.theirDenial != "" && p.HasLease
 		if id != self.id && deniesWithQuorum {
 			denials = append(denials, p.name+": "+p.theirDenial)
 		}
@@ -120,10 +122,10 @@ func decideCondition(self localMember, peers map[mail.MemberID]peer) condition {
 	// case the old members must not form a second cluster. If our own majority
 	// is working, though, the peer could just be a copy used in a recovery
 	// drill, so we require confirmation from two rivals.
-	majorityWorks := self.served || slices.ContainsFunc(self.voters, func(id mail.MemberID) bool {
+	majorityWorks := self.hadLeaseRecently || slices.ContainsFunc(self.voters, func(id mail.MemberID) bool {
 		p := peers[id]
 		inSameCluster := p.Generation == self.generation && p.mutuallyAccepted()
-		return inSameCluster && p.Served
+		return inSameCluster && p.HadLeaseRecently
 	})
 	rivals := 0
 	for _, p := range peers {
@@ -131,18 +133,18 @@ func decideCondition(self localMember, peers map[mail.MemberID]peer) condition {
 			rivals++
 		}
 		isBelieved := !majorityWorks || rivals > 1
-		if p.wasRecovered(self.generation) && isBelieved {
+		if p.saysRecoveredWithoutUs(self.generation) && isBelieved {
 			return condition{kind: waiting, reason: "the cluster was recovered on " + p.name + " without this member"}
 		}
 	}
 
 	// Check whether this member has lost log entries. Its vote could elect a
 	// leader that's missing them, so one peer's report is enough to stop it
-	// from voting. A member that has served can't have lost any, because it
-	// needed all the leader's entries to get a lease.
+	// from voting. A member that recently held a lease can't have lost any,
+	// because it needed all the leader's entries to get the lease.
 	var reporters []string
 	for _, p := range peers {
-		if p.reportsRollback && !self.served {
+		if p.saysWeRolledBack && !self.hadLeaseRecently {
 			reporters = append(reporters, p.name)
 		}
 	}
@@ -170,7 +172,7 @@ func (g *Greeter) recordPeer(id mail.MemberID, p peer) {
 // to the result if it's more severe. g.mu must be held.
 func (g *Greeter) updateCondition() {
 	b := &g.State.Settings().Boundary
-	self := localMember{id: g.Identity.ID, generation: b.Generation, served: g.hasServed()}
+	self := localMember{id: g.Identity.ID, generation: b.Generation, hadLeaseRecently: g.hadLeaseRecently()}
 	self.voters, _ = lastVoters(b, self.id)
 
 	recent := map[mail.MemberID]peer{}
@@ -192,7 +194,7 @@ func (g *Greeter) updateCondition() {
 // greetingTTL is how long a peer's greeting is considered recent.
 const greetingTTL = 15 * time.Second
 
-func (p peer) isRecent() bool { return time.Since(p.at) < greetingTTL }
+func (p peer) isRecent() bool { return time.Since(p.greetedAt) < greetingTTL }
 
 // enterCondition switches to next and persists it. It then disconnects from all
 // members, or exits if the data directory is unusable. g.mu must be held.
@@ -211,11 +213,11 @@ func (g *Greeter) enterCondition(next condition) {
 		g.Logger.Error("this member is waiting for an administrator", "reason", next.reason,
 			"help", "stop this member, then list its undelivered messages with: "+
 				mail.ShellCommand("mailraft salvage", g.Identity.DataDir()))
-		err = g.Identity.SetMark(datadir.MarkWaiting, next.reason)
+		err = g.Identity.SetMark(datadir.MarkWaitingForAdmin, next.reason)
 	case rolledBack:
 		g.wasRolledBack = true
 		g.Logger.Warn("this member will not vote until it has caught up", "reason", next.reason)
-		err = errors.Join(g.markRevert(), g.Identity.SetMark(datadir.MarkRolledBack, next.reason))
+		err = errors.Join(g.saveRevertReport(), g.Identity.SetMark(datadir.MarkRolledBack, next.reason))
 	}
 
 	if err != nil {
@@ -239,10 +241,11 @@ func (g *Greeter) describeUndelivered() string {
 	return english.Plural(int(n), "undelivered message", "")
 }
 
-// lastVoters returns all the voters in the latest configuration, and the
-// contacts of those other than self. If self is running alone after a recovery,
-// it uses the pre-recovery configuration instead, because those voters may
-// still have a quorum.
+// lastVoters returns all the voters in the latest Raft configuration, and the
+// contacts (ID@ADDRESS) of those other than self. b is the cluster-wide part of
+// the replicated state. If self is running alone after a recovery, lastVoters
+// uses the pre-recovery configuration instead, because those voters may still
+// have a quorum.
 func lastVoters(b *tables.Boundary, self mail.MemberID) (voters []mail.MemberID, contacts []string) {
 	config := b.Config
 	r := b.Recovery
@@ -274,14 +277,14 @@ const (
 
 // Run greets the other voters at startup, which is required before this member
 // can vote. After that, it keeps greeting them while there's no leader, the
-// member is restricted, or it's running alone after a recovery. Whenever
-// there's a leader, it commits any pending rollback reports. It returns when
-// ctx is canceled.
+// member's condition isn't normal, or it's running alone after a recovery.
+// Whenever there's a leader, it commits any pending reports of a reverted disk
+// or lost mail. It returns when ctx is canceled.
 func (g *Greeter) Run(ctx context.Context, n Node) {
 	g.node.Store(&n)
 	for {
 		if n.Lease().Valid() {
-			g.lastServed.Store(int64(time.Since(g.started)))
+			g.lastLease.Store(int64(time.Since(g.started)))
 		}
 
 		leader, _ := n.Leader()
@@ -292,7 +295,7 @@ func (g *Greeter) Run(ctx context.Context, n Node) {
 
 		if leader != 0 {
 			g.reportRevert(ctx)
-			g.reportRollback(ctx) // has a short timeout, since other members may need our greetings to vote
+			g.reportPossibleLoss(ctx) // has a short timeout, since other members may need our greetings to vote
 		}
 
 		if !await.Sleep(ctx, surveyInterval) {
@@ -301,21 +304,21 @@ func (g *Greeter) Run(ctx context.Context, n Node) {
 	}
 }
 
-// isServing reports whether this member holds a lease, and is therefore part of
+// hasLease reports whether this member holds a lease, and is therefore part of
 // a working majority.
-func (g *Greeter) isServing() bool {
+func (g *Greeter) hasLease() bool {
 	n := g.node.Load()
 	return n != nil && (*n).Lease().Valid()
 }
 
-// hasServed reports whether this process has held a lease in the last two
-// minutes. That's long enough to cover losing the quorum while another member
-// restarts.
-func (g *Greeter) hasServed() bool {
-	if g.isServing() {
+// hadLeaseRecently reports whether this process has held a lease in the last
+// two minutes. That's long enough to cover losing the quorum while another
+// member restarts.
+func (g *Greeter) hadLeaseRecently() bool {
+	if g.hasLease() {
 		return true // Run may not have recorded it yet
 	}
-	at := time.Duration(g.lastServed.Load())
+	at := time.Duration(g.lastLease.Load())
 	return at > 0 && time.Since(g.started)-at < 2*time.Minute
 }
 
@@ -346,17 +349,19 @@ func (g *Greeter) survey(ctx context.Context) {
 	g.updateCondition()
 	g.checkHealed()
 
-	// After healing (see heal.go), the member replays the log from the
-	// beginning. Until it reaches healing.Index, its list of voters may be out
-	// of date, so their responses must not allow it to vote.
+	// A member that has healed (discarded a corrupt log and state; see heal.go)
+	// replays the log from the beginning. Until it reaches healing.Index, where
+	// the leader's log ended at that time, its list of voters may be out of
+	// date. Their responses must not allow it to vote yet.
 	if g.condition.kind == rolledBack && applied >= g.healing.Index {
 		g.updateVoteRule(voters, surveyStart, own)
 	}
 }
 
-// greetRivals greets the voters listed by each rival, looking for a second one
-// to confirm that the recovered cluster is working. We may have no other way to
-// find them, since they joined after the recovery.
+// greetRivals greets the voters listed by each rival. While our own majority is
+// working, decideCondition only believes in a recovery that two rivals confirm.
+// We may have no other way to find the second one, since it joined after the
+// recovery.
 func (g *Greeter) greetRivals(ctx context.Context) {
 	generation := g.State.Settings().Boundary.Generation
 	var addrs []string
@@ -370,7 +375,7 @@ func (g *Greeter) greetRivals(ctx context.Context) {
 	}
 	g.mu.Unlock()
 
-	g.greetAll(ctx, g.Addresses.dial, addrs...)
+	g.greetAll(ctx, g.Addresses.dialAddr, addrs...)
 }
 
 const (
@@ -389,7 +394,7 @@ func (g *Greeter) startupCheckPassed(voters []mail.MemberID, surveyStart time.Ti
 	for _, id := range voters {
 		// Don't make an exception for voters that our state lists as down.
 		// Their disks may be newer than our state.
-		if p, ok := g.peers[id]; ok && !p.at.Before(surveyStart) {
+		if p, ok := g.peers[id]; ok && !p.greetedAt.Before(surveyStart) {
 			responses++
 		}
 	}
@@ -417,7 +422,8 @@ func (g *Greeter) startupCheckPassed(voters []mail.MemberID, surveyStart time.Ti
 }
 
 // overlapsEveryMajority reports whether any set of n voters must intersect
-// every majority, given the total number of voters.
+// every majority, given the total number of voters. For example, that takes 2
+// of 3 voters, 2 of 4, or 3 of 5.
 func overlapsEveryMajority(n, voters int) bool { return n >= voters-voters/2 }
 
 // Abstains reports whether a recent greeting shows that member id isn't voting,
@@ -490,31 +496,31 @@ func (g *Greeter) greet(ctx context.Context, dial DialFunc, contact string) {
 	}
 }
 
-// Accept returns an error if this member must not exchange content or requests
-// with member id. This keeps a clone from being counted as a message's holder.
-// If the last handshake is missing or failed, Accept blocks while it tries a
-// new one.
-func (g *Greeter) Accept(id mail.MemberID) error {
+// CheckPeerAllowed returns an error if this member must not exchange content or
+// requests with member id. Otherwise, a clone could be counted among the
+// members that store a message. If the last handshake is missing or failed,
+// CheckPeerAllowed blocks while it tries a new one.
+func (g *Greeter) CheckPeerAllowed(id mail.MemberID) error {
 	if g.State.Settings().Boundary.Boundary == "" {
-		return nil // a new member has no history to compare
+		return nil // we're new and have no cluster state yet, so there's no history to compare
 	}
 	if id == g.Identity.ID {
 		return errors.New("this member reached itself or its own clone at another member's address")
 	}
 
-	if err := g.checkPeer(id); err == nil {
+	if err := g.checkLastHandshake(id); err == nil {
 		return nil
 	}
 	// Either we haven't greeted this member yet, or the last response may have
 	// come from a clone.
-	g.greetAll(context.Background(), g.Addresses.Dial, id.Contact(g.Addresses.recorded(id)))
-	return g.checkPeer(id)
+	g.greetAll(context.Background(), g.Addresses.Dial, id.Contact(g.Addresses.addressInState(id)))
+	return g.checkLastHandshake(id)
 }
 
-// checkPeer returns an error unless we've completed a handshake with member id
-// in which both sides accepted each other, and we aren't waiting for an
-// administrator.
-func (g *Greeter) checkPeer(id mail.MemberID) error {
+// checkLastHandshake returns an error unless we've completed a handshake with
+// member id in which both sides accepted each other, and we aren't waiting for
+// an administrator.
+func (g *Greeter) checkLastHandshake(id mail.MemberID) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p, ok := g.peers[id]

@@ -13,19 +13,19 @@ func TestDecide(t *testing.T) {
 	const m1, m2, m3, m4, m5 = mail.MemberID(1), mail.MemberID(2), mail.MemberID(3), mail.MemberID(4), mail.MemberID(5)
 	three, five := []mail.MemberID{m1, m2, m3}, []mail.MemberID{m1, m2, m3, m4, m5}
 	type peers = map[mail.MemberID]peer
-	accepts := peer{greeting: greeting{Generation: 1, Serving: true}}
-	atWork := peer{greeting: greeting{Generation: 1, Served: true}}
+	accepts := peer{greeting: greeting{Generation: 1, HasLease: true}}
+	atWork := peer{greeting: greeting{Generation: 1, HadLeaseRecently: true}}
 	denies := peer{greeting: accepts.greeting, theirDenial: "it has another history"}
 	powerless := denies
-	powerless.Serving = false
+	powerless.HasLease = false
 	knows := accepts
-	knows.reportsRollback, knows.name = true, "m2"
+	knows.saysWeRolledBack, knows.name = true, "m2"
 	recovered := func(voters int) peer {
-		return peer{greeting: greeting{Generation: 2, OtherVoters: make([]string, voters-1), Serving: true}, theirDenial: "m1 was lost", name: "m2"}
+		return peer{greeting: greeting{Generation: 2, OtherVoters: make([]string, voters-1), HasLease: true}, theirDenial: "m1 was lost", name: "m2"}
 	}
 	drill, removed := recovered(2), recovered(2)
-	drill.Serving, removed.isSuspect = false, true
-	working := localMember{id: m1, served: true, voters: five}
+	drill.HasLease, removed.isSuspect = false, true
+	working := localMember{id: m1, hadLeaseRecently: true, voters: five}
 	for _, c := range []struct {
 		name   string
 		self   localMember
@@ -42,14 +42,14 @@ func TestDecide(t *testing.T) {
 		{"members that are no voters deny it", localMember{id: m1, voters: three}, peers{m2: denies, m4: denies, m5: denies}, normal, ""},
 		{"one member knows that it had more", localMember{id: m1, voters: three}, peers{m2: knows, m3: accepts}, rolledBack, "according to m2"},
 		{"the boundary was recovered without it", localMember{id: m1, generation: 1, voters: three}, peers{m2: recovered(1)}, waiting, "recovered on m2"},
-		{"its majority works beside a recovered member", localMember{id: m1, generation: 1, served: true, voters: three}, peers{m2: recovered(1)}, normal, ""},
+		{"its majority works beside a recovered member", localMember{id: m1, generation: 1, hadLeaseRecently: true, voters: three}, peers{m2: recovered(1)}, normal, ""},
 		{"it was restarted while its majority works", localMember{id: m1, voters: three}, peers{m2: recovered(1), m3: atWork}, normal, ""},
 		{"one member of a recovered boundary", working, peers{m2: recovered(2)}, normal, ""},
 		{"two members of a recovered boundary", working, peers{m2: recovered(2), m4: recovered(2)}, waiting, "recovered on m2"},
 		{"two members that were each recovered alone", working, peers{m2: recovered(1), m3: recovered(1)}, normal, ""},
 		{"two members of a drill without a quorum", working, peers{m2: drill, m4: drill}, normal, ""},
 		{"a removed member claims a recovery", localMember{id: m1, voters: three}, peers{m4: removed}, normal, ""},
-		{"recovered, but the majority continues", localMember{id: m1, generation: 2, served: true, voters: three}, peers{m2: denies, m3: denies}, unusable, "continued without"},
+		{"recovered, but the majority continues", localMember{id: m1, generation: 2, hadLeaseRecently: true, voters: three}, peers{m2: denies, m3: denies}, unusable, "continued without"},
 	} {
 		c.self.generation = max(c.self.generation, 1)
 		if got := decideCondition(c.self, c.peers); got.kind != c.kind || !strings.Contains(got.reason, c.reason) {
@@ -66,9 +66,9 @@ func TestOnePeerCannotStopAMajority(t *testing.T) {
 	maybe := func() bool { return rng.IntN(2) == 0 }
 	maybeText := func() string { return []string{"", "no"}[rng.IntN(2)] }
 	for range 20_000 {
-		self := localMember{id: 1, generation: 2, served: true, voters: []mail.MemberID{1, 2, 3, 4, 5}[:1+rng.IntN(5)]}
-		claims := greeting{Generation: rng.Uint64N(4), OtherVoters: make([]string, rng.IntN(3)), Serving: maybe(), Served: maybe()}
-		p := peer{greeting: claims, theirDenial: maybeText(), ourDenial: maybeText(), waitReason: maybeText(), reportsRollback: maybe(), isSuspect: maybe()}
+		self := localMember{id: 1, generation: 2, hadLeaseRecently: true, voters: []mail.MemberID{1, 2, 3, 4, 5}[:1+rng.IntN(5)]}
+		claims := greeting{Generation: rng.Uint64N(4), OtherVoters: make([]string, rng.IntN(3)), HasLease: maybe(), HadLeaseRecently: maybe()}
+		p := peer{greeting: claims, theirDenial: maybeText(), ourDenial: maybeText(), waitReason: maybeText(), saysWeRolledBack: maybe(), isSuspect: maybe()}
 		id := mail.MemberID(1 + rng.IntN(6))
 		if got := decideCondition(self, map[mail.MemberID]peer{id: p}); got.kind != normal {
 			t.Fatalf("%+v believes member %v: %s\n%+v", self, id, got.reason, p)
@@ -84,9 +84,9 @@ func TestNewestLogs(t *testing.T) {
 		ids     []mail.MemberID
 		term    uint64
 	}{
-		{"longer log", []greeting{{sender: 1, LastTerm: 2, Last: 5, Term: 2}, {sender: 2, LastTerm: 2, Last: 6, Term: 3}}, []mail.MemberID{2}, 3},
-		{"later term", []greeting{{sender: 1, LastTerm: 3, Last: 5, Term: 3}, {sender: 2, LastTerm: 2, Last: 9, Term: 7}}, []mail.MemberID{1}, 7},
-		{"equal logs", []greeting{{sender: 1, LastTerm: 2, Last: 5}, {sender: 2, LastTerm: 2, Last: 5}, {sender: 3, LastTerm: 1, Last: 9}}, []mail.MemberID{1, 2}, 0},
+		{"longer log", []greeting{{sender: 1, LastTerm: 2, LastIndex: 5, Term: 2}, {sender: 2, LastTerm: 2, LastIndex: 6, Term: 3}}, []mail.MemberID{2}, 3},
+		{"later term", []greeting{{sender: 1, LastTerm: 3, LastIndex: 5, Term: 3}, {sender: 2, LastTerm: 2, LastIndex: 9, Term: 7}}, []mail.MemberID{1}, 7},
+		{"equal logs", []greeting{{sender: 1, LastTerm: 2, LastIndex: 5}, {sender: 2, LastTerm: 2, LastIndex: 5}, {sender: 3, LastTerm: 1, LastIndex: 9}}, []mail.MemberID{1, 2}, 0},
 	} {
 		ids, term := newestLogs(c.answers)
 		if !slices.Equal(ids, c.ids) || term != c.term {

@@ -35,9 +35,9 @@ type Config struct {
 	Log       RaftLog
 	Isolate   func()      // closes all connections to other members
 	Fatal     func(error) // terminates the process
-	// ReportRollback records in the replicated state that mail accepted after
-	// from may have been lost.
-	ReportRollback func(ctx context.Context, from mail.Time) error
+	// ReportPossibleLoss records in the replicated state that mail accepted
+	// after from may have been lost.
+	ReportPossibleLoss func(ctx context.Context, from mail.Time) error
 	// ReportRevert records in the replicated state that this member's disk was
 	// reverted to a snapshot. It may be nil.
 	ReportRevert func(context.Context, command.Rollback) error
@@ -64,22 +64,28 @@ type Node interface {
 // Every Raft connection starts with a three-way handshake:
 //
 //  1. The dialer sends a greeting that describes its log and state.
-//  2. The listener responds with its own greeting and a verdict, which says
-//     whether it accepts the dialer.
+//  2. The listener responds with its own greeting and a verdict, which either
+//     accepts the dialer or denies that it belongs to the cluster.
 //  3. The dialer sends its verdict.
+//
+// The verdicts depend on two facts. A member with a lease from the leader is
+// known to be part of a working majority. A member with a higher generation has
+// been through a recovery, which restarts the cluster from one survivor. A
+// member that concludes it was left out of a recovery stops connecting and
+// waits for an administrator.
 //
 // The messages are defined in greeting.go, and condition.go acts on the
 // results. A Greeter is safe for concurrent use.
 type Greeter struct {
 	Config
-	process    [16]byte // random ID that distinguishes this process from a clone
-	started    time.Time
-	node       atomic.Pointer[Node] // nil until Run is called
-	lastServed atomic.Int64         // when we last held a lease, in nanoseconds since started; zero if never
+	processID [16]byte // random ID that distinguishes this process from a clone
+	started   time.Time
+	node      atomic.Pointer[Node] // nil until Run is called
+	lastLease atomic.Int64         // when we last held a lease, in nanoseconds since started; zero if never
 
 	mu     sync.Mutex
 	peers  map[mail.MemberID]peer   // result of the last handshake with each member
-	clones map[api.Notice]time.Time // when each clone was last rejected
+	clones map[api.Notice]time.Time // when each clone was last rejected, keyed by its status notice
 
 	// startupChecked is set once this process has heard from enough voters; see
 	// startupCheckPassed.
@@ -87,43 +93,46 @@ type Greeter struct {
 	// Invariant: the member doesn't vote until then, because its disk may have
 	// been rolled back without its knowledge.
 	startupChecked bool
-	condition      condition       // current restriction, if any
-	votes          voteRule        // only used while rolled back
-	wasRolledBack  bool            // rolled back at any point during this process's lifetime
-	healing        datadir.Healing // most recent healing as of startup, or zero
-	missingFrom    mail.Time       // unreported time after which mail may have been lost; see markRollback
+	condition      condition // current restriction, if any
+	votes          voteRule  // for whom we can vote while rolled back
+	wasRolledBack  bool      // rolled back at any point during this process's lifetime
+	// healing describes the last time that a corrupt log and state were
+	// discarded (see heal.go), as of startup. It's zero if they never were.
+	healing     datadir.Healing
+	missingFrom mail.Time // mail accepted after this time may have been lost; zero once reported (rollback.go)
 }
 
 // peer is the result of a handshake with another member.
 type peer struct {
 	greeting
-	at          time.Time // time of the handshake
+	greetedAt   time.Time // time of the handshake
 	name        string
 	theirDenial string // why the peer rejects us, or empty
 	ourDenial   string // why we reject the peer, or empty
 	waitReason  string // why the peer is waiting for an administrator, or empty
-	// reportsRollback is set if the peer shares our history and knows that our
+	// saysWeRolledBack is set if the peer shares our history and knows that our
 	// log used to be longer, which means that our disk was rolled back.
-	reportsRollback bool
+	saysWeRolledBack bool
 	// isSuspect is set if the peer could be an attacker. Either it was removed
 	// or replaced, or it's unknown and its certificate may come from a stolen
 	// CA.
 	isSuspect bool
 }
 
-// wasRecovered reports whether the peer claims that the cluster was recovered
-// without this member, which is in the given generation. Claims from suspect
-// peers are ignored.
-func (p peer) wasRecovered(generation uint64) bool {
+// saysRecoveredWithoutUs reports whether the peer claims that the cluster was
+// recovered without this member, by denying us from a later generation. The
+// argument is our own generation. Claims from suspect peers are ignored.
+func (p peer) saysRecoveredWithoutUs(generation uint64) bool {
 	claimsRecovery := p.theirDenial != "" && p.Generation > generation
 	return claimsRecovery && !p.isSuspect
 }
 
-// isRival reports whether the peer claims to be in a recovered cluster that has
-// multiple voters and a quorum.
+// isRival reports whether the peer claims to be in a cluster that was recovered
+// without us, and now has multiple voters and a quorum. The argument is our own
+// generation.
 func (p peer) isRival(generation uint64) bool {
-	hasMultiVoterQuorum := p.Serving && len(p.OtherVoters) > 0
-	return p.wasRecovered(generation) && hasMultiVoterQuorum
+	hasMultiVoterQuorum := p.HasLease && len(p.OtherVoters) > 0
+	return p.saysRecoveredWithoutUs(generation) && hasMultiVoterQuorum
 }
 
 // mutuallyAccepted reports whether neither side rejected the other.
@@ -133,9 +142,9 @@ func (p peer) mutuallyAccepted() bool { return p.theirDenial == "" && p.ourDenia
 // The member can't vote until [Greeter.Run] has checked with the other voters.
 func New(c Config) *Greeter {
 	g := &Greeter{Config: c, started: time.Now(), peers: map[mail.MemberID]peer{}, clones: map[api.Notice]time.Time{}}
-	_, _ = rand.Read(g.process[:])
+	_, _ = rand.Read(g.processID[:])
 	g.condition = readCondition(c.Identity)
-	g.missingFrom = readRollback(c.Identity)
+	g.missingFrom = readPossibleLoss(c.Identity)
 	g.wasRolledBack = g.condition.kind == rolledBack
 	g.healing, _ = c.Identity.LastHealing() // startup has already failed if this record is corrupt
 	return g
@@ -213,7 +222,7 @@ func (g *Greeter) Accepted(c net.Conn) error {
 // the state and then empties the log, so the opposite order could miss the
 // entries in both.
 func (g *Greeter) newGreeting() greeting {
-	own := greeting{sender: g.Identity.ID, Process: g.process, Address: g.Identity.Addr, Served: g.hasServed()}
+	own := greeting{sender: g.Identity.ID, Process: g.processID, Address: g.Identity.Addr, HadLeaseRecently: g.hadLeaseRecently()}
 
 	term, err := g.Log.GetUint64([]byte("CurrentTerm"))
 	if err != nil && err.Error() != "not found" { // package raft also detects a missing key by this text
@@ -227,24 +236,24 @@ func (g *Greeter) newGreeting() greeting {
 	v := g.State.View()
 	defer v.Close()
 	b, _ := v.Boundary()
-	at := v.Applied()
+	applied := v.Applied()
 	own.Generation = b.Generation
 	for _, id := range b.Voters {
 		if id != g.Identity.ID {
-			own.OtherVoters = append(own.OtherVoters, g.Addresses.recorded(id))
+			own.OtherVoters = append(own.OtherVoters, g.Addresses.addressInState(id))
 		}
 	}
 	own.History = v.Position()
 	if lastEntry.Term > own.History.Last.Term { // the log has terms that haven't been applied yet
 		own.Unapplied = g.readUnappliedTerms(own.History, last)
 	}
-	own.Time = at.Time
-	own.Last, own.LastTerm = max(last, at.Index), max(lastEntry.Term, at.Term)
+	own.Time = applied.Time
+	own.LastIndex, own.LastTerm = max(last, applied.Index), max(lastEntry.Term, applied.Term)
 
 	if n := g.node.Load(); n != nil {
 		leader, _ := (*n).Leader()
 		own.IsLeader = leader == g.Identity.ID
-		own.Serving = (*n).Lease().Valid()
+		own.HasLease = (*n).Lease().Valid()
 	}
 
 	g.mu.Lock()
@@ -271,15 +280,15 @@ func (g *Greeter) readLastEntry() (last uint64, l raft.Log) {
 	}
 }
 
-// readUnappliedTerms returns the terms that start in the log after p, up to
-// index last, in the form that the state will record them. It uses a binary
-// search so that greetings stay fast even with a long backlog of unapplied
-// entries.
+// readUnappliedTerms returns the terms that start in the log after the applied
+// position p, up to index last, in the form that the state will record them. It
+// uses a binary search so that greetings stay fast even with a long backlog of
+// unapplied entries.
 //
 // The list may be incomplete. The peer's evaluatePeer will then miss a fork in
 // an omitted term, but will never wrongly deny this member.
 func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []tables.Term) {
-	const maxTerms = 20 // keeps the greeting within maxMessage
+	const maxTerms = 20 // keeps the greeting within maxMessageSize
 	term, index := p.Last.Term, p.Applied
 	for len(terms) < maxTerms && index < last {
 		// Find the first entry of the next term.
@@ -296,8 +305,9 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 			continue
 		}
 
-		// A term's first command holds its random nonce. The term itself starts
-		// one entry earlier, with Raft's own entry.
+		// A term's first command holds a random nonce, which tells it apart
+		// from a term with the same number in a cloned cluster. The term itself
+		// starts one entry earlier, with Raft's own entry.
 		term = l.Term
 		var start command.TermStart
 		kind, _, body, _ := command.ParseHeader(l.Data) // body is empty if the header is invalid
@@ -308,11 +318,12 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 	return terms
 }
 
-// evaluatePeer returns our verdict on the member who, based on its greeting. We
-// deny it if it's a former member, if its history has diverged from ours, or if
-// it was recovered while our cluster kept running.
+// evaluatePeer returns our verdict on a peer, given the identity in its
+// certificate and its greeting. We deny it if it's a former member, if its
+// history has diverged from ours, or if it was recovered while our cluster kept
+// running.
 func (g *Greeter) evaluatePeer(who pki.Identity, theirs *greeting) (mine verdict) {
-	serving := g.isServing()
+	hasLease := g.hasLease()
 
 	if reason, waits := g.Restriction(); waits {
 		mine.Waiting = reason
@@ -322,7 +333,7 @@ func (g *Greeter) evaluatePeer(who pki.Identity, theirs *greeting) (mine verdict
 	defer v.Close()
 	b, _ := v.Boundary()
 	row, _ := v.Member(who.Member)
-	mine.Commit = row.Commit // lets the peer detect whether it was rolled back
+	mine.Commit = row.Commit // highest commit index the peer has reported, so it can detect a rollback
 
 	// fork is the first index at which our histories differ, or zero. known is
 	// false if the peer is ahead of us, in which case only it can compare them.
@@ -346,7 +357,7 @@ func (g *Greeter) evaluatePeer(who pki.Identity, theirs *greeting) (mine verdict
 		mine.Denied = fmt.Sprintf("%s was %s on %s", who.Name, former.Cause, former.At)
 	case fork != 0:
 		mine.Denied = fmt.Sprintf("its history diverged at entry %d", fork)
-	case serving && hasNewerGeneration:
+	case hasLease && hasNewerGeneration:
 		mine.Denied = "it was recovered on its own while the cluster kept running"
 	}
 	mine.Behind = !known
@@ -362,7 +373,7 @@ func (g *Greeter) findOriginal(who pki.Identity, theirs *greeting) string {
 	g.mu.Lock()
 	isKnownProcess := g.peers[who.Member].Process == theirs.Process
 	g.mu.Unlock()
-	addr := g.Addresses.recorded(who.Member)
+	addr := g.Addresses.addressInState(who.Member)
 	if isKnownProcess || addr == "" {
 		return ""
 	}
@@ -402,13 +413,13 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 	theirs.sender = who.Member
 	p := peer{
 		greeting:    theirs,
-		at:          time.Now(),
+		greetedAt:   time.Now(),
 		name:        who.Name,
 		theirDenial: theirVerdict.Denied,
 		ourDenial:   mine.Denied,
 		waitReason:  theirVerdict.Waiting,
 	}
-	if mine.Behind && theirVerdict.Behind { // neither history contains the other
+	if mine.Behind && theirVerdict.Behind { // each is ahead of the other, so neither history contains the other
 		p.theirDenial, p.ourDenial = "this member's history has diverged", "its history has diverged"
 	}
 
@@ -418,27 +429,29 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 	b, _ := v.Boundary()
 	v.Close()
 
-	// While b.Theft is set, an attacker has the CA key and can issue
-	// certificates for made-up members. hasOtherCA covers the short window
-	// after the CA is replaced, when b.Theft has been cleared but the cluster
-	// port still trusts the stolen CA.
+	// Decide whether the peer could be an attacker. While b.Theft is set,
+	// someone has stolen the cluster's CA key and can issue certificates for
+	// made-up members. hasOtherCA covers the short window after the CA is
+	// replaced, when b.Theft has been cleared but the cluster port still trusts
+	// the stolen CA.
 	mayBeForged := b.Theft != nil || hasOtherCA(c, b.CA)
 	mayBeImpostor := !isListed && mayBeForged
 	p.isSuspect = isFormer || mayBeImpostor
 
 	// A member with a lease already knows its leader, so it doesn't need
 	// entries from an unknown member. Close the connection, but don't deny the
-	// peer. A member that has just joined is briefly unknown too, and denials
-	// could make its data directory unusable.
+	// peer. A member that has just joined is briefly unknown too, and if a
+	// majority denied it, it would exit and refuse to use its data directory
+	// again.
 	isUnknown := !isListed && p.ourDenial == ""
-	if isUnknown && g.isServing() {
+	if isUnknown && g.hasLease() {
 		return fmt.Errorf("%s is not currently a member of this cluster", who.Name)
 	}
 
 	// theirVerdict.Commit is the highest commit index we've reported, according
 	// to the peer. If our log ends before it, we've lost entries.
 	own := g.newGreeting()
-	p.reportsRollback = p.mutuallyAccepted() && theirVerdict.Commit > own.Last
+	p.saysWeRolledBack = p.mutuallyAccepted() && theirVerdict.Commit > own.LastIndex
 	if p.ourDenial == "" {
 		g.Addresses.recordAdvertised(who.Member, theirs.Address)
 	}

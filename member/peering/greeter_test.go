@@ -163,7 +163,7 @@ func TestAbstainsCountsOnlyVoters(t *testing.T) {
 		}))
 
 		synctest.Test(t, func(t *testing.T) { // keeps the greetings recent
-			reverted := peer{greeting: greeting{RolledBack: true}, at: time.Now()}
+			reverted := peer{greeting: greeting{RolledBack: true}, greetedAt: time.Now()}
 			g.Identity.ID = c.self
 			g.peers = map[mail.MemberID]peer{2: reverted}
 			if c.rolledBack == c.self {
@@ -202,7 +202,7 @@ func TestUnknownMemberIsTrustedOnlyWithCurrentCA(t *testing.T) {
 		g.State.Replay(slices.Values([]*raft.Log{{Index: 3, Term: 1, Type: raft.LogCommand, Data: found}}))
 		g.peers = map[mail.MemberID]peer{}
 		c := certifiedConn{cert: signer.Issue(signer.Member(9), pki.CertLifetime).Cert.Leaf}
-		recovered := greeting{Generation: 7, Serving: true}
+		recovered := greeting{Generation: 7, HasLease: true}
 		if g.finishHandshake(c, recovered, verdict{Denied: "it was recovered alone"}, verdict{Denied: "it was lost"}) == nil {
 			t.Fatal("a refused member may exchange messages")
 		}

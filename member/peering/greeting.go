@@ -21,22 +21,24 @@ type greeting struct {
 	Process [16]byte `cbor:"1,keyasint"` // random ID of the sending process
 	Address string   `cbor:"2,keyasint"` // sender's advertised address
 
-	// The sender's replicated state.
-	Generation uint64          `cbor:"3,keyasint"` // incremented by each cluster recovery; zero if there's no state yet
-	History    tables.Position `cbor:"5,keyasint"` // identifies the applied entries
+	// The sender's replicated state. Generation is incremented each time the
+	// cluster is recovered after losing its majority. It's zero if there's no
+	// state yet.
+	Generation uint64          `cbor:"3,keyasint"`
+	History    tables.Position `cbor:"5,keyasint"` // last applied index and term, used to detect diverged histories
 	Time       mail.Time       `cbor:"6,keyasint"` // timestamp of the last applied entry
 
 	// The sender's Raft log.
-	Term     uint64 `cbor:"7,keyasint"` // current term; the highest it could have voted in
-	LastTerm uint64 `cbor:"8,keyasint"` // term of the last entry
-	Last     uint64 `cbor:"9,keyasint"` // index of the last entry
+	Term      uint64 `cbor:"7,keyasint"` // current term; the highest it could have voted in
+	LastTerm  uint64 `cbor:"8,keyasint"` // term of the last entry
+	LastIndex uint64 `cbor:"9,keyasint"` // index of the last entry
 
 	// The sender's current role.
-	Serving    bool `cbor:"10,keyasint"` // holds a lease, so it's part of a working majority
-	Served     bool `cbor:"14,keyasint"` // held a lease in the last two minutes
-	IsLeader   bool `cbor:"11,keyasint"` // is the leader
-	RolledBack bool `cbor:"12,keyasint"` // isn't voting because it has lost entries or votes
-	QueryOnly  bool `cbor:"13,keyasint"` // wants a response, but no Raft connection
+	HasLease         bool `cbor:"10,keyasint"` // holds a lease from the leader, so it's part of a working majority
+	HadLeaseRecently bool `cbor:"14,keyasint"` // held a lease in the last two minutes
+	IsLeader         bool `cbor:"11,keyasint"` // is the leader
+	RolledBack       bool `cbor:"12,keyasint"` // isn't voting because it has lost entries or votes
+	QueryOnly        bool `cbor:"13,keyasint"` // wants a response, but no Raft connection
 
 	OtherVoters []string `cbor:"15,keyasint"` // addresses of the other voters in its configuration
 	// Unapplied lists the terms that start in the sender's log after History.
@@ -47,16 +49,19 @@ type greeting struct {
 // compareLogs orders greetings by how up to date their logs are, as defined in
 // section 5.4.1 of the Raft paper.
 func compareLogs(a, b greeting) int {
-	return cmp.Or(cmp.Compare(a.LastTerm, b.LastTerm), cmp.Compare(a.Last, b.Last))
+	return cmp.Or(cmp.Compare(a.LastTerm, b.LastTerm), cmp.Compare(a.LastIndex, b.LastIndex))
 }
 
-// verdict is the sender's assessment of the receiver's greeting.
+// verdict is one member's assessment of the other's greeting. Each side of a
+// handshake sends one. Below, the sender is the member that made the
+// assessment, and the receiver is the member being assessed.
 type verdict struct {
 	// Denied explains why the receiver doesn't belong to the sender's cluster.
 	// It's empty if the receiver is accepted.
 	Denied string `cbor:"1,keyasint,omitempty"`
-	// Behind is set if the sender hasn't reached the receiver's position, so
-	// only the receiver can compare their histories.
+	// Behind is set if the sender hasn't applied enough of the log to check the
+	// receiver's History, so only the receiver can tell whether the two have
+	// diverged.
 	Behind bool `cbor:"2,keyasint,omitempty"`
 	// Commit is the highest commit index that the receiver has reported,
 	// according to the sender's state. If the receiver's log ends before it,
@@ -73,13 +78,13 @@ type response struct {
 	Verdict  verdict  `cbor:"2,keyasint"`
 }
 
-// maxMessage is the maximum size of a handshake message, in bytes. Messages are
-// CBOR-encoded, with a 16-bit big-endian length prefix.
-const maxMessage = 4 << 10
+// maxMessageSize is the maximum size of a handshake message, in bytes. Messages
+// are CBOR-encoded, with a 16-bit big-endian length prefix.
+const maxMessageSize = 4 << 10
 
 func sendMessage(w io.Writer, v any) error {
 	b, err := cbor.Marshal(v)
-	if err == nil && len(b) > maxMessage {
+	if err == nil && len(b) > maxMessageSize {
 		err = fmt.Errorf("message too large (%d bytes)", len(b))
 	}
 	if err == nil {
@@ -96,7 +101,7 @@ func readMessage(r io.Reader, v any) error {
 	if err := binary.Read(r, binary.BigEndian, &n); err != nil {
 		return fmt.Errorf("read greeting: %w", err)
 	}
-	if n > maxMessage {
+	if n > maxMessageSize {
 		return fmt.Errorf("read greeting: message too large (%d bytes)", n)
 	}
 

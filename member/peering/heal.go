@@ -32,12 +32,12 @@ import (
 // back. See DESIGN.md for the proof.
 
 // Heal moves the corrupt log and state in fs aside, or returns an error if that
-// isn't currently safe. damage is the error that revealed the corruption. Heal
+// isn't currently safe. corruption is the error that revealed the problem. Heal
 // can block for about 20 seconds while it polls the other members.
 //
 // The stores must be closed. The member must not respond on its cluster port
 // during the call, or another corrupt member might count it toward a quorum.
-func Heal(c *config.Config, id *datadir.Identity, fs vfs.FS, dial DialFunc, damage error, log hclog.Logger) error {
+func Heal(c *config.Config, id *datadir.Identity, fs vfs.FS, dial DialFunc, corruption error, log hclog.Logger) error {
 	if err := id.CheckCanHeal(); err != nil {
 		return err
 	}
@@ -47,9 +47,9 @@ func Heal(c *config.Config, id *datadir.Identity, fs vfs.FS, dial DialFunc, dama
 		return err
 	}
 
-	h.Damage = damage.Error()
+	h.Damage = corruption.Error()
 	log.Error("log or state is corrupt; moving both aside and fetching them from the other members",
-		"error", damage, "to", c.Path(datadir.DirDamaged))
+		"error", corruption, "to", c.Path(datadir.DirDamaged))
 	return id.Heal(c, fs, h)
 }
 
@@ -64,7 +64,8 @@ const stepDownTime = 3 * time.Second
 // awaitQuorum polls addrs until it's safe to discard this member's entries and
 // votes, then returns the leader's term and last log index. It returns
 // errNoQuorum if it doesn't find a leader that has a quorum without this
-// member.
+// member. It polls for up to twice maxCandidacy, the longest time that a
+// candidate waits for votes.
 func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.Healing, error) {
 	for start := time.Now(); time.Since(start) < 2*maxCandidacy; time.Sleep(surveyInterval) {
 		silentFor := time.Since(start) // lower bound on how long we've been unresponsive
@@ -78,9 +79,10 @@ func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.H
 		}
 
 		// We must not lose a committed entry along with our log. The leader has
-		// all of them, and if it still has a quorum after we've been silent for
-		// stepDownTime, it doesn't depend on us.
-		hasIndependentLeader := p.newest.IsLeader && p.newest.Serving && silentFor >= stepDownTime
+		// all of them, and its lease shows that it has a quorum. If it still
+		// has one after we've been silent for stepDownTime, it doesn't depend
+		// on us.
+		hasIndependentLeader := p.highestTerm.IsLeader && p.highestTerm.HasLease && silentFor >= stepDownTime
 
 		// A candidate in a later term must not still be counting a vote that
 		// we're about to forget. If we voted again in that term, it could have
@@ -92,7 +94,7 @@ func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.H
 		canForgetVotes := allResponded || haveOldVotesExpired
 
 		if hasIndependentLeader && canForgetVotes {
-			return datadir.Healing{Term: p.newest.Term, Index: p.newest.Last}, nil
+			return datadir.Healing{Term: p.highestTerm.Term, Index: p.highestTerm.LastIndex}, nil
 		}
 	}
 	return datadir.Healing{}, errNoQuorum
@@ -102,9 +104,11 @@ func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.H
 const pollInterval = 5 * time.Second
 
 // AwaitRestart blocks until a member that's running with a corrupt log or state
-// should restart to heal. That's when [Heal] is likely to succeed and mail can
-// flow without the member. It records the restart and returns true, or returns
-// false if ctx is canceled first.
+// should restart, so that it can call [Heal] at startup. That's when a majority
+// of the voters hold a lease, not counting this member, so healing is likely to
+// succeed and mail can flow without it. AwaitRestart records the restart, to
+// limit restarts to one an hour, and returns true. It returns false if ctx is
+// canceled first.
 func AwaitRestart(ctx context.Context, c *config.Config, id *datadir.Identity, dial DialFunc, log hclog.Logger) bool {
 	// Add jitter, because two corrupt members that restart together would both
 	// fail to heal.
@@ -112,7 +116,7 @@ func AwaitRestart(ctx context.Context, c *config.Config, id *datadir.Identity, d
 		if id.CheckCanHeal() != nil || id.RecentlyRestartedToHeal() {
 			continue
 		}
-		if p := pollVoters(id, dial, listAddresses(c, id, log)); !p.isMajority(p.serving) {
+		if p := pollVoters(id, dial, listAddresses(c, id, log)); !p.isMajority(p.withLease) {
 			continue
 		}
 
@@ -133,20 +137,20 @@ func listAddresses(c *config.Config, id *datadir.Identity, log hclog.Logger) []s
 
 // poll summarizes the other members' responses to pollVoters.
 type poll struct {
-	newest  greeting // greeting with the highest term, preferring the leader's
-	voters  []string // addresses of all voters, including this member
-	intact  int      // voters that responded and aren't rolled back
-	serving int      // intact voters that hold a lease, and so are caught up
+	highestTerm greeting // greeting with the highest term, preferring the leader's
+	voters      []string // addresses of all voters, including this member
+	intact      int      // voters that responded and aren't rolled back
+	withLease   int      // intact voters that hold a lease from the leader, and so are caught up
 }
 
 func (p poll) isMajority(n int) bool { return n > len(p.voters)/2 }
 
 // pollVoters queries the members at addrs, along with any other voters listed
-// in the newest response.
+// by the respondent with the highest term.
 func pollVoters(id *datadir.Identity, dial DialFunc, addrs []string) poll {
 	greetings := queryAll(id, dial, addrs)
-	p := poll{newest: latestTermGreeting(maps.Values(greetings))}
-	p.voters = append(slices.Clone(p.newest.OtherVoters), p.newest.Address)
+	p := poll{highestTerm: latestTermGreeting(maps.Values(greetings))}
+	p.voters = append(slices.Clone(p.highestTerm.OtherVoters), p.highestTerm.Address)
 
 	// If we've learned of voters that we didn't query, start over and include them.
 	isNew := func(addr string) bool {
@@ -162,16 +166,17 @@ func pollVoters(id *datadir.Identity, dial DialFunc, addrs []string) poll {
 			continue
 		}
 		p.intact++
-		if g.Serving {
-			p.serving++
+		if g.HasLease {
+			p.withLease++
 		}
 	}
 	return p
 }
 
 // queryAll queries addrs concurrently and returns the greetings of the other
-// members that respond. It omits those that deny this member or are waiting for
-// an administrator.
+// members that respond. It omits those that say this member doesn't belong to
+// their cluster, and those that have stopped participating until an
+// administrator intervenes.
 func queryAll(id *datadir.Identity, dial DialFunc, addrs []string) map[mail.MemberID]greeting {
 	ctx, cancel := context.WithTimeout(context.Background(), surveyTimeout)
 	defer cancel()

@@ -61,7 +61,7 @@ func newCorruptIdentity(t *testing.T) *datadir.Identity {
 }
 
 func TestCorruptMemberRestartsOnlyIfOthersKeepQuorum(t *testing.T) {
-	serving := greeting{Serving: true}
+	serving := greeting{HasLease: true}
 	for name, tt := range map[string]struct {
 		others map[mail.MemberID]greeting
 		mark   string
@@ -70,8 +70,8 @@ func TestCorruptMemberRestartsOnlyIfOthersKeepQuorum(t *testing.T) {
 		"both follow it":           {others: map[mail.MemberID]greeting{2: serving, 3: serving}, want: true},
 		"one is down":              {others: map[mail.MemberID]greeting{2: serving}},
 		"one has not caught up":    {others: map[mail.MemberID]greeting{2: serving, 3: {}}},
-		"one is rolled back":       {others: map[mail.MemberID]greeting{2: serving, 3: {Serving: true, RolledBack: true}}},
-		"it waits for an operator": {others: map[mail.MemberID]greeting{2: serving, 3: serving}, mark: datadir.MarkWaiting},
+		"one is rolled back":       {others: map[mail.MemberID]greeting{2: serving, 3: {HasLease: true, RolledBack: true}}},
+		"it waits for an operator": {others: map[mail.MemberID]greeting{2: serving, 3: serving}, mark: datadir.MarkWaitingForAdmin},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -93,7 +93,7 @@ func TestCorruptMemberRestartsOnlyIfOthersKeepQuorum(t *testing.T) {
 func TestFailedSelfHealIsRetriedOnlyAfterAnHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		id := newCorruptIdentity(t)
-		others := map[mail.MemberID]greeting{2: {Serving: true}, 3: {Serving: true}}
+		others := map[mail.MemberID]greeting{2: {HasLease: true}, 3: {HasLease: true}}
 		if !restartsWithin(t, time.Minute, id, others) {
 			t.Fatal("the member does not restart")
 		}

@@ -10,11 +10,13 @@ import (
 	"mailraft/member/proposal"
 )
 
-// Introduce records this member's addresses, hostname and site in the
-// replicated state, in case its configuration has changed since it joined. It
-// retries until the change is committed or rejected, or ctx is canceled.
-// Changing the site doesn't affect the shadow servers of messages that were
-// already accepted.
+// Introduce records this member's addresses, hostname and site (its location
+// label) in the replicated state, in case its configuration has changed since
+// it joined. It retries until the change is committed or rejected, or ctx is
+// canceled.
+//
+// The site affects which member is chosen as a message's shadow (backup)
+// server, but changing it doesn't affect messages that were already accepted.
 func (g *Greeter) Introduce(ctx context.Context, p *proposal.Proposer, settings tables.MemberSettings) {
 	const retryInterval = time.Second
 	for !g.updateOwnRow(ctx, p, settings) {
@@ -32,9 +34,10 @@ func (g *Greeter) updateOwnRow(ctx context.Context, p *proposal.Proposer, settin
 	self, ok := v.Member(g.Identity.ID)
 	v.Close()
 
-	// Keep the old address for now if we could be a clone, or if another member
-	// has the new one. The other settings can still be recorded, and a later
-	// attempt will update the address.
+	// Keep the old address for now if another member has the new one, or if we
+	// could be a clone, which must not take over the original's entry. The
+	// other settings can still be recorded, and a later attempt will update the
+	// address.
 	addr := g.Identity.Addr
 	if !g.CanChangeAddress() || g.Addresses.isTaken(addr) {
 		addr = self.Addr

@@ -63,11 +63,14 @@ func (g *Greeter) Notices() (list []api.Notice) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
-	if text := describe(g.condition.kind, g.condition.reason); text != "" {
+	if text := describeCondition(g.condition.kind, g.condition.reason); text != "" {
 		add(g.Identity.ID, g.Identity.Name, text)
 	}
 
-	// Only report the startup check if it's still pending after the first survey.
+	// After starting, a member may hold off voting for up to maxStartupWait
+	// while it checks with the others that it wasn't rolled back. Only report
+	// this if the check is still pending after the first round of greetings has
+	// had time to finish.
 	isFirstSurveyOver := time.Since(g.started) > 2*surveyTimeout
 	if !g.startupChecked && isFirstSurveyOver {
 		add(g.Identity.ID, g.Identity.Name,
@@ -82,8 +85,9 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		isMember := recorded != ""
 		addressDiffers := p.Address != "" && p.Address != recorded
 
-		// Most notices require a recent greeting. Those that need an
-		// administrator's attention remain for as long as the peer is a member.
+		// Most notices require a greeting from the last few seconds. Those that
+		// need an administrator's attention remain for as long as the peer is a
+		// member.
 		switch isRecent := p.isRecent(); {
 		case isMember && p.ourDenial != "":
 			add(id, p.name, "rejected: "+p.ourDenial+
@@ -93,9 +97,9 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		case isRecent && p.theirDenial != "":
 			add(g.Identity.ID, g.Identity.Name, "rejected by "+p.name+": "+p.theirDenial)
 		case isRecent && p.waitReason != "":
-			add(id, p.name, describe(waiting, p.waitReason))
+			add(id, p.name, describeCondition(waiting, p.waitReason))
 		case isRecent && p.RolledBack:
-			add(id, p.name, describe(rolledBack, "its disk was corrupted or rolled back to an older image"))
+			add(id, p.name, describeCondition(rolledBack, "its disk was corrupted or rolled back to an older image"))
 		case isMember && addressDiffers:
 			add(id, p.name, "advertises "+p.Address+", but its recorded address is "+recorded+"; "+
 				"if this persists, check advertise under [cluster] in its configuration")
@@ -110,8 +114,9 @@ func (g *Greeter) Notices() (list []api.Notice) {
 	return list
 }
 
-// describe returns the notice text for a condition, or "" if it doesn't need one.
-func describe(k kind, reason string) string {
+// describeCondition returns the notice text for a member that's rolled back or
+// waiting, or "" for any other condition.
+func describeCondition(k kind, reason string) string {
 	switch k {
 	case rolledBack:
 		return "will not vote until it has caught up: " + reason

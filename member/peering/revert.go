@@ -10,24 +10,27 @@ import (
 )
 
 // When a member's disk is reverted to a snapshot, the mailboxes on the same
-// host usually are too, so the cluster needs to know. The member finds out
-// before it has a leader, so it saves the report in a file until it can be
-// committed.
+// host usually are too. They're then missing recent mail, so the cluster needs
+// to know and fail over to other mailbox servers. The member learns of the
+// revert from a peer's greeting, before it has a leader, so it saves the report
+// in a file until it can be committed.
 //
-// This doesn't apply to a member that heals a corrupt log. It starts out in the
-// rolledBack condition, rather than entering it because of a peer's greeting.
+// A member that discards a corrupt log (see heal.go) also counts as rolled
+// back, but doesn't send this report, since the rest of its host is unaffected.
 
-// markRevert saves the report to disk. It must be called before any new entries
-// are applied, while the state's timestamp is still that of the snapshot.
-func (g *Greeter) markRevert() error {
+// saveRevertReport saves the report to disk as two numbers: a random ID, which
+// lets the cluster ignore repeated reports, and the time of the snapshot. We
+// take that time from the last applied entry, so saveRevertReport must be
+// called before any new entries are applied.
+func (g *Greeter) saveRevertReport() error {
 	v := g.State.View()
 	defer v.Close()
-	return g.Identity.SetMark(datadir.MarkReverted, fmt.Sprint(rand.Uint64(), int64(v.Applied().Time)))
+	return g.Identity.SetMark(datadir.MarkUnreportedRollback, fmt.Sprint(rand.Uint64(), int64(v.Applied().Time)))
 }
 
 // reportRevert commits the saved report, if any. Run retries after a failure.
 func (g *Greeter) reportRevert(ctx context.Context) {
-	text, isSet := g.Identity.Mark(datadir.MarkReverted)
+	text, isSet := g.Identity.Mark(datadir.MarkUnreportedRollback)
 	if !isSet || g.ReportRevert == nil {
 		return
 	}
@@ -41,7 +44,7 @@ func (g *Greeter) reportRevert(ctx context.Context) {
 		err = g.ReportRevert(ctx, report)
 	}
 	if err == nil {
-		err = g.Identity.ClearMark(datadir.MarkReverted)
+		err = g.Identity.ClearMark(datadir.MarkUnreportedRollback)
 	}
 	if err != nil {
 		g.Logger.Debug("cannot report that the disk was reverted, will retry", "error", err)

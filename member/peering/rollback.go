@@ -13,10 +13,11 @@ import (
 // members detect this before they have a leader, so each one saves the report
 // in a file until it can be committed.
 
-// markRollback saves a report that mail accepted after from may have been lost,
-// unless one is already pending. It must be called before voting for a new
-// leader. g.mu must be held.
-func (g *Greeter) markRollback(from mail.Time) {
+// savePossibleLoss saves a report that mail accepted after from may have been
+// lost, unless one is already pending (g.missingFrom is nonzero). It must be
+// called before voting for a new leader, so that a crash can't leave the loss
+// unreported. g.mu must be held.
+func (g *Greeter) savePossibleLoss(from mail.Time) {
 	if g.missingFrom != 0 {
 		return
 	}
@@ -27,8 +28,9 @@ func (g *Greeter) markRollback(from mail.Time) {
 	g.missingFrom = from
 }
 
-// readRollback returns the time saved by markRollback, or zero if there isn't one.
-func readRollback(id *datadir.Identity) mail.Time {
+// readPossibleLoss returns the time saved by savePossibleLoss, or zero if there
+// isn't one.
+func readPossibleLoss(id *datadir.Identity) mail.Time {
 	text, isSet := id.Mark(datadir.MarkMissingFrom)
 	from, err := strconv.ParseInt(text, 10, 64)
 	if isSet && err != nil {
@@ -38,9 +40,9 @@ func readRollback(id *datadir.Identity) mail.Time {
 	return mail.Time(from)
 }
 
-// reportRollback commits the saved report, if any, and removes its file. Run
-// retries after a failure.
-func (g *Greeter) reportRollback(ctx context.Context) {
+// reportPossibleLoss commits the saved report, if any, to the replicated state
+// and removes its file. [Greeter.Run] calls it again after a failure.
+func (g *Greeter) reportPossibleLoss(ctx context.Context) {
 	g.mu.Lock()
 	from := g.missingFrom
 	g.mu.Unlock()
@@ -50,7 +52,7 @@ func (g *Greeter) reportRollback(ctx context.Context) {
 
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	err := g.ReportRollback(ctx, from)
+	err := g.ReportPossibleLoss(ctx, from)
 	if err == nil {
 		err = g.Identity.ClearMark(datadir.MarkMissingFrom)
 	}

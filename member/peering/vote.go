@@ -33,8 +33,8 @@ import (
 // voteRule tracks when, and for whom, a rolled-back member can vote.
 type voteRule struct {
 	// The member has caught up once it applies catchUpIndex, which was the
-	// leader's last index when we first saw it leading term.
-	term         uint64
+	// leader's last index when we first saw it leading catchUpTerm.
+	catchUpTerm  uint64
 	catchUpIndex uint64
 
 	// Votes that are allowed before catching up, if too few voters are intact.
@@ -49,7 +49,10 @@ type voteRule struct {
 const maxCandidacy = 10 * time.Second
 
 // MayVote returns an error if this member must not vote for candidate in term.
-// It implements cluster.Config.MayVote.
+// Besides the rules for a rolled-back member, it blocks all votes until the
+// other voters have been checked at startup. It also blocks votes in any term
+// that began before the member last discarded a corrupt log. It implements
+// cluster.Config.MayVote.
 func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -77,15 +80,16 @@ func (r *voteRule) allows(term uint64, candidate raft.ServerAddress) bool {
 	return isStillValid && isNewTerm && slices.Contains(r.candidates, id)
 }
 
-// updateVoteRule updates g.votes after a survey, and resumes normal voting if
-// this member has caught up. Only responses received since surveyStart are
-// counted. own is this member's greeting. g.mu must be held.
+// updateVoteRule updates g.votes after a survey (one round of greetings with
+// all voters), and resumes normal voting if this member has caught up. Only
+// responses received since surveyStart are counted. voters includes this
+// member, and own is its greeting. g.mu must be held.
 func (g *Greeter) updateVoteRule(voters []mail.MemberID, surveyStart time.Time, own greeting) {
 	greetings := []greeting{own}
 	intact := 0
 	for _, id := range voters {
 		p, ok := g.peers[id]
-		responded := ok && !p.at.Before(surveyStart)
+		responded := ok && !p.greetedAt.Before(surveyStart)
 		isUsable := responded && p.mutuallyAccepted()
 		if id == g.Identity.ID || !isUsable {
 			continue
@@ -119,7 +123,7 @@ func (g *Greeter) updateVoteRule(voters []mail.MemberID, surveyStart time.Time, 
 	// accepted after the newest disk image may have been lost.
 	hasLeader := slices.ContainsFunc(greetings, func(a greeting) bool { return a.IsLeader })
 	if !hasEnoughIntact && !hasLeader {
-		g.markRollback(slices.MaxFunc(greetings, compareLogs).Time)
+		g.savePossibleLoss(slices.MaxFunc(greetings, compareLogs).Time)
 	}
 	g.votes.candidates, g.votes.afterTerm = newestLogs(greetings)
 	g.votes.expires = surveyStart.Add(2 * surveyTimeout)
@@ -135,9 +139,9 @@ func (g *Greeter) checkCaughtUp(greetings []greeting, own greeting) {
 		// The highest term has no leader yet.
 	case time.Since(g.started) < maxCandidacy:
 		// A candidate could still be counting a vote from our previous process.
-	case g.votes.term != leader.Term:
+	case g.votes.catchUpTerm != leader.Term:
 		// There's a new leader, so aim for the current end of its log.
-		g.votes.term, g.votes.catchUpIndex = leader.Term, leader.Last
+		g.votes.catchUpTerm, g.votes.catchUpIndex = leader.Term, leader.LastIndex
 	case own.History.Applied >= g.votes.catchUpIndex && own.Term == leader.Term:
 		g.resumeVoting()
 	}
@@ -155,10 +159,14 @@ func latestTermGreeting(greetings iter.Seq[greeting]) (latest greeting) {
 	return latest
 }
 
-// checkHealed resumes voting once a member that has healed (see heal.go) has
-// caught up. There's no need to query the voters again, since we did so before
-// discarding the log. This shortcut only applies to the process that healed,
-// because a later one could be running on an old disk image. g.mu must be held.
+// checkHealed resumes voting once a member that has healed, by discarding a
+// corrupt log and state (see heal.go), has caught up. g.healing records where
+// the leader's log ended at that time, and which start of the member did the
+// healing. g.mu must be held.
+//
+// There's no need to query the voters again, since we did so before discarding
+// the log. This shortcut only applies to the process that healed, because a
+// later one could be running on an old disk image.
 func (g *Greeter) checkHealed() {
 	applied, _ := g.State.Applied()
 	hasThisProcessHealed := g.healing.At != 0 && g.healing.Start == g.Identity.Starts
@@ -179,7 +187,7 @@ func (g *Greeter) resumeVoting() {
 	// the rolledBack condition.
 	g.condition, g.votes = condition{}, voteRule{}
 	for id, p := range g.peers {
-		p.reportsRollback = false
+		p.saysWeRolledBack = false
 		g.peers[id] = p
 	}
 	g.Logger.Info("this member has caught up and resumed voting")

@@ -3,8 +3,9 @@
 // the background.
 //
 // Acting on the level is left to other packages. At the medium level, package
-// resubmit pauses resubmission. At the high level, the member's queue also
-// stops accepting new mail.
+// resubmit pauses resubmission, the redelivery of mail that a mailbox server
+// has lost. At the high level, the member's queue also stops accepting new
+// mail.
 package pressure
 
 import (
@@ -33,13 +34,14 @@ type Config struct {
 	Disk        *config.Disk
 	Levels      *config.Pressure
 	FreeSpace   func() int64            // returns the free disk space in bytes
-	CountActive func(limit int64) int64 // counts the cluster's active messages, stopping at limit
+	CountActive func(limit int64) int64 // counts the cluster's queued messages, stopping at limit
 	OnChange    func()                  // called from Run when the level changes
 	Logger      hclog.Logger
 }
 
-// Gauge measures back pressure. Last is safe for concurrent use. The meters
-// aren't locked, because only Run touches them.
+// Gauge measures back pressure. It has a meter for each resource, which
+// converts a measurement into a level. Last is safe for concurrent use. The
+// meters aren't locked, because only Run touches them.
 type Gauge struct {
 	Config
 	disk   resubmit.Meter
@@ -52,7 +54,7 @@ type Gauge struct {
 // New returns a Gauge. It reports no pressure until Run takes the first measurement.
 func New(c Config) *Gauge {
 	percent := func(n int) int64 {
-		if c.Levels.MemoryBytes == 0 { // unknown or unlimited
+		if c.Levels.MemoryBytes == 0 { // the memory limit is unknown or unlimited, so never reach the threshold
 			return math.MaxInt64
 		}
 		return c.Levels.MemoryBytes / 100 * int64(n)

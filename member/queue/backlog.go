@@ -10,37 +10,46 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A mailbox accepts only a few concurrent deliveries, so thousands of messages
-// for one slow mailbox can pile up at the head of a queue. To avoid rescanning
-// them on every call to Schedule.Due, we read each queue entry once, when it
-// becomes due, and park it on a per-mailbox wait list until it disappears from
-// the replicated state. Later queries skip a busy mailbox's entire list.
+// A mailbox accepts only a few concurrent deliveries, and is busy while it's at
+// that limit. Thousands of messages for one slow mailbox can therefore pile up
+// at the head of a queue. To avoid rescanning them on every query (a call to
+// Schedule.Due), we read each queue entry once, when it becomes due, and keep
+// it on a per-mailbox wait list until it disappears from the replicated state.
+// Later queries skip a busy mailbox's entire list.
 
 // backlog holds a Schedule's scan position and wait lists for one destination's queue.
 type backlog struct {
-	scanFrom  mail.Time                   // entries due before this time have been scanned; set to never once all have been
-	waitLists map[string][]tables.Waiting // scanned entries by mailbox, oldest first; no list is empty
-	parked    map[tables.Waiting]bool     // all entries in waitLists
+	scanFrom  mail.Time                      // entries due before this time have been scanned; set to never once all have been
+	waitLists map[string][]tables.QueueEntry // scanned entries by mailbox, oldest first; no list is empty
+	listed    map[tables.QueueEntry]bool     // all entries in waitLists
 }
 
 const (
-	never      = mail.Time(math.MaxInt64)
-	noMailbox  = ""  // wait list for messages not blocked on a mailbox, mostly those in flight
-	maxBlocked = 250 // messages that one query may read just to park them behind a busy mailbox
+	never           = mail.Time(math.MaxInt64)
+	noMailbox       = ""  // wait list for messages not held up by a busy mailbox, mostly those in flight
+	maxBusyMessages = 250 // messages that one query may read only to find their mailboxes busy
 )
 
+// mayBeDue reports whether the queue could have mail to deliver at now, either
+// on a wait list or in the part that hasn't been scanned.
 func (b *backlog) mayBeDue(now mail.Time) bool { return len(b.waitLists) > 0 || b.scanFrom <= now }
 
-func (b *backlog) park(w tables.Waiting, mailbox string) {
+func (b *backlog) addToWaitList(entry tables.QueueEntry, mailbox string) {
 	if b.waitLists == nil {
-		b.waitLists, b.parked = map[string][]tables.Waiting{}, map[tables.Waiting]bool{}
+		b.waitLists, b.listed = map[string][]tables.QueueEntry{}, map[tables.QueueEntry]bool{}
 	}
-	b.waitLists[mailbox] = append(b.waitLists[mailbox], w)
-	b.parked[w] = true
+	b.waitLists[mailbox] = append(b.waitLists[mailbox], entry)
+	b.listed[entry] = true
 }
 
-// collectJobs adds jobs for a destination until the query has limit jobs in
-// total. It serves the wait lists first, then resumes scanning the queue.
+// collectJobs adds delivery jobs for a destination until the query has limit
+// jobs in total. It serves the wait lists first, then resumes scanning the
+// queue.
+//
+// Every due entry that it scans goes on a wait list. If q.Skip says that the
+// deliverer can't start it, for example because it's already in flight, that's
+// the noMailbox list. Otherwise addJob picks the list: a busy mailbox's if the
+// entry has to wait for one, or else noMailbox.
 func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
 	for _, mailbox := range slices.Sorted(maps.Keys(b.waitLists)) {
 		q.serveWaitList(b, mailbox, to, limit)
@@ -51,48 +60,52 @@ func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
 	}
 	from := b.scanFrom
 	b.scanFrom = never
-	for w := range q.v.DueFrom(q.self, to.Key, from) {
+	for entry := range q.v.DueFrom(q.self, to.Key, from) {
 		switch {
-		case b.parked[w]:
-		case w.Next > q.now || q.mustStop(limit):
-			b.scanFrom = w.Next
+		case b.listed[entry]:
+		case entry.Next > q.now || q.mustStop(limit):
+			b.scanFrom = entry.Next
 			return
-		case q.Skip(w.ID, to):
-			b.park(w, noMailbox)
+		case q.Skip(entry.ID, to):
+			b.addToWaitList(entry, noMailbox)
 		default:
-			b.park(w, q.addJob(b, w.ID, to))
+			b.addToWaitList(entry, q.addJob(b, entry.ID, to))
 		}
 	}
 }
 
-// serveWaitList adds jobs from the head of a mailbox's wait list. An entry
-// stays on the list after its job is added, because the deliverer might not
-// start that job.
+// serveWaitList adds jobs from the head of a mailbox's wait list, until the
+// mailbox is busy or the query must stop. An entry stays on the list after its
+// job is added, because the deliverer might not start that job. It's removed
+// once it's no longer in the replicated queue, or moved if it has to wait for
+// another mailbox.
 func (q *dueQuery) serveWaitList(b *backlog, mailbox string, to deliver.Destination, limit int) {
 	list := b.waitLists[mailbox]
-	var kept []tables.Waiting
+	var kept []tables.QueueEntry
 	seen := 0
 	for ; seen < len(list) && !q.isBusy(mailbox); seen++ {
-		w := list[seen]
-		if w.Next > q.now || q.Skip(w.ID, to) { // w.Next can be in the future if the clock was set back
-			kept = append(kept, w)
+		entry := list[seen]
+		if entry.Next > q.now || q.Skip(entry.ID, to) { // entry.Next can be in the future if the clock was set back
+			kept = append(kept, entry)
 			continue
 		}
-		if !q.v.IsWaiting(q.self, to.Key, w) {
-			delete(b.parked, w)
+		if !q.v.HasQueueEntry(q.self, to.Key, entry) {
+			delete(b.listed, entry)
 			continue
 		}
 		if q.mustStop(limit) {
 			break
 		}
 
-		if waitsFor := q.addJob(b, w.ID, to); waitsFor != noMailbox {
-			b.park(w, waitsFor)
+		if waitsFor := q.addJob(b, entry.ID, to); waitsFor != noMailbox {
+			b.addToWaitList(entry, waitsFor)
 		} else {
-			kept = append(kept, w)
+			kept = append(kept, entry)
 		}
 	}
 
+	// Replace the entries we've seen with those we kept. Placing them just
+	// before the unseen ones avoids moving the rest of a long list.
 	b.waitLists[mailbox] = list[seen-len(kept):]
 	copy(b.waitLists[mailbox], kept)
 	if len(b.waitLists[mailbox]) == 0 {
@@ -100,6 +113,9 @@ func (q *dueQuery) serveWaitList(b *backlog, mailbox string, to deliver.Destinat
 	}
 }
 
+// mustStop reports whether the query has limit jobs, or has read too many
+// messages that didn't yield a job because they need rerouting or their
+// mailboxes are busy.
 func (q *dueQuery) mustStop(limit int) bool {
-	return len(q.jobs) >= limit || len(q.misrouted) >= maxMisrouted || q.blocked >= maxBlocked
+	return len(q.jobs) >= limit || len(q.misrouted) >= maxMisrouted || q.busyMessages >= maxBusyMessages
 }

@@ -199,7 +199,7 @@ func TestSlowMailboxDelaysOnlyItsOwnMail(t *testing.T) {
 	b.costOfMessage(t) // fills the caches
 	usual := b.costOfMessage(t)
 	var waiting []mail.ID
-	for range maxBlocked + 50 {
+	for range maxBusyMessages + 50 {
 		waiting = append(waiting, b.accept(slow))
 	}
 	waiting = append(waiting, b.accept(slow, "cy@example.test"))

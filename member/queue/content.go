@@ -26,6 +26,8 @@ func (q *Queue) Open(id mail.ContentID) (io.ReadSeekCloser, error) {
 		return nil, fmt.Errorf("open content: %w", err)
 	}
 	if errors.Is(err, replica.ErrDamaged) {
+		// Discard the corrupt copy and queue a background repair. This delivery
+		// can't wait for that, so we also fetch the content below.
 		q.Refetch(err)
 	}
 

@@ -13,25 +13,26 @@ import (
 // leave clients waiting, for example if its peers are slow to store content, so
 // its status also takes these outcomes into account.
 type acceptStats struct {
-	mu           sync.Mutex   // guards all fields
-	slots        [6]statsSlot // ring buffer covering the last minute
-	lastReason   string       // reason for the latest deferral
-	lastDeferral time.Time    // zero if a message has been accepted since
-	consecutive  int          // deferrals since the last accepted message
-	waiting      int          // clients waiting in Commit
-	tryingSince  time.Time    // since when clients have been waiting or deferred without a success
+	mu           sync.Mutex     // guards all fields
+	buckets      [6]statsBucket // ring buffer covering the last minute
+	lastReason   string         // reason for the latest deferral
+	lastDeferral time.Time      // zero if a message has been accepted since
+	consecutive  int            // deferrals since the last accepted message
+	waiting      int            // SMTP clients waiting for their messages to be committed
+	tryingSince  time.Time      // start of the current stretch in which clients have waited or been deferred without a success
 }
 
-// statsSlot holds the counts for one period of length slotDuration.
-type statsSlot struct{ period, accepted, deferred int64 }
+// statsBucket holds the counts for one period of length bucketDuration. Periods
+// are numbered from the Unix epoch.
+type statsBucket struct{ period, accepted, deferred int64 }
 
 const (
-	slotDuration            = 10 * time.Second
+	bucketDuration          = 10 * time.Second
 	maxConsecutiveDeferrals = 3 // this many deferrals in a row indicate a problem, however close together
 )
 
-// beginWait records that a client is waiting in Commit. The caller must call
-// done when the wait is over.
+// beginWait records that a client has sent its message and is waiting for it to
+// be committed. The caller must call done when the wait is over.
 func (r *acceptStats) beginWait(now time.Time) (done func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -47,9 +48,9 @@ func (r *acceptStats) beginWait(now time.Time) (done func()) {
 }
 
 // isTrying reports whether a client is waiting or was deferred within the last
-// slotDuration. r.mu must be held.
+// bucketDuration. r.mu must be held.
 func (r *acceptStats) isTrying(now time.Time) bool {
-	return r.waiting > 0 || now.Sub(r.lastDeferral) < slotDuration
+	return r.waiting > 0 || now.Sub(r.lastDeferral) < bucketDuration
 }
 
 // add records a submission's outcome, where a nil err means it was accepted.
@@ -62,12 +63,14 @@ func (r *acceptStats) add(now time.Time, err error) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	period := now.UnixNano() / int64(slotDuration)
-	s := &r.slots[period%int64(len(r.slots))]
+	period := now.UnixNano() / int64(bucketDuration)
+	s := &r.buckets[period%int64(len(r.buckets))]
 	if s.period != period {
-		*s = statsSlot{period: period}
+		*s = statsBucket{period: period}
 	}
 
+	// Restart the clock after a success, or if this is the first attempt after
+	// a quiet spell. An idle member must not look stuck.
 	if err == nil || !r.isTrying(now) {
 		r.tryingSince = now
 	}
@@ -91,21 +94,21 @@ func (r *acceptStats) diagnose(now time.Time) (reason string, defersAll bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	oldest := now.UnixNano()/int64(slotDuration) - int64(len(r.slots))
-	var balance int64
-	for _, s := range r.slots {
+	oldest := now.UnixNano()/int64(bucketDuration) - int64(len(r.buckets))
+	var acceptedMinusDeferred int64
+	for _, s := range r.buckets {
 		if s.period > oldest {
-			balance += s.accepted - s.deferred
+			acceptedMinusDeferred += s.accepted - s.deferred
 		}
 	}
 
-	isStuck := r.isTrying(now) && now.Sub(r.tryingSince) >= slotDuration
+	isStuck := r.isTrying(now) && now.Sub(r.tryingSince) >= bucketDuration
 	switch {
 	case isStuck && r.lastDeferral.IsZero():
 		return "its clients are stuck waiting for their messages to be stored", true
-	case isStuck, r.consecutive >= maxConsecutiveDeferrals && balance < 0:
+	case isStuck, r.consecutive >= maxConsecutiveDeferrals && acceptedMinusDeferred < 0:
 		return "its most recent messages were deferred: " + r.lastReason, true
-	case balance < 0:
+	case acceptedMinusDeferred < 0:
 		return "most messages in the last minute were deferred: " + r.lastReason, false
 	}
 	return "", false
@@ -114,15 +117,19 @@ func (r *acceptStats) diagnose(now time.Time) (reason string, defersAll bool) {
 // DeferralReason explains why this member has recently been failing to accept
 // mail, or returns "" if it hasn't.
 //
-// defersAll is true if no mail is getting through: clients have been trying for
-// slotDuration without success, or at least maxConsecutiveDeferrals messages in
-// a row were deferred, as were most in the last minute. It's false if the only
-// symptom is that most messages in the last minute were deferred.
+// defersAll is true if no mail is getting through, meaning that either:
+//
+//   - clients have been trying for bucketDuration without a success, or
+//   - the last maxConsecutiveDeferrals messages were all deferred, and so were
+//     most messages in the last minute.
+//
+// It's false if the only symptom is that most messages in the last minute were
+// deferred.
 func (q *Queue) DeferralReason() (reason string, defersAll bool) { return q.stats.diagnose(time.Now()) }
 
 // recordOutcome adds a submission's outcome to the statistics. It ignores
-// failures while there is no lease, because the status already reports the lost
-// quorum.
+// failures while this member has no lease (is out of contact with a quorum),
+// because the status already reports that.
 func (q *Queue) recordOutcome(err error) {
 	if err == nil || q.Lease.Valid() {
 		q.stats.add(time.Now(), err)

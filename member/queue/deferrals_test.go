@@ -46,10 +46,10 @@ func TestEarlierSuccessDoesNotHideFailure(t *testing.T) {
 	for range 100 {
 		r.add(now, nil)
 	}
-	now = now.Add(slotDuration)
+	now = now.Add(bucketDuration)
 	done := r.beginWait(now)
 	expect("a client begins to wait after a pause", false)
-	now = now.Add(slotDuration)
+	now = now.Add(bucketDuration)
 	expect("the client waits for long", true)
 	r.add(now, reply.CommitTimeout.Reply())
 	done()
@@ -66,7 +66,7 @@ func TestConsecutiveDeferralsCountAsFailure(t *testing.T) {
 	for range maxConsecutiveDeferrals {
 		r.add(now, errors.New("no space left on device"))
 	}
-	if _, refusesAll := r.diagnose(now.Add(3 * slotDuration)); !refusesAll {
+	if _, refusesAll := r.diagnose(now.Add(3 * bucketDuration)); !refusesAll {
 		t.Error("the member counts as accepting")
 	}
 	r.add(now, nil)

@@ -24,24 +24,26 @@ import (
 //
 // When deliveries to a destination fail or stall, we ask the other members to
 // probe it. If they can connect and we can't, we hand that destination's mail
-// over to them, which we call a detour. The decision depends only on these
-// probes, never on the server's reply to a message.
+// over to them. We call this a detour, and those members helpers. The decision
+// depends only on these probes, never on the server's reply to a message.
 
 const (
 	detourInterval    = 5 * time.Second // how often failing destinations are checked
 	probeTimeout      = 5 * time.Second // for connecting and reading the greeting
 	maxDetourMessages = 10_000          // messages per detour, limited because deliveries pause during the handover
 
-	// A message can have recipients at two destinations that no single member
-	// can reach. To keep it from moving back and forth, we only move it if its
-	// next attempt is due within detourLookahead, and it hasn't been taken over
-	// in the last detourCooldown.
+	// A message can have recipients at two destinations, and it's possible that
+	// no member can reach both. To keep it from moving back and forth, we only
+	// move it if its next attempt is due within detourLookahead, and it hasn't
+	// moved to another member in the last detourCooldown.
 	detourLookahead = 90 * time.Second // must exceed the interval between probes of a down destination
 	detourCooldown  = time.Minute
 )
 
-// reachMethod asks a member whether it can reach an address. With an empty
-// address, it asks whether the member can take over deliveries at all.
+// reachMethod is the RPC that asks a member whether it can reach an address.
+// With an empty address, it asks whether the member can take over deliveries at
+// all. A member that keeps being killed during its own deliveries always says
+// no.
 var reachMethod = link.Method[string, bool]{Kind: 0x38}
 
 // HandleRequests registers the handler that probes destinations on behalf of
@@ -59,9 +61,10 @@ func (q *Queue) probe(ctx context.Context, addr string) error {
 	return q.Probe(ctx, addr)
 }
 
-// findHelpers returns the other in-service members that can reach addr, which
-// may be empty as described at reachMethod. It only queries this member's
-// shard, since other shards don't have the message content.
+// findHelpers returns the other in-service members that can reach addr or, if
+// addr is empty, that can take over deliveries at all. It only queries this
+// member's shard (the members that store the same mail), since the others don't
+// have the message content.
 func (q *Queue) findHelpers(addr string) []mail.MemberID {
 	peers := map[mail.MemberID]string{}
 	s := q.State.Settings()
@@ -77,10 +80,11 @@ func (q *Queue) findHelpers(addr string) []mail.MemberID {
 	return slices.Sorted(maps.Keys(replies))
 }
 
-// findDetour returns the other members that can reach addr, along with this
-// member's own probe error. A detour is needed only if cause is non-nil. It's
-// nil if this member can reach addr, if no other member can, or if addr is
-// resolved by MX lookup.
+// findDetour checks whether mail for addr needs a detour. If so, it returns the
+// members that can reach addr, and this member's own probe error as the cause.
+//
+// A nil cause means no detour: this member can reach addr, no other member can,
+// or addr is empty or resolved by MX lookup.
 func (q *Queue) findDetour(addr string) (helpers []mail.MemberID, cause error) {
 	if addr == "" || strings.HasPrefix(addr, directory.MX+":") {
 		return nil, nil
@@ -126,10 +130,13 @@ func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
 	}
 }
 
-// takeDetour tells DrainSelf to hand over a destination's mail if only other
-// members can reach it.
+// takeDetour checks whether only other members can reach the destination of the
+// queue key, and records the result for DetourCause. If so, it sends the
+// messages to DrainSelf, which pauses deliveries and hands them over.
 func (q *Queue) takeDetour(d *deliver.Deliverer, key mail.QueueKey) {
 	addr, ids := q.detourCandidates(key)
+	// Even with no mail to move, keep probing while a detour is recorded, so
+	// that it's cleared once we can reach the destination again.
 	if len(ids) == 0 && q.DetourCause(key) == nil {
 		return
 	}
@@ -139,7 +146,7 @@ func (q *Queue) takeDetour(d *deliver.Deliverer, key mail.QueueKey) {
 		return
 	}
 	q.Logger.Warn("cannot connect to destination, handing its mail over to other members", "destination", key, "error", cause)
-	d.InterruptStalled(key) // in-flight messages can't be handed over, so these move on the next check
+	d.InterruptStalled(key) // in-flight messages can't be handed over, so free them for the next check
 	select {
 	case q.detours <- command.HandOver{IDs: ids, To: helpers, Queue: key}:
 	case <-q.ctx.Done():

@@ -15,10 +15,10 @@ import (
 // shadow server's side, which acknowledges those statuses. The terms come from
 // Microsoft Exchange.
 
-// runShadowHeartbeat acknowledges discards once every
-// shadow-heartbeat-frequency until the member stops. The interval can be as
-// long as a day, so it rereads the parameter every second to pick up changes
-// promptly.
+// runShadowHeartbeat acknowledges discard statuses until the member stops, at
+// the interval set by the shadow-heartbeat-frequency parameter (Exchange's name
+// for it). The interval can be as long as a day, so it rereads the parameter
+// every second to pick up changes promptly.
 func (q *Queue) runShadowHeartbeat() {
 	last := time.Now()
 	for await.Sleep(q.ctx, time.Second) {

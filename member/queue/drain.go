@@ -23,24 +23,19 @@ const (
 )
 
 // DrainSelf hands this member's messages over to other members when necessary,
-// and runs until the member stops. It hands over all messages while the member
-// is being drained or is in a restart loop, and otherwise only those that need
-// a detour (see detour.go). It pauses d during a handover, because a message
-// must not be delivered here once another member owns it.
+// and runs until the member stops. There are three reasons for a handover:
 //
-// The caller must call d.Pause(true) first, since a HandOver proposed before
-// the last restart could still be committed.
+//   - An administrator is draining the member, that is, emptying it for
+//     maintenance or removal.
+//   - The member is in a restart loop, because it keeps being killed during
+//     deliveries.
+//   - Only other members can reach a destination, so its mail needs a detour
+//     (see detour.go).
 //
-// Each iteration handles one of three cases:
-//
-//   - If deliveries are paused and lease isn't valid, they stay paused. The
-//     local state may be stale, so a drain could have started without our
-//     knowledge.
-//   - In normal operation, deliveries run except during a detour's handover.
-//   - During a drain, or a restart loop in which other members are available to
-//     help, deliveries are paused and all messages are offered to other
-//     members. If some can't be handed over, deliveries resume for
-//     localDeliveryPeriod so that those messages don't get stuck.
+// DrainSelf pauses d during a handover, because a message must not be delivered
+// here once another member owns it. The caller must call d.Pause(true) first,
+// since a HandOver command proposed before the last restart could still be
+// committed.
 func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
 	paused := true
 	for {
@@ -50,14 +45,19 @@ func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
 			helpers = q.findHelpers("")
 		}
 
-		switch self, fresh := q.ownRow(lease); {
-		case !fresh && paused:
+		switch self, isCurrent := q.ownRow(lease); {
+		// Without a valid lease (recent contact with a quorum), our state may
+		// be stale and a drain could have started without our knowledge. Stay
+		// paused.
+		case !isCurrent && paused:
 			if !await.Sleep(q.ctx, checkInterval) {
 				return
 			}
 			continue
+		// Normal operation. Deliveries run, except while a detour's messages
+		// are being handed over.
 		case !self.Draining && len(helpers) == 0:
-			if paused && q.voidHandOvers(lease) {
+			if paused && q.cancelPendingHandOvers(lease) {
 				d.Pause(false)
 				paused = false
 			}
@@ -66,7 +66,7 @@ func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
 			case detour := <-q.detours:
 				d.Pause(true)
 				paused = true
-				_, _ = q.handOver(d, detour) // WatchDestinations retries on failure
+				_, _ = q.handOver(d, detour) // WatchDestinations requests the detour again after a failure
 				continue
 			case <-changed:
 			case <-q.ctx.Done():
@@ -75,13 +75,16 @@ func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
 				return
 			}
 			continue
+		// We're being drained, or are in a restart loop and other members can
+		// help. Offer them all our messages. If some can't be handed over,
+		// resume deliveries for a while so that those don't get stuck.
 		default:
 			d.Pause(true)
 			paused = true
-			q.acknowledgeDiscards() // release our shadows of messages that other members have delivered
-			if left, err := q.handOver(d, command.HandOver{IDs: q.activeIDs(), To: helpers}); err != nil {
+			q.acknowledgeDiscards() // stop being the backup for messages that other members have delivered
+			if unmoved, err := q.handOver(d, command.HandOver{IDs: q.activeIDs(), To: helpers}); err != nil {
 				q.Logger.Debug("cannot hand over messages, will retry", "error", err)
-			} else if left > 0 && q.voidHandOvers(lease) {
+			} else if unmoved > 0 && q.cancelPendingHandOvers(lease) {
 				paused = false
 				d.Pause(false) // no other member can take the rest, so deliver them here
 				if !await.Sleep(q.ctx, localDeliveryPeriod) {
@@ -98,13 +101,14 @@ func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
 }
 
 // ownRow returns this member's row in the replicated state. The boolean is
-// false if the row doesn't exist or may be stale.
+// false if the row doesn't exist, or may be stale because the lease isn't
+// valid.
 func (q *Queue) ownRow(lease Lease) (tables.Member, bool) {
-	fresh := lease.Valid() // check first, so the view is at least as recent as the lease
+	isCurrent := lease.Valid() // check first, so the view is at least as recent as the lease
 	v := q.State.View()
 	defer v.Close()
-	mb, ok := v.Member(q.Self)
-	return mb, ok && fresh
+	self, ok := v.Member(q.Self)
+	return self, ok && isCurrent
 }
 
 // activeIDs returns the IDs of all messages that this member still has to deliver.
@@ -117,10 +121,11 @@ func (q *Queue) activeIDs() (ids []mail.ID) {
 	return ids
 }
 
-// handOver offers the messages in h.IDs to other members, skipping any that are
-// in flight. It returns the number of offered messages that no member could
-// take. It modifies the h.IDs slice.
-func (q *Queue) handOver(d *deliver.Deliverer, h command.HandOver) (left int, err error) {
+// handOver offers the messages in h.IDs to the members in h.To, or to any
+// member if h.To is empty, which is only allowed during a drain. It skips
+// messages that are in flight, and returns the number of offered messages that
+// no member could take. It modifies the h.IDs slice.
+func (q *Queue) handOver(d *deliver.Deliverer, h command.HandOver) (unmoved int, err error) {
 	self, _ := q.ownRow(q.Lease)
 	h.Member, h.Number = q.Self, self.HandOverNumber // the state machine accepts each number only once
 	v := q.State.View()
@@ -136,16 +141,16 @@ func (q *Queue) handOver(d *deliver.Deliverer, h command.HandOver) (left int, er
 			return 0, err
 		}
 		h.Number++
-		left += len(batch) - n
+		unmoved += len(batch) - n
 	}
-	return left, nil
+	return unmoved, nil
 }
 
-// voidHandOvers commits an empty HandOver and reports whether it succeeded.
-// This acts as a fence: any earlier HandOver with an unknown outcome will be
-// rejected if it's applied later, so it's safe to resume delivering its
-// messages here.
-func (q *Queue) voidHandOvers(lease Lease) bool {
+// cancelPendingHandOvers commits an empty HandOver and reports whether it
+// succeeded. This uses up the current handover number, so an earlier HandOver
+// whose outcome we never learned will be rejected if it's applied later. It's
+// then safe to resume delivering the messages that we still own.
+func (q *Queue) cancelPendingHandOvers(lease Lease) bool {
 	self, _ := q.ownRow(lease)
 	_, err := q.proposeHandOver(command.HandOver{Member: q.Self, Number: self.HandOverNumber})
 	return err == nil

@@ -40,9 +40,9 @@ func pendingDSNs(m *tables.Message) (list []deliver.PendingDSN) {
 		}
 	}
 
-	// These recipients are groups. Their DSN reports that the message was
-	// passed on to the group's members.
-	for _, i := range m.Expanded {
+	// These envelope recipients are groups. Their DSN reports that the message
+	// was passed on to the group's members.
+	for _, i := range m.PendingExpansionDSNs {
 		group := deliver.Recipient{Index: i, Address: m.Envelope.Recipients[i], DSN: m.Envelope.DSNParamsOf(i)}
 		list = append(list, deliver.PendingDSN{Recipient: group})
 	}
@@ -56,9 +56,11 @@ const (
 )
 
 // reportDelays triggers delay warnings for messages that have been queued too
-// long, and runs until the member stops. Message IDs are ordered by acceptance
-// time, so each scan resumes where the last one stopped, except for a full
-// rescan every delayRescanInterval.
+// long, and runs until the member stops. It does so by proposing a Delays
+// command, which marks the DSNs as pending in the replicated state.
+//
+// Message IDs are ordered by acceptance time, so each scan resumes where the
+// last one stopped, except for a full rescan every delayRescanInterval.
 func (q *Queue) reportDelays() {
 	var from mail.ID
 	_, lastRescan := q.State.Applied()

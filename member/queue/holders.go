@@ -12,11 +12,18 @@ import (
 // message is proposed. Content bypasses the Raft log, so it needs its own
 // replication rules.
 //
-// A holder is a member that has the content on disk. A message normally needs
-// as many holders as a majority of this member's shard, and at least two,
-// although a member from outside the shard can stand in. One holder must also
-// be eligible to be the shadow server, which takes over delivery if this member
-// fails. The state machine rejects messages that don't meet these rules.
+// A holder is a member that has the content on disk. A shard is a group of
+// members that store the same mail. A message normally needs as many holders as
+// a majority of this member's shard, and at least two. If too few of the
+// shard's members are available, a member from outside it can serve as a
+// stand-in. One holder must also be eligible to be the shadow server, which
+// takes over delivery if this member fails. The state machine rejects messages
+// that don't meet these rules.
+//
+// The methods are callbacks for package replica. MinCount and MeetsShadowRule
+// decide whether an upload succeeds, NeedsNoStandIn whether to recruit a
+// stand-in, and Preferred whether it's worth waiting a little longer for more
+// holders.
 type Holders struct {
 	self  mail.MemberID
 	state Settings
@@ -48,6 +55,9 @@ func (h *Holders) Peers() []replica.Peer {
 	return ps
 }
 
+// rankOf returns m's place in the order of preference for storing content: our
+// own shard first, then other shards, and finally witnesses, which vote but
+// don't belong to any shard.
 func rankOf(m *tables.Member, ownShard tables.Shard) replica.Rank {
 	switch {
 	case m.Witness:
@@ -68,10 +78,11 @@ func shardOf(s *tables.Settings, id mail.MemberID) tables.Shard {
 	return tables.FirstShard
 }
 
-// Min returns the number of voters that must store a message's content before
-// it's proposed. This is 1 if the parameters allow mail without a shadow
-// server. The argument is ignored.
-func (h *Holders) Min(int) int {
+// MinCount returns the number of voters that must store a message's content
+// before it's proposed. This is 1 if the parameters allow mail without a shadow
+// server. The argument, the total number of voters, is ignored because the
+// result depends on the shard's size.
+func (h *Holders) MinCount(int) int {
 	s := h.state.Settings()
 	if !s.Params.RequiresShadow() {
 		return 1
@@ -79,10 +90,11 @@ func (h *Holders) Min(int) int {
 	return s.HoldersNeeded(shardOf(s, h.self))
 }
 
-// Enough reports whether holders meets the state machine's shadow requirement:
-// either one of them can be the shadow server, or the parameters don't require
-// one. The caller must separately check the count against [Holders.Min].
-func (h *Holders) Enough(holders []mail.MemberID) bool {
+// MeetsShadowRule reports whether holders meets the state machine's shadow
+// requirement: either one of them can be the shadow server, or the parameters
+// don't require one. The caller must separately check the count against
+// [Holders.MinCount].
+func (h *Holders) MeetsShadowRule(holders []mail.MemberID) bool {
 	s := h.state.Settings()
 	if !s.Params.RequiresShadow() {
 		return true
@@ -94,21 +106,23 @@ func (h *Holders) Enough(holders []mail.MemberID) bool {
 // NeedsNoStandIn reports whether holders is sufficient without recruiting a
 // stand-in. It's always true if shadow redundancy is disabled.
 //
-// It's stricter than Min and Enough in two ways. It requires the shard's full
-// number of holders even if the parameters allow fewer. It also requires an
-// in-service shadow server, because shadowing new mail on a draining member
-// would keep its drain from finishing.
+// If it's enabled, the parameters may still allow mail without a shadow server,
+// but we try to find one anyway. NeedsNoStandIn is therefore stricter than
+// MinCount and MeetsShadowRule. It always requires the shard's full number of
+// holders. It also requires an in-service shadow server, because a draining
+// member is being emptied of mail, and would never finish if it kept getting
+// more.
 func (h *Holders) NeedsNoStandIn(holders []mail.MemberID) bool {
 	s := h.state.Settings()
 	if !s.Params.ShadowRedundancyEnabled {
 		return true
 	}
-	return hasEnoughHolders(s, h.self, holders) && h.Enough(holders) && h.hasShadow(s, holders, (*tables.Member).InService)
+	return hasEnoughHolders(s, h.self, holders) && h.MeetsShadowRule(holders) && h.hasShadow(s, holders, (*tables.Member).InService)
 }
 
 // Preferred reports whether holders is ideal: no stand-in is needed, and the
-// shadow server can be at another site if the shard has a member there. Uploads
-// only wait briefly for this.
+// shadow server can be at another site (such as another data center) if the
+// shard has a member there. Uploads only wait briefly for this.
 func (h *Holders) Preferred(holders []mail.MemberID) bool {
 	s := h.state.Settings()
 	if !s.Params.ShadowRedundancyEnabled {

@@ -23,7 +23,7 @@ func TestDrainedHolderIsTheLastResort(t *testing.T) {
 	}}
 	h := NewHolders(1, state)
 	withDrained := []mail.MemberID{1, 2}
-	if !h.Enough(withDrained) {
+	if !h.MeetsShadowRule(withDrained) {
 		t.Error("the copy of the drained member is not enough")
 	}
 	if h.Preferred(withDrained) {

@@ -56,7 +56,7 @@ type Config struct {
 	// CatchUp blocks until this member has applied every entry committed before
 	// the call.
 	CatchUp  func(context.Context) error
-	Pressure func() resubmit.Pressure // returns this member's back pressure
+	Pressure func() resubmit.Pressure // reports how short this member is of disk, memory and queue space
 	Space    func() mail.Space        // measures this member's disk space
 	Refetch  func(error)              // refetches the corrupt content identified by the error
 	Go       func(func())             // starts a goroutine that the member waits for at shutdown
@@ -78,16 +78,16 @@ type Queue struct {
 	ctx      context.Context // canceled when the member stops
 	stopping atomic.Bool
 
-	reroutes        chan []mail.ID // from Reroute to rerouteDue
+	reroutes        chan []mail.ID // messages to reroute, sent by Reroute to rerouteDue
 	stats           acceptStats    // recent accepted and deferred submissions
 	withdrawals     atomic.Int64   // submissions deferred because their outcome wasn't known in time
 	lateWithdrawals atomic.Int64   // withdrawals of messages that had already been accepted
 
 	arrivingMu sync.Mutex
-	arriving   map[mail.Client]int64 // bytes in unfinished uploads; guarded by arrivingMu
+	arriving   map[mail.Client]int64 // bytes in each client's unfinished uploads; guarded by arrivingMu
 
-	detours      chan command.HandOver // from takeDetour to DrainSelf
-	detourCauses sync.Map              // mail.QueueKey to error; see DetourCause
+	detours      chan command.HandOver // mail for destinations that only other members can reach; received by DrainSelf
+	detourCauses sync.Map              // mail.QueueKey to the error that keeps us from reaching it; see DetourCause
 }
 
 // New returns a member's Queue. The caller should cancel ctx when the member
@@ -102,9 +102,10 @@ func New(ctx context.Context, c Config) *Queue {
 	}
 }
 
-// Start launches the background tasks that acknowledge discard statuses,
-// trigger delay warnings, and reroute messages after directory changes. The
-// caller must run [Queue.DrainSelf] and [Queue.WatchDestinations] separately.
+// Start launches the background tasks. They reroute messages after directory
+// changes, acknowledge that other members have finished the messages for which
+// we're the backup (discards.go), and trigger delay warnings. The caller must
+// run [Queue.DrainSelf] and [Queue.WatchDestinations] separately.
 func (q *Queue) Start() {
 	q.Go(q.rerouteDue)
 	q.Go(q.followDirectory)
@@ -151,9 +152,9 @@ func (q *Queue) Ready() error {
 // up with the leader.
 const verifyTimeout = 5 * time.Second
 
-// Verify checks rcpt against the directory, and returns nil or the SMTP reply
-// that rejects or defers it. If relay is true, the client may also send to
-// other domains.
+// Verify checks rcpt against the directory (the replicated list of domains,
+// mailboxes and routes), and returns nil or the SMTP reply that rejects or
+// defers it. If relay is true, the client may also send to other domains.
 func (q *Queue) Verify(ctx context.Context, rcpt mail.Address, relay bool) error {
 	return q.ConfirmRejection(ctx, func() error {
 		v := q.State.View()
@@ -182,9 +183,11 @@ func (q *Queue) ConfirmRejection(ctx context.Context, check func() error) error 
 
 // checkUnderLease runs check, but turns a permanent rejection into a temporary
 // one unless the lease is valid, since an isolated member may not know about
-// new mailboxes. After validating the lease, it reruns check against state that
-// is at least as recent. Most recipients exist, so one call to check is usually
-// enough.
+// new mailboxes.
+//
+// A valid lease only vouches for state that's read afterward, so check has to
+// run a second time. The first call is a shortcut for the common case, in which
+// the recipient exists and the lease doesn't matter.
 func (q *Queue) checkUnderLease(check func() error) error {
 	err := check()
 	if !mail.IsPermanent(err) {
@@ -196,14 +199,18 @@ func (q *Queue) checkUnderLease(check func() error) error {
 	return check()
 }
 
-// SubaddressUser calls [directory.SubaddressUser] on the current state.
+// SubaddressUser returns the directory key of rcpt's base address, such as
+// anna@example.org for anna+shop@example.org, if neither address is in the
+// directory and the mail goes to a mailbox database. Otherwise it returns "".
+// See [directory.SubaddressUser].
 func (q *Queue) SubaddressUser(rcpt mail.Address) string {
 	v := q.State.View()
 	defer v.Close()
 	return directory.SubaddressUser(v, rcpt)
 }
 
-// IsOwnAddress calls [directory.IsOwnAddress] on the current state.
+// IsOwnAddress reports whether sender is user's mailbox or one of its aliases.
+// See [directory.IsOwnAddress].
 func (q *Queue) IsOwnAddress(user, sender mail.Address) bool {
 	v := q.State.View()
 	defer v.Close()
@@ -213,9 +220,10 @@ func (q *Queue) IsOwnAddress(user, sender mail.Address) bool {
 // Report commits the results of delivery attempts and waits until this member
 // has applied them. It implements deliver.Reporter.
 //
-// The state machine may reject individual results, for example if a bounce's
-// content has too few holders. Report logs these without returning an error:
-// the recipient remains pending, and its next attempt generates a new bounce.
+// The state machine may reject individual results, for example if too few
+// members have stored the bounce that accompanies a failure. Report logs these
+// without returning an error: the recipient remains pending, and its next
+// attempt generates a new bounce.
 func (q *Queue) Report(ctx context.Context, reports []mail.AttemptResult) error {
 	ctx, cancel := q.Proposer.WithCommitTimeout(ctx)
 	defer cancel()

@@ -40,8 +40,8 @@ func (d Directory) Verify(ctx context.Context, a mail.Address, relay bool, clien
 }
 
 // LookupRecipient returns the server to query for a, along with any cached
-// result. For a mailbox database, the server is the active copy. ok is false if
-// a doesn't need a callout.
+// result. For a mailbox database, that's the server with the active copy, which
+// currently receives its mail. ok is false if a doesn't need a callout.
 func (q *Queue) LookupRecipient(a mail.Address) (r callout.Recipient, ok bool) {
 	v := q.State.View()
 	defer v.Close()
@@ -91,18 +91,18 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 	defer v.Close()
 	key, domain := directory.RecipientKey(a), directory.DomainKey(a.Domain)
 
-	// add collects cached recipients that r's server has accepted at some
-	// point. The rejected argument selects either those it now rejects or those
-	// it still accepts.
+	// add collects cached recipients that r's server has accepted at some point
+	// (Since is nonzero). If rejected is true, it takes those that the server
+	// now rejects, and otherwise those that it still accepts.
 	add := func(known iter.Seq[directory.Recipient], rejected bool) {
-		rows := 100 // bounds the cost of a fruitless search
-		for x := range known {
-			rows--
-			if rows < 0 || len(list) == n {
+		rowsLeft := 100 // bounds the cost of a fruitless search
+		for cached := range known {
+			rowsLeft--
+			if rowsLeft < 0 || len(list) == n {
 				return
 			}
-			other, err := mail.ParseAddress(x.Address)
-			isCandidate := err == nil && x.Since != 0 && (x.RejectedSince != 0) == rejected
+			other, err := mail.ParseAddress(cached.Address)
+			isCandidate := err == nil && cached.Since != 0 && (cached.RejectedSince != 0) == rejected
 			if !isCandidate || directory.RecipientKey(other) == key || slices.Contains(list, other) {
 				continue
 			}
@@ -113,7 +113,8 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 	}
 
 	// The first iteration covers sources 1 and 2, and the second covers source 3.
-	// Each search takes two calls to add, so that it wraps around.
+	// The calls to add come in pairs so that each search wraps around: it
+	// starts after r (or r's domain), then continues from the beginning.
 	for _, rejected := range []bool{false, true} {
 		if len(list) > 0 || rejected && r.Known.Since != 0 {
 			break
@@ -133,8 +134,8 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 }
 
 // findRecentRecipients returns up to n recipients of a database's latest
-// deliveries, according to the Safety Net. It skips the recipient whose key is
-// except.
+// deliveries. It reads them from the Safety Net, which retains delivered mail
+// for a few days. It skips the recipient whose key is except.
 func findRecentRecipients(v *tables.View, database, except string, n int) (list []mail.Address) {
 	end := mail.Time(math.MaxInt64)
 	for range 20 { // bounds the cost of a fruitless search
@@ -159,8 +160,8 @@ func findRecentRecipients(v *tables.View, database, except string, n int) (list 
 // them available to all members. It blocks until this member has applied them.
 func (q *Queue) ShareVerifications(ctx context.Context, verifications []callout.Verification) error {
 	var c command.RecipientAnswers
-	for _, a := range verifications {
-		c.Answers = append(c.Answers, command.RecipientAnswer(a))
+	for _, verification := range verifications {
+		c.Answers = append(c.Answers, command.RecipientAnswer(verification))
 	}
 	_, err := proposal.RejectionAsError(q.Proposer.ProposeAndApply(ctx, command.KindRecipients, c))
 	return err

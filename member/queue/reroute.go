@@ -22,7 +22,7 @@ import (
 const (
 	rerouteInterval      = time.Second
 	maxRerouteRecipients = 500  // a command is full once its messages have this many recipients
-	reroutePageSize      = 5000 // messages read per view, since an open view pins old state on disk
+	reroutePageSize      = 5000 // messages read per view (snapshot) of the state, since an open view keeps old data on disk
 )
 
 // Reroute reroutes messages in the background without blocking. If the worker
@@ -43,6 +43,9 @@ func (q *Queue) rerouteDue() {
 		select {
 		case ids := <-q.reroutes:
 			v := q.State.View()
+			// There's no limit on messages per batch, but Batches still splits
+			// them by recipient count, so that each command fits in a log
+			// entry.
 			batches := v.Batches(ids, len(ids))
 			v.Close()
 			for _, batch := range batches {
@@ -62,16 +65,16 @@ func (q *Queue) rerouteDue() {
 // took, so that frequent changes can't keep it busy.
 func (q *Queue) followDirectory() {
 	const never = -1
-	done := int64(never) // directory change count at the last complete scan
+	scannedAt := int64(never) // value of DirectoryChanges at the last complete scan
 	delay := rerouteInterval
 	for await.Sleep(q.ctx, delay) {
 		changes := q.State.DirectoryChanges()
 		start := time.Now()
-		if changes == done || !q.Lease.Valid() {
+		if changes == scannedAt || !q.Lease.Valid() {
 			continue
 		}
 		if q.rerouteAll() {
-			done = changes
+			scannedAt = changes
 		}
 		delay = max(rerouteInterval, 10*time.Since(start))
 	}
@@ -113,6 +116,8 @@ func (q *Queue) findMisrouted(from mail.ID) (misrouted []mail.ID, next mail.ID, 
 	return misrouted, from, false
 }
 
+// proposeReroute has the state machine look up new destinations for the given
+// messages, and reports whether it succeeded.
 func (q *Queue) proposeReroute(ids []mail.ID) bool {
 	result, err := proposal.RejectionAsError(q.Proposer.ProposeAndApply(q.ctx, command.KindReroute, command.Reroute{IDs: ids}))
 	if err != nil {

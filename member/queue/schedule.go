@@ -19,21 +19,23 @@ import (
 // each of which is one message for one destination.
 //
 // A destination is a queue together with the server that currently receives its
-// mail: either a mailbox database's active copy or a next hop. Resubmitted mail
-// and DSNs have their own queues.
+// mail: either a mailbox database's active copy or a next hop. DSNs have their
+// own queue, and so does resubmitted mail, which is delivered mail being sent
+// again from the Safety Net, for example after a failover.
 //
-// The cost of a query must not grow with the amount of mail that can't be
-// delivered yet. A Schedule therefore keeps its scan position in each queue
-// (see backlog.go), and puts destinations to sleep while there is nothing to do
-// for them.
+// The cost of a query (a call to Due) must not grow with the amount of mail
+// that can't be delivered yet. A Schedule therefore keeps a backlog for each
+// queue, which remembers the scan position and holds messages for busy
+// mailboxes on wait lists (see backlog.go). It also puts destinations to sleep
+// while there is nothing to do for them.
 type Schedule struct {
-	self    mail.MemberID
-	state   State
-	last    mail.QueueKey   // where the previous call to Due hit its job limit, if it did
-	reroute func([]mail.ID) // see NewSchedule
+	self        mail.MemberID
+	state       State
+	resumeAfter mail.QueueKey   // where the previous call to Due hit its job limit, if it did
+	reroute     func([]mail.ID) // see NewSchedule
 
 	backlogs map[mail.QueueKey]*backlog // one per destination with mail; nil until the first query
-	awake    map[mail.QueueKey]bool     // destinations that may have due mail and aren't deliver.Parked
+	awake    map[mail.QueueKey]bool     // destinations that may have due mail and be able to take it; Due skips the rest
 	wakeAt   mail.Time                  // earliest time that mail becomes due at a sleeping destination
 
 	// startedAt is the state machine's time at the first call to Due. Older
@@ -90,17 +92,17 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 	settings := v.Settings()
 	keys := []mail.QueueKey{mail.DSNQueue} // DSNs are generated even while all delivery is suspended
 	if !slices.Contains(settings.Suspended, mail.EveryQueue) {
-		keys = rotateDestinations(slices.Sorted(maps.Keys(s.awake)), s.last)
+		keys = rotateDestinations(slices.Sorted(maps.Keys(s.awake)), s.resumeAfter)
 	}
 
-	s.last = ""
+	s.resumeAfter = ""
 	for _, key := range keys {
 		to, ok := ResolveDestination(v, key)
 		if ok && s.awake[key] && !settings.IsSuspended(key) {
 			s.visit(&q, to)
 		}
 		if len(q.jobs) >= limits.Jobs {
-			s.last = key
+			s.resumeAfter = key
 			break
 		}
 	}
@@ -108,15 +110,19 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 	if len(q.misrouted) > 0 {
 		s.reroute(q.misrouted)
 	}
-	if q.blocked >= maxBlocked {
+	// If the scan stopped early after too many messages for busy mailboxes,
+	// there may be deliverable mail behind them, so continue right away.
+	if q.busyMessages >= maxBusyMessages {
 		return q.jobs, now.Add(time.Millisecond), nil
 	}
 	return q.jobs, s.wakeAt, nil
 }
 
-// addScheduled wakes the destinations that have newly scheduled attempts. If
-// scheduled is nil, or on the first call, it discards all backlogs and rescans
-// every destination.
+// addScheduled wakes the destinations that have newly scheduled attempts.
+// scheduled holds the time of the earliest new attempt in each queue. If it's
+// nil, the changes are unknown, as they are after a snapshot is installed. In
+// that case, or on the first call, addScheduled discards all backlogs and
+// rescans every destination.
 func (s *Schedule) addScheduled(v *tables.View, scheduled map[mail.QueueKey]mail.Time) {
 	if scheduled == nil || s.backlogs == nil {
 		s.backlogs, s.awake = map[mail.QueueKey]*backlog{}, map[mail.QueueKey]bool{}
@@ -149,11 +155,14 @@ func (s *Schedule) wakeDestinations(now mail.Time) {
 }
 
 // visit collects a destination's jobs, then puts it to sleep if there is
-// nothing more to do for now.
+// nothing more to do for now. That includes when its capacity is
+// deliver.Parked, meaning that it can't take any jobs until the deliverer sets
+// Limits.Recheck.
 //
-// It skips a database during a switchover. Mail delivered then would miss the
-// final replication run, and the new copy would end up receiving it twice: once
-// from the Safety Net and once from the old copy.
+// It skips a database during a switchover (a planned move to another copy),
+// whose deadline is d.Switchover. Mail delivered then would miss the final
+// replication run, and the new copy would end up receiving it twice: once from
+// the Safety Net and once from the old copy.
 func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 	if d, _ := q.v.SharedDatabase(to.Database); d.Switchover > q.now {
 		s.wakeAt = min(s.wakeAt, d.Switchover)
@@ -230,22 +239,23 @@ func ResolveDestination(v *tables.View, key mail.QueueKey) (deliver.Destination,
 // dueQuery holds the state of a single call to Due.
 type dueQuery struct {
 	deliver.Limits
-	v         *tables.View
-	startedAt mail.Time // see Schedule.startedAt
-	self      mail.MemberID
-	now       mail.Time
-	params    params.Params
-	retry     []time.Duration // retry schedule; parsed lazily, since most queries find no jobs
-	msg       *tables.Message // last message decoded, cached because it may have many destinations
-	jobs      []deliver.Job
-	misrouted []mail.ID // messages that must be rerouted before delivery
-	blocked   int       // messages parked behind a busy mailbox by this query
+	v            *tables.View
+	startedAt    mail.Time // see Schedule.startedAt
+	self         mail.MemberID
+	now          mail.Time
+	params       params.Params
+	retry        []time.Duration // retry schedule; parsed lazily, since most queries find no jobs
+	msg          *tables.Message // last message decoded, cached because it may have many destinations
+	jobs         []deliver.Job
+	misrouted    []mail.ID // messages that must be rerouted before delivery
+	busyMessages int       // messages that this query put on a wait list because their mailboxes were busy
 }
 
 // addJob adds a job for a due message, omitting recipients whose mailboxes are
-// busy. If all of them are busy, it adds nothing and returns the wait list to
-// park the message on. In all other cases it returns noMailbox, including when
-// the message no longer exists or has to be rerouted first.
+// busy. If all of them are busy, it adds nothing and returns the mailbox whose
+// wait list the message should join (see chooseWaitList). In all other cases it
+// returns noMailbox, including when the message no longer exists or has to be
+// rerouted first.
 func (q *dueQuery) addJob(b *backlog, id mail.ID, to deliver.Destination) (waitsFor string) {
 	if q.msg == nil || q.msg.ID != id {
 		m, ok := q.v.Message(id)
@@ -273,6 +283,8 @@ func (q *dueQuery) addJob(b *backlog, id mail.ID, to deliver.Destination) (waits
 		}
 		j.Recipients = slices.DeleteFunc(j.Recipients, isBusy)
 		q.orderTransactions(&j)
+		// Only the first transaction starts right away, so count only its
+		// mailboxes as being in use.
 		for _, r := range j.Recipients[:min(len(j.Recipients), j.TransactionSize())] {
 			q.Mailboxes[r.Address]++
 		}
@@ -308,11 +320,13 @@ func (q *dueQuery) chooseWaitList(b *backlog, j deliver.Job) string {
 			return noMailbox
 		}
 	}
-	q.blocked++
+	q.busyMessages++
 	byLength := func(x, y deliver.Recipient) int { return len(b.waitLists[x.Address]) - len(b.waitLists[y.Address]) }
 	return slices.MinFunc(j.Recipients, byLength).Address
 }
 
+// isBusy reports whether a mailbox is at its limit of concurrent deliveries,
+// counting both running ones and the jobs added by this query.
 func (q *dueQuery) isBusy(mailbox string) bool {
 	return q.Mailboxes[mailbox] >= deliver.MaxMailboxConcurrency
 }
@@ -345,27 +359,28 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		EnvelopeRecipients: m.Envelope.Recipients,
 	}
 
-	if m.Request != 0 { // m is a resubmission
+	if m.Request != 0 { // m is a resubmission, created by this resubmit request
 		request, _ := q.v.Request(m.Request)
 		j.SuppressDSN = true // don't send DSNs
 		j.Header = m.ResubmitHeader()
-		j.Request = m.Request
+		j.ResubmitRequest = m.Request
 		j.RequestedAt = request.Created
 		j.AllowDuplicates = request.AllowDuplicates // deliver even if the mailbox already has the message
 	}
+	// Both DSNs and resubmissions are derived from another message, their Origin.
 	isDSN := !m.Origin.IsZero() && m.Request == 0
 	j.ToNoticeHop = isDSN && to.Key == mail.QueueRelay.Key(q.params.NoticeNextHop)
 	if id := tables.OriginOf(m); id != m.ID {
 		j.Origin = id
 	}
 
-	// after[i] lists the recipients that were redirected to recipient i,
-	// directly or indirectly. Their deliveries must finish first.
-	after := map[int][]int{}
+	// redirectedFrom[i] lists the recipients that were redirected to recipient
+	// i, directly or indirectly. Their deliveries must finish first.
+	redirectedFrom := map[int][]int{}
 	for i := range m.Recipients {
 		// RedirectedTo is a 1-based index, and zero ends the chain.
 		for n := m.Recipients[i].RedirectedTo; n > 0; n = m.Recipients[n-1].RedirectedTo {
-			after[n-1] = append(after[n-1], i)
+			redirectedFrom[n-1] = append(redirectedFrom[n-1], i)
 		}
 	}
 
@@ -377,7 +392,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		}
 		dr := recipientOf(m, i)
 		dr.Attempts = r.Attempts
-		dr.RedirectedFrom = after[i]
+		dr.RedirectedFrom = redirectedFrom[i]
 		// The next three fields express increasing certainty that the mailbox
 		// already has the message: an earlier delivery can't be ruled out, the
 		// whole message was sent without a clear reply, or a server accepted
@@ -386,7 +401,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		dr.InDoubt = r.InDoubt
 		dr.DeliveredBefore = r.DeliveredBefore
 		dr.Detail = r.Detail
-		dr.Doubt = r.Doubt                              // why the last rejection wasn't trusted; unrelated to InDoubt
+		dr.RejectionDoubt = r.RejectionDoubt            // why the last rejection wasn't trusted; unrelated to InDoubt
 		if to.Key == mail.FailQueue && r.Reply != nil { // this queue only generates bounces, using the stored reply
 			dr.Rejection, dr.BouncedByOperator = *r.Reply, r.BouncedByOperator
 		}

@@ -48,6 +48,8 @@ func (u *upload) Charge(bytes int) error {
 	return u.q.checkSpace(u.client)
 }
 
+// setCharge sets how many bytes this upload contributes to its client's total
+// in q.arriving. Zero releases the charge.
 func (u *upload) setCharge(bytes int64) {
 	u.q.arrivingMu.Lock()
 	defer u.q.arrivingMu.Unlock()

@@ -28,8 +28,9 @@ import (
 // doesn't create a duplicate.
 
 // acceptWindow is how long an Accept command remains valid after its content is
-// uploaded. It's measured in state machine time, starting from the last entry
-// that this member applied. See fsm/DESIGN.md.
+// uploaded. It's measured in state machine time (the timestamps on log
+// entries), starting from the last entry that this member applied. See
+// fsm/DESIGN.md.
 const acceptWindow = 10 * time.Minute
 
 // withdrawTimeout is how long withdrawLater keeps trying. By then the
@@ -93,15 +94,15 @@ func (q *Queue) beginUpload() (*upload, error) {
 	if err != nil {
 		return nil, fmt.Errorf("begin upload: %w", err)
 	}
-	return &upload{q: q, id: id, u: u}, nil
+	return &upload{q: q, id: id, content: u}, nil
 }
 
 // upload is a message being received. It implements smtpd.Upload.
 type upload struct {
-	q    *Queue
-	id   mail.ContentID
-	u    *replica.Upload
-	size int64 // bytes written so far
+	q       *Queue
+	id      mail.ContentID
+	content *replica.Upload
+	size    int64 // bytes written so far
 
 	client            mail.Client // charged for disk space (space.go); zero for DSNs and salvaged mail, which are exempt
 	received, charged int64       // bytes passed to Charge, and how many of them are counted in q.arriving
@@ -116,7 +117,7 @@ func (u *upload) Write(p []byte) (int, error) {
 	if err := u.Charge(len(p)); err != nil {
 		return 0, err
 	}
-	n, err := u.u.Write(p)
+	n, err := u.content.Write(p)
 	u.size += int64(n)
 	if err = u.q.uploadError(err); err != nil {
 		u.q.recordOutcome(err) // this message won't reach Commit, so count it here
@@ -127,14 +128,15 @@ func (u *upload) Write(p []byte) (int, error) {
 // Abort implements smtpd.Upload.
 func (u *upload) Abort() {
 	u.setCharge(0)
-	u.u.Abort()
+	u.content.Abort()
 }
 
 // storeContent finishes the upload and waits until enough members have the
-// content on disk. It returns the content's description and its holders.
+// content on disk. It returns the content's description and those members,
+// which are called its holders.
 func (u *upload) storeContent(ctx context.Context) (mail.Content, []mail.MemberID, error) {
 	_, now := u.q.State.Applied()
-	c, holders, err := u.u.Close(ctx, now.Add(acceptWindow))
+	c, holders, err := u.content.Close(ctx, now.Add(acceptWindow))
 	return c, holders, u.q.uploadError(err)
 }
 
@@ -145,6 +147,9 @@ func (u *upload) Commit(ctx context.Context, s mail.Submission) (id mail.ID, err
 	return u.commit(ctx, command.Accept{Submission: s})
 }
 
+// commit implements Commit and Salvage. It fills in accept's content, its
+// holders and its primary server (this member, which will deliver it), and then
+// proposes it.
 func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID, err error) {
 	defer u.setCharge(0)
 	done := u.q.stats.beginWait(time.Now())
@@ -163,6 +168,7 @@ func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID,
 	accept.Submission.Holders = holders
 	result, err := u.q.Proposer.Propose(ctx, command.KindAccept, accept)
 	if noQuorum, ok := errors.AsType[*cluster.NoQuorumError](err); ok {
+		// Unknown means that the command may still be committed.
 		if noQuorum.Unknown {
 			u.q.withdrawLater(u.id)
 		}
@@ -188,7 +194,8 @@ func (q *Queue) uploadError(err error) error {
 		return q.shortageReply(resubmit.Disk)
 	case errors.Is(err, replica.ErrNoMajority) && !q.Lease.Valid():
 		return reply.NoQuorum.Reply()
-	// Enough members have the content, but none of them can be the shadow server.
+	// Enough members have the content, but none of them can be the shadow
+	// server, which takes over delivery if this member fails.
 	case errors.As(err, &noMajority) && hasEnoughHolders(q.State.Settings(), q.Self, noMajority.Holders):
 		return reply.NoShadow.Reply() // the state machine would reject it for the same reason
 	case errors.Is(err, replica.ErrNoMajority):
@@ -207,6 +214,7 @@ func (q *Queue) withdrawLater(id mail.ContentID) {
 		ctx, cancel := context.WithTimeout(q.ctx, withdrawTimeout)
 		defer cancel()
 		result, err := q.Proposer.Propose(ctx, command.KindWithdraw, command.Withdraw{Content: id})
+		// A queue ID in the result means that the Accept command got there first.
 		if err == nil && !result.ID.IsZero() {
 			q.lateWithdrawals.Add(1)
 			q.Logger.Warn("message accepted after the client was told to retry; it may be delivered twice",
@@ -215,9 +223,9 @@ func (q *Queue) withdrawLater(id mail.ContentID) {
 	})
 }
 
-// Salvage enqueues a message that "mailraft salvage" recovered from an unused
-// data directory, and returns its queue ID. It fails if back pressure is high,
-// or if the length of content doesn't match the size in c.
+// Salvage enqueues a message that "mailraft salvage" recovered from a data
+// directory that's no longer in use, and returns its queue ID. It fails if back
+// pressure is high, or if the length of content doesn't match the size in c.
 func (q *Queue) Salvage(ctx context.Context, c command.Accept, content io.Reader) (mail.ID, error) {
 	if err := q.checkPressure(); err != nil {
 		return mail.ID{}, err

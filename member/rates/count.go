@@ -20,8 +20,9 @@ func CountMail(received smtpd.Counts, sent deliver.Counts) Totals {
 }
 
 // rejectionStages lists the SMTP stages at which a rejection counts as rejected
-// mail. The DATA command is excluded, because it's rejected as a consequence of
-// all the recipients being rejected.
+// mail: MAIL FROM, RCPT TO and the end of the message. The DATA command is
+// excluded, because it's rejected as a consequence of all the recipients being
+// rejected.
 var rejectionStages = []string{"mail", "rcpt", "message"}
 
 // badSequence is the SMTP reply code for "bad sequence of commands". It's not

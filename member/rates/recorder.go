@@ -44,7 +44,7 @@ type Totals struct {
 type Config struct {
 	Now     func() mail.Time
 	Totals  func() Totals
-	Queue   func() (messages int, known bool) // returns the number of active messages in the cluster
+	Queue   func() (messages int, known bool) // returns the number of queued messages in the whole cluster
 	Propose func(context.Context, command.Kind, any) (command.Result, error)
 	Logger  hclog.Logger
 }
@@ -105,7 +105,7 @@ func (r *Recorder) endMinute() {
 	totals := r.Totals()
 	count := tables.MailCount{
 		Minute:    r.minute,
-		Nonce:     rand.Uint32(), // gives rows for the same minute distinct keys
+		Nonce:     rand.Uint32(), // keeps this row distinct from other rows for the same minute, such as other members'
 		Accepted:  totals.Accepted - r.baseline.Accepted,
 		Rejected:  totals.Rejected - r.baseline.Rejected,
 		Delivered: totals.Delivered - r.baseline.Delivered,

@@ -12,8 +12,8 @@ import (
 // that every member has time to propose its counts.
 const settleTime = 10 * time.Second
 
-// Candidate intervals between data points for busy and quiet clusters, in
-// ascending order.
+// Candidate steps (the period that one data point covers) for busy and quiet
+// clusters, in ascending order.
 var (
 	busySteps  = []time.Duration{time.Minute, 2 * time.Minute, 5 * time.Minute, 10 * time.Minute, 15 * time.Minute, 30 * time.Minute}
 	quietSteps = []time.Duration{time.Minute, time.Hour, 24 * time.Hour}
@@ -67,8 +67,10 @@ type bucket struct {
 	queue   int  // queue length at the end of the period, or api.RatesUnknown
 }
 
-// perSecond converts total to a rate. It always divides by the full step, even
-// for a partial bucket, so that clients can multiply to recover the total.
+// perSecond converts total to a rate, or returns api.RatesUnknown if nothing
+// was recorded. The last bucket may cover less than a full step, but we divide
+// by the full step anyway, so that clients can always multiply to recover the
+// total.
 func (s *bucket) perSecond(total uint64) float64 {
 	if !s.hasData {
 		return api.RatesUnknown

@@ -37,9 +37,9 @@ type RecoverRequest struct {
 var ErrNotConfirmed = errors.New("no changes made")
 
 // Recover makes the member configured in c the cluster's only member, after a
-// majority of the voters have been permanently lost. This starts a new
-// generation of the cluster, which the other members have to rejoin. The member
-// must be stopped.
+// majority of the voters have been permanently lost. This increments the
+// cluster's generation, a count of its recoveries, and the other members have
+// to rejoin. The member must be stopped.
 //
 // Recover returns a report of what may be lost, even if the error wraps
 // [ErrNotConfirmed]. A fatal storage error terminates the process.
@@ -70,7 +70,8 @@ func RecoverOpened(dir *datadir.Offline, req RecoverRequest) (Recovery, error) {
 	defer p.release()
 
 	// An earlier call already recovered the cluster, but may have been
-	// interrupted before clearing the marks that prevent voting.
+	// interrupted before ClearRestrictions removed the marker files that can
+	// stop this member from voting.
 	if p.report.Done {
 		return p.report, dir.Identity.ClearRestrictions()
 	}
@@ -84,6 +85,7 @@ func RecoverOpened(dir *datadir.Offline, req RecoverRequest) (Recovery, error) {
 	if err != nil {
 		return p.report, err
 	}
+	// Append the entries directly to the log, bypassing Raft, and then apply them.
 	if err := dir.Log.Extend(p.report.AppliedIndex, p.report.appliedTerm, logs); err != nil {
 		return p.report, err
 	}
@@ -116,16 +118,17 @@ type recoveryPlan struct {
 // writing anything.
 func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	v := dir.FSM.View()
-	at := v.Applied()
+	applied := v.Applied()
 	v.Close()
 	last, err := dir.Log.LastIndex()
 	if err != nil {
 		return nil, fmt.Errorf("read last log index: %w", err)
 	}
-	last = max(last, at.Index)
+	last = max(last, applied.Index)
 
-	// A member that hasn't caught up after healing has an old state. Recovering
-	// from it would delete the content of all newer messages.
+	// A member that discarded its corrupt log and state (healing) is missing
+	// entries until it catches up to healing.Index. Recovering from that old
+	// state would delete the content of all newer messages.
 	if healing, _ := dir.Identity.LastHealing(); last < healing.Index {
 		return nil, fmt.Errorf("this member has not caught up since its state was corrupted: recover on another member, "+
 			"or create a new cluster and run: %s",
@@ -135,16 +138,16 @@ func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	p := &recoveryPlan{report: Recovery{
 		Member:       dir.Identity.Name,
 		MemberID:     dir.Identity.ID,
-		AppliedIndex: at.Index,
-		AppliedTime:  at.Time,
-		appliedTerm:  at.Term,
+		AppliedIndex: applied.Index,
+		AppliedTime:  applied.Time,
+		appliedTerm:  applied.Term,
 		LastIndex:    last,
 	}}
-	if p.report.LastTerm, err = termOf(dir.Log, last, at); err != nil {
+	if p.report.LastTerm, err = termOf(dir.Log, last, applied); err != nil {
 		return nil, err
 	}
 
-	p.state, p.release = dir.FSM.Preview(dir.Entries(at.Index+1, last))
+	p.state, p.release = dir.FSM.Preview(dir.Entries(applied.Index+1, last))
 	if err := p.fillReport(dir); err != nil {
 		p.release()
 		return nil, err
@@ -152,11 +155,11 @@ func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	return p, nil
 }
 
-// termOf returns the term of the entry at index. The last applied entry,
-// described by at, doesn't have to be in the log.
-func termOf(log *raftlog.Store, index uint64, at tables.Applied) (uint64, error) {
-	if index == at.Index {
-		return at.Term, nil
+// termOf returns the term of the entry at index. If that's the last applied
+// entry, the term comes from applied, because the log may no longer contain it.
+func termOf(log *raftlog.Store, index uint64, applied tables.Applied) (uint64, error) {
+	if index == applied.Index {
+		return applied.Term, nil
 	}
 	var l raft.Log
 	if err := log.GetLog(index, &l); err != nil {
@@ -245,7 +248,8 @@ func (p *recoveryPlan) checkRecoverable(self mail.MemberID, b tables.Boundary) e
 	return nil
 }
 
-// lostMembers returns the members that the recovery will remove.
+// lostMembers returns the members that the recovery will remove, which is all
+// of them except self and those that have already left (retired).
 func (p *recoveryPlan) lostMembers(self mail.MemberID, b tables.Boundary) (lost []LostMember) {
 	for other := range p.state.Members() {
 		if other.ID == self || other.Retired != 0 {

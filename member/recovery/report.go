@@ -37,7 +37,7 @@ type Recovery struct {
 	LastTime     mail.Time `json:"last_time"`
 
 	Lost      []LostMember `json:"lost_members"`
-	Messages  int          `json:"messages"`  // total, including the Safety Net
+	Messages  int          `json:"messages"`  // total, including delivered mail that's retained in the Safety Net
 	Active    int          `json:"active"`    // messages awaiting delivery
 	Uncertain int          `json:"uncertain"` // messages accepted after CertainIndex
 
@@ -47,8 +47,10 @@ type Recovery struct {
 	UnstoredBytes  int64          `json:"unstored_bytes"`
 
 	// Elsewhere counts the messages that this member was never meant to store,
-	// because they belong to another shard or because it's a witness. They
-	// aren't marked as lost, and will wait for their shard's members to rejoin.
+	// either because they belong to another shard (a group of members that
+	// store the same mail) or because it's a witness, which doesn't belong to
+	// any shard. They aren't marked as lost, and will wait for their shard's
+	// members to rejoin.
 	Elsewhere int `json:"elsewhere"`
 
 	appliedTerm uint64
@@ -84,23 +86,26 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 	// We know an entry was committed if we applied it, or if any member
 	// reported it as committed.
 	committed := r.AppliedIndex
-	for f := range p.state.Members() {
-		committed = max(committed, f.Commit)
-		for range p.state.Active(f.ID) {
+	for member := range p.state.Members() {
+		committed = max(committed, member.Commit)
+		for range p.state.Active(member.ID) {
 			r.Active++
 		}
 	}
 	r.CertainIndex = min(committed, r.LastIndex)
 
+	// Go through every message. Its placement says which members should store
+	// its content, and its ID embeds the index of the log entry that accepted
+	// it.
 	contents := dir.Content.Lookup()
-	for id, c := range p.state.Placements(mail.ID{}) {
+	for id, placement := range p.state.Placements(mail.ID{}) {
 		r.Messages++
 		if id.Index() > r.CertainIndex {
 			r.Uncertain++
 		}
-		if !c.MustBeStoredBy(&p.self) {
+		if !placement.MustBeStoredBy(&p.self) {
 			r.Elsewhere++
-		} else if _, ok := contents.Stat(c.ID); !ok {
+		} else if _, ok := contents.Stat(placement.ID); !ok {
 			p.addUnstored(id)
 		}
 	}
@@ -109,21 +114,21 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 
 // addUnstored adds message id to the report's list of messages with missing content.
 func (p *recoveryPlan) addUnstored(id mail.ID) {
-	e, ok := p.state.Message(id)
+	m, ok := p.state.Message(id)
 	if !ok {
 		return
 	}
 	r := &p.report
-	r.Unstored = append(r.Unstored, UnstoredOf(e))
-	r.UnstoredBytes += e.Content.Size
-	if e.Active() {
+	r.Unstored = append(r.Unstored, UnstoredOf(m))
+	r.UnstoredBytes += m.Content.Size
+	if m.Active() {
 		r.UnstoredActive++
 	}
 }
 
 // UnstoredOf returns the API description of a message whose content is missing.
-func UnstoredOf(e *tables.Message) api.Unstored {
-	return api.Unstored{ID: e.ID, Sender: e.Envelope.ReversePath, Size: e.Content.Size, Active: e.Active()}
+func UnstoredOf(m *tables.Message) api.Unstored {
+	return api.Unstored{ID: m.ID, Sender: m.Envelope.ReversePath, Size: m.Content.Size, Active: m.Active()}
 }
 
 // Warnings explains the consequences of the recovery, for display alongside the report.

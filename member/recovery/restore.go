@@ -24,10 +24,12 @@ import (
 
 // RestoreRequest holds the options for [Restore].
 type RestoreRequest struct {
-	Name     string                                       // new cluster's name; defaults to the name in the backup
-	By       string                                       // administrator's name
-	Reason   string                                       // recorded in the state
-	Progress func(h backup.Header, contents, bytes int64) // called with running totals after each blob; may be nil
+	Name   string // new cluster's name; defaults to the name in the backup
+	By     string // administrator's name
+	Reason string // recorded in the state
+	// Progress, if not nil, is called with running totals after each blob (one
+	// message's content).
+	Progress func(h backup.Header, contents, bytes int64)
 }
 
 // Restoration is the result of [Restore].
@@ -74,13 +76,13 @@ func Restore(c config.Config, in io.Reader, req RestoreRequest, log hclog.Logger
 	}
 
 	rs := &restorer{config: c, Stores: stores}
-	first, err := rs.restoreStores(in, req, &r)
+	founder, err := rs.restoreStores(in, req, &r)
 	logCloseError(log, stores.Close())
 	if err != nil {
 		return r, err
 	}
 
-	if err := first.Identity.Create(c.Dir, first.Files); err != nil {
+	if err := founder.Identity.Create(c.Dir, founder.Files); err != nil {
 		return r, err
 	}
 	return r, os.Remove(c.Path(fileRestoring))
@@ -147,6 +149,9 @@ func (rs *restorer) restoreStores(in io.Reader, req RestoreRequest, r *Restorati
 	if err := rs.checkRestored(b.Header); err != nil {
 		return nil, err
 	}
+	// The old cluster may have split its mail among several groups of members
+	// (shards). The new one starts with a single member, which has to store it
+	// all.
 	rs.FSM.MergeShards(b.Header.WithoutSafetyNet)
 	return rs.foundCluster(req, r)
 }
@@ -191,8 +196,9 @@ func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Heade
 		numPending++
 		w.Commit(c.NotAfter, func(err error) { pending <- err })
 		w = nil
+		// b.Trailer holds running totals, which don't include this blob yet.
 		if progress != nil {
-			progress(b.Header, b.Trailer.Contents+1, b.Trailer.Bytes+c.Size)
+			progress(b.Header, b.Trailer.ContentCount+1, b.Trailer.ContentBytes+c.Size)
 		}
 		return err
 	}
@@ -222,18 +228,18 @@ func (rs *restorer) checkRestored(h backup.Header) error {
 // foundCluster turns the restored state into a new single-member cluster. It
 // generates an identity and CA, then writes and applies the first log entries.
 func (rs *restorer) foundCluster(req RestoreRequest, r *Restoration) (*boundary.Founder, error) {
-	f, err := boundary.NewFounder(rs.config)
+	founder, err := boundary.NewFounder(rs.config)
 	if err != nil {
 		return nil, err
 	}
 
 	// The Refound command replaces the state's cluster ID, CA and membership.
 	refound := command.Refound{
-		Boundary: f.Identity.Boundary,
+		Boundary: founder.Identity.Boundary,
 		Name:     req.Name,
-		CA:       f.CA,
-		CAKey:    f.CAKey,
-		First:    f.Row,
+		CA:       founder.CA,
+		CAKey:    founder.CAKey,
+		First:    founder.Row,
 		Index:    r.Backup.Index,
 		By:       req.By,
 		Reason:   req.Reason,
@@ -255,38 +261,41 @@ func (rs *restorer) foundCluster(req RestoreRequest, r *Restoration) (*boundary.
 	v := rs.FSM.View()
 	defer v.Close()
 	b, _ := v.Boundary()
-	if b.Boundary != f.Identity.Boundary {
+	if b.Boundary != founder.Identity.Boundary {
 		return nil, errors.New("the backup cannot be restored: cannot create a new cluster from its state")
 	}
 
 	r.Boundary, r.Name = b.Boundary, b.Name
-	r.Member, r.MemberID = f.Identity.Name, f.Identity.ID
-	f.Identity.CAIndex = v.Applied().Index
-	return f, nil
+	r.Member, r.MemberID = founder.Identity.Name, founder.Identity.ID
+	// Record that the new CA is current as of this index. Any earlier state
+	// still has the old cluster's CA.
+	founder.Identity.CAIndex = v.Applied().Index
+	return founder, nil
 }
 
 // firstEntries returns the new cluster's first log entries: a Raft
 // configuration containing only this member, commands that mark any content
-// missing from the backup as lost, and f. It also sets r.Unstored.
-func (rs *restorer) firstEntries(f command.Refound, r *Restoration) ([]*raft.Log, error) {
+// missing from the backup as lost, and finally refound. It also sets
+// r.Unstored.
+func (rs *restorer) firstEntries(refound command.Refound, r *Restoration) ([]*raft.Log, error) {
 	v := rs.FSM.View()
 	defer v.Close()
 	var missing []mail.ID
 	contents := rs.Content.Lookup()
-	for id, c := range v.Placements(mail.ID{}) {
-		if _, ok := contents.Stat(c.ID); !ok {
+	for id, placement := range v.Placements(mail.ID{}) {
+		if _, ok := contents.Stat(placement.ID); !ok {
 			missing = append(missing, id)
 		}
 	}
 	r.Unstored = len(missing)
 
-	log := newSoleMemberLog(f.First, r.Backup.Time)
+	log := newSoleMemberLog(refound.First, r.Backup.Time)
 	for batch := range slices.Chunk(missing, command.MaxContentLost) {
-		lost := command.ContentLost{IDs: batch, By: f.By, Reason: "it was not in the backup"}
+		lost := command.ContentLost{IDs: batch, By: refound.By, Reason: "it was not in the backup"}
 		if err := log.addCommand(command.KindContentLost, lost); err != nil {
 			return nil, err
 		}
 	}
-	err := log.addCommand(command.KindRefound, f)
+	err := log.addCommand(command.KindRefound, refound)
 	return log.logs, err
 }

@@ -33,8 +33,10 @@ type Salvage struct {
 	archive   *datadir.Archive
 	boundary  tables.Boundary
 	lastEntry tables.Applied
-	terms     []tables.Term
-	messages  []*tables.Message // undelivered messages, oldest first
+	// terms lists the directory's Raft terms, which the cluster compares with
+	// its own to find where the two logs diverged.
+	terms    []tables.Term
+	messages []*tables.Message // undelivered messages, oldest first
 }
 
 // SalvagedMessage describes a message in the salvaged directory, and the result
@@ -53,8 +55,11 @@ type SalvagedMessage struct {
 	// its content.
 	ContentOnly bool `json:"content_only,omitempty"`
 
+	// stranded holds the indexes of the pending recipients and, if the message
+	// came from Find, the Raft term in which it was accepted.
 	stranded api.StrandedMessage
-	row      *tables.Message
+	// row is the message's record in the salvaged directory.
+	row *tables.Message
 }
 
 // OpenSalvage opens a stopped member's data directory and loads its undelivered
@@ -84,9 +89,10 @@ func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 func (sv *Salvage) Close() { sv.archive.Close() }
 
 // Damage returns an error if corruption may have left the list of undelivered
-// messages incomplete. Check it before calling [Salvage.Find]. The cluster
-// assumes that any message Find omits is finished, and will then reject it from
-// other directories too.
+// messages incomplete. Check it before calling [Salvage.Find], which sends that
+// list to the cluster. The cluster assumes that any message missing from the
+// list is finished, and will then reject it even if it's salvaged from another
+// directory.
 func (sv *Salvage) Damage() error { return sv.archive.Damage }
 
 // LastEntry returns the index, term and timestamp of the directory's last log entry.
@@ -147,8 +153,11 @@ func (sv *Salvage) Find(ctx context.Context, c *api.Client, change api.ChangeReq
 			Stranded: tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)},
 			Root:     m.ID.Index(),
 		}
-		// Pieces, DSNs and resubmissions are derived from another message. Root
-		// is the lowest log index among the message and its sources.
+		// The cluster creates some messages from others: pieces of a group
+		// expansion (Parent), and bounces and redeliveries (Origin). Root is
+		// the lowest log index among the message and its sources. If the
+		// cluster's log shares that entry with ours, it already knows about the
+		// source, and skips the message.
 		for _, source := range []mail.ID{m.Parent, m.Origin} {
 			if !source.IsZero() {
 				e.Root = min(e.Root, source.Index())
@@ -181,7 +190,10 @@ func (sv *Salvage) findContents(absent map[mail.ID]mail.ContentID) (list []Salva
 			continue
 		}
 		m, ok := sv.archive.State.Message(id)
-		if !ok || m.Content.ID != absent[id] { // content is stored before its log entry, and outlives the message
+		// We can have the content without a matching message, because content
+		// is stored before its log entry and outlives the message. Use a
+		// placeholder.
+		if !ok || m.Content.ID != absent[id] {
 			m = &tables.Message{ID: id, Content: c}
 		}
 		found := sv.describe(m, api.StrandedMessage{})
@@ -191,6 +203,7 @@ func (sv *Salvage) findContents(absent map[mail.ID]mail.ContentID) (list []Salva
 	return list
 }
 
+// describe builds the SalvagedMessage for m, limited to the recipients in s.
 func (sv *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMessage {
 	missing := sv.archive.Content == nil
 	if !missing {
@@ -215,7 +228,7 @@ func (sv *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMe
 // the message don't get a duplicate.
 func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 	e := m.Envelope
-	e.Relay = true // the old cluster already authorized it
+	e.Relay = true // permit relaying, since the old cluster already authorized it
 	if len(recipients) == 0 {
 		return e
 	}
@@ -246,7 +259,7 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 	}
 	defer r.Close()
 	if m.ContentOnly {
-		return m.upload(ctx, c, api.PathSupplied+m.ID.String(), r)
+		return m.upload(ctx, c, api.PathSalvageContent+m.ID.String(), r)
 	}
 
 	s := mail.Submission{
@@ -260,12 +273,14 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 		s.Quarantine = cmp.Or(old.Suspension.Text, "suspended in the old data directory")
 	}
 
+	// The request body is an encoded Accept command followed by the content.
+	// Salvages identifies the original, so that it's only accepted once.
 	accept := command.Accept{Submission: s, Salvages: &command.StrandedID{Term: m.stranded.Term, ID: m.ID}}
 	head, err := tables.Enc.Marshal(accept)
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", m.ID, err)
 	}
-	return m.upload(ctx, c, api.PathSalvaged, io.MultiReader(bytes.NewReader(head), r))
+	return m.upload(ctx, c, api.PathSalvageMessage, io.MultiReader(bytes.NewReader(head), r))
 }
 
 // upload sends body to path, and records the new queue ID or a permanent

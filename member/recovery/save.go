@@ -38,13 +38,15 @@ type Saver struct {
 // mail in the meantime. Content that isn't stored locally is fetched from
 // another member, or recorded as absent if that fails.
 //
-// If there are multiple shards, the backup excludes the Safety Net. A restore
-// starts with a single member, whose disk wouldn't have space for every shard's
-// mail.
+// If the mail is split among several shards (groups of members), the backup
+// excludes the Safety Net, the store of mail that has already been delivered. A
+// restore starts with a single member, whose disk wouldn't have space for every
+// shard's mail.
 //
-// Local content is pinned until Save returns, even if its messages expire.
-// Remote content isn't, so it may expire before we fetch it. In that case it's
-// omitted and counted as expired, since its messages have expired too.
+// Local content is pinned (protected from deletion) until Save returns, even if
+// its messages expire. Remote content isn't, so it may expire before we fetch
+// it. In that case it's omitted and counted as expired, since its messages have
+// expired too.
 func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	v, unpin := s.Repair.Pin()
 	defer unpin()
@@ -66,11 +68,15 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 		WithoutSafetyNet: len(v.Settings().Shards()) > 1,
 	}
 
-	// Select the messages and content up front, because the header needs the totals.
+	// Select the messages and content up front, because the header needs the
+	// totals. By default that's everything, since a zero ID starts from the
+	// first row. placements says which members store each piece of content, and
+	// is only filled in if there are several shards.
 	messages, contents := v.Messages(mail.ID{}), v.Contents(mail.ContentID{})
 	placements := map[mail.ContentID]tables.Placement{}
 	if header.WithoutSafetyNet {
 		undelivered := map[mail.ContentID]mail.Content{} // deduplicates content shared by several messages
+		// maps.Values is lazy, so contents will include what the loop adds below.
 		messages, contents = undeliveredMessages(v), maps.Values(undelivered)
 		for m := range messages {
 			undelivered[m.Content.ID] = m.Content
@@ -78,8 +84,8 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 		}
 	}
 	for c := range contents {
-		header.Contents++
-		header.Bytes += c.Size
+		header.ContentCount++
+		header.ContentBytes += c.Size
 	}
 
 	w := backup.NewWriter(out, header)
@@ -105,9 +111,10 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	return w.Close(countMessages(v, messages))
 }
 
-// undeliveredMessages returns the messages that can't be purged from the Safety
-// Net yet. Besides queued mail, that includes messages that a mailbox is still
-// missing or that still need a DSN. A restore keeps the same set; see
+// undeliveredMessages returns the messages to back up when the Safety Net is
+// excluded, which are those that still have work outstanding. Besides queued
+// mail, that includes messages that a mailbox is still missing or that still
+// need a bounce or other DSN. A restore keeps the same set; see
 // fsm.MergeShards.
 func undeliveredMessages(v *tables.View) iter.Seq[*tables.Message] {
 	requests := slices.Collect(v.OpenRequests())
@@ -210,7 +217,7 @@ func countMessages(v *tables.View, messages iter.Seq[*tables.Message]) backup.Co
 		if m.Active() {
 			c.Active++
 		} else {
-			c.Finished++
+			c.InSafetyNet++
 		}
 		if m.Lost() {
 			c.Lost++
@@ -228,6 +235,8 @@ func countMessages(v *tables.View, messages iter.Seq[*tables.Message]) backup.Co
 	return c
 }
 
+// countRecipient adds r and its message's size to d's statistics, if r is
+// awaiting delivery or its delivery is still in the Safety Net.
 func countRecipient(d *backup.Database, r *tables.Recipient, size int64) {
 	switch {
 	case r.State == tables.Pending:

@@ -17,6 +17,8 @@ type soleMemberLog struct {
 	logs []*raft.Log
 }
 
+// newSoleMemberLog starts a log with the configuration entry that makes member
+// the only voter. Commands added to it will have the timestamp at.
 func newSoleMemberLog(member tables.Member, at mail.Time) *soleMemberLog {
 	servers := []raft.Server{{ID: raft.ServerID(member.ID.String()), Address: raft.ServerAddress(member.ID.Contact(member.Addr))}}
 	config := raft.EncodeConfiguration(raft.Configuration{Servers: servers})

@@ -26,9 +26,9 @@ import (
 // A destination is down if the latest attempts to reach it failed, and slow if
 // its server responds but defers all mail.
 //
-// All MX domains are combined into one entry. Some remote domains are always
-// down, and the operator can't fix that, so this entry is only marked down when
-// no DNS resolver is responding.
+// Remote domains that we deliver to by MX lookup ("MX domains") are combined
+// into one entry. Some of them are always down, and the operator can't fix
+// that, so this entry is only marked down when no DNS resolver is responding.
 func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Time) []api.Outflow {
 	flows := map[mail.QueueKey]api.Outflow{}
 	for _, d := range destinations {
@@ -58,9 +58,10 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 	return slices.SortedFunc(maps.Values(flows), func(a, b api.Outflow) int { return cmp.Compare(a.Queue, b.Queue) })
 }
 
-// SplitDetours filters out the destinations whose mail is being detoured
-// through other members. That mail is still flowing, so they shouldn't be shown
-// as down.
+// SplitDetours returns the destinations that this member delivers to itself. It
+// leaves out those with a detour, meaning that this member can't reach them and
+// hands their mail to members that can. That mail is still flowing, so they
+// shouldn't be shown as down.
 //
 // It also returns status notices for each detour, for a restart loop, and for
 // stalled deliveries to a database, which would otherwise take minutes to show
@@ -138,7 +139,8 @@ func destinationName(key mail.QueueKey) string {
 	return string(key)
 }
 
-// hasMail reports whether the member primary has any mail in the given queue.
+// hasMail reports whether the member primary has any mail to deliver in the
+// given queue, whether or not it's due yet.
 func hasMail(v *tables.View, primary mail.MemberID, key mail.QueueKey) bool {
 	for range v.Due(primary, key) {
 		return true

@@ -13,13 +13,14 @@ import (
 // This includes the databases that can't fail over and, from the heartbeats,
 // each member's log progress and clock offset.
 func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
-	// Log time is trusted if a majority of the members' clocks agree. ahead is
-	// how far log time is ahead of those clocks, and may be negative.
+	// Log time is the clock that the leader uses to timestamp log entries. It's
+	// trusted if a majority of the members' clocks agree. ahead is how far log
+	// time is ahead of those clocks, and may be negative.
 	ahead, trusted := node.ClockOffset()
 	lv := api.LeaderView{TimeTrusted: trusted, TimeAhead: mail.DurationOf(max(ahead, 0))}
 	lv.TimeBehind = mail.DurationOf(max(-ahead, 0))
 
-	for _, x := range manager.Stuck() { // the active copy is down, and no other copy can be activated
+	for _, x := range manager.Stuck() { // mailbox databases whose active server is down, with no other copy to fail over to
 		lv.Stuck = append(lv.Stuck, api.StuckDatabase{
 			Database:          x.Database,
 			Reason:            x.Reason + mail.Prefix(": ", x.Text),
@@ -35,6 +36,8 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 		lv.Suspicions[database] = api.Suspicion(x)
 	}
 
+	// A heartbeat's At and LastLease are measured from when the leader's host
+	// booted, so now must be too. Its Wall is the sender's wall clock.
 	now := cluster.BootTime()
 	beats := node.Heartbeats()
 	for _, id := range slices.Sorted(maps.Keys(beats)) {

@@ -11,7 +11,9 @@ import (
 )
 
 // WriteDeliveryMetrics writes the metrics for delivery results, DSNs and
-// withdrawn submissions.
+// withdrawals. A withdrawal is an incoming message that we deferred, and then
+// tried to cancel, because we didn't learn in time whether it had been
+// committed.
 func WriteDeliveryMetrics(w metric.Writer, d deliver.Counts, q *queue.Queue) {
 	results := map[string]uint64{
 		"delivered": d.Delivered,
@@ -43,8 +45,9 @@ func WriteDeliveryMetrics(w metric.Writer, d deliver.Counts, q *queue.Queue) {
 		float64(late))
 }
 
-// WriteContentMetrics writes the metrics for content storage, replication,
-// scrubbing and repair.
+// WriteContentMetrics writes the metrics for message content: its storage in
+// segment files, its replication, scrubbing (a background integrity check), and
+// the refill, which fetches missing or corrupt content from other members.
 func WriteContentMetrics(w metric.Writer, s content.Stats, r replica.Stats, repairer *repair.Repairer) {
 	w.Counter("content_syncs_total", "Content segment syncs.", float64(s.Syncs))
 	w.Counter("content_records_total", "Records written to content segments.", float64(s.Records))

@@ -21,8 +21,9 @@ import (
 // mail. They're served at /readyz for load balancers and operators. Each failed
 // check includes a reason and a suggested command to run.
 //
-// A witness doesn't accept mail, but passes as long as it can vote and act as a
-// stand-in.
+// A witness is a member that votes, and stores content when too few others can,
+// but never accepts mail. It's therefore exempt from the pressure, shadow and
+// holder checks.
 func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.Check {
 	v := q.State.View()
 	defer v.Close()
@@ -97,8 +98,10 @@ func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 		Reason:  "no lease: this member cannot reach a quorum or has fallen behind",
 		Command: listMembersCommand,
 	}
-	// The greeter may have a more specific reason: this member could be waiting
-	// for an operator, or be unable to vote because its disk was rolled back.
+	// The greeter, which compares this member's history with its peers', may
+	// have a more specific reason. The cluster could have been recovered
+	// without this member, which takes an operator to resolve, or the member's
+	// disk could have been restored from an old image.
 	if why, needsOperator := greeter.Restriction(); needsOperator {
 		c.Reason, c.Command = why, "mailraft boundary reinstate --help"
 	} else if why != "" {
@@ -108,8 +111,8 @@ func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 }
 
 // canBeShadowed reports whether some member can be the shadow server for
-// primary's messages. It also returns true if the parameters don't require a
-// shadow server.
+// primary's messages, which takes them over if primary fails. It also returns
+// true if the parameters don't require a shadow server.
 func canBeShadowed(s *tables.Settings, primary mail.MemberID) bool {
 	return !s.Params.RequiresShadow() ||
 		slices.ContainsFunc(s.Members, func(m tables.Member) bool { return s.CanShadow(&m, primary) })
@@ -117,8 +120,10 @@ func canBeShadowed(s *tables.Settings, primary mail.MemberID) bool {
 
 // RejectionReason returns the first reason that this member can't accept any
 // mail, or nil if it can. Besides the readiness checks, it considers problems
-// that affect a ready member, such as an unresponsive milter or a hung disk.
-// diskLatency is the current write latency.
+// that affect a ready member: a hung disk, an SMTP port that couldn't be
+// opened, a run of deferred or stuck submissions, or an unreachable milter
+// that's configured to defer mail while it's away. diskLatency is the current
+// write latency.
 func RejectionReason(checks []api.Check, milters []api.Milter, ports *ingress.Ports, q *queue.Queue, diskLatency time.Duration) *api.Check {
 	for _, c := range checks {
 		if !c.OK {

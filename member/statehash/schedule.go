@@ -31,7 +31,9 @@ const (
 	// started together don't each propose one.
 	checkInterval = 20 * time.Second
 
-	versionRowKey = "compared-version" // local row holding the mailraft version that proposed this member's last mark
+	// versionRowKey names the local (unreplicated) row holding the mailraft
+	// version that proposed this member's last mark.
+	versionRowKey = "compared-version"
 )
 
 // Scheduler proposes a mark once a day, after an upgrade, and whenever this
@@ -86,6 +88,7 @@ func (s *Scheduler) isDue() bool {
 	}
 
 	_, now := s.State.Applied()
+	// The hashes are sorted newest first.
 	return now.Sub(stored[0].At) >= compareInterval
 }
 

@@ -16,7 +16,9 @@ import (
 // Each member builds its tracking records from the replicated state. A member
 // that is new, or has been down for a long time, never sees the messages that
 // expired from the state in its absence, which leaves a gap in its records.
-// This file backfills that gap from the other members of the shard.
+// Tracker.Follow detects the gap and saves it in the tracker's position (its
+// checkpoint). This file backfills the gap from the other members of the shard,
+// which record the same mail.
 
 // copyRequest requests another member's records for a gap, newest first.
 type copyRequest struct {
@@ -49,15 +51,15 @@ func (t *Tracker) HandleRequests(mux link.Mux) {
 // HandleCopy serves another member's backfill request. It takes a CBOR-encoded
 // copyRequest and returns an encoded copyResponse.
 func (t *Tracker) HandleCopy(_ context.Context, _ pki.Identity, request []byte) ([]byte, error) {
-	var q copyRequest
-	if err := tables.Dec.Unmarshal(request, &q); err != nil {
+	var req copyRequest
+	if err := tables.Dec.Unmarshal(request, &req); err != nil {
 		return nil, mail.Replyf(501, "5.5.4", "malformed request for tracking records")
 	}
-	var r copyResponse
+	var resp copyResponse
 	size := 0
-	err := t.Store.Search(tracking.Query{Since: q.Gap.Since, Before: q.Gap.Before}, func(x tracking.Record) bool {
-		if !isRejection(x.ID) { // rejection records stay on the member that created them
-			r.Records = append(r.Records, copiedRecord{ID: x.ID, Body: x.Body})
+	err := t.Store.Search(tracking.Query{Since: req.Gap.Since, Before: req.Gap.Before}, func(x tracking.Record) bool {
+		if !isRejection(x.ID) { // records of rejected mail stay on the member that created them
+			resp.Records = append(resp.Records, copiedRecord{ID: x.ID, Body: x.Body})
 			size += len(x.Body)
 		}
 		return size < maxCopyBytes
@@ -65,15 +67,17 @@ func (t *Tracker) HandleCopy(_ context.Context, _ pki.Identity, request []byte) 
 	if err != nil {
 		return nil, err
 	}
-	return tables.Enc.Marshal(r)
+	return tables.Enc.Marshal(resp)
 }
 
-// runBackfill fills gaps from other members' records until ctx is canceled.
+// runBackfill fills gaps from other members' records until ctx is canceled. It
+// holds off while MayCopy is false, because fetching missing mail takes
+// priority.
 func (t *Tracker) runBackfill(ctx context.Context) {
-	var c backfillProgress
+	var progress backfillProgress
 	for {
 		if t.MayCopy() {
-			t.backfillGap(ctx, &c)
+			t.backfillGap(ctx, &progress)
 		}
 		if !await.Sleep(ctx, backfillInterval) {
 			return
@@ -91,20 +95,20 @@ type backfillProgress struct {
 // queries every other member of the shard, since any one of them may have been
 // down or have deleted old records to free space. The gap remains open until
 // they've all responded.
-func (t *Tracker) backfillGap(ctx context.Context, c *backfillProgress) {
-	missing := t.currentPosition().Missing
+func (t *Tracker) backfillGap(ctx context.Context, progress *backfillProgress) {
+	missing := t.currentPosition().Gap
 	if missing.Before.IsZero() {
 		return
 	}
-	if c.gap != missing {
-		*c = backfillProgress{gap: missing, done: map[mail.MemberID]bool{}}
+	if progress.gap != missing {
+		*progress = backfillProgress{gap: missing, done: map[mail.MemberID]bool{}}
 	}
 
 	shard, _ := t.Shard() // must be known, or Follow wouldn't have detected a gap
 	settings := t.State.Settings()
 	incomplete := false
 	for id, addr := range t.Peers() {
-		if peer := settings.Member(id); c.done[id] || peer != nil && !peer.InShard(shard) {
+		if peer := settings.Member(id); progress.done[id] || peer != nil && !peer.InShard(shard) {
 			continue
 		}
 		if err := t.copyFrom(ctx, addr, missing); err != nil {
@@ -112,7 +116,7 @@ func (t *Tracker) backfillGap(ctx context.Context, c *backfillProgress) {
 			incomplete = true
 			continue
 		}
-		c.done[id] = true
+		progress.done[id] = true
 	}
 
 	if !incomplete {
@@ -125,11 +129,11 @@ func (t *Tracker) closeGap(copied gap) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	at := t.pos
-	if at.Missing != copied {
+	if at.Gap != copied {
 		return
 	}
-	at.Missing = gap{}
-	if err := t.store(nil, at); err != nil {
+	at.Gap = gap{}
+	if err := t.writeWithPosition(nil, at); err != nil {
 		t.Logger.Warn("cannot mark tracking records as complete, will retry", "error", err)
 	}
 }
@@ -146,16 +150,17 @@ func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) error 
 			return err
 		}
 
-		var r copyResponse
-		if err := tables.Dec.Unmarshal(b, &r); err != nil {
+		var resp copyResponse
+		if err := tables.Dec.Unmarshal(b, &resp); err != nil {
 			return fmt.Errorf("decode tracking records: %w", err)
 		}
-		if len(r.Records) == 0 {
+		if len(resp.Records) == 0 {
 			return nil
 		}
 
-		missing.Before = r.Records[len(r.Records)-1].ID
-		if err := t.storeCopied(ctx, r.Records); err != nil {
+		// Records arrive newest first, so continue below the oldest one.
+		missing.Before = resp.Records[len(resp.Records)-1].ID
+		if err := t.storeCopied(ctx, resp.Records); err != nil {
 			return err
 		}
 	}
@@ -181,13 +186,13 @@ func (t *Tracker) storeCopied(ctx context.Context, copies []copiedRecord) error 
 			return err
 		}
 
-		// Only replace a local record if it shows the message as active and the
-		// copy shows it as finished.
+		// Only replace a local record if it shows the message as still being
+		// delivered, and the copy shows it as finished.
 		isNewer := local == nil || local.Active() && copied.Status >= tables.StatusFinished
 		if !isNewer {
 			continue
 		}
-		r, err := copied.record(p.TrackingSubjects)
+		r, err := copied.toRecord(p.TrackingSubjects)
 		if err != nil {
 			return err
 		}

@@ -37,7 +37,9 @@ func Open(c Config, dir string) (*Tracker, error) {
 }
 
 // isCorruption reports whether err was caused by corrupt or missing files,
-// rather than by an I/O or permission problem.
+// rather than by an I/O or permission problem. We assume that any error that
+// doesn't come from a system call means the store couldn't make sense of its
+// files.
 func isCorruption(err error) bool {
 	var errno syscall.Errno
 	return err != nil && (!errors.As(err, &errno) || errno == syscall.ENOENT)

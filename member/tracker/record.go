@@ -19,6 +19,9 @@ import (
 // and its search terms, with no reference to the content or its holders. The
 // subject is omitted unless subjects (the tracking-subjects parameter) is true.
 func NewRecord(m *tables.Message, subjects bool) (tracking.Record, error) {
+	// Convert m to a recordBody by encoding it as the replicated state would,
+	// and decoding only the fields we keep. Compact, which prepares a message
+	// for encoding, modifies it in place, so work on a copy.
 	reduced := *m
 	reduced.Events = slices.Clone(m.Events)
 	reduced.Recipients = slices.Clone(m.Recipients)
@@ -27,11 +30,11 @@ func NewRecord(m *tables.Message, subjects bool) (tracking.Record, error) {
 	if err != nil {
 		return tracking.Record{}, fmt.Errorf("encode message %s: %w", m.ID, err)
 	}
-	kept, err := decodeRow(m.ID, row)
+	body, err := decodeRow(m.ID, row)
 	if err != nil {
 		return tracking.Record{}, err
 	}
-	return kept.record(subjects)
+	return body.toRecord(subjects)
 }
 
 // recordBody is the subset of a message row that's stored in a record. It uses
@@ -59,30 +62,30 @@ type recordBody struct {
 // decodeRow decodes either a message row from the replicated state or a stored
 // record's body.
 func decodeRow(id mail.ID, row []byte) (*recordBody, error) {
-	kept := &recordBody{id: id}
-	if err := tables.Dec.Unmarshal(row, kept); err != nil {
+	body := &recordBody{id: id}
+	if err := tables.Dec.Unmarshal(row, body); err != nil {
 		return nil, fmt.Errorf("decode message %s: %w", id, err)
 	}
-	return kept, nil
+	return body, nil
 }
 
-// outcome holds the recipient fields that are indexed. It uses the same field
-// numbers as tables.Recipient.
-type outcome struct {
+// recipientOutcome holds the recipient fields that are indexed. It uses the
+// same field numbers as tables.Recipient.
+type recipientOutcome struct {
 	Address string                `cbor:"1,keyasint"`
 	State   tables.RecipientState `cbor:"5,keyasint"`
 }
 
-// record clears the fields of k that we don't retain, and encodes the rest as a
-// tracking record.
-func (k *recordBody) record(subjects bool) (tracking.Record, error) {
+// toRecord clears the fields of k that we don't retain, and encodes the rest as
+// a tracking record. The subject is only retained if subjects is true.
+func (k *recordBody) toRecord(subjects bool) (tracking.Record, error) {
 	if !subjects {
 		k.Fields.Subject = ""
 	}
 	k.Content = mail.Content{Size: k.Content.Size}
 	k.Trace.Client = mail.Client{}
 	k.Fields.Date, k.Trace.Helo, k.Trace.By = "", "", ""
-	var outcomes []outcome
+	var outcomes []recipientOutcome
 	if err := tables.Dec.Unmarshal(k.Recipients, &outcomes); err != nil {
 		return tracking.Record{}, fmt.Errorf("decode recipients of %s: %w", k.id, err)
 	}
@@ -94,7 +97,8 @@ func (k *recordBody) record(subjects bool) (tracking.Record, error) {
 }
 
 // Terms are the keys of the search index. Each consists of one of these
-// prefixes followed by a value.
+// prefixes followed by a value, such as "s:anna@example.org" for a sender or
+// "o:delivered" for an outcome. A subject has one term per word.
 const (
 	termSender    = "s:"
 	termRecipient = "r:"
@@ -103,11 +107,11 @@ const (
 	termMessageID = "m:"
 	termSubject   = "w:"
 	termOutcome   = "o:"
-	termOrigin    = "g:" // for resubmissions, the original message's ID
+	termOrigin    = "g:" // for a message delivered again by a resubmit request, the original's ID
 )
 
 // termsOf returns a message's index terms, possibly with duplicates.
-func termsOf(m *recordBody, outcomes []outcome) []string {
+func termsOf(m *recordBody, outcomes []recipientOutcome) []string {
 	terms := make([]string, 0, 16) // enough for most messages
 	terms = appendAddress(terms, termSender, m.Envelope.ReversePath)
 	for _, address := range m.Envelope.Recipients {
@@ -130,6 +134,7 @@ func termsOf(m *recordBody, outcomes []outcome) []string {
 	if m.Fields.MessageID != "" {
 		terms = append(terms, termMessageID+m.Fields.MessageID)
 	}
+	// Request is the resubmit request that created the message, if any.
 	if m.Request != 0 {
 		terms = append(terms, termOrigin+m.Origin.String())
 	}
@@ -151,9 +156,10 @@ func appendAddress(terms []string, kind, address string) []string {
 }
 
 // appendRecipient is like appendAddress, but also indexes every base address
-// that the recipient could be a subaddress of. The configured delimiters can
-// change after the record is written, so it's up to the search to decide which
-// ones apply.
+// that the recipient could be a subaddress of. For example, a.b+c@example.org
+// is also indexed as a.b@example.org and a@example.org. The configured
+// delimiters can change after the record is written, so it's up to the search
+// to decide which ones apply.
 func appendRecipient(terms []string, address string) []string {
 	at := strings.LastIndexByte(address, '@')
 	for _, delimiter := range directory.ValidDelimiters {

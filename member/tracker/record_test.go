@@ -51,7 +51,7 @@ func BenchmarkRecord(b *testing.B) {
 	for b.Loop() {
 		kept, err := decodeRow(id, row)
 		if err == nil {
-			_, err = kept.record(true)
+			_, err = kept.toRecord(true)
 		}
 		if err != nil {
 			b.Fatal(err)

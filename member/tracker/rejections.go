@@ -49,12 +49,12 @@ type rejections struct {
 
 	writeMu sync.Mutex // held across encoding and writing, so a stale record can't overwrite a newer one
 
-	mu           sync.Mutex // guards the fields below; hold it briefly, since SMTP sessions block on it
-	hour         mail.Time
-	count        uint64                            // records created so far, used to generate IDs
-	records      map[rejectionKey]*rejectionRecord // may include unwritten records from earlier hours
-	senders      map[string]int                    // this hour's record count, by client address
-	extraRecords int                               // this hour's records beyond each client's first
+	mu               sync.Mutex // guards the fields below; hold it briefly, since SMTP sessions block on it
+	hour             mail.Time
+	count            uint64                            // records created so far, used to generate IDs
+	records          map[rejectionKey]*rejectionRecord // may include unwritten records from earlier hours
+	recordsPerClient map[string]int                    // this hour's record count (one per sender), by client address
+	extraRecords     int                               // this hour's records beyond each client's first
 }
 
 // rejectionKey identifies the attempts that share a record.
@@ -91,32 +91,33 @@ func hourOf(t mail.Time) mail.Time { return t.Truncate(time.Hour) }
 // beginHour starts a new aggregation period. It resets the limits and drops the
 // records that have already been written. r.mu must be held.
 func (r *rejections) beginHour(hour mail.Time) {
-	maps.DeleteFunc(r.records, func(_ rejectionKey, c *rejectionRecord) bool { return !c.dirty })
-	r.hour, r.senders, r.extraRecords = hour, map[string]int{}, 0
+	maps.DeleteFunc(r.records, func(_ rejectionKey, rec *rejectionRecord) bool { return !rec.dirty })
+	r.hour, r.recordsPerClient, r.extraRecords = hour, map[string]int{}, 0
 }
 
 // ensureRecord returns the record that should count x, creating it if
 // necessary. If a limit has been reached, it replaces x's client or sender with
 // a placeholder. r.mu must be held.
 func (r *rejections) ensureRecord(now mail.Time, x *Rejection) *rejectionRecord {
-	if c := r.lookup(x); c != nil {
-		return c
+	if rec := r.lookup(x); rec != nil {
+		return rec
 	}
 
-	switch senders := r.senders[x.Client.Address]; {
-	case senders == 0 && len(r.senders) >= maxRejectedClients:
+	switch clientRecords := r.recordsPerClient[x.Client.Address]; {
+	case clientRecords == 0 && len(r.recordsPerClient) >= maxRejectedClients:
 		x.Client, x.Envelope.ReversePath = mail.Trace{Address: otherClients}, otherSenders
-	case senders >= maxRejectedSenders, senders > 0 && r.extraRecords >= maxExtraRecords:
+	case clientRecords >= maxRejectedSenders, clientRecords > 0 && r.extraRecords >= maxExtraRecords:
 		x.Envelope.ReversePath = otherSenders
 	}
-	if c := r.lookup(x); c != nil {
-		return c
+	if rec := r.lookup(x); rec != nil {
+		return rec
 	}
 
 	r.count++
 	return r.addRecord(tables.Message{
 		ID:       rejectionID(now, r.self, r.count),
 		Accepted: now,
+		// A final status keeps the record from looking like queued mail.
 		Status:   tables.StatusAcknowledged,
 		Primary:  r.self,
 		Trace:    x.Client,
@@ -132,13 +133,13 @@ func (r *rejections) lookup(x *Rejection) *rejectionRecord {
 
 // addRecord adds m as a record for the current hour. r.mu must be held.
 func (r *rejections) addRecord(m tables.Message) *rejectionRecord {
-	c := &rejectionRecord{message: m}
-	r.records[rejectionKey{hour: r.hour, client: m.Trace.Address, sender: m.Envelope.ReversePath}] = c
-	r.senders[m.Trace.Address]++
-	if r.senders[m.Trace.Address] > 1 {
+	rec := &rejectionRecord{message: m}
+	r.records[rejectionKey{hour: r.hour, client: m.Trace.Address, sender: m.Envelope.ReversePath}] = rec
+	r.recordsPerClient[m.Trace.Address]++
+	if r.recordsPerClient[m.Trace.Address] > 1 {
 		r.extraRecords++
 	}
-	return c
+	return rec
 }
 
 // add counts an attempt in the record. records is the total number of records
@@ -148,6 +149,8 @@ func (rej *rejectionRecord) add(now mail.Time, x Rejection, records int) {
 	rej.message.Trace, rej.message.Finished = x.Client, now
 	recipients, limit := x.Envelope.Recipients, maxRejectedRecipients
 	if len(recipients) == 0 {
+		// The attempt was rejected before any recipient was known. Count it
+		// under the empty address.
 		recipients = []string{""}
 	}
 	if records > floodThreshold {
@@ -189,25 +192,25 @@ func (t *Tracker) writeRejections(all bool) error {
 	r := &t.rejected
 	var records []*rejectionRecord
 	r.mu.Lock()
-	for _, c := range r.records {
-		if c.dirty || all {
-			records = append(records, c)
+	for _, rec := range r.records {
+		if rec.dirty || all {
+			records = append(records, rec)
 		}
 	}
 	r.mu.Unlock()
 	for batch := range slices.Chunk(records, maxBatch) {
-		if err := t.writeRecords(batch); err != nil {
+		if err := t.writeRejectionBatch(batch); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// writeRecords writes one batch of rejection records. If the write fails,
-// they're marked dirty again so that it will be retried. If tracking is
+// writeRejectionBatch writes one batch of rejection records. If the write
+// fails, they're marked dirty again so that it will be retried. If tracking is
 // disabled (tracking-hold-time is 0), it discards all rejection records from
 // memory instead.
-func (t *Tracker) writeRecords(batch []*rejectionRecord) error {
+func (t *Tracker) writeRejectionBatch(batch []*rejectionRecord) error {
 	r := &t.rejected
 	r.writeMu.Lock()
 	defer r.writeMu.Unlock()
@@ -219,8 +222,8 @@ func (t *Tracker) writeRecords(batch []*rejectionRecord) error {
 	}
 
 	var records []tracking.Record
-	for _, c := range batch {
-		record, err := r.encode(c, p.TrackingSubjects)
+	for _, rec := range batch {
+		record, err := r.encode(rec, p.TrackingSubjects)
 		if err != nil {
 			return err
 		}
@@ -230,8 +233,8 @@ func (t *Tracker) writeRecords(batch []*rejectionRecord) error {
 	if err := t.Store.Write(records, nil); err != nil {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		for _, c := range batch {
-			c.dirty = true
+		for _, rec := range batch {
+			rec.dirty = true
 		}
 		return err
 	}
@@ -247,14 +250,14 @@ func (r *rejections) discardAll() {
 	r.beginHour(r.hour)
 }
 
-// encode marks c as clean and returns its stored form. It locks r.mu for just
+// encode marks rec as clean and returns its stored form. It locks r.mu for just
 // this one record, because SMTP sessions would otherwise block for a whole
 // batch or a disk write.
-func (r *rejections) encode(c *rejectionRecord, subjects bool) (tracking.Record, error) {
+func (r *rejections) encode(rec *rejectionRecord, subjects bool) (tracking.Record, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	c.dirty = false
-	return NewRecord(&c.message, subjects)
+	rec.dirty = false
+	return NewRecord(&rec.message, subjects)
 }
 
 // resumeRejections loads the records for the latest hour that has any
@@ -262,11 +265,12 @@ func (r *rejections) encode(c *rejectionRecord, subjects bool) (tracking.Record,
 // same records.
 func (t *Tracker) resumeRejections() error {
 	r := &t.rejected
-	r.records, r.senders = map[rejectionKey]*rejectionRecord{}, map[string]int{}
+	r.records, r.recordsPerClient = map[rejectionKey]*rejectionRecord{}, map[string]int{}
 
 	var decodeErr error
 	rejected := tracking.Query{Terms: [][]string{{termOutcome + tables.Rejected.String()}}}
 	err := t.Store.Search(rejected, func(x tracking.Record) bool {
+		// Records arrive newest first, so the first one determines the hour.
 		hour := hourOf(x.ID.Time())
 		if len(r.records) == 0 {
 			r.hour = hour
@@ -284,11 +288,13 @@ func (t *Tracker) resumeRejections() error {
 	return errors.Join(err, decodeErr)
 }
 
-// rejectionID returns the ID for a rejection record. Where a message ID has its
-// log index, this has rejectionBit, followed by 24 bits of the member's ID and
-// 24 bits of count. Real log indexes never reach rejectionBit, so the ID can't
-// collide with a message's, and the member bits separate it from other members'
-// records.
+// rejectionID returns the ID for a rejection record. A message's ID consists of
+// a time and the index of the log entry that created it. Rejected mail has no
+// log entry, so we make up an index from rejectionBit, 24 bits of the member's
+// ID and 24 bits of count.
+//
+// Real log indexes never reach rejectionBit, so the ID can't collide with a
+// message's, and the member bits separate it from other members' records.
 func rejectionID(now mail.Time, self mail.MemberID, count uint64) mail.ID {
 	const bits, mask = 24, 1<<24 - 1
 	index := rejectionBit | (uint64(self)&mask)<<bits | count&mask

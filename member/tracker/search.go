@@ -17,23 +17,31 @@ import (
 // substrings or wildcards, so a search may have to scan millions of records.
 // Each call therefore stops after a short time and returns a cursor for the
 // next page.
+//
+// Message IDs begin with a timestamp, so they sort by time and serve as
+// cursors. mail.NewID(t, 0, 0) is the lowest possible ID at time t.
 
 // Page is one page of search results.
 type Page struct {
-	Messages []*tables.Message // matches with IDs from Next upward, newest first
+	Messages []*tables.Message // matches with IDs at or above Next, newest first
 	Next     mail.ID           // Filter.Before for the next page, or zero if this is the last
 }
 
 // Search returns one page of this member's messages that match q. A page can be
 // empty even if more pages follow.
 //
-// It merges three sources: messages in the replicated state that are too new to
-// have a record, the tracking records, and messages that have outlived their
-// records, such as suspended ones. If tracking-subjects is false, subjects are
-// neither matched nor returned, even where they're still stored.
+// It merges three sources:
+//
+//  1. messages in the replicated state that are too new to have a record;
+//  2. the tracking records;
+//  3. messages in the state that have outlived their records, such as suspended
+//     ones, unless q.Records asks for the records only.
+//
+// If tracking-subjects is false, subjects are neither matched nor returned,
+// even where they're still stored.
 func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	if _, hasShard := t.Shard(); !hasShard {
-		return Page{}, nil // a witness has no records, and would end up scanning its entire state
+		return Page{}, nil // a witness has no shard and no records, and would end up scanning its entire state
 	}
 
 	v := t.State.View()
@@ -49,9 +57,9 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	p := v.Params()
 	s := searcher{tracker: t, view: v, query: q, selection: selection, subjects: p.TrackingSubjects}
 	now := v.Applied().Time
-	s.start = q.Newer.Resolve(now)
+	s.since = q.Newer.Resolve(now)
 	if len(q.IDs) > 0 {
-		s.id = q.IDs[0]
+		s.onlyID = q.IDs[0]
 	}
 
 	before := mail.NewID(endOfTime, 0, 0)
@@ -62,9 +70,9 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 		before = olderID(before, q.Before)
 	}
 
-	recorded := t.currentPosition().Created // newest message that has a record
+	recorded := t.currentPosition().LastMessage // newest message that has a record
 	if len(q.States) > 0 && q.ActiveOnly() {
-		s.readState(mail.ID{}, before) // active messages are always in the state
+		s.readState(mail.ID{}, before) // active (undelivered) messages are always in the state
 	} else {
 		s.readState(recorded, before)
 		err = s.readRecords(before)
@@ -88,21 +96,21 @@ type searcher struct {
 	view      *tables.View
 	query     api.Filter
 	selection *view.Selection
-	id        mail.ID   // if nonzero, match only this message and its resubmissions
-	start     mail.Time // earliest time to match
+	onlyID    mail.ID   // if nonzero, match only this message and its resubmissions (redeliveries)
+	since     mail.Time // earliest time to match
 	subjects  bool      // the tracking-subjects parameter
 
 	found        []*tables.Message
-	completeFrom mail.Time // all sources have been read back to this time; zero if none stopped early
+	completeFrom mail.Time // results before this time may be incomplete, because a source stopped early; zero if none did
 }
 
-// beginSource starts the budget for reading one source. The caller passes each
+// beginSource starts the clock for reading one source. The caller passes each
 // ID to mayRead, newest first, and stops when it returns false, which happens
 // once the source has filled a page or run out of time.
 //
 // mayRead only stops at a millisecond boundary, because records within a
-// millisecond aren't sorted by ID. It also waits until it has seen an ID below
-// before, so that every page makes progress.
+// millisecond aren't sorted by ID. It also keeps going until it has seen an ID
+// lower than the cursor (before), so that every page makes progress.
 func (s *searcher) beginSource(before mail.ID) (mayRead func(mail.ID) bool) {
 	start, foundEarlier := time.Now(), len(s.found)
 	var lastRead mail.Time
@@ -127,7 +135,7 @@ func (s *searcher) readState(after, before mail.ID) {
 	}
 	mayRead := s.beginSource(before)
 	for m := range s.view.MessagesBack(after, before) {
-		isTooOld := m.ID == after || m.ID.Time() < max(s.start, s.completeFrom)
+		isTooOld := m.ID == after || m.ID.Time() < max(s.since, s.completeFrom)
 		if isTooOld || !mayRead(m.ID) {
 			return
 		}
@@ -141,13 +149,17 @@ func (s *searcher) readState(after, before mail.ID) {
 // below before.
 func (s *searcher) readRecords(before mail.ID) error {
 	mayRead := s.beginSource(before)
+	// Widen both bounds, and apply the exact ones to each record. A record of
+	// rejected mail covers up to an hour, so it can match even if it was
+	// created before s.since. The upper bound includes the cursor's whole
+	// millisecond.
 	query := tracking.Query{
 		Terms:  chooseTerms(s.query),
-		Since:  max(hourOf(s.start), s.completeFrom),
+		Since:  max(hourOf(s.since), s.completeFrom),
 		Before: mail.NewID(before.Time()+1, 0, 0),
 	}
 	var decodeErr error
-	err := s.tracker.searchStore(s.id, query, func(r tracking.Record) bool {
+	err := s.tracker.searchStore(s.onlyID, query, func(r tracking.Record) bool {
 		if !mayRead(r.ID) {
 			return false
 		}
@@ -182,8 +194,8 @@ func (s *searcher) matches(m *tables.Message) bool {
 	if isRejection(m.ID) {
 		last = m.Finished // time of the latest attempt
 	}
-	hasID := s.id.IsZero() || m.ID == s.id || m.Request != 0 && m.Origin == s.id
-	return hasID && last >= s.start && s.selection.Match(m)
+	hasID := s.onlyID.IsZero() || m.ID == s.onlyID || m.Request != 0 && m.Origin == s.onlyID
+	return hasID && last >= s.since && s.selection.Match(m)
 }
 
 // finishPage merges and deduplicates the matches from all sources, and trims
@@ -201,10 +213,12 @@ func (s *searcher) finishPage() (p Page) {
 }
 
 // repeatsOriginal reports whether m is a resubmission whose original message
-// also matches the search. A resubmission has its own ID, but users think of
-// the two as one message, so we normally list only the original.
+// also matches the search. A resubmission delivers a message again under a new
+// ID, and has Request and Origin set. Users think of the two as one message, so
+// we list only the original, unless the search is for a specific ID or for the
+// raw records.
 func (s *searcher) repeatsOriginal(m *tables.Message) bool {
-	if m.Request == 0 || s.query.Records || !s.id.IsZero() {
+	if m.Request == 0 || s.query.Records || !s.onlyID.IsZero() {
 		return false
 	}
 	original, ok := s.view.Message(m.Origin)

@@ -17,24 +17,30 @@ import (
 	"mailraft/internal/mail"
 )
 
-// searchMethod requests one page of search results from another member. It's
-// served by HandleSearch.
+// searchMethod is the RPC that requests one page of search results from another
+// member. It's served by HandleSearch.
 var searchMethod = link.Method[api.Filter, api.Tracked]{Kind: 0x29}
 
 // Search limits. Results are fetched in pages because responses between members
 // are limited in size.
 const (
-	maxSearchDuration = 10 * time.Second       // a search doesn't start any more pages after this long
-	sourceBudget      = 500 * time.Millisecond // time a member spends reading each source for one page
-	pageTimeout       = 3 * time.Second        // wait for another member's page
-	maxSearches       = 2                      // concurrent SearchAll calls, limited so that they can't slow down mail
-	maxPageRecords    = 500
-	maxResultBytes    = 32 << 20 // JSON size of a result, which is held in memory; even read-only clients can set any q.Limit
+	maxSearchDuration = 10 * time.Second // a search doesn't start any more pages after this long
+	// sourceBudget is how long a member spends reading each source (its records
+	// or the replicated state) for one page.
+	sourceBudget   = 500 * time.Millisecond
+	pageTimeout    = 3 * time.Second // wait for another member's page
+	maxSearches    = 2               // concurrent SearchAll calls, limited so that they can't slow down mail
+	maxPageRecords = 500
+	maxResultBytes = 32 << 20 // JSON size of a result; bounds memory use, since any client can set a huge q.Limit
 )
 
 // SearchAll searches the whole cluster and returns the newest matches for q. No
 // single member has every record: each has only those for its shard and its own
 // rejections, and may still be backfilling.
+//
+// It fetches pages from newest to oldest. Each page's Next is the ID that the
+// following page starts below, or zero if there are no more. Since is the time
+// that the records go back to.
 //
 // The result has no gaps, apart from the records of members listed in
 // Unreachable. More is set if the search stopped early because of q.Limit,
@@ -111,8 +117,9 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 		}
 	}
 
-	// End the page where the slowest member stopped. Older results could have
-	// gaps, so leave them for the next page.
+	// End the page at the highest Next, which belongs to the member that got
+	// least far back in time. Older results could have gaps, so leave them for
+	// the next page.
 	found.Items = slices.DeleteFunc(mergeTracked(found.Items), func(m api.Message) bool { return m.ID.Compare(found.Next) < 0 })
 	return found
 }

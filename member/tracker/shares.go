@@ -14,9 +14,9 @@ import (
 // get a record, so they can only be found in the log output and, until they
 // expire, in the replicated state.
 
-// dailyShares divides the store's size limit to give one network's daily quota.
-// It matches the number of days that records are usually kept.
-const dailyShares = 30
+// quotaDivisor divides the store's size limit to give one network's daily
+// quota. It matches the number of days that records are usually kept.
+const quotaDivisor = 30
 
 // dailyQuotas tracks the record space used by each untrusted network on one
 // day. It isn't persisted, so a restart resets all quotas.
@@ -28,31 +28,36 @@ type dailyQuotas struct {
 
 // quotaUsage is one network's usage for the day.
 type quotaUsage struct {
-	bytes int64
-	last  mail.Time // acceptance time of the last message that got a record
+	bytes        int64
+	lastRecorded mail.Time // acceptance time of the last message that got a record
 }
 
-// mayRecord applies the daily quota, and reports whether a message's record
-// should be written. isFirst is true for a new message, which is charged to the
-// quota, and false for an update. Updates to existing records are allowed even
-// over quota, so that they show the final outcome. t.followMu must be held.
-func (t *Tracker) mayRecord(id mail.ID, client mail.Client, bytes int, isFirst bool) bool {
+// mayRecord applies the daily quota of the network that sent a message, and
+// reports whether the message's record should be written. isNew is true for a
+// new message, whose size in bytes is charged to the quota, and false for an
+// update. t.followMu must be held.
+func (t *Tracker) mayRecord(id mail.ID, client mail.Client, bytes int, isNew bool) bool {
 	if client.Kind != mail.UntrustedClient {
 		return true
 	}
 
 	if day := id.Time().Truncate(params.Day); day > t.quotas.day {
-		const anySize = math.MaxInt64 / 2 // get the limit that applies when the disk isn't short of space
-		t.quotas = dailyQuotas{day: day, size: t.MaxSize(anySize) / dailyShares, used: map[mail.Client]quotaUsage{}}
+		// MaxSize is the current size plus the spare disk space, capped at a
+		// fixed share of the disk. Passing a huge current size gives us that
+		// cap, so the quota doesn't depend on how full the disk is.
+		const hugeSize = math.MaxInt64 / 2
+		t.quotas = dailyQuotas{day: day, size: t.MaxSize(hugeSize) / quotaDivisor, used: map[mail.Client]quotaUsage{}}
 	}
 
 	used := t.quotas.used[client]
 	if used.bytes > t.quotas.size {
-		return !isFirst && id.Time() <= used.last
+		// Over quota, only update the messages that already have a record, so
+		// that those show their final outcome.
+		return !isNew && id.Time() <= used.lastRecorded
 	}
 
-	if isFirst {
-		used = quotaUsage{bytes: used.bytes + int64(bytes), last: id.Time()}
+	if isNew {
+		used = quotaUsage{bytes: used.bytes + int64(bytes), lastRecorded: id.Time()}
 		t.quotas.used[client] = used
 	}
 	if used.bytes > t.quotas.size {

@@ -14,7 +14,7 @@ import (
 func TestUntrustedNetworkHasDailyRecordQuota(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
-	tr.MaxSize = func(int64) int64 { return dailyShares * 100_000 }
+	tr.MaxSize = func(int64) int64 { return quotaDivisor * 100_000 }
 	spellings := slices.Repeat([]string{strings.Repeat("x", 200) + "@example.test"}, 1000)
 	accept := func(network, recipient string) mail.ID {
 		id := b.accept(recipient, "hello")

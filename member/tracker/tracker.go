@@ -5,11 +5,12 @@
 //
 // A [Tracker] builds its records by polling the replicated state, so accepting
 // and delivering mail never wait for it. Delivered messages stay in the state
-// for the Safety Net hold time, which is normally ample time to record their
-// outcomes. A member that was down for longer backfills the missing records
-// from its peers.
+// for the Safety Net hold time (two days by default) in case they must be
+// delivered again, which is normally ample time to record their outcomes. A
+// member that was down for longer backfills the missing records from its peers.
 //
-// Each member records only its own shard's messages, and witnesses record
+// Each member records only the messages of its own shard, the group of members
+// that store the same mail. Witnesses, which don't belong to a shard, record
 // nothing. Rejected mail never enters the replicated state, so it's only
 // recorded by the member that rejected it. Tracking is best effort: a store
 // failure loses records, but never stops the process.
@@ -72,28 +73,32 @@ type Tracker struct {
 	sourceBudget, maxSearchDuration time.Duration // search time limits, overridden in tests
 	searches                        chan struct{} // semaphore for SearchAll
 
-	followMu sync.Mutex       // held by Follow
-	aged     map[mail.ID]bool // see writer.addAged; nil if unknown; guarded by followMu
-	quotas   dailyQuotas      // guarded by followMu
+	followMu sync.Mutex // held by Follow
+	// aged holds the old undelivered messages as of the last Follow (see
+	// writer.addAged), or nil if unknown. It's guarded by followMu.
+	aged   map[mail.ID]bool
+	quotas dailyQuotas // guarded by followMu
 
-	mu         sync.Mutex
-	pos        position  // guarded by mu
-	storedSeen mail.Time // pos.Seen when pos was last stored; guarded by mu
+	mu           sync.Mutex
+	pos          position  // guarded by mu
+	storedReadAt mail.Time // pos.ReadAt when pos was last stored; guarded by mu
 }
 
 // position is a checkpoint of how much of the replicated state has been
 // recorded. It's written together with the records, so the two are still
 // consistent after a crash.
 type position struct {
-	Created mail.ID   `cbor:"1,keyasint,omitzero"`  // all messages up to this ID have been recorded
-	Seen    mail.Time `cbor:"2,keyasint,omitempty"` // outcomes have been recorded up to this state machine time
-	Missing gap       `cbor:"3,keyasint,omitzero"`
-	// Active is a lower bound on the acceptance time of all messages that were
-	// still active at Seen, or zero if unknown.
-	Active mail.Time `cbor:"4,keyasint,omitempty"`
+	LastMessage mail.ID   `cbor:"1,keyasint,omitzero"`  // all messages up to this ID have been recorded
+	ReadAt      mail.Time `cbor:"2,keyasint,omitempty"` // timestamp of the state we last read; outcomes are recorded up to here
+	Gap         gap       `cbor:"3,keyasint,omitzero"`
+	// OldestActive is a lower bound on the acceptance time of all messages that
+	// were still active (undelivered) at ReadAt, or zero if unknown.
+	OldestActive mail.Time `cbor:"4,keyasint,omitempty"`
 }
 
-// gap is a period for which this member may be missing records.
+// gap is a period for which this member may be missing records. It runs from
+// the time Since up to the message ID Before. IDs begin with a timestamp, so
+// Before also marks a point in time.
 type gap struct {
 	Since  mail.Time `cbor:"1,keyasint,omitempty"`
 	Before mail.ID   `cbor:"2,keyasint,omitzero"` // zero if there is no gap
@@ -206,7 +211,7 @@ func (t *Tracker) resetStore() error {
 func (t *Tracker) trim() error {
 	v := t.State.View()
 	now, keep := v.Applied().Time, v.Params().TrackingHoldTime
-	step := v.Settings().Boundary.Step
+	step := v.Settings().Boundary.ClockStep
 	v.Close()
 	if keep == 0 { // tracking is disabled, so delete today's records too
 		t.rejected.discardAll()
@@ -216,7 +221,10 @@ func (t *Tracker) trim() error {
 	if err != nil {
 		return err
 	}
-	if step.Pauses(now) {
+	// After the cluster's clock has jumped far ahead, keep using the time from
+	// before the jump for a while. If the new time is wrong, we would otherwise
+	// delete records that haven't expired.
+	if step.PausesExpiry(now) {
 		now = step.From
 	}
 	return t.Store.Trim(now.Add(-keep), t.MaxSize(used))
@@ -231,29 +239,30 @@ func (t *Tracker) resetPosition() error {
 	if t.pos == (position{}) {
 		return nil
 	}
-	return t.store(nil, position{})
+	return t.writeWithPosition(nil, position{})
 }
 
 // detectGap opens or extends the gap if messages may have expired since we last
 // read the state, because this member is new or was down or partitioned for a
-// long time. It must be called for every view, not just the first, because a
-// member only catches up some time after starting.
+// long time. Follow must call it every time, not just at startup, because a
+// restarted member's state is still old at first and only jumps ahead when it
+// catches up.
 func (t *Tracker) detectGap(now mail.Time, p params.Params) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	// Delivered messages stay in the state for SafetyNetHoldTime, so we can't
 	// have missed any within half that time.
-	if t.pos.Seen != 0 && now.Sub(t.pos.Seen) < max(p.SafetyNetHoldTime/2, minGap) {
+	if t.pos.ReadAt != 0 && now.Sub(t.pos.ReadAt) < max(p.SafetyNetHoldTime/2, minGap) {
 		return
 	}
-	since := t.pos.Seen.Add(-p.MessageExpirationTimeout) // a message can finish this long after being accepted
-	if t.pos.Active != 0 {
-		since = min(since, t.pos.Active) // suspended mail doesn't expire, so it can be older still
+	since := t.pos.ReadAt.Add(-p.MessageExpirationTimeout) // a message can finish this long after being accepted
+	if t.pos.OldestActive != 0 {
+		since = min(since, t.pos.OldestActive) // suspended mail doesn't expire, so it can be older still
 	}
-	if g := t.pos.Missing; !g.Before.IsZero() {
+	if g := t.pos.Gap; !g.Before.IsZero() {
 		since = min(since, g.Since)
 	}
-	t.pos.Missing = gap{Since: max(since, 0), Before: mail.NewID(now, 0, 0)}
+	t.pos.Gap = gap{Since: max(since, 0), Before: mail.NewID(now, 0, 0)}
 }
 
 // Follow records the messages that have been accepted or reached an outcome
@@ -272,7 +281,7 @@ func (t *Tracker) Follow(ctx context.Context) error {
 		return nil
 	}
 	now := v.Applied().Time
-	if now < t.currentPosition().Seen {
+	if now < t.currentPosition().ReadAt {
 		return nil // the log is being replayed, perhaps after corruption; don't overwrite newer records
 	}
 
@@ -280,12 +289,13 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	pos := t.currentPosition()
 
 	// Update the existing records first, then add the new messages.
-	// FinishedBetween misses messages that are kept beyond their hold time, so
-	// addPinned and addAged cover those.
+	// FinishedBetween misses messages that are kept beyond the Safety Net hold
+	// time (those in TabPinned or TabRetained), so addPinned and addAged cover
+	// those.
 	w := writer{tracker: t, view: v, ctx: ctx, shard: shard, subjects: p.TrackingSubjects, batchStart: time.Now()}
-	for id := range v.FinishedBetween(pos.Seen, now) {
-		if id.Compare(pos.Created) > 0 {
-			continue // left for addCreated
+	for id := range v.FinishedBetween(pos.ReadAt, now) {
+		if id.Compare(pos.LastMessage) > 0 {
+			continue // left for addNew
 		}
 		w.addOnce(id, pos) // even if other recipients are pending, so that this outcome is searchable
 	}
@@ -295,12 +305,12 @@ func (t *Tracker) Follow(ctx context.Context) error {
 		aged = w.addAged(pos, now.Add(-p.SafetyNetHoldTime))
 	}
 
-	pos = w.addCreated(pos)
-	if hourOf(now) != hourOf(pos.Seen) { // hourly is enough, since a stale value only widens a gap
-		pos.Active = findOldestActive(v, now)
+	pos = w.addNew(pos)
+	if hourOf(now) != hourOf(pos.ReadAt) { // hourly is enough, since a stale value only widens a gap
+		pos.OldestActive = findOldestActive(v, now)
 	}
 
-	pos.Seen = now
+	pos.ReadAt = now
 	w.write(pos)
 	if w.err == nil { // otherwise, the next call needs the old set to find the same outcomes again
 		t.aged = aged
@@ -313,6 +323,7 @@ func (t *Tracker) Follow(ctx context.Context) error {
 func findOldestActive(v *tables.View, now mail.Time) mail.Time {
 	oldest := now
 	for member := range v.Members() {
+		// TabOwner lists each member's active messages, oldest first.
 		for id := range v.IDs(tables.Tab(tables.TabOwner).Member(member.ID)) {
 			oldest = min(oldest, id.Time())
 			break
@@ -336,9 +347,9 @@ func (t *Tracker) currentPosition() position {
 	return t.pos
 }
 
-// store writes records together with a new position, and updates t.pos on
-// success. t.mu must be held.
-func (t *Tracker) store(records []tracking.Record, pos position) error {
+// writeWithPosition writes records together with a new position, and updates
+// t.pos on success. t.mu must be held.
+func (t *Tracker) writeWithPosition(records []tracking.Record, pos position) error {
 	b, err := tables.Enc.Marshal(pos)
 	if err != nil {
 		return fmt.Errorf("encode tracking position: %w", err)
@@ -346,6 +357,6 @@ func (t *Tracker) store(records []tracking.Record, pos position) error {
 	if err := t.Store.Write(records, b); err != nil {
 		return err
 	}
-	t.pos, t.storedSeen = pos, pos.Seen
+	t.pos, t.storedReadAt = pos, pos.ReadAt
 	return nil
 }

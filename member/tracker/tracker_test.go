@@ -454,7 +454,7 @@ func TestNewMemberBackfillsRecordsThatOnePeerTrimmed(t *testing.T) {
 	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered", "late@example.org delivered"}) {
 		t.Errorf("from both members, it has copied %q", got)
 	}
-	if missing := fresh.pos.Missing; missing != (gap{}) {
+	if missing := fresh.pos.Gap; missing != (gap{}) {
 		t.Errorf("it still asks for %+v", missing)
 	}
 }
@@ -723,7 +723,7 @@ func TestRecordsSurviveAStartupClockStepForOneHoldTime(t *testing.T) {
 	step := tables.ClockStep{From: b.at.Time, To: nextYear, PausedUntil: nextYear.Add(48 * time.Hour)}
 	for i, now := range []mail.Time{step.To, step.PausedUntil} {
 		b.at.Time = now
-		b.apply(func(t *tables.Tx) { t.PutBoundary(tables.Boundary{Step: step}) })
+		b.apply(func(t *tables.Tx) { t.PutBoundary(tables.Boundary{ClockStep: step}) })
 		if err := tr.trim(); err != nil {
 			t.Fatal(err)
 		}

@@ -12,12 +12,15 @@ import (
 
 // writer brings the tracking records up to date with one view of the replicated
 // state, on behalf of Tracker.Follow. Its add methods find messages that are
-// new or have new outcomes, and it writes their records in batches.
+// new or have new outcomes, and it writes their records in batches. Each batch
+// is stored with a position, the checkpoint to resume from after a crash.
 //
-// Follow finds most outcomes through the state's index of recently finished
-// messages. However, a message drops out of that index once it's pinned,
-// meaning that it's kept beyond the Safety Net hold time because a resubmit
-// request needs it. addPinned and addAged handle those messages.
+// Delivered mail stays in the state, in the Safety Net, for a hold time so that
+// it can be resubmitted (delivered again). Follow finds most outcomes through
+// the state's index of recently finished messages. However, a message drops out
+// of that index once it's pinned, meaning that it's kept beyond the hold time
+// because a resubmit request needs it. addPinned and addAged handle those
+// messages.
 type writer struct {
 	tracker    *Tracker
 	view       *tables.View
@@ -35,19 +38,21 @@ const (
 	maxAdded = 10_000 // size at which writer.added is cleared
 )
 
-// addCreated adds the messages created after pos.Created and returns the
+// addNew adds the messages created after pos.LastMessage and returns the
 // updated position.
-func (w *writer) addCreated(pos position) position {
+func (w *writer) addNew(pos position) position {
 	messages := tables.Tab(tables.TabMessage)
-	for key, row := range w.view.Scan(messages.ID(pos.Created), messages.End()) {
-		if tables.LastID(key) == pos.Created {
+	for key, row := range w.view.Scan(messages.ID(pos.LastMessage), messages.End()) {
+		if tables.LastID(key) == pos.LastMessage {
 			continue
 		}
-		pos.Created = tables.LastID(key)
-		m := w.add(pos.Created, row, pos, true)
+		pos.LastMessage = tables.LastID(key)
+		m := w.add(pos.LastMessage, row, pos, true)
 		if w.err != nil {
 			break
 		}
+		// A message with an Origin is either a resubmission, which has a
+		// Request, or a delivery status notification (DSN) about the original.
 		if isDSN := m.Request == 0 && !m.Origin.IsZero(); isDSN {
 			w.addOnce(m.Origin, pos) // the DSN added an event to the original, possibly after its final outcome
 		}
@@ -71,22 +76,24 @@ func (w *writer) addOnce(id mail.ID, pos position) {
 	}
 }
 
-// add appends a message's record to the batch, unless it belongs to another
-// shard or is over quota. If that fills the batch, add writes it along with
-// pos. It returns the decoded row, which is only valid if w.err is nil.
-func (w *writer) add(id mail.ID, row []byte, pos position, isFirst bool) (kept *recordBody) {
+// add appends a message's record to the batch, unless the message belongs to
+// another shard or its client is over quota (see mayRecord). row is the message
+// as encoded in the state, and isNew is false if we're updating an existing
+// record. If the batch is now full, add writes it along with pos. It returns
+// the decoded row, which is only valid if w.err is nil.
+func (w *writer) add(id mail.ID, row []byte, pos position, isNew bool) (body *recordBody) {
 	if w.err != nil {
 		return nil
 	}
-	if kept, w.err = decodeRow(id, row); w.err != nil {
+	if body, w.err = decodeRow(id, row); w.err != nil {
 		return nil
 	}
-	if kept.Shard != w.shard || !w.tracker.mayRecord(id, kept.Trace.Client, len(row), isFirst) {
-		return kept
+	if body.Shard != w.shard || !w.tracker.mayRecord(id, body.Trace.Client, len(row), isNew) {
+		return body
 	}
 
 	var r tracking.Record
-	if r, w.err = kept.record(w.subjects); w.err != nil {
+	if r, w.err = body.toRecord(w.subjects); w.err != nil {
 		return nil
 	}
 
@@ -96,17 +103,16 @@ func (w *writer) add(id mail.ID, row []byte, pos position, isFirst bool) (kept *
 		w.err = cmp.Or(w.err, throttle(w.ctx, w.batchStart))
 		w.batchStart = time.Now()
 	}
-	return kept
+	return body
 }
 
-// addPinned adds the messages delivered to a mailbox database since pos.Seen.
-// It reads the Safety Net index, which, unlike FinishedBetween, includes pinned
-// messages.
+// addPinned adds the messages delivered to a mailbox database since pos.ReadAt.
+// It reads the Safety Net index, which includes pinned messages.
 func (w *writer) addPinned(pos position, now mail.Time) {
 	v := w.view
 	for d := range v.Databases() {
-		for x := range v.SafetyNet(d.Name, pos.Seen, now+1) {
-			if x.ID.Compare(pos.Created) <= 0 { // newer ones are left for addCreated
+		for x := range v.SafetyNet(d.Name, pos.ReadAt, now+1) {
+			if x.ID.Compare(pos.LastMessage) <= 0 { // newer ones are left for addNew
 				w.addOnce(x.ID, pos)
 			}
 		}
@@ -116,16 +122,16 @@ func (w *writer) addPinned(pos position, now mail.Time) {
 // addAged adds pinned messages whose last recipient was relayed or failed since
 // the previous call. These outcomes aren't indexed by time.
 //
-// Instead, we keep the set of aged messages, which are still active despite
-// being older than the hold time. Any message that has left the set since the
-// previous call must have finished. If there is no previous set, we check every
-// pinned message.
+// Instead, Tracker.aged holds the aged messages: those that are still active
+// (undelivered) despite being accepted before holdCutoff, one hold time ago.
+// Any message that has left the set since the previous call must have finished.
+// If there is no previous set, we check every pinned message.
 //
 // addAged returns the new set. The caller must save it in Tracker.aged, but only
 // after the records have been written.
-func (w *writer) addAged(pos position, expired mail.Time) map[mail.ID]bool {
+func (w *writer) addAged(pos position, holdCutoff mail.Time) map[mail.ID]bool {
 	t, v := w.tracker, w.view
-	aged := findAged(v, expired)
+	aged := findAged(v, holdCutoff)
 	for id := range t.aged {
 		if !aged[id] {
 			w.addOnce(id, pos)
@@ -133,7 +139,7 @@ func (w *writer) addAged(pos position, expired mail.Time) map[mail.ID]bool {
 	}
 	if t.aged == nil { // messages may have finished while this member was down
 		for id := range v.IDs(tables.Tab(tables.TabPinned)) {
-			if m, ok := v.Message(id); ok && m.Finished >= pos.Seen {
+			if m, ok := v.Message(id); ok && m.Finished >= pos.ReadAt {
 				w.addOnce(id, pos)
 			}
 		}
@@ -146,6 +152,7 @@ func (w *writer) addAged(pos position, expired mail.Time) map[mail.ID]bool {
 func findAged(v *tables.View, before mail.Time) map[mail.ID]bool {
 	aged := map[mail.ID]bool{}
 	for member := range v.Members() {
+		// TabOwner lists each member's active messages, oldest first.
 		for id := range v.IDs(tables.Tab(tables.TabOwner).Member(member.ID)) {
 			if id.Time() >= before {
 				break
@@ -164,17 +171,18 @@ func (w *writer) write(pos position) {
 	t := w.tracker
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// The backfill may have closed the gap since pos was read, so don't overwrite it.
-	pos.Missing = t.pos.Missing
+	// The backfill may have filled the gap in our records since pos was read,
+	// so keep the current value rather than reopening it.
+	pos.Gap = t.pos.Gap
 	// If only the time has changed, skip most writes so that an idle member has
 	// nothing to flush.
 	unchanged := t.pos
-	unchanged.Seen = pos.Seen
+	unchanged.ReadAt = pos.ReadAt
 	onlyTimePassed := len(w.batch) == 0 && pos == unchanged
-	if onlyTimePassed && pos.Seen.Sub(t.storedSeen) < idleStoreInterval {
+	if onlyTimePassed && pos.ReadAt.Sub(t.storedReadAt) < idleStoreInterval {
 		t.pos = pos
 		return
 	}
-	w.err = t.store(w.batch, pos)
+	w.err = t.writeWithPosition(w.batch, pos)
 	w.batch = w.batch[:0]
 }

@@ -32,7 +32,8 @@ type Certificates struct {
 //
 // If requestClientCert is set, the handshake requests a client certificate but
 // doesn't verify it, since a client with an unknown certificate may still send
-// mail. See relayClients for the verification.
+// mail to our domains. relayClients verifies it later, to decide whether the
+// client may relay.
 func (cs *Certificates) open(certFile, keyFile string, requestClientCert bool) (*certificate, error) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -44,9 +45,9 @@ func (cs *Certificates) open(certFile, keyFile string, requestClientCert bool) (
 		}
 	}
 	c := &certificate{certFile: certFile, keyFile: keyFile, requestClientCert: requestClientCert, log: cs.Log}
-	c.files.Reload(c.load, certFile, keyFile)
+	c.watch.Reload(c.load, certFile, keyFile)
 	cs.list = append(cs.list, c)
-	return c, c.files.Err
+	return c, c.watch.Err
 }
 
 // certificate is a TLS configuration that is reloaded whenever its certificate
@@ -58,7 +59,7 @@ type certificate struct {
 	log               hclog.Logger
 
 	mu        sync.Mutex
-	files     files.Watch
+	watch     files.Watch
 	tlsConfig *tls.Config // nil until the first successful load
 	notBefore time.Time   // validity period of the certificate that expires first
 	notAfter  time.Time
@@ -77,21 +78,25 @@ func (c *certificate) currentConfig() *tls.Config {
 func (c *certificate) refresh() (*tls.Config, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	shouldLog := c.files.Reload(c.load, c.certFile, c.keyFile)
+	// Reload calls c.load if necessary and saves its error in c.watch.Err. It
+	// returns true after a successful load or a new error.
+	shouldLog := c.watch.Reload(c.load, c.certFile, c.keyFile)
 	switch {
-	case shouldLog && c.files.Err == nil:
+	case shouldLog && c.watch.Err == nil:
 		c.log.Info("SMTP certificate reloaded", "file", c.certFile, "expires", c.notAfter)
 	case shouldLog && c.tlsConfig != nil:
-		c.log.Error("cannot read the new SMTP certificate, still using the old one", "error", c.files.Err, "expires", c.notAfter)
+		c.log.Error("cannot read the new SMTP certificate, still using the old one", "error", c.watch.Err, "expires", c.notAfter)
 	}
-	return c.tlsConfig, c.files.Err
+	return c.tlsConfig, c.watch.Err
 }
 
 // load builds c.tlsConfig from the files. It leaves c unchanged on error.
 func (c *certificate) load() error {
-	certificate, certErr := os.ReadFile(c.certFile)
-	key, keyErr := os.ReadFile(c.keyFile)
-	pairs, parseErr := parsePairs(certificate, key)
+	certPEM, certErr := os.ReadFile(c.certFile)
+	keyPEM, keyErr := os.ReadFile(c.keyFile)
+	// The files may hold several certificates with their keys, such as one
+	// ECDSA and one RSA.
+	pairs, parseErr := parsePairs(certPEM, keyPEM)
 	if err := cmp.Or(certErr, keyErr, parseErr); err != nil {
 		return fmt.Errorf("read tls-cert %s and tls-key %s: %w", c.certFile, c.keyFile, err)
 	}

@@ -14,7 +14,7 @@ type Config struct {
 	// Listen is shorthand for a listener with the mx role and default settings.
 	// If Listeners is empty, it defaults to 127.0.0.1:2525.
 	Listen        string     `toml:"listen"`
-	RelayNetworks []string   `toml:"relay-networks"` // applies only to Listen
+	RelayNetworks []string   `toml:"relay-networks"` // networks that may send to external domains; applies only to Listen
 	Listeners     []Listener `toml:"listener"`
 	Milters       []Milter   `toml:"milter"`
 	DefaultDomain string     `toml:"default-domain"` // appended to unqualified addresses, such as <postmaster>

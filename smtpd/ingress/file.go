@@ -10,8 +10,10 @@ import (
 )
 
 // ReadFile decodes the TOML file at path into c, then calls c.Complete to apply
-// defaults and validate it. Unknown keys are rejected so that typos don't go
-// unnoticed. Errors identify the offending line or key.
+// defaults and validate it. c is a pointer to the struct for a whole
+// configuration file, of which [Config] is just the [smtp] table. Unknown keys
+// are rejected so that typos don't go unnoticed. Errors identify the offending
+// line or key.
 func ReadFile(path string, c interface{ Complete() error }) error {
 	text, err := os.ReadFile(path)
 	if err != nil {

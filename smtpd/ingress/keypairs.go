@@ -15,9 +15,13 @@ import (
 // that need it.
 type keyPairs []tls.Certificate
 
-// parsePairs returns one pair for each private key. Each chain starts at the
-// certificate that matches a key and runs up to the next such certificate. It's
-// an error for a key to have no certificate.
+// parsePairs parses the contents of the tls-cert and tls-key files, and returns
+// one pair for each private key. It's an error for a key to have no
+// certificate.
+//
+// With several keys, tls-cert holds their chains one after another, for
+// example: ECDSA leaf, its intermediates, RSA leaf, its intermediates. A
+// certificate that matches one of the keys starts a new chain.
 func parsePairs(certificatesPEM, keysPEM []byte) (keyPairs, error) {
 	keys := pemBlocks(keysPEM, "PRIVATE KEY")
 	if len(keys) < 2 {
@@ -27,7 +31,9 @@ func parsePairs(certificatesPEM, keysPEM []byte) (keyPairs, error) {
 
 	var chains keyPairs
 	for _, block := range pemBlocks(certificatesPEM, "CERTIFICATE") {
-		unusedKeys := len(keys)
+		// If this certificate matches a key, start a chain and remove the key,
+		// so that keys only holds those still unmatched.
+		keysBefore := len(keys)
 		keys = slices.DeleteFunc(keys, func(key *pem.Block) bool {
 			pair, err := tls.X509KeyPair(pem.EncodeToMemory(block), pem.EncodeToMemory(key))
 			if err == nil {
@@ -37,7 +43,7 @@ func parsePairs(certificatesPEM, keysPEM []byte) (keyPairs, error) {
 		})
 
 		// A certificate that doesn't match a key is part of the preceding chain.
-		if len(keys) == unusedKeys && len(chains) > 0 {
+		if len(keys) == keysBefore && len(chains) > 0 {
 			last := &chains[len(chains)-1]
 			last.Certificate = append(last.Certificate, block.Bytes)
 		}

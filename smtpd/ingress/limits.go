@@ -19,7 +19,7 @@ import (
 // are written like "600/1m", or "none" for no limit.
 type Limits struct {
 	MaxSessions   int `toml:"sessions-max"`   // concurrent connections; default 4096
-	MaxCommands   int `toml:"commands-max"`   // commands that don't make progress on a message; default 100
+	MaxCommands   int `toml:"commands-max"`   // commands that don't make progress on a message, such as NOOP; default 100
 	MaxErrors     int `toml:"errors-max"`     // rejected commands since the last accepted message; default 50
 	MaxRecipients int `toml:"recipients-max"` // recipients per message; default and maximum 1000
 	MaxHops       int `toml:"hops-max"`       // Received fields, for loop detection; default 50
@@ -37,8 +37,10 @@ type Limits struct {
 
 	ExemptNetworks []string `toml:"exempt-networks"` // exempt from GreetDelay and the per-client limits
 
-	GreetDelay   string `toml:"greet-delay"`   // wait before sending the greeting; default 0s
-	EarlyTalkers string `toml:"early-talkers"` // "refuse" (default) or "allow" clients that talk out of turn
+	GreetDelay string `toml:"greet-delay"` // wait before sending the greeting; default 0s
+	// EarlyTalkers is the policy for clients that don't wait for the greeting
+	// or the EHLO reply: "refuse" (the default) or "allow".
+	EarlyTalkers string `toml:"early-talkers"`
 
 	CommandTime     string `toml:"command-time"`     // timeout for the next command; default 5m
 	BlockTime       string `toml:"block-time"`       // timeout for the next block of message data; default 3m
@@ -47,19 +49,20 @@ type Limits struct {
 	ProxyTime       string `toml:"proxy-time"`       // PROXY header timeout; default 5s
 	MinRate         int64  `toml:"rate-min"`         // minimum average transfer rate, in bytes per second; default 100
 
-	limits smtpd.Limits // set by complete
+	parsed smtpd.Limits // set by complete
 }
 
 // Parsed returns the limits in the form that package smtpd uses. It's only
 // valid after Config.Complete.
-func (l *Limits) Parsed() smtpd.Limits { return l.limits }
+func (l *Limits) Parsed() smtpd.Limits { return l.parsed }
 
 // maxRecipients is the most recipients per message that the cluster supports.
 const maxRecipients = 1000
 
-// complete applies defaults and validates the limits. It also normalizes rates
-// and durations so that members can compare their settings as text. Errors
-// start with the offending key.
+// complete applies defaults, validates the limits and sets l.parsed. It also
+// rewrites rates and durations in a canonical form, because cluster members
+// compare their settings as text to warn about differences. Errors start with
+// the offending key.
 func (l *Limits) complete() error {
 	l.MaxSessions = cmp.Or(l.MaxSessions, 4096)
 	l.MaxCommands = cmp.Or(l.MaxCommands, 100)
@@ -104,10 +107,12 @@ func (l *Limits) complete() error {
 		return err
 	}
 
-	l.limits = out
-	return l.completeTimes(&l.limits)
+	l.parsed = out
+	return l.completeTimes(&l.parsed)
 }
 
+// completeRates parses the rate settings into out, and rewrites them in l in
+// canonical form. Empty settings get their defaults.
 func (l *Limits) completeRates(out *smtpd.Limits) error {
 	for _, setting := range []struct {
 		key, fallback string
@@ -130,6 +135,8 @@ func (l *Limits) completeRates(out *smtpd.Limits) error {
 	return nil
 }
 
+// completeTimes is like completeRates for the durations. It also checks that
+// each is within its allowed range.
 func (l *Limits) completeTimes(out *smtpd.Limits) error {
 	t := &out.Timeouts
 	for _, setting := range []struct {
@@ -161,17 +168,18 @@ func (l *Limits) completeTimes(out *smtpd.Limits) error {
 	return nil
 }
 
-// parseNetworks parses a list of addresses and networks. If risk is non-empty,
-// a network that matches every address (/0) is rejected, and risk is appended
-// to the error to explain why.
-func parseNetworks(texts []string, risk string) (list []netip.Prefix, err error) {
+// parseNetworks parses a list of addresses and networks. matchAllRisk explains
+// why a network that matches every address (/0) would be dangerous, as in
+// "which would create an open relay". Such a network is rejected with that
+// explanation, or allowed if matchAllRisk is empty.
+func parseNetworks(texts []string, matchAllRisk string) (list []netip.Prefix, err error) {
 	for _, text := range texts {
 		p, err := parseNetwork(text)
 		if err != nil {
 			return nil, err
 		}
-		if p.Bits() == 0 && risk != "" {
-			return nil, fmt.Errorf("%q matches all addresses, %s", text, risk)
+		if p.Bits() == 0 && matchAllRisk != "" {
+			return nil, fmt.Errorf("%q matches all addresses, %s", text, matchAllRisk)
 		}
 		list = append(list, p)
 	}

@@ -15,7 +15,7 @@ func TestLimits(t *testing.T) {
 	if err := l.complete(); err != nil {
 		t.Fatal(err)
 	}
-	if d := l.limits; d.MaxSessions != 4096 || d.SessionsPerClient != 100 || d.MessagesPerSession != 1000 || d.MaxRecipients != 1000 ||
+	if d := l.parsed; d.MaxSessions != 4096 || d.SessionsPerClient != 100 || d.MessagesPerSession != 1000 || d.MaxRecipients != 1000 ||
 		d.MessageRate != (limit.Rate{Count: 3000, Per: time.Minute}) ||
 		d.GreetDelay != 0 || d.AllowEarlyTalkers || d.Timeouts.Message != time.Hour || d.MinRate != 100 || d.Exempt != nil {
 		t.Errorf("defaults: %+v", d)
@@ -25,7 +25,7 @@ func TestLimits(t *testing.T) {
 	if err := l.complete(); err != nil {
 		t.Fatal(err)
 	}
-	if d := l.limits; d.SessionsPerClient != -1 || !d.MessageRate.IsZero() || d.ConnectionRate.Count != 5 || !d.AllowEarlyTalkers || d.GreetDelay != 2*time.Second ||
+	if d := l.parsed; d.SessionsPerClient != -1 || !d.MessageRate.IsZero() || d.ConnectionRate.Count != 5 || !d.AllowEarlyTalkers || d.GreetDelay != 2*time.Second ||
 		!slices.Equal(d.Exempt, []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32"), netip.MustParsePrefix("2001:db8::/32")}) {
 		t.Errorf("set: %+v", d)
 	}

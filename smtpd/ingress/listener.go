@@ -20,7 +20,7 @@ import (
 // startup.
 type Listener struct {
 	Listen string `toml:"listen"`
-	Role   string `toml:"role"` // mx, submission or internal
+	Role   string `toml:"role"` // "mx" (mail from the internet), "submission" (our users) or "internal" (our servers)
 	// TLS is "off", "may", "required" or "implicit". Submission listeners
 	// default to "required". Others default to "may" if they have a
 	// certificate, and "off" if not.
@@ -38,9 +38,10 @@ type Listener struct {
 	// ("sha256:" and 64 hex digits). Fingerprints don't need a CA.
 	ClientCA     string   `toml:"client-ca"`
 	RelayClients []string `toml:"relay-clients"`
-	// ProxyFrom lists the addresses and networks of frontends and load
-	// balancers. Their connections must start with a PROXY header, and no one
-	// else may send one.
+	// ProxyFrom lists the addresses and networks of load balancers and other
+	// proxies, such as mailraft's frontends. Their connections must start with
+	// a PROXY protocol header giving the real client's address, and no one else
+	// may send one.
 	ProxyFrom []string `toml:"proxy-from"`
 
 	// Milters names the mail filters to run, in order. If it's nil, all filters
@@ -82,8 +83,10 @@ func (c *Config) Addresses() (list []string) {
 	return list
 }
 
-// Complete applies defaults and validates the configuration. Errors start with
-// the offending key, relative to [smtp]. It doesn't read any files; see Check.
+// Complete applies defaults and validates the configuration. It also builds
+// c.listeners, the effective list, from the Listen shorthand and the Listeners
+// tables. Errors start with the offending key, relative to [smtp]. It doesn't
+// read any files; see [Config.Check].
 func (c *Config) Complete() error {
 	if len(c.Listeners) == 0 {
 		c.Listen = cmp.Or(c.Listen, "127.0.0.1:2525")
@@ -115,6 +118,8 @@ func (c *Config) Complete() error {
 	return c.completeMilters()
 }
 
+// complete applies defaults to l, validates it and sets its parsed fields. c
+// supplies the default certificate and the password backend.
 func (l *Listener) complete(c *Config) error {
 	if _, _, err := net.SplitHostPort(l.Listen); err != nil {
 		return errors.New("listen: must be host:port")
@@ -143,6 +148,7 @@ func (l *Listener) complete(c *Config) error {
 	switch {
 	case l.tls != smtpd.TLSOff && l.TLSCert == "":
 		return fmt.Errorf("tls: policy %q needs tls-cert and tls-key, here or in [smtp]", l.TLS)
+	// The policies below TLSRequired are TLSOff and TLSMay.
 	case l.role == smtpd.Submission && l.tls < smtpd.TLSRequired:
 		return fmt.Errorf("tls: policy %q would allow cleartext passwords; use required or implicit for submission", l.TLS)
 	case l.role == smtpd.Submission && len(l.RelayNetworks)+len(l.RelayClients) > 0:

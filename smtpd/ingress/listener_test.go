@@ -209,8 +209,8 @@ func TestFilesAreReloadedAfterTransientError(t *testing.T) {
 	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &old); err != nil {
 		t.Fatal(err)
 	}
-	if !errors.Is(certErr, syscall.EMFILE) || !errors.Is(clients.file.Err, syscall.EMFILE) {
-		t.Errorf("without file descriptors, the errors are %v and %v, want EMFILE", certErr, clients.file.Err)
+	if !errors.Is(certErr, syscall.EMFILE) || !errors.Is(clients.watch.Err, syscall.EMFILE) {
+		t.Errorf("without file descriptors, the errors are %v and %v, want EMFILE", certErr, clients.watch.Err)
 	}
 	if _, err := certificates.open(certFile, keyFile, false); err != nil {
 		t.Errorf("the error of the certificate has not passed: %v", err)

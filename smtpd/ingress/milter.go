@@ -15,16 +15,18 @@ import (
 )
 
 // Milter is an [[smtp.milter]] table. It describes an external mail filter,
-// such as a spam scanner, that checks messages before they're accepted. See
-// milter.Config for the defaults.
+// such as a spam scanner, that checks messages before they're accepted. Empty
+// or zero settings get the defaults listed in milter.Config.
 type Milter struct {
 	Name           string `toml:"name"`
 	Address        string `toml:"address"` // inet:HOST:PORT or unix:/PATH
 	ConnectTimeout string `toml:"connect-timeout"`
 	CommandTimeout string `toml:"command-timeout"`
 	ContentTimeout string `toml:"content-timeout"`
-	WhenAway       string `toml:"when-away"` // failure policy: tempfail (default), accept or quarantine
-	MaxSize        string `toml:"size-max"`  // larger messages skip this filter; unlimited by default
+	// WhenAway says what to do with mail if the filter is down or fails:
+	// "tempfail" (the default), "accept" or "quarantine".
+	WhenAway       string `toml:"when-away"`
+	MaxSize        string `toml:"size-max"` // larger messages skip this filter; unlimited by default
 	MaxConnections int    `toml:"connections-max"`
 
 	cfg milter.Config // parsed settings, set by complete
@@ -59,6 +61,8 @@ func (c *Config) completeMilters() error {
 	return nil
 }
 
+// complete validates the settings and parses them into m.cfg. Errors start with
+// the offending key.
 func (m *Milter) complete() error {
 	if m.Name == "" || strings.ContainsAny(m.Name, " \t\r\n\"") {
 		return errors.New("name: must be a single word")

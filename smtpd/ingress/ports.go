@@ -32,7 +32,7 @@ type Ports struct {
 // port is a configured listener and its runtime state.
 type port struct {
 	*Listener
-	clients *relayClients // nil unless RelayClients is set
+	clients *relayClients // who may relay with a TLS certificate; nil unless RelayClients is set
 	socket  net.Listener  // nil while the port is closed
 	problem string        // found by the last Check; empty if none
 }
@@ -81,6 +81,8 @@ func (p *Ports) checkPort(l *port) string {
 	switch {
 	case err == nil:
 		return ""
+	// From here on, one of the port's files is unusable. The message says what
+	// effect that has, now or after a restart.
 	case l.socket == nil:
 		return fmt.Sprintf("SMTP listener %s is closed: %v", l.Listen, err)
 	case !l.worksWithoutTLS():
@@ -92,16 +94,19 @@ func (p *Ports) checkPort(l *port) string {
 }
 
 // worksWithoutTLS reports whether the listener can be opened even if its
-// certificate is unusable. TLS must be optional, and the listener can't offer
-// AUTH or accept relay certificates, because those clients would get permanent
-// errors without TLS. When it returns true, the certificate is the only file
-// the listener depends on.
+// certificate is unusable. That requires TLS to be optional. The listener also
+// mustn't offer AUTH or accept client certificates for relaying, because
+// clients that rely on either would get permanent errors without TLS. Such a
+// listener needs no users file or client CA, so any error from prepare is about
+// its certificate.
 func (l *Listener) worksWithoutTLS() bool {
 	return l.tls == smtpd.TLSMay && l.auth == smtpd.AuthOff && len(l.RelayClients) == 0
 }
 
-// prepare builds the smtpd.Listener for a port. If one of the port's files is
-// unusable, it returns the complete Listener along with the error.
+// prepare builds the smtpd.Listener for a port, and checks the files it depends
+// on: the certificate and key, client CA and users file. If one is unusable, it
+// returns the error, but the Listener is still complete and picks up the file
+// once it's fixed.
 func (p *Ports) prepare(l *port) (smtpd.Listener, error) {
 	cfg := smtpd.Listener{
 		Role:          l.role,
@@ -112,10 +117,13 @@ func (p *Ports) prepare(l *port) (smtpd.Listener, error) {
 		SenderCheck:   *l.SenderLoginCheck,
 		Milters:       l.selectFilters(p.Filters),
 	}
+	// AUTH and client certificates both require TLS, so without it there are no
+	// files to check.
 	if l.tls == smtpd.TLSOff {
 		return cfg, nil
 	}
 
+	// The last argument makes the handshake request a client certificate.
 	cert, err := p.Certificates.open(l.TLSCert, l.TLSKey, l.clients != nil)
 	cfg.Certificate = cert.currentConfig
 	if l.clients != nil {

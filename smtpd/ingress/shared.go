@@ -9,13 +9,16 @@ import (
 	"mailraft/smtpd/users"
 )
 
-// Shared returns the settings that should match on every member: limits, users
-// and relay permissions. Each member has its own configuration file, but a
-// client can connect to any of them, so members compare these settings and warn
-// about differences.
+// Shared returns the settings that should match on every member of the cluster:
+// limits, users and relay permissions. Each member has its own configuration
+// file, but a client can connect to any of them, so members compare these
+// settings and warn about differences. u is the password backend returned by
+// OpenUsers.
 //
-// The results are normalized and contain no secrets. Multi-valued settings are
-// returned in lists, sorted and deduplicated. u is the result of OpenUsers.
+// Both results are keyed by setting name, normalized, and free of secrets.
+// values holds single settings, such as "smtp.limits.hops-max": "50". lists
+// holds multi-valued ones, sorted and deduplicated, such as "relay-networks",
+// which combines the networks of all listeners.
 func (c *Config) Shared(u smtpd.Users) (values map[string]string, lists map[string][]string) {
 	values = map[string]string{"smtp.auth": "off"}
 	lists = map[string][]string{}
@@ -25,8 +28,8 @@ func (c *Config) Shared(u smtpd.Users) (values map[string]string, lists map[stri
 		key := "smtp.limits." + f.Tag.Get("toml")
 		switch {
 		case !f.IsExported():
-		case v.Kind() == reflect.Slice: // exempt-networks is the only list
-			for _, p := range c.Limits.limits.Exempt {
+		case v.Kind() == reflect.Slice: // exempt-networks is the only list; use its parsed form, which is normalized
+			for _, p := range c.Limits.parsed.Exempt {
 				lists[key] = append(lists[key], p.String())
 			}
 		default:

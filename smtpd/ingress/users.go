@@ -71,18 +71,22 @@ func (a Auth) checkSocket() error {
 type relayClients struct {
 	names        []string
 	fingerprints []string // SHA-256, in lowercase hex
-	ca           string   // path of the CA file; may be empty if there are no names
+	caFile       string   // path of the CA file; may be empty if there are no names
 	log          hclog.Logger
 
-	mu   sync.Mutex
-	file files.Watch    // watches ca
-	pool *x509.CertPool // from the last successful load
+	mu    sync.Mutex
+	watch files.Watch    // detects changes to the CA file, and holds the last load error
+	pool  *x509.CertPool // CA certificates from the last successful load
 }
 
+// fingerprintPrefix marks a relay-clients entry as a fingerprint rather than a name.
 const fingerprintPrefix = "sha256:"
 
-func newRelayClients(ca string, list []string, log hclog.Logger) *relayClients {
-	c := &relayClients{ca: ca, log: log, pool: x509.NewCertPool()} // a nil pool would trust the system roots
+// newRelayClients returns the relayClients for a listener's client-ca and
+// relay-clients settings. If the CA file can't be loaded, refresh reports the
+// error.
+func newRelayClients(caFile string, list []string, log hclog.Logger) *relayClients {
+	c := &relayClients{caFile: caFile, log: log, pool: x509.NewCertPool()} // a nil pool would trust the system roots
 	for _, text := range list {
 		if f, ok := strings.CutPrefix(text, fingerprintPrefix); ok {
 			c.fingerprints = append(c.fingerprints, strings.ToLower(f))
@@ -90,8 +94,8 @@ func newRelayClients(ca string, list []string, log hclog.Logger) *relayClients {
 			c.names = append(c.names, text)
 		}
 	}
-	if ca != "" {
-		c.file.Reload(c.loadCA, ca)
+	if caFile != "" {
+		c.watch.Reload(c.loadCA, caFile)
 	}
 	return c
 }
@@ -150,23 +154,23 @@ func (c *relayClients) isIssuedByCA(chain []*x509.Certificate, now time.Time) bo
 func (c *relayClients) refresh() (*x509.CertPool, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.ca == "" {
+	if c.caFile == "" {
 		return c.pool, nil
 	}
-	if shouldLog := c.file.Reload(c.loadCA, c.ca); shouldLog && c.file.Err != nil {
-		c.log.Error("cannot read the new client CA, still using the old one", "error", c.file.Err)
+	if shouldLog := c.watch.Reload(c.loadCA, c.caFile); shouldLog && c.watch.Err != nil {
+		c.log.Error("cannot read the new client CA, still using the old one", "error", c.watch.Err)
 	}
-	return c.pool, c.file.Err
+	return c.pool, c.watch.Err
 }
 
 func (c *relayClients) loadCA() error {
-	text, err := os.ReadFile(c.ca)
+	text, err := os.ReadFile(c.caFile)
 	if err != nil {
 		return fmt.Errorf("read client-ca: %w", err)
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(text) {
-		return fmt.Errorf("read client-ca: %s contains no certificate", c.ca)
+		return fmt.Errorf("read client-ca: %s contains no certificate", c.caFile)
 	}
 	c.pool = pool
 	return nil

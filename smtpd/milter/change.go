@@ -23,15 +23,16 @@ type change struct {
 
 // Size limits per filter and message, in bytes.
 const (
-	maxChanges = 1 << 20  // total for all changes, excluding a replacement body
-	maxGrowth  = 64 << 20 // how much larger a replacement body may be than the received message
-	maxText    = 300      // a quarantine reason or change summary
+	maxChangeBytes = 1 << 20  // total for all changes, excluding a replacement body
+	maxBodyGrowth  = 64 << 20 // how much larger a replacement body may be than the received message
+	maxText        = 300      // a quarantine reason or change summary
 )
 
 // errNotApplied means that a filter couldn't be applied to one particular
-// message, for example because its changes are invalid. A sender might be able
-// to trigger this to bypass the filter, so we always defer the message,
-// regardless of Config.WhenAway, and don't mark the filter unavailable.
+// message, for example because its changes are invalid. We always defer such a
+// message, even if Config.WhenAway says to accept mail when the filter fails,
+// because a sender might be able to trigger the error in order to bypass the
+// filter. The filter isn't marked unavailable.
 var errNotApplied = errors.New("cannot apply the filter to this message")
 
 var errTooManyChanges = fmt.Errorf("%w: the changes are too large", errNotApplied)
@@ -47,19 +48,21 @@ func isChange(code byte) bool {
 	return false
 }
 
-// changeList accumulates one filter's changes. A replacement body goes into the
-// spool, and everything else is kept in memory.
+// changeList accumulates one filter's changes. A replacement body can be large,
+// so it goes into the message's spool, a buffer that spills to a temporary
+// file. Everything else is kept in memory.
 type changeList struct {
 	changes []change
-	size    int // bytes counted against maxChanges
+	size    int // bytes counted against maxChangeBytes
 
-	spool   *spool
-	body    *span // replacement body, or nil
-	maxBody int64
-	cleaner wire.Cleaner // sanitizes the replacement body just like a received one
+	spool       *spool
+	body        *span // where the replacement body is in the spool, or nil if there is none
+	maxBodySize int64
+	cleaner     wire.Cleaner // sanitizes the replacement body just like a received one
 }
 
-// add records c. It returns an error wrapping errNotApplied if a size limit is
+// add records c. A replacement body may arrive in several packets, which are
+// concatenated. add returns an error wrapping errNotApplied if a size limit is
 // exceeded or the spool can't be written.
 func (l *changeList) add(c change) error {
 	l.size += packetHeaderSize
@@ -72,14 +75,16 @@ func (l *changeList) add(c change) error {
 		l.changes = append(l.changes, c)
 		l.size += len(c.data)
 	}
-	if l.size > maxChanges || l.body != nil && l.body.size > l.maxBody {
+	if l.size > maxChangeBytes || l.body != nil && l.body.size > l.maxBodySize {
 		return errTooManyChanges
 	}
 	return nil
 }
 
-// applyChanges applies p's changes to the current message. On error, the
-// message may be partly modified and must not be accepted.
+// applyChanges applies the changes in list, which p's filter requested. Header
+// and body changes modify the buffered message. Sender, recipient and
+// quarantine requests are only recorded in s.result, for the server to carry
+// out. On error, the message may be partly modified and must not be accepted.
 func (s *Session) applyChanges(p *peer, list *changeList) error {
 	headerChanges := 0
 	recipients := RecipientChanges{Filter: p.filter.Name()}
@@ -102,6 +107,7 @@ func (s *Session) applyChanges(p *peer, list *changeList) error {
 			p.filter.countVerdict("quarantine")
 			applied = append(applied, "quarantine")
 		default:
+			// The remaining codes all add, insert or change a header field.
 			err = s.changeHeader(c, p.wantsLeadingSpace())
 			headerChanges++
 		}
@@ -157,6 +163,8 @@ func (s *Session) appendAddress(list *[]mail.Address, text string) error {
 	return nil
 }
 
+// changeSender records a new envelope sender in s.result. An empty address or
+// "<>" selects the null sender.
 func (s *Session) changeSender(text string) error {
 	s.result.SenderChanged = true
 	s.result.Sender = ""

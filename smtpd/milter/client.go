@@ -43,7 +43,9 @@ type Sender struct {
 	Omit          []string             // header fields to hide from filters because they won't be delivered
 }
 
-// connectMacros returns the macros for the connect command.
+// connectMacros returns the macros for the connect command. Like the other
+// macro lists in this file, it alternates names and values. "v" is the server's
+// version, and "_" is the client's name and address.
 func (c *Client) connectMacros() []string {
 	name := cmp.Or(c.Name, "unknown")
 	addr := c.Addr.Addr().String()
@@ -97,7 +99,8 @@ func (s *Sender) helloMacros() []string {
 	return macros
 }
 
-// mailMacros returns the macros for the MAIL command.
+// mailMacros returns the macros for the MAIL command. id identifies the message
+// in the filter's logs.
 func (s *Sender) mailMacros(id string) []string {
 	_, host, _ := strings.Cut(s.Path, "@")
 	macros := []string{"i", id, "{mail_addr}", s.Path, "{mail_host}", host, "{mail_mailer}", "smtp"}
@@ -121,7 +124,8 @@ func cipherBits(suite uint16) int {
 }
 
 // sameGreeting reports whether s has the same HELO name and TLS macros as
-// previous, in which case we don't need to resend HELO. previous may be nil.
+// previous, in which case we don't need to send HELO to the filter again. It
+// returns false if previous is nil.
 func (s *Sender) sameGreeting(previous *Sender) bool {
 	return previous != nil && s.Helo == previous.Helo && slices.Equal(s.helloMacros(), previous.helloMacros())
 }

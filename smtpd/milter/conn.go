@@ -15,7 +15,8 @@ import (
 // This file implements the wire format of Sendmail's milter protocol. A packet
 // consists of a 4-byte length, a 1-byte code and a payload. Each connection
 // starts with option negotiation, where the filter chooses which commands it
-// wants to receive. The constants come from libmilter's mfdef.h and mfapi.h.
+// wants to receive. The constants below come from libmilter's mfdef.h and
+// mfapi.h.
 
 // Commands that we send to a filter.
 const (
@@ -90,7 +91,7 @@ var commandFlags = map[byte]struct{ noSend, noResponse uint32 }{
 // packetHeaderSize is the size of a packet's length and code, in bytes.
 const packetHeaderSize = 5
 
-// maxChunk is the protocol's limit on body bytes per packet.
+// maxChunk is the protocol's limit on message body bytes per packet.
 const maxChunk = 65535
 
 // maxProgress limits how long a filter can delay a response by sending progress
@@ -106,7 +107,7 @@ type conn struct {
 	r         *bufio.Reader
 	out       []byte      // packets buffered until the next flush
 	stopWatch func() bool // unregisters the context.AfterFunc that closes nc
-	slot      *slot       // nil for connections opened by Filter.Probe
+	slot      *slot       // our share of the filter's connection limit; nil if opened by Filter.Probe
 	bodyLeft  int64       // unread bytes in the current rspReplaceBody packet
 
 	// Chosen by the filter during negotiation.
@@ -173,6 +174,8 @@ func (c *conn) addPacket(cmd byte, data []byte) {
 	c.out = append(append(c.out, cmd), data...)
 }
 
+// flush sends the buffered packets. If the buffer has grown unusually large,
+// it's released so that an idle connection doesn't hold on to the memory.
 func (c *conn) flush(timeout time.Duration) error {
 	if err := c.nc.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
 		return err
@@ -209,6 +212,8 @@ func (c *conn) receive(timeout time.Duration) (code byte, data []byte, err error
 // packet regardless of its size, so to bound memory use we return it in chunks
 // of up to maxChunk bytes, as if they were separate packets.
 func (c *conn) readPacket() (code byte, data []byte, err error) {
+	// Continue the current body packet if any of it is left. Otherwise, read
+	// the next packet's length and code.
 	code, size := rspReplaceBody, c.bodyLeft
 	if size == 0 {
 		var head [packetHeaderSize]byte
@@ -222,9 +227,9 @@ func (c *conn) readPacket() (code byte, data []byte, err error) {
 	case code == rspReplaceBody && size > 0:
 		c.bodyLeft = max(size-maxChunk, 0)
 		size -= c.bodyLeft
-	case size > maxChanges && isChange(code):
+	case size > maxChangeBytes && isChange(code):
 		return 0, nil, errTooManyChanges
-	case size > maxChanges || size < 0:
+	case size > maxChangeBytes || size < 0:
 		return 0, nil, fmt.Errorf("packet of %d bytes: %w", size+1, errProtocol)
 	}
 

@@ -25,7 +25,7 @@ type Policy int
 
 // Values for Policy.
 const (
-	Tempfail   Policy = iota // reply 451, or 421 if the failure persists
+	Tempfail   Policy = iota // defer the message with 451, or 421 if the failure persists
 	Accept                   // continue without this filter
 	Quarantine               // continue without this filter, but quarantine the message
 )
@@ -45,7 +45,8 @@ func (p *Policy) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// Config configures a Filter. Zero values select the defaults.
+// Config configures a Filter. Zero values select the defaults. WhenAway says
+// what to do with a message while the filter is unavailable.
 type Config struct {
 	Name           string
 	Address        string        // inet:HOST:PORT or unix:/PATH
@@ -57,7 +58,8 @@ type Config struct {
 	MaxOpen        int   // limit on concurrent connections; default 200
 
 	Logger hclog.Logger
-	Dial   func(ctx context.Context, network, address string) (net.Conn, error) // defaults to net.Dialer.DialContext
+	// Dial opens the network connection to the filter.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error) // defaults to net.Dialer.DialContext
 }
 
 // Filter represents an external filter program, such as Rspamd. It opens
@@ -132,8 +134,10 @@ const reconnectDelay = 2 * time.Second
 
 var errRecentFailure = errors.New("a recent connection attempt failed")
 
-// open waits for a connection slot and connects to the filter. The connection's
-// slot is returned locked, and the caller must eventually free it.
+// open waits for a connection slot and connects to the filter. A slot is one of
+// the Config.MaxOpen permitted connections. It's returned in conn.slot already
+// pinned, meaning that other sessions can't take it over, and the caller must
+// eventually free it.
 func (f *Filter) open(ctx context.Context) (*conn, error) {
 	f.mu.Lock()
 	failedRecently := time.Since(f.connectFailed) < reconnectDelay
@@ -153,6 +157,9 @@ func (f *Filter) open(ctx context.Context) (*conn, error) {
 	return s.conn, nil
 }
 
+// dial connects to the filter and negotiates options, without taking a slot. It
+// updates f.connectFailed with the outcome. The connection is closed when ctx
+// is done.
 func (f *Filter) dial(ctx context.Context) (*conn, error) {
 	dialCtx, cancel := context.WithTimeout(ctx, f.cfg.ConnectTimeout)
 	defer cancel()
@@ -221,7 +228,8 @@ func (f *Filter) recordFailure(err error) {
 }
 
 // maxRestartTime is how long we allow for a filter to restart. If it's down for
-// longer, we assume something else is wrong and send clients to another server.
+// longer, we assume something else is wrong, and the Tempfail policy replies
+// 421 instead of 451 to send clients to another server.
 const maxRestartTime = 10 * time.Second
 
 // downtime returns how long the filter has been unavailable, or 0 if it's available.
@@ -241,6 +249,8 @@ func (f *Filter) countVerdict(verdict string) {
 	f.state.Verdicts[verdict]++
 }
 
+// countMessage records that the filter reached a decision on a message, after
+// we spent waitTime waiting for its responses.
 func (f *Filter) countMessage(waitTime time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -44,7 +44,7 @@ func TestUnresponsiveFilterIsMarkedUnavailable(t *testing.T) {
 		"some progress":    {cmdEnd, "ppp", 90 * time.Second}, // 3 × 20 s, then the timeout
 		"endless progress": {cmdEnd, strings.Repeat("p", 1000), maxProgress},
 		"unknown answer":   {cmdEnd, "\x00", 0},
-		"oversized packet": {cmdEnd, "y" + strings.Repeat("x", maxChanges+1), 0},
+		"oversized packet": {cmdEnd, "y" + strings.Repeat("x", maxChangeBytes+1), 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -270,7 +270,7 @@ func TestLargeBodyIsReplaced(t *testing.T) {
 // A sender may be able to provoke changes that can't be applied. That must not
 // disable the filter or let the message bypass it.
 func TestChangesThatCannotBeAppliedDeferOnlyTheMessage(t *testing.T) {
-	long := "hA\x00" + strings.Repeat("x", maxChanges/2) + "\x00"
+	long := "hA\x00" + strings.Repeat("x", maxChangeBytes/2) + "\x00"
 	for name, packets := range map[string][]string{
 		"field name":   {"hA B\x00c\x00"},
 		"recipient":    {"+<a@@>\x00"},

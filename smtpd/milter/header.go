@@ -20,8 +20,8 @@ type header []field
 // field is a header field.
 type field struct {
 	name     string
-	text     []byte // includes the name and CRLF; exceeds maxField if filters get a truncated version
-	overflow span   // the rest of an oversized received field, kept in the spool
+	text     []byte // includes the name and CRLF; of a received field, at most maxField+1 bytes
+	overflow span   // the rest of a longer received field, kept in the spool rather than in memory
 }
 
 // Header size limits, in bytes. libmilter disconnects if a packet exceeds 64
@@ -52,8 +52,9 @@ func (f *field) truncated() []byte {
 	return slices.Concat(bytes.TrimRight(text, " \t\r\n"), []byte("\r\n"))
 }
 
-// encode returns the cmdHeader payload for the field. The protocol uses LF line
-// endings rather than CRLF.
+// encode returns the cmdHeader payload for the field: its name and value, with
+// LF line endings rather than CRLF. The space after the colon is only included
+// if withLeadingSpace is set, which each filter chooses during negotiation.
 func (f *field) encode(withLeadingSpace bool) []byte {
 	_, value, _ := strings.Cut(string(f.truncated()), ":")
 	value = strings.ReplaceAll(strings.TrimRight(value, "\r\n"), "\r\n", "\n")
@@ -63,15 +64,22 @@ func (f *field) encode(withLeadingSpace bool) []byte {
 	return encodeStrings(f.name, value)
 }
 
-// validName matches the field names that mail.FieldScanner recognizes.
+// validName matches a field name of up to 255 printable ASCII characters other
+// than space and colon. These are the names that mail.FieldScanner recognizes.
 var validName = regexp.MustCompile(`^[!-9;-~]{1,255}$`)
 
-// changeHeader applies a request to add, insert or change a header field. The
-// payload is a 4-byte index (absent for rspAddHeader), followed by the name and
-// value.
+// changeHeader applies a filter's request to add, insert or change a header
+// field. The payload is a 4-byte index followed by the name and value, and the
+// meaning of the index depends on the request:
+//
+//   - rspAddHeader has no index, and appends the field.
+//   - rspInsertHeader gives the position in m.header to insert at.
+//   - rspChangeHeader selects among the fields with that name, so index 2 with
+//     the name "Received" is the second Received field.
 //
 // Changing a field to an empty value deletes it. Changing a field that doesn't
-// exist appends it, as in Postfix and Sendmail.
+// exist appends it, as in Postfix and Sendmail. hasLeadingSpace says whether
+// the filter's values include the space after the colon.
 func (m *message) changeHeader(c change, hasLeadingSpace bool) error {
 	data := c.data
 	index := len(m.header)
@@ -101,6 +109,8 @@ func (m *message) changeHeader(c change, hasLeadingSpace bool) error {
 	}
 	f := newField(foldLines(string(name) + ":" + value))
 	m.header = slices.Insert(m.header, index, f)
+	// CopyMessage needs to know about a signature, because it then has to store
+	// oversized fields truncated, just as the signer saw them.
 	m.isSigned = m.isSigned || strings.EqualFold(f.name, "DKIM-Signature") || strings.EqualFold(f.name, "ARC-Message-Signature")
 	return nil
 }

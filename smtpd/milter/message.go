@@ -18,9 +18,10 @@ import (
 // message is the state of the message being filtered.
 type message struct {
 	id           string      // see Session.ID
-	failureReply *mail.Reply // repeated for later commands once a filter has failed; otherwise nil
+	failureReply *mail.Reply // set if a filter failure deferred the message; repeated for later commands
 	result       Result
 
+	// scanner splits the incoming message into header fields and a body.
 	scanner    mail.FieldScanner
 	size       int64 // bytes received
 	headerSize int   // bytes of the received header held in memory
@@ -28,7 +29,9 @@ type message struct {
 	header   header
 	isSigned bool // a filter has added a DKIM or ARC signature
 	body     span
-	spool    spool
+	// spool holds the body and the excess of any oversized header fields,
+	// spilling to a temporary file if necessary. body is a byte range in it.
+	spool spool
 }
 
 // Result tells the server what to do with a message that no filter rejected.
@@ -58,8 +61,11 @@ func (s *Session) Write(data []byte) (int, error) {
 			p.skipLarge()
 			return nil
 		}
-		defer p.unlockConn()
-		return p.lockConn() // resets the idle time, so the connection isn't revoked mid-transfer
+		// Pinning and unpinning the connection resets its idle time. Otherwise
+		// another session could take it over during a long transfer, since we
+		// send the filter nothing until End.
+		defer p.unpinConn()
+		return p.pinConn() // fails if the connection is already gone
 	})
 
 	for rest := data; len(rest) > 0 && err == nil; {
@@ -74,7 +80,8 @@ func (s *Session) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// addPart appends output from the scanner to the header or body.
+// addPart appends output from the scanner to the header or body. It returns a
+// *mail.Reply if the header is too large to hold in memory.
 func (m *message) addPart(kind mail.FieldPart, part []byte) error {
 	switch kind {
 	case mail.PartNone, mail.PartOmitted, mail.PartSeparator:
@@ -84,6 +91,9 @@ func (m *message) addPart(kind mail.FieldPart, part []byte) error {
 	case mail.PartField:
 		m.header = append(m.header, field{name: newField(part).name})
 	}
+	// part starts or continues the last field. Keep one byte more than maxField
+	// in memory, so that field.truncated can tell the field is oversized, and
+	// spool the rest.
 	f := &m.header[len(m.header)-1]
 	n := min(len(part), maxField+1-len(f.text))
 	f.text = append(f.text, part[:n]...)
@@ -94,24 +104,27 @@ func (m *message) addPart(kind mail.FieldPart, part []byte) error {
 	return m.spool.extend(&f.overflow, part[n:])
 }
 
-// End prepends fields to the header, runs the complete message through the
-// filters, and returns their combined result. Each of the fields must end in
-// CRLF.
-func (s *Session) End(fields []string) (Result, error) {
+// End runs the complete message through the filters and returns their combined
+// result. It first prepends addedFields, which are header fields that the
+// server generated, such as a missing Date. Each of them must end in CRLF.
+func (s *Session) End(addedFields []string) (Result, error) {
 	if s == nil {
 		return Result{}, nil
 	}
 	if err := s.addPart(s.scanner.End()); err != nil {
 		return Result{}, err
 	}
-	for i, text := range fields {
+	for i, text := range addedFields {
+		// Element 0 is the placeholder for our Received field, which stays first.
 		s.header = slices.Insert(s.header, 1+i, newField([]byte(text)))
 	}
 	err := s.forEachPeer(s.checkMessage)
 	return s.result, err
 }
 
-// checkMessage sends the message to one filter and applies the changes it requests.
+// checkMessage sends the message to one filter and applies the changes it
+// requests. It stops early if p.done is set, which happens when the filter
+// accepts or discards the message before seeing all of it.
 func (s *Session) checkMessage(p *peer) error {
 	for _, f := range s.header {
 		if f.name == "" { // placeholder for our Received field
@@ -122,6 +135,7 @@ func (s *Session) checkMessage(p *peer) error {
 		}
 	}
 
+	// "i" is the milter protocol's name for the message's ID.
 	macros := []string{"i", s.id}
 	if err := p.call(cmdEOH, nil, macros); err != nil || p.done {
 		return err
@@ -130,8 +144,8 @@ func (s *Session) checkMessage(p *peer) error {
 		return err
 	}
 
-	changes := changeList{spool: &s.spool, maxBody: s.size + maxGrowth}
-	if err := p.endMessage(macros, changes.add); err != nil || p.discards {
+	changes := changeList{spool: &s.spool, maxBodySize: s.size + maxBodyGrowth}
+	if err := p.endMessage(macros, changes.add); err != nil || p.discarded {
 		return err
 	}
 	if err := s.applyChanges(p, &changes); err != nil {

@@ -15,29 +15,30 @@ import (
 // recipient, a message or the client as a whole, and we must not consult the
 // filter again about something it has already decided.
 //
-// Filter connections are limited, so another session can take over our slot
-// while the client is idle (see slots). Always call lockConn before using conn.
+// Each connection occupies one of the filter's limited slots. While our client
+// is idle, another session can revoke the slot, which closes the connection.
+// Always call pinConn before using conn, to keep that from happening.
 type peer struct {
 	filter *Filter
 	conn   *conn // nil if not connected
 
 	// Per-client state.
-	rejection      error   // the reply, if the filter rejected the client
-	clientAccepted bool    // the filter accepted the client, so all its messages skip the filter
-	lastGreeting   *Sender // as of the last HELO sent on conn, or nil
+	clientRejection error   // the reply, if the filter rejected the client
+	clientAccepted  bool    // the filter accepted the client, so all its messages skip the filter
+	lastGreeting    *Sender // what the last HELO on conn was built from, or nil if none was sent
 
 	// Per-message state.
 	inMessage bool          // the filter has seen part of the message but hasn't decided yet
 	done      bool          // send no more of this message to the filter
-	discards  bool          // the filter chose to discard the message
+	discarded bool          // the filter chose to discard the message
 	skipsBody bool          // the filter chose to skip the rest of the body
-	responded bool          // the filter has responded to a command for this message
+	responded bool          // the filter has responded about this message, so it counts in State.Messages
 	waitTime  time.Duration // time spent waiting for responses
 }
 
 // startMessage resets the per-message state.
 func (p *peer) startMessage() {
-	p.inMessage, p.discards, p.skipsBody, p.responded = false, false, false, false
+	p.inMessage, p.discarded, p.skipsBody, p.responded = false, false, false, false
 	p.done = p.clientAccepted
 	p.waitTime = 0
 }
@@ -46,11 +47,11 @@ func (p *peer) startMessage() {
 // commands unless the filter already has that information. If the filter
 // previously rejected the client, introduce returns the same reply.
 func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) error {
-	if p.rejection != nil || p.done {
-		return p.rejection
+	if p.clientRejection != nil || p.done {
+		return p.clientRejection
 	}
 
-	if p.conn != nil && !p.conn.slot.lock() {
+	if p.conn != nil && !p.conn.slot.pin() {
 		p.conn = nil // our slot was revoked since the last message
 	}
 	p.inMessage = true
@@ -78,14 +79,14 @@ func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) er
 // command for this message.
 var errDisconnected = errors.New("connection lost earlier in this transaction")
 
-// lockConn prevents other sessions from revoking the connection until
-// unlockConn is called. It returns errRevoked if one already has, or
-// errDisconnected if there's no connection.
-func (p *peer) lockConn() error {
+// pinConn prevents other sessions from revoking the connection until unpinConn
+// is called. It returns errRevoked if one already has, or errDisconnected if
+// there's no connection.
+func (p *peer) pinConn() error {
 	switch {
 	case p.conn == nil:
 		return errDisconnected
-	case !p.conn.slot.lock():
+	case !p.conn.slot.pin():
 		p.conn = nil
 		p.inMessage = false
 		return errRevoked
@@ -93,21 +94,24 @@ func (p *peer) lockConn() error {
 	return nil
 }
 
-func (p *peer) unlockConn() {
+// unpinConn lets other sessions revoke the connection again. In the middle of a
+// message, they can only do so once it has been idle for maxIdle.
+func (p *peer) unpinConn() {
 	if p.conn != nil {
-		p.conn.slot.unlock(p.inMessage)
+		p.conn.slot.unpin(p.inMessage)
 	}
 }
 
-// call sends a command, preceded by its macros (alternating names and values),
-// and handles the response. It returns nil to continue, a *mail.Reply if the
-// filter rejected or deferred the command, or another error if the filter
-// failed. Commands that the filter has opted out of are skipped.
+// call sends a command and handles the response. macros are extra variables for
+// the filter, such as the client's address, given as alternating names and
+// values. call returns nil to continue, a *mail.Reply if the filter rejected or
+// deferred the command, or another error if the filter failed. Commands that
+// the filter has opted out of are skipped.
 func (p *peer) call(cmd byte, data []byte, macros []string) error {
-	if err := p.lockConn(); err != nil {
+	if err := p.pinConn(); err != nil {
 		return err
 	}
-	defer p.unlockConn()
+	defer p.unpinConn()
 	if !p.conn.wantsCommand(cmd) {
 		return nil
 	}
@@ -138,10 +142,10 @@ func (p *peer) call(cmd byte, data []byte, macros []string) error {
 // to collect, until the filter sends its verdict. It returns the same errors as
 // call, or the first error from collect.
 func (p *peer) endMessage(macros []string, collect func(change) error) error {
-	if err := p.lockConn(); err != nil {
+	if err := p.pinConn(); err != nil {
 		return err
 	}
-	defer p.unlockConn()
+	defer p.unpinConn()
 
 	p.conn.addPacket(cmdMacro, append([]byte{cmdEnd}, encodeStrings(macros...)...))
 	p.conn.addPacket(cmdEnd, nil)
@@ -180,10 +184,10 @@ func (p *peer) timeout(cmd byte) time.Duration {
 	return p.filter.cfg.CommandTimeout
 }
 
-// handleResponse processes the filter's response to cmd, and returns the result
-// for call. Depending on cmd, the response applies to the client, the message
-// or a single recipient. A response that isn't valid for cmd is a protocol
-// error.
+// handleResponse processes the filter's response to cmd, and returns the same
+// errors as call. Depending on cmd, the response applies to the client, the
+// message or a single recipient. A response that isn't valid for cmd is a
+// protocol error.
 func (p *peer) handleResponse(cmd, code byte, data []byte) error {
 	aboutClient := cmd == cmdConnect || cmd == cmdHelo
 	p.responded = p.responded || !aboutClient
@@ -212,7 +216,7 @@ func (p *peer) handleResponse(cmd, code byte, data []byte) error {
 	case rspDiscard:
 		if !aboutClient {
 			p.filter.countVerdict("discard")
-			p.discards, p.done = true, true
+			p.discarded, p.done = true, true
 			p.recordDecision()
 			return nil
 		}
@@ -250,7 +254,7 @@ func (p *peer) handleRejection(cmd, code byte, data []byte) error {
 	case cmdRcpt:
 		return r
 	case cmdConnect, cmdHelo:
-		p.rejection = r
+		p.clientRejection = r
 		p.quit()
 	}
 	p.recordDecision()
@@ -258,7 +262,8 @@ func (p *peer) handleRejection(cmd, code byte, data []byte) error {
 }
 
 // recordDecision records that the filter is finished with this message, so it
-// no longer needs an abort.
+// no longer needs an abort. If the filter responded about the message itself,
+// rather than just the client, the message is added to its statistics.
 func (p *peer) recordDecision() {
 	p.inMessage = false
 	if p.responded {
@@ -270,11 +275,11 @@ func (p *peer) recordDecision() {
 // abort tells the filter to abandon the current message, unless it has already
 // made a decision.
 func (p *peer) abort() {
-	if !p.inMessage || p.lockConn() != nil {
+	if !p.inMessage || p.pinConn() != nil {
 		return
 	}
 	p.inMessage = false
-	defer p.unlockConn()
+	defer p.unpinConn()
 	p.conn.addPacket(cmdAbort, nil)
 	if err := p.conn.flush(p.filter.cfg.CommandTimeout); err != nil {
 		p.fail(err)
@@ -289,8 +294,9 @@ func (p *peer) skipLarge() {
 }
 
 // fail closes the connection after an error and marks the filter unavailable.
-// errBusy and errRecentFailure don't affect the filter's health, since in those
-// cases we never tried to reach it.
+// The exceptions are errBusy (no free slot) and errRecentFailure (too soon to
+// reconnect), which don't affect the filter's health because we never tried to
+// reach it.
 func (p *peer) fail(err error) {
 	p.filter.countVerdict("failed")
 	if !errors.Is(err, errBusy) && !errors.Is(err, errRecentFailure) {
@@ -305,7 +311,7 @@ func (p *peer) quit() { p.disconnect((*conn).quit) }
 // disconnect closes the connection using closeConn and frees its slot. If the
 // slot was revoked, the session that took it closes the connection instead.
 func (p *peer) disconnect(closeConn func(*conn)) {
-	if p.lockConn() == nil {
+	if p.pinConn() == nil {
 		closeConn(p.conn)
 		p.conn.slot.free()
 	}

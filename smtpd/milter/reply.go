@@ -17,9 +17,14 @@ import (
 const maxReply = 400
 
 // parseReply parses a filter's custom SMTP reply, which is a three-digit code
-// followed by one or more lines of text. libmilter expects percent signs to be
-// doubled, so "%%" is decoded as "%". parseReply returns nil unless the code is
-// 4xx or 5xx.
+// followed by one or more lines of text. For example,
+//
+//	550-5.7.1 Spam detected,
+//	550 5.7.1 100%% sure
+//
+// becomes "550 5.7.1 Spam detected, 100% sure". Percent signs are doubled by
+// libmilter's convention. If there's no text, parseReply returns our standard
+// rejection or deferral. It returns nil unless the code is 4xx or 5xx.
 func parseReply(data []byte) *mail.Reply {
 	text := strings.TrimSuffix(string(data), "\x00")
 	if len(text) < 3 {
@@ -30,7 +35,7 @@ func parseReply(data []byte) *mail.Reply {
 		return nil
 	}
 
-	enhanced := text[:1] + ".7.1" // default: rejected by policy (RFC 3463)
+	enhanced := text[:1] + ".7.1" // default enhanced status code: rejected by policy (RFC 3463)
 	var lines []string
 	for i, line := range strings.FieldsFunc(text, func(c rune) bool { return c == '\r' || c == '\n' }) {
 		if rest, ok := strings.CutPrefix(line, text[:3]); ok {

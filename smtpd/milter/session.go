@@ -25,13 +25,13 @@ import (
 // CopyMessage, which must not be called. A Session is not safe for concurrent
 // use.
 type Session struct {
-	ctx      context.Context
-	client   Client
-	peers    []*peer // one per filter, in order
-	deferred bool    // a filter failure has already caused a 451 in this session
+	ctx            context.Context
+	client         Client
+	peers          []*peer // one per filter, in order
+	deferredBefore bool    // an unavailable filter has already caused a deferral in this session
 
-	messages int // number of messages started
-	message      // the current message
+	messageCount int // number of messages started
+	message          // the current message
 }
 
 // NewSession returns a Session for client c, or nil if there are no filters. It
@@ -57,12 +57,13 @@ func (s *Session) Mail(sender Sender) error {
 	}
 
 	s.Abort()
-	s.messages++
+	s.messageCount++
 	s.message = message{
-		id:      s.client.Session + "." + strconv.Itoa(s.messages),
+		id:      s.client.Session + "." + strconv.Itoa(s.messageCount),
 		scanner: mail.FieldScanner{Omit: sender.Omit},
-		header:  make(header, 1),
-		spool:   spool{dir: s.client.SpoolDir},
+		// The empty first field is a placeholder for our own Received field.
+		header: make(header, 1),
+		spool:  spool{dir: s.client.SpoolDir},
 	}
 
 	for _, p := range s.peers {
@@ -132,9 +133,10 @@ func (s *Session) Close() {
 	}
 }
 
-// forEachPeer calls fn for each filter that is still checking the message. It
-// passes errors through handleError and stops at the first one that remains.
-// Once a filter discards the message, none of the filters see any more of it.
+// forEachPeer calls fn for each filter that is still checking the message. Each
+// error from fn goes to handleError, and forEachPeer stops with whatever that
+// returns unless it's nil. Once a filter discards the message, none of the
+// filters see any more of it.
 func (s *Session) forEachPeer(fn func(*peer) error) error {
 	for _, p := range s.peers {
 		if p.done {
@@ -145,7 +147,7 @@ func (s *Session) forEachPeer(fn func(*peer) error) error {
 				return err
 			}
 		}
-		if p.discards && s.result.Discarded == "" {
+		if p.discarded && s.result.Discarded == "" {
 			s.result.Discarded = p.filter.Name()
 			for _, other := range s.peers {
 				other.abort()
@@ -172,6 +174,9 @@ func (s *Session) handleError(p *peer, err error) error {
 		}
 		return rejection
 	}
+	// The filter works, but not for this message, for example because its
+	// changes are invalid. Always defer, so that a sender can't use this to
+	// bypass it.
 	if errors.Is(err, errNotApplied) {
 		p.filter.log.Warn("message deferred because milter changes cannot be applied",
 			"session", s.client.Session, "message", s.id, "error", err)
@@ -179,14 +184,15 @@ func (s *Session) handleError(p *peer, err error) error {
 		return reply.FilterChangesInvalid.Reply(p.filter.Name())
 	}
 	if errors.Is(err, errDisconnected) && s.failureReply != nil {
-		return s.failureReply // repeat the reply from the original failure
+		return s.failureReply // the connection was lost during an earlier command, so repeat that reply
 	}
 	if s.ctx.Err() != nil {
 		return fmt.Errorf("query milter %s: %w", p.filter.Name(), err)
 	}
-	// Don't apply the policy if the filter is merely busy, meaning all its
-	// connections are in use (errBusy) or ours was reassigned (errRevoked).
-	// Otherwise a client could bypass the filter by exhausting its connections.
+	// Don't apply Config.WhenAway if the filter is merely busy, meaning that
+	// all its connections are in use (errBusy) or ours was given to another
+	// session (errRevoked). Otherwise a client could bypass the filter by
+	// exhausting its connections.
 	worksButBusy := errors.Is(err, errBusy) && p.filter.downtime() == 0
 	if worksButBusy || errors.Is(err, errRevoked) {
 		p.filter.countVerdict("busy")
@@ -213,9 +219,9 @@ func (s *Session) handleError(p *peer, err error) error {
 	// while, reply 421. That closes the connection and sends the client to
 	// another server, where the filter may be working.
 	s.failureReply = reply.FilterUnavailable.Reply()
-	if s.deferred || p.filter.downtime() > maxRestartTime {
+	if s.deferredBefore || p.filter.downtime() > maxRestartTime {
 		s.failureReply = reply.FilterUnavailableAgain.Reply()
 	}
-	s.deferred = true
+	s.deferredBefore = true
 	return s.failureReply
 }

@@ -12,8 +12,10 @@ import (
 //
 // That alone would let one client starve the others by opening many sessions.
 // When no slot is free, a new session therefore revokes the one that has been
-// idle longest. A slot can be revoked at any time between messages, but only
-// after maxIdle during a message.
+// idle longest: it closes that slot's connection and takes its place. A slot
+// can be revoked at any time between messages, but only after maxIdle during a
+// message. The owner pins the slot while using the connection, which rules out
+// revocation altogether.
 type slots struct {
 	max int
 
@@ -22,11 +24,12 @@ type slots struct {
 	changed chan struct{} // closed when a slot may be available; nil if there are no waiters
 }
 
-// slot permits one connection to a filter. It can't be revoked while locked.
+// slot permits one connection to a filter. pool.mu guards pinned, inMessage and
+// lastUsed.
 type slot struct {
 	pool      *slots
 	conn      *conn
-	locked    bool
+	pinned    bool
 	inMessage bool
 	lastUsed  time.Time
 }
@@ -50,7 +53,7 @@ func (ss *slots) used() int {
 	return len(ss.taken)
 }
 
-// acquire returns a new, locked slot. If it has to revoke another slot, it
+// acquire returns a new, pinned slot. If it has to revoke another slot, it
 // closes that slot's connection. It returns errBusy on timeout, or ctx.Err() if
 // ctx is done first.
 func (ss *slots) acquire(ctx context.Context, timeout time.Duration) (*slot, error) {
@@ -77,7 +80,7 @@ func (ss *slots) acquire(ctx context.Context, timeout time.Duration) (*slot, err
 	}
 }
 
-// tryAcquire is the non-blocking step of acquire. It returns a new, locked slot
+// tryAcquire is the non-blocking step of acquire. It returns a new, pinned slot
 // and the slot it revoked to make space, if any. If s is nil, the caller should
 // retry once changed is closed or retryIn has elapsed.
 func (ss *slots) tryAcquire() (s, revoked *slot, changed <-chan struct{}, retryIn time.Duration) {
@@ -92,7 +95,7 @@ func (ss *slots) tryAcquire() (s, revoked *slot, changed <-chan struct{}, retryI
 		}
 		delete(ss.taken, revoked)
 	}
-	s = &slot{pool: ss, locked: true}
+	s = &slot{pool: ss, pinned: true}
 	ss.taken[s] = struct{}{}
 	return s, revoked, nil, 0
 }
@@ -103,7 +106,7 @@ func (ss *slots) tryAcquire() (s, revoked *slot, changed <-chan struct{}, retryI
 func (ss *slots) longestIdle() (longest *slot, retryIn time.Duration) {
 	retryIn = maxIdle
 	for s := range ss.taken {
-		if s.locked {
+		if s.pinned {
 			continue
 		}
 		if left := time.Until(s.lastUsed.Add(maxIdle)); s.inMessage && left > 0 {
@@ -117,21 +120,22 @@ func (ss *slots) longestIdle() (longest *slot, retryIn time.Duration) {
 	return longest, retryIn
 }
 
-// lock protects the slot from being revoked, and reports whether the caller
-// still owns it. Unlike a mutex, it doesn't wait and can be called repeatedly.
-func (s *slot) lock() bool {
+// pin protects the slot from being revoked, and reports whether the caller
+// still owns it. A slot that's missing from pool.taken has already been revoked
+// or freed. Pins don't nest, so one unpin undoes any number of them.
+func (s *slot) pin() bool {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
-	_, s.locked = s.pool.taken[s]
-	return s.locked
+	_, s.pinned = s.pool.taken[s]
+	return s.pinned
 }
 
-// unlock marks the slot as idle. It can be revoked immediately or, if inMessage
-// is set, after maxIdle.
-func (s *slot) unlock(inMessage bool) {
+// unpin marks the slot as idle. It can be revoked immediately or, if its owner
+// is in the middle of a message, after maxIdle.
+func (s *slot) unpin(inMessage bool) {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
-	s.locked = false
+	s.pinned = false
 	s.inMessage = inMessage
 	s.lastUsed = time.Now()
 	if !inMessage {

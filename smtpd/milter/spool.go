@@ -39,6 +39,7 @@ func (s *spool) extend(part *span, data []byte) error {
 	return s.flush()
 }
 
+// flush appends the tail to the file, creating the file on first use.
 func (s *spool) flush() (err error) {
 	if s.file == nil {
 		if s.file, err = os.CreateTemp(s.dir, ".filter-*"); err != nil {
@@ -53,7 +54,8 @@ func (s *spool) flush() (err error) {
 	return err
 }
 
-// ReadAt implements io.ReaderAt.
+// ReadAt implements io.ReaderAt. Once there's a file, it flushes the tail first
+// so that all the data is in one place.
 func (s *spool) ReadAt(p []byte, offset int64) (int, error) {
 	if s.file == nil {
 		return bytes.NewReader(s.tail).ReadAt(p, offset)

@@ -52,6 +52,8 @@ func (d Dovecot) Authenticate(ctx context.Context, l Login) (User, error) {
 	return user, err
 }
 
+// logIn makes one login attempt on a new connection. It rejects a password that
+// contains NUL, because that's the field separator in SASL PLAIN.
 func (d Dovecot) logIn(ctx context.Context, l Login) (User, error) {
 	if !isValidName(l.Name) || len(l.Password) > maxPassword || strings.Contains(l.Password, "\x00") {
 		return User{}, ErrDenied
@@ -86,6 +88,10 @@ func queryDovecot(conn io.ReadWriter, l Login) (User, error) {
 		return User{}, err
 	}
 
+	// The request tells Dovecot the client's IP address (rip), that the
+	// client's connection is encrypted (secured), and that we only want the
+	// password checked (nologin). resp holds the SASL PLAIN credentials (RFC
+	// 4616).
 	remote := ""
 	if l.Client.IsValid() {
 		remote = "\trip=" + l.Client.String()
@@ -138,7 +144,9 @@ func nextLine(lines *bufio.Scanner) (string, error) {
 	return "", cmp.Or(lines.Err(), io.ErrUnexpectedEOF)
 }
 
-// parseResult parses Dovecot's response to our AUTH request, which has ID 1.
+// parseResult parses Dovecot's response to our AUTH request, such as
+// "OK\t1\tuser=anna" or "FAIL\t1". The 1 is our request ID. It returns
+// ErrDenied for FAIL, unless Dovecot flags the failure as temporary.
 func parseResult(line string) (User, error) {
 	fields := strings.Split(line, "\t")
 	if len(fields) < 2 || fields[1] != "1" {
@@ -163,5 +171,6 @@ func parseResult(line string) (User, error) {
 }
 
 // unescaper decodes Dovecot's escape sequences, which consist of the byte 0x01
-// and a letter or digit.
+// and a letter or digit. For example, "\x011" is 0x01 followed by "1", and
+// stands for 0x01 itself.
 var unescaper = strings.NewReplacer("\x011", "\x01", "\x010", "\x00", "\x01t", "\t", "\x01r", "\r", "\x01n", "\n")

@@ -95,6 +95,8 @@ func List(path string) ([]User, error) {
 	return list, err
 }
 
+// formatLine returns u's line for the users file, NAME:HASH[:SENDER,...], with
+// a newly computed hash of password.
 func formatLine(u User, password string) string {
 	s := u.Name + ":" + NewHash(password).String()
 	if len(u.Senders) > 0 {
@@ -112,6 +114,7 @@ func findLine(lines []string, name string) int {
 // atomically replaces the file with the result. It fails if the existing file
 // is invalid, or if it's missing and create is false.
 func editFile(path string, create bool, change func([]string) ([]string, error)) error {
+	// If path is a symlink, replace its target rather than the link.
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
 	}
@@ -152,8 +155,9 @@ func editFile(path string, create bool, change func([]string) ([]string, error))
 }
 
 // fileOwner returns the owner and mode to write path with. An existing file
-// keeps its own. If root is creating the file, we make it readable by the
-// directory's group, because the server doesn't run as root.
+// keeps its own. A new file is private to its creator, except that if root is
+// creating it, we make it readable by the directory's group, because the server
+// doesn't run as root.
 func fileOwner(path string) (uid, gid int, mode os.FileMode) {
 	const unchanged = -1 // leave unchanged; see chown(2)
 	if info, err := os.Stat(path); err == nil {

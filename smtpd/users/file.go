@@ -101,13 +101,14 @@ type File struct {
 	path string
 	log  hclog.Logger
 	// hashSlots limits concurrent hash computations, each of which takes a CPU
-	// core and a lot of memory. knownHashSlots is a separate pool for logins
-	// with Login.Known set, so that password guessing can't delay them.
+	// core and a lot of memory. knownHashSlots is a separate pool for known
+	// clients, meaning that the user recently logged in from the same address
+	// (Login.Known), so that password guessing can't delay them.
 	hashSlots, knownHashSlots *semaphore.Weighted
 
 	mu           sync.Mutex
 	networkLocks map[netip.Prefix]*networkLock // networks with a login in progress
-	file         files.Watch
+	watch        files.Watch
 	entries      []entry // from the last successful load, sorted by name
 }
 
@@ -148,7 +149,7 @@ func (f *File) Check() error {
 	f.currentEntries()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.file.Err
+	return f.watch.Err
 }
 
 // Summary returns the number of users and a checksum of their names and
@@ -189,12 +190,12 @@ func (f *File) read() error {
 func (f *File) currentEntries() []entry {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	shouldLog := f.file.Reload(f.read, f.path)
+	shouldLog := f.watch.Reload(f.read, f.path)
 	switch {
-	case shouldLog && f.file.Err == nil:
+	case shouldLog && f.watch.Err == nil:
 		f.log.Info("users file loaded", "file", f.path, "users", len(f.entries))
 	case shouldLog:
-		f.log.Error("cannot read the users file, still using the previous version", "error", f.file.Err)
+		f.log.Error("cannot read the users file, still using the previous version", "error", f.watch.Err)
 	}
 	return f.entries
 }
@@ -208,19 +209,20 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 		return User{}, ErrDenied
 	}
 
-	e, known := findEntry(f.currentEntries(), l.Name)
-	matches, err := f.matchPassword(ctx, l, e.hash) // even if the user doesn't exist
+	e, exists := findEntry(f.currentEntries(), l.Name)
+	matches, err := f.matchPassword(ctx, l, e.hash) // even if the user doesn't exist, in which case e is a decoy
 	if err != nil {
 		return User{}, fmt.Errorf("wait for other logins: %w", err)
 	}
-	if !matches || !known {
+	if !matches || !exists {
 		return User{}, ErrDenied
 	}
 
 	user := e.user
+	// Any change to the user's entry, including its senders, invalidates the login.
 	user.Recheck = func(context.Context) error {
-		current, known := findEntry(f.currentEntries(), l.Name)
-		if !known || !reflect.DeepEqual(current, e) {
+		current, exists := findEntry(f.currentEntries(), l.Name)
+		if !exists || !reflect.DeepEqual(current, e) {
 			return ErrDenied
 		}
 		return nil
@@ -228,13 +230,15 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 	return user, nil
 }
 
-// matchPassword waits for a hash slot, then reports whether l.Password matches hash.
+// matchPassword waits for a hash slot, then reports whether l.Password matches
+// hash. Unless the client is known, it first waits for any other logins from
+// the same network.
 func (f *File) matchPassword(ctx context.Context, l Login, hash Hash) (bool, error) {
 	needed := []*semaphore.Weighted{f.knownHashSlots}
 	if !l.Known {
-		t := f.enterNetwork(l.Network)
+		lock := f.enterNetwork(l.Network)
 		defer f.leaveNetwork(l.Network)
-		needed = []*semaphore.Weighted{t.Weighted, f.hashSlots}
+		needed = []*semaphore.Weighted{lock.Weighted, f.hashSlots}
 	}
 	for _, s := range needed {
 		if err := s.Acquire(ctx, 1); err != nil {
@@ -250,18 +254,18 @@ func (f *File) matchPassword(ctx context.Context, l Login, hash Hash) (bool, err
 func (f *File) enterNetwork(network netip.Prefix) *networkLock {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	t := cmp.Or(f.networkLocks[network], &networkLock{Weighted: semaphore.NewWeighted(1)})
-	t.logins++
-	f.networkLocks[network] = t
-	return t
+	lock := cmp.Or(f.networkLocks[network], &networkLock{Weighted: semaphore.NewWeighted(1)})
+	lock.logins++
+	f.networkLocks[network] = lock
+	return lock
 }
 
 func (f *File) leaveNetwork(network netip.Prefix) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	t := f.networkLocks[network]
-	t.logins--
-	if t.logins == 0 {
+	lock := f.networkLocks[network]
+	lock.logins--
+	if lock.logins == 0 {
 		delete(f.networkLocks, network)
 	}
 }
@@ -270,15 +274,15 @@ func (f *File) leaveNetwork(network netip.Prefix) {
 // it returns a decoy entry to hash against, which belongs to another user
 // unless list is empty. A given name always gets the same decoy, so its timing
 // is as consistent as a real user's.
-func findEntry(list []entry, name string) (e entry, known bool) {
-	i, known := slices.BinarySearchFunc(list, name, func(e entry, name string) int {
+func findEntry(list []entry, name string) (e entry, exists bool) {
+	i, exists := slices.BinarySearchFunc(list, name, func(e entry, name string) int {
 		return strings.Compare(e.user.Name, name)
 	})
 	switch {
-	case known:
+	case exists:
 		return list[i], true
 	case len(list) == 0:
-		e.hash = defaults
+		e.hash = defaultCost
 		e.hash.salt, e.hash.key = make([]byte, saltSize), make([]byte, keySize)
 		return e, false
 	}

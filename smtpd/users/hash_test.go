@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func init() { defaults.memory = 64 } // the default would make the tests slow
+func init() { defaultCost.memory = 64 } // the default would make the tests slow
 
 func TestParseHash(t *testing.T) {
 	const good = "$argon2id$v=19$m=64,t=2,p=1$c29tZXNhbHRzb21l$AAAAAAAAAAAAAAAAAAAAAA"
@@ -70,7 +70,7 @@ func FuzzParseHash(f *testing.F) {
 		if err != nil || again.String() != h.String() {
 			t.Errorf("%q was parsed as %q, and that as %q, %v", s, h, again, err)
 		}
-		if h.memory <= 1024 && h.time < 4 {
+		if h.memory <= 1024 && h.passes < 4 {
 			h.Matches("x") // must not panic
 		}
 	})

@@ -27,7 +27,8 @@ type Login struct {
 	// others.
 	Network netip.Prefix
 	// Known is set if this user recently logged in from the same address. File
-	// doesn't make such logins queue behind untrusted clients.
+	// checks such logins separately, so that they don't have to wait behind
+	// clients that may be guessing passwords.
 	Known bool
 }
 

@@ -19,11 +19,9 @@ import (
 // the SASL server that Config.Auth returns.
 
 // authenticate handles an AUTH command and the exchange that follows (RFC 4954
-// §4), and replies with the outcome. It returns an error only if the connection
-// fails.
-//
-// arg may contain a password, and the Conn's command line may be logged, so we
-// store only the mechanism name there.
+// §4), and replies with the outcome. arg is the rest of the command line: the
+// mechanism name and an optional initial response. authenticate returns an
+// error only if the connection fails.
 func (c *Conn) authenticate(arg string) error {
 	err := c.tryAuth(arg)
 	if rejection, ok := errors.AsType[*mail.Reply](err); ok {
@@ -44,6 +42,8 @@ func (c *Conn) tryAuth(arg string) error {
 	name, rest, hasResponse := strings.Cut(arg, " ")
 	name = strings.ToUpper(name)
 	known := slices.Contains(c.cfg.Mechanisms, name)
+	// The command line that we record may be logged, and arg may contain a
+	// password. Record only the mechanism name, and only if it really is one.
 	c.setCommand("AUTH", "AUTH")
 	if known {
 		c.setCommand("AUTH", "AUTH "+name)
@@ -96,9 +96,10 @@ func (c *Conn) runExchange(server sasl.Server, response []byte) error {
 
 // readResponse reads and decodes the client's response to a challenge. The
 // error is a *mail.Reply if the response is invalid, the client canceled the
-// exchange, or the read was interrupted (errDrained or errRevoked).
+// exchange, or the read was interrupted because the server is shutting down or
+// evicting this connection.
 func (c *Conn) readResponse() ([]byte, error) {
-	line, err := c.readLine(time.Now().Add(c.cfg.Timeouts.Command), idle)
+	line, err := c.readLine(time.Now().Add(c.cfg.Timeouts.Command), phaseIdle)
 	if err == errLineTooLong {
 		return nil, reply.AuthLineTooLong.Reply()
 	}
@@ -108,7 +109,7 @@ func (c *Conn) readResponse() ([]byte, error) {
 	text, ok := trimCRLF(line)
 	switch {
 	case !ok:
-		c.closing = true // possible command smuggling; see trimCRLF
+		c.closeAfterReply = true // a bare CR, bare LF or NUL may be an attempt to smuggle commands
 		return nil, reply.CommandFraming.Reply()
 	case text == "*":
 		return nil, reply.AuthCancelled.Reply()
@@ -116,9 +117,9 @@ func (c *Conn) readResponse() ([]byte, error) {
 	return decodeResponse(text)
 }
 
-// decodeResponse decodes a base64 SASL response. An empty response yields an
-// empty, non-nil slice, because sasl.Server takes nil to mean that no response
-// has been sent.
+// decodeResponse decodes a base64 SASL response. An empty response, which may
+// be written as "=", yields an empty, non-nil slice, because sasl.Server takes
+// nil to mean that no response has been sent.
 func decodeResponse(text string) ([]byte, error) {
 	if text == "=" || text == "" {
 		return []byte{}, nil

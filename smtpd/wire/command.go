@@ -14,17 +14,23 @@ import (
 )
 
 // This file reads SMTP commands and either handles them or passes them to
-// go-smtp. Commands that are badly framed or exceed a limit are rejected here.
-// STARTTLS, AUTH, BDAT and XFORWARD are implemented by this package.
+// go-smtp, the SMTP library that sits on top of Conn. Commands that are badly
+// framed or exceed a limit are rejected here. STARTTLS, AUTH, BDAT and XFORWARD
+// are implemented by this package.
+//
+// sendReply and sendEntry queue a reply. hangUp queues one and sets
+// c.closeAfterReply, and hangUpNow also shuts down the connection right away.
 
-// verbs maps each standard command to the checks that dispatch applies to it:
+// commandRules maps each standard command to the checks that dispatch applies
+// to it:
 //
 //   - needsHello: the command is rejected before EHLO or HELO.
-//   - noProgress: the command counts toward Config.MaxCommands.
+//   - noProgress: the command can be repeated forever without sending any mail,
+//     so it counts toward Config.MaxCommands.
 //   - needsTLS: the command is rejected on a plaintext connection if
 //     Config.TLSRequired is set (RFC 3207 §4). BDAT doesn't need this check,
 //     because it can't succeed without MAIL.
-var verbs = map[string]struct{ needsHello, noProgress, needsTLS bool }{
+var commandRules = map[string]struct{ needsHello, noProgress, needsTLS bool }{
 	"EHLO":     {noProgress: true},
 	"HELO":     {noProgress: true},
 	"STARTTLS": {noProgress: true},
@@ -52,7 +58,7 @@ func (c *Conn) passToLibrary(text string) { c.libraryInput = append([]byte(text)
 // leaves that one in c.libraryInput.
 func (c *Conn) nextCommand() error {
 	for len(c.libraryInput) == 0 {
-		if c.closing {
+		if c.closeAfterReply {
 			return c.closeGracefully()
 		}
 		c.setCommand("", "") // don't blame a timeout or an invalid line on the previous command
@@ -69,41 +75,45 @@ func (c *Conn) nextCommand() error {
 
 // readCommand returns the next command line without its CRLF, rejecting and
 // skipping any lines that are too long. It ends the session and returns io.EOF
-// on invalid framing, too many errors, a transaction timeout or an interrupted
-// read. Other read errors, including a command timeout, are returned unchanged.
+// on invalid framing, too many errors, a transaction timeout, server shutdown
+// (errDrained) or eviction from a full server (errRevoked). Other read errors,
+// including a command timeout, are returned unchanged.
 func (c *Conn) readCommand() (string, error) {
+	// A command such as RSET that aborted a BDAT message has already been read,
+	// but not yet handled.
 	if text := c.pendingCommand; text != "" {
 		c.pendingCommand = ""
 		return text, nil
 	}
 
 	for {
+		// Give up the message buffer, unless it still holds too much unread input.
 		c.freeLargeBuffer(false)
-		waitingFor := idle
+		waitingFor := phaseIdle
 		if c.inTransaction {
-			waitingFor = transaction
+			waitingFor = phaseTransaction
 		}
 		line, err := c.readLine(c.deadlineIn(c.cfg.Timeouts.Command), waitingFor)
 		transactionExpired := c.inTransaction && !time.Now().Before(c.txDeadline)
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded) && transactionExpired:
-			return "", c.endSession(reply.TransactionTimeout.Reply())
+			return "", c.hangUpNow(reply.TransactionTimeout.Reply())
 		case err == errLineTooLong:
-			c.maybeSecret = true // the discarded line may have been an AUTH command
+			c.passwordPossible = true // the discarded line may have been an AUTH command
 			c.sendEntry(reply.CommandTooLong)
-			if c.closing { // too many errors
+			if c.closeAfterReply { // too many errors
 				return "", c.closeGracefully()
 			}
 			continue
 		case err == errDrained || err == errRevoked:
-			return "", c.endSession(err.(*mail.Reply))
+			return "", c.hangUpNow(err.(*mail.Reply))
 		case err != nil:
 			return "", err
 		}
 
 		text, ok := trimCRLF(line)
 		if !ok {
-			return "", c.endSession(reply.CommandFraming.Reply())
+			return "", c.hangUpNow(reply.CommandFraming.Reply())
 		}
 		return text, nil
 	}
@@ -136,20 +146,22 @@ func trimCRLF(line []byte) (string, bool) {
 // error only if the connection has ended.
 func (c *Conn) dispatch(text string) error {
 	verb, arg := splitVerb(text)
-	rules, known := verbs[verb]
+	rules, known := commandRules[verb]
 
 	// A client may follow AUTH with its password even if the command was
 	// rejected or mistyped. The password would look like an unknown command, so
 	// we stop logging those for the rest of the session.
-	c.maybeSecret = c.maybeSecret || strings.Contains(strings.ToUpper(text), "AUTH")
-	if c.maybeSecret && (!known || verb == "AUTH") {
+	c.passwordPossible = c.passwordPossible || strings.Contains(strings.ToUpper(text), "AUTH")
+	if c.passwordPossible && (!known || verb == "AUTH") {
 		text = "" // may contain a password
 	}
 
 	if !known {
 		c.setCommand(verbOther, text)
 		switch {
-		case verb == proxyVerb: // continuing would give untrusted clients the permissions of the proxy's address
+		case verb == proxyVerb: // a load balancer missing from Config.ProxyFrom
+			// If we continued, all of its clients would get the permissions of
+			// its address.
 			c.hangUp(reply.ProxyUnlisted.Reply())
 		case verb == "XFORWARD" && c.cfg.MayForward(c.remote):
 			c.recordForwarded(arg)
@@ -161,7 +173,7 @@ func (c *Conn) dispatch(text string) error {
 	}
 
 	c.setCommand(verb, text)
-	if rules.noProgress && c.countCommand() {
+	if rules.noProgress && c.countNoProgressCommand() {
 		return nil
 	}
 	// startBDAT does this check itself, because it also has to skip the chunk.
@@ -195,9 +207,10 @@ func (c *Conn) dispatch(text string) error {
 // maxForwardedIDLen is how many bytes of an upstream server's queue ID we keep.
 const maxForwardedIDLen = 64
 
-// recordForwarded stores the attributes of an XFORWARD command (see Postfix's
-// XFORWARD_README). They're only used for searches, so invalid and unknown
-// attributes are ignored.
+// recordForwarded stores the attributes of an XFORWARD command, with which an
+// upstream mail server tells us the original client's address (ADDR) and its
+// own queue ID (IDENT). See Postfix's XFORWARD_README. The attributes are only
+// used for message searches, so invalid and unknown ones are ignored.
 func (c *Conn) recordForwarded(arg string) {
 	c.IsForwarded = true
 	for attribute := range strings.FieldsSeq(arg) {
@@ -220,19 +233,22 @@ func splitVerb(text string) (verb, arg string) {
 	return strings.ToUpper(verb), arg
 }
 
-// countCommand counts a command toward Config.MaxCommands, and replies 421 if
-// the limit is exceeded. It reports whether the connection is closing.
-func (c *Conn) countCommand() bool {
-	c.commandCount++
-	if maxCommands := c.cfg.MaxCommands; maxCommands >= 0 && c.commandCount > maxCommands {
-		c.sendEntry(reply.TooManyCommands) // a 421 reply sets c.closing
+// countNoProgressCommand counts a command toward Config.MaxCommands, and
+// replies 421 if the limit is exceeded. It reports whether the connection is
+// closing.
+func (c *Conn) countNoProgressCommand() bool {
+	c.noProgressCount++
+	if maxCommands := c.cfg.MaxCommands; maxCommands >= 0 && c.noProgressCount > maxCommands {
+		c.sendEntry(reply.TooManyCommands) // a 421 reply sets c.closeAfterReply
 	}
-	return c.closing
+	return c.closeAfterReply
 }
 
-// startBDAT handles a message's first BDAT command (RFC 3030). We pass go-smtp
-// a DATA command instead and let Message read the chunks, because go-smtp's own
-// BDAT support mistakes a disconnect for the end of the last chunk.
+// startBDAT handles a message's first BDAT command (RFC 3030). BDAT is an
+// alternative to DATA that sends the message in chunks, each directly following
+// a command that gives its size. We pass go-smtp a DATA command instead and let
+// Message read the chunks, because go-smtp's own BDAT support mistakes a
+// disconnect for the end of the last chunk.
 func (c *Conn) startBDAT(arg string) error {
 	size, last, ok := parseBDAT(arg)
 	if !ok { // without a size, we can't tell where the next command starts
@@ -265,15 +281,15 @@ func (c *Conn) skipChunk() error {
 	p := c.newPace()
 	for c.chunkRemaining > 0 {
 		if len(c.unread()) == 0 {
-			switch err := c.fillMessage(&p, transaction); {
+			switch err := c.fillMessage(&p, phaseTransaction); {
 			case err == errRevoked:
-				return c.endSession(reply.Evicted.Reply())
+				return c.hangUpNow(reply.Evicted.Reply())
 			case err != nil:
-				return c.endSession(reply.MessageTimeout.Reply())
+				return c.hangUpNow(reply.MessageTimeout.Reply())
 			}
 		}
 		n := min(int64(len(c.unread())), c.chunkRemaining)
-		c.r += int(n)
+		c.readPos += int(n)
 		c.chunkRemaining -= n
 	}
 	return nil

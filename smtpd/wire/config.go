@@ -37,9 +37,10 @@ type Config struct {
 	Domain        string             // server name in the EHLO or HELO reply
 	DefaultDomain string             // appended to unqualified addresses such as <postmaster>
 	TLS           func() *tls.Config // current TLS configuration; STARTTLS isn't offered if nil or returning nil
-	// Canceling Draining closes each connection with a 421 reply as soon as it
-	// has no open transaction. Canceling Closing closes all connections
-	// immediately. Both also apply to connections accepted afterward.
+	// Draining and Closing signal a server shutdown. Canceling Draining closes
+	// each connection with a 421 reply as soon as it has no open transaction.
+	// Canceling Closing closes all connections immediately. Both also apply to
+	// connections accepted afterward.
 	Draining, Closing context.Context
 
 	// TLSRequired rejects mail commands until the client has started TLS (RFC
@@ -65,14 +66,17 @@ type Config struct {
 	AllowEarlyTalkers bool                      // allow input before the greeting or the EHLO reply
 	GreetDelay        func(*Conn) time.Duration // how long to delay the greeting to catch clients that don't wait for it
 
-	// ProxyFrom reports whether an address belongs to a load balancer. A PROXY
-	// header is required from these addresses and forbidden from all others.
+	// ProxyFrom reports whether an address belongs to a load balancer. Load
+	// balancers must start each connection with a PROXY header, which gives the
+	// real client's address. The header is forbidden from all other addresses.
 	ProxyFrom func(net.Addr) bool
 	// ProxyFailed is called when a required PROXY header is missing or invalid.
 	// err is io.EOF if the peer disconnected without sending anything.
 	ProxyFailed func(from net.Addr, err error)
 
-	// MayForward reports whether a client may use XFORWARD. See [Conn.IsForwarded].
+	// MayForward reports whether a client may use XFORWARD, with which an
+	// upstream mail server describes the client that it received a message
+	// from. See [Conn.IsForwarded].
 	MayForward func(net.Addr) bool
 
 	// HandshakeFailed is called when a TLS handshake fails, before Closed. It

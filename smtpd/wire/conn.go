@@ -22,8 +22,9 @@ import (
 // must be called from the goroutine that serves the connection.
 type Conn struct {
 	Owner any // per-connection data for the Config callbacks; unused by this package
-	// Slot is this connection's share of the server's connection limit. It's
-	// set by Config.Admit, and is nil if there is no limit.
+	// Slot is this connection's share of the server's connection limit. When
+	// the limit is reached, the slot can be given to a new client, and Revoke
+	// is called. Slot is set by Config.Admit, and is nil if there is no limit.
 	Slot *limit.Slot
 	// IsForwarded is set by XFORWARD, which indicates that the client is a mail
 	// server that has already accepted the next message. Forwarded holds the
@@ -34,20 +35,21 @@ type Conn struct {
 
 	cfg               *Config
 	raw               net.Conn // underlying network connection
-	nc                net.Conn // tls once the handshake is complete, otherwise raw
+	nc                net.Conn // what we read and write: the tls field after a handshake, otherwise raw
 	tls               *tls.Conn
 	implicitTLS       bool // TLS starts before the greeting
 	expectProxyHeader bool // a PROXY header is required and hasn't been read yet
 	remote            net.Addr
 	local             net.Addr
-	rejection         *mail.Reply // from Config.Identify; if non-nil, sent instead of the greeting
+	identifyRejection *mail.Reply // from Config.Identify; if non-nil, sent instead of the greeting
 	onClose           func()
 	closed            bool
 
-	// mu guards draining, revoked and phase.
+	// mu guards draining, revoked and phase. phase says what we're currently
+	// waiting for, which determines whether the other two interrupt the read.
 	mu       sync.Mutex
-	draining bool // close once no transaction is open
-	revoked  bool // close the next time we wait for the client
+	draining bool // the server is shutting down; close once no transaction is open
+	revoked  bool // evicted by Revoke; close the next time we wait for the client
 	phase    phase
 
 	input
@@ -63,16 +65,16 @@ type session struct {
 	inTransaction bool      // MAIL has been accepted
 	txDeadline    time.Time // when the open transaction times out
 
-	verb           string // command that the next reply is for
-	commandLine    string // full line for verb, as passed to go-smtp; may be logged
-	pendingCommand string // command that interrupted a BDAT message, to be handled next
-	maybeSecret    bool   // the client may have sent AUTH, so unknown commands could be passwords
-	errorCount     int    // rejected commands since the last accepted message
-	commandCount   int    // no-progress commands since the last accepted message
+	verb             string // command that the next reply is for
+	commandLine      string // full line for verb, as passed to go-smtp; may be logged
+	pendingCommand   string // command that interrupted a BDAT message, to be handled next
+	passwordPossible bool   // the client may have sent AUTH, so unknown commands could be passwords
+	errorCount       int    // rejected commands since the last accepted message
+	noProgressCount  int    // commands such as NOOP since the last accepted message; see Config.MaxCommands
 
 	libraryInput []byte // data waiting to be read by go-smtp
 
-	inMessage      bool // go-smtp has accepted DATA
+	dataAccepted   bool // go-smtp has accepted DATA and is waiting for the final dot
 	msg            *Message
 	chunkRemaining int64 // unread bytes in the current BDAT chunk
 	lastChunk      bool  // the current chunk is marked LAST
@@ -93,7 +95,7 @@ func newConn(nc net.Conn, cfg *Config, implicitTLS bool) *Conn {
 		implicitTLS: implicitTLS,
 		remote:      nc.RemoteAddr(),
 		local:       nc.LocalAddr(),
-		phase:       connecting,
+		phase:       phaseConnecting,
 	}
 	c.expectProxyHeader = cfg.ProxyFrom(c.remote)
 	c.small = make([]byte, maxLine)
@@ -102,7 +104,8 @@ func newConn(nc net.Conn, cfg *Config, implicitTLS bool) *Conn {
 }
 
 // Read implements net.Conn. It supplies go-smtp with the next command line, or
-// with the dot that ends a message.
+// with the dot that ends a message. The content itself bypasses go-smtp and is
+// read through [Message].
 func (c *Conn) Read(p []byte) (int, error) {
 	if len(c.libraryInput) == 0 {
 		if err := c.prepareInput(); errors.Is(err, os.ErrDeadlineExceeded) {
@@ -118,7 +121,8 @@ func (c *Conn) Read(p []byte) (int, error) {
 
 // prepareInput fills c.libraryInput with whatever go-smtp should read next.
 // That's the final dot if it has accepted DATA, and otherwise the next command.
-// Any unread part of a rejected BDAT chunk is skipped first.
+// Before that, it completes any pending PROXY header or implicit TLS handshake,
+// and skips any unread part of a rejected BDAT chunk.
 func (c *Conn) prepareInput() error {
 	if c.readErr == net.ErrClosed { // go-smtp keeps reading after Close
 		return c.readErr
@@ -126,12 +130,13 @@ func (c *Conn) prepareInput() error {
 	if err := c.ensureSetup(); err != nil {
 		return err
 	}
-	if c.inMessage {
+	if c.dataAccepted {
 		return c.endMessage()
 	}
-	if c.closing {
+	if c.closeAfterReply {
 		return c.closeGracefully()
 	}
+	// We're between commands, so a reply such as a timeout isn't for any of them.
 	c.setCommand("", "")
 	if err := c.skipChunk(); err != nil {
 		return err

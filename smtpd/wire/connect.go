@@ -15,9 +15,9 @@ import (
 )
 
 // This file handles the start of a connection. It obtains the real address of a
-// client behind a load balancer, and detects early talkers: clients that send
-// without waiting for their turn. These are usually spambots or attempts to
-// smuggle commands.
+// client behind a load balancer, which sends it in a PROXY header before any
+// other data. It also detects early talkers: clients that send without waiting
+// for their turn. These are usually spambots or attempts to smuggle commands.
 
 // ensureSetup completes any steps that are still required before the greeting:
 // reading the PROXY header and performing the implicit TLS handshake. It's
@@ -36,10 +36,13 @@ func (c *Conn) ensureSetup() error {
 }
 
 // handleProxyHeader reads the PROXY header, updates the connection's addresses
-// and calls Config.Identify. If the header is missing or invalid, it closes the
-// connection without a reply.
+// and calls Config.Identify. If Identify rejects the client, the reply is saved
+// to be sent in place of the greeting. If the header is missing or invalid, or
+// a full server evicts the connection while we wait, it closes the connection
+// without a reply.
 func (c *Conn) handleProxyHeader() error {
-	_ = c.startWaiting(time.Now().Add(c.cfg.Timeouts.Proxy), connecting) // stopWaiting reports the same error
+	// Between startWaiting and stopWaiting, Conn.Revoke can interrupt the read.
+	_ = c.startWaiting(time.Now().Add(c.cfg.Timeouts.Proxy), phaseConnecting) // stopWaiting reports the same error
 	h, err := readProxyHeader(c.raw)
 	revoked := c.stopWaiting() != nil
 	if err != nil || revoked {
@@ -60,7 +63,7 @@ func (c *Conn) handleProxyHeader() error {
 		c.remote = unknownAddr{}
 	}
 
-	c.rejection = c.cfg.Identify(c)
+	c.identifyRejection = c.cfg.Identify(c)
 	return nil
 }
 
@@ -75,9 +78,9 @@ func (unknownAddr) String() string  { return "unknown" }
 const proxyVerb = "PROXY"
 
 // checkEarlyTalker returns the rejection for a client that sent data before the
-// greeting, or nil if there is none. If the data is a PROXY header, the sender
-// is a proxy that hasn't been configured. It gets a 4xx reply so that its
-// clients will retry instead of bouncing their mail.
+// greeting, or nil if it sent nothing. If the data is a PROXY header, the
+// sender is a load balancer that's missing from Config.ProxyFrom. It gets a 4xx
+// reply so that its clients will retry instead of bouncing their mail.
 func (c *Conn) checkEarlyTalker() *mail.Reply {
 	switch input := c.detectEarlyInput(); {
 	case len(input) == 0:
@@ -95,8 +98,8 @@ func hasProxyPrefix(input []byte) bool {
 
 // detectEarlyInput returns the first bytes that the client sent before the
 // greeting, without consuming them. It waits up to Config.GreetDelay for input.
-// If there's no delay, it only peeks at the socket's receive buffer, and skips
-// the check entirely for TLS connections.
+// With no delay, it only peeks at the socket's receive buffer. That buffer
+// holds ciphertext on a TLS connection, so in that case the check is skipped.
 func (c *Conn) detectEarlyInput() []byte {
 	if c.cfg.AllowEarlyTalkers {
 		return nil
@@ -110,16 +113,16 @@ func (c *Conn) detectEarlyInput() []byte {
 		return nil
 	}
 
-	if c.startWaiting(time.Now().Add(delay), idle) != nil {
-		return nil // drained or revoked; the next read will reject the client
+	if c.startWaiting(time.Now().Add(delay), phaseIdle) != nil {
+		return nil // shutting down or evicted; the next read will reject the client
 	}
-	n, err := c.nc.Read(c.buf[c.w:])
+	n, err := c.nc.Read(c.buf[c.writePos:])
 	c.stopWaiting()
-	c.w += n
+	c.writePos += n
 	if n == 0 && !errors.Is(err, os.ErrDeadlineExceeded) {
 		c.readErr = err // the client disconnected
 	}
-	return c.buf[c.w-n : c.w]
+	return c.buf[c.writePos-n : c.writePos]
 }
 
 // peekInput returns enough of the socket's pending input to recognize a PROXY

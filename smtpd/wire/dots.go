@@ -3,11 +3,14 @@ package wire
 import "bytes"
 
 // dotDecoder removes dot-stuffing from a DATA message and detects where it ends
-// (RFC 5321 §4.5.2). The zero value is ready for the start of a message.
+// (RFC 5321 §4.5.2). A line holding only a dot ends the message, so clients add
+// ("stuff") an extra dot before any line that starts with one. The zero value
+// is ready for the start of a message.
 //
-// Only CRLF "." CRLF ends a message. However, clients that end lines with a
-// bare LF also stuff the dots that follow, so we remove the first of two dots
-// there too.
+// Only CRLF "." CRLF ends a message. A bare LF, meaning one without a CR,
+// doesn't count. However, clients that end lines with a bare LF also stuff the
+// dots that follow, so we remove the first of two dots there too. A single dot
+// after a bare LF is kept as content.
 type dotDecoder struct {
 	midLine     bool // the next byte isn't at the start of a line
 	afterBareLF bool // the next byte follows a bare LF

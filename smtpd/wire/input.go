@@ -20,30 +20,30 @@ import (
 // thousands of idle connections cheap. While receiving a message, we switch to
 // a pooled 64 KiB buffer.
 type input struct {
-	buf     []byte  // current buffer: small or *large
-	r, w    int     // buf[r:w] is unread
-	small   []byte  // for commands
-	large   *[]byte // from largeBufferPool, or nil when not in use
-	readErr error   // sticky network error, returned by all later reads
+	buf               []byte  // current buffer: small or *large
+	readPos, writePos int     // buf[readPos:writePos] is unread
+	small             []byte  // for commands
+	large             *[]byte // from largeBufferPool, or nil when not in use
+	readErr           error   // sticky network error, returned by all later reads
 }
 
 var largeBufferPool = sync.Pool{New: func() any { b := make([]byte, largeBufferSize); return &b }}
 
-func (in *input) unread() []byte { return in.buf[in.r:in.w] }
+func (in *input) unread() []byte { return in.buf[in.readPos:in.writePos] }
 
 func (in *input) useLargeBuffer() {
 	if in.large != nil {
 		return
 	}
 	in.large = largeBufferPool.Get().(*[]byte)
-	in.w = copy(*in.large, in.unread())
-	in.r, in.buf = 0, *in.large
+	in.writePos = copy(*in.large, in.unread())
+	in.readPos, in.buf = 0, *in.large
 }
 
 // freeLargeBuffer switches back to the small buffer if the unread data fits. If
 // force is set, it switches regardless, discarding whatever doesn't fit.
 func (in *input) freeLargeBuffer(force bool) {
-	fits := in.w-in.r < len(in.small)
+	fits := in.writePos-in.readPos < len(in.small)
 	if in.large == nil || !fits && !force {
 		return
 	}
@@ -51,17 +51,17 @@ func (in *input) freeLargeBuffer(force bool) {
 	largeBufferPool.Put(in.large)
 	in.large = nil
 	in.buf = in.small
-	in.r, in.w = 0, n
+	in.readPos, in.writePos = 0, n
 }
 
 // compact reclaims the space before the unread data if the buffer is empty or
 // has been filled to the end.
 func (in *input) compact() {
-	if in.r == in.w {
-		in.r, in.w = 0, 0
-	} else if in.w == len(in.buf) {
-		in.w = copy(in.buf, in.unread())
-		in.r = 0
+	if in.readPos == in.writePos {
+		in.readPos, in.writePos = 0, 0
+	} else if in.writePos == len(in.buf) {
+		in.writePos = copy(in.buf, in.unread())
+		in.readPos = 0
 	}
 }
 
@@ -70,14 +70,15 @@ func (in *input) compact() {
 type phase int
 
 const (
-	serving     phase = iota // not waiting for the client; can't be interrupted
-	receiving                // more of a message; interrupted by Revoke
-	connecting               // a PROXY header or TLS handshake; interrupted by Revoke
-	transaction              // a command within a transaction; interrupted by Revoke
-	idle                     // a command outside a transaction; interrupted by Revoke or draining
+	phaseServing     phase = iota // not waiting for the client; can't be interrupted
+	phaseReceiving                // more of a message; interrupted by Revoke
+	phaseConnecting               // a PROXY header or TLS handshake; interrupted by Revoke
+	phaseTransaction              // a command within a transaction; interrupted by Revoke
+	phaseIdle                     // a command outside a transaction; interrupted by Revoke or draining
 )
 
-// Errors returned by an interrupted read. Each is a *mail.Reply to send to the client.
+// Errors returned by a read that was interrupted by shutdown (errDrained) or
+// eviction (errRevoked). Each is a *mail.Reply to send to the client.
 var (
 	errDrained error = reply.Stopping.Reply()
 	errRevoked error = reply.Evicted.Reply()
@@ -101,9 +102,9 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 		c.stopWaiting()
 		return err
 	}
-	n, err := c.nc.Read(c.buf[c.w:])
+	n, err := c.nc.Read(c.buf[c.writePos:])
 	interrupted := c.stopWaiting()
-	c.w += n
+	c.writePos += n
 
 	switch {
 	case n > 0:
@@ -120,16 +121,17 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 // updateSlot reports what we're waiting for to the connection limiter, which
 // uses it to choose a connection to evict when the server is full.
 func (c *Conn) updateSlot(waitingFor phase) {
-	if waitingFor == receiving {
+	if waitingFor == phaseReceiving {
 		c.Slot.SetReceiving()
 	} else {
+		// Any other wait counts as idle.
 		c.Slot.SetServing(false)
 	}
 }
 
 // startWaiting sets the deadline and phase for an upcoming read, making it
-// interruptible. It returns errDrained or errRevoked if the read would be
-// interrupted immediately.
+// interruptible until stopWaiting is called. It returns errDrained or
+// errRevoked if the read would be interrupted immediately.
 func (c *Conn) startWaiting(deadline time.Time, waitingFor phase) error {
 	c.updateSlot(waitingFor)
 	c.mu.Lock()
@@ -140,14 +142,14 @@ func (c *Conn) startWaiting(deadline time.Time, waitingFor phase) error {
 	return c.interruption()
 }
 
-// stopWaiting returns the connection to the serving phase after a read. It
-// returns errDrained or errRevoked if either applied to the read.
+// stopWaiting returns the connection to phaseServing after a read. It returns
+// errDrained or errRevoked if either applied to the read.
 func (c *Conn) stopWaiting() error {
 	c.Slot.SetServing(true)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	err := c.interruption()
-	c.phase = serving
+	c.phase = phaseServing
 	return err
 }
 
@@ -155,9 +157,9 @@ func (c *Conn) stopWaiting() error {
 // interrupted, and nil otherwise. c.mu must be held.
 func (c *Conn) interruption() error {
 	switch {
-	case c.phase == idle && c.draining:
+	case c.phase == phaseIdle && c.draining:
 		return errDrained
-	case c.phase != serving && c.revoked:
+	case c.phase != phaseServing && c.revoked:
 		return errRevoked
 	}
 	return nil
@@ -177,22 +179,24 @@ var errLineTooLong = errors.New("line too long")
 // until the next call to fill. A line longer than maxLine is discarded, and
 // errLineTooLong is returned.
 func (c *Conn) readLine(deadline time.Time, waitingFor phase) ([]byte, error) {
-	seen := 0 // number of unread bytes already searched for LF
-	long := false
+	searched := 0 // number of unread bytes already searched for LF
+	tooLong := false
 	for {
-		if i := bytes.IndexByte(c.unread()[seen:], '\n'); i >= 0 {
-			line := c.buf[c.r : c.r+seen+i+1]
-			c.r += len(line)
-			if long || len(line) > maxLine {
+		if i := bytes.IndexByte(c.unread()[searched:], '\n'); i >= 0 {
+			line := c.buf[c.readPos : c.readPos+searched+i+1]
+			c.readPos += len(line)
+			if tooLong || len(line) > maxLine {
 				return nil, errLineTooLong
 			}
 			return line, nil
 		}
 
-		seen = c.w - c.r
-		if seen >= maxLine {
-			long, seen = true, 0
-			c.r = c.w
+		searched = c.writePos - c.readPos
+		// Drop what we have of an overlong line, but keep reading up to its LF
+		// so that the rest isn't mistaken for another line.
+		if searched >= maxLine {
+			tooLong, searched = true, 0
+			c.readPos = c.writePos
 		}
 
 		if err := c.fill(deadline, waitingFor); err != nil {
@@ -202,8 +206,8 @@ func (c *Conn) readLine(deadline time.Time, waitingFor phase) ([]byte, error) {
 }
 
 // pace tracks a message's transfer rate in order to enforce Config.MinRate.
-// Only time spent waiting for the client counts, so it isn't penalized for our
-// slow disks or replication.
+// Only time spent waiting for the client counts, so the client isn't penalized
+// for our slow disks or replication.
 type pace struct {
 	deadline time.Time     // deadline for the whole message
 	waited   time.Duration // total time spent waiting for the client
@@ -224,10 +228,11 @@ func (c *Conn) fillMessage(p *pace, waitingFor phase) error {
 		credit := c.cfg.Timeouts.Block + time.Duration(p.bytes/rate)*time.Second - p.waited
 		deadline = earlier(deadline, start.Add(credit))
 	}
-	before := c.w - c.r
+	before := c.writePos - c.readPos
 	err := c.fill(earlier(deadline, p.deadline), waitingFor)
-	n := c.w - c.r - before
-	if waitingFor == receiving {
+	n := c.writePos - c.readPos - before
+	if waitingFor == phaseReceiving {
+		// A client that keeps sending is less likely to be evicted.
 		c.Slot.RecordInput(n)
 	}
 	p.waited += time.Since(start)

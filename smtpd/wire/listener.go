@@ -23,8 +23,10 @@ func (cfg Config) Listen(l net.Listener, implicitTLS bool) *Listener {
 	return &Listener{Listener: l, cfg: &cfg, implicitTLS: implicitTLS}
 }
 
-// Accept implements net.Listener. It returns the next *Conn that passes
-// Config.Admit and, unless it's from a load balancer, Config.Identify.
+// Accept implements net.Listener. It returns the next *Conn that's accepted by
+// the Config.Admit and Config.Identify callbacks. Identify needs the client's
+// real address, so for a connection from a load balancer, it's postponed until
+// the PROXY header has supplied that.
 func (l *Listener) Accept() (net.Conn, error) {
 	for {
 		nc, err := l.Listener.Accept()
@@ -39,6 +41,8 @@ func (l *Listener) Accept() (net.Conn, error) {
 			continue
 		}
 
+		// When the server shuts down, Draining closes the connection once it's
+		// between transactions, and Closing closes it at once.
 		cancelDrain := context.AfterFunc(l.cfg.Draining, c.startDraining)
 		cancelClose := context.AfterFunc(l.cfg.Closing, func() { nc.Close() })
 		c.onClose = func() {
@@ -47,7 +51,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 			l.cfg.Closed(c)
 		}
 
-		if !c.expectProxyHeader { // otherwise, Identify has to wait for the PROXY header
+		if !c.expectProxyHeader {
 			if r := c.cfg.Identify(c); r != nil {
 				l.reject(nc, r)
 				c.Close()

@@ -8,17 +8,20 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// Message streams the content of a message sent with DATA or BDAT, so memory
-// use is independent of message size. It guarantees that a truncated message
-// never appears complete (see [Message.Next]), and that content is never
-// interpreted as commands (see Conn.endMessage).
+// Message streams the content of a message, so memory use is independent of
+// message size. The content is sent either with DATA, as text that ends in a
+// line with a single dot, or with BDAT, as a series of chunks of declared size
+// (RFC 3030). Message guarantees that a truncated message never appears
+// complete (see [Message.Next]), and that content is never interpreted as
+// commands (see Conn.endMessage).
 //
 // go-smtp never sees the content. It receives DATA, which also stands in for
 // the first BDAT, and later just the final dot. If a BDAT message is aborted,
-// go-smtp still replies to that dot, so we set Conn.dropReply to hide the reply
-// from the client.
+// go-smtp still replies to that dot, so we set Conn.dropLibraryReply to hide
+// the reply from the client.
 type Message struct {
-	c       *Conn
+	c *Conn
+	// pace enforces the message's deadline and minimum transfer rate.
 	pace    pace
 	cleaner Cleaner
 	maxSize int64
@@ -53,7 +56,7 @@ func (m *Message) Size() int64 { return m.size }
 // Next returns io.EOF only if the client has sent the complete message. After
 // any other error, the message must not be accepted. The possible errors are
 // [ErrTooLarge], [ErrSlow], [ErrLost], [ErrAborted], and a *mail.Reply if the
-// connection has been revoked.
+// connection has been evicted to make space for another client.
 func (m *Message) Next() ([]byte, error) {
 	if m.c.pending354 != nil { // first call: tell the client to start sending
 		m.c.out = append(m.c.out, m.c.pending354...)
@@ -109,17 +112,18 @@ func (m *Message) readRaw() (p []byte, err error) {
 	return p, err
 }
 
+// readData returns the next bytes of a DATA message, or io.EOF at the final dot.
 func (m *Message) readData() ([]byte, error) {
 	for {
 		text, used, end := m.dots.step(m.c.unread())
-		m.c.r += used
+		m.c.readPos += used
 		switch {
 		case end:
 			return nil, io.EOF
 		case used > 0:
 			return text, nil
 		}
-		if err := m.c.fillMessage(&m.pace, receiving); err != nil {
+		if err := m.c.fillMessage(&m.pace, phaseReceiving); err != nil {
 			return nil, err
 		}
 	}
@@ -142,14 +146,14 @@ func (m *Message) readChunk() ([]byte, error) {
 	}
 
 	if len(m.c.unread()) == 0 {
-		if err := m.c.fillMessage(&m.pace, receiving); err != nil {
+		if err := m.c.fillMessage(&m.pace, phaseReceiving); err != nil {
 			return nil, err
 		}
 	}
 
 	p := m.c.unread()
 	p = p[:min(int64(len(p)), m.c.chunkRemaining)]
-	m.c.r += len(p)
+	m.c.readPos += len(p)
 	m.c.chunkRemaining -= int64(len(p))
 	m.received += int64(len(p))
 	return p, nil
@@ -185,7 +189,7 @@ func (m *Message) awaitChunk() error {
 			return nil
 		case "RSET", "EHLO", "HELO", "QUIT":
 			c.pendingCommand = text // handled normally once the message has been aborted
-			c.dropReply = true
+			c.dropLibraryReply = true
 			return ErrAborted
 		case "NOOP":
 			c.sendEntry(reply.Noop)
@@ -193,16 +197,21 @@ func (m *Message) awaitChunk() error {
 			c.sendEntry(reply.ChunkSequence)
 		}
 
-		if c.countCommand() {
-			c.dropReply = true
+		// Stray commands count toward Config.MaxCommands. If that or the error
+		// limit has been exceeded, the client has already been given its final
+		// reply.
+		if c.countNoProgressCommand() {
+			c.dropLibraryReply = true
 			return ErrAborted
 		}
 	}
 }
 
+// readCommand reads a command line between BDAT chunks. A line that's too long
+// or badly framed ends the session.
 func (m *Message) readCommand() (string, error) {
 	deadline := earlier(time.Now().Add(m.c.cfg.Timeouts.Command), m.pace.deadline)
-	line, err := m.c.readLine(deadline, receiving)
+	line, err := m.c.readLine(deadline, phaseReceiving)
 	if err == errLineTooLong {
 		return "", m.abandon(reply.CommandTooLong.Reply())
 	}
@@ -219,7 +228,7 @@ func (m *Message) readCommand() (string, error) {
 // abandon hangs up with r in place of go-smtp's reply, and returns ErrAborted.
 func (m *Message) abandon(r *mail.Reply) error {
 	m.c.hangUp(r)
-	m.c.dropReply = true
+	m.c.dropLibraryReply = true
 	return ErrAborted
 }
 
@@ -228,11 +237,12 @@ func (m *Message) abandon(r *mail.Reply) error {
 // interpreted as commands.
 func (c *Conn) endMessage() error {
 	m := c.msg
+	// Session.Data may have returned without calling Begin.
 	if m == nil {
 		m = c.Begin()
 	}
 
-	c.inMessage, c.msg = false, nil
+	c.dataAccepted, c.msg = false, nil
 	c.libraryInput = endOfData
 	c.inTransaction = false
 	if c.pending354 != nil { // 354 was never sent, so no content will follow
@@ -240,6 +250,7 @@ func (c *Conn) endMessage() error {
 		return nil
 	}
 
+	// go-smtp's next reply is for the content, rather than for DATA or BDAT.
 	c.verb = verbMessage
 	if m.chunked { // skipChunk will discard the rest of the chunk before the next command
 		return nil

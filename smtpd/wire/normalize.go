@@ -15,12 +15,14 @@ import (
 // normalizeCommand rewrites a MAIL or RCPT command in standard form, so that
 // go-smtp and later code only have to handle that form. Real clients send
 // nonstandard addresses and parameters that other servers accept, and rejecting
-// them would bounce the message.
+// them would bounce the message. For example, "MAIL FROM: <<root>> AUTH=<>"
+// becomes "MAIL FROM:<root@example.com>".
 //
 // Unqualified addresses get Config.DefaultDomain, since every server must
 // accept <postmaster> (RFC 5321 §4.5.1) and devices often send as <root>. A
-// command with an invalid address is returned unchanged, except that an invalid
-// sender after XFORWARD becomes the null sender.
+// command with an invalid address is returned unchanged, unless it's the sender
+// of a message that an upstream server has announced with XFORWARD. Such a
+// sender becomes the null sender.
 func (c *Conn) normalizeCommand(verb, command string) string {
 	path, parameters, ok := SplitCommand(command)
 	if !ok {
@@ -47,9 +49,10 @@ func (c *Conn) normalizeCommand(verb, command string) string {
 }
 
 // SplitCommand splits a MAIL or RCPT command into its address and parameters.
-// It strips any source route (RFC 5321 appendix C), whitespace around the
-// address and repeated angle brackets. For compatibility with old clients, the
-// brackets are optional if the address has a domain.
+// It strips any source route (the "@relay:" in <@relay:user@domain>, RFC 5321
+// appendix C), whitespace around the address and repeated angle brackets. For
+// compatibility with old clients, the brackets are optional if the address has
+// a domain.
 //
 // path is empty for the null sender. ok is false if the address is missing or
 // its bracket isn't closed.
@@ -132,8 +135,10 @@ func clampSize(parameter, value string) string {
 	return parameter
 }
 
-// normalizeENVID returns a correctly encoded ENVID parameter (RFC 3461 §4.4),
-// or "" if the value is empty, too long or not printable ASCII.
+// normalizeENVID returns a correctly encoded ENVID parameter, which is the
+// sender's identifier for the message in DSNs (RFC 3461 §4.4). The encoding is
+// xtext, which escapes special bytes as "+" and two hex digits. It returns ""
+// if the value is empty, too long or not printable ASCII.
 func normalizeENVID(value string) string {
 	id, _ := mail.DecodeXtext(value) // re-encoding fixes invalid xtext
 	if id == "" || len(id) > mail.MaxENVID || !mail.IsPrintable(id) || !mail.IsASCII(id) {
@@ -142,10 +147,11 @@ func normalizeENVID(value string) string {
 	return "ENVID=" + mail.EncodeXtext(id)
 }
 
-// normalizeORCPT returns a correctly encoded ORCPT parameter (RFC 3461 §4.2,
-// RFC 6533 §3). It tolerates clients that omit the address type or don't encode
-// "+" and "=". It returns "" if the address is empty, too long, not printable
-// or of an unknown type.
+// normalizeORCPT returns a correctly encoded ORCPT parameter, which gives the
+// original recipient for DSNs as a type and an address, such as
+// "rfc822;anna@example.com" (RFC 3461 §4.2, RFC 6533 §3). It tolerates clients
+// that omit the type or don't encode "+" and "=". It returns "" if the address
+// is empty, too long, not printable or of an unknown type.
 func normalizeORCPT(value string) string {
 	kind, address, typed := strings.Cut(value, ";")
 	if !typed {
@@ -174,6 +180,7 @@ func normalizeORCPT(value string) string {
 	return "ORCPT=" + kind + ";" + encode(address)
 }
 
+// unicodeEscape matches an escaped code point, such as \x{E9} for "é".
 var unicodeEscape = regexp.MustCompile(`\\x\{[0-9A-F]{2,6}\}`)
 
 // decodeUnicode decodes the \x{HEX} escapes in utf-8-addr-xtext (RFC 6533 §3).

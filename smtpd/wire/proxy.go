@@ -11,8 +11,9 @@ import (
 	"strings"
 )
 
-// proxyHeader is a parsed header of HAProxy's PROXY protocol, version 1 or 2,
-// which a load balancer sends to pass on the client's address. We parse it
+// proxyHeader is a parsed header of HAProxy's PROXY protocol, which a load
+// balancer sends at the start of a connection to pass on the client's address.
+// Version 1 is a line of text, and version 2 is binary. We parse the header
 // strictly, because relay permission and limits depend on that address.
 type proxyHeader struct {
 	// local is set if the load balancer is connecting on its own behalf, such
@@ -32,11 +33,13 @@ const (
 	maxProxyLine   = 107                      // version 1 header length, including CRLF
 	maxProxyBody   = 4096                     // version 2 length of the addresses and extra fields (TLVs)
 
-	// Values of the version 2 version and command byte.
+	// Values of the byte in a version 2 header that holds the version (high
+	// four bits) and the command (low four bits).
 	proxyLocal, proxyProxied = 0x20, 0x21
 	// Values of the version 2 address family and protocol byte.
 	proxyUnspecified, proxyTCP4, proxyTCP6, proxyUnix = 0x00, 0x11, 0x21, 0x31
-	proxyTCP4Size, proxyTCP6Size                      = 12, 36
+	// Bytes taken up by the two addresses and two ports in a version 2 header.
+	proxyTCP4Size, proxyTCP6Size = 12, 36
 )
 
 // readProxyHeader reads a PROXY header from r without reading past its end. It
@@ -88,7 +91,8 @@ func readProxyLine(r io.Reader, line []byte) (proxyHeader, error) {
 	return h, nil
 }
 
-// parseProxyLine parses a line such as "PROXY TCP4 192.0.2.1 192.0.2.2 50000 25".
+// parseProxyLine parses a line such as "PROXY TCP4 192.0.2.1 192.0.2.2 50000
+// 25". "PROXY UNKNOWN" is valid too, and yields a header without addresses.
 func parseProxyLine(line string) (h proxyHeader, ok bool) {
 	if line == "PROXY UNKNOWN" || strings.HasPrefix(line, "PROXY UNKNOWN ") {
 		return h, true
@@ -120,9 +124,10 @@ func parseProxyAddr(addr, port string, ipv4 bool) (netip.AddrPort, bool) {
 	return netip.AddrPortFrom(a, uint16(n)), true
 }
 
-// readProxyBinary reads the rest of a version 2 header, after the signature.
-// The body starts with the client address, server address, client port and
-// server port, in that order. Any further fields are ignored.
+// readProxyBinary reads the rest of a version 2 header, after the signature: a
+// command byte, an address family byte, the 2-byte length of the body, and the
+// body itself. The body starts with the client address, server address, client
+// port and server port, in that order. Any further fields are ignored.
 func readProxyBinary(r io.Reader) (h proxyHeader, err error) {
 	var head [4]byte
 	if err := readProxyBytes(r, head[:]); err != nil {

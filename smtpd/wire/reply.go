@@ -21,12 +21,13 @@ import (
 // replies is a connection's output state. To support pipelining, replies are
 // buffered and flushed together before the next network read (RFC 2920 §3.2).
 type replies struct {
-	out        []byte
-	partial    []byte   // incomplete line written by go-smtp
-	helloLines []string // lines of go-smtp's EHLO or HELO reply so far
-	pending354 []byte   // 354 reply, held back until Message.Next is called
-	dropReply  bool     // discard go-smtp's next reply
-	closing    bool     // the final reply has been queued; don't read any more commands
+	// out holds the replies that are waiting to be flushed.
+	out              []byte
+	partial          []byte   // incomplete line written by go-smtp
+	helloLines       []string // lines of go-smtp's EHLO or HELO reply so far
+	pending354       []byte   // the 354 reply to DATA, held back until Message.Next is called
+	dropLibraryReply bool     // discard go-smtp's next reply, which is for input that we made up
+	closeAfterReply  bool     // the final reply has been queued; don't read any more commands
 }
 
 // Write implements net.Conn. It takes go-smtp's replies and buffers them for
@@ -49,21 +50,24 @@ func (c *Conn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// handleReplyLine processes one reply line from go-smtp. We replace replies
-// that echo the client's input or use a code that RFC 5321 doesn't allow.
+// handleReplyLine processes one reply line from go-smtp. c.verb is the command
+// that it's for. We substitute our own wording for go-smtp's standard replies
+// (see reply.ReplacementFor), some of which echo the client's input or use a
+// code that RFC 5321 doesn't allow.
 func (c *Conn) handleReplyLine(line []byte) {
 	code, text, final := parseReplyLine(line)
 
 	switch {
-	case c.dropReply:
-		c.dropReply = !final
+	case c.dropLibraryReply:
+		c.dropLibraryReply = !final
 	case !c.greeted:
 		c.sendGreeting(line)
 	case code == 354:
-		// For DATA, hold the reply back until the caller starts reading the
-		// message. For BDAT, drop it. go-smtp was given DATA instead, and the
-		// client isn't expecting a 354.
-		c.inMessage = true
+		// go-smtp has accepted DATA. Hold back the go-ahead until the caller
+		// starts reading the message, so that the caller can still reject the
+		// command. If the client really sent BDAT, which we pass to go-smtp as
+		// DATA, drop the reply, because BDAT has no 354 step.
+		c.dataAccepted = true
 		if c.verb == "DATA" {
 			c.pending354 = []byte(reply.GoAhead.Reply().String() + "\r\n")
 		}
@@ -98,9 +102,9 @@ func parseReplyLine(line []byte) (code int, text string, final bool) {
 func (c *Conn) sendGreeting(line []byte) {
 	c.greeted = true
 	c.setCommand(verbConnect, "")
-	if c.rejection != nil { // bypass recordRejection, since Config.Identify has already counted this
-		c.closing = true
-		c.out = append(c.out, c.rejection.String()+"\r\n"...)
+	if c.identifyRejection != nil { // bypass recordRejection, since Config.Identify has already counted this
+		c.closeAfterReply = true
+		c.out = append(c.out, c.identifyRejection.String()+"\r\n"...)
 		return
 	}
 	if r := c.cfg.Greet(c); r != nil {
@@ -119,6 +123,7 @@ func (c *Conn) sendGreeting(line []byte) {
 func (c *Conn) sendHello() {
 	lines := []string{c.cfg.Domain}
 	if c.verb == "EHLO" {
+		// The first line of go-smtp's reply is a greeting, and the rest are extensions.
 		lines = append(lines, c.ehloKeywords(c.helloLines[1:])...)
 	}
 	for i, l := range lines {
@@ -156,23 +161,24 @@ func (c *Conn) ehloKeywords(offered []string) (list []string) {
 	return list
 }
 
-// sendReply queues a reply of our own. A 4xx or 5xx reply may set c.closing
-// (see recordRejection).
+// sendReply queues a reply of our own. A 4xx or 5xx reply may set
+// c.closeAfterReply (see recordRejection).
 func (c *Conn) sendReply(r *mail.Reply) { c.queueReply(r.Code, true, []byte(r.String()+"\r\n")) }
 
-// sendEntry is like sendReply, for a reply table entry that takes no arguments.
+// sendEntry is like sendReply, for one of package reply's predefined replies
+// that takes no arguments.
 func (c *Conn) sendEntry(e *reply.Entry) { c.sendReply(e.Reply()) }
 
 // hangUp queues a final reply and marks the connection to be closed before the
 // next command is read.
 func (c *Conn) hangUp(r *mail.Reply) {
-	c.closing = true
+	c.closeAfterReply = true
 	c.sendReply(r)
 }
 
-// endSession is like hangUp, but flushes the reply and shuts down the
-// connection immediately. It always returns io.EOF.
-func (c *Conn) endSession(r *mail.Reply) error {
+// hangUpNow is like hangUp, but flushes the reply and shuts down the connection
+// immediately. It always returns io.EOF.
+func (c *Conn) hangUpNow(r *mail.Reply) error {
 	c.hangUp(r)
 	return c.closeGracefully()
 }
@@ -191,7 +197,10 @@ func (c *Conn) queueReply(code int, final bool, line []byte) {
 	case c.verb == "RSET":
 		c.inTransaction = false
 	case c.verb == verbMessage && code == 250:
-		c.errorCount, c.commandCount = 0, 0
+		// An accepted message shows that the client is doing useful work. Reset
+		// its counters, and make it less likely to be evicted from a full
+		// server.
+		c.errorCount, c.noProgressCount = 0, 0
 		c.Slot.RecordProgress()
 	}
 	if code >= 400 {
@@ -206,9 +215,9 @@ func (c *Conn) recordRejection(code int, line []byte) {
 	stage := strings.ToLower(cmp.Or(c.verb, "IDLE"))
 	c.cfg.Rejected(c, stage, code, strings.TrimRight(string(line), "\r\n"))
 	if code == 421 { // 421 requires closing the connection (RFC 5321 §3.8)
-		c.closing = true
+		c.closeAfterReply = true
 	}
-	if c.closing {
+	if c.closeAfterReply {
 		return
 	}
 	if c.verb == "DATA" && len(c.unread()) > 0 {

@@ -41,7 +41,9 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 	tc := tls.Server(c.raw, cfg)
 	end := time.Now().Add(c.cfg.Timeouts.Handshake)
 	c.raw.SetWriteDeadline(end)
-	_ = c.startWaiting(end, connecting) // stopWaiting reports the same error
+	// Between startWaiting and stopWaiting, a full server can evict the
+	// connection, which interrupts the handshake with errRevoked.
+	_ = c.startWaiting(end, phaseConnecting) // stopWaiting reports the same error
 	err := tc.Handshake()
 	if revoked := c.stopWaiting(); revoked != nil {
 		err = revoked
@@ -61,10 +63,11 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 	return nil
 }
 
-// rejectUnlistedProxy sends a plaintext rejection if err shows that an implicit
-// TLS handshake failed because the peer sent a PROXY header. Without it, the
-// proxy would have no indication that it's missing from our configuration. It
-// reports whether it sent the rejection.
+// rejectUnlistedProxy handles a load balancer that's missing from
+// Config.ProxyFrom. We don't expect its PROXY header, so on an implicit TLS
+// port the header shows up as a failed handshake. If err indicates that, we
+// send a plaintext rejection to tell the load balancer what's wrong. The result
+// reports whether we did.
 func (c *Conn) rejectUnlistedProxy(err error) bool {
 	record, notTLS := errors.AsType[tls.RecordHeaderError](err)
 	isProxy := c.implicitTLS && notTLS && hasProxyPrefix(record.RecordHeader[:])
@@ -80,7 +83,8 @@ func (c *Conn) rejectUnlistedProxy(err error) bool {
 }
 
 // reportFailedHandshake calls Config.HandshakeFailed, unless we closed the
-// connection ourselves or it looks like a health check.
+// connection ourselves or the peer looks like a health check, which connects to
+// an implicit TLS port and disconnects without sending anything.
 func (c *Conn) reportFailedHandshake(tc *tls.Conn, err error) {
 	disconnected := err == io.EOF || errors.Is(err, syscall.ECONNRESET)
 	silent := tc.ConnectionState().Version == 0 // no ClientHello was received
@@ -118,7 +122,7 @@ func (c *Conn) startTLS(arg string) error {
 		return nil
 	}
 
-	c.r, c.w = 0, 0 // discard pipelined plaintext
+	c.readPos, c.writePos = 0, 0 // discard pipelined plaintext
 	c.sendEntry(reply.TLSReady)
 	if err := c.flush(writeTimeout); err != nil {
 		return err
@@ -129,7 +133,7 @@ func (c *Conn) startTLS(arg string) error {
 
 	c.helloVerb = ""
 	c.inTransaction = false
-	c.dropReply = true // the client didn't send this RSET, so hide the reply
+	c.dropLibraryReply = true // the client didn't send this RSET, so hide the reply
 	c.passToLibrary("RSET")
 	return nil
 }

@@ -112,10 +112,10 @@ func TestPaceCountsWaitingOnly(t *testing.T) {
 	c, ch := chop([]byte(strings.Repeat("x", 1000)), 10, Config{})
 	p := c.newPace()
 	for len(ch.in) > 0 {
-		if err := c.fillMessage(&p, receiving); err != nil {
+		if err := c.fillMessage(&p, phaseReceiving); err != nil {
 			t.Fatal(err)
 		}
-		c.r = c.w
+		c.readPos = c.writePos
 	}
 	if p.bytes != 1000 || p.waited > time.Minute {
 		t.Errorf("%+v", p)

@@ -102,7 +102,7 @@ func TestBackupContainsWhatWasWritten(t *testing.T) {
 			t.Errorf("content of %d bytes differs", n)
 		}
 	}
-	if dropped != 1 || r.Trailer.Contents != int64(len(sizes)) || r.Trailer.Absent != 1 || r.Trailer.Counts.Databases[0].Pending != 3 {
+	if dropped != 1 || r.Trailer.ContentCount != int64(len(sizes)) || r.Trailer.Absent != 1 || r.Trailer.Counts.Databases[0].Pending != 3 {
 		t.Errorf("%d contents were dropped, want 1; tail %+v", dropped, r.Trailer)
 	}
 }
@@ -110,8 +110,9 @@ func TestBackupContainsWhatWasWritten(t *testing.T) {
 func TestProgressReachesTheTotal(t *testing.T) {
 	var contents, size int64
 	_, trailer, err := Check(bytes.NewReader(sample(t)), func(_ Header, n, b int64) { contents, size = n, b })
-	if err != nil || contents != trailer.Contents || size != trailer.Bytes {
-		t.Errorf("progress ended at %d items and %d bytes, want %d and %d; error: %v", contents, size, trailer.Contents, trailer.Bytes, err)
+	if err != nil || contents != trailer.ContentCount || size != trailer.ContentBytes {
+		t.Errorf("progress ended at %d items and %d bytes, want %d and %d; error: %v",
+			contents, size, trailer.ContentCount, trailer.ContentBytes, err)
 	}
 }
 

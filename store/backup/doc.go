@@ -51,51 +51,57 @@ const (
 var ErrDamaged = errors.New("the backup is corrupt or incomplete")
 
 // Header is the first record of a backup. It describes where and when the
-// backup was taken. Contents and Bytes are the expected totals; see Trailer for
-// what was actually written.
+// backup was taken.
+//
+// ContentCount and ContentBytes are the number and total size of the content
+// items that the backup should contain. An item is the raw data of one message.
+// See Trailer for what was actually written.
 type Header struct {
-	Boundary   string    `json:"boundary"` // cluster ID
-	Name       string    `json:"name"`
-	Generation uint64    `json:"generation"` // incremented by each recovery from a lost majority
-	Member     string    `json:"member"`     // name of the member that wrote the backup
-	Version    string    `json:"version"`    // that member's mailraft version
-	Index      uint64    `json:"index"`      // last log entry reflected in the state
-	Term       uint64    `json:"term"`
-	Time       mail.Time `json:"time"` // cluster time at that entry
-	Contents   int64     `json:"contents"`
-	Bytes      int64     `json:"content_bytes"`
-	// WithoutSafetyNet is set if the content of delivered mail was omitted,
-	// which happens when the cluster has multiple shards.
+	Boundary     string    `json:"boundary"` // cluster ID
+	Name         string    `json:"name"`
+	Generation   uint64    `json:"generation"` // incremented by each recovery from a lost majority
+	Member       string    `json:"member"`     // name of the member that wrote the backup
+	Version      string    `json:"version"`    // that member's mailraft version
+	Index        uint64    `json:"index"`      // Index and Term identify the last Raft log entry reflected in the state
+	Term         uint64    `json:"term"`
+	Time         mail.Time `json:"time"` // cluster time at that entry
+	ContentCount int64     `json:"contents"`
+	ContentBytes int64     `json:"content_bytes"`
+	// WithoutSafetyNet is set if the content of delivered mail (the Safety Net)
+	// was omitted. That happens when the cluster has multiple shards, groups of
+	// members that each store part of the mail, because a restore starts from a
+	// single member that wouldn't have space for all of it.
 	WithoutSafetyNet bool `json:"without_safetynet,omitempty"`
 }
 
 // Trailer is the last record of a backup. It summarizes what was written.
+// ContentCount and ContentBytes only include complete items.
 type Trailer struct {
-	Contents int64 `json:"contents"`
-	Bytes    int64 `json:"content_bytes"`
-	State    int64 `json:"state_bytes"`
+	ContentCount int64 `json:"contents"`
+	ContentBytes int64 `json:"content_bytes"`
+	StateBytes   int64 `json:"state_bytes"`
 	// Expired is the number of content items omitted because their messages
 	// expired during the backup.
 	Expired int64 `json:"expired,omitempty"`
 	// Absent is the number of content items that are still needed, but that no
 	// member could supply.
-	Absent      int64            `json:"absent"`
-	AbsentFirst []mail.ContentID `json:"absent_first,omitempty"` // IDs of the first 100 absent items
-	Counts      Counts           `json:"counts"`
-	SHA256      string           `json:"sha256"` // hex digest of everything before the trailer
+	Absent         int64            `json:"absent"`
+	FirstAbsentIDs []mail.ContentID `json:"absent_first,omitempty"` // IDs of the first 100 absent items
+	Counts         Counts           `json:"counts"`
+	SHA256         string           `json:"sha256"` // hex digest of everything before the trailer
 }
 
 // Counts summarizes the messages in a backup. This includes the Safety Net,
 // where delivered messages are retained so that they can be resubmitted if a
 // mailbox server loses them.
 type Counts struct {
-	Messages  int64      `json:"messages"`
-	Active    int64      `json:"active"`                 // not yet delivered
-	Finished  int64      `json:"safetynet"`              // in the Safety Net
-	Lost      int64      `json:"content_lost,omitempty"` // messages whose content has been declared lost
-	Oldest    mail.Time  `json:"oldest,omitzero"`        // Oldest and Newest are acceptance times
-	Newest    mail.Time  `json:"newest,omitzero"`
-	Databases []Database `json:"databases"`
+	Messages    int64      `json:"messages"`
+	Active      int64      `json:"active"`                 // not yet delivered
+	InSafetyNet int64      `json:"safetynet"`              // in the Safety Net
+	Lost        int64      `json:"content_lost,omitempty"` // messages whose content has been declared lost
+	Oldest      mail.Time  `json:"oldest,omitzero"`        // Oldest and Newest are acceptance times
+	Newest      mail.Time  `json:"newest,omitzero"`
+	Databases   []Database `json:"databases"`
 }
 
 // Database summarizes the messages for one mailbox database. Oldest and Newest

@@ -18,15 +18,17 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// Reader reads a backup sequentially, in order to restore or verify it. Read
-// State to the end, then call ReadContents, then Close.
+// Reader reads a backup sequentially, in order to restore or verify it. The
+// file is a series of checksummed records: a header, the state, the content of
+// each message, and a trailer (see magic for the layout). Read State to the
+// end, then call ReadContents, then Close.
 //
 // Don't rely on any of the data until Close has returned nil. Missing records
 // can only be detected from the trailer at the end of the file. Errors caused
 // by a corrupt or truncated file wrap ErrDamaged.
 type Reader struct {
 	Header  Header
-	Trailer Trailer // complete only after Close
+	Trailer Trailer // holds running content totals until Close reads the real trailer
 
 	in   *bufio.Reader
 	sum  hash.Hash // running SHA-256 of everything before the trailer
@@ -61,6 +63,7 @@ func NewReader(in io.Reader) (*Reader, error) {
 	return r, r.err
 }
 
+// fail sets r.err to an error wrapping ErrDamaged, unless it's already set.
 func (r *Reader) fail(format string, a ...any) {
 	if r.err == nil {
 		r.err = fmt.Errorf("%w: %s", ErrDamaged, fmt.Sprintf(format, a...))
@@ -122,6 +125,8 @@ func (r *Reader) failRead(err error) {
 	}
 }
 
+// decodeJSON decodes the payload of r.next into v, without advancing to the
+// next record. On failure, it sets r.err.
 func (r *Reader) decodeJSON(v any) {
 	if r.err == nil {
 		if err := json.Unmarshal(r.next.payload, v); err != nil {
@@ -139,7 +144,7 @@ func (r *Reader) State() io.Reader { return &recordStream{reader: r, kind: kindS
 type recordStream struct {
 	reader  *Reader
 	kind    kind
-	started bool   // reader.next has been consumed, so advance before using it again
+	started bool   // false until the first Read, which must use the record already in reader.next rather than advance
 	rest    []byte // unread part of the current payload
 }
 
@@ -183,6 +188,8 @@ func (r *Reader) ReadContents(write func(mail.Content, []byte) error, done func(
 	return r.err
 }
 
+// readContent reads and verifies the data records of the item c. It leaves
+// r.next at the first record after the item.
 func (r *Reader) readContent(
 	c mail.Content, write func(mail.Content, []byte) error, done func(mail.Content, bool) error,
 ) error {
@@ -202,8 +209,8 @@ func (r *Reader) readContent(
 		complete = false
 	}
 	if complete { // count it first, because done may report progress
-		r.Trailer.Contents++
-		r.Trailer.Bytes += size
+		r.Trailer.ContentCount++
+		r.Trailer.ContentBytes += size
 	}
 	if err := done(c, complete); err != nil {
 		return err
@@ -226,8 +233,8 @@ func (r *Reader) Close() error {
 	case r.err != nil:
 	case r.Trailer.SHA256 != hex.EncodeToString(r.sum.Sum(nil)):
 		r.fail("file checksum mismatch")
-	case r.Trailer.Contents != seen.Contents || r.Trailer.Bytes != seen.Bytes:
-		r.fail("content count or total size mismatch (found %d items, expected %d)", seen.Contents, r.Trailer.Contents)
+	case r.Trailer.ContentCount != seen.ContentCount || r.Trailer.ContentBytes != seen.ContentBytes:
+		r.fail("content count or total size mismatch (found %d items, expected %d)", seen.ContentCount, r.Trailer.ContentCount)
 	default:
 		if _, err := r.in.ReadByte(); err == nil {
 			r.fail("unexpected data after the trailer")
@@ -251,7 +258,7 @@ func Check(in io.Reader, progress func(h Header, contents, bytes int64)) (h Head
 	ignore := func(mail.Content, []byte) error { return nil }
 	err = r.ReadContents(ignore, func(mail.Content, bool) error {
 		if progress != nil {
-			progress(r.Header, r.Trailer.Contents, r.Trailer.Bytes)
+			progress(r.Header, r.Trailer.ContentCount, r.Trailer.ContentBytes)
 		}
 		return nil
 	})

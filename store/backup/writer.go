@@ -19,12 +19,15 @@ import (
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Writer writes a backup as a stream, so that a member can send one without
-// storing it first. Call Write with the state's rows, then WriteContent for
-// each message's content, then Close.
+// storing it first. The file is a series of checksummed records (see magic for
+// the layout). Call Write with the serialized replicated state, then
+// WriteContent for each message's content, then Close.
 //
 // Errors are sticky: once a write has failed, nothing more is written. See Err.
 type Writer struct {
-	out     io.Writer
+	out io.Writer
+	// sum is the SHA-256 of everything written so far. It goes in the trailer,
+	// along with the running totals.
 	sum     hash.Hash
 	trailer Trailer
 	err     error
@@ -46,6 +49,8 @@ func (w *Writer) write(p []byte) {
 	}
 }
 
+// writeRecord writes the kind, the payload's length, the payload and a CRC-32C
+// of all three.
 func (w *Writer) writeRecord(k kind, payload []byte) {
 	head := binary.BigEndian.AppendUint32([]byte{byte(k)}, uint32(len(payload)))
 	sum := crc32.Update(crc32.Checksum(head, castagnoli), castagnoli, payload)
@@ -91,7 +96,7 @@ func (w *Writer) Write(p []byte) (int, error) {
 	for chunk := range slices.Chunk(p, maxPayloadSize) {
 		w.writeRecord(kindState, chunk)
 	}
-	w.trailer.State += int64(len(p))
+	w.trailer.StateBytes += int64(len(p))
 	return len(p), w.err
 }
 
@@ -112,28 +117,30 @@ func (w *Writer) WriteContent(c mail.Content, r io.Reader) error {
 		err = fmt.Errorf("content %s is %d bytes, expected %d", c.ID, n, c.Size)
 	}
 	if err != nil {
+		// We can't take back what's already been streamed, so tell the reader
+		// to discard it.
 		w.writeRecord(kindDrop, nil)
 		return err
 	}
-	w.trailer.Contents++
-	w.trailer.Bytes += c.Size
+	w.trailer.ContentCount++
+	w.trailer.ContentBytes += c.Size
 	return nil
 }
 
-// maxAbsentIDs is the maximum length of Trailer.AbsentFirst.
+// maxAbsentIDs is the maximum length of Trailer.FirstAbsentIDs.
 const maxAbsentIDs = 100
 
 // RecordAbsent records in the trailer that content is still needed but that no
 // member could supply it.
 func (w *Writer) RecordAbsent(id mail.ContentID) {
 	w.trailer.Absent++
-	if len(w.trailer.AbsentFirst) < maxAbsentIDs {
-		w.trailer.AbsentFirst = append(w.trailer.AbsentFirst, id)
+	if len(w.trailer.FirstAbsentIDs) < maxAbsentIDs {
+		w.trailer.FirstAbsentIDs = append(w.trailer.FirstAbsentIDs, id)
 	}
 }
 
-// RecordExpired records in the trailer that content was omitted because it
-// expired during the backup.
+// RecordExpired records in the trailer that content was omitted because its
+// message expired, and was deleted from the cluster, during the backup.
 func (w *Writer) RecordExpired() { w.trailer.Expired++ }
 
 // Err returns the first error that occurred while writing the backup.

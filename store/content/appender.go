@@ -3,28 +3,31 @@ package content
 import "fmt"
 
 const (
-	maxCoalesce = 1 << 20   // maximum bytes of small records combined into one write
-	minDirect   = 64 << 10  // records of this many bytes or more bypass the write buffer
-	maxEntries  = 128 << 10 // blobs per segment; bounds the open segment's in-memory index
+	maxCoalesce        = 1 << 20   // maximum bytes of small records combined into one write
+	minDirect          = 64 << 10  // records of this many bytes or more bypass the write buffer
+	maxBlobsPerSegment = 128 << 10 // blobs per segment; bounds the open segment's in-memory index
 )
 
-// appender implements group commit. It takes every queued request, appends the
-// records to the open segment and syncs once, so that concurrent uploads share
-// the cost of the sync. An upload is only acknowledged after that sync.
+// appender writes uploaded blobs to disk using group commit. It takes every
+// queued request, appends the records to the open segment and syncs once, so
+// that concurrent uploads share the cost of the sync. An upload is only
+// acknowledged after that sync.
 //
-// A large blob arrives as several requests, one per chunk and one for the end
-// record. Only a blob's last request has a done callback and produces an index
-// entry.
+// Each request carries one record. A small blob is a single request, while a
+// large blob arrives as one request per chunk and one for the end record. Only
+// a blob's last request has a done callback and produces an index entry.
 //
-// The appender runs in a single goroutine, which owns its fields.
+// The appender also rolls the segment when necessary, which means sealing it so
+// that the next record starts a new one. It runs in a single goroutine, which
+// owns its fields.
 type appender struct {
 	*Store
-	file    *segmentFile // the open segment, or nil
-	entries int          // number of blobs in the open segment
+	file      *segmentFile // the open segment, or nil
+	blobCount int          // number of blobs in the open segment
 
-	writeBuf []byte           // small records waiting to be written at file.end
-	buffered []appendedRecord // requests covered by the next write
-	pending  []appendedRecord // blobs that are fully written but not yet synced
+	writeBuf  []byte           // small records waiting to be written at file.end
+	unwritten []appendedRecord // requests whose records will go out in the next write
+	unsynced  []appendedRecord // last requests of blobs that are fully written but not yet synced
 }
 
 // appendedRecord is a request whose record has been assigned an offset in the
@@ -61,8 +64,8 @@ func (a *appender) writeBatch(batch []*request) {
 		batch[i] = nil
 	}
 	a.flushWriteBuf()
-	if len(a.pending) > 0 {
-		a.syncPending()
+	if len(a.unsynced) > 0 {
+		a.syncAndAcknowledge()
 	}
 }
 
@@ -79,7 +82,7 @@ func (a *appender) appendRecord(r *request) {
 		return
 	}
 	b, e := a.encodeRecord(r)
-	a.buffered = append(a.buffered, appendedRecord{request: r, entry: e})
+	a.unwritten = append(a.unwritten, appendedRecord{request: r, entry: e})
 	if direct {
 		a.writeRecords(b.b)
 	} else {
@@ -92,19 +95,20 @@ func (a *appender) appendRecord(r *request) {
 }
 
 // prepareFile ensures that a segment is open and has space for r's n-byte
-// record, starting a new one if necessary. It also returns an error if the
-// store or the upload has failed, or the upload was aborted.
+// record. It starts a new segment if the current one is full, or if
+// Store.Forget has requested one. It returns an error if the store or the
+// upload has failed, or the upload was aborted.
 func (a *appender) prepareFile(r *request, n int64) error {
 	if a.file != nil {
 		end := a.file.end + int64(len(a.writeBuf))
 		isFull := end+n > a.SegmentSize && end > segmentHeaderLen // an empty segment accepts a record of any size
-		if isFull || a.entries >= maxEntries || a.isRollWanted() {
+		if isFull || a.blobCount >= maxBlobsPerSegment || a.isRollWanted() {
 			a.rollSegment()
 		}
 	}
 
-	// Check for failures after rolling, because its flush may have failed to
-	// write an earlier chunk of this blob.
+	// Check for failures only after rolling. Rolling flushes writeBuf, and that
+	// write may have failed for an earlier chunk of this blob.
 	if err := a.failed(); err != nil {
 		return err
 	}
@@ -118,12 +122,12 @@ func (a *appender) prepareFile(r *request, n int64) error {
 	if a.file != nil {
 		return nil
 	}
-	f, err := a.createFile(r.writer.id)
+	f, err := a.createSegment(r.writer.id)
 	if err != nil {
 		return a.failUnlessFull(err)
 	}
 	a.file = f
-	a.entries = 0
+	a.blobCount = 0
 	a.setOpenSegment(f.segmentID)
 	return nil
 }
@@ -141,20 +145,24 @@ func (a *appender) encodeRecord(r *request) (*buffer, entry) {
 		r.writer.extents = append(r.writer.extents, extent{segment: a.file.number, off: off, length: uint32(len(b.data()))})
 		a.mu.Unlock()
 	case kindEnd:
+		// An end record's data is the list of chunk locations. Only now that
+		// all the chunks have been placed is the list complete.
 		b = newBuffer(len(r.writer.extents) * extentLen)
 		b.b = appendExtents(b.b, r.writer.extents)
-		e.span = a.file.number - r.writer.extents[0].segment
+		e.segmentsBack = a.file.number - r.writer.extents[0].segment
 	}
 	r.header.length = uint32(len(b.data()))
 	r.header.dataSum = checksum(b.data())
-	r.header.synced = uint32(a.file.synced) // lets recovery distinguish corruption from a torn write
+	r.header.syncedEnd = uint32(a.file.syncedEnd) // lets recovery distinguish corruption from a torn write
 	r.header.encode(b.b, a.file.marker, off)
+	// Count each blob once, at its last record.
 	if r.done != nil {
-		a.entries++
+		a.blobCount++
 	}
 	return b, e
 }
 
+// flushWriteBuf writes any buffered records to the segment, without syncing.
 func (a *appender) flushWriteBuf() {
 	if len(a.writeBuf) > 0 {
 		a.writeRecords(a.writeBuf)
@@ -162,7 +170,7 @@ func (a *appender) flushWriteBuf() {
 	}
 }
 
-// writeRecords appends b, which holds the records for a.buffered, to the open
+// writeRecords appends b, which holds the records for a.unwritten, to the open
 // segment. If the disk is full, only those requests fail and the next write
 // reuses the offset. Any other error stops the store.
 func (a *appender) writeRecords(b []byte) {
@@ -170,26 +178,26 @@ func (a *appender) writeRecords(b []byte) {
 	if err == nil {
 		err = a.failUnlessFull(a.file.write(b))
 	}
-	for _, p := range a.buffered {
+	for _, p := range a.unwritten {
 		if err != nil {
 			a.failRequest(p.request, err)
 			continue
 		}
 		a.queue.free(p.request)
-		a.records.Add(1)
-		a.written.Add(int64(p.request.header.length) + headerLen)
+		a.recordsWritten.Add(1)
+		a.bytesWritten.Add(int64(p.request.header.length) + headerLen)
 		if p.request.done != nil {
-			a.pending = append(a.pending, p)
+			a.unsynced = append(a.unsynced, p)
 		}
 	}
-	clear(a.buffered)
-	a.buffered = a.buffered[:0]
+	clear(a.unwritten)
+	a.unwritten = a.unwritten[:0]
 }
 
-// syncPending syncs the segment and reports the result to each pending upload.
-// This is the commit point: after a successful sync, the blobs will survive a
-// power failure.
-func (a *appender) syncPending() {
+// syncAndAcknowledge syncs the segment and reports the result to each upload in
+// a.unsynced. This is the commit point: after a successful sync, the blobs will
+// survive a power failure.
+func (a *appender) syncAndAcknowledge() {
 	err := a.failed()
 	if err == nil {
 		if err = a.file.sync(); err != nil {
@@ -198,17 +206,17 @@ func (a *appender) syncPending() {
 		a.syncs.Add(1)
 	}
 	if err == nil {
-		a.publishContents(a.file.end, a.pending)
+		a.publishContents(a.file.end, a.unsynced)
 	}
-	for _, p := range a.pending {
+	for _, p := range a.unsynced {
 		if err != nil {
 			a.failRequest(p.request, err)
 		} else {
 			p.request.done(nil)
 		}
 	}
-	clear(a.pending)
-	a.pending = a.pending[:0]
+	clear(a.unsynced)
+	a.unsynced = a.unsynced[:0]
 }
 
 // failRequest reports that r's record wasn't stored. Chunks have no callback,
@@ -232,8 +240,8 @@ func (a *appender) rollSegment() {
 		return
 	}
 	a.flushWriteBuf()
-	if a.file.synced < a.file.end || len(a.pending) > 0 {
-		a.syncPending()
+	if a.file.syncedEnd < a.file.end || len(a.unsynced) > 0 {
+		a.syncAndAcknowledge()
 	}
 	f := a.file
 	a.file = nil

@@ -9,9 +9,9 @@ type buffer struct {
 	class int    // index into sizeClasses
 }
 
-// sizeClasses lists the data capacities of pooled buffers. The smaller classes
-// keep thousands of slow sessions with small messages from holding 256 KiB
-// each.
+// sizeClasses lists the data capacities of pooled buffers. If every buffer had
+// the maximum size (maxChunk, 256 KiB), thousands of slow SMTP sessions would
+// each hold that much memory even for a small message.
 var sizeClasses = [...]int{4 << 10, 16 << 10, 64 << 10, maxChunk}
 
 // pools holds the free buffers for each size class.

@@ -18,21 +18,23 @@ import (
 // while other members still have an intact copy. A running member calls
 // VerifySegment. Check is the offline equivalent for a stopped member.
 
-// VerifySegment verifies the blobs in the first sealed segment numbered number
-// or higher, and calls bad for each corrupt one. It returns the number to pass
-// to the next call, or 0 if there is no such segment. An error means that some
-// blobs weren't verified, but next is still valid and the caller can continue.
+// VerifySegment verifies the blobs in one sealed segment, and calls bad for
+// each corrupt one. It picks the first segment whose number is at least from,
+// and returns the value of from for the next call, or 0 if there was no such
+// segment. To verify the whole store, start at 1 and repeat until next is 0. An
+// error means that some blobs weren't verified, but next is still valid and the
+// caller can continue.
 //
 // wait lets the caller throttle disk reads. It is called with each blob's size
 // in bytes before the blob is read. If it returns false, VerifySegment stops
 // with ErrClosed.
 func (s *Store) VerifySegment(
-	number uint32, wait func(size int64) bool, bad func(mail.Content, error),
+	from uint32, wait func(size int64) bool, bad func(mail.Content, error),
 ) (next uint32, err error) {
 	s.mu.RLock()
 	sealed := s.sealed
 	s.mu.RUnlock()
-	i := slices.IndexFunc(sealed.segments, func(seg *segment) bool { return seg.number >= number })
+	i := slices.IndexFunc(sealed.segments, func(seg *segment) bool { return seg.number >= from })
 	if i < 0 {
 		return 0, nil
 	}
@@ -43,7 +45,7 @@ func (s *Store) VerifySegment(
 	if err == nil {
 		defer f.Close()
 	} else {
-		f = nil // the slow path below will report the error
+		f = nil // skip isIntact; verifyWithBuffer reopens the file and reports any error
 	}
 
 	var skipped error // first error that kept a blob from being verified
@@ -54,8 +56,9 @@ func (s *Store) VerifySegment(
 		if f != nil && isIntact(f, seg.segmentID, e, b) {
 			return nil
 		}
-		// Only verify the instance that readers would get. Corruption in a
-		// superseded one is harmless.
+		// The quick check was inconclusive, so read the blob the normal way.
+		// Readers only use a blob's newest instance, so corruption in an older
+		// one is harmless and we skip it.
 		ok, err := s.isNewestInstance(e, seg.number, cache)
 		if err == nil && ok {
 			err = s.verifyWithBuffer(e.ID, b)
@@ -74,16 +77,16 @@ func (s *Store) VerifySegment(
 	return seg.number + 1, nil
 }
 
-// isIntact reports whether e is a small blob with a valid record in f, using b
-// as scratch space. This fast path avoids the lookup and file open that
-// Store.Open needs. A false result is inconclusive, so the caller must fall
-// back to Store.Open.
-func isIntact(f vfs.File, at segmentID, e entry, b []byte) bool {
+// isIntact reports whether the index entry e describes a small (single-record)
+// blob whose record in the segment file f is valid. b is scratch space. This
+// fast path avoids the lookup and file open that Store.Open needs. A false
+// result is inconclusive, so the caller must fall back to Store.Open.
+func isIntact(f vfs.File, segID segmentID, e entry, b []byte) bool {
 	if e.isLarge() {
 		return false
 	}
 	b = b[:e.recordLen()]
-	h, err := readRecord(f, at, e.off, b)
+	h, err := readRecord(f, segID, e.off, b)
 	isExpected := h.kind == kindSmall && h.content == e.Content
 	return err == nil && isExpected && xxhash.Sum64(b[headerLen:]) == e.Sum
 }
@@ -100,7 +103,7 @@ func (s *Store) verifyWithBuffer(id mail.ContentID, b []byte) error {
 		return err
 	}
 	defer r.Close()
-	if err := r.loadPart(0); err != nil { // even an empty blob has a record to verify
+	if err := r.loadPart(0); err != nil { // an empty blob has a record too, but Read would return EOF without verifying it
 		return err
 	}
 	_, err = io.CopyBuffer(io.Discard, struct{ io.Reader }{r}, b)

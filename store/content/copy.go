@@ -7,13 +7,18 @@ import (
 	"mailraft/internal/mail"
 )
 
-// copier compacts sparse segments for a sweep by copying their live blobs to a
-// new segment. It doesn't use the appender's segment, so old blobs stay
-// together and incoming mail isn't delayed. Lookups don't see the copies until
-// seal succeeds.
+// copier does the copying for compaction. When a segment holds only a few live
+// (still needed) blobs, Store.Sweep uses a copier to move them to a new segment
+// so that the old one can be deleted. Call copyContent for each blob, then
+// either seal or discard.
+//
+// A copier writes its own segment rather than the one that receives uploads, so
+// old blobs stay together and incoming mail isn't delayed. Lookups don't see
+// the copies until seal succeeds.
 type copier struct {
 	*Store
-	file    *segmentFile // destination segment; nil until the first copy
+	file *segmentFile // destination segment; nil until the first copy
+	// entries holds the index entries for the blobs in file.
 	entries []entry
 	copied  map[mail.ContentID]bool // blobs already in file
 }
@@ -34,19 +39,21 @@ func (c *copier) copyContent(id mail.ContentID) error {
 	defer r.Close()
 
 	if c.file == nil {
-		if c.file, err = c.createFile(id); err != nil {
+		if c.file, err = c.createSegment(id); err != nil {
 			return c.failUnlessFull(err)
 		}
 	}
 
 	e := entry{Content: r.content, off: uint32(c.file.end)}
+	// Copy the records that hold data (r.parts), and collect their new
+	// locations in extents.
 	extents := make([]extent, 0, len(r.parts))
 	for i, p := range r.parts {
 		if err := r.loadPart(i); err != nil {
 			return err
 		}
-		r.loaded = noPart // writeRecord overwrites the header in the reader's buffer
-		h := header{kind: p.kind, chunk: p.number, content: r.content}
+		r.loaded = noPart // writeRecord overwrites the header in r.buf, so r must not reuse it
+		h := header{kind: p.kind, chunk: p.chunk, content: r.content}
 		if p.kind == kindChunk {
 			h.content = mail.Content{ID: id, Size: p.start} // a chunk's Size is its offset within the blob
 		}
@@ -56,6 +63,8 @@ func (c *copier) copyContent(id mail.ContentID) error {
 		}
 	}
 
+	// A large blob's index entry points to its end record, whose header holds
+	// the number of chunks.
 	if e.isLarge() {
 		e.off = uint32(c.file.end)
 		b := newBuffer(len(extents) * extentLen)
@@ -71,6 +80,8 @@ func (c *copier) copyContent(id mail.ContentID) error {
 	return nil
 }
 
+// writeRecord appends a record with header h and b's data to the new segment. A
+// write error stops the whole store, unless the disk is merely full.
 func (c *copier) writeRecord(h header, b *buffer) error {
 	h.length = uint32(len(b.data()))
 	h.dataSum = checksum(b.data())

@@ -225,7 +225,7 @@ func TestContentsSkipsNothingAfterIndexRebuild(t *testing.T) {
 	for n := range count {
 		mustPut(t, s, n, 100)
 	}
-	s.Seal()
+	s.RollAndWait()
 
 	flip := func(suffix string, off int64) {
 		name := fileNames(t, fs, suffix)[0]

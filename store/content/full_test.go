@@ -125,7 +125,7 @@ func TestSweepDiscardsACopyThatCannotBeSynced(t *testing.T) {
 func TestSweepDeletesAnEmptySegmentWithoutAnIndex(t *testing.T) {
 	fs := newFaultyFS(vfs.NewMem())
 	s := mustOpen(t, Options{FS: fs})
-	empty, err := s.createFile(testID(1))
+	empty, err := s.createSegment(testID(1))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,7 +145,7 @@ func TestSweepDeletesTheOtherSegmentsIfOneCannotBeRemoved(t *testing.T) {
 	s := mustOpen(t, Options{FS: fs})
 	for n := range 3 {
 		mustPut(t, s, n, 1000)
-		s.Seal()
+		s.RollAndWait()
 	}
 	failure := error(syscall.EIO)
 	fs.before = func(string) (err error) {

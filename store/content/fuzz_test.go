@@ -13,7 +13,7 @@ import (
 func FuzzHeader(f *testing.F) {
 	for _, h := range []header{
 		{kind: kindSmall, length: 10, content: mail.Content{ID: testID(1), Size: 10, Sum: 5, NotAfter: 7}},
-		{kind: kindChunk, chunk: 3, length: maxChunk, synced: 100, content: mail.Content{ID: testID(2), Size: 3 * maxChunk}},
+		{kind: kindChunk, chunk: 3, length: maxChunk, syncedEnd: 100, content: mail.Content{ID: testID(2), Size: 3 * maxChunk}},
 		{kind: kindEnd, chunk: 2, length: 2 * extentLen, content: mail.Content{ID: testID(2), Size: maxChunk + 1}},
 	} {
 		b := make([]byte, headerLen)

@@ -18,7 +18,8 @@ import (
 //
 //   - Blocks of entries, sorted by ID. An entry holds a blob's ID, size and
 //     checksum, and the location of its last record.
-//   - The fence pointers, or fences, which are the first ID of each block.
+//   - The first ID of each block. These IDs are called fence pointers, or
+//     fences.
 //   - A trailer (see decodeTrailer).
 //
 // Only the fences and the trailer are kept in memory, at a quarter of a byte
@@ -28,27 +29,31 @@ import (
 // An index is derived entirely from the segment's records, so a corrupt one can
 // be rebuilt (see rebuildIndex).
 const (
-	entryLen     = contentLen + 8
+	entryLen     = encodedContentLen + 8
 	blockEntries = 64
-	blockLen     = blockEntries*entryLen + 4 // entries, then a checksum that also covers the segment number
+	blockLen     = blockEntries*entryLen + 4 // entries, then a 4-byte checksum that also covers the segment number
 	fenceLen     = len(mail.ContentID{})
 	trailerLen   = 64
 )
 
 var indexMagic = [8]byte{'m', 'r', 'i', 'n', 'd', 'e', 'x', '\n'}
 
+// errIndexRead marks a failed read of an index block. rebuildIndex treats it as
+// corruption.
 var errIndexRead = errors.New("read index")
 
-// segment is the in-memory part of a sealed segment's index. It is immutable
-// once it has been added to a table.
+// segment describes a sealed segment, and holds the in-memory part of its
+// index. It is immutable once it has been added to Store.sealed.
 type segment struct {
 	segmentID
-	end        int64            // offset just past the last record
-	count      int              // number of blobs
-	max        mail.ContentID   // highest ID
-	fences     []mail.ContentID // first ID of each block
-	entries    []entry          // nil if the index is on disk; see saveIndex and rebuildIndex
-	readFailed bool             // part of the segment was unreadable, possibly only temporarily
+	end     int64            // offset just past the last record
+	count   int              // number of blobs
+	maxID   mail.ContentID   // highest ID
+	fences  []mail.ContentID // first ID of each block
+	entries []entry          // all entries, sorted by ID, if the index exists only in memory; nil if it's on disk
+	// readFailed is set if a read failed while building the index, which may
+	// therefore be missing blobs. The failure may only have been temporary.
+	readFailed bool
 }
 
 // newSegment builds an in-memory index from entries, which it sorts and
@@ -67,7 +72,7 @@ func newSegment(segID segmentID, end int64, entries []entry) *segment {
 		s.fences = append(s.fences, kept[i].ID)
 	}
 	if len(kept) > 0 {
-		s.max = kept[len(kept)-1].ID
+		s.maxID = kept[len(kept)-1].ID
 	}
 	return s
 }
@@ -76,32 +81,35 @@ func sortEntries(entries []entry) {
 	slices.SortStableFunc(entries, func(a, b entry) int { return a.ID.Compare(b.ID) })
 }
 
+// appendEntry appends the encoding of e to b. It takes entryLen bytes: the
+// mail.Content, followed by off and segmentsBack as 4 bytes each.
 func appendEntry(b []byte, e entry) []byte {
 	var c [entryLen]byte
 	putContent(c[:], e.Content)
-	binary.LittleEndian.PutUint32(c[contentLen:], e.off)
-	binary.LittleEndian.PutUint32(c[contentLen+4:], e.span)
+	binary.LittleEndian.PutUint32(c[encodedContentLen:], e.off)
+	binary.LittleEndian.PutUint32(c[encodedContentLen+4:], e.segmentsBack)
 	return append(b, c[:]...)
 }
 
-// decodeBlock verifies and decodes one index block. number is the segment's number.
-func decodeBlock(b []byte, number uint32) ([]entry, error) {
+// decodeBlock verifies and decodes one index block. The segment's number is
+// part of the block's checksum.
+func decodeBlock(b []byte, segmentNumber uint32) ([]entry, error) {
 	n := (len(b) - 4) / entryLen
 	if n <= 0 || len(b) != n*entryLen+4 ||
-		binary.LittleEndian.Uint32(b[n*entryLen:]) != checksumAt(b[:n*entryLen], number) {
+		binary.LittleEndian.Uint32(b[n*entryLen:]) != checksumAt(b[:n*entryLen], segmentNumber) {
 		return nil, fmt.Errorf("index block: %w", errMalformed)
 	}
 	entries := make([]entry, n)
 	for i := range entries {
 		c := b[i*entryLen:]
 		entries[i] = entry{
-			Content: getContent(c),
-			off:     binary.LittleEndian.Uint32(c[contentLen:]),
-			span:    binary.LittleEndian.Uint32(c[contentLen+4:]),
+			Content:      getContent(c),
+			off:          binary.LittleEndian.Uint32(c[encodedContentLen:]),
+			segmentsBack: binary.LittleEndian.Uint32(c[encodedContentLen+4:]),
 		}
-		// A span greater than number would put the first chunk before the first
-		// segment.
-		if entries[i].Size < 0 || entries[i].Size > maxContent || entries[i].span > number {
+		// The blob's first chunk is in segment segmentNumber-segmentsBack,
+		// which can't be negative.
+		if entries[i].Size < 0 || entries[i].Size > maxBlobSize || entries[i].segmentsBack > segmentNumber {
 			return nil, fmt.Errorf("index entry: %w", errMalformed)
 		}
 	}
@@ -131,7 +139,7 @@ func encodeIndex(seg *segment) []byte {
 	le.PutUint64(trailer[24:], uint64(seg.end))
 	le.PutUint32(trailer[32:], uint32(seg.count))
 	le.PutUint32(trailer[36:], checksum(b[at:]))
-	copy(trailer[40:], seg.max[:])
+	copy(trailer[40:], seg.maxID[:])
 	le.PutUint32(trailer[60:], checksum(trailer[:60]))
 	return append(b, trailer...)
 }
@@ -162,9 +170,11 @@ func decodeTrailer(trailer []byte) (seg *segment, fencesSum uint32, err error) {
 		segmentID: segmentID{number: le.Uint32(trailer[12:]), marker: le.Uint64(trailer[16:])},
 		end:       int64(le.Uint64(trailer[24:])),
 		count:     int(le.Uint32(trailer[32:])),
-		max:       mail.ContentID(trailer[40:56]),
+		maxID:     mail.ContentID(trailer[40:56]),
 	}
-	if seg.end < segmentHeaderLen || seg.end > 2*maxContent || int64(seg.count)*headerLen > seg.end {
+	// Reject impossible values. Every entry needs at least a record header in
+	// the segment, and offsets must fit in 32 bits.
+	if seg.end < segmentHeaderLen || seg.end > 2*maxBlobSize || int64(seg.count)*headerLen > seg.end {
 		return nil, 0, fmt.Errorf("index trailer: %w", errMalformed)
 	}
 	return seg, le.Uint32(trailer[36:]), nil
@@ -228,7 +238,7 @@ func (s *Store) loadIndex(segID segmentID) (*segment, error) {
 // The file is renamed into place atomically, so an invalid index always
 // indicates corruption rather than a crash.
 func (s *Store) writeIndex(seg *segment) error {
-	tmpPath := s.path(seg.segmentID, newSuffix)
+	tmpPath := s.path(seg.segmentID, tmpIndexSuffix)
 	f, err := s.FS.Create(tmpPath, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return fmt.Errorf("create index %s: %w", seg.segmentID, err)
@@ -258,7 +268,7 @@ type blockCache map[blockKey][]entry
 
 type blockKey struct {
 	segment *segment
-	number  int
+	block   int
 }
 
 // maxCachedBlocks limits a blockCache to a few MB. A full cache is simply cleared.
@@ -267,8 +277,9 @@ const maxCachedBlocks = 1000
 // findInSegment searches seg's index for id and reports whether it was found.
 // It returns an error if the index can't be read.
 func (s *Store) findInSegment(seg *segment, id mail.ContentID, cache blockCache) (entry, bool, error) {
+	// Only the last block whose first ID is at most id can contain it.
 	i := sort.Search(len(seg.fences), func(i int) bool { return seg.fences[i].Compare(id) > 0 }) - 1
-	if i < 0 || id.Compare(seg.max) > 0 {
+	if i < 0 || id.Compare(seg.maxID) > 0 {
 		return entry{}, false, nil
 	}
 	entries, err := s.readBlock(seg, i, cache)
@@ -290,7 +301,7 @@ func (s *Store) readBlock(seg *segment, i int, cache blockCache) ([]entry, error
 	if seg.entries != nil {
 		return seg.entries[i*blockEntries : min((i+1)*blockEntries, seg.count)], nil
 	}
-	at := blockKey{segment: seg, number: i}
+	at := blockKey{segment: seg, block: i}
 	if entries, ok := cache[at]; ok {
 		return entries, nil
 	}

@@ -10,8 +10,11 @@ import "sync"
 // Commit never blocks, because its final buffer is already in memory.
 const maxQueued = 32 << 20
 
-// request tells the appender to write a record or to seal the open segment.
+// request tells the appender to write a record or to seal the open segment. A
+// small blob needs one request. A large blob needs one for each chunk, and a
+// final one for the end record that lists the chunks' locations.
 type request struct {
+	// writer is the upload that the record belongs to.
 	writer *Writer
 	buf    *buffer // nil for an end record, which the appender builds itself
 	header header
@@ -22,13 +25,15 @@ type request struct {
 // recordLen returns the record's length in bytes, including its header.
 func (r *request) recordLen() int {
 	if r.header.kind == kindEnd {
+		// An end record has no buffer yet. Its header holds the number of
+		// chunks, and its data will be one extent (location) per chunk.
 		return headerLen + int(r.header.chunk)*extentLen
 	}
 	return len(r.buf.b)
 }
 
-// size returns the number of bytes that r counts toward maxQueued.
-func (r *request) size() int64 {
+// queuedBytes returns the number of bytes that r counts toward maxQueued.
+func (r *request) queuedBytes() int64 {
 	if r.buf == nil {
 		return 0
 	}
@@ -70,7 +75,7 @@ func (q *queue) put(wait bool, r *request) error {
 		return q.err
 	}
 	q.items = append(q.items, r)
-	q.bytes += r.size()
+	q.bytes += r.queuedBytes()
 	q.notEmpty.Signal()
 	return nil
 }
@@ -92,7 +97,7 @@ func (q *queue) take(spare []*request) []*request {
 // free releases r's buffer and wakes any blocked writers. Call it once the
 // record has been written or has failed.
 func (q *queue) free(r *request) {
-	n := r.size()
+	n := r.queuedBytes()
 	r.buf.free()
 	r.buf = nil
 	q.mu.Lock()

@@ -19,34 +19,37 @@ import (
 // its bytes, so that corrupt mail is never delivered, and holds at most one
 // record in memory.
 //
-// A Reader reads the instance of the blob that was newest when it was opened.
-// It keeps its segment files open, so it continues to work if a sweep deletes
-// them. It is safe for concurrent use.
+// A blob can be on disk more than once. A Reader reads the instance that was
+// newest when it was opened. It keeps its segment files open, so it continues
+// to work if a sweep (garbage collection) deletes them. It is safe for
+// concurrent use.
 type Reader struct {
 	content  mail.Content
-	instance position // identifies the instance being read
+	instance position // position of the blob's last record, which identifies the instance being read
 	parts    []part
 
-	mu     sync.Mutex
-	files  map[uint32]vfs.File // keyed by segment number
-	buf    *buffer             // the record for parts[loaded]
-	loaded int                 // index into parts, or noPart
-	pos    int64               // offset of the next Read within the blob
-	sum    xxhash.Digest       // running checksum of the blob's first summed bytes
-	summed int64
-	closed bool
+	mu        sync.Mutex
+	files     map[uint32]vfs.File // keyed by segment number
+	buf       *buffer             // the record for parts[loaded]
+	loaded    int                 // index into parts, or noPart
+	pos       int64               // offset of the next Read within the blob
+	sum       xxhash.Digest       // running checksum of the blob, up to offset summedEnd
+	summedEnd int64
+	closed    bool
 }
 
+// noPart is the value of Reader.loaded when buf holds no verified record.
 const noPart = -1
 
 // part describes a record that holds blob data: either a chunk or a small
 // blob's only record.
 type part struct {
 	extent
-	at     segmentID
-	kind   kind
-	number uint32
-	start  int64 // offset within the blob
+	segID segmentID
+	kind  kind
+	// chunk is the zero-based chunk number.
+	chunk uint32
+	start int64 // offset within the blob
 }
 
 // Open opens a blob for reading. The error wraps ErrNotFound if the blob
@@ -74,22 +77,25 @@ func (s *Store) Open(id mail.ContentID) (*Reader, error) {
 	}
 }
 
-func (s *Store) openEntry(e entry, at segmentID) (*Reader, error) {
+// openEntry returns a Reader for the instance described by e, an entry in the
+// index of segment indexedIn.
+func (s *Store) openEntry(e entry, indexedIn segmentID) (*Reader, error) {
 	r := &Reader{
 		content:  e.Content,
-		instance: position{segment: at.number, offset: e.off},
+		instance: position{segment: indexedIn.number, offset: e.off},
 		files:    map[uint32]vfs.File{},
 		loaded:   noPart,
 	}
 	r.sum.Reset()
 
-	extents, err := s.readExtents(at, e)
+	extents, err := s.readExtents(indexedIn, e)
 	if err != nil {
 		return nil, err
 	}
 
 	// Open every segment that holds part of the blob now, so that a later sweep
-	// can't affect the reader.
+	// can't affect the reader. Extents only have segment numbers, so we need a
+	// snapshot of the current segments, v, to get their file names.
 	v := s.newView(e.ID)
 	p := part{kind: kindChunk}
 	if !e.isLarge() {
@@ -98,7 +104,9 @@ func (s *Store) openEntry(e entry, at segmentID) (*Reader, error) {
 	for i, x := range extents {
 		segID, ok := v.lookupSegment(x.segment)
 		if !ok {
-			segID = segmentID{number: x.segment} // makes openSegment fail with fs.ErrNotExist
+			// The segment is gone. This incomplete ID names a file that doesn't
+			// exist, so openSegment fails with fs.ErrNotExist.
+			segID = segmentID{number: x.segment}
 		}
 		if r.files[x.segment] == nil {
 			f, err := s.openSegment(segID, e.ID, r.instance)
@@ -110,28 +118,29 @@ func (s *Store) openEntry(e entry, at segmentID) (*Reader, error) {
 		}
 
 		p.extent = x
-		p.at = segID
-		p.number = uint32(i)
+		p.segID = segID
+		p.chunk = uint32(i)
 		r.parts = append(r.parts, p)
 		p.start += int64(x.length)
 	}
 	return r, nil
 }
 
-// readExtents returns the locations of the records that hold e's data. For a
-// large blob, it reads them from the end record in segment at.
-func (s *Store) readExtents(at segmentID, e entry) ([]extent, error) {
+// readExtents returns the locations of the records that hold e's data. segID is
+// the segment whose index contains e. For a large blob, the locations are read
+// from the end record in that segment.
+func (s *Store) readExtents(segID segmentID, e entry) ([]extent, error) {
 	if !e.isLarge() {
-		return []extent{{segment: at.number, off: e.off, length: uint32(e.Size)}}, nil
+		return []extent{{segment: segID.number, off: e.off, length: uint32(e.Size)}}, nil
 	}
-	endRecord := position{segment: at.number, offset: e.off}
-	f, err := s.openSegment(at, e.ID, endRecord)
+	endRecord := position{segment: segID.number, offset: e.off}
+	f, err := s.openSegment(segID, e.ID, endRecord)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
 	b := make([]byte, e.recordLen())
-	h, err := readRecord(f, at, e.off, b)
+	h, err := readRecord(f, segID, e.off, b)
 	if err == nil && (h.kind != kindEnd || h.content != e.Content) {
 		err = errMalformed
 	}
@@ -140,18 +149,18 @@ func (s *Store) readExtents(at segmentID, e entry) ([]extent, error) {
 		extents, err = decodeExtents(b[headerLen:], e.Size)
 	}
 	if err != nil {
-		return nil, &Damage{ID: e.ID, instance: endRecord, at: endRecord, cause: err}
+		return nil, &Damage{ID: e.ID, instance: endRecord, badRecord: endRecord, cause: err}
 	}
 	return extents, nil
 }
 
-// openSegment opens a segment file on behalf of the given blob instance. A
-// missing or unreadable file is reported as a *Damage. Other errors, such as
-// too many open files, are not.
+// openSegment opens a segment file for reading. A missing or unreadable file is
+// reported as a *Damage for the blob instance given by id and instance. Other
+// errors, such as too many open files, aren't treated as corruption.
 func (s *Store) openSegment(segID segmentID, id mail.ContentID, instance position) (vfs.File, error) {
 	f, err := s.FS.Open(s.path(segID, segmentSuffix))
 	if errors.Is(err, fs.ErrNotExist) || isUnreadable(err) {
-		err = &Damage{ID: id, instance: instance, at: position{segment: segID.number}, cause: err}
+		err = &Damage{ID: id, instance: instance, badRecord: position{segment: segID.number}, cause: err}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("segment %s: %w", segID, err)
@@ -159,19 +168,19 @@ func (s *Store) openSegment(segID segmentID, id mail.ContentID, instance positio
 	return f, nil
 }
 
-// Damage is the error returned for a corrupt blob. It matches ErrDamaged and
-// identifies the corrupt instance, so that Store.Forget doesn't invalidate a
-// newer one.
+// Damage is the error returned for a corrupt blob, and matches ErrDamaged. Pass
+// it to Store.Forget so that the blob can be stored again. It identifies the
+// corrupt instance, so that Forget doesn't invalidate a newer, intact one.
 type Damage struct {
-	ID       mail.ContentID
-	instance position // position of the instance's last record
-	at       position // position of the corrupt record
-	cause    error
+	ID        mail.ContentID
+	instance  position // position of the instance's last record
+	badRecord position // position of the corrupt record
+	cause     error
 }
 
 // Error implements error.
 func (d *Damage) Error() string {
-	return fmt.Sprintf("content %s: segment %08x offset %d: %v: %v", d.ID, d.at.segment, d.at.offset, ErrDamaged, d.cause)
+	return fmt.Sprintf("content %s: segment %08x offset %d: %v: %v", d.ID, d.badRecord.segment, d.badRecord.offset, ErrDamaged, d.cause)
 }
 
 // Unwrap returns ErrDamaged and the underlying cause.
@@ -179,11 +188,11 @@ func (d *Damage) Unwrap() []error { return []error{ErrDamaged, d.cause} }
 
 // readRecord reads the record at off into b and verifies it. The record,
 // including its header, must be exactly len(b) bytes long.
-func readRecord(f vfs.File, at segmentID, off uint32, b []byte) (header, error) {
+func readRecord(f vfs.File, segID segmentID, off uint32, b []byte) (header, error) {
 	if _, err := f.ReadAt(b, int64(off)); err != nil {
 		return header{}, err
 	}
-	h, err := decodeHeader(b, at.marker, off)
+	h, err := decodeHeader(b, segID.marker, off)
 	if err != nil {
 		return header{}, err
 	}
@@ -206,32 +215,35 @@ func (r *Reader) loadPart(i int) error {
 	}
 	r.loaded = noPart
 	r.buf.b = r.buf.b[:headerLen+int(p.length)]
-	h, err := readRecord(r.files[p.segment], p.at, p.off, r.buf.b)
+	h, err := readRecord(r.files[p.segment], p.segID, p.off, r.buf.b)
 
+	// The record may be valid in itself but not the one we expected.
 	c := r.content
 	switch {
 	case err != nil:
-	case h.kind != p.kind || h.chunk != p.number || h.content.ID != c.ID:
+	case h.kind != p.kind || h.chunk != p.chunk || h.content.ID != c.ID:
 		err = errMalformed
 	case p.kind == kindSmall && (h.content != c || xxhash.Sum64(r.buf.data()) != c.Sum):
 		err = errMalformed
 	}
 	if err != nil {
-		return &Damage{ID: c.ID, instance: r.instance, at: p.position(), cause: err}
+		return &Damage{ID: c.ID, instance: r.instance, badRecord: p.position(), cause: err}
 	}
 	r.loaded = i
 
-	// The whole-blob checksum can only be computed when the records are read in order.
-	if p.start == r.summed {
+	// Each record has its own checksum, but the blob also has an overall one.
+	// That can only be computed when the records are read in order, so extend
+	// it only if this record is the next one.
+	if p.start == r.summedEnd {
 		r.sum.Write(r.buf.data())
-		r.summed += int64(p.length)
+		r.summedEnd += int64(p.length)
 	}
 
 	// Check on every load, so that retrying a failed read fails again.
-	if r.summed == c.Size && r.sum.Sum64() != c.Sum {
+	if r.summedEnd == c.Size && r.sum.Sum64() != c.Sum {
 		r.loaded = noPart
 		why := errors.New("checksum mismatch for the complete content")
-		return &Damage{ID: c.ID, instance: r.instance, at: p.position(), cause: why}
+		return &Damage{ID: c.ID, instance: r.instance, badRecord: p.position(), cause: why}
 	}
 	return nil
 }

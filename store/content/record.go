@@ -21,12 +21,16 @@ import (
 // These constants are part of the format. Changing any of them requires a new
 // version.
 const (
+	// segmentHeaderLen is the length of a segment's header, and headerLen is
+	// the length of a record's, both in bytes.
 	segmentHeaderLen = 32
 	headerLen        = 72
 	version          = 1
 
-	maxChunk   = 256 << 10 // maximum bytes of data per record
-	maxContent = 2 << 30   // maximum blob size; segment offsets must fit in 32 bits, even after a copy
+	maxChunk = 256 << 10 // maximum bytes of data per record
+	// maxBlobSize is in bytes. It's limited so that segment offsets fit in 32
+	// bits, even when compaction puts a whole blob in one segment.
+	maxBlobSize = 2 << 30
 )
 
 var segmentMagic = [8]byte{'m', 'r', 'c', 'o', 'n', 't', 's', '\n'}
@@ -48,24 +52,25 @@ func checksum(b []byte) uint32 { return crc32.Checksum(b, castagnoli) }
 
 // header is the header at the start of every record.
 type header struct {
-	kind    kind
-	chunk   uint32       // zero-based chunk number; in an end record, the number of chunks
-	length  uint32       // data length in bytes
-	synced  uint32       // segment's synced offset when the record was written; see recover.go
-	content mail.Content // in a chunk, only ID and Size are set, and Size is the offset within the blob
-	dataSum uint32       // CRC-32C of the data
+	kind      kind
+	chunk     uint32       // zero-based chunk number; in an end record, the number of chunks
+	length    uint32       // data length in bytes
+	syncedEnd uint32       // how far the segment had been synced when the record was written; see recover.go
+	content   mail.Content // in a chunk, only ID and Size are set, and Size is the offset within the blob
+	dataSum   uint32       // CRC-32C of the data
 }
 
-// encode writes h to b, for a record that will be stored at offset off. The
-// offset is covered by the checksum but not stored, which lets us detect
-// misdirected disk writes.
+// encode writes h to b, for a record that will be stored at offset off in the
+// segment with the given marker. The header ends with its own checksum, which
+// also covers off. A record that the disk wrote to the wrong place therefore
+// fails verification.
 func (h *header) encode(b []byte, marker uint64, off uint32) {
 	le := binary.LittleEndian
 	le.PutUint64(b[0:], marker)
 	b[8], b[9], b[10], b[11] = byte(h.kind), 0, 0, 0
 	le.PutUint32(b[12:], h.chunk)
 	le.PutUint32(b[16:], h.length)
-	le.PutUint32(b[20:], h.synced)
+	le.PutUint32(b[20:], h.syncedEnd)
 	putContent(b[24:], h.content)
 	le.PutUint32(b[64:], h.dataSum)
 	le.PutUint32(b[68:], checksumAt(b[:68], off))
@@ -88,26 +93,27 @@ func decodeHeader(b []byte, marker uint64, off uint32) (header, error) {
 	}
 
 	h := header{
-		kind:    kind(b[8]),
-		chunk:   le.Uint32(b[12:]),
-		length:  le.Uint32(b[16:]),
-		synced:  le.Uint32(b[20:]),
-		content: getContent(b[24:]),
-		dataSum: le.Uint32(b[64:]),
+		kind:      kind(b[8]),
+		chunk:     le.Uint32(b[12:]),
+		length:    le.Uint32(b[16:]),
+		syncedEnd: le.Uint32(b[20:]),
+		content:   getContent(b[24:]),
+		dataSum:   le.Uint32(b[64:]),
 	}
 
 	size := h.content.Size
-	isSizeValid := size >= 0 && size <= maxContent
-	if !isSizeValid || h.length > maxChunk || h.synced > off {
+	isSizeValid := size >= 0 && size <= maxBlobSize
+	if !isSizeValid || h.length > maxChunk || h.syncedEnd > off {
 		return header{}, errMalformed
 	}
 
+	// Check that the length and chunk fields make sense for this kind of record.
 	ok := false
 	switch h.kind {
 	case kindSmall:
 		ok = int64(h.length) == size && h.chunk == 0
 	case kindChunk:
-		ok = h.length > 0 && h.chunk < maxContent/maxChunk
+		ok = h.length > 0 && h.chunk < maxBlobSize/maxChunk
 	case kindEnd:
 		ok = size > maxChunk && h.chunk == countChunks(size) && h.length == h.chunk*extentLen
 	}
@@ -120,8 +126,9 @@ func decodeHeader(b []byte, marker uint64, off uint32) (header, error) {
 // countChunks returns the number of chunks needed for a blob of size bytes.
 func countChunks(size int64) uint32 { return uint32((size + maxChunk - 1) / maxChunk) }
 
-// contentLen is the length of an encoded mail.Content.
-const contentLen = 40
+// encodedContentLen is the length in bytes of a mail.Content as encoded by
+// putContent: the blob's ID, size, checksum and NotAfter time.
+const encodedContentLen = 40
 
 func putContent(b []byte, c mail.Content) {
 	copy(b, c.ID[:])
@@ -162,7 +169,7 @@ func appendExtents(b []byte, extents []extent) []byte {
 // decodeExtents decodes the data in an end record, and checks that it's
 // consistent with a blob of size bytes.
 func decodeExtents(b []byte, size int64) ([]extent, error) {
-	if size <= maxChunk || size > maxContent || len(b) != int(countChunks(size))*extentLen {
+	if size <= maxChunk || size > maxBlobSize || len(b) != int(countChunks(size))*extentLen {
 		return nil, fmt.Errorf("extents: %w", errMalformed)
 	}
 	extents := make([]extent, 0, len(b)/extentLen)
@@ -172,6 +179,8 @@ func decodeExtents(b []byte, size int64) ([]extent, error) {
 			off:     binary.LittleEndian.Uint32(b[4:]),
 			length:  binary.LittleEndian.Uint32(b[8:]),
 		}
+		// Every chunk but the last must be full. size is the number of bytes
+		// that remain.
 		if int64(e.length) != min(size, maxChunk) {
 			return nil, fmt.Errorf("extents: %w", errMalformed)
 		}
@@ -181,6 +190,9 @@ func decodeExtents(b []byte, size int64) ([]extent, error) {
 	return extents, nil
 }
 
+// encodeSegmentHeader returns the header that starts a segment file: the magic
+// number, format version, segment number, marker, four unused bytes and a
+// checksum.
 func encodeSegmentHeader(number uint32, marker uint64) []byte {
 	b := make([]byte, segmentHeaderLen)
 	copy(b, segmentMagic[:])
@@ -205,10 +217,13 @@ func decodeSegmentHeader(b []byte) (number uint32, marker uint64, err error) {
 	return le.Uint32(b[12:]), le.Uint64(b[16:]), nil
 }
 
-// markerFor returns the marker that starts every record in a segment. Recovery
-// searches for it to resynchronize after corruption, and that search can run
-// through message data. The marker is derived from the random half of a content
-// ID, so mail senders can't predict it and forge a record.
+// markerFor returns the marker for a new segment, given the segment's number
+// and the ID of its first blob. The marker starts every record in the segment.
+//
+// Recovery searches for the marker to find the next record after corruption,
+// and that search can run through message data. The marker is therefore derived
+// from the random half of the ID, so that mail senders can't predict it and
+// forge a record. The two constants only mix the bits.
 func markerFor(id mail.ContentID, number uint32) uint64 {
 	return binary.BigEndian.Uint64(id[8:]) ^ 0x6d7263_9e3779b97f ^ uint64(number)*0x9e3779b97f4a7c15
 }

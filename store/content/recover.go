@@ -23,8 +23,10 @@ import (
 //
 // To distinguish them, each record stores how far the segment had been synced
 // when the record was written. The highest such offset in a segment is called
-// its proof. Everything before the proof was once durable, so an invalid record
-// there must be corruption.
+// its proof, because it proves that everything before it was once durable. For
+// example, if a valid record says that 8,000 bytes had been synced, an invalid
+// record at offset 5,000 must be corruption. One at offset 9,000 is assumed to
+// be a torn write.
 
 // loadSegments loads every segment in the directory as a sealed segment, and
 // removes leftover index files. For an indexed segment, it only reads the end
@@ -53,7 +55,7 @@ func (s *Store) loadSegments() error {
 	var segments []*segment
 	for _, f := range files {
 		segID, suffix, ok := parseName(f)
-		isUnfinishedIndex := suffix == newSuffix
+		isUnfinishedIndex := suffix == tmpIndexSuffix
 		isOrphanedIndex := suffix == indexSuffix && !hasSegment[segID]
 
 		switch {
@@ -63,7 +65,7 @@ func (s *Store) loadSegments() error {
 			if err != nil {
 				return err
 			}
-			s.newest = segID.number
+			s.newestSegment = segID.number
 			segments = append(segments, seg)
 		case s.ReadOnly: // don't remove anything
 		case isUnfinishedIndex || isOrphanedIndex:
@@ -129,10 +131,11 @@ func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 	return seg, s.saveIndex(seg)
 }
 
-// rebuildIndex rebuilds bad's index from its records after an index read failed
-// with cause. It returns the replacement segment, or nil if the segment has
-// since been deleted. If cause doesn't indicate corruption (too many open
-// files, for example), rebuildIndex just returns cause.
+// rebuildIndex rebuilds the index of the segment bad from its records. cause is
+// the error from reading the old index. It returns the replacement segment, or
+// nil if a sweep has since deleted the segment. If cause doesn't indicate
+// corruption (too many open files, for example), rebuildIndex just returns
+// cause.
 func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	s.rebuilding.Lock()
 	defer s.rebuilding.Unlock()
@@ -160,10 +163,13 @@ func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 		return nil, err
 	}
 
-	// An increase in Stats.Corruptions makes the member scan for missing blobs.
-	// That scan must see the new index, so increment the counter last. We
-	// deliberately don't save the index: if the process exits before the scan,
-	// the corruption has to be detected again.
+	// When the member sees Stats.Corruptions increase, it checks which blobs
+	// it's now missing. That check must see the new index, so increment the
+	// counter last.
+	//
+	// We deliberately leave the corrupt index file on disk. If the process
+	// exits before the check, the next process has to detect the corruption
+	// again.
 	defer s.corruptions.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -177,14 +183,14 @@ func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 // gap is a byte range in a segment that contains no valid record.
 type gap struct{ from, to int64 }
 
-// scan is the result of scanning an entire segment.
-type scan struct {
+// scanResult is the result of scanning an entire segment.
+type scanResult struct {
 	entries []entry // index entries for the intact blobs
 	gaps    []gap
 	size    int64            // file size in bytes
 	end     int64            // offset just past the last valid record
-	proof   int64            // everything before this offset is known to have been synced
-	lost    []mail.ContentID // blobs with missing or corrupt chunks
+	proof   int64            // highest synced offset in any valid record; everything before it was once durable
+	lost    []mail.ContentID // large blobs that have an end record, but whose chunks are missing or corrupt
 }
 
 // recoverSegment scans a segment, reports any corruption and returns an
@@ -258,11 +264,12 @@ func (f *readWatcher) ReadAt(b []byte, off int64) (int, error) {
 	return n, err
 }
 
-// rewriteUnproven rewrites everything after the proof in place, and syncs it.
-// Syncing alone isn't enough. If a sync failed in the previous process, the
-// page cache may hold data that isn't on disk and that the kernel will never
-// write back, so the next power failure would lose it.
-func (s *Store) rewriteUnproven(f vfs.File, segID segmentID, scanned scan) error {
+// rewriteUnproven makes the records after scanned.proof durable, by rewriting
+// them in place and syncing. Syncing alone isn't enough. If a sync failed in
+// the previous process, the page cache may hold data that isn't on disk and
+// that the kernel will never write back, so the next power failure would lose
+// it.
+func (s *Store) rewriteUnproven(f vfs.File, segID segmentID, scanned scanResult) error {
 	from := scanned.proof
 	if from <= segmentHeaderLen {
 		from = 0 // no record is known to be synced, so rewrite the segment header too
@@ -296,12 +303,12 @@ const (
 
 // scanSegment reads every record in a segment. After an invalid record, it
 // resumes at the next valid one.
-func scanSegment(f vfs.File, segID segmentID) (scan, error) {
+func scanSegment(f vfs.File, segID segmentID) (scanResult, error) {
 	st, err := f.Stat()
 	if err != nil {
-		return scan{}, err
+		return scanResult{}, err
 	}
-	scanned := scan{size: st.Size(), end: segmentHeaderLen}
+	scanned := scanResult{size: st.Size(), end: segmentHeaderLen}
 
 	// A corrupt header isn't fatal, because the file name also contains the
 	// number and marker.
@@ -309,7 +316,7 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 	k, _ := f.ReadAt(b[:segmentHeaderLen], 0)
 	number, marker, err := decodeSegmentHeader(b[:k])
 	if errors.Is(err, errVersion) {
-		return scan{}, err
+		return scanResult{}, err
 	}
 	matchesName := number == segID.number && marker == segID.marker
 	if err != nil || !matchesName {
@@ -326,7 +333,7 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 			continue
 		}
 
-		scanned.proof = max(scanned.proof, int64(h.synced))
+		scanned.proof = max(scanned.proof, int64(h.syncedEnd))
 		scanned.addRecord(segID, h, uint32(off), b, chunks)
 		off += headerLen + int64(h.length)
 		scanned.end = off
@@ -339,7 +346,7 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 // chunks, and the blob is indexed when its end record is reached, provided none
 // are missing. Chunks in earlier segments aren't checked, because they were
 // synced before this segment was created.
-func (s *scan) addRecord(segID segmentID, h header, off uint32, b []byte, chunks map[uint32]extent) {
+func (s *scanResult) addRecord(segID segmentID, h header, off uint32, b []byte, chunks map[uint32]extent) {
 	e := entry{Content: h.content, off: off}
 	switch h.kind {
 	case kindChunk:
@@ -356,7 +363,8 @@ func (s *scan) addRecord(segID segmentID, h header, off uint32, b []byte, chunks
 				return
 			}
 		}
-		e.span = segID.number - extents[0].segment
+		// The first chunk may be in an earlier segment.
+		e.segmentsBack = segID.number - extents[0].segment
 	}
 	s.entries = append(s.entries, e)
 }

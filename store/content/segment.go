@@ -20,19 +20,20 @@ import (
 // records can be read even if the segment header is corrupt.
 type segmentID struct {
 	number uint32 // increases with each new segment
-	marker uint64 // secret value that starts every record; see markerFor
+	marker uint64 // secret value that starts every record, so that recovery can find them; see markerFor
 }
 
 func (id segmentID) String() string { return fmt.Sprintf("%08x-%016x", id.number, id.marker) }
 
 const (
-	segmentSuffix = ".seg"
-	indexSuffix   = ".idx"
-	newSuffix     = ".new" // an index that is still being written
+	segmentSuffix  = ".seg"
+	indexSuffix    = ".idx"
+	tmpIndexSuffix = ".new" // an index that is still being written
 )
 
-// parseName splits the name of a segment or index file into its ID and suffix.
-// ok is false if the name doesn't start with a segment ID.
+// parseName splits a file name such as "0000002a-9f86d081884c7d65.seg" into the
+// segment ID and suffix. ok is false if the part before the suffix isn't a
+// segment ID.
 func parseName(s string) (segID segmentID, suffix string, ok bool) {
 	i := strings.LastIndexByte(s, '.')
 	if i < 0 {
@@ -48,8 +49,8 @@ func parseName(s string) (segID segmentID, suffix string, ok bool) {
 // either a small blob's only record or a large blob's end record.
 type entry struct {
 	mail.Content
-	off  uint32 // offset of the last record within its segment
-	span uint32 // how many segments earlier the first chunk is; usually 0
+	off          uint32 // offset of the last record within its segment
+	segmentsBack uint32 // this segment's number minus that of the first chunk's segment; usually 0
 }
 
 // isLarge reports whether the blob is stored as chunks and an end record.
@@ -66,18 +67,19 @@ func (e entry) recordLen() int {
 // segmentFile is a segment that is open for writing.
 type segmentFile struct {
 	segmentID
-	f      vfs.File
-	end    int64 // offset of the next record
-	synced int64 // everything before this offset has been synced
+	f         vfs.File
+	end       int64 // offset of the next record
+	syncedEnd int64 // everything before this offset has been synced
 }
 
-// createFile creates the next segment and writes its header. It syncs the
-// directory up front, so that later commits only need to sync the file's data.
-// The marker is derived from first, the ID of the first blob to be written.
-func (s *Store) createFile(first mail.ContentID) (*segmentFile, error) {
+// createSegment creates the next segment file and writes its header. It syncs
+// the directory up front, so that later commits only need to sync the file's
+// data. The marker is derived from firstBlob, the ID of the first blob to be
+// written.
+func (s *Store) createSegment(firstBlob mail.ContentID) (*segmentFile, error) {
 	s.mu.Lock()
-	s.newest++
-	segID := segmentID{number: s.newest, marker: markerFor(first, s.newest)}
+	s.newestSegment++
+	segID := segmentID{number: s.newestSegment, marker: markerFor(firstBlob, s.newestSegment)}
 	s.mu.Unlock()
 	f := &segmentFile{segmentID: segID}
 	var err error
@@ -109,7 +111,7 @@ func (f *segmentFile) sync() error {
 	if err := f.f.SyncData(); err != nil {
 		return fmt.Errorf("sync segment %s: %w", f.segmentID, err)
 	}
-	f.synced = f.end
+	f.syncedEnd = f.end
 	return nil
 }
 
@@ -135,8 +137,8 @@ func isDiskFull(err error) bool {
 }
 
 // isUnreadable reports whether err indicates disk or file system corruption.
-// Linux returns EUCLEAN for an invalid inode and EBADMSG for a metadata
-// checksum mismatch.
+// Linux returns EUCLEAN (platform.ErrBadInode) for an invalid inode and EBADMSG
+// for a metadata checksum mismatch.
 func isUnreadable(err error) bool {
 	return errors.Is(err, syscall.EIO) || errors.Is(err, platform.ErrBadInode) || errors.Is(err, syscall.EBADMSG)
 }

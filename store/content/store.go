@@ -50,23 +50,23 @@ type Store struct {
 	queue   queue         // requests for the appender
 	stopped chan struct{} // closed when the appender exits
 
-	records, written, syncs, corruptions atomic.Int64 // counters for Stats
+	recordsWritten, bytesWritten, syncs, corruptions atomic.Int64 // counters for Stats
 
-	nextSpaceCheck atomic.Int64 // value of written at which to recheck free space
+	nextSpaceCheck atomic.Int64 // value of bytesWritten at which to recheck free space
 
 	sweeping   sync.Mutex // serializes sweeps
 	rebuilding sync.Mutex // serializes index rebuilds
 
-	mu        sync.RWMutex             // guards the fields below; never held during I/O
-	err       error                    // the first failure, or ErrClosed; no writes happen once it's set
-	newest    uint32                   // number of the newest segment
-	open      segmentID                // the open segment, or zero if there is none
-	openEnd   int64                    // offset just past the open segment's last synced record
-	openIndex map[mail.ContentID]entry // synced blobs in the open segment
-	sealed    table
-	uploads   map[mail.ContentID]*Writer  // blobs that have been created but not yet synced
-	forgotten map[mail.ContentID]position // each blob's newest corrupt instance; see Forget
-	wantRoll  bool                        // start a new segment before the next record
+	mu            sync.RWMutex             // guards the fields below; never held during I/O
+	err           error                    // the first failure, or ErrClosed; no writes happen once it's set
+	newestSegment uint32                   // highest segment number used so far
+	open          segmentID                // the segment that the appender is writing to, or zero if there is none
+	openEnd       int64                    // offset just past the open segment's last synced record
+	openIndex     map[mail.ContentID]entry // synced blobs in the open segment
+	sealed        segmentTable
+	uploads       map[mail.ContentID]*Writer  // blobs that have been created but not yet synced
+	newestCorrupt map[mail.ContentID]position // for each blob passed to Forget, the position of its newest corrupt instance
+	wantRoll      bool                        // set by Forget to make the appender start a new segment before the next record
 }
 
 // Open opens the store in o.Dir, creating the directory if necessary and
@@ -83,10 +83,10 @@ func Open(o Options) (*Store, error) {
 		o.Logger = hclog.NewNullLogger()
 	}
 	s := &Store{
-		Options:   o,
-		stopped:   make(chan struct{}),
-		uploads:   map[mail.ContentID]*Writer{},
-		forgotten: map[mail.ContentID]position{},
+		Options:       o,
+		stopped:       make(chan struct{}),
+		uploads:       map[mail.ContentID]*Writer{},
+		newestCorrupt: map[mail.ContentID]position{},
 	}
 	s.queue.init()
 	if err := s.loadSegments(); err != nil {
@@ -182,11 +182,12 @@ func (s *Store) Create(id mail.ContentID) (*Writer, error) {
 	return nil, fmt.Errorf("create content %s: %w", id, err)
 }
 
-// checkSpaceCached is like CheckSpace, but saves system calls by skipping the
-// check until the store has written another MinSpace/256 bytes. It may
-// therefore miss writes by other programs, which the caller has to monitor.
+// checkSpaceCached is like CheckSpace, but saves system calls. After a
+// successful check, it skips further ones until the store has written another
+// MinSpace/256 bytes. It can therefore be slow to notice other programs filling
+// the disk, so the caller has to monitor that itself.
 func (s *Store) checkSpaceCached() error {
-	written := s.written.Load()
+	written := s.bytesWritten.Load()
 	if s.MinSpace <= 0 || written < s.nextSpaceCheck.Load() {
 		return nil
 	}
@@ -258,8 +259,10 @@ func (s *Store) isRollWanted() bool {
 	return s.wantRoll
 }
 
-// publishContents makes synced blobs visible to lookups. It removes them from
-// s.uploads atomically, so that a sweep sees each blob exactly once.
+// publishContents makes synced blobs visible to lookups. end is the offset up
+// to which the open segment has been synced. The blobs move from s.uploads to
+// s.openIndex under one lock, so a concurrent sweep finds each of them in
+// exactly one of the two.
 func (s *Store) publishContents(end int64, synced []appendedRecord) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -270,8 +273,8 @@ func (s *Store) publishContents(end int64, synced []appendedRecord) {
 	}
 }
 
-// sealOpenSegment saves the open segment's index and moves the segment to the
-// sealed table.
+// sealOpenSegment saves the open segment's index and moves the segment to
+// s.sealed. end is the offset just past its last record.
 func (s *Store) sealOpenSegment(segID segmentID, end int64) error {
 	s.mu.RLock()
 	entries := slices.Collect(maps.Values(s.openIndex)) // newSegment sorts these
@@ -332,21 +335,24 @@ func (s *Store) stat(id mail.ContentID, cache blockCache) (mail.Content, bool) {
 	return e.Content, err == nil
 }
 
-// Forget invalidates the corrupt instance identified by d and any older ones,
-// so that the blob can be stored again. It reports whether the corruption is
-// new and no valid instance remains.
+// Forget makes the store treat a corrupt blob as missing, so that it can be
+// stored again. d is the error from reading the blob. Forget returns true if
+// the corruption hadn't been reported before and the blob is now missing.
 //
-// Newer instances stay valid, because a slow reader may report an instance that
-// has already been replaced. The invalidation isn't persisted. After a restart,
-// the corruption will be detected again.
+// A blob can be on disk several times. Forget only invalidates the instance
+// identified by d and any older ones, because a slow reader may report an
+// instance that has already been replaced. The invalidation isn't persisted.
+// After a restart, the corruption will be detected again.
 func (s *Store) Forget(d *Damage) bool {
 	s.mu.Lock()
-	isNew := s.forgotten[d.ID].before(d.instance)
+	isNew := s.newestCorrupt[d.ID].before(d.instance)
 	if isNew {
-		s.forgotten[d.ID] = d.instance
-		// The replacement must sort after the corrupt instance, so write it to
-		// a new segment. The open segment may have a lower number than one
-		// created by a sweep.
+		s.newestCorrupt[d.ID] = d.instance
+		// Lookups now ignore every instance up to the corrupt one's position,
+		// so the replacement must go in a later segment. The open segment may
+		// not be late enough, because the corrupt instance could be in a
+		// higher-numbered segment created by a sweep. If a segment is open,
+		// have the appender start a new one.
 		s.wantRoll = s.open != segmentID{}
 	}
 	s.mu.Unlock()
@@ -360,16 +366,19 @@ func (s *Store) Forget(d *Damage) bool {
 // invalidated.
 func (s *Store) Revalidate(id mail.ContentID) bool {
 	s.mu.Lock()
-	was, ok := s.forgotten[id]
-	delete(s.forgotten, id)
+	// Lift the invalidation first, or Verify wouldn't find the blob.
+	was, ok := s.newestCorrupt[id]
+	delete(s.newestCorrupt, id)
 	s.mu.Unlock()
 	if !ok || s.Verify(id) == nil {
 		return ok
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.forgotten[id].before(was) {
-		s.forgotten[id] = was
+	// The blob still can't be read. Restore the invalidation, unless Forget has
+	// recorded a newer one in the meantime.
+	if s.newestCorrupt[id].before(was) {
+		s.newestCorrupt[id] = was
 	}
 	return false
 }
@@ -379,7 +388,7 @@ func (s *Store) Revalidate(id mail.ContentID) bool {
 func (s *Store) NewestSegment() uint32 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.newest
+	return s.newestSegment
 }
 
 // Stats describes a store's current contents and its activity since it was opened.
@@ -401,8 +410,8 @@ const FreeUnknown = -1
 // Stats returns the current statistics.
 func (s *Store) Stats() Stats {
 	st := Stats{
-		Records:     s.records.Load(),
-		Written:     s.written.Load(),
+		Records:     s.recordsWritten.Load(),
+		Written:     s.bytesWritten.Load(),
 		Syncs:       s.syncs.Load(),
 		Corruptions: s.corruptions.Load(),
 		Free:        s.measureFree(),

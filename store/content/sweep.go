@@ -21,8 +21,9 @@ import (
 //   - A pinned segment must be kept regardless, for example because it holds
 //     part of an unfinished upload.
 //
-// A large blob's chunks can span several segments. It's only indexed in the
-// last one, but counts as live in all of them.
+// A large blob's chunks can span several segments, in which case its index
+// entry has segmentsBack > 0. It's only indexed in the last of those segments,
+// but counts as live in all of them.
 
 // livePercent is the percentage of live data below which a segment is
 // compacted. See setDensityThresholds for the rule when disk space is low.
@@ -30,7 +31,7 @@ const livePercent = 20
 
 // SweepStats describes what a sweep did.
 type SweepStats struct {
-	Queried int   // calls to live for blobs in sealed segments
+	Queried int   // calls to the live callback for blobs in sealed segments
 	Removed int   // segments deleted
 	Freed   int64 // total bytes in the deleted segments
 	Copied  int   // blobs copied
@@ -45,19 +46,19 @@ type SweepStats struct {
 type segmentUse struct {
 	*segment
 	pinned         bool             // must not be deleted
-	live           int64            // live bytes
-	dense          bool             // live has reached denseThreshold, so the segment is kept
+	liveBytes      int64            // bytes of records that belong to live blobs
+	dense          bool             // liveBytes has reached denseThreshold, so the segment is kept
 	denseThreshold int64            // in bytes
-	ids            []mail.ContentID // live blobs; nil once dense is set
+	liveIDs        []mail.ContentID // live blobs to copy if the segment is compacted; nil once dense is set
 }
 
 // sweep holds the state for one call to Sweep.
 type sweep struct {
 	*Store
-	table table                  // the sealed segments when the sweep started
-	uses  map[uint32]*segmentUse // keyed by segment number
-	cache blockCache
-	stats SweepStats
+	snapshot segmentTable           // the sealed segments when the sweep started
+	uses     map[uint32]*segmentUse // keyed by segment number
+	cache    blockCache
+	stats    SweepStats
 }
 
 // Sweep reclaims disk space. It deletes sealed segments that have no live
@@ -80,7 +81,7 @@ func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepSt
 
 	// Decide which segments to delete or compact.
 	sw := &sweep{Store: s, uses: map[uint32]*segmentUse{}, cache: blockCache{}}
-	sw.pinUploads()
+	sw.snapshotAndPin()
 	sw.setDensityThresholds()
 	if err := sw.tallyLive(live); err != nil {
 		return sw.stats, fmt.Errorf("sweep: %w", err)
@@ -97,7 +98,7 @@ func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepSt
 
 	err := sw.removeSegments(dead)
 	for len(sparse) > 0 && err == nil {
-		sparse, err = sw.copyBatch(sparse)
+		sparse, err = sw.compactBatch(sparse)
 	}
 	if err != nil {
 		return sw.stats, fmt.Errorf("sweep: %w", err)
@@ -105,15 +106,15 @@ func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepSt
 	return sw.stats, nil
 }
 
-// pinUploads takes a snapshot of the sealed segments, and atomically pins those
-// that hold chunks of open uploads. An upload that commits during the sweep
-// therefore stays pinned, and later uploads only write to segments outside the
-// snapshot.
-func (sw *sweep) pinUploads() {
+// snapshotAndPin takes a snapshot of the sealed segments, and pins those that
+// must be kept, such as the ones holding chunks of unfinished uploads. Both
+// happen under one lock. An upload that commits during the sweep therefore
+// stays pinned, and later uploads only write to segments outside the snapshot.
+func (sw *sweep) snapshotAndPin() {
 	sw.mu.Lock()
 	defer sw.mu.Unlock()
-	sw.table = sw.sealed
-	for _, seg := range sw.table.segments {
+	sw.snapshot = sw.sealed
+	for _, seg := range sw.snapshot.segments {
 		// After a read error, the index may be missing live blobs, so keep the segment.
 		sw.uses[seg.number] = &segmentUse{segment: seg, pinned: seg.readFailed}
 	}
@@ -126,35 +127,39 @@ func (sw *sweep) pinUploads() {
 		}
 	}
 
-	// A blob that ends in the open segment can't be moved, because the open
-	// index would still point to its old chunks.
+	// Keep the earlier chunks of any blob that ends in the open segment. The
+	// blob can't be moved, because lookups try the open segment first and would
+	// still be directed to the old chunks.
 	for _, e := range sw.openIndex { // order doesn't matter
-		if e.span > 0 {
+		if e.segmentsBack > 0 {
 			sw.pinSegments(e, sw.open)
 		}
 	}
 
-	// Drop Forget's entries for segments that no longer exist.
-	if len(sw.table.segments) > 0 {
-		oldest := sw.table.segments[0].number // the open segment may be older, since compaction creates its own segments
+	// Store.Forget remembers the positions of corrupt blobs. Drop those that
+	// are older than every remaining segment.
+	if len(sw.snapshot.segments) > 0 {
+		oldest := sw.snapshot.segments[0].number // the open segment may be older, since compaction creates its own segments
 		if sw.open != (segmentID{}) {
 			oldest = min(oldest, sw.open.number)
 		}
-		for id, n := range sw.forgotten { // order doesn't matter
+		for id, n := range sw.newestCorrupt { // order doesn't matter
 			if n.segment < oldest {
-				delete(sw.forgotten, id)
+				delete(sw.newestCorrupt, id)
 			}
 		}
 	}
 }
 
 // setDensityThresholds sets how much live data each segment needs in order to
-// avoid compaction.
+// avoid compaction. Normally, that's livePercent of the segment's size.
 //
-// Mail usually expires in segment order, so waiting will normally free a
-// segment without any copying. Mail that an administrator has purged, however,
-// is scattered among live mail. When disk space is low, we therefore also
-// compact a segment if that frees at least livePercent of a full segment.
+// The threshold can be that low because mail usually expires in segment order,
+// so waiting will free a segment without any copying. Mail that an
+// administrator has purged, however, is scattered among live mail. When disk
+// space is low, we therefore also compact a segment if that frees more than
+// livePercent of a full segment. For a full segment, this raises the threshold
+// from 20% to 80%.
 func (sw *sweep) setDensityThresholds() {
 	const spareSegments = 4 // headroom so that the copies don't fill the disk
 	free := sw.Stats().Free
@@ -169,20 +174,23 @@ func (sw *sweep) setDensityThresholds() {
 
 // tallyLive totals the live bytes in each segment.
 func (sw *sweep) tallyLive(live func(mail.Content) bool) error {
-	for _, seg := range sw.table.segments {
+	for _, seg := range sw.snapshot.segments {
 		use := sw.uses[seg.number]
 		err := sw.eachEntry(seg, sw.cache, func(e entry) error {
-			if e.span == 0 && (use.dense || use.pinned) {
-				return nil // the segment is kept whether or not this blob is live
+			if e.segmentsBack == 0 && (use.dense || use.pinned) {
+				return nil // the blob is entirely in a segment that we're keeping anyway
 			}
 
+			// Normally, only a blob's newest valid instance counts. If this
+			// isn't that instance, skip it, unless the blob has no valid
+			// instance at all.
 			isNewest, err := sw.isNewestInstance(e, seg.number, sw.cache)
 			if err != nil {
 				return err
 			}
-			if !isNewest { // superseded or corrupt
+			if !isNewest { // superseded, invalidated by Forget, or missing chunks
 				if _, _, err := sw.find(e.ID); !errors.Is(err, ErrNotFound) {
-					return err // a nil error means that another segment has a valid instance, so skip this one
+					return err // nil if another segment has a valid instance
 				}
 			}
 
@@ -193,7 +201,9 @@ func (sw *sweep) tallyLive(live func(mail.Content) bool) error {
 			if isNewest {
 				sw.markLive(e, seg.segmentID)
 			} else {
-				sw.pinSegments(e, seg.segmentID) // keep the only instance, since it may become readable again
+				// There's no valid instance, so keep this one in case it becomes
+				// readable again.
+				sw.pinSegments(e, seg.segmentID)
 			}
 			return nil
 		})
@@ -204,21 +214,21 @@ func (sw *sweep) tallyLive(live func(mail.Content) bool) error {
 	return nil
 }
 
-// rollDeadSegment seals the open segment if none of its blobs are live, so that
-// the next sweep can delete it. On an idle member, the segment would otherwise
-// never fill up.
+// rollDeadSegment rolls (seals) the open segment if none of its blobs are live,
+// so that the next sweep can delete it. On an idle member, the segment would
+// otherwise never fill up.
 func (sw *sweep) rollDeadSegment(live func(mail.Content) bool) {
 	sw.mu.RLock()
 	number := sw.open.number
-	mayClose := sw.openEnd > segmentHeaderLen && len(sw.openIndex) > 0
+	maySeal := sw.openEnd > segmentHeaderLen && len(sw.openIndex) > 0
 	entries := slices.Collect(maps.Values(sw.openIndex)) // sorted below
 	for _, u := range sw.uploads {                       // order doesn't matter
 		for _, x := range u.extents {
-			mayClose = mayClose && x.segment != number // an unfinished upload needs the segment
+			maySeal = maySeal && x.segment != number // an unfinished upload needs the segment
 		}
 	}
 	sw.mu.RUnlock()
-	if !mayClose {
+	if !maySeal {
 		return
 	}
 	sortEntries(entries)
@@ -232,67 +242,72 @@ func (sw *sweep) rollDeadSegment(live func(mail.Content) bool) {
 }
 
 // Roll seals the open segment in the background, making it eligible for sweeps.
+// The next upload starts a new segment.
 func (s *Store) Roll() {
 	// This only fails if the store has stopped, which also closes the segment.
 	_ = s.queue.put(neverWait, &request{roll: true, done: func(error) {}})
 }
 
-// Seal is like Roll, but waits until the segment has been sealed.
-func (s *Store) Seal() {
+// RollAndWait is like Roll, but waits until the segment has been sealed.
+func (s *Store) RollAndWait() {
 	sealed := make(chan struct{})
 	if s.queue.put(neverWait, &request{roll: true, done: func(error) { close(sealed) }}) == nil {
 		<-sealed
 	}
 }
 
-// pinSegments pins every segment that might hold part of e, whose last record
-// is in segment at.
-func (sw *sweep) pinSegments(e entry, at segmentID) {
-	for n := at.number - e.span; n <= at.number; n++ {
+// pinSegments pins every segment that might hold part of e, from the one with
+// its first chunk through last, the one with its last record.
+func (sw *sweep) pinSegments(e entry, last segmentID) {
+	for n := last.number - e.segmentsBack; n <= last.number; n++ {
 		if use := sw.uses[n]; use != nil {
 			use.pinned = true
 		}
 	}
 }
 
-// markLive counts e as live in every segment that holds part of it.
-func (sw *sweep) markLive(e entry, at segmentID) {
-	extents, err := sw.readExtents(at, e)
+// markLive counts e as live in every segment that holds part of it. last is the
+// segment with e's last record.
+func (sw *sweep) markLive(e entry, last segmentID) {
+	extents, err := sw.readExtents(last, e)
 	if err != nil {
-		sw.pinSegments(e, at) // we don't know where its chunks are
+		sw.pinSegments(e, last) // we don't know where its chunks are
 		if d := new(Damage); errors.As(err, &d) {
 			sw.stats.Damaged = append(sw.stats.Damaged, d)
 		}
 		return
 	}
 	if e.isLarge() {
-		endRecord := extent{segment: at.number, off: e.off, length: uint32(e.recordLen() - headerLen)}
+		endRecord := extent{segment: last.number, off: e.off, length: uint32(e.recordLen() - headerLen)}
 		extents = append(extents, endRecord)
 	}
 	for _, x := range extents {
 		if use := sw.uses[x.segment]; use != nil {
-			use.markLive(e.ID, headerLen+int64(x.length))
+			use.addLiveRecord(e.ID, headerLen+int64(x.length))
 		}
 	}
 }
 
-func (use *segmentUse) markLive(id mail.ContentID, n int64) {
-	use.live += n
-	if use.live >= use.denseThreshold {
-		use.dense, use.ids = true, nil
+// addLiveRecord counts an n-byte record of blob id as live. A large blob's
+// chunks are added consecutively, so comparing with the previous ID is enough
+// to list the blob only once.
+func (use *segmentUse) addLiveRecord(id mail.ContentID, n int64) {
+	use.liveBytes += n
+	if use.liveBytes >= use.denseThreshold {
+		use.dense, use.liveIDs = true, nil
 	}
-	if !use.dense && (len(use.ids) == 0 || use.ids[len(use.ids)-1] != id) {
-		use.ids = append(use.ids, id)
+	if !use.dense && (len(use.liveIDs) == 0 || use.liveIDs[len(use.liveIDs)-1] != id) {
+		use.liveIDs = append(use.liveIDs, id)
 	}
 }
 
 // chooseSegments returns the segments to delete and the segments to compact,
 // oldest first.
 func (sw *sweep) chooseSegments() (dead, sparse []*segmentUse) {
-	for _, seg := range sw.table.segments {
+	for _, seg := range sw.snapshot.segments {
 		switch use := sw.uses[seg.number]; {
 		case use.pinned || use.dense:
-		case use.live == 0:
+		case use.liveBytes == 0:
 			dead = append(dead, use)
 		default:
 			sparse = append(sparse, use)
@@ -343,7 +358,7 @@ func (sw *sweep) removeFromTable(uses []*segmentUse) error {
 	defer sw.rebuilding.Unlock()
 	sw.mu.Lock()
 	defer sw.mu.Unlock()
-	for _, seg := range sw.table.segments {
+	for _, seg := range sw.snapshot.segments {
 		if now := sw.sealed.segment(seg.number); now != nil && now != seg {
 			return errRebuilt
 		}
@@ -356,26 +371,28 @@ func (sw *sweep) removeFromTable(uses []*segmentUse) error {
 	return nil
 }
 
-// copyBatch compacts the first few segments in uses and returns the rest. It
+// compactBatch compacts the first few segments in uses and returns the rest. It
 // copies about one segment's worth of live data and then deletes the sources,
 // so a sweep needs little more than one segment of free space. Large blobs can
-// exceed that, because they're copied in full even if only their end is in the
-// batch.
-func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
+// exceed that, because a blob is copied in full even if only part of it is in
+// these segments.
+//
+// A source segment is kept if any of its live blobs couldn't be copied.
+func (sw *sweep) compactBatch(uses []*segmentUse) ([]*segmentUse, error) {
 	count, size := 0, int64(0)
-	for count < len(uses) && (count == 0 || size+uses[count].live <= sw.SegmentSize) {
-		size += uses[count].live
+	for count < len(uses) && (count == 0 || size+uses[count].liveBytes <= sw.SegmentSize) {
+		size += uses[count].liveBytes
 		count++
 	}
 	rest := uses[count:]
 
 	c := newCopier(sw.Store)
-	var done []*segmentUse
+	var fullyCopied []*segmentUse
 	for _, use := range uses[:count] {
 		isComplete := true
-		for _, id := range use.ids {
+		for _, id := range use.liveIDs {
 			if _, at, err := sw.find(id); err == nil && sw.uses[at.number] == nil {
-				continue // already copied as part of another segment
+				continue // it already has an instance outside the snapshot, usually copied by an earlier batch
 			}
 
 			if c.file != nil && c.file.end >= sw.SegmentSize {
@@ -399,14 +416,14 @@ func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
 			}
 		}
 		if isComplete {
-			done = append(done, use)
+			fullyCopied = append(fullyCopied, use)
 		}
 	}
 
 	if err := sw.sealCopied(c); err != nil {
 		return rest, err
 	}
-	return rest, sw.removeSegments(done)
+	return rest, sw.removeSegments(fullyCopied)
 }
 
 func (sw *sweep) sealCopied(c *copier) error {

@@ -14,32 +14,36 @@ import (
 // This file looks up blobs by ID across all segments. The open segment is
 // indexed in memory, and each sealed segment has an index file.
 //
-// A blob can have several instances, because sweeps copy blobs and corrupt
-// blobs are stored again. A lookup returns the newest valid one. An instance is
-// invalid if either of these is true:
+// A blob can have several instances, because sweeps (garbage collection) copy
+// blobs out of mostly empty segments, and because corrupt blobs are stored
+// again. A lookup returns the newest valid one. An instance is invalid if
+// either of these is true:
 //
 //   - Store.Forget has marked it, or a newer instance, as corrupt.
 //   - A segment holding one of its chunks has been deleted (see hasAllChunks).
 
-// table is the set of sealed segments, sorted by number. It is immutable, so it
-// can be used without a lock.
-type table struct {
+// segmentTable is the set of sealed segments, sorted by number. It is
+// immutable, so it can be used without a lock.
+type segmentTable struct {
 	segments []*segment
 	ranges   []idRange // parallel to segments; stored contiguously because lookups scan them all
 }
 
-// idRange is the inclusive range of ID prefixes in a segment. IDs start with a
-// timestamp, so the ranges rule out most segments without any I/O.
+// idRange is the inclusive range of ID prefixes (the first 8 bytes) in a
+// segment. IDs start with a timestamp, so the ranges rule out most segments
+// without any I/O.
 type idRange struct{ low, high uint64 }
 
 func idPrefix(id mail.ContentID) uint64 { return binary.BigEndian.Uint64(id[:]) }
 
-func newTable(segments []*segment) table {
-	t := table{segments: segments, ranges: make([]idRange, len(segments))}
+func newTable(segments []*segment) segmentTable {
+	t := segmentTable{segments: segments, ranges: make([]idRange, len(segments))}
 	for i, seg := range segments {
 		t.ranges[i] = idRange{low: 1, high: 0} // empty range
 		if seg.count > 0 {
-			t.ranges[i] = idRange{low: idPrefix(seg.fences[0]), high: idPrefix(seg.max)}
+			// The fences are the first IDs of the index's sorted blocks, so
+			// fences[0] is the segment's lowest ID.
+			t.ranges[i] = idRange{low: idPrefix(seg.fences[0]), high: idPrefix(seg.maxID)}
 		}
 	}
 	return t
@@ -47,14 +51,14 @@ func newTable(segments []*segment) table {
 
 // with returns a copy of t that includes seg, replacing any segment with the
 // same number.
-func (t table) with(seg *segment) table {
+func (t segmentTable) with(seg *segment) segmentTable {
 	segments := t.without(map[uint32]bool{seg.number: true}).segments
 	i, _ := slices.BinarySearchFunc(segments, seg.number, compareNumber)
 	return newTable(slices.Insert(segments, i, seg))
 }
 
 // without returns a copy of t that omits the segment numbers in gone.
-func (t table) without(gone map[uint32]bool) table {
+func (t segmentTable) without(gone map[uint32]bool) segmentTable {
 	segments := make([]*segment, 0, len(t.segments)+1)
 	for _, seg := range t.segments {
 		if !gone[seg.number] {
@@ -67,7 +71,7 @@ func (t table) without(gone map[uint32]bool) table {
 func compareNumber(seg *segment, number uint32) int { return cmp.Compare(seg.number, number) }
 
 // segment returns the segment with the given number, or nil if there is none.
-func (t table) segment(number uint32) *segment {
+func (t segmentTable) segment(number uint32) *segment {
 	i, ok := slices.BinarySearchFunc(t.segments, number, compareNumber)
 	if !ok {
 		return nil
@@ -87,18 +91,18 @@ func (p position) before(q position) bool {
 // view is a snapshot of the state needed to look up one blob. It lets the
 // lookup read files without holding a lock.
 type view struct {
-	sealed table
-	open   segmentID
-	entry  entry    // the blob's entry in the open segment
-	found  bool     // whether entry is set
-	after  position // only later instances count; normally the newest corrupt instance, or zero
+	sealed        segmentTable
+	open          segmentID
+	openEntry     entry    // the blob's entry in the open segment
+	inOpenSegment bool     // whether openEntry is set
+	cutoff        position // instances at or before this position are ignored; normally the newest corrupt instance, or zero
 }
 
 func (s *Store) newView(id mail.ContentID) view {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	v := view{sealed: s.sealed, open: s.open, after: s.forgotten[id]}
-	v.entry, v.found = s.openIndex[id]
+	v := view{sealed: s.sealed, open: s.open, cutoff: s.newestCorrupt[id]}
+	v.openEntry, v.inOpenSegment = s.openIndex[id]
 	return v
 }
 
@@ -121,18 +125,19 @@ func (s *Store) find(id mail.ContentID) (entry, segmentID, error) {
 	return s.findAfter(id, 0, nil)
 }
 
-// findAfter is like find, but ignores segments up to and including number. If
-// it encounters a corrupt index, it rebuilds the index and starts over. cache
-// may be nil.
+// findAfter is like find, but only searches segments numbered higher than
+// number, so 0 searches them all. If it encounters a corrupt index, it rebuilds
+// the index and starts over. cache may be nil.
 func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (entry, segmentID, error) {
 	for {
 		v := s.newView(id)
 		lastIgnored := position{segment: number, offset: math.MaxUint32}
-		if v.after.before(lastIgnored) {
-			v.after = lastIgnored
+		if v.cutoff.before(lastIgnored) {
+			v.cutoff = lastIgnored
 		}
-		if v.found && v.after.before(position{segment: v.open.number, offset: v.entry.off}) {
-			return v.entry, v.open, nil
+		// Try the open segment first, then the sealed ones.
+		if v.inOpenSegment && v.cutoff.before(position{segment: v.open.number, offset: v.openEntry.off}) {
+			return v.openEntry, v.open, nil
 		}
 		e, seg, err := s.findSealed(v, id, cache)
 		if err != nil {
@@ -140,12 +145,12 @@ func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (e
 				continue
 			}
 		}
-		// If e.span > 0, the blob starts in an earlier segment, which a sweep
-		// may have deleted.
+		// If e.segmentsBack > 0, the blob starts in an earlier segment, which a
+		// sweep may have deleted.
 		switch {
 		case err != nil:
 			return entry{}, segmentID{}, err
-		case seg == nil || e.span > 0 && !s.hasAllChunks(v, seg.segmentID, e):
+		case seg == nil || e.segmentsBack > 0 && !s.hasAllChunks(v, seg.segmentID, e):
 			return entry{}, segmentID{}, ErrNotFound
 		}
 		return e, seg.segmentID, nil
@@ -153,7 +158,7 @@ func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (e
 }
 
 // findSealed searches v's sealed segments, newest first, for an instance after
-// v.after. It returns a nil segment if there is none. If an index can't be
+// v.cutoff. It returns a nil segment if there is none. If an index can't be
 // read, it returns that segment along with the error.
 func (s *Store) findSealed(v view, id mail.ContentID, cache blockCache) (entry, *segment, error) {
 	p := idPrefix(id)
@@ -162,11 +167,11 @@ func (s *Store) findSealed(v view, id mail.ContentID, cache blockCache) (entry, 
 			continue
 		}
 		seg := v.sealed.segments[i]
-		if seg.number < v.after.segment {
+		if seg.number < v.cutoff.segment {
 			break
 		}
 		e, ok, err := s.findInSegment(seg, id, cache)
-		if err != nil || ok && v.after.before(position{segment: seg.number, offset: e.off}) {
+		if err != nil || ok && v.cutoff.before(position{segment: seg.number, offset: e.off}) {
 			return e, seg, err
 		}
 	}
@@ -174,13 +179,15 @@ func (s *Store) findSealed(v view, id mail.ContentID, cache blockCache) (entry, 
 }
 
 // hasAllChunks reports whether every segment holding one of e's chunks still
-// exists.
+// exists. segID is the segment with e's end record.
 //
-// A large blob's end record can outlive its chunks: one sweep copies the blob
-// and deletes a segment with the old chunks, and a later sweep deletes the
-// copy. The leftover end record must not be mistaken for a valid instance.
-func (s *Store) hasAllChunks(v view, at segmentID, e entry) bool {
-	extents, err := s.readExtents(at, e)
+// A large blob's end record can outlive its chunks. Suppose the chunks are in
+// segment 1 and the end record is in segment 2. One sweep copies the blob to
+// segment 9 and deletes segment 1, but keeps segment 2 for its other blobs.
+// When the blob expires, another sweep deletes segment 9. The end record in
+// segment 2 is now the newest, but must not be mistaken for a valid instance.
+func (s *Store) hasAllChunks(v view, segID segmentID, e entry) bool {
+	extents, err := s.readExtents(segID, e)
 	if err != nil {
 		return true // let the reader report the error
 	}
@@ -224,6 +231,7 @@ func (s *Store) Contents(yield func(mail.Content) bool) {
 // isNewestInstance reports whether e, found in the segment with the given
 // number, is the blob's newest valid instance.
 func (s *Store) isNewestInstance(e entry, number uint32, cache blockCache) (bool, error) {
+	// Older segments can't affect the result, so only search from this one on.
 	_, newest, err := s.findAfter(e.ID, number-1, cache)
 	if errors.Is(err, ErrNotFound) {
 		return false, nil

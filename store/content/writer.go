@@ -9,9 +9,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Writer streams one blob into the store, a process called an upload. A blob of
-// up to 256 KiB is buffered and written as a single record. A larger one is
-// passed to the appender goroutine in chunks, so it never has to fit in memory.
+// Writer streams one blob into the store, a process called an upload. The disk
+// writes themselves are done by the store's appender goroutine.
+//
+// A blob of up to 256 KiB (maxChunk) is buffered and written as a single
+// record. A larger one is passed to the appender in chunks, so it never has to
+// fit in memory, and Commit adds an end record that lists the chunks'
+// locations.
 //
 // A Writer isn't safe for concurrent use.
 type Writer struct {
@@ -23,6 +27,7 @@ type Writer struct {
 	chunks uint32 // number of chunks passed to the appender
 	closed bool
 
+	// The remaining fields are shared with the appender.
 	aborted atomic.Bool
 	failure atomic.Pointer[error] // first error writing a chunk; usually set by the appender
 	extents []extent              // chunk locations; set by the appender and guarded by store.mu
@@ -36,7 +41,7 @@ func (w *Writer) Write(p []byte) (int, error) {
 	if w.closed {
 		return 0, ErrClosed
 	}
-	if w.size+int64(len(p)) > maxContent {
+	if w.size+int64(len(p)) > maxBlobSize {
 		return 0, ErrTooLarge
 	}
 
@@ -72,8 +77,8 @@ func (w *Writer) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// sendChunk passes the buffer to the appender as the next chunk. See queue.put
-// for the meaning of wait.
+// sendChunk passes the buffer to the appender as the next chunk. If wait is
+// true, it blocks while the appender's queue is full.
 func (w *Writer) sendChunk(wait bool) error {
 	if err := w.failed(); err != nil {
 		return err
@@ -98,9 +103,9 @@ func (w *Writer) Size() int64 { return w.size }
 // Sum returns the XXH64 hash of the bytes written so far.
 func (w *Writer) Sum() uint64 { return w.sum.Sum64() }
 
-// Commit completes the upload and returns without waiting for the disk.
-// notAfter is stored as the blob's mail.Content.NotAfter. The Writer can't be
-// used afterward.
+// Commit completes the upload and returns without waiting for the disk. The
+// Writer can't be used afterward. notAfter is the deadline for accepting the
+// message (see mail.Content.NotAfter). The store only saves it with the blob.
 //
 // done is called once the blob has been synced or has failed. It normally runs
 // on the appender goroutine, so it must not wait for another Write or Commit.
@@ -121,6 +126,9 @@ func (w *Writer) Commit(notAfter mail.Time, done func(error)) {
 		w.store.enqueue(r)
 		return
 	}
+	// This is a large blob, so send its last chunk and then the end record. If
+	// the chunk can't be sent, we only save the error. The end record will then
+	// fail too, and that calls done.
 	if w.buf != nil {
 		if err := w.sendChunk(neverWait); err != nil && w.failed() == nil {
 			w.failure.Store(&err)

@@ -24,9 +24,9 @@ import (
 // every page in use, the key order, the term and vote checksums, and that the
 // entries are contiguous. fresh is true if there is no log yet.
 //
-// checkFile calls entry for each log entry. It doesn't verify entry checksums,
+// checkFile calls visit for each log entry. It doesn't verify entry checksums,
 // which would take seconds. GetLog verifies them on every read instead.
-func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool, err error) {
+func checkFile(path string, visit func(index uint64, value []byte)) (fresh bool, err error) {
 	f, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return true, nil
@@ -59,7 +59,7 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 	var last uint64
 	return false, p.check(func(bucket, key, value []byte) error {
 		switch string(bucket) { // bucket names are defined by raft-boltdb
-		case "conf": // term, vote and keyJournal
+		case "conf": // term, vote and keyJournal, each stored with a checksum
 			_, err := unseal(key, value)
 			return err
 		case "logs": // entries keyed by index; checked below
@@ -75,7 +75,7 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 			return corruptionErrorf("entries %d to %d are missing", last+1, index-1)
 		}
 		last = index
-		entry(index, value)
+		visit(index, value)
 		return nil
 	})
 }
@@ -133,7 +133,8 @@ func OpenReadOnly(path string, fatal func(error)) (s *Store, unlock func(), err 
 }
 
 // openForReading returns a read-only view of db that includes the entries in
-// the journal at path.
+// the journal at path. Unlike openJournal, it doesn't move those entries to db.
+// It keeps them in memory, in journal.tail.
 func openForReading(db Bolt, path string) (*journal, error) {
 	j := &journal{Bolt: db}
 	_, found, err := hasJournal(db, vfs.Default, path)

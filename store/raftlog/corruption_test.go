@@ -147,7 +147,7 @@ func TestDeletingTheBeginningKeepsTheRest(t *testing.T) {
 	if err := s.StoreLogs(logs(1, 5000)); err != nil {
 		t.Fatal(err)
 	}
-	all := s.Bytes()
+	all := s.EntryBytes()
 	if err := s.DeleteRange(1, 4000); err != nil {
 		t.Fatal(err)
 	}
@@ -157,13 +157,13 @@ func TestDeletingTheBeginningKeepsTheRest(t *testing.T) {
 			t.Fatalf("entry %d: %v", i, err)
 		}
 	}
-	if part := s.Bytes(); part < all/6 || part > all/4 {
+	if part := s.EntryBytes(); part < all/6 || part > all/4 {
 		t.Errorf("%d of %d bytes are left, want about a fifth", part, all)
 	}
 	if n := s.sizes.countNewest(1 << 40); n < 900 || n > 1100 {
 		t.Errorf("%d entries are counted, want about 1000", n)
 	}
-	if n := s.sizes.countNewest(s.Bytes() / 2); n == 0 || n > 1000 {
+	if n := s.sizes.countNewest(s.EntryBytes() / 2); n == 0 || n > 1000 {
 		t.Errorf("half of the bytes are %d entries, want 1 to 1000", n)
 	}
 }

@@ -16,20 +16,21 @@ import (
 // The caller can retry.
 var ErrBusy = errors.New("the raft log was modified concurrently")
 
-// EraseDeleted punches holes over the database's free pages. Scanning a large
-// log takes too long to block appends, so EraseDeleted scans without a lock and
-// returns ErrBusy if bbolt committed a transaction in the meantime.
+// EraseDeleted erases deleted entries from the disk by punching holes over the
+// database's free pages. To find those pages, it walks the whole database. That
+// takes too long to block appends, so it walks without a lock and returns
+// ErrBusy if bbolt committed a transaction in the meantime.
 func (s *Store) EraseDeleted() error {
 	f, err := os.OpenFile(s.path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	const anyLength = math.MaxInt64 // skip the length check, since the file may be growing
+	const anyLength = math.MaxInt64 // disables openPages' check of the file size, since the file may be growing
 
-	s.erasing.Lock() // a partly written meta page would look corrupt
+	s.eraseMu.Lock() // block all use of the log, since a partly written meta page (file header) would look corrupt
 	before, err := openPages(f, anyLength)
-	s.erasing.Unlock()
+	s.eraseMu.Unlock()
 	if err != nil {
 		return err
 	}
@@ -37,8 +38,11 @@ func (s *Store) EraseDeleted() error {
 	// transaction changed the pages during the walk.
 	checkErr := before.check(func(_, _, _ []byte) error { return nil })
 
-	s.erasing.Lock()
-	defer s.erasing.Unlock()
+	s.eraseMu.Lock()
+	defer s.eraseMu.Unlock()
+	// If the transaction ID hasn't changed, the pages that the walk didn't
+	// visit are still free. The lock keeps bbolt from reusing them while we
+	// erase them.
 	after, err := openPages(f, anyLength)
 	if err == nil && after.txid != before.txid {
 		return ErrBusy
@@ -49,15 +53,16 @@ func (s *Store) EraseDeleted() error {
 	return before.eraseUnvisited(f)
 }
 
-// eraseUnvisited punches a hole over each run of pages that check didn't visit.
+// eraseUnvisited punches a hole over each run of consecutive pages that p.check
+// didn't visit. A run ends at a visited page or at the end of the database.
 func (p *pages) eraseUnvisited(f *os.File) (err error) {
 	start := uint64(2) // start of the current run; pages 0 and 1 are the meta pages
-	for id := start; id <= p.end && err == nil; id++ {
-		if id < p.end && !p.wasVisited(id) {
+	for id := start; id <= p.pageCount && err == nil; id++ {
+		if id < p.pageCount && !p.wasVisited(id) {
 			continue
 		}
 		if id > start {
-			err = platform.EraseRange(f, int64(start*p.size), int64((id-start)*p.size))
+			err = platform.EraseRange(f, int64(start*p.bytesPerPage), int64((id-start)*p.bytesPerPage))
 		}
 		start = id + 1
 	}

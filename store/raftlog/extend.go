@@ -13,8 +13,10 @@ import (
 // there is no leader to append the entries and this log is authoritative. Raft
 // must not be running.
 //
-// index and term identify the last applied entry, in case the log is empty. The
-// append is atomic, even across a crash.
+// index and term identify the last entry applied to the state, which the log
+// may no longer contain. The new entries follow that entry or the end of the
+// log, whichever is later, and their term is higher than any this member has
+// seen. The append is atomic, even across a crash.
 func (s *Store) Extend(index, term uint64, logs []*raft.Log) error {
 	last, err1 := s.LastIndex()
 	current, err2 := s.currentTerm()

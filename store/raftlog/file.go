@@ -9,21 +9,23 @@ import (
 
 // maxCopy is the most entry data, in bytes, that compactFile will copy. It
 // keeps compaction from delaying startup. A larger log keeps its free pages and
-// reuses them.
+// reuses them. maxCopy is also the file size up to which compaction isn't
+// worthwhile.
 const maxCopy = 16 << 20
 
-// compactFile replaces a mostly empty database file with a compacted copy,
-// because bbolt never shrinks its file. live is the total size of the entries
-// in bytes.
+// compactFile reclaims disk space at startup, before the database is opened.
+// bbolt never shrinks its file, so if the entries take up at most a quarter of
+// it, we replace the file with a compacted copy. liveBytes is the total size of
+// the entries.
 //
 // If compaction fails, the old file is kept. The caller must sync the directory
-// afterward.
-func compactFile(o Options, live int64) {
+// afterward, to make the replacement durable.
+func compactFile(o Options, liveBytes int64) {
 	info, err := os.Stat(o.Path)
 	if err != nil {
 		return // Open will create a missing file
 	}
-	if live > min(maxCopy, info.Size()/4) || info.Size() <= maxCopy {
+	if liveBytes > min(maxCopy, info.Size()/4) || info.Size() <= maxCopy {
 		return // too much to copy, or too little to gain
 	}
 	tmpPath := o.Path + ".new"

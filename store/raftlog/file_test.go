@@ -60,7 +60,7 @@ func TestStartReleasesFreePages(t *testing.T) {
 			}
 			s := open(t, path)
 			defer s.Close()
-			if n := s.Size(); n > c.maxSize {
+			if n := s.FileSize(); n > c.maxSize {
 				t.Errorf("%d bytes for 10 entries of 300 KB", n)
 			}
 			if got := readAll(t, s); len(want) != 10 || !maps.Equal(got, want) {

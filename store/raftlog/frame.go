@@ -17,7 +17,8 @@ import (
 // This file defines the journal's on-disk format and reads it back at startup.
 // The journal is a small write-ahead log for the newest Raft entries (see
 // journal.go). It consists of two mirrored halves, so corruption in one place
-// loses nothing.
+// loses nothing. When it fills up, a checkpoint moves its entries to bbolt and
+// starts a new generation of frames, overwriting each half from the beginning.
 //
 // Each append is stored as a frame: a header followed by the entries. Frames
 // are zero-padded to whole pages, so that a torn write can't corrupt an earlier
@@ -58,7 +59,9 @@ func roundUpToPage(n int) int {
 }
 
 // appendFrame encodes logs as a frame and appends it to b, which must be empty.
-// The frame isn't valid until it has been passed to sealFrame.
+// The frame isn't valid until it has been passed to sealFrame. These are
+// separate steps because the frame's size determines whether a checkpoint is
+// needed first, which would change its generation and offset.
 func appendFrame(b []byte, logs []*raft.Log) []byte {
 	le := binary.LittleEndian
 	b = append(b, make([]byte, frameHeaderLen)...)
@@ -133,6 +136,8 @@ func parseFrame(half []byte, off int) *journalFrame {
 	return f
 }
 
+// parseEntry decodes the entry at the start of b and returns the remaining
+// bytes. ok is false if b is too short. The entry's data aliases b.
 func parseEntry(b []byte) (l *raft.Log, rest []byte, ok bool) {
 	le := binary.LittleEndian
 	if len(b) < entryHeaderLen {
@@ -164,10 +169,13 @@ func readJournal(f vfs.File) (generation uint64, logs []*raft.Log, err error) {
 		return 0, nil, err
 	}
 
+	// The frame at offset 0 gives the current generation and salt. A crash
+	// during a checkpoint can leave the halves in different generations, so use
+	// the newer of the valid frames.
 	first := parseFrame(b[:journalHalf], 0)
 	second := parseFrame(b[journalHalf:], 0)
 	if first == nil || second != nil && second.generation > first.generation {
-		first = second // the first half's page is stale or corrupt
+		first = second
 	}
 	if first == nil {
 		return 0, nil, corruptionErrorf("the first frame of the journal is invalid")
@@ -180,7 +188,10 @@ func readJournal(f vfs.File) (generation uint64, logs []*raft.Log, err error) {
 		}
 		for _, l := range frame.logs {
 			if n := len(logs); n > 0 && l.Index != logs[n-1].Index+1 {
-				logs = nil // the skipped entries were written directly to bbolt, which also has all earlier ones
+				// Appends that are too large for a frame go directly to bbolt,
+				// leaving a gap in the journal. Everything before the gap was moved
+				// to bbolt first, so we can drop it.
+				logs = nil
 			}
 			logs = append(logs, l)
 		}
@@ -222,7 +233,8 @@ func findFrame(b []byte, off int, first *journalFrame) *journalFrame {
 	return nil
 }
 
-// emptyJournal returns the contents of a new journal file.
+// emptyJournal returns the contents of a new journal file. Each half starts
+// with a frame that has no entries, and whose generation and salt are zero.
 func emptyJournal() []byte {
 	first := appendFrame(nil, nil)
 	sealFrame(first, 0, 0, 0)

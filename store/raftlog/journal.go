@@ -10,29 +10,33 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// journal is a write-ahead log in front of bbolt that speeds up appends.
+// journal is a write-ahead log in front of bbolt that speeds up appends. It
+// wraps the bbolt database and implements the same Bolt interface, presenting
+// the two files as a single log.
 //
 // Appending to bbolt writes several pages and takes two sequential syncs.
 // Appending to the journal writes one record, called a frame, and takes one
 // sync that doesn't touch file metadata. When the journal is full, a checkpoint
-// moves its entries to bbolt in a single transaction. The term and vote bypass
-// the journal.
+// moves its entries to bbolt in a single transaction. Until then, they're also
+// kept in memory for reads. The term and vote bypass the journal.
 //
 // The file has a fixed length and two mirrored halves, so corruption in one
 // place loses nothing. After a checkpoint, writing restarts at the beginning of
-// the file. A generation number distinguishes new frames from the stale ones
+// each half. A generation number distinguishes new frames from the stale ones
 // that follow them.
 type journal struct {
 	Bolt
 	file      vfs.File
-	salt      uint64      // secret value included in each frame; see frame.go
+	salt      uint64      // secret included in each frame, so that message data can't pass for a frame
 	recovered []*raft.Log // entries from the previous run that weren't yet in bbolt
 
-	writeLock  chan struct{} // mutex for changes to the log in either file; also guards the fields below
-	generation uint64        // incremented by each checkpoint
-	end        int64         // offset of the next frame within each half
-	buf        []byte        // reused for each frame
-	err        error         // the first failure; no writes happen once it's set
+	// writeLock is used as a mutex. It's held while changing the entries in
+	// either file, and guards the next four fields.
+	writeLock  chan struct{}
+	generation uint64 // incremented by each checkpoint
+	end        int64  // offset of the next frame within each half
+	buf        []byte // reused for each frame
+	err        error  // the first failure; no writes happen once it's set
 
 	mu   sync.RWMutex
 	tail []*raft.Log // entries not yet in bbolt; modifying it requires both writeLock and mu
@@ -72,13 +76,16 @@ func openJournal(db Bolt, fs vfs.FS, path string, salt uint64) (*journal, error)
 	return j, nil
 }
 
+// open opens or creates the journal file, and checks that it belongs with the
+// database. It then moves any entries left by the previous run to bbolt, so
+// that the journal starts out empty.
 func (j *journal) open(fs vfs.FS, path string) error {
-	known, found, err := hasJournal(j.Bolt, fs, path)
+	expected, exists, err := hasJournal(j.Bolt, fs, path)
 	if err != nil {
 		return err
 	}
 
-	if !found {
+	if !exists {
 		if err := createJournal(fs, path); err != nil {
 			return err
 		}
@@ -92,12 +99,14 @@ func (j *journal) open(fs vfs.FS, path string) error {
 		return err
 	}
 	j.generation = generation
-	if !known {
+	if !expected {
 		// This database has never had a journal, so these entries must belong
 		// to another one.
 		if len(logs) > 0 {
 			return fmt.Errorf("%w: the journal belongs to another log", ErrMismatch)
 		}
+		// Only the key's presence matters. The value is a placeholder uint64
+		// with a checksum.
 		if err := j.Set(keyJournal, seal(keyJournal, make([]byte, 8))); err != nil {
 			return err
 		}
@@ -110,30 +119,31 @@ func (j *journal) open(fs vfs.FS, path string) error {
 	return j.checkpoint()
 }
 
-// hasJournal reports whether db has recorded having a journal (known), and
-// whether the file at path exists (found). It returns ErrDamaged if a known
-// journal is missing.
-func hasJournal(db Bolt, fsys vfs.FS, path string) (known, found bool, err error) {
+// hasJournal reports whether db has recorded having a journal (expected), and
+// whether the file at path exists. It returns ErrDamaged if an expected journal
+// is missing.
+func hasJournal(db Bolt, fsys vfs.FS, path string) (expected, exists bool, err error) {
 	_, err = readSealed(db, keyJournal)
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, false, err
 	}
-	known = err == nil
+	expected = err == nil
 	_, err = fsys.Stat(path)
 	switch {
 	case err == nil:
-		return known, true, nil
+		return expected, true, nil
 	case !errors.Is(err, fs.ErrNotExist):
-		return known, false, err
-	case known:
+		return expected, false, err
+	case expected:
 		return true, false, corruptionErrorf("the journal file is missing")
 	}
 	return false, false, nil
 }
 
 // missingInBolt returns the journal entries in logs that come after the end of
-// db. It returns ErrMismatch if an entry is in both with different terms, and
-// ErrDamaged if there's a gap between them.
+// db. It returns ErrMismatch if the journal and db have different terms for the
+// same index, and ErrDamaged if there's a gap between the end of db and the
+// journal's entries.
 func missingInBolt(db Bolt, logs []*raft.Log) ([]*raft.Log, error) {
 	first, last, err := indexRange(db)
 	if err != nil {
@@ -146,7 +156,7 @@ func missingInBolt(db Bolt, logs []*raft.Log) ([]*raft.Log, error) {
 		case l.Index > last:
 			return nil, corruptionErrorf("entries %d to %d are missing", last+1, l.Index-1)
 		case l.Index < first:
-			continue // since deleted from the log
+			continue // already trimmed from the start of the log
 		}
 		var have raft.Log
 		if err := db.GetLog(l.Index, &have); err != nil {

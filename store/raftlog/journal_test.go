@@ -280,8 +280,8 @@ func TestCorruptJournal(t *testing.T) {
 			return err
 		}
 		defer s.Close()
-		if got := readAll(t, s); len(got) != entries || s.Bytes() < entries*entryOverhead {
-			t.Errorf("%d entries, %d bytes", len(got), s.Bytes())
+		if got := readAll(t, s); len(got) != entries || s.EntryBytes() < entries*entryOverhead {
+			t.Errorf("%d entries, %d bytes", len(got), s.EntryBytes())
 		}
 		return nil
 	}

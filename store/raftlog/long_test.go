@@ -32,7 +32,7 @@ func BenchmarkOpenLongLog(b *testing.B) {
 				}
 			}
 			b.ReportMetric(float64(entries), "entries")
-			b.ReportMetric(float64(s.Size()>>20), "file-MiB")
+			b.ReportMetric(float64(s.FileSize()>>20), "file-MiB")
 			for b.Loop() {
 				if err := s.Close(); err != nil {
 					b.Fatal(err)

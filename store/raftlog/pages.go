@@ -21,22 +21,34 @@ import (
 //     That rolls back the last transaction, which may be an append or vote that
 //     we've already acknowledged.
 //
-// A bbolt file starts with two meta pages, which point to a B+ tree of buckets.
-// Each bucket is itself a B+ tree, with keys and values in its leaves. We walk
-// all of these trees. The format is defined in bbolt's internal/common package.
+// A bbolt file starts with two meta pages, which transactions overwrite in
+// turn. They point to a B+ tree of buckets. Each bucket is itself a B+ tree,
+// with keys and values in its leaves. We walk all of these trees.
+//
+// A tree page consists of a header, an array of fixed-size elements, and then
+// the keys and values. A large one continues into overflow pages. The format is
+// defined in bbolt's internal/common package. These are the fields we read,
+// with their byte offsets:
+//
+//	page header:    0 page ID, 8 page type, 10 element count, 12 overflow pages
+//	branch element: 0 key position, 4 key length, 8 child page ID
+//	leaf element:   0 flags, 4 key position, 8 key length, 12 value length
+//
+// A key's position is relative to its element, and a value directly follows its
+// key.
 const (
-	pageHeaderLen  = 16 // id, flags, count, overflow
-	pageElementLen = 16
-	bucketLen      = 16 // root page, sequence
-	metaLen        = 64
+	pageHeaderLen   = 16
+	pageElementLen  = 16
+	bucketHeaderLen = 16 // a bucket's header: root page ID and sequence number
+	metaLen         = 64
 
-	pageBranch  = 0x01
-	pageLeaf    = 0x02
-	pageMeta    = 0x04
-	leafBucket  = 0x01
-	boltMagic   = 0xED0CDAED
-	boltVersion = 2
-	maxDepth    = 32
+	pageBranch   = 0x01
+	pageLeaf     = 0x02
+	pageMeta     = 0x04
+	flagIsBucket = 0x01
+	boltMagic    = 0xED0CDAED
+	boltVersion  = 2
+	maxDepth     = 32
 )
 
 // ErrDamaged means that one of the log's files is corrupt or missing.
@@ -58,22 +70,25 @@ var native = binary.NativeEndian
 
 // pages reads and validates the pages of a bbolt file.
 type pages struct {
-	meta     // the newer of the two meta pages
-	f        io.ReaderAt
-	size     uint64   // page size in bytes
-	seen     []uint64 // bitmap of visited pages
-	buf      []byte   // most recently read pages
-	bufStart uint64   // ID of the first page in buf
+	meta         // the newer of the two meta pages
+	f            io.ReaderAt
+	bytesPerPage uint64   // taken from meta page 0
+	visited      []uint64 // bitmap of visited pages
+	buf          []byte   // most recently read pages
+	bufStart     uint64   // ID of the first page in buf
 }
 
 // meta is a decoded meta page.
 type meta struct {
-	pageSize uint64
-	root     uint64 // root page of the bucket tree
-	end      uint64 // number of pages
-	txid     uint64 // transaction ID; the meta page with the higher one is current
+	pageSize  uint64
+	root      uint64 // root page of the bucket tree
+	pageCount uint64 // number of pages
+	txid      uint64 // transaction ID; the meta page with the higher one is current
 }
 
+// readMeta reads and verifies meta page id (0 or 1), which starts at byte
+// offset at. The last 8 bytes of the metadata are an FNV-1a checksum of the
+// rest.
 func readMeta(f io.ReaderAt, at int64, id uint64) (meta, error) {
 	b := make([]byte, pageHeaderLen+metaLen)
 	if _, err := f.ReadAt(b, at); err != nil {
@@ -88,10 +103,10 @@ func readMeta(f io.ReaderAt, at int64, id uint64) (meta, error) {
 		return meta{}, corruptionErrorf("checksum mismatch in meta page %d", id)
 	}
 	return meta{
-		pageSize: uint64(native.Uint32(m[8:])),
-		root:     native.Uint64(m[16:]),
-		end:      native.Uint64(m[40:]),
-		txid:     native.Uint64(m[48:]),
+		pageSize:  uint64(native.Uint32(m[8:])),
+		root:      native.Uint64(m[16:]),
+		pageCount: native.Uint64(m[40:]),
+		txid:      native.Uint64(m[48:]),
 	}, nil
 }
 
@@ -112,17 +127,17 @@ func openPages(f io.ReaderAt, length int64) (*pages, error) {
 	if m.txid < first.txid {
 		m = first
 	}
-	if m.end > uint64(length)/first.pageSize {
-		return nil, corruptionErrorf("the file is %d bytes, expected at least %d", length, m.end*first.pageSize)
+	if m.pageCount > uint64(length)/first.pageSize {
+		return nil, corruptionErrorf("the file is %d bytes, expected at least %d", length, m.pageCount*first.pageSize)
 	}
-	return &pages{f: f, meta: m, size: first.pageSize, seen: make([]uint64, m.end/64+1)}, nil
+	return &pages{f: f, meta: m, bytesPerPage: first.pageSize, visited: make([]uint64, m.pageCount/64+1)}, nil
 }
 
 // check validates every page in use, calling visit for each key and value in
 // every bucket. The slices are only valid until visit returns.
 func (p *pages) check(visit func(bucket, key, value []byte) error) error {
 	return p.walkTree(p.root, func(flags uint32, name, value []byte) error {
-		if flags&leafBucket == 0 {
+		if flags&flagIsBucket == 0 {
 			return corruptionErrorf("%q is not a bucket", name)
 		}
 		return p.walkBucket(bytes.Clone(name), bytes.Clone(value), visit)
@@ -139,31 +154,33 @@ func (p *pages) walkBucket(name, entry []byte, visit func(bucket, key, value []b
 		}
 		return visit(name, key, value)
 	}
-	if len(entry) < bucketLen {
+	if len(entry) < bucketHeaderLen {
 		return corruptionErrorf("bucket %q is only %d bytes", name, len(entry))
 	}
 	if root := native.Uint64(entry); root != 0 {
 		return p.walkTree(root, each)
 	}
-	if len(entry) < bucketLen+pageHeaderLen || native.Uint16(entry[bucketLen+8:]) != pageLeaf {
+	if len(entry) < bucketHeaderLen+pageHeaderLen || native.Uint16(entry[bucketHeaderLen+8:]) != pageLeaf {
 		return corruptionErrorf("bucket %q is malformed", name)
 	}
 	var last []byte
-	return walkLeaf(entry[bucketLen:], 0, nil, &last, each)
+	return walkLeaf(entry[bucketHeaderLen:], 0, nil, &last, each)
 }
 
 // leafVisitor is called for each leaf element in a tree.
 type leafVisitor func(flags uint32, key, value []byte) error
 
+// walkTree validates the B+ tree rooted at page root, and calls visit for each
+// leaf element in key order.
 func (p *pages) walkTree(root uint64, visit leafVisitor) error {
 	var last []byte
 	return p.walkNode(root, 1, 0, nil, &last, visit)
 }
 
 // walkNode does an in-order walk of the subtree at page id, checking that its
-// keys are sorted. Each key must be at least low, and greater than *last, the
-// previously visited key. ahead is the number of pages to fetch if a read is
-// needed.
+// keys are sorted. Each key must be at least low, the parent's key for this
+// subtree, and greater than *last, the previously visited key. ahead is the
+// number of pages to fetch if a read is needed.
 func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, visit leafVisitor) error {
 	if depth > maxDepth {
 		return corruptionErrorf("tree depth exceeds %d", maxDepth)
@@ -200,9 +217,10 @@ func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, 
 // childID returns the page ID in element i of branch page b.
 func childID(b []byte, i int) uint64 { return native.Uint64(b[pageHeaderLen+i*pageElementLen+8:]) }
 
-// countNearby returns the number of pages to read, starting at child i of
-// branch page b, in order to also cover any nearby children that follow it. n
-// is the number of children.
+// countNearby decides how far to read ahead when loading child i of branch page
+// b, which has n children. It returns a number of pages, starting at that
+// child, that also covers the following children as long as they're close
+// together in the file.
 func (p *pages) countNearby(b []byte, i, n int) uint64 {
 	first := childID(b, i)
 	if p.isBuffered(first, 1) {
@@ -211,7 +229,7 @@ func (p *pages) countNearby(b []byte, i, n int) uint64 {
 	last := first
 	for i++; i < n; i++ {
 		next := childID(b, i)
-		if next <= last || next-last > maxGap || next-first >= maxRead/p.size {
+		if next <= last || next-last > maxGap || next-first >= maxRead/p.bytesPerPage {
 			break
 		}
 		last = next
@@ -257,8 +275,8 @@ func sliceAt(b []byte, at int, pos, n uint32) ([]byte, bool) {
 // marks them as visited. The slice is only valid until the next call. ahead is
 // the number of pages to fetch if a read is needed.
 func (p *pages) readTreePage(id, ahead uint64) ([]byte, error) {
-	if id < 2 || id >= p.end { // pages 0 and 1 are the meta pages
-		return nil, corruptionErrorf("page %d is out of range (file has %d pages)", id, p.end)
+	if id < 2 || id >= p.pageCount { // pages 0 and 1 are the meta pages
+		return nil, corruptionErrorf("page %d is out of range (file has %d pages)", id, p.pageCount)
 	}
 	b, err := p.readPages(id, 1, ahead)
 	if err != nil {
@@ -267,14 +285,14 @@ func (p *pages) readTreePage(id, ahead uint64) ([]byte, error) {
 	kind := native.Uint16(b[8:])
 	overflow := uint64(native.Uint32(b[12:]))
 	isTreePage := kind == pageLeaf || kind == pageBranch
-	if native.Uint64(b) != id || !isTreePage || overflow >= p.end-id {
+	if native.Uint64(b) != id || !isTreePage || overflow >= p.pageCount-id {
 		return nil, corruptionErrorf("page %d is not a valid tree page", id)
 	}
 	for i := id; i <= id+overflow; i++ {
 		if p.wasVisited(i) {
 			return nil, corruptionErrorf("page %d is referenced twice", i)
 		}
-		p.seen[i/64] |= 1 << (i % 64)
+		p.visited[i/64] |= 1 << (i % 64)
 	}
 	if overflow == 0 {
 		return b, nil
@@ -282,24 +300,24 @@ func (p *pages) readTreePage(id, ahead uint64) ([]byte, error) {
 	return p.readPages(id, overflow+1, ahead)
 }
 
-func (p *pages) wasVisited(id uint64) bool { return p.seen[id/64]&(1<<(id%64)) != 0 }
+func (p *pages) wasVisited(id uint64) bool { return p.visited[id/64]&(1<<(id%64)) != 0 }
 
 // readPages returns n pages starting at id. If they aren't buffered, it reads
 // max(n, ahead) pages, stopping at the end of the file.
 func (p *pages) readPages(id, n, ahead uint64) ([]byte, error) {
 	if !p.isBuffered(id, n) {
-		size := min(max(n, ahead), p.end-id) * p.size
+		size := min(max(n, ahead), p.pageCount-id) * p.bytesPerPage
 		p.bufStart = id
 		p.buf = slices.Grow(p.buf[:0], int(size))[:size]
-		if _, err := p.f.ReadAt(p.buf, int64(id*p.size)); err != nil {
+		if _, err := p.f.ReadAt(p.buf, int64(id*p.bytesPerPage)); err != nil {
 			return nil, corruptionErrorf("read page %d: %w", id, err)
 		}
 	}
-	from := (id - p.bufStart) * p.size
-	return p.buf[from : from+n*p.size], nil
+	from := (id - p.bufStart) * p.bytesPerPage
+	return p.buf[from : from+n*p.bytesPerPage], nil
 }
 
 // isBuffered reports whether the n pages starting at id are in the buffer.
 func (p *pages) isBuffered(id, n uint64) bool {
-	return id >= p.bufStart && id+n <= p.bufStart+uint64(len(p.buf))/p.size
+	return id >= p.bufStart && id+n <= p.bufStart+uint64(len(p.buf))/p.bytesPerPage
 }

@@ -25,11 +25,13 @@ type sizeTracker struct {
 	blocks map[uint64]block // keyed by index/blockEntries
 }
 
+// block holds the totals for one range of blockEntries consecutive log indexes.
 type block struct {
 	entries uint64
 	bytes   int64
 }
 
+// addEntry records that the entry at index takes up n bytes.
 func (s *sizeTracker) addEntry(index uint64, n int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

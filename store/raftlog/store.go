@@ -20,6 +20,8 @@ import (
 // ErrInUse means that another process has the log open.
 var ErrInUse = errors.New("the data directory is in use by another process")
 
+// lockTimeout is how long bbolt waits for another process to release the
+// database's file lock.
 const lockTimeout = time.Second
 
 // ErrNotFound is returned by Bolt.Get and Store.Get for a missing key.
@@ -58,11 +60,11 @@ type Store struct {
 	fatal    func(error)
 	watchdog *watchdog
 	sizes    sizeTracker
-	erasing  sync.RWMutex // read-locked around each use of db, so that EraseDeleted can exclude them
+	eraseMu  sync.RWMutex // read-locked around each use of db; EraseDeleted write-locks it to keep the file unchanged
 
 	mu          sync.Mutex
 	writeErr    error  // the first failed write; no writes happen once it's set
-	voteTerm    uint64 // set by Raft, and written along with the candidate
+	voteTerm    uint64 // term of the vote being cast; held back so that it's written together with the candidate
 	votePending bool   // voteTerm hasn't been written yet; see vote.go
 }
 
@@ -72,6 +74,8 @@ type Store struct {
 func Open(o Options) (*Store, error) {
 	o.setDefaults()
 
+	// Total up the entries' sizes while validating the file. pageElementLen is
+	// bbolt's overhead per key.
 	var sizes sizeTracker
 	_, err := checkFile(o.Path, func(index uint64, value []byte) {
 		sizes.addEntry(index, int64(len(value))+pageElementLen)
@@ -102,6 +106,8 @@ func Open(o Options) (*Store, error) {
 	}
 
 	s := Guard(j, o)
+	// checkFile only saw the entries in bbolt, so add those that were recovered
+	// from the journal.
 	s.sizes.blocks = sizes.blocks
 	s.sizes.addLogs(j.recovered)
 	j.recovered = nil
@@ -127,8 +133,9 @@ func openBolt(path string) (*raftboltdb.BoltStore, error) {
 	})
 }
 
-// Guard wraps an already open db in a Store and starts its watchdog.
-// Simulations call it directly to supply their own disks.
+// Guard wraps an already open db in a Store and starts the watchdog that
+// detects hung writes. Simulations call it instead of Open in order to supply
+// their own disks.
 func Guard(db Bolt, o Options) *Store {
 	o.setDefaults()
 	stop := func(err error) {
@@ -158,15 +165,16 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Bytes returns the approximate total size of the entries in bytes.
-func (s *Store) Bytes() int64 { return s.sizes.total() }
+// EntryBytes returns the approximate total size of the entries in bytes.
+func (s *Store) EntryBytes() int64 { return s.sizes.total() }
 
-// A member that is behind by more than stateRatio times the state's size
-// catches up faster from a snapshot, so we don't keep a longer log even if
-// maxSize allows it.
+// These constants limit the log's size relative to the state tables. Old
+// entries are kept so that a lagging member can catch up. Once it's behind by
+// more than stateRatio times the state's size, a snapshot is faster, so there's
+// no point in keeping more.
 const (
 	stateRatio   = 2
-	minSizeLimit = 12 << 20 // bytes; about 10,000 messages, enough to cover a member's restart
+	minSizeLimit = 12 << 20 // lower bound on that limit, in bytes; about 10,000 messages, enough to cover a member's restart
 )
 
 // EntriesToKeep returns how many of the newest entries to keep, and reports
@@ -178,13 +186,13 @@ const (
 // can grow for a while before it's trimmed again.
 func (s *Store) EntriesToKeep(stateSize, maxSize int64) (entries uint64, over bool) {
 	maxSize = min(maxSize, max(minSizeLimit, stateRatio*stateSize))
-	return s.sizes.countNewest(maxSize - maxSize/4), s.Bytes() > maxSize
+	return s.sizes.countNewest(maxSize - maxSize/4), s.EntryBytes() > maxSize
 }
 
-// Size returns the size of the database file in bytes, or 0 on error. Pages
+// FileSize returns the size of the database file in bytes, or 0 on error. Pages
 // freed by DeleteRange are reused, but the file only shrinks at startup, and
 // only if most of it is free.
-func (s *Store) Size() int64 {
+func (s *Store) FileSize() int64 {
 	fi, err := os.Stat(s.path)
 	if err != nil {
 		return 0
@@ -194,15 +202,15 @@ func (s *Store) Size() int64 {
 
 // FirstIndex implements raft.LogStore.
 func (s *Store) FirstIndex() (uint64, error) {
-	s.erasing.RLock()
-	defer s.erasing.RUnlock()
+	s.eraseMu.RLock()
+	defer s.eraseMu.RUnlock()
 	return s.db.FirstIndex()
 }
 
 // LastIndex implements raft.LogStore.
 func (s *Store) LastIndex() (uint64, error) {
-	s.erasing.RLock()
-	defer s.erasing.RUnlock()
+	s.eraseMu.RLock()
+	defer s.eraseMu.RUnlock()
 	return s.db.LastIndex()
 }
 
@@ -218,10 +226,10 @@ func indexRange(l raft.LogStore) (first, last uint64, err error) {
 // because Raft compares it directly. A corrupt entry stops the process, so that
 // it's never applied or sent to other members.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
-	*log = raft.Log{} // log may alias a journal entry, which the decoder would overwrite
-	s.erasing.RLock()
+	*log = raft.Log{} // a reused log may share its Data with an entry in the journal, which decoding would overwrite
+	s.eraseMu.RLock()
 	err := s.db.GetLog(index, log)
-	s.erasing.RUnlock()
+	s.eraseMu.RUnlock()
 	if err == raft.ErrLogNotFound {
 		return err
 	}
@@ -295,9 +303,9 @@ func (s *Store) runWrite(what string, change func() error) error {
 		return err
 	}
 	done := s.watchdog.begin(what)
-	s.erasing.RLock()
+	s.eraseMu.RLock()
 	err := change()
-	s.erasing.RUnlock()
+	s.eraseMu.RUnlock()
 	done()
 	if err == nil {
 		return nil

@@ -84,7 +84,7 @@ func TestLogSurvivesReopening(t *testing.T) {
 	if err := s.GetLog(2, &l); err != raft.ErrLogNotFound {
 		t.Fatalf("deleted entry: %v", err)
 	}
-	if s.Size() == 0 {
+	if s.FileSize() == 0 {
 		t.Fatal("size is 0")
 	}
 }

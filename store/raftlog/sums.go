@@ -18,6 +18,7 @@ const sumLen = 4
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
+// entrySum returns the CRC-32C of l's index, term, type and data.
 func entrySum(l *raft.Log) uint32 {
 	var head [17]byte
 	binary.BigEndian.PutUint64(head[:], l.Index)
@@ -55,14 +56,14 @@ func checkEntry(index uint64, l *raft.Log) error {
 // seal returns a copy of val with a checksum of key and val appended. It's used
 // for values other than log entries, such as the term and the vote.
 func seal(key, val []byte) []byte {
-	return binary.BigEndian.AppendUint32(slices.Clone(val), recordSum(key, val))
+	return binary.BigEndian.AppendUint32(slices.Clone(val), keyValueSum(key, val))
 }
 
 // unseal verifies and strips the checksum added by seal. Every sealed value
 // starts with a uint64, so the result is at least 8 bytes long.
 func unseal(key, rec []byte) ([]byte, error) {
 	n := len(rec) - sumLen
-	if n < 8 || binary.BigEndian.Uint32(rec[n:]) != recordSum(key, rec[:n]) {
+	if n < 8 || binary.BigEndian.Uint32(rec[n:]) != keyValueSum(key, rec[:n]) {
 		return nil, corruptionErrorf("checksum mismatch in %q", key)
 	}
 	return rec[:n], nil
@@ -77,6 +78,6 @@ func readSealed(db Bolt, key []byte) ([]byte, error) {
 	return unseal(key, rec)
 }
 
-func recordSum(key, val []byte) uint32 {
+func keyValueSum(key, val []byte) uint32 {
 	return crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, val)
 }

@@ -11,11 +11,14 @@ import (
 //
 // Raft v1.7.3 writes a vote in two steps (persistVote in raft.go): the term
 // with SetUint64, then the candidate with Set. A crash in between would pair
-// the new term with the old candidate. Raft would then grant that candidate's
-// repeated vote request without comparing logs (hashicorp/raft #661).
+// the new term with the old candidate. If that candidate then requested a vote
+// in the new term, Raft would believe it had already voted for it, and would
+// grant the request without comparing logs (hashicorp/raft #661).
 //
 // To prevent this, we hold the term in memory until the candidate arrives, and
-// write both as a single record. Until then, both keys return the old vote.
+// write both as a single record. Raft's two keys are never stored themselves.
+// Reads of either one are served from that record, so they return the old vote
+// until the candidate arrives.
 var (
 	keyVoteTerm = []byte("LastVoteTerm")
 	keyVoteCand = []byte("LastVoteCand")
@@ -25,7 +28,8 @@ var (
 var errNoTerm = errors.New("unsupported Raft library version: vote candidate stored without a term")
 
 // SetUint64 implements raft.StableStore. A vote's term isn't written until the
-// matching call to Set.
+// matching call to Set. Other values are written immediately, with a checksum
+// added by seal.
 func (s *Store) SetUint64(key []byte, val uint64) error {
 	if bytes.Equal(key, keyVoteTerm) {
 		s.mu.Lock()
@@ -61,8 +65,8 @@ func (s *Store) GetUint64(key []byte) (uint64, error) {
 	if bytes.Equal(key, keyVoteTerm) {
 		key = keyVote
 	}
-	s.erasing.RLock()
-	defer s.erasing.RUnlock()
+	s.eraseMu.RLock()
+	defer s.eraseMu.RUnlock()
 	val, err := readSealed(s.db, key)
 	if err != nil {
 		return 0, err
@@ -73,8 +77,8 @@ func (s *Store) GetUint64(key []byte) (uint64, error) {
 // Get implements raft.StableStore. For a missing key, it returns ErrNotFound
 // unwrapped, because Raft compares the error's text.
 func (s *Store) Get(key []byte) ([]byte, error) {
-	s.erasing.RLock()
-	defer s.erasing.RUnlock()
+	s.eraseMu.RLock()
+	defer s.eraseMu.RUnlock()
 	if !bytes.Equal(key, keyVoteCand) {
 		return s.db.Get(key)
 	}

@@ -16,7 +16,7 @@ import (
 // errors are reported to [Options.Fatal].
 type Batch struct {
 	Reader
-	b  any // *pebble.Batch; see pebbleDB for why the type is hidden
+	b  any // *pebble.Batch; the type is hidden to keep builds fast (see pebbleDB)
 	db *DB
 }
 
@@ -35,9 +35,9 @@ func (b *Batch) Set(key, value []byte) { b.checkError(pebbleBatch(b).Set(key, va
 // Delete deletes a row, if it exists.
 func (b *Batch) Delete(key []byte) { b.checkError(pebbleBatch(b).Delete(key, nil)) }
 
-// DeleteRange deletes the rows with lower <= key < upper. Use it only for index
-// keys. Other rows refer to further rows, so the caller must read them before
-// deleting them.
+// DeleteRange deletes the rows with lower <= key < upper, without reading them.
+// Don't use it for rows that refer to other rows that must be deleted along
+// with them, because the caller has to read such rows first.
 func (b *Batch) DeleteRange(lower, upper []byte) {
 	b.checkError(pebbleBatch(b).DeleteRange(lower, upper, nil))
 }
@@ -47,6 +47,8 @@ func (b *Batch) DeleteRange(lower, upper []byte) {
 // [DB.Sync]. Batches become durable in commit order.
 func (b *Batch) Commit() {
 	defer handleWritePanic(b.db.fatal)
+	// Each commit also updates a counter row, which lets Open detect commits
+	// that Pebble has lost (see count.go).
 	b.checkError(b.db.countCommit(func(delta []byte) error {
 		return errors.Join(pebbleBatch(b).Merge(counterKey, delta, nil), pebbleBatch(b).Commit(pebble.NoSync))
 	}))

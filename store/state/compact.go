@@ -32,7 +32,8 @@ const compactChunkSize = 64 << 20
 func (d *DB) Compact(ctx context.Context) error { return d.compactInChunks(ctx, compactChunkSize) }
 
 func (d *DB) compactInChunks(ctx context.Context, chunkSize uint64) error {
-	// Every key starts with 'l' or 'r', so "l" to "s" covers the whole database.
+	// Every key starts with 'l' (local) or 'r' (replicated), so "l" to "s"
+	// covers the whole database.
 	from := []byte("l")
 	ends, err := d.chunkBoundaries(chunkSize)
 	for _, to := range append(ends, []byte("s")) {

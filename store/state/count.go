@@ -11,16 +11,22 @@ import (
 
 // This file detects commits that Pebble has silently lost.
 //
-// If the end of the manifest is truncated or corrupt, Pebble assumes that a
-// write was interrupted. It drops the SSTables listed in that part and replays
-// its newest write-ahead log on top of the remaining, older SSTables. The
-// result looks up to date because it includes the last commit, but some earlier
-// commits are missing.
+// Pebble lists its data files (SSTables) in a file called the manifest. If the
+// end of the manifest is truncated or corrupt, Pebble assumes that a write was
+// interrupted. It drops the SSTables listed in that part and replays its newest
+// write-ahead log on top of the remaining, older SSTables. The result looks up
+// to date because it includes the last commit, but some earlier commits are
+// missing.
 //
-// To catch this, we number the commits and have each one merge into a counter
-// row. The row records both how many commits are present and the highest commit
-// number. If the two differ, there's a gap.
+// To catch this, we number the commits and keep a counter row. Each commit
+// writes a delta to the row using Pebble's merge operation, and Pebble combines
+// the surviving deltas when the row is read. The result says how many commits
+// are present, and what the highest commit number is. For example, if commits
+// 1, 2 and 5 survive, the count is 3 but the highest number is 5, so there's a
+// gap.
 
+// counterKey is the key of the counter row. The 'l' prefix makes it local to
+// this member.
 var counterKey = []byte("lcommits")
 
 // commitCounter is the value of the counter row. It implements pebble.ValueMerger.

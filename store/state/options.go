@@ -28,9 +28,9 @@ func pebbleOptions(o Options) *pebble.Options {
 		MemTableSize:                8 << 20,
 		MemTableStopWritesThreshold: 4,
 		// Some index keys, such as Message-ID hashes, arrive in random order,
-		// so each level 0 compaction rewrites most of the next level.
-		// Compacting half as often cuts the bytes written per message by a
-		// quarter.
+		// so each level 0 compaction rewrites most of the next level. Doubling
+		// the default threshold halves the number of these compactions, and
+		// cuts the bytes written per message by a quarter.
 		L0CompactionThreshold: 8,
 		L0StopWritesThreshold: 24,
 		// Nearly every level 0 compaction rewrites the base level (the next one
@@ -51,21 +51,23 @@ func pebbleOptions(o Options) *pebble.Options {
 		},
 	}
 
-	// New keys go at the end of each index, but compactions rewrite whole
-	// files. Halving the default file size reduces writes by a quarter.
+	// Most new keys sort at the end of their index, so they only overlap a
+	// small part of an existing file, but a compaction has to rewrite the whole
+	// file. Halving the default file size reduces writes by a quarter.
 	po.TargetFileSizes[0] = 1 << 20 // doubles with each level
 	for i := range po.Levels {
-		// Most content ID lookups are misses. Bloom filters save them from
-		// reading a block at every level.
+		// Most lookups by content ID are for keys that don't exist. Bloom
+		// filters (10 bits per key) save them from reading a block at every
+		// level.
 		po.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
-		// Mail rows are similar to each other and compress well. Compared with
-		// the default of 4 KiB, this saves a fifth of the disk space and a
-		// third of the CPU time for bulk reads.
+		// Mail rows are similar to each other, so larger blocks compress
+		// better. Compared with the default of 4 KiB, this saves a fifth of the
+		// disk space and a third of the CPU time for bulk reads.
 		po.Levels[i].BlockSize = 16 << 10
 	}
 
 	po.Experimental.CompactionScheduler = NewScheduler()
-	po.EnsureDefaults() // Replace derives its SSTable options from po
+	po.EnsureDefaults() // DB.Replace writes its own SSTables using options from po, so it needs the defaults too
 	return po
 }
 

@@ -81,6 +81,8 @@ func (r reader) ScanBack(lower, upper []byte) iter.Seq2[[]byte, []byte] {
 	return r.scan(lower, upper, (*pebble.Iterator).Last, (*pebble.Iterator).Prev)
 }
 
+// scan implements Scan and ScanBack. first positions the iterator and next
+// advances it, so together they set the direction.
 func (r reader) scan(lower, upper []byte, first, next func(*pebble.Iterator) bool) iter.Seq2[[]byte, []byte] {
 	return func(yield func(k, v []byte) bool) {
 		r.withIterator(lower, upper, func(it *pebble.Iterator) error {

@@ -12,8 +12,9 @@ import (
 // batch or call Sync. No lock is taken, so the caller must also ensure that no
 // other process is using the directory.
 //
-// Missing commits are reported to o.Fatal. If that returns, OpenReadOnly
-// succeeds and the surviving rows can be read.
+// If corruption has made Pebble lose some commits (see count.go), OpenReadOnly
+// calls o.Fatal. A caller that wants to read the surviving rows anyway can
+// supply a Fatal that returns, and OpenReadOnly then succeeds.
 func OpenReadOnly(o Options) (*DB, error) {
 	po := pebbleOptions(o)
 	po.ReadOnly = true
@@ -23,7 +24,7 @@ func OpenReadOnly(o Options) (*DB, error) {
 		return nil, err
 	}
 	if err := d.loadCommitCount(); err != nil {
-		o.Fatal(wrapOpenError(o.Dir, err)) // the surviving rows are still readable
+		o.Fatal(wrapOpenError(o.Dir, err))
 	}
 	return d, nil
 }

@@ -13,8 +13,9 @@ import (
 )
 
 // This file installs Raft snapshots, replacing the member's replicated rows
-// with the leader's. We write the new rows to temporary SSTables, then have
-// Pebble ingest them all atomically.
+// with the leader's. We write the new rows to temporary SSTables (Pebble's
+// sorted data files), then have Pebble ingest them, which adds them all to the
+// database atomically.
 
 // installFileFormat is the filename pattern for SSTables that haven't been
 // ingested yet.
@@ -78,8 +79,9 @@ func (w *installWriter) writeRows(rows iter.Seq2[[]byte, []byte]) error {
 	return w.closeTable(w.upper)
 }
 
-// ingest atomically adds the SSTables to the database, along with an extra one
-// that merges delta into the commit counter.
+// ingest atomically adds the SSTables to the database. Like any other commit,
+// it must update the counter row that detects lost commits (see count.go), so
+// it adds an extra SSTable that merges delta into that row.
 func (w *installWriter) ingest(delta []byte) error {
 	if err := w.createTable(); err != nil {
 		return err
@@ -105,9 +107,10 @@ func (w *installWriter) createTable() error {
 }
 
 // closeTable syncs and closes the current SSTable, after adding a range
-// deletion for w.from <= key < to. This hides the old rows without affecting
-// those in the SSTable itself. We don't use Pebble's excise operation, because
-// that would also remove the old rows from open views.
+// deletion for w.from <= key < to. The deletion hides the old rows in that
+// range, but doesn't apply to the new rows in the same SSTable. We don't use
+// Pebble's excise operation, because that would also remove the old rows from
+// open views.
 func (w *installWriter) closeTable(to []byte) error {
 	err := errors.Join(w.table.DeleteRange(w.from, to), w.table.Close())
 	w.from = to

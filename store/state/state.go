@@ -49,14 +49,14 @@ type Options struct {
 
 // A DB is an open database of state tables. It is safe for concurrent use.
 type DB struct {
-	db           any // *pebble.DB; see pebbleDB for why the type is hidden
+	db           any // *pebble.DB; the type is hidden to keep builds fast (see pebbleDB)
 	fs           vfs.FS
 	dir          string
 	tableOptions sstable.WriterOptions // for the SSTables that Replace writes
 	fatal        func(error)
 
 	commitMu sync.Mutex
-	commits  uint64 // number of the most recent commit; guarded by commitMu
+	commits  uint64 // number of the most recent commit, for detecting lost ones (see count.go); guarded by commitMu
 }
 
 // Open opens the database in o.Dir, creating it if necessary. The rows it
@@ -64,8 +64,9 @@ type DB struct {
 // corrupt, the error wraps [ErrDamaged].
 func Open(o Options) (*DB, error) {
 	po := pebbleOptions(o)
-	// If the manifest has been lost, don't let Pebble create an empty database
-	// and delete the existing SSTables.
+	// Don't let Pebble create a new database in a directory that already has
+	// data files (SSTables). It would do so if the manifest that lists those
+	// files had been lost, and would then delete them.
 	names, _ := o.FS.List(o.Dir) // Pebble will report an unreadable directory
 	po.ErrorIfNotExists = slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, ".sst") })
 	d, err := openPebble(o, po)
@@ -76,7 +77,8 @@ func Open(o Options) (*DB, error) {
 		return nil, errors.Join(wrapOpenError(o.Dir, err), d.Close())
 	}
 	// After a process crash, the recovered commits may only be in the page
-	// cache. Sync them before the caller starts relying on them.
+	// cache. Sync them before the caller starts relying on them. Writing an
+	// empty record with LogData makes Pebble sync its write-ahead log.
 	if err := pebbleDB(d).LogData(nil, pebble.Sync); err != nil {
 		return nil, errors.Join(fmt.Errorf("sync state tables in %s: %w", o.Dir, err), d.Close())
 	}

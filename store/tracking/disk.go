@@ -14,9 +14,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// This file isolates the member from problems with the tracking store's disk.
-// Mail doesn't depend on tracking, so a full or slow disk or a corrupt file may
-// lose records, but must never block or crash the process.
+// This file isolates the member (this mailraft server) from problems with the
+// tracking store's disk. Mail doesn't depend on tracking, so a full or slow
+// disk or a corrupt file may lose records, but must never block or crash the
+// process.
+//
+// Pebble buffers writes in memory, in memtables, and flushes them in the
+// background to sorted files called SSTables (*.sst). It later merges those
+// files, which is called compaction.
 
 const (
 	memTableSize     = 16 << 20         // bytes buffered in memory before a flush
@@ -24,7 +29,7 @@ const (
 	prefetchSize     = 64 << 10         // bytes to prefetch from the end of an SSTable
 	retryDelay       = time.Minute      // wait after a failed flush or compaction
 	flushTimeout     = 10 * time.Second // limit on waiting for a flush or compaction
-	noStallThreshold = 1 << 20          // a write stall threshold too high to reach; see errDiskBacklog
+	noStallThreshold = 1 << 20          // for Pebble's write stall options: too high to reach; see errDiskBacklog
 )
 
 // errDiskBacklog means that the disk isn't keeping up with writes. Pebble would
@@ -32,11 +37,11 @@ const (
 // disable those stalls and fail fast in checkBacklog instead.
 var errDiskBacklog = errors.New("cannot store tracking records: disk is full or too slow")
 
-// tableFS wraps a vfs.FS to add a retry delay and prefetching for SSTables,
-// Pebble's sorted data files.
+// tableFS is the file system that we give to Pebble. It adds a retry delay and
+// prefetching for SSTables, and passes everything else through.
 type tableFS struct {
 	vfs.FS
-	failed  atomic.Bool   // set when a flush or compaction fails
+	failed  atomic.Bool   // set when a flush or compaction fails; cleared by the next SSTable's Create
 	closing chan struct{} // closed on shutdown to interrupt the retry delay
 }
 
@@ -62,7 +67,7 @@ func (f *tableFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error)
 	if err != nil || !strings.HasSuffix(name, ".sst") {
 		return file, err
 	}
-	if info, err := file.Stat(); err == nil { // on error, let Pebble run into it and report it
+	if info, err := file.Stat(); err == nil { // if Stat fails, skip the prefetch and let Pebble report the problem
 		start := max(0, info.Size()-prefetchSize)
 		_ = file.Prefetch(start, info.Size()-start)
 	}

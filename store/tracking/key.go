@@ -21,7 +21,8 @@ import (
 // false positives.
 type key []byte
 
-// positionKey is where [Store.Position] is stored. It sorts after every day's keys.
+// positionKey holds the caller's checkpoint, which marks how far it has got
+// with writing records (see [Store.Position]). It sorts after every day's keys.
 var positionKey = key{0xff, 'p'}
 
 // day is a UTC date, expressed in days since the Unix epoch.
@@ -43,7 +44,8 @@ func dayOfKey(k key) day { return day(binary.BigEndian.Uint16(k)) }
 // recordPrefix returns the key prefix for d's records.
 func recordPrefix(d day) key { return append(d.prefix(), 'r') }
 
-// termPrefix returns the key prefix for a term's index entries on day d.
+// termPrefix returns the key prefix for a term's index entries on day d. It's 8
+// bytes long: the day (2 bytes), 't', and the top 5 bytes of the term's hash.
 func termPrefix(d day, term string) key {
 	return binary.BigEndian.AppendUint64(make(key, 0, 24), uint64(d)<<48|'t'<<40|xxhash.Sum64String(term)>>24)
 }
@@ -51,18 +53,21 @@ func termPrefix(d day, term string) key {
 // withRef returns a copy of k with r appended.
 func (k key) withRef(r ref) key { return append(slices.Clip(k), r[:]...) }
 
-// ref identifies a record within a day. It consists of these parts of the
-// record's ID:
+// ref identifies a record within a day. It's a shortened mail.ID. An ID
+// consists of a timestamp, the index of the Raft log entry that created the
+// message, and the message's number within that entry. A ref keeps:
 //
 //   - milliseconds since midnight (4 bytes)
-//   - the low 3 bytes of the Raft log index
-//   - the position within the log entry (2 bytes)
+//   - the low 3 bytes of the log index
+//   - the number within the log entry (2 bytes)
 //
 // All bits are inverted so that newer records sort first.
 type ref [9]byte
 
+// refOf returns the ref of the record with the given ID.
 func refOf(id mail.ID) (r ref) {
 	binary.BigEndian.PutUint32(r[:], uint32(id.Time()%dayLength))
+	// The ID ends with the low 3 bytes of the log index and the 2-byte number.
 	copy(r[4:], id[10:])
 	return r.invert()
 }
@@ -76,10 +81,12 @@ func (r ref) invert() ref {
 	return r
 }
 
-// next returns the smallest ref greater than r, saturating at noRef. r can be
-// noRef when a search asks for the records before exactly midnight.
+// next returns the smallest ref greater than r. If r is already endRef, the
+// greatest possible ref, next returns it unchanged instead of wrapping around.
+// That happens when a search asks for the records before exactly midnight,
+// because the all-zero time and index invert to all ones.
 func (r ref) next() ref {
-	if r == noRef {
+	if r == endRef {
 		return r
 	}
 	for i := len(r) - 1; i >= 0; i-- {
@@ -92,10 +99,10 @@ func (r ref) next() ref {
 }
 
 // id is the inverse of refOf. It needs the parts of the ID that a ref omits:
-// the day, and the high 4 bytes of the log index.
-func (r ref) id(d day, high uint32) mail.ID {
+// the day, and indexHigh, the high 4 bytes of the log index.
+func (r ref) id(d day, indexHigh uint32) mail.ID {
 	r = r.invert()
 	at := d.start() + mail.Time(binary.BigEndian.Uint32(r[:]))
-	low := uint64(r[4])<<16 | uint64(r[5])<<8 | uint64(r[6])
-	return mail.NewID(at, uint64(high)<<24|low, int(binary.BigEndian.Uint16(r[7:])))
+	indexLow := uint64(r[4])<<16 | uint64(r[5])<<8 | uint64(r[6])
+	return mail.NewID(at, uint64(indexHigh)<<24|indexLow, int(binary.BigEndian.Uint16(r[7:])))
 }

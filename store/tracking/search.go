@@ -16,10 +16,13 @@ import (
 // key.go), which maps a term to a posting list: the sorted refs of the records
 // that contain it. Starting with the newest day, we intersect the posting lists
 // for the query's terms and then read the matching records.
+//
+// A ref is a short form of a record's ID that identifies it within its day.
+// Refs sort newest first, so moving to a greater ref goes back in time.
 
 // A Query selects records. The zero Query matches all of them.
 type Query struct {
-	Terms  [][]string // a record must contain at least one term from each inner slice
+	Terms  [][]string // an AND of ORs: {{"a", "b"}, {"c"}} means (a or b) and c
 	Since  mail.Time  // earliest time, inclusive
 	Before mail.ID    // exclusive upper bound on IDs, or zero for none
 }
@@ -38,9 +41,9 @@ func (s *Store) Search(q Query, yield func(Record) bool) error {
 // Searches are I/O bound, reading a few blocks per day and one per record. To
 // hide the latency, we read ahead across both days and records.
 const (
-	daysAhead        = 32 // days searched concurrently; covers the default tracking-hold-time
+	daysAhead        = 32 // limit on days searched concurrently; covers the default retention period (tracking-hold-time)
 	recordsAhead     = 50 // records read concurrently; about what a typical search asks for
-	initialBatchSize = 4  // first batch for older days, kept small because newer days may be enough
+	initialBatchSize = 4  // records read at first for each day but the newest; small because newer days may be enough
 )
 
 // dayResults streams the matches from one day.
@@ -52,9 +55,9 @@ type dayResults struct {
 // searchDays implements Search. It searches days concurrently, but yields their
 // results in order.
 func searchDays(db *pebble.DB, q Query, yield func(Record) bool) error {
-	view := db.NewSnapshot()
-	defer view.Close()
-	days, err := daysToSearch(view, q)
+	snapshot := db.NewSnapshot()
+	defer snapshot.Close()
+	days, err := daysToSearch(snapshot, q)
 	if err != nil {
 		return err
 	}
@@ -62,26 +65,28 @@ func searchDays(db *pebble.DB, q Query, yield func(Record) bool) error {
 	// Each day is searched in its own goroutine.
 	stopped := make(chan struct{})
 	var wg sync.WaitGroup
-	defer wg.Wait() // the goroutines must exit before view is closed
+	defer wg.Wait() // the goroutines must exit before the snapshot is closed
 	defer close(stopped)
 
+	// results[i] belongs to days[i], and is added when that day's search starts.
 	var results []*dayResults
 	found := 0
 	for i := range days {
-		// The newest day often has enough matches, so search it alone. After
-		// that, use the match rate so far to estimate how many days it will
-		// take to find recordsAhead more.
+		// ahead is how many days, starting with days[i], should be in progress.
+		// It's 1 for the newest day, which often has enough matches by itself.
+		// After that, we've seen found matches in i days, and use that rate to
+		// estimate how many days it will take to get recordsAhead more.
 		ahead := min(daysAhead, 1+recordsAhead*i/(found+1))
 		for len(results) < min(i+ahead, len(days)) {
-			d, batch := days[len(results)], initialBatchSize
+			d, batchSize := days[len(results)], initialBatchSize
 			if d == days[0] {
-				batch = recordsAhead
+				batchSize = recordsAhead
 			}
 			r := &dayResults{records: make(chan Record)}
 			results = append(results, r)
 			wg.Go(func() {
 				defer close(r.records)
-				r.err = searchDay(view, d, q, batch, func(record Record) bool {
+				r.err = searchDay(snapshot, d, q, batchSize, func(record Record) bool {
 					select {
 					case r.records <- record:
 						return true
@@ -108,8 +113,8 @@ func searchDays(db *pebble.DB, q Query, yield func(Record) bool) error {
 // daysToSearch returns the days that could contain matches for q, newest first.
 // It may include empty days, since searching them is cheaper than ruling them
 // out.
-func daysToSearch(view *pebble.Snapshot, q Query) (days []day, err error) {
-	first, last, err := firstAndLastDay(view)
+func daysToSearch(snapshot *pebble.Snapshot, q Query) (days []day, err error) {
+	first, last, err := firstAndLastDay(snapshot)
 	if err != nil {
 		return nil, err
 	}
@@ -123,37 +128,39 @@ func daysToSearch(view *pebble.Snapshot, q Query) (days []day, err error) {
 }
 
 // searchDay calls yield for each matching record on day d, until yield returns
-// false. It reads at most batch records before the first call.
-func searchDay(view *pebble.Snapshot, d day, q Query, batch int, yield func(Record) bool) error {
+// false. It reads records in batches: at most batchSize before the first call
+// to yield, and recordsAhead at a time after that.
+func searchDay(snapshot *pebble.Snapshot, d day, q Query, batchSize int, yield func(Record) bool) error {
+	// at is where the search continues. The zero ref is the newest end of the day.
 	var at ref
 	if !q.Before.IsZero() && d == dayOf(q.Before) {
 		at = refOf(q.Before).next()
 	}
 	if len(q.Terms) == 0 {
-		return scanDay(view, d, at, q.Since, yield)
+		return scanDay(snapshot, d, at, q.Since, yield)
 	}
 
-	matches, err := openPostingLists(view, d, q.Terms, at)
+	matches, err := openPostingLists(snapshot, d, q.Terms, at)
 	defer matches.close()
 	if err != nil {
 		return err
 	}
 
-	for at != noRef {
+	for at != endRef {
 		var refs []ref
-		for len(refs) < batch {
+		for len(refs) < batchSize {
 			if at, err = matches.seek(at); err != nil {
 				return err
 			}
-			if at == noRef {
+			if at == endRef {
 				break
 			}
 			refs = append(refs, at)
 			at = at.next()
 		}
-		batch = recordsAhead
+		batchSize = recordsAhead
 
-		records, err := readRecords(view, d, refs)
+		records, err := readRecords(snapshot, d, refs)
 		if err != nil {
 			return err
 		}
@@ -173,9 +180,9 @@ func searchDay(view *pebble.Snapshot, d day, q Query, batch int, yield func(Reco
 // scanDay calls yield for each of day d's records, starting at from, until it
 // reaches one older than since or yield returns false. This is much faster than
 // looking them up individually.
-func scanDay(view *pebble.Snapshot, d day, from ref, since mail.Time, yield func(Record) bool) error {
+func scanDay(snapshot *pebble.Snapshot, d day, from ref, since mail.Time, yield func(Record) bool) error {
 	prefix := recordPrefix(d)
-	rows, err := view.NewIter(&pebble.IterOptions{LowerBound: prefix, UpperBound: prefix.withRef(noRef)})
+	rows, err := snapshot.NewIter(&pebble.IterOptions{LowerBound: prefix, UpperBound: prefix.withRef(endRef)})
 	if err != nil {
 		return err
 	}
@@ -194,31 +201,32 @@ func scanDay(view *pebble.Snapshot, d day, from ref, since mail.Time, yield func
 
 // readRecords reads records concurrently and returns them in the same order as
 // refs. Missing records have a zero ID.
-func readRecords(view *pebble.Snapshot, d day, refs []ref) ([]Record, error) {
+func readRecords(snapshot *pebble.Snapshot, d day, refs []ref) ([]Record, error) {
 	records := make([]Record, len(refs))
 	var g errgroup.Group
 	for i, at := range refs {
 		g.Go(func() (err error) {
-			records[i], err = readRecord(view, d, at)
+			records[i], err = readRecord(snapshot, d, at)
 			return err
 		})
 	}
 	return records, g.Wait()
 }
 
-// noRef sorts after the refs of all records, and marks the end of a list.
-var noRef = ref{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
+// endRef sorts after the refs of all records. It serves as an upper bound, and
+// as the position of a list that has no more entries.
+var endRef = ref{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 
 // postingList iterates over the refs of the records that contain one term on one day.
 type postingList struct {
 	rows   *pebble.Iterator
 	prefix key
-	at     ref // current position, or noRef at the end
+	at     ref // current position, or endRef at the end
 }
 
 // seek moves to the first ref >= target.
 func (l *postingList) seek(target ref) error {
-	l.at = noRef
+	l.at = endRef
 	if l.rows.SeekGE(l.prefix.withRef(target)) {
 		l.at = ref(l.rows.Key()[len(l.prefix):])
 	}
@@ -232,13 +240,13 @@ type conditions [][]*postingList
 // openPostingLists opens a posting list for each term and positions it at the
 // first ref >= target. The seeks run concurrently because each one waits for
 // the disk. The caller must close the result, even on error.
-func openPostingLists(view *pebble.Snapshot, d day, terms [][]string, target ref) (conditions, error) {
+func openPostingLists(snapshot *pebble.Snapshot, d day, terms [][]string, target ref) (conditions, error) {
 	c := make(conditions, len(terms))
 	var g errgroup.Group
 	for i, alternatives := range terms {
 		for _, term := range alternatives {
 			prefix := termPrefix(d, term)
-			rows, err := view.NewIter(&pebble.IterOptions{LowerBound: prefix, UpperBound: prefix.withRef(noRef)})
+			rows, err := snapshot.NewIter(&pebble.IterOptions{LowerBound: prefix, UpperBound: prefix.withRef(endRef)})
 			if err != nil {
 				return c, errors.Join(err, g.Wait())
 			}
@@ -258,22 +266,24 @@ func (c conditions) close() {
 	}
 }
 
-// seek returns the first ref >= target that satisfies all conditions, or noRef
+// seek returns the first ref >= target that satisfies all conditions, or endRef
 // if there is none.
 //
-// This is a leapfrog join: the conditions take turns skipping ahead to the ref
-// that the previous one found. If one term is rare, we never read most of a
+// This is a leapfrog join. Each condition in turn skips ahead to its first ref
+// >= target, which becomes the new target. It's a match once every condition
+// has landed on the same ref. If one term is rare, we never read most of a
 // common term's list. However, two common terms can go for millions of turns
 // without a match. After maxTurns, seek therefore returns its current position
 // as a false positive, giving Search's caller a chance to stop.
 func (c conditions) seek(target ref) (ref, error) {
 	const maxTurns = 1000
-	for turn, met := 0, 0; met < len(c) && target != noRef && turn < maxTurns; turn++ {
-		first := noRef
+	for turn, met := 0, 0; met < len(c) && target != endRef && turn < maxTurns; turn++ {
+		// Find the lowest ref >= target in any of this condition's lists.
+		first := endRef
 		for _, l := range c[turn%len(c)] {
 			if compareRefs(l.at, target) < 0 {
 				if err := l.seek(target); err != nil {
-					return noRef, err
+					return endRef, err
 				}
 			}
 			if compareRefs(l.at, first) < 0 {

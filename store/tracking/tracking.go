@@ -1,21 +1,21 @@
 // Package tracking stores a searchable record of each message, so that
 // administrators can find out what happened to it weeks later.
 //
-// A [Store] holds one member's records in a Pebble database. Each [Record] has
-// an opaque body and a set of search terms chosen by the caller, such as
-// addresses. Use [Store.Write] to add records, [Store.Search] to find them by
-// time and term, and [Store.Trim] to expire them. The key layout is described
-// in key.go.
+// A [Store] holds the records of one member (a server in the cluster) in a
+// Pebble key-value database. Each [Record] has an opaque body and a set of
+// search terms chosen by the caller, such as addresses. Use [Store.Write] to
+// add records, [Store.Search] to find them by time and term, and [Store.Trim]
+// to expire them. The key layout is described in key.go.
 //
 // Tracking must never put mail at risk. The oldest records are deleted when the
 // store grows too large, and the caller is expected to carry on if the store
 // fails.
 //
 // Writes aren't synced. Instead, the caller saves a position with each batch of
-// records to mark how far it has read through the messages. A crash loses the
-// latest records and their position together, so the caller can resume from
-// [Store.Position] and write them again. Records that can't be recreated that
-// way are only safe after [Store.Flush].
+// records: an opaque checkpoint that marks how far it has read through the
+// messages. A crash loses the latest records and their position together, so
+// the caller can resume from [Store.Position] and write them again. Records
+// that can't be recreated that way are only safe after [Store.Flush].
 package tracking
 
 import (
@@ -68,9 +68,11 @@ func Open(fs vfs.FS, dir string, log hclog.Logger) (*Store, error) {
 func (s *Store) open() error {
 	disk := &tableFS{FS: s.fs, closing: make(chan struct{})}
 	o := &pebble.Options{
-		FS:                          disk,
-		FormatMajorVersion:          pebble.FormatValueSeparation,
-		DisableWAL:                  true, // a failed write-ahead log write, as on a full disk, would crash the process
+		FS:                 disk,
+		FormatMajorVersion: pebble.FormatValueSeparation,
+		// Pebble crashes the process if it can't write its write-ahead log
+		// (WAL), as happens on a full disk.
+		DisableWAL:                  true,
 		MemTableSize:                memTableSize,
 		MemTableStopWritesThreshold: noStallThreshold,
 		L0CompactionThreshold:       8,
@@ -81,6 +83,7 @@ func (s *Store) open() error {
 		EventListener: &pebble.EventListener{
 			DataCorruption: func(pebble.DataCorruptionInfo) { s.corrupted.Store(true) },
 			BackgroundError: func(err error) {
+				// A flush or compaction failed. Make tableFS delay the retry.
 				disk.failed.Store(true)
 				if s.recordCorruption(err) {
 					return // Pebble retries forever, so logging this would flood the log
@@ -153,10 +156,14 @@ func (s *Store) Write(records []Record, position []byte) error {
 	})
 }
 
-// addRecords adds records and their index entries to b.
+// addRecords adds records and their index entries to b. A record's key is its
+// day plus its ref, a shortened form of its ID. An index entry maps a search
+// term to a ref, all within the key, so it has no value.
 func addRecords(b *pebble.Batch, records []Record) error {
 	for _, r := range records {
-		// The key omits the high bytes of the log index, so store them before the body.
+		// A ref omits the high 4 bytes of the Raft log index that's part of the
+		// ID. Store them before the body, so that decodeRecord can rebuild the
+		// full ID.
 		value := binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(r.Body)), uint32(r.ID.Index()>>24))
 		value = append(value, r.Body...)
 		recordKey := recordPrefix(dayOf(r.ID)).withRef(refOf(r.ID))
@@ -202,6 +209,7 @@ func (s *Store) Position() (position []byte, err error) {
 func (s *Store) Get(id mail.ID) (body []byte, err error) {
 	err = s.withDB(func(db *pebble.DB) error {
 		r, err := readRecord(db, dayOf(id), refOf(id))
+		// Keys hold only part of the ID, so this could be a different record.
 		if r.ID == id {
 			body = r.Body
 		}

@@ -13,13 +13,13 @@ import (
 )
 
 // Trim deletes old records so that tracking doesn't take up disk space needed
-// for mail. It drops every day that ended at or before the given time, then
-// drops the oldest remaining days until the store fits in maxSize bytes. The
-// newest day is never dropped for size. If it's too large on its own, the older
-// half of its records is deleted instead.
-func (s *Store) Trim(before mail.Time, maxSize int64) error {
+// for mail. It drops every day that ended at or before cutoff, then drops the
+// oldest remaining days until the store fits in maxSize bytes. The newest day
+// is never dropped for size. If it's too large on its own, the older half of
+// its records is deleted instead.
+func (s *Store) Trim(cutoff mail.Time, maxSize int64) error {
 	err := s.withDB(func(db *pebble.DB) error {
-		spans, err := spansToTrim(db, before, maxSize)
+		spans, err := spansToTrim(db, cutoff, maxSize)
 		for _, keys := range spans {
 			err = errors.Join(err, deleteSpan(db, keys))
 		}
@@ -36,26 +36,31 @@ type span struct{ start, end key }
 
 // spansToTrim returns the key ranges that Trim should delete. Keys are prefixed
 // by day, so any number of whole days form a single range.
-func spansToTrim(db *pebble.DB, before mail.Time, maxSize int64) (spans []span, err error) {
-	var size int64
-	for i, end := 0, positionKey; ; i++ { // visit each day that has records, newest first
-		last, err := edgeKey(db, span{end: end}, (*pebble.Iterator).Last)
-		if last == nil {
+func spansToTrim(db *pebble.DB, cutoff mail.Time, maxSize int64) (spans []span, err error) {
+	// Visit each day that has records, newest first, adding up their sizes.
+	// Each step finds the last key before end, and then moves end to the start
+	// of that key's day. We begin at positionKey, which sorts after all days.
+	var totalSize int64
+	for i, end := 0, positionKey; ; i++ {
+		lastKey, err := edgeKey(db, span{end: end}, (*pebble.Iterator).Last)
+		if lastKey == nil {
 			return spans, err
 		}
-		d := dayOfKey(last)
+		d := dayOfKey(lastKey)
 		end = d.prefix()
 		used, err := db.EstimateDiskUsage(d.prefix(), (d + 1).prefix())
 		if err != nil {
 			return nil, err
 		}
-		size += int64(used)
-		isExpired := d.start()+dayLength <= before
+		totalSize += int64(used)
+		isExpired := d.start()+dayLength <= cutoff
 		switch {
-		case isExpired, i > 0 && size > maxSize: // drop this day and all older ones
+		case isExpired, i > 0 && totalSize > maxSize: // drop this day and all older ones
 			return append(spans, span{start: day(0).prefix(), end: (d + 1).prefix()}), nil
-		case size > maxSize: // the newest day is too large on its own
-			// Leave half of the limit for the day's index entries.
+		case totalSize > maxSize: // the newest day is too large on its own
+			// Records only get half of the limit, to leave room for the day's
+			// search index. The loop continues, and drops any older days in its
+			// next iteration.
 			if spans, err = olderHalf(db, d, uint64(maxSize/2)); err != nil {
 				return nil, err
 			}
@@ -63,14 +68,16 @@ func spansToTrim(db *pebble.DB, before mail.Time, maxSize int64) (spans []span, 
 	}
 }
 
-// olderHalf returns the key range for the older half of day d's records,
-// measured by time, or nil if the records fit in maxSize bytes. Their index
-// entries remain until the whole day is deleted.
+// olderHalf returns the key range for the older half of day d's records, or nil
+// if the records fit in maxSize bytes. It splits them at the midpoint between
+// the oldest and newest timestamps. The search index entries for those records
+// aren't included, and remain until the whole day is deleted.
 func olderHalf(db *pebble.DB, d day, maxSize uint64) ([]span, error) {
 	prefix := recordPrefix(d)
-	if used, err := db.EstimateDiskUsage(prefix, prefix.withRef(noRef)); err != nil || used <= maxSize {
+	if used, err := db.EstimateDiskUsage(prefix, prefix.withRef(endRef)); err != nil || used <= maxSize {
 		return nil, err
 	}
+	// Within a day, records sort from newest to oldest.
 	newest, newestErr := edgeTime(db, d, (*pebble.Iterator).First)
 	oldest, oldestErr := edgeTime(db, d, (*pebble.Iterator).Last)
 	if err := errors.Join(newestErr, oldestErr); err != nil || oldest == 0 {
@@ -80,7 +87,7 @@ func olderHalf(db *pebble.DB, d day, maxSize uint64) ([]span, error) {
 	if dayOf(middle) != d {
 		return nil, nil // every record is from the day's last millisecond
 	}
-	return []span{{start: prefix.withRef(refOf(middle)), end: prefix.withRef(noRef)}}, nil // older records sort last
+	return []span{{start: prefix.withRef(refOf(middle)), end: prefix.withRef(endRef)}}, nil // older records sort last
 }
 
 // deleteSpan deletes a key range and compacts it, since Pebble could otherwise
@@ -152,10 +159,12 @@ type edge func(*pebble.Iterator) bool
 // or zero if the day is empty.
 func edgeTime(r pebble.Reader, d day, move edge) (mail.Time, error) {
 	prefix := recordPrefix(d)
-	k, err := edgeKey(r, span{start: prefix, end: prefix.withRef(noRef)}, move)
+	k, err := edgeKey(r, span{start: prefix, end: prefix.withRef(endRef)}, move)
 	if k == nil {
 		return 0, err
 	}
+	// The rest of the key is a shortened ID. Pass 0 for the omitted bytes,
+	// which don't affect the time.
 	return ref(k[len(prefix):]).id(d, 0).Time(), nil
 }
 

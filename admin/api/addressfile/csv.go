@@ -38,7 +38,7 @@ func (r *reader) readCSV(content []byte) {
 	c.TrimLeadingSpace = true
 
 	var columns map[string]int // nil until the first row has been read
-	var names []string         // the header row, or nil if there isn't one
+	var header []string        // nil if the file has no header row
 	for {
 		row, err := c.Read()
 		var syntax *csv.ParseError
@@ -61,7 +61,7 @@ func (r *reader) readCSV(content []byte) {
 		if columns == nil {
 			columns = parseHeader(row)
 			if _, ok := columns["address"]; ok {
-				names = row
+				header = row
 				continue
 			}
 			if !strings.Contains(row[0], "@") {
@@ -71,13 +71,14 @@ func (r *reader) readCSV(content []byte) {
 			columns["address"] = 0
 		}
 
-		r.addRow(columns, names, row)
+		r.addRow(columns, header, row)
 	}
 }
 
-// addRow adds the mailbox or group described by row. If the file has no alias
-// column, a mailbox keeps its existing aliases.
-func (r *reader) addRow(columns map[string]int, names, row []string) {
+// addRow adds the mailbox or group described by row. columns gives the index of
+// each known column, keyed as in csvColumns, and header is the header row, if
+// any. If the file has no alias column, a mailbox keeps its existing aliases.
+func (r *reader) addRow(columns map[string]int, header, row []string) {
 	if strings.TrimSpace(strings.Join(row, "")) == "" {
 		return
 	}
@@ -96,8 +97,9 @@ func (r *reader) addRow(columns map[string]int, names, row []string) {
 		return
 	}
 
-	// Drop words without an "@". They're fragments of non-SMTP addresses, which
-	// can contain spaces.
+	// Exchange lists addresses of all types here, as in "SMTP:anna@example.org
+	// X500:/o=First Organization/cn=anna". Drop the words without an "@", which
+	// are fragments of the non-SMTP ones.
 	proxies := slices.DeleteFunc(splitCell(cells["proxies"]), func(word string) bool { return !strings.Contains(word, "@") })
 	if len(proxies) == 0 && cells["proxies"] != "" {
 		r.fail("%s has %q instead of its addresses; export them as a space-separated list", address, cells["proxies"])
@@ -111,8 +113,8 @@ func (r *reader) addRow(columns map[string]int, names, row []string) {
 
 	for i, text := range rest {
 		name := fmt.Sprint("column ", i+1)
-		if i < len(names) {
-			name = strings.ToLower(names[i])
+		if i < len(header) {
+			name = strings.ToLower(header[i])
 		}
 		x.others[name] = append(x.others[name], splitCell(text)...)
 	}
@@ -120,6 +122,7 @@ func (r *reader) addRow(columns map[string]int, names, row []string) {
 	_, hasAliases := columns["aliases"]
 	_, hasProxies := columns["proxies"]
 	switch {
+	// checkRecord has reported why the row can't be imported.
 	case !r.checkRecord(x):
 	case len(x.targets) > 0:
 		r.addForwarding(x)

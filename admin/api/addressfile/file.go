@@ -142,9 +142,15 @@ func (f *File) Line(kind ops.Object, address string) int {
 }
 
 var (
-	ldifLine  = regexp.MustCompile(`(?im)^dn(:: |: *[a-z]+=)`)
+	// ldifLine matches the line that starts an LDIF record, such as "dn:
+	// cn=Anna,dc=example", or "dn:: " followed by base64.
+	ldifLine = regexp.MustCompile(`(?im)^dn(:: |: *[a-z]+=)`)
+	// aliasLine matches the start of an /etc/aliases entry, such as
+	// `postmaster:` or `"front desk":`.
 	aliasLine = regexp.MustCompile(`^("[^"]+"|[^\s:@]+) *:`)
-	aliasRow  = regexp.MustCompile(`^[^\s@]*@[^\s|]+[|\t][^\s@/]*@`) // an alias row in an SQL export
+	// sqlAliasRow matches an SQL export whose first row has two addresses
+	// separated by "|" or a tab, such as "sales@example.org|anna@example.org".
+	sqlAliasRow = regexp.MustCompile(`^[^\s@]*@[^\s|]+[|\t][^\s@/]*@`)
 )
 
 // IsLDIF reports whether a file's name or content indicates an LDAP export (RFC
@@ -166,7 +172,7 @@ func Detect(name string, content []byte) string {
 		return CSV
 	case strings.Contains(base, "recipient"), strings.Contains(base, "virtual_mailbox"), strings.Contains(base, "vmailbox"):
 		return Recipients
-	case strings.Contains(base, "virtual"), aliasRow.Match(content):
+	case strings.Contains(base, "virtual"), sqlAliasRow.Match(content):
 		return Virtual
 	case strings.Contains(base, "aliases"):
 		return Aliases
@@ -243,9 +249,13 @@ func (r *reader) addMailbox(address, database string, aliases []string) {
 	}
 }
 
-// addTargets adds an address that delivers to targets. The address becomes a
-// mailbox if it's one of its own targets, a group if it has other targets, or
-// both if it keeps a copy of the mail it forwards.
+// addTargets adds an alias entry, in which mail for address is delivered to
+// targets:
+//
+//   - "anna: anna" becomes a mailbox.
+//   - "sales: anna, bob" becomes a group.
+//   - "anna: anna, bob" becomes both, so that Anna keeps a copy of the mail she
+//     forwards.
 func (r *reader) addTargets(address string, targets []string) {
 	includesSelf := containsFold(targets, address)
 	hasOthers := slices.ContainsFunc(targets, func(t string) bool { return !strings.EqualFold(t, address) })

@@ -23,8 +23,8 @@ type logicalLine struct {
 // A line that starts with whitespace continues the previous entry. Blank lines
 // and comments are ignored, even within an entry.
 //
-// orphan is the number of a continuation line that precedes the first entry, or
-// 0 if there isn't one.
+// orphan is the line number of a continuation line that precedes the first
+// entry, or 0 if there isn't one.
 func logicalLines(content []byte) (lines []logicalLine, orphan int) {
 	n := 0
 	for text := range strings.Lines(string(content)) {
@@ -66,7 +66,8 @@ func (r *reader) readTable(content []byte, separators string, add func(key, valu
 			continue
 		}
 		key, value := l.text, ""
-		// Look for separators after the "@", since a local part may contain "|".
+		// Look for separators after the "@", since a local part may contain
+		// "|". An entry that starts with a quote isn't split at all.
 		at := max(strings.IndexByte(strings.Fields(l.text)[0], '@'), 0)
 		if i := at + strings.IndexAny(l.text[at:], " \t"+separators); i > at && l.text[0] != '"' {
 			key, value = l.text[:i], strings.TrimSpace(l.text[i+1:])
@@ -219,7 +220,7 @@ func splitTargets(value string) (targets []string) {
 		t := strings.TrimSpace(b.String())
 		inner, hasQuote := strings.CutPrefix(t, `"`)
 		isQuoted := hasQuote && strings.HasSuffix(inner, `"`)
-		if isQuoted && strings.ContainsAny(inner[:1], `|/:"`) { // a command, file, include or empty string
+		if isQuoted && strings.ContainsAny(inner[:1], `|/:"`) { // a command, file or include, or the empty string ""
 			t = strings.TrimSuffix(inner, `"`)
 		}
 		if t != "" {

@@ -20,11 +20,21 @@ import (
 //     itself, so no other server would get to check the sender.
 //   - A list, alias or contact is never imported as a mailbox.
 
-// These patterns match lowercase column names, except where noted.
+// These patterns classify unrecognized columns by their lowercase names, except
+// for nonMailboxClass.
 var (
-	routingColumn     = regexp.MustCompile(`forward|target|external|rout|drop|redirect|member|alias|recipient|deliver`)
-	loginColumn       = regexp.MustCompile(`principal|liveid`)
-	nonMailboxClass   = regexp.MustCompile(`group|list|alias|contact`) // matches record.class
+	// routingColumn matches columns that may affect where mail goes, such as
+	// ForwardingSmtpAddress or targetAddress.
+	routingColumn = regexp.MustCompile(`forward|target|external|rout|drop|redirect|member|alias|recipient|deliver`)
+	// loginColumn matches login names, such as userPrincipalName. They look
+	// like addresses, but are safe to ignore without a warning.
+	loginColumn = regexp.MustCompile(`principal|liveid`)
+	// nonMailboxClass matches recipient types (record.class) that aren't
+	// mailboxes, such as MailContact.
+	nonMailboxClass = regexp.MustCompile(`group|list|alias|contact`)
+	// restrictionColumn matches columns that limit who can send to a group,
+	// such as Exchange's RequireSenderAuthenticationEnabled or Active
+	// Directory's authOrig.
 	restrictionColumn = regexp.MustCompile(`require.*auth|authorig|submitperms|rejectperms|acceptmessagesonly|rejectmessagesfrom|` +
 		`moderation|allowed(sender|broadcaster|domain)|accesspolicy|zimbraace`)
 )

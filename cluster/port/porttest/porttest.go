@@ -67,7 +67,7 @@ func (b *Boundary) Issue(id pki.Identity, lifetime time.Duration) port.Credentia
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	return port.Credentials{Cert: cert, CA: b.Pool, CADER: b.CA.Cert()}
+	return port.Credentials{Cert: cert, CA: b.Pool, IssuerDER: b.CA.Cert()}
 }
 
 // Open opens a cluster port for member n on a random local port, and closes it

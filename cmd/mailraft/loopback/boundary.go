@@ -31,18 +31,19 @@ import (
 
 // Options configures the cluster that Start runs.
 type Options struct {
-	Exe          string // path to the mailraft binary; defaults to the running executable
-	Dir          string // absolute path of the directory that holds all data
-	Members      int    // excluding the witness; must be a multiple of Shards
-	Shards       int    // 0 means 1
+	Exe     string // path to the mailraft binary; defaults to the running executable
+	Dir     string // absolute path of the directory that holds all data
+	Members int    // excluding the witness; must be a multiple of Shards
+	Shards  int    // number of groups to split the members into, each storing its own mail; 0 means 1
+	// Witness adds a member that votes but doesn't accept or deliver mail.
 	Witness      bool
 	SMTPPort     int               // first of a range of consecutive SMTP ports; 0 picks free ports
-	Domain       string            // domain to accept mail for; every address in it is a mailbox in DB1
+	Domain       string            // domain to accept mail for; every address in it is a mailbox in the database DB1
 	Params       map[string]string // cluster parameters; only applied when the cluster is created
 	StartTimeout time.Duration     // how long Start waits for readiness; 0 means one minute
 	Pprof        bool              // enables profiling
-	FrontEnd     bool              // adds a frontend, on the SMTP port following the members' ports
-	Standby      bool              // adds a second copy, b, to DB1; no mail is replicated to it
+	FrontEnd     bool              // adds a frontend (SMTP proxy), on the SMTP port following the members' ports
+	Standby      bool              // gives DB1 a copy b to fail over to; no mail is replicated to it from copy a
 
 	// Host, if non-nil, returns the IP address of member i, counting from 0.
 	// Members with their own address use fixed ports. By default, all members
@@ -56,7 +57,9 @@ type Options struct {
 	EditConfig func(i int, text string) string
 }
 
-// Boundary is a local cluster and its processes. It is not safe for concurrent use.
+// Boundary is a local cluster and its processes. It is not safe for concurrent
+// use. Members and FrontEnd shadow the options with the same names, so use
+// b.Options.Members for the requested count.
 type Boundary struct {
 	Options
 	Members  []*Member
@@ -96,6 +99,9 @@ func Start(ctx context.Context, o Options) (*Boundary, error) {
 	return b, nil
 }
 
+// start writes the configuration files and starts all processes. A member
+// without an identity has never joined a cluster, which means that setup is
+// either new or was interrupted.
 func (b *Boundary) start(ctx context.Context) error {
 	if err := b.checkPorts(); err != nil {
 		return err
@@ -137,6 +143,8 @@ func (b *Boundary) createBoundary(ctx context.Context) error {
 	if err := first.Start(); err != nil {
 		return err
 	}
+	// Only a leader with a quorum can grant a lease, so once the member has
+	// one, the cluster can accept the changes below.
 	if err := b.waitFor(ctx, "the first member is the leader", func() error {
 		s, err := b.Status(ctx, first)
 		if err == nil && s.Member.LeaseLeft == 0 {
@@ -207,8 +215,11 @@ func (b *Boundary) firstRunning() (*Member, error) {
 	return nil, errors.New("no member is running")
 }
 
+// initCommand returns the mailraft arguments that create the cluster on first.
 func (b *Boundary) initCommand(first *Member) []string {
 	args := []string{"boundary", "init", "--config", first.Config, "--name", "dev"}
+	// By default, a new cluster doesn't accept mail until it has three voters,
+	// and defers a message if too few members can store it. Relax both rules.
 	if len(b.Members) < 3 {
 		args = append(args, "--set", fmt.Sprintf("min-voters=%d",
 			len(b.Members)), "--set", "reject-message-on-shadow-failure=false")
@@ -251,8 +262,9 @@ func (b *Boundary) ensureDatabase(ctx context.Context) error {
 		if err := os.MkdirAll(mailboxes, 0o700); err != nil {
 			return err
 		}
-		// Since there's only one domain, skip its directory level. The symlink
-		// puts the mailboxes directly in the copy's directory.
+		// Maildir delivery creates a directory for each domain. Since there's
+		// only one, make it a symlink to ".", which puts the mailboxes directly
+		// in the copy's directory.
 		if err := os.Symlink(".", filepath.Join(mailboxes, b.Domain)); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
@@ -327,8 +339,11 @@ func (b *Boundary) Leader(ctx context.Context) (*Member, error) {
 }
 
 // Ready waits until every running member is accepting mail or, for a witness,
-// voting. It fails if ctx is done, or if it has to wait while a previously
-// started member is stopped.
+// voting. It fails if ctx is done.
+//
+// It won't wait while a member that was started earlier is stopped, since that
+// usually means a crash. So after stopping a member on purpose, Ready only
+// succeeds if the others are already ready.
 func (b *Boundary) Ready(ctx context.Context) error {
 	for _, m := range b.Members {
 		if !m.Running() {

@@ -14,8 +14,10 @@ type FrontEnd struct {
 }
 
 // proxiedListener is the config template for the extra listener on which a
-// member accepts the frontend's connections. The regular listener couldn't tell
-// them from direct connections, because both come from 127.0.0.1.
+// member accepts the frontend's connections. proxy-from makes it expect a PROXY
+// protocol header, giving the real client's address, on connections from
+// 127.0.0.1. We can't set that on the regular listener, because direct
+// connections come from 127.0.0.1 too.
 const proxiedListener = `
 [[smtp.listener]]
 listen = %q
@@ -40,6 +42,8 @@ func (b *Boundary) startFrontEnd(ctx context.Context) error {
 	f := &FrontEnd{}
 	f.Dir = filepath.Join(b.Dir, "frontend")
 	f.Config = filepath.Join(f.Dir, "frontend.toml")
+	// Use the SMTP port that follows the members' ports. If none was requested,
+	// it's left empty, and fillAddresses picks a free one, as it does for HTTP.
 	f.SMTP = b.smtpAddress(b.Options.Members)
 	if err := fillAddresses("", &f.SMTP, &f.HTTP); err != nil {
 		return err

@@ -13,8 +13,9 @@ import (
 	"mailraft/member/config"
 )
 
-// Placement is a member's name and its position in the cluster: in a shard, or
-// as a witness.
+// Placement is a member's name and its position in the cluster. A member either
+// belongs to a shard, a group of members that store the same mail, or is a
+// witness, which votes but doesn't accept or deliver mail.
 type Placement struct {
 	Name    string `json:"name,omitempty"`
 	Shard   int    `json:"shard,omitempty"` // starting at 1; 0 for a witness
@@ -94,9 +95,9 @@ func (b *Boundary) CreateMember(place Placement) error {
 	return m.writeConfig(text)
 }
 
-// memberConfig is the template for a member's configuration file. Local
-// networks are exempt from per-client limits because tests open many
-// connections.
+// memberConfig is the template for a member's configuration file. Tests open
+// many connections, so we exempt their networks from per-client limits:
+// loopback, and 10.77.0.0/16 for the tests that use network namespaces.
 const memberConfig = `name = %q
 hostname = %q
 dir = %q
@@ -122,7 +123,8 @@ space-min = "256MiB"
 `
 
 // smtpAddress returns the SMTP address of server i, or "" if ports are picked
-// automatically.
+// automatically. Members count from 0, and the frontend comes after the last
+// member other than the witness.
 func (b *Boundary) smtpAddress(i int) string {
 	if b.SMTPPort == 0 {
 		return ""
@@ -167,7 +169,8 @@ func socketPath(dir string) string {
 
 // chooseAddresses sets m's listen addresses. It reuses those in an existing
 // configuration file, so that the other members can still reach m after a
-// restart. A non-empty smtp overrides the saved SMTP address.
+// restart. A non-empty smtp overrides the saved SMTP address. host is the IP
+// address for any new ones, or "" for free ports on 127.0.0.1.
 func (m *Member) chooseAddresses(host, smtp string) error {
 	old, err := config.Load(m.Config)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -180,8 +183,10 @@ func (m *Member) chooseAddresses(host, smtp string) error {
 }
 
 // fillAddresses assigns a value to each empty address. If host is set, it uses
-// fixed ports on that IP address. Otherwise it picks free ports on 127.0.0.1,
-// which remain reserved while the server restarts.
+// fixed ports on that IP address: 2525 for the first argument, 2526 for the
+// second, and so on. Otherwise it picks free ports on 127.0.0.1. Those stay
+// reserved until this process exits, so a server can't lose its port while it
+// restarts.
 func fillAddresses(host string, addresses ...*string) (err error) {
 	const firstFixedPort = 2525
 	for i, address := range addresses {

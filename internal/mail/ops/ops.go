@@ -17,27 +17,38 @@ const (
 	Set     Op = "set"
 	Remove  Op = "remove"
 	Suspend Op = "suspend"
-	Resume  Op = "resume" // on a mailbox server, re-enables automatic activation without moving any databases
+	Resume  Op = "resume" // for a mailbox server, allows failovers to it again without moving any databases
 	Retry   Op = "retry"
 )
 
-// Operations on messages, recipients and resubmit requests.
+// Operations on messages, recipients and resubmit requests. A resubmit request
+// delivers messages again from the Safety Net, where mailraft retains them for
+// a while after delivery.
 const (
 	Delete   Op = "delete" // used instead of Remove in log entries for messages
 	Bounce   Op = "bounce"
 	Redirect Op = "redirect"
-	Purge    Op = "release"
-	Forget   Op = "forget"
-	Cancel   Op = "cancel"
-	GiveUp   Op = "give-up"
+	// Purge removes a delivered message from the Safety Net early.
+	Purge Op = "release"
+	// Forget flushes the cached result of verifying a recipient.
+	Forget Op = "forget"
+	Cancel Op = "cancel"
+	// GiveUp declares a message lost because only a member that's being removed
+	// had its content.
+	GiveUp Op = "give-up"
 )
 
-// Operations on databases, database copies and mailbox servers.
+// Operations on mailbox databases, their copies and mailbox servers. A database
+// is a set of mailboxes, with a copy on each of its servers. Activating a copy
+// makes it the one that receives mail, and a switchover is a planned
+// activation. A pair is two servers whose mailboxes are kept in sync by
+// mailraft's own replication service.
 const (
-	Put               Op = "put" // add or replace; used in log entries
-	CopyAdd           Op = "copy-add"
-	CopySet           Op = "copy-set"
-	CopyRemove        Op = "copy-remove"
+	Put        Op = "put" // add or replace; used in log entries
+	CopyAdd    Op = "copy-add"
+	CopySet    Op = "copy-set"
+	CopyRemove Op = "copy-remove"
+	// Report records how far replication to a copy has progressed.
 	Report            Op = "report"
 	Activate          Op = "activate"
 	CatchUp           Op = "catch-up"   // have a pair's replication service sync its backlog before a switchover
@@ -53,23 +64,33 @@ const (
 	Shutdown Op = "shutdown" // block activation of this server's copies until it boots
 	Handover Op = "handover" // activate copies on other servers, if they're ready
 	Boot     Op = "boot"
-	Failback Op = "failback" // activate this server's designated copies, if they're ready
+	Failback Op = "failback" // move back the databases that belong on this server, if its copies are ready
 )
 
-// Operations on members, clients and the cluster as a whole.
+// Operations on the cluster's members (its mailraft servers), its clients and
+// the cluster as a whole.
 const (
-	Drain         Op = "drain"
-	Undrain       Op = "undrain"
-	Lead          Op = "lead"
-	Salvage       Op = "salvage"
-	ConfirmLoss   Op = "confirm-loss"
+	// Drain takes a member out of service, and Undrain puts it back.
+	Drain   Op = "drain"
+	Undrain Op = "undrain"
+	// Lead makes a member the Raft leader.
+	Lead Op = "lead"
+	// Salvage recovers mail from an old data directory.
+	Salvage Op = "salvage"
+	// ConfirmLoss clears the warning that mail may be missing because members
+	// were rolled back to older disks.
+	ConfirmLoss Op = "confirm-loss"
+	// ConfirmTime accepts a forward jump in the members' clocks.
 	ConfirmTime   Op = "confirm-time"
 	FinishUpgrade Op = "finish-upgrade"
-	Join          Op = "join"
-	Renew         Op = "renew"
+	// Join and Renew issue a host's first certificate and its replacements.
+	Join  Op = "join"
+	Renew Op = "renew"
 )
 
-// Steps in rotating the cluster's CA, in order.
+// Steps in rotating the cluster's certificate authority (CA), in order. Rotate
+// makes hosts trust the new CA, Use starts signing certificates with it, and
+// Finish stops trusting the old one.
 const (
 	Rotate Op = "rotate"
 	Use    Op = "use"
@@ -85,7 +106,8 @@ const (
 // Object is a kind of object that operations apply to.
 type Object string
 
-// Object kinds.
+// Object kinds. Request is a resubmit request, Copy is a database copy, and
+// Boundary is the cluster itself.
 const (
 	Message   Object = "message"
 	Recipient Object = "recipient"

@@ -10,12 +10,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// An Entry defines an SMTP reply. Entries are registered in a single table, which
-// is used to generate docs/reference/smtp-replies.md and to map a reply on the
-// wire back to its definition.
+// An Entry defines an SMTP reply. Entries are registered in a single table,
+// which is used to generate docs/reference/smtp-replies.md and to map a reply
+// on the wire back to its definition.
 //
-// Each entry's doc comment must have the form "Name is sent when ..." or "Name is
-// sent for ...". The rest of the comment appears on the generated page.
+// Each entry's doc comment must have the form "Name is sent when ..." or "Name
+// is sent for ...", because it's published on the generated page.
 type Entry struct {
 	Code     int    // RFC 5321 §4.2
 	Enhanced string // RFC 3463; empty if the reply has none, such as 220 and 354
@@ -63,8 +63,11 @@ func (e *Entry) enforcing(limit string) *Entry {
 	return e
 }
 
-// replacing registers e as the replacement for the go-smtp reply that starts with
-// text. If go-smtp uses a different code, prefix text with it: "502 Missing".
+// replacing registers e as the replacement for one of the replies that are
+// built into go-smtp, the library that parses SMTP commands for us. The server
+// sends e in place of any go-smtp reply that has e's code and starts with text.
+// If go-smtp uses a different code, put that code first, as in "502 Missing
+// RCPT".
 func (e *Entry) replacing(text string) *Entry {
 	code := e.Code
 	first, rest, _ := strings.Cut(text, " ")
@@ -80,8 +83,9 @@ func (e *Entry) Reply(args ...any) *mail.Reply {
 	return mail.Replyf(e.Code, e.Enhanced, e.Text, args...)
 }
 
-// Find returns the entry matching a reply line, given without its CRLF. If several
-// entries match, the one with the longest text wins.
+// Find returns the entry that produced a reply line, given without its CRLF.
+// Since %s matches anything, several entries may fit. The one with the longest
+// text wins, as it's the most specific.
 func Find(line string) (found *Entry, ok bool) {
 	code, _, _ := strings.Cut(line, " ")
 	for _, p := range patterns()[code] {
@@ -124,6 +128,8 @@ func ReplacementFor(code int, text string) *Entry {
 	return nil
 }
 
+// libraryText pairs the start of a go-smtp reply's text with the entry that
+// replaces it.
 type libraryText struct {
 	text  string
 	entry *Entry

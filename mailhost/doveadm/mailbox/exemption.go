@@ -9,10 +9,15 @@ import (
 	"strings"
 )
 
-// A switchover can often skip a mailbox's UID bump. To allow that, the
-// replication service sends the newly active server an exemption for the
-// mailbox. It's valid only while that server's folder counters still match the
-// ones the service saw.
+// When users move to the other server, mailraft's hook program normally
+// performs a UID bump on each mailbox's first use. It advances every folder's
+// next IMAP UID, so that UIDs assigned by the old server aren't reused. That
+// slows down the first login, and after a planned switchover it's often
+// unnecessary, because the new server already has every message.
+//
+// For such mailboxes, the replication service sends the newly active server an
+// exemption. The hook recomputes it from the mailbox and skips the bump if it
+// matches, so an exemption is only valid while the folders are unchanged.
 
 // Exemption is a digest of a username and the counters of all of that user's
 // folders. It doesn't reveal either.
@@ -34,12 +39,14 @@ func NewExemption(user string, folders []Folder) Exemption {
 // maxExemptions keeps the hook's command line within Linux's size limit.
 const maxExemptions = 20_000
 
-// ExemptFromUIDBump tells the hook which mailboxes don't need their UIDs bumped
-// to block. Only the first 20,000 exemptions are sent.
+// ExemptFromUIDBump tells the hook which mailboxes can skip their UID bump,
+// replacing any earlier list. block is the number of the UID range that they
+// would have been bumped to, and the exemptions don't apply to any other. Only
+// the first 20,000 are sent. The remaining mailboxes are bumped as usual.
 func (s Server) ExemptFromUIDBump(ctx context.Context, block uint64, exemptions []Exemption) error {
 	args := []string{fmt.Sprint(block)}
-	for _, w := range exemptions[:min(len(exemptions), maxExemptions)] {
-		args = append(args, string(w))
+	for _, exemption := range exemptions[:min(len(exemptions), maxExemptions)] {
+		args = append(args, string(exemption))
 	}
 	return s.runHook(ctx, OpExempt, args...)
 }

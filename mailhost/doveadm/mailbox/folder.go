@@ -41,7 +41,9 @@ func (c Client) run(ctx context.Context, name string, args ...string) error {
 func readTable[Row any](ctx context.Context, c Client, command doveadm.Command) (rows []Row, err error) {
 	out, err := c.execute(ctx, command)
 
-	rows = make([]Row, 0, bytes.Count(out, []byte(`},{"`))+1) // preallocate; growing would leave 4x the final size as garbage
+	// Preallocate by counting the row separators. Growing the slice would leave
+	// four times its final size as garbage.
+	rows = make([]Row, 0, bytes.Count(out, []byte(`},{"`))+1)
 	if parseErr := json.Unmarshal(out, &rows); parseErr != nil && err == nil {
 		return nil, fmt.Errorf("cannot parse the output of doveadm %s: %w", command.Name, parseErr)
 	}
@@ -69,9 +71,9 @@ type Folder struct {
 	HighestModSeq Number `json:"HighestModSeq"` // increases with every change to the folder (RFC 7162)
 }
 
-// Status returns the folders that match patterns, skipping listed names that
-// aren't real folders, such as deleted parents. If some folders fail, it
-// returns the rest along with the error.
+// Status returns the folders that match patterns. It skips names that are
+// listed but aren't real folders, such as a deleted folder that still has
+// subfolders. If some folders fail, it returns the rest along with the error.
 func (c Client) Status(ctx context.Context, patterns ...string) ([]Folder, error) {
 	const fields = "messages uidnext uidvalidity highestmodseq guid" // must match doveadm's fixed output order
 	command := statusCommand(fields, patterns)
@@ -79,8 +81,9 @@ func (c Client) Status(ctx context.Context, patterns ...string) ([]Folder, error
 	return readTable[Folder](ctx, c, command)
 }
 
-// MeasureSize returns the total virtual size, in bytes, of the messages in the
-// folders that match patterns.
+// MeasureSize returns the total size, in bytes, of the messages in the folders
+// that match patterns. This is Dovecot's "virtual size", as IMAP clients see
+// it, rather than the space used on disk.
 func (c Client) MeasureSize(ctx context.Context, patterns ...string) (size int64, err error) {
 	type row struct {
 		VSize Number `json:"vsize"`
@@ -126,9 +129,10 @@ func (c Client) HasFolderKey(ctx context.Context, name string) (bool, error) {
 	command := doveadm.Command{Name: "mailbox cryptokey list", Args: []string{"--", name}, Columns: "box active pubid"}
 	out, err := c.execute(ctx, command)
 
-	// Sites with a global key usually don't enable mailbox attributes. In that
-	// case doveadm logs an error, but still prints an empty table and exits
-	// with status 0.
+	// Sites with a global key usually don't enable mailbox attributes, where
+	// folder keys are stored. In that case doveadm logs an error, which sets
+	// err, but still prints an empty table and exits with status 0. ExitUsage
+	// means that the plugin isn't loaded.
 	var keys []struct{}
 	completed := json.Unmarshal(out, &keys) == nil && doveadm.HasExitCode(err, 0)
 	if completed || doveadm.HasExitCode(err, doveadm.ExitUsage) {
@@ -142,7 +146,8 @@ func (c Client) Create(ctx context.Context, name string) error {
 	return c.run(ctx, "mailbox create", "--", name)
 }
 
-// Delete deletes a folder. Dovecot keeps its messages as tombstones (see Expunge).
+// Delete deletes a folder. As with Expunge, Dovecot keeps a copy of each
+// message in a hidden folder.
 func (c Client) Delete(ctx context.Context, name string) error {
 	return c.run(ctx, "mailbox delete", "--", name)
 }
@@ -179,7 +184,10 @@ func (c Client) Update(ctx context.Context, name string, change Change) error {
 	add("--min-next-uid", change.MinUIDNext, change.MinUIDNext != 0)
 	add("--min-highest-modseq", change.MinHighestModSeq, change.MinHighestModSeq != 0)
 
-	isUIDBump := change.MinUIDNext != 0 // UID bumps run once per folder and are idempotent
+	// A UID bump, which raises the next UID after a failover, updates every
+	// folder and is safe to repeat. It can therefore use a pooled connection
+	// (IsFrequent) instead of starting a process for each folder.
+	isUIDBump := change.MinUIDNext != 0
 	_, err := c.execute(ctx, doveadm.Command{Name: "mailbox update", Args: append(args, "--", name), IsFrequent: isUIDBump})
 	return err
 }

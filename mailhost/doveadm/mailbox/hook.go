@@ -16,10 +16,15 @@ import (
 // replication service must never change its own uid, so each method starts a
 // hook process to do the work.
 //
-// Several operations concern UID bumps. To avoid reusing IMAP UIDs after a
-// failover, the hook advances a mailbox's next UIDs to a new numbered range, or
-// "block", on first use after an activation. It records this in a marker file
-// in the user's home directory.
+// Several operations concern UID bumps, which prevent IMAP UIDs from being
+// reused after a failover. UIDs are divided into numbered ranges called blocks,
+// and each activation (a server becoming the active one) gets a higher block.
+// On a mailbox's first use in an activation, the hook advances its next UIDs to
+// that block, and records this in a marker file in the user's home directory.
+//
+// The hook runs before each login and delivery, and follows the server's
+// "role": the block to bump mailboxes to, and whether the server is closed to
+// logins, as it is during a switchover.
 
 // Operation is the hook's first command-line argument.
 type Operation string
@@ -35,16 +40,16 @@ const (
 	OpRecordRemoval Operation = "note-removal" // USER TIME
 	OpDisks         Operation = "disks"        // USER, which may be empty
 
-	OpMarker     Operation = "marker" // USER
-	OpClaim      Operation = "claim"
-	OpRelease    Operation = "release"
-	OpRescan     Operation = "rescan"
-	OpResetInbox Operation = "reset-inbox"
-	OpArchive    Operation = "archive"
-	OpPrune      Operation = "prune"
-	OpFindLink   Operation = "find-link" // USER FOLDER
+	OpMarker       Operation = "marker" // USER
+	OpBump         Operation = "claim"
+	OpRemoveMarker Operation = "release"
+	OpRescan       Operation = "rescan"
+	OpResetInbox   Operation = "reset-inbox"
+	OpArchive      Operation = "archive"
+	OpPrune        Operation = "prune"
+	OpFindLink     Operation = "find-link" // USER FOLDER
 
-	OpInspect Operation = "inspect" // UID:GID HOME STAMP PATH...
+	OpInspect Operation = "inspect" // UID:GID HOME REMOVAL_TIME PATH...
 	OpRetire  Operation = "retire"
 	OpErase   Operation = "erase"
 )
@@ -60,14 +65,15 @@ func (s Server) runHook(ctx context.Context, op Operation, args ...string) error
 	return err
 }
 
-// AnnounceRole sets the server's next UID block and closes the server to users
-// for closedFor, rounded down to seconds. A duration of zero or less opens it.
+// AnnounceRole sets the block that the server will bump mailboxes to, and
+// closes the server to logins for closedFor, rounded down to seconds. A
+// duration of zero or less opens it.
 func (s Server) AnnounceRole(ctx context.Context, block uint64, closedFor time.Duration) error {
 	return s.runHook(ctx, OpAnnounce, fmt.Sprint(block), fmt.Sprint(int(max(closedFor.Seconds(), 0))))
 }
 
-// AdvanceRole increases the server's next UID block to at least block, without
-// opening or closing the server.
+// AdvanceRole is like AnnounceRole, but it never lowers the block, and doesn't
+// open or close the server.
 func (s Server) AdvanceRole(ctx context.Context, block uint64) error {
 	return s.runHook(ctx, OpAdvance, fmt.Sprint(block))
 }
@@ -102,11 +108,13 @@ func (c Client) ReadMarker(ctx context.Context) (*userfiles.Marker, error) {
 
 // BumpUIDs bumps the UIDs in all of the user's folders, unless that has already
 // been done during this activation.
-func (c Client) BumpUIDs(ctx context.Context) error { return c.Server.runHook(ctx, OpClaim, c.User) }
+func (c Client) BumpUIDs(ctx context.Context) error { return c.Server.runHook(ctx, OpBump, c.User) }
 
-// Release disconnects the user and removes the marker. The next use of the
+// RemoveMarker disconnects the user and removes the marker. The next use of the
 // mailbox will create a new one.
-func (c Client) Release(ctx context.Context) error { return c.Server.runHook(ctx, OpRelease, c.User) }
+func (c Client) RemoveMarker(ctx context.Context) error {
+	return c.Server.runHook(ctx, OpRemoveMarker, c.User)
+}
 
 // Rescan makes Dovecot reread all of a Maildir's directories.
 func (c Client) Rescan(ctx context.Context) error { return c.Server.runHook(ctx, OpRescan, c.User) }
@@ -121,8 +129,10 @@ func (c Client) ResetInbox(ctx context.Context) error {
 // mailbox.
 func (c Client) Archive(ctx context.Context) error { return c.Server.runHook(ctx, OpArchive, c.User) }
 
-// Prune deletes the mailbox's archives that are more than a week old.
-func (c Client) Prune(ctx context.Context) error { return c.Server.runHook(ctx, OpPrune, c.User) }
+// PruneArchives deletes the directories that Archive moved aside more than a week ago.
+func (c Client) PruneArchives(ctx context.Context) error {
+	return c.Server.runHook(ctx, OpPrune, c.User)
+}
 
 // SymlinkPath returns the path of a folder's directory if it's a symlink, or ""
 // if it isn't.
@@ -130,11 +140,11 @@ func (c Client) SymlinkPath(ctx context.Context, folder string) (string, error) 
 	return c.Server.queryHook(ctx, OpFindLink, c.User, folder)
 }
 
-// RecordRemoval records that the user was removed at stamp, in Unix seconds.
-// From then on, the server discards mail for that username that was accepted
-// before stamp, so a new user with the same name won't receive it.
-func (c Client) RecordRemoval(ctx context.Context, stamp int64) error {
-	return c.Server.runHook(ctx, OpRecordRemoval, c.User, fmt.Sprint(stamp))
+// RecordRemoval records that the user was removed at removedAt, in Unix
+// seconds. From then on, the server discards mail for that username that was
+// accepted before that time, so a new user with the same name won't receive it.
+func (c Client) RecordRemoval(ctx context.Context, removedAt int64) error {
+	return c.Server.runHook(ctx, OpRecordRemoval, c.User, fmt.Sprint(removedAt))
 }
 
 // Dovecot can't look up a removed user, so the following methods take a Storage
@@ -142,23 +152,23 @@ func (c Client) RecordRemoval(ctx context.Context, stamp int64) error {
 
 // Inspect checks whether a removed user's storage contains any mail.
 func (s Server) Inspect(ctx context.Context, files userfiles.Storage) (userfiles.Content, error) {
-	const noStamp = 0 // unused, since nothing is renamed
-	out, err := s.queryHook(ctx, OpInspect, storageArgs(files, noStamp)...)
+	const noRemovalTime = 0 // ignored, since Inspect doesn't rename anything
+	out, err := s.queryHook(ctx, OpInspect, storageArgs(files, noRemovalTime)...)
 	return userfiles.Content(out), err
 }
 
-// Retire archives a removed user's files by renaming them with stamp, in Unix
-// seconds, as a suffix. It returns the directory that now holds the mail, or ""
-// if there was none.
-func (s Server) Retire(ctx context.Context, files userfiles.Storage, stamp int64) (string, error) {
-	return s.queryHook(ctx, OpRetire, storageArgs(files, stamp)...)
+// Retire archives a removed user's files by renaming them with removedAt, in
+// Unix seconds, as a suffix. It returns the directory that now holds the mail,
+// or "" if there was none.
+func (s Server) Retire(ctx context.Context, files userfiles.Storage, removedAt int64) (string, error) {
+	return s.queryHook(ctx, OpRetire, storageArgs(files, removedAt)...)
 }
 
-// Erase deletes the files that Retire archived with the same stamp.
-func (s Server) Erase(ctx context.Context, files userfiles.Storage, stamp int64) error {
-	return s.runHook(ctx, OpErase, storageArgs(files, stamp)...)
+// Erase deletes the files that Retire archived with the same removedAt.
+func (s Server) Erase(ctx context.Context, files userfiles.Storage, removedAt int64) error {
+	return s.runHook(ctx, OpErase, storageArgs(files, removedAt)...)
 }
 
-func storageArgs(files userfiles.Storage, stamp int64) []string {
-	return append([]string{files.Owner, files.Home, fmt.Sprint(stamp)}, files.Paths...)
+func storageArgs(files userfiles.Storage, removedAt int64) []string {
+	return append([]string{files.Owner, files.Home, fmt.Sprint(removedAt)}, files.Paths...)
 }

@@ -18,12 +18,13 @@ type Query struct{ terms []string }
 func InFolders(pattern string) Query { return Query{terms: []string{"mailbox", pattern}} }
 
 // InFolder selects the messages in one folder. It needs both identifiers.
-// Without the name, doveadm would open every folder and fail on a deleted
-// parent. Without the GUID, it could match a newer folder with the same name.
+// Without the name, doveadm would open every folder, and fail on a deleted one
+// that is still listed because it has subfolders. Without the GUID, it could
+// match a newer folder with the same name.
 func InFolder(name, guid string) Query { return InFolders(name).and("mailbox-guid", guid) }
 
-// FirstOfEachFolder selects the first message in each folder, across all
-// personal namespaces.
+// FirstOfEachFolder selects the first message (sequence number 1) in each
+// folder, across all personal namespaces.
 func FirstOfEachFolder() Query { return Query{terms: []string{"1"}} }
 
 // WithUIDs restricts q to a UID set, such as "1,5:*".
@@ -73,16 +74,19 @@ func Fetch[Row any](ctx context.Context, c Client, fields string, q Query, size 
 	return rows, nil
 }
 
-// HasStamp reports whether q matches a message whose topmost stamp
-// (X-Mailraft-Id header) has the queue ID id. It can return true along with an
-// error about another folder.
+// HasStamp reports whether q matches a message that mailraft delivered with the
+// queue ID id. Each delivery adds an X-Mailraft-Id header, called a stamp, and
+// only a message's topmost stamp counts. HasStamp can return true along with an
+// error, if it found the message in one folder but couldn't read another.
 //
-// Messages marked as duplicates don't count, because the delivery that replaces
-// them may not have arrived yet.
+// Copies that mailraft has discarded as duplicates (see mail.DuplicateKeyword)
+// don't count, because the copy that it meant to keep may not have arrived yet.
 func (c Client) HasStamp(ctx context.Context, q Query, id mail.ID) (bool, error) {
 	// Fetch the header and match it ourselves. A header search could be served
 	// from a full-text index, which may not include this header.
 	const field = "hdr.x-mailraft-id"
+	// A queue ID includes the time it was assigned, so we can skip older mail,
+	// with a day's margin.
 	q = q.ReceivedSince(id.Time().Std().AddDate(0, 0, -1)).and("not", "keyword", mail.DuplicateKeyword)
 
 	out, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.commandArgs(field), Columns: field, FindsPrefix: id.String() + ";"})
@@ -102,9 +106,13 @@ func (c Client) AddFlags(ctx context.Context, q Query, flags string) error {
 	return c.run(ctx, "flags add", q.commandArgs(flags)...)
 }
 
-// These doveadm options override a setting under both its Dovecot 2.3 and 2.4
-// names. Each version ignores the other's name, so we don't need to know which
-// is running. That can differ between the servers, and can change in an upgrade
+// These doveadm options are prepended to a command's name. noTombstones turns
+// off the lazy_expunge plugin, which keeps copies of expunged messages, and
+// ignoreQuota turns off quota enforcement.
+//
+// Each overrides a setting under both its Dovecot 2.3 and 2.4 names. Each
+// version ignores the other's name, so we don't need to know which is running.
+// The version can differ between the servers, and can change in an upgrade
 // while the service is running.
 const (
 	noTombstones = "-o plugin/lazy_expunge= -o */lazy_expunge_mailbox= "
@@ -112,7 +120,8 @@ const (
 )
 
 // Expunge removes the messages that match q. Dovecot keeps a copy of each,
-// called a tombstone, in the hidden folder for mail removed by doveadm.
+// called a tombstone, in a folder that only doveadm can see
+// (dovecot.RemovedFolder).
 func (c Client) Expunge(ctx context.Context, q Query) error {
 	return c.run(ctx, "expunge", q.commandArgs()...)
 }

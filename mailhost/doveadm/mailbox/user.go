@@ -29,18 +29,21 @@ func (c Client) LookupHome(ctx context.Context) (string, error) {
 	return strings.TrimSpace(string(out)), err
 }
 
-// LookupStorage returns the location and owner of the user's files. Owner is
-// left empty if Dovecot doesn't report the home directory, mail directory, uid
-// or gid. Only a failed user lookup is returned as an error.
+// LookupStorage returns the location and owner of the user's files. An empty
+// Owner marks the result as incomplete: Dovecot didn't report the home
+// directory, mail directory, uid or gid. Only a failed user lookup is returned
+// as an error.
 func (c Client) LookupStorage(ctx context.Context) (userfiles.Storage, error) {
 	account, err := doveadm.ParseAccount(c.Server(ctx, doveadm.LookupCommand(c.User)))
 	if err != nil {
 		return userfiles.Storage{}, err
 	}
 
+	// Paths[0] is the mail directory. We don't return an error from ListPaths,
+	// because the caller's next command on this mailbox will report the cause.
 	storage := userfiles.Storage{Home: account.Home}
 	storage.Paths, err = c.ListPaths(ctx)
-	hasDirectories := err == nil && storage.Home != "" && storage.Paths[0] != "" // on error, the next mailbox command will report the cause
+	hasDirectories := err == nil && storage.Home != "" && storage.Paths[0] != ""
 	if hasDirectories && account.UID != "" && account.GID != "" {
 		storage.Owner = account.UID + ":" + account.GID
 	}

@@ -40,8 +40,11 @@ type Peer struct {
 
 // Execute runs c on the other server and returns its output. If the command
 // itself fails, the error is a *doveadm.Outcome. Any other error means that the
-// RPC or tunnel failed. If c.UsesTunnel is set, this host is the sync
-// destination.
+// RPC or tunnel failed.
+//
+// If c.UsesTunnel is set, c is a "doveadm sync" command. It still runs on the
+// other server, but its destination is a tunnel back to this host's Dovecot.
+// SyncFrom is the reverse.
 func (p *Peer) Execute(ctx context.Context, c doveadm.Command) (out []byte, err error) {
 	if c.UsesTunnel {
 		err = p.ForwardRemote(ctx, c.Meter, func(addr string) error {
@@ -68,14 +71,21 @@ func (p *Peer) SyncFrom(ctx context.Context, local doveadm.Server, c doveadm.Com
 	return out, err
 }
 
+// addDestination returns a copy of the sync command c with addr, the entrance
+// to a tunnel, as its destination. It clears UsesTunnel so that Execute won't
+// open a second tunnel.
 func addDestination(c doveadm.Command, addr string) doveadm.Command {
 	c.Args, c.UsesTunnel = append(slices.Clone(c.Args), "tcp:"+addr), false
 	return c
 }
 
-// Survey fingerprints the other server's mailboxes and checks its disks. It
-// sends r.Locations only if the list has changed. Calls must not overlap,
-// except for those with r.Only set.
+// Survey checks the other server's disks and returns a fingerprint for each
+// mailbox in r.Locations. A fingerprint is a hash that changes whenever Dovecot
+// modifies the mailbox.
+//
+// The helper remembers the last list of locations, so Survey sends it only if
+// it has changed. Calls must therefore not overlap, except for those that set
+// r.Only, which cover a single mailbox and don't use the list.
 func (p *Peer) Survey(ctx context.Context, r doveadm.SurveyRequest) (result doveadm.Survey, err error) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
@@ -85,9 +95,9 @@ func (p *Peer) Survey(ctx context.Context, r doveadm.SurveyRequest) (result dove
 		return result, err
 	}
 
-	isKnown := slices.Equal(r.Locations, p.locations)
+	isUnchanged := slices.Equal(r.Locations, p.locations)
 	p.locations = r.Locations
-	if isKnown {
+	if isUnchanged {
 		r.Locations = nil
 	}
 
@@ -135,8 +145,9 @@ type handler struct {
 	surveyor doveadm.Surveyor
 }
 
-// Execute runs c. An interrupted command says nothing about the mailbox, so
-// cancellation is returned as an RPC error.
+// Execute runs c and stores the result in o, even if the command failed.
+// Cancellation is returned as an RPC error instead, so that the caller doesn't
+// mistake an interrupted command for a problem with the mailbox.
 func (f *handler) Execute(c doveadm.Command, o *doveadm.Outcome) error {
 	*o = *f.server.Run(f.ctx, c)
 	return f.ctx.Err()
@@ -148,8 +159,9 @@ func (f *handler) Survey(r doveadm.SurveyRequest, result *doveadm.Survey) error 
 	return nil
 }
 
-// Check fails if Dovecot is stopped. Its files may be in the middle of a
-// restore, and otherwise every mailbox would fail individually.
+// Check fails if Dovecot is stopped, for example while its files are being
+// restored from a backup. That gives the caller one error for the whole server
+// instead of one for every mailbox.
 func (f *handler) Check(struct{}, *struct{}) error {
 	text, _ := os.ReadFile(filepath.Join(f.baseDir, "master.pid"))
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))

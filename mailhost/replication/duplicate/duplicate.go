@@ -49,25 +49,30 @@ import (
 
 // Entry is one delivery of a message, in one folder on one server. It's either
 // visible, deleted by the user, or deduplicated (deleted by us).
+//
+// Deleted mail remains as a tombstone in mail.ExpungedFolder. Moving a message
+// also leaves a tombstone, so a delivery that the user has moved has both a
+// visible entry and a deleted one.
 type Entry struct {
 	Index int // for the caller's use; ignored by the rules
 
+	// Server identifies the server. It's only compared for equality.
 	Server      int
 	Folder      string
 	UID         int64
 	IsTombstone bool   // stored in mail.ExpungedFolder
 	Flags       string // space-separated flags and keywords
 
-	Stamp    mail.Stamp // identifies the delivery
+	Stamp    mail.Stamp // from the message's header; the same for all entries of one delivery
 	Received int64      // delivery time, in Unix seconds
-	Saved    int64      // when it entered this folder, or later, in Unix seconds
+	Saved    int64      // when it entered this folder, in Unix seconds; may be too late, but never too early
 }
 
 // Step is one deduplication action. It removes duplicate entries while
 // preserving the user's changes. A Step with no Losers does nothing.
 type Step struct {
-	Losers  Entries // tag with mail.DuplicateKeyword and move to mail.ExpungedFolder
-	Keepers Entries // inherit the losers' flags; empty if the user deleted them
+	Losers  Entries // entries to remove: tag with mail.DuplicateKeyword and move to mail.ExpungedFolder
+	Keepers Entries // entries that stay and inherit the losers' flags; empty if the user deleted them
 	Folder  string  // if set, move the keepers to this folder
 }
 
@@ -81,9 +86,10 @@ func ChooseStep(all Entries) Step {
 		return Step{}
 	}
 
-	// If there are several older deliveries, the user may have deleted one as a
-	// duplicate of another. Removing that other one would make it look as if
-	// they had meant to delete the message itself.
+	// Only remove an older delivery if there's just one. Suppose there are two,
+	// and the user deleted the first as a duplicate of the second. If we
+	// removed the second, a later step would see only the user's deletion, and
+	// conclude that they had meant to delete the message itself.
 	canRemoveOlder := !older.has(func(e Entry) bool { return e.Stamp != older[0].Stamp })
 
 	// Rule 1: neither server has both deliveries.
@@ -106,11 +112,13 @@ func ChooseStep(all Entries) Step {
 	return chooseByTime(older, newer)
 }
 
-// splitDeliveries divides entries into older and newer deliveries. newer is the
-// latest delivery with a repeated stamp, meaning that the mailbox may already
-// have had the message. older is everything from earlier activations (each
-// failover increases the activation number). Deliveries that have been fully
-// deduplicated are omitted.
+// splitDeliveries divides entries into older and newer deliveries, ignoring any
+// delivery whose entries have all been deduplicated.
+//
+// Deliveries are ordered by Stamp.Activation, a number that increases with each
+// failover. newer holds the latest delivery that has Stamp.Repeated set,
+// meaning that the mailbox may already have had the message. older holds every
+// delivery from an earlier activation.
 func splitDeliveries(all Entries) (older, newer Entries) {
 	var latest mail.Stamp
 	remains := map[mail.Stamp]bool{}
@@ -132,15 +140,19 @@ func splitDeliveries(all Entries) (older, newer Entries) {
 func chooseAcrossServers(older, newer Entries) Step {
 	losers, keepers := older.with(Entry.IsVisible), newer.with(Entry.IsVisible)
 	if len(losers) == 0 { // older was deleted; remove newer too unless the user moved or flagged it
-		return Step{Losers: propagateDeletion(newer, older).without(Entry.isWanted)}
+		return Step{Losers: propagateDeletion(newer, older).without(Entry.isMovedOrFlagged)}
 	}
 	if len(keepers) == 0 { // newer was deleted
 		return Step{Losers: propagateDeletion(older, newer)}
 	}
 
 	// Keep the newer delivery, because it's on the server that users are
-	// working on. Pair up entries in different folders first, since an entry no
-	// longer shows its original folder once it's been deduplicated.
+	// working on. Each step pairs one loser with a keeper.
+	//
+	// Deal with entries in different folders before those in a shared folder. A
+	// deduplicated entry no longer shows which folder it was in, so once an
+	// older entry has been removed, we can't tell which folders only the newer
+	// delivery was in.
 	shared := losers.with(keepers.hasFolderOf)
 	onlyOld := losers.without(keepers.hasFolderOf).pickOne()
 	onlyNew := keepers.without(losers.hasFolderOf).pickOne()
@@ -148,17 +160,19 @@ func chooseAcrossServers(older, newer Entries) Step {
 	if areInDifferentFolders && !older.has(Entry.IsDeduplicated) {
 		oldEntry, newEntry := onlyOld[0], onlyNew[0]
 
-		// An IMAP move leaves a tombstone in Expunged. If only the delivery in
-		// INBOX has one, the user rescued it from a folder such as Junk, where
-		// a Sieve rule filed both.
-		isOnlyOldMoved := older.has(Entry.isDeleted) && !newer.has(Entry.isDeleted)
-		isOnlyNewMoved := newer.has(Entry.isDeleted) && !older.has(Entry.isDeleted)
-		isOldRescued := oldEntry.isInInbox() && isOnlyOldMoved
-		isNewRescued := newEntry.isInInbox() && isOnlyNewMoved
+		// Work out whether the user rescued a delivery, by moving it to INBOX
+		// from a folder such as Junk where a Sieve rule filed both. A move
+		// leaves a tombstone, so that's the case if the delivery in INBOX has
+		// one and the other doesn't.
+		onlyOldHasTombstone := older.has(Entry.isDeletedByUser) && !newer.has(Entry.isDeletedByUser)
+		onlyNewHasTombstone := newer.has(Entry.isDeletedByUser) && !older.has(Entry.isDeletedByUser)
+		isOldRescued := oldEntry.isInInbox() && onlyOldHasTombstone
+		isNewRescued := newEntry.isInInbox() && onlyNewHasTombstone
 
-		// The keeper should end up wherever the user put the message. An entry
-		// in INBOX was probably just delivered there, so the other folder wins
-		// unless that entry was rescued.
+		// The keeper should end up wherever the user put the message. Setting
+		// Folder moves it to the older entry's folder. An entry in INBOX was
+		// probably just delivered there, so the other folder wins unless the
+		// INBOX entry was rescued.
 		switch {
 		case isNewRescued:
 			return Step{Losers: onlyOld, Keepers: onlyNew}
@@ -170,7 +184,7 @@ func chooseAcrossServers(older, newer Entries) Step {
 			// The deliveries also share a folder, so the user must have created
 			// both of these entries. Keep them, and pair up the ones in the
 			// shared folder below.
-		case oldEntry.isMoved() && !newEntry.isMoved():
+		case oldEntry.isMovedByUser() && !newEntry.isMovedByUser():
 			// The user filed the older delivery, while the newer one was only
 			// filed by a Sieve rule.
 			return Step{Losers: onlyOld, Keepers: onlyNew, Folder: oldEntry.Folder}
@@ -183,18 +197,22 @@ func chooseAcrossServers(older, newer Entries) Step {
 	return Step{Losers: shared, Keepers: keepers.with(shared.hasFolderOf)}
 }
 
-// propagateDeletion returns the visible entry of delivery, if any, that should
-// be removed because the user deleted other. Each deletion accounts for only
-// one entry, so additional copies that the user made are kept.
+// propagateDeletion is called when other, the message's other delivery, has no
+// visible entries left. It returns the visible entry of delivery, if any, that
+// should be removed because the user deleted other.
+//
+// Each deletion accounts for only one entry. For example, if the user deleted
+// other once but copied delivery from INBOX to Archive, we remove the entry in
+// INBOX and keep the copy.
 func propagateDeletion(delivery, other Entries) Entries {
 	// Each entry we've already deduplicated has used up one of other's deletions.
-	if len(delivery.with(Entry.IsDeduplicated)) >= len(other.with(Entry.isDeleted)) {
+	if len(delivery.with(Entry.IsDeduplicated)) >= len(other.with(Entry.isDeletedByUser)) {
 		return nil
 	}
 
-	// If we've deduplicated an entry of other, the user had kept that entry.
-	// Their deletion was then just part of a move or applied to an extra copy,
-	// so the last visible entry must remain.
+	// If we've deduplicated an entry of other, that entry was still visible, so
+	// the user hadn't deleted the message. Their tombstone came from a move or
+	// from deleting an extra copy, and the last visible entry must remain.
 	visible := delivery.with(Entry.IsVisible)
 	if len(visible) == 1 && other.has(Entry.IsDeduplicated) {
 		return nil
@@ -202,10 +220,10 @@ func propagateDeletion(delivery, other Entries) Entries {
 	return visible.pickOne()
 }
 
-// chooseInSameFolder implements rule 2. It removes losers from a folder in
-// which keepers is also visible. That must be true on every server that has the
-// loser in that folder, because one server may not know about a deletion on the
-// other yet.
+// chooseInSameFolder implements rule 2. It looks for a folder in which both
+// deliveries are visible, and returns a step that removes losers from it. Every
+// server that has the loser in that folder must also have the keeper there,
+// because one server may not know about a deletion on the other yet.
 func chooseInSameFolder(losers, keepers Entries) Step {
 	losers, keepers = losers.with(Entry.IsVisible), keepers.with(Entry.IsVisible)
 	for _, e := range losers {
@@ -225,7 +243,7 @@ func chooseInSameFolder(losers, keepers Entries) Step {
 // newer one arrived, the user hasn't moved or deleted any since both became
 // visible.
 func chooseByTime(older, newer Entries) Step {
-	isEarly := func(e Entry) bool {
+	predatesNewer := func(e Entry) bool {
 		// Dovecot's save date can be later than the actual move but never
 		// earlier, so an early date on either server is enough.
 		return older.has(func(o Entry) bool {
@@ -238,17 +256,17 @@ func chooseByTime(older, newer Entries) Step {
 	// duplicate, leaving the newer one as the last entry. Do nothing unless
 	// every change to the older delivery provably predates the newer one, and
 	// every server with the newer delivery also has the older.
-	hasLateEntry := len(older.without(isEarly)) > 0
+	hasLateEntry := len(older.without(predatesNewer)) > 0
 	hasUndatedChange := older.has(func(e Entry) bool {
-		isOnlyMarked := e.hasFlag(`\Deleted`) && !e.IsTombstone // flags have no timestamp
-		return e.IsDeduplicated() || isOnlyMarked
+		isMarkedDeleted := e.hasFlag(`\Deleted`) && !e.IsTombstone // there's no record of when a flag was set
+		return e.IsDeduplicated() || isMarkedDeleted
 	})
-	isKnownEverywhere := len(newer.without(older.hasServerOf)) == 0
+	isOlderWhereverNewerIs := len(newer.without(older.hasServerOf)) == 0
 	mayHaveSeenBoth := hasLateEntry || hasUndatedChange
-	if mayHaveSeenBoth || !isKnownEverywhere {
+	if mayHaveSeenBoth || !isOlderWhereverNewerIs {
 		return Step{}
 	}
-	return Step{Losers: newer.with(Entry.IsVisible).without(Entry.isWanted), Keepers: older.with(Entry.IsVisible)}
+	return Step{Losers: newer.with(Entry.IsVisible).without(Entry.isMovedOrFlagged), Keepers: older.with(Entry.IsVisible)}
 }
 
 // IsVisible reports whether e is neither a tombstone nor flagged \Deleted.
@@ -260,24 +278,26 @@ func (e Entry) IsDeduplicated() bool { return !e.IsVisible() && e.hasFlag(mail.D
 func (e Entry) hasFlag(flag string) bool  { return slices.Contains(strings.Fields(e.Flags), flag) }
 func (e Entry) sharesFolder(o Entry) bool { return e.Folder == o.Folder }
 func (e Entry) isInInbox() bool           { return e.Folder == "INBOX" }
-func (e Entry) isDeleted() bool           { return !e.IsVisible() && !e.hasFlag(mail.DuplicateKeyword) }
+func (e Entry) isDeletedByUser() bool     { return !e.IsVisible() && !e.hasFlag(mail.DuplicateKeyword) }
 
-// isMoved reports whether the user moved e into its folder, as opposed to it
-// being delivered there. We infer that from a save date later than the
+// isMovedByUser reports whether the user moved e into its folder, as opposed to
+// it being delivered there. We infer that from a save date later than the
 // delivery.
 //
 // That isn't reliable in INBOX, where replication assigns new UIDs and thereby
-// resets the date. An entry in INBOX counts only if we had previously
-// deduplicated it.
-func (e Entry) isMoved() bool {
-	const deliveryTime = 1 // seconds
+// resets the date. An entry in INBOX counts only if it has
+// mail.DuplicateKeyword, which means that we removed it earlier and the user
+// brought it back.
+func (e Entry) isMovedByUser() bool {
+	const deliveryTime = 1 // seconds that a delivery may take to save the message
 	isSavedLater := e.Saved > e.Received+deliveryTime
 	isDateReliable := !e.isInInbox() || e.hasFlag(mail.DuplicateKeyword)
 	return isSavedLater && isDateReliable
 }
 
-// isWanted reports whether the user has shown interest in e by moving or flagging it.
-func (e Entry) isWanted() bool { return e.isMoved() || e.hasFlag(`\Flagged`) }
+// isMovedOrFlagged reports whether the user has shown interest in e by moving
+// or flagging it.
+func (e Entry) isMovedOrFlagged() bool { return e.isMovedByUser() || e.hasFlag(`\Flagged`) }
 
 // Entries is a list of entries for the same message.
 type Entries []Entry
@@ -291,13 +311,18 @@ func (list Entries) with(f func(Entry) bool) Entries {
 	return list.without(func(e Entry) bool { return !f(e) })
 }
 
-// pickOne returns at most one entry, preferring one in INBOX.
+// pickOne returns a list of one entry, preferring one in INBOX. It returns an
+// empty list if list is empty.
 func (list Entries) pickOne() Entries {
 	return append(list.with(Entry.isInInbox), list...)[:min(1, len(list))]
 }
 
+// hasFolderOf reports whether list has an entry in the same folder as e. It's
+// used as a filter: a.with(b.hasFolderOf) is the entries of a that share a
+// folder with an entry of b.
 func (list Entries) hasFolderOf(e Entry) bool { return list.has(e.sharesFolder) }
 
+// hasServerOf reports whether list has an entry on the same server as e.
 func (list Entries) hasServerOf(e Entry) bool {
 	return list.has(func(o Entry) bool { return o.Server == e.Server })
 }

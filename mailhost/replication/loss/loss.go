@@ -29,9 +29,12 @@ const (
 	LostOnActive           // the next sync would delete the passive server's entry too
 	LostOnPassive          // a sync can't repair this, because UIDs are never reused
 	LostDuringSync         // the active server lost the file while doveadm was running; only this tombstone remains
-	OnlyOnPassive          // the servers have diverged, for example after a failover
+	OnlyOnPassive          // new mail that never reached the active server, for example after a failover
 
-	resurrected // internal: a restore brought back a deleted folder; becomes OK or LostOnActive
+	// resurrected is internal. It means that the entry is in a deleted folder
+	// that a restored backup brought back. Classify turns it into OK or
+	// LostOnActive.
+	resurrected
 )
 
 // An Entry is one message in one folder on one server. It's either live or a
@@ -46,11 +49,11 @@ type Entry struct {
 
 	OnBoth bool // the other server has it with the same folder and UID
 	IsNew  bool // added to its folder after the checkpoint
-	HasGap bool // the other server has used up its UID, so it was synced even if no checkpoint says so
+	HasGap bool // the other server has moved past this UID (say, it has 8 but not 7), so the entry was synced even if IsNew
 
-	InDeletedFolder bool // both servers deleted its folder before the checkpoint
-	WasResubmitted  bool // resubmitted from the Safety Net to the active server, where it has a new GUID
-	PredatesRole    bool // a sync tombstone from before its server became passive
+	InDeletedFolder     bool // both servers deleted its folder before the checkpoint
+	WasResubmitted      bool // delivered to the active server again after a failover, so it has a different GUID there
+	PredatesPassiveRole bool // a sync tombstone that already existed when its server became passive
 }
 
 // A Mailbox describes the state of one mailbox on both servers.
@@ -61,7 +64,8 @@ type Mailbox struct {
 	IsMerging     bool // a two-way sync has started but not finished
 	IsSuspended   bool // replication is waiting for an admin, whose recovery may have been interrupted
 
-	// The remaining fields are derived from the folders' counters.
+	// The remaining fields come from comparing the folders' counters, such as
+	// UIDNext, with the checkpoint.
 	IsActiveBehind, IsPassiveBehind bool // a counter went backward, so the server was rolled back
 	IsActiveAccountedFor            bool // the active server has a tombstone for every message that left a folder
 }
@@ -70,12 +74,14 @@ type Mailbox struct {
 // whether the passive server was rolled back.
 func (m Mailbox) Classify() (verdicts []Verdict, isPassiveRolledBack bool) {
 	isPassiveRolledBack = m.IsPassiveBehind
-	x := buildIndex(m.Entries)
+	idx := buildIndex(m.Entries)
 	for _, e := range m.Entries {
-		v := decide(m.rules(e, x))
+		v := decide(m.rules(e, idx))
 		if v == resurrected {
-			// Treat the message as lost too, since the user may have moved it
-			// elsewhere before deleting the folder.
+			// The folder shows that the passive server was restored from a
+			// backup. Also treat the message as lost for now, since the user
+			// may have moved it elsewhere before deleting the folder. The
+			// second pass may clear that verdict.
 			v, isPassiveRolledBack = LostOnActive, true
 		}
 		verdicts = append(verdicts, v)
@@ -113,24 +119,31 @@ func decide(rules []rule) Verdict {
 	return OnlyOnPassive
 }
 
-// rules returns the decision table for e, with the strongest evidence first.
-func (m Mailbox) rules(e Entry, x index) []rule {
-	msg := x.messages[e.GUID]
+// rules returns the decision table for e, with the strongest evidence first. In
+// it, "the other server" is the one that e isn't on.
+func (m Mailbox) rules(e Entry, idx index) []rule {
+	msg := idx.messages[e.GUID]
 	other, lostOnOther := msg.passive, LostOnPassive
 	if e.OnPassive {
 		other, lostOnOther = msg.active, LostOnActive
 	}
 	isLiveOnPassive := e.OnPassive && e.isLive()
 
-	// An interrupted merge may have replicated a move's tombstone but not the
-	// moved message. Don't mistake that for a deletion, which would have left
-	// another tombstone on just one server.
+	// A new entry on the other server normally means that the user moved or
+	// deleted the message there. An interrupted merge is the exception. Suppose
+	// that the user moved the message to Archive on the server that's now
+	// passive, and the merge replicated the move's tombstone but not the entry
+	// in Archive. The active server's new tombstone then looks like a deletion.
+	// We can tell the difference, because a real deletion would have left
+	// another tombstone that only one server has.
 	awaitsMerge := m.IsMerging && isLiveOnPassive && e.IsNew
 	isHalfMerged := awaitsMerge && msg.hasSyncedUserTombstone && !msg.hasUnsyncedUserTombstone
 
-	// An entry created by a recovery may not look new, because a rolled-back
-	// server assigns old UIDs.
-	isRecovered := m.IsSuspended && isLiveOnPassive && x.isOnlyOnActive[e.placement()]
+	// An admin's recovery copies missing mail from the passive server to the
+	// same folder on the active one, under a different UID. That copy may not
+	// count as new, because a rolled-back server assigns UIDs from before the
+	// checkpoint. So look for it by folder and GUID.
+	isRecovered := m.IsSuspended && isLiveOnPassive && idx.isOnlyOnActive[e.placement()]
 
 	return []rule{
 		// Step 1: The other server accounts for the message. It has the same
@@ -149,16 +162,19 @@ func (m Mailbox) rules(e Entry, x index) []rule {
 		{when: !e.isLive(), then: OK},
 
 		// Step 3: The other server used to have the entry, and nothing explains
-		// why it's gone. Check for a deleted folder first, because that also
-		// reveals a restore, which may rule out a loss on the active server.
+		// why it's gone. We know that it had the entry if the entry predates
+		// the checkpoint or left a gap in the UIDs. Check for a deleted folder
+		// first, because that also reveals a restore, which may rule out a loss
+		// on the active server.
 		{when: e.OnPassive && e.InDeletedFolder, then: resurrected},
 		{when: !e.IsNew, then: lostOnOther},
 		{when: e.HasGap, then: lostOnOther},
 
 		// Step 4: The entry was never synced, which is harmless as long as the
 		// active server has the message. This is weak evidence, so it comes
-		// last. Any earlier, it would hide every loss on the passive server,
-		// and the loss of one entry for a message that's in two folders.
+		// last. If it came earlier, it would hide every loss on the passive
+		// server. It would also hide a loss on the active server when the
+		// message is in two folders and only one entry is lost.
 		{when: msg.active.isLive, then: OK},
 		{when: e.WasResubmitted, then: OK},
 	}
@@ -170,7 +186,7 @@ func (m Mailbox) isUnexplainedDeletion(e Entry, msg message) bool {
 	switch {
 	case !e.OnPassive, !e.IsSyncTombstone:
 		return false
-	case !m.HasCheckpoint, !e.IsNew, e.PredatesRole:
+	case !m.HasCheckpoint, !e.IsNew, e.PredatesPassiveRole:
 		// There's no evidence that a sync since the checkpoint created this
 		// tombstone. It could be from a manual "doveadm expunge".
 		return false
@@ -194,7 +210,9 @@ func (e Entry) placement() placement { return placement{folder: e.Folder, guid: 
 
 // An index holds the facts that span multiple entries.
 type index struct {
-	messages       map[string]message // by GUID
+	messages map[string]message // by GUID
+	// isOnlyOnActive holds the active server's entries that the passive server
+	// doesn't have under the same UID, other than user tombstones.
 	isOnlyOnActive map[placement]bool
 }
 
@@ -207,9 +225,9 @@ type message struct {
 }
 
 func buildIndex(entries []Entry) index {
-	x := index{messages: map[string]message{}, isOnlyOnActive: map[placement]bool{}}
+	idx := index{messages: map[string]message{}, isOnlyOnActive: map[placement]bool{}}
 	for _, e := range entries {
-		msg := x.messages[e.GUID]
+		msg := idx.messages[e.GUID]
 		server := &msg.active
 		if e.OnPassive {
 			server = &msg.passive
@@ -230,9 +248,9 @@ func buildIndex(entries []Entry) index {
 		case e.IsUserTombstone:
 			msg.hasUnsyncedUserTombstone = true
 		case !e.OnPassive && !e.OnBoth:
-			x.isOnlyOnActive[e.placement()] = true
+			idx.isOnlyOnActive[e.placement()] = true
 		}
-		x.messages[e.GUID] = msg
+		idx.messages[e.GUID] = msg
 	}
-	return x
+	return idx
 }

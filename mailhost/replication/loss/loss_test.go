@@ -22,7 +22,7 @@ func parseMailbox(text string) Mailbox {
 		m.Entries = append(m.Entries, Entry{
 			Folder: words[1], OnPassive: has("passive"), IsUserTombstone: has("Expunged"), IsSyncTombstone: has("Removed"),
 			OnBoth: has("synced"), IsNew: has("new"), HasGap: has("gap"),
-			InDeletedFolder: has("Gone"), WasResubmitted: has("resubmitted"), PredatesRole: has("predates-role"),
+			InDeletedFolder: has("Gone"), WasResubmitted: has("resubmitted"), PredatesPassiveRole: has("predates-role"),
 		})
 	}
 	return m

@@ -6,13 +6,14 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// An administrator's request is carried out by the mailbox's next job. This
+// Only a job may modify a mailbox, so an administrator's request, such as one
+// to recover quarantined mail, is carried out by the mailbox's next job. This
 // file hands the request to that job and waits for the response.
 
 // submitRequest queues req for the mailbox's next job and waits for the
 // response. Each mailbox can have only one pending request. If ctx is done
-// first, the request is withdrawn so that it can't be applied to some later,
-// unrelated damage.
+// first, the request is withdrawn. Otherwise a job could pick it up much later,
+// and apply the administrator's decision to a different loss of mail.
 func (p *Pair) submitRequest(ctx context.Context, req AdminRequest) (AdminResponse, error) {
 	// Each request gets its own channel, because an administrator can interrupt
 	// one command and run another while a job is still working on the first.
@@ -38,9 +39,9 @@ func (p *Pair) submitRequest(ctx context.Context, req AdminRequest) (AdminRespon
 	}
 }
 
-// pendingRequest returns the admin request waiting for user's next job, or nil
-// if there isn't one.
-func (p *Pair) pendingRequest(user string) *replication.AdminRequest {
+// pendingAdminRequest returns the admin request waiting for user's next job, or
+// nil if there isn't one.
+func (p *Pair) pendingAdminRequest(user string) *replication.AdminRequest {
 	value, _ := p.adminRequests.Load(user)
 	pending, _ := value.(*replication.AdminRequest)
 	return pending

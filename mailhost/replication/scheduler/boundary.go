@@ -32,7 +32,7 @@ type RemoteBoundary struct {
 	createdAt time.Time
 }
 
-// Roles implements [Boundary].
+// Roles implements [Boundary]. It translates the name of the active copy to a [Role].
 func (b *RemoteBoundary) Roles(ctx context.Context) (Roles, error) {
 	if b.Database == "" {
 		return Roles{Activation: 1, Active: LocalActive}, nil
@@ -40,8 +40,8 @@ func (b *RemoteBoundary) Roles(ctx context.Context) (Roles, error) {
 
 	var resp api.Roles
 	err := b.call(ctx, "roles", nil, &resp)
-	roles := Roles{Activation: resp.Activation, Active: ThirdActive, Switchover: resp.Switchover}
-	roles.CatchUp, roles.LogTime = resp.CatchUp, resp.LogTime
+	roles := Roles{Activation: resp.Activation, Active: NeitherActive, FinalPhaseDeadline: resp.Switchover}
+	roles.CatchUpDeadline, roles.LogTime = resp.CatchUp, resp.LogTime
 	switch resp.Active {
 	case b.Copy:
 		roles.Active = LocalActive
@@ -51,12 +51,15 @@ func (b *RemoteBoundary) Roles(ctx context.Context) (Roles, error) {
 	return roles, err
 }
 
-// Report implements [Boundary].
+// Report implements [Boundary]. It converts r to a report about the passive
+// server's database copy, and sends that to the cluster.
 func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	if b.Database == "" {
 		return nil
 	}
 
+	// Copy is the passive copy that the report describes, and From is the copy
+	// that it's synced from.
 	report := api.CopyReport{Copy: b.PeerCopy, From: b.Copy}
 	if r.IsPeerActive {
 		report.Copy, report.From = report.From, report.Copy
@@ -65,20 +68,22 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		Damage:     map[replication.Damage]api.Damage{replication.RolledBack: api.RolledBack, replication.Emptied: api.Emptied}[r.Damage],
 		Seeded:     r.IsSeeded,
 		Prepares:   !b.IsSingleRound,
-		Switchover: r.Switchover,
-		CatchUp:    r.CatchUp,
+		Switchover: r.FinalPhaseDeadline,
+		CatchUp:    r.CatchUpDeadline,
 
 		StaleSubscriptions: r.StaleSubscriptions,
 	}
 	if len(r.Compared) > 0 {
 		report.Compared = &api.Compared{Mailboxes: r.Compared, Naming: r.Naming}
 	}
-	if report.Prepares { // a single round never leaves mailboxes waiting
+	if report.Prepares { // this service keeps running, so it will get to the waiting mailboxes
 		report.Waiting, report.Seeding = r.Waiting, r.Seeding
 	}
 
-	// A failover resubmits only the mail delivered after the data-through time,
-	// so we must not report one for an emptied server.
+	// Emptied means that the passive server is new, or has lost all or most of
+	// its mail. It must not get a data-through time, because that would claim
+	// that it has all older mail, and a failover would resubmit only what came
+	// after.
 	if !r.Through.IsZero() && r.Damage != replication.Emptied {
 		report.DataThrough = api.MomentAt(mail.At(r.Through))
 		addExceptions(&report, r)
@@ -101,8 +106,9 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	return b.call(ctx, "report", report, new(api.Change))
 }
 
-// quarantineReport converts the quarantine counts to their API form. It returns
-// nil if there are none.
+// quarantineReport converts the per-mailbox counts of quarantined messages to
+// their API form, which names only the first few mailboxes. It returns nil if
+// there are none.
 func quarantineReport(all []QuarantinedMail) *api.Quarantine {
 	quarantine := &api.Quarantine{Count: len(all)}
 	for _, d := range all {
@@ -111,14 +117,17 @@ func quarantineReport(all []QuarantinedMail) *api.Quarantine {
 	return quarantine.Shorten()
 }
 
-// addExceptions adds r's exceptions to report. It also identifies the healthy
-// mailboxes, so that a failover can skip them when it resubmits the older mail
-// that the exceptions are missing.
+// addExceptions adds r's exceptions, the mailboxes that r.Through doesn't
+// cover, to report. A failover has to resubmit older mail for those. The report
+// also identifies the healthy mailboxes, which already have that mail and can
+// be skipped.
 func addExceptions(report *api.CopyReport, r Result) {
 	if len(r.Exceptions) == 0 {
 		return
 	}
 
+	// All exceptions are counted, but only the first few are named. A zero time
+	// means unknown, so a single unknown time makes Earliest unknown too.
 	x := &api.Exceptions{Count: len(r.Exceptions), Earliest: mail.At(r.Through), Naming: r.Naming}
 	for _, e := range r.Exceptions {
 		named := api.Exception{Mailbox: e.Mailbox, Disabled: e.IsDisabled}

@@ -20,18 +20,22 @@ import (
 // This file routes an administrator's commands to the replication service. The
 // commands deal with suspended mailboxes, which are too damaged to replicate
 // safely, and with quarantined mail, which disappeared from the active server
-// and is being kept in a hidden folder.
+// and is being kept in a hidden folder. The administrator either recovers the
+// missing mail or accepts its loss. "Accepted" mail stays hidden for 30 days,
+// in case that was a mistake.
 //
 // On the driver, a command reaches the service through a Unix socket that only
 // root can open. On the peer, it's first forwarded to the driver over the SSH
-// link. Commands never pass through the cluster, because a witness must not be
-// able to read subjects or discard mail.
+// link. Commands never pass through the cluster, because it may include a
+// witness, a member that's there mainly to vote and must not be able to read
+// subjects or discard mail.
 
 // ControlService is the RPC service name used by [Control], on both the SSH
 // link and the Unix socket.
 const ControlService = "Pair"
 
 const (
+	// socketFile is the name of the Unix socket in the service's state directory.
 	socketFile = "orders"
 	// restartTimeout is how long a command waits for the replication service if
 	// it isn't running.
@@ -152,6 +156,9 @@ func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminRes
 			`run "mailraft dovecot quarantine" to list affected mailboxes`, req.User)
 	}
 
+	// Retry until the service has been unreachable for restartTimeout. A call
+	// can block for a long time before it fails, so the timeout starts over
+	// after each one.
 	for reachedAt := time.Now(); time.Since(reachedAt) < restartTimeout && await.Sleep(ctx, 100*time.Millisecond); {
 		var client *rpc.Client
 		if client, err = rpc.Dial("unix", c.files.Join(socketFile)); err != nil {
@@ -183,7 +190,7 @@ func (c Control) readMailboxes() (AdminResponse, error) {
 	return result, err
 }
 
-// executor adapts a request handler for net/rpc.
+// executor adapts a request handler for net/rpc, whose methods don't receive a context.
 type executor struct {
 	ctx     context.Context
 	execute func(context.Context, AdminRequest) (AdminResponse, error)

@@ -28,52 +28,62 @@ type Exception struct {
 	IsDisabled bool
 }
 
-// isDisabled reports whether the last job failed only because the account isn't in use.
+// isDisabled reports whether the last job failed only because the account isn't
+// in use. Either both servers reject the user (Denied), or Dovecot no longer
+// lists the user and the active server can't open the mailbox (Unusable).
 func (a *account) isDisabled() bool {
 	isAbandoned := a.isUnlisted && a.state == replication.Unusable
 	return a.state == replication.Denied || isAbandoned
 }
 
 // isUnchanged reports whether the fingerprints show that the mailbox is still
-// in sync, with no delivery in progress.
-func (a *account) isUnchanged() bool { return a.hasSameFingerprints() && !a.seen.IsDelivering() }
+// in sync. Unlike matchesCheckpoint, it also requires that no delivery is in
+// progress, since that could still add a message without changing them.
+func (a *account) isUnchanged() bool { return a.matchesCheckpoint() && !a.fingerprints.IsDelivering() }
 
-// hasSameFingerprints reports whether the latest fingerprints match those
-// recorded by the last job. A match doesn't count if that job failed, unless
-// the account is disabled, or if the mailbox may have moved.
-func (a *account) hasSameFingerprints() bool {
+// matchesCheckpoint reports whether the latest survey found the fingerprints
+// that were recorded when the mailbox was last in sync. A match proves nothing,
+// so the result is false, if the last job failed for an enabled account, or if
+// the username may now point to other files (see verify.go).
+func (a *account) matchesCheckpoint() bool {
 	hasFailed := a.err != nil && !a.isDisabled()
 	if hasFailed || a.mayHaveMoved() {
 		return false
 	}
-	return a.seen.IsKnown() && a.seen == a.last.Fingerprints
+	return a.fingerprints.IsKnown() && a.fingerprints == a.checkpoint.Fingerprints
 }
 
 // hasVanished reports whether the last survey found that a non-empty mailbox's
-// files have disappeared from the passive server.
+// files have disappeared from the passive server, which shows up as a zero
+// fingerprint there.
 func (a *account) hasVanished(passive side) bool {
-	wasJustSeen := a.hadFiles[passive] && !a.last.NeedsReseed // a reseed moves the files away on purpose
-	hadFiles := a.last.Fingerprints.IsKnown() || wasJustSeen
-	hadMail := a.last.Copies[local].Messages > 0 && !a.last.IsBeingRemoved
-	isOnlyOnActive := a.seen[passive.Other()] != 0 && a.seen[passive] == 0
+	// The passive server used to have the files if the checkpoint has their
+	// fingerprint, or if a survey has found them since.
+	wasJustSeen := a.hadFiles[passive] && !a.checkpoint.NeedsReseed // a reseed moves the files away on purpose
+	hadFiles := a.checkpoint.Fingerprints.IsKnown() || wasJustSeen
+	hadMail := a.checkpoint.Copies[local].Messages > 0 && !a.checkpoint.IsBeingRemoved
+	isOnlyOnActive := a.fingerprints[passive.Other()] != 0 && a.fingerprints[passive] == 0
 	return hadFiles && hadMail && isOnlyOnActive
 }
 
 // passiveDamage returns how much of its old mail the mailbox is known to be
-// missing on the passive server.
+// missing on the passive server: none (Undamaged), some (RolledBack) or all
+// (Emptied).
 func (a *account) passiveDamage(passive side) replication.Damage {
 	if a.hasVanished(passive) { // don't wait for a job to record it, which can take minutes on a large server
 		return replication.Emptied
 	}
-	return a.last.Copies[passive].Damage
+	return a.checkpoint.Copies[passive].Damage
 }
 
+// damageFile is the state file that stores a knownDamage.
 const damageFile = "damage"
 
-// knownDamage records when damage was last found. Whatever caused it may have
-// affected other mailboxes, so every data-through time before FoundAt is
-// invalid. It's saved in damageFile because the checkpoints still contain those
-// times.
+// knownDamage records which mailboxes are damaged on the passive server, and
+// when the latest was found. Whatever caused that damage may have affected
+// other mailboxes, so every data-through time before FoundAt is invalid. The
+// mailboxes' checkpoints still contain those times, so we save knownDamage to
+// avoid trusting them again after a restart.
 type knownDamage struct {
 	FoundAt   time.Time `json:"FoundAt"`   // when a mailbox last became damaged
 	Mailboxes []string  `json:"Mailboxes"` // damaged mailboxes in the last result, sorted
@@ -114,21 +124,24 @@ func (p *Pair) storeDamage() error {
 	return nil
 }
 
-// classifyMailboxes fills in r.Through, r.Healthy and r.Exceptions. p.mu must be held.
+// classifyMailboxes divides the mailboxes into r.Healthy and r.Exceptions, and
+// sets r.Through to the earliest data-through time of those that aren't
+// exceptions. p.mu must be held.
 func (p *Pair) classifyMailboxes(r *Result, passive side) {
 	if p.accounts == nil { // the users haven't been listed yet
 		return
 	}
 	p.updateDamage(passive, r.madeAt)
 
-	// Compute each mailbox's data-through time.
+	// Compute each mailbox's data-through time, and the earliest and latest of
+	// them. A zero time means unknown.
 	times := map[string]time.Time{}
 	earliest, latest := r.madeAt, time.Time{}
 	for user, a := range p.accounts {
 		// Distrust times from before the latest damage. Its cause, such as a
 		// snapshot restore, may also have affected mailboxes that we haven't
 		// checked since.
-		through := a.last.Through
+		through := a.checkpoint.Through
 		if p.damage.has(user) || through.Before(p.damage.FoundAt) {
 			through = time.Time{}
 		}
@@ -136,7 +149,9 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 		earliest, latest = earlierOf(earliest, through), laterOf(latest, through)
 	}
 
-	// Separate the healthy mailboxes from the exceptions.
+	// Separate the healthy mailboxes from the exceptions. A disabled account's
+	// jobs always fail, so its error counts only if its fingerprints no longer
+	// show it in sync.
 	var healthyTimes []time.Time
 	for _, user := range slices.Sorted(maps.Keys(times)) {
 		a, through := p.accounts[user], times[user]
@@ -145,9 +160,12 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 		// its backoff between jobs.
 		isBehind := through.IsZero() || latest.Sub(through) > slowThreshold+a.backoff
 		isException := hasFailed || isBehind || a.mayHaveMoved()
-		// If the name has moved, its older mail may be in an exception's
-		// mailbox, so leave it out of Healthy.
-		hasMoved := a.last.MovedAt.After(earliest)
+		// A username can be pointed at a different mailbox, as when an alias is
+		// reassigned (see verify.go). If that happened after earliest, some of
+		// the name's mail may have gone to a mailbox that's behind. A failover
+		// must then resubmit the name's mail from earliest, so we neither list
+		// it in Healthy nor give it a later time of its own.
+		hasMoved := a.checkpoint.MovedAt.After(earliest)
 		through = p.limitToVerified(a, through, earliest)
 
 		switch {
@@ -168,8 +186,9 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 	}
 	p.hasExceptions = len(r.Exceptions) > 0
 
-	// A report lists only the first few exceptions, so put those that need
-	// fixing ahead of disabled accounts.
+	// A report names only the first few exceptions, so sort those that need
+	// fixing (rank 0) ahead of disabled accounts (rank 1), and then the
+	// furthest behind first.
 	rank := map[bool]int{true: 1}
 	slices.SortStableFunc(r.Exceptions, func(a, b Exception) int {
 		return cmp.Or(rank[a.IsDisabled]-rank[b.IsDisabled], a.Through.Compare(b.Through))

@@ -38,7 +38,7 @@ func playWithDeniedUser(t *testing.T, isChanged bool) Result {
 
 	p.usesFingerprints = true
 	if isChanged {
-		all[0].seen[local] += 1 << 32
+		all[0].fingerprints[local] += 1 << 32
 	}
 	return playRounds(t, p, all, 3*checkInterval, func(j *fakeJob, ctx context.Context) error {
 		if j.user == "user00" {
@@ -82,7 +82,7 @@ func TestRoundChecksALimitedNumberOfDisabledAccounts(t *testing.T) {
 		playRounds(t, p, all, time.Minute, deny)
 
 		asked.Store(0)
-		if playRounds(t, p, all, testRound, deny); asked.Load() != maxDisabled {
+		if playRounds(t, p, all, testRound, deny); asked.Load() != maxDisabledPerRound {
 			t.Errorf("a round has asked for %d accounts", asked.Load())
 		}
 	})
@@ -106,8 +106,8 @@ func TestUnlistedUserIsForgottenOnlyIfBothMailboxesAreGone(t *testing.T) {
 		p, all := newPairWithUsers(2)
 		p.attach(listingServers{listed: []string{"user01"}}, statedir.Dir(t.TempDir()))
 		p.usesFingerprints, p.seeded = true, seededServers{true, true}
-		all[0].seen, all[0].state, all[0].err = seen, replication.Denied, errDenied
-		all[0].last.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
+		all[0].fingerprints, all[0].state, all[0].err = seen, replication.Denied, errDenied
+		all[0].checkpoint.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
 
 		if left, _ := p.listUsers(t.Context(), local); (len(left) == 2) != isKept {
 			t.Errorf("with the fingerprints %v, %d mailboxes have a job", seen, len(left))
@@ -121,8 +121,8 @@ func TestDamageMakesMailboxesUnknownUntilTheyAreCheckedAgain(t *testing.T) {
 		playRounds(t, p, all, testRound, reportInSync)
 
 		// A snapshot has changed two mailboxes. The job of one finds the damage, and that of the other one takes long.
-		all[0].seen[peer] += 1 << 32
-		all[1].seen[peer] += 1 << 32
+		all[0].fingerprints[peer] += 1 << 32
+		all[1].fingerprints[peer] += 1 << 32
 		r := playRounds(t, p, all, 3*testRound, func(j *fakeJob, ctx context.Context) error {
 			if j.user == "user01" {
 				time.Sleep(slowThreshold / 2)
@@ -192,14 +192,14 @@ func TestVanishedFilesShowAnEmptiedServerEvenIfJobsFail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(3)
 		for _, a := range all {
-			a.last = summarizeSynced()
-			a.last.Fingerprints = a.seen
-			a.seen[peer] = 0
+			a.checkpoint = summarizeSynced()
+			a.checkpoint.Fingerprints = a.fingerprints
+			a.fingerprints[peer] = 0
 		}
 
 		var isTold atomic.Bool
 		r := playRounds(t, p, all, time.Minute, func(j *fakeJob, _ context.Context) error {
-			isTold.Store(j.request.HasVanished)
+			isTold.Store(j.request.HasPassiveVanished)
 			return errBroken
 		})
 		if !isTold.Load() {
@@ -214,8 +214,8 @@ func TestVanishedFilesShowAnEmptiedServerEvenIfJobsFail(t *testing.T) {
 func TestVanishedFilesAreRememberedAfterAJobHasClearedTheFingerprints(t *testing.T) {
 	p, all := newPairWithUsers(3)
 	for _, a := range all {
-		a.last = summarizeSynced()
-		a.hadFiles, a.seen[peer], a.err = [2]bool{true, true}, 0, errors.New("permission denied")
+		a.checkpoint = summarizeSynced()
+		a.hadFiles, a.fingerprints[peer], a.err = [2]bool{true, true}, 0, errors.New("permission denied")
 	}
 	if r := p.summarize(Roles{}, nil); r.Damage != replication.Emptied {
 		t.Errorf("the damage is %d", r.Damage)
@@ -227,7 +227,7 @@ func TestVanishedFilesAreRememberedAfterAJobHasClearedTheFingerprints(t *testing
 func summarizeAfterRestart(t *testing.T, files statedir.Files, first, second replication.Summary) Result {
 	p, all := newPairWithUsers(2)
 	p.attach(nil, files)
-	all[0].last, all[1].last = first, second
+	all[0].checkpoint, all[1].checkpoint = first, second
 
 	time.Sleep(time.Second)
 	r := p.summarize(Roles{}, nil)
@@ -264,7 +264,7 @@ func TestMailboxWithQuarantinedMailIsNamedButHealthy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(api.MaxNamed + 2)
 		for _, a := range all[1:] {
-			a.last.Quarantined = 3
+			a.checkpoint.Quarantined = 3
 		}
 
 		r := playRounds(t, p, all, testRound, reportInSync)
@@ -283,11 +283,11 @@ func TestRelistedDisabledAccountIsCheckedFromScratch(t *testing.T) {
 		p, all := newPairWithUsers(1)
 		p.attach(listingServers{listed: []string{"user00"}}, statedir.Dir(t.TempDir()))
 		a := all[0]
-		a.last.Fingerprints, a.state, a.err, a.isUnlisted = a.seen, replication.Denied, errDenied, true
+		a.checkpoint.Fingerprints, a.state, a.err, a.isUnlisted = a.fingerprints, replication.Denied, errDenied, true
 
 		_, _ = p.listUsers(t.Context(), local)
-		if q := p.chooseJobs(all, round{began: time.Now(), length: testRound}); len(q[background]) != 1 || !a.last.Through.IsZero() {
-			t.Errorf("the mailbox has %d all, and counts as complete up to %v", len(q[background]), a.last.Through)
+		if q := p.chooseJobs(all, round{began: time.Now(), length: testRound}); len(q[background]) != 1 || !a.checkpoint.Through.IsZero() {
+			t.Errorf("the mailbox has %d all, and counts as complete up to %v", len(q[background]), a.checkpoint.Through)
 		}
 	})
 }

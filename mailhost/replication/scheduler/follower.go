@@ -16,11 +16,17 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// The driver normally tells both servers which block of UIDs to use next. If
-// the other server, the follower, misses an activation and comes back while the
-// driver is down, it could become active with an old block and reuse UIDs. To
-// prevent that, the follower also polls the cluster member on its own host. It
-// learns which database copy it is from the driver's Greeting.
+// A server that becomes active assigns IMAP UIDs from a new range, called a UID
+// block, so that it can't reuse any that the other server assigned. Blocks are
+// numbered by activation, and the driver normally tells both servers in advance
+// which one to use next.
+//
+// This file runs on the peer, which is called the follower here (no relation to
+// a Raft follower). If the follower misses an activation and comes back while
+// the driver is down, it could become active with an old block. To prevent
+// that, it also polls the cluster member on its own host for the activation
+// number. It learns which database copy to ask about from the driver's
+// Greeting.
 
 // CopyID identifies a database copy in the cluster.
 type CopyID struct {
@@ -29,20 +35,26 @@ type CopyID struct {
 }
 
 // FollowActivations keeps this server's UID block up to date until ctx is done.
-// It has no effect on the driver, or on a host that isn't running a member.
+// member is a client for the cluster member on this host. FollowActivations has
+// no effect on the driver, or on a host that isn't running a member.
 func FollowActivations(ctx context.Context, server doveadm.Server, member *api.Client, logger hclog.Logger) {
 	const retryDelay = 5 * time.Second
 
 	layout, err := dovecot.ReadLayout(ctx, server)
-	for err != nil && await.Sleep(ctx, retryDelay) { // Dovecot can't start with this configuration either
+	// Keep trying. If we can't read the configuration, Dovecot can't start either.
+	for err != nil && await.Sleep(ctx, retryDelay) {
 		layout, err = dovecot.ReadLayout(ctx, server)
 	}
 
+	// applied is the block that we last gave the server. An outage resets it to
+	// zero, so that we give the server its block again afterwards. In the
+	// meantime, a driver that was cut off from the cluster may have announced
+	// an old one.
 	var applied uint64
 	for await.Sleep(ctx, rolesInterval) {
 		block := queryFollowerBlock(ctx, member, statedir.Load[knownPeer](stateDirFor(layout), peerFile))
 		if block == 0 || block == applied {
-			applied = block // a driver without a quorum may announce an old block, so reapply after an outage
+			applied = block
 			continue
 		}
 
@@ -69,6 +81,9 @@ func queryFollowerBlock(ctx context.Context, member *api.Client, other knownPeer
 	if member.Get(ctx, "/v1/databases/"+url.PathEscape(other.Follower.Database)+"/roles", nil, &roles) != nil {
 		return 0
 	}
+	// A passive server will need its block in the next activation at the
+	// earliest. Sides are named from the driver's point of view, so this server
+	// is peer.
 	if roles.Active != other.Follower.Copy {
 		roles.Activation++
 	}

@@ -21,12 +21,16 @@ import (
 // changes the folder list. The list is a last-writer-wins register, so a
 // replaced server gets it back from the survivor.
 
+// State files that store a knownPeer and a PurgeList.
 const peerFile, purgeListFile = "peer", "cleaned"
 
 // knownPeer describes the other server. It's stored in peerFile.
 type knownPeer struct {
-	Addr     string `json:"Addr"` // HOST:PORT of its doveadm port
-	IsDriver bool   `json:"IsDriver"`
+	Addr string `json:"Addr"` // HOST:PORT of its doveadm port
+	// IsDriver is true if the other server is the driver.
+	IsDriver bool `json:"IsDriver"`
+	// Follower is the database copy of whichever server isn't the driver. That
+	// server needs it to track activations by itself (see follower.go).
 	Follower CopyID `json:"Follower"`
 }
 
@@ -37,7 +41,9 @@ type PurgeList struct {
 	Version int64    `json:"Version"` // Unix time of the change in nanoseconds, adjusted so that it always increases
 }
 
-// Greeting is the RPC request in which one server introduces itself to the other.
+// Greeting is the RPC request in which one server introduces itself to the
+// other. IsDriver says whether the sender is the driver, Cleaned is the
+// sender's purge list, and Follower is as in knownPeer.
 type Greeting struct {
 	IsDriver bool
 	Port     int // the sender's doveadm port
@@ -93,6 +99,7 @@ func (c Control) mergePurgeList(d PurgeList) error {
 	return statedir.Store(c.files, purgeListFile, d)
 }
 
+// loadPeer returns the saved description of the other server.
 func (c Control) loadPeer() (knownPeer, error) {
 	other := statedir.Load[knownPeer](c.files, peerFile)
 	if other.Addr == "" {
@@ -102,6 +109,7 @@ func (c Control) loadPeer() (knownPeer, error) {
 	return other, nil
 }
 
+// callPeer calls a method of peerCalls on the other server, over a new SSH connection.
 func (c Control) callPeer(ctx context.Context, other knownPeer, method string, request, resp any) error {
 	err := c.link.Call(ctx, other.Addr, ControlService+"."+method, request, resp)
 	if err != nil && !errors.As(err, new(rpc.ServerError)) {
@@ -125,7 +133,10 @@ type peerCalls struct {
 	from    string
 }
 
-// Greet records the information in g, and responds with this server's purge list.
+// Greet handles the other server's greeting. If the sender is the driver, Greet
+// saves its address. (The driver itself gets the peer's address from its
+// configuration.) Greet then responds with this server's purge list in own, and
+// keeps the newer of the two lists.
 func (p peerCalls) Greet(g Greeting, own *PurgeList) error {
 	dir := p.control.files
 	err := files.MakeDir(string(dir))

@@ -607,7 +607,7 @@ func (h *history) changeFiles(change func()) error {
 func (h *history) Roles(ctx context.Context) (Roles, error) {
 	roles := Roles{Activation: h.activation, Active: Role(h.active)}
 	if h.isClosed {
-		roles.Switchover = 1
+		roles.FinalPhaseDeadline = 1
 	}
 	return roles, ctx.Err()
 }

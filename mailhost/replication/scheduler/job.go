@@ -26,60 +26,65 @@ type account struct {
 	isUnlisted bool // missing from Dovecot's latest user list
 
 	// Set by each survey (survey.go). The arrays are indexed by side.
-	seen        fingerprints
-	hadFiles    [2]bool // a survey has found the mailbox since the last successful job
-	isUnmounted [2]bool // a disk that may hold the mailbox's files isn't mounted
+	fingerprints fingerprints
+	hadFiles     [2]bool // a survey has found the files, or their disk unmounted, since the last successful job
+	isUnmounted  [2]bool // a disk that may hold the mailbox's files isn't mounted
 
-	// Set by location lookups (verify.go) and by jobs.
-	verifiedAt time.Time // when the name last resolved to last.Locations on the active server
+	// The user database can point a username at a different mailbox at any
+	// time. While doubtedAt is after verifiedAt, we assume that it may have
+	// (see verify.go).
+	verifiedAt time.Time // when the name last resolved to checkpoint.Locations on the active server
 	doubtedAt  time.Time // when we last had reason to doubt that, such as a failed lookup
 
 	unchangedIn uint64 // last activation in which chooseJobs found the mailbox unchanged
 
-	// Set by startJob.
-	isRunning   bool
-	startedAt   time.Time
-	startedWith fingerprints
+	// Set by startJob for the current or latest job.
+	isRunning         bool
+	startedAt         time.Time
+	startFingerprints fingerprints
 
-	// Set by endJob. Each round also advances last.Through while the
-	// fingerprints are unchanged.
-	last          replication.Summary
-	state         replication.State
-	err           error // nil unless the last job failed
-	isBadFile     bool
-	endedAt       time.Time
-	checkedAt     time.Time     // when a job last looked up the mailbox's location on both servers
-	backoff       time.Duration // delay before the next job, unless a fingerprint change triggers one
-	comparedAfter mail.Time     // logTime of the last job that saw all deliveries; zero after a failure
-	isSlow        bool          // a job took a long time to fail, and none has succeeded since
+	// Set by endJob. Each round also advances checkpoint.Through, the
+	// data-through time, while the fingerprints are unchanged.
+	checkpoint replication.Summary
+	state      replication.State
+	err        error // nil unless the last job failed
+	// failedOnBadFile means that err is about one of the user's files or
+	// folders that Dovecot can't copy, rather than about the server.
+	failedOnBadFile bool
+	endedAt         time.Time
+	checkedAt       time.Time     // when a job last looked up the mailbox's location on both servers, as the hourly check does
+	backoff         time.Duration // delay before the next job, unless a fingerprint change triggers one
+	comparedAfter   mail.Time     // a job saw every delivery before this cluster log time; zero after a failure
+	isSlow          bool          // a job took a long time to fail, and none has succeeded since
 
 	// Progress of the initial sync, also set by endJob.
-	isBulk       bool  // the mailbox is large enough for the bulk queue
+	isBulk       bool  // the initial sync is so large that it runs at bulk priority
 	maxCopied    int64 // furthest point any job has reached, in bytes
 	madeProgress bool  // the last job got at least 1 MiB past the previous maxCopied
 }
 
 var errSlow = errors.New("sync is slow or stalled")
 
-// startJob runs a job for a in a new goroutine. When the job finishes, it
-// updates a and sends on p.ended.
+// startJob runs a job for a in a new goroutine. When the job finishes, the
+// goroutine updates a and sends on p.ended, so that runJobs can free the job's
+// slot.
 func (p *Pair) startJob(ctx context.Context, a *account, kind priority, current round) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.pending[kind]++
-	a.isRunning, a.startedAt, a.startedWith = true, time.Now(), a.seen
+	p.slotsInUse[kind]++
+	a.isRunning, a.startedAt, a.startFingerprints = true, time.Now(), a.fingerprints
 	a.meter.Begin()
 	r, request := a.replicator, p.buildRequest(a, kind, current)
 
 	p.running.Go(func() {
 		jobCtx, cancel := ctx, func() {}
-		if current.isClosed {
-			jobCtx, cancel = context.WithTimeout(ctx, closedJobTimeout)
+		if current.isFinalPhase {
+			jobCtx, cancel = context.WithTimeout(ctx, finalJobTimeout)
 		}
 		defer cancel()
 
 		result := replicateUntilStalled(jobCtx, r, request)
-		isInterrupted := jobCtx.Err() != nil // by a role change, shutdown or closedJobTimeout
+		isInterrupted := jobCtx.Err() != nil // by a role change, shutdown or finalJobTimeout
 
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -100,22 +105,25 @@ func (p *Pair) buildRequest(a *account, kind priority, current round) replicatio
 		Active:       current.active,
 		Began:        current.began,
 		Meter:        &a.meter,
-		AdminRequest: p.pendingRequest(a.user),
+		AdminRequest: p.pendingAdminRequest(a.user),
 
-		WatchesFiles: p.usesFingerprints,
-		Seen:         a.seen,
-		Through:      a.last.Through,
-		VerifiedAt:   a.verifiedAt,
-		PeerLocation: a.last.Locations[peer],
-		HasVanished:  a.hasVanished(current.passive),
-		MustLocate:   a.mayHaveMoved() || a.err != nil || a.isCheckDue(current.began),
+		WatchesFiles:       p.usesFingerprints,
+		Seen:               a.fingerprints,
+		Through:            a.checkpoint.Through,
+		VerifiedAt:         a.verifiedAt,
+		PeerLocation:       a.checkpoint.Locations[peer],
+		HasPassiveVanished: a.hasVanished(current.passive),
+		MustLocate:         a.mayHaveMoved() || a.err != nil || a.isCheckDue(current.began),
 
 		Unmounted:              current.unmounted,
 		IsMissingMostMailboxes: current.mostMailboxesMissing,
 		IsPassiveSeeded:        p.seeded[current.passive],
-		IsInUse:                func() bool { return p.isInUse(a, current.passive) },
+		IsUsedByOtherAccount:   func() bool { return p.isInUse(a, current.passive) },
 
-		MayReseed:   a.last.NeedsReseed && a.endedAt.Before(p.reportedAt),
+		// A reseed empties the passive mailbox, so it has to wait until the
+		// cluster has received a report made after the job that found the
+		// damage.
+		MayReseed:   a.checkpoint.NeedsReseed && a.endedAt.Before(p.reportedAt),
 		MayPostpone: kind != bulk && !current.waitsForJobs(),
 		IsSwitching: current.isSwitching,
 		WasInSync:   a.unchangedIn == current.activation,
@@ -126,9 +134,11 @@ func (p *Pair) buildRequest(a *account, kind priority, current round) replicatio
 // job. Pair.mu must be held.
 func (a *account) endJob(r replication.Result, started round, isInterrupted bool) {
 	a.isRunning, a.endedAt = false, time.Now()
-	a.last, a.state, a.err, a.isBadFile = r.Summary, r.State, r.Err, r.IsBadFile
+	a.checkpoint, a.state, a.err, a.failedOnBadFile = r.Summary, r.State, r.Err, r.IsBadFile
 
-	// Record what the job confirmed.
+	// Record what the job confirmed: where the mailbox is, that the username
+	// still points to it, and that the job saw every earlier delivery
+	// (IsIndexed).
 	if r.IsLocated {
 		a.checkedAt = started.began
 	}
@@ -142,27 +152,32 @@ func (a *account) endJob(r replication.Result, started round, isInterrupted bool
 		a.comparedAfter = started.logTime
 	}
 
-	// Track the progress of an initial sync.
+	// Track the progress of an initial sync. A job that finds the sync to be
+	// large returns Postponed. The mailbox then keeps bulk priority until the
+	// checkpoint records a complete passive copy.
 	a.recordProgress()
 	if r.State == replication.Done {
 		a.hadFiles, a.maxCopied = [2]bool{}, 0
 	}
 	isLarge := a.isBulk || r.State == replication.Postponed
-	a.isBulk = isLarge && !a.last.Copies[started.passive].IsRecorded && !a.isDisabled()
+	a.isBulk = isLarge && !a.checkpoint.Copies[started.passive].IsRecorded && !a.isDisabled()
 
 	// Flag mailboxes that take a long time to fail, so that a switchover
-	// doesn't wait for them.
+	// doesn't wait for them. If we interrupted such a job, its error only
+	// reflects the cancellation, so report the slowness instead.
 	hasFailed := a.err != nil && !a.isDisabled()
 	took := a.endedAt.Sub(a.startedAt)
 	hasTakenLong := a.isSlow || took > slowThreshold || isInterrupted && took > backlogTime
 	a.isSlow = hasFailed && hasTakenLong
 	if a.isSlow && isInterrupted {
-		a.state, a.err, a.isBadFile = replication.Failed, errSlow, false
+		a.state, a.err, a.failedOnBadFile = replication.Failed, errSlow, false
 	}
 
-	// Back off exponentially while the mailbox keeps failing or has no fingerprints.
+	// Back off exponentially, starting at a quarter of a round, while the
+	// mailbox keeps failing. Do the same if it has no fingerprints, because we
+	// then can't tell when it changes and have to poll it with jobs.
 	a.backoff = min(2*a.backoff+started.length/4, maxBackoff)
-	if a.err == nil && a.startedWith.IsKnown() {
+	if a.err == nil && a.startFingerprints.IsKnown() {
 		a.backoff = 0
 	}
 }

@@ -2,15 +2,17 @@ package scheduler
 
 import "time"
 
-// After an activation, all users reconnect at about the same time, and each
-// user's first login bumps the mailbox's UIDs. The bump looks like a change,
-// and a mailbox's first job in an activation compares every message. Those jobs
-// cost more than the logins themselves, so we postpone them until the login
-// storm is over.
+// After an activation, all users reconnect at about the same time. Each user's
+// first login triggers a UID bump, which raises the folders' next UIDs so that
+// the new server can't reuse the old one's. The bump changes the mailbox's
+// fingerprint and so triggers a job, which compares every message because it's
+// the mailbox's first in this activation. Those jobs cost more than the logins
+// themselves, so we postpone them until the login storm is over.
 
 const (
-	// maxStormWait limits how long jobs wait for a login storm. It's shorter
-	// than slowThreshold because the user may also have made real changes.
+	// maxStormWait limits how long jobs wait for a login storm. The user may
+	// also have made real changes, so it's shorter than slowThreshold, the lag
+	// at which we report a mailbox as behind.
 	maxStormWait = 40 * time.Second
 	// minStormSize is the smallest number of mailboxes whose jobs would slow
 	// down logins.
@@ -31,7 +33,9 @@ type loginStorm struct {
 }
 
 // update records the storm's size in the current round, and reports whether the
-// jobs for those mailboxes should keep waiting.
+// jobs for those mailboxes should keep waiting. They wait only while the storm
+// is large, began recently and has grown within the last two rounds, and never
+// during a switchover.
 func (c *loginStorm) update(size int, current round) bool {
 	if c.activation != current.activation {
 		*c = loginStorm{activation: current.activation, beganAt: current.began}
@@ -48,8 +52,8 @@ func (c *loginStorm) update(size int, current round) bool {
 
 // areUsersReconnecting reports whether a switchover finished so recently that
 // users are probably still reconnecting. It relies on elapsed time because most
-// of these logins are exempt from the UID bump, which leaves loginStorm nothing
-// to count.
+// logins after a switchover skip the UID bump (see uidbump.go), which leaves
+// loginStorm nothing to count.
 func (p *Pair) areUsersReconnecting(mailboxes int, current round) bool {
 	hold := min(time.Duration(mailboxes)*holdPerUser, maxHold)
 	return mailboxes >= minStormSize && !current.isSwitching && current.began.Sub(p.switchedAt) < hold
@@ -60,10 +64,10 @@ func (p *Pair) areUsersReconnecting(mailboxes int, current round) bool {
 // earlier activation, and since then only the active server's indexes have
 // changed, without any deliveries.
 func (a *account) changedByUIDBump(current round) bool {
-	previous := a.last.Fingerprints
-	wasInSync := a.err == nil && previous.IsKnown() && a.last.Activation != current.activation
-	hasChanged := a.seen[current.active].IndexPart() != previous[current.active].IndexPart()
-	hasNoNewMail := a.seen[current.active].DeliveryPart() == previous[current.active].DeliveryPart()
-	isPassiveUnchanged := a.seen[current.passive].IndexPart() == previous[current.passive].IndexPart()
-	return wasInSync && a.seen.IsKnown() && hasChanged && hasNoNewMail && isPassiveUnchanged
+	previous := a.checkpoint.Fingerprints
+	wasInSync := a.err == nil && previous.IsKnown() && a.checkpoint.Activation != current.activation
+	hasChanged := a.fingerprints[current.active].IndexPart() != previous[current.active].IndexPart()
+	hasNoNewMail := a.fingerprints[current.active].DeliveryPart() == previous[current.active].DeliveryPart()
+	isPassiveUnchanged := a.fingerprints[current.passive].IndexPart() == previous[current.passive].IndexPart()
+	return wasInSync && a.fingerprints.IsKnown() && hasChanged && hasNoNewMail && isPassiveUnchanged
 }

@@ -30,7 +30,7 @@ func testLoginStormSite(t *testing.T, test func(*loginStormSite)) {
 // returns the number of jobs it ran.
 func (s *loginStormSite) play(arriving []*account, current round) int {
 	for _, a := range arriving {
-		a.seen[local] += 1 << 32
+		a.fingerprints[local] += 1 << 32
 	}
 
 	s.jobs.Store(0)
@@ -68,8 +68,8 @@ func TestFirstComparisonsWaitForLessThanAMinute(t *testing.T) {
 
 func TestOnlyJobsCausedByAUIDBumpWaitForTheLoginStorm(t *testing.T) {
 	testLoginStormSite(t, func(s *loginStormSite) {
-		s.all[0].seen[local] += 1 << 8 // a delivery
-		s.all[1].seen[peer] += 1 << 32 // a change that needs a merge
+		s.all[0].fingerprints[local] += 1 << 8 // a delivery
+		s.all[1].fingerprints[peer] += 1 << 32 // a change that needs a merge
 		if got := s.play(s.all, round{}); got != 2 {
 			t.Errorf("%d jobs have run, want 2", got)
 		}
@@ -91,7 +91,7 @@ func TestBusyMailboxesDoNotStarveAFirstComparison(t *testing.T) {
 	testLoginStormSite(t, func(s *loginStormSite) {
 		s.play(s.all[1:], round{isSwitching: true})
 		for _, a := range s.all {
-			a.seen[local] += 1 << 32
+			a.fingerprints[local] += 1 << 32
 		}
 
 		q := s.chooseJobs(s.all, round{activation: 2, passive: peer, began: time.Now(), length: testRound})

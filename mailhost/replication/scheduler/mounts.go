@@ -15,8 +15,9 @@ import (
 //
 // Mailboxes can also disappear while all mounts look fine, for example if an
 // empty disk was mounted. This file detects such a mass loss, and the next
-// survey records it on the active server. In both cases, that server's watchdog
-// reports the problem and the cluster fails over.
+// survey records it in a file on the active server. That server's watchdog,
+// which monitors its services and disks, reports either a missing disk or a
+// mass loss to the cluster, which then fails over.
 
 // minConfirmedLosses is the number of lost mailboxes that jobs must confirm
 // before we declare a mass loss, or all of them if fewer are lost. Missing
@@ -24,37 +25,44 @@ import (
 // or moving the mail.
 const minConfirmedLosses = 3
 
-// detectMassLoss checks whether the active server has lost most of the listed
-// mailboxes whose mail is still on the passive server. If not, it returns the
-// zero value. p.mu must be held.
+// detectMassLoss checks whether the active server has lost most of its
+// mailboxes, and at least two. If so, it returns their common directory and
+// when they were last known to be intact. Otherwise it returns the zero value.
+// The result can cause a failover, so a mailbox counts as lost only if the
+// passive server still has it. p.mu must be held.
 func (p *Pair) detectMassLoss(active side) (loss doveadm.MassLoss) {
 	var intact, lost, confirmed int
 	for _, a := range p.accounts {
-		hadMail := a.last.Copies[active].Visible > 0 && !a.last.Through.IsZero()
+		// Consider only listed, enabled accounts that had undeleted mail at
+		// their last sync.
+		hadMail := a.checkpoint.Copies[active].Visible > 0 && !a.checkpoint.Through.IsZero()
 		if !hadMail || a.isUnlisted || a.isDisabled() {
 			continue
 		}
 
-		isEmptied := a.last.IsSuspended && a.last.Copies[active].IsEmptied
-		isMissing := a.seen[active] == 0 || isEmptied
-		if isOnPassive := a.seen[active.Other()] != 0; !isMissing || !isOnPassive {
+		// The mailbox is missing if the survey found no files (a zero
+		// fingerprint), or if a job found it empty and suspended its
+		// replication to protect the passive copy.
+		isEmptied := a.checkpoint.IsSuspended && a.checkpoint.Copies[active].IsEmptied
+		isMissing := a.fingerprints[active] == 0 || isEmptied
+		if isOnPassive := a.fingerprints[active.Other()] != 0; !isMissing || !isOnPassive {
 			intact++
 			continue
 		}
 
-		// A failed job also confirms the loss. If Dovecot isn't allowed to
-		// recreate the mailbox, the job fails before it gets as far as
-		// suspending it.
-		hasFailed := !a.last.LostAt.IsZero() && !a.last.IsSuspended
+		// A job that failed while most mailboxes were missing, which sets
+		// LostAt, also confirms the loss. If Dovecot isn't allowed to recreate
+		// the mailbox, the job fails before it gets as far as suspending it.
+		hasFailed := !a.checkpoint.LostAt.IsZero() && !a.checkpoint.IsSuspended
 		if isEmptied || hasFailed {
 			confirmed++
 		}
 
-		dir := a.last.Locations[active].Mail
+		dir := a.checkpoint.Locations[active].Mail
 		if lost++; lost == 1 {
-			loss = doveadm.MassLoss{Dir: dir, Since: a.last.Through}
+			loss = doveadm.MassLoss{Dir: dir, Since: a.checkpoint.Through}
 		}
-		loss.Dir, loss.Since = commonDir(loss.Dir, dir), earlierOf(loss.Since, a.last.Through)
+		loss.Dir, loss.Since = commonDir(loss.Dir, dir), earlierOf(loss.Since, a.checkpoint.Through)
 	}
 
 	if lost <= max(intact, 1) || confirmed < min(lost, minConfirmedLosses) {
@@ -71,8 +79,9 @@ func commonDir(a, b string) string {
 	return a
 }
 
-// blameMassLoss replaces a suspended mailbox's error during a mass loss, when
-// following the usual advice would do harm.
+// blameMassLoss replaces a suspended mailbox's error during a mass loss. The
+// usual error advises the administrator to repair that one mailbox, which would
+// do harm when the real problem is a missing disk.
 func blameMassLoss(loss doveadm.MassLoss, f Failure) Failure {
 	if loss.Dir != "" && f.State == replication.Suspended {
 		f.Err = fmt.Errorf("the active server has lost most mailboxes in %s; %s", loss.Dir, replication.MissingDiskHint)

@@ -11,12 +11,12 @@ import (
 func TestMassLossRequiresMostMailboxesAndConfirmationByJobs(t *testing.T) {
 	states := map[rune]func(*account){
 		'.': func(*account) {},
-		'v': func(a *account) { a.seen[local] = 0 }, // vanished, and not tried yet
-		'e': func(a *account) { a.last.IsSuspended, a.last.Copies[local].IsEmptied = true, true },
-		'f': func(a *account) { a.seen[local], a.last.LostAt = 0, time.Now() },
-		's': func(a *account) { a.last.IsSuspended, a.last.LostAt = true, time.Now() },
-		'u': func(a *account) { a.seen[local], a.last.LostAt, a.isUnlisted = 0, time.Now(), true },
-		'b': func(a *account) { a.seen, a.last.LostAt = fingerprints{}, time.Now() },
+		'v': func(a *account) { a.fingerprints[local] = 0 }, // vanished, and not tried yet
+		'e': func(a *account) { a.checkpoint.IsSuspended, a.checkpoint.Copies[local].IsEmptied = true, true },
+		'f': func(a *account) { a.fingerprints[local], a.checkpoint.LostAt = 0, time.Now() },
+		's': func(a *account) { a.checkpoint.IsSuspended, a.checkpoint.LostAt = true, time.Now() },
+		'u': func(a *account) { a.fingerprints[local], a.checkpoint.LostAt, a.isUnlisted = 0, time.Now(), true },
+		'b': func(a *account) { a.fingerprints, a.checkpoint.LostAt = fingerprints{}, time.Now() },
 	}
 	for name, c := range map[string]struct{ mailboxes, wantDir string }{
 		"Dovecot has created empty mailboxes": {mailboxes: "eeevvvv..", wantDir: "/var/vmail"},
@@ -30,9 +30,9 @@ func TestMassLossRequiresMostMailboxesAndConfirmationByJobs(t *testing.T) {
 	} {
 		p, all := newPairWithUsers(len(c.mailboxes))
 		for i, letter := range c.mailboxes {
-			all[i].last = summarizeSynced()
-			all[i].last.Through = time.Now()
-			all[i].last.Locations[local] = doveadm.Location{Mail: "/var/vmail/" + all[i].user}
+			all[i].checkpoint = summarizeSynced()
+			all[i].checkpoint.Through = time.Now()
+			all[i].checkpoint.Locations[local] = doveadm.Location{Mail: "/var/vmail/" + all[i].user}
 			states[letter](all[i])
 		}
 		if got := p.detectMassLoss(local).Dir; got != c.wantDir {
@@ -44,8 +44,8 @@ func TestMassLossRequiresMostMailboxesAndConfirmationByJobs(t *testing.T) {
 func TestDisabledAccountOnAMissingDiskIsNotForgotten(t *testing.T) {
 	_, all := newPairWithUsers(1)
 	a := all[0]
-	a.isUnlisted, a.state, a.seen = true, replication.Denied, fingerprints{}
-	a.last.Locations[peer] = doveadm.Location{Index: "/var/vmail/ann"}
+	a.isUnlisted, a.state, a.fingerprints = true, replication.Denied, fingerprints{}
+	a.checkpoint.Locations[peer] = doveadm.Location{Index: "/var/vmail/ann"}
 	if !a.isGone() {
 		t.Fatal("an account without files is kept")
 	}

@@ -31,7 +31,7 @@ func newPairWithUsers(count int) (*Pair, []*account) {
 
 	var all []*account
 	for n := range count {
-		a := &account{user: fmt.Sprintf("user%02d", n), checkedAt: time.Now(), seen: fingerprints{1 << 32, 1 << 32}}
+		a := &account{user: fmt.Sprintf("user%02d", n), checkedAt: time.Now(), fingerprints: fingerprints{1 << 32, 1 << 32}}
 		p.accounts[a.user], all = a, append(all, a)
 	}
 	return p, all
@@ -63,7 +63,7 @@ type fakeReplicator struct {
 }
 
 func (f fakeReplicator) Replicate(ctx context.Context, r replication.Request) replication.Result {
-	j := fakeJob{user: f.account.user, request: r, Result: replication.Result{Summary: f.account.last}}
+	j := fakeJob{user: f.account.user, request: r, Result: replication.Result{Summary: f.account.checkpoint}}
 	err := f.work(&j, ctx)
 
 	states := map[error]replication.State{nil: replication.Done, errDenied: replication.Denied, errReseedPending: replication.ReseedPending}
@@ -124,7 +124,7 @@ func TestUnchangedMailboxesAreInSyncWithoutAJob(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(20)
 		playRounds(t, p, all, testRound, reportInSync)
-		all[7].seen[peer] += 1 << 32
+		all[7].fingerprints[peer] += 1 << 32
 		var started atomic.Int32
 		count := func(j *fakeJob, ctx context.Context) error {
 			started.Add(1)
@@ -149,7 +149,7 @@ func TestFailingOrHangingMailboxHasItsOwnDataThroughTime(t *testing.T) {
 		first := time.Now()
 		playRounds(t, p, all, testRound, reportInSync)
 		for _, a := range all {
-			a.seen[local] += 1 << 32
+			a.fingerprints[local] += 1 << 32
 		}
 		var attempts atomic.Int32
 		r := playRounds(t, p, all, 10*time.Minute, func(j *fakeJob, ctx context.Context) error {
@@ -200,8 +200,8 @@ func TestChangeDoesNotWaitForInitialSyncs(t *testing.T) {
 		if r.Waiting != 98-maxJobs[background] || r.IsSeeded || len(r.Exceptions) != r.Waiting {
 			t.Errorf("after the first copies, the result is %+v", r)
 		}
-		all[98].seen[local] += 1 << 32
-		if playRounds(t, p, all, testRound, copySlowly); all[98].last.Fingerprints != all[98].seen {
+		all[98].fingerprints[local] += 1 << 32
+		if playRounds(t, p, all, testRound, copySlowly); all[98].checkpoint.Fingerprints != all[98].fingerprints {
 			t.Error("the changed mailbox has waited")
 		}
 		p.running.Wait()
@@ -211,7 +211,7 @@ func TestChangeDoesNotWaitForInitialSyncs(t *testing.T) {
 func TestMailboxWithoutFingerprintsIsPolledEveryMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(1)
-		all[0].seen[peer] = 0
+		all[0].fingerprints[peer] = 0
 		playRounds(t, p, all, 5*time.Minute, reportInSync)
 		count := 0
 		r := playRounds(t, p, all, 10*time.Minute, func(j *fakeJob, ctx context.Context) error {
@@ -244,9 +244,9 @@ func TestHangingDiskStartsFewJobs(t *testing.T) {
 func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
 	p, all := newPairWithUsers(3)
 	for i, a := range all {
-		a.last = summarizeSynced()
-		a.last.Fingerprints = a.seen
-		a.seen[peer] = doveadm.Fingerprint(i / 2 << 32)
+		a.checkpoint = summarizeSynced()
+		a.checkpoint.Fingerprints = a.fingerprints
+		a.fingerprints[peer] = doveadm.Fingerprint(i / 2 << 32)
 	}
 	if r := p.summarize(Roles{}, nil); r.Damage != replication.Emptied {
 		t.Errorf("the damage is %d", r.Damage)
@@ -274,7 +274,7 @@ func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
 	} {
 		p, all := newPairWithUsers(len(c.summaries))
 		for i, r := range c.summaries {
-			all[i].last, all[i].err = r, c.failure
+			all[i].checkpoint, all[i].err = r, c.failure
 		}
 		if r := p.summarize(Roles{}, c.err); r.Damage != c.damage || r.IsSeeded != c.isSeeded {
 			t.Errorf("%s: damage %d and seeded %t, want %d and %t", name, r.Damage, r.IsSeeded, c.damage, c.isSeeded)
@@ -295,10 +295,10 @@ func TestBadFilesOfSomeUsersDoNotKeepAServerUnseeded(t *testing.T) {
 	} {
 		p, all := newPairWithUsers(5)
 		for _, a := range all[:c.failing] {
-			a.state, a.err, a.isBadFile = replication.Failed, c.failure, c.failure == errBadFile
+			a.state, a.err, a.failedOnBadFile = replication.Failed, c.failure, c.failure == errBadFile
 		}
 		for _, a := range all[c.failing:] {
-			a.last = copied
+			a.checkpoint = copied
 		}
 
 		if got := p.summarize(Roles{}, nil).IsSeeded; got != c.isSeeded {
@@ -316,12 +316,12 @@ func TestUsersWhomBothServersDenyDoNotKeepAServerUnseeded(t *testing.T) {
 		t.Error("the server is seeded, although no mailbox was copied")
 	}
 
-	all[0].state, all[0].err, all[0].last = replication.Done, nil, replication.Summary{Activation: 1}
+	all[0].state, all[0].err, all[0].checkpoint = replication.Done, nil, replication.Summary{Activation: 1}
 	if p.summarize(Roles{}, nil).IsSeeded {
 		t.Error("the server is seeded, although the only known user has no mail")
 	}
 
-	all[0].last = summarizeSynced()
+	all[0].checkpoint = summarizeSynced()
 	if !p.summarize(Roles{}, nil).IsSeeded {
 		t.Error("the server is not seeded, although the mail of the only known user was copied")
 	}

@@ -46,28 +46,33 @@ func replicateUntilStalled(ctx context.Context, r replicator, request replicatio
 // if there's nothing to report. A long job that's making progress counts as a
 // failure only if a switchover is waiting for it.
 func (a *account) failureToReport(isSwitching bool) Failure {
-	last := Failure{Mailbox: a.user, State: a.state, Err: a.err}
+	lastResult := Failure{Mailbox: a.user, State: a.state, Err: a.err}
 	slow := Failure{Mailbox: a.user, State: replication.Failed, Err: errSlow}
 	age := time.Since(a.startedAt)
 	isCopying := a.meter.HasSent.Load() && age > failureGracePeriod
 
 	switch {
+	// A switchover doesn't wait for a large initial sync (isBulk), so the
+	// mailbox counts as failed. The next case reports its own error if it has
+	// one.
 	case isSwitching && a.isBulk && a.err == nil:
 		return slow
 	case isSwitching && a.isBulk, !a.isRunning:
-		return last
+		return lastResult
 	case a.meter.StallDuration() > slowThreshold, isSwitching && age > slowThreshold:
 		return slow
-	case isCopying && !isSwitching && !a.isBadFile:
+	case isCopying && !isSwitching && !a.failedOnBadFile:
 		// The retry is transferring data and may run for hours, so stop
-		// reporting the previous failure.
+		// reporting the previous failure. A bad file is different: the retry is
+		// likely to fail on it again.
 		return Failure{}
 	}
-	return last
+	return lastResult
 }
 
 // recordProgress records whether the job that just finished got more than 1 MiB
-// further with seeding than any earlier job.
+// further with the initial sync than any earlier job. That distinguishes a sync
+// that will eventually finish from one that keeps failing at the same point.
 func (a *account) recordProgress() {
 	copied := min(a.meter.Copied.Load(), a.meter.Size.Load())
 	a.madeProgress = copied > a.maxCopied+1<<20
@@ -75,13 +80,18 @@ func (a *account) recordProgress() {
 }
 
 // measureSeeding returns the progress of seeding. For a new server, it covers
-// every enabled mailbox. Once the server is seeded, it covers only those being
-// seeded individually. It returns the zero value if there's nothing left to
-// seed. p.mu must be held.
+// every enabled mailbox. Once the server is seeded, it covers only the
+// mailboxes that still need a full copy, such as those of new users. It returns
+// the zero value if there's nothing left to seed. p.mu must be held.
 func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
+	// measured counts the mailboxes whose size is known. isWorking is true if
+	// any unfinished mailbox is being synced or hasn't failed, without which a
+	// time estimate would be meaningless.
 	measured, isWorking := 0, false
 	for _, a := range p.accounts {
-		isDone := a.last.Copies[passive].IsRecorded && a.passiveDamage(passive) != replication.Emptied
+		// IsRecorded means that a sync of the mailbox has completed. Emptied
+		// means that the passive server has since lost all of that mail.
+		isDone := a.checkpoint.Copies[passive].IsRecorded && a.passiveDamage(passive) != replication.Emptied
 		if a.isDisabled() || isDone && p.seeded[passive] {
 			continue
 		}
@@ -91,9 +101,9 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 		switch {
 		case isDone:
 			s.MailboxesDone++
-			size, copied = a.last.SeedSize, a.last.SeedSize
-		case a.last.Copies[passive].IsRecorded:
-			size, copied = a.last.SeedSize, 0 // its reseed hasn't started
+			size, copied = a.checkpoint.SeedSize, a.checkpoint.SeedSize
+		case a.checkpoint.Copies[passive].IsRecorded:
+			size, copied = a.checkpoint.SeedSize, 0 // synced but then emptied, and its reseed hasn't started
 		}
 
 		s.Bytes += size
@@ -118,10 +128,12 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 	return s
 }
 
-// seedingRate is a moving average whose window varies between rateWindow and
-// twice that.
+// seedingRate is a moving average of the copying speed, measured from the older
+// sample to now. Once per rateWindow, newer replaces older, so the period
+// covered varies between rateWindow and twice that.
 type seedingRate struct{ older, newer sample }
 
+// sample records the total number of bytes that had been copied at some time.
 type sample struct {
 	at    time.Time
 	bytes int64

@@ -50,7 +50,7 @@ func TestLongInitialSyncsShowProgressAndDoNotBlockSmallOnes(t *testing.T) {
 		if len(r.Failed) > 0 || r.IsSeeded || r.Seeding.Remaining.Std().Round(5*time.Minute) != 50*time.Minute {
 			t.Errorf("after half an hour, the result is %+v", r)
 		}
-		if r := p.summarize(Roles{CatchUp: 1}, nil); len(r.Failed) != 4 {
+		if r := p.summarize(Roles{CatchUpDeadline: 1}, nil); len(r.Failed) != 4 {
 			t.Errorf("a switchover learns only of %v, although four mailboxes are not copied", r.Failed)
 		}
 
@@ -64,7 +64,7 @@ func TestLongInitialSyncsShowProgressAndDoNotBlockSmallOnes(t *testing.T) {
 		// The reseed of single mailboxes leaves the server ready.
 		p.seeded = seededServers{true, true}
 		for _, a := range all[:2] {
-			a.last, a.state, a.err = summarizeDamaged(peer, replication.Emptied), replication.ReseedPending, errReseedPending
+			a.checkpoint, a.state, a.err = summarizeDamaged(peer, replication.Emptied), replication.ReseedPending, errReseedPending
 		}
 		r = p.recordSeeding(Roles{}, playRounds(t, p, all, 5*time.Minute, seedSlowly))
 		if r.Damage == replication.Emptied || len(r.Failed) > 0 || r.Seeding.Mailboxes != 2 {

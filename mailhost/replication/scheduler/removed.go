@@ -7,26 +7,32 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// When a user is removed, a job archives their mailbox on the passive server,
-// which may be the last copy of that mail. Two of the safeguards against doing
-// this by mistake need to know about other mailboxes, so they're implemented
-// here rather than in package replication.
+// When a user is removed, a job archives their mailbox on the passive server
+// and later deletes it. That may be the last copy of the mail, so the job first
+// makes sure that the active server hasn't simply lost a disk
+// (mostMailboxesMissing), and that no other user shares the files (isInUse).
+// Both checks need to know about other mailboxes, so they're implemented here
+// rather than in package replication.
 
 // massLossTTL is how long a lost mailbox continues to count as evidence of a mass loss.
 const massLossTTL = 24 * time.Hour
 
 // mostMailboxesMissing reports whether the active server appears to have lost
-// most of its mailboxes. Disabled accounts count too, because the user database
-// may have been on the same disk. Pair.mu must be held.
+// most of its mailboxes, and at least two. It only makes jobs more cautious, so
+// it needs less evidence than detectMassLoss, which can cause a failover.
+// Disabled accounts count too, because the user database may have been on the
+// same disk. Pair.mu must be held.
 func mostMailboxesMissing(all []*account, active side) bool {
 	var intact, missing int
 	for _, a := range all {
-		// A zero fingerprint means that the mailbox's files are missing.
-		hadMail := a.last.Copies[active].Messages > 0 && !a.last.Through.IsZero()
-		isOldLoss := !a.last.LostAt.IsZero() && time.Since(a.last.LostAt) > massLossTTL
+		// LostAt is when a job for this mailbox first failed during such a
+		// loss. A mailbox counts as missing if its files are gone (a zero
+		// fingerprint), or if a job has suspended it as too damaged to sync.
+		hadMail := a.checkpoint.Copies[active].Messages > 0 && !a.checkpoint.Through.IsZero()
+		isOldLoss := !a.checkpoint.LostAt.IsZero() && time.Since(a.checkpoint.LostAt) > massLossTTL
 		switch {
 		case !hadMail || isOldLoss: // tells us nothing about the current disk
-		case a.seen[active] == 0 || a.last.IsSuspended:
+		case a.fingerprints[active] == 0 || a.checkpoint.IsSuspended:
 			missing++
 		default:
 			intact++
@@ -36,8 +42,9 @@ func mostMailboxesMissing(all []*account, active side) bool {
 }
 
 // isInUse reports whether another user has files within own's directories on
-// side s, ignoring users that Dovecot is known to reject. It detects symbolic
-// links by comparing fingerprints.
+// side s, ignoring users that both servers reject. Paths don't reveal that two
+// names share a mailbox through a symbolic link, so it also checks for
+// identical fingerprints.
 func (p *Pair) isInUse(own *account, s side) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -46,8 +53,8 @@ func (p *Pair) isInUse(own *account, s side) bool {
 		if a == own || a.state == replication.Denied {
 			continue
 		}
-		theirs, ours := a.last.Locations[s], own.last.Locations[s]
-		hasSameFiles := own.seen[s] != 0 && a.seen[s] == own.seen[s]
+		theirs, ours := a.checkpoint.Locations[s], own.checkpoint.Locations[s]
+		hasSameFiles := own.fingerprints[s] != 0 && a.fingerprints[s] == own.fingerprints[s]
 		isNested := doveadm.IsInside(theirs.Home, ours.Home) || doveadm.IsInside(theirs.Mail, ours.Mail)
 		if hasSameFiles || isNested {
 			return true

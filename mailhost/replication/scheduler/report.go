@@ -23,22 +23,27 @@ type Result struct {
 	// Through is the data-through time: the passive server has all mail that
 	// the Healthy mailboxes received before it. It is zero if no mailbox is
 	// healthy.
-	Through      time.Time
-	Healthy      []string
-	Exceptions   []Exception       // mailboxes that Through doesn't cover
-	Naming       mail.Naming       // how addresses map to mailbox names
-	Quarantined  []QuarantinedMail // these mailboxes can still be healthy
+	Through     time.Time
+	Healthy     []string
+	Exceptions  []Exception       // mailboxes that Through doesn't cover
+	Naming      mail.Naming       // how addresses map to mailbox names
+	Quarantined []QuarantinedMail // mailboxes with quarantined mail, which can still be healthy
+	// Damage is RolledBack if any mailbox is missing old mail on the passive
+	// server, and Emptied if the whole server should be treated as empty.
 	Damage       replication.Damage
 	Unreplicated [2][]string // mailboxes that exist on only one server, indexed by replication.Side
 	// IsSeeded means that the round listed the users, and that the passive
 	// server has the existing mail of all enabled accounts, although individual
 	// mailboxes may have failed.
-	IsSeeded   bool
-	Seeding    api.Seeding
-	Switchover mail.Time // deadline of the switchover for which users were disconnected, or zero
+	IsSeeded bool
+	Seeding  api.Seeding
+	// FinalPhaseDeadline and CatchUpDeadline echo the fields of Roles, to tell
+	// the cluster that this round has ended that phase of a switchover.
+	// Otherwise they're zero.
+	FinalPhaseDeadline mail.Time
 
-	CatchUp  mail.Time             // deadline of the catch-up phase that this round ended, or zero
-	Compared []api.ComparedMailbox // set only with Switchover
+	CatchUpDeadline mail.Time
+	Compared        []api.ComparedMailbox // when each mailbox was last compared; set only with FinalPhaseDeadline
 
 	StaleSubscriptions int // number of mailboxes whose folder subscriptions couldn't be replicated
 
@@ -55,8 +60,9 @@ type Failure struct {
 	Err     error
 }
 
-// QuarantinedMail counts one mailbox's quarantined messages, which are awaiting
-// an administrator's decision.
+// QuarantinedMail counts one mailbox's quarantined messages. These disappeared
+// from the active server with no sign of a deletion, and are kept until an
+// administrator decides whether to recover them.
 type QuarantinedMail struct {
 	Mailbox  string
 	Messages int
@@ -77,57 +83,65 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	loss := p.detectMassLoss(active)
 	for _, user := range slices.Sorted(maps.Keys(p.accounts)) {
 		a := p.accounts[user]
-		if a.last.Quarantined > 0 {
-			r.Quarantined = append(r.Quarantined, QuarantinedMail{Mailbox: user, Messages: a.last.Quarantined})
+		if a.checkpoint.Quarantined > 0 {
+			r.Quarantined = append(r.Quarantined, QuarantinedMail{Mailbox: user, Messages: a.checkpoint.Quarantined})
 		}
 		if a.isDisabled() { // it can't be synced, and nobody will miss it after a failover
 			continue
 		}
 		stats.enabled++
-		if a.last.HasStaleSubscriptions {
+		if a.checkpoint.HasStaleSubscriptions {
 			r.StaleSubscriptions++
 		}
 
+		// A new user on a seeded server gets some time for the first sync
+		// before counting as waiting.
 		isNewUser := p.seeded[passive] && time.Since(a.knownSince) < slowThreshold
 		switch failure := a.failureToReport(roles.isSwitching()); {
 		case failure.Err != nil:
 			r.Failed = append(r.Failed, blameMassLoss(loss, failure))
-		case time.Since(a.last.Through) > slowThreshold+a.backoff && !isNewUser:
+		case time.Since(a.checkpoint.Through) > slowThreshold+a.backoff && !isNewUser:
 			r.Waiting++
 		}
 
-		// One emptied mailbox only makes the server RolledBack. We decide after
-		// the loop whether the whole server counts as Emptied.
+		// Damage ranges from Undamaged through RolledBack (some mail is
+		// missing) to Emptied (all of it is). A single mailbox can raise the
+		// server's level only to RolledBack. We decide after the loop whether
+		// the whole server is Emptied.
 		damage := a.passiveDamage(passive)
 		r.Damage = max(r.Damage, min(damage, replication.RolledBack))
 		switch {
 		case damage == replication.Emptied:
 			stats.emptied++
-		case a.last.Activation == 0:
+		case a.checkpoint.Activation == 0:
 			stats.neverSynced++
 		default: // already seeded
-			if a.last.Copies[local].Messages > 0 {
+			if a.checkpoint.Copies[local].Messages > 0 {
 				stats.withMail++
 			}
 			continue
 		}
 
-		// This mailbox isn't seeded. Keep waiting for it unless its last job failed
-		// without making progress and no retry is running.
+		// This mailbox isn't seeded. Keep waiting for it unless its last job
+		// failed without making progress and no retry is running. ReseedPending
+		// isn't a real failure: the job is only waiting for us to report the
+		// damage.
 		failed := a.err != nil && a.state != replication.ReseedPending
 		if !failed || a.isRunning || a.madeProgress {
 			stats.pending++
 		}
 
-		// A bad file affects only one user, so it shouldn't prevent a failover
-		// for everyone else. Any other failure could be a problem with the
-		// server.
-		if !a.isBadFile {
+		// A file that Dovecot can't copy affects only one user, so it shouldn't
+		// prevent a failover for everyone else. Any other failure could be a
+		// problem with the server.
+		if !a.failedOnBadFile {
 			stats.unexplained++
 		}
 	}
 
-	hasNewSecret := errors.Is(roundErr, sshlink.ErrSecret) && !r.IsPeerActive // the peer was reinstalled
+	// If the passive peer no longer has our shared secret, assume that it was
+	// reinstalled and has no mail.
+	hasNewSecret := errors.Is(roundErr, sshlink.ErrSecret) && !r.IsPeerActive
 	if stats.mostlyEmpty() || hasNewSecret {
 		r.Damage = replication.Emptied
 	}

@@ -27,7 +27,7 @@ func TestEachReseedCountsAgainstTheLimit(t *testing.T) {
 			h.restartService()
 			h.runRound()
 			h.runRound()
-			if got := h.service.accounts[modelUser].last.IsSuspended; got != (n > maxReseeds) {
+			if got := h.service.accounts[modelUser].checkpoint.IsSuspended; got != (n > maxReseeds) {
 				t.Fatalf("suspended after damage %d: %t", n, got)
 			}
 		}

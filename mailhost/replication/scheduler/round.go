@@ -23,9 +23,9 @@ type round struct {
 	// until all its jobs have finished.
 	length time.Duration
 
-	logTime     mail.Time // Roles.LogTime before the round; zero if unknown or neither server is active
-	isSwitching bool      // a switchover, in either phase, is waiting for this round
-	isClosed    bool      // the active server is closed, so its users are waiting too
+	logTime      mail.Time // the cluster's log time before the round; zero if unknown or neither server is active
+	isSwitching  bool      // a switchover, in either phase, is waiting for this round
+	isFinalPhase bool      // a switchover's final phase: users are locked out until the round ends
 
 	// Set by surveyMailboxes.
 	mostMailboxesMissing bool        // the active server appears to have lost most of its mailboxes
@@ -36,31 +36,36 @@ type round struct {
 // finished, as it does in a switchover's final phase and in SynchronizeOnce.
 func (r round) waitsForJobs() bool { return r.length == 0 }
 
-// runRound runs one round. It returns an error only if the whole round failed.
-// Failures of individual mailboxes are recorded in their accounts.
+// runRound runs one round: it tells both servers their roles, lists the users,
+// surveys their mailboxes, and runs the jobs that are needed. It returns an
+// error only if the whole round failed. Failures of individual mailboxes are
+// recorded in their accounts.
 func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) error {
-	// Keep closedRound for as long as the switchover is in progress. If the
-	// final round was slow, another can start before the cluster has acted on
-	// its report, and must not erase what it established.
-	previous := p.closedRound
-	if staysClosed := roles.Switchover != 0 && roles.Activation == previous.activation; !staysClosed {
+	// p.closedRound records that a switchover's final round completed with all
+	// users disconnected. The first round after the switchover needs that to
+	// let mailboxes skip their UID bump (see uidbump.go). Keep it for as long
+	// as the final phase lasts, since another round can start before the
+	// cluster has acted on the report. Any other round clears it.
+	lastClosed := p.closedRound
+	if staysClosed := roles.FinalPhaseDeadline != 0 && roles.Activation == lastClosed.activation; !staysClosed {
 		p.closedRound = closedRound{}
 	}
 	hasNoSessions, err := p.prepareServers(ctx, roles)
 
 	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.Other(), length: length}
 	current.began = time.Now() // before listing users, since the list will miss any created later
-	current.isSwitching, current.isClosed = roles.isSwitching(), roles.Switchover != 0
-	if roles.Active != ThirdActive {
+	current.isSwitching, current.isFinalPhase = roles.isSwitching(), roles.FinalPhaseDeadline != 0
+	if roles.Active != NeitherActive {
 		current.logTime = roles.LogTime
 	}
 
-	// List the users.
-	isFirst := p.accounts == nil
-	if err == nil && p.usesFingerprints && !p.hasRoster {
+	// List the users. Start with those that the peer has on record, as
+	// Dovecot's list may omit disabled accounts.
+	isFirstRound := p.accounts == nil
+	if err == nil && p.usesFingerprints && !p.hasAdoptedRoster {
 		err = p.adoptRoster(ctx)
 	}
-	if err != nil && current.active == peer { // the peer can't list its users, so report on the ones we know
+	if err != nil && current.active == peer { // the active server may be down, so report on the users we already know
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.loadAccounts()
@@ -71,18 +76,20 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		return err
 	}
 
-	// Tell the cluster right away that the passive server isn't seeded. We can
-	// ignore an error because the report at the end of the round will say the
-	// same.
-	if isFirst && !p.seeded[current.passive] {
+	// If the passive server isn't seeded, tell the cluster right away, so that
+	// it won't fail over to an empty server. We can ignore an error because the
+	// report at the end of the round will say the same.
+	if isFirstRound && !p.seeded[current.passive] {
 		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: replication.Emptied})
 	}
 
+	// Find out which mailboxes have changed. Right after a switchover, the
+	// unchanged ones can be exempted from the UID bump.
 	if p.usesFingerprints {
 		if err := p.surveyMailboxes(ctx, all, &current); err != nil {
 			return err
 		}
-		if previous.precedes(current) && !p.forbidsExemptions {
+		if lastClosed.precedes(current) && !p.forbidsExemptions {
 			p.grantExemptions(ctx, all, current)
 		}
 		p.checkUsers(ctx, all, current)
@@ -90,24 +97,28 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 
 	err = p.runJobs(ctx, p.chooseJobs(all, current), current)
 	if isComplete := err == nil && ctx.Err() == nil; isComplete && hasNoSessions {
-		p.closedRound = closedRound{activation: current.activation, from: current.active, closedUntil: p.closedUntil[current.active]}
+		p.closedRound = closedRound{activation: current.activation, closedSide: current.active, closedUntil: p.closedUntil[current.active]}
 	}
 	return err
 }
 
-// checkUsers looks for user database changes that fingerprints can't reveal.
-// Once per checkInterval, it also deletes the expired archives of removed
-// users.
+// checkUsers looks for user database changes that fingerprints can't reveal:
+// users who are missing from the passive server, and names that now point to
+// another mailbox. Once per checkInterval, it also deletes the expired archives
+// of removed users.
 func (p *Pair) checkUsers(ctx context.Context, all []*account, current round) {
-	if current.isSwitching { // must come first, or verifyLocations would cancel out doubtedAt
+	// The order matters. checkPassiveUsers forces a job by marking an account
+	// as doubted, which has no effect if verifyLocations has already verified
+	// the account in this round.
+	if current.isSwitching {
 		p.checkPassiveUsers(ctx, all, current)
 	}
 	if p.hasExceptions {
 		p.verifyLocations(ctx, all, current)
 	}
 
-	if time.Since(p.expiredAt) > checkInterval {
-		p.expiredAt = time.Now()
+	if time.Since(p.archivesDeletedAt) > checkInterval {
+		p.archivesDeletedAt = time.Now()
 		p.running.Go(func() { p.site.DeleteRemoved(ctx) })
 	}
 }
@@ -122,21 +133,23 @@ func (p *Pair) prepareServers(ctx context.Context, roles Roles) (hasNoSessions b
 	if err := p.servers.checkPeer(ctx); err != nil {
 		return false, err
 	}
-	if err := p.announceRole(ctx, peer, roles); err != nil || roles.Switchover == 0 {
+	if err := p.announceRole(ctx, peer, roles); err != nil || roles.FinalPhaseDeadline == 0 {
 		return false, err
 	}
 	return p.server(roles.Source).EndSessions(ctx)
 }
 
-// announceRole tells the hook on side s which UID block to use next, and how
-// long to keep the server closed to users.
+// announceRole tells side s how long to stay closed to users, and which block
+// (range) of IMAP UIDs to use when it's active. Both are enforced by our hook,
+// which Dovecot runs before each login and delivery. A passive server is given
+// the block for the next activation, so that it's ready for a failover.
 func (p *Pair) announceRole(ctx context.Context, s side, roles Roles) error {
-	activation, closed := roles.Activation, time.Until(p.closedUntil[s])
+	activation, closedFor := roles.Activation, time.Until(p.closedUntil[s])
 	if roles.Active != Role(s) {
 		activation++
 	}
 
-	if err := p.server(s).AnnounceRole(ctx, replication.FirstBlock(activation, s), closed); err != nil {
+	if err := p.server(s).AnnounceRole(ctx, replication.FirstBlock(activation, s), closedFor); err != nil {
 		return replication.ExplainFullDisk(ctx, p.server(s), s.RoleName(roles.Source), err)
 	}
 	return nil

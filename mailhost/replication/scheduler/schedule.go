@@ -16,9 +16,9 @@ const (
 	// maxBackoff caps the delay between jobs for a mailbox that keeps failing
 	// or has no fingerprints.
 	maxBackoff = time.Minute
-	// maxDisabled limits how many disabled accounts are rechecked per round,
-	// since a site may have thousands.
-	maxDisabled = 10
+	// maxDisabledPerRound limits how many disabled accounts are rechecked per
+	// round, since a site may have thousands.
+	maxDisabledPerRound = 10
 )
 
 // priority is a class of jobs. Each class has its own queue and concurrency
@@ -50,52 +50,61 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	// Just after a switchover, hold back the jobs that can wait, so that they
+	// don't slow down the users' logins.
 	isHeld := p.areUsersReconnecting(len(all), current)
 
 	var disabled, bumped []*account
 	for _, a := range all {
 		// A mailbox is watched if we can rely on its fingerprints to reveal
-		// changes. The backoff grows with each failure, so one shorter than a
-		// round means that the mailbox has only just started failing.
-		isWatched := a.err == nil && a.seen.IsKnown()
-		isFirstFailure := a.err != nil && a.backoff < current.length
-		isFirstRetry := isFirstFailure && !a.last.NeedsReseed
-		isUrgent := isWatched || isFirstRetry
-		wasSynced := a.last.Activation != 0
+		// changes, so any job that it needs is for a real change, and is
+		// urgent. A mailbox that has only just started failing is urgent too,
+		// unless it needs a full reseed. The backoff grows with each failure,
+		// so a failure is new while the backoff is shorter than a round.
+		isWatched := a.err == nil && a.fingerprints.IsKnown()
+		isNewFailure := a.err != nil && a.backoff < current.length
+		shouldRetrySoon := isNewFailure && !a.checkpoint.NeedsReseed
+		isUrgent := isWatched || shouldRetrySoon
+		wasSynced := a.checkpoint.Activation != 0
 
 		switch {
 		case a.isRunning || a.endedAt.After(current.began):
 			// The fingerprints may have been taken in the middle of the job, so
 			// leave the decision to the next round.
-		case p.pendingRequest(a.user) != nil:
+		case p.pendingAdminRequest(a.user) != nil:
 			// An administrator is waiting for the response.
 			q[urgent] = append(q[urgent], a)
 		case a.isUnchanged():
 			// The mailbox is still in sync, and only needs its hourly check.
-			a.last.Through, a.unchangedIn = current.began, current.activation
+			a.checkpoint.Through, a.unchangedIn = current.began, current.activation
 			if a.isCheckDue(current.began) && current.length > 0 && !isHeld {
 				q[background] = append(q[background], a)
 			}
 		case a.awaitsDelivery(current):
-			// Wait until the delivery must have finished, then run a single
-			// job. The data-through time doesn't advance until then.
-		case a.isDisabled() && a.seen == a.startedWith:
-			// There's no sign that the account has been re-enabled, so it can
-			// wait its turn.
+			// A delivery may still be in progress. Wait until it must have
+			// finished, then run a single job. The data-through time doesn't
+			// advance until then.
+		case a.isDisabled() && a.fingerprints == a.startFingerprints:
+			// The fingerprints haven't changed since the last job, so there's
+			// no sign that the account has been re-enabled. It can wait its
+			// turn.
 			if time.Since(a.endedAt) >= a.backoff {
 				disabled = append(disabled, a)
 			}
 		case (a.isSlow || a.isBulk) && current.waitsForJobs():
-			// A switchover reports the mailbox as failed rather than waiting for it.
+			// The job would take too long. A switchover reports the mailbox as
+			// failed rather than waiting for it.
 		case a.isBulk:
 			if time.Since(a.endedAt) >= a.backoff {
 				q[bulk] = append(q[bulk], a)
 			}
-		case isHeld && isWatched && a.last.Activation != current.activation:
+		case isHeld && isWatched && a.checkpoint.Activation != current.activation:
 			// Hold off. The first job in an activation compares every message,
 			// which would slow down the reconnecting users.
 		case a.changedByUIDBump(current):
-			// The job may have to wait for a login storm to pass.
+			// The change looks like the UID bump of a user's first login in
+			// this activation. If many users are logging in, these jobs wait
+			// until the rush is over (see loginstorm.go).
 			bumped = append(bumped, a)
 		case isUrgent && wasSynced:
 			// The user changed the mailbox, or it has only just started failing.
@@ -114,22 +123,25 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 	// have waited longest first.
 	byStart := func(a, b *account) int { return a.startedAt.Compare(b.startedAt) }
 	slices.SortStableFunc(disabled, byStart)
-	q[background] = append(q[background], disabled[:min(len(disabled), maxDisabled)]...)
+	q[background] = append(q[background], disabled[:min(len(disabled), maxDisabledPerRound)]...)
 	for _, queue := range q {
 		slices.SortStableFunc(queue, byStart)
 	}
 	return q
 }
 
-// awaitsDelivery reports whether to postpone the job for a mailbox that's
-// unchanged apart from a delivery that may still be in progress. The job would
-// be useful only if that delivery didn't update the index, which is rare. We
-// wait at most a few rounds, because waiting holds back the reported
-// data-through time.
+// awaitsDelivery reports whether to postpone the job for a mailbox whose
+// fingerprints match its checkpoint, but show that a delivery may still be in
+// progress. The caller must have ruled out isUnchanged, which is the same match
+// without a delivery.
+//
+// A job would be useful only if that delivery stored a message without updating
+// the index, which is rare. We wait at most a few rounds, because waiting holds
+// back the reported data-through time.
 func (a *account) awaitsDelivery(current round) bool {
 	const maxRounds = 3
-	hasWaited := current.began.Sub(a.last.Through) >= maxRounds*current.length
-	return a.hasSameFingerprints() && !hasWaited && !current.isSwitching
+	hasWaited := current.began.Sub(a.checkpoint.Through) >= maxRounds*current.length
+	return a.matchesCheckpoint() && !hasWaited && !current.isSwitching
 }
 
 // runJobs runs the jobs in q until all have finished or the round is over. A
@@ -144,13 +156,13 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round) (err error)
 	for {
 		// Start as many jobs as the limits allow.
 		for kind := range q {
-			canStart := func() bool { return len(q[kind]) > 0 && p.pending[kind] < maxJobs[kind] }
+			canStart := func() bool { return len(q[kind]) > 0 && p.slotsInUse[kind] < maxJobs[kind] }
 			for err == nil && canStart() {
 				p.startJob(ctx, q[kind][0], priority(kind), current)
 				q[kind] = q[kind][1:]
 			}
 		}
-		if p.pending == [numPriorities]int{} {
+		if p.slotsInUse == [numPriorities]int{} {
 			return err
 		}
 
@@ -159,7 +171,7 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round) (err error)
 		case <-roundEnd:
 			return err
 		case e := <-p.ended:
-			p.pending[e.priority]--
+			p.slotsInUse[e.priority]--
 			if e.err != nil && err == nil { // if the peer is down, the remaining jobs would all fail too
 				err = p.servers.checkPeer(ctx)
 			}

@@ -7,10 +7,11 @@ import (
 )
 
 // The cluster must not fail over to a server that hasn't been seeded with the
-// users' existing mail, because the Safety Net holds only recent messages. A
-// round that fails entirely, for example because it can't list the users, tells
-// us nothing about the passive server. We therefore treat a server as empty
-// until a round proves otherwise, and save that state across restarts.
+// users' existing mail, because it retains only recent messages for
+// resubmission (the Safety Net). A round that fails entirely, for example
+// because it can't list the users, tells us nothing about the passive server.
+// We therefore treat a server as empty until a round proves otherwise, and save
+// that state across restarts.
 
 const seededFile = "seeded"
 
@@ -22,8 +23,9 @@ type seededServers [2]bool
 // as new and unseeded. The service must not be running.
 func ForgetSeeding(l dovecot.Layout) error { return stateDirFor(l).Remove(seededFile) }
 
-// recordSeeding updates p.seeded from a round's result. It returns the result
-// to report, with Damage set to Emptied if the passive server isn't seeded.
+// recordSeeding updates p.seeded from a round's result, and returns the result
+// to report. If the passive server isn't seeded, it sets Damage to Emptied,
+// which stops the cluster from failing over to that server.
 func (p *Pair) recordSeeding(roles Roles, r Result) Result {
 	active, passive := roles.Source, roles.Source.Other()
 

@@ -12,7 +12,9 @@ import (
 	"mailraft/mailhost/sshlink"
 )
 
-// side identifies one of the two servers.
+// side identifies one of the two servers: local, where this service runs, or
+// its peer. Sides don't change when the servers swap their active and passive
+// roles.
 type side = replication.Side
 
 const local, peer = replication.Local, replication.Peer
@@ -33,14 +35,17 @@ func (p *Pair) server(s side) mailbox.Server { return replication.ServerFor(p.se
 
 // dovecots implements servers using the local Dovecot and an SSH link to the peer.
 type dovecots struct {
-	local     doveadm.Server
-	link      sshlink.Config
-	surveyor  doveadm.Surveyor // surveys the local server
-	peerAddr  string
+	local    doveadm.Server
+	link     sshlink.Config
+	surveyor doveadm.Surveyor // surveys the local server
+	peerAddr string
+	// onConnect is called after each new connection to the peer.
 	onConnect func(context.Context)
 	peer      atomic.Pointer[remote.Peer]
 }
 
+// Execute runs a doveadm command on side s. UsesTunnel marks a "doveadm sync",
+// which needs a port forwarded to the other server even when it runs locally.
 func (d *dovecots) Execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
 	switch {
 	case s == peer:

@@ -34,7 +34,7 @@ import (
 type Pair struct {
 	Local    doveadm.Server
 	Peer     string // HOST:PORT of the peer's doveadm port
-	PeerCopy CopyID // zero if there's no cluster
+	PeerCopy CopyID // the peer's name in the cluster; zero if there's no cluster
 	Boundary Boundary
 	Logger   hclog.Logger
 
@@ -45,8 +45,9 @@ type Pair struct {
 	site             *replication.Site
 	usesFingerprints bool // if false, mailboxes aren't surveyed and have no fingerprints
 
-	// Roles and switchovers.
-	closedUntil       [2]time.Time // when each server reopens to users
+	// Roles and switchovers. closedRound and forbidsExemptions decide whether
+	// mailboxes may skip their UID bump after a switchover (uidbump.go).
+	closedUntil       [2]time.Time // by side: when the server starts accepting users again
 	catchUpBegan      time.Time    // when we learned of the latest catch-up phase
 	closedRound       closedRound
 	forbidsExemptions bool
@@ -55,7 +56,7 @@ type Pair struct {
 
 	// Jobs (schedule.go).
 	running       sync.WaitGroup
-	pending       [numPriorities]int // started jobs whose jobEnd runJobs hasn't received yet
+	slotsInUse    [numPriorities]int // started jobs whose jobEnd runJobs hasn't received yet, by priority
 	ended         chan jobEnd
 	adminRequests sync.Map // user -> pending *replication.AdminRequest
 
@@ -68,9 +69,9 @@ type Pair struct {
 	damage, storedDamage knownDamage // current value, and the one in damageFile
 
 	// Users.
-	storedUsers []string  // contents of usersFile
-	hasRoster   bool      // adoptRoster has succeeded
-	expiredAt   time.Time // when removed users' expired archives were last deleted
+	storedUsers       []string  // contents of usersFile
+	hasAdoptedRoster  bool      // we have added the mailboxes that the peer has on record
+	archivesDeletedAt time.Time // when removed users' expired archives were last deleted
 
 	mu       sync.Mutex
 	accounts map[string]*account // keyed by user
@@ -90,12 +91,13 @@ type Boundary interface {
 type Roles struct {
 	Activation uint64 `json:"Activation"` // increases with each activation; zero if the roles are unknown
 	Active     Role   `json:"Active"`
-	// Switchover is the deadline for a switchover's final phase, in which the
-	// active server is closed to users. It is zero outside that phase.
-	Switchover mail.Time `json:"-"`
-	// CatchUp is the deadline for a switchover's first phase, in which users
-	// are still connected. It is zero outside that phase.
-	CatchUp mail.Time `json:"-"`
+	// FinalPhaseDeadline is the deadline for a switchover's final phase, in
+	// which the active server is closed to users. It is zero outside that
+	// phase.
+	FinalPhaseDeadline mail.Time `json:"-"`
+	// CatchUpDeadline is the deadline for a switchover's first phase, in which
+	// users are still connected. It is zero outside that phase.
+	CatchUpDeadline mail.Time `json:"-"`
 	// LogTime is the time of the cluster's latest log entry. Every delivery
 	// with an earlier timestamp has finished.
 	LogTime mail.Time `json:"-"`
@@ -108,11 +110,12 @@ type Roles struct {
 // Role identifies the active server.
 type Role int
 
-// Values for Roles.Active.
+// Values for Roles.Active. The first two equal the corresponding sides, so they
+// can be converted directly.
 const (
 	LocalActive Role = iota
 	PeerActive
-	ThirdActive // a database copy outside the pair
+	NeitherActive // a database copy outside the pair is active
 )
 
 const (
@@ -146,6 +149,9 @@ func (p *Pair) Run(ctx context.Context, interval time.Duration) error {
 	if both.local, err = both.local.WithConnectionPool(ctx); err != nil {
 		return err
 	}
+	// With the default configuration file, doveadm can get its settings from
+	// the running Dovecot, which is faster. Fingerprints are based on Dovecot's
+	// mailbox list index, so they work only if that's enabled.
 	both.local.UsesRunningConfig = p.Local.Config == ""
 	p.usesFingerprints = p.HasListIndex
 
@@ -158,8 +164,8 @@ func (p *Pair) Run(ctx context.Context, interval time.Duration) error {
 			await.Sleep(ctx, 5*rolesInterval)
 			continue
 		}
-		if roles.Switchover != 0 {
-			p.checkSettings(ctx)
+		if roles.FinalPhaseDeadline != 0 {
+			p.checkExemptionSettings(ctx)
 		}
 		p.runUntilRolesChange(ctx, roles, interval)
 	}
@@ -185,21 +191,25 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 	p.resetBackoffs()
 
 	// A switchover needs the passive server to have all mail, so its final
-	// round waits for its jobs.
+	// round waits for its jobs, which a length of zero requests. First give
+	// logins in progress time to finish.
 	length := interval
-	if roles.Switchover != 0 {
+	if roles.FinalPhaseDeadline != 0 {
 		length = 0
 		await.Sleep(ctx, drainTime)
 	}
 
 	var warnedAt time.Time
 	for {
-		began, now := time.Now(), latest.Load()
-		if now.CatchUp != roles.CatchUp {
+		// A catch-up can start or end without canceling any jobs, so pick up
+		// its deadline in each round. A change gives failed mailboxes an
+		// immediate retry.
+		began, polled := time.Now(), latest.Load()
+		if polled.CatchUpDeadline != roles.CatchUpDeadline {
 			p.catchUpBegan = began
 			p.resetBackoffs()
 		}
-		roles.CatchUp, roles.LogTime = now.CatchUp, now.LogTime
+		roles.CatchUpDeadline, roles.LogTime = polled.CatchUpDeadline, polled.LogTime
 
 		r, reportErr := p.synchronize(ctx, roles, length)
 		if ctx.Err() != nil {
@@ -214,10 +224,10 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 			p.resetBackoffs()
 		}
 
-		// An administrator or a shutdown is waiting for the catch-up, so run
-		// rounds more often until it's complete.
+		// The deadlines differ while a catch-up is incomplete. An administrator
+		// or a shutdown is waiting for it, so run rounds more often until then.
 		delay := interval
-		if r.CatchUp != roles.CatchUp {
+		if r.CatchUpDeadline != roles.CatchUpDeadline {
 			delay = min(interval, rolesInterval)
 		}
 		select {
@@ -230,27 +240,28 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 }
 
 // watchRoles polls the cluster and keeps latest up to date. It returns when the
-// activation or the Switchover deadline changes, or ctx is done. A change to
-// CatchUp only signals wake, because it must not interrupt a long job.
+// activation or FinalPhaseDeadline changes, or ctx is done. A change to
+// CatchUpDeadline only signals wake, because it must not interrupt a long job.
 func (p *Pair) watchRoles(ctx context.Context, latest *atomic.Pointer[Roles], wake chan<- struct{}) {
 	for await.Sleep(ctx, latest.Load().pollInterval()) {
-		now, err := p.Boundary.Roles(ctx)
+		polled, err := p.Boundary.Roles(ctx)
 		if err != nil {
+			// After an error, wait a full rolesInterval even during a switchover.
 			await.Sleep(ctx, rolesInterval-latest.Load().pollInterval())
 			continue
 		}
-		if !now.equal(*latest.Load()) {
+		if !polled.allowsSameJobs(*latest.Load()) {
 			return
 		}
 
-		before := latest.Swap(&now)
-		if before.CatchUp != now.CatchUp && len(wake) == 0 {
+		before := latest.Swap(&polled)
+		if before.CatchUpDeadline != polled.CatchUpDeadline && len(wake) == 0 {
 			wake <- struct{}{}
 		}
 	}
 }
 
-func (r Roles) isSwitching() bool { return r.CatchUp != 0 || r.Switchover != 0 }
+func (r Roles) isSwitching() bool { return r.CatchUpDeadline != 0 || r.FinalPhaseDeadline != 0 }
 
 func (r Roles) pollInterval() time.Duration {
 	if r.isSwitching() {
@@ -273,10 +284,10 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	roles.CatchUp, roles.Switchover = 0, 0 // a one-off run can't prepare a switchover
+	roles.CatchUpDeadline, roles.FinalPhaseDeadline = 0, 0 // a one-off run can't prepare a switchover
 
 	// A damaged mailbox takes two rounds: one to report the damage, and one to
-	// reseed it.
+	// reseed it. A length of zero makes each round wait for all its jobs.
 	r, err := p.synchronize(ctx, roles, 0)
 	if err == nil && r.needsReseed() {
 		r, err = p.synchronize(ctx, roles, 0)
@@ -328,9 +339,11 @@ func (p *Pair) open(ctx context.Context) (both *dovecots, release func(), err er
 	return both, func() { listener.Close(); both.disconnect(); unlock() }, nil
 }
 
-// attach prepares p for its first round, using the given servers and state files.
+// attach prepares p for its first round, using the given servers and state
+// files. If the disk fills up, writes are buffered in memory, except for the
+// Durable files, which must not be lost.
 func (p *Pair) attach(both servers, disk statedir.Files) {
-	files := &statedir.Buffer{Disk: disk, Durable: []string{damageFile, replication.RemovedFile}}
+	files := &statedir.Buffer{Disk: disk, Durable: []string{damageFile, replication.RemovedUsersFile}}
 	p.servers, p.files = both, files
 	p.ended = make(chan jobEnd, maxJobs[urgent]+maxJobs[background]+maxJobs[bulk])
 	p.seeded = statedir.Load[seededServers](files, seededFile)
@@ -340,13 +353,15 @@ func (p *Pair) attach(both servers, disk statedir.Files) {
 	p.site = &replication.Site{Layout: p.Layout, Servers: both, Files: files, Logger: p.Logger}
 	p.site.PeerHost, _, _ = net.SplitHostPort(p.Peer)
 	p.site.TakeFingerprint = p.takeFingerprint
-	p.site.ListCleaned = func() []string { return statedir.Load[PurgeList](files, purgeListFile).Folders }
+	p.site.ListPurgedFolders = func() []string { return statedir.Load[PurgeList](files, purgeListFile).Folders }
 	p.site.ReadActivation = func(ctx context.Context) (uint64, error) {
 		roles, err := p.Boundary.Roles(ctx)
 		return roles.Activation, err
 	}
 }
 
+// stateDirFor returns the directory that holds the service's state files and
+// the mailboxes' checkpoints.
 func stateDirFor(l dovecot.Layout) statedir.Dir {
 	return statedir.Dir(filepath.Join(l.StateDir, "mailboxes"))
 }
@@ -366,31 +381,35 @@ func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 	}
 
 	roles.Source = side(roles.Active)
-	if roles.Active == ThirdActive {
+	if roles.Active == NeitherActive {
 		roles.Source = known.Source
 	}
 
-	// Close the active server to users during a switchover, and keep it closed
-	// briefly after it becomes passive.
+	// Close the active server to users during a switchover's final phase, and
+	// keep it closed briefly after it becomes passive. The next round tells the
+	// servers.
 	wasClosed := time.Now().Before(p.closedUntil[known.Source])
 	p.closedUntil = [2]time.Time{}
 	if wasClosed && roles.Source != known.Source {
 		p.closedUntil[known.Source] = time.Now().Add(reopenDelay)
 		p.switchedAt = time.Now()
 	}
-	if roles.Switchover != 0 {
+	if roles.FinalPhaseDeadline != 0 {
 		p.closedUntil[roles.Source] = time.Now().Add(maxClosedTime)
 	}
 
 	return roles, statedir.Store(p.files, rolesFile, roles)
 }
 
-func (r Roles) equal(o Roles) bool {
-	return r.Activation == o.Activation && r.Switchover == o.Switchover
+// allowsSameJobs reports whether jobs that were started under o can keep
+// running under r.
+func (r Roles) allowsSameJobs(o Roles) bool {
+	return r.Activation == o.Activation && r.FinalPhaseDeadline == o.FinalPhaseDeadline
 }
 
 // synchronize runs a round of the given length (see round.length) and reports
-// the result.
+// the result, unless it's a recent failure that's still in its grace period. A
+// round of length zero is always reported.
 //
 // Damaged mailboxes aren't reseeded until a later round. This ensures that the
 // cluster learns of the damage before a mailbox is archived, and of an empty
@@ -403,17 +422,17 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 	// has ended, whether or not it succeeded. For the final phase, that means
 	// the round ran with users locked out.
 	if !r.needsReseed() { // otherwise leave it to the round that does the reseed
-		r.Switchover = roles.Switchover
-		if roles.CatchUp != 0 && (r.Err != nil || p.hasCaughtUp()) {
-			r.CatchUp = roles.CatchUp
+		r.FinalPhaseDeadline = roles.FinalPhaseDeadline
+		if roles.CatchUpDeadline != 0 && (r.Err != nil || p.hasCaughtUp()) {
+			r.CatchUpDeadline = roles.CatchUpDeadline
 		}
 	}
-	if r.Switchover != 0 {
+	if r.FinalPhaseDeadline != 0 {
 		r.Compared = p.listCompared(r)
 	}
 
 	if inGracePeriod := p.checkGracePeriod(r); inGracePeriod && length > 0 {
-		r.CatchUp = 0
+		r.CatchUpDeadline = 0
 		return r, p.storeDamage()
 	}
 

@@ -19,11 +19,14 @@ type fingerprints = replication.Fingerprints
 // surveyMailboxes refreshes the fingerprints of all mailboxes on both servers,
 // and records any signs of a missing disk in current.
 func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *round) error {
+	// Ask each server about the directories that jobs have found there. The
+	// request also tells the active server if it has lost most of its
+	// mailboxes, so that its watchdog can report that (see mounts.go).
 	var requests [2]doveadm.SurveyRequest
 	p.mu.Lock()
 	requests[current.active].Loss = p.detectMassLoss(current.active)
 	for _, a := range all {
-		for s, l := range a.last.Locations {
+		for s, l := range a.checkpoint.Locations {
 			l.User = a.user
 			requests[s].Locations = append(requests[s].Locations, l)
 		}
@@ -41,12 +44,15 @@ func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *rou
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	// Each server returns one fingerprint per mailbox, in the order of all. A
+	// zero fingerprint on an unmounted disk doesn't mean that the files are
+	// gone.
 	for i := range seen[peer] {
 		a := all[i]
 		for _, s := range replication.BothSides {
-			a.seen[s] = seen[s][i]
-			a.isUnmounted[s] = a.last.Locations[s].FindMount(current.unmounted[s]) != ""
-			a.hadFiles[s] = a.hadFiles[s] || a.seen[s] != 0 || a.isUnmounted[s]
+			a.fingerprints[s] = seen[s][i]
+			a.isUnmounted[s] = a.checkpoint.Locations[s].FindMount(current.unmounted[s]) != ""
+			a.hadFiles[s] = a.hadFiles[s] || a.fingerprints[s] != 0 || a.isUnmounted[s]
 		}
 	}
 

@@ -28,13 +28,14 @@ const (
 	// shortJob is the longest a job can take during the catch-up without
 	// counting as a backlog.
 	shortJob = 5 * time.Second
-	// If a forced switchover interrupts a job that has run for longer than
-	// backlogTime, the final round skips that mailbox.
+	// backlogTime is how long a job can run before we conclude that it has a
+	// backlog. If a forced switchover, which waits only briefly for the
+	// catch-up, interrupts such a job, the final round skips that mailbox.
 	backlogTime = 2 * shortJob
-	// closedJobTimeout limits each job in the final round, so that a mailbox
+	// finalJobTimeout limits each job in the final round, so that a mailbox
 	// that builds up a backlog after the catch-up can't keep everyone locked
 	// out.
-	closedJobTimeout = 20 * time.Second
+	finalJobTimeout = 20 * time.Second
 )
 
 // hasCaughtUp reports whether no mailbox has a backlog, meaning that the final
@@ -57,13 +58,16 @@ func (a *account) hasBacklog(began time.Time) bool {
 	case a.isDisabled():
 		return false
 	case a.isSlow, a.isBulk, a.isRunning && time.Since(a.startedAt) > slowThreshold:
-		// Don't wait. We report the mailbox as failed and let the cluster decide.
+		// The mailbox is slow to fail, is in a large initial sync, or has a
+		// very long job. Don't wait. We report it as failed and let the cluster
+		// decide.
 		return false
 	case a.err != nil:
 		// Retry once during the catch-up, in case the administrator has just
 		// fixed the problem.
 		return a.endedAt.Before(began)
-	case a.last.Through.Before(began):
+	// The mailbox hasn't been in sync since the catch-up started.
+	case a.checkpoint.Through.Before(began):
 		return true
 	case a.isRunning:
 		return time.Since(a.startedAt) > shortJob
@@ -71,13 +75,14 @@ func (a *account) hasBacklog(began time.Time) bool {
 
 	// If the last job was long, the user may have added just as much mail while
 	// it ran. Wait for a later round to rule that out.
-	return a.endedAt.Sub(a.startedAt) > shortJob && a.last.Through.Before(a.endedAt)
+	return a.endedAt.Sub(a.startedAt) > shortJob && a.checkpoint.Through.Before(a.endedAt)
 }
 
 // checkPassiveUsers forces a job for each user that only the active server
-// lists. Fingerprints can't show that an account is missing from the passive
-// server, which would bounce its mail after the switchover. If the users can't
-// be listed, we carry on and leave it to the watchdog to report.
+// lists, by setting doubtedAt. Fingerprints can't show that an account is
+// missing from the passive server, which would bounce its mail after the
+// switchover, but a job will fail and report it. If the users can't be listed,
+// we carry on and leave it to that server's watchdog to report.
 func (p *Pair) checkPassiveUsers(ctx context.Context, all []*account, current round) {
 	listed, err := p.server(current.passive).ListUsers(ctx)
 	if err != nil {
@@ -94,12 +99,14 @@ func (p *Pair) checkPassiveUsers(ctx context.Context, all []*account, current ro
 	}
 }
 
-// listCompared returns the latest comparison time of each healthy mailbox,
-// sorted by name. It omits any mailbox that may have lost mail, and returns nil
-// if the comparisons can't be trusted at all.
+// listCompared returns, for each healthy mailbox, the cluster log time after
+// which a job last had Dovecot compare its two copies. Mail delivered before
+// that time needn't be resubmitted. The list is sorted by name and omits any
+// mailbox that may have lost mail. It's nil if the comparisons can't be trusted
+// at all.
 func (p *Pair) listCompared(r Result) (compared []api.ComparedMailbox) {
-	// If Dovecot is configured to trust its indexes, even a comparison can miss
-	// a delivery to a locked Maildir.
+	// A delivery to a locked Maildir doesn't update the index. If Dovecot is
+	// configured to trust its indexes, even a comparison can miss that message.
 	if r.Err != nil || r.Damage != replication.Undamaged || p.TrustsIndexes {
 		return nil
 	}
@@ -108,7 +115,10 @@ func (p *Pair) listCompared(r Result) (compared []api.ComparedMailbox) {
 	defer p.mu.Unlock()
 	for _, user := range r.Healthy {
 		a := p.accounts[user]
-		mayHaveLostMail := a.last.Quarantined > 0 || a.startedAt.Before(p.damage.FoundAt)
+		// Quarantined messages have disappeared from the active server. And
+		// damage found in any mailbox since this job started may have affected
+		// this one too.
+		mayHaveLostMail := a.checkpoint.Quarantined > 0 || a.startedAt.Before(p.damage.FoundAt)
 		if a.comparedAfter != 0 && !mayHaveLostMail {
 			compared = append(compared, api.ComparedMailbox{Mailbox: user, After: a.comparedAfter})
 		}

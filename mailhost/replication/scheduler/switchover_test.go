@@ -30,9 +30,9 @@ func (s *switchingSite) Roles(context.Context) (Roles, error) { return *s.roles.
 
 func (s *switchingSite) Report(_ context.Context, r Result) error {
 	switch {
-	case r.Switchover != 0:
+	case r.FinalPhaseDeadline != 0:
 		s.last <- r
-	case r.CatchUp != 0:
+	case r.CatchUpDeadline != 0:
 		s.close()
 	}
 	return nil
@@ -42,7 +42,7 @@ func (s *switchingSite) Report(_ context.Context, r Result) error {
 const catchUpLogTime, closedLogTime mail.Time = 1000, 2000
 
 func (s *switchingSite) close() {
-	s.roles.Store(&Roles{Activation: 1, Switchover: 1, LogTime: closedLogTime})
+	s.roles.Store(&Roles{Activation: 1, FinalPhaseDeadline: 1, LogTime: closedLogTime})
 }
 
 func (s *switchingSite) Execute(ctx context.Context, on side, c doveadm.Command) ([]byte, error) {
@@ -64,7 +64,7 @@ func TestBacklogDoesNotKeepTheServerClosed(t *testing.T) {
 	}{
 		"the catch-up copies it":      {forcedAfter: never, isCopied: true},
 		"a forced switch leaves it":   {forcedAfter: 15 * time.Second},
-		"it comes after the catch-up": {closedFor: closedJobTimeout},
+		"it comes after the catch-up": {closedFor: finalJobTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := &switchingSite{history: newModelHistory(1, time.Now), syncTime: 50 * time.Second, last: make(chan Result, 9)}
@@ -73,7 +73,7 @@ func TestBacklogDoesNotKeepTheServerClosed(t *testing.T) {
 			s.send(s.addLetter(), false)
 
 			s.service.Boundary, s.service.servers, s.service.site.Servers = s, s, s
-			s.roles.Store(&Roles{Activation: 1, CatchUp: 1, LogTime: catchUpLogTime})
+			s.roles.Store(&Roles{Activation: 1, CatchUpDeadline: 1, LogTime: catchUpLogTime})
 			defer time.AfterFunc(c.forcedAfter, s.close).Stop()
 			go func() {
 				for t.Context().Err() == nil {
@@ -101,7 +101,7 @@ func TestFingerprintsDoNotCountAsAComparison(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(2)
 		for _, logTime := range []mail.Time{catchUpLogTime, closedLogTime} {
-			all[1].seen[local] += 1 << 32
+			all[1].fingerprints[local] += 1 << 32
 			current := round{passive: peer, began: time.Now(), logTime: logTime}
 			playRound(t, p, all, current, reportInSync)
 			time.Sleep(testRound)

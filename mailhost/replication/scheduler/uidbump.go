@@ -12,14 +12,18 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// A user's first login after an activation bumps the mailbox's UIDs, so that
-// the new server can't reuse any that the old one assigned. The bump accounts
-// for most of that login's cost. After a switchover, a mailbox is exempt if the
-// old server hasn't assigned any UIDs that the new one is missing, and won't
-// assign more without a bump of its own. That requires all of the following:
+// A user's first login after an activation triggers a UID bump. Our hook, which
+// Dovecot runs before each login and delivery, moves the mailbox's next IMAP
+// UIDs into a new range (a block), so that the new server can't reuse any that
+// the old one assigned.
 //
-//  1. The final round ended every session on the old server, which has been
-//     closed ever since.
+// The bump accounts for most of that login's cost, so this file avoids it where
+// possible. After a switchover, a mailbox is exempt if the old server hasn't
+// assigned any UIDs that the new one is missing, and won't assign more without
+// a bump of its own. That requires all of the following:
+//
+//  1. The switchover's final round ended every session on the old server, which
+//     has been closed to users ever since.
 //  2. The old server knows its next UID block, so any later login or delivery
 //     there will trigger a bump.
 //  3. A survey after that shows the mailbox unchanged on both servers, with no
@@ -38,15 +42,16 @@ import (
 // closed and had no sessions. The zero value allows no exemptions.
 type closedRound struct {
 	activation  uint64
-	from        side
+	closedSide  side
 	closedUntil time.Time
 }
 
-// precedes reports whether current belongs to the activation right after c's,
-// with the roles swapped and the old server still closed. current must already
-// have announced the roles.
+// precedes checks conditions 1 and 2. It reports whether current belongs to the
+// activation right after c's, with the roles swapped and the old server still
+// closed. The current round must already have told the servers their UID
+// blocks.
 func (c closedRound) precedes(current round) bool {
-	return c.activation+1 == current.activation && c.from == current.passive && current.began.Before(c.closedUntil)
+	return c.activation+1 == current.activation && c.closedSide == current.passive && current.began.Before(c.closedUntil)
 }
 
 // exemptionsFile stores the most recent grant.
@@ -63,9 +68,10 @@ func (g grant) has(activation uint64, exemption mailbox.Exemption) bool {
 	return isFound && g.Activation == activation
 }
 
-// checkSettings determines whether Dovecot's settings allow exemptions. It
-// rereads them because a site can add a shared namespace at any time.
-func (p *Pair) checkSettings(ctx context.Context) {
+// checkExemptionSettings determines whether Dovecot's settings allow exemptions
+// (condition 5). It rereads them because a site can add a shared namespace at
+// any time.
+func (p *Pair) checkExemptionSettings(ctx context.Context) {
 	l, err := dovecot.ReadLayout(ctx, p.Local)
 
 	// If Dovecot is configured to trust its indexes, a comparison may have
@@ -74,17 +80,21 @@ func (p *Pair) checkSettings(ctx context.Context) {
 }
 
 // grantExemptions tells the active server which mailboxes can skip the UID
-// bump. It must be called after the round's survey.
+// bump, by checking conditions 3 and 4 for each. It must be called after the
+// round's survey.
 func (p *Pair) grantExemptions(ctx context.Context, all []*account, current round) {
-	earlier, next := statedir.Load[grant](p.files, exemptionsFile), grant{Activation: current.activation}
-	former := current.activation - 1
+	lastGrant, next := statedir.Load[grant](p.files, exemptionsFile), grant{Activation: current.activation}
+	previous := current.activation - 1
 
 	p.mu.Lock()
 	for _, a := range all {
-		exemption := a.last.Copies[current.active].Exemption
-		isEqual := exemption != "" && a.err == nil && a.isUnchanged()
-		noBumpDue := a.last.BumpedIn == former || earlier.has(former, a.last.Copies[current.passive].Exemption)
-		if isEqual && noBumpDue {
+		// An exemption is a digest of the username and the folders' counters,
+		// so it stops matching if the mailbox changes. It's empty unless this
+		// server had all of the other's UIDs at the last sync.
+		exemption := a.checkpoint.Copies[current.active].Exemption
+		isInSync := exemption != "" && a.err == nil && a.isUnchanged()
+		noBumpDue := a.checkpoint.BumpedIn == previous || lastGrant.has(previous, a.checkpoint.Copies[current.passive].Exemption)
+		if isInSync && noBumpDue {
 			next.Exemptions = append(next.Exemptions, exemption)
 		}
 	}

@@ -39,7 +39,7 @@ func TestOnlyACleanSwitchoverSkipsTheUIDBump(t *testing.T) {
 		"a second closed round is interrupted": {isWaived: true, after: func(h *history) {
 			ctx, cancel := context.WithCancel(context.Background())
 			cancel()
-			_ = h.service.runRound(ctx, Roles{Activation: 1, Switchover: 1}, 0)
+			_ = h.service.runRound(ctx, Roles{Activation: 1, FinalPhaseDeadline: 1}, 0)
 		}},
 		"the first round fails": {after: func(h *history) {
 			ctx, cancel := context.WithCancel(context.Background())

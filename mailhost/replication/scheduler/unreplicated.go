@@ -28,21 +28,28 @@ func (p *Pair) listUnreplicated() (users [2][]string) {
 	return users
 }
 
+// isOnlyOn reports whether side s has the only copy of the mailbox, so that
+// removing that server would lose mail. Empty mailboxes and those of removed
+// users don't count.
 func (a *account) isOnlyOn(s side) bool {
-	isEmpty := a.last.Copies[s].IsRecorded && a.last.Copies[s].Messages == 0
-	hasFiles := a.seen[s] != 0 || a.isUnmounted[s]
+	// A nonzero fingerprint means that the survey found the mailbox's files. If
+	// a disk isn't mounted, assume that they're on it.
+	isEmpty := a.checkpoint.Copies[s].IsRecorded && a.checkpoint.Copies[s].Messages == 0
+	hasFiles := a.fingerprints[s] != 0 || a.isUnmounted[s]
 
 	switch {
-	case isEmpty || a.last.IsRemoved:
+	case isEmpty || a.checkpoint.IsRemoved:
 		return false
-	case hasFiles && a.seen[s.Other()] == 0:
+	case hasFiles && a.fingerprints[s.Other()] == 0:
 		return true
 	case a.isDisabled() && (a.wasLocated() || a.isUnlisted):
-		// The files are either on both servers, perhaps copied with rsync, or
-		// on neither. Or the name was unlisted before it ever worked.
+		// If we know where the files belong, the survey can be trusted: they're
+		// either on both servers, perhaps copied with rsync, or on neither. If
+		// we don't, Dovecot stopped listing the name before it ever worked.
 		return false
 	}
-	return a.last.Copies[s].IsOnlyCopy
+	// The survey can't settle it, so go by what the jobs have recorded.
+	return a.checkpoint.Copies[s].IsOnlyCopy
 }
 
 // adoptRoster adds the mailboxes from the peer's roster, its saved list of
@@ -62,10 +69,10 @@ func (p *Pair) adoptRoster(ctx context.Context) error {
 		if p.accounts[l.User] == nil {
 			p.accounts[l.User] = p.openAccount(l.User)
 		}
-		if a := p.accounts[l.User]; a.last.Locations[peer].Mail == "" {
-			a.last.Locations[peer] = l
+		if a := p.accounts[l.User]; a.checkpoint.Locations[peer].Mail == "" {
+			a.checkpoint.Locations[peer] = l
 		}
 	}
-	p.hasRoster = true
+	p.hasAdoptedRoster = true
 	return nil
 }

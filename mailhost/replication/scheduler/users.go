@@ -41,15 +41,16 @@ func (p *Pair) listUsers(ctx context.Context, active side) (all []*account, err 
 
 	for user, a := range p.accounts {
 		// A name that reappears may belong to a new user with a different home
-		// directory, while the old files look unchanged. Force a job to look up
-		// its location again.
+		// directory, while the old files look unchanged. Setting doubtedAt
+		// forces a job to look up its location again.
 		hasReturned := a.isUnlisted && isListed[user]
 		if hasReturned && a.isDisabled() {
 			a.doubtedAt = time.Now()
 		}
 		a.isUnlisted = !isListed[user]
 
-		// Missing files prove nothing until both servers are seeded.
+		// Missing files prove nothing until both servers are seeded, since they
+		// may just not have been copied yet.
 		areBothSeeded := p.seeded[local] && p.seeded[peer]
 		canSeeFiles := p.usesFingerprints && areBothSeeded
 		if canSeeFiles && a.isGone() {
@@ -86,15 +87,17 @@ func (p *Pair) loadAccounts() {
 	}
 }
 
+// openAccount creates the account for user, and loads its checkpoint if there is one.
 func (p *Pair) openAccount(user string) *account {
 	a := &account{user: user, knownSince: time.Now()}
 	a.checkedAt = time.Now().Add(-rand.N(checkInterval)) // stagger the hourly checks
-	a.replicator, a.last = p.site.Open(user)
+	a.replicator, a.checkpoint = p.site.Open(user)
 	return a
 }
 
-// isGone reports whether the account can be forgotten: Dovecot neither lists
-// nor accepts the user, and the mailbox no longer exists on either server.
+// isGone reports whether the account can be forgotten. Dovecot must neither
+// list nor accept the user. In addition, either a job has archived the removed
+// user's mailbox, or the files no longer exist on either server.
 func (a *account) isGone() bool {
 	if a.isRunning {
 		return false
@@ -102,12 +105,13 @@ func (a *account) isGone() bool {
 	if !a.isUnlisted || !a.isDisabled() {
 		return false
 	}
-	if a.last.IsRemoved {
+	if a.checkpoint.IsRemoved {
 		return true
 	}
 
-	hasNoFiles := a.wasLocated() && a.seen == fingerprints{} && a.isUnmounted == [2]bool{}
-	wasInspected := a.startedWith == a.seen // a job has checked for leftover files since they vanished
+	// Both fingerprints are zero, and not because a disk is unmounted.
+	hasNoFiles := a.wasLocated() && a.fingerprints == fingerprints{} && a.isUnmounted == [2]bool{}
+	wasInspected := a.startFingerprints == a.fingerprints // a job has checked for leftover files since they vanished
 	return hasNoFiles && wasInspected
 }
 
@@ -115,4 +119,4 @@ func (a *account) isGone() bool {
 // that a zero fingerprint really means they're missing. It checks the peer's
 // location because jobs look that up last, and because the peer's roster
 // preserves it if this host is replaced.
-func (a *account) wasLocated() bool { return a.last.Locations[peer].Index != "" }
+func (a *account) wasLocated() bool { return a.checkpoint.Locations[peer].Index != "" }

@@ -30,7 +30,7 @@ func newAliasSite(t *testing.T, count int) *aliasSite {
 	s.play(t, 1)
 
 	s.paths["user00"] = "broken"
-	s.all[0].seen[local] += 1 << 32
+	s.all[0].fingerprints[local] += 1 << 32
 	return s
 }
 
@@ -61,7 +61,7 @@ func (s *aliasSite) play(t *testing.T, rounds int) (r Result) {
 
 func TestAliasThatMovesToAnExceptionIsNotSkipped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newAliasSite(t, 3*maxVerify)
+		s := newAliasSite(t, 3*maxLookupsPerRound)
 		s.play(t, 5)
 
 		movedAt := time.Now()
@@ -94,7 +94,7 @@ func TestAliasThatLeavesAnExceptionIsNotSkipped(t *testing.T) {
 
 func TestRoundsVerifyManyNamesInTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newAliasSite(t, 3*maxVerify).play(t, 20)
+		r := newAliasSite(t, 3*maxLookupsPerRound).play(t, 20)
 		if behind := time.Since(r.Through); behind != 2*testRound {
 			t.Errorf("the healthy names are %v behind", behind)
 		}
@@ -118,7 +118,7 @@ func TestSlowResponseDoesNotCloseTheLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(1)
 		slow := slowServer{cancelled: make(chan error, 1)}
-		p.servers, all[0].last.Locations[peer].Mail = slow, "/mail"
+		p.servers, all[0].checkpoint.Locations[peer].Mail = slow, "/mail"
 
 		p.verifyLocations(t.Context(), all, round{active: peer, began: time.Now()})
 		if !all[0].mayHaveMoved() {
