@@ -13,7 +13,7 @@ import (
 func (m *Member) proposeNext() {
 	for await.Sleep(m.ctx, 20*time.Millisecond) {
 		a, err := m.Propose(m.ctx, fsm.KindNext, struct{}{})
-		if err == nil && a.Refused == nil {
+		if err == nil && a.Rejected == nil {
 			m.log.Info("an entry of the next format was applied", "index", a.Index)
 			return
 		}
