@@ -42,7 +42,7 @@ func TestDelayBetweenPasses(t *testing.T) {
 		{"long pass that ended ten times its duration ago", pass{workTime: time.Minute, lastEntryAt: now - 10*time.Minute}, false},
 	} {
 		if got := c.last.isTooSoon(now); got != c.want {
-			t.Errorf("%s: mustWait is %v, want %v", c.name, got, c.want)
+			t.Errorf("%s: isTooSoon is %v, want %v", c.name, got, c.want)
 		}
 	}
 }

@@ -344,7 +344,7 @@ func TestProtocolWithoutListenerIsRejected(t *testing.T) {
 	}
 	_, err := dial(two, one, port.Raft)
 	if !errors.Is(err, port.ErrRejected) || !strings.Contains(err.Error(), "currently unavailable") {
-		t.Errorf("got error %v, want ErrRefused with the reason", err)
+		t.Errorf("got error %v, want ErrRejected with the reason", err)
 	}
 	echo(t, one, port.Raft) // a new listener is allowed after the old one is closed
 	c, err := dial(two, one, port.Raft)
@@ -364,7 +364,7 @@ func TestAcceptBacklogIsLimited(t *testing.T) {
 			t.Fatal(err)
 		}
 		if i == 64 && !errors.Is(err, port.ErrRejected) {
-			t.Fatalf("connection 65: %v, want ErrRefused", err)
+			t.Fatalf("connection 65: %v, want ErrRejected", err)
 		}
 	}
 	if _, err := l.Accept(); err != nil {

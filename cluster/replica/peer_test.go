@@ -194,7 +194,7 @@ func TestSlowPeerHasNoGraceUntilItsQueueIsHalfEmpty(t *testing.T) {
 	for i, want := range []bool{true, false, false, false} {
 		s.releaseFrames(items[i : i+1])
 		if s.updateSlow(false) != want {
-			t.Errorf("%d of 4 frames written: hasNoGrace is %v", i+1, !want)
+			t.Errorf("%d of 4 frames written: updateSlow returned %v", i+1, !want)
 		}
 	}
 	select {

@@ -132,7 +132,7 @@ func runCommand(ts *testscript.TestScript, args []string) int {
 	code := run(context.Background(), append([]string{"mailraft"}, args...), &scriptInput{ts: ts}, out, errs)
 	isForPeople := !slices.Contains(args, "-o")
 	if text := printed.String(); isForPeople && mail.LocalizeTimes(text, time.UTC) != text {
-		ts.Fatalf("the output has a time that did not pass formatTime or localizeSentence:\n%s", text)
+		ts.Fatalf("the output has a time that did not pass formatTime or localizeTimes:\n%s", text)
 	}
 	return code
 }

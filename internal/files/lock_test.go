@@ -36,7 +36,7 @@ func TestRootDoesNotUseTheDirectoryOfAnotherUser(t *testing.T) {
 	}
 	_, err := LockDir(dir)
 	if !errors.Is(err, ErrWrongOwner) || !strings.Contains(err.Error(), "owned by user 4321, but running as root") {
-		t.Errorf("got error %v, want ErrForeign with both users", err)
+		t.Errorf("got error %v, want ErrWrongOwner with both users", err)
 	}
 	if left, _ := os.ReadDir(dir); len(left) > 0 {
 		t.Errorf("these files were created: %v", left)
@@ -45,6 +45,6 @@ func TestRootDoesNotUseTheDirectoryOfAnotherUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := LockDir(dir); !errors.Is(err, ErrWrongOwner) {
-		t.Errorf("got error %v with a link to a file of root, want ErrForeign", err)
+		t.Errorf("got error %v with a link to a file of root, want ErrWrongOwner", err)
 	}
 }

@@ -11,8 +11,8 @@ import (
 // tests would notice, since nothing else compiles the variants.
 func TestVariantsMatchTheSource(t *testing.T) {
 	all := map[string][]Edit{
-		"Clock": Clock, "Disk": Disk, "Impatient": QuickAlerts, "ShortLog": ShortLog, "NextRelease": NextRelease,
-		"QuickErasure": QuickErasure, "WithoutDelimiters": WithoutDelimiters, "OtherFiles": ChangedHostFiles,
+		"Clock": Clock, "Disk": Disk, "QuickAlerts": QuickAlerts, "ShortLog": ShortLog, "NextRelease": NextRelease,
+		"QuickErasure": QuickErasure, "WithoutDelimiters": WithoutDelimiters, "ChangedHostFiles": ChangedHostFiles,
 	}
 	for name, edits := range all {
 		if _, err := Overlay(t.TempDir(), edits...); err != nil {

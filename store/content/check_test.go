@@ -124,7 +124,7 @@ func TestVerifySegmentDetectsCorruption(t *testing.T) {
 		t.Errorf("read %d bytes in %d of %d segments, found %v", read, segmentsRead, len(segments), bad)
 	}
 	if _, err := s.VerifySegment(0, func(int64) bool { return false }, nil); err == nil {
-		t.Error("ReadThrough continued after wait had returned false")
+		t.Error("VerifySegment continued after wait had returned false")
 	}
 }
 

@@ -405,7 +405,7 @@ func TestForget(t *testing.T) {
 			t.Error("Reconsider did not accept an intact copy")
 		}
 		if s.Revalidate(testID(1)) {
-			t.Error("Reconsider returned true for a copy that was not forgotten")
+			t.Error("Revalidate returned true for a copy that was not forgotten")
 		}
 		mustPut(t, s, 2, size)
 		d := new(Damage)
