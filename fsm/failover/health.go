@@ -92,6 +92,11 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 		if active >= 0 && records[active].LastHealthy != 0 {
 			r.DataThrough = min(r.DataThrough, records[active].LastHealthy)
 		}
+		// A server that was reverted to a snapshot passes its health checks,
+		// but may still be missing the mail delivered since then.
+		if revert := t.ServerOf(d.Name, r.Copy).Revert; revert.IsPending {
+			r.DataThrough = min(r.DataThrough, revert.SnapshotAt)
+		}
 	}
 
 	t.PutHealth(d.Name, records)

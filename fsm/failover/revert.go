@@ -52,12 +52,23 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 		// may already have run from it, so we can't trust the passive copies'
 		// times either. Clearing Exceptions discards any later times that were
 		// recorded for individual mailboxes.
+		isAffected := func(name string) bool { return name == r.Copy || r.Copy == d.Active }
 		for k := range d.Copies {
-			if x := &d.Copies[k]; x.Name == r.Copy || r.Copy == d.Active {
+			if x := &d.Copies[k]; isAffected(x.Name) {
 				x.DataThrough = min(x.DataThrough, snapshotAt)
 				d.ReplicationOf(x.Name).Exceptions = nil
 			}
 		}
+
+		// A live copy also gets a data-through time from its health checks.
+		health := t.Health(d.Name)
+		for k := range health {
+			if h := &health[k]; isAffected(h.Copy) {
+				h.DataThrough = min(h.DataThrough, snapshotAt)
+			}
+		}
+		t.PutHealth(d.Name, health)
+
 		recordProgress(t, &d)
 		t.PutDatabase(d)
 		result.Count++
