@@ -22,11 +22,12 @@ import (
 // these, or a directory above them, can become root.
 
 // CheckPermissions returns an error if another account can modify the hook, our
-// state or Dovecot's configuration. The error ends with a command that fixes it.
+// state or Dovecot's configuration. The error says how to fix it.
 func (l Layout) CheckPermissions() error {
 	paths := appendConfigPaths(nil, l.Config)
 	for _, dir := range []string{l.Server().OwnDir(), l.StateDir} {
-		paths = append(append(paths, dir), glob(dir+"/*")...)
+		// The pattern itself stands for files that could be added later.
+		paths = append(append(paths, dir, dir+"/*"), glob(dir+"/*")...)
 	}
 
 	// Skip the slot-N files. They are empty lock files that limit how many hook
@@ -41,8 +42,8 @@ func (l Layout) CheckPermissions() error {
 var includedFiles = regexp.MustCompile(`(?m)^[ \t]*!include(?:_try)?[ \t]+(\S+)`)
 
 // appendConfigPaths appends a config file to paths, followed by everything it
-// includes, directly or not, and the directories in which those files are
-// looked up.
+// includes, directly or not, and the include patterns themselves, which stand
+// for files that could be added later.
 func appendConfigPaths(paths []string, file string) []string {
 	if slices.Contains(paths, file) {
 		return paths
@@ -55,10 +56,10 @@ func appendConfigPaths(paths []string, file string) []string {
 		if !filepath.IsAbs(pattern) {
 			pattern = filepath.Join(filepath.Dir(file), pattern)
 		}
-		paths = append(paths, filepath.Dir(pattern))
 		for _, included := range glob(pattern) {
 			paths = appendConfigPaths(paths, included)
 		}
+		paths = append(paths, pattern) // last, or a plain file name would look already visited
 	}
 	return paths
 }
@@ -74,7 +75,8 @@ func glob(pattern string) []string {
 }
 
 // CheckPaths returns an error if an account other than root or the caller can
-// modify one of the paths or its parents. The paths need not exist.
+// modify one of the paths or its parents. The paths need not exist, as long as
+// no such account can create them.
 func CheckPaths(paths ...string) error {
 	audit := pathAudit{seen: map[string]bool{}}
 	for _, path := range paths {
@@ -92,16 +94,19 @@ func CheckPaths(paths ...string) error {
 		return fmt.Errorf("another account can modify %s and use that to become root; make sure that Dovecot's accounts keep "+
 			`read access, and run: %s; do chown root "$f"; chmod go-w "$f"; done`,
 			audit.writable[0], mail.ShellCommand("for f in", audit.writable...))
+	case len(audit.creatable) > 0: // don't suggest chmod, since the directory may be /tmp
+		return fmt.Errorf("another account can create %s and use that to become root; use a directory that only root can write to",
+			audit.creatable[0])
 	}
 	return nil
 }
 
 // pathAudit collects unsafe paths, parents first: files and directories that
-// another account can modify (writable), and symlinks that another account owns
-// (untrustedLinks).
+// another account can modify (writable), missing paths that it can create
+// (creatable), and symlinks that it owns (untrustedLinks).
 type pathAudit struct {
-	seen                     map[string]bool
-	writable, untrustedLinks []string
+	seen                                map[string]bool
+	writable, creatable, untrustedLinks []string
 }
 
 // visit audits path and all of its parents. If path is a symlink owned by root
@@ -115,7 +120,12 @@ func (a *pathAudit) visit(path string) {
 
 	info, err := os.Lstat(system.Path(path))
 	if err != nil {
-		return // the parent decides who can create it
+		// A sticky parent passes the audit, but only protects existing files.
+		dir := filepath.Dir(path)
+		if parent, err := os.Stat(system.Path(dir)); err == nil && parent.IsDir() && isWritableByOthers(dir, parent) {
+			a.creatable = append(a.creatable, path)
+		}
+		return
 	}
 	uid := int(info.Sys().(*syscall.Stat_t).Uid)
 	hasOtherOwner := uid != 0 && uid != os.Geteuid()

@@ -55,3 +55,33 @@ func TestPermissionsAllowTheRootGroup(t *testing.T) {
 		t.Error("write access through an ACL was accepted")
 	}
 }
+
+func TestPermissionsInStickyDirectory(t *testing.T) {
+	for include, isSafe := range map[string]bool{
+		"tmp/existing.conf":        true,
+		"tmp/private/*.conf":       true,
+		"tmp/private/missing.conf": true,
+		"tmp/missing.conf":         false,
+		"tmp/missing/x.conf":       false,
+		"tmp/*.conf":               false,
+		"link/*.conf":              false,
+	} {
+		dir := t.TempDir()
+		var l Layout
+		l.Config, l.StateDir = dir+"/dovecot.conf", dir+"/state"
+		writeWithMode(t, l.Config, "!include_try "+include+"\n", 0o644)
+		writeWithMode(t, dir+"/tmp/existing.conf", "", 0o644)
+		writeWithMode(t, dir+"/tmp/private/a.conf", "", 0o644)
+		if err := errors.Join(os.Chmod(dir+"/tmp", 0o777|os.ModeSticky), os.Symlink("tmp", dir+"/link")); err != nil {
+			t.Fatal(err)
+		}
+
+		err := l.CheckPermissions()
+		if (err == nil) != isSafe {
+			t.Errorf("%s: got %v, want safe = %t", include, err, isSafe)
+		}
+		if err != nil && strings.Contains(err.Error(), "chmod") {
+			t.Errorf("%s: the suggested command would break /tmp: %v", include, err)
+		}
+	}
+}
