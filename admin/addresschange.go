@@ -187,12 +187,13 @@ func (d *directoryPlan) checkAddresses() {
 				d.failObject(c.item.Kind, c.item.Name, err.Error())
 			}
 		}
+	}
 
+	// A mailbox can share its address with a group that forwards its mail.
+	// Removing that group doesn't remove the address as long as the mailbox
+	// stays. This needs a second pass, since the changes can be in any order.
+	for _, c := range d.addressChanges {
 		_, isMailbox := d.existingMailbox(c.key)
-		// A mailbox can share its address with a group that forwards its mail.
-		// Removing that group doesn't remove the address as long as the mailbox
-		// stays. changed is still being filled in, so this check assumes that
-		// the mailbox's change comes before the group's.
 		mailboxStays := isMailbox && !changed[command.ObjectName{Kind: ops.Mailbox, Name: c.key}]
 		if c.item.Kind == ops.Group && mailboxStays {
 			kept[c.key] = true

@@ -62,3 +62,31 @@ func TestVerificationWarnsIfPostmasterMailWouldBounce(t *testing.T) {
 		})
 	}
 }
+
+func TestRemovingGroupMemberRequiresForceInAnyOrder(t *testing.T) {
+	const ann = "ann@example.test"
+	mailbox, forwarding := api.ObjectName{Kind: ops.Mailbox, Name: ann}, api.ObjectName{Kind: ops.Group, Name: ann}
+	for _, tt := range []struct {
+		remove     []api.ObjectName
+		needsForce bool
+	}{
+		{remove: []api.ObjectName{mailbox, forwarding}, needsForce: true},
+		{remove: []api.ObjectName{forwarding, mailbox}, needsForce: true},
+		{remove: []api.ObjectName{forwarding}},
+	} {
+		b := admintest.New(t)
+		b.Must(command.KindDirectory, command.Directory{
+			Domains:   []api.Domain{{Name: "example.test", Kind: api.Accepted, Database: "DB1"}},
+			Mailboxes: []api.Mailbox{{Address: ann, Database: "DB1"}},
+			Groups: []api.AddressGroup{
+				{Address: ann, Members: []string{ann, "ann@away.test"}},
+				{Address: "all@example.test", Members: []string{ann}},
+			},
+		})
+
+		err := clientOf(t, newServer(b)).Post(t.Context(), "/v1/directory", nil, api.DirectoryRequest{Remove: tt.remove}, new(any))
+		if (err != nil) != tt.needsForce || err != nil && !strings.Contains(err.Error(), "all@example.test") {
+			t.Errorf("removing %v: got %v, want a refusal: %t", tt.remove, err, tt.needsForce)
+		}
+	}
+}
