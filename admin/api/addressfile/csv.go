@@ -34,8 +34,8 @@ func (r *reader) readCSV(content []byte) {
 
 	c := csv.NewReader(bytes.NewReader(content))
 	c.Comma = detectSeparator(content)
-	c.FieldsPerRecord = -1 // allow rows of different lengths
-	c.TrimLeadingSpace = true
+	c.FieldsPerRecord = -1               // allow rows of different lengths
+	c.TrimLeadingSpace = c.Comma != '\t' // trimming tabs would swallow empty cells
 
 	var columns map[string]int // nil until the first row has been read
 	var header []string        // nil if the file has no header row
@@ -114,7 +114,7 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 	for i, text := range rest {
 		name := fmt.Sprint("column ", i+1)
 		if i < len(header) {
-			name = strings.ToLower(header[i])
+			name = strings.ToLower(strings.TrimSpace(header[i]))
 		}
 		x.others[name] = append(x.others[name], splitCell(text)...)
 	}
