@@ -64,7 +64,7 @@ func SetPassword(path, name, password string) error {
 		if i < 0 {
 			return nil, ErrNoUser
 		}
-		e, err := parseEntry(lines[i])
+		e, err := parseEntry(strings.TrimSuffix(lines[i], "\r"))
 		if err != nil {
 			return nil, err
 		}

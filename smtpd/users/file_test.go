@@ -64,6 +64,19 @@ func TestFileAuthenticates(t *testing.T) {
 	}
 }
 
+func TestSetPasswordInFileWithCRLF(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "users")
+	line := formatLine(User{Name: "anna", Senders: []string{"*"}}, "one")
+	if err := os.WriteFile(path, []byte(line+"\r\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := SetPassword(path, "anna", "two"); err != nil {
+		t.Fatal(err)
+	}
+	f, _ := openFile(t, path)
+	expectLogin(t, f, "anna", "two", nil)
+}
+
 func TestFileIsReloadedAfterChange(t *testing.T) {
 	path := newFile(t)
 	f, _ := openFile(t, path)
