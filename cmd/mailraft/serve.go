@@ -1,6 +1,7 @@
 package main
 
 import (
+	"math"
 	"os"
 	"runtime"
 	"runtime/debug"
@@ -101,12 +102,17 @@ var heapTuning sync.Once
 // tuneGarbageCollector tunes the garbage collector to run less often than by
 // default. Our live heap is small (tens of megabytes, mostly caches), but every
 // message allocates heavily. If maxMemory is positive, the soft memory limit is
-// set to 90% of that many bytes. $GOGC and $GOMEMLIMIT take precedence.
+// set to 90% of that many bytes. Otherwise, any limit from before a reload is
+// removed. $GOGC and $GOMEMLIMIT take precedence.
 func tuneGarbageCollector(maxMemory int64) {
 	if os.Getenv("GOGC") == "" {
 		heapTuning.Do(func() { adaptGCPercent(0) })
 	}
-	if os.Getenv("GOMEMLIMIT") == "" && maxMemory > noMemoryLimit {
-		debug.SetMemoryLimit(maxMemory / 10 * 9)
+	if os.Getenv("GOMEMLIMIT") == "" {
+		limit := int64(math.MaxInt64) // the runtime's default
+		if maxMemory > noMemoryLimit {
+			limit = maxMemory / 10 * 9
+		}
+		debug.SetMemoryLimit(limit)
 	}
 }
