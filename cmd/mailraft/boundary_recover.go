@@ -47,9 +47,16 @@ func recoverBoundary(s *session, cfg config.Config) error {
 	if err != nil && !errors.Is(err, recovery.ErrNotConfirmed) {
 		return err
 	}
+	return reportRecovery(s, cfg, report, err)
+}
 
+// reportRecovery prints the report and the next steps, and returns the
+// command's result. err is nil, or says why the recovery wasn't confirmed.
+func reportRecovery(s *session, cfg config.Config, report recovery.Recovery, err error) error {
+	// Even if the report can't be written, say whether the recovery took place.
+	var writeErr error
 	if s.output == outputJSON {
-		err = errors.Join(err, writeJSON(s.out, report))
+		writeErr = writeJSON(s.out, report)
 	} else {
 		printRecovery(s.screen, report)
 	}
@@ -70,9 +77,9 @@ func recoverBoundary(s *session, cfg config.Config) error {
 	case s.isDryRun:
 		s.errs.println("dry run: no changes made")
 	case err != nil:
-		return exit{exitNotAllowed, err}
+		return exit{exitNotAllowed, errors.Join(err, writeErr)}
 	}
-	return nil
+	return writeErr
 }
 
 // newWarningLog returns a logger for offline commands. It prints warnings and
