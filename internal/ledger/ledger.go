@@ -98,9 +98,9 @@ type Audit struct {
 	Lost       []string // markers of acknowledged messages not found in any mailbox
 	Corrupted  []string // markers of messages whose content was altered
 	Duplicates int      // extra copies beyond the first of each message
-	// Explained is how many of the Duplicates belong to messages that we sent
-	// more than once, after a lost reply or a temporary failure. Those may not
-	// be the server's fault.
+	// Explained is how many of the Duplicates may not be the server's fault,
+	// because we sent the message again after a lost reply or a temporary
+	// failure. Each retry explains at most one.
 	Explained      int
 	Unacknowledged int // messages that were delivered but never acknowledged
 }
@@ -157,7 +157,7 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 		if n > 1 {
 			a.Duplicates += n - 1
 			if e.Attempts > 1 {
-				a.Explained += n - 1
+				a.Explained += min(n, e.Attempts) - 1
 			}
 		}
 	}
