@@ -195,7 +195,8 @@ func CheckOwner(dir string) error {
 	hasOtherOwner := ok && int(stat.Uid) != os.Geteuid()
 	isShared := info.Mode().Perm()&0o077 != 0
 	if hasOtherOwner || isShared {
-		return fmt.Errorf("%s is readable by other users or owned by another user", path)
+		return fmt.Errorf("%s is readable by other users or owned by another user, and renewing it would lock them out; "+
+			"enroll each user separately with \"mailraft boundary enroll\"", path)
 	}
 	return nil
 }
