@@ -213,7 +213,7 @@ func (f *FSM) begin() *tables.Tx {
 // commit makes t's changes visible, updates the in-memory state derived from
 // the rows, and wakes anyone waiting on Changed.
 func (f *FSM) commit(t *tables.Tx) {
-	defer f.freed.Add(t.Freed)
+	defer f.freed.Add(t.FreedContents)
 	t.Put(tables.AppliedKey, t.At)
 	if s := t.Settings(); s != f.settings.Load() {
 		f.settings.Store(nil) // don't let a view pair new rows with old settings

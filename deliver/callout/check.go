@@ -12,9 +12,10 @@ import (
 )
 
 // Verifying recipients is pointless if the server accepts every address. This
-// file detects such catch-all servers by querying a made-up recipient. That
-// happens when an administrator enables verification (Check), and before newly
-// verified recipients are stored in the replicated state (filterShareable).
+// file detects such catch-all servers by querying a made-up recipient. We run
+// that test when an administrator enables verification (Check), and before
+// newly verified recipients are stored in the replicated state
+// (filterShareable).
 
 // checkTimeout is the time limit for a check. It's short because an
 // administrator may be waiting.
@@ -70,8 +71,8 @@ func randomName() string { return "no-such-user-" + strings.ToLower(rand.Text()[
 //   - The server must reject a made-up user in the same domain.
 //   - For a subaddress such as anna+lists@example.org, it must also accept a
 //     made-up detail (the part after "+") for the same user. All of anna's
-//     subaddresses share one record, so storing this one vouches for all of
-//     them.
+//     subaddresses share one record, so storing any one of them vouches for the
+//     rest.
 //
 // After an inconclusive result, the server isn't queried again during this
 // call.
@@ -79,8 +80,8 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 	ctx, cancel := context.WithTimeout(v.ctx, checkTimeout)
 	defer cancel()
 
-	domains := map[string]result{}  // result for a made-up recipient, by server and domain
-	skipServer := map[string]bool{} // servers that gave an inconclusive result
+	domainResults := map[string]result{} // result for a made-up recipient, by server and domain
+	skipServer := map[string]bool{}      // servers that gave an inconclusive result
 	for _, c := range candidates {
 		a, err := mail.ParseAddress(c.Address)
 		if err != nil {
@@ -92,8 +93,9 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 		}
 
 		if c.Rejection != "" || r.wasAccepted() {
-			// Only an acceptance of a new recipient adds a record to the state.
-			// This just updates an existing one, so no check is needed.
+			// The made-up queries are only needed before adding a record to the
+			// state. A rejection never adds one, and a recipient that was
+			// accepted before already has one.
 			ready = append(ready, c)
 			continue
 		}
@@ -103,19 +105,29 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 		}
 
 		key := r.Server + " " + directory.DomainKey(a.Domain)
-		if _, checked := domains[key]; !checked {
-			domains[key] = v.checkDomain(ctx, &r, a.Domain)
+		if _, checked := domainResults[key]; !checked {
+			domainResults[key] = v.checkDomain(ctx, &r, a.Domain)
 		}
-		got := domains[key]
-		want := missing // a made-up user must be rejected
-		if detail, ok := directory.ReplaceDetail(a, randomName()); ok && got == missing {
-			c.Address = detail.String()
-			_, got, _ = v.queryOnce(ctx, r.Server, c.Address)
-			want = exists // a made-up detail must be accepted
+		// The candidate is shared if the last made-up query has the required
+		// result. That's the query for a made-up user, unless the server
+		// rejected that user and the candidate is a subaddress. In that case,
+		// we go on to query a made-up detail.
+		probeResult := domainResults[key]
+		required := missing // a made-up user must be rejected
+		if madeUp, ok := directory.ReplaceDetail(a, randomName()); ok && probeResult == missing {
+			// Share the made-up subaddress in place of the original. Members
+			// use the stored address when they recheck the record, so they'll
+			// keep testing that the server accepts any detail, not just the one
+			// that a client happened to use.
+			c.Address = madeUp.String()
+			_, probeResult, _ = v.queryOnce(ctx, r.Server, c.Address)
+			required = exists // a made-up detail must be accepted
 		}
 
-		switch got {
-		case want:
+		// If neither case matches, the server failed the test and the candidate
+		// is dropped.
+		switch probeResult {
+		case required:
 			ready = append(ready, c)
 		case inconclusive:
 			skipServer[r.Server] = true
@@ -126,8 +138,9 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 }
 
 // checkDomain queries r's server for a made-up recipient in domain and returns
-// the result. If the server accepts it, that's recorded as an anomaly, which
-// Problems reports to the administrator.
+// the result. If the server accepts it, we record an anomaly, which makes
+// Problems warn the administrator that the server accepts every address. A
+// rejection clears that warning.
 func (v *Verifier) checkDomain(ctx context.Context, r *Recipient, domain string) result {
 	_, res, _ := v.queryOnce(ctx, r.Server, randomRecipient(domain))
 	key := directory.DomainKey(domain)
@@ -137,6 +150,7 @@ func (v *Verifier) checkDomain(ctx context.Context, r *Recipient, domain string)
 	case exists:
 		v.ensureServer(r).setAnomaly(key, exists)
 	case missing:
+		// exists selects the anomaly to clear: "accepts every address".
 		v.ensureServer(r).clearAnomaly(key, exists)
 	}
 	return res

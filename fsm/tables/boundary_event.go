@@ -11,9 +11,12 @@ import (
 )
 
 // This file stores the cluster's audit log, which records what happened and who
-// changed what. Each Raft log entry adds at most one row, and rows are kept for
-// a year. A flapping network can generate a flood of events, so the number of
-// rows containing only such events is also capped.
+// changed what. The cluster is called a boundary in code, so a "boundary event"
+// is simply a cluster event.
+//
+// Each Raft log entry adds at most one row (BoundaryEvents), and rows are kept
+// for a year. A flapping network can generate a flood of events, so the number
+// of rows containing only such events is also capped.
 
 // BoundaryEvent is a cluster event or an administrator's change to an object.
 // It refers to members and databases by name instead of ID because it can
@@ -26,10 +29,15 @@ type BoundaryEvent struct {
 	Action ops.Op            `cbor:"4,keyasint,omitempty"` // the administrator's operation
 	From   string            `cbor:"5,keyasint,omitempty"` // old value
 	To     string            `cbor:"6,keyasint,omitempty"` // new value
-	// Count depends on Kind. For example, it's the number of messages for
-	// BoundaryTakeover, the resubmit request number for BoundaryActivate, and
-	// the duration in seconds for BoundaryOutage.
-	Count  int    `cbor:"7,keyasint,omitempty"`
+	// Count is a number whose meaning depends on Kind:
+	//
+	//   - BoundaryTakeover: how many messages were reassigned
+	//   - BoundaryActivate: the ID of the resubmit request
+	//   - BoundaryOutage: the duration in seconds
+	Count int `cbor:"7,keyasint,omitempty"`
+	// By and Reason say who caused this event and why. If empty, they default
+	// to the row's (BoundaryEvents.By and Reason). For example, a member's join
+	// sets By here to credit whoever created its token.
 	By     string `cbor:"8,keyasint,omitempty"`
 	Reason string `cbor:"9,keyasint,omitempty"`
 	// Detail is set for a BoundaryActivate event. It explains how far back mail
@@ -62,9 +70,12 @@ const (
 	BoundaryRequest       BoundaryEventKind = "request"  // an administrator created a resubmit request
 	BoundaryToken         BoundaryEventKind = "token"    // an administrator created a join token
 	BoundaryCA            BoundaryEventKind = "ca"       // a CA rotation step
-	BoundaryRecovered     BoundaryEventKind = "recovered"
-	BoundaryRestored      BoundaryEventKind = "restored"
-	BoundaryRollback      BoundaryEventKind = "rollback" // a majority of the members was rolled back to older disks
+	// BoundaryRecovered means that the cluster was rebuilt from one surviving
+	// member after the others were lost.
+	BoundaryRecovered BoundaryEventKind = "recovered"
+	// BoundaryRestored means that the cluster was restored from a backup.
+	BoundaryRestored BoundaryEventKind = "restored"
+	BoundaryRollback BoundaryEventKind = "rollback" // a majority of the members was rolled back to older disks
 )
 
 // frequentKinds are the events that a flapping network or server can generate
@@ -84,9 +95,11 @@ const (
 // BoundaryEvents is a row of the audit log. It holds the events caused by one
 // Raft log entry.
 type BoundaryEvents struct {
-	Index   uint64          `cbor:"-"` // log index, stored in the key
-	At      mail.Time       `cbor:"1,keyasint"`
-	By      string          `cbor:"2,keyasint,omitempty"` // the administrator who proposed the entry, if any
+	Index uint64    `cbor:"-"` // log index, stored in the key
+	At    mail.Time `cbor:"1,keyasint"`
+	// By and Reason are the administrator who proposed the entry, if any, and
+	// the reason they gave. They apply to every event that doesn't set its own.
+	By      string          `cbor:"2,keyasint,omitempty"`
 	Reason  string          `cbor:"3,keyasint,omitempty"`
 	Events  []BoundaryEvent `cbor:"4,keyasint,omitempty"`
 	Omitted int             `cbor:"5,keyasint,omitempty"` // number of changed objects left out of Events
@@ -96,9 +109,10 @@ type BoundaryEvents struct {
 	Nonce uint64 `cbor:"6,keyasint,omitempty"`
 }
 
-// isFrequent reports whether the row counts toward MaxFrequentEvents. Rows
-// caused by an administrator never do.
-func (e *BoundaryEvents) isFrequent() bool {
+// countsTowardLimit reports whether the row counts toward MaxFrequentEvents. It
+// does if all its events are of frequentKinds. Rows caused by an administrator,
+// which have a Nonce, never count.
+func (e *BoundaryEvents) countsTowardLimit() bool {
 	isRare := func(event BoundaryEvent) bool { return !slices.Contains(frequentKinds, event.Kind) }
 	return e.Nonce == 0 && !slices.ContainsFunc(e.Events, isRare)
 }
@@ -132,7 +146,7 @@ func (t *Tx) AddEvent(e BoundaryEvent) { t.Events = append(t.Events, e) }
 // n evicts number n-MaxFrequentEvents.
 func (t *Tx) PutBoundaryEvents(e BoundaryEvents) {
 	t.Put(Tab(tabEvents).U64(e.Index), e)
-	if !e.isFrequent() {
+	if !e.countsTowardLimit() {
 		return
 	}
 	// Continue from the last key's sequence number, which follows the two-byte

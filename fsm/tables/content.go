@@ -60,7 +60,7 @@ func (t *Tx) dropContent(m *Message) {
 		return
 	}
 	t.Delete(contentKey(id))
-	t.Freed++
+	t.FreedContents++
 	if row.First.Time() >= t.Ago(SubmissionRetention) {
 		t.PutSubmitted(id, Submitted{At: t.Now(), ID: row.First})
 	}

@@ -19,13 +19,18 @@ import (
 // Tx also records side effects that the rest of the member needs to know about,
 // and invalidates the CachedSettings and ScanStarts caches when the underlying
 // rows change.
+//
+// At, MessagesCreated, RecipientsRead and Events describe only the current log
+// entry, and start afresh with the next one. FreedContents, Scheduled,
+// SafetyNetChanges and DirectoryChanged accumulate over the whole batch, and
+// are acted on when it's committed.
 type Tx struct {
 	Tables
 	Batch            *state.Batch
 	At               Applied           // position and time of the entry being applied
 	MessagesCreated  int               // messages created by the current entry; numbers their IDs
 	RecipientsRead   int               // recipients in the messages opened by the current entry; see BudgetExhausted
-	Freed            int64             // message contents left unreferenced by this batch, which members can delete
+	FreedContents    int64             // number of message contents that lost their last reference, and so can be deleted
 	Scheduled        []Key             // delivery attempts scheduled by this batch, as TabDue keys
 	SafetyNetChanges []SafetyNetChange // deliveries added to or removed from the Safety Net by this batch
 
@@ -35,10 +40,15 @@ type Tx struct {
 
 	row bytes.Buffer // encoding buffer for Put
 
-	// ScanStarts caches where to start scanning each time-ordered index.
-	// Writing a key dated in the past invalidates it, in which case Set
-	// replaces it with nil. That disables the cache for the rest of the batch,
-	// and tells the state machine to clear its own after the commit.
+	// ScanStarts maps each time-ordered index to a time before which it has no
+	// keys, so that scans can start there instead of stepping over deleted keys
+	// (see starts.go). The map belongs to the state machine and outlives the
+	// transaction.
+	//
+	// A scan could miss a new key that's dated in the past, so writing one
+	// makes Set change this field to nil. That disables the cache for the rest
+	// of the batch, and tells the state machine to empty the map after the
+	// commit.
 	ScanStarts ScanStarts
 }
 
@@ -68,6 +78,8 @@ func (t *Tx) Set(k Key, value []byte) {
 	if isBackdated(k, t.Now()) {
 		t.ScanStarts = nil
 	}
+	// Every key starts with 'r' and a letter that identifies its table (see
+	// Tab). TabDue is the index of pending delivery attempts.
 	if k[1] == TabDue {
 		t.Scheduled = append(t.Scheduled, k)
 	}
@@ -91,12 +103,14 @@ func (t *Tx) DeleteRange(low, high Key) {
 // DirectoryChanged, which makes members recheck the destinations of queued
 // mail.
 func (t *Tx) invalidateSettings(k Key) {
-	switch k[1] { // k[1] is the table; in the directory, k[2] is the kind of row
+	switch k[1] { // k[1] identifies the table; in the directory, k[2] identifies the kind of row
 	case tabDirectory:
-		if k[2] == dirGroupVersion || k[2] == dirRejection { // not cached
+		if k[2] == dirGroupVersion || k[2] == dirRejection { // group versions and rejected imports aren't cached
 			return
 		}
 		t.CachedSettings = nil
+		// A next-hop row only holds the settings for connecting to a server, so
+		// it can't change where mail goes.
 		t.DirectoryChanged = t.DirectoryChanged || k[2] != dirNextHop
 	case tabParam, tabBoundary, tabMember, tabSuspension, tabDatabase:
 		t.CachedSettings = nil

@@ -64,16 +64,16 @@ func (h *host) configureServer(steps ...func() error) error {
 		}
 	}
 
-	// The branches differ only in order. detectTransports records how Postfix
+	// The branches differ only in order. recordRoutes records how Postfix
 	// delivers to Dovecot, and normally comes first because connectMember uses
 	// the result. However, it fails unless Dovecot is listening for LMTP. If an
 	// earlier run moved the client ports to HAProxy but Dovecot has since lost
 	// our settings, moveClientPorts must restore them first.
 	wasConnected := len(h.dovecot.Moved) > 0
 	if wasConnected && h.checkLMTPListening() != nil {
-		steps = append(steps, h.connectMember, h.moveClientPorts, h.detectTransports, h.save)
+		steps = append(steps, h.connectMember, h.moveClientPorts, h.recordRoutes, h.save)
 	} else {
-		steps = append(steps, h.detectTransports, h.save, h.connectMember, h.moveClientPorts)
+		steps = append(steps, h.recordRoutes, h.save, h.connectMember, h.moveClientPorts)
 	}
 
 	return h.withServiceStopped(append(steps, h.writeActiveURL, h.connectPostfix, h.finishPairing)...)
@@ -269,7 +269,7 @@ func (h *host) connectMember() error {
 	}
 
 	// Serve health checks on all addresses. Relaying is only needed if
-	// detectTransports has found Postfix settings for us to redirect.
+	// recordRoutes has found Postfix settings for us to redirect.
 	err := h.memberConfig.Set("http.listen", ":"+h.HTTPPort)
 	if len(h.saved.Postfix) > 0 {
 		err = errors.Join(err, h.memberConfig.SetList("smtp.relay-networks", addTrusted(smtp.RelayNetworks)),

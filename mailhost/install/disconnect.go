@@ -50,7 +50,7 @@ func (h *host) disconnect() error {
 		steps = []func() error{h.disableService, h.disconnectPostfix, h.awaitDelivery}
 	}
 
-	if err := runSteps(append(steps, h.closeDSNPort)...); err != nil {
+	if err := runSteps(append(steps, h.closeBouncePort)...); err != nil {
 		return errors.Join(err, h.resumeService())
 	}
 

@@ -28,15 +28,19 @@ import (
 //
 //  1. Init creates the cluster on the first server and prints a token for each
 //     of the other hosts. It doesn't change any other program.
-//  2. Join adds the witness and then the second server, which it also connects.
-//  3. Connect pairs and connects the first server. This is the only step that
-//     interrupts users.
+//  2. Join adds the witness and then the second server. It also connects that
+//     server, meaning that it routes deliveries and mail clients through
+//     mailraft.
+//  3. Connect (host.go, connect.go) connects the first server. This is the only
+//     step that interrupts users.
 //
-// Any step can be rerun after a failure, because the outstanding work is saved
-// in hostconfig.HostFile. That record is called the pairing (h.saved.Pairing).
-// It holds the shared secret, the ports and this server's role until Connect
-// has applied them to Dovecot. Its AddsDatabase field is set only on the server
-// that ran Init.
+// Any step can be rerun after a failure, because the outstanding work is kept
+// in h.saved, which is stored in hostconfig.HostFile. That record is called the
+// pairing (h.saved.Pairing). It holds the shared secret, the ports and this
+// server's role until connecting has applied them to Dovecot (pairDovecot).
+//
+// The local member gets its name when it creates or joins a cluster, so an
+// empty h.memberConfig.Values.Name means that this host has no member yet.
 
 // Names and ports for the standard topology.
 const (
@@ -63,6 +67,7 @@ func Init(ctx context.Context, o Options, second string) error {
 		return errors.New(`this server is already set up; run "mailraft host connect" to repair its configuration, ` +
 			`or "mailraft host replace" to replace the other server`)
 	}
+	// Only Init sets AddsDatabase, so a pairing without it was left by Join.
 	if earlier := h.saved.Pairing; earlier != nil && !earlier.AddsDatabase {
 		return errors.New(`this server has already started joining a cluster; rerun "mailraft host join", or ` + startOverHint)
 	}
@@ -82,6 +87,8 @@ func Init(ctx context.Context, o Options, second string) error {
 	if earlier := h.saved.Pairing; earlier != nil && !h.dovecot.HasSiteSecret {
 		pairing.Secret = earlier.Secret
 	}
+	// The first server runs replication, and will add the mailbox database to
+	// the cluster when it's connected.
 	pairing.IsDriver, pairing.AddsDatabase = true, true
 	h.saved.Pairing, h.saved.Database = pairing, defaultDatabase
 	h.saved.Servers = hostconfig.Servers{{Copy: firstCopy, Addr: own}, {Copy: secondCopy, Addr: second}}
@@ -100,7 +107,7 @@ func Init(ctx context.Context, o Options, second string) error {
 	if err := h.save(); err != nil {
 		return err
 	}
-	if err := h.createMember(MemberOptions{Address: own, SMTPListen: ":" + h.SMTPPort, Parameters: parameters}); err != nil {
+	if err := h.setUpMember(MemberOptions{Address: own, SMTPListen: ":" + h.SMTPPort, Parameters: parameters}); err != nil {
 		return err
 	}
 	return runSteps(h.readMemberConfig, h.readStatus, h.revokeMemberTokens, h.printInvitations)
@@ -210,7 +217,9 @@ func Join(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	if !h.hasClonedMember(invited, own) { // a member inherited from a disk clone may never finish starting
+	// Don't wait for a member inherited from a disk clone, because it may never
+	// finish starting.
+	if !h.hasClonedMember(invited, own) {
 		if err := h.awaitRestart(); err != nil {
 			return err
 		}
@@ -226,8 +235,9 @@ func Join(ctx context.Context, o Options) error {
 // joinAsWitness finishes [Join] on the witness. own is this host's IP address,
 // and failures holds the preflight errors found so far.
 func (h *host) joinAsWitness(invited invitation, own string, failures error) error {
-	// Every invitation lists the servers from the second server's point of
-	// view, so Self is the second server even here.
+	// The witness must not be the host that was chosen as the second server. An
+	// invitation lists that server first, and Self simply returns the first
+	// entry, so here it doesn't mean this host.
 	if own == invited.Servers.Self().Addr {
 		return fmt.Errorf(`this token is for the witness, but "mailraft host init" specified %s as the second server; `+
 			"paste the other token, or rerun that command with the correct address", own)
@@ -239,7 +249,7 @@ func (h *host) joinAsWitness(invited invitation, own string, failures error) err
 		return h.endDryRun()
 	}
 
-	if err := h.createMember(MemberOptions{Address: own, Peer: invited.Member, Token: invited.Token}); err != nil {
+	if err := h.setUpMember(MemberOptions{Address: own, Peer: invited.Member, Token: invited.Token}); err != nil {
 		return err
 	}
 	h.println(`This host is now the witness. Next, run "mailraft host join" on the second server.`)
@@ -271,8 +281,10 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 		h.saved.Postfix, h.saved.AddsOriginalTo = invited.Postfix, invited.AddsOriginalTo
 	}
 
-	// This server may be a disk clone of the other one. Skip the checks for
-	// cloned mail once it has its own member, because its mail is then its own.
+	// This server may have been built by cloning the other one's disk. Check
+	// for inherited mail if it has the other server's member (isClone) or no
+	// member yet. Otherwise this is a rerun, and any mail here is its own.
+	//
 	// Check the queue before checkServer, so that the admin reads about it
 	// before any advice to start Postfix.
 	isClone := h.hasClonedMember(invited, own)
@@ -280,7 +292,7 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 		failures = errors.Join(failures, h.checkClonedQueue(), h.checkClonedMailboxes(invited, own))
 	}
 	failures = errors.Join(failures, h.checkServer())
-	if !isClone { // otherwise, retiring the cloned member will free the ports
+	if !isClone { // a cloned member may be using the ports, but the admin has to stop it anyway
 		failures = errors.Join(failures, h.checkMemberPorts())
 	}
 	if err := reportPreflight(failures); err != nil {
@@ -296,7 +308,7 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 		return err
 	}
 	member := MemberOptions{Address: own, SMTPListen: ":" + h.SMTPPort, Peer: invited.Member, Token: invited.Token}
-	if err := h.createMember(member); err != nil {
+	if err := h.setUpMember(member); err != nil {
 		return err
 	}
 	if err := runSteps(h.readMemberConfig, h.readStatus, h.connect); err != nil {
@@ -305,15 +317,17 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 	return nil
 }
 
-// createMember creates and starts the local member. It sets o.Hostname only if
-// the system has no fully qualified name for the member to use by default.
-func (h *host) createMember(o MemberOptions) error {
+// setUpMember does the preparation that Init and Join share, and then calls the
+// Options.CreateMember callback to create and start the local member. It sets
+// o.Hostname only if the system has no fully qualified name for the member to
+// use by default.
+func (h *host) setUpMember(o MemberOptions) error {
 	if name, isFromPostfix := h.detectFQDN(); isFromPostfix {
 		o.Hostname = name
 	}
 
 	// A disk clone inherits this file, which would make "host is-active" report
-	// the original server's state. Remove it unless the member already exists.
+	// the original server's state. Remove it if this host has no member yet.
 	if h.memberConfig.Values.Name == "" {
 		if err := system.RemoveAll(hostconfig.ActiveURLFile); err != nil {
 			return err
@@ -336,6 +350,10 @@ func (h *host) detectFQDN() (name string, isFromPostfix bool) {
 
 // pairDovecot applies our settings and the secret to Dovecot, and saves whether
 // this server is the driver.
+//
+// h.dovecot is only a snapshot of Dovecot's configuration, so it's read twice:
+// first so that we start from the current settings, and again so that later
+// steps see our changes.
 func (h *host) pairDovecot() error {
 	o := h.setupOptions()
 	return runSteps(h.readDovecot,

@@ -80,7 +80,7 @@ func (h *host) checkServer() error {
 		noPostfix = errors.New("the Postfix service is not running; run: systemctl start postfix")
 	}
 
-	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.portsErr, h.checkDovecot(), h.checkTransports())
+	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.portsErr, h.checkDovecot(), h.checkRoutes())
 }
 
 // checkDovecot checks that Dovecot can be configured. During an installation or

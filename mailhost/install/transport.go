@@ -24,32 +24,41 @@ import (
 // This file reroutes Postfix's mailbox deliveries from Dovecot to the members,
 // and restores the original routing on disconnect.
 //
-// A route is one way in which Postfix delivers to Dovecot, such as
-// virtual_transport. h.saved.Postfix holds the original values of the main.cf
-// parameters that we change. If it's empty, we haven't found any routes on this
-// server, and there is nothing to connect or restore.
+// A transport is Postfix's term for a delivery method, such as
+// "lmtp:unix:private/dovecot-lmtp". A route is a setting, such as
+// virtual_transport, that selects a transport leading to Dovecot. We point
+// every route at our own transport, which delivers to the local member
+// (h.Servers.Self) or else to the other server's (h.Servers.Peer).
+//
+// h.saved.Postfix holds the original values of the main.cf parameters that we
+// change. They come from recordRoutes or from the other server's invitation. If
+// it's empty, we leave Postfix alone. Having no routes is only allowed if the
+// member receives mail on port 25 itself.
 //
 // Some sites have a content filter, such as spampd, between Postfix and
 // Dovecot. It stays in the path, so the admin has to point it at the member
 // instead.
 
-// checkTransports returns every problem that would prevent connecting Postfix.
+// checkRoutes returns every problem that would prevent connecting Postfix.
 // It changes nothing and doesn't need a running member.
-func (h *host) checkTransports() error {
+func (h *host) checkRoutes() error {
 	if !postfix.IsRunning(h.ctx) {
 		return nil
 	}
 
 	users, _ := h.listRecipients() // checkDovecot reports any error
 	routes, err := postfix.DetectRoutes(h.ctx, users, h.dovecot.ListLMTPPorts())
-	noTransport := h.isBehindPostfix() && len(routes.Originals)+len(h.saved.Postfix) == 0
-	if err == nil && noTransport {
-		err = errNoTransport
+	// routes.Originals only has the routes that still lead to Dovecot. Those
+	// that an earlier run redirected are in h.saved.Postfix.
+	hasNoRoute := h.isBehindPostfix() && len(routes.Originals)+len(h.saved.Postfix) == 0
+	if err == nil && hasNoRoute {
+		err = errNoRoute
 	}
 
 	// The members deliver to the lowercase form of an address, so check that
 	// this works for every user. Do so only during the initial installation,
-	// because one new user must not block a repair or a replacement.
+	// when nothing has been saved yet, because one new user must not block a
+	// repair or a replacement.
 	if len(routes.Originals) > 0 && len(h.saved.Postfix) == 0 {
 		err = errors.Join(err, h.dovecot.CheckLowerCase(h.ctx, users))
 	}
@@ -59,7 +68,7 @@ func (h *host) checkTransports() error {
 	return errors.Join(err, h.dovecot.CheckLMTP(h.ctx, routes.Samples, routes.Delimiters), postfix.CheckBouncePort(h.ctx))
 }
 
-var errNoTransport = errors.New("the Postfix service is stopped or does not deliver to Dovecot on this host; " +
+var errNoRoute = errors.New("the Postfix service is stopped or does not deliver to Dovecot on this host; " +
 	"start it and set virtual_transport or mailbox_transport")
 
 // listRecipients returns Dovecot's users. postfix.DetectRoutes uses the first
@@ -89,10 +98,10 @@ func (h *host) detectRoutes() (postfix.Routes, error) {
 	return routes, nil
 }
 
-// detectTransports finds the Postfix parameters that deliver to Dovecot and
-// adds their values to h.saved.Postfix, alongside those saved by an earlier run
-// or by the other server.
-func (h *host) detectTransports() error {
+// recordRoutes finds the Postfix parameters that deliver to Dovecot and adds
+// their values to h.saved.Postfix, alongside those saved by an earlier run or
+// by the other server.
+func (h *host) recordRoutes() error {
 	if postfix.IsRunning(h.ctx) {
 		routes, err := h.detectRoutes()
 		if err != nil {
@@ -112,7 +121,7 @@ func (h *host) detectTransports() error {
 		h.saved.AddsOriginalTo = h.saved.AddsOriginalTo || routes.AddsOriginalTo
 	}
 	if h.isBehindPostfix() && len(h.saved.Postfix) == 0 {
-		return errNoTransport
+		return errNoRoute
 	}
 	return nil
 }
@@ -129,7 +138,8 @@ func (h *host) checkLMTPListening() error {
 }
 
 // connectPostfix configures Postfix to deliver to the local member, falling
-// back to the other server's.
+// back to the other server's. It does nothing if recordRoutes found no routes
+// to redirect.
 func (h *host) connectPostfix() error {
 	if len(h.saved.Postfix) == 0 {
 		return nil
@@ -139,8 +149,10 @@ func (h *host) connectPostfix() error {
 		return err
 	}
 	routes.AddsOriginalTo = h.saved.AddsOriginalTo // a rerun can't tell whether the original transports added X-Original-To
-	// Dovecot only adds Delivered-To if it gets one recipient at a time. If the
-	// site needs that and Postfix won't split the messages, the members must.
+	// Dovecot only adds a Delivered-To header if it gets one recipient at a
+	// time, so a site that relies on the header needs its messages split by
+	// recipient. SplitsAtDelivery reports whether the members, rather than
+	// Postfix, should do that splitting.
 	if routes.SplitsAtDelivery(h.saved.Postfix) {
 		if err := h.limitRecipients(); err != nil {
 			return err
@@ -161,8 +173,12 @@ func (h *host) connectPostfix() error {
 		}
 	}
 
+	// Restart Postfix to apply the new master.cf and main.cf. While the other
+	// server is being replaced, only reload it: just the fallback address has
+	// changed, and a restart would interrupt the only server that's accepting
+	// mail.
 	verb := "restart"
-	if h.isReplacing() { // only the fallback address has changed, and no other server is accepting mail
+	if h.isReplacing() {
 		verb = "reload-or-restart"
 	}
 	if err := h.runSystemctl(verb, "postfix"); err != nil {
@@ -176,7 +192,7 @@ func (h *host) connectPostfix() error {
 			"to deliver to %s instead of Dovecot\n"+
 			"(spampd: DESTPORT in /etc/default/spampd) and restart it. Once it is up, run: postqueue -f\n\n", routes.Filter, members[0])
 	}
-	return h.routeDSNs()
+	return h.routeBounces()
 }
 
 // detectFilterUsers determines which system users run the content filter
@@ -239,11 +255,15 @@ func joinUsernames(uids []int) string {
 // users:(("spampd",pid=812,fd=5)).
 var listeningProcess = regexp.MustCompile(`,pid=(\d+),`)
 
-// routeDSNs makes each member send its DSNs through the Postfix on its own
-// host, unless the admin has already chosen a next hop. The witness has no
-// Postfix, but it doesn't deliver mail, and only sends alerts when no other
-// member can be the leader.
-func (h *host) routeDSNs() error {
+// routeBounces makes each member send its bounces and other delivery status
+// notifications through the Postfix on its own host, unless the admin has
+// already chosen a next hop.
+//
+// The parameter is cluster-wide and also applies to alerts, so the witness will
+// use it too, even though it has no Postfix. That rarely matters. The witness
+// delivers no mail and so generates no bounces, and it only sends alerts when
+// no other member can be the leader.
+func (h *host) routeBounces() error {
 	const parameter = "notice-next-hop"
 	var params api.List[api.Parameter]
 	if err := h.Member.Get(h.ctx, "/v1/parameters", url.Values{"name": {parameter}}, &params); err != nil {
@@ -258,7 +278,8 @@ func (h *host) routeDSNs() error {
 }
 
 // disconnectPostfix restores the main.cf values from before "host connect", so
-// that Postfix delivers straight to Dovecot again.
+// that Postfix delivers straight to Dovecot again. It does nothing if we never
+// changed them.
 func (h *host) disconnectPostfix() error {
 	if len(h.saved.Postfix) == 0 {
 		return nil
@@ -287,10 +308,10 @@ func (h *host) disconnectPostfix() error {
 	return nil
 }
 
-// closeDSNPort removes Postfix's listener for DSNs. It's a separate step after
-// disconnectPostfix, because the members can generate bounces until their
-// queues are empty.
-func (h *host) closeDSNPort() error {
+// closeBouncePort removes the Postfix listener that receives the members'
+// bounces, if we added one. It's a separate step after disconnectPostfix,
+// because the members can generate bounces until their queues are empty.
+func (h *host) closeBouncePort() error {
 	if len(h.saved.Postfix) == 0 {
 		return nil
 	}

@@ -96,7 +96,7 @@ func (c *checkpoint) lossEntries(now status, all copies, passive Side) []loss.En
 			IsSyncTombstone:     m.isRemoved,
 			OnBoth:              stored[m.key()][m.side.Other()],
 			IsNew:               !isOld(m),
-			HasGap:              isGap(m),
+			IsGapOnOther:        isGap(m),
 			InDeletedFolder:     slices.ContainsFunc(c.Former, m.isBefore),
 			WasResubmitted:      repeatedIn[m.stamp.ID] > m.stamp.Activation,
 			PredatesPassiveRole: m.isBefore(c.RemovedWhileActive),

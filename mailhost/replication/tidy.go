@@ -29,7 +29,18 @@ import (
 //
 // Separately, dropExpiredTombstones destroys the passive copies of tombstones
 // that the active server has expired.
+//
+// A status is a snapshot of one server's folder counters, such as UIDNext, and
+// its expunged method picks out the Expunged folder. The checkpoint has three
+// sets of counters for each server:
+//
+//   - Folders is the status at the last push, including Expunged.
+//   - ExpungedStatus is a second snapshot of Expunged, which marks where the
+//     tombstones that are still needed as evidence begin. It lags behind
+//     Folders if a deletion may have been in progress during the push.
+//   - RemovedStatus is a snapshot of RemovedFolder, which isn't in Folders.
 
+// Limits on how often we tidy and purge.
 const (
 	// listedPerTombstone limits the cost of tidying, which has to list the
 	// whole mailbox. It's the number of messages that we're willing to list for
@@ -98,8 +109,11 @@ func (j *job) dropNewTombstones(ctx context.Context, now status) error {
 // RemovedFolder, where they'd look like mail that the active server has lost.
 func (j *job) dropExpiredTombstones(ctx context.Context, f folders) error {
 	onActive, onPassive := f[j.active].expunged(), f[j.passive].expunged()
-	// If a merge is due, both folders may have changed, so their counters can't
-	// tell us whether anything has expired.
+	// The passive folder is a replica, so it can serve as an earlier snapshot
+	// of the active one. If no tombstones have left the active folder since
+	// that snapshot, none can have expired. If a merge is due, both folders may
+	// have changed, so the counters prove nothing and we have to list the
+	// messages.
 	hasShrunk := onActive.countDepartedSince(onPassive) > 0 || j.checkpoint.NeedsMerge
 	hasCopies := onPassive.Messages != 0 && onActive.GUID == onPassive.GUID
 	if !hasCopies || !hasShrunk {
@@ -135,8 +149,10 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 		j.checkpoint.forceTidy(j.passive)
 	}
 
-	// If the push may have replicated only half of a move, wait for the next
-	// one. Until then, a tombstone may be needed to restore the message.
+	// If checkpoint.Unfinished is set for the passive server, a push may have
+	// removed a moved message from its old folder without adding it to the new
+	// one, so wait for the next push. Until then, a tombstone may be needed to
+	// restore the message.
 	hasPartialMove := j.checkpoint.Unfinished.isTo(j.passive)
 	if j.isTidyingDue() && !hasPartialMove {
 		if err := j.dropOldTombstones(ctx); err != nil {
@@ -163,6 +179,8 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 // isTidyingDue reports whether the passive server has accumulated enough
 // tombstones to justify listing all of its messages.
 func (j *job) isTidyingDue() bool {
+	// Untidied counts the tombstones added there since the last tidy, plus any
+	// superseded ones that it had to keep.
 	return j.checkpoint.Untidied*listedPerTombstone > j.checkpoint.Folders[j.passive].countMessages()
 }
 
@@ -170,6 +188,8 @@ func (j *job) isTidyingDue() bool {
 // replicated. It also removes messages from the passive server's RemovedFolder
 // if that server has another copy.
 func (j *job) dropOldTombstones(ctx context.Context) error {
+	// fetchOwn lists the user's own folders, including Expunged. It leaves out
+	// shared folders and RemovedFolder.
 	onActive, activeErr := j.fetchOwn(ctx, []Side{j.active}, indexedFields)
 	onPassive, passiveErr := j.fetchOwn(ctx, []Side{j.passive}, sizedFields)
 	removed, err := j.fetchFolders(ctx, []Side{j.passive}, sizedFields, removedPattern)
@@ -178,15 +198,17 @@ func (j *job) dropOldTombstones(ctx context.Context) error {
 	}
 
 	// The user may be changing the mailbox, so a tombstone has to be superseded
-	// on both servers. It must also predate the checkpoint's status of
-	// Expunged, since a newer one may belong to a deletion that was in progress
-	// during the push.
+	// on both servers. superseded is indexed by Side: j.active and j.passive
+	// are Local and Peer, in either order.
 	superseded := [2]copies{}
 	superseded[j.active], superseded[j.passive] = findSuperseded(onActive), findSuperseded(onPassive)
 	serverCount := map[copyKey]int{}
 	for _, m := range slices.Concat(superseded[Local], superseded[Peer]) {
 		serverCount[m.key()]++
 	}
+	// Keep any tombstone that was added after the ExpungedStatus snapshot. It
+	// may belong to a deletion that was still in progress during the push,
+	// which the next job would then mistake for lost mail.
 	isRedundant := func(m message) bool {
 		return serverCount[m.key()] == 2 && m.isBefore(j.checkpoint.ExpungedStatus[j.active])
 	}

@@ -39,9 +39,14 @@ func (d Directory) Verify(ctx context.Context, a mail.Address, relay bool, clien
 	return d.ConfirmRejection(ctx, func() error { return d.Verifier.Verify(ctx, a, client) })
 }
 
-// LookupRecipient returns the server to query for a, along with any cached
-// result. For a mailbox database, that's the server with the active copy, which
-// currently receives its mail. ok is false if a doesn't need a callout.
+// LookupRecipient returns the server to query for a, along with any result
+// cached in the replicated state (r.Known). ok is false if a doesn't need a
+// callout.
+//
+// r.Destination names where a's mail goes, and r.Server is the address to
+// query. For a relayed recipient, both are the next hop. For a mailbox, they're
+// the database, such as "DB1", and the server that currently has its active
+// copy, such as "lmtp://192.0.2.11:24".
 func (q *Queue) LookupRecipient(a mail.Address) (r callout.Recipient, ok bool) {
 	v := q.State.View()
 	defer v.Close()
@@ -67,20 +72,19 @@ func lookupRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bo
 }
 
 // FindOtherRecipients returns up to n other recipients on the server that
-// rejected r, for use as controls. If the server rejects them too, it has
-// probably lost its user database, and its rejection of r can't be trusted.
+// rejected r. The caller queries them as controls: if the server rejects them
+// too, it has probably lost its user database, and its rejection of r can't be
+// trusted.
 //
-// The recipients come from the first of these sources that yields any:
+// The recipients come from the first of these sources that yields any. The
+// first three are in the replicated cache of callout results.
 //
-//  1. Recipients in the same domain that the server accepted when last queried.
-//     The search starts after r, so that different recipients get different
-//     controls.
-//  2. Accepted recipients in other domains, since many domains have only one
-//     user.
-//  3. If r has never been accepted, formerly valid recipients that the server
-//     now rejects. These are dropped from the cache after an hour.
-//  4. The recipients of the database's latest deliveries, which may be listed
-//     in the directory.
+//  1. Recipients in r's domain that the server accepted when last queried.
+//  2. Such recipients in other domains, since many domains have only one user.
+//  3. Formerly valid recipients that the server now rejects, which stay in the
+//     cache for an hour. This source is only used if r has never been accepted.
+//  4. The recipients of the latest deliveries to r's database. Unlike the
+//     others, these may be listed in the directory.
 func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Address) {
 	a, err := mail.ParseAddress(r.Address)
 	if err != nil {
@@ -91,10 +95,12 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 	defer v.Close()
 	key, domain := directory.RecipientKey(a), directory.DomainKey(a.Domain)
 
-	// add collects cached recipients that r's server has accepted at some point
-	// (Since is nonzero). If rejected is true, it takes those that the server
-	// now rejects, and otherwise those that it still accepts.
-	add := func(known iter.Seq[directory.Recipient], rejected bool) {
+	// add appends suitable recipients from known to list. They must be on r's
+	// server and have been accepted at some point (Since, the time of the first
+	// acceptance, is nonzero). wantRejected selects those that the server now
+	// rejects (RejectedSince is nonzero) instead of those that it still
+	// accepts.
+	add := func(known iter.Seq[directory.Recipient], wantRejected bool) {
 		rowsLeft := 100 // bounds the cost of a fruitless search
 		for cached := range known {
 			rowsLeft--
@@ -102,7 +108,7 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 				return
 			}
 			other, err := mail.ParseAddress(cached.Address)
-			isCandidate := err == nil && cached.Since != 0 && (cached.RejectedSince != 0) == rejected
+			isCandidate := err == nil && cached.Since != 0 && (cached.RejectedSince != 0) == wantRejected
 			if !isCandidate || directory.RecipientKey(other) == key || slices.Contains(list, other) {
 				continue
 			}
@@ -112,22 +118,26 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 		}
 	}
 
-	// The first iteration covers sources 1 and 2, and the second covers source 3.
-	// The calls to add come in pairs so that each search wraps around: it
-	// starts after r (or r's domain), then continues from the beginning.
-	for _, rejected := range []bool{false, true} {
-		if len(list) > 0 || rejected && r.Known.Since != 0 {
+	// Search the cache for accepted recipients (sources 1 and 2). If there are
+	// none and r has never been accepted, repeat the search for rejected ones
+	// (source 3).
+	for _, wantRejected := range []bool{false, true} {
+		if len(list) > 0 || wantRejected && r.Known.Since != 0 {
 			break
 		}
-		add(v.KnownRecipients(domain, key), rejected)
-		add(v.KnownRecipients(domain, ""), rejected)
+		// Search r's domain. Start after r and then wrap around to the
+		// beginning, so that different recipients get different controls.
+		add(v.KnownRecipients(domain, key), wantRejected)
+		add(v.KnownRecipients(domain, ""), wantRejected)
 		if len(list) == 0 {
-			add(v.KnownRecipientsAfter(domain), rejected)
-			add(v.KnownRecipientsAfter(""), rejected)
+			// Search the other domains, wrapping around in the same way.
+			add(v.KnownRecipientsAfter(domain), wantRejected)
+			add(v.KnownRecipientsAfter(""), wantRejected)
 		}
 	}
 
 	if len(list) == 0 {
+		// The cache has nothing suitable, so fall back to source 4.
 		list = findRecentRecipients(v, r.Destination, key, n)
 	}
 	return list

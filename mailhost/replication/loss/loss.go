@@ -31,10 +31,12 @@ const (
 	LostDuringSync         // the active server lost the file while doveadm was running; only this tombstone remains
 	OnlyOnPassive          // new mail that never reached the active server, for example after a failover
 
-	// resurrected is internal. It means that the entry is in a deleted folder
-	// that a restored backup brought back. Classify turns it into OK or
-	// LostOnActive.
-	resurrected
+	// revealsRestore is internal. It means that the passive server has the
+	// entry in a folder that had been deleted, so that server must have been
+	// restored from a backup. Classify never returns this verdict. It reports
+	// LostOnActive instead, or OK if the active server's counters rule out a
+	// loss.
+	revealsRestore
 )
 
 // An Entry is one message in one folder on one server. It's either live or a
@@ -49,7 +51,11 @@ type Entry struct {
 
 	OnBoth bool // the other server has it with the same folder and UID
 	IsNew  bool // added to its folder after the checkpoint
-	HasGap bool // the other server has moved past this UID (say, it has 8 but not 7), so the entry was synced even if IsNew
+	// IsGapOnOther is set if the other server has moved past this entry's UID
+	// but doesn't have the entry: say, this is UID 7, and the other server has
+	// 8 but not 7. UIDs are copied in order, so it must once have had the
+	// entry, even if IsNew is set.
+	IsGapOnOther bool
 
 	InDeletedFolder     bool // both servers deleted its folder before the checkpoint
 	WasResubmitted      bool // delivered to the active server again after a failover, so it has a different GUID there
@@ -61,8 +67,11 @@ type Mailbox struct {
 	Entries []Entry // from both servers
 
 	HasCheckpoint bool
-	IsMerging     bool // a two-way sync has started but not finished
-	IsSuspended   bool // replication is waiting for an admin, whose recovery may have been interrupted
+	IsMerging     bool // a merge (two-way sync) is due or hasn't finished
+	// IsSuspended is set if replication of this mailbox has been stopped until
+	// an admin decides what to do, because syncing could destroy mail. The
+	// admin may already have recovered some of the missing messages.
+	IsSuspended bool
 
 	// The remaining fields come from comparing the folders' counters, such as
 	// UIDNext, with the checkpoint.
@@ -77,11 +86,12 @@ func (m Mailbox) Classify() (verdicts []Verdict, isPassiveRolledBack bool) {
 	idx := buildIndex(m.Entries)
 	for _, e := range m.Entries {
 		v := decide(m.rules(e, idx))
-		if v == resurrected {
-			// The folder shows that the passive server was restored from a
-			// backup. Also treat the message as lost for now, since the user
-			// may have moved it elsewhere before deleting the folder. The
-			// second pass may clear that verdict.
+		if v == revealsRestore {
+			// A deleted folder has come back, so the passive server was
+			// restored from a backup. The message itself may still be a real
+			// loss, since the user may have moved it elsewhere before deleting
+			// the folder. Assume so for now, and let the loop below check that
+			// against the active server's counters.
 			v, isPassiveRolledBack = LostOnActive, true
 		}
 		verdicts = append(verdicts, v)
@@ -132,12 +142,17 @@ func (m Mailbox) rules(e Entry, idx index) []rule {
 	// A new entry on the other server normally means that the user moved or
 	// deleted the message there. An interrupted merge is the exception. Suppose
 	// that the user moved the message to Archive on the server that's now
-	// passive, and the merge replicated the move's tombstone but not the entry
-	// in Archive. The active server's new tombstone then looks like a deletion.
-	// We can tell the difference, because a real deletion would have left
-	// another tombstone that only one server has.
+	// passive, and the merge copied only the move's tombstone:
+	//
+	//	passive: Expunged/7, Archive/1 (this is e)
+	//	active:  Expunged/7
+	//
+	// The active server's new tombstone looks like a deletion, but e is really
+	// still waiting to be merged. We can tell because both servers have that
+	// tombstone. A real deletion would have left another one that only one
+	// server has.
 	awaitsMerge := m.IsMerging && isLiveOnPassive && e.IsNew
-	isHalfMerged := awaitsMerge && msg.hasSyncedUserTombstone && !msg.hasUnsyncedUserTombstone
+	isHalfMergedMove := awaitsMerge && msg.hasUserTombstoneOnBoth && !msg.hasUserTombstoneOnOne
 
 	// An admin's recovery copies missing mail from the passive server to the
 	// same folder on the active one, under a different UID. That copy may not
@@ -151,7 +166,7 @@ func (m Mailbox) rules(e Entry, idx index) []rule {
 		// first, because an ordinary deletion also matches the rules for a
 		// loss.
 		{when: e.OnBoth, then: OK},
-		{when: other.hasNewEntry && !isHalfMerged, then: OK},
+		{when: other.hasNewEntry && !isHalfMergedMove, then: OK},
 		{when: isRecovered, then: OK},
 
 		// Step 2: Each server expires tombstones independently, so they must
@@ -166,9 +181,9 @@ func (m Mailbox) rules(e Entry, idx index) []rule {
 		// the checkpoint or left a gap in the UIDs. Check for a deleted folder
 		// first, because that also reveals a restore, which may rule out a loss
 		// on the active server.
-		{when: e.OnPassive && e.InDeletedFolder, then: resurrected},
+		{when: e.OnPassive && e.InDeletedFolder, then: revealsRestore},
 		{when: !e.IsNew, then: lostOnOther},
-		{when: e.HasGap, then: lostOnOther},
+		{when: e.IsGapOnOther, then: lostOnOther},
 
 		// Step 4: The entry was never synced, which is harmless as long as the
 		// active server has the message. This is weak evidence, so it comes
@@ -190,12 +205,14 @@ func (m Mailbox) isUnexplainedDeletion(e Entry, msg message) bool {
 		// There's no evidence that a sync since the checkpoint created this
 		// tombstone. It could be from a manual "doveadm expunge".
 		return false
-	case msg.active.isLive, msg.passive.isLive, msg.hasUnsyncedUserTombstone:
+	case msg.active.isLive, msg.passive.isLive, msg.hasUserTombstoneOnOne:
 		// The sync replicated a real move or deletion.
 		return false
 	case msg.active.hasTombstone && m.IsActiveAccountedFor:
-		// The user deleted the message before the checkpoint, and "doveadm
-		// backup" replayed the deletion.
+		// The active server has a tombstone too and isn't missing any mail, so
+		// the user deleted the message before the checkpoint. The deletion was
+		// only replayed later, by someone running "doveadm backup" (Dovecot's
+		// command to make one mailbox mirror another).
 		return false
 	}
 	return true
@@ -216,12 +233,13 @@ type index struct {
 	isOnlyOnActive map[placement]bool
 }
 
-// A message summarizes all entries with the same GUID. An entry is synced if
-// both servers have it.
+// A message summarizes all entries with the same GUID.
 type message struct {
 	active, passive struct{ isLive, hasTombstone, hasNewEntry bool }
 
-	hasSyncedUserTombstone, hasUnsyncedUserTombstone bool
+	// Whether the message has a user tombstone that both servers have, and
+	// whether it has one that only one server has.
+	hasUserTombstoneOnBoth, hasUserTombstoneOnOne bool
 }
 
 func buildIndex(entries []Entry) index {
@@ -244,9 +262,9 @@ func buildIndex(entries []Entry) index {
 
 		switch {
 		case e.IsUserTombstone && e.OnBoth:
-			msg.hasSyncedUserTombstone = true
+			msg.hasUserTombstoneOnBoth = true
 		case e.IsUserTombstone:
-			msg.hasUnsyncedUserTombstone = true
+			msg.hasUserTombstoneOnOne = true
 		case !e.OnPassive && !e.OnBoth:
 			idx.isOnlyOnActive[e.placement()] = true
 		}

@@ -21,7 +21,7 @@ func parseMailbox(text string) Mailbox {
 		has := func(word string) bool { return slices.Contains(words, word) }
 		m.Entries = append(m.Entries, Entry{
 			Folder: words[1], OnPassive: has("passive"), IsUserTombstone: has("Expunged"), IsSyncTombstone: has("Removed"),
-			OnBoth: has("synced"), IsNew: has("new"), HasGap: has("gap"),
+			OnBoth: has("synced"), IsNew: has("new"), IsGapOnOther: has("gap"),
 			InDeletedFolder: has("Gone"), WasResubmitted: has("resubmitted"), PredatesPassiveRole: has("predates-role"),
 		})
 	}

@@ -167,7 +167,7 @@ func (a *account) endJob(r replication.Result, started round, isInterrupted bool
 	// reflects the cancellation, so report the slowness instead.
 	hasFailed := a.err != nil && !a.isDisabled()
 	took := a.endedAt.Sub(a.startedAt)
-	hasTakenLong := a.isSlow || took > slowThreshold || isInterrupted && took > backlogTime
+	hasTakenLong := a.isSlow || took > slowThreshold || isInterrupted && took > interruptedSlowThreshold
 	a.isSlow = hasFailed && hasTakenLong
 	if a.isSlow && isInterrupted {
 		a.state, a.err, a.failedOnBadFile = replication.Failed, errSlow, false

@@ -10,100 +10,119 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// A switchover has two phases. During the catch-up, users remain connected
-// while the service runs ordinary rounds until no mailbox has a backlog. The
-// cluster then requests the final round, which closes the active server to
-// users and syncs the remaining changes. The final report lists when Dovecot
-// last compared each mailbox, so the cluster can avoid resubmitting earlier
-// mail.
+// This file holds the time limits and checks for a switchover. The switchover
+// itself is driven by the cluster, and service.go runs the rounds for its two
+// phases:
+//
+//  1. During the catch-up, users remain connected while we run ordinary rounds,
+//     until little is left to copy (hasCaughtUp). Rounds in both phases also
+//     look for users who are missing from the passive server
+//     (checkPassiveUsers).
+//  2. The final round runs with the active server closed to users, and syncs
+//     the remaining changes. Its report lists when Dovecot last compared each
+//     mailbox (listCompared), so that the cluster needn't resubmit (deliver
+//     again) earlier mail to the new active server.
 
 const (
-	// switchInterval replaces rolesInterval during a switchover, when users are
-	// waiting on every step.
+	// switchInterval is how often we ask the cluster for the servers' roles
+	// during a switchover. It's much shorter than the usual rolesInterval,
+	// because users are waiting on every step.
 	switchInterval = 50 * time.Millisecond
 	// drainTime is the delay before closing the active server. It lets load
 	// balancers stop sending users there, and lets logins in progress finish.
 	drainTime = 750 * time.Millisecond
 
-	// shortJob is the longest a job can take during the catch-up without
-	// counting as a backlog.
-	shortJob = 5 * time.Second
-	// backlogTime is how long a job can run before we conclude that it has a
-	// backlog. If a forced switchover, which waits only briefly for the
-	// catch-up, interrupts such a job, the final round skips that mailbox.
-	backlogTime = 2 * shortJob
+	// backlogThreshold is the longest that a job can take during the catch-up
+	// and still count as quick. A longer job suggests a backlog of mail to
+	// copy, so the catch-up continues.
+	backlogThreshold = 5 * time.Second
+	// interruptedSlowThreshold is how long an interrupted job must have run for
+	// its mailbox to be marked as slow (account.isSlow), which makes the final
+	// round skip it. That can happen in a forced switchover, which waits only
+	// briefly for the catch-up. A job that fails by itself has to exceed the
+	// much longer slowThreshold (one minute).
+	interruptedSlowThreshold = 2 * backlogThreshold
 	// finalJobTimeout limits each job in the final round, so that a mailbox
 	// that builds up a backlog after the catch-up can't keep everyone locked
 	// out.
 	finalJobTimeout = 20 * time.Second
 )
 
-// hasCaughtUp reports whether no mailbox has a backlog, meaning that the final
-// round should be quick.
+// hasCaughtUp reports whether the catch-up can end, because no mailbox is worth
+// waiting for any longer.
 func (p *Pair) hasCaughtUp() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, a := range p.accounts {
-		if a.hasBacklog(p.catchUpBegan) {
+		if a.needsCatchUp(p.catchUpBegan) {
 			return false
 		}
 	}
 	return true
 }
 
-// hasBacklog reports whether the catch-up that started at began has to wait for
-// this mailbox.
-func (a *account) hasBacklog(began time.Time) bool {
+// needsCatchUp reports whether the catch-up should keep waiting for this
+// mailbox. It returns false if the mailbox is nearly in sync, but also if
+// waiting is unlikely to help.
+func (a *account) needsCatchUp(catchUpBegan time.Time) bool {
 	switch {
 	case a.isDisabled():
 		return false
 	case a.isSlow, a.isBulk, a.isRunning && time.Since(a.startedAt) > slowThreshold:
-		// The mailbox is slow to fail, is in a large initial sync, or has a
-		// very long job. Don't wait. We report it as failed and let the cluster
+		// The mailbox's jobs take a long time to fail (isSlow), it's in a large
+		// initial sync (isBulk), or its current job has already run for over a
+		// minute. Don't wait. We report it as failed and let the cluster
 		// decide.
 		return false
 	case a.err != nil:
-		// Retry once during the catch-up, in case the administrator has just
-		// fixed the problem.
-		return a.endedAt.Before(began)
+		// The last job failed. Wait for one retry during the catch-up, in case
+		// the administrator has just fixed the problem.
+		return a.endedAt.Before(catchUpBegan)
 	// The mailbox hasn't been in sync since the catch-up started.
-	case a.checkpoint.Through.Before(began):
+	case a.checkpoint.Through.Before(catchUpBegan):
 		return true
 	case a.isRunning:
-		return time.Since(a.startedAt) > shortJob
+		return time.Since(a.startedAt) > backlogThreshold
 	}
 
 	// If the last job was long, the user may have added just as much mail while
-	// it ran. Wait for a later round to rule that out.
-	return a.endedAt.Sub(a.startedAt) > shortJob && a.checkpoint.Through.Before(a.endedAt)
+	// it ran. Wait until a later round shows that the mailbox is in sync as of
+	// that job's end.
+	return a.endedAt.Sub(a.startedAt) > backlogThreshold && a.checkpoint.Through.Before(a.endedAt)
 }
 
 // checkPassiveUsers forces a job for each user that only the active server
-// lists, by setting doubtedAt. Fingerprints can't show that an account is
-// missing from the passive server, which would bounce its mail after the
-// switchover, but a job will fail and report it. If the users can't be listed,
-// we carry on and leave it to that server's watchdog to report.
+// lists. Fingerprints can't show that an account is missing from the passive
+// server, which would bounce its mail after the switchover, but a job will fail
+// and report it. If the users can't be listed, we carry on and leave it to that
+// server's watchdog to report.
 func (p *Pair) checkPassiveUsers(ctx context.Context, all []*account, current round) {
-	listed, err := p.server(current.passive).ListUsers(ctx)
+	passiveUsers, err := p.server(current.passive).ListUsers(ctx)
 	if err != nil {
 		return
 	}
-	slices.Sort(listed)
+	slices.Sort(passiveUsers)
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, a := range all {
-		if _, isListed := slices.BinarySearch(listed, a.user); !isListed && !a.isUnlisted {
+		// a.isUnlisted refers to the active server, so this matches users who
+		// are listed there but not on the passive one. Setting doubtedAt marks
+		// our last lookup of the user as unreliable, which gets the mailbox a
+		// job even if it looks unchanged.
+		if _, isOnPassive := slices.BinarySearch(passiveUsers, a.user); !isOnPassive && !a.isUnlisted {
 			a.doubtedAt = current.began
 		}
 	}
 }
 
-// listCompared returns, for each healthy mailbox, the cluster log time after
-// which a job last had Dovecot compare its two copies. Mail delivered before
-// that time needn't be resubmitted. The list is sorted by name and omits any
-// mailbox that may have lost mail. It's nil if the comparisons can't be trusted
-// at all.
+// listCompared returns the healthy mailboxes whose two copies a job has had
+// Dovecot compare. Each entry has a time from before the latest such job
+// started, on the cluster's clock (log time). The job saw all mail delivered
+// before then, so that mail needn't be resubmitted.
+//
+// The list is sorted by name and omits any mailbox that may have lost mail.
+// It's nil if the comparisons can't be trusted at all.
 func (p *Pair) listCompared(r Result) (compared []api.ComparedMailbox) {
 	// A delivery to a locked Maildir doesn't update the index. If Dovecot is
 	// configured to trust its indexes, even a comparison can miss that message.
