@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"mailraft/internal/files"
+	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
@@ -60,6 +61,21 @@ func TestCorruptRoleIsAnError(t *testing.T) {
 		if got, err := r.readRole(); err == nil {
 			t.Errorf("%q: got %+v", text, got)
 		}
+	}
+}
+
+func TestCorruptRemovalRecordIsAnError(t *testing.T) {
+	a := &account{request: newTestRequest(t), user: "ann"}
+	a.StateDir = t.TempDir()
+	if isRemoved, err := a.wasForRemovedUser(mail.ID{}); isRemoved || err != nil {
+		t.Errorf("without a record: got %t and %v", isRemoved, err)
+	}
+
+	if err := a.recordRemoval(a.user, "garbage"); err != nil {
+		t.Fatal(err)
+	}
+	if isRemoved, err := a.wasForRemovedUser(mail.ID{}); isRemoved || err == nil {
+		t.Errorf("with a corrupt record: got %t and %v", isRemoved, err)
 	}
 }
 
