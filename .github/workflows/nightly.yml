@@ -42,7 +42,7 @@ jobs:
         with:
           go-version: "1.26"
           cache: false
-      - name: Install the keys of Debian, from which the tests build fresh machines
+      - name: Install the Debian archive keyring for building test hosts
         run: sudo apt-get update -q && sudo apt-get install -qy debian-archive-keyring
       - name: Run the step as root
         env:

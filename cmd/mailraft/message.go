@@ -44,7 +44,7 @@ func messageCommand() *cli.Command {
 		messageChange(ops.Resume, "resume delivery of suspended or poison messages"),
 		messageChange(ops.Bounce, "bounce messages for all pending recipients",
 			stringFlag("text",
-				"explanation to include in the bounce; by default, it only says that an administrator returned the message")),
+				"explanation to include in the bounce; by default, it only says that an administrator bounced the message")),
 		messageChange(ops.Redirect, "redirect messages to another database or address, for pending recipients that match the filter",
 			stringFlag("to-database", "`NAME` of another database with the same mailboxes"),
 			stringFlag("to", "`ADDRESS` of a single mailbox or an external recipient")),

@@ -103,7 +103,7 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 			if isManual && r.Exceptions != nil && target.DataThrough > previous {
 				target.DataThrough = previous
 				e.warnf("the data-through time of copy %s of %s was not advanced because some mailboxes were behind; "+
-					"if you have synced those too, repeat the report", entry.Name, e.Name)
+					"if you have synced those too, send the report again", entry.Name, e.Name)
 			}
 			r.Exceptions = nil
 		}

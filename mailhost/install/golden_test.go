@@ -116,11 +116,11 @@ func TestGoldenLaterCommands(t *testing.T) {
 	for _, name := range []string{hostconfig.FirewallFile, hostconfig.HAProxyFile, "/etc/dovecot/mailraft/mailraft.conf"} {
 		s.WriteFile(name, "# of an older version\n")
 	}
-	record("renew", Reconfigure(ctx, doveadm.Server{}, &s.screen))
+	record("reconfigure", Reconfigure(ctx, doveadm.Server{}, &s.screen))
 
 	s.options.Allow = []string{"198.51.100.0/24"}
-	record("protect --allow", ConfigureFirewall(ctx, s.options))
-	record("take-over", TakeOverQueue(ctx, s.options))
+	record("firewall --allow", ConfigureFirewall(ctx, s.options))
+	record("takeover-queue", TakeOverQueue(ctx, s.options))
 
 	s.member.Status.Members[1].State = api.MemberDown
 	record("replace", Replace(ctx, s.options, spareAddr))

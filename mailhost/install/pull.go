@@ -76,7 +76,7 @@ func (h *host) printSettingsToEdit(server *drift.Server) {
 
 	differences = slices.DeleteFunc(differences, func(d drift.Difference) bool { return d.IsAccepted })
 	if len(differences) > 0 {
-		h.println("main.cf, master.cf, Dovecot settings and databases are never copied. Review these differences by hand:")
+		h.println("main.cf, master.cf, Dovecot settings and databases are never copied. Review these differences manually:")
 		h.printDifferences(differences)
 		h.println()
 	}

@@ -3,15 +3,15 @@
 # doesn't start any services or open any ports.
 set -eu
 
-# renew_files never fails the installation, because the old files still work.
-renew_files() {
+# reconfigure never fails the installation, because the old files still work.
+reconfigure() {
 	[ -e /etc/dovecot/mailraft/options.json ] || return 0
 	PATH=/usr/local/bin:$PATH mailraft host reconfigure ||
 		echo 'mailraft: WARNING: the configuration on this host is not up to date. Fix the error above, then run: mailraft host reconfigure' >&2
 }
 
 case "$1" in
-triggered) renew_files && exit ;;
+triggered) reconfigure && exit ;;
 configure | 1 | 2) ;; # dpkg passes an action; rpm passes the number of installed versions
 *) exit 0 ;;
 esac
@@ -45,7 +45,7 @@ is_running() {
 	esac
 }
 
-renew_files
+reconfigure
 
 other_service=
 if is_running mailraft-host; then
