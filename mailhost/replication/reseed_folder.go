@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"mailraft/mailhost/doveadm/mailbox"
 )
@@ -150,7 +152,7 @@ func (a *account) checkInheritedACL(ctx context.Context, name string) error {
 	}
 
 	for _, parent := range all.names() {
-		if parent != "INBOX" && !strings.HasPrefix(name, parent) {
+		if !mayInheritFrom(name, parent) {
 			continue
 		}
 		inherited, err := a.on(a.passive).ReadACL(ctx, parent)
@@ -162,6 +164,16 @@ func (a *account) checkInheritedACL(ctx context.Context, name string) error {
 		}
 	}
 	return nil
+}
+
+// mayInheritFrom reports whether the named folder could inherit the ACL of
+// parent. We don't know the hierarchy separator, so we assume that it can be
+// anything but a letter, a digit or a space.
+func mayInheritFrom(name, parent string) bool {
+	rest, hasPrefix := strings.CutPrefix(name, parent)
+	next, _ := utf8.DecodeRuneInString(rest)
+	isSibling := unicode.IsLetter(next) || unicode.IsDigit(next) || next == ' '
+	return parent == "INBOX" || hasPrefix && !isSibling
 }
 
 // resetPassiveFolder deletes a passive folder in such a way that the next push
