@@ -124,8 +124,11 @@ func (w *walkthrough) bringOnline(clone string) {
 func (w *walkthrough) createPair() {
 	w.prepareHosts()
 	w.buildTunnel()
+	w.guide.Replace(" && systemctl start postfix", "")
 	w.replicateDatabases()
+	w.guide.Replace("</root/mail.sql", "</root/mail.sql && systemctl start postfix") // a replacement follows the recipe as written
 	w.replicateRedis()
+	w.typeCommand("host2", "! pgrep -x master")
 
 	blocks := w.doc.Section("6. Set up mailraft")
 	w.runBlock("host1", blocks[0])
@@ -252,7 +255,12 @@ func (w *walkthrough) reconfigureClone() {
 }
 
 func (w *walkthrough) joinReplacement() {
-	w.typeCommand("client", "! (exec 3<>/dev/tcp/host1/25)")
+	w.typeCommand("host1", "systemctl start dovecot")
+	w.awaitCommand("host1", "ss -Hltn sport = :24 | grep .")
+	for _, port := range []string{"24", "25"} {
+		w.typeCommand("client", "! (exec 3<>/dev/tcp/host1/"+port+")")
+	}
+
 	w.runBlock("host1", w.doc.Block("enable --now dovecot"))
 	w.apply([]string{"host1"}, w.guide.Block("vrrp_instance"))
 	w.apply([]string{"host1"}, w.guide.Section(certificateRecipe)[1:]...)

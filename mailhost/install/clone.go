@@ -3,6 +3,7 @@ package install
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/program"
 	"mailraft/internal/system"
+	"mailraft/mailhost/configfile"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/hostconfig"
@@ -59,16 +61,26 @@ func (h *host) clonedMemberError() error {
 	if dir, err := program.Run(h.ctx, "", "postconf", "-xh", "queue_directory"); err == nil {
 		dirs = append(dirs, strings.TrimSpace(dir)+"/mailraft")
 	}
-	dirs = slices.DeleteFunc(dirs, func(dir string) bool {
-		_, err := system.Stat(dir)
-		return err != nil
-	})
+	dirs = slices.DeleteFunc(dirs, isMissing)
 
-	units := []string{config.ServiceName, hostconfig.Service, haproxyService, reconcileService, firewallService, "mailraft-console"}
+	// The cloned Dovecot still listens on its internal ports, so the firewall
+	// has to stay in place until the join replaces its rules. The list of
+	// compared paths must be the same on both servers.
+	var restore string
+	for _, file := range slices.DeleteFunc([]string{hostconfig.FirewallFile, configfile.PathsFile}, isMissing) {
+		restore += fmt.Sprintf("\n  cp -p /etc/mailraft.cloned/%s /etc/mailraft/", filepath.Base(file))
+	}
+
+	units := []string{config.ServiceName, hostconfig.Service, haproxyService, reconcileService, "mailraft-console"}
 	return fmt.Errorf(`this host has another member's configuration or data, probably from cloning; that member must never run here:
   systemctl disable --now %s
   %s; do mv -T --backup=numbered "$dir" "$dir.cloned"; done
-  dpkg-reconfigure mailraft    # or reinstall the package`, strings.Join(units, " "), mail.ShellCommand("for dir in", dirs...))
+  dpkg-reconfigure mailraft    # or reinstall the package%s`, strings.Join(units, " "), mail.ShellCommand("for dir in", dirs...), restore)
+}
+
+func isMissing(path string) bool {
+	_, err := system.Stat(path)
+	return err != nil
 }
 
 // checkClonedMailboxes returns an error if this host is replacing a lost

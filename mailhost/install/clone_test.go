@@ -37,6 +37,9 @@ func TestGoldenCloneOfSurvivor(t *testing.T) {
 			s.WriteFile(dir+"/state", "")
 		}
 
+		s.WriteFile(hostconfig.FirewallFile, "")
+		s.WriteFile("/etc/mailraft/compare-paths", "")
+
 		s.invited.IsReplacement, s.invited.Hostname = true, "host1.example.org"
 		s.BusyPorts = []string{"8124"}
 		s.Outputs["postqueue -j"] = queuedMessage
