@@ -187,6 +187,8 @@ func (w *hook) Write(p []byte) (int, error) {
 // written. The disk space is freed afterwards.
 func TestBackupKeepsExpiringContent(t *testing.T) {
 	h, s := oneWithMail(t, 30, 0)
+	// A suspended queue counts as an outage, which would keep mail from expiring.
+	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: false})
 	m := h.members[0]
 	gone := func() bool {
 		v := m.fsm.View()
