@@ -36,6 +36,12 @@ func TestPullConfig(t *testing.T) {
 // expectMatchingFiles fails if the file comparison raises a false alarm.
 func (s *site) expectMatchingFiles() {
 	s.t.Helper()
+
+	// If mailraft-host has just restarted, it may not be listening yet.
+	retry(s.t, func() error {
+		_, err := tryDebianHosts("", "run", "host2", "--", "sh", "-c", "ss -Hltn sport = :12346 | grep -q .")
+		return err
+	})
 	s.expectLines(s.typeCommand("host1", "mailraft host compare || true"), `Maps, .* match\.`)
 }
 
