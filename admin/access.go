@@ -30,6 +30,9 @@ const (
 // since it's the only record of the request.
 func (s *Server) logAccess(rt route) http.HandlerFunc {
 	return s.serve(func(c *call) error {
+		// Identify the administrator as we would for a change. If the client
+		// has a certificate, setRequester replaces the name from the header
+		// with the certificate's.
 		requester := api.ChangeRequest{By: c.r.Header.Get(api.HeaderAdministrator)}
 		setRequester(&requester, c.r)
 		request := c.r.Method + " " + c.r.URL.RequestURI()
@@ -47,7 +50,7 @@ func (s *Server) logAccess(rt route) http.HandlerFunc {
 // fills up or is older than accessLogWindow. The zero value is ready to use.
 type recentRequests struct {
 	mu        sync.Mutex
-	clearedAt time.Time // when hashes was last cleared
+	clearedAt time.Time
 	hashes    map[[sha256.Size]byte]bool
 }
 

@@ -28,9 +28,11 @@ import (
 // Naming the copy that's already active can instead be a designation. Suppose
 // that a reboot has moved users from copy a to copy b, and they're due to be
 // moved back. Activating b without req.DataThrough cancels the move back,
-// making b their permanent ("designated") copy. Nothing is resubmitted.
+// making b their permanent ("designated") copy. Nothing is resubmitted. With
+// req.DataThrough, naming the active copy means that it has been restored from
+// a backup, so mail is resubmitted as usual.
 func activateCopy(c *call, req api.ActivateRequest) (api.Activation, error) {
-	if err := c.openCurrentView(); err != nil {
+	if err := c.openCaughtUpView(); err != nil {
 		return api.Activation{}, err
 	}
 	resp, activate, err := planActivation(c, req)
@@ -45,7 +47,8 @@ func activateCopy(c *call, req api.ActivateRequest) (api.Activation, error) {
 	}
 
 	// If the active copy is healthy, and the service that replicates it to the
-	// new one takes part in switchovers, wait for a final sync first.
+	// new one takes part in switchovers, wait for it to bring the new copy up
+	// to date first.
 	if err := c.prepareSwitchover(activate, urgency{isForced: req.Force}); err != nil {
 		return resp, err
 	}
@@ -57,15 +60,17 @@ func activateCopy(c *call, req api.ActivateRequest) (api.Activation, error) {
 // command to propose. For a dry run, the response also includes the plan for
 // the resubmit request.
 //
-// The response contains two related times. DataThrough is the data-through
-// time, up to which the copy has all mail. It comes from the administrator or,
-// by default, from the replication service's reports. Start is the delivery
-// time from which mail is resubmitted, and is normally somewhat earlier to
-// leave a safety margin.
+// In the response, DataThrough is the time up to which the copy has all mail.
+// It comes from the administrator or, by default, from the replication
+// service's reports. Mail delivered from Start up to, but not including, End is
+// resubmitted. Start is normally somewhat earlier than DataThrough, to leave a
+// safety margin.
 //
 // The command works like a compare-and-swap. It names the active copy and the
 // database's activation number, which increases with every activation, so the
-// state machine rejects it if another failover happens first.
+// state machine rejects it if another failover happens first. A client can set
+// req.From and req.FromActivation to the values that it last saw. They default
+// to the current ones.
 func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, activate command.Activate, err error) {
 	d, err := c.requestedDatabase()
 	if err != nil {
@@ -83,7 +88,7 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 	}
 	if rejection := failover.CheckActivation(d, activate, c.now); rejection != nil {
 		problem := problemFromReply(rejection)
-		if rejection.Temporary() { // another activation won the race, so retrying won't help
+		if rejection.Temporary() { // the only 4xx reply: another activation won the race
 			problem.Status = http.StatusConflict
 		}
 		return resp, activate, problem
@@ -103,11 +108,13 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 		return resp, activate, nil
 	}
 
-	start := failover.MissingSince(c.v.Tables, d, req.Copy, activate.DataThrough, c.now)
+	start := failover.ResubmitStartFor(c.view.Tables, d, req.Copy, activate.DataThrough, c.now)
 	resp.Activation++
+	// End is exclusive, so add a millisecond to include c.now.
 	resp.DataThrough, resp.Start, resp.StartReason, resp.End = start.Through, start.Earliest, start.Text, c.now+1
 
-	resp.Warnings = ratingWarnings(c.v, d, *d.Copy(req.Copy), c.now)
+	// CheckActivation has verified that the copy exists.
+	resp.Warnings = readinessWarnings(c.view, d, *d.Copy(req.Copy), c.now)
 	// Exceptions are individual mailboxes that are further behind than the rest
 	// of the copy.
 	if x := d.ReplicationOf(req.Copy).Exceptions; x != nil {
@@ -115,8 +122,8 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 	}
 
 	// Warn if the administrator's data-through time is later than the one that
-	// replication has reported.
-	reportedThrough := failover.MissingSince(c.v.Tables, d, req.Copy, 0, c.now).Through // 0: use only the reports
+	// replication has reported. Replication doesn't report on the active copy.
+	reportedThrough := failover.ResubmitStartFor(c.view.Tables, d, req.Copy, 0, c.now).Through // 0: use only the reports
 	claimsMore := reportedThrough != 0 && reportedThrough < activate.DataThrough
 	if req.Copy != d.Active && claimsMore {
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf("copy %s is only known to be in sync as of %s; "+
@@ -129,13 +136,17 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 
 	timedOut, cancel := limitPlanning(c.ctx)
 	defer cancel()
-	resubmit := safetynet.NewActivationRequest(c.v.Tables, d, start.Earliest, start.Exemption, c.now)
-	p, rejected := safetynet.PlanActivation(c.v.Tables, resubmit, c.now, timedOut)
+	// The request must start early enough for the exceptions, so
+	// start.Exemption describes the mail that each mailbox already has and can
+	// skip. It starts earlier still if it takes over unsent mail from a
+	// previous activation.
+	resubmit := safetynet.NewActivationRequest(c.view.Tables, d, start.Earliest, start.Exemption, c.now)
+	p, rejected := safetynet.PlanActivation(c.view.Tables, resubmit, c.now, timedOut)
 	if rejected != nil {
 		return resp, activate, problemFromReply(rejected)
 	}
 
-	resp.Plan = view.Plan(c.v, p, c.asOf)
+	resp.Plan = view.Plan(c.view, p, c.asOf)
 	if resp.Plan.Start < resp.Start {
 		resp.Start = resp.Plan.Start
 		resp.StartReason += ", including mail still pending from an earlier activation"
@@ -143,12 +154,12 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 	return resp, activate, nil
 }
 
-// ratingWarnings returns a warning for each problem that users would run into
-// if c became active.
-func ratingWarnings(v *tables.View, d tables.Database, c api.Copy, now mail.Time) (warnings []string) {
+// readinessWarnings returns a warning for each problem that users would run
+// into if c became active.
+func readinessWarnings(v *tables.View, d tables.Database, c api.Copy, now mail.Time) (warnings []string) {
 	for _, finding := range failover.RateCopy(v.Tables, d, c, now) {
 		if finding.Grade != failover.Ready {
-			warnings = append(warnings, finding.Describe(failover.DefaultServerName(c.Name)))
+			warnings = append(warnings, finding.Describe(failover.ServerLabelForCopy(c.Name)))
 		}
 	}
 	return warnings
@@ -162,7 +173,9 @@ func isKnownHealthy(v *tables.View, d tables.Database, copy string) bool {
 }
 
 // commitActivation proposes activate and fills in resp with the log index and
-// the resubmit request that was created.
+// the resubmit request that was created. Unlike a designation, it passes no
+// items to propose, since the state machine adds the activation to the audit
+// trail itself.
 func (c *call) commitActivation(resp *api.Activation, activate command.Activate) error {
 	result, err := c.propose(command.KindActivate, activate)
 	if err != nil {
@@ -172,10 +185,11 @@ func (c *call) commitActivation(resp *api.Activation, activate command.Activate)
 
 	c.openView()
 	// The result doesn't identify the resubmit request, so get it from the
-	// event that our log entry added to the audit trail.
-	for row := range c.v.BoundaryEvents(result.Index - 1) {
-		event := row.Events[0] // the activation is always the entry's first event, and its Count is the request's ID
-		if request, ok := c.v.Request(uint64(event.Count)); ok && row.Index == result.Index {
+	// audit trail. BoundaryEvents yields the rows after the given index, so it
+	// may include later entries too.
+	for row := range c.view.BoundaryEvents(result.Index - 1) {
+		event := row.Events[0] // never empty; in our row, this is the activation, and Count is the request's ID
+		if request, ok := c.view.Request(uint64(event.Count)); ok && row.Index == result.Index {
 			resp.Request = request.Name()
 			resp.Start, resp.End = request.Start, request.End
 			resp.StartReason = event.Detail
@@ -192,7 +206,6 @@ func (c *call) commitActivation(resp *api.Activation, activate command.Activate)
 	return nil
 }
 
-// planTimeout limits the time spent planning a resubmit request.
 const planTimeout = 20 * time.Second
 
 // limitPlanning returns a function that reports whether planTimeout has elapsed
@@ -248,7 +261,7 @@ func (c *call) readActiveCopy() (a api.ActiveCopy, err error) {
 	if err != nil {
 		return a, err
 	}
-	a = api.ActiveCopy{AsOf: c.asOf, Database: d.Name, Activation: d.Activation, Copy: d.Active, Since: d.Since}
+	a = api.ActiveCopy{AsOf: c.asOf, Database: d.Name, Activation: d.Activation, Copy: d.Active, Since: d.ActivatedAt}
 	if active := d.ActiveCopy(); active != nil {
 		a.Address, a.Site = active.Addr, active.Site
 	}

@@ -20,18 +20,19 @@ import (
 // into Raft log entries (addAddressSteps).
 //
 // A harmful change, such as removing an address that's still a member of a
-// group, requires "force" in the request.
+// group, requires --force (d.force).
 
 // addressChange is a planned addition, update or removal of a mailbox or group.
-// Addresses are identified by their keys, the normalized form used for
-// directory lookups.
+// If an update turns out to change nothing, checkChange sets its item's action
+// to ops.None. It's still listed in the plan, but isn't written. Addresses are
+// identified by their keys, the normalized form used for directory lookups.
 type addressChange struct {
-	item   api.ChangeItem
-	key    string                   // key of the object's main address
-	before []string                 // keys of its addresses before the change
-	after  []string                 // keys of its addresses after the change
-	size   int                      // how much it counts toward objectsPerEntry
-	write  func(*command.Directory) // appends the change to a command
+	item     api.ChangeItem
+	key      string   // key of the object's main address
+	before   []string // keys of its addresses before the change
+	after    []string // keys of its addresses after the change
+	size     int      // how much it counts toward objectsPerEntry
+	appendTo func(*command.Directory)
 }
 
 // These limit the size of a log entry. A group member counts as a fraction of
@@ -42,8 +43,8 @@ const (
 )
 
 // putMailbox plans to add or update a mailbox on behalf of an administrator.
-// The mailbox keeps its Sources, which name the address lists that it was
-// imported from, if any. Imports of those lists use importMailbox instead.
+// KeepSources carries over the record of which address lists it was imported
+// from, if any. Imports of those lists use importMailbox instead.
 func (d *directoryPlan) putMailbox(x api.Mailbox) {
 	old, ok := d.existingMailbox(x.Address)
 	if d.writeMailbox(old, ok, x.KeepSources(old)) {
@@ -52,21 +53,22 @@ func (d *directoryPlan) putMailbox(x api.Mailbox) {
 }
 
 // writeMailbox plans to store next, replacing old if it exists. Both have the
-// same address. It reports whether anything changes.
+// same address. The plan fails if next is invalid or its database doesn't
+// exist. writeMailbox reports whether anything changes.
 func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mailbox) bool {
 	next.Database = d.canonicalDatabase(next.Database)
 	c := addressChange{
-		key:   next.Key(),
-		after: next.Keys(),
-		size:  1,
-		write: func(c *command.Directory) { c.Mailboxes = append(c.Mailboxes, next) },
+		key:      next.Key(),
+		after:    next.Keys(),
+		size:     1,
+		appendTo: func(c *command.Directory) { c.Mailboxes = append(c.Mailboxes, next) },
 	}
 	if exists {
 		c.before = old.Keys()
 	}
 	item := api.ChangeItem{Kind: ops.Mailbox, Name: next.Address, From: formatMailbox(old), To: formatMailbox(next)}
 	c.item = d.checkChange(item, exists, next.Validate(), next.Database)
-	if next.Validate() == nil { // the remaining checks need valid addresses
+	if next.Validate() == nil { // otherwise checkChange has reported the error, and checkAddresses needs valid addresses
 		d.addressChanges = append(d.addressChanges, c)
 	}
 	return isChange(c.item)
@@ -74,22 +76,21 @@ func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mail
 
 // putGroup is like putMailbox, but for a group.
 func (d *directoryPlan) putGroup(x api.AddressGroup) {
-	old, ok := d.v.Group(x.Key(), directory.CurrentVersion)
+	old, ok := d.view.Group(x.Key(), directory.CurrentVersion)
 	x.Sources = old.Sources
 	if d.writeGroup(old, ok, x) {
 		d.warnImported(old.Sources, ops.Group, x.Address)
 	}
 }
 
-// writeGroup plans to store next, replacing old if it exists. Both have the
-// same address. It reports whether anything changes.
+// writeGroup is like writeMailbox, but for a group, which doesn't belong to a database.
 func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.AddressGroup) bool {
 	next.Version = 0 // assigned by the state machine
 	c := addressChange{
-		key:   next.Key(),
-		after: []string{next.Key()},
-		size:  1 + len(next.Members)*objectsPerEntry/membersPerEntry,
-		write: func(c *command.Directory) { c.Groups = append(c.Groups, next) },
+		key:      next.Key(),
+		after:    []string{next.Key()},
+		size:     1 + len(next.Members)*objectsPerEntry/membersPerEntry,
+		appendTo: func(c *command.Directory) { c.Groups = append(c.Groups, next) },
 	}
 	if exists {
 		c.before = c.after
@@ -116,7 +117,7 @@ func (d *directoryPlan) removeMailbox(name string) {
 }
 
 func (d *directoryPlan) removeGroup(name string) {
-	x, ok := lookupGroup(d.v, name)
+	x, ok := lookupGroup(d.view, name)
 	d.removeObject(ops.Group, name, ok, formatGroup(x), []string{x.Key()})
 	d.warnImported(x.Sources, ops.Group, name)
 }
@@ -134,7 +135,7 @@ func (d *directoryPlan) removeObject(kind ops.Object, name string, exists bool, 
 		key:    keys[0],
 		before: keys,
 		size:   1,
-		write: func(c *command.Directory) {
+		appendTo: func(c *command.Directory) {
 			c.Remove = append(c.Remove, command.ObjectName{Kind: kind, Name: name})
 		},
 	})
@@ -144,7 +145,7 @@ func (d *directoryPlan) removeObject(kind ops.Object, name string, exists bool, 
 // address. It doesn't match aliases.
 func (d *directoryPlan) existingMailbox(address string) (api.Mailbox, bool) {
 	key := directory.AddressKey(address)
-	m, ok := d.v.Mailbox(key)
+	m, ok := d.view.Mailbox(key)
 	if !ok || m.Key() != key {
 		return api.Mailbox{}, false
 	}
@@ -155,7 +156,7 @@ func (d *directoryPlan) existingMailbox(address string) (api.Mailbox, bool) {
 // applied, or the zero value if there won't be one.
 func (d *directoryPlan) domainOf(address string) api.Domain {
 	key := directory.DomainKey(address[strings.LastIndexByte(address, '@')+1:])
-	domain, _ := fsm.DomainsAfter(d.v.Tables, d.domainChanges)(key)
+	domain, _ := fsm.DomainsAfter(d.view.Tables, d.domainChanges)(key)
 	return domain
 }
 
@@ -176,15 +177,15 @@ func (d *directoryPlan) checkAddresses() {
 	var all command.Directory
 	kept := map[string]bool{}                // address keys that the changed objects will have
 	changed := map[command.ObjectName]bool{} // changed objects, by kind and key
-	domains := fsm.DomainsAfter(d.v.Tables, d.domainChanges)
+	domains := fsm.DomainsAfter(d.view.Tables, d.domainChanges)
 
 	for _, c := range d.addressChanges {
-		c.write(&all)
+		c.appendTo(&all)
 		changed[command.ObjectName{Kind: c.item.Kind, Name: c.key}] = true
 		for _, k := range c.after {
 			kept[k] = true
 			if err := directory.CheckAddressDomain(domains, k); err != nil && isChange(c.item) {
-				d.failObject(c.item.Kind, c.item.Name, err.Error())
+				d.failInvalid(c.item.Kind, c.item.Name, err.Error())
 			}
 		}
 	}
@@ -200,8 +201,8 @@ func (d *directoryPlan) checkAddresses() {
 		}
 	}
 
-	for _, conflict := range fsm.AddressConflicts(d.v.Tables, all) {
-		d.failObject(conflict.Object.Kind, conflict.Object.Name, conflict.Reason)
+	for _, conflict := range fsm.AddressConflicts(d.view.Tables, all) {
+		d.failInvalid(conflict.Object.Kind, conflict.Object.Name, conflict.Reason)
 	}
 
 	// An address that merely moves to another object doesn't count as removed.
@@ -216,11 +217,11 @@ func (d *directoryPlan) checkAddresses() {
 	d.checkMemberships(all.Groups, changed, domains)
 }
 
-func (d *directoryPlan) failObject(kind ops.Object, name, reason string) {
+func (d *directoryPlan) failInvalid(kind ops.Object, name, reason string) {
 	d.fail(http.StatusUnprocessableEntity, kind, name, "%s %s: %s", kind, name, reason)
 }
 
-// checkMemberships requires "force" if a group would still contain a removed
+// checkMemberships requires --force if a group would still contain a removed
 // address, since anyone writing to the group would get a bounce. written
 // contains the groups that the plan stores. changed identifies every object
 // that the plan stores or removes, and domains looks up a domain as it will be
@@ -249,9 +250,7 @@ func (d *directoryPlan) checkMemberships(written []api.AddressGroup, changed map
 			}
 		}
 	}
-	// Search the groups as they will be after the change: first the ones that
-	// the plan doesn't touch, then the ones that it writes.
-	for g := range d.v.Groups() {
+	for g := range d.view.Groups() {
 		if !changed[command.ObjectName{Kind: ops.Group, Name: g.Key()}] {
 			search(g)
 		}
@@ -278,7 +277,7 @@ const maxNameListBytes = 200
 // must therefore do so within a single entry, or its mail would be rejected in
 // the meantime.
 func (d *directoryPlan) addAddressSteps() {
-	b, _ := d.v.Boundary()
+	b, _ := d.view.Boundary()
 	var entry command.Directory
 	size := 0
 	nextGroupVersion := b.LastGroupVersion + 1
@@ -287,10 +286,11 @@ func (d *directoryPlan) addAddressSteps() {
 		if size > 0 {
 			if len(d.removedKeys) > 0 && !d.force {
 				// Someone could add a removed address to a group after
-				// checkMemberships has run. To catch this, tell the state machine
-				// which version number we expect the next group write to get. It
-				// rejects the entry if other writes have advanced the counter. Our
-				// own earlier entries advance it too, so we count those.
+				// checkMemberships has run. Every group write takes its version
+				// from one cluster-wide counter, so tell the state machine which
+				// version we expect to be next. It rejects the entry if other
+				// writes have advanced the counter. Our own earlier entries advance
+				// it too, so we count those.
 				entry.GroupsAsOf = nextGroupVersion
 			}
 			nextGroupVersion += uint64(len(entry.Groups))
@@ -314,9 +314,9 @@ func (d *directoryPlan) addAddressSteps() {
 		}
 
 		for _, c := range set {
-			d.add(c.item)
+			d.addItems(c.item)
 			if isChange(c.item) {
-				c.write(&entry)
+				c.appendTo(&entry)
 			}
 		}
 		size += n

@@ -25,8 +25,9 @@ func serveBackup(c *call) error {
 		return err
 	}
 
+	// We only call openCaughtUpView to catch up. Backup.Save opens its own view.
 	if !c.isTrue("stale") {
-		if err := c.openCurrentView(); err != nil {
+		if err := c.openCaughtUpView(); err != nil {
 			return c.explainNoQuorum(err)
 		}
 		c.closeView()

@@ -20,14 +20,14 @@ import (
 // if the handler is about to block for a long time. propose does this itself.
 type call struct {
 	*Server
-	w           http.ResponseWriter
-	r           *http.Request
-	ctx         context.Context
-	query       url.Values
-	req         *api.ChangeRequest // common fields of the request body; only set by actionRoute
-	unreachable []string           // members that didn't respond while a list was being collected; reported with the list
+	w                  http.ResponseWriter
+	r                  *http.Request
+	ctx                context.Context
+	query              url.Values
+	req                *api.ChangeRequest // common fields of the request body; only set by actionRoute and changeRoute
+	unreachableMembers []string           // members that didn't respond while a list was being collected; reported with the list
 
-	v    *tables.View // the open view, or nil
+	view *tables.View // the open view, or nil
 	asOf api.AsOf     // log index and time of the most recently opened view
 	now  mail.Time    // cluster time of that view; same as asOf.Time
 }
@@ -44,22 +44,21 @@ func (s *Server) serve(handle func(*call) error) http.HandlerFunc {
 	}
 }
 
-// isTrue reports whether the named query parameter is "true".
 func (c *call) isTrue(name string) bool { return c.query.Get(name) == "true" }
 
 // openView opens a view of this member's state, closing any previous view. The
 // state may lag behind the leader's, which is fine for read-only requests.
 func (c *call) openView() {
 	c.closeView()
-	c.v = c.State.View()
-	c.asOf = view.AsOf(c.v)
+	c.view = c.State.View()
+	c.asOf = view.AsOf(c.view)
 	c.now = c.asOf.Time
 }
 
-// openCurrentView is like openView, but first waits for this member to apply
+// openCaughtUpView is like openView, but first waits for this member to apply
 // everything committed so far. Use it to plan changes. Without a quorum, it
 // returns an error and leaves no view open.
-func (c *call) openCurrentView() error {
+func (c *call) openCaughtUpView() error {
 	c.closeView()
 	if err := c.CatchUp(c.ctx); err != nil {
 		c.Logger.Debug("cannot read the current state", "error", err)
@@ -70,9 +69,9 @@ func (c *call) openCurrentView() error {
 }
 
 func (c *call) closeView() {
-	if c.v != nil {
-		c.v.Close()
-		c.v = nil
+	if c.view != nil {
+		c.view.Close()
+		c.view = nil
 	}
 }
 
@@ -89,7 +88,7 @@ func readView[T any](c *call, read responseFunc[T]) (T, error) {
 	if !isProblem || problem.Status != http.StatusNotFound {
 		return found, err
 	}
-	if c.openCurrentView() != nil {
+	if c.openCaughtUpView() != nil {
 		return found, api.Problemf(http.StatusServiceUnavailable,
 			"no quorum: as of this member's last known state (%s): %v", c.now, err)
 	}
@@ -99,7 +98,7 @@ func readView[T any](c *call, read responseFunc[T]) (T, error) {
 // propose closes the view, commits a command and returns its result. A
 // rejection by the state machine is returned as an error. items describes what
 // the command changes, and is committed along with it as cluster events for the
-// audit trail.
+// audit trail. c.req must be set.
 func (c *call) propose(kind command.Kind, body any, items ...api.ChangeItem) (command.Result, error) {
 	c.closeView()
 	if record := newAuditRecord(*c.req, items); len(record.Changes) > 0 {

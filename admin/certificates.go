@@ -28,17 +28,16 @@ import (
 // showCA describes the CA and, during a rotation, which members aren't ready
 // for the next step.
 func showCA(c *call) (api.CAInfo, error) {
-	b, _ := c.v.Boundary()
+	b, _ := c.view.Boundary()
 	info := api.CAInfo{AsOf: c.asOf, Rotation: b.Rotation, Members: []api.CAMember{}}
 	info.Pin, info.Expires = c.CA.CAExpiry(b.CA)
-	for m := range c.v.Members() {
-		// Skip former members.
-		if m.Retired == 0 {
+	for m := range c.view.Members() {
+		if m.RetiredAt == 0 {
 			info.Members = append(info.Members, api.CAMember{
 				Name:      m.Name,
 				TrustedCA: m.TrustedCA,
 				SigningCA: m.SigningCA,
-				Behind:    b.Rotation != nil && m.BehindCA(b.Rotation.Next(), b.Rotation.Pin),
+				Behind:    b.Rotation != nil && m.BehindCA(b.Rotation.NextStep(), b.Rotation.Pin),
 			})
 		}
 	}
@@ -46,9 +45,11 @@ func showCA(c *call) (api.CAInfo, error) {
 	return info, nil
 }
 
-// planCA plans to start a CA rotation or advance it to its next step.
+// planCA plans to start a CA rotation (ops.Rotate) or advance it by one step
+// (ops.Finish). The administrator therefore runs "finish" twice: the first time
+// performs ops.Use, and the second ops.Finish.
 func planCA(p *plan, req api.CARequest) error {
-	b, _ := p.v.Boundary()
+	b, _ := p.view.Boundary()
 	if p.op == ops.Rotate {
 		if b.Rotation != nil {
 			return api.Conflictf("a CA rotation is already in progress; see: mailraft boundary ca show")
@@ -59,22 +60,22 @@ func planCA(p *plan, req api.CARequest) error {
 			return err
 		}
 		c.By, c.Reason = req.By, req.Reason
-		p.addChange(api.ChangeItem{Kind: ops.CA, Name: c.Pin, Action: ops.Rotate, From: c.PreviousPin, To: c.Pin}, command.KindCA, c)
+		p.addItemAndStep(api.ChangeItem{Kind: ops.CA, Name: c.Pin, Action: ops.Rotate, From: c.PreviousPin, To: c.Pin}, command.KindCA, c)
 		return nil
 	}
 
 	if b.Rotation == nil {
 		return api.Conflictf("no CA rotation is in progress")
 	}
-	if err := p.checkRotation(req.Now); err != nil {
+	if err := p.checkRotation(req.Now /* skipWait */); err != nil {
 		return err
 	}
 
-	op := b.Rotation.Next()
+	op := b.Rotation.NextStep()
 	if op == ops.Use {
 		p.warnf("the old CA is still trusted; run this command again when all members are ready; see: mailraft boundary ca show")
 	}
-	p.addChange(newItem(ops.CA, b.Rotation.Pin, op), command.KindCA, command.CAChange{
+	p.addItemAndStep(newItem(ops.CA, b.Rotation.Pin, op), command.KindCA, command.CAChange{
 		Op:       op,
 		Pin:      b.Rotation.Pin,
 		SkipWait: req.Now,
@@ -109,7 +110,7 @@ func (p *plan) checkRotation(skipWait bool) error {
 // certificate is rejected.
 func planClientRemoval(p *plan, req api.ClientRequest) error {
 	name := p.r.PathValue("name")
-	client, ok := p.v.Peer(name)
+	client, ok := p.view.Peer(name)
 	switch {
 	case !ok && !req.Stolen:
 		return api.NotFoundf("client %q not found", name)
@@ -127,7 +128,7 @@ func planClientRemoval(p *plan, req api.ClientRequest) error {
 	}
 
 	item := api.ChangeItem{Kind: ops.Client, Name: client.Name, Action: p.op, From: client.Serial}
-	p.addChange(item, command.KindPeer, command.PeerChange{
+	p.addItemAndStep(item, command.KindPeer, command.PeerChange{
 		Op:          ops.Remove,
 		Name:        client.Name,
 		Compromised: req.Stolen,
@@ -145,7 +146,7 @@ const theftWarning = "this also removes all tokens and all clients with the clie
 // listTokens lists the join tokens that haven't expired or been used up.
 func listTokens(c *call) (iter.Seq[api.TokenInfo], error) {
 	var list []api.TokenInfo
-	for k := range c.v.Tokens() {
+	for k := range c.view.Tokens() {
 		if k.UsesLeft > 0 && c.now < k.Expires {
 			list = append(list, api.TokenInfo{ID: k.ID(), Role: k.Role, Uses: k.UsesLeft, Until: k.Expires, By: k.By})
 		}
@@ -156,9 +157,9 @@ func listTokens(c *call) (iter.Seq[api.TokenInfo], error) {
 // planRevocation plans to revoke a join token. Hosts that have already used it
 // keep their access.
 func planRevocation(p *plan, _ api.ChangeRequest) error {
-	for k := range p.v.Tokens() {
+	for k := range p.view.Tokens() {
 		if k.ID() == p.r.PathValue("id") {
-			p.addChange(api.ChangeItem{Kind: ops.Token, Name: k.ID(), Action: ops.Remove, From: string(k.Role)},
+			p.addItemAndStep(api.ChangeItem{Kind: ops.Token, Name: k.ID(), Action: ops.Remove, From: string(k.Role)},
 				command.KindToken, command.TokenAdd{Hash: k.Hash, Revoke: true})
 			return nil
 		}

@@ -16,15 +16,15 @@ import (
 //
 // A plan describes the change twice: items are for people to read, and steps
 // are the commands that carry it out. Each step becomes one Raft log entry and
-// can cover many items. For example, adding 300 mailboxes takes 300 items and
-// two steps.
+// can cover many items. For example, adding 300 mailboxes takes 300 items, but
+// only two steps because an entry normally holds up to 200 mailboxes.
 type plan struct {
 	*call                              // provides the view that the plan is based on
 	op                ops.Op           // the {op} part of the request path, such as "drain", if any
 	items             []api.ChangeItem // shown to the administrator; one per object
 	steps             []step           // commands for the state machine
 	warnings          []string
-	needsConfirmation bool // the change would lose mail, so the administrator must confirm it
+	needsConfirmation bool // the change would lose mail; commit only reports this, so the handler must check isConfirmed
 	urgency                // how long to wait for replication before activating a database copy
 }
 
@@ -35,7 +35,7 @@ type step struct {
 	itemsEnd int // this step and the earlier ones cover plan.items[:itemsEnd]
 }
 
-func (p *plan) add(items ...api.ChangeItem) { p.items = append(p.items, items...) }
+func (p *plan) addItems(items ...api.ChangeItem) { p.items = append(p.items, items...) }
 
 func (p *plan) warn(warnings ...string) { p.warnings = append(p.warnings, warnings...) }
 
@@ -48,10 +48,10 @@ func (p *plan) addStep(kind command.Kind, body any) {
 	p.steps = append(p.steps, step{kind: kind, body: body, itemsEnd: len(p.items)})
 }
 
-// addChange adds item to the plan, along with the command that implements it.
+// addItemAndStep adds item to the plan, along with the command that implements it.
 // The command is omitted if item doesn't change anything.
-func (p *plan) addChange(item api.ChangeItem, kind command.Kind, body any) {
-	p.add(item)
+func (p *plan) addItemAndStep(item api.ChangeItem, kind command.Kind, body any) {
+	p.addItems(item)
 	if isChange(item) {
 		p.addStep(kind, body)
 	}
@@ -64,13 +64,13 @@ func (c *call) isConfirmed(confirmation, name string) bool {
 	return c.req.DryRun || strings.EqualFold(confirmation, name)
 }
 
-// extend appends other's steps, items and warnings to p.
+// extend appends other's steps, items and warnings to p. It keeps p's urgency.
 func (p *plan) extend(other *plan) {
 	for _, st := range other.steps {
 		st.itemsEnd += len(p.items)
 		p.steps = append(p.steps, st)
 	}
-	p.add(other.items...)
+	p.addItems(other.items...)
 	p.warn(other.warnings...)
 	p.needsConfirmation = p.needsConfirmation || other.needsConfirmation
 }
@@ -95,8 +95,8 @@ func setItem(item api.ChangeItem) api.ChangeItem {
 	return item
 }
 
-// putItem is like setItem, but uses ops.Add if the object doesn't exist yet.
-func putItem(item api.ChangeItem, exists bool) api.ChangeItem {
+// addOrSetItem is like setItem, but uses ops.Add if the object doesn't exist yet.
+func addOrSetItem(item api.ChangeItem, exists bool) api.ChangeItem {
 	if exists {
 		return setItem(item)
 	}
@@ -104,7 +104,6 @@ func putItem(item api.ChangeItem, exists bool) api.ChangeItem {
 	return item
 }
 
-// isChange reports whether i actually changes something.
 func isChange(i api.ChangeItem) bool { return i.Action != ops.Skip && i.Action != ops.None }
 
 // commit proposes the plan's steps in order and returns a summary of the

@@ -18,13 +18,15 @@ import (
 //
 // For each database, describeCoverage returns the amount of mail retained and
 // how much of it would be resubmitted to each passive copy if that copy were
-// activated now. With disk=true, it also measures disk usage.
+// activated now. If the URL has the query parameter disk=true, it also measures
+// disk usage.
 func describeCoverage(c *call) (api.CoverageList, error) {
 	sums := c.State.Coverage()
 	list := api.CoverageList{
 		AsOf:     c.asOf,
-		HoldTime: mail.FormatDuration(c.v.Params().SafetyNetHoldTime),
-		Gaps:     view.Gaps(c.v),
+		HoldTime: mail.FormatDuration(c.view.Params().SafetyNetHoldTime),
+		// Gaps are periods whose mail a member lost along with its disk.
+		Gaps:     view.LostDiskGaps(c.view),
 		Counting: !sums.Complete(),
 		Items:    []api.Coverage{},
 	}
@@ -32,18 +34,18 @@ func describeCoverage(c *call) (api.CoverageList, error) {
 		return list, nil
 	}
 
-	for d := range c.v.Databases() {
+	for d := range c.view.Databases() {
 		total := sums.Total(d.Name)
 		item := api.Coverage{
 			Database:   d.Name,
 			Deliveries: total.Deliveries,
 			Bytes:      total.Bytes,
-			Hours:      hourlyCoverage(c.v, sums.Hours(d.Name), c.now),
+			Hours:      hourlyCoverage(c.view, sums.Hours(d.Name), c.now),
 			Missing:    []api.MissingMail{},
 		}
 		for i := range d.Copies {
 			if name := d.Copies[i].Name; name != d.Active {
-				item.Missing = append(item.Missing, estimateMissingMail(c.v, sums, d, name, c.now))
+				item.Missing = append(item.Missing, estimateMissingMail(c.view, sums, d, name, c.now))
 			}
 		}
 		list.Items = append(list.Items, item)
@@ -83,12 +85,14 @@ func hourlyCoverage(v *tables.View, hoursWithMail []coverage.Hour, now mail.Time
 // mailboxes are further behind than the rest of the copy, their older mail
 // isn't counted.
 func estimateMissingMail(v *tables.View, sums *coverage.Sums, d tables.Database, name string, now mail.Time) api.MissingMail {
-	start := failover.MissingSince(v.Tables, d, name, 0, now).At // 0: rely on replication reports for how current the copy is
+	// Without a data-through time from the administrator, replication reports
+	// and health checks determine how current the copy is.
+	start := failover.ResubmitStartFor(v.Tables, d, name, 0 /* through */, now).At
 
 	// Build, but don't store, the resubmit request that the activation would
 	// create. It starts earlier if a previous activation's request still has
 	// mail to send.
-	start = safetynet.NewActivationRequest(v.Tables, d, start, nil, now).Start
+	start = safetynet.NewActivationRequest(v.Tables, d, start, nil /* exemption */, now).Start
 
 	sum := sums.Since(v.Tables, d.Name, start)
 	seconds := float64(sum.Deliveries) / float64(max(v.Params().ResubmitRate, 1))

@@ -28,7 +28,7 @@ func lookupDatabase(v *tables.View, name string) (api.Database, bool) {
 
 // requestedDatabase returns the database named in the request path, or a 404 error.
 func (c *call) requestedDatabase() (tables.Database, error) {
-	d, ok := c.v.Database(c.r.PathValue("name"))
+	d, ok := c.view.Database(c.r.PathValue("name"))
 	if !ok {
 		return d, api.NotFoundf("database %q not found", c.r.PathValue("name"))
 	}
@@ -42,7 +42,7 @@ func noSuchCopy(d tables.Database, name string) error {
 // planDatabase plans to add, update or remove a database or some of its copies,
 // or to suspend or resume automatic activation.
 func planDatabase(p *plan, req api.DatabaseRequest) error {
-	old, exists := p.v.Database(req.Name)
+	old, exists := p.view.Database(req.Name)
 	if !exists && req.Op != ops.Add {
 		return api.NotFoundf("database %q not found", req.Name)
 	}
@@ -81,7 +81,7 @@ func planDatabasePut(p *plan, old tables.Database, req api.DatabaseRequest) erro
 			}
 			put.RemoveCopies = append(put.RemoveCopies, c.Name)
 			continue
-		case isKnown && isAdd: // repeating an add must not advance the copy's data-through time
+		case isKnown && isAdd: // a repeated add must not advance the data-through time, and zero keeps the stored one
 			c.DataThrough = 0
 		}
 		put.Copies = append(put.Copies, c)
@@ -93,7 +93,8 @@ func planDatabasePut(p *plan, old tables.Database, req api.DatabaseRequest) erro
 	}
 	p.warn(check.warnings...)
 
-	// An add must not modify an existing database or copy.
+	// An add must not modify an existing database or copy. p.items lists what
+	// putDatabase found would change.
 	for _, item := range p.items {
 		switch {
 		case req.Op == ops.Add && old.Name != "" && isChange(item):
@@ -106,7 +107,8 @@ func planDatabasePut(p *plan, old tables.Database, req api.DatabaseRequest) erro
 }
 
 // checkUnreplicated requires confirmation before removing a copy that has
-// mailboxes no other copy has.
+// mailboxes no other copy has. These often belong to disabled accounts, which
+// Dovecot can't replicate.
 func (p *plan) checkUnreplicated(d tables.Database, copy, confirmation string) error {
 	u := d.ReplicationOf(copy).Unreplicated
 	if u == nil || copy == d.Active { // removing the active copy is rejected anyway
@@ -137,35 +139,40 @@ func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error
 	if err != nil {
 		return err
 	}
+	// trySteps returns a rejection as an error, but can also return too few
+	// results. It stops early if entries applied in the meantime make it read
+	// inconsistent rows.
 	if len(results) <= len(parameterSteps) {
 		return api.Problemf(http.StatusServiceUnavailable, "the cluster state changed during the request; try again")
 	}
 	next := *results[len(parameterSteps)].Database
 
-	old, exists := p.v.Database(put.Name)
-	if err := check.checkDatabase(old, next); err != nil {
+	old, exists := p.view.Database(put.Name)
+	// Tell check about the new settings, so that it uses them for the rest of the plan.
+	if err := check.recordAndCheckDatabase(old, next); err != nil {
 		return err
 	}
 
 	// Add items for the database itself, then its removed copies, then its
-	// added and updated copies.
+	// added and updated copies. The database's own item is left out if put only
+	// concerns the copies of an existing database.
 	first := len(p.items)
 	hasSettings := put.Verify != nil || put.TestMailbox != nil
 	hasCopies := len(put.Copies)+len(put.RemoveCopies) > 0
 	if !exists || hasSettings || !hasCopies {
-		p.add(putItem(api.ChangeItem{
+		p.addItems(addOrSetItem(api.ChangeItem{
 			Kind: ops.Database, Name: next.Name, From: formatDatabaseSettings(old), To: formatDatabaseSettings(next),
 		}, exists))
 	}
 	for _, name := range put.RemoveCopies {
-		p.add(api.ChangeItem{Kind: ops.Copy, Name: next.Name + "/" + name, Action: ops.Remove, From: formatCopy(old, name)})
+		p.addItems(api.ChangeItem{Kind: ops.Copy, Name: next.Name + "/" + name, Action: ops.Remove, From: formatCopy(old, name)})
 	}
 
 	var changed []api.Copy
 	for _, c := range put.Copies {
 		item := api.ChangeItem{Kind: ops.Copy, Name: next.Name + "/" + c.Name, From: formatCopy(old, c.Name), To: formatCopy(next, c.Name)}
-		item = putItem(item, old.Copy(c.Name) != nil)
-		p.add(item)
+		item = addOrSetItem(item, old.Copy(c.Name) != nil)
+		p.addItems(item)
 		if isChange(item) {
 			changed = append(changed, *next.Copy(c.Name))
 		}
@@ -183,7 +190,7 @@ func (p *plan) removeDatabase(d tables.Database) {
 	for _, c := range d.Copies {
 		copies = append(copies, c.Name+": "+c.Text())
 	}
-	p.addChange(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Remove, From: strings.Join(copies, ", ")},
+	p.addItemAndStep(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Remove, From: strings.Join(copies, ", ")},
 		command.KindDatabase, command.DatabaseChange{Op: ops.Remove, Name: d.Name})
 }
 
@@ -198,14 +205,14 @@ func formatCopy(d tables.Database, name string) string {
 
 // warnFullResubmit warns about any of the given copies whose data-through time
 // is unknown. Failing over to such a copy would redeliver all of the database's
-// mail that's retained in the Safety Net, and users would get duplicates.
-// There's no warning for a copy that's active or live (assumed to be in sync),
-// or if mailraft can tell which messages the copy already has.
+// mail in the Safety Net, giving users duplicates. There's no warning for a
+// copy that's active or live (continuously replicated), or if mailraft can tell
+// which messages the copy already has.
 func (p *plan) warnFullResubmit(d tables.Database, copies ...api.Copy) {
-	doc := view.Database(p.v, d)
+	doc := view.Database(p.view, d)
 	for _, c := range copies {
-		if view.ResubmitsAll(p.v, d, c) {
-			p.warn(doc.DescribeResends(c, p.reporter.CountDeliveries(p.v, d.Name)))
+		if view.ResubmitsAll(p.view, d, c) {
+			p.warn(doc.DescribeResends(c, p.reporter.CountDeliveries(p.view, d.Name)))
 		}
 	}
 }
@@ -224,7 +231,7 @@ func planActivationSuspension(p *plan, d tables.Database, req api.DatabaseReques
 		if op == ops.Resume && suspension == nil {
 			item = skipItem(item, "automatic activation is not suspended")
 		}
-		p.add(item)
+		p.addItems(item)
 	}
 
 	if len(req.Copies) == 0 {

@@ -15,6 +15,8 @@ import (
 // mailboxes, groups and next hops that determine which recipients are accepted
 // and where their mail goes. See directoryplan.go for changes.
 
+// lookupDomain returns a domain as it was configured, without the settings that
+// it inherits from its database.
 func lookupDomain(v *tables.View, name string) (api.Domain, bool) {
 	return v.StoredDomain(directory.DomainKey(name))
 }
@@ -86,8 +88,8 @@ func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool
 	// other clients would have the address rejected, the RCPT field shows the
 	// reply they would get.
 	const withRelay, withoutRelay = true, false
-	rcpt, _ := directory.Verify(c.v.Tables, a, withoutRelay).(*mail.Reply)
-	resolved, rest := directory.Resolve(c.v.Tables, []string{text}, withRelay, resolveBatchSize)
+	rcpt, _ := directory.Verify(c.view.Tables, a, withoutRelay).(*mail.Reply)
+	resolved, unexpandedGroups := directory.Resolve(c.view.Tables, []string{text}, withRelay, resolveBatchSize)
 
 	// Expand large groups in batches, skipping recipients that appeared in an
 	// earlier batch.
@@ -104,17 +106,18 @@ func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool
 				Via:      x.Via,
 				Reply:    x.Reply,
 				RCPT:     rcpt,
-				Server:   c.verificationStatus(x.Address),
+				Server:   c.mailboxServerReplies(x.Address),
 			}
 			if !yield(resolution) {
 				return false
 			}
 		}
 
-		if len(rest) == 0 {
+		if len(unexpandedGroups) == 0 {
 			return true
 		}
-		resolved, rest = directory.Expand(c.v.Tables, rest, resolveBatchSize, func(k string) bool { return seen[k] })
+		resolved, unexpandedGroups = directory.Expand(c.view.Tables, unexpandedGroups, resolveBatchSize,
+			func(k string) bool { return seen[k] })
 	}
 }
 
@@ -123,6 +126,8 @@ func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool
 // active, whether failover to it is suspended, and how far it has been
 // replicated (DataThrough).
 func exportDirectory(c *call) (api.ExportedDocument, error) {
+	// Start with empty lists rather than nil, which an import would take to
+	// mean "leave these objects unchanged".
 	doc := api.Document{
 		Parameters: map[string]string{},
 		Databases:  []api.DocumentDatabase{},
@@ -133,10 +138,10 @@ func exportDirectory(c *call) (api.ExportedDocument, error) {
 	}
 
 	for _, x := range params.Parameters {
-		doc.Parameters[x.Name] = x.Text(c.v.Params())
+		doc.Parameters[x.Name] = x.Text(c.view.Params())
 	}
 
-	for x := range c.v.Databases() {
+	for x := range c.view.Databases() {
 		copies := append([]api.Copy{}, x.Copies...)
 		for i := range copies {
 			copies[i].Suspended, copies[i].DataThrough = nil, 0
@@ -145,18 +150,18 @@ func exportDirectory(c *call) (api.ExportedDocument, error) {
 		doc.Databases = append(doc.Databases, database)
 	}
 
-	doc.Domains = slices.AppendSeq(doc.Domains, c.v.Domains())
-	for m := range uniqueMailboxes(c.v) {
+	doc.Domains = slices.AppendSeq(doc.Domains, c.view.Domains())
+	for m := range uniqueMailboxes(c.view) {
 		doc.Mailboxes = append(doc.Mailboxes, api.DocumentMailbox{
 			Address:  m.Address,
 			Database: m.Database,
 			Aliases:  append([]string{}, m.Aliases...),
 		})
 	}
-	for g := range c.v.Groups() {
+	for g := range c.view.Groups() {
 		doc.Groups = append(doc.Groups, api.DocumentGroup{Address: g.Address, Members: g.Members})
 	}
-	doc.NextHops = slices.AppendSeq(doc.NextHops, c.v.NextHops())
+	doc.NextHops = slices.AppendSeq(doc.NextHops, c.view.NextHops())
 
 	return api.ExportedDocument{AsOf: c.asOf, Document: doc}, nil
 }

@@ -63,19 +63,22 @@ func (d *directoryPlan) removeAddresses(objects []api.ObjectName) {
 // rewriting a group would create a new version of it. The methods for mailboxes
 // and groups are in addresschange.go.
 //
-// Validation can object to a change in two ways. A problem reported with fail
-// always rejects the plan. A harmful effect reported with requireForce rejects
-// it too, but becomes a warning if the request has "force".
+// A problem reported with fail or failInvalid always rejects the plan. A
+// harmful effect reported with requireForce rejects it too, but becomes a
+// warning if the request has "force".
 //
 // Each step of the plan is committed as a separate Raft log entry, so the steps
 // are ordered such that no object ever refers to a missing one: next hops
 // first, then new and updated domains, then mailboxes and groups, and finally
-// removed domains.
+// removed domains. Next hops can be removed in the first step too, because they
+// only hold the connection settings for an address.
 type directoryPlan struct {
 	*plan
-	mode        ops.Op       // ops.Add to only create objects, ops.Set to only update them, or "" for both
-	force       bool         // allow harmful changes, such as removing objects that are in use
-	verifyCheck *verifyCheck // checks that mailbox servers can verify recipients, and tracks the plan's database changes
+	mode  ops.Op // ops.Add to only create objects, ops.Set to only update them, or "" for both
+	force bool   // allow harmful changes, such as removing objects that are in use
+	// verifyCheck checks that mailbox servers can verify recipients. It also
+	// holds the databases that an import adds or changes.
+	verifyCheck *verifyCheck
 
 	domainChanges  command.Directory   // domains to write and to remove
 	addressChanges []addressChange     // changes to mailboxes and groups
@@ -85,20 +88,17 @@ type directoryPlan struct {
 	needsForce     []api.ObjectProblem // recorded by requireForce
 
 	// The remaining fields are only used for imports.
-	isImport          bool
-	database          string   // database for new mailboxes, or "" to use their domain's
-	source            string   // name of the external list being imported, if any; see importAddresses
-	newRecipientLists []string // keys of the relay domains that this import restricts to listed recipients
+	isImport               bool
+	database               string   // database for new mailboxes, or "" to use their domain's
+	source                 string   // name of the external list being imported, if any; see importAddresses
+	newlyRestrictedDomains []string // keys of the relay domains that this import restricts to listed recipients
 }
 
-// fail records a problem with an object. The plan will be rejected even with "force".
 func (d *directoryPlan) fail(status int, kind ops.Object, name, format string, a ...any) {
 	d.status = cmp.Or(d.status, status)
 	d.problems = append(d.problems, api.ObjectProblem{Kind: kind, Name: name, Text: fmt.Sprintf(format, a...)})
 }
 
-// requireForce records a harmful effect. The plan will be rejected unless the
-// request has "force".
 func (d *directoryPlan) requireForce(kind ops.Object, name, format string, a ...any) {
 	d.needsForce = append(d.needsForce, api.ObjectProblem{Kind: kind, Name: name, Text: fmt.Sprintf(format, a...)})
 }
@@ -109,10 +109,12 @@ func (d *directoryPlan) requireForce(kind ops.Object, name, format string, a ...
 func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName) {
 	for _, x := range domains {
 		x.Database = d.canonicalDatabase(x.Database)
-		old, ok := d.v.StoredDomain(x.Key())
+		// Unlike Domain, StoredDomain omits settings inherited from the
+		// database, which would look like changes.
+		old, ok := d.view.StoredDomain(x.Key())
 		item := api.ChangeItem{Kind: ops.Domain, Name: x.Name, From: formatDomain(old), To: formatDomain(x)}
 		item = d.checkChange(item, ok, x.Validate(), x.Database)
-		d.add(item)
+		d.addItems(item)
 		if isChange(item) {
 			d.domainChanges.Domains = append(d.domainChanges.Domains, x)
 			if err := d.verifyCheck.checkDomain(x); err != nil {
@@ -125,7 +127,7 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 		if n.Kind != ops.Domain {
 			continue
 		}
-		if _, ok := d.v.Domain(directory.DomainKey(n.Name)); !ok {
+		if _, ok := d.view.Domain(directory.DomainKey(n.Name)); !ok {
 			d.fail(http.StatusNotFound, ops.Domain, n.Name, "domain %q not found", n.Name)
 		}
 		d.domainChanges.Remove = append(d.domainChanges.Remove, command.ObjectName(n))
@@ -140,10 +142,10 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 // the default route, the domain named "*", which only reaches external senders
 // if it relays to a next hop.
 func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
-	route, exists := fsm.DomainsAfter(d.v.Tables, d.domainChanges)(directory.DefaultRoute)
+	route, exists := fsm.DomainsAfter(d.view.Tables, d.domainChanges)(directory.DefaultRoute)
 	isAccepted := func(x api.Domain) bool { return x.Kind == directory.Accepted }
 	switch {
-	case d.v.Params().NoticeNextHop != "" || !slices.ContainsFunc(domains, isAccepted):
+	case d.view.Params().NoticeNextHop != "" || !slices.ContainsFunc(domains, isAccepted):
 	case !exists:
 		d.warnf("there is no route to other domains, so external senders will not receive bounces; add one: " +
 			"mailraft directory domain add '*' --next-hop smtp://HOST:PORT, or mx: for direct delivery")
@@ -175,11 +177,11 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		if invalid == nil && x.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(x.CA)) {
 			invalid = errors.New("ca: no PEM certificate found")
 		}
-		old, ok := d.v.NextHop(x.Address)
+		old, ok := d.view.NextHop(x.Address)
 		item := api.ChangeItem{Kind: ops.NextHop, Name: x.Address, From: old.Settings(), To: x.Settings()}
 		item = d.checkChange(item, ok, invalid, noDatabase)
 
-		d.add(item)
+		d.addItems(item)
 		if isChange(item) {
 			c.Put = append(c.Put, x)
 			size += 1 + len(x.CA)/caBytesPerObject
@@ -193,16 +195,16 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		if n.Kind != ops.NextHop {
 			continue
 		}
-		old, ok := d.v.NextHop(n.Name)
+		old, ok := d.view.NextHop(n.Name)
 		if !ok {
 			d.fail(http.StatusNotFound, n.Kind, n.Name, "next-hop %q not found", n.Name)
 		}
-		d.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: old.Settings()})
+		d.addItems(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: old.Settings()})
 		c.Remove = append(c.Remove, n.Name)
 	}
 
-	for _, text := range fsm.NextHopsInUse(d.v.Tables, c.Remove) {
-		d.requireForce(ops.NextHop, "", "%s", text)
+	for _, text := range fsm.NextHopWarnings(d.view.Tables, c.Remove) {
+		d.requireForce(ops.NextHop, "" /* name */, "%s", text)
 	}
 
 	flush()
@@ -220,18 +222,19 @@ func (d *directoryPlan) checkChange(item api.ChangeItem, exists bool, invalid er
 	kind, name := item.Kind, item.Name
 	switch {
 	case invalid != nil:
-		d.failObject(kind, name, invalid.Error())
+		d.failInvalid(kind, name, invalid.Error())
 	case database != noDatabase && !d.hasDatabase(database):
-		d.failObject(kind, name, fmt.Sprintf("database %q not found", database))
+		d.failInvalid(kind, name, fmt.Sprintf("database %q not found", database))
 	case exists && d.mode == ops.Add && item.From != item.To:
 		d.fail(http.StatusConflict, kind, name, "%s %s already exists with different settings; use set to change it", kind, name)
 	case !exists && d.mode == ops.Set:
 		d.fail(http.StatusNotFound, kind, name, "%s %s not found; use add to create it", kind, name)
 	}
-	return putItem(item, exists)
+	return addOrSetItem(item, exists)
 }
 
-// finishPlan runs the checks that need the complete set of changes and adds the
+// finishPlan runs the checks that need the complete set of changes, such as for
+// conflicting addresses or an import that removes too many, and adds the
 // remaining steps. If the plan is invalid or needs "force", it returns an
 // *api.Problem listing the reasons.
 func (d *directoryPlan) finishPlan() error {
@@ -273,8 +276,8 @@ func (d *directoryPlan) finishPlan() error {
 	d.addAddressSteps()
 
 	for _, n := range d.domainChanges.Remove {
-		old, _ := d.v.StoredDomain(directory.DomainKey(n.Name))
-		d.add(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: formatDomain(old)})
+		old, _ := d.view.StoredDomain(directory.DomainKey(n.Name))
+		d.addItems(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: formatDomain(old)})
 	}
 	if len(d.domainChanges.Remove) > 0 {
 		d.addStep(command.KindDirectory, command.Directory{Remove: d.domainChanges.Remove, Force: d.force})
@@ -286,12 +289,13 @@ func (d *directoryPlan) finishPlan() error {
 // the Verify option can be in use without having any mailboxes in the
 // directory, because its recipients are checked with the mailbox server.
 func (d *directoryPlan) checkDomains() {
+	// Combine all the changes into one command, which is only used for this check.
 	all := d.domainChanges
 	for _, c := range d.addressChanges {
-		c.write(&all)
+		c.appendTo(&all)
 	}
-	for _, text := range fsm.DomainsInUse(d.v.Tables, all) {
-		d.requireForce(ops.Domain, "", "%s", text)
+	for _, text := range fsm.DomainWarnings(d.view.Tables, all) {
+		d.requireForce(ops.Domain, "" /* name */, "%s", text)
 	}
 	for _, n := range d.domainChanges.Remove {
 		if used := d.countVerified(n.Name); used > 0 {
@@ -305,12 +309,12 @@ func (d *directoryPlan) checkDomains() {
 // directory but have been accepted by its mailbox server.
 func (d *directoryPlan) countVerified(domain string) (n int) {
 	key := directory.DomainKey(domain)
-	if x, _ := d.v.Domain(key); !x.Verify {
+	if x, _ := d.view.Domain(key); !x.Verify {
 		return 0
 	}
-	for r := range d.v.KnownRecipients(key, "") {
+	for r := range d.view.KnownRecipients(key, "" /* after */) {
 		a, err := mail.ParseAddress(r.Address)
-		_, isUnlisted := directory.NeedsVerification(d.v, a)
+		_, isUnlisted := directory.NeedsVerification(d.view, a)
 		wasAccepted := r.Since != 0
 		if err == nil && isUnlisted && wasAccepted {
 			n++
@@ -329,7 +333,7 @@ func (d *directoryPlan) canonicalDatabase(name string) string {
 	return name
 }
 
-// hasDatabase reports whether the named database exists or is added by the plan.
+// hasDatabase reports whether the named database exists or is added by the same import.
 func (d *directoryPlan) hasDatabase(name string) bool {
 	_, _, exists := d.verifyCheck.plannedDatabase(name)
 	return exists

@@ -1,20 +1,66 @@
 // Package admin implements the HTTP API for inspecting and managing a mailraft
 // cluster (called a boundary in the code). The command-line tool and the web
-// console are both clients of this API.
-//
-// Any member can serve requests. Reads use the member's local copy of the
-// replicated state, and the response includes the log index it reflects. For a
-// change, the member catches up with the leader, builds a plan from the current
-// state, and proposes the plan's commands. A dry run builds the same plan
-// without committing it.
+// console are both clients of this API, and any member can serve it.
 //
 // The main type is [Server]. It doesn't use Raft or the data directory
 // directly. Instead, the member supplies a [Config] with implementations of
 // [State], [Proposer] and the other interfaces in this file, which lets tests
-// substitute package admintest.
+// substitute package admintest. Start with routes.go, which lists every
+// endpoint.
 //
-// Start with routes.go, which lists every endpoint. Then see call.go for the
-// per-request state, and change.go for how plans are built and committed.
+// # Handling a request
+//
+// Each request is a call (call.go), which embeds the Server. c.view is a
+// snapshot of this member's replicated state, and c.now is the time of the last
+// log entry in it. The kind of route (route.go) determines what a handler
+// starts with:
+//
+//   - showRoute and listRoute open a view, which may lag behind the leader. The
+//     response includes the log index that it reflects.
+//   - changeRoute catches up with the leader, opens a view, and passes the
+//     handler a plan to fill in. It then commits the plan.
+//   - actionRoute and jsonRoute leave it to the handler to open a view.
+//     actionRoute and changeRoute also set c.req, which says who is asking,
+//     why, and whether it's a dry run.
+//
+// Opening a view closes the previous one, as do proposing a command and
+// returning from the handler. Handlers only close it themselves before they
+// block.
+//
+// # Planning a change
+//
+// A plan (change.go) embeds the call, and p.op is the {op} segment of the
+// request path. Its items describe the change to the administrator, and its
+// steps are the commands that carry it out. Each step is one log entry, and
+// covers the items added since the previous step. An item whose action is
+// ops.Skip or ops.None changes nothing: addItemAndStep omits its step, and a
+// plan with only such items commits nothing. Planning doesn't affect the view,
+// and a dry run only simulates the steps.
+//
+// Risky changes are rejected unless the administrator overrides the check:
+//
+//   - req.Consent (--confirm) accepts a loss of mail by naming the affected
+//     object. A dry run counts as confirmed.
+//   - req.Force (--force) allows a harmful directory change, or an activation
+//     whose final sync fails.
+//   - req.Now (--now) skips waiting for members to drain or get ready, along
+//     with some of the safety checks. It's a flag, not a time.
+//
+// # Terms
+//
+//   - A mailbox database has an active copy, which receives mail, and passive
+//     copies. A copy's data-through time is the time up to which it's known to
+//     have all mail. A live copy is replicated continuously, so it's assumed to
+//     be in sync whenever it's healthy.
+//   - The Safety Net is delivered mail that members retain for the hold time.
+//     After another copy is activated, a resubmit request delivers again
+//     whatever that copy may be missing.
+//   - The directory holds the domains, mailboxes, groups and next hops. They're
+//     looked up by key, the normalized form of a name. A group has versions, so
+//     that an expansion in progress isn't affected by changes.
+//   - A source is a named address list imported from another system. Mailboxes
+//     and groups record their sources, and those that an administrator created
+//     are called manual.
 package admin
 
 import (

@@ -64,14 +64,14 @@ func listBoundaryEvents(c *call) (iter.Seq[api.BoundaryEvent], error) {
 	}
 	// A removed database still has events, so only reject a name that has never
 	// been used. LastActivation remembers removed databases.
-	if _, existed := c.v.LastActivation(f.database); f.database != "" && !existed {
+	if _, existed := c.view.LastActivation(f.database); f.database != "" && !existed {
 		return nil, api.NotFoundf("database %q has never existed", f.database)
 	}
 
 	return func(yield func(api.BoundaryEvent) bool) {
 		// Each row holds the events of one log entry. Rows are newest first, so
 		// we can stop at the first one that's too old.
-		for row := range c.v.BoundaryEvents(f.after) {
+		for row := range c.view.BoundaryEvents(f.after) {
 			if row.At < f.start {
 				return
 			}

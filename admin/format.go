@@ -25,6 +25,7 @@ func formatDomain(d api.Domain) string {
 	if d.HasList {
 		s += " has-list"
 	}
+	// mail.Prefix returns "" for an empty value, so unset fields are omitted.
 	return s + mail.Prefix(" delimiters=", d.Delimiters) + mail.Prefix(" database=", d.Database) + mail.Prefix(" next-hop=", d.NextHop)
 }
 
@@ -47,6 +48,6 @@ func formatMailbox(m api.Mailbox) string {
 }
 
 func formatGroup(g api.AddressGroup) string {
-	members := english.Plural(len(g.Members), "member", "") + ": " + strings.Join(g.Members, ",")
+	members := english.Plural(len(g.Members), "member", "" /* plural */) + ": " + strings.Join(g.Members, ",")
 	return members + mail.Prefix(" source=", strings.Join(g.Sources, ","))
 }

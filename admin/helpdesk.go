@@ -45,6 +45,8 @@ func (s *Server) newHelpdeskHandler(all http.Handler) http.Handler {
 	for _, pattern := range helpdeskRoutes {
 		mux.Handle(pattern, all)
 	}
+	// This route doesn't go through the unrestricted handler, so it needs its
+	// own access logging.
 	mux.Handle(helpdeskResubmitRoute, s.logAccess(actionRoute(helpdeskResubmitRoute, addHelpdeskRequest)))
 	mux.Handle("/", s.serve(func(*call) error {
 		return api.Forbiddenf("the helpdesk role can only search, retry, and resubmit a user's mail to that user; ask an administrator")
@@ -56,12 +58,13 @@ func (s *Server) newHelpdeskHandler(all http.Handler) http.Handler {
 // own mail.
 //
 // The address may once have been an alias or forward for other mailboxes. The
-// directory doesn't keep that history, so we set OwnMail to have the state
-// machine check each delivery.
+// directory doesn't keep that history, so we set OwnMail, which makes the
+// request select only deliveries to the mailbox itself.
 func addHelpdeskRequest(c *call, req api.CreateResubmitRequest) (added api.AddedRequest, err error) {
 	req.OwnMail = true
 
-	// Copy the allowed fields. If the copy differs from req, some other field was set.
+	// Copy the allowed fields. If the copy differs from req, some other field
+	// was set. (Again delivers messages even if the mailbox already has them.)
 	allowed := api.CreateResubmitRequest{
 		ChangeRequest: req.ChangeRequest,
 		Recipients:    req.Recipients,
@@ -82,10 +85,11 @@ func addHelpdeskRequest(c *call, req api.CreateResubmitRequest) (added api.Added
 	}
 
 	c.openView()
-	// Look up the address without expanding groups or following catch-alls.
-	// listed requires its domain to be in the directory.
-	const listed = true
-	mailbox, ok := directory.Relocate(c.v, req.Recipients[0], listed)
+	// Relocate returns the address's current destination, without expanding
+	// groups or following catch-alls. With domainWasListed set, it fails for an
+	// unlisted domain instead of relaying through the default route.
+	const domainWasListed = true
+	mailbox, ok := directory.Relocate(c.view, req.Recipients[0], domainWasListed)
 	if !ok || mailbox.Kind != directory.ToMailbox {
 		return added, api.Forbiddenf("the helpdesk role must specify exactly one mailbox; %q is not a mailbox", req.Recipients[0])
 	}

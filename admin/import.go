@@ -26,25 +26,27 @@ import (
 // rejection, and "mailraft check" reports it until an import from that source
 // succeeds.
 func importDirectory(c *call, req api.ImportRequest) (change api.Change, err error) {
-	if err := c.openCurrentView(); err != nil {
+	if err := c.openCaughtUpView(); err != nil {
 		return change, err
 	}
 
 	p := &plan{call: c}
 	err = planImport(p, req)
+	// Look for an earlier rejection now, because commit closes the view.
 	isSameSource := func(rejection tables.RejectedImport) bool { return rejection.Source == req.Source }
-	wasRejected := slices.ContainsFunc(slices.Collect(c.v.RejectedImports()), isSameSource)
+	wasRejected := slices.ContainsFunc(slices.Collect(c.view.RejectedImports()), isSameSource)
 	if err == nil {
 		change, err = p.commit()
 	}
 
-	// Store a new rejection or clear the previous one, if needed.
 	var problem *api.Problem
 	rejection := tables.RejectedImport{Source: req.Source, By: req.By}
 	switch {
 	case req.DryRun || req.Source == "":
 		return change, err
 	case errors.As(err, &problem) && problem.Forceable:
+		// Objects holds the reasons why the import needs "force". There is
+		// always at least one.
 		rejection.Text = mail.Truncate(problem.Objects[0].Text, maxRejectionBytes)
 		if more := len(problem.Objects) - 1; more > 0 {
 			rejection.Text += " (and " + english.Plural(more, "more reason", "") + ")"
@@ -81,26 +83,31 @@ func planImport(p *plan, req api.ImportRequest) error {
 		source:      req.Source,
 	}
 	doc := req.Document
-	// surplus is what --prune removes because the document no longer lists it.
+	// surplus holds the parameters, databases, copies and directory entries
+	// (objects) that --prune removes because the document no longer lists them.
 	// It's empty without --prune.
 	surplus := d.findSurplus(req)
 
-	parameters := &plan{call: p.call}
-	shortensHoldTime, err := importParameters(parameters, req, surplus)
+	parameterPlan := &plan{call: p.call}
+	shortensHoldTime, err := importParameters(parameterPlan, req, surplus)
 	if err != nil {
 		return err
 	}
-	// A database copy can be deliberately kept behind by a replay lag, which
-	// must never exceed the hold time, the period for which the Safety Net
-	// retains delivered mail. So if the import raises the hold time, set the
-	// parameters before changing the copies. If it lowers the hold time, set
-	// them last.
+	// The parameters are planned separately because their place in p varies. A
+	// database copy can be deliberately kept behind by a replay lag, which must
+	// never exceed the Safety Net's hold time. So if the import raises the hold
+	// time, set the parameters before changing the copies. If it lowers the
+	// hold time, set them last.
 	if !shortensHoldTime {
-		p.extend(parameters)
+		p.extend(parameterPlan)
 	}
 
 	for _, x := range doc.Databases {
-		put := d.newImportedPut(x, surplus)
+		put := d.importDatabaseCommand(x, surplus)
+		// Replacing a copy's server, or removing a copy that has unreplicated
+		// mailboxes, requires "force". If the change enables recipient
+		// verification, verifyCheck tests that the server can tell real
+		// recipients from made-up ones.
 		d.guardCopies(put)
 		if err := p.putDatabase(d.verifyCheck, put); err != nil {
 			return err
@@ -109,8 +116,8 @@ func planImport(p *plan, req api.ImportRequest) error {
 
 	d.addNextHops(doc.NextHops, surplus.objects)
 	d.addDomains(doc.Domains, surplus.objects)
-	if req.Source == "" { // treat the objects as manually created
-		for _, m := range d.keepAliases(doc) {
+	if req.Source == "" { // without a source, the objects count as manually created
+		for _, m := range d.mailboxesWithAliases(doc) {
 			if m, ok := d.completeMailbox(m); ok {
 				d.putMailbox(m)
 			}
@@ -120,15 +127,21 @@ func planImport(p *plan, req api.ImportRequest) error {
 		}
 		d.removeAddresses(surplus.objects)
 	} else {
-		// On the first import of a complete recipient list, have its relay
-		// domains start rejecting other addresses.
+		// A relay domain normally passes on mail for any address. If this is
+		// the first import of a list of all its recipients, have it start
+		// rejecting other addresses.
 		if req.ListsRecipients && d.countImported(req.Source) == 0 {
 			d.enableRecipientLists(doc.Mailboxes)
 		}
-		own := d.dropExternalAddresses(doc, req.SkipForeign)
-		d.importAddresses(own, req.Source)
+		// Addresses that the directory can't hold, such as contacts at other
+		// providers, make the import fail, unless SkipForeign says to skip
+		// them.
+		supported := d.dropExternalAddresses(doc, req.SkipForeign)
+		d.importAddresses(supported, req.Source)
 	}
 
+	// The methods of d record problems, including changes that need "force",
+	// instead of returning them. finishPlan returns them together.
 	if err := d.finishPlan(); err != nil {
 		return err
 	}
@@ -137,11 +150,13 @@ func planImport(p *plan, req api.ImportRequest) error {
 		p.removeDatabase(x)
 	}
 	if shortensHoldTime {
-		p.extend(parameters)
+		p.extend(parameterPlan)
 	}
 
-	// Simulate the plan so that a rejection doesn't leave the settings half
-	// applied. This only covers the first maxTriedSteps steps.
+	// Each step is committed separately, so simulate a plan that involves
+	// parameters or databases first. Otherwise a rejection could leave them
+	// half applied. That can still happen if it comes after the first
+	// maxTriedSteps steps, which are all that we simulate.
 	if len(doc.Parameters)+len(doc.Databases) > 0 {
 		_, err = p.trySteps(p.steps)
 	}
@@ -163,8 +178,8 @@ func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 		m.Database = old.Database
 		return m, true
 	}
-	if err := directory.CheckAddressDomain(fsm.DomainsAfter(d.v.Tables, d.domainChanges), m.Address); err != nil {
-		d.failObject(ops.Mailbox, m.Address, err.Error())
+	if err := directory.CheckAddressDomain(fsm.DomainsAfter(d.view.Tables, d.domainChanges), m.Address); err != nil {
+		d.failInvalid(ops.Mailbox, m.Address, err.Error())
 		return m, false
 	}
 	if domain := d.domainOf(m.Address); domain.Kind == api.Accepted {
@@ -173,10 +188,10 @@ func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 	return m, true
 }
 
-// keepAliases returns the mailboxes in doc. A mailbox whose Aliases is nil,
-// rather than empty, keeps its existing aliases, except for addresses that doc
-// uses elsewhere.
-func (d *directoryPlan) keepAliases(doc api.Document) []api.Mailbox {
+// mailboxesWithAliases returns the mailboxes in doc. A mailbox whose Aliases is
+// nil, rather than empty, keeps its existing aliases, except for addresses that
+// doc uses elsewhere.
+func (d *directoryPlan) mailboxesWithAliases(doc api.Document) []api.Mailbox {
 	used := usedAddresses(doc)
 	isUsed := func(alias string) bool { return used[directory.AddressKey(alias)] }
 	mailboxes := make([]api.Mailbox, len(doc.Mailboxes))

@@ -13,7 +13,9 @@ import (
 // This file guards against importing the wrong file. A timer or pipeline will
 // import whatever it finds, even if the file is empty, outdated or meant for
 // another cluster. Users' mail would then be rejected with 550 or sent to the
-// wrong server, so suspicious imports require "force".
+// wrong server, so suspicious imports require "force". The guards call
+// requireForce to record each reason, and the import is rejected later unless
+// it's forced.
 //
 // An import can break an address in many ways, through its mailbox, a group,
 // its domain or a database setting. Rather than evaluating each kind of change,
@@ -21,8 +23,9 @@ import (
 // address has "moved" if its mail would no longer reach any of its old
 // destinations. Addresses are compared by key, which is their normalized form.
 //
-// The file being imported is either the cluster's settings or, if d.source is
-// set, an address list of that name from another system.
+// d.view is the state before the import. The file being imported is either the
+// cluster's settings or, if d.source is set, an address list of that name from
+// another system.
 
 const (
 	// maxAffectedPercent is the percentage of addresses that an import can
@@ -52,7 +55,7 @@ func (d *directoryPlan) guardImport() {
 		own, origin := d.countOwnAddresses()
 		isList := d.source != ""
 		if isLargeShare(n, own) && (isList || !isRoutine(n, own)) {
-			d.flagMassChange("removes", d.removedKeys, own, origin)
+			d.requireForceForMassChange("removes", d.removedKeys, own, origin)
 			return
 		}
 	}
@@ -63,7 +66,7 @@ func (d *directoryPlan) guardImport() {
 	slices.Sort(affected)
 	affected = slices.Compact(affected)
 	if isLargeShare(len(affected), len(known)) && !isRoutine(len(affected), len(known)) {
-		d.flagMassChange("removes or moves", affected, len(known), "in the directory")
+		d.requireForceForMassChange("removes or moves", affected, len(known), "in the directory")
 	}
 }
 
@@ -73,9 +76,7 @@ func isLargeShare(affected, total int) bool { return affected*100 > total*maxAff
 // half of the total.
 func isRoutine(affected, total int) bool { return affected <= maxRoutineChanges && 2*affected < total }
 
-// flagMassChange requires "force" for a change to too many addresses, listing a
-// few of them as examples.
-func (d *directoryPlan) flagMassChange(verb string, affected []string, total int, origin string) {
+func (d *directoryPlan) requireForceForMassChange(verb string, affected []string, total int, origin string) {
 	examples := strings.Join(affected[:min(len(affected), 3)], ", ")
 	d.requireForce(ops.Import, d.source, "the import %s %d of the %d addresses %s (more than %d%%), including %s",
 		verb, len(affected), total, origin, maxAffectedPercent, examples)
@@ -88,21 +89,24 @@ func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
 		return d.countImported(d.source), "imported from " + d.source
 	}
 
-	// A settings file manages the objects it lists and all manually created ones.
+	// A settings file manages the objects it lists and all manually created
+	// ones. d.addressChanges has an entry for each mailbox or group that it
+	// lists or removes, and c.before holds that object's current address keys.
+	// A group is manual if it wasn't imported from any address list.
 	own := map[string]bool{}
 	for _, c := range d.addressChanges {
 		for _, key := range c.before {
 			own[key] = true
 		}
 	}
-	for m := range uniqueMailboxes(d.v) {
+	for m := range uniqueMailboxes(d.view) {
 		for _, key := range m.Keys() {
 			if m.IsManual() {
 				own[key] = true
 			}
 		}
 	}
-	for g := range d.v.Groups() {
+	for g := range d.view.Groups() {
 		if len(g.Sources) == 0 {
 			own[g.Key()] = true
 		}
@@ -125,7 +129,7 @@ func (d *directoryPlan) movedAddresses(known []string, after *plannedDirectory) 
 		_, changesMailbox := after.mailboxes[key]
 		_, changesGroup := after.groups[key]
 		isAffected := changesMailbox || changesGroup || changedDomains[key[strings.LastIndexByte(key, '@')+1:]]
-		if isAffected && directory.IsMoved(d.v, after, key) {
+		if isAffected && directory.IsMoved(d.view, after, key) {
 			moved = append(moved, key)
 		}
 	}
@@ -137,18 +141,21 @@ func (d *directoryPlan) movedAddresses(known []string, after *plannedDirectory) 
 // includes users who already receive mail but whose mailboxes the import lists
 // for the first time.
 func (d *directoryPlan) knownAddresses(after *plannedDirectory) []string {
-	keys := slices.AppendSeq(slices.Collect(d.v.MailboxKeys()), d.v.GroupKeys())
+	keys := slices.AppendSeq(slices.Collect(d.view.MailboxKeys()), d.view.GroupKeys())
 
+	// after.mailboxes holds only the mailboxes that the import changes, under
+	// each of their keys.
 	for key, m := range after.mailboxes {
 		if m == nil || m.Key() != key {
 			continue // removed, or an alias; like a new group, a new alias is supposed to redirect mail
 		}
-		// Count the address if it already goes to a database, or is relayed as
-		// part of a listed domain. A catch-all or the default route (the domain
-		// "*") accepts any address, so neither is evidence that the user
-		// exists. isDirect is false for groups, which include catch-alls.
-		old, isDirect := directory.ResolveOne(d.v, key)
-		if isDirect && (old.Kind == directory.ToMailbox || old.Listed) {
+		// The user already receives mail if the address goes to a database, or
+		// is relayed by its own domain's route. A catch-all or the default
+		// route accepts any address, so neither is evidence that the user
+		// exists. isSingleRecipient is false for groups, which include
+		// catch-alls.
+		old, isSingleRecipient := directory.ResolveOne(d.view, key)
+		if isSingleRecipient && (old.Kind == directory.ToMailbox || old.HasDomainRoute) {
 			keys = append(keys, key)
 		}
 	}
@@ -164,7 +171,7 @@ func (d *directoryPlan) knownAddresses(after *plannedDirectory) []string {
 // Pointing a catch-all at a different mailbox is allowed, since it doesn't
 // receive real users' mail.
 func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
-	for x := range d.v.Domains() {
+	for x := range d.view.Domains() {
 		// Resolve a made-up address that stands for all of the domain's
 		// unlisted ones. For the default route, the domain is made up too.
 		unlisted := directory.Wildcard + "@" + x.Key()
@@ -173,11 +180,11 @@ func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
 		}
 
 		// The change is intended if the domain had a catch-all and will still
-		// have a local one, or if this import deliberately restricts it to
-		// listed recipients.
-		keepsCatchAll := hasLocalCatchAll(after, unlisted) && len(resolveCatchAll(d.v, unlisted)) > 0
-		isIntended := keepsCatchAll || slices.Contains(d.newRecipientLists, x.Key())
-		if !isIntended && directory.IsMoved(d.v, after, unlisted) {
+		// have one that delivers to a mailbox in this cluster, or if this
+		// import deliberately restricts it to listed recipients.
+		keepsCatchAll := hasCatchAllToMailbox(after, unlisted) && len(resolveCatchAll(d.view, unlisted)) > 0
+		isIntended := keepsCatchAll || slices.Contains(d.newlyRestrictedDomains, x.Key())
+		if !isIntended && directory.IsMoved(d.view, after, unlisted) {
 			d.requireForce(ops.Domain, x.Name,
 				"domain %s: mail for any address not in the directory would be rejected or routed elsewhere", x.Name)
 		}
@@ -188,14 +195,12 @@ func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
 // unlisted address. The result is empty if there's no catch-all. A catch-all is
 // a group, so its destinations are the ones with a group in Via.
 func resolveCatchAll(l directory.Lookup, unlisted string) []directory.Resolved {
-	const relay, limit = true, 1000
-	found, _ := directory.Resolve(l, []string{unlisted}, relay, limit)
+	const mayRelay, limit = true, 1000
+	found, _ := directory.Resolve(l, []string{unlisted}, mayRelay, limit)
 	return slices.DeleteFunc(found, func(r directory.Resolved) bool { return len(r.Via) == 0 })
 }
 
-// hasLocalCatchAll reports whether a catch-all delivers mail for an unlisted
-// address to one of this cluster's mailboxes.
-func hasLocalCatchAll(l directory.Lookup, unlisted string) bool {
+func hasCatchAllToMailbox(l directory.Lookup, unlisted string) bool {
 	return slices.ContainsFunc(resolveCatchAll(l, unlisted), func(r directory.Resolved) bool { return r.Kind == directory.ToMailbox })
 }
 
@@ -204,7 +209,7 @@ func hasLocalCatchAll(l directory.Lookup, unlisted string) bool {
 // since the next failover would send all of the database's mail there. It also
 // requires "force" to remove a copy that has mailboxes no other copy has.
 func (d *directoryPlan) guardCopies(put command.DatabaseChange) {
-	current, _ := d.v.Database(put.Name)
+	current, _ := d.view.Database(put.Name)
 	for _, name := range put.RemoveCopies {
 		if u := current.ReplicationOf(name).Unreplicated; u != nil {
 			d.requireForce(ops.Copy, current.Name+"/"+name, "database %s: %s", current.Name, api.DescribeUnreplicated(u))

@@ -15,10 +15,12 @@ import (
 
 // This file handles importing a settings document, which administrators
 // typically export once, keep in version control, and import after each edit.
+// The import is built up in a directoryPlan, a plan that also collects changes
+// to the directory.
 //
 // The document may predate the last failover, so an import only changes
 // settings. It never selects the active copy, resumes automatic failover or
-// sets a copy's data-through time (the time up to which it has all mail).
+// sets a copy's data-through time.
 
 // surplus lists the things that exist in the cluster but are missing from a document.
 type surplus struct {
@@ -39,7 +41,7 @@ func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 		return s
 	}
 
-	doc, v := req.Document, d.v
+	doc, v := req.Document, d.view
 	// shouldRemove reports whether to remove an existing object. If only the
 	// lack of --prune prevents that, it adds a warning.
 	shouldRemove := func(kind ops.Object, name string, isMissing bool) bool {
@@ -87,6 +89,8 @@ func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 	for x := range v.Domains() {
 		check(ops.Domain, x.Name, x.Key(), doc.Domains != nil)
 	}
+	// Only consider mailboxes and groups that an administrator created, rather
+	// than a source.
 	for x := range uniqueMailboxes(v) {
 		check(ops.Mailbox, x.Address, x.Key(), doc.Mailboxes != nil && x.IsManual())
 	}
@@ -127,11 +131,12 @@ func changesParameter(v *tables.View, name, value string) bool {
 // importParameters plans to set the parameters that differ from the document,
 // and to reset the surplus ones. Unchanged parameters aren't set explicitly, so
 // they'll pick up any future change to their defaults. It reports whether the
-// plan shortens safety-net-hold-time.
+// plan shortens safety-net-hold-time, in which case the caller must change the
+// database copies first.
 func importParameters(p *plan, req api.ImportRequest, extra surplus) (shortensHoldTime bool, err error) {
 	set := map[string]string{}
 	for name, value := range req.Document.Parameters {
-		if changesParameter(p.v, name, value) {
+		if changesParameter(p.view, name, value) {
 			set[name] = value
 		}
 	}
@@ -144,18 +149,18 @@ func importParameters(p *plan, req api.ImportRequest, extra surplus) (shortensHo
 	return planValues(p, set, req.Consent)
 }
 
-// newImportedPut returns the command that imports database x.
-func (d *directoryPlan) newImportedPut(x api.DocumentDatabase, extra surplus) command.DatabaseChange {
-	current, exists := d.v.Database(x.Name)
+// importDatabaseCommand returns the command that creates or updates database x.
+func (d *directoryPlan) importDatabaseCommand(x api.DocumentDatabase, extra surplus) command.DatabaseChange {
+	current, exists := d.view.Database(x.Name)
 	put := command.DatabaseChange{Name: x.Name, Verify: x.Verify, TestMailbox: x.TestMailbox, RemoveCopies: extra.copies[x.Name]}
 	for _, c := range x.Copies {
-		c.DataThrough = 0 // 0 keeps the stored data-through time, unless the copy's address changes
+		c.DataThrough = 0 // keeps the stored time, except that a passive copy with a new address starts with none
 
-		// Don't trust a file's claim that a copy is live, which would make us
-		// assume that it's in sync whenever it's healthy. The server may be new
-		// to us, or its replication may have broken since the export. The
-		// exception is a new database, which has no mail that the copy could be
-		// missing.
+		// Don't trust a file's claim that a copy is live (continuously
+		// replicated), which would make us assume that it's in sync whenever
+		// it's healthy. The server may be new to us, or its replication may
+		// have broken since the export. The exception is a new database, which
+		// has no mail that the copy could be missing.
 		old := current.Copy(c.Name)
 		wasLive := old != nil && old.Live && old.Addr == c.Addr
 		if c.Live && exists && !wasLive {

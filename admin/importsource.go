@@ -16,67 +16,68 @@ import (
 // importAddresses syncs the directory with an address list from another system,
 // such as Postfix. source is the list's name. Each mailbox and group records
 // the sources that added it, which lets an import remove its own stale entries
-// without touching those of an administrator or another source.
+// without touching those of an administrator or another source. A manual
+// mailbox or group, one that an administrator created, normally has no sources.
+// If an import adds aliases to a manual mailbox, the mailbox records both that
+// import and an unnamed source that marks it as manual.
 //
-// The rules are:
-//   - Objects in doc are added or updated.
-//   - Objects from this source that are no longer in doc are removed. If an
-//     administrator or another source also added one, it's kept and just loses
-//     this source.
-//   - The request needs "force" to overwrite someone else's settings, or to
-//     remove or move many addresses (see guardImport).
+// The request needs "force" to overwrite someone else's settings, or to remove
+// or move many addresses (see guardImport).
 func (d *directoryPlan) importAddresses(doc api.Document, source string) {
-	listed := objectKeys(doc)
-	used := usedAddresses(doc)
+	docObjects := objectKeys(doc)
+	docAddresses := usedAddresses(doc)
 
 	for _, m := range doc.Mailboxes {
 		x := api.Mailbox{Address: m.Address, Database: m.Database, Aliases: m.Aliases}
-		d.importMailbox(x, source, used)
+		d.importMailbox(x, source, docAddresses)
 	}
 	for _, g := range doc.Groups {
 		x := api.AddressGroup{Address: g.Address, Members: g.Members}
-		d.importGroup(x, source, used)
+		d.importGroup(x, source, docAddresses)
 	}
 
-	// Drop this source from the mailboxes and groups it no longer lists.
-	for m := range uniqueMailboxes(d.v) {
-		if listed[api.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] || !slices.Contains(m.SourceNames(), source) {
+	// Drop this source from the mailboxes and groups it no longer lists. Those
+	// that an administrator or another source also added are rewritten, and the
+	// rest are removed.
+	for m := range uniqueMailboxes(d.view) {
+		if docObjects[api.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] || !slices.Contains(m.SourceNames(), source) {
 			continue
 		}
-		if x, hasOtherSources := m.DropImport(source); hasOtherSources {
-			d.writeMailbox(m, true, x)
+		if x, isStillNeeded := m.DropImport(source); isStillNeeded {
+			d.writeMailbox(m, true /* exists */, x)
 		} else {
-			d.removeObject(ops.Mailbox, m.Address, true, formatMailbox(m), m.Keys())
+			d.removeObject(ops.Mailbox, m.Address, true /* exists */, formatMailbox(m), m.Keys())
 		}
 	}
 
-	for g := range d.v.Groups() {
-		if listed[api.ObjectName{Kind: ops.Group, Name: g.Key()}] || !slices.Contains(g.Sources, source) {
+	for g := range d.view.Groups() {
+		if docObjects[api.ObjectName{Kind: ops.Group, Name: g.Key()}] || !slices.Contains(g.Sources, source) {
 			continue
 		}
 		x := g
 		x.Sources = slices.DeleteFunc(slices.Clone(g.Sources), func(s string) bool { return s == source })
 		if len(x.Sources) > 0 {
-			d.writeGroup(g, true, x)
+			d.writeGroup(g, true /* exists */, x)
 		} else {
-			d.removeObject(ops.Group, g.Address, true, formatGroup(g), []string{g.Key()})
+			d.removeObject(ops.Group, g.Address, true /* exists */, formatGroup(g), []string{g.Key()})
 		}
 	}
 }
 
 // enableRecipientLists makes each relay domain that appears in mailboxes reject
 // addresses that aren't in the directory. Until then, a relay domain passes
-// mail for any address on to its next hop.
+// mail for any address on to its next hop. The domains are noted in
+// d.newlyRestrictedDomains, so that this change doesn't require "force".
 //
-// This is only done on a source's first import, when an administrator is
-// watching. Otherwise, anyone who can edit the file could block mail for an
-// entire domain.
+// Call it only on a source's first import, when an administrator is watching.
+// Otherwise, anyone who can edit the file could block mail for an entire
+// domain.
 func (d *directoryPlan) enableRecipientLists(mailboxes []api.DocumentMailbox) {
 	for _, m := range mailboxes {
 		if domain := d.domainOf(m.Address); domain.Kind == api.Relay && !domain.HasList {
 			domain.HasList = true
-			d.addDomains([]api.Domain{domain}, nil)
-			d.newRecipientLists = append(d.newRecipientLists, domain.Key())
+			d.addDomains([]api.Domain{domain}, nil /* remove */)
+			d.newlyRestrictedDomains = append(d.newlyRestrictedDomains, domain.Key())
 			d.warnf("domain %s now has a recipient list; mail for unlisted addresses will no longer be relayed unchecked", domain.Name)
 		}
 	}
@@ -88,14 +89,14 @@ func (d *directoryPlan) enableRecipientLists(mailboxes []api.DocumentMailbox) {
 // addresses can still be group members. Each dropped address produces a warning
 // if skip is set. Otherwise it makes the import fail.
 func (d *directoryPlan) dropExternalAddresses(doc api.Document, skip bool) api.Document {
-	domains := fsm.DomainsAfter(d.v.Tables, d.domainChanges)
+	domains := fsm.DomainsAfter(d.view.Tables, d.domainChanges)
 	isExternal := func(kind ops.Object, name, address string) bool {
 		err := directory.CheckAddressDomain(domains, address)
 		switch {
 		case err != nil && skip:
 			d.warnf("skipping %s: the directory does not list addresses for its domain", address)
 		case err != nil:
-			d.failObject(kind, name, err.Error()+"; use --skip-unsupported to skip addresses in external domains")
+			d.failInvalid(kind, name, err.Error()+"; use --skip-unsupported to skip addresses in external domains")
 		}
 		return err != nil
 	}
@@ -115,15 +116,16 @@ func (d *directoryPlan) dropExternalAddresses(doc api.Document, skip bool) api.D
 	return doc
 }
 
-// countImported returns the number of addresses that were added by source.
+// countImported returns the number of addresses that were added by source. A
+// manual mailbox's own address doesn't count, even if source also lists it.
 func (d *directoryPlan) countImported(source string) (n int) {
-	for m := range uniqueMailboxes(d.v) {
+	for m := range uniqueMailboxes(d.view) {
 		n += len(m.AliasesFrom(source))
 		if slices.Contains(m.SourceNames(), source) && !m.IsManual() {
 			n++
 		}
 	}
-	for g := range d.v.Groups() {
+	for g := range d.view.Groups() {
 		if slices.Contains(g.Sources, source) {
 			n++
 		}
@@ -131,15 +133,15 @@ func (d *directoryPlan) countImported(source string) (n int) {
 	return n
 }
 
-// importMailbox plans to add or update a mailbox on behalf of source. used
-// contains the keys of all addresses in the document.
-func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used map[string]bool) {
+// importMailbox plans to add or update a mailbox on behalf of source.
+// docAddresses contains the keys of all addresses in the document.
+func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, docAddresses map[string]bool) {
 	old, exists := d.existingMailbox(mailbox.Address)
 
 	// A nil alias list tells MergeImport to keep the aliases that this source
 	// added earlier. If the document now uses any of them elsewhere, list the
 	// remaining ones explicitly instead.
-	isUsed := func(alias string) bool { return used[directory.AddressKey(alias)] }
+	isUsed := func(alias string) bool { return docAddresses[directory.AddressKey(alias)] }
 	ours := old.AliasesFrom(source)
 	if mailbox.Aliases == nil && slices.ContainsFunc(ours, isUsed) {
 		mailbox.Aliases = slices.DeleteFunc(slices.Clone(ours), isUsed)
@@ -158,6 +160,8 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used m
 		d.requireForceToOverwrite(ops.Mailbox, mailbox.Address, old.SourceNames(), "database "+old.Database)
 	}
 
+	// completeMailbox fills in a missing database. It fails the plan if the
+	// domain can't have mailboxes.
 	if x, ok := d.completeMailbox(mailbox); ok {
 		d.writeMailbox(old, exists, x.MergeImport(old, exists, source))
 	}
@@ -166,17 +170,17 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used m
 // importGroup plans to add or update a group on behalf of source. If an
 // administrator or another source has already defined the group with the same
 // members, they share it. Replacing it with different members requires "force".
-func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used map[string]bool) {
+func (d *directoryPlan) importGroup(group api.AddressGroup, source string, docAddresses map[string]bool) {
 	// Don't let an imported group take over an alias that an administrator
 	// added. For example, the stock /etc/aliases has a postmaster entry, but
 	// that address is usually already a mailbox's alias.
-	if m, ok := d.v.Mailbox(group.Key()); ok && m.HasManualAlias(group.Address) {
+	if m, ok := d.view.Mailbox(group.Key()); ok && m.HasManualAlias(group.Address) {
 		d.warnf("skipping %s: an administrator made it an alias of %s", group.Address, m.Address)
 		return
 	}
 
-	d.warnAboutMembers(group, used)
-	old, exists := d.v.Group(group.Key(), directory.CurrentVersion)
+	d.warnAboutMembers(group, docAddresses)
+	old, exists := d.view.Group(group.Key(), directory.CurrentVersion)
 	isOurs := !exists || len(old.Sources) == 1 && old.Sources[0] == source
 	switch isSame := slices.Equal(old.Members, group.Members); {
 	case isOurs || !isSame && d.force:
@@ -196,24 +200,22 @@ func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used 
 
 // warnAboutMembers warns about group members that are at other providers or
 // don't exist. Mail for a nonexistent member is accepted and then bounces, but
-// it isn't an error because another import may add the member later. used
-// contains the keys of all addresses in the document.
-func (d *directoryPlan) warnAboutMembers(x api.AddressGroup, used map[string]bool) {
+// it isn't an error because another import may add the member later.
+func (d *directoryPlan) warnAboutMembers(x api.AddressGroup, docAddresses map[string]bool) {
 	var outside []string
 	for _, member := range x.Members {
 		a, err := mail.ParseAddress(member)
-		if err != nil || used[directory.AddressKey(member)] {
+		if err != nil || docAddresses[directory.AddressKey(member)] {
 			continue // writeGroup reports an invalid address, and one in the document is about to exist
 		}
 
 		var r *mail.Reply
 		switch {
+		// The member's domain isn't in the directory.
 		case d.domainOf(member).Name == "":
 			outside = append(outside, member)
 		case a.Local == directory.Wildcard: // *@DOMAIN means the same user in DOMAIN, so there's no single address to check
-		// Warn if the address would be rejected even for a client that's
-		// allowed to relay.
-		case errors.As(directory.Verify(d.v, a, true), &r) && r.Permanent():
+		case errors.As(directory.Verify(d.view, a, true /* mayRelay */), &r) && r.Permanent():
 			d.warnf("group %s: mail for %s will bounce because that member is not in the directory yet (%s)",
 				x.Address, member, r)
 		}
@@ -225,9 +227,10 @@ func (d *directoryPlan) warnAboutMembers(x api.AddressGroup, used map[string]boo
 	}
 }
 
-// requireForceToOverwrite requires "force" to overwrite a setting made by
-// sources, or by an administrator if sources is empty. setting describes the
-// existing value.
+// requireForceToOverwrite records that "force" is needed to overwrite a setting
+// made by sources, or by an administrator if sources is empty. Planning
+// continues, and the finished plan is rejected unless it's forced. setting
+// describes the existing value.
 func (d *directoryPlan) requireForceToOverwrite(kind ops.Object, name string, sources []string, setting string) {
 	who := "an administrator"
 	if len(sources) > 0 {
@@ -245,9 +248,9 @@ func hasOtherCreator(sources []directory.Source, source string) bool {
 // isOthersAliasOrGroup reports whether key is an alias or group that belongs,
 // at least in part, to someone other than source.
 func (d *directoryPlan) isOthersAliasOrGroup(key, source string) bool {
-	if g, ok := d.v.Group(key, directory.CurrentVersion); ok {
+	if g, ok := d.view.Group(key, directory.CurrentVersion); ok {
 		return !slices.Equal(g.Sources, []string{source})
 	}
-	m, ok := d.v.Mailbox(key)
+	m, ok := d.view.Mailbox(key)
 	return ok && hasOtherCreator(m.Sources, source)
 }

@@ -24,8 +24,10 @@ import (
 //   - ops.Return lifts those suspensions and moves the databases back.
 //   - ops.Resume lifts the suspensions without moving anything.
 //
-// Suspensions made by ops.Vacate are marked as Vacated, so that we don't lift
-// one that an administrator set manually.
+// The commands for ops.Vacate have Vacate set. That marks a suspension as
+// Vacated, so that we don't lift one that an administrator set manually. It
+// also makes an activation add the outgoing copy to the database's Vacated
+// list.
 //
 // A rebooting server requests the other operations itself; see reboot.go. It
 // announces itself with ops.Shutdown and ops.Boot, moves its databases away
@@ -39,6 +41,11 @@ type hostPlan struct {
 // planMailboxHost plans the operation in the request path for every copy on a host.
 func planMailboxHost(base *plan, req api.HostRequest) error {
 	p := hostPlan{plan: base, host: base.r.PathValue("host")}
+	// When the plan is committed, an activation may have to wait for
+	// replication to catch up and run a final sync (see prepareSwitchover).
+	// isShutdown shortens the catch-up, isUnattended aborts the switchover if
+	// the target copy becomes ineligible, and isForced activates the copy even
+	// if the sync fails.
 	p.urgency = urgency{isShutdown: p.op == ops.Handover, isUnattended: p.op == ops.Handover || p.op == ops.Failback}
 	p.isForced = req.Force && !p.isUnattended
 	p.reason = "back to " + p.host
@@ -57,7 +64,7 @@ func planMailboxHost(base *plan, req api.HostRequest) error {
 
 	var others []string // hosts of the other copies, to suggest if the name is misspelled
 	found := false
-	for d := range p.v.Databases() {
+	for d := range p.view.Databases() {
 		for _, c := range d.Copies {
 			if !isOnHost(c, p.host) {
 				if u, err := url.Parse(c.Addr); err == nil && u.Host != "" { // Maildir addresses have no host
@@ -79,7 +86,6 @@ func planMailboxHost(base *plan, req api.HostRequest) error {
 	return nil
 }
 
-// planCopy plans p.op for one copy on the host.
 func (p *hostPlan) planCopy(d tables.Database, c api.Copy) {
 	switch p.op {
 	case ops.Vacate:
@@ -115,20 +121,22 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 		return
 	}
 
-	for _, x := range failover.RankCopies(p.v.Tables, d, p.now) {
+	for _, x := range failover.RankCopies(p.view.Tables, d, p.now) {
 		isAllowed := !isOnHost(x, p.host) && x.Suspended == nil && x.Lag == 0
 		if isAllowed && p.isUsable(d, x) {
 			p.activate(d, x)
 			return
 		}
 	}
-	p.skipMove(d, fmt.Sprintf("remains on %s: no other copy is healthy and seeded; its mail will be queued while %[1]s is down", p.host))
+	p.explainNotMoved(d,
+		fmt.Sprintf("remains on %s: no other copy is healthy and seeded; its mail will be queued while %[1]s is down", p.host))
 }
 
 // resumeCopy lifts the suspension that vacate put on c. For ops.Return, it also
-// activates c if the database has been moved off it: c was the previous active
-// copy, was vacated, or is the designated copy that users are due to return to
-// after a reboot.
+// activates c if the database has been moved off it. d.Previous only covers the
+// last activation, so we also check d.Vacated, the copies that ops.Vacate moved
+// it off, and d.Designated, the copy that users are due to return to after a
+// reboot.
 func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
 	if c.Suspended != nil && c.Suspended.Vacated {
 		p.changeSuspension(d, c, ops.Resume, ops.ResumeActivation)
@@ -140,20 +148,21 @@ func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
 	case p.isUsable(d, c):
 		p.activate(d, c)
 	default:
-		p.skipMove(d, fmt.Sprintf("remains on copy %s: copy %s is not yet healthy or not seeded; try again later", d.Active, c.Name))
+		p.explainNotMoved(d, fmt.Sprintf("remains on copy %s: copy %s is not yet healthy or not seeded; try again later", d.Active, c.Name))
 	}
 }
 
-// isUsable reports whether c is in good enough condition to activate without
-// the administrator having chosen it explicitly.
+// isUsable reports whether c can be activated without the administrator having
+// chosen it explicitly. Among other things, it must be healthy and seeded,
+// which means that its initial sync has finished.
 func (p *hostPlan) isUsable(d tables.Database, c api.Copy) bool {
-	return failover.RateCopy(p.v.Tables, d, c, p.now).Grade() != failover.Unusable
+	return failover.RateCopy(p.view.Tables, d, c, p.now).Grade() != failover.Unusable
 }
 
 // changeSuspension plans to suspend or resume automatic activation of c. action
 // is shown to the administrator, and op is sent to the state machine.
 func (p *hostPlan) changeSuspension(d tables.Database, c api.Copy, action, op ops.Op) {
-	p.addChange(newItem(ops.Copy, d.Name+"/"+c.Name, action), command.KindDatabase, command.DatabaseChange{
+	p.addItemAndStep(newItem(ops.Copy, d.Name+"/"+c.Name, action), command.KindDatabase, command.DatabaseChange{
 		Op:     op,
 		Name:   d.Name,
 		Copies: []api.Copy{{Name: c.Name}},
@@ -167,8 +176,7 @@ func (p *hostPlan) changeSuspension(d tables.Database, c api.Copy, action, op op
 // be resubmitted from the Safety Net, which retains delivered mail for a
 // limited time. activate warns if some of that mail is no longer available.
 func (p *hostPlan) activate(d tables.Database, c api.Copy) {
-	// Passing 0 means that replication reports determine how current the copy is.
-	missing := failover.MissingSince(p.v.Tables, d, c.Name, 0, p.now)
+	missing := failover.ResubmitStartFor(p.view.Tables, d, c.Name, 0 /* through: use the reported time */, p.now)
 	if missing.BeyondSafetyNet {
 		p.warnf("database %s: copy %s may be missing mail that cannot be resubmitted: %s", d.Name, c.Name, missing.Text)
 	}
@@ -181,12 +189,13 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 		p.warnf("database %s: copy %s: %s", d.Name, c.Name, api.DescribeExceptions(x))
 	}
 
-	for _, warning := range ratingWarnings(p.v, d, c, p.now) {
+	for _, warning := range readinessWarnings(p.view, d, c, p.now) {
 		p.warnf("database %s: %s", d.Name, warning)
 	}
 
 	to := fmt.Sprintf("%s, resubmitting mail delivered since %s", c.Name, missing.At)
-	p.add(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: to})
+	p.addItems(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: to})
+	// If it's unknown how current c is, all the retained mail will be resubmitted.
 	p.warnFullResubmit(d, c)
 	p.addStep(command.KindActivate, command.Activate{
 		Database:   d.Name,
@@ -200,7 +209,6 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	})
 }
 
-// skipMove adds an item explaining why d isn't being moved.
-func (p *hostPlan) skipMove(d tables.Database, reason string) {
-	p.add(skipItem(api.ChangeItem{Kind: ops.Database, Name: d.Name}, reason))
+func (p *hostPlan) explainNotMoved(d tables.Database, reason string) {
+	p.addItems(skipItem(api.ChangeItem{Kind: ops.Database, Name: d.Name}, reason))
 }

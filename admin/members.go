@@ -29,14 +29,14 @@ import (
 // rejected unless the administrator explicitly overrides the check.
 
 func listMembers(c *call) (iter.Seq[api.MemberInfo], error) {
-	return slices.Values(status.Members(c.v, c.Host.Reports(c.ctx))), nil
+	return slices.Values(status.Members(c.view, c.Host.Reports(c.ctx))), nil
 }
 
-// lookupMember returns the current member with the given name or member ID, or
-// a 404 error.
+// lookupMember returns the member with the given name or member ID, or a 404
+// error. It ignores former members, whose RetiredAt is set.
 func lookupMember(v *tables.View, name string) (tables.Member, error) {
 	for m := range v.Members() {
-		if m.Retired == 0 && (strings.EqualFold(m.Name, name) || m.ID.String() == name) {
+		if m.RetiredAt == 0 && (strings.EqualFold(m.Name, name) || m.ID.String() == name) {
 			return m, nil
 		}
 	}
@@ -46,7 +46,7 @@ func lookupMember(v *tables.View, name string) (tables.Member, error) {
 // planMember plans to drain, undrain or remove a member. Removal can also apply
 // to a former member; see planFormerRemoval.
 func planMember(p *plan, req api.MemberRequest) error {
-	m, err := lookupMember(p.v, p.r.PathValue("name"))
+	m, err := lookupMember(p.view, p.r.PathValue("name"))
 	if err != nil && p.op == ops.Remove {
 		return planFormerRemoval(p, p.r.PathValue("name"), req, err)
 	}
@@ -55,7 +55,7 @@ func planMember(p *plan, req api.MemberRequest) error {
 	}
 
 	item := newItem(ops.Member, m.Name, p.op)
-	drain := command.Drain{Member: m.ID, Stop: p.op == ops.Undrain, By: req.By, Reason: req.Reason}
+	drain := command.Drain{Member: m.ID, Undrain: p.op == ops.Undrain, By: req.By, Reason: req.Reason}
 	switch p.op {
 	case ops.Remove:
 		return planRemoval(p, m, req)
@@ -72,7 +72,7 @@ func planMember(p *plan, req api.MemberRequest) error {
 		}
 	}
 
-	p.addChange(item, command.KindDrain, drain)
+	p.addItemAndStep(item, command.KindDrain, drain)
 	return nil
 }
 
@@ -86,7 +86,7 @@ func planMember(p *plan, req api.MemberRequest) error {
 //
 // If neither applies, it returns notFound or a similar 404 error.
 func planFormerRemoval(p *plan, name string, req api.MemberRequest, notFound error) error {
-	for f := range p.v.FormerMembers() {
+	for f := range p.view.FormerMembers() {
 		isNamed := strings.EqualFold(f.Name, name) || f.ID.String() == name
 		if !isNamed || !req.Stolen && !f.IsAwaited() {
 			continue
@@ -100,8 +100,10 @@ func planFormerRemoval(p *plan, name string, req api.MemberRequest, notFound err
 		}
 		p.warn(warning)
 
+		// For a former member, SkipDrain means giving up on its mail. Reporting
+		// a theft doesn't do that.
 		remove := command.MemberRemove{Member: f.ID, SkipDrain: !req.Stolen, Compromised: req.Stolen, By: req.By, Reason: req.Reason}
-		p.addChange(newItem(ops.Member, f.Name, ops.Remove), command.KindMemberRemove, remove)
+		p.addItemAndStep(newItem(ops.Member, f.Name, ops.Remove), command.KindMemberRemove, remove)
 		return nil
 	}
 
@@ -117,7 +119,7 @@ func planFormerRemoval(p *plan, name string, req api.MemberRequest, notFound err
 // replicated state.
 func setMemberAddress(c *call, req api.MemberRequest) (change api.Change, err error) {
 	c.openView()
-	m, err := lookupMember(c.v, c.r.PathValue("name"))
+	m, err := lookupMember(c.view, c.r.PathValue("name"))
 	c.closeView()
 	if err != nil {
 		return change, err
@@ -129,6 +131,8 @@ func setMemberAddress(c *call, req api.MemberRequest) (change api.Change, err er
 		return change, nil
 	}
 
+	// FindMember checks that the member responds at the new address, and if so
+	// starts using it.
 	if err := c.FindMember(c.ctx, m.ID, req.Address); err != nil {
 		return change, api.Conflictf("cannot reach %s at %s: %v", m.Name, req.Address, err)
 	}
@@ -164,16 +168,19 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 		err = api.Conflictf("%s may still be delivering mail; remove it without --dead to drain it, or if it has failed, "+
 			"try again after shadow-resubmit-time-span has elapsed", m.Name)
 	case req.Now:
-		// The administrator has chosen to skip these checks.
+		// req.Now skips the checks in the next two cases.
 	case m.Up:
-		// The member will be drained, so the others must be able to take its mail.
+		// The member will be drained, so the others must be able to accept new
+		// mail without it.
 		err = p.checkShadowServers(m)
 	default:
 		// The member is down and may be the only holder of some messages.
 		err = planContentLoss(p, m, req)
 	}
 
-	// Even with req.Now, check that all mail will still be on two disks.
+	// Even with req.Now, require confirmation if any mail already accepted
+	// would be left on fewer than two disks. For a stolen member, this only
+	// warns.
 	if err == nil {
 		err = checkRedundancy(p, m, req)
 	}
@@ -183,7 +190,7 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 
 	skipDrain := req.Now || !m.Up // a member that's down can't be drained
 	remove := command.MemberRemove{Member: m.ID, SkipDrain: skipDrain, Compromised: req.Stolen, By: req.By, Reason: req.Reason}
-	p.addChange(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
+	p.addItemAndStep(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
 	return nil
 }
 
@@ -191,36 +198,36 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 const lostPerEntry = 1000
 
 // planContentLoss plans to mark the content that only the dead member has as
-// lost, which requires confirmation. Without this step, the remaining members
-// would wait for that content forever. None of them would ever be recorded as
-// having all of its mail, so no other member could be removed.
+// lost, which requires confirmation. Otherwise the remaining members would try
+// to fetch that content forever. None of them would ever count as having a
+// complete copy of the mail, so no other member could be removed.
 func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
-	list, err := p.Contents.Unstored(p.ctx, dead.ID)
+	onlyOnDead, err := p.Contents.Unstored(p.ctx, dead.ID)
 	if err != nil {
 		return api.Problemf(http.StatusServiceUnavailable,
 			"%v; to remove %s without checking whether other members have its messages, use --now",
 			err, dead.Name)
 	}
-	if len(list) == 0 {
+	if len(onlyOnDead) == 0 {
 		return nil
 	}
 
 	var ids []mail.ID
 	bytes := int64(0)
-	for i, u := range list {
+	for i, u := range onlyOnDead {
 		ids = append(ids, u.ID)
 		bytes += u.Size
 		where := "in the Safety Net"
 		if u.Active {
 			where = "not delivered yet"
 		}
-		p.add(api.ChangeItem{
+		p.addItems(api.ChangeItem{
 			Kind:   ops.Message,
 			Name:   u.ID.String(),
 			Action: ops.GiveUp,
 			To:     fmt.Sprintf("%s, %d bytes, from <%s>", where, u.Size, u.Sender),
 		})
-		if len(ids) == lostPerEntry || i == len(list)-1 {
+		if len(ids) == lostPerEntry || i == len(onlyOnDead)-1 {
 			p.addStep(command.KindContentLost, command.ContentLost{
 				IDs:    ids,
 				By:     req.By,
@@ -232,7 +239,7 @@ func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 
 	text := fmt.Sprintf("only %s has the content of %s (%d bytes), including %s; "+
 		"without it they will remain queued and be neither delivered nor bounced",
-		dead.Name, english.Plural(len(list), "message", ""), bytes, list[0].ID)
+		dead.Name, english.Plural(len(onlyOnDead), "message", ""), bytes, onlyOnDead[0].ID)
 	if !p.isConfirmed(req.Consent, dead.Name) {
 		return api.Forbiddenf("%s. To list them, use --dry-run. To accept the loss, use %s",
 			text, mail.ShellCommand("--confirm", dead.Name))
@@ -244,8 +251,8 @@ func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 // warnTooFewMembers warns if, without the removed member, the number of members
 // that are up and not draining would be below the min-voters parameter.
 func (p *plan) warnTooFewMembers(removed tables.Member) {
-	n := tables.Count(p.v.Settings().Members, func(m tables.Member) bool { return m.ID != removed.ID && m.InService() })
-	if minVoters := p.v.Params().MinVoters; n < minVoters {
+	n := tables.Count(p.view.Settings().Members, func(m tables.Member) bool { return m.ID != removed.ID && m.InService() })
+	if minVoters := p.view.Params().MinVoters; n < minVoters {
 		p.warnf("without %s only %s in service, fewer than min-voters (%d); another failure may stop the cluster",
 			removed.Name, english.Plural(n, "member is", "members are"), minVoters)
 	}
@@ -255,20 +262,23 @@ func (p *plan) warnTooFewMembers(removed tables.Member) {
 // draining or removing a member. Each message is stored by a primary server,
 // which delivers it, and a shadow server, which takes over if the primary
 // fails. If the parameters make the shadow mandatory, at least two members must
-// remain able to store mail.
+// remain able to store mail. A member that's already out of service passes the
+// check, since stopping it makes nothing worse.
 func (c *call) checkShadowServers(removed tables.Member) error {
 	reports := c.Host.Reports(c.ctx)
 	leader, _ := reports.Leader()
-	remaining := tables.Count(status.Members(c.v, reports), func(m api.MemberInfo) bool {
+	remaining := tables.Count(status.Members(c.view, reports), func(m api.MemberInfo) bool {
 		report, responded := reports.ByMember[m.ID]
 		// A member is still listed as up for a while after the leader loses
-		// contact with it. We also can't rely on one whose disk was rolled back
-		// to older data.
+		// contact with it, so also check how long the leader says it has been
+		// unreachable. That's zero if we have no report from the leader. We
+		// can't rely on a member whose disk was rolled back to older data
+		// either.
 		hasJustFailed := !responded && leader.Unreachable[m.ID] > 0
 		isReliable := m.State == api.MemberUp && !hasJustFailed && !report.RolledBack
 		return m.ID != removed.ID && isReliable && m.CanStore()
 	})
-	needsShadow := c.v.Params().ShadowRedundancyEnabled && c.v.Params().RejectMessageOnShadowFailure
+	needsShadow := c.view.Params().ShadowRedundancyEnabled && c.view.Params().RejectMessageOnShadowFailure
 	if remaining > 1 || !removed.InService() || !needsShadow {
 		return nil
 	}
@@ -281,11 +291,11 @@ func (c *call) checkShadowServers(removed tables.Member) error {
 // any eligible member if none is named.
 func transferLeader(c *call, req api.LeaderRequest) (l api.Leader, err error) {
 	c.openView()
-	names := view.NamesOf(c.v)
-	before, _ := c.v.Boundary()
+	names := view.NamesOf(c.view)
+	before, _ := c.view.Boundary()
 	var to tables.Member
 	if req.Member != "" {
-		to, err = lookupMember(c.v, req.Member)
+		to, err = lookupMember(c.view, req.Member)
 	}
 	c.closeView()
 
@@ -301,7 +311,7 @@ func transferLeader(c *call, req api.LeaderRequest) (l api.Leader, err error) {
 	}
 	l.Member = names.Name(id)
 	if id == before.Leader {
-		return l, nil // already the leader
+		return l, nil
 	}
 
 	item := newItem(ops.Member, l.Member, ops.Lead)
@@ -329,7 +339,8 @@ const maxTokenLifetime = 7 * 24 * time.Hour
 
 // createToken creates a join token, a secret that a new host exchanges for a
 // certificate. By default, the token is for a member, can be used once, and
-// expires after an hour.
+// expires after an hour. If it replaces the member named in req.Replace, the
+// response also describes any mail that may exist only on that member.
 func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 	t = api.Token{
 		Role:     cmp.Or(req.Role, tables.RoleMember),
@@ -354,7 +365,7 @@ func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 	if err := c.checkReplacement(req, &t); err != nil || req.DryRun {
 		return t, err
 	}
-	self, _ := c.v.Member(c.Self)
+	self, _ := c.view.Member(c.Self)
 	c.closeView()
 
 	req.Role, req.Uses, req.Lifetime = t.Role, t.Uses, t.Lifetime
@@ -385,7 +396,7 @@ func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 func (c *call) checkShard(req api.TokenRequest, role tables.Role) error {
 	isNewMember := role == tables.RoleMember && req.Replace == ""
 	isChosen := req.Shard != 0 || req.Witness
-	shards := c.v.Settings().Shards()
+	shards := c.view.Settings().Shards()
 	hasOtherShard := slices.ContainsFunc(shards, func(shard tables.Shard) bool { return shard != tables.FirstShard })
 	switch {
 	case isChosen && !isNewMember:
@@ -400,8 +411,8 @@ func (c *call) checkShard(req api.TokenRequest, role tables.Role) error {
 	return nil
 }
 
-// compareStates checks that all members have the same replicated state by
-// comparing hashes.
+// compareStates has every member hash its replicated state at the same log
+// index, and reports whether the hashes agree.
 func compareStates(c *call, _ api.ChangeRequest) (api.Hashes, error) {
 	list, err := c.Boundary.StateHash(c.ctx)
 	slices.SortFunc(list, func(a, b api.MemberHash) int { return cmp.Compare(a.Member, b.Member) })
@@ -414,13 +425,14 @@ func compareStates(c *call, _ api.ChangeRequest) (api.Hashes, error) {
 }
 
 // planRollbackConfirmation plans to clear the warning that mail may be missing
-// because members were rolled back to older disks.
+// because members were rolled back to older disks. A Rollback command that
+// names no member or time acknowledges the warning.
 func planRollbackConfirmation(p *plan, req api.ChangeRequest) error {
-	b, _ := p.v.Boundary()
+	b, _ := p.view.Boundary()
 	if b.Rollback == nil || b.Rollback.Confirmed != 0 {
 		return api.Conflictf("nothing to confirm: no mail is reported as missing")
 	}
-	p.addChange(newItem(ops.Boundary, b.Name, ops.ConfirmLoss),
+	p.addItemAndStep(newItem(ops.Boundary, b.Name, ops.ConfirmLoss),
 		command.KindRollback, command.Rollback{By: req.By, Reason: req.Reason})
 	return nil
 }
@@ -429,11 +441,11 @@ func planRollbackConfirmation(p *plan, req api.ChangeRequest) error {
 // Cluster time normally waits until FollowJumpAt before following such a jump,
 // in case it's a mistake such as a wrong year. Confirming lets it catch up now.
 func planTimeConfirmation(p *plan, _ api.ChangeRequest) error {
-	b, _ := p.v.Boundary()
+	b, _ := p.view.Boundary()
 	if b.FollowJumpAt == 0 {
 		return api.Conflictf("nothing to confirm: the clocks have not jumped ahead")
 	}
-	p.addChange(newItem(ops.Boundary, b.Name, ops.ConfirmTime), command.KindTick, command.Tick{Clocks: command.ClocksConfirmed})
+	p.addItemAndStep(newItem(ops.Boundary, b.Name, ops.ConfirmTime), command.KindTick, command.Tick{Clocks: command.ClocksConfirmed})
 	return nil
 }
 
@@ -441,17 +453,17 @@ func planTimeConfirmation(p *plan, _ api.ChangeRequest) error {
 // at its scheduled time. It fails if any member isn't responding, because the
 // format is only safe to enable once every member reports that it supports it.
 func planUpgradeFinish(p *plan, _ api.ChangeRequest) error {
-	b, _ := p.v.Boundary()
+	b, _ := p.view.Boundary()
 	if b.NextFormat == 0 {
 		return api.Conflictf("no newer format is supported by all members; see \"mailraft boundary members\"")
 	}
 	reports := p.Host.Reports(p.ctx)
-	for m := range p.v.Members() {
-		if _, responded := reports.ByMember[m.ID]; !responded && m.Retired == 0 {
+	for m := range p.view.Members() {
+		if _, responded := reports.ByMember[m.ID]; !responded && m.RetiredAt == 0 {
 			return api.Conflictf("%s is not responding and may come back running the old version; start or remove it first", m.Name)
 		}
 	}
-	p.addChange(newItem(ops.Boundary, b.Name, ops.FinishUpgrade),
+	p.addItemAndStep(newItem(ops.Boundary, b.Name, ops.FinishUpgrade),
 		command.KindUseFormat, command.UseFormat{Format: b.NextFormat, At: p.now})
 	return nil
 }

@@ -66,12 +66,12 @@ func planMessages(p *plan, req api.MessageRequest) error {
 	if op == ops.Remove {
 		change.Op = ops.Delete // log entries call this operation Delete
 	}
-	to, err := resolveRedirect(p.v, &change)
+	to, err := resolveRedirect(p.view, &change)
 	if err != nil {
 		return err
 	}
 
-	limit, _ := api.ParseLimit(p.query) // already validated by selectForChange
+	limit, _ := api.ParseLimit(p.query) // validated by selectForChange; api.NoLimit if absent
 	p.skipUnselected(selection)
 
 	queues := map[mail.QueueKey]bool{} // queues that hold retried or resumed messages
@@ -86,17 +86,19 @@ func planMessages(p *plan, req api.MessageRequest) error {
 		var redirected []string
 		isPartial := false // set if a redirect covers only some of the recipients
 		if change.Op == ops.Redirect {
+			// ForRecipientsOf drops the filter on the reason if m matched it by
+			// being quarantined, since a quarantine covers all recipients.
 			redirected, isPartial = redirectableRecipients(selection.ForRecipientsOf(m), m, to)
 		}
 
 		if reason := explainNoEffect(m, &change, redirected); reason != "" {
 			if len(selection.IDs) > 0 { // don't list every no-op that a filter matches
-				p.add(skipItem(item, reason))
+				p.addItems(skipItem(item, reason))
 			}
 			continue
 		}
 		if reason := explainTooBroad(selection, m, &change, redirected, req.All); reason != "" {
-			p.add(skipItem(item, reason))
+			p.addItems(skipItem(item, reason))
 			continue
 		}
 
@@ -108,10 +110,8 @@ func planMessages(p *plan, req api.MessageRequest) error {
 		}
 
 		changed++
-		p.add(item)
+		p.addItems(item)
 
-		// Add the message to the current batch, and flush the batch once it
-		// reaches the limits for a log entry.
 		if len(change.IDs) == 0 {
 			batchRecipients = 0
 		}
@@ -134,8 +134,9 @@ func planMessages(p *plan, req api.MessageRequest) error {
 	return nil
 }
 
-// flushBatch adds a step for the messages in c.IDs, if any, and resets c.IDs.
-// If recipients is non-empty, the step applies only to those recipients.
+// flushBatch adds one command to the plan for the messages in c.IDs, if any,
+// and resets c.IDs. If recipients is non-empty, the command applies only to
+// those recipients.
 func (p *plan) flushBatch(c *command.MessageChange, recipients []string) {
 	if len(c.IDs) == 0 {
 		return
@@ -168,16 +169,16 @@ func (c *call) selectForChange(req api.MessageRequest) (*view.Selection, error) 
 		return nil, err
 	}
 
-	return view.NewSelection(c.v, filter)
+	return view.NewSelection(c.view, filter)
 }
 
 // skipUnselected reports each message that was listed by ID but fails another
 // of the selection's conditions, such as its recipient filter.
 func (p *plan) skipUnselected(s *view.Selection) {
 	for _, id := range s.IDs {
-		if m, ok := p.v.Message(id); ok && !s.Match(m) {
+		if m, ok := p.view.Message(id); ok && !s.Match(m) {
 			item := newItem(ops.Message, id.String(), p.op)
-			p.add(skipItem(item, "does not match the other filters"))
+			p.addItems(skipItem(item, "does not match the other filters"))
 		}
 	}
 }
@@ -297,6 +298,7 @@ func explainNoEffect(m *tables.Message, c *command.MessageChange, redirected []s
 		return "suspended; resume it"
 	case c.Op == ops.Retry && m.WaitsForContent():
 		return "no running member has its content"
+	// m.Request is the ID of the resubmit request that created m, if any.
 	case m.Request != 0 && (c.Op == ops.Bounce || c.Op == ops.Redirect):
 		return "created by a resubmit request; cancel the request, or remove the message"
 	case c.Op == ops.Redirect && m.Status == tables.StatusExpanding && m.Suspension != nil:

@@ -31,7 +31,7 @@ func listMessages(c *call) (iter.Seq[api.Message], error) {
 		for m := range selection.Messages() {
 			doc := view.Message(m, selection.Names, c.now)
 			if detail {
-				doc.Detail = view.Detail(c.v, m, selection.Names)
+				doc.Detail = view.Detail(c.view, m, selection.Names)
 			}
 			if !yield(doc) {
 				return
@@ -47,7 +47,7 @@ func (c *call) parseSelection() (*view.Selection, error) {
 	if err != nil {
 		return nil, err
 	}
-	return view.NewSelection(c.v, f)
+	return view.NewSelection(c.view, f)
 }
 
 func showMessage(c *call) (doc api.OneMessage, err error) {
@@ -55,19 +55,19 @@ func showMessage(c *call) (doc api.OneMessage, err error) {
 	if err != nil {
 		return doc, err
 	}
-	n := view.NamesOf(c.v)
+	n := view.NamesOf(c.view)
 	doc = api.OneMessage{AsOf: c.asOf, Message: view.Message(m, n, c.now)}
-	doc.Detail = view.Detail(c.v, m, n)
+	doc.Detail = view.Detail(c.view, m, n)
 	return doc, nil
 }
 
-// lookupMessage returns the message identified by {id} in the request path.
+// lookupMessage returns the message named by {id} in the request path.
 func lookupMessage(c *call) (*tables.Message, error) {
 	id, err := mail.ParseID(c.r.PathValue("id"))
 	if err != nil {
 		return nil, api.BadRequestf("%v", err)
 	}
-	return view.LookupMessage(c.v, id)
+	return view.LookupMessage(c.view, id)
 }
 
 // serveContent streams a message as it would be delivered, including our
@@ -90,9 +90,8 @@ func serveContent(c *call) error {
 	}
 	defer content.Close()
 
-	// Stored content is immutable, so changes are made on the fly. We prepend
-	// our own headers, and apply the overlay, which is a list of edits to the
-	// stored header.
+	// Stored content is immutable, so we prepend our own headers and apply the
+	// overlay (a list of edits to the stored header) on the fly.
 	addedHeaders, overlay := m.AddedHeaders(), m.Overlay
 	if c.isTrue("raw") {
 		addedHeaders, overlay = nil, nil
@@ -102,14 +101,15 @@ func serveContent(c *call) error {
 	c.w.Header().Set("Content-Length", strconv.FormatInt(int64(len(addedHeaders))+overlay.Size(m.Content.Size), 10))
 	if _, err := io.Copy(c.w, io.MultiReader(bytes.NewReader(addedHeaders), overlay.Apply(content))); err != nil {
 		c.Logger.Warn("cannot send message content", "id", m.ID, "error", err)
+		// It's too late to send an error status, so have net/http abort the response.
 		panic(http.ErrAbortHandler)
 	}
 	return nil
 }
 
-// listEvents returns the history of the selected messages in chronological
+// listMessageEvents returns the history of the selected messages in chronological
 // order, including that of their resubmissions.
-func listEvents(c *call) (iter.Seq[api.Event], error) {
+func listMessageEvents(c *call) (iter.Seq[api.Event], error) {
 	filter, err := api.ParseFilter(url.Values{"id": c.query["id"], "message_id": c.query["message_id"]})
 	if err != nil {
 		return nil, err
@@ -129,7 +129,10 @@ func listEvents(c *call) (iter.Seq[api.Event], error) {
 	}
 
 	var events []api.Event
-	c.unreachable = nil // reset, since readView calls us again after a not-found error
+	// findTrackedEvents adds unresponsive members to c.unreachableMembers.
+	// Reset the list, because after a not-found error listRoute catches up with
+	// the leader and calls us again.
+	c.unreachableMembers = nil
 	for _, f := range filters {
 		found, err := c.findMessageEvents(f)
 		if err != nil {
@@ -138,29 +141,32 @@ func listEvents(c *call) (iter.Seq[api.Event], error) {
 		events = append(events, found...)
 	}
 	if len(events) == 0 {
-		return nil, explainNoRecord(c.unreachable)
+		return nil, explainNoRecord(c.unreachableMembers)
 	}
 
 	slices.SortStableFunc(events, func(a, b api.Event) int { return int(a.Time - b.Time) })
 	return slices.Values(events), nil
 }
 
-// findMessageEvents returns the unsorted events for a filter with at most one ID.
+// findMessageEvents returns the unsorted events for a filter with at most one
+// ID.
 //
 // Events come either from live messages (those still in the queue or the Safety
 // Net) or from tracking records, which members keep for longer. We search the
 // tracking records if there is no live message, or if the query has only a
-// Message-ID. Any events found there take the place of the live ones.
+// Message-ID. That search takes the Message-ID from c's query string. Tracking
+// records also cover live messages, so any events found there take the place of
+// the live ones.
 func (c *call) findMessageEvents(filter api.Filter) ([]api.Event, error) {
-	var live []api.Event // from messages in the queue or the Safety Net
+	var live []api.Event
 	// NewSelection can only fail here because of an unknown ID. That message
 	// may have expired and still have a tracking record, so ignore the error.
-	if selection, err := view.NewSelection(c.v, filter); err == nil {
-		live = liveEvents(c.v, selection)
+	if selection, err := view.NewSelection(c.view, filter); err == nil {
+		live = liveEvents(c.view, selection)
 	}
 
 	// A Message-ID isn't unique, so it may also match messages that have expired.
-	mayHaveMore := c.v.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0 // zero disables tracking
+	mayHaveMore := c.view.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0 // zero disables tracking
 	if len(live) == 0 || mayHaveMore {
 		if events, err := c.findTrackedEvents(filter.IDs); err != nil || len(events) > 0 {
 			return events, err

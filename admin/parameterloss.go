@@ -29,11 +29,10 @@ const (
 )
 
 // checkLosses checks whether switching to the parameters in next would delete
-// or bounce mail, or delete tracking records, within lossWindow. If so, it adds
-// a warning. It also returns an error, unless confirm (the value of --confirm)
-// is the cluster's name or this is a dry run.
+// or bounce mail, or delete tracking records, within lossWindow. If so, it
+// calls requireConfirmation with confirm, the value of --confirm.
 func (p *plan) checkLosses(next params.Params, confirm string) error {
-	old, soon := p.v.Params(), p.now.Add(lossWindow)
+	old, soon := p.view.Params(), p.now.Add(lossWindow)
 	var losses []string
 	addLoss := func(format string, count int, isLowerBound bool) {
 		amount := english.Plural(count, "message", "")
@@ -46,14 +45,18 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 	}
 
 	if next.SafetyNetHoldTime < old.SafetyNetHoldTime {
-		n := countFinishedBefore(p.v, soon.Add(-next.SafetyNetHoldTime))
+		n := countFinishedBefore(p.view, soon.Add(-next.SafetyNetHoldTime))
 		addLoss("deletes %s from the Safety Net", n, n == maxLossCount)
 	}
 	if next.MessageExpirationTimeout < old.MessageExpirationTimeout {
-		n := countQueuedBefore(p.v, soon.Add(-next.MessageExpirationTimeout))
+		n := countQueuedBefore(p.view, soon.Add(-next.MessageExpirationTimeout))
 		addLoss("bounces %s from the queue after one more attempt", n, n == maxLossCount)
 	}
 	if next.TrackingHoldTime < old.TrackingHoldTime {
+		// Set Records to count exactly what's stored, since a normal search
+		// hides some resubmissions and adds messages that have outlived their
+		// records. The count is a lower bound if the search stopped early or
+		// some members didn't respond.
 		expiring := api.Filter{Older: api.MomentAt(soon.Add(-next.TrackingHoldTime)), Records: true, Limit: maxLossRecords}
 		found, err := p.Tracking(p.ctx, expiring)
 		if err != nil {
@@ -66,6 +69,8 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 		return nil
 	}
 	text := "this change " + english.WordSeries(losses, "and")
+	// This is reported in the response, so that the console can tell from a dry
+	// run that it must ask for confirmation.
 	p.needsConfirmation = true
 	return p.requireConfirmation(confirm, text)
 }
@@ -75,7 +80,7 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 // confirm is the cluster's name or this is a dry run.
 func (p *plan) requireConfirmation(confirm, loss string) error {
 	p.warn(loss)
-	name := p.v.Settings().Boundary.Name
+	name := p.view.Settings().Boundary.Name
 	if p.isConfirmed(confirm, name) {
 		return nil
 	}
@@ -85,7 +90,8 @@ func (p *plan) requireConfirmation(confirm, loss string) error {
 
 // countFinishedBefore counts the Safety Net messages whose hold time started at
 // or before end. A hold time normally starts when a message finishes or is
-// delivered to a mailbox. Counting stops at maxLossCount.
+// delivered to a mailbox. Mail that's being kept past its hold time may not be
+// counted. Counting stops at maxLossCount.
 func countFinishedBefore(v *tables.View, end mail.Time) int {
 	// FinishedBetween can yield a message once for each delivery, so count
 	// distinct IDs.

@@ -23,7 +23,7 @@ import (
 // listParameters returns the parameters named in the query, or all of them if
 // it names none.
 func listParameters(c *call) (iter.Seq[api.Parameter], error) {
-	p, wanted := c.v.Params(), slices.Clone(c.query["name"])
+	p, wanted := c.view.Params(), slices.Clone(c.query["name"])
 	for i, name := range wanted {
 		// Translate an Exchange name to ours. There's no value to convert.
 		wanted[i], _ = params.FromExchange(name, "")
@@ -58,8 +58,9 @@ func lookupParameter(name string) (params.Parameter, error) {
 	return d, nil
 }
 
-// planParameters plans setting either the parameters in req or a preset. It
-// warns if the new values put mail at risk.
+// planParameters plans setting the parameters in req.Set or, if req names a
+// preset, those in the preset instead. It warns if the new values put mail at
+// risk.
 func planParameters(p *plan, req api.ParameterRequest) error {
 	set, err := params.AllFromExchange(req.Set)
 	if err != nil {
@@ -68,7 +69,9 @@ func planParameters(p *plan, req api.ParameterRequest) error {
 	switch req.Preset {
 	case "":
 	case "exchange":
-		set = params.ExchangePreset(p.v.Settings().Boundary.Uses)
+		// UsesFormat reports whether the cluster has adopted a log format. The
+		// preset omits parameters that need a newer one.
+		set = params.ExchangePreset(p.view.Settings().Boundary.UsesFormat)
 	default:
 		return api.NotFoundf("unknown preset %q; the only preset is exchange", req.Preset)
 	}
@@ -84,7 +87,7 @@ func planParameters(p *plan, req api.ParameterRequest) error {
 // change would destroy mail. The result reports whether the change shortens the
 // time for which the Safety Net keeps delivered mail (the hold time).
 func planValues(p *plan, set map[string]string, confirm string) (shortensHoldTime bool, err error) {
-	old := p.v.Params()
+	old := p.view.Params()
 	next := old
 	for _, name := range slices.Sorted(maps.Keys(set)) {
 		d, err := lookupParameter(name)
@@ -94,7 +97,7 @@ func planValues(p *plan, set map[string]string, confirm string) (shortensHoldTim
 		if err := d.Set(&next, cmp.Or(set[name], d.Default)); err != nil {
 			return false, api.Problemf(http.StatusUnprocessableEntity, "%v", err)
 		}
-		p.add(setItem(api.ChangeItem{Kind: ops.Parameter, Name: name, From: d.Text(old), To: d.Text(next)}))
+		p.addItems(setItem(api.ChangeItem{Kind: ops.Parameter, Name: name, From: d.Text(old), To: d.Text(next)}))
 	}
 
 	if err := p.checkLosses(next, confirm); err != nil {
@@ -102,7 +105,7 @@ func planValues(p *plan, set map[string]string, confirm string) (shortensHoldTim
 	}
 
 	p.warnRisks(next)
-	p.warnNoShadow(p.v.Settings(), next)
+	p.warnNoShadow(p.view.Settings(), next)
 	p.addStep(command.KindConfigure, command.Configure{Set: set, Reason: p.req.Reason})
 	return next.SafetyNetHoldTime < old.SafetyNetHoldTime, nil
 }
@@ -150,7 +153,7 @@ func (p *plan) warnRisks(next params.Params) {
 	if !next.ShadowRedundancyEnabled {
 		p.warn("UNPROTECTED: shadow-redundancy-enabled is false; mail is accepted once a single member has stored it")
 	}
-	for d := range p.v.Databases() {
+	for d := range p.view.Databases() {
 		p.warn(safetynet.HoldWarnings(next, d.Name, d.Copies...)...)
 	}
 }

@@ -23,22 +23,24 @@ type plannedDirectory struct {
 // newPlannedDirectory returns the directory as it will be once d is committed.
 func (d *directoryPlan) newPlannedDirectory() *plannedDirectory {
 	p := &plannedDirectory{
-		current:   d.v,
+		current:   d.view,
 		domains:   d.plannedDomains(),
 		mailboxes: map[string]*api.Mailbox{},
 		groups:    map[string]*api.AddressGroup{},
 	}
 
 	// Mark each changed object's old addresses (c.before) as removed, and
-	// collect the new versions of the objects in written. Their addresses are
-	// only added afterward, because an address can move from one object to
-	// another and a later removal would wipe it out.
+	// collect the new versions of the objects in written, a command that we
+	// never propose. Their addresses are only added afterward, because an
+	// address can move from one object to another and a later removal would
+	// wipe it out.
 	var written command.Directory
 	for _, c := range d.addressChanges {
 		if !isChange(c.item) {
 			continue
 		}
-		c.write(&written)
+		// A removal adds nothing to written.Mailboxes or written.Groups.
+		c.appendTo(&written)
 		for _, key := range c.before {
 			if c.item.Kind == ops.Group {
 				p.groups[key] = nil
@@ -67,7 +69,7 @@ func (d *directoryPlan) newPlannedDirectory() *plannedDirectory {
 // is the default route, the entry that covers all unlisted domains.
 func (d *directoryPlan) plannedDomains() map[string]api.Domain {
 	domains := map[string]api.Domain{}
-	for x := range d.v.Domains() {
+	for x := range d.view.Domains() {
 		domains[x.Key()] = x
 	}
 	for _, x := range d.domainChanges.Domains {
@@ -78,6 +80,9 @@ func (d *directoryPlan) plannedDomains() map[string]api.Domain {
 	}
 
 	for key, x := range domains {
+		// The same plan may also add or modify the database, so use its planned
+		// version. If it won't exist, we get the zero value and nothing is
+		// inherited.
 		database, _, _ := d.verifyCheck.plannedDatabase(x.Database)
 		if database.Verify && key != directory.DefaultRoute {
 			x.Verify = true
@@ -105,7 +110,8 @@ func (p *plannedDirectory) Mailbox(key string) (api.Mailbox, bool) {
 	}
 }
 
-// Group implements directory.Lookup.
+// Group implements directory.Lookup. A group that the plan changes only has its
+// planned version, so version is ignored for it.
 func (p *plannedDirectory) Group(key string, version uint64) (api.AddressGroup, bool) {
 	switch g, isChanged := p.groups[key]; {
 	case !isChanged:

@@ -86,7 +86,7 @@ func (c *call) explainNoQuorum(err error) error {
 
 	c.openView()
 	var unreachable []string
-	for _, m := range view.Members(c.v, c.Host.Reports(c.ctx)) {
+	for _, m := range view.Members(c.view, c.Host.Reports(c.ctx)) {
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
 			downtime := mail.FormatDuration(m.UnreachableFor.Std().Truncate(time.Second))
 			unreachable = append(unreachable, fmt.Sprintf("%s has not responded for %s", m.Name, downtime))

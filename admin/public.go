@@ -25,7 +25,7 @@ const (
 // connection that has been idle the longest. h cannot rely on reading request
 // bodies.
 func PublicServer(h http.Handler, log hclog.Logger) *http.Server {
-	c := connTracker{slots: limit.NewSlots(maxPublicConns, 0)}
+	c := connTracker{slots: limit.NewSlots(maxPublicConns, 0 /* reserved */)}
 	return &http.Server{
 		Handler:           ignoreBodies(h),
 		ReadHeaderTimeout: publicHeaderTimeout,

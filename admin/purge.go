@@ -24,7 +24,8 @@ import (
 // confirmed.
 
 // planPurge plans deleting the selected messages from the Safety Net. Messages
-// that have to be kept are reported as skipped.
+// that have to be kept, for example because an open resubmit request needs
+// them, are reported as skipped.
 //
 // During a database's outage, its mail may be retained past the hold time. If
 // req.Retained names a database, we select only the messages that are retained
@@ -40,47 +41,51 @@ func planPurge(p *plan, req api.PurgeRequest) error {
 
 	filter.Database = cmp.Or(req.Retained, filter.Database)
 	filter.States = []api.State{api.StateAll} // include queued messages, so they're reported as skipped
-	selection, err := view.NewSelection(p.v, filter)
+	selection, err := view.NewSelection(p.view, filter)
 	if err != nil {
 		return err
 	}
 	// A filter for anna@ must not purge the mail for anna+shop@.
 	selection.Subaddresses = false
 
-	requests := slices.Collect(p.v.OpenRequests())
+	openResubmits := slices.Collect(p.view.OpenRequests())
 	var ids []mail.ID
 	var kept []api.ChangeItem
 	var bytes int64
 	// A message is unrestored if a failover may have left one of its recipients
 	// without it.
-	isUnrestored, unrestored := safetynet.UnrestoredFilter(p.v.Tables, p.now), 0
+	isUnrestored, unrestored := safetynet.UnrestoredFilter(p.view.Tables, p.now), 0
 	for m := range selection.Messages() {
 		if req.Retained != "" && (!isRetainedOnlyFor(m, req.Retained) || isUnrestored(m)) {
 			continue
 		}
 
 		item := newItem(ops.Message, m.ID.String(), ops.Purge)
-		if reason, isKept := safetynet.KeepReason(p.v.Tables, m, requests); isKept {
+		if reason, isKept := safetynet.KeepReason(p.view.Tables, m, openResubmits); isKept {
 			kept = append(kept, skipItem(item, reason))
 			continue
 		}
-		p.add(item)
+		p.addItems(item)
 		ids = append(ids, m.ID)
+		// The size is approximate. ChargedBytes adds an overhead per recipient,
+		// and is zero for mail that the cluster generated or that shares
+		// another message's content.
 		bytes += m.ChargedBytes()
 		if isUnrestored(m) {
 			unrestored++
 		}
 	}
 
-	// Add a command for each batch. itemsEnd tells commit which of the plan's
-	// items to record in the audit trail with that command. It assumes that
-	// p.items matches ids one for one, so the skipped items are added last.
+	// Add a command for each batch of messages that fits in one log entry.
+	// itemsEnd tells commit which of the plan's items to record in the audit
+	// trail with that command. It assumes that p.items matches ids one for one,
+	// so the skipped items are added last.
 	done := 0
-	for _, batch := range p.v.Batches(ids, idsPerEntry) {
+	for _, batch := range p.view.Batches(ids, idsPerEntry) {
 		done += len(batch)
 		p.steps = append(p.steps, step{kind: command.KindPurge, body: command.Purge{IDs: batch}, itemsEnd: done})
 	}
-	p.add(kept...)
+	p.addItems(kept...)
 
 	if len(ids) == 0 {
 		return nil

@@ -45,12 +45,13 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 	queues := map[string]api.Queue{}
 	for name, g := range groups {
 		// A database's mail waits in the queue during a switchover (a planned
-		// move to another copy), so show any that's in progress.
-		d, _ := c.v.SharedDatabase(mail.QueueKey(name).Database())
+		// move to another copy), so show any that's in progress. For other
+		// queues, d is the zero value and has none.
+		d, _ := c.view.SharedDatabase(mail.QueueKey(name).Database())
 		queues[name] = api.Queue{QueueGroup: g.QueueGroup, Switchover: d.PendingSwitchover(c.now)}
 	}
 
-	for suspension := range c.v.Suspensions() {
+	for suspension := range c.view.Suspensions() {
 		isSelected := len(selection.Queues) == 0 || slices.Contains(selection.Queues, suspension.Key)
 		if !isSelected && suspension.Key != mail.EveryQueue {
 			continue
@@ -150,7 +151,6 @@ func groupName(by api.Grouping, m *tables.Message, r *tables.Recipient, n view.N
 	return "(none)"
 }
 
-// groupCount accumulates the statistics for one group.
 type groupCount struct {
 	api.QueueGroup
 	last mail.ID // most recently counted message
@@ -175,8 +175,8 @@ func (g *groupCount) add(m *tables.Message, r *tables.Recipient, now mail.Time) 
 	if r.Attempts > 0 {
 		g.Deferred++
 	}
-	if g.NextAttempt == 0 || r.Next < g.NextAttempt {
-		g.NextAttempt = r.Next
+	if g.NextAttempt == 0 || r.NextAttempt < g.NextAttempt {
+		g.NextAttempt = r.NextAttempt
 	}
 	if r.Reply != nil {
 		g.LastError = r.Reply.String()
@@ -187,7 +187,8 @@ func newQueueGroup(name string) api.QueueGroup {
 	return api.QueueGroup{Name: name, Ages: make([]int, len(api.QueueAges)+1)}
 }
 
-// planQueues plans suspending, resuming or retrying entire queues.
+// planQueues plans suspending, resuming or retrying entire queues. The request
+// must either name the queues or set All, but not both.
 func planQueues(p *plan, req api.QueueRequest) (err error) {
 	op := p.op
 	if err := checkSelection(len(req.Keys) > 0, req.All); err != nil {
@@ -201,7 +202,7 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 	}
 
 	suspended := map[mail.QueueKey]bool{}
-	for sp := range p.v.Suspensions() {
+	for sp := range p.view.Suspensions() {
 		suspended[sp.Key] = true
 	}
 	keys := req.Keys
@@ -213,8 +214,11 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 	}
 
 	for _, k := range keys {
-		if !suspended[k] { // skip the lookup for a suspended queue, so that a removed database's queue can still be resumed
-			if k, err = view.QueueName(p.v, string(k)); err != nil {
+		// QueueName expands shorthand such as a database name, and leaves
+		// EveryQueue as it is. It fails if the database has been removed, so
+		// skip it for a suspended queue, which must remain possible to resume.
+		if !suspended[k] {
+			if k, err = view.QueueName(p.view, string(k)); err != nil {
 				return err
 			}
 		}
@@ -226,7 +230,7 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 		if op == ops.Resume && !suspended[k] {
 			item = skipItem(item, "not suspended")
 		}
-		p.addChange(item, command.KindQueue, command.QueueChange{
+		p.addItemAndStep(item, command.KindQueue, command.QueueChange{
 			Key:     k,
 			Suspend: op == ops.Suspend,
 			Reason:  req.Reason,
@@ -241,11 +245,12 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 // unreachable destination still waits up to a minute for the next probe.
 func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
 	deferred := map[mail.QueueKey][]mail.ID{}
-	for m := range p.v.Members() { // each member has separate queues for the messages it delivers
-		for _, key := range p.v.Destinations(m.ID) {
+	for m := range p.view.Members() { // each member has separate queues for the messages it delivers
+		for _, key := range p.view.QueuedDestinations(m.ID) {
 			// Despite its name, Due also yields future attempts, which are the
-			// ones we want.
-			for w := range p.v.Due(m.ID, key) {
+			// ones we want. DSNs are always due, so there's nothing to retry in
+			// DSNQueue.
+			for w := range p.view.Due(m.ID, key) {
 				if key != mail.DSNQueue && w.Next > p.now {
 					deferred[key] = append(deferred[key], w.ID)
 				}
@@ -260,7 +265,7 @@ func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
 
 	for _, k := range keys {
 		if deferred[k] == nil { // k may be shorthand, such as a database name
-			if k, err = view.QueueName(p.v, string(k)); err != nil {
+			if k, err = view.QueueName(p.view, string(k)); err != nil {
 				return err
 			}
 		}
@@ -276,9 +281,11 @@ func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
 		} else {
 			p.warnSuspended(k)
 		}
-		p.add(item)
+		p.addItems(item)
 
-		for _, batch := range p.v.Batches(deferred[k], idsPerEntry) {
+		// A queue is shown as one item, but its messages may not fit in one log
+		// entry, so add a command for each batch.
+		for _, batch := range p.view.Batches(deferred[k], idsPerEntry) {
 			p.addStep(command.KindMessage, command.MessageChange{
 				Op:     ops.Retry,
 				IDs:    batch,
@@ -296,7 +303,7 @@ func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
 // or resuming mail in such a queue won't get it delivered.
 func (p *plan) warnSuspended(queues ...mail.QueueKey) {
 	for _, k := range queues {
-		if p.v.Settings().IsSuspended(k) {
+		if p.view.Settings().IsSuspended(k) {
 			p.warnf("queue %s is suspended, so its mail will remain queued; see: mailraft queue list", k)
 		}
 	}

@@ -15,8 +15,9 @@ import (
 
 // This file plans the operations that a mailbox server requests when it
 // reboots, so that its users stay served and end up back where they started.
-// Each database has one active copy, which serves its users, and passive copies
-// on other hosts. A switchover is a planned change of the active copy.
+// p.host is that server, and planMailboxHost (mailboxhosts.go) plans the
+// operation for each database copy on it. A switchover, which p.activate plans,
+// makes another copy active after a final sync.
 //
 //   - ops.Shutdown records that the server is going down.
 //   - ops.Handover switches its users over to another server, the standby.
@@ -40,12 +41,12 @@ const (
 // booted, depending on p.op. Restarting the server's service also looks like a
 // boot, so a boot is ignored unless a shutdown was recorded first.
 func (p *hostPlan) announce(d tables.Database, c api.Copy) {
-	if p.op == ops.Boot && !p.v.ServerOf(d.Name, c.Name).Reboot.IsDown() {
+	if p.op == ops.Boot && !p.view.ServerOf(d.Name, c.Name).Reboot.IsDown() {
 		return
 	}
 
 	change := command.DatabaseChange{Op: p.op, Name: d.Name, Copies: []api.Copy{{Name: c.Name}}}
-	p.addChange(newItem(ops.Copy, d.Name+"/"+c.Name, p.op), command.KindDatabase, change)
+	p.addItemAndStep(newItem(ops.Copy, d.Name+"/"+c.Name, p.op), command.KindDatabase, change)
 }
 
 // handOver plans a switchover from c, whose server is shutting down, to the
@@ -58,19 +59,20 @@ func (p *hostPlan) handOver(d tables.Database, c api.Copy) {
 	if target, obstacle := p.chooseHandover(d); target != nil {
 		p.activate(d, *target)
 	} else {
-		p.skipMove(d, obstacle)
+		p.explainNotMoved(d, obstacle)
 	}
 }
 
 // chooseHandover returns the copy that should take over this host's users. If
-// none is eligible, it returns nil and a sentence explaining why.
+// none is eligible, it returns nil and a sentence explaining why the
+// lowest-ranked candidate isn't.
 func (p *hostPlan) chooseHandover(d tables.Database) (target *api.Copy, obstacle string) {
 	obstacle = "There is no other server."
-	for _, x := range failover.RankCopies(p.v.Tables, d, p.now) {
+	for _, x := range failover.RankCopies(p.view.Tables, d, p.now) {
 		if isOnHost(x, p.host) {
 			continue
 		}
-		if obstacle = failover.HandoverObstacle(p.v.Tables, d, x, failover.DefaultServerName(x.Name), p.now); obstacle == "" {
+		if obstacle = failover.HandoverObstacle(p.view.Tables, d, x, failover.ServerLabelForCopy(x.Name), p.now); obstacle == "" {
 			return &x, ""
 		}
 	}
@@ -81,17 +83,17 @@ func (p *hostPlan) chooseHandover(d tables.Database) (target *api.Copy, obstacle
 // server comes back from its own reboot, as happens when a script reboots both
 // in quick succession. Users aren't affected by the wait.
 //
-// Timing out isn't an error, since the handover will then report why it can't
-// move the users. Unless there's an error, p has an open view of the state on
-// return.
+// It polls by reopening p.view, and leaves it open unless it fails. On a
+// timeout, it catches up with the leader and lets the handover report why it
+// can't move the users. It only fails if catching up does.
 func (p *hostPlan) awaitStandby() error {
 	ctx, cancel := context.WithTimeout(p.ctx, standbyTimeout)
 	defer cancel()
 
-	for !p.req.DryRun && slices.ContainsFunc(slices.Collect(p.v.Databases()), p.expectsStandby) {
+	for !p.req.DryRun && slices.ContainsFunc(slices.Collect(p.view.Databases()), p.expectsStandby) {
 		p.closeView()
 		if !await.Sleep(ctx, 10*reportPollInterval) {
-			return p.openCurrentView()
+			return p.openCaughtUpView()
 		}
 		p.openView()
 	}
@@ -109,7 +111,7 @@ func (p *hostPlan) expectsStandby(d tables.Database) bool {
 		return r.Copy != d.Active && (r.Reboot.IsDown() || p.now.Sub(r.Reboot.BootedAt) < bootGracePeriod)
 	}
 	target, _ := p.chooseHandover(d)
-	return target == nil && slices.ContainsFunc(p.v.Servers(d.Name), isRebooting)
+	return target == nil && slices.ContainsFunc(p.view.Servers(d.Name), isRebooting)
 }
 
 // failBack plans a switchover back to c if it's currently passive and is the
@@ -120,8 +122,8 @@ func (p *hostPlan) failBack(d tables.Database, c api.Copy) {
 		return
 	}
 
-	if obstacle := failover.FailbackObstacle(p.v.Tables, d, failover.DefaultServerName(c.Name), p.now); obstacle != "" {
-		p.skipMove(d, obstacle)
+	if obstacle := failover.FailbackObstacle(p.view.Tables, d, failover.ServerLabelForCopy(c.Name), p.now); obstacle != "" {
+		p.explainNotMoved(d, obstacle)
 	} else {
 		p.activate(d, c)
 	}

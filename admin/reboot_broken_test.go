@@ -237,7 +237,7 @@ func TestFailoverResubmitsEverythingSinceTheSnapshot(t *testing.T) {
 
 			v := s.View()
 			defer v.Close()
-			if got := failover.MissingSince(v.Tables, s.database(), "b", 0, s.Now).Through; got != snapshotAt {
+			if got := failover.ResubmitStartFor(v.Tables, s.database(), "b", 0, s.Now).Through; got != snapshotAt {
 				t.Errorf("%s reverted: b counts as complete through %s, want %s", reverted, got, snapshotAt)
 			}
 		})

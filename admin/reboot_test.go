@@ -69,11 +69,11 @@ func (s *testSite) runHealthy(d time.Duration) {
 func (s *testSite) fakeReplication(ctx context.Context) {
 	for ctx.Err() == nil {
 		d := s.database()
-		phase, run := ops.None, tables.RunState{CatchUp: d.CatchUp, Switchover: d.Switchover}
-		if d.CatchUp != 0 {
+		phase, run := ops.None, tables.RunState{CatchUp: d.CatchUpDeadline, Switchover: d.SwitchoverDeadline}
+		if d.CatchUpDeadline != 0 {
 			phase = ops.CatchUp
 		}
-		if d.Switchover != 0 {
+		if d.SwitchoverDeadline != 0 {
 			phase = ops.Switchover
 			s.closings++
 		}
@@ -495,7 +495,7 @@ func TestBootCancelsAnUnfinishedHandover(t *testing.T) {
 		s.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Switchover, Name: "DB1", Wait: mail.DurationOf(time.Minute)})
 
 		s.hostOp("a", ops.Boot)
-		if s.database().Switchover != 0 {
+		if s.database().SwitchoverDeadline != 0 {
 			t.Error("users still wait")
 		}
 	})

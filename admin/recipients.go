@@ -27,7 +27,8 @@ import (
 type verifyCheck struct {
 	*call
 	databases map[string]tables.Database // added or modified by the same change, by lowercase name
-	warnings  []string
+	// The caller adds these warnings to the plan.
+	warnings []string
 }
 
 func newVerifyCheck(c *call) *verifyCheck {
@@ -35,10 +36,10 @@ func newVerifyCheck(c *call) *verifyCheck {
 }
 
 // plannedDatabase returns the named database as it will be after the change,
-// along with the address of its active copy.
+// along with the address of its active copy, or "" if it has none.
 func (c *verifyCheck) plannedDatabase(name string) (d tables.Database, server string, exists bool) {
 	if d, exists = c.databases[strings.ToLower(name)]; !exists {
-		d, exists = c.v.Database(name)
+		d, exists = c.view.Database(name)
 	}
 	if x := d.ActiveCopy(); x != nil {
 		server = x.Addr
@@ -47,8 +48,9 @@ func (c *verifyCheck) plannedDatabase(name string) (d tables.Database, server st
 }
 
 // checkDomain returns an error if d will be verified but its server isn't
-// suitable. The server is only probed if verification is being enabled or the
-// domain is moving to another database or next hop.
+// suitable. It skips the probe if the domain is already verified, through its
+// own setting or its database's, and isn't moving to another database or next
+// hop.
 func (c *verifyCheck) checkDomain(d api.Domain) error {
 	verify, server := d.Verify, d.NextHop
 	if d.Kind == directory.Accepted {
@@ -56,7 +58,7 @@ func (c *verifyCheck) checkDomain(d api.Domain) error {
 		database, server, _ = c.plannedDatabase(d.Database)
 		verify = verify || database.Verify
 	}
-	old, _ := c.v.Domain(d.Key())
+	old, _ := c.view.Domain(d.Key())
 	wasChecked := old.Verify && old.Database == d.Database && old.NextHop == d.NextHop
 	if !verify || wasChecked {
 		return nil
@@ -64,9 +66,10 @@ func (c *verifyCheck) checkDomain(d api.Domain) error {
 	return c.probeServer(server, d)
 }
 
-// probeServer returns an error unless server can verify recipients in d.
+// probeServer returns an error unless server can verify recipients in d. An
+// empty server, as for a database with no active copy, fails the probe.
 func (c *verifyCheck) probeServer(server string, d api.Domain) error {
-	if d.Name == directory.DefaultRoute { // the catch-all for unlisted domains doesn't inherit Verify from its database
+	if d.Name == directory.DefaultRoute { // the catch-all for unlisted domains is never verified, even if its database is
 		return nil
 	}
 	if err := c.rejectOnWitness("does not connect to mailbox servers"); err != nil {
@@ -80,8 +83,8 @@ func (c *verifyCheck) probeServer(server string, d api.Domain) error {
 	// We always accept postmaster at RCPT for an accepted domain (RFC 5321
 	// §4.5.1), so warn if that mail would have nowhere to go.
 	postmaster := "postmaster@" + d.Key()
-	_, isMailbox := c.v.Mailbox(postmaster)
-	_, isGroup := c.v.Group(postmaster, directory.CurrentVersion)
+	_, isMailbox := c.view.Mailbox(postmaster)
+	_, isGroup := c.view.Group(postmaster, directory.CurrentVersion)
 	isUnlisted := d.Kind == directory.Accepted && !isMailbox && !isGroup
 	if isUnlisted && c.Recipients.IsUnknown(c.ctx, server, postmaster) {
 		c.warnings = append(c.warnings, "the mailbox server does not "+
@@ -91,14 +94,15 @@ func (c *verifyCheck) probeServer(server string, d api.Domain) error {
 	return nil
 }
 
-// checkDatabase records that the change replaces old with next. If that enables
-// verification, it probes the server for each of the database's domains that
-// isn't already verified.
-func (c *verifyCheck) checkDatabase(old, next tables.Database) error {
+// recordAndCheckDatabase records that the change replaces old with next, so that later
+// checks see the new settings. If the change enables verification, it probes
+// the server for each of the database's domains that isn't already verified.
+func (c *verifyCheck) recordAndCheckDatabase(old, next tables.Database) error {
 	c.databases[strings.ToLower(next.Name)] = next
 	_, server, _ := c.plannedDatabase(next.Name)
 	startsVerifying := next.Verify && !old.Verify
-	for x := range c.v.Domains() {
+	for x := range c.view.Domains() {
+		// Domains store the database's name with its exact spelling, so == is enough.
 		if startsVerifying && !x.Verify && x.Database == next.Name {
 			if err := c.probeServer(server, x); err != nil {
 				return err
@@ -108,6 +112,7 @@ func (c *verifyCheck) checkDatabase(old, next tables.Database) error {
 	return nil
 }
 
+// formatDatabaseSettings describes d's settings for the list of changes in a plan.
 func formatDatabaseSettings(d tables.Database) string {
 	var words []string
 	if d.Verify {
@@ -119,20 +124,23 @@ func formatDatabaseSettings(d tables.Database) string {
 	return strings.Join(words, " ")
 }
 
-// verificationStatus returns what's known of the mailbox server's replies about
+// mailboxServerReplies returns what's known of the mailbox server's replies about
 // address. It combines the cluster's cached result with the last reply that
 // this member received. It returns nil if the address is invalid or isn't
 // subject to verification.
-func (c *call) verificationStatus(address string) *api.RecipientVerification {
+func (c *call) mailboxServerReplies(address string) *api.RecipientVerification {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
 		return nil
 	}
-	if _, needsVerification := directory.NeedsVerification(c.v, a); !needsVerification {
+	if _, needsVerification := directory.NeedsVerification(c.view, a); !needsVerification {
 		return nil
 	}
-	known, _ := c.v.KnownRecipient(directory.RecipientKey(a))
+	known, _ := c.view.KnownRecipient(directory.RecipientKey(a))
 	result := &api.RecipientVerification{
+		// Since and Accepted are when the server first and last accepted the
+		// address. Refused is when it then started rejecting it, and Refusal is
+		// its reply.
 		Since:    known.Since,
 		Accepted: known.Accepted,
 		Refused:  known.RejectedSince,
@@ -144,6 +152,7 @@ func (c *call) verificationStatus(address string) *api.RecipientVerification {
 
 // planCacheFlush plans flushing the cached verification results for req.Addresses.
 func planCacheFlush(p *plan, req api.RecipientsRequest) error {
+	// The state machine ignores any addresses beyond this limit.
 	if len(req.Addresses) == 0 || len(req.Addresses) > command.RecipientsPerRow {
 		return api.BadRequestf("want 1 to %d addresses", command.RecipientsPerRow)
 	}
@@ -152,11 +161,11 @@ func planCacheFlush(p *plan, req api.RecipientsRequest) error {
 		if err != nil {
 			return api.BadRequestf("%q is not a valid address", text)
 		}
-		if _, needsVerification := directory.NeedsVerification(p.v, a); !needsVerification {
+		if _, needsVerification := directory.NeedsVerification(p.view, a); !needsVerification {
 			return api.Conflictf("%s is not verified against a mailbox server; see: %s",
 				text, mail.ShellCommand("mailraft directory resolve", text))
 		}
-		p.add(newItem(ops.Recipient, text, ops.Forget))
+		p.addItems(newItem(ops.Recipient, text, ops.Forget))
 	}
 	p.addStep(command.KindRecipients, command.RecipientAnswers{Flush: req.Addresses, By: req.By, Reason: req.Reason})
 	return nil

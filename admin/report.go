@@ -17,10 +17,11 @@ import (
 //
 // The main fact in a report is the data-through time, up to which the copy is
 // known to be in sync. After a failover to that copy, only mail delivered since
-// about then has to be resubmitted. The time is optional if the report lists
-// failed mailboxes or has a RunState. A report can also include:
-//   - RunState: other news, such as the progress of the initial sync, or Damage
-//     if the copy is missing old mail
+// about then has to be resubmitted. A report that lists failed mailboxes or has
+// a RunState may omit the time. The recorded one is then kept, unless the
+// RunState reports Damage. A report can also include:
+//   - RunState (embedded): other news, such as the progress of the initial
+//     sync, or Damage if the copy is missing old mail
 //   - Exceptions: mailboxes that are further behind than the data-through time
 //   - Healthy: when there are exceptions, the mailboxes that the time does
 //     apply to
@@ -65,19 +66,23 @@ func planCopyReport(p *plan, req api.CopyReport) error {
 		To:     through.String(),
 	}
 
-	// Decide whether the report changes anything. If its item is skipped or has
-	// the action ops.None, commit won't propose the command below.
-	record := d.ReplicationOf(c.Name)
-	hadFailures := record.Failures > 0 || record.Exceptions != nil // this report may clear them
-	hasFailures := len(req.Failed) > 0 || req.Exceptions != nil || hadFailures
-	hasQuarantine := req.Quarantine != nil || d.Quarantine != nil
+	// Decide whether the report is worth a log entry. If the plan's only item
+	// is skipped or has the action ops.None, nothing is committed, even though
+	// we add a step below. A report with an unchanged time may still add or
+	// clear failures or quarantined mail, so look at what earlier reports
+	// stored too. Compared and Unreplicated are only recorded along with other
+	// news.
+	stored := d.ReplicationOf(c.Name)
+	hadFailures := stored.Failures > 0 || stored.Exceptions != nil
+	affectsFailures := len(req.Failed) > 0 || req.Exceptions != nil || hadFailures
+	affectsQuarantine := req.Quarantine != nil || d.Quarantine != nil
 	switch {
 	case c.Name == d.Active:
 		item = skipItem(item, "it is the active copy; if it was restored, activate it with data-through")
-	case through == c.DataThrough && !hasFailures && !hasQuarantine && req.RunState == (api.RunState{}):
+	case through == c.DataThrough && !affectsFailures && !affectsQuarantine && req.RunState == (api.RunState{}):
 		item.Action = ops.None
 	}
-	p.add(item)
+	p.addItems(item)
 
 	change := command.DatabaseChange{
 		Op:         ops.Report,
@@ -100,9 +105,10 @@ func planCopyReport(p *plan, req api.CopyReport) error {
 	}
 	if req.Exceptions != nil {
 		change.Exceptions, change.HealthyDigest = shortenExceptions(*req.Exceptions), req.Healthy.Digest()
-		// The set of healthy mailboxes can be large, so only include it if it
-		// differs from the stored one.
-		if change.HealthyDigest != record.HealthyDigest {
+		// The set of healthy mailboxes can be large, so if the same set is
+		// already stored, send only its digest. If the stored set changes in
+		// the meantime, no mailbox counts as healthy until the next report.
+		if change.HealthyDigest != stored.HealthyDigest {
 			change.Healthy = req.Healthy
 		}
 	}

@@ -21,7 +21,8 @@ import (
 //
 // The constructors in this file turn plain functions into routes. They take
 // care of JSON encoding, error handling, and opening a view (a snapshot of the
-// replicated state) for the function to read.
+// replicated state) for the function to read. A view that's left open is closed
+// when the request ends.
 type route struct {
 	pattern   string            // method and path, in http.ServeMux syntax
 	ops       []ops.Op          // allowed values of {op} in the path
@@ -104,7 +105,7 @@ func changeRoute[T any, P requestPointer[T]](pattern string, makePlan func(p *pl
 		if allowed != nil && !slices.Contains(allowed, p.op) {
 			return change, api.NotFoundf("unknown operation %q; want one of %s", p.op, ops.List(allowed))
 		}
-		if err := c.openCurrentView(); err != nil {
+		if err := c.openCaughtUpView(); err != nil {
 			return change, err
 		}
 		if err := makePlan(p, req); err != nil {
@@ -155,8 +156,10 @@ func writeJSON(w http.ResponseWriter, doc any) {
 }
 
 // writeList streams up to limit items as an api.List, or as one JSON value per
-// line if the client asks for api.TypeLines. The envelope is written manually
-// to avoid holding the whole list in memory.
+// line if the client asks for api.TypeLines. limit may be api.NoLimit. The
+// envelope is written manually to avoid holding the whole list in memory. It
+// includes c.unreachableMembers, the members that didn't respond while the
+// items were collected.
 func writeList[T any](c *call, items iter.Seq[T], limit int) {
 	w := c.w
 	asLines := c.r.Header.Get("Accept") == api.TypeLines
@@ -184,9 +187,9 @@ func writeList[T any](c *call, items iter.Seq[T], limit int) {
 		return
 	}
 	fmt.Fprintf(w, "]%s", more)
-	if len(c.unreachable) > 0 {
+	if len(c.unreachableMembers) > 0 {
 		_, _ = io.WriteString(w, `,"unreachable_members":`)
-		c.writeItem(e, c.unreachable)
+		c.writeItem(e, c.unreachableMembers)
 	}
 	_, _ = io.WriteString(w, "}\n")
 }

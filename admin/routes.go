@@ -10,7 +10,8 @@ import (
 )
 
 // routes lists every API endpoint and the function that implements it. See
-// route.go for the different kinds of route. docs/reference/openapi.json is
+// route.go for the different kinds of route. Any further arguments to
+// changeRoute are the valid values of {op}. docs/reference/openapi.json is
 // generated from this table and routedoc_test.go.
 var routes = []route{
 	// Mail
@@ -18,7 +19,9 @@ var routes = []route{
 	showRoute("GET /v1/messages/{id}", showMessage),
 	{pattern: "GET /v1/messages/{id}/content", mediaType: "message/rfc822", handler: serveContent},
 	changeRoute("POST /v1/messages/{op}", planMessages, api.MessageVerbs...),
-	listRoute("GET /v1/track", listEvents),
+	// /v1/track gives the history of specific messages, while /v1/tracking
+	// searches the long-term tracking records.
+	listRoute("GET /v1/track", listMessageEvents),
 	showRoute("GET /v1/tracking", searchTracking),
 	listRoute("GET /v1/queues", listQueues),
 	listRoute("GET /v1/queues/summary", summarizeQueues),
@@ -78,6 +81,7 @@ var routes = []route{
 	actionRoute("POST /v1/tokens", createToken),
 	listRoute("GET /v1/tokens", listTokens),
 	changeRoute("POST /v1/tokens/{id}/revoke", planRevocation),
+	// The replicated state calls an API client a Peer.
 	listRoute("GET /v1/clients", listObjects((*tables.View).Peers)),
 	changeRoute("POST /v1/clients/{name}/{op}", planClientRemoval, ops.Remove),
 	showRoute("GET /v1/ca", showCA),
@@ -89,7 +93,10 @@ var routes = []route{
 	{pattern: "POST /v1/snapshot", mediaType: api.TypeBackup, handler: serveBackup},
 }
 
-// These are the only routes available to mailbox servers.
+// Apart from certificate renewal, these are the only routes available to an API
+// client with the "mailbox" role, which is meant for mailbox servers. The
+// ".../server" route is excluded because its health reports can trigger a
+// failover.
 var (
 	reportRoute = changeRoute("POST /v1/databases/{name}/report", planCopyReport)
 	rolesRoute  = jsonRoute("GET /v1/databases/{name}/roles", showRoles)
@@ -97,7 +104,7 @@ var (
 
 // listObjects adapts a function that only needs a state view for use with listRoute.
 func listObjects[T any](list func(*tables.View) iter.Seq[T]) responseFunc[iter.Seq[T]] {
-	return func(c *call) (iter.Seq[T], error) { return list(c.v), nil }
+	return func(c *call) (iter.Seq[T], error) { return list(c.view), nil }
 }
 
 // showObject adapts a lookup function for use with showRoute. The object's name
@@ -105,7 +112,7 @@ func listObjects[T any](list func(*tables.View) iter.Seq[T]) responseFunc[iter.S
 func showObject[T any](kind string, lookup func(v *tables.View, name string) (T, bool)) responseFunc[api.One[T]] {
 	return func(c *call) (one api.One[T], err error) {
 		name := c.r.PathValue("name")
-		item, exists := lookup(c.v, name)
+		item, exists := lookup(c.view, name)
 		if !exists {
 			return one, api.NotFoundf("%s %q not found", kind, name)
 		}

@@ -20,8 +20,9 @@ const growthWindow = time.Hour
 // that the database's Safety Net uses now, and is projected to use if mail
 // keeps arriving at the current rate.
 //
-// It has to scan every message. The running totals in fsm/coverage count a
-// message once per recipient, although its content is shared between them.
+// It can't use the running totals in fsm/coverage, which count a message's
+// content once per recipient. Instead it scans HeldRows, which yields every
+// message, whether or not it's in the Safety Net.
 func (c *call) measureDisk(items []api.Coverage) error {
 	usages := map[string]*api.DiskUsage{} // by lowercase database name
 	for i := range items {
@@ -29,11 +30,11 @@ func (c *call) measureDisk(items []api.Coverage) error {
 		usages[strings.ToLower(items[i].Database)] = items[i].Disk
 	}
 
-	for row := range c.v.HeldRows() {
+	for row := range c.view.HeldRows() {
 		if c.ctx.Err() != nil {
 			return c.ctx.Err()
 		}
-		size := ownContentSize(c.v, row)
+		size := ownContentSize(c.view, row)
 		for _, r := range row.Recipients {
 			if !r.InSafetyNet() {
 				continue
@@ -47,11 +48,11 @@ func (c *call) measureDisk(items []api.Coverage) error {
 
 	// So far, HourBytes is the total for the measured period. Scale it to bytes
 	// per hour, then extrapolate to a full hold time.
-	b, _ := c.v.Boundary()
+	b, _ := c.view.Boundary()
 	measured := min(max(c.now.Sub(b.Created), time.Minute), growthWindow) // a new cluster may not have a full window yet
 	for _, usage := range usages {
 		usage.HourBytes = int64(float64(usage.HourBytes) / measured.Hours())
-		usage.Projected = int64(float64(usage.HourBytes) * c.v.Params().SafetyNetHoldTime.Hours())
+		usage.Projected = int64(float64(usage.HourBytes) * c.view.Params().SafetyNetHoldTime.Hours())
 	}
 	return nil
 }
@@ -76,7 +77,7 @@ func addDelivery(usage *api.DiskUsage, r tables.HeldRecipient, size int64, now m
 	if r.Done > now.Add(-growthWindow) {
 		usage.HourBytes += size
 	}
-	if r.State == tables.Undelivered { // a resubmission that failed permanently
+	if r.State == tables.Undelivered { // a failed resubmission, kept so that later requests can find it
 		usage.Undelivered++
 	}
 	if usage.Oldest == 0 || r.Done < usage.Oldest {

@@ -23,20 +23,20 @@ import (
 // The CLI reads the old data directory, calls findStranded to learn which of
 // its messages are stranded, and uploads each of those to acceptSalvaged.
 
-// findStranded returns the messages in req that the cluster never received.
-// Except in a dry run, it also records them in the replicated state, which
-// acceptSalvaged requires.
+// findStranded returns the stranded messages among req.Messages, which lists
+// all the undelivered messages in the old data directory. Except in a dry run,
+// it also records them in the replicated state, which acceptSalvaged requires.
 func findStranded(c *call, req api.SalvageRequest) (resp api.Salvage, err error) {
 	if err := c.rejectOnWitness("does not accept mail"); err != nil {
 		return resp, err
 	}
-	if err := c.openCurrentView(); err != nil {
+	if err := c.openCaughtUpView(); err != nil {
 		return resp, err
 	}
 
-	b, _ := c.v.Boundary()
+	b, _ := c.view.Boundary()
 	resp.Name, resp.Messages = b.Name, []api.StrandedMessage{}
-	if resp.CommonIndex, err = commonIndex(c.v, &b, req); err != nil {
+	if resp.CommonIndex, err = commonIndex(c.view, &b, req); err != nil {
 		return resp, err
 	}
 	resp.Absent = c.Repair.ListMissing()
@@ -53,13 +53,15 @@ func findStranded(c *call, req api.SalvageRequest) (resp api.Salvage, err error)
 			c.logChanges(result.Index, items...)
 			items = nil // audit the change once, not once per command
 		}
-		if err := c.openCurrentView(); err != nil {
+		if err := c.openCaughtUpView(); err != nil {
 			return resp, err
 		}
 	}
 
 	for _, salvage := range commands {
-		for _, m := range queue.StillStranded(c.v.Tables, salvage) {
+		// Skip mail that has already been salvaged, or is finished according to
+		// another old data directory.
+		for _, m := range queue.StillStranded(c.view.Tables, salvage) {
 			resp.Messages = append(resp.Messages, api.StrandedMessage{Stranded: m, Term: salvage.Term})
 		}
 	}
@@ -71,15 +73,18 @@ func findStranded(c *call, req api.SalvageRequest) (resp api.Salvage, err error)
 // this cluster, b. The cluster knows about every message up to that index. The
 // result is zero if the directory belonged to an unrelated cluster.
 //
-// req.Boundary is the ID of the directory's cluster, req.Terms lists the Raft
-// terms in its log, and req.End is its last log index.
+// req.Boundary is the ID of the directory's cluster, and req.End is its last
+// log index. req.Terms lists its Raft terms. Without any, commonIndex always
+// fails, because salvageCommands needs them.
 func commonIndex(v *tables.View, b *tables.Boundary, req api.SalvageRequest) (uint64, error) {
-	common, ok := v.LastCommonIndex(req.Terms, req.End)
+	common, sharesTerm := v.LastCommonIndex(req.Terms, req.End)
 	switch {
-	case ok:
+	case sharesTerm:
 		return common, nil
 	case b.Restored != nil && b.Restored.PreviousID == req.Boundary && len(req.Terms) > 0: // we were restored from that cluster's backup
 		return b.Restored.Index, nil
+	// The directory has no recorded terms, or none that match even though it's
+	// from this cluster. Returning zero could deliver mail twice.
 	case b.Boundary == req.Boundary || len(req.Terms) == 0:
 		return 0, api.Conflictf("cannot determine which messages the cluster received: " +
 			"the data directory was last used by a version of mailraft that did not record this")
@@ -96,17 +101,24 @@ const strandedBatchSize = 500
 // log index common. A message's index is embedded in its queue ID. Each of the
 // directory's Raft terms gets separate commands, because once two histories
 // have diverged, an index alone no longer identifies an entry.
+//
+// A command with no messages still matters. It tells the cluster that all the
+// messages in its range are finished, so they won't be salvaged from an older
+// disk.
 func salvageCommands(req api.SalvageRequest, common uint64) (list []command.Salvage) {
 	messages := slices.Clone(req.Messages)
 	slices.SortFunc(messages, func(a, b api.StrandedEntry) int { return cmp.Compare(a.ID.Index(), b.ID.Index()) })
-	// Leave out messages that the cluster already has. That includes any
-	// derived from a message that it has, such as a DSN. Root is the log index
-	// of that original message.
+	// Leave out the messages that the cluster is still responsible for: those
+	// created up to index common, and any derived from one of them, such as a
+	// bounce. Root is the log index of the original message, or the message's
+	// own index if it isn't derived.
 	isKnown := func(m api.StrandedEntry) bool { return min(m.Root, m.ID.Index()) <= common }
 	messages = slices.DeleteFunc(messages, isKnown)
 
 	for i, term := range req.Terms {
-		// Work out which log indexes after common belong to this term.
+		// Work out which log indexes after common belong to this term. Records
+		// of old terms are pruned, so the first term also takes any indexes
+		// that precede it.
 		from, end := common+1, req.End
 		if i > 0 {
 			from = max(from, term.Begin)
@@ -136,8 +148,8 @@ func salvageCommands(req api.SalvageRequest, common uint64) (list []command.Salv
 }
 
 // acceptSalvaged queues a stranded message and returns its new queue ID. The
-// request body is a CBOR-encoded command.Accept followed by the message
-// content.
+// request body is a CBOR-encoded command.Accept, whose Salvages field
+// identifies the stranded message, followed by the content.
 func acceptSalvaged(c *call) (resp api.Salvaged, err error) {
 	d := tables.Dec.NewDecoder(c.r.Body)
 	var accept command.Accept

@@ -15,7 +15,8 @@ import (
 )
 
 // Config holds a Server's dependencies. The member supplies them, which keeps
-// this package independent of Raft and disk storage.
+// this package independent of Raft and disk storage. State, Proposer and most
+// of the other interfaces are documented in doc.go.
 type Config struct {
 	Self     mail.MemberID
 	State    State
@@ -30,18 +31,18 @@ type Config struct {
 	// before the call. Without a quorum, it fails after the time set by the
 	// commit-timeout parameter.
 	CatchUp func(ctx context.Context) error
-	// FindMember tells this member to contact member id at addr. It returns an
-	// error if that member doesn't respond there.
+	// FindMember checks that member id responds at addr, an address supplied by
+	// an administrator. If so, this member starts using that address.
 	FindMember func(ctx context.Context, id mail.MemberID, addr string) error
 	Recipients Recipients
 	Inventory  InventoryFunc // lists the messages in a mailbox
-	// Salvage queues a stranded message from an old data directory and returns
-	// its new queue ID.
+	// Salvage queues a message from an old data directory that the running
+	// cluster never received, and returns its new queue ID.
 	Salvage func(ctx context.Context, c command.Accept, content io.Reader) (mail.ID, error)
 	// TestAlert sends a test alert from this member. If dryRun is set, it only
 	// returns the alert's text.
 	TestAlert func(ctx context.Context, dryRun bool) (api.AlertTest, error)
-	// Tracking searches the tracking records on all members.
+	// Tracking searches all members' records of what happened to each message.
 	Tracking func(ctx context.Context, q api.Filter) (api.Tracked, error)
 	// Rates returns cluster-wide mail statistics for the given number of recent
 	// minutes.
@@ -74,8 +75,10 @@ type Server struct {
 	stop    context.CancelFunc
 }
 
-// New returns a Server. It doesn't open any listeners; the caller serves the
-// handlers returned by API, Remote, Monitor and Health.
+// New returns a Server. It doesn't open any listeners. The caller serves the
+// handlers returned by API (for local administrators), Remote (for clients on
+// other hosts), Monitor (for local users who may only see the status) and
+// Health.
 func New(c Config) *Server {
 	r := &status.Reporter{
 		State:   c.State,
@@ -100,9 +103,9 @@ func (s *Server) Status(ctx context.Context) api.Status {
 // queue is long or the client allows cached statistics with recent=true.
 func showStatus(c *call) (api.Status, error) {
 	if c.isTrue("recent") {
-		return c.reporter.RecentStatus(c.ctx, c.v), nil
+		return c.reporter.RecentStatus(c.ctx, c.view), nil
 	}
-	return c.reporter.Status(c.ctx, c.v), nil
+	return c.reporter.Status(c.ctx, c.view), nil
 }
 
 // Stop releases any long-polling requests so that the HTTP server can shut down.
@@ -123,8 +126,8 @@ func (s *Server) API() http.Handler {
 
 // Health returns the handler for the health listener, which serves /livez,
 // /readyz, /active/ and /metrics.
-func (s *Server) Health() http.Handler { return s.reporter.Health() }
+func (s *Server) Health() http.Handler { return s.reporter.HealthHandler() }
 
 // Active returns a handler for just the /active/ part of Health, which tells
 // load balancers which database copy is active.
-func (s *Server) Active() http.Handler { return s.reporter.Active() }
+func (s *Server) Active() http.Handler { return s.reporter.ActiveHandler() }

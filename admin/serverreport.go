@@ -8,18 +8,20 @@ import (
 )
 
 // recordServerReport records a health report from the mailbox server on this
-// member's host. req.Copy names the server's copy of the database, and
-// req.Users is the result of testing Dovecot with a sample of users.
+// member's host, shortened to a size that can be stored. req.Copy names the
+// server's copy of the database, and req.Users is the result of testing Dovecot
+// with a sample of users, or empty (UsersUntried) if there was no test.
 //
-// These reports can trigger a failover, so unlike replication reports, they
-// aren't accepted from remote clients with a mailbox server certificate. They
-// arrive every few seconds and are therefore left out of the audit trail.
+// Health reports can trigger a failover, so a remote client with a mailbox
+// server certificate can't send them (see newReportHandler). They arrive every
+// few seconds and are therefore left out of the audit trail.
 func recordServerReport(c *call, req api.ServerRequest) (api.Change, error) {
 	if !slices.Contains([]api.UserService{api.UsersUntried, api.UsersServed, api.UsersFailed}, req.Users) {
 		return api.Change{}, api.BadRequestf("users must be %q or %q", api.UsersServed, api.UsersFailed)
 	}
 
-	if err := c.openCurrentView(); err != nil {
+	// A stale view could reject a database or copy that was just added.
+	if err := c.openCaughtUpView(); err != nil {
 		return api.Change{}, err
 	}
 	d, err := c.requestedDatabase()

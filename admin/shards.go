@@ -20,12 +20,12 @@ import (
 // member that votes but belongs to no shard.
 
 // checkRedundancy requires confirmation if removing a member would leave any
-// mail on fewer than two disks. If the member's disk was stolen (req.Stolen),
-// removing it is urgent, so we only warn. req.Now means that the member is
-// removed immediately, without first being drained of its mail.
+// mail on fewer than two disks. If the member is compromised (req.Stolen, set
+// by --compromised), removing it is urgent, so we only warn. req.Now means that
+// the member is removed immediately, without first being drained of its mail.
 func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) error {
 	staysInShard := func(o tables.Member) bool { return o.InShard(removed.Shard) && !o.Draining }
-	if !removed.Witness && !slices.ContainsFunc(remainingMembers(p.v.Settings(), removed), staysInShard) {
+	if !removed.Witness && !slices.ContainsFunc(remainingMembers(p.view.Settings(), removed), staysInShard) {
 		p.warnf("removing the last member of shard %d loses its tracking records; \"mailraft message track\" will no longer find its mail",
 			removed.Shard.Number())
 	}
@@ -55,9 +55,12 @@ func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) erro
 //
 // If the old member is down, its disk may already be gone, so the administrator
 // can confirm the replacement anyway. In that case, the mail at risk is
-// described in t.
+// described in t. We only ask for confirmation if its disk may hold the last
+// copy of some mail.
 func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
-	m, isMember := c.v.MemberNamed(req.Replace)
+	// There's nothing to check unless req.Replace names a current member. The
+	// state machine rejects an unknown name.
+	m, isMember := c.view.MemberNamed(req.Replace)
 	if !isMember {
 		return nil
 	}
@@ -75,8 +78,8 @@ func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 		return nil
 	}
 
-	// Some mail isn't known to be on any other member, so ask the members about
-	// each message.
+	// Some mail isn't known to be on any other member, so ask them. Unstored
+	// returns the messages whose content none of them has.
 	var err error
 	t.Unstored, err = c.Contents.Unstored(c.ctx, m.ID)
 	// A scrub checks a member's stored content for corruption. While one is
@@ -88,7 +91,7 @@ func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 			english.Plural(len(t.Unstored), "message", ""), t.Unstored[0].ID)
 	case err != nil:
 		t.Warning = fmt.Sprintf("cannot determine whether other members have all of %s's mail (%v)", m.Name, err)
-	case slices.ContainsFunc(c.v.Settings().Members, isChecking):
+	case slices.ContainsFunc(c.view.Settings().Members, isChecking):
 		t.Warning = "another member has disk problems and has not finished checking its messages"
 	default:
 		return nil
@@ -105,21 +108,23 @@ func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 // enoughDisks is the number of disks that every message should be stored on.
 const enoughDisks = 2
 
-// countDisksLeft looks at the messages that m has to store, and returns the
-// smallest number of disks that any of them would be left on without m. The
-// result is capped at enoughDisks.
+// countDisksLeft looks at the messages that m has to store, other than those
+// already declared lost, and returns the smallest number of disks that any of
+// them would be left on without m. The result is capped at enoughDisks.
 //
 // A running member of the message's shard normally counts as a disk, because it
 // will fetch any content it's missing. That can take hours for a new or
 // returning member, though. If m is leaving immediately, another member
 // therefore only counts if two sources agree that it has all its mail:
-//   - Its own report. This isn't enough alone, because a returning member can
-//     briefly report that nothing is missing before it starts looking for the
-//     content it missed.
-//   - The replicated state (IsBackfilling). This isn't enough either, because
-//     it still credits a restored or corrupted disk with what it used to have.
+//   - Its own report, so a member that didn't respond doesn't count. The report
+//     isn't enough alone, because a returning member can briefly report that
+//     nothing is missing before it starts looking for the content it missed.
+//   - The replicated state, which shows whether it has fetched the mail from
+//     before it last came up (the member's Since time). This isn't enough
+//     either, because it still credits a restored or corrupted disk with what
+//     it used to have.
 func (c *call) countDisksLeft(m tables.Member, immediately bool) int {
-	v, reports := c.v, c.Host.Reports(c.ctx).ByMember
+	v, reports := c.view, c.Host.Reports(c.ctx).ByMember
 	isMissingMail := func(o tables.Member) bool {
 		return immediately && (!reports[o.ID].HasAllMail() || v.IsBackfilling(&o, o.Since))
 	}
@@ -149,7 +154,7 @@ func (c *call) countDisksLeft(m tables.Member, immediately bool) int {
 // removed once drained).
 func remainingMembers(s *tables.Settings, removed tables.Member) []tables.Member {
 	return slices.DeleteFunc(slices.Clone(s.Members), func(m tables.Member) bool {
-		return m.ID == removed.ID || m.Retired != 0 || m.Leaving
+		return m.ID == removed.ID || m.RetiredAt != 0 || m.Leaving
 	})
 }
 

@@ -58,7 +58,7 @@ const shutdownCatchUpTimeout = 5 * time.Second
 // urgency determines how long a switchover waits and what can abort it.
 type urgency struct {
 	isForced     bool // activate the copy even if the final sync fails
-	isShutdown   bool // the active server is shutting down
+	isShutdown   bool // the active server is shutting down; never combined with isForced
 	isUnattended bool // requested by a server, not an administrator; aborted if the target becomes ineligible
 }
 
@@ -66,21 +66,23 @@ type urgency struct {
 // report. It's short because users may be locked out while we wait.
 const reportPollInterval = 20 * time.Millisecond
 
-// prepareSwitchover is called before each of a plan's commands, body, is
-// proposed. If the command switches over from a healthy copy (activate.From) to
-// its partner (activate.Copy), it runs the catch-up and the final sync.
+// prepareSwitchover is called with each of a plan's commands, body, before it's
+// proposed. If the command switches over from a copy (activate.From) to its
+// partner (activate.Copy), it runs the catch-up and the final sync. A nil error
+// means that the command can be proposed.
 //
-// It returns immediately for any other command, or if the switchover is forced
-// and the replication service isn't working. A nil error means that the command
-// can be proposed.
+// It does nothing for any other command. It also skips both phases if they
+// can't be expected to work: when the members haven't found the active copy
+// healthy, or when the switchover is forced and the replication service isn't
+// working.
 func (c *call) prepareSwitchover(body any, u urgency) error {
 	activate, isActivation := body.(command.Activate)
 	if !isActivation {
 		return nil
 	}
 	c.openView()
-	d, _ := c.v.Database(activate.Database)
-	isNeeded := d.ArePartners(activate.From, activate.Copy) && isKnownHealthy(c.v, d, activate.From)
+	d, _ := c.view.Database(activate.Database)
+	isNeeded := d.ArePartners(activate.From, activate.Copy) && isKnownHealthy(c.view, d, activate.From)
 	if !isNeeded {
 		return nil
 	}
@@ -89,7 +91,7 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 		return nil
 	}
 
-	const margin = 5 * time.Second // leave time to activate before the lockout expires
+	const margin = 5 * time.Second // leave time to activate before the deadline that runPhase sets
 	catchUpTimeout, finalSyncTimeout := switchoverTimeout-margin, switchoverTimeout-margin
 	switch {
 	case u.isShutdown:
@@ -111,14 +113,17 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 // deadline.
 func (c *call) runPhase(phase ops.Op, activate command.Activate, timeout time.Duration, u urgency) error {
 	c.openView()
-	d, _ := c.v.Database(activate.Database)
-	// Every activation gets a new number. If another one has happened since
-	// ours was planned, the state machine will reject ours, so don't lock users
-	// out of the newly active copy.
+	d, _ := c.view.Database(activate.Database)
+	// activate.Activation is the activation number that was current when we
+	// made the plan. If it has changed, the state machine will reject our
+	// command, so don't lock users out of the newly active copy.
 	if d.Activation != activate.Activation {
 		return nil
 	}
 
+	// This command sets the phase's deadline to switchoverTimeout from now.
+	// That's later than our own timeout, so that after the final sync, users
+	// stay locked out until we've activated the copy or aborted.
 	change := command.DatabaseChange{Op: phase, Name: d.Name, Wait: mail.Duration(switchoverTimeout.Milliseconds())}
 	if _, err := c.propose(command.KindDatabase, change); err != nil {
 		return err
@@ -141,13 +146,13 @@ func (c *call) runPhase(phase ops.Op, activate command.Activate, timeout time.Du
 	return problem
 }
 
-// isReplicationWorking reports whether the replication service's last report,
-// r, is recent and healthy enough that we can expect it to sync the latest
-// changes. It can't if the copy is unseeded, meaning that the initial sync
-// hasn't finished.
+// isReplicationWorking reports whether we can expect the replication service to
+// sync the latest changes to a copy. r is the service's last report on syncing
+// to that copy. It must be recent, and must not say that the entire run failed
+// or that the copy's initial sync is unfinished (Unseeded).
 func isReplicationWorking(r *tables.Replication, now mail.Time) bool {
-	allFailed := len(r.Failed) > 0 && r.Failed[0].Mailbox == api.AllMailboxes
-	return now.Sub(r.Reported) < forcedTimeout && !r.Unseeded && !allFailed
+	hasRunFailed := len(r.Failed) > 0 && r.Failed[0].Mailbox == api.AllMailboxes
+	return now.Sub(r.ReportedAt) < forcedTimeout && !r.Unseeded && !hasRunFailed
 }
 
 // awaitReport waits up to timeout for the replication service to report on a
@@ -163,18 +168,19 @@ func (c *call) awaitReport(phase ops.Op, activate command.Activate, timeout time
 
 	for {
 		c.openView()
-		d, _ := c.v.Database(activate.Database)
-		isSourceHealthy := isKnownHealthy(c.v, d, activate.From)
+		d, _ := c.view.Database(activate.Database)
+		isSourceHealthy := isKnownHealthy(c.view, d, activate.From)
 		isIneligible := u.isUnattended && c.isTargetIneligible(d, activate)
 		c.closeView()
 
+		// r is empty, not nil, if the service has never reported on this copy.
 		r := d.ReplicationOf(activate.Copy)
 		// A phase is identified by its deadline. The phase is over once the
 		// deadline in the service's report equals the one we requested. If the
 		// requested deadline is zero, someone else has cleared it.
-		requested, reported := d.Switchover, r.Switchover
+		requested, reported := d.SwitchoverDeadline, r.Switchover
 		if phase == ops.CatchUp {
-			requested, reported = d.CatchUp, r.CatchUp
+			requested, reported = d.CatchUpDeadline, r.CatchUp
 		}
 
 		switch {
@@ -203,7 +209,7 @@ func (c *call) awaitReport(phase ops.Op, activate command.Activate, timeout time
 // started shutting down.
 func (c *call) isTargetIneligible(d tables.Database, activate command.Activate) bool {
 	target := d.Copy(activate.Copy)
-	return target == nil || failover.IsSuspended(c.v.Tables, d, *target) || c.v.ServerOf(d.Name, target.Name).Reboot.IsDown()
+	return target == nil || failover.IsSuspended(c.view.Tables, d, *target) || c.view.ServerOf(d.Name, target.Name).Reboot.IsDown()
 }
 
 // showRoles tells the replication service which copy is active, along with any
@@ -211,13 +217,13 @@ func (c *call) isTargetIneligible(d tables.Database, activate command.Activate) 
 // dangerous: the service overwrites damaged mailboxes on the copy it believes
 // is passive.
 func showRoles(c *call) (roles api.Roles, err error) {
-	if err := c.openCurrentView(); err != nil {
+	if err := c.openCaughtUpView(); err != nil {
 		return roles, err
 	}
 	d, err := c.requestedDatabase()
-	roles = api.Roles{Active: d.Active, Activation: d.Activation, LogTime: c.v.Applied().Time, Switchover: d.PendingSwitchover(c.now)}
-	if d.CatchUp > c.now {
-		roles.CatchUp = d.CatchUp
+	roles = api.Roles{Active: d.Active, Activation: d.Activation, LogTime: c.view.Applied().Time, Switchover: d.PendingSwitchover(c.now)}
+	if d.CatchUpDeadline > c.now {
+		roles.CatchUp = d.CatchUpDeadline
 	}
 	return roles, err
 }

@@ -12,11 +12,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// searchTracking searches the tracking records, which show what happened to a
-// message. Members keep these records for longer than the messages themselves,
-// and also keep them for rejected mail.
+// searchTracking searches every member's tracking records, which show what
+// happened to a message. Members keep these records for longer than the
+// messages themselves, and also keep them for rejected mail.
 func searchTracking(c *call) (found api.Tracked, err error) {
-	if c.v.Params().TrackingHoldTime == 0 {
+	if c.view.Params().TrackingHoldTime == 0 {
 		return found, api.BadRequestf(
 			`tracking is disabled (tracking-hold-time is 0); for messages in the queue or the Safety Net, see "mailraft message list"`)
 	}
@@ -27,14 +27,13 @@ func searchTracking(c *call) (found api.Tracked, err error) {
 	found, err = c.Tracking(c.ctx, q)
 	// Tell the client if its free-text search couldn't cover subjects because
 	// they aren't recorded.
-	found.NoSubjects = q.Words != "" && !c.v.Params().TrackingSubjects
+	found.NoSubjects = q.Words != "" && !c.view.Params().TrackingSubjects
 	if found.Items == nil {
 		found.Items = []api.Message{} // encode as [] rather than null
 	}
 	return found, err
 }
 
-// defaultTrackingLimit is the number of messages a search returns by default.
 const defaultTrackingLimit = 50
 
 // parseTracking parses the filter for a tracking search. It returns an error if
@@ -54,7 +53,7 @@ func parseTracking(c *call) (f api.Filter, err error) {
 	switch {
 	case f.Client != "" && parseErr != nil:
 		return f, api.BadRequestf("client: %q is not an IP address", f.Client)
-	case f.Subject != "" && !c.v.Params().TrackingSubjects:
+	case f.Subject != "" && !c.view.Params().TrackingSubjects:
 		return f, api.BadRequestf("cannot search by subject because tracking-subjects is false")
 	case len(f.IDs) > 1:
 		return f, api.BadRequestf("cannot search for more than one ID")
@@ -62,15 +61,15 @@ func parseTracking(c *call) (f api.Filter, err error) {
 
 	f.Limit = cmp.Or(f.Limit, defaultTrackingLimit)
 	// Convert relative times to absolute ones, so that every member and every
-	// page of results uses the same time range.
+	// page of results uses the same time range. Unset times stay unset.
 	f.Newer, f.Older = api.MomentAt(f.Newer.Resolve(c.now)), api.MomentAt(f.Older.Resolve(c.now))
 	// Build a selection only to validate the filter.
-	_, err = view.NewTrackingSelection(c.v, f)
+	_, err = view.NewTrackingSelection(c.view, f)
 	return f, err
 }
 
 // findTrackedEvents searches the tracking records for events matching the
-// query's Message-ID and the first element of ids, if any. It saves the names
+// query's Message-ID and ids, which has at most one element. It saves the names
 // of unreachable members in c for the response.
 func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) {
 	// Records asks for the records exactly as stored. A normal search would
@@ -84,14 +83,21 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 	if err != nil {
 		return nil, err
 	}
+	// Even without a limit, a search stops early if it gets too large or takes
+	// too long. With --limit, the command lists the matching messages instead
+	// of their events.
 	if found.More {
 		return nil, api.BadRequestf(`too many messages to list their events; add --limit N to "mailraft message track"`)
 	}
 
+	// Tracking results always include Detail.
 	for _, m := range found.Items {
 		events = append(events, m.Detail.Events...)
 		for _, x := range m.Detail.Recipients {
-			if x.State == api.StateRejected { // rejections are stored as a recipient state, so synthesize an event
+			// Rejections are stored as a recipient state, so synthesize an
+			// event. In such a record, Primary is the member that rejected the
+			// mail, and Attempts counts the rejections.
+			if x.State == api.StateRejected {
 				events = append(events, api.Event{
 					Time:      x.Done,
 					Event:     api.TrackReject,
@@ -106,8 +112,8 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 	}
 
 	for _, name := range found.Unreachable {
-		if !slices.Contains(c.unreachable, name) {
-			c.unreachable = append(c.unreachable, name)
+		if !slices.Contains(c.unreachableMembers, name) {
+			c.unreachableMembers = append(c.unreachableMembers, name)
 		}
 	}
 	return events, nil

@@ -35,7 +35,8 @@ type verification struct {
 }
 
 // maxFailures is the number of consecutive unreadable mailboxes after which we
-// give up, since each attempt may have to wait for a timeout.
+// give up, since each attempt may have to wait for a timeout. The client can
+// tell from the last result's Remaining how many were left unchecked.
 const maxFailures = 10
 
 // serveVerification streams each mailbox's result as soon as it's available,
@@ -73,7 +74,8 @@ func serveVerification(c *call) error {
 	return nil
 }
 
-// planVerification collects the Safety Net deliveries that match the query.
+// planVerification collects the Safety Net deliveries to look for. The query
+// can limit them by start time and recipient.
 func planVerification(c *call) (job verification, err error) {
 	d, err := c.requestedDatabase()
 	if err != nil {
@@ -85,6 +87,7 @@ func planVerification(c *call) (job verification, err error) {
 	if found == nil {
 		return job, noSuchCopy(d, name)
 	}
+	// A Maildir is read directly from disk. Any other copy is read over IMAP.
 	if found.IMAP == "" && !strings.HasPrefix(found.Addr, "maildir:") {
 		return job, api.Conflictf("cannot query copy %s of %s without an IMAP address; set one with: %s",
 			name, d.Name, mail.ShellCommand("mailraft database copy set", d.Name, name, "--imap", "ADDRESS"))
@@ -97,16 +100,16 @@ func planVerification(c *call) (job verification, err error) {
 
 	job = verification{copy: *found, deliveries: map[string]map[mail.ID]mail.Time{}}
 	recipient := directory.AddressKey(c.query.Get("recipient"))
-	// Each x is one delivery, identified by a message ID and an index into that
-	// message's recipients. The zero end time means no upper bound.
-	for x := range c.v.SafetyNet(d.Name, filter.Start.Resolve(c.now), 0) {
-		m, _ := c.v.Message(x.ID)
+	// x.Recipient is an index into the message's recipients. The message must
+	// exist, because the Safety Net is an index of the messages in this view.
+	for x := range c.view.SafetyNet(d.Name, filter.Start.Resolve(c.now), 0 /* end */) {
+		m, _ := c.view.Message(x.ID)
 		rc := &m.Recipients[x.Recipient]
 		isNamed := recipient == directory.AddressKey(rc.Address) || recipient == directory.AddressKey(rc.Original)
 		if c.query.Has("recipient") && !isNamed {
 			continue
 		}
-		if database, ok := directory.MailboxDatabase(c.v, rc.Address); !ok || !tables.SameName(database, d.Name) {
+		if database, ok := directory.MailboxDatabase(c.view, rc.Address); !ok || !tables.SameName(database, d.Name) {
 			continue // the mailbox was moved or removed, so don't expect it in this copy
 		}
 

@@ -28,10 +28,10 @@ type asyncLog struct {
 	mayVote  voteCheck   // nil allows all votes
 	voteTerm uint64      // term of the vote being stored; only used on Raft's main goroutine
 
-	// lastWriteTime is the time.Duration of the last synchronous write. A
+	// lastWriteDuration is the time.Duration of the last synchronous write. A
 	// follower uses it to avoid blaming the leader when its own disk is slow
 	// too.
-	lastWriteTime atomic.Int64
+	lastWriteDuration atomic.Int64
 
 	mu      sync.Mutex
 	changed sync.Cond   // signaled when queue, err or stopped changes
@@ -132,7 +132,7 @@ func (a *asyncLog) StoreLogs(logs []*raft.Log) error {
 		}
 		began := time.Now()
 		err := a.LogStore.StoreLogs(logs)
-		a.lastWriteTime.Store(int64(time.Since(began)))
+		a.lastWriteDuration.Store(int64(time.Since(began)))
 		return err
 	}
 

@@ -22,7 +22,7 @@ func BenchmarkPropose(b *testing.B) {
 		Transport: trans, Link: &host{}, Logger: hclog.NewNullLogger(),
 		TermEntry: func(term uint64) []byte { return testEntry(kindTerm, term) },
 		Down:      m.isDown, TakeoverSpan: func() time.Duration { return 30 * time.Second }, Complete: func() (uint64, uint64) { return 0, 0 },
-		LongestSpan: func() time.Duration { return 30 * time.Second }, FollowJumpAt: func() mail.Time { return 0 },
+		LongestTakeoverSpan: func() time.Duration { return 30 * time.Second }, FollowJumpAt: func() mail.Time { return 0 },
 		Yields: func(mail.MemberID) bool { return false }, Fatal: func(err error) { b.Error(err) },
 	})
 	if err != nil {

@@ -141,7 +141,7 @@ func TestTimekeeper(t *testing.T) {
 				}
 				for m, wrong := range s.wrong {
 					if wrong != silent {
-						k.addReading(mail.MemberID(m+1), reading{wall: right.Add(wrong)}, voters)
+						k.addReadingAndAdjust(mail.MemberID(m+1), reading{wall: right.Add(wrong)}, voters)
 					}
 				}
 				now := k.now()

@@ -19,9 +19,9 @@ const (
 
 // limitLog periodically compacts the Raft log so that it can't fill the disk.
 // Raft only limits the number of entries, but their size depends on the mail.
-// When Config.EntriesToKeep reports that the log takes up too many bytes, we
-// lower Raft's limit and take a snapshot, which makes Raft delete the older
-// entries.
+// Config.EntriesToKeep returns how many entries to keep and whether the log
+// takes up too many bytes. If it does, we lower Raft's limit and take a
+// snapshot, which makes Raft delete the older entries.
 func (n *Node) limitLog() {
 	for await.Sleep(n.ctx, logCheckInterval) {
 		if err := n.limitLogOnce(n.cfg.EntriesToKeep()); err != nil && n.ctx.Err() == nil {
@@ -34,7 +34,7 @@ func (n *Node) limitLog() {
 // age, although it always keeps the last minTrailingLogs. Entries contain mail
 // addresses and subjects, so they shouldn't be retained indefinitely.
 func (n *Node) DeleteEntriesOlderThan(age time.Duration) error {
-	return n.limitLogOnce(countRecent(n.raftLog, n.raft.LastIndex(), age), true)
+	return n.limitLogOnce(countRecent(n.raftLog, n.raft.LastIndex(), age), true /* compact */)
 }
 
 // countRecent returns the number of entries, counting back from last, that are
@@ -51,7 +51,8 @@ func countRecent(log raft.LogStore, last uint64, age time.Duration) uint64 {
 // limitLogOnce sets the number of entries that Raft keeps after a snapshot (its
 // TrailingLogs). If compact is true, it lowers that limit to entries, but not
 // below minTrailingLogs, and takes a snapshot immediately. Otherwise it ignores
-// entries and restores the configured limit.
+// entries and restores the configured limit, so a lowered limit only lasts
+// until limitLog's next check.
 func (n *Node) limitLogOnce(entries uint64, compact bool) error {
 	n.compactMu.Lock()
 	defer n.compactMu.Unlock()

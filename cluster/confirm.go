@@ -35,9 +35,10 @@ type confirmation struct {
 	err  error
 }
 
-// confirm returns nil if this member was still the leader at some point after
-// the call started. l identifies the term that it must have been leading.
-func (n *Node) confirm(ctx context.Context, l *leadership) error {
+// confirmLeadership returns nil if this member was still the leader at some point after
+// the call started. l identifies the term that it must have been leading, and
+// l.ctx is canceled when that leadership ends.
+func (n *Node) confirmLeadership(ctx context.Context, l *leadership) error {
 	round, err := n.confirmations.join(l)
 	if err != nil {
 		return err
@@ -94,11 +95,12 @@ func (n *Node) runConfirmations() {
 	}
 }
 
-// confirmOnce triggers Raft heartbeats and waits for a majority to respond to
-// requests sent after the call started. Raft's VerifyLeader isn't sufficient,
-// because it also counts responses to older requests.
+// confirmOnce waits for a majority to respond to requests sent after the call
+// started. It calls Raft's VerifyLeader to send heartbeats, but that isn't
+// sufficient, because VerifyLeader also counts responses to older requests. We
+// therefore ask the transport, which knows when each request was sent.
 func (n *Node) confirmOnce(l *leadership) error {
-	since := n.SinceBoot()
+	since := n.SinceBoot() // the current time, on the clock that the transport uses
 	ctx, cancel := context.WithTimeout(l.ctx, 2*electionTimeout)
 	defer cancel()
 	if _, err := awaitFuture(ctx, n, n.raft.VerifyLeader); err != nil {
@@ -106,12 +108,12 @@ func (n *Node) confirmOnce(l *leadership) error {
 	}
 
 	for {
-		ok, changed := n.transport.isConfirmed(l.term, since, n.cfg.ID, n.Voters())
+		ok, mayHaveChanged := n.transport.isConfirmed(l.term, since, n.cfg.ID, n.Voters())
 		if ok {
 			break
 		}
 		select {
-		case <-changed:
+		case <-mayHaveChanged:
 		case <-ctx.Done():
 			return fmt.Errorf("confirm leadership: no response from a majority: %w", ErrNotLeader)
 		}
@@ -124,9 +126,10 @@ func (n *Node) confirmOnce(l *leadership) error {
 		return errTermOver
 	}
 
-	// We can only grant leases while confirmations are succeeding. Record this
-	// one, so that members aren't declared down for lacking a lease at a time
-	// when we couldn't grant any.
+	// A member that has had no lease for TakeoverSpan is declared down, but we
+	// can only grant leases while confirmations are succeeding. Record this
+	// one, so that time when we couldn't grant any isn't held against the
+	// members.
 	l.leases.recordConfirmation(n.SinceBoot(), n.cfg.TakeoverSpan())
 	return nil
 }

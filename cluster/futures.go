@@ -16,9 +16,9 @@ import (
 // calls finish before it stops Raft.
 const allFutures = math.MaxInt64
 
-// beginFuture acquires a unit of n.futures for a new call into Raft, which the
+// tryAcquireFuture acquires a unit of n.futures for a new call into Raft, which the
 // caller must release. It returns false if the node is shutting down.
-func (n *Node) beginFuture() bool { return n.ctx.Err() == nil && n.futures.TryAcquire(1) }
+func (n *Node) tryAcquireFuture() bool { return n.ctx.Err() == nil && n.futures.TryAcquire(1) }
 
 // awaitFuture runs call, which starts a Raft operation, and waits until the
 // returned future completes or ctx is done. Starting an operation can also
@@ -30,7 +30,7 @@ func awaitFuture[F raft.Future](ctx context.Context, n *Node, call func() F) (F,
 	}
 
 	var zero F
-	if !n.beginFuture() {
+	if !n.tryAcquireFuture() {
 		return zero, raft.ErrRaftShutdown
 	}
 

@@ -53,17 +53,20 @@ func (n *Node) grantLease(ctx context.Context, req Heartbeat) leaseResponse {
 		return leaseResponse{Reason: "not the leader"}
 	}
 
+	// Record the heartbeat, even if we go on to deny the lease. It also carries
+	// the member's wall clock time, which is used to adjust the cluster time.
 	span := n.cfg.TakeoverSpan()
 	index, _ := n.cfg.Machine.Applied()
 	// A member that has the content of all messages up to an index (Complete)
-	// also has that of the undelivered ones (Active).
-	req.Active = max(req.Active, req.Complete)
-	// The ticket lets us detect whether BlockLeases is called for this member
-	// between now and step 3, in which case the lease is denied.
+	// also has that of the undelivered ones (CompleteActive).
+	req.CompleteActive = max(req.CompleteActive, req.Complete)
+	// The ticket counts the times that this member's leases have been blocked.
+	// If BlockLeases is called between now and step 3, it no longer matches,
+	// and the lease is denied.
 	ticket := l.leases.recordHeartbeat(req, index, n.SinceBoot(), span)
-	l.time.addReading(req.Member, reading{wall: req.Wall, jumped: req.Jumped}, n.Voters())
+	l.time.addReadingAndAdjust(req.Member, reading{wall: req.Wall, jumped: req.Jumped}, n.Voters())
 
-	if index < l.openingIndex { // we applied that entry when our term began
+	if index < l.openingIndex { // the index of our term's first entry, which awaitReady waited for
 		return leaseResponse{Reason: "the leader's state has rolled back"} // can't happen, but a lease would be unsafe
 	}
 	if reason := l.leases.denialReason(req.Member, ticket); reason != "" {
@@ -76,11 +79,11 @@ func (n *Node) grantLease(ctx context.Context, req Heartbeat) leaseResponse {
 		return leaseResponse{Reason: "not a member of this cluster"}
 	}
 
-	// Read the index again, since the member may have been marked up only after
-	// the first read. The index has to cover every entry that reassigned the
-	// member's messages while it was down.
+	// Steps 1 to 3 start here. Read the index again, because the lease's index
+	// must cover every entry that reassigned the member's messages while it was
+	// down, and the member may have been marked up since the first read.
 	index, _ = n.cfg.Machine.Applied()
-	if err := n.confirm(ctx, l); err != nil {
+	if err := n.confirmLeadership(ctx, l); err != nil {
 		return leaseResponse{Reason: err.Error()}
 	}
 
@@ -96,8 +99,9 @@ func (n *Node) grantLease(ctx context.Context, req Heartbeat) leaseResponse {
 // nil if this member isn't the leader. Call BlockLeases before declaring a
 // member down.
 //
-// Overdue must be called frequently. When a member comes back up, its time
-// without a lease is counted from the last call that saw it down.
+// When a member comes back up, its time without a lease is counted from the
+// last call that saw it down. Overdue must therefore be called frequently, or
+// that member could be declared down again too soon.
 func (n *Node) Overdue(span time.Duration) []mail.MemberID {
 	l := n.readyLeadership()
 	if l == nil {
@@ -111,9 +115,9 @@ func (n *Node) Overdue(span time.Duration) []mail.MemberID {
 			up = append(up, id)
 		}
 	}
-	// If most voters aren't reaching us, we're probably the one at fault. Wait
-	// long enough for them to replace us, which they start doing after
-	// leaderGracePeriod.
+	// If most voters aren't reaching us, we're probably the one at fault. They
+	// tolerate a stalled leader for leaderGracePeriod, so wait well beyond that
+	// to let them elect another before we declare anyone down.
 	if !n.heardFromMajority(span / 2) {
 		span = max(span, 3*leaderGracePeriod)
 	}

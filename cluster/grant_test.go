@@ -158,22 +158,22 @@ func TestWrongClockDoesNotChangeClusterTime(t *testing.T) {
 	inWorld(t, 3, 5, func(w *world) {
 		h := w.leader()
 		time.Sleep(10 * time.Second)
-		if _, ok := h.node.ClockOffset(); !ok {
+		if _, ok := h.node.ClusterTimeAhead(); !ok {
 			t.Fatal("the time is not trusted although all clocks are right")
 		}
 		off := func() time.Duration {
-			now, _ := h.node.Time()
+			now, _ := h.node.ClusterTime()
 			return now.Sub(mail.At(time.Now())).Abs()
 		}
 		h.clock.set(72 * time.Hour)
 		time.Sleep(10 * time.Second)
-		if _, ok := h.node.ClockOffset(); ok || off() > maxSkew {
+		if _, ok := h.node.ClusterTimeAhead(); ok || off() > maxSkew {
 			t.Errorf("the leader's clock is wrong: trusted %t, the time is wrong by %v", ok, off())
 		}
 		h.clock.set(0)
 		w.hosts[(h.i+1)%3].clock.set(72 * time.Hour)
 		time.Sleep(10 * time.Second)
-		if _, ok := h.node.ClockOffset(); !ok || off() > maxSkew {
+		if _, ok := h.node.ClusterTimeAhead(); !ok || off() > maxSkew {
 			t.Errorf("a follower's clock is wrong: trusted %t, the time is wrong by %v", ok, off())
 		}
 	})

@@ -13,7 +13,8 @@ import (
 // are also far ahead of the cluster time after an outage, and then it should
 // catch up. To tell the two cases apart, each member watches for its wall clock
 // jumping relative to its boot time (the time since the host started, which
-// can't jump), and reports this in its lease requests.
+// can't jump), and reports this in its lease requests. The leader then decides
+// whether to follow the clocks, in timekeeper.mayFollow.
 
 // maxJump is the largest forward jump that the cluster time follows immediately.
 const maxJump = 10 * time.Minute
@@ -24,10 +25,10 @@ const maxJump = 10 * time.Minute
 // powered off for that long.
 const maxStartupStep = 24 * time.Hour
 
-// jumpDetector reads the local wall clock and detects large forward jumps.
-// Subtracting the boot time from the wall clock gives the moment when the host
-// started. That moment stays the same unless the wall clock is changed, so any
-// shift in it is the size of the jump.
+// jumpDetector reads the local wall clock and detects large forward jumps. The
+// wall clock minus [Clock.SinceBoot] is the moment when the host started. That
+// moment stays the same unless the wall clock is changed, so any shift in it is
+// the size of the jump.
 type jumpDetector struct {
 	clock   Clock
 	applied func() (uint64, mail.Time) // index and cluster time of the last applied entry
@@ -61,29 +62,31 @@ func (d *jumpDetector) read() reading {
 // ahead of the cluster time, meaning that it hasn't followed them yet. known is
 // false if this member isn't the leader or no majority agrees on the time.
 func (n *Node) ClocksJumped() (jumped, known bool) {
-	clusterAhead, known := n.ClockOffset()
+	clusterAhead, known := n.ClusterTimeAhead()
 	clocksAhead := -clusterAhead
 	return known && clocksAhead > maxJump, known
 }
 
-// StartedAhead reports whether the hosts may have booted with the wrong time:
-// the leader's clock is more than maxStartupStep ahead of the cluster time, yet
-// at least one member whose clock agrees with it didn't see a jump. It returns
-// false if this member isn't the leader.
+// StartedAhead reports whether the leader's clock is more than maxStartupStep
+// ahead of the cluster time, and some member whose clock agrees with it saw no
+// jump. That member's clock was already ahead when it started, so either the
+// cluster was off for that long or the hosts booted with the wrong time. The
+// leader records this so that mail doesn't expire as soon as the cluster time
+// catches up. StartedAhead returns false if this member isn't the leader.
 func (n *Node) StartedAhead() bool {
 	l := n.readyLeadership()
 	return l != nil && l.time.startedAhead()
 }
 
-// startedAhead implements Node.StartedAhead, using the latest clock reading
-// from each member.
+// startedAhead implements Node.StartedAhead. It uses the latest clock reading
+// from each member, however old, including the leader's own.
 func (k *timekeeper) startedAhead() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	wall, boot := k.clock.Wall(), k.clock.SinceBoot()
+	wall, sinceBoot := k.clock.Wall(), k.clock.SinceBoot()
 	for _, r := range k.readings {
-		if !r.jumped && r.agreesWith(wall, boot) {
-			return wall.Sub(k.timeAt(boot)) > maxStartupStep
+		if !r.jumped && r.agreesWith(wall, sinceBoot) {
+			return wall.Sub(k.timeAt(sinceBoot)) > maxStartupStep
 		}
 	}
 	return false

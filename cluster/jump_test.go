@@ -17,7 +17,7 @@ func TestClusterTimeWaitsAfterAllClocksJump(t *testing.T) {
 			if _, err := node.Propose(w.timeout(time.Minute), testEntry(kindAdd, 1)); err != nil { // it stores the time
 				t.Fatal(err)
 			}
-			now, _ := node.Time()
+			now, _ := node.ClusterTime()
 			jumped, known := node.ClocksJumped()
 			ahead := now.Sub(mail.At(time.Now()))
 			if (ahead-wantAhead).Abs() > 2*time.Minute || !known || jumped != (wantAhead == 0) {
@@ -44,7 +44,7 @@ func TestClusterTimeWaitsAfterAllClocksJump(t *testing.T) {
 		w.followJumpAt.Store(int64(mail.At(time.Now().Add(time.Hour))))
 		restart(w.hosts...)
 		expect("when only the state remembers the jump", 0)
-		now, _ := w.leader().node.Time()
+		now, _ := w.leader().node.ClusterTime()
 		w.followJumpAt.Store(int64(now))
 		expect("after the wait", jump)
 	})
@@ -59,7 +59,7 @@ func TestClusterTimeWaitsAfterALargeStepAtStartup(t *testing.T) {
 				if _, err := node.Propose(w.timeout(time.Minute), testEntry(kindAdd, 1)); err != nil {
 					t.Fatal(err)
 				}
-				now, _ := node.Time()
+				now, _ := node.ClusterTime()
 				return now > mail.At(time.Now().Add(time.Hour))
 			}
 			hasAdopted() // stores the correct time

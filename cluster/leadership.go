@@ -40,7 +40,7 @@ type epoch struct {
 	ctx    context.Context // canceled when the leader changes
 	cancel context.CancelFunc
 
-	complains atomic.Bool // we consider the leader crashed or stalled, and want an election
+	complains atomic.Bool // set by monitorLeader while the leader seems crashed or stalled, and we want an election
 }
 
 func newEpoch(parent context.Context, leader mail.MemberID, addr string) *epoch {
@@ -90,10 +90,10 @@ func (n *Node) awaitReady(ctx context.Context) *leadership {
 	return nil
 }
 
-// watchLeader keeps n.epoch and n.lead up to date until the node stops.
-func (n *Node) watchLeader() {
+// trackLeaderChanges keeps n.epoch and n.lead up to date until the node stops.
+func (n *Node) trackLeaderChanges() {
 	observations := make(chan raft.Observation, 1) // drops are harmless, since updateLeader queries Raft
-	o := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
+	o := raft.NewObserver(observations, false /* blocking */, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
 		return ok
 	})
@@ -131,34 +131,33 @@ func (n *Node) updateLeader() {
 	n.epoch.Store(newEpoch(n.ctx, id, string(addr)))
 	old.cancel()
 	n.mu.Lock()
-	delete(n.transferBackoffs, id) // it became leader, so reset its transfer backoff
+	delete(n.transferBackoffs, id)
 	n.mu.Unlock()
 }
 
 // beginTerm creates the leadership for a term that this member has just won,
 // and starts opening the term in the background.
 func (n *Node) beginTerm() {
-	_, now := n.cfg.Machine.Applied()
+	_, lastTimestamp := n.cfg.Machine.Applied()
 	began := n.SinceBoot()
 	l := &leadership{
 		term:   n.raft.CurrentTerm(),
 		ready:  make(chan struct{}),
-		time:   newTimekeeper(n.wallClock, n.cfg.FollowJumpAt, n.cfg.ID, now),
+		time:   newTimekeeper(n.wallClock, n.cfg.FollowJumpAt, n.cfg.ID, lastTimestamp),
 		leases: newTermLeases(began, n.memberIDs()),
 	}
 	// A new log has no cluster time yet and we're its only voter, so our clock
 	// supplies the first timestamp. With an existing log, finishOpening adds
 	// our clock reading later, because only an up-to-date state can tell us
 	// whether the clock has jumped.
-	if now == 0 {
-		l.time.addReading(n.cfg.ID, n.wallClock.read(), n.Voters())
+	if lastTimestamp == 0 {
+		l.time.addReadingAndAdjust(n.cfg.ID, n.wallClock.read(), n.Voters())
 	}
 	l.ctx, l.cancel = context.WithCancel(n.ctx)
 	n.lead.Store(l)
 	n.work.Go(func() { n.openTerm(l) })
 }
 
-// endTerm cancels the current leadership, if there is one.
 func (n *Node) endTerm() {
 	l := n.lead.Swap(nil)
 	if l == nil {
@@ -186,19 +185,20 @@ func (n *Node) openTerm(l *leadership) {
 // finishOpening marks l as ready, now that its opening entry has been applied at index.
 func (n *Node) finishOpening(l *leadership, index uint64) {
 	// We may have lost and regained leadership before the entry was appended.
-	// In that case it landed in a later term, which needs its own opening
-	// entry.
+	// In that case it landed in a later term, which trackLeaderChanges opens
+	// separately, with a new leadership.
 	if n.raft.State() != raft.Leader || n.raft.CurrentTerm() != l.term {
 		return
 	}
-	_, now := n.cfg.Machine.Applied()
+	_, lastTimestamp := n.cfg.Machine.Applied()
 	// The entries we've just applied may have later timestamps than we knew of
 	// in beginTerm.
-	l.time.advanceTo(now)
-	l.time.addReading(n.cfg.ID, n.wallClock.read(), n.Voters())
-	// Now that the state is up to date, we know how long a lease from an
-	// earlier leader could last.
-	l.leases.maxEarlierLease = leaseDuration(n.cfg.LongestSpan())
+	l.time.advanceTo(lastTimestamp)
+	l.time.addReadingAndAdjust(n.cfg.ID, n.wallClock.read(), n.Voters())
+	// Leases from earlier leaders may still be valid. Their length depends on
+	// the longest takeover span that was recently in effect, which we couldn't
+	// look up until the state was up to date.
+	l.leases.maxEarlierLease = leaseDuration(n.cfg.LongestTakeoverSpan())
 	l.openingIndex = index
 	close(l.ready)
 	if n.lead.Load() == l {
@@ -245,7 +245,7 @@ func (n *Node) OnLeader(f func(ctx context.Context, term uint64)) {
 // notice that the leader is gone.
 func (n *Node) HandOver(ctx context.Context) error {
 	if n.awaitReady(ctx) == nil {
-		return nil // not the leader
+		return nil
 	}
 	if err := n.TransferLeadership(AnySuccessor); err != nil {
 		return err
@@ -288,8 +288,8 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 		done <- err
 	}()
 
-	// Use two consecutive timers, because a single one could expire just from
-	// this process being paused.
+	// Use two consecutive timers. If the first expires only because this
+	// process was paused, the second still gives the transfer time to finish.
 	for _, wait := range []time.Duration{2 * electionTimeout, electionTimeout} {
 		select {
 		case err := <-done:
@@ -328,11 +328,9 @@ const (
 	maxTransferBackoff = 10 * time.Minute
 )
 
-// transferBackoff is the backoff state for a member that shouldn't be chosen as
-// successor for a while.
 type transferBackoff struct {
 	delay time.Duration
-	until time.Duration // boot time when the member is eligible again
+	until time.Duration // value of Node.SinceBoot at which the member is eligible again
 }
 
 // startTransferBackoff starts or doubles the backoff for a member that has just
@@ -345,7 +343,6 @@ func (n *Node) startTransferBackoff(member mail.MemberID) {
 	n.transferBackoffs[member] = transferBackoff{delay: delay, until: n.SinceBoot() + delay}
 }
 
-// inTransferBackoff reports whether it's too soon to choose the member as successor.
 func (n *Node) inTransferBackoff(id mail.MemberID) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -357,10 +354,10 @@ func (n *Node) inTransferBackoff(id mail.MemberID) bool {
 // with the least lag among those not in backoff. Otherwise it considers only
 // that member.
 //
-// A voter is ready if it's responsive, keeping up with the log, and not marked
-// down. We also skip one that should only lead as a last resort
-// (Config.Yields), such as a drained member, or that is withholding its vote
-// (Config.Abstains).
+// A voter is ready if it's responsive, not marked down, and applying entries
+// fast enough (neither Stalled nor more than MaxLag behind). We also skip one
+// that should only lead as a last resort (Config.Yields), such as a drained
+// member, or that is withholding its vote (Config.Abstains).
 func (n *Node) selectSuccessor(to mail.MemberID) (best raft.Server, err error) {
 	l := n.readyLeadership()
 	if l == nil {
@@ -397,11 +394,11 @@ func (n *Node) selectSuccessor(to mail.MemberID) (best raft.Server, err error) {
 	return best, nil
 }
 
-// Silent returns the other members that haven't responded to a Raft request
+// Unresponsive returns the other members that haven't responded to a Raft request
 // sent within maxResponseAge, or nil if this member isn't the leader. Under
 // heavy load this can include healthy members. Callers may avoid giving them
 // work, but must not take anything away from them.
-func (n *Node) Silent() (ids []mail.MemberID) {
+func (n *Node) Unresponsive() (ids []mail.MemberID) {
 	l := n.readyLeadership()
 	if l == nil {
 		return nil
@@ -431,9 +428,10 @@ type transferGuard struct {
 	last  time.Duration // boot time of the latest rejection; 0 if the last proposal wasn't rejected
 }
 
-// recordProposal is called after every proposal. rejected indicates that Raft
-// rejected it because a transfer was in progress.
-func (t *transferGuard) recordProposal(n *Node, rejected bool) {
+// stopIfStuck records a proposal's outcome, and calls Config.Fatal if the
+// transfer is stuck. It's called after every proposal. rejected indicates that
+// Raft rejected the proposal because a transfer was in progress.
+func (t *transferGuard) stopIfStuck(n *Node, rejected bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !rejected {

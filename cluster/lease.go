@@ -71,11 +71,11 @@ func newLease(clock Clock, applied func() uint64) *Lease {
 // the receiving server accepts the message.
 func (l *Lease) Valid() bool { return l.Remaining() > 0 }
 
-// Run returns an ID for the current run, meaning the period during which the
+// RunID returns an ID for the current run, meaning the period during which the
 // lease has been valid without interruption. It returns 0 if the lease isn't
 // valid. A delivery must finish in the run in which it started, because another
 // member may have taken over the message during a lapse.
-func (l *Lease) Run() uint64 {
+func (l *Lease) RunID() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.activateGrants()
@@ -138,13 +138,13 @@ type Heartbeat struct {
 	Applied uint64        `cbor:"2,keyasint"` // last log index the member has applied
 	// Complete is the log index up to which the member has the content of every
 	// message that it should store.
-	Complete uint64    `cbor:"3,keyasint"`
-	Commit   uint64    `cbor:"4,keyasint"`           // highest commit index it knows of
-	Wall     mail.Time `cbor:"5,keyasint"`           // its wall-clock time
-	Starts   uint64    `cbor:"6,keyasint"`           // number of startups with this data directory
-	Active   uint64    `cbor:"7,keyasint,omitempty"` // like Complete, but for undelivered messages only
-	Format   uint64    `cbor:"8,keyasint,omitempty"` // newest log entry format it supports
-	Jumped   bool      `cbor:"9,keyasint,omitempty"` // it saw Wall jump far ahead
+	Complete       uint64    `cbor:"3,keyasint"`
+	Commit         uint64    `cbor:"4,keyasint"`           // highest commit index it knows of, up to the last entry on its disk
+	Wall           mail.Time `cbor:"5,keyasint"`           // its wall-clock time
+	Starts         uint64    `cbor:"6,keyasint"`           // number of startups with this data directory
+	CompleteActive uint64    `cbor:"7,keyasint,omitempty"` // like Complete, but for undelivered messages only
+	Format         uint64    `cbor:"8,keyasint,omitempty"` // newest log entry format it supports
+	Jumped         bool      `cbor:"9,keyasint,omitempty"` // its wall clock jumped ahead by more than maxJump
 
 	// The remaining fields are filled in by the leader. Times are in the
 	// leader's boot time.
@@ -173,7 +173,7 @@ const (
 
 // renewLeaseLoop requests a lease four times per lease duration until the node
 // stops. It retries after minRenewInterval on failure, and immediately if the
-// leader changes.
+// leader changes, since that cancels the current epoch's context.
 func (n *Node) renewLeaseLoop() {
 	for n.ctx.Err() == nil {
 		length := leaseDuration(n.cfg.TakeoverSpan())
@@ -189,8 +189,8 @@ func (n *Node) renewLeaseLoop() {
 
 func clamp(d, low, high time.Duration) time.Duration { return min(max(d, low), high) }
 
-// requestLease makes a single lease request to the leader of e. The lease is
-// measured from before the request is sent, so delays can only shorten it.
+// requestLease makes a single lease request to e.leader. The lease is measured
+// from before the request is sent, so delays can only shorten it.
 func (n *Node) requestLease(e *epoch, timeout time.Duration) error {
 	if e.leader == noMember {
 		return ErrNotLeader
@@ -203,15 +203,15 @@ func (n *Node) requestLease(e *epoch, timeout time.Duration) error {
 	all, active := n.cfg.Complete()
 	clock := n.wallClock.read()
 	resp, err := n.sendLeaseRequest(ctx, e, Heartbeat{
-		Member:   n.cfg.ID,
-		Applied:  applied,
-		Complete: all,
-		Active:   active,
-		Commit:   n.raftLog.limitToWritten(n.raft.CommitIndex()),
-		Wall:     clock.wall,
-		Jumped:   clock.jumped,
-		Starts:   n.cfg.Starts,
-		Format:   n.cfg.Format,
+		Member:         n.cfg.ID,
+		Applied:        applied,
+		Complete:       all,
+		CompleteActive: active,
+		Commit:         n.raftLog.limitToWritten(n.raft.CommitIndex()),
+		Wall:           clock.wall,
+		Jumped:         clock.jumped,
+		Starts:         n.cfg.Starts,
+		Format:         n.cfg.SupportedFormat,
 	})
 	if err != nil {
 		return fmt.Errorf("request lease: %w", err)

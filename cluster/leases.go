@@ -12,7 +12,8 @@ import (
 // sending a Heartbeat. The leader uses these records to decide two things:
 //
 //   - Whether a member has gone without a lease for so long that its messages
-//     should be reassigned. This limit is the takeover span, passed as span.
+//     should be reassigned. This limit is the takeover span, passed as span. A
+//     lease lasts at most a third of it (see leaseDuration).
 //   - Whether the member has definitely stopped delivering, so that reassigning
 //     its messages won't cause duplicates.
 
@@ -30,8 +31,9 @@ type Heartbeats map[mail.MemberID]Heartbeat
 type termLeases struct {
 	began time.Duration // start of the term
 	// maxEarlierLease is how long after began a lease from an earlier leader
-	// could still be valid. It's set before the leadership becomes ready, so it
-	// needs no lock.
+	// could still be valid. It starts at MaxLease, and is lowered if the
+	// replicated state shows that leases were shorter. That happens before the
+	// leader serves any requests, so it needs no lock.
 	maxEarlierLease time.Duration
 
 	mu             sync.Mutex
@@ -47,7 +49,7 @@ type memberLeases struct {
 	spanResetAt time.Duration // when the member was first seen in this term, or last seen down
 	grantedAt   time.Duration // time of the last grant; 0 if none
 	expiresAt   time.Duration // when every lease granted in this term will have expired
-	blocked     bool          // new leases are withheld so that its messages can be reassigned
+	blocked     bool          // new leases are withheld so that its messages can be reassigned; see Node.BlockLeases
 	blockCount  int           // number of times blocked in this term
 
 	// Stall detection; see recordHeartbeat.
@@ -71,6 +73,8 @@ func newTermLeases(began time.Duration, members []mail.MemberID) *termLeases {
 	return t
 }
 
+// member returns id's record, creating it if necessary. Once t is shared, the
+// caller must hold t.mu.
 func (t *termLeases) member(id mail.MemberID, now time.Duration) *memberLeases {
 	m := t.members[id]
 	if m == nil {

@@ -25,8 +25,7 @@ func (n *Node) Bootstrap(ctx context.Context, servers []raft.Server) error {
 	return nil
 }
 
-// Configuration returns the latest Raft configuration, which may not be
-// committed yet. Its log index isn't available from Raft.
+// Configuration returns the latest Raft configuration, which may not be committed yet.
 func (n *Node) Configuration() raft.Configuration {
 	return n.raft.GetConfiguration().Configuration() // never blocks
 }
@@ -36,8 +35,6 @@ func (n *Node) Voters() []mail.MemberID {
 	return n.selectMembers(func(s raft.Server) bool { return s.Suffrage == raft.Voter })
 }
 
-// memberIDs returns the IDs of all members in the latest configuration,
-// including non-voters.
 func (n *Node) memberIDs() []mail.MemberID {
 	return n.selectMembers(func(raft.Server) bool { return true })
 }
@@ -63,8 +60,9 @@ func memberOf(id raft.ServerID) mail.MemberID {
 // called on the leader.
 //
 // If prevIndex is nonzero, the change is made only if that's the log index of
-// the current configuration. After any error other than ErrNotLeader, the
-// change may still take effect.
+// the current configuration. Raft doesn't expose that index, so callers get it
+// from the state machine. After any error other than ErrNotLeader, the change
+// may still take effect.
 func (n *Node) AddNonvoter(ctx context.Context, id mail.MemberID, addr string, prevIndex uint64) error {
 	return n.changeConfiguration(ctx, "add non-voter", id, func(server raft.ServerID, wait time.Duration) raft.IndexFuture {
 		return n.raft.AddNonvoter(server, raft.ServerAddress(addr), prevIndex, wait)
@@ -100,6 +98,9 @@ func (n *Node) changeConfiguration(ctx context.Context, what string, id mail.Mem
 		wait = max(time.Until(deadline), time.Millisecond) // zero would mean no timeout
 	}
 	_, err := awaitFuture(ctx, n, func() raft.IndexFuture { return change(raft.ServerID(id.String()), wait) })
+	// Callers take ErrNotLeader to mean that the change certainly wasn't made,
+	// so also use it for a leadership transfer or a timeout before Raft
+	// accepted the change.
 	if isNotAppended(err) {
 		err = ErrNotLeader
 	}

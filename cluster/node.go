@@ -7,7 +7,7 @@
 //   - Leases, which allow a member to deliver mail for the next few seconds and
 //     keep two members from delivering the same message ([Lease]).
 //   - A cluster time, which members use instead of their own wall clocks
-//     ([Node.Time]).
+//     ([Node.ClusterTime]).
 //
 // The main type is [Node], created by [Start]. The caller supplies the state
 // machine ([Machine]), Raft's stores, a [Transport] for Raft traffic and a
@@ -17,6 +17,35 @@
 //
 // Start reading at node.go, then propose.go and lease.go. DESIGN.md has the
 // safety arguments.
+//
+// # Leaders
+//
+// Every member has an epoch, which names the leader as far as that member
+// knows. The epoch's context is canceled when the leader changes, so waiting on
+// it is how we retry promptly after an election.
+//
+// Only the leader has a leadership, which holds the cluster time and the leases
+// for its term. Node.lead is set as soon as it wins the election, but it isn't
+// ready to act until it has "opened" the term by applying an entry of its own,
+// and with it all earlier entries.
+//
+// # Leases
+//
+// Each member regularly requests a lease by sending the leader a [Heartbeat],
+// which also reports its progress and its wall clock. This is unrelated to
+// Raft's heartbeats. A member that goes without a lease for the takeover span
+// (span in the code) is declared down, and others take over its messages. A
+// lease lasts a third of that span, up to [MaxLease].
+//
+// # Clocks
+//
+//   - Boot time is the time since this host started ([Node.SinceBoot]). It
+//     can't jump, so leases and backoffs use it. A time.Duration that marks a
+//     moment, such as at, until or now, is a boot time.
+//   - The wall clock is the host's time of day, which may be wrong.
+//   - The cluster time is the timestamp on log entries. The leader keeps it in
+//     step with a majority of the voters' wall clocks, but never moves it
+//     backward, and waits before following a large jump forward.
 package cluster
 
 import (
@@ -76,11 +105,11 @@ type Config struct {
 	// is how long a member can go without a lease before others take over its
 	// messages.
 	TakeoverSpan func() time.Duration
-	// LongestSpan is like TakeoverSpan, but if the parameter was lowered
+	// LongestTakeoverSpan is like TakeoverSpan, but if the parameter was lowered
 	// recently, it returns the old value. Lease durations depend on the span,
 	// so a new leader uses this to tell how long its predecessors' leases could
 	// last.
-	LongestSpan func() time.Duration
+	LongestTakeoverSpan func() time.Duration
 	// FollowJumpAt is used when the members' wall clocks have jumped far ahead,
 	// which the cluster time only follows after a delay. It returns the cluster
 	// time at which that delay ends, or zero if the state has no jump recorded.
@@ -88,9 +117,9 @@ type Config struct {
 	// Complete reports how much message content this member has, since content
 	// isn't in the log. Up to log index all, it has every message that it
 	// should store. Up to active, it has at least the undelivered ones.
-	Complete func() (all, active uint64)
-	Starts   uint64 // number of startups with this data directory; helps detect a rolled-back disk
-	Format   uint64 // newest log entry format this member supports
+	Complete        func() (all, active uint64)
+	Starts          uint64 // number of startups with this data directory; helps detect a rolled-back disk
+	SupportedFormat uint64 // newest log entry format this member supports
 	// Admit is called on the leader before an entry is appended. It returns nil
 	// to allow the entry. Any other value rejects the entry and is returned to
 	// the proposer as its result.
@@ -139,9 +168,10 @@ const (
 // has "opened" its term by applying an entry of its own, and with it all
 // earlier entries.
 type Node struct {
-	cfg       Config
-	log       hclog.Logger
-	clock     Clock
+	cfg   Config
+	log   hclog.Logger
+	clock Clock
+	// wallClock reads the host's wall clock and detects large forward jumps.
 	wallClock *jumpDetector
 	raft      *raft.Raft
 	raftLog   *asyncLog
@@ -153,14 +183,17 @@ type Node struct {
 	raftCtx       context.Context // canceled once Raft has stopped
 	cancelRaftCtx context.CancelFunc
 	work          sync.WaitGroup      // background goroutines
-	futures       *semaphore.Weighted // pending calls into Raft; see allFutures
+	futures       *semaphore.Weighted // counts pending calls into Raft, so that Shutdown can wait for them
 	proposals     chan *proposal
 	lead          atomic.Pointer[leadership] // state for our term as leader; nil unless Raft considers us the leader
 	epoch         atomic.Pointer[epoch]      // who the current leader is, as far as we know
+	// confirmations batches concurrent checks that we're still the leader.
 	confirmations confirmations
+	// transferGuard stops the process if a leadership transfer gets stuck.
 	transferGuard transferGuard
 	compactMu     sync.Mutex // held while compacting the log
-	bannedLeader  atomic.Pointer[leaderBan]
+	// bannedLeader is a stalled leader that we won't help reelect for a while.
+	bannedLeader atomic.Pointer[leaderBan]
 
 	mu            sync.Mutex
 	publishedLead *leadership   // like lead, but only set once the term is open; see OnLeader
@@ -196,13 +229,20 @@ func Start(cfg Config) (*Node, error) {
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.epoch.Store(newEpoch(n.ctx, noMember, ""))
 
-	// The log and transport wrappers both need to know whether we're the leader.
 	var running atomic.Pointer[raft.Raft] // Raft uses the log before NewRaft returns
 	isLeader := func() bool {
 		r := running.Load()
 		return r != nil && r.State() == raft.Leader
 	}
+	// raftLog serves as both the log store and the stable store. It lets a
+	// leader write entries while replicating them, so a commit must stay hidden
+	// until the local write finishes. limitToWritten hides it from other
+	// members, and durableMachine from the state machine.
 	n.raftLog = newAsyncLog(cfg.Log, cfg.Stable, isLeader, cfg.MayVote)
+	// The transport records when each follower last responded, which lets us
+	// prove that we're still the leader, and works around problems in
+	// hashicorp/raft. Once a follower has accepted entries, announceCommit
+	// tells it as soon as they're committed.
 	isFollower := func(id raft.ServerID) bool {
 		if !isLeader() {
 			return false
@@ -226,8 +266,8 @@ func Start(cfg Config) (*Node, error) {
 
 	n.work.Go(n.raftLog.writeQueue)
 	n.work.Go(n.relayRPCs)
-	n.work.Go(n.watchLeader)
-	n.work.Go(n.monitorLeaders)
+	n.work.Go(n.trackLeaderChanges)
+	n.work.Go(n.replaceFailedLeaders)
 	n.work.Go(n.submitProposals)
 	n.work.Go(n.runConfirmations)
 	n.work.Go(n.renewLeaseLoop)
@@ -275,8 +315,8 @@ func (c *Config) raftConfig() *raft.Config {
 // ID returns this member's ID.
 func (n *Node) ID() mail.MemberID { return n.cfg.ID }
 
-// Format returns the newest log entry format that this member supports.
-func (n *Node) Format() uint64 { return n.cfg.Format }
+// SupportedFormat returns the newest log entry format that this member supports.
+func (n *Node) SupportedFormat() uint64 { return n.cfg.SupportedFormat }
 
 // SinceBoot returns the time since the host started, according to the clock
 // used for leases.
@@ -306,9 +346,9 @@ func (n *Node) Stats() map[string]string { return n.raft.Stats() }
 func (n *Node) Shutdown(ctx context.Context) error {
 	n.cancel()
 
-	// Let pending calls finish first, since Raft won't complete them after
-	// shutting down. A leader without a quorum fails them when it steps down,
-	// after leaderLeaseTimeout.
+	// Acquiring the whole semaphore waits for pending calls to finish. Do that
+	// first, since Raft won't complete them after shutting down. A leader
+	// without a quorum fails them when it steps down, after leaderLeaseTimeout.
 	drainCtx, cancel := context.WithTimeout(ctx, 2*electionTimeout)
 	defer cancel()
 	if err := n.futures.Acquire(drainCtx, allFutures); err != nil {

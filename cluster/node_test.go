@@ -257,7 +257,7 @@ func TestStoppingLeaderHandsOver(t *testing.T) {
 		}
 		old.stop()
 		time.Sleep(5 * time.Second) // until next knows that old has stopped
-		if silent := next.node.Silent(); len(silent) != 1 || silent[0] != old.id {
+		if silent := next.node.Unresponsive(); len(silent) != 1 || silent[0] != old.id {
 			t.Errorf("members %v are silent, want only %v", silent, old.id)
 		}
 		if err := next.node.HandOver(w.timeout(time.Minute)); !errors.Is(err, ErrNoSuccessor) {

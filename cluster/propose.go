@@ -112,8 +112,8 @@ func checkEntry(entry []byte) error {
 }
 
 // proposeOnce makes a single attempt to commit entry, locally if this member is
-// the leader. Otherwise it forwards the entry to the leader named in e, whose
-// context is canceled when the leader changes.
+// the leader. Otherwise it forwards the entry to the leader named in e. An
+// epoch lasts until the leader changes, which cancels e.ctx.
 func (n *Node) proposeOnce(ctx context.Context, e *epoch, entry []byte) ([]byte, error) {
 	if l := n.lead.Load(); l != nil {
 		return n.proposeLocal(ctx, l, entry)
@@ -154,6 +154,7 @@ func (n *Node) ProposeTerm(ctx context.Context, term uint64, entry []byte) ([]by
 	if err := checkEntry(entry); err != nil {
 		return nil, err
 	}
+	// Unlike Propose, don't wait for the term to open.
 	l := n.readyLeadership()
 	if l == nil || l.term != term {
 		return nil, &NoQuorumError{Cause: ErrNotLeader}
@@ -229,7 +230,9 @@ func (n *Node) submitProposals() {
 	for {
 		select {
 		case p := <-n.proposals:
-			if !n.beginFuture() {
+			// Take a unit of the n.futures semaphore, so that shutdown waits
+			// for this call into Raft.
+			if !n.tryAcquireFuture() {
 				p.done <- outcome{err: raft.ErrRaftShutdown}
 				continue
 			}
@@ -255,7 +258,9 @@ func (n *Node) submitProposals() {
 // unless the entry definitely isn't in the log.
 func (n *Node) readOutcome(f raft.ApplyFuture) outcome {
 	err := f.Error()
-	n.transferGuard.recordProposal(n, errors.Is(err, raft.ErrLeadershipTransferInProgress))
+	// The guard stops the process if a stuck leadership transfer keeps
+	// rejecting proposals.
+	n.transferGuard.stopIfStuck(n, errors.Is(err, raft.ErrLeadershipTransferInProgress))
 	switch {
 	case err == nil:
 	case isNotAppended(err):

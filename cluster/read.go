@@ -23,7 +23,7 @@ func (n *Node) Linearize(ctx context.Context) (uint64, error) {
 	// keeps us from waiting for the no-op entry that Raft appends just before
 	// it, which never reaches the state machine.
 	index := max(n.raft.CommitIndex(), l.openingIndex)
-	if err := n.confirm(ctx, l); err != nil {
+	if err := n.confirmLeadership(ctx, l); err != nil {
 		return 0, fmt.Errorf("read: %w", err)
 	}
 	applied, err := n.waitApplied(ctx, index)

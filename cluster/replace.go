@@ -55,9 +55,10 @@ type leaderBan struct {
 	until  time.Duration // expiry, in boot time
 }
 
-// monitorLeaders runs monitorLeader for each leader that this member follows,
-// until the node stops.
-func (n *Node) monitorLeaders() {
+// replaceFailedLeaders runs monitorLeader for each leader that this member follows,
+// until the node stops. Each change of leader starts a new epoch and cancels
+// the previous one's context.
+func (n *Node) replaceFailedLeaders() {
 	for n.ctx.Err() == nil {
 		e := n.epoch.Load()
 		if e.leader != noMember && e.leader != n.cfg.ID {
@@ -67,9 +68,9 @@ func (n *Node) monitorLeaders() {
 	}
 }
 
-// monitorLeader probes the leader named in e until the leader changes, and
-// starts an election if a majority of the voters complain about it. This member
-// complains in two cases:
+// monitorLeader probes e.leader until the leader changes, and starts an
+// election if a majority of the voters complain about it. The wait in
+// probeLeader paces the loop. This member complains in two cases:
 //
 //   - The leader has crashed: it's silent, and we can't connect to it.
 //   - The leader has stalled: we've spent leaderGracePeriod longer on failed or
@@ -118,31 +119,35 @@ func (n *Node) isLeaderSilent() bool { return n.untilSilent() <= 0 }
 func (n *Node) untilSilent() time.Duration { return maxSilence - time.Since(n.raft.LastContact()) }
 
 // probeLeader waits until the next probe is due, then checks that the leader
-// promptly applies every entry on this member's disk. It returns errLate if the
-// leader responds too slowly. The time allowed grows with our own delays, so
-// that the leader isn't blamed when every disk is slow or every CPU is busy.
+// promptly commits and applies every entry on this member's disk. It returns
+// errLate if the leader responds too slowly. The time allowed grows with our
+// own delays, so that the leader isn't blamed when every disk is slow or every
+// CPU is busy.
 func (n *Node) probeLeader(e *epoch) error {
-	due := n.SinceBoot()
-	latestDue := due + probeInterval
+	plannedWake := n.SinceBoot()
+	latestWake := plannedWake + probeInterval
 	// Sleep in steps so that we can probe early if the leader goes silent.
+	// plannedWake advances to when each step should end.
 	delay := silentProbeInterval
 	for delay > 0 && await.Sleep(e.ctx, delay) {
-		due += delay
-		delay = min(n.untilSilent(), latestDue-due)
+		plannedWake += delay
+		delay = min(n.untilSilent(), latestWake-plannedWake)
 	}
 	// Measure our own slowness: how late we are after waking up and applying
 	// the committed entries, plus the duration of our last disk write.
-	index := n.raft.LastIndex()
+	lastOnDisk := n.raft.LastIndex()
 	if _, err := n.waitApplied(e.ctx, n.raft.CommitIndex()); err != nil {
 		return err
 	}
 	sent := n.SinceBoot()
-	ownDelay := max(sent-due, 0) + time.Duration(n.raftLog.lastWriteTime.Load())
+	ownDelay := max(sent-plannedWake, 0) + time.Duration(n.raftLog.lastWriteDuration.Load())
 	limit := probeLateAfter + 4*ownDelay
 
+	// A response that takes longer than limit is late, but we keep waiting for
+	// a while before the probe fails outright.
 	ctx, cancel := context.WithTimeout(e.ctx, 4*limit)
 	defer cancel()
-	_, err := probeMethod.Call(ctx, n.cfg.Link, e.addr, index)
+	_, err := probeMethod.Call(ctx, n.cfg.Link, e.addr, lastOnDisk)
 	if err == nil && n.SinceBoot()-sent > limit {
 		return errLate
 	}
@@ -157,8 +162,8 @@ func (n *Node) handleProbe(ctx context.Context, _ pki.Identity, index uint64) (l
 }
 
 // complaintStatus reports whether this member is complaining about the leader
-// of term. A member that couldn't vote in the resulting election never
-// complains.
+// of term. A member that couldn't vote in the resulting election, for example
+// because its disk was rolled back, never complains.
 func (n *Node) complaintStatus(term uint64) pollResponse {
 	if !n.epoch.Load().complains.Load() || n.raft.CurrentTerm() != term {
 		return pollResponse{}
@@ -207,7 +212,9 @@ func (n *Node) campaign(e *epoch, term uint64) {
 	if n.raft.CurrentTerm() != term || e.ctx.Err() != nil {
 		return
 	}
-	if n.isBannedLeader(e.leader) { // if we win, don't hand leadership back to the stalled leader, even if we're drained
+	// If we win, don't hand leadership back to the stalled leader for a while,
+	// even if we're drained.
+	if n.isBannedLeader(e.leader) {
 		n.mu.Lock()
 		n.transferBackoffs[e.leader] = transferBackoff{until: n.SinceBoot() + maxTransferBackoff}
 		n.mu.Unlock()

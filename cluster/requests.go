@@ -24,6 +24,8 @@ var (
 func (n *Node) HandleRequests(mux link.Mux) {
 	mux.Add(KindPropose, n.HandlePropose)
 	mux.Add(KindLease, n.HandleLease)
+	// Members use the next two requests to detect and replace a failing leader
+	// (see replace.go).
 	probeMethod.Handle(mux, n.handleProbe)
 	pollMethod.Handle(mux, func(_ context.Context, _ pki.Identity, term uint64) (pollResponse, error) {
 		return n.complaintStatus(term), nil
@@ -67,8 +69,8 @@ func (n *Node) requestCommitIndexOnce(ctx context.Context) (uint64, error) {
 }
 
 // RequestTransfer asks the leader to transfer leadership to the given member,
-// or to the best candidate if to is AnySuccessor. It can be called on any
-// member. It waits until this member sees a new leader, and returns that
+// or to the best candidate if to is AnySuccessor (zero). It can be called on
+// any member. It waits until this member sees a new leader, and returns that
 // leader's ID.
 func (n *Node) RequestTransfer(ctx context.Context, to mail.MemberID) (mail.MemberID, error) {
 	previous, addr := n.Leader()

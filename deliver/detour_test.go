@@ -52,7 +52,7 @@ func TestInterruptStalledOnlyAffectsDeliveriesThatCanBeHandedOver(t *testing.T) 
 				w := newWorld()
 				w.deliver = func(ctx context.Context, a *Attempt) []RecipientResult {
 					if c.isFinal {
-						_ = a.Final() // the lease is valid
+						_ = a.BeginFinalStep() // the lease is valid
 					}
 					<-ctx.Done()
 					return down(a)

@@ -54,13 +54,17 @@ func failedRecipients(j *Job, outcomes []mail.Outcome, now mail.Time) (failed []
 			continue
 		}
 		failed = addRecipient(failed, r, dsn.Recipient{
-			Action:      dsn.Failed,
-			Original:    r.DSN.Original,
+			Action: dsn.Failed,
+			// This is the client's ORCPT parameter, whereas r.Original is the
+			// address that it gave in RCPT TO.
+			ORCPT:       r.DSN.ORCPT,
 			Reply:       o.Reply,
 			Remote:      o.Remote,
 			LastAttempt: now,
-			Tried:       j.Destination.Addr != "",
-			Index:       o.Recipient,
+			// Without a destination address, no server was contacted and the
+			// reply is our own.
+			Tried: j.Destination.Addr != "",
+			Index: o.Recipient,
 		})
 	}
 	return failed
@@ -71,14 +75,13 @@ func failedRecipients(j *Job, outcomes []mail.Outcome, now mail.Time) (failed []
 //
 // The entry only shows the address that the sender used (r.Original), so that
 // outsiders can't discover the mailbox behind an alias or the members of a
-// group (r.Address). If the two addresses differ, the server's name and reply
-// text are withheld too, since they may reveal the hidden one. A group's
-// members are merged into one entry per action, such as "failed" or "delayed".
+// group (r.Address). A group's members are merged into one entry per action,
+// such as "failed" or "delayed".
 //
-// The server's name and reply text are also withheld for a successful delivery,
-// where they only describe how the mailbox is stored. Text supplied by an
-// operator who bounced the message is always kept, because it was written for
-// the sender.
+// The server's name and reply text are withheld if the two addresses differ,
+// since they may reveal the hidden one, and in "delivered" entries, where they
+// only describe how the mailbox is stored. Text from an operator who bounced
+// the message is always kept, because it was written for the sender.
 func addRecipient(list []dsn.Recipient, r Recipient, entry dsn.Recipient) []dsn.Recipient {
 	entry.Final = cmp.Or(r.Original, r.Address)
 	if strings.EqualFold(entry.Final, r.Address) && entry.Action != dsn.Delivered {
@@ -108,7 +111,7 @@ func (d *Deliverer) runDSNJob(f *flight) {
 		report.Notified = append(report.Notified, mail.DSNEvent{Recipient: p.Index, Event: p.Event})
 	}
 
-	submission, err := d.storeDSN(j, n, false) // only bounces may include the whole message
+	submission, err := d.storeDSN(j, n, false /* whole */) // only bounces may include the whole message
 	if errors.Is(err, errDSNGeneration) {
 		d.Logger.Error("cannot generate DSN, sender will not be notified", "id", j.ID, "error", err)
 		err = nil
@@ -122,27 +125,33 @@ func (d *Deliverer) runDSNJob(f *flight) {
 	if submission != nil {
 		d.Logger.Info("DSN sent", "id", j.ID, "message_id", j.Fields.MessageID, "to", j.ReversePath, "events", len(j.PendingDSNs))
 	}
+	// A DSN that's reported as finished should never become due again. If one
+	// does, the repeatGuard uses this list to delay it, so that the sender
+	// isn't flooded.
 	d.reporter.add(&pendingReport{flight: f, report: report, finished: j.workIDs()})
+	// The job's slot is now free, so wake the loop to start another job.
 	d.Kick()
 }
 
-// finishDSNJob releases a DSN job's slot and reports whether report should be
-// submitted. err is the error from storing the DSN, if any. An error ends the
-// flight and opens the DSN queue's circuit breaker, so that its other jobs wait
-// while DSNs can't be stored.
+// finishDSNJob releases a DSN job's concurrency slot and reports whether report
+// should be submitted. err is the error from storing the DSN, if any. The DSN
+// queue's circuit breaker treats storage as its destination: success closes it,
+// and an error opens it so that the other DSN jobs back off. An error also ends
+// the flight.
 func (d *Deliverer) finishDSNJob(f *flight, now mail.Time, report mail.AttemptResult, err error) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	f.returned = true
-	f.circuit.inFlight--
-	d.poolFor(f.job.Destination).leave(f)
+	// A DSN job has no transport, but this is what marks it as no longer running.
+	f.transportReturned = true
+	f.circuit.running--
+	d.poolFor(f.job.Destination).releaseSlot(f)
 	if err != nil {
 		d.Logger.Warn("cannot store DSN, will retry", "id", f.job.ID, "error", err)
-		f.circuit.recordDown(now, f.generation, f.job.ID, false, *mail.Replyf(451, "4.3.0", "%v", err))
+		f.circuit.recordDown(now, f.circuitGeneration, f.job.ID, false /* expired */, *mail.Replyf(451, "4.3.0", "%v", err))
 		d.endFlight(f)
 		return false
 	}
-	f.circuit.recordUp(false, now)
+	f.circuit.recordUp(false /* replyLost */, now)
 	d.countOutcomes(f, report)
 	return true
 }
@@ -150,7 +159,7 @@ func (d *Deliverer) finishDSNJob(f *flight, now mail.Time, report mail.AttemptRe
 func (p *PendingDSN) dsnRecipient() dsn.Recipient {
 	r := dsn.Recipient{
 		Action:      dsn.Delivered,
-		Original:    p.DSN.Original,
+		ORCPT:       p.DSN.ORCPT,
 		Reply:       p.Reply,
 		Remote:      p.Remote,
 		LastAttempt: p.LastAttempt,
@@ -168,7 +177,6 @@ func (p *PendingDSN) dsnRecipient() dsn.Recipient {
 	return r
 }
 
-// newDSN returns a DSN for j's message, with no recipients yet.
 func (d *Deliverer) newDSN(j *Job, now mail.Time) *dsn.Notification {
 	return &dsn.Notification{
 		Host:       d.Host,
@@ -185,7 +193,8 @@ func (d *Deliverer) newDSN(j *Job, now mail.Time) *dsn.Notification {
 // storeDSN renders n, signs it, stores it on enough members to be durable, and
 // returns the submission that will queue it. The DSN includes the original
 // message if whole is set, and only its headers otherwise. If the sender's
-// address is invalid, storeDSN returns nil, nil.
+// address is invalid, storeDSN returns nil, nil. A panic is returned as
+// errDSNGeneration, so that one bad message can't crash the member.
 func (d *Deliverer) storeDSN(j *Job, n *dsn.Notification, whole bool) (s *mail.Submission, err error) {
 	defer func() {
 		if r := recover(); r != nil {

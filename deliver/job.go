@@ -33,15 +33,15 @@ type Job struct {
 	RetrySchedule      []time.Duration // retry intervals, or nil for the default; see retryDelay
 	Destination        Destination
 	Recipients         []Recipient
-	TotalRecipients    int // in the whole message, due or not; each report rewrites them all
+	TotalRecipients    int // in the whole message, due or not; used to limit the size of report batches
 	PendingDSNs        []PendingDSN
-	NullSender         bool     // has a null reverse-path, so it never triggers a DSN
+	NullSender         bool     // has a null (empty) ReversePath, so it never triggers a DSN
 	ToNoticeHop        bool     // one of our own DSNs, routed to the server in the notice-next-hop setting
 	SuppressDSN        bool     // set for resubmissions, which never trigger a DSN
 	Faults             int      // consecutive attempts that crashed a member or hit an internal error
-	Origin             mail.ID  // message this one was created from, or zero; see SourceMessage
+	Origin             mail.ID  // message this one was created from, or zero; see OriginalIDAndTime
 	Header             []byte   // extra headers to prepend, as complete CRLF-terminated lines
-	EnvelopeRecipients []string // for the "for" clause of the Received header
+	EnvelopeRecipients []string // as given by the client; the Received header names one if it's the only one
 
 	// MaxRecipients is the mailbox server's configured limit on recipients per
 	// transaction, or zero if there is none.
@@ -65,7 +65,9 @@ type Destination struct {
 	Activation uint64        // changes whenever a copy becomes active, as in a failover or restore
 	IMAP       string        // the copy's IMAP address, for duplicate checks; may be empty
 	IsResubmit bool          // a resubmission queue, which gets fewer connections than new mail
-	ReplacedAt mail.Time     // when Copy took over from another copy; zero for a database's first
+	// TookOverAt is when Copy replaced another active copy, or zero if it's the
+	// first. Resubmissions are throttled for a minute after that.
+	TookOverAt mail.Time
 }
 
 // IsMX reports whether the destination is a domain whose servers are found
@@ -74,24 +76,30 @@ func (dest Destination) IsMX() bool { return strings.HasPrefix(dest.Addr, direct
 
 // Recipient is a recipient that is due for delivery.
 type Recipient struct {
-	Index             int            // position in the message's recipient list
-	Address           string         // address to deliver to
-	Original          string         // address that the client gave in the envelope
-	Detail            string         // the "+detail" of user+detail@domain, if Address is user's mailbox
-	Attempts          int            // number of previous attempts
-	RejectionDoubt    mail.Doubt     // why the last attempt's rejection was deferred rather than bounced
-	DSN               mail.DSNParams // notifications requested by the sender (RFC 3461)
-	RedirectedFrom    []int          // indexes of recipients redirected here, whose deliveries must end first
-	BouncedByOperator bool           // if set, Rejection's text was written for the sender
-	Rejection         mail.Reply     // if nonzero, the recipient fails with this reply without an attempt
+	Index    int    // position in the message's recipient list
+	Address  string // address to deliver to
+	Original string // address that the client gave in the envelope
+	Detail   string // the "+detail" of user+detail@domain, if Address is user's mailbox
+	Attempts int    // number of previous attempts
+	// RejectionDoubt is set if the last attempt was rejected, but we're
+	// retrying in case the server's user database was down.
+	RejectionDoubt mail.Doubt
+	DSN            mail.DSNParams // notifications requested by the sender (RFC 3461)
+	// RedirectedFrom holds the indexes of the recipients that were redirected
+	// to this one. Any attempts in flight for them must end first.
+	RedirectedFrom []int
+	// BouncedByOperator means that Rejection comes from an operator rather than
+	// an earlier failure, so the DSN always shows its text.
+	BouncedByOperator bool
+	Rejection         mail.Reply // only set in mail.FailQueue, where the recipient fails with this reply without an attempt
 
 	// The remaining fields help transports avoid duplicates. They indicate,
 	// with increasing certainty, that the mailbox already has the message.
 	// Transports don't check for duplicates if Job.AllowDuplicates is set.
 
-	// Repeated is set if an earlier delivery can't be ruled out, as with a
+	// MayBeDuplicate is set if an earlier delivery can't be ruled out, as with a
 	// retry, a resubmission or a message taken over from another member.
-	Repeated bool
+	MayBeDuplicate bool
 	// InDoubt is set if an earlier attempt sent the whole message but didn't
 	// get a clear reply, or went to a database copy that's no longer active.
 	InDoubt bool
@@ -103,9 +111,12 @@ type Recipient struct {
 
 // PendingDSN is a success, delay or group expansion that the sender hasn't been
 // notified of yet. Failures are bounced as part of the delivery instead.
+//
+// For a group expansion, Recipient is the group, and its Index refers to
+// Job.EnvelopeRecipients.
 type PendingDSN struct {
 	Recipient
-	Event       mail.Notify // success, delay or groupExpanded (Index is then an envelope position)
+	Event       mail.Notify // mail.NotifySuccess, mail.NotifyDelay or groupExpanded
 	Relayed     bool        // success only: passed to a mail system that won't notify the sender
 	Reply       mail.Reply  // last reply for the recipient, if any
 	Remote      string      // server that sent Reply
@@ -125,11 +136,11 @@ func (j *Job) recipientsByIndex() map[int]Recipient {
 	return byIndex
 }
 
-// SourceMessage returns the queue ID and time under which the message was
+// OriginalIDAndTime returns the queue ID and time under which the message was
 // originally accepted. Resubmissions, and messages that cover part of a large
 // group, inherit both from the message they were created from. A DSN has its
 // own.
-func (j *Job) SourceMessage() (mail.ID, mail.Time) {
+func (j *Job) OriginalIDAndTime() (mail.ID, mail.Time) {
 	if j.Origin.IsZero() {
 		return j.ID, j.Accepted
 	}
@@ -141,12 +152,13 @@ func (j *Job) SourceMessage() (mail.ID, mail.Time) {
 // only added for mailbox databases. It contains the queue ID, so that the
 // message can be found in the mailbox later.
 func (j *Job) AddedHeader() []byte {
-	id, at := j.SourceMessage()
+	id, at := j.OriginalIDAndTime()
 	fields := j.Trace.Received(id, at, j.EnvelopeRecipients)
 	if j.Destination.Database != "" {
-		// The mailbox server may drop a message whose stamp is marked as
-		// repeated, so don't mark it if duplicates were requested.
-		isRepeated := !j.AllowDuplicates && slices.ContainsFunc(j.Recipients, func(r Recipient) bool { return r.Repeated })
+		// A stamp marked as repeated says that the mailbox may already have the
+		// message. The mailbox server may then drop it, so don't mark it if
+		// duplicates were requested.
+		isRepeated := !j.AllowDuplicates && slices.ContainsFunc(j.Recipients, func(r Recipient) bool { return r.MayBeDuplicate })
 		stamp := mail.Stamp{ID: id, Activation: j.Destination.Activation, Repeated: isRepeated}
 		fields = append(fields, stamp.Field()...)
 	}

@@ -12,7 +12,9 @@ import (
 // member. They keep Raft and the stores out of the delivery code, and spell out
 // the guarantees it relies on.
 
-// Queue provides the jobs that this member is responsible for delivering.
+// Queue provides the jobs that this member is responsible for delivering. They
+// come from many delivery queues, each for a mailbox database or another mail
+// system (see Destination.Key).
 type Queue interface {
 	// Due returns the jobs that are due at now, oldest first, subject to
 	// limits. It skips suspended queues. next is when to call Due again if
@@ -21,9 +23,10 @@ type Queue interface {
 	Due(now mail.Time, limits Limits) (jobs []Job, next mail.Time, err error)
 	// Changed returns a channel that's closed the next time the queue changes.
 	Changed() <-chan struct{}
-	// Current reports whether the destination is still where its queue's mail
-	// should go.
-	Current(Destination) bool
+	// IsCurrent reports whether the destination is still where its queue's mail
+	// should go. A failover changes that, and the Deliverer then cancels its
+	// deliveries to the old destination.
+	IsCurrent(Destination) bool
 }
 
 // Limits tells Queue.Due which jobs the Deliverer can start now. The callbacks
@@ -35,9 +38,9 @@ type Limits struct {
 
 	// Recheck is set if Parked destinations may have capacity again.
 	Recheck bool
-	// Mailboxes holds the number of running deliveries per local mailbox
-	// address. Due adds the jobs it returns to these counts, and omits
-	// recipients whose mailbox has reached MaxMailboxConcurrency.
+	// Mailboxes holds the number of running deliveries per address in our
+	// mailbox databases. Due adds the jobs it returns to these counts, and
+	// omits recipients whose mailbox has reached MaxMailboxConcurrency.
 	Mailboxes map[string]int
 }
 
@@ -82,10 +85,10 @@ type Uploader interface {
 // over its messages.
 type Lease interface {
 	Valid() bool
-	// Run returns a number that identifies the current unbroken period of
+	// RunID returns a number that identifies the current unbroken period of
 	// validity, and so changes after every lapse. It returns 0 (noLease) while
 	// the lease is invalid.
-	Run() uint64
+	RunID() uint64
 }
 
 const noLease = 0

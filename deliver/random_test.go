@@ -85,7 +85,7 @@ func (c *randomServers) deliver(ctx context.Context, a *Attempt) []RecipientResu
 	case 6:
 		return nil
 	}
-	if a.Final() != nil {
+	if a.BeginFinalStep() != nil {
 		return make([]RecipientResult, len(a.Recipients))
 	}
 	c.mu.Lock()

@@ -52,28 +52,31 @@ func (d *Deliverer) StorageSigns() map[CopyID][]mail.StorageSign {
 	return all
 }
 
-// isHanging reports whether f has been waiting on its server for longer than
-// hangThreshold. Deliverer.mu must be held.
+// isHanging reports whether the delivery f is still in its transport, and has
+// been waiting on its server for longer than hangThreshold. Deliverer.mu must
+// be held.
 func (f *flight) isHanging() bool {
-	if f.returned || len(f.job.Recipients) == 0 {
+	if f.transportReturned || len(f.job.Recipients) == 0 {
 		return false
 	}
-	// If the mailbox may already have the message (Repeated), the delivery may
-	// start with an IMAP search for it. A delay there says nothing about
-	// whether the server can store mail.
-	mayWaitForIMAP := f.job.Destination.IMAP != "" && f.job.Recipients[0].Repeated && !f.inFinalStep
-	return !mayWaitForIMAP && time.Since(f.startedLocal) > hangThreshold
+	// If the mailbox may already have the message (MayBeDuplicate), the
+	// delivery may start with an IMAP search for it. A delay there says nothing
+	// about whether the server can store mail. Only the first recipient is
+	// checked here.
+	mayWaitForIMAP := f.job.Destination.IMAP != "" && f.job.Recipients[0].MayBeDuplicate && !f.inFinalStep
+	return !mayWaitForIMAP && time.Since(f.startedLocalClock) > hangThreshold
 }
 
-// recordSigns records what a delivery's results show about a mailbox server's
-// ability to store mail. d.mu must be held.
-func (d *Deliverer) recordSigns(j *Job, results []RecipientResult, now mail.Time) {
+// recordStorageSigns records what a delivery's results show about a mailbox
+// server's ability to store mail. j's destination must be a database, and d.mu
+// must be held.
+func (d *Deliverer) recordStorageSigns(j *Job, results []RecipientResult, now mail.Time) {
 	id := CopyID{Database: j.Destination.Database, Addr: j.Destination.Addr}
 	for i, res := range results {
 		switch {
 		case res.Reply.Code/100 == 2 && !res.Duplicate: // a duplicate writes nothing, so it proves nothing
 			d.storageSigns[id] = []mail.StorageSign{{At: now, Stored: true}}
-		case res.Down && res.Remote == "": // couldn't connect
+		case res.Down && res.Remote == "": // no server replied, so we couldn't connect
 			delete(d.storageSigns, id) // the server is stopped, and old failures won't apply after a restart
 		case res.BlamesServer():
 			reply := shortenReply(res.Reply)
@@ -88,13 +91,14 @@ func (d *Deliverer) recordSigns(j *Job, results []RecipientResult, now mail.Time
 	}
 }
 
-// addSign appends a failure to signs. It replaces any earlier failure for the
-// same mailbox, and drops the oldest failure if there are too many.
+// addSign appends a failure to signs, which holds at most one success followed
+// by failures, oldest first. It replaces any earlier failure for the same
+// mailbox, and drops the oldest failure if there are too many.
 func addSign(signs []mail.StorageSign, failure mail.StorageSign) []mail.StorageSign {
 	signs = slices.DeleteFunc(signs, func(s mail.StorageSign) bool { return s.Mailbox == failure.Mailbox })
-	oldest := slices.IndexFunc(signs, func(s mail.StorageSign) bool { return !s.Stored }) // a success always comes first
-	if oldest >= 0 && len(signs[oldest:]) >= maxFailureSigns {
-		signs = slices.Delete(signs, oldest, oldest+1)
+	oldestFailure := slices.IndexFunc(signs, func(s mail.StorageSign) bool { return !s.Stored })
+	if oldestFailure >= 0 && len(signs[oldestFailure:]) >= maxFailureSigns {
+		signs = slices.Delete(signs, oldestFailure, oldestFailure+1)
 	}
 	return append(signs, failure)
 }
@@ -102,8 +106,8 @@ func addSign(signs []mail.StorageSign, failure mail.StorageSign) []mail.StorageS
 // BlamesServer reports whether the server greeted us but then failed to store
 // the message, for a reason that could affect all of its mailboxes.
 func (res RecipientResult) BlamesServer() bool {
-	localError := res.InternalError || res.Unreadable || res.Postponed
-	if res.Reply.Code < 400 || res.Remote == "" || localError {
+	failedOnOurSide := res.InternalError || res.Unreadable || res.Postponed
+	if res.Reply.Code < 400 || res.Remote == "" || failedOnOurSide {
 		return false
 	}
 	// Rule out errors about the address (X.1.X, or a bare 550 to 553), the
@@ -129,9 +133,11 @@ const testMessage = "From: mailraft <postmaster@%[1]s>\r\nTo: <%[2]s>\r\nDate: %
 func (d *Deliverer) SendTest(ctx context.Context, to CopyID, mailbox string) RecipientResult {
 	now := d.Now()
 	text := fmt.Sprintf(testMessage, d.Host, mailbox, now.HeaderDate(), rand.Text())
-	a := &Attempt{IsTest: true, Final: ctx.Err}
+	// The transport calls BeginFinalStep before the final step, and stops if it
+	// returns an error. For a test message, only ctx can stop it.
+	a := &Attempt{IsTest: true, BeginFinalStep: ctx.Err}
 	a.Job = Job{
-		ID:          mail.NewID(now, 0, int(d.Self)),
+		ID:          mail.NewID(now, 0 /* index */, int(d.Self)),
 		Accepted:    now,
 		Content:     mail.Content{Size: int64(len(text))},
 		Trace:       mail.Trace{Helo: d.Host, Address: "127.0.0.1", By: d.Host},

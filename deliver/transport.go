@@ -22,21 +22,23 @@ type Transport interface {
 // Attempt is a job as passed to a Transport.
 type Attempt struct {
 	Job
-	// Open returns a new reader for the content, with the header edits in
-	// Job.Overlay applied. Use Overlay.Size to compute its length.
+	// Open returns a new reader for the content, with the job's header edits
+	// (Job.Overlay) applied. Its length is Overlay.Size(Content.Size).
 	Open func() (io.ReadSeekCloser, error)
-	// Final checks that this member is still allowed to deliver the message.
+	// BeginFinalStep checks that this member is still allowed to deliver the message.
 	// The transport must call it immediately before the irreversible step:
 	// sending the final dot, or linking the file into a Maildir's new/
 	// directory. If it returns an error, the transport must skip that step and
 	// return an empty RecipientResult ("not attempted") for each affected
 	// recipient.
-	Final func() error
+	BeginFinalStep func() error
 	// IsLastAttempt is set if the message will expire should this attempt fail.
 	// The transport must then contact the destination even if it's known to be
 	// down.
 	IsLastAttempt bool
-	// IsTest is set for test messages, whose replies must be passed on unchanged.
+	// IsTest is set for test messages, whose replies must be passed on
+	// unchanged. For other mail, package callout may turn a rejection into a
+	// deferral, in case the server's user database is down.
 	IsTest bool
 }
 
@@ -44,18 +46,18 @@ type Attempt struct {
 // determines whether the recipient is delivered, deferred or failed. The other
 // fields carry information that a reply code can't.
 type RecipientResult struct {
-	Reply          mail.Reply // zero if the recipient wasn't attempted
-	Remote         string     // the server (with its address) or Maildir that replied
-	TLS            string     // description of the connection's security; see mail.Outcome
-	Encrypted      bool       // the connection used TLS
-	Duplicate      bool       // delivered, but the mailbox already had the message
-	Missing        bool       // delivered after a search of the mailbox didn't find the message
-	NotifiesSender bool       // delivered, and the server will send the success DSN
-	Uncertain      bool       // the whole message was sent without a clear reply; may be delivered
-	InternalError  bool       // the failure was ours, not the server's or the network's
-	Postponed      bool       // deferred by us without sending it, so the server isn't at fault
-	Unreadable     bool       // the content couldn't be read, so the message must not expire
-	RejectionDoubt mail.Doubt // why a rejection was turned into a deferral; see package callout
+	Reply            mail.Reply // zero if the recipient wasn't attempted
+	Remote           string     // the server (with its address) or Maildir that replied
+	TLS              string     // description of the connection's security; see mail.Outcome
+	Encrypted        bool       // the connection used TLS
+	Duplicate        bool       // delivered, but the mailbox already had the message
+	ConfirmedMissing bool       // the transport searched the mailbox first, to avoid a duplicate, and the message wasn't there
+	NotifiesSender   bool       // delivered, and the server will send the success DSN
+	Uncertain        bool       // the whole message was sent without a clear reply; may be delivered
+	InternalError    bool       // the failure was ours, not the server's or the network's
+	Postponed        bool       // deferred by us without sending it, so the server isn't at fault
+	Unreadable       bool       // we couldn't read the content; this attempt can't expire the message
+	RejectionDoubt   mail.Doubt // why a rejection was turned into a deferral; see package callout
 
 	// Down is set if the failure affects the whole destination: the connection,
 	// greeting or login failed, or a mailbox server can't take any mail.

@@ -30,7 +30,7 @@ func TestProbeUsesTransportOfScheme(t *testing.T) {
 
 func TestStampSaysWhetherTheMailboxMayHaveTheMessage(t *testing.T) {
 	id, origin := mail.NewID(2e12, 9, 0), mail.NewID(1e12, 5, 0)
-	mailbox, repeated := Destination{Database: "DB1", Activation: 3}, []Recipient{{Repeated: true}}
+	mailbox, repeated := Destination{Database: "DB1", Activation: 3}, []Recipient{{MayBeDuplicate: true}}
 	for name, c := range map[string]struct {
 		job  Job
 		want mail.Stamp

@@ -178,13 +178,13 @@ func (w *world) Changed() <-chan struct{} {
 	return w.changed
 }
 
-func (w *world) Current(to Destination) bool {
+func (w *world) IsCurrent(to Destination) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return !w.moved[to]
 }
 
-func (w *world) Run() uint64 {
+func (w *world) RunID() uint64 {
 	if w.Valid() {
 		return w.runs.Load()
 	}

@@ -117,12 +117,16 @@ func (f *Frontend) acceptClients(p *port) {
 // client if a session limit has been reached or no member is available.
 func (f *Frontend) serveClient(p *port, client *net.TCPConn) {
 	defer client.Close()
+	// For the session limits, one IPv4 address or IPv6 /48 counts as one client.
 	network := clientNetwork(client)
 	rejection := f.sessions.acquire(network, f.cfg.MaxSessions)
 	if rejection == nil {
 		defer f.sessions.release(network)
 		for _, m := range rankMembers(p.members, f.cfg.Site) {
-			if m.relay(client) {
+			// tryRelay blocks until the session ends. If it returns false, it
+			// hasn't touched the client's connection, so we can try the next
+			// member.
+			if m.tryRelay(client) {
 				return
 			}
 		}
@@ -164,7 +168,7 @@ func (f *Frontend) serveReadiness(w http.ResponseWriter, _ *http.Request) {
 
 	for _, p := range f.ports {
 		for _, m := range p.members {
-			if m.rejectsHeader.Load() {
+			if m.rejectsProxyHeader.Load() {
 				fmt.Fprintf(w, "%s rejects the PROXY header; %s\n", m.SMTP, headerHint)
 			}
 		}
@@ -180,7 +184,7 @@ func (f *Frontend) writeMetrics(w metric.Writer) {
 			w.Gauge("frontend_member_ready", "1 if the member is accepting mail.",
 				metric.Bool(m.acceptsMail()), "listener", p.Listen, "member", m.SMTP)
 			w.Gauge("frontend_header_refused", "1 if the member rejects the PROXY header because this frontend is missing from proxy-from.",
-				metric.Bool(m.rejectsHeader.Load()), "listener", p.Listen, "member", m.SMTP)
+				metric.Bool(m.rejectsProxyHeader.Load()), "listener", p.Listen, "member", m.SMTP)
 		}
 	}
 }

@@ -27,10 +27,10 @@ const probeHeader = "PROXY UNKNOWN\r\n"
 // headerHint tells the administrator how to fix a member that rejects the header.
 const headerHint = "add this frontend's address to proxy-from on the member's listener and restart the member"
 
-// checkHeader probes the member and updates m.rejectsHeader. If the probe is
+// checkProxyHeader probes the member and updates m.rejectsProxyHeader. If the probe is
 // inconclusive, for example because the member is busy, the previous result is
 // kept.
-func (m *member) checkHeader() {
+func (m *member) checkProxyHeader() {
 	replies, err := m.sendProbe()
 	hasReply := func(prefix string) bool {
 		return slices.ContainsFunc(strings.Split(replies, "\n"), func(line string) bool { return strings.HasPrefix(line, prefix) })
@@ -46,11 +46,11 @@ func (m *member) checkHeader() {
 
 	switch {
 	case isRejected:
-		if wasRejected := m.rejectsHeader.Swap(true); !wasRejected {
+		if wasRejected := m.rejectsProxyHeader.Swap(true); !wasRejected {
 			m.log.Error("member rejects the PROXY header; " + headerHint)
 		}
 	case isAccepted:
-		if wasRejected := m.rejectsHeader.Swap(false); wasRejected {
+		if wasRejected := m.rejectsProxyHeader.Swap(false); wasRejected {
 			m.log.Info("member accepts the PROXY header again")
 		}
 	}

@@ -45,11 +45,12 @@ type member struct {
 	lastLoggedReady atomic.Value // a bool, or nil before the first poll
 	conns           sync.Map     // set of open connections to the member, keyed by *net.TCPConn
 
-	rejectsHeader atomic.Bool // the member's proxy-from setting omits this frontend; set by checkHeader
+	rejectsProxyHeader atomic.Bool // the member's proxy-from setting omits this frontend; set by checkProxyHeader
 }
 
-// watchMember returns a new member and polls it in the background, until ctx is
-// done and the member has no sessions left.
+// watchMember returns a new member and polls it in the background. Sessions
+// outlive a stopped Frontend and must still be closed if the member hangs, so
+// polling continues until ctx is done and no sessions are left.
 func watchMember(ctx context.Context, c Member, log hclog.Logger) *member {
 	const maxConns = 4 // keeps a flood of clients from overwhelming the member's HTTP listener
 	transport := &http.Transport{MaxConnsPerHost: maxConns, MaxIdleConnsPerHost: maxConns, IdleConnTimeout: time.Minute}
@@ -72,14 +73,14 @@ func (m *member) hasSessions() bool {
 
 // acceptsMail reports whether the member was accepting mail from this frontend
 // as of the last poll.
-func (m *member) acceptsMail() bool { return m.ready.Load() && !m.rejectsHeader.Load() }
+func (m *member) acceptsMail() bool { return m.ready.Load() && !m.rejectsProxyHeader.Load() }
 
 // poll updates the member's health. If the check times out, it closes the
 // member's sessions, since their clients would otherwise hang for minutes.
 func (m *member) poll(timeout time.Duration) {
 	err := m.checkReady(timeout)
 	if err == nil {
-		m.checkHeader() // before setting m.ready, since the member may have restarted with new settings
+		m.checkProxyHeader() // before setting m.ready, since the member may have restarted with new settings
 	}
 
 	m.ready.Store(err == nil)
@@ -120,7 +121,7 @@ func rankMembers(all []*member, site string) []*member {
 	var local, remote, unready, rejecting []*member
 	for _, i := range rand.Perm(len(all)) {
 		switch m := all[i]; {
-		case m.rejectsHeader.Load():
+		case m.rejectsProxyHeader.Load():
 			rejecting = append(rejecting, m)
 		case !m.ready.Load():
 			unready = append(unready, m)
@@ -133,10 +134,10 @@ func rankMembers(all []*member, site string) []*member {
 	return slices.Concat(local, remote, unready, rejecting)
 }
 
-// relay proxies client to the member until the session is over. It returns
+// tryRelay proxies client to the member until the session is over. It returns
 // false if the member isn't ready or can't be reached. In that case nothing has
 // been read from or written to client, so the caller can try another member.
-func (m *member) relay(client *net.TCPConn) bool {
+func (m *member) tryRelay(client *net.TCPConn) bool {
 	if m.checkReady(connectTimeout) != nil {
 		return false
 	}

@@ -82,8 +82,8 @@ func activationEffects(f *FSM) string {
 	d, _ := v.Database("DB1")
 	r, made := v.Request(1)
 	e := slices.Collect(v.BoundaryEvents(0))[0].Events[0]
-	switch active := d.Active == "b" && d.Activation == 2 && d.Request == 1 && d.Copy("a").DataThrough == d.Since; {
-	case active && made && r.Activation == 2 && r.Open() && e.Kind == tables.BoundaryActivate && e.Count == 1:
+	switch active := d.Active == "b" && d.Activation == 2 && d.Request == 1 && d.Copy("a").DataThrough == d.ActivatedAt; {
+	case active && made && r.Activation == 2 && r.IsOpen() && e.Kind == tables.BoundaryActivate && e.Count == 1:
 		return "both"
 	case d.Active == "a" && d.Activation == 1 && d.Request == 0 && !made && e.Kind != tables.BoundaryActivate:
 		return "neither"

@@ -19,8 +19,8 @@ func applyLog(t *tables.Tx, l *raft.Log) command.Result {
 		return applyCommand(t, l)
 	case raft.LogConfiguration:
 		before := t.Settings()
-		applyConfiguration(t, raft.DecodeConfiguration(l.Data), l.Index, l.Data)
-		recordEvents(t, before, nil)
+		applyConfiguration(t, raft.DecodeConfiguration(l.Data), l.Index, l.Data /* raw */)
+		recordEvents(t, before, nil /* record */)
 		return command.Result{}
 	default: // Raft's internal entries don't affect the state
 		return command.Result{}
@@ -32,20 +32,22 @@ func applyLog(t *tables.Tx, l *raft.Log) command.Result {
 func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
 	kind, at, body, err := command.ParseHeader(l.Data)
 	if err != nil {
+		// Fatal normally stops the process, so the rejection is only a fallback.
 		t.Fatal(fmt.Errorf("apply entry %d: %w", l.Index, err))
 		return command.Reject(451, "4.3.0", "unknown entry")
 	}
 
+	// A loss of quorum shows up as a gap between the previous entry's time and
+	// this one's, so look for it before advancing the clock.
 	recordQuorumOutage(t, at)
 	advanceTime(t, at)
 	t.MessagesCreated, t.RecipientsRead = 0, 0 // these count toward a limit on the work done by one entry
 
-	// Most audit events, such as a member going down, are detected by diffing
+	// Most audit events, such as a member going down, are detected by comparing
 	// the settings before and after the command. The settings include the
-	// parameters, the members and the cluster-wide Boundary row. Diffing them
-	// after every command would be too slow, so we use t.CachedSettings to
-	// detect changes: writing any of those rows resets it to nil, and
-	// recordEvents skips the diff if it's still set.
+	// parameters, the members and the Boundary row. Comparing them for every
+	// command would be too slow, so recordEvents skips it if t.CachedSettings
+	// is still set. Writing any setting resets it to nil.
 	before := t.Settings()
 	t.CachedSettings = before
 
@@ -83,22 +85,24 @@ func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
 
 // affectsDatabaseOutages reports whether a command of this kind can start or
 // end a mailbox database outage, during which the database's active copy is
-// down or its queue is suspended. These are tracked so that the Safety Net
-// keeps delivered mail for longer. They're unrelated to the cluster outages
-// (loss of quorum) that recordQuorumOutage logs.
+// down or its queue is suspended. KindRestore counts because restoring a
+// cluster from a backup suspends every queue.
+//
+// These outages are tracked so that the Safety Net keeps delivered mail for
+// longer. They're unrelated to the cluster outages (loss of quorum) that
+// recordQuorumOutage logs.
 func affectsDatabaseOutages(kind command.Kind) bool {
 	switch kind {
-	case command.KindHealth, command.KindActivate, command.KindDatabase, command.KindQueue, command.KindRefound:
+	case command.KindHealth, command.KindActivate, command.KindDatabase, command.KindQueue, command.KindRestore:
 		return true
 	}
 	return false
 }
 
-// handlers maps each kind to the function that applies it.
 var handlers = map[command.Kind]func(*tables.Tx, []byte) command.Result{
-	command.KindFound:         handler(createBoundary),
+	command.KindCreate:        handler(createBoundary),
 	command.KindTermStart:     handler(startTerm),
-	command.KindTick:          handler(recordProgress),
+	command.KindTick:          handler(applyTick),
 	command.KindAccept:        handler(queue.Accept),
 	command.KindWithdraw:      handler(queue.Withdraw),
 	command.KindReport:        handler(queue.Report),
@@ -131,7 +135,7 @@ var handlers = map[command.Kind]func(*tables.Tx, []byte) command.Result{
 	command.KindDelays:        handler(queue.Delays),
 	command.KindRequestChange: handler(safetynet.RequestChange),
 	command.KindRecover:       handler(recoverBoundary),
-	command.KindRefound:       handler(restoreBoundary),
+	command.KindRestore:       handler(restoreBoundary),
 	command.KindContentLost:   handler(queue.ContentLost),
 	command.KindCA:            handler(changeCA),
 	command.KindPeer:          handler(changePeer),
@@ -141,7 +145,8 @@ var handlers = map[command.Kind]func(*tables.Tx, []byte) command.Result{
 	command.KindRecipients:    handler(recordRecipients),
 	command.KindUseFormat:     handler(setFormat),
 	command.KindMailCounts:    handler(recordMailCounts),
-	command.KindMark:          handler(func(*tables.Tx, command.Mark) command.Result { return command.Result{} }),
+	// A mark changes nothing. The caller of applyLog hashes the state afterward.
+	command.KindMark: handler(func(*tables.Tx, command.Mark) command.Result { return command.Result{} }),
 }
 
 // handler adapts f for the handlers table by decoding the entry's body into a
@@ -186,6 +191,7 @@ func saveRequests(t *tables.Tx) {
 	}
 
 	for _, id := range t.EditedRequestIDs() {
+		// This includes any parents and children that the first loop loaded.
 		t.SaveRequest(t.EditedRequests[id])
 	}
 	clear(t.EditedRequests)

@@ -38,6 +38,7 @@ func removeCAKeys(t tables.Tables, v []byte) []byte {
 	var b tables.Boundary
 	t.Decode(tables.BoundaryKey, v, &b)
 	b.CAKey = nil
+	// While the CA is being replaced, Rotation holds the new CA's key.
 	if b.Rotation != nil {
 		b.Rotation.CAKey = nil
 	}
@@ -62,9 +63,9 @@ func (f *FSM) ReadBackup(r io.Reader) error {
 // with a single member.
 //
 // If withoutSafetyNet is set, the backup doesn't include the Safety Net, the
-// store of delivered mail. MergeShards then also drops finished messages that
-// nothing else needs, and records that nothing from before the backup can be
-// resubmitted.
+// store of delivered mail. MergeShards then also drops the messages that aren't
+// queued or otherwise needed, and records that nothing from before the backup
+// can be resubmitted.
 //
 // There may be millions of messages, so MergeShards bypasses the log and
 // modifies the state directly. This is only safe before the first member
@@ -80,9 +81,9 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 		_, isKept := safetynet.KeepReason(v.Tables, m, requests)
 		switch {
 		case withoutSafetyNet && !isKept:
-			t.Drop(t.Open(m.ID))
+			t.Drop(t.OpenMessage(m.ID))
 		case m.Shard != tables.FirstShard:
-			e := t.Open(m.ID)
+			e := t.OpenMessage(m.ID)
 			e.Shard = tables.FirstShard
 			t.Save(e)
 		default:
@@ -97,7 +98,9 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 
 	if withoutSafetyNet {
 		b, _ := t.Boundary()
-		// HeldFrom is how far back the Safety Net reaches.
+		// HeldFrom is how far back the Safety Net reaches, and t.Now() is the
+		// time of the backup's last entry. Each database has a HeldFrom too,
+		// for the older mail that's retained during an outage.
 		b.HeldFrom = t.Now()
 		t.PutBoundary(b)
 		for d := range v.Databases() {
@@ -113,8 +116,9 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 // know what was delivered after the backup, so delivery is suspended until an
 // administrator resumes it.
 //
-// The entry carries the backup's timestamp, so t.Now() is the time of the
-// backup. b.Boundary and c.Boundary are the old and new cluster IDs.
+// An earlier entry has already made c.First the only voter. This entry is given
+// the backup's timestamp, so t.Now() is the time of the backup. b.Boundary and
+// c.Boundary are the old and new cluster IDs.
 func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 	b, _ := t.Boundary()
 	_, isMember := t.Member(c.First.ID)
@@ -140,7 +144,6 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 		Reason:     c.Reason,
 	}
 
-	// Give the cluster a new ID and CA.
 	b.Boundary = c.Boundary
 	b.CA, b.CAKey, b.Rotation = c.CA, c.CAKey, nil
 	b.Theft = nil    // any stolen key belongs to the old CA
@@ -150,16 +153,19 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 	}
 	t.PutBoundary(b)
 
-	beginHistory(t, c.Index+1, c.Nonce) // the log diverges from the old cluster's here
+	recordTermStart(t, c.Index+1, c.Nonce) // the new log diverges from the old after c.Index, the backup's last entry
 	retireLost(t, c.First.ID, c.By, reason)
 
-	// Add the new cluster's only member.
+	// Add the new cluster's only member. resetFirstMember marks it as just
+	// joined and not yet up. Since is when Up last changed.
 	m := resetFirstMember(c.First, t.Now())
 	m.Since = t.Now()
-	// Record that the member has the content of every message up to this log
-	// index. Earlier entries have already marked anything it's missing as lost.
+	// Record that the member has the content of every message up to this entry.
+	// Earlier entries have already marked anything it's missing as lost.
 	m.Complete = t.At.Index
 	t.PutMember(m)
+	// If an old member had the same name, the status report will show its lost
+	// Safety Net under m.
 	inheritLostName(t, m)
 
 	t.DeleteTokens() // join tokens tell hosts to trust the old CA
@@ -168,5 +174,5 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 	t.PutSuspension(tables.Suspension{Reason: reason, By: c.By, At: t.Now()})
 
 	openIfEnoughVoters(t)
-	return command.Changed
+	return command.ChangedOne
 }

@@ -31,14 +31,14 @@ func createBoundary(t *tables.Tx, c command.Found) command.Result {
 		return res
 	}
 	b, _ := t.Boundary()
-	// setParameters treats the initial values as a change from the defaults, so
-	// it remembers the old values for the sake of leases and mail that predate
-	// the change (see recordOldParams). A new cluster has neither, so discard
-	// that history.
+	// setParameters treats the initial values as a change from the defaults,
+	// and records the old takeover delay (PreviousSpan, SpanChanged) and how
+	// far back the old Safety Net hold time reached (HeldFrom). The defaults
+	// never applied to this cluster, so discard that history.
 	b.PreviousSpan, b.SpanChanged, b.HeldFrom = 0, 0, 0
 	b.Boundary, b.Name = c.Boundary, c.Name
 	b.CA, b.CAKey = c.CA, c.CAKey
-	b.Generation = 1 // incremented by each recovery from a lost majority
+	b.Generation = 1
 	b.Created = t.Now()
 	t.PutBoundary(b)
 	t.PutMember(resetFirstMember(c.First, t.Now()))
@@ -46,9 +46,10 @@ func createBoundary(t *tables.Tx, c command.Found) command.Result {
 	return command.Result{}
 }
 
-// resetFirstMember returns m initialized as a cluster's first member. It has
-// just joined without a token, isn't up yet, has no mail for others to take
-// over, and hasn't reported storing any message content.
+// resetFirstMember returns m initialized as the first member of a new or
+// restored cluster. It has just joined without a token, isn't up yet, has no
+// mail for others to take over (PhaseDone), and hasn't reported storing any
+// message content.
 func resetFirstMember(m tables.Member, now mail.Time) tables.Member {
 	m.Joined = now
 	m.Token = nil
@@ -58,29 +59,31 @@ func resetFirstMember(m tables.Member, now mail.Time) tables.Member {
 	return m
 }
 
-// startTerm applies TermStart, recording the new leader.
+// startTerm applies TermStart, a new leader's first command, and records that leader.
 func startTerm(t *tables.Tx, c command.TermStart) command.Result {
 	b, _ := t.Boundary()
 	b.Term, b.Leader = c.Term, c.Leader
 	t.PutBoundary(b)
-	beginHistory(t, t.At.Index-1, c.Nonce) // the term began with Raft's no-op entry, which we never see
+	recordTermStart(t, t.At.Index-1, c.Nonce) // the previous entry is the no-op with which Raft begins each term
 	return command.Result{}
 }
 
-// beginHistory records that the current term starts at log index begin. The
+// recordTermStart records that the current term starts at log index begin. The
 // random nonce lets members detect that their logs diverged at this point even
 // if the indexes and terms match, as they can when a clone of the cluster has
 // run separately. See tables.Term.
-func beginHistory(t *tables.Tx, begin, nonce uint64) {
+func recordTermStart(t *tables.Tx, begin, nonce uint64) {
 	t.PutTerm(tables.Term{Term: t.At.Term, Begin: begin, Nonce: nonce})
 }
 
-// recordProgress applies Tick, the leader's periodic summary of the members'
+// applyTick applies Tick, the leader's periodic summary of the members'
 // reports. It records each member's progress through the log and through
 // message content, which is replicated separately. The counters never decrease.
 // Reports that refer to a future log index are ignored.
-func recordProgress(t *tables.Tx, c command.Tick) command.Result {
-	recordClocks(t, c.Clocks)
+func applyTick(t *tables.Tx, c command.Tick) command.Result {
+	// If the members' clocks have jumped far ahead of the log's time, schedule
+	// when the log may follow them.
+	trackClockJump(t, c.Clocks)
 	for _, r := range c.Complete {
 		m, ok := t.Member(r.Member)
 		if !ok || max(r.Index, r.Commit, r.Active) > t.At.Index {
@@ -121,9 +124,10 @@ func applyConfiguration(t *tables.Tx, c raft.Configuration, index uint64, raw []
 	t.PutBoundary(b)
 	openIfEnoughVoters(t)
 	// A removed (retired) member keeps its row while anything refers to it, and
-	// the old configuration may have held the last reference.
+	// the old configuration may have held the last reference. DeleteIfRetired
+	// ignores all other members.
 	for _, m := range slices.Collect(t.Members()) {
-		queue.DeleteRetired(t, m)
+		queue.DeleteIfRetired(t, m)
 	}
 }
 

@@ -16,19 +16,22 @@ import (
 //  2. Use: the new CA starts signing, and members renew their certificates.
 //  3. Finish: members stop trusting the old CA.
 //
-// Moving on would lock out any member that hasn't completed the previous step,
-// so the command is rejected in that case unless c.SkipWait is set. A CA is
-// identified by its pin, the hash of its public key.
+// Use would lock out a member that doesn't trust the new CA yet, and Finish one
+// that has no certificate from it. The command is then rejected unless
+// c.SkipWait is set. A CA is identified by its pin, the hash of its public key:
+// c.Pin for the new one, and c.PreviousPin for the old.
 //
 // An attacker who holds the old CA's key must not gain access to the new one.
-// The new key is therefore encrypted with a new secret, which is in turn
-// encrypted for each current member. All join tokens and API clients (peers)
-// created under the old CA are deleted along the way.
+// The new key (c.CAKey) therefore arrives encrypted with a new secret, which is
+// in turn encrypted for each current member (c.Secrets). Rotate and Use delete
+// all join tokens, and Finish deletes the API clients (peers) that enrolled
+// under the old CA.
 func changeCA(t *tables.Tx, c command.CAChange) command.Result {
 	b, _ := t.Boundary()
 	r := b.Rotation // nil unless a rotation is in progress
 	isUsableCA := c.Pin != "" && c.Pin != c.PreviousPin && len(c.CA) > 0 && len(c.CAKey) > 0
 	switch {
+	// b.Boundary is the cluster's ID.
 	case b.Boundary == "":
 		return command.Reject(550, "5.5.0", "the cluster has not been created yet")
 	case c.Op == ops.Rotate && r != nil && r.Pin == c.Pin:
@@ -70,25 +73,26 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Result {
 		}
 		t.DeleteTokens() // tokens tell joining hosts to trust the old CA
 
-		// Swap the CAs, and delete the old key so that it can't sign anything else.
+		// b.CA is the CA that signs, and r.CA is the other trusted one. Swap
+		// them, and delete the old key so that it can't sign anything else.
 		b.CA, r.CA = r.CA, b.CA
 		b.CAKey, r.CAKey = r.CAKey, nil
 		r.NewCASigns, r.Since = true, t.Now()
 	}
 
 	t.PutBoundary(b)
-	return command.Changed
+	return command.ChangedOne
 }
 
-// distributeSecret stores the new CA's secret in each member's row. secrets
-// maps each member's public key to the secret encrypted for that member. If a
-// current member has no entry, it joined after the command was prepared. The
-// command is then rejected, because that member couldn't sign certificates with
-// the new CA.
+// distributeSecret stores the new CA's secret in each member's row, where the
+// member reads it once the new CA is signing. secrets maps each member's public
+// key to the secret encrypted for that member. If a current member has no
+// entry, it joined after the command was prepared. The command is then
+// rejected, because that member couldn't sign certificates with the new CA.
 func distributeSecret(t *tables.Tx, secrets map[string][]byte) command.Result {
 	members := slices.Collect(t.Members())
 	for _, m := range members {
-		if m.Retired == 0 && secrets[m.Key] == nil {
+		if m.RetiredAt == 0 && secrets[m.Key] == nil {
 			return command.Reject(450, "4.3.2", "%s has just joined; try again", m.Name)
 		}
 	}
@@ -106,8 +110,8 @@ func finishRotation(t *tables.Tx, b *tables.Boundary) {
 	b.Rotation = nil
 	// Theft records that an attacker has a member's disk, and with it the old
 	// CA's key. That no longer matters, unless the disk was stolen during this
-	// rotation and holds the new key too (KnownPin).
-	if b.Theft != nil && b.Theft.KnownPin != pin {
+	// rotation and holds the new key too (StolenCAPin).
+	if b.Theft != nil && b.Theft.StolenCAPin != pin {
 		b.Theft = nil
 	}
 	for _, peer := range slices.Collect(t.Peers()) {

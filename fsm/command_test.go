@@ -195,7 +195,7 @@ func (s *script) found(a args) string {
 			f.Set[p[0]] = p[1]
 		}
 	}
-	return s.apply(command.KindFound, f)
+	return s.apply(command.KindCreate, f)
 }
 
 func (s *script) configuration(a args) string {
@@ -286,7 +286,7 @@ func (s *script) upload(a args) string {
 				ask.Notify, _ = mail.ParseNotify(strings.Split(f[1], "+"))
 			}
 			if len(f) == 3 {
-				ask.Original = f[2]
+				ask.ORCPT = f[2]
 			}
 		}
 	}
@@ -461,7 +461,7 @@ func (s *script) memberRemove(a args) string {
 }
 
 func (s *script) drain(a args) string {
-	return s.apply(command.KindDrain, command.Drain{Member: s.member(a.word(0)), Stop: a.word(1) == "stop"})
+	return s.apply(command.KindDrain, command.Drain{Member: s.member(a.word(0)), Undrain: a.word(1) == "stop"})
 }
 
 // handOver hands a member's messages over to others. after defaults to the
@@ -496,7 +496,7 @@ func (s *script) recovered(a args) string {
 //
 //	refound m7 id=b2 at=20
 func (s *script) refounded(a args) string {
-	return s.apply(command.KindRefound, command.Refound{Boundary: a.get("id", "b2"), Name: a.get("called", ""), CA: []byte("ca"), CAKey: []byte("key"),
+	return s.apply(command.KindRestore, command.Refound{Boundary: a.get("id", "b2"), Name: a.get("called", ""), CA: []byte("ca"), CAKey: []byte("key"),
 		First: tables.Member{ID: s.member(a.word(0)), Name: a.word(0), Addr: "a"}, Index: uint64(s.int(a.get("at", "20"))), By: "op", Reason: a.get("reason", "")})
 }
 
@@ -660,7 +660,7 @@ func (s *script) addCompared(c *command.DatabaseChange, a args) {
 	v := s.f.View()
 	defer v.Close()
 	d, _ := v.Database(c.Name)
-	c.Run.Prepares, c.Run.Switchover, c.Compared = true, d.Switchover, &tables.Compared{}
+	c.Run.Prepares, c.Run.Switchover, c.Compared = true, d.SwitchoverDeadline, &tables.Compared{}
 
 	for text := range strings.SplitSeq(a.get("compared", ""), ",") {
 		name, age, _ := strings.Cut(text, ":")

@@ -32,8 +32,9 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 	if wasSearched && c.GroupsAsOf != t.Settings().Boundary.LastGroupVersion+1 {
 		return command.Reject(451, "4.3.0", "a group was modified concurrently; try again")
 	}
-	if used := DomainsInUse(t.Tables, c); len(used) > 0 && !c.Force {
-		return command.Reject(501, "5.5.4", "%s", used[0])
+	// Unless forced, don't cut off a domain that still has addresses or queued mail.
+	if warnings := DomainWarnings(t.Tables, c); len(warnings) > 0 && !c.Force {
+		return command.Reject(501, "5.5.4", "%s", warnings[0])
 	}
 
 	removed := removeObjects(t, c.Remove)
@@ -42,6 +43,8 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 		t.PutDomain(d)
 	}
 	for _, m := range c.Mailboxes {
+		// This also matches aliases, so old may be a different mailbox. If so,
+		// checkObjects has verified that c replaces that one too.
 		if old, ok := t.Mailbox(m.Key()); ok {
 			t.DeleteMailbox(old)
 		}
@@ -53,7 +56,7 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 	for _, g := range c.Groups {
 		t.PutGroup(g)
 	}
-	for _, r := range c.RejectedImports { // imports awaiting an administrator's confirmation
+	for _, r := range c.RejectedImports { // notes on bulk imports held back for an administrator's confirmation
 		r.At = t.Now()
 		t.PutRejectedImport(r)
 	}
@@ -154,7 +157,6 @@ type addressClaims struct {
 	conflicts  []AddressConflict
 }
 
-// sharesWithNone marks an address that can't be shared with any other object.
 const sharesWithNone ops.Object = ""
 
 // add assigns the address key to object, or records a conflict. sharesWith is
@@ -174,7 +176,6 @@ func (c *addressClaims) add(object command.ObjectName, key string, sharesWith op
 func (c *addressClaims) findConflict(object command.ObjectName, key string, sharesWith ops.Object) (reason string, found bool) {
 	mayShare := func(other command.ObjectName) bool { return other.Kind == sharesWith && other.Name == key }
 
-	// Check the objects that came earlier in this command.
 	if owner, ok := c.owners[key]; ok {
 		switch name := canonicalName(owner.Kind, owner.Name); {
 		case name == canonicalName(object.Kind, object.Name):
@@ -184,8 +185,7 @@ func (c *addressClaims) findConflict(object command.ObjectName, key string, shar
 		}
 	}
 
-	// Check stored mailboxes and groups, ignoring any that the command removes
-	// or replaces.
+	// Stored objects don't conflict if the command removes or replaces them.
 	if mailbox, ok := c.stored.Mailbox(key); ok {
 		name := canonicalName(ops.Mailbox, mailbox.Address)
 		if !mayShare(name) && !c.superseded[name] {
@@ -193,8 +193,7 @@ func (c *addressClaims) findConflict(object command.ObjectName, key string, shar
 		}
 	}
 
-	// Version 0 means the group's current version.
-	if group, ok := c.stored.Group(key, 0); ok {
+	if group, ok := c.stored.Group(key, 0 /* current version */); ok {
 		isShared := sharesWith == ops.Group && group.IncludesSelf()
 		if !isShared && !c.superseded[canonicalName(ops.Group, group.Address)] {
 			return group.Address + " is a group", true
@@ -257,8 +256,9 @@ func setNextHops(t *tables.Tx, c command.NextHops) command.Result {
 			return command.Reject(501, "5.5.4", "next hop %s: %v", h.Address, err)
 		}
 	}
-	if used := NextHopsInUse(t.Tables, c.Remove); len(used) > 0 && !c.Force {
-		return command.Reject(501, "5.5.4", "%s", used[0])
+	// Unless forced, don't remove settings that queued mail still needs.
+	if warnings := NextHopWarnings(t.Tables, c.Remove); len(warnings) > 0 && !c.Force {
+		return command.Reject(501, "5.5.4", "%s", warnings[0])
 	}
 
 	n := len(c.Put)

@@ -21,11 +21,11 @@ import (
 // An accepted domain has its mailboxes listed in the directory. Mail for a
 // relay domain is forwarded to another server, called its next hop. A relay
 // domain can either list its valid addresses too, or relay everything.
-// Domain.HasAddresses is false only in the last case.
+// Domain.CanListAddresses is false only in the last case.
 
 // checkAddressDomains returns an error if a mailbox or group in c has an
-// address in a domain that, after the change, is unlisted or relays all of its
-// mail. Force doesn't override this check.
+// address in a domain that, after the change, isn't in the directory or relays
+// all of its mail. Force doesn't override this check.
 func checkAddressDomains(t *tables.Tx, c command.Directory) error {
 	domains := DomainsAfter(t.Tables, c)
 	for _, m := range c.Mailboxes {
@@ -66,17 +66,17 @@ func DomainsAfter(t tables.Tables, c command.Directory) func(key string) (direct
 	}
 }
 
-// DomainsInUse returns a warning for each domain whose mail c would cut off.
+// DomainWarnings returns a warning for each domain whose mail c would cut off.
 // This happens if c removes the domain, or switches it to relaying everything,
 // while the directory still lists addresses in it. It also happens if c removes
 // a relay domain and leaves its queued mail without a next hop.
-func DomainsInUse(t tables.Tables, c command.Directory) (warnings []string) {
+func DomainWarnings(t tables.Tables, c command.Directory) (warnings []string) {
 	after := DomainsAfter(t, c)
-	orphans := map[string]*addressCount{} // domains losing their address list, by key
+	counts := map[string]*addressCount{} // by domain key, for domains that lose their address list
 	var names []string
 
 	// consider checks a domain that c removes or rewrites. It warns about
-	// stranded relay mail right away, and adds the domain to orphans if its
+	// stranded relay mail right away, and adds the domain to counts if its
 	// addresses need counting.
 	consider := func(name string) {
 		key := directory.DomainKey(name)
@@ -88,9 +88,9 @@ func DomainsInUse(t tables.Tables, c command.Directory) (warnings []string) {
 				"domain %s: mail queued for its next hop %s would be stuck until the domain is added back",
 				name, old.NextHop))
 		}
-		losesList := old.HasAddresses() && !updated.HasAddresses()
-		if orphans[key] == nil && (!remains || losesList) {
-			orphans[key] = new(addressCount)
+		losesList := old.CanListAddresses() && !updated.CanListAddresses()
+		if counts[key] == nil && (!remains || losesList) {
+			counts[key] = new(addressCount)
 			names = append(names, name)
 		}
 	}
@@ -103,14 +103,13 @@ func DomainsInUse(t tables.Tables, c command.Directory) (warnings []string) {
 	for _, d := range c.Domains {
 		consider(d.Name)
 	}
-	if len(orphans) == 0 {
+	if len(counts) == 0 {
 		return warnings
 	}
 
-	// Count the addresses that would be orphaned.
-	countAddresses(t, orphans, c)
+	countAddresses(t, counts, c)
 	for _, name := range names {
-		if count := orphans[directory.DomainKey(name)]; count.n > 0 {
+		if count := counts[directory.DomainKey(name)]; count.n > 0 {
 			warnings = append(warnings, fmt.Sprintf(
 				"domain %s: the directory still lists %d of its addresses, including %s; those mailboxes and groups would stop receiving mail",
 				name, count.n, strings.Join(count.examples, ", ")))
@@ -119,7 +118,6 @@ func DomainsInUse(t tables.Tables, c command.Directory) (warnings []string) {
 	return warnings
 }
 
-// addressCount counts a domain's addresses.
 type addressCount struct {
 	n        int
 	examples []string // the first maxExamples addresses
@@ -139,11 +137,11 @@ func (count *addressCount) add(address string) {
 	}
 }
 
-// countAddresses counts the addresses that each domain in orphans would have
+// countAddresses counts the addresses that each domain in counts would have
 // after applying c. Address keys are sorted by local part rather than by
 // domain, so this takes one scan of the whole directory.
-func countAddresses(t tables.Tables, orphans map[string]*addressCount, c command.Directory) {
-	countOf := func(address string) *addressCount { return orphans[address[strings.LastIndexByte(address, '@')+1:]] }
+func countAddresses(t tables.Tables, counts map[string]*addressCount, c command.Directory) {
+	countOf := func(address string) *addressCount { return counts[address[strings.LastIndexByte(address, '@')+1:]] }
 	for _, m := range c.Mailboxes {
 		for _, address := range m.Keys() {
 			countOf(address).add(address)
@@ -152,6 +150,8 @@ func countAddresses(t tables.Tables, orphans map[string]*addressCount, c command
 	for _, g := range c.Groups {
 		countOf(g.Key()).add(g.Key())
 	}
+	// Add the existing addresses, except those of mailboxes and groups that c
+	// removes or replaces.
 	superseded := supersededObjects(c)
 	for address := range t.MailboxKeys() {
 		if countOf(address) == nil {
@@ -169,20 +169,21 @@ func countAddresses(t tables.Tables, orphans map[string]*addressCount, c command
 	}
 }
 
-// wouldStrandMail reports whether mail is queued for relay domain d's next hop,
-// and no other domain will use that next hop. written lists the domains that
-// the change adds or updates, and after looks up a domain as it will be after
-// the change.
+// wouldStrandMail reports whether removing relay domain d would leave queued
+// mail without a next hop. written lists the domains that the change adds or
+// updates, and after looks up a domain as it will be after the change.
 func wouldStrandMail(t tables.Tables, d directory.Domain, written []directory.Domain, after func(string) (directory.Domain, bool)) bool {
 	// With MX routing ("mx:"), each recipient domain has its own next hop, such
-	// as "mx:example.org". The default route ("*") could be responsible for any
-	// of them.
+	// as "mx:example.org", so other domains that use "mx:" don't share d's. The
+	// default route ("*") covers all unlisted domains, so any of those next
+	// hops could be its own.
 	if d.NextHop == directory.MX+":" {
 		return hasQueued(t, func(queue mail.QueueKey) bool {
 			domain, ok := strings.CutPrefix(queue.NextHop(), d.NextHop)
 			return ok && (domain == d.Key() || d.Name == directory.DefaultRoute)
 		})
 	}
+	// Any other next hop can be shared, and stays in use if a remaining domain has it.
 	for _, other := range append(slices.Collect(t.Domains()), written...) {
 		if x, ok := after(other.Key()); ok && x.NextHop == d.NextHop {
 			return false
@@ -195,7 +196,7 @@ func wouldStrandMail(t tables.Tables, d directory.Domain, written []directory.Do
 // It costs one seek per queue, regardless of queue length.
 func hasQueued(t tables.Tables, match func(queue mail.QueueKey) bool) bool {
 	for _, m := range t.Settings().Members {
-		for _, queue := range t.Destinations(m.ID) {
+		for _, queue := range t.QueuedDestinations(m.ID) {
 			if match(queue) {
 				return true
 			}
@@ -204,10 +205,10 @@ func hasQueued(t tables.Tables, match func(queue mail.QueueKey) bool) bool {
 	return false
 }
 
-// NextHopsInUse returns a warning for each of the given next hops whose
+// NextHopWarnings returns a warning for each of the given next hops whose
 // settings are needed by queued mail. Without them, that mail would be sent
 // without a password or encryption, or not sent at all.
-func NextHopsInUse(t tables.Tables, addresses []string) (warnings []string) {
+func NextHopWarnings(t tables.Tables, addresses []string) (warnings []string) {
 	for _, address := range addresses {
 		h, ok := t.NextHop(address)
 		if !ok {

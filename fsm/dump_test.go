@@ -79,7 +79,7 @@ func (s *script) line(m *tables.Message) string {
 		set  bool
 	}{{"acked", m.Status == tables.StatusAcknowledged}, {"marked", m.Risks.FewHolders}, {"waiting", m.Risks.NoOwner}, {"given-up", m.ContentLost}, {"suspended", m.Suspension != nil && !m.IsSuspended(tables.AsPoison)}, {fmt.Sprintf("quarantine=%q", m.Quarantine()), m.Quarantine() != ""}, {"overlay=" + overlay(m), m.Overlay != nil}, {"held", m.Status == tables.StatusPiece},
 		{"expanding", m.Status == tables.StatusExpanding}, {"primary-end=" + clock(m.ShadowHoldStart), m.ShadowHoldStart != 0},
-		{fmt.Sprintf("faults=%d", m.Faults), m.Faults > 0}, {"poison", m.IsSuspended(tables.AsPoison)}, {fmt.Sprintf("owes-expanded=%v", m.PendingExpansionDSNs), len(m.PendingExpansionDSNs) > 0}, {fmt.Sprintf("request=%d", m.Request), m.Request != 0}, {"lost-by=" + name(m.LostWith), m.LostWith != 0}, {fmt.Sprintf("pinned=%d", m.KeptForRequest), m.KeptForRequest != 0},
+		{fmt.Sprintf("faults=%d", m.Faults), m.Faults > 0}, {"poison", m.IsSuspended(tables.AsPoison)}, {fmt.Sprintf("owes-expanded=%v", m.PendingExpansionDSNs), len(m.PendingExpansionDSNs) > 0}, {fmt.Sprintf("request=%d", m.Request), m.Request != 0}, {"lost-by=" + name(m.LostPrimary), m.LostPrimary != 0}, {fmt.Sprintf("pinned=%d", m.PinnedForRequest), m.PinnedForRequest != 0},
 		{fmt.Sprintf("shard=%d", m.Shard.Number()), m.Shard != tables.FirstShard},
 		{"recategorized", m.Recategorized}, {"of=" + s.names[m.Origin], !m.Origin.IsZero()}, {"piece-of=" + s.names[m.Parent], !m.Parent.IsZero()}} {
 		if f.set {
@@ -104,7 +104,7 @@ func (s *script) recipients(m *tables.Message) string {
 		r := &m.Recipients[i]
 		fmt.Fprintf(&b, "  %d %s %s %s", i, r.Address, r.Destination(), r.State)
 		if r.State == tables.Pending {
-			fmt.Fprintf(&b, " next=%s", clock(r.Next))
+			fmt.Fprintf(&b, " next=%s", clock(r.NextAttempt))
 		} else {
 			fmt.Fprintf(&b, " at=%s", clock(r.Done))
 		}
@@ -136,7 +136,7 @@ func (s *script) recipients(m *tables.Message) string {
 			b.WriteString(" owes=" + r.PendingDSNs.String())
 		}
 		if a := m.RequestedDSN(r); !a.IsZero() {
-			b.WriteString(strings.TrimRight(" asked="+a.Notify.String()+":"+a.Original, ":"))
+			b.WriteString(strings.TrimRight(" asked="+a.Notify.String()+":"+a.ORCPT, ":"))
 		}
 		if r.Reply != nil {
 			b.WriteString(" (" + r.Reply.String() + ")")
@@ -201,7 +201,7 @@ func (s *script) dumpMembers(v *tables.View, _ args) (out string) {
 		for _, f := range []struct {
 			word string
 			set  bool
-		}{{"draining", m.Draining}, {"leaving", m.Leaving}, {"drained=" + clock(m.Drained), m.Drained != 0}, {"retired=" + clock(m.Retired), m.Retired != 0},
+		}{{"draining", m.Draining}, {"leaving", m.Leaving}, {"drained=" + clock(m.DrainedAt), m.DrainedAt != 0}, {"retired=" + clock(m.RetiredAt), m.RetiredAt != 0},
 			{fmt.Sprintf("left=%d", m.Remaining), m.Remaining != 0}, {"witness", m.Witness},
 			{fmt.Sprintf("shard=%d", m.Shard.Number()), m.Shard != tables.FirstShard}} {
 			if f.set {
@@ -266,7 +266,7 @@ func (s *script) dumpLost(v *tables.View, _ args) (out string) {
 }
 
 func (s *script) dumpDue(v *tables.View, a args) (out string) {
-	for _, d := range v.Destinations(s.member(a.word(1))) {
+	for _, d := range v.QueuedDestinations(s.member(a.word(1))) {
 		out += string(d) + ":"
 		n := 0
 		for w := range v.Due(s.member(a.word(1)), d) {
@@ -329,7 +329,7 @@ func (s *script) dumpSuspended(v *tables.View, _ args) (out string) {
 
 func (s *script) dumpDatabases(v *tables.View, _ args) (out string) {
 	for d := range v.Databases() {
-		out += fmt.Sprintf("%s active=%s/%d since=%s", d.Name, d.Active, d.Activation, clock(d.Since))
+		out += fmt.Sprintf("%s active=%s/%d since=%s", d.Name, d.Active, d.Activation, clock(d.ActivatedAt))
 		if d.Suspended != nil {
 			out += " suspended"
 		}
@@ -365,7 +365,7 @@ func (s *script) dumpSince(v *tables.View, a args) string {
 	if a.has("through") {
 		through = s.now.Add(s.span(a.get("through", "")))
 	}
-	x := failover.MissingSince(v.Tables, d, a.word(2), through, s.now)
+	x := failover.ResubmitStartFor(v.Tables, d, a.word(2), through, s.now)
 	return fmt.Sprintf("%s: %s", clock(x.At), s.shortenTimes(x.Text))
 }
 
@@ -392,7 +392,7 @@ func (s *script) dumpResent(v *tables.View, a args) string {
 func (s *script) dumpHeld(v *tables.View, _ args) string {
 	out := "all since " + clock(safetynet.HeldSince(v.Tables, safetynet.AllDatabases, s.now))
 	if h, ok := safetynet.PausedByQuorumLoss(v.Tables, s.now); ok {
-		out += fmt.Sprintf("; no quorum from %s to %s: nothing expires before %s, for %s", clock(h.From), clock(h.Since), clock(h.Until), strings.Join(h.Databases, ","))
+		out += fmt.Sprintf("; no quorum from %s to %s: nothing expires before %s, for %s", clock(h.QuorumLost), clock(h.QuorumReturned), clock(h.Until), strings.Join(h.Databases, ","))
 	}
 	return out
 }

@@ -23,12 +23,15 @@ import (
 func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record) {
 	events := t.Events
 	t.Events = nil
-	if t.CachedSettings == nil { // writing a setting resets the cache to nil
+	// Writing a setting resets the cache to nil, and handlers never refill it.
+	// If it's still set, nothing has changed and we can skip the comparison.
+	if t.CachedSettings == nil {
 		t.CachedSettings = t.Settings()
 		events = append(events, diffBoundary(before, t.CachedSettings)...)
 		events = append(events, diffMembers(t, before, t.CachedSettings)...)
 	}
 	row := tables.BoundaryEvents{Index: t.At.Index, At: t.Now(), Events: events}
+	// A valid record always has a nonzero nonce.
 	if record != nil && record.Nonce != 0 && !isRecorded(t, record.Nonce) {
 		row.Nonce = record.Nonce
 		row.By, row.Reason = tables.Sanitize(record.By), tables.Sanitize(record.Reason)
@@ -50,9 +53,9 @@ func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record)
 // already in the audit log. Duplicates occur because a proposer retries when it
 // doesn't get a result, for example after a leader change.
 func isRecorded(t *tables.Tx, nonce uint64) bool {
-	const maxRows = 20 // a retry follows soon after the original
+	const maxRows = 20 // rows are read newest first, and a retry follows soon after the original
 	rows := 0
-	for e := range t.BoundaryEvents(0) {
+	for e := range t.BoundaryEvents(0 /* after */) {
 		if e.Nonce == nonce {
 			return true
 		}
@@ -63,7 +66,6 @@ func isRecorded(t *tables.Tx, nonce uint64) bool {
 	return false
 }
 
-// diffBoundary returns events describing how the Boundary row changed.
 func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent) {
 	was, b := &before.Boundary, &after.Boundary
 	addIf := func(changed bool, e tables.BoundaryEvent) {
@@ -85,6 +87,8 @@ func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent
 		To:   memberNames(after, b.Voters...),
 	})
 
+	// Each recovery from a lost majority increments Generation, and each
+	// restore from a backup changes the cluster's ID.
 	if r := b.Recovery; r != nil && b.Generation != was.Generation {
 		addIf(true, tables.BoundaryEvent{
 			Kind:   tables.BoundaryRecovered,
@@ -103,12 +107,14 @@ func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent
 		})
 	}
 	// Log a rollback to older disks when it's first reported, but not when an
-	// administrator confirms it.
+	// administrator confirms it. Mail may be missing from the period between
+	// r.From and r.Until.
 	if r := b.Rollback; r != nil && r.Confirmed == 0 && (was.Rollback == nil || r.From != was.Rollback.From) {
 		addIf(true, tables.BoundaryEvent{Kind: tables.BoundaryRollback, From: r.From.String(), To: r.Until.String()})
 	}
 
-	// Log the step, if any, that a CA rotation has just taken.
+	// Log the step, if any, that a CA rotation has just taken: starting
+	// (Rotate), signing with the new CA (Use) or finishing.
 	step := tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: ops.CA}
 	switch r, old := b.Rotation, was.Rotation; {
 	case b.Boundary != was.Boundary: // a restore replaces the CA without a rotation
@@ -124,7 +130,6 @@ func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent
 	return events
 }
 
-// diffMembers returns events describing how the members changed.
 func diffMembers(t *tables.Tx, before, after *tables.Settings) (events []tables.BoundaryEvent) {
 	for i := range after.Members {
 		m, was := &after.Members[i], before.Member(after.Members[i].ID)
@@ -140,7 +145,7 @@ func diffMembers(t *tables.Tx, before, after *tables.Settings) (events []tables.
 			continue
 		}
 
-		addIf(was.Up && !m.Up && m.Retired == 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDown})
+		addIf(was.Up && !m.Up && m.RetiredAt == 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDown})
 		addIf(!was.Up && m.Up, tables.BoundaryEvent{Kind: tables.BoundaryMemberUp})
 		addIf(was.Addr != "" && was.Addr != m.Addr, tables.BoundaryEvent{
 			Kind: tables.BoundaryMemberAddress,
@@ -154,8 +159,10 @@ func diffMembers(t *tables.Tx, before, after *tables.Settings) (events []tables.
 		tookOver := was.Phase == tables.PhasePrimaries && m.Phase != was.Phase
 		addIf(tookOver && m.TakenOver > 0, tables.BoundaryEvent{Kind: tables.BoundaryTakeover, Count: m.TakenOver})
 
-		addIf(was.Drained == 0 && m.Drained != 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDrained})
-		if was.Retired == 0 && m.Retired != 0 {
+		addIf(was.DrainedAt == 0 && m.DrainedAt != 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDrained})
+		if was.RetiredAt == 0 && m.RetiredAt != 0 {
+			// The event's action is how the member left: "removed", "replaced"
+			// or "lost".
 			former, _ := t.FormerMember(m.ID)
 			addIf(true, tables.BoundaryEvent{
 				Kind:   tables.BoundaryMemberLeft,

@@ -20,8 +20,8 @@ import (
 // A member running an older release silently drops fields it doesn't recognize,
 // so its state would diverge from the upgraded members'. A field added since a
 // release therefore must not be written until the cluster uses a newer format.
-// These tests can't verify that the code checks Boundary.Uses, but they do
-// require every new field to be tagged with its format.
+// These tests can't verify that the code checks Boundary.UsesFormat, but they
+// do require every new field to be tagged with its format.
 
 var freeze = flag.String("freeze", "", "`FILE` that gets the encoded fields of this version; see \"make freeze\"")
 

@@ -10,22 +10,23 @@ import (
 // to that set gets a new format number.
 //
 // Two releases run side by side during an upgrade, and a member halts on an
-// entry it doesn't understand, so the cluster also has a current format.
-// UseFormat advances it a week after every member, including any that are down,
-// has reported support for the new one, or sooner at an administrator's
-// request. Until then, the leader rejects entries in the new format (see
-// Admit), so the upgrade can still be rolled back. The cluster's format never
-// decreases, and a release that doesn't support it won't start.
+// entry it doesn't understand, so the cluster also has a current format. The
+// UseFormat command advances it a week after every member, including any that
+// are down, has reported support for the new one, or sooner at an
+// administrator's request. Until then, the leader rejects entries in the new
+// format (see Admit), so the upgrade can still be rolled back. The cluster's
+// format never decreases, and a release that doesn't support it won't start.
 
 // Format is the newest format that this release supports.
 const Format = 1
 
-// later maps each kind added after format 1 to the format that introduced it.
+// formatByKind maps each kind added after format 1 to the format that
+// introduced it.
 //
 // It doesn't cover new fields in existing kinds. Such a field needs a "format"
-// tag, and any code that depends on it must check Boundary.Uses. See
+// tag, and any code that depends on it must check Boundary.UsesFormat. See
 // CONTRIBUTING.md.
-var later = map[command.Kind]uint64{}
+var formatByKind = map[command.Kind]uint64{}
 
 // setFormat applies UseFormat, canceling any format change that was already
 // scheduled. It does nothing more if c.Format is already enabled, so it never
@@ -36,7 +37,7 @@ func setFormat(t *tables.Tx, c command.UseFormat) (res command.Result) {
 	b, _ := t.Boundary()
 	b.NextFormat, b.NextFormatAt = 0, 0
 	switch {
-	case b.Uses(c.Format):
+	case b.UsesFormat(c.Format):
 	case c.At != 0:
 		b.NextFormat, b.NextFormatAt = c.Format, c.At
 	default:
@@ -53,10 +54,12 @@ func setFormat(t *tables.Tx, c command.UseFormat) (res command.Result) {
 func (f *FSM) Admit(entry []byte) []byte {
 	kind, _, _, err := command.ParseHeader(entry)
 	b := &f.Settings().Boundary
+	// A kind with the KindSkippable bit is safe even without a handler, since
+	// members skip it instead of halting.
 	known := handlers[kind] != nil || kind&command.KindSkippable != 0
-	// The format that introduced this kind must be enabled. Kinds from format 1
-	// aren't in the map, so they always pass.
-	if err == nil && known && b.Uses(later[kind]) {
+	// The cluster's format must be at least the one that introduced this kind.
+	// Kinds from format 1 aren't in the map, so they always pass.
+	if err == nil && known && b.UsesFormat(formatByKind[kind]) {
 		return nil
 	}
 	res := command.Reject(451, "4.3.0",

@@ -14,9 +14,9 @@ import (
 // never admitted, unless they're skippable.
 func TestAdmit(t *testing.T) {
 	const next, unknown = command.Kind(126), command.Kind(125)
-	later[next] = Format + 1
+	formatByKind[next] = Format + 1
 	handlers[next] = handler(func(*tables.Tx, command.Mark) command.Result { return command.Result{Count: 1} })
-	defer func() { delete(later, next); delete(handlers, next) }()
+	defer func() { delete(formatByKind, next); delete(handlers, next) }()
 	m := newMachine(t)
 	admits := func(kind command.Kind, want bool) {
 		t.Helper()
@@ -74,7 +74,7 @@ func TestNewParameterIsRejectedUntilItsFormatIsInUse(t *testing.T) {
 	if a := m.do(command.KindConfigure, set); a.Rejected == nil || a.Rejected.Permanent() {
 		t.Errorf("before the upgrade: got %+v, want a temporary refusal", a)
 	}
-	if _, ok := params.ExchangePreset(m.f.Settings().Boundary.Uses)[next.Name]; ok {
+	if _, ok := params.ExchangePreset(m.f.Settings().Boundary.UsesFormat)[next.Name]; ok {
 		t.Error("before the upgrade, the preset has the parameter")
 	}
 

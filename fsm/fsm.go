@@ -18,27 +18,29 @@ import (
 // FSM is one member's copy of the replicated state. Raft passes it committed
 // log entries, which it applies to the rows on disk. Other components read
 // those rows through View and wait for updates with Changed, both of which are
-// safe for concurrent use.
+// safe for concurrent use. A failed commit or sync is fatal, so neither returns
+// an error.
 //
 // FSM implements raft.BatchingFSM. Each entry's response is an encoded
 // command.Result.
 type FSM struct {
-	db     *state.DB
-	fatal  func(error)
-	log    hclog.Logger
+	db    *state.DB
+	fatal func(error)
+	log   hclog.Logger
+	// hashes holds the hashes of the state that members compare to detect divergence.
 	hashes hashes
 
 	coverage *coverage.Sums // statistics on the delivered mail retained in the Safety Net
 
-	onInstall func(index, term uint64) error // set by OnInstall
-	streams   sync.WaitGroup                 // snapshots being sent to other members
+	onInstall     func(index, term uint64) error // set by OnInstall
+	streamWriters sync.WaitGroup                 // snapshots being sent to other members
 
 	// settings caches the committed rows that nearly every reader needs, such
 	// as the parameters and members. It's nil while they're being changed.
 	settings         atomic.Pointer[tables.Settings]
-	freed            atomic.Int64  // see Freed
+	freed            atomic.Int64  // see FreedCount
 	directoryChanges atomic.Int64  // see DirectoryChanges
-	lastWork         atomic.Uint64 // see LastWork
+	lastWorkIndex    atomic.Uint64 // index of the last entry that an idle cluster wouldn't have produced
 
 	scanStarts tables.ScanStarts // lets scans of time-ordered indexes skip deleted keys; shared across transactions
 
@@ -57,7 +59,7 @@ func New(db *state.DB, fatal func(error), log hclog.Logger) *FSM {
 	defer v.Close()
 	f.applied = v.Applied()
 	f.settings.Store(v.Settings())
-	f.coverage = coverage.New(f.applied.Index == 0)
+	f.coverage = coverage.New(f.applied.Index == 0 /* isStateEmpty */)
 	return f
 }
 
@@ -164,20 +166,20 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	t := f.begin()
 	for i, l := range logs {
 		if l.Index <= t.At.Index {
-			continue // after a restart, Raft replays entries that we've already applied
+			continue // already applied; Raft is replaying it after a restart, so nobody awaits its result
 		}
 		t.At.Index, t.At.Term = l.Index, l.Term
 		kind := command.KindOf(l)
 		if !isRoutine(kind) {
-			f.lastWork.Store(l.Index)
+			f.lastWorkIndex.Store(l.Index)
 		}
 		res := applyLog(t, l)
 		res.Index = l.Index
 		results[i] = f.encodeResult(res)
 		if kind == command.KindMark {
 			f.commit(t)
-			_, at, _, _ := command.ParseHeader(l.Data) // KindOf already validated the header
-			f.startHash(l.Index, at)
+			_, timestamp, _, _ := command.ParseHeader(l.Data) // KindOf already validated the header
+			f.startHash(l.Index, timestamp)
 			t = f.begin()
 		}
 	}
@@ -193,7 +195,6 @@ func (f *FSM) encodeResult(res command.Result) []byte {
 	return b
 }
 
-// begin starts a transaction on the committed state.
 func (f *FSM) begin() *tables.Tx {
 	b := f.db.NewBatch()
 	return &tables.Tx{
@@ -213,10 +214,14 @@ func (f *FSM) begin() *tables.Tx {
 // commit makes t's changes visible, updates the in-memory state derived from
 // the rows, and wakes anyone waiting on Changed.
 func (f *FSM) commit(t *tables.Tx) {
+	// Don't report freed content until the commit is visible.
 	defer f.freed.Add(t.FreedContents)
 	t.Put(tables.AppliedKey, t.At)
+	// t.Settings returns a new pointer if t wrote any of the cached rows. In
+	// that case, empty the cache during the commit, so that a view can't pair
+	// new rows with old settings.
 	if s := t.Settings(); s != f.settings.Load() {
-		f.settings.Store(nil) // don't let a view pair new rows with old settings
+		f.settings.Store(nil)
 		defer f.settings.Store(s)
 	}
 	t.Batch.Commit()
@@ -231,7 +236,6 @@ func (f *FSM) commit(t *tables.Tx) {
 	f.setPosition(t.At)
 }
 
-// setPosition records the committed log position and wakes anyone waiting on Changed.
 func (f *FSM) setPosition(at tables.Applied) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -243,10 +247,10 @@ func (f *FSM) setPosition(at tables.Applied) {
 // Sync flushes everything applied so far to stable storage.
 func (f *FSM) Sync() { f.db.Sync() }
 
-// Freed returns the number of stored message contents that have lost their last
+// FreedCount returns the number of stored message contents that have lost their last
 // reference since the process started. When it changes, the content store may
 // have something to delete.
-func (f *FSM) Freed() int64 { return f.freed.Load() }
+func (f *FSM) FreedCount() int64 { return f.freed.Load() }
 
 // localPrefix is the key prefix for rows that aren't replicated.
 const localPrefix = "l"
@@ -274,5 +278,5 @@ func (f *FSM) SetLocalRow(name string, value []byte) {
 func (f *FSM) Close() {
 	f.StopHashing()
 	f.hashes.wg.Wait()
-	f.streams.Wait()
+	f.streamWriters.Wait()
 }

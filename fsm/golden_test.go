@@ -73,7 +73,7 @@ var golden = map[command.Kind]struct {
 	command.KindQueue:        {"queue", command.QueueChange{Key: "db/DB1", Suspend: true, Reason: "full", By: "op"}},
 	command.KindMessage:      {"message", command.MessageChange{Op: "delete", IDs: []mail.ID{goldenID}, Reason: "spam", By: "op"}},
 	command.KindMemberRemove: {"member-remove", command.MemberRemove{Member: m2, SkipDrain: true, By: "op", Reason: "sold"}},
-	command.KindDrain:        {"drain", command.Drain{Member: m2, Stop: true, By: "op", Reason: "disk"}},
+	command.KindDrain:        {"drain", command.Drain{Member: m2, Undrain: true, By: "op", Reason: "disk"}},
 	command.KindMemberCert:   {"member-cert", command.MemberCert{Member: m2, Serial: "4f"}},
 	command.KindMemberSet:    {"member-set", command.MemberSet{Member: m2, Addr: "192.0.2.9:8025", By: "op", Reason: "moved"}},
 	command.KindHandOver:     {"hand-over", command.HandOver{Member: m2, IDs: []mail.ID{goldenID}, Number: 3}},
@@ -93,7 +93,7 @@ var golden = map[command.Kind]struct {
 	command.KindContentLost:   {"content-lost", command.ContentLost{IDs: []mail.ID{goldenID}, FoundOn: m2, By: "op", Reason: "fire"}},
 	command.KindCA:            {"ca", command.CAChange{Op: ops.Rotate, Pin: "new", CA: []byte{1}, CAKey: []byte{2}, PreviousPin: "old", SkipWait: true, By: "op", Reason: "stolen"}},
 	command.KindDelays:        {"delays", command.Delays{IDs: []mail.ID{goldenID}}},
-	command.KindRefound:       {"refound", command.Refound{Boundary: "b2", Name: "other", CA: []byte{1}, CAKey: []byte{2}, First: goldenMember, Index: 4700, By: "op", Reason: "fire"}},
+	command.KindRestore:       {"refound", command.Refound{Boundary: "b2", Name: "other", CA: []byte{1}, CAKey: []byte{2}, First: goldenMember, Index: 4700, By: "op", Reason: "fire"}},
 	command.KindPeer:          {"peer", command.PeerChange{Op: ops.Join, Name: "c1", Serial: "4f", PreviousSerial: "3e", SigningCA: "old", Token: [32]byte{1, 31: 2}, By: "op", Reason: "new"}},
 	command.KindUseFormat:     {"use-format", command.UseFormat{Format: 2}},
 	command.KindReroute:       {"reroute", command.Reroute{IDs: []mail.ID{goldenID}}},
@@ -106,7 +106,7 @@ var golden = map[command.Kind]struct {
 	command.KindMark:  {"mark", command.Mark{}},
 	command.KindSalvage: {"salvage", command.Salvage{Term: tables.Term{Term: 7, Begin: 790, Nonce: 5}, From: 800, End: 900,
 		Messages: []tables.Stranded{{ID: goldenID, Recipients: []int{0, 2}}}}},
-	command.KindFound: {"found", command.Found{Boundary: "b1", Name: "test", CA: []byte{1}, CAKey: []byte{2}, First: goldenMember,
+	command.KindCreate: {"found", command.Found{Boundary: "b1", Name: "test", CA: []byte{1}, CAKey: []byte{2}, First: goldenMember,
 		Set: map[string]string{"min-voters": "1", "failover-after": "3s"}}},
 }
 
@@ -145,7 +145,7 @@ var extended = []struct {
 func goldenWithDSN() mail.Submission {
 	s := goldenSub
 	s.Envelope.EnvelopeID, s.Envelope.Return = "QQ314159", mail.ReturnHeaders
-	s.Envelope.DSNParams = []mail.DSNParams{{}, {Notify: mail.NotifySuccess | mail.NotifyDelay, Original: "rfc822;bob@example.org"}}
+	s.Envelope.DSNParams = []mail.DSNParams{{}, {Notify: mail.NotifySuccess | mail.NotifyDelay, ORCPT: "rfc822;bob@example.org"}}
 	return s
 }
 

@@ -35,8 +35,8 @@ type MarkHash struct {
 // hashes tracks the computations for recent Marks.
 type hashes struct {
 	isStopped atomic.Bool
-	running   atomic.Int32   // number of computations in progress
-	wg        sync.WaitGroup // waits for those computations
+	running   atomic.Int32 // number of computations in progress
+	wg        sync.WaitGroup
 
 	mu           sync.Mutex
 	recent       []*StateHash // guarded by mu; oldest first
@@ -53,7 +53,8 @@ const (
 )
 
 // startHash starts hashing the state in the background. The Mark at index must
-// be the last committed entry.
+// be the last entry written to the state, since we hash a view of it as it is
+// now.
 func (f *FSM) startHash(index uint64, at mail.Time) {
 	h := &f.hashes
 	s := &StateHash{Done: make(chan struct{}), MarkHash: MarkHash{Index: index, At: at}}
@@ -143,5 +144,7 @@ func (f *FSM) HashAt(index uint64) *StateHash {
 func (f *FSM) IsReadyToHash() bool { return !f.hashes.isStopped.Load() && f.hashes.running.Load() == 0 }
 
 // StopHashing cancels any running computations and prevents future ones from
-// reading the state. It doesn't wait for them to exit.
+// reading the state. It can't be undone, and doesn't wait for them to exit.
+// It's used at shutdown, and when the state is known to be corrupt, since
+// hashing reads every row.
 func (f *FSM) StopHashing() { f.hashes.isStopped.Store(true) }

@@ -24,25 +24,35 @@ import (
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
 
+	// The hashes used to compare members' states describe the old rows.
 	f.clearHashes()
-	// Durably mark the installation as started. Only the row's existence
-	// matters, so it has no value.
+	// Durably mark the installation as started, in a local row. Local rows
+	// aren't replicated, so the snapshot doesn't replace them. Only the row's
+	// existence matters, so it has no value.
 	f.SetLocalRow(rowInstalling, nil)
 	f.db.Sync()
 
+	// Replace checks s.readErr after the last row, and changes nothing if the
+	// snapshot was invalid or stale.
 	s := &streamReader{r: r, checkPosition: f.checkNotOlder}
-	f.settings.Store(nil) // don't let a view pair new rows with old settings
+	// Disable the settings cache while the rows change, so that a concurrent
+	// view can't combine the old settings with the new rows.
+	f.settings.Store(nil)
 	err := f.db.Replace(tables.ReplicatedLow, tables.ReplicatedHigh, s.rows(), s.readErr)
 	v := f.View()
 	at := v.Applied()
 	f.settings.Store(v.Settings())
 	v.Close()
+	// A failed Replace leaves the old state intact, so the log still matches it.
 	if err != nil {
-		f.FinishInstall() // the old state is intact
+		f.FinishInstall()
 		return err
 	}
 
-	// Invalidate everything derived from the old rows.
+	// Invalidate everything derived from the old rows: the positions at which
+	// index scans start, the times of the next delivery attempts, and the
+	// Safety Net statistics. The directory may have changed too, so have queued
+	// mail checked for rerouting.
 	clear(f.scanStarts)
 	f.mu.Lock()
 	f.scheduled.earliest = nil
@@ -51,6 +61,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	f.directoryChanges.Add(1)
 	f.setPosition(at)
 
+	// If this fails, rowInstalling stays, since the log may not match the state.
 	if f.onInstall != nil {
 		if err := f.onInstall(at.Index, at.Term); err != nil {
 			return err

@@ -23,13 +23,16 @@ import (
 // cluster for good.
 
 // addToken applies TokenAdd, which creates a token or, if c.Revoke is set,
-// deletes one. Creating a token also deletes any that have expired.
+// deletes one. Creating a token also deletes any that have expired. Repeating
+// the command overwrites the token, resetting its uses, but adds no second
+// audit record.
 func addToken(t *tables.Tx, c command.TokenAdd) command.Result {
 	row := tables.Token{Hash: c.Hash, Role: c.Role, Expires: c.Until, UsesLeft: max(c.Uses, 1), By: c.By}
 	row.Shard, row.Witness = c.Shard, c.Witness
 	if c.Revoke {
+		// The API has already looked up the token, and supplies the audit record.
 		t.DeleteToken(row)
-		return command.Changed
+		return command.ChangedOne
 	}
 
 	if name, byClient := strings.CutPrefix(c.By, tables.ClientPrefix); byClient {
@@ -38,7 +41,7 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Result {
 		if c.Role == tables.RoleMember {
 			return command.Reject(550, "5.7.1", "a client cannot create a token for a member; run this command on a member")
 		}
-		if _, known := t.Peer(name); !known { // removed while its request was in flight
+		if _, known := t.Peer(name); !known { // the client was removed while its request was in flight
 			return command.Reject(550, "5.7.1", "%s is not an enrolled client", name)
 		}
 	}
@@ -83,7 +86,6 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Result {
 	return command.Result{}
 }
 
-// describeToken summarizes what a token allows, for the audit log.
 func describeToken(c command.TokenAdd) string {
 	text := "valid until " + c.Until.String()
 	switch {
@@ -105,8 +107,8 @@ func describeToken(c command.TokenAdd) string {
 // A host retries if it doesn't get a response, so its row may already exist. We
 // allow retries until the member first starts. A retry still needs an unexpired
 // token: member IDs and names aren't secret, so anyone could otherwise obtain a
-// certificate for that member. A retry with the same token and key doesn't
-// count as another use of the token.
+// certificate for that member. A retry with the same token and public key
+// doesn't count as another use of the token.
 func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 	if c.Member.ID == 0 || c.Member.Name == "" {
 		return command.Reject(501, "5.5.4", "member ID and name are required")
@@ -117,7 +119,10 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 
 	token, tokenExists := t.Token(c.Token)
 	old, memberExists := t.Member(c.Member.ID)
-	notStarted := old.Starts == 0 && old.Retired == 0
+	// Starts is the number of startups that the member has reported. Token is
+	// the hash of the token it joined with, and is nil for the cluster's first
+	// member.
+	notStarted := old.Starts == 0 && old.RetiredAt == 0
 	isRetry := memberExists && old.Name == c.Member.Name && notStarted
 	sameToken := isRetry && old.Token != nil && *old.Token == c.Token && old.Key == c.Member.Key
 	isUsable := tokenExists && (token.UsesLeft >= 1 || sameToken)
@@ -129,7 +134,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 	case token.Role != tables.RoleMember:
 		return command.Reject(535, "5.7.8", "the token is for a %s, not for a member", token.Role)
 	// During a CA rotation, the new member needs the secret that decrypts the
-	// new CA's key.
+	// new CA's key. The member that the host contacted adds it to the command,
+	// but only if it already knows about the rotation.
 	case t.Settings().Boundary.Rotation != nil && len(c.Member.NewSecret) == 0:
 		return command.Reject(450, "4.3.2", "the contacted member has not received the new CA yet; try again")
 	}
@@ -140,7 +146,7 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 	replacesOther := token.Replace != 0 && token.Replace != old.ID
 	samePlacement := token.Shard == old.Shard && token.Witness == old.Witness
 	if sameToken || isRetry && samePlacement && !replacesOther {
-		if res := checkAddr(t, c.Member, 0); res.Rejected != nil {
+		if res := checkAddr(t, c.Member, 0 /* replaces */); res.Rejected != nil {
 			return res
 		}
 		putJoiningMember(t, c, old, token, sameToken)
@@ -148,7 +154,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 	}
 
 	// This is a new member. It needs a unique name and address, and a free slot
-	// in the cluster.
+	// in the cluster. A retired member still takes up a slot until its row is
+	// deleted.
 	if res := checkName(t, c.Member, token); res.Rejected != nil {
 		return res
 	}
@@ -165,7 +172,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 
 	// Copy only these fields and those in putJoiningMember from the command.
 	// The rest belong to the state machine, and the host must not be able to
-	// set them.
+	// set them. Since is when the member last went up or down, whereas Joined
+	// never changes.
 	m := tables.Member{
 		ID:         c.Member.ID,
 		Name:       c.Member.Name,
@@ -182,8 +190,9 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 }
 
 // putJoiningMember writes the row for a member that hasn't started yet, taking
-// its addresses and keys from c. It consumes one use of token unless sameToken
-// is set, meaning that the member already joined with it.
+// its addresses, public key and certificate serial number from c. It consumes
+// one use of token unless sameToken is set, meaning that the member already
+// joined with it.
 func putJoiningMember(t *tables.Tx, c command.MemberAdd, m tables.Member, token tables.Token, sameToken bool) {
 	if !sameToken {
 		token.UsesLeft--
@@ -233,7 +242,7 @@ func checkName(t *tables.Tx, m tables.Member, token tables.Token) command.Result
 // out, including replaces, the member that m is replacing (zero if none).
 func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.Result {
 	for other := range t.Members() {
-		stays := other.ID != replaces && other.Retired == 0 && !other.Leaving
+		stays := other.ID != replaces && other.RetiredAt == 0 && !other.Leaving
 		hasAddr := m.Addr != "" && other.Addr == m.Addr
 		if stays && hasAddr && other.ID != m.ID {
 			return command.Reject(550, "5.5.0",
@@ -249,7 +258,7 @@ func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.Re
 // reassigned.
 func retireReplaced(t *tables.Tx, m tables.Member, token tables.Token) command.Result {
 	old, ok := t.Member(token.Replace)
-	if !ok || old.Retired != 0 {
+	if !ok || old.RetiredAt != 0 {
 		return command.Reject(535, "5.7.8",
 			"this token is for a member that has already been replaced or removed; create another with: %s",
 			mail.ShellCommand("mailraft boundary token --replace", m.Name))
@@ -270,8 +279,8 @@ func findLostNamed(t *tables.Tx, name string) (lost []tables.FormerMember) {
 }
 
 // inheritLostName makes m the successor of any lost members that had its name.
-// The delivered mail they were retaining (their Primary Safety Net) was lost
-// with them, and the status report then shows that gap under m's name.
+// The delivered mail they were retaining was lost with them, and the status
+// report then shows that gap under m's name.
 func inheritLostName(t *tables.Tx, m tables.Member) {
 	for _, f := range findLostNamed(t, m.Name) {
 		f.Successor = m.ID

@@ -15,7 +15,7 @@ import (
 // Removing a member must not lose mail or quorum, so a running member is first
 // drained, which moves its mail to the others. It's then retired, which locks
 // it out and creates a permanent FormerMember record. Its Member row also
-// remains, with Retired set, until no message refers to it.
+// remains, with RetiredAt set, until no message refers to it.
 
 // updateMember applies MemberSet, which changes a member's address or the
 // settings from its configuration file. It doesn't require the address to be
@@ -24,7 +24,7 @@ import (
 func updateMember(t *tables.Tx, c command.MemberSet) command.Result {
 	m, ok := t.Member(c.Member)
 	switch {
-	case !ok || m.Retired != 0:
+	case !ok || m.RetiredAt != 0:
 		return command.MemberNotFound(c.Member)
 	case c.Addr == "" && c.Settings == nil:
 		return command.Reject(501, "5.5.4", "member address is required")
@@ -41,15 +41,16 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Result {
 		return res
 	}
 	t.PutMember(m)
-	return command.Changed
+	return command.ChangedOne
 }
 
 // recordCertificate applies MemberCert, a member's report of its current
-// certificate, the CA that signed it and the newest CA it trusts. CA rotation
-// waits for these reports; see changeCA.
+// certificate, the CA that signed it and the newest CA it trusts. A CA that the
+// report omits is left unchanged. CA rotation waits for these reports; see
+// changeCA.
 func recordCertificate(t *tables.Tx, c command.MemberCert) command.Result {
 	m, ok := t.Member(c.Member)
-	if !ok || m.Retired != 0 {
+	if !ok || m.RetiredAt != 0 {
 		return command.MemberNotFound(c.Member)
 	}
 	signing, trusted := cmp.Or(c.SigningCA, m.SigningCA), cmp.Or(c.TrustedCA, m.TrustedCA)
@@ -58,15 +59,18 @@ func recordCertificate(t *tables.Tx, c command.MemberCert) command.Result {
 	}
 	m.Serial, m.SigningCA, m.TrustedCA = c.Serial, signing, trusted
 	t.PutMember(m)
-	return command.Changed
+	return command.ChangedOne
 }
 
 // removeMember applies MemberRemove.
 //
-// Unless c.SkipDrain is set, it only marks the member as Leaving and starts a
-// drain. The leader retires the member once the others have its mail. This
-// applies even if the member is down, since it may have failed after the
-// administrator's checks.
+// With c.SkipDrain, it retires the member immediately. Otherwise it only marks
+// the member as Leaving and starts a drain, even if the member is down, since
+// it may have failed after the administrator's checks. Once the others have its
+// mail, the leader repeats the command with SkipDrain set.
+//
+// c.Compromised reports a stolen disk. For a current member, it's ignored
+// unless c.SkipDrain is set too, so the admin API always sets both.
 //
 // Removing a former member isn't an error. If the cluster was recovered without
 // that member, it's still waiting for the member's disk to turn up (IsAwaited).
@@ -78,11 +82,11 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Result {
 	switch {
 	case isFormer && c.Compromised: // the theft was noticed later, or the attacker removed the member
 		recordTheft(t, former.Name)
-		return command.Changed
+		return command.ChangedOne
 	case isFormer && former.IsAwaited() && c.SkipDrain:
 		former.GivenUp = true
 		t.PutFormerMember(former)
-		return command.Changed
+		return command.ChangedOne
 	case isFormer:
 		return command.Result{}
 	case !ok:
@@ -98,7 +102,7 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Result {
 		m.By, m.Reason = c.By, c.Reason
 		queue.BeginDrain(t, &m)
 		t.PutMember(m)
-		return command.Changed
+		return command.ChangedOne
 	}
 
 	retireMember(t, m, tables.FormerMember{
@@ -109,17 +113,21 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Result {
 	if c.Compromised {
 		recordTheft(t, m.Name)
 	}
-	return command.Changed
+	return command.ChangedOne
 }
 
-// recordTheft records that an attacker has the named member's disk, and
-// prevents them from enrolling more hosts. The disk holds the CA's key. During
-// a CA rotation it holds the new CA's key too, which KnownPin records.
+// recordTheft records that an attacker has the named member's disk, and revokes
+// the tokens and API clients that the attacker could use to enroll more hosts.
+//
+// The disk holds the CA's key, so the record stays until a rotation replaces
+// the CA. If one is already in progress, the disk holds the new key too. We
+// then save that CA's pin, so that finishing this rotation doesn't clear the
+// record.
 func recordTheft(t *tables.Tx, name string) {
 	b, _ := t.Boundary()
 	b.Theft = &tables.Theft{Member: name}
 	if b.Rotation != nil {
-		b.Theft.KnownPin = b.Rotation.Pin
+		b.Theft.StolenCAPin = b.Rotation.Pin
 	}
 	t.PutBoundary(b)
 	revokeEnrollment(t)
@@ -135,7 +143,7 @@ func checkQuorumWithout(t *tables.Tx, m tables.Member, skipDrain bool) command.R
 	}
 	upAfter, votersAfter := 0, len(b.Voters)-1
 	for _, id := range b.Voters {
-		if v, _ := t.Member(id); id != m.ID && v.Up && v.Retired == 0 && !v.Leaving {
+		if v, _ := t.Member(id); id != m.ID && v.Up && v.RetiredAt == 0 && !v.Leaving {
 			upAfter++
 		}
 	}
@@ -164,17 +172,18 @@ func retireMember(t *tables.Tx, m tables.Member, former tables.FormerMember) {
 	// Unless the member was fully drained, we lose the delivered mail it was
 	// retaining (its Primary Safety Net). Witnesses never deliver mail, so they
 	// don't have any.
-	former.SafetyNetLost = !m.IsEmptied() && !m.Witness
+	former.SafetyNetLost = !m.IsFullyDrained() && !m.Witness
 	t.PutFormerMember(former)
-	m.Retired = t.Now()
-	// A drain for maintenance leaves delivered mail on the member, so it no
-	// longer counts as a finished drain.
+	m.RetiredAt = t.Now()
+	// A drain for maintenance, which has a nonzero MaintenanceIndex, skips
+	// delivered mail. Cancel it, or the takeover would skip that mail too.
 	if m.MaintenanceIndex != 0 {
-		m.MaintenanceIndex, m.Drained = 0, 0
+		m.MaintenanceIndex, m.DrainedAt = 0, 0
 	}
-	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil // restart the scan for its messages
-	// If MemberDown has already been applied, start the takeover now, from its
-	// first phase.
+	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil // restart the drain's scan, which the takeover reuses in its last phase
+	// If MemberDown has already been applied, run the takeover again from its
+	// first phase. For a retired member, it has an extra phase that reassigns
+	// the delivered mail too.
 	if !m.Up {
 		m.Phase, m.TakeoverCursor = tables.PhasePrimaries, nil
 	}

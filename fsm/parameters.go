@@ -29,7 +29,7 @@ func setParameters(t *tables.Tx, c command.Configure) command.Result {
 		if !ok {
 			return command.Reject(501, "5.5.4", "unknown parameter %q", name)
 		}
-		if !b.Uses(param.SinceFormat) { // members that haven't been upgraded couldn't apply it
+		if !b.UsesFormat(param.SinceFormat) { // the newer log format that it needs isn't enabled until all members are upgraded
 			return command.Reject(451, "4.3.0",
 				"%s: parameter is not available yet; upgrade all members, then run \"mailraft boundary finish-upgrade\"", name)
 		}
@@ -46,6 +46,7 @@ func setParameters(t *tables.Tx, c command.Configure) command.Result {
 		return command.Reject(501, "5.5.4", "%v", err)
 	}
 
+	// Only p has changed so far, so the state still has the old values.
 	was := t.Params()
 	recordOldParams(t, was, p)
 	if was.NoticeNextHop != p.NoticeNextHop {
@@ -60,7 +61,7 @@ func setParameters(t *tables.Tx, c command.Configure) command.Result {
 		t.PutParam(name, param.Text(p))
 	}
 
-	openIfEnoughVoters(t) // min-voters may have been lowered
+	openIfEnoughVoters(t) // a new cluster may start accepting mail if min-voters was lowered
 	return command.Result{Count: len(names), Text: strings.Join(holdWarnings(t, was, p), "\n")}
 }
 
@@ -89,7 +90,7 @@ func checkShadowPreference(t *tables.Tx, preference string) error {
 	sites := map[string]int{}
 	members := 0
 	for m := range t.Members() {
-		if m.Retired == 0 {
+		if m.RetiredAt == 0 {
 			sites[m.Site]++
 			members++
 		}
@@ -104,8 +105,9 @@ func checkShadowPreference(t *tables.Tx, preference string) error {
 	return nil
 }
 
-// recordOldParams saves the history needed after a change to either of these
-// parameters:
+// recordOldParams saves the history needed after a change to either of the
+// parameters below. Call it before storing the new values, because HeldSince
+// must see the old hold time.
 //
 //   - shadow-resubmit-time-span is how long a member must be unreachable before
 //     others take over its mail. The member's lease, or permission to deliver,
@@ -124,7 +126,9 @@ func recordOldParams(t *tables.Tx, was, p params.Params) {
 	}
 	if was.SafetyNetHoldTime < p.SafetyNetHoldTime {
 		b.HeldFrom = safetynet.HeldSince(t.Tables, safetynet.AllDatabases, t.Now())
-		safetynet.ExtendRetention(t, p.SafetyNetHoldTime-was.SafetyNetHoldTime)
+		// Databases that are retaining mail after an outage have their own
+		// deadline, which must move too.
+		safetynet.ExtendOutageRetention(t, p.SafetyNetHoldTime-was.SafetyNetHoldTime)
 	}
 	t.PutBoundary(b)
 }

@@ -28,30 +28,34 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Result {
 	}
 
 	switch {
-	// An attacker with this client's key may have enrolled another client and
-	// removed this one, so act on the report even though the name is unknown.
+	// Only removals set Compromised, which reports a stolen key. The attacker
+	// may have enrolled another client and removed this one, so act on the
+	// report even though the name is unknown.
 	case !known && c.Compromised:
 		revokeEnrollment(t)
-		return command.Changed
+		return command.ChangedOne
 	case !known:
 		return command.Reject(550, "5.1.0", "client %q not found", c.Name)
 	case c.Op == ops.Remove:
 		removePeer(t, peer)
-		if c.Compromised && peer.Role == tables.RoleClient { // only RoleClient, the role with full access, can create tokens
+		// RoleClient has full administrative rights. The other client roles,
+		// such as RoleReader, can't create tokens.
+		if c.Compromised && peer.Role == tables.RoleClient {
 			revokeEnrollment(t)
 		}
-		return command.Changed
+		return command.ChangedOne
 	case c.Serial == "", !peer.HasSerial(c.PreviousSerial): // renewing requires a valid current certificate
 		return command.Reject(535, "5.7.8", "this certificate for client %s is no longer valid", peer.Name)
 	}
 
 	// This is a renewal. Keep the certificate that the peer presented
 	// (c.PreviousSerial) valid, in case the response carrying the new one is
-	// lost.
+	// lost. SigningCA stays the CA that the peer joined under, so renewing
+	// won't save it from removal when a CA rotation finishes.
 	peer.Serial, peer.PreviousSerial = c.Serial, c.PreviousSerial
 	peer.Renewed = t.Now()
 	t.PutPeer(peer)
-	return command.Changed
+	return command.ChangedOne
 }
 
 // removePeer deletes a peer and any tokens it created.
@@ -79,9 +83,9 @@ func revokeEnrollment(t *tables.Tx) {
 // joinPeer enrolls a peer that presents a valid join token. If known is set,
 // peer is the existing row with the same name.
 //
-// A peer that didn't get a response can retry with the same key, without
-// consuming another use of the token, until it renews its certificate or the
-// token expires.
+// A peer that didn't get a response can retry with the same public key (c.Key),
+// without consuming another use of the token, until it renews its certificate
+// or the token expires.
 func joinPeer(t *tables.Tx, c command.PeerChange, peer tables.Peer, known bool) command.Result {
 	token, ok := t.Token(c.Token)
 	joinedWithToken := known && peer.Token == c.Token && peer.Key == c.Key && peer.Renewed == 0
@@ -127,8 +131,7 @@ func joinPeer(t *tables.Tx, c command.PeerChange, peer tables.Peer, known bool) 
 	peer.Serial, peer.PreviousSerial = c.Serial, ""
 	peer.SigningCA = c.SigningCA
 	t.PutPeer(peer)
-	return command.Changed
+	return command.ChangedOne
 }
 
-// maxPeers limits the number of API clients.
 const maxPeers = 1000

@@ -26,6 +26,8 @@ func (f *FSM) Preview(logs iter.Seq[*raft.Log]) (t tables.Tables, release func()
 	for l := range logs {
 		replayEntry(tx, l)
 	}
+	// Store the last entry's position, as a commit would, so that t.Applied
+	// returns it. With no cache, t reads the settings from its own rows.
 	tx.Put(tables.AppliedKey, tx.At)
 	tx.CachedSettings = nil
 	return tx.Tables, tx.Batch.Discard

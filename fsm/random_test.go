@@ -110,7 +110,7 @@ func (w *world) submission() mail.Submission {
 		s.Envelope.ReversePath = ""
 	}
 	for range w.rng.IntN(len(s.Envelope.Recipients) + 2) {
-		s.Envelope.DSNParams = append(s.Envelope.DSNParams, mail.DSNParams{Notify: mail.Notify(w.rng.IntN(16)), Original: "rfc822;x"})
+		s.Envelope.DSNParams = append(s.Envelope.DSNParams, mail.DSNParams{Notify: mail.Notify(w.rng.IntN(16)), ORCPT: "rfc822;x"})
 	}
 	s.Fields.MessageID = []string{"", "<1@x>", "<2@x>"}[w.rng.IntN(3)]
 	w.subs = append(w.subs, s)
@@ -283,7 +283,7 @@ func (w *world) requests() {
 		v.Close()
 		for _, m := range members {
 			for range 3 {
-				if m.Retired != 0 {
+				if m.RetiredAt != 0 {
 					w.do(command.KindMemberDown, command.MemberChange{Member: m.ID})
 					w.do(command.KindTakeover, command.MemberChange{Member: m.ID, Rows: 200})
 				}
@@ -466,7 +466,7 @@ func (w *world) membership() {
 	case 2:
 		w.do(command.KindMemberRemove, command.MemberRemove{Member: w.member(), SkipDrain: w.chance(2)})
 	case 3:
-		w.do(command.KindDrain, command.Drain{Member: mail.MemberID(1 + w.rng.IntN(w.joined)), Stop: !w.chance(4)})
+		w.do(command.KindDrain, command.Drain{Member: mail.MemberID(1 + w.rng.IntN(w.joined)), Undrain: !w.chance(4)})
 	case 4:
 		m, _ := w.memberRow(w.member())
 		w.do(command.KindHandOver, command.HandOver{Member: m.ID, IDs: []mail.ID{w.id(), w.id()}, Number: m.HandOverNumber - w.rng.Uint64N(5)/4})
@@ -487,7 +487,7 @@ func (w *world) membership() {
 func (w *world) generation() {
 	if w.chance(3) {
 		self := w.member()
-		if m, ok := w.memberRow(self); ok && m.Retired == 0 {
+		if m, ok := w.memberRow(self); ok && m.RetiredAt == 0 {
 			w.voters([]mail.MemberID{self}, nil)
 		}
 		w.do(command.KindRecover, command.Recover{Survivor: self, Generation: uint64(1 + w.rng.IntN(4))})
@@ -497,7 +497,7 @@ func (w *world) generation() {
 		w.joined++
 		self := mail.MemberID(w.joined)
 		w.voters([]mail.MemberID{self}, nil)
-		w.do(command.KindRefound, command.Refound{Boundary: fmt.Sprint("b", w.joined), First: tables.Member{ID: self, Name: fmt.Sprint("m", w.joined)}})
+		w.do(command.KindRestore, command.Refound{Boundary: fmt.Sprint("b", w.joined), First: tables.Member{ID: self, Name: fmt.Sprint("m", w.joined)}})
 		w.do(command.KindMemberUp, command.MemberChange{Member: self, Addr: "a"})
 		if w.chance(2) {
 			w.do(command.KindQueue, command.QueueChange{})
@@ -526,7 +526,7 @@ func (w *world) settleVoters() int {
 	var voters, learners []mail.MemberID
 	for m := range v.Members() {
 		switch {
-		case m.Retired != 0:
+		case m.RetiredAt != 0:
 		case w.chance(10):
 			learners = append(learners, m.ID)
 		default:

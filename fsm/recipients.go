@@ -47,6 +47,10 @@ var maxKnownRecipients = 250_000
 // recordRecipients applies RecipientAnswers. The result's Count is the number
 // of recipients recorded or flushed. When the cache is full, new recipients
 // aren't added, and each member keeps checking them with the mailbox server.
+//
+// To bound the work per log entry, each list is truncated to RecipientsPerRow,
+// the same limit as for a message's recipients. Members never propose more than
+// that.
 func recordRecipients(t *tables.Tx, c command.RecipientAnswers) command.Result {
 	totals, n := t.RecipientTotals(), 0
 	for _, a := range c.Answers[:min(len(c.Answers), command.RecipientsPerRow)] {
@@ -62,7 +66,8 @@ func recordRecipients(t *tables.Tx, c command.RecipientAnswers) command.Result {
 		if _, known := t.KnownRecipient(key); !known {
 			totals.Count++
 		}
-		// Leave a tombstone so that every member clears its in-memory cache.
+		// Leave a tombstone even if the cache is full or has no row for the
+		// address, because a member may have a reply cached in memory.
 		t.PutKnownRecipient(key, directory.Recipient{Address: text, Forgotten: t.Now()})
 		n++
 	}
@@ -71,8 +76,6 @@ func recordRecipients(t *tables.Tx, c command.RecipientAnswers) command.Result {
 	return command.Result{Count: n}
 }
 
-// recipientKey returns the row key for address. It returns false if the address
-// is invalid or has no domain.
 func recipientKey(address string) (string, bool) {
 	a, err := mail.ParseAddress(address)
 	if err != nil || a.Domain == "" {
@@ -82,7 +85,8 @@ func recipientKey(address string) (string, bool) {
 }
 
 // recordRecipient records a mailbox server's reply for one recipient, and
-// reports whether it changed the cache.
+// reports whether it changed the cache. It keeps totals.Count equal to the
+// number of rows, including tombstones.
 func recordRecipient(t *tables.Tx, totals *tables.RecipientTotals, key string, a command.RecipientAnswer) bool {
 	r, found := t.KnownRecipient(key)
 	switch {
@@ -103,7 +107,7 @@ func recordRecipient(t *tables.Tx, totals *tables.RecipientTotals, key string, a
 			Forgotten: r.Forgotten,
 		})
 		return true
-	case r.Since == 0: // ignore rejections unless the recipient was previously accepted
+	case r.Since == 0: // no row or just a tombstone, so ignore the rejection
 		return false
 	case r.RejectedSince == 0 || t.Now().Sub(r.LastRejected) > maxRejectionGap:
 		r.RejectedSince = t.Now() // start a new streak

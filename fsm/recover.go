@@ -13,15 +13,18 @@ import (
 )
 
 // recoverBoundary applies Recover, which continues the cluster from a single
-// survivor after the permanent loss of a majority. It advances the cluster's
-// generation, which counts these recoveries, and retires every other member,
-// locking them out if they return. The survivor takes over their messages once
-// their leases (time-limited permission to deliver mail) have expired.
+// survivor after the permanent loss of a majority. The preceding log entry has
+// already made the survivor the only voter.
+//
+// It advances the cluster's generation, which counts these recoveries, and
+// retires every other member, locking them out if they return. The survivor
+// takes over their messages once their leases (time-limited permission to
+// deliver mail) have expired.
 func recoverBoundary(t *tables.Tx, c command.Recover) command.Result {
 	b, _ := t.Boundary()
 	self, ok := t.Member(c.Survivor)
 	switch {
-	case !ok || self.Retired != 0:
+	case !ok || self.RetiredAt != 0:
 		return command.MemberNotFound(c.Survivor)
 	case c.Generation != b.Generation+1:
 		return command.Reject(550, "5.5.0", "generation %d does not follow %d", c.Generation, b.Generation)
@@ -30,6 +33,8 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Result {
 	}
 
 	b.Generation = c.Generation
+	// CertainIndex is the last entry known to be committed before the recovery,
+	// and Config is the Raft configuration that listed the old voters.
 	b.Recovery = &tables.Recovery{
 		Generation:   c.Generation,
 		At:           t.Now(),
@@ -42,19 +47,22 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Result {
 	}
 	t.PutBoundary(b)
 
-	beginHistory(t, c.LastIndex+1, c.Nonce) // mark where our log may diverge from the lost members' logs
-	if self.Draining {                      // it was moving its mail to other members, but none are left
+	// The recovery appended two entries to the log, which had ended at
+	// c.LastIndex: the voter change and this one. They're in a new Raft term,
+	// so record where it starts. The random nonce distinguishes it from a term
+	// with the same number among the lost members.
+	recordTermStart(t, c.LastIndex+1, c.Nonce)
+	if self.Draining { // it was moving its mail to other members, but none are left
 		queue.StopDrain(&self)
 		t.PutMember(self)
 	}
 	retireLost(t, c.Survivor, c.By, c.Reason)
-	return command.Changed
+	return command.ChangedOne
 }
 
-// retireLost retires every member except survivor, marking them as lost.
 func retireLost(t *tables.Tx, survivor mail.MemberID, by, reason string) {
 	for _, m := range slices.Collect(t.Members()) {
-		if m.ID != survivor && m.Retired == 0 {
+		if m.ID != survivor && m.RetiredAt == 0 {
 			retireMember(t, m, tables.FormerMember{Cause: tables.CauseLost, By: by, Reason: reason})
 		}
 	}

@@ -73,7 +73,7 @@ func TestRevertLimitsLiveCopy(t *testing.T) {
 			v := m.f.View()
 			defer v.Close()
 			d, _ := v.Database("DB2")
-			if got := failover.MissingSince(v.Tables, d, "b", 0, m.now).Through; got != snapshotAt {
+			if got := failover.ResubmitStartFor(v.Tables, d, "b", 0, m.now).Through; got != snapshotAt {
 				t.Errorf("b is considered in sync as of %s, want %s", got, snapshotAt)
 			}
 		})

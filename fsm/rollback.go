@@ -38,5 +38,5 @@ func recordRollback(t *tables.Tx, c command.Rollback) command.Result {
 		b.Rollback.By, b.Rollback.Reason = c.By, c.Reason
 	}
 	t.PutBoundary(b)
-	return command.Changed
+	return command.ChangedOne
 }

@@ -437,8 +437,8 @@ var sentences = []struct {
 		n.newAtSeven()
 		n.want("dump gaps", "m1 of m1 until 1d+07:00:00")
 		for name, lost := range map[string]bool{"A": true, "B": true, "C": false} {
-			if m := n.row(n.ids[name]); (m.LostWith == m1) != lost || !lost && m.Primary != 4 {
-				n.t.Errorf("%s: lost with %v, primary server %v", name, m.LostWith, m.Primary)
+			if m := n.row(n.ids[name]); (m.LostPrimary == m1) != lost || !lost && m.Primary != 4 {
+				n.t.Errorf("%s: lost with %v, primary server %v", name, m.LostPrimary, m.Primary)
 			}
 		}
 	}},

@@ -29,7 +29,7 @@ func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 			w.step()
 			news, present := w.f.TakeScheduled(primary), map[attempt]bool{}
 			v := w.f.View()
-			for _, to := range v.Destinations(primary) {
+			for _, to := range v.QueuedDestinations(primary) {
 				for waiting := range v.Due(primary, to) {
 					a := attempt{to, waiting}
 					present[a] = true

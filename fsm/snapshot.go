@@ -25,9 +25,9 @@ type Snapshots struct {
 	fsm *FSM
 	dir string // holds received snapshots until they're installed
 
-	streams  atomic.Int32 // open streams of the live state
-	created  atomic.Int64 // sinks created so far, for unique IDs
-	received sync.Map     // ID to *raft.SnapshotMeta, for received snapshots not yet opened
+	openStreams atomic.Int32 // streams of the live state being sent; see Persist
+	created     atomic.Int64 // sinks created so far, for unique IDs
+	received    sync.Map     // ID to *raft.SnapshotMeta, for received snapshots not yet opened
 }
 
 // NewSnapshots returns a snapshot store for f that keeps incoming snapshots in
@@ -92,7 +92,7 @@ func (liveSnapshot) Persist(sink raft.SnapshotSink) error {
 		if at, _ := k.store.fsm.Applied(); at < k.meta.Index {
 			return fmt.Errorf("state is at entry %d and has not reached entry %d yet", at, k.meta.Index)
 		}
-		if n := k.store.streams.Load(); n > 0 {
+		if n := k.store.openStreams.Load(); n > 0 {
 			return fmt.Errorf("the state is being sent to %d members", n)
 		}
 	}
@@ -165,7 +165,7 @@ func (k *snapshotSink) Cancel() error {
 }
 
 // Open returns a stream of the live state or of a received snapshot. A received
-// snapshot is only needed for installation, so it can be opened just once.
+// snapshot can be opened just once, for Raft to install it with FSM.Restore.
 func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if id == liveID {
 		return s.openLive()
@@ -182,11 +182,11 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 }
 
 func (s *Snapshots) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
-	s.streams.Add(1) // before opening the view, so the entries that follow it aren't truncated
+	s.openStreams.Add(1) // before opening the view, so the entries that follow it aren't truncated
 	v := s.fsm.View()
 	release := func() {
 		v.Close()
-		s.streams.Add(-1)
+		s.openStreams.Add(-1)
 	}
 	m := snapshotMeta(v)
 	if m == nil {
@@ -195,7 +195,7 @@ func (s *Snapshots) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
 	}
 	m.Size = streamSize(v.Tables) // Raft needs the exact size up front
 	r, w := io.Pipe()
-	s.fsm.streams.Go(func() {
+	s.fsm.streamWriters.Go(func() {
 		defer release()
 		_ = w.CloseWithError(writeStream(w, v.Tables))
 	})

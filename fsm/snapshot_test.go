@@ -88,7 +88,7 @@ func TestLogIsKeptWhileSnapshotIsSent(t *testing.T) {
 	if err := r.Close(); err != nil { // cut off
 		t.Fatal(err)
 	}
-	m.f.streams.Wait()
+	m.f.streamWriters.Wait()
 	if err := take(m, s, index); err != nil {
 		t.Fatal(err)
 	}

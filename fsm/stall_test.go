@@ -56,7 +56,7 @@ func BenchmarkSnapshotStall(b *testing.B) {
 			size, _ := io.Copy(io.Discard, r)
 			b.ReportMetric(float64(size)/(1<<20), "stream-MB")
 			r.Close()
-			m.f.streams.Wait()
+			m.f.streamWriters.Wait()
 		}},
 	} {
 		longest, took, applied := time.Duration(0), time.Duration(0), 0

@@ -25,12 +25,13 @@ const (
 	// minute.
 	maxSilence = 10 * time.Minute
 	// clockJumpDelay is how long a clock jump must persist before the log's
-	// time follows it.
+	// time follows it. Meanwhile, the log's time keeps running from its old
+	// value.
 	clockJumpDelay = time.Hour
 )
 
-// advanceTime moves the state machine's time forward to at. It never moves
-// backward.
+// advanceTime moves the state machine's time, t.At.Time, forward to at, the
+// timestamp of the entry being applied. It never moves backward.
 //
 // A long gap between entries means that the cluster had no quorum, or that the
 // time has followed a clock jump. No deliveries or failovers could happen in
@@ -38,19 +39,19 @@ const (
 //
 //   - A grace period (GraceFrom to GraceUntil), during which mail that was
 //     already queued is retried rather than bounced.
-//   - The gap itself (QuorumLost to QuorumReturned). Delivered mail doesn't
-//     expire while these are set, in case a late failover needs it. See
-//     safetynet.PausedByQuorumLoss.
+//   - The gap itself (QuorumLost to QuorumReturned). This pauses the expiry of
+//     delivered mail, in case a late failover needs it.
+//     safetynet.PausedByQuorumLoss decides when the pause ends.
 func advanceTime(t *tables.Tx, at mail.Time) {
-	was := t.At.Time
-	t.At.Time = max(was, at)
-	if was == 0 || at <= was.Add(maxSilence) {
+	previous := t.At.Time
+	t.At.Time = max(previous, at)
+	if previous == 0 || at <= previous.Add(maxSilence) {
 		return
 	}
 	b, _ := t.Boundary()
 	// If an earlier gap is still on record, keep its start.
 	if b.QuorumReturned == 0 {
-		b.QuorumLost = was
+		b.QuorumLost = previous
 	}
 	b.QuorumReturned = at
 	if at >= b.GraceUntil { // don't extend a current grace period, or repeated outages could postpone bounces forever
@@ -58,13 +59,14 @@ func advanceTime(t *tables.Tx, at mail.Time) {
 	}
 
 	if b.StartedAheadAt != 0 {
-		// We're following clocks that were already far ahead when the members
-		// started. Either the cluster was off for that long or the clocks are
-		// wrong, and we can't tell which. To be safe, give delivered mail a
-		// full hold time and queued mail a full expiration timeout, starting
-		// now.
+		// The clocks were already far ahead when the members started, and we
+		// take this gap to be the log's time catching up with them. Unlike a
+		// jump that a running member saw, this could mean either a long
+		// shutdown or wrong clocks. To be safe, keep delivered mail for a full
+		// hold time (ClockStep pauses expiry) and queued mail for a full
+		// expiration timeout, starting now.
 		p := t.Params()
-		b.ClockStep = tables.ClockStep{Noticed: b.StartedAheadAt, From: was, To: at, PausedUntil: at.Add(p.SafetyNetHoldTime)}
+		b.ClockStep = tables.ClockStep{Noticed: b.StartedAheadAt, From: previous, To: at, PausedUntil: at.Add(p.SafetyNetHoldTime)}
 		b.GraceFrom, b.GraceUntil = at, max(b.GraceUntil, at.Add(p.MessageExpirationTimeout))
 		b.StartedAheadAt = 0
 	}
@@ -73,7 +75,8 @@ func advanceTime(t *tables.Tx, at mail.Time) {
 
 const (
 	// minOutage is the shortest gap reported as an outage in the audit log.
-	// It's longer than an election plus the wait for a tick.
+	// It's longer than an election plus the wait for a tick, the leader's
+	// periodic entry.
 	minOutage = 30 * time.Second
 	// earlyTermEntries is how many entries a new leader may write before it has
 	// compared the members' clocks.
@@ -84,19 +87,22 @@ const (
 // forward early in a term. A new leader resumes from the last entry's timestamp
 // and then catches up with the clocks, so the leap is the time spent without a
 // quorum. Leaps later in a term are clock jumps.
+//
+// It must run before advanceTime, while t.At has this entry's index and term
+// but still the previous entry's time.
 func recordQuorumOutage(t *tables.Tx, at mail.Time) {
-	was := t.At.Time
-	if at.Sub(was) < minOutage || was == 0 {
+	previous := t.At.Time
+	if at.Sub(previous) < minOutage || previous == 0 {
 		return
 	}
 	term, ok := t.Term(t.At.Term)
 	isEarlyInTerm := ok && t.At.Index <= term.Begin+earlyTermEntries
 	if isEarlyInTerm && t.Settings().Boundary.FollowJumpAt == 0 { // a pending clock jump could also explain the leap
-		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryOutage, Count: int(at.Sub(was) / time.Second)})
+		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryOutage, Count: int(at.Sub(previous) / time.Second)})
 	}
 }
 
-// recordClocks acts on the leader's report of whether the members' clocks are
+// trackClockJump acts on the leader's report of whether the members' clocks are
 // far ahead of the log's time. It maintains FollowJumpAt, the time at which the
 // leader may start following such clocks, or zero if no jump is pending:
 //
@@ -107,7 +113,7 @@ func recordQuorumOutage(t *tables.Tx, at mail.Time) {
 //
 // This is stored in the state because members forget about a jump when they
 // restart.
-func recordClocks(t *tables.Tx, clocks command.Clocks) {
+func trackClockJump(t *tables.Tx, clocks command.Clocks) {
 	b := t.Settings().Boundary
 	isWaiting := b.FollowJumpAt != 0
 	switch {
@@ -126,10 +132,11 @@ func recordClocks(t *tables.Tx, clocks command.Clocks) {
 	t.PutBoundary(b)
 }
 
-// LastWork returns the index of the last entry that an idle cluster wouldn't
-// have produced, or zero if this process hasn't applied one. The leader ticks
-// less often while it stays the same.
-func (f *FSM) LastWork() uint64 { return f.lastWork.Load() }
+// LastWorkIndex returns the index of the last entry that an idle cluster
+// wouldn't have produced, or zero if this process hasn't applied one. If the
+// index stops changing and no mail is queued, the leader considers the cluster
+// idle and ticks less often.
+func (f *FSM) LastWorkIndex() uint64 { return f.lastWorkIndex.Load() }
 
 // isRoutine reports whether entries of this kind are proposed even when the
 // cluster is idle.

@@ -44,7 +44,7 @@ func BenchmarkTransfer(b *testing.B) {
 		if err := to.f.Restore(r); err != nil {
 			b.Fatal(err)
 		}
-		m.f.streams.Wait()
+		m.f.streamWriters.Wait()
 		to.close()
 	}
 	b.ReportMetric(float64((cpuTime()-cpu).Microseconds())/float64(b.N)/held, "cpu-us/msg")

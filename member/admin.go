@@ -35,11 +35,11 @@ func (m *Member) openAdmin() {
 		CA:         m.authority,
 		Backup:     m.newSaver(),
 		Repair:     m.repair,
-		Recipients: m.verifier,
+		Recipients: m.recipientVerifier,
 		CatchUp:    m.catchUp,
 		FindMember: m.addresses.Probe,
 		Salvage:    m.queue.Salvage,
-		Inventory:  m.inventories.Read,
+		Inventory:  m.mailboxInventories.Read,
 		Tracking:   m.tracker.SearchAll,
 		Rates:      m.sumRates,
 		TestAlert: func(ctx context.Context, dryRun bool) (api.AlertTest, error) {

@@ -315,7 +315,7 @@ func TestHealingKeepsWhatSalvageNeeds(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if list := old.All(); len(list) != 1 || list[0].Missing {
+	if list := old.All(); len(list) != 1 || list[0].MissingContent {
 		t.Errorf("salvage finds %+v", list)
 	}
 	old.Close()

@@ -8,6 +8,13 @@
 // networks. Neither type makes decisions about messages. They propose commands
 // to the replicated state machine (package fsm) and act on the resulting state.
 //
+// A witness is a member that votes but doesn't accept or deliver mail. It only
+// stores message content when too few other members can.
+//
+// Background tasks are started with Engine.spawn or Engine.work.Go, and the
+// stores stay open until they've returned. Cleanup is registered with
+// Engine.onClose, and runs in reverse order.
+//
 // Start reading at [Start] in member.go, then see engine.go for how the
 // components fit together. Most of the work is done in other packages:
 //

@@ -51,7 +51,7 @@ func TestOthersAcceptAllMailDuringDrain(t *testing.T) {
 		t.Errorf("member %v leads, want %v", leader, drained)
 	}
 	h.propose(command.KindDrain, command.Drain{Member: drained})
-	h.until("the member is drained", func() bool { return h.members[1].fsm.Settings().Member(drained).Drained != 0 })
+	h.until("the member is drained", func() bool { return h.members[1].fsm.Settings().Member(drained).DrainedAt != 0 })
 	sendMore()
 	h.until("another member leads", func() bool {
 		leader, _ := h.members[1].node.Leader()

@@ -20,6 +20,7 @@ import (
 // requests, each of which names a set of mail to redeliver.
 func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 	t := leader.NewTerm(e.node, e.fsm, e.id.Name, term)
+	// The detector tells the leader whether a mailbox server's whole host is down.
 	t.Detector = e.hostDetector
 
 	var tasks sync.WaitGroup
@@ -32,10 +33,10 @@ func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 // Pressure returns this member's most recent back pressure measurement.
 func (e *Engine) Pressure() resubmit.Pressure { return e.pressure.Last() }
 
-// deliveryPressure returns this member's back pressure as it applies to
+// resubmitPressure returns this member's back pressure as it applies to
 // resubmission. It's always zero on a witness, which doesn't deliver mail and
 // has no new content to store when mail is resubmitted.
-func (e *Engine) deliveryPressure() resubmit.Pressure {
+func (e *Engine) resubmitPressure() resubmit.Pressure {
 	if e.isWitness(e.id.ID) {
 		return resubmit.Pressure{}
 	}
@@ -54,13 +55,14 @@ func (e *Engine) countActiveMessages(limit int64) int64 {
 // the reason for it, including the member's name. Other members' levels are
 // taken from their latest reports to the active manager.
 func (e *Engine) boundaryPressure() (resubmit.Level, string) {
+	// The callback supplies the member's name for the reason.
 	level, reason := e.activeManager.Pressure(func(id mail.MemberID) string {
 		if mb := e.fsm.Settings().Member(id); mb != nil {
 			return mb.Name
 		}
 		return id.String()
 	})
-	if p := e.deliveryPressure(); p.Level > level {
+	if p := e.resubmitPressure(); p.Level > level {
 		return p.Level, e.id.Name + ": " + p.Reason()
 	}
 	return level, reason

@@ -23,14 +23,16 @@ import (
 // use if the file has become invalid.
 func (m *Member) openPorts() {
 	m.faults.Update()
-	m.run(m.faults.Run)
+	m.spawn(m.faults.Run)
 	if err := datadir.SaveConfig(&m.cfg); err != nil {
 		m.log.Warn("cannot back up the configuration; the next startup will fail if the file becomes invalid", "error", err)
 	}
 }
 
-// checkFaults tries to open any closed listeners. It returns a description of
-// each listener, file or setting that's broken now or would be after a restart.
+// checkFaults tries to open any closed SMTP and HTTP listeners. It returns a
+// description of each listener, file or setting that's broken now or would be
+// after a restart. It also reports dropped log lines, and mailbox servers that
+// we can't query over IMAP.
 func (m *Member) checkFaults() []string {
 	faults := append(m.smtpPorts.Check(), m.httpListeners.Open()...)
 	if err := m.cfg.Deliver.Check(); err != nil {
@@ -47,7 +49,7 @@ func (m *Member) checkFaults() []string {
 		faults = append(faults, fmt.Sprintf("%v; replace the member: %s", err, replace))
 	}
 	faults = append(faults, logbuffer.Stderr.Faults()...)
-	return append(faults, m.inventories.IMAPFaults()...)
+	return append(faults, m.mailboxInventories.IMAPFaults()...)
 }
 
 // checkIdentity returns an error if any of the files that identify this member
@@ -64,10 +66,12 @@ func (m *Member) checkIdentity() error {
 	return stored.CheckSecret(v.Tables)
 }
 
-// ClosedPorts returns the number of SMTP listeners that couldn't be opened, and
+// FailedPorts returns the number of SMTP listeners that couldn't be opened, and
 // the reason for one of them.
-func (m *Member) ClosedPorts() (reason string, n int) { return m.smtpPorts.Closed() }
+func (m *Member) FailedPorts() (reason string, n int) { return m.smtpPorts.Closed() }
 
-func (m *Member) serveSMTP(l net.Listener, d smtpd.Listener) {
-	m.work.Go(func() { m.logServeError("SMTP", m.smtp.Serve(l, d)) })
+// serveSMTP serves l in the background, with the given settings. m.smtpPorts
+// calls it for each listener that it opens.
+func (m *Member) serveSMTP(l net.Listener, settings smtpd.Listener) {
+	m.work.Go(func() { m.logServeError("SMTP", m.smtp.Serve(l, settings)) })
 }

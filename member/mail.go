@@ -25,27 +25,31 @@ import (
 // filters (milters), and the transports that deliver to mailbox servers and
 // other MTAs.
 
-// openMail starts delivery and creates the SMTP server. Clients get a 421 reply
-// until the member is ready to accept mail.
+// openMail starts delivery and creates the SMTP server. It only registers the
+// SMTP ports, which openPorts opens later. Clients get a 421 reply until the
+// member is ready to accept mail.
 //
-// A witness (a member that's only there to vote) has the same components, but
-// doesn't listen for SMTP or deliver queued mail. It only uses the transports
-// to send alerts.
+// A witness (a member that votes but doesn't accept or deliver mail) has the
+// same components, but no SMTP ports. It only uses the transports to send
+// alerts.
 func (m *Member) openMail() error {
 	out := m.newTransport()
 	m.startVerifier(out)
+	// A Maildir may only be created if its database copy has never passed a
+	// health check. If it goes missing after that, its disk probably isn't
+	// mounted.
 	mayCreate := func(path string) bool { return copies.MayCreateMaildir(m.fsm, path) }
 	m.transports = map[string]deliver.Transport{
 		maildir.Scheme: &maildir.Transport{Host: m.cfg.Hostname, Create: mayCreate},
 	}
 	reader := &inventory.Reader{Login: m.cfg.Deliver.MasterLogin}
-	m.inventories = &copies.Inventories{State: m.fsm, Reader: reader}
-	// Wrap the network transport in two layers. The outer one (inventory)
-	// avoids duplicates by checking over IMAP whether the mailbox already has a
-	// message that's being redelivered. The inner one (callout) double-checks
-	// "unknown recipient" rejections, which a server with a broken user
-	// database gives for everyone.
-	verified := callout.Transport{ProbingTransport: out, Verifier: m.verifier}
+	m.mailboxInventories = &copies.Inventories{State: m.fsm, Reader: reader}
+	// Wrap the network transport in two layers. The outer one avoids duplicates
+	// by taking an inventory: it checks over IMAP whether the mailbox already
+	// has a message that's being redelivered. The inner one (callout)
+	// double-checks "unknown recipient" rejections, which a server with a
+	// broken user database gives for everyone.
+	verified := callout.Transport{ProbingTransport: out, Verifier: m.recipientVerifier}
 	for _, scheme := range remote.Schemes {
 		m.transports[scheme] = inventory.Transport{ProbingTransport: verified, Reader: reader, Now: m.now}
 	}
@@ -68,6 +72,7 @@ func (m *Member) openMail() error {
 		return err
 	}
 	m.closeOnStop("in-flight deliveries file", m.inFlight)
+	// Start delivering in the background.
 	m.Deliver(m.transports, m.node.Lease())
 
 	log := m.log.Named("smtp")
@@ -75,29 +80,31 @@ func (m *Member) openMail() error {
 	if m.id.Witness {
 		settings = new(ingress.Config) // no listeners, filters or users
 	} else {
-		m.run(m.inventories.ProbeIMAP)
+		// Test the IMAP logins periodically, so that a wrong password shows up
+		// before a failover needs an inventory.
+		m.spawn(m.mailboxInventories.ProbeIMAP)
 	}
 	if err := m.openMilters(settings); err != nil {
 		return err
 	}
 	m.users = settings.OpenUsers(log)
 	m.smtp = smtpd.New(smtpd.Config{
-		Users:          m.users,
-		Hostname:       m.cfg.Hostname,
-		DefaultDomain:  m.cfg.SMTP.DefaultDomain,
-		ASCII:          m.cfg.SMTP.ASCIIOnly(),
-		Queue:          m.queue,
-		Directory:      queue.Directory{Queue: m.queue, Verifier: m.verifier},
-		IsOwnAddress:   m.queue.IsOwnAddress,
-		SubaddressUser: m.queue.SubaddressUser,
-		Gate:           m.queue,
-		MaxSize:        func() int64 { return m.fsm.Settings().Params.MessageSizeMax },
-		Limits:         m.cfg.SMTP.Limits.Parsed(),
-		Resolver:       net.DefaultResolver,
-		SpoolDir:       m.cfg.Dir,
-		IsMember:       m.isMemberHost,
-		Rejected:       m.recordRejection,
-		Logger:         log,
+		Users:           m.users,
+		Hostname:        m.cfg.Hostname,
+		DefaultDomain:   m.cfg.SMTP.DefaultDomain,
+		DisableSMTPUTF8: m.cfg.SMTP.ASCIIOnly(),
+		Queue:           m.queue,
+		Directory:       queue.Directory{Queue: m.queue, Verifier: m.recipientVerifier},
+		IsOwnAddress:    m.queue.IsOwnAddress,
+		SubaddressUser:  m.queue.SubaddressUser,
+		Gate:            m.queue,
+		MaxSize:         func() int64 { return m.fsm.Settings().Params.MessageSizeMax },
+		Limits:          m.cfg.SMTP.Limits.Parsed(),
+		Resolver:        net.DefaultResolver,
+		SpoolDir:        m.cfg.Dir,
+		IsMember:        m.isMemberHost,
+		Rejected:        m.recordRejection,
+		Logger:          log,
 	})
 	m.closeOnStop("SMTP", m.smtp)
 	m.smtpPorts = &ingress.Ports{
@@ -126,17 +133,20 @@ func (e *Engine) now() mail.Time {
 }
 
 // startVerifier starts the recipient verifier. It checks that an address exists
-// with a callout: a MAIL and RCPT without a message, sent through out.
+// with a callout: a MAIL and RCPT without a message, sent through out. It only
+// trusts a rejection if the server accepts another recipient: a known one
+// (ControlRecipients), or postmaster if there are none. Results are shared
+// through the replicated state (Share).
 func (m *Member) startVerifier(out *remote.Transport) {
-	m.verifier = callout.New(m.ctx, callout.Config{
-		SendRcpt: out.VerifyRecipient,
-		Lookup:   m.queue.LookupRecipient,
-		Controls: m.queue.FindOtherRecipients,
-		Share:    m.queue.ShareVerifications,
-		Go:       m.work.Go,
-		Logger:   m.log.Named("recipients"),
+	m.recipientVerifier = callout.New(m.ctx, callout.Config{
+		SendRcpt:          out.VerifyRecipient,
+		Lookup:            m.queue.LookupRecipient,
+		ControlRecipients: m.queue.FindOtherRecipients,
+		Share:             m.queue.ShareVerifications,
+		Go:                m.work.Go,
+		Logger:            m.log.Named("recipients"),
 	})
-	m.work.Go(m.verifier.Run)
+	m.work.Go(m.recipientVerifier.Run)
 }
 
 // newTransport returns the SMTP and LMTP transport. It also sets m.resolver.
@@ -161,11 +171,12 @@ func (m *Member) isOwnName(host string) bool {
 	return strings.EqualFold(host, m.cfg.Hostname) || strings.EqualFold(host, m.cfg.Deliver.Hello) || m.isMemberHost(host)
 }
 
-// openMilters creates the configured milters and starts their health checks.
+// openMilters sets m.milters and starts their health checks. On error,
+// m.milters is empty.
 func (m *Member) openMilters(settings *ingress.Config) (err error) {
 	m.milters, err = settings.Filters(m.log)
 	for _, f := range m.milters {
-		m.run(f.RunProbes)
+		m.spawn(f.RunProbes)
 	}
 	return err
 }

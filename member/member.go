@@ -46,7 +46,7 @@ import (
 type Member struct {
 	*Engine
 	started time.Time
-	ready   chan struct{} // see Ready
+	ready   chan struct{}
 
 	reportFailures sync.Map // mail.MemberID to failureStreak, for members that don't send a status report
 
@@ -54,27 +54,28 @@ type Member struct {
 	// peers decides who may connect to the cluster port, and addresses finds
 	// the other members. greeter exchanges a greeting with each of them, to
 	// detect problems such as a disk that was rolled back.
-	peers         *boundary.Peers
-	addresses     *peering.Addresses
-	greeter       *peering.Greeter
+	peers     *boundary.Peers
+	addresses *peering.Addresses
+	greeter   *peering.Greeter
+	// authority issues certificates from the cluster's CA.
 	authority     *boundary.Authority
 	smtp          *smtpd.Server
 	smtpPorts     *ingress.Ports   // SMTP listeners and their certificates
 	httpListeners *admin.Listeners // admin API, health checks and metrics
-	faults        *admin.Faults
-	resolver      *mx.Resolver
-	verifier      *callout.Verifier
-	inventories   *copies.Inventories
-	milters       []*milter.Filter // in configuration order
-	tracker       *tracker.Tracker
-	stopRates     func() // stops the rate recorder and flushes its counts; set by startRates
+	// faults tracks local problems that aren't fatal, such as a port in use.
+	faults             *admin.Faults
+	resolver           *mx.Resolver
+	recipientVerifier  *callout.Verifier
+	mailboxInventories *copies.Inventories
+	milters            []*milter.Filter // in configuration order
+	tracker            *tracker.Tracker
+	stopRates          func() // stops the rate recorder and flushes its counts; set by startRates
 
 	transports map[string]deliver.Transport // keyed by address scheme
 	alerter    *alert.Alerter
 	users      smtpd.Users // nil if authentication isn't configured
 }
 
-// raftShutdownTimeout is how long to wait for Raft to stop.
 const raftShutdownTimeout = 10 * time.Second
 
 // Start opens the data directory and starts a member. When it returns, every
@@ -93,7 +94,7 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 		}
 	}
 
-	m := &Member{Engine: newEngine(c, nil, log, fatal), started: time.Now(), ready: make(chan struct{})}
+	m := &Member{Engine: newEngine(c, nil /* id */, log, fatal), started: time.Now(), ready: make(chan struct{})}
 	m.faults = &admin.Faults{Detect: m.checkFaults, Logger: log}
 	defer func() {
 		if err != nil {
@@ -130,7 +131,7 @@ func (m *Member) openDirectory() error {
 	}
 	m.onClose(unlock)
 
-	m.id, err = datadir.OpenIdentity(m.cfg.Dir)
+	m.id, err = datadir.OpenIdentityForStartup(m.cfg.Dir)
 	if err != nil {
 		return err
 	}
@@ -154,6 +155,7 @@ func (m *Member) openDirectory() error {
 // run until it reads the corrupt data.
 func (m *Member) openStores() error {
 	corruption := m.id.KnownDamage()
+	// Starts includes this start, so above 1 there should already be a log.
 	if corruption == nil && m.id.Starts > 1 && !datadir.HasLog(&m.cfg) {
 		corruption = errors.New("the raft log is missing")
 	}
@@ -162,7 +164,9 @@ func (m *Member) openStores() error {
 			m.log.Warn("cannot repair the log and state right now", "damage", corruption, "reason", err)
 		}
 	}
-	if err := m.id.FinishHealing(&m.cfg, vfs.Default); err != nil { // in case a crash or error interrupted healing
+	// heal normally finishes its own work, but a crash or error may have
+	// interrupted it.
+	if err := m.id.FinishHealing(&m.cfg, vfs.Default); err != nil {
 		return err
 	}
 
@@ -174,9 +178,14 @@ func (m *Member) openStores() error {
 		stores, err = datadir.OpenStores(&m.cfg, m.log, m.fatal)
 	}
 
+	// useStores passes err through if opening failed, and otherwise arranges
+	// for the stores to be closed. The next two cleanups are harmless after a
+	// failure. Cleanups run in reverse order, so we'll wait for the background
+	// tasks, close the tracker (which openTracker opens later), and then close
+	// the stores.
 	err = m.useStores(stores, err)
 	m.onClose(m.closeTracker)
-	m.onClose(m.work.Wait) // wait for background tasks before closing the stores
+	m.onClose(m.work.Wait)
 	return err
 }
 
@@ -248,8 +257,10 @@ func (m *Member) openCluster() (err error) {
 		SnapshotDir: m.cfg.Path("snapshots"),
 		Transport:   raftTransport,
 		Link:        caller,
-		MayVote:     m.greeter.MayVote,
-		Abstains:    m.greeter.Abstains,
+		// MayVote restricts this member's own votes, while Abstains reports
+		// whether another member is withholding its vote.
+		MayVote:  m.greeter.MayVote,
+		Abstains: m.greeter.Abstains,
 		DialContent: func(ctx context.Context, addr string) (net.Conn, error) {
 			return m.addresses.Dial(ctx, addr, port.Content)
 		},
@@ -288,23 +299,29 @@ func peerID(c net.Conn) (mail.MemberID, bool) {
 	return p.Peer().Member, true
 }
 
-// startServices starts the engine's background tasks, followed by those that
-// only a real member runs.
+// startServices starts the engine's background tasks (Engine.Serve), followed
+// by those that only a real member runs. m.spawn is like m.work.Go, but passes
+// m.ctx to the task.
 func (m *Member) startServices() {
 	m.Serve(m.clusterPort.Listener(port.Content))
 	m.work.Go(func() { m.authority.ServeJoins(m.ctx, m.clusterPort.Listener(port.Join)) })
 	m.work.Go(func() { m.peers.DropRemoved(m.ctx, m.clusterPort) })
-	m.run(m.authority.MaintainCertificate)
+	m.spawn(m.authority.MaintainCertificate)
 	m.work.Go(m.publishSettings)
-	m.run(m.restartToHeal)
-	m.runUnlessCorrupt(m.stores.CountDeliveries)
-	m.run(m.scheduleHashComparisons)
+	m.spawn(m.restartToHeal)
+	// Totaling the Safety Net's deliveries scans much of the state, so it's
+	// skipped if the log or state is known to be corrupt.
+	m.spawnUnlessCorrupt(m.stores.CountDeliveries)
+	m.spawn(m.scheduleHashComparisons)
 	m.work.Go(m.awaitReady)
 	m.startRates()
-	m.run(m.alerter.Run)
+	m.spawn(m.alerter.Run)
+	// Evaluate the status regularly, so that it shows how long each problem has lasted.
 	m.work.Go(m.observeStatus)
 	m.work.Go(m.serveRPCs)
 	m.work.Go(func() {
+		// This bootstraps a new cluster after boundary.Init, and otherwise does
+		// nothing.
 		if err := boundary.CompleteInit(m.ctx, m.id, m.node, m.fsm); err != nil && m.ctx.Err() == nil {
 			m.fatal(fmt.Errorf("initialize cluster: %w", err))
 		}
@@ -331,8 +348,6 @@ func (m *Member) awaitReady() {
 	}
 }
 
-// logServeError logs an error returned by the named server, unless the member
-// is shutting down.
 func (m *Member) logServeError(what string, err error) {
 	if err != nil && m.ctx.Err() == nil {
 		m.log.Error("server stopped unexpectedly", "server", what, "error", err)
@@ -367,7 +382,8 @@ func (m *Member) reportMajorityRollback(ctx context.Context, from mail.Time) err
 }
 
 // proposeRollback records in the replicated state that disks were reverted to
-// an older state, either on this member alone or on a majority.
+// an older state, either on one member (if report.Member is set) or on a
+// majority.
 func (m *Member) proposeRollback(ctx context.Context, report command.Rollback) error {
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()

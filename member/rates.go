@@ -11,7 +11,8 @@ import (
 )
 
 // startRates starts recording this member's per-minute mail counts for the
-// console's charts.
+// console's charts. Stop calls m.stopRates while Raft is still running, so that
+// the last counts can be committed.
 func (m *Member) startRates() {
 	recorder := rates.NewRecorder(rates.Config{
 		Now:     m.ratesTime,

@@ -113,7 +113,7 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 			t.Errorf("member %d, %s: got %d, want %d", i, address, got, code)
 		}
 	}
-	if err := h.members[0].verifier.Check(t.Context(), "lmtp://"+server.Addr().String(), "asked.test"); err != nil {
+	if err := h.members[0].recipientVerifier.Check(t.Context(), "lmtp://"+server.Addr().String(), "asked.test"); err != nil {
 		t.Error(err)
 	}
 	wantAfterRetries := func(address string, code int) { // the member replies 450 if the mailbox server is slow
@@ -155,7 +155,7 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 	h.stop(0)
 	m := h.members[1]
 	h.until("the lease is over", func() bool { return !m.node.Lease().Valid() })
-	err := queue.Directory{Queue: m.queue, Verifier: m.verifier}.Verify(h.ctx, mail.Address{Local: "nobody", Domain: "asked.test"}, false, mail.Client{})
+	err := queue.Directory{Queue: m.queue, Verifier: m.recipientVerifier}.Verify(h.ctx, mail.Address{Local: "nobody", Domain: "asked.test"}, false, mail.Client{})
 	if err == nil || err.Error() != reply.DirectoryStale.Reply().String() {
 		t.Errorf("without a quorum: got %v, want %v", err, reply.DirectoryStale.Reply())
 	}

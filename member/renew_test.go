@@ -37,7 +37,7 @@ func (h *testBoundary) ca() *pki.CA {
 // certify replaces a stopped member's certificate with one issued at the given time.
 func (h *testBoundary) certify(i int, ca *pki.CA, made time.Time) (serial string) {
 	h.t.Helper()
-	id, err := datadir.OpenIdentity(h.configs[i].Dir)
+	id, err := datadir.OpenIdentityForStartup(h.configs[i].Dir)
 	if err != nil {
 		h.t.Fatal(err)
 	}

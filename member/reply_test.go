@@ -31,7 +31,7 @@ func TestReplies(t *testing.T) {
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"shadow-redundancy-enabled": "false", "commit-timeout": "5s"}})
 	h.propose(command.KindDrain, command.Drain{Member: m.id.ID})
 	h.until("it is drained", func() bool { return same(m.queue.Ready(), reply.NotAccepting.Reply()) })
-	h.propose(command.KindDrain, command.Drain{Member: m.id.ID, Stop: true})
+	h.propose(command.KindDrain, command.Drain{Member: m.id.ID, Undrain: true})
 	h.ready()
 
 	h.stop(1)

@@ -312,12 +312,12 @@ func TestRecoverOnTheWitnessWaitsForTheLastDisk(t *testing.T) {
 			}
 			h.ready() // the new member votes only after it has found that no running member has the mail
 			h.until("the request has found all mail", func() bool { return request().Scanned })
-			if r := request(); !r.Open() || w.repair.CountLost() > 0 {
+			if r := request(); !r.IsOpen() || w.repair.CountLost() > 0 {
 				t.Fatalf("the request is %s, and %d messages count as lost", r.State, w.repair.CountLost())
 			}
 			h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
 			tt.end(h)
-			h.until("the request ends", func() bool { r := request(); return !r.Open() })
+			h.until("the request ends", func() bool { r := request(); return !r.IsOpen() })
 			if r := request(); r.State != tt.want {
 				t.Errorf("the request is %s, want %s", r.State, tt.want)
 			}

@@ -42,20 +42,20 @@ func (m *Member) memberStatus(destinations []deliver.DestinationStatus) api.Memb
 
 	leader, _ := m.node.Leader()
 	applied, appliedAt := m.fsm.Applied()
-	// The state machine doesn't see every kind of log entry, so Lag also has to
-	// consider Raft's own applied index.
 	last := number("last_log_index")
 	disk := m.content.Stats()
 
 	s := api.MemberStatus{
-		ID:              m.id.ID,
-		Name:            m.cfg.Name,
-		Version:         Version,
-		Role:            report.RaftRole(raft["state"]),
-		Leader:          leader,
-		Term:            number("term"),
-		CommitIndex:     number("commit_index"),
-		AppliedIndex:    applied,
+		ID:           m.id.ID,
+		Name:         m.cfg.Name,
+		Version:      Version,
+		Role:         report.RaftRole(raft["state"]),
+		Leader:       leader,
+		Term:         number("term"),
+		CommitIndex:  number("commit_index"),
+		AppliedIndex: applied,
+		// The state machine doesn't see every kind of log entry, so also
+		// consider Raft's own applied index.
 		Lag:             last - min(last, max(applied, number("applied_index"))),
 		LeaseLeft:       mail.DurationOf(max(m.node.Lease().Remaining(), 0)),
 		DiskFree:        disk.Free,
@@ -72,7 +72,7 @@ func (m *Member) memberStatus(destinations []deliver.DestinationStatus) api.Memb
 		Pressure:        report.Pressure(m.Pressure()),
 		Sessions:        m.smtp.Counts().Open,
 		Uptime:          mail.DurationOf(time.Since(m.started)),
-		Draining:        m.queue.Stopping(),
+		Draining:        m.queue.Stopping(), // shutting down
 		Milters:         report.Milters(m.milters),
 		Unusable:        report.UnusableDestinations(m.fsm, m.id.ID, destinations, m.resolver.FailingSince()),
 		Faults:          m.faults.List(),
@@ -85,15 +85,18 @@ func (m *Member) memberStatus(destinations []deliver.DestinationStatus) api.Memb
 	return s
 }
 
-// reportTimeout is how long to wait for other members' reports.
 const reportTimeout = time.Second
 
 // localReport returns this member's contribution to the cluster status.
 func (m *Member) localReport() api.MemberReport {
-	// Destinations that we can't reach, but that other members are delivering
-	// to for us (a detour), become notices instead of being shown as down.
+	// A destination that we can't reach isn't shown as down if other members
+	// are delivering to it for us (a detour). SplitDetours returns a notice for
+	// it instead. It also adds notices for stalled deliveries and for a restart
+	// loop, in which restarts keep interrupting our deliveries.
 	destinations, notices := report.SplitDetours(m.queue, m.deliverer.Destinations())
 	totals := m.countMail()
+	// A standalone member is one that wasn't started by systemd, which sets
+	// NOTIFY_SOCKET.
 	r := api.MemberReport{
 		Accepted:       totals.Accepted,
 		Delivered:      totals.Delivered,
@@ -103,15 +106,16 @@ func (m *Member) localReport() api.MemberReport {
 		AcceptRate:     m.smtp.Counts().PerSecond,
 		Out:            report.Outflows(destinations, m.resolver.FailingSince()),
 		Shortages:      report.Shortages(m.smtp, m.clusterPort, m.deliverer),
-		VerifyWarnings: m.verifier.Problems(),
+		VerifyWarnings: m.recipientVerifier.Problems(),
 		Unreachable:    m.disconnectedPeers(),
 		Hashes:         statehash.Report(m.fsm),
 	}
 
 	r.Connected = slices.Sorted(maps.Keys(m.connectedPeers()))
-	// The greeter gives a reason if this member isn't voting because its data
-	// is out of date. Either its disk was rolled back or healed, or the cluster
-	// was recovered without it.
+	// The greeter, which compares our data with other members' when they
+	// connect, gives a reason if ours is too old for us to vote. Either our
+	// disk was rolled back, we discarded a corrupt log and state, or the
+	// cluster was recovered without us.
 	reason, _ := m.greeter.Restriction()
 	r.RolledBack = reason != ""
 	if !m.id.Witness {
@@ -120,10 +124,9 @@ func (m *Member) localReport() api.MemberReport {
 		r.Settings.Values, r.Settings.Lists = m.cfg.SMTP.Shared(m.users)
 	}
 
-	// IsFlapping means that several processes in a row died soon after
-	// starting. KeepsRestarting means that the restarts also interrupt
-	// deliveries.
-	if m.inFlight.IsFlapping() && !m.inFlight.KeepsRestarting() { // SplitDetours already reported KeepsRestarting
+	// IsFlapping means that this member's process died soon after starting
+	// several times in a row.
+	if m.inFlight.IsFlapping() && !m.inFlight.InRestartLoop() { // a restart loop already has a notice
 		notices = append(notices, `keeps restarting; run "journalctl -u mailraft" on its host to find out why`)
 	}
 	// If a member is connected but our pings to it fail, something like a
@@ -134,6 +137,7 @@ func (m *Member) localReport() api.MemberReport {
 				"make sure "+peer.Addr+" accepts two new connections per second from each member, each within half a second")
 		}
 	}
+	// Report a corrupt log or state. The suggested fix depends on the number of voters.
 	notices = append(notices, m.id.DescribeDamage(len(m.fsm.Settings().Boundary.Voters))...)
 	diskDelay := m.stores.ContentWrites.Latency()
 	for _, text := range append(notices, report.DegradationNotices(m.queue, diskDelay)...) {
@@ -143,6 +147,8 @@ func (m *Member) localReport() api.MemberReport {
 	r.Refusal = report.RejectionReason(adminHost{m}.Ready(), r.Milters, m.smtpPorts, m.queue, diskDelay)
 	if r.Leader == r.ID {
 		r.LeaderView = report.LeaderView(m.node, m.activeManager)
+		// Resubmit requests are delayed while any member other than a witness
+		// is short of a resource.
 		_, r.LeaderView.RequestDelayReason = m.boundaryPressure()
 	}
 	return r
@@ -161,13 +167,15 @@ func (m *Member) disconnectedPeers() map[mail.MemberID]mail.Duration {
 }
 
 // collectReports returns this member's report along with those of the leader
-// and all connected members. Members that don't respond within reportTimeout
-// are omitted.
+// and every member whose content replication connection is up. Without a lease,
+// it asks all members. Those that don't respond within reportTimeout are
+// omitted.
 func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.MemberReport {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 
 	own := m.localReport()
+	// connectedPeers and peerContacts each return a new map from ID to address.
 	peers := m.connectedPeers()
 	if own.LeaseLeft == 0 { // no lease, so we may be isolated; try everyone to see if mail flows without us
 		peers = m.peerContacts()
@@ -177,7 +185,8 @@ func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.Membe
 	}
 	all, failures := reportMethod.CallAll(ctx, m.caller, peers, link.None{})
 
-	// Track how long each member has been failing to respond.
+	// Track how long each member has been failing to respond. The streak also
+	// ends if we didn't ask the member this time.
 	own.Unanswered = map[mail.MemberID]mail.Duration{}
 	for id := range m.peerContacts() {
 		if failures[id] == nil {

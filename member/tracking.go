@@ -25,7 +25,7 @@ func (m *Member) openTracker() (err error) {
 		MaxSize: m.maxTrackingSize,
 		Shard:   m.ownShard,
 		Peers:   m.trackingPeers,
-		MayCopy: func() bool {
+		MayBackfill: func() bool {
 			// Only copy older records from other members once we know that no
 			// message content is missing, since fetching that takes priority.
 			refill := m.repair.Progress()
@@ -37,7 +37,7 @@ func (m *Member) openTracker() (err error) {
 		return err
 	}
 
-	m.run(m.tracker.Run)
+	m.spawn(m.tracker.Run)
 	return nil
 }
 
@@ -67,7 +67,9 @@ func (m *Member) closeTracker() {
 }
 
 // maxTrackingSize returns the size limit for the tracking records, given their
-// current size. Both are in bytes. It implements tracker.Config.MaxSize.
+// current size. Both are in bytes. The records may use a fixed share of the
+// disk, but must shrink when mail needs the space. It implements
+// tracker.Config.MaxSize.
 func (m *Member) maxTrackingSize(used int64) int64 {
 	total, free := report.DiskTotal(m.cfg.Dir), m.content.Stats().Free
 	if total == api.DiskUnknown || free == api.DiskUnknown {

@@ -16,6 +16,15 @@
 //   - [Driver] also runs on the leader. It advances resubmit requests as fast
 //     as rate limits, new mail and back pressure allow.
 //
+// Each member's finding about a copy is a vote, and a majority of the observers
+// (the running Raft voters, apart from witnesses) makes a [Verdict]. A copy is
+// dead once they've seen it fail for the failover-after setting, and steady
+// once they've seen it work for that long. A failover normally needs a dead
+// active copy and a steady replacement. It can happen early if the active
+// copy's whole host stops answering pings, or was reverted to a snapshot. A
+// copy that responds but seems unable to store mail is a suspect, and is sent a
+// test message to find out.
+//
 // Start with manager.go for failover and driver.go for resubmission. DESIGN.md
 // has the full rules. The package only proposes changes to the replicated
 // state, and keeps nothing that the next leader would need.

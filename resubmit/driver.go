@@ -20,18 +20,19 @@ import (
 // leader, chooses the size and timing of each batch so that the missing mail
 // arrives quickly without delaying new mail.
 //
-// A request scans past deliveries in the Safety Net, and creates a new message
-// for each one that needs to be resubmitted. If the request was created by an
-// activation, it first retries any mail still queued for the database.
+// A request scans the deliveries recorded in the Safety Net, and creates a new
+// message for each one that needs to be resubmitted. If the request was created
+// by an activation, it first retries any mail still queued for the database.
 //
 // A request's next batch must pass three checks:
 //
 //  1. No member is under back pressure from low disk space, low memory or a
 //     long queue. Requests that are still retrying queued mail are exempt.
 //  2. The request hasn't filled its congestion window, which limits how many
-//     resubmitted recipients can be waiting for delivery (see window.go). If
-//     the window is full but no recipient has finished for maxStall, a batch is
-//     sent anyway.
+//     resubmitted recipients can be waiting for delivery. The window shrinks
+//     when batches slow down, since new mail is then being delayed too (see
+//     window.go). If the window is full but no recipient has finished for
+//     maxStall, a batch is sent anyway.
 //  3. Both the cluster-wide rate limit and the request's own limit allow it.
 
 const (
@@ -44,11 +45,9 @@ const (
 	pressureGracePeriod = 2 * maxProbeInterval // time for all members to report their pressure to a new leader
 )
 
-// Request describes an open resubmit request.
-//
-// A message is normally resubmitted by the member that delivered it. Members
-// that do so on its behalf use separate shadow requests, whose counts are
-// included here.
+// Request describes an open resubmit request. Its counts include those of its
+// shadow requests, which track mail resubmitted on behalf of unavailable
+// members.
 type Request struct {
 	ID                  uint64
 	ForActivation       bool // created by an activation, such as a failover
@@ -57,7 +56,7 @@ type Request struct {
 	Suspended           bool
 	SuspendedByPressure bool // suspended by a Driver rather than an administrator
 	Ready               bool // Advance has work to do now
-	RetriesQueued       bool // still retrying the database's queued mail, before it starts resubmitting
+	RetriesQueued       bool // true while it's retrying the database's queued mail, before it starts resubmitting
 	Sent                int  // recipients resubmitted so far
 	Pending             int  // subset of Sent that hasn't been delivered or failed yet
 	Deferred            int  // subset of Pending that the mailbox server has deferred
@@ -68,7 +67,7 @@ func (r *Request) settled() int { return r.Sent - r.Pending }
 
 // Batch is the result of one call to [Requests.Advance].
 type Batch struct {
-	Messages int  // number of messages created
+	Messages int
 	More     bool // the request is ready for another batch
 }
 
@@ -77,8 +76,8 @@ type Batch struct {
 // *mail.Reply error if the state machine rejects the change.
 type Requests interface {
 	// ListOpen returns the open requests and their combined rate limit in
-	// messages per second. The changed channel is closed when a request may
-	// have been added.
+	// messages per second. The changed channel is closed on any change to the
+	// replicated state, which may have added a request.
 	ListOpen() (list []Request, rate int, changed <-chan struct{})
 	// Advance processes a request's next batch, examining at most rows deliveries.
 	Advance(ctx context.Context, id uint64, rows int) (Batch, error)
@@ -89,8 +88,7 @@ type Requests interface {
 
 // Driver advances resubmit requests, one batch at a time, for one Raft term.
 // Requests created by activations go first and helpdesk requests last, with the
-// oldest first in each class. The Driver enforces the rate limits, slows down
-// to avoid delaying new mail, and suspends requests under back pressure.
+// oldest first in each class.
 type Driver struct {
 	requests Requests
 	pressure func() (Level, string)
@@ -98,16 +96,17 @@ type Driver struct {
 
 	started      time.Time
 	totalLimiter rateLimiter // shared by all requests
-	window       window
-	pacers       map[uint64]*pacer // by request ID
+	// The window has one size, which applies to each request separately.
+	window window
+	pacers map[uint64]*pacer // by request ID
 }
 
 // pacer holds the Driver's pacing state for one request.
 type pacer struct {
 	limiter        rateLimiter // only used if the request has its own rate limit
 	stall          *stall      // times how long the window has been full; reset to nil by each batch
-	lastBatchEmpty bool        // the last batch scanned the Safety Net without creating any messages
-	notBefore      time.Time   // earliest next batch; set after a rejection or when the request runs out of work
+	lastBatchEmpty bool        // the last batch created no messages, and was a scan rather than a retry of queued mail
+	notBefore      time.Time   // earliest next batch; set if the state machine rejects one, or there's no more work
 }
 
 // NewDriver returns a Driver for r. The pressure function must return the
@@ -153,6 +152,7 @@ func (d *Driver) runNextBatch(ctx context.Context) (time.Duration, error) {
 		case <-changed:
 		case <-ctx.Done():
 		}
+		// The state changes with every message, so pause before looking again.
 		return idleInterval, nil
 	}
 
@@ -204,7 +204,6 @@ func (d *Driver) applyBackPressure(ctx context.Context, list []Request, level Le
 	return nil
 }
 
-// isRejection reports whether err means that the state machine rejected a proposal.
 func isRejection(err error) bool {
 	_, ok := errors.AsType[*mail.Reply](err)
 	return ok
@@ -260,30 +259,34 @@ func (d *Driver) chooseRequest(list []Request, now time.Time) (*Request, time.Du
 // q, and tracks how long q has been stalled, meaning that its window is full
 // and none of its recipients are finishing.
 //
-// After maxStall it permits a batch anyway, in case the next recipients belong
-// to a database that works, but only up to 2*maxWindow recipients in flight.
-// For each recipient that has settled, one deferred recipient is left out of
-// that count: if mail is getting through, the deferrals are probably just
-// individual mailboxes that are full.
+// After maxStall it permits a batch anyway, since the stalled recipients may be
+// waiting for one database while the next ones belong to another. That stops at
+// 2*maxWindow recipients in flight. For each recipient that has settled, one
+// deferred recipient is left out of that count: if mail is getting through, the
+// deferrals are probably just individual mailboxes that are full.
 func (d *Driver) windowAllows(q *Request, now time.Time) bool {
 	hasRoom := d.window.available(q) > 0
 	settled := q.settled()
 	p := d.pacers[q.ID]
 	if hasRoom || p.stall == nil || p.stall.settled != settled {
-		p.stall = &stall{settled: settled, since: now} // not stalled; restart the timer
+		p.stall = &stall{settled: settled, since: now}
 		return hasRoom
 	}
 	return now.Sub(p.stall.since) >= maxStall && q.Pending-min(q.Deferred, settled) < 2*maxWindow
 }
 
 // advance runs one batch of q, as large as the rate limits and the window
-// allow. If the previous batch was empty, it uses the full batch size to get
-// past deliveries that don't need resubmitting. The limits only apply to
-// messages created, not to deliveries examined.
+// allow. If the previous batch was empty, it uses the full batch size to skip
+// quickly over deliveries that don't need resubmitting. The limits only count
+// messages created, and if such a batch exceeds a rate limit, the next one
+// waits longer.
 func (d *Driver) advance(ctx context.Context, q *Request, now time.Time) error {
 	p := d.pacers[q.ID]
 	rows := maxBatchRows
 	if !p.lastBatchEmpty {
+		// The batch must not be empty. The limiters always allow at least 1,
+		// but the window is full if q has stalled, so allow minWindow
+		// regardless.
 		rows = min(rows, d.totalLimiter.available(), max(d.window.available(q), minWindow))
 		if q.Rate > 0 {
 			rows = min(rows, p.limiter.available())
@@ -293,7 +296,7 @@ func (d *Driver) advance(ctx context.Context, q *Request, now time.Time) error {
 	start := time.Now()
 	p.stall = nil
 	batch, err := d.requests.Advance(ctx, q.ID, rows)
-	d.window.recordBatch(time.Since(start), time.Now())
+	d.window.adjustForLatency(time.Since(start), time.Now())
 	if isRejection(err) { // for example, the request has just ended
 		d.log.Debug("resubmit batch rejected", "request", q.ID, "error", err)
 		p.notBefore = now.Add(maxBackoff)

@@ -10,7 +10,7 @@ import "time"
 // created after running it, so the balance can go negative.
 type rateLimiter struct {
 	tokens     float64 // one per message
-	rate       int     // messages per second
+	rate       int     // messages per second; positive once refill has been called
 	lastRefill time.Time
 }
 
@@ -28,7 +28,7 @@ func (l *rateLimiter) refill(now time.Time, rate int) {
 
 // delay returns how long to wait before the next batch. Each batch costs a Raft
 // log entry, so we avoid tiny ones by waiting for 1/20 of a second's worth of
-// tokens, or enough for a full batch if that's fewer.
+// tokens, or enough for a full batch (maxBatchRows) if that's fewer.
 func (l *rateLimiter) delay() time.Duration {
 	need := float64(min(max(l.rate/20, 1), maxBatchRows))
 	if l.tokens >= need || l.rate <= 0 {

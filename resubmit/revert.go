@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// replaceReverted handles an active server whose disk was reverted to an older
+// planRevertFailover handles an active server whose disk was reverted to an older
 // snapshot, such as a VM snapshot. That server passes every probe, but its
 // mailboxes are out of date. The result is an activation that moves users to a
 // passive copy, or nil if none is needed or possible. m.mu must be held.
@@ -17,7 +17,7 @@ import (
 // its vote. So it's also enough if one member finds the copy steady and none
 // reports a failure. We still wait for that one vote, because the passive
 // server may have been reverted at the same time and needs a chance to say so.
-func (m *Manager) replaceReverted(s *State, d *Database, now time.Time) *Activation {
+func (m *Manager) planRevertFailover(s *State, d *Database, now time.Time) *Activation {
 	for _, c := range d.Copies {
 		// CanReplaceReverted is only set if the active server was reverted.
 		if !c.CanReplaceReverted || d.Suspended || c.Suspended || c.IsHostSilent {

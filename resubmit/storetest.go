@@ -52,8 +52,10 @@ func (t Target) testKey() testKey {
 	return testKey{database: t.Database, addr: t.Addr, mailbox: t.TestMailbox}
 }
 
-// setSuspects records the databases whose active copy the leader wants tested,
-// and wakes Run if the list has changed.
+// setSuspects records the databases whose active copy the leader wants tested.
+// If the list has changed, it wakes Run to report to the leader early. The
+// leader drops a database from the list once a member reports a stored or
+// inconclusive test, but not after a rejected one.
 func (w *Watch) setSuspects(databases []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -108,7 +110,8 @@ func (w *Watch) updateTests(ctx context.Context) {
 
 // testUntilStored sends test messages until the copy stores one or ctx is
 // canceled. The wait between them starts at the probe interval, and grows to an
-// eighth of the time spent testing so far, up to maxTestRetryInterval.
+// eighth of the time spent testing so far, up to maxTestRetryInterval. After a
+// success, the result stands until updateTests discards the test.
 func (w *Watch) testUntilStored(ctx context.Context, t Target, test *storeTest) {
 	for start := time.Now(); ctx.Err() == nil; {
 		w.mu.Lock()
@@ -170,6 +173,8 @@ func (w *Watch) addTestResult(f *Finding, t Target, activeTest *storeTest) {
 	hasFailed := t.Active && test.result == TestRejected
 	hasNotRecovered := t.NeedsTest && test.result != TestStored
 	if hasFailed || hasNotRecovered {
+		// Unwritable means reachable but not storing mail, and For is how long
+		// that has lasted.
 		f.Healthy = false
 		f.Unwritable = true
 		f.For = mail.DurationOf(time.Since(test.since))

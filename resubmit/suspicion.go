@@ -22,8 +22,10 @@ import (
 //
 //   - Testing. The database is listed in Suspects, which tells the members to
 //     send test messages. It's removed once a member reports that its message
-//     was stored or that the test was inconclusive. Starting a test also starts
-//     a backoff, which delays the next one.
+//     was stored or that the test was inconclusive, for example because the
+//     test mailbox is full. Until then, testing continues, even if the copy
+//     stores other mail. Starting a test also starts a backoff, which delays
+//     the next one.
 //   - Warning the administrator. If the rejection was temporary, or the test
 //     message is rejected too, a Suspicion is shown in the status report.
 //     Permanent rejections alone don't produce one, since they may come from a
@@ -43,7 +45,7 @@ type Suspicion struct {
 	Since            mail.Time // when the suspicion arose; zero if there is none
 	Text             string    // the most recent temporary rejection, or else a member's probe or test error
 	SeveralMailboxes bool      // mail was deferred for more than one mailbox
-	TestRejected     bool      // a majority of the members report that the copy rejects the test message
+	TestRejected     bool      // a majority of the observers find the copy reachable but unable to store the test message
 }
 
 // storageCheck is the leader's record of whether a database's active copy is
@@ -58,9 +60,8 @@ type storageCheck struct {
 	oneMailbox, manyMailboxes testBackoff
 }
 
-// testBackoff enforces an exponentially growing delay between tests.
 type testBackoff struct {
-	last  time.Time // when the last test started
+	last  time.Time // when the last test started; zero before the first
 	delay time.Duration
 }
 
@@ -96,8 +97,9 @@ func (m *Manager) updateStorageCheck(s *State, d *Database) {
 		m.storageChecks[d.Name] = check
 	}
 
-	// Collect the signs from all current votes. A stored test message counts as
-	// a successful delivery.
+	// Collect the signs from all votes that are recent and refer to the copy's
+	// present address. A stored test message counts as a successful delivery.
+	// Members clear v.Test once they stop testing.
 	var signs []mail.StorageSign
 	for _, v := range m.votes[copyKey{database: d.Name, copy: d.Active}] {
 		if !v.isCurrent(s, active, now) {
@@ -115,9 +117,8 @@ func (m *Manager) updateStorageCheck(s *State, d *Database) {
 	tally := m.countVotes(s, d.Name, active, now)
 	check.TestRejected = tally.unwritable
 	hasRejections := check.applySigns(signs, s.Now)
-	check.Text = cmp.Or(check.Text, tally.text)
+	check.Text = cmp.Or(check.Text, tally.failureText)
 
-	// Start a test if there are rejections and the backoff has expired.
 	backoff := &check.oneMailbox
 	if check.SeveralMailboxes {
 		backoff = &check.manyMailboxes
@@ -127,8 +128,9 @@ func (m *Manager) updateStorageCheck(s *State, d *Database) {
 	}
 }
 
-// applySigns updates the suspicion from the members' recent deliveries. It
-// raises one if the copy has deferred mail (rejected it temporarily) or is
+// applySigns recomputes the suspicion from signs, which includes those seen by
+// earlier calls for as long as the members keep reporting them. It raises a
+// suspicion if the copy has deferred mail (rejected it temporarily) or is
 // rejecting the test message, and clears it otherwise. It reports whether the
 // copy has rejected any mail, even permanently, since it last stored a message.
 func (check *storageCheck) applySigns(signs []mail.StorageSign, now mail.Time) (hasRejections bool) {

@@ -22,8 +22,11 @@ import (
 //
 // A probe only checks the connection, so it can't detect a server that responds
 // but can't store mail. To cover that case, a finding also carries the outcome
-// of this member's recent deliveries, and the result of a test message if the
-// leader requested one (see storetest.go).
+// of this member's recent deliveries, and the result of any test message (see
+// storetest.go). We test an active copy when the leader asks us to. While it's
+// rejecting the test, we also test the passive copies that could replace it. A
+// copy that was declared dead for not storing mail is tested until it stores a
+// message again.
 
 const (
 	minProbeInterval = time.Second
@@ -50,8 +53,9 @@ func ProbeTimeout(failoverAfter time.Duration) time.Duration { return 2 * ProbeI
 type Target struct {
 	Database, Copy string
 	Addr           string
-	Active         bool
-	TestMailbox    string // recipient of test messages; if empty, none are sent
+	// Active is set for the copy that currently receives the database's mail.
+	Active      bool
+	TestMailbox string // recipient of test messages; if empty, none are sent
 	// NeedsTest is set if the copy was declared dead for not storing mail. It
 	// stays unhealthy until it stores a test message.
 	NeedsTest bool
@@ -67,9 +71,13 @@ type Finding struct {
 	For      mail.Duration `json:"for"`            // how long the copy has continuously been in this state
 	Text     string        `json:"text,omitempty"` // error from the last probe or test message
 
-	Unwritable bool               `json:"stores_nothing,omitempty"` // reachable, but unhealthy because it hasn't stored a test message
-	Test       TestResult         `json:"test,omitempty"`
-	Signs      []mail.StorageSign `json:"signs,omitempty"`
+	Unwritable bool `json:"stores_nothing,omitempty"` // reachable, but unhealthy because it hasn't stored a test message
+	// Test says whether a test message was stored, rejected or inconclusive.
+	// It's empty if there's no result to report.
+	Test TestResult `json:"test,omitempty"`
+	// Signs is Target.Signs. It's omitted if the probe failed or the report
+	// would exceed maxTextsPerReport.
+	Signs []mail.StorageSign `json:"signs,omitempty"`
 }
 
 // Watch probes every database copy from this member and reports its findings to
@@ -134,7 +142,7 @@ func (w *Watch) Run(ctx context.Context) {
 		w.sendFindings(ctx, interval)
 		select {
 		case <-time.After(max(interval-time.Since(start), minProbeInterval/10)):
-		case <-w.sendNow: // something changed, so report early
+		case <-w.sendNow:
 		case <-ctx.Done():
 		}
 	}
@@ -183,7 +191,6 @@ func (w *Watch) sendFindings(ctx context.Context, timeout time.Duration) {
 	}
 }
 
-// probeLoop probes one address until ctx is canceled.
 func (w *Watch) probeLoop(ctx context.Context, p *prober) {
 	failed := false // the previous probe failed
 	for ctx.Err() == nil {
@@ -284,6 +291,8 @@ func (w *Watch) Findings() []Finding {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
+	// A passive copy's test result is only reported while its database's active
+	// copy is rejecting test messages, so find those databases first.
 	rejected := w.rejectedTests()
 	texts := 0
 	findings := []Finding{}
@@ -303,6 +312,7 @@ func (w *Watch) Findings() []Finding {
 		}
 		if p.healthy {
 			f.Signs = t.Signs
+			// This clears f.Healthy if the copy responds but isn't storing mail.
 			w.addTestResult(&f, t, rejected[t.Database])
 		}
 

@@ -42,14 +42,14 @@ func TestSlowBatchesShrinkTheWindow(t *testing.T) {
 func TestWindowAdaptsToASlowerDisk(t *testing.T) {
 	w, now := window{size: minWindow}, time.Now()
 	for range 10_000 {
-		w.recordBatch(5*time.Millisecond, now)
+		w.adjustForLatency(5*time.Millisecond, now)
 		now = now.Add(10 * time.Millisecond)
 	}
 	if w.size != maxWindow {
 		t.Errorf("the window is %d on a fast disk", w.size)
 	}
 	for range 10_000 {
-		w.recordBatch(100*time.Millisecond, now)
+		w.adjustForLatency(100*time.Millisecond, now)
 		now = now.Add(100 * time.Millisecond)
 	}
 	if w.size != maxWindow {

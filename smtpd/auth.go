@@ -50,7 +50,6 @@ func (p *AuthPolicy) UnmarshalText(b []byte) error {
 }
 
 const (
-	// authTimeout limits how long a password check can take.
 	authTimeout = 20 * time.Second
 	// maxSessionAuthFailures is the number of failed logins that closes a session.
 	maxSessionAuthFailures = 3
@@ -120,8 +119,10 @@ func (x *loginServer) Next(response []byte) (challenge []byte, done bool, err er
 //     these, the reply also closes the connection.
 func (s *Server) authenticate(cl *client, name, password string) error {
 	// Failures are counted both per client (an IPv4 address or IPv6 /64) and
-	// for the surrounding network (a /24 or /48).
-	network := customerNetwork(cl.ip)
+	// for the surrounding network (a /24 or /48). A user who recently logged in
+	// from this address is counted separately, so that others' guesses can't
+	// lock them out.
+	network := surroundingNetwork(cl.ip)
 	attempt, ok := s.authThrottle.startAttempt(cl.limitKey.String(), network.String(), name, time.Now())
 	if !ok {
 		s.stats.countAuth(authLimited)
@@ -151,8 +152,8 @@ func (s *Server) authenticate(cl *client, name, password string) error {
 		return reply.AuthUnavailable.Reply()
 	}
 
-	// The credentials are wrong. startAttempt has already counted the failure
-	// in the throttle.
+	// The credentials are wrong. startAttempt has already counted the failure,
+	// and chosen a delayFactor that grows with the number of recent failures.
 	s.stats.countAuth(authDenied)
 	s.log.Info("authentication failed", "session", cl.sessionID, "remote", cl.ipText, "user", mail.CleanText(name, maxNameLength))
 	await.Sleep(s.ctx, time.Duration(attempt.delayFactor)*s.cfg.AuthFailureDelay)
@@ -163,11 +164,11 @@ func (s *Server) authenticate(cl *client, name, password string) error {
 	return reply.AuthDenied.Reply()
 }
 
-// maySendAs reports whether u may use address as the envelope sender. It must
+// accountAllowsSender reports whether u may use address as the envelope sender. It must
 // be the user's own address or match an entry in u.Senders, which can be an
 // address, "@domain" or "*". Matching is case-insensitive. domain is used to
 // qualify a bare username.
-func maySendAs(u *users.User, address, domain string) bool {
+func accountAllowsSender(u *users.User, address, domain string) bool {
 	own := addressOf(u, domain)
 	isSame := func(s string) bool { return strings.EqualFold(mail.NormalizeAddress(s), address) }
 	at := strings.LastIndexByte(address, '@') // a quoted local part can also contain "@"
@@ -177,10 +178,10 @@ func maySendAs(u *users.User, address, domain string) bool {
 	})
 }
 
-// isOwnAddress reports whether the cluster's recipient directory lists sender
-// as one of u's addresses, such as an alias. It covers addresses that maySendAs
+// directoryAllowsSender reports whether the cluster's recipient directory lists sender
+// as one of u's addresses, such as an alias. It covers addresses that accountAllowsSender
 // doesn't know about, since that only looks at the user's account.
-func (s *Server) isOwnAddress(u *users.User, sender mail.Address) bool {
+func (s *Server) directoryAllowsSender(u *users.User, sender mail.Address) bool {
 	own, err := mail.ParseAddress(addressOf(u, s.cfg.DefaultDomain))
 	return err == nil && s.cfg.IsOwnAddress(own, sender)
 }

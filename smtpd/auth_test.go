@@ -249,7 +249,7 @@ func TestMaySendAs(t *testing.T) {
 		`"a@b"@lists.example.test`: true, "bob@example.test": false, "x@sub.lists.example.test": false, "x@alists.example.test": false,
 		"@lists.example.test": true, `"x@lists.example.test"@evil.example`: false, "lists.example.test": false,
 	} {
-		if got := maySendAs(&anna, address, "example.org"); got != want {
+		if got := accountAllowsSender(&anna, address, "example.org"); got != want {
 			t.Errorf("anna as %s: got %t, want %t", address, got, want)
 		}
 	}
@@ -263,7 +263,7 @@ func TestMaySendAs(t *testing.T) {
 		{users.User{Name: "x", Senders: []string{"a.@example.test"}}, `"A."@example.test`, true},
 		{users.User{Name: "root", Senders: []string{"*"}}, "any@where.example", true},
 	} {
-		if got := maySendAs(&c.user, c.address, "example.org"); got != c.want {
+		if got := accountAllowsSender(&c.user, c.address, "example.org"); got != c.want {
 			t.Errorf("%s as %s: got %t, want %t", c.user.Name, c.address, got, c.want)
 		}
 	}

@@ -92,7 +92,7 @@ func clientOf(c *wire.Conn) *client {
 // if the Gate reports that this member can't currently accept mail.
 func (s *Server) checkReady() error {
 	if s.draining.Err() != nil {
-		return reply.Stopping.Reply()
+		return reply.ClosingSessions.Reply()
 	}
 	return s.cfg.Gate.Ready()
 }

@@ -45,7 +45,7 @@ func readRecipientDSN(opts *smtp.RcptOptions) (params mail.DSNParams, err error)
 		}
 	}
 	if opts.OriginalRecipient != "" {
-		params.Original = strings.ToLower(string(opts.OriginalRecipientType)) + ";" + opts.OriginalRecipient
+		params.ORCPT = strings.ToLower(string(opts.OriginalRecipientType)) + ";" + opts.OriginalRecipient
 	}
 	return params, nil
 }

@@ -157,8 +157,9 @@ func (s *session) checkAddedRecipient(ctx context.Context, env *mail.Envelope, a
 	case addr.UTF8() && !env.UTF8:
 		return reply.UTF8NotRequested.Reply()
 	}
-	// Pass true for relay, since milters may add recipients in any domain.
-	return s.srv.cfg.Directory.Verify(ctx, addr, true, s.tx.chargedTo)
+	// Milters may add recipients in any domain. The lookup counts toward the
+	// client's share of recipient lookups.
+	return s.srv.cfg.Directory.Verify(ctx, addr, true /* relay */, s.tx.chargedTo)
 }
 
 // discardMessage counts and logs a message that a milter has discarded. by is

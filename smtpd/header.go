@@ -27,11 +27,13 @@ type headerParser struct {
 	fields   mail.Fields
 	hops     int                    // number of Received fields
 	isMember func(host string) bool // reports whether host is a cluster member; may be nil
-	ownHops  int                    // number of Received fields added by cluster members
+	ownHops  int                    // those added by cluster members, for Limits.MaxOwnHops
 	// header8Bit is set if a field's value contains non-ASCII bytes. Fields
 	// that will be removed don't count.
 	header8Bit bool
 
+	// scan splits the message into parts. Whoever creates the parser sets
+	// scan.Omit to the result of omittedFields.
 	scan         mail.FieldScanner
 	omittedBytes int64 // total size in bytes of the fields that the overlay will remove
 
@@ -58,7 +60,7 @@ func (h *headerParser) finish() {
 
 // addPart processes one part returned by the scanner. A field arrives as a
 // PartField that starts with its name, followed by any number of PartMore parts
-// with the rest of its value.
+// with the rest of its value. PartNone means that the scanner needs more input.
 func (h *headerParser) addPart(kind mail.FieldPart, part []byte) {
 	switch kind {
 	case mail.PartNone:
@@ -84,13 +86,12 @@ func (h *headerParser) addPart(kind mail.FieldPart, part []byte) {
 }
 
 // overlay returns the header changes to apply whenever the stored message is
-// read, or nil if none are needed. The overlay removes the fields listed by
-// omittedFields, and prepends addedFields, which must be complete
-// CRLF-terminated fields.
+// read, or nil if none are needed. The overlay removes the fields in scan.Omit,
+// and prepends addedFields, which must be complete CRLF-terminated fields.
 //
-// If the message has no blank line between its header and body
-// (scan.Unseparated), the overlay also inserts one. Otherwise, prepending a
-// field would turn the body text into part of the header.
+// Applying any overlay, even an empty one, also inserts the blank line between
+// the header and body if it's missing (scan.Unseparated). Otherwise, prepending
+// a field would turn the body text into part of the header.
 func (h *headerParser) overlay(addedFields string) *mail.Overlay {
 	if !h.scan.Unseparated && h.omittedBytes == 0 && addedFields == "" {
 		return nil

@@ -71,9 +71,9 @@ func newRates(l Limits) rates {
 	}
 }
 
-// customerNetwork returns the block around addr that an ISP might assign to a
+// surroundingNetwork returns the block around addr that an ISP might assign to a
 // single customer: an IPv4 /24 or IPv6 /48.
-func customerNetwork(addr netip.Addr) netip.Prefix { return networkOf(addr, 24, 48) }
+func surroundingNetwork(addr netip.Addr) netip.Prefix { return networkOf(addr, 24, 48) }
 
 // clientNetwork returns the key for per-client limits: an IPv4 address or an
 // IPv6 /64. A single host usually controls a whole /64.
@@ -123,7 +123,7 @@ func (s *Server) acquireSlot(c *wire.Conn, known bool) bool {
 	if !known {
 		// A slow connection is evicted sooner if its network holds many slots.
 		// This is a no-op if Slot is nil.
-		c.Slot.SetNetwork(customerNetwork(ipAddress(c.RemoteAddr())))
+		c.Slot.SetNetwork(surroundingNetwork(ipAddress(c.RemoteAddr())))
 	}
 	return c.Slot != nil
 }

@@ -28,8 +28,8 @@ type Listener struct {
 	Certificate func() *tls.Config
 
 	// RelayNetworks lists networks whose clients may relay to other domains
-	// without authenticating. Including an untrusted host makes the server an
-	// open relay for it.
+	// without authenticating, and may use XFORWARD. Including an untrusted host
+	// makes the server an open relay for it.
 	RelayNetworks []netip.Prefix
 
 	// RelayClient reports whether a client's TLS certificate allows it to
@@ -46,7 +46,10 @@ type Listener struct {
 	ProxyFrom []netip.Prefix
 }
 
-// Role specifies what a listener is used for.
+// Role specifies what a listener is used for. Clients of any role but MX may
+// use the connection slots reserved for our own users and servers. The role
+// grants nothing else; relaying, TLS and authentication depend on Listener's
+// other fields.
 type Role int
 
 // Listener roles.
@@ -119,7 +122,6 @@ func (cl *client) mayRelay(c *wire.Conn) bool {
 	return containsAddr(cl.listener.RelayNetworks, c.RemoteAddr())
 }
 
-// containsAddr reports whether addr's IP address is in any of the networks.
 func containsAddr(networks []netip.Prefix, addr net.Addr) bool {
 	a := ipAddress(addr) // zero for a non-IP address, which matches nothing
 	return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) })
@@ -155,7 +157,7 @@ func (s *Server) wireConfig(port Listener, local net.Addr) wire.Config {
 	cfg := wire.Config{
 		Domain:            s.cfg.Hostname,
 		DefaultDomain:     s.cfg.DefaultDomain,
-		DisableSMTPUTF8:   s.cfg.ASCII,
+		DisableSMTPUTF8:   s.cfg.DisableSMTPUTF8,
 		MaxSize:           s.cfg.MaxSize,
 		Draining:          s.draining,
 		Closing:           s.ctx,

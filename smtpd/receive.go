@@ -20,7 +20,7 @@ import (
 // committed it or a mail filter has deliberately discarded it.
 
 // Data implements smtp.Session, for both DATA and BDAT. It ignores go-smtp's
-// reader and gets the content from package wire instead.
+// reader and gets the content from package wire (s.conn.Begin) instead.
 func (s *session) Data(io.Reader) error {
 	resp, err := s.receiveMessage(s.conn.Begin())
 	if err != nil {
@@ -45,7 +45,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		return nil, fmt.Errorf("start upload to the queue: %w", err)
 	}
 	shouldAbort := true
-	defer func() { // deferred so that it also covers panics
+	defer func() {
 		if shouldAbort {
 			upload.Abort()
 		}
@@ -88,6 +88,9 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		return nil, fmt.Errorf("apply mail filter changes to the envelope: %w", err)
 	}
 	if verdict.Discarded != "" || !hasRecipients {
+		// verdict.Discarded names the filter that discarded the message. Use
+		// the client's original envelope, since the filters may have removed
+		// every recipient.
 		by := cmp.Or(verdict.Discarded, "all recipients removed")
 		return s.discardMessage(s.tx.copyEnvelope(), arriving.fields, by, m.Size()), nil
 	}
@@ -101,8 +104,9 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		addedFields = nil // already included in the filtered content
 	}
 
-	// Uploaded content is never modified. Header fields to add or remove go in
-	// an overlay, which is applied whenever the message is read.
+	// Uploaded content is never modified. The header fields to add, and those
+	// to strip, such as Return-Path, go in an overlay, which is applied
+	// whenever the message is read.
 	submission.Fields = stored.fields
 	submission.Overlay = stored.overlay(strings.Join(addedFields, ""))
 	dropUnusedExtensions(&submission.Envelope, stored.header8Bit, stored.message8Bit)
@@ -165,15 +169,15 @@ func (s *session) logReceived(id mail.ID, sub mail.Submission, more ...any) {
 	s.srv.log.Info("received", args...)
 }
 
-// chargedSpool writes a message to the filters' spool, and has the upload count
-// the bytes toward the client's share of disk space. Otherwise a client could
-// fill the disk with messages that it never finishes.
+// chargedSpool writes a message to the filters' spool. If the upload limits
+// each client's share of disk space (it's a Charger), the spooled bytes count
+// toward that share. Without this, a client could fill the disk with messages
+// that it never finishes.
 type chargedSpool struct {
 	filter io.Writer
 	upload Upload
 }
 
-// Write implements io.Writer.
 func (c chargedSpool) Write(p []byte) (int, error) {
 	if charger, ok := c.upload.(Charger); ok {
 		if err := charger.Charge(len(p)); err != nil {
@@ -197,8 +201,9 @@ func (s *session) newInspector(next io.Writer) *inspector {
 	return &inspector{headerParser: head, next: next, limits: &s.srv.cfg.Limits}
 }
 
-// Write implements io.Writer. It rejects the message if it has too many
-// Received fields, which indicates a mail loop.
+// Write implements io.Writer. It rejects the message as a mail loop if it has
+// too many Received fields, either in total (hops) or from this cluster's
+// members (ownHops).
 func (in *inspector) Write(p []byte) (int, error) {
 	in.message8Bit = in.message8Bit || has8Bit(p)
 	in.feed(p)

@@ -216,7 +216,7 @@ func parameters(env mail.Envelope) string {
 	}
 	out := " {" + strings.TrimSpace(env.EnvelopeID+" "+env.Return.String())
 	for _, a := range env.DSNParams {
-		out += strings.TrimRight("; "+strings.TrimSpace(a.Notify.String()+" "+a.Original), " ")
+		out += strings.TrimRight("; "+strings.TrimSpace(a.Notify.String()+" "+a.ORCPT), " ")
 	}
 	return out + "}"
 }
@@ -264,7 +264,7 @@ func (s *script) setting(arg string) (err error) {
 	case "proxy-from":
 		s.proxies = []netip.Prefix{netip.MustParsePrefix(value)}
 	case "ascii":
-		s.cfg.ASCII = true
+		s.cfg.DisableSMTPUTF8 = true
 	case "certificate-lost":
 		s.lost = true
 	default:

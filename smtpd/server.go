@@ -62,11 +62,11 @@ type Gate interface {
 	Ready() error
 }
 
-// Config configures a Server.
+// Config configures a Server. Its function fields are required unless noted otherwise.
 type Config struct {
-	Hostname      string // this server's name in replies and Received headers
-	DefaultDomain string // appended to unqualified addresses such as <postmaster>; defaults to Hostname
-	ASCII         bool   // don't offer SMTPUTF8 (RFC 6531)
+	Hostname        string // this server's name in replies and Received headers
+	DefaultDomain   string // appended to unqualified addresses such as <postmaster>; defaults to Hostname
+	DisableSMTPUTF8 bool   // don't offer SMTPUTF8 (RFC 6531)
 
 	Queue     Queue
 	Directory Directory
@@ -155,7 +155,7 @@ func New(cfg Config) *Server {
 	s.smtp = smtp.NewServer(smtp.BackendFunc(s.newSession))
 	s.smtp.Domain = cfg.Hostname
 	s.smtp.MaxLineLength = 0     // go-smtp would apply this to messages too; package wire limits commands
-	s.smtp.EnableSMTPUTF8 = true // always parse the parameter; parseSender rejects it if cfg.ASCII is set
+	s.smtp.EnableSMTPUTF8 = true // always parse the parameter; parseSender enforces cfg.DisableSMTPUTF8
 	s.smtp.EnableDSN = true
 	// go-smtp only logs panics and Accept errors, so use the error level.
 	s.smtp.ErrorLog = s.log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Error})

@@ -242,7 +242,7 @@ func TestDrain(t *testing.T) {
 	<-q.committing
 	drained := make(chan error, 1)
 	go func() { drained <- s.Drain(context.Background()) }()
-	idle.want(reply.Stopping.Reply().String(), "!closed")
+	idle.want(reply.ClosingSessions.Reply().String(), "!closed")
 	greeted.want("421 4.3.2", "!closed")
 	dialRaw(t, addr).want("421 4.3.2", "!closed")
 	close(q.hold)

@@ -23,21 +23,21 @@ type session struct {
 	conn       *wire.Conn
 	client     *client
 	helo       func() string   // returns the client's EHLO or HELO name
-	filter     *milter.Session // mail filters (milters); nil before the first MAIL, or if the listener has none
+	filter     *milter.Session // mail filters (milters); nil, which acts as no filters, until MAIL or if there are none
 	hostLookup *nameLookup     // background reverse DNS lookup of the client
-	tx         *transaction    // nil outside a transaction
+	tx         *transaction    // nil outside a transaction; go-smtp only allows RCPT and DATA inside one
 }
 
 // transaction holds the state of one mail transaction, starting at MAIL.
 type transaction struct {
-	env           mail.Envelope
-	chargedTo     mail.Client // whose share of disk space and recipient lookups this uses
-	isForwarded   bool        // the client used XFORWARD: it's a mail server that has already accepted the message
-	xforwardAttrs mail.Forwarded
-	accepted      map[string]bool // set of accepted recipients
-	subaddresses  map[string]int  // accepted subaddresses per user; see countSubaddress
-	rcptCount     int             // RCPT commands, including rejected ones
-	memory        int64           // bytes that its recipients have added to Server.recipientBytes
+	env            mail.Envelope
+	chargedTo      mail.Client // whose share of disk space and recipient lookups this uses
+	isForwarded    bool        // the client used XFORWARD: it's a mail server that has already accepted the message
+	originalClient mail.Forwarded
+	accepted       map[string]bool // set of accepted recipients
+	subaddresses   map[string]int  // accepted subaddresses per user; see countSubaddress
+	rcptCount      int             // RCPT commands, including rejected ones
+	memory         int64           // bytes that its recipients have added to Server.recipientBytes
 }
 
 // isSubmitted reports whether the message originates from one of our own
@@ -66,6 +66,7 @@ func (s *session) Mail(from string, opts *smtp.MailOptions) error {
 	if err != nil {
 		return smtpError(s.srv.replyFor(wire.StageMail, s.client, err))
 	}
+	// The client's pointer to the envelope is used to log rejections.
 	s.tx, s.client.envelope = tx, &tx.env
 	s.client.messages++
 	return nil
@@ -83,7 +84,7 @@ func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transa
 	if err := s.srv.checkMaySend(s.client, opts.Size); err != nil {
 		return nil, err
 	}
-	tx := &transaction{accepted: map[string]bool{}, isForwarded: s.conn.IsForwarded, xforwardAttrs: s.conn.Forwarded}
+	tx := &transaction{accepted: map[string]bool{}, isForwarded: s.conn.IsForwarded, originalClient: s.conn.OriginalClient}
 	tx.env.EightBit = opts.Body == smtp.Body8BitMIME
 	tx.env.UTF8 = opts.UTF8
 	tx.env.Relay = s.client.mayRelay(s.conn)
@@ -106,7 +107,7 @@ func (cl *client) chargedClient(mayRelay bool) mail.Client {
 	case mayRelay || cl.exempt:
 		return mail.Client{Kind: mail.TrustedClient, Name: cl.ip.String()}
 	}
-	return mail.Client{Kind: mail.UntrustedClient, Name: customerNetwork(cl.ip).String()}
+	return mail.Client{Kind: mail.UntrustedClient, Name: surroundingNetwork(cl.ip).String()}
 }
 
 // checkMaySend returns an error if the client needs to authenticate, its login
@@ -137,7 +138,8 @@ func (s *Server) checkMaySend(cl *client, size int64) error {
 // error if the address is invalid or the authenticated user isn't allowed to
 // use it.
 func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool) (string, error) {
-	if utf8 && s.cfg.ASCII {
+	// go-smtp accepts the SMTPUTF8 parameter even if we didn't offer the extension.
+	if utf8 && s.cfg.DisableSMTPUTF8 {
 		return "", reply.MailParameterUnknown.Reply()
 	}
 	if from == "" {
@@ -159,8 +161,10 @@ func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool
 	}
 
 	path := addr.String()
+	// accountAllowsSender checks the user's account, and directoryAllowsSender
+	// checks the user's aliases in the recipient directory.
 	isRestricted := cl.user != nil && cl.listener.SenderCheck
-	if isRestricted && !maySendAs(cl.user, path, s.cfg.DefaultDomain) && !s.isOwnAddress(cl.user, addr) {
+	if isRestricted && !accountAllowsSender(cl.user, path, s.cfg.DefaultDomain) && !s.directoryAllowsSender(cl.user, addr) {
 		return "", reply.SenderDenied.Reply()
 	}
 	return path, nil
@@ -202,7 +206,7 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	}
 
 	text := addr.String()
-	textBytes := 3*len(text) + len(dsn.Original) // go-smtp, tx.accepted and the envelope each store the address
+	textBytes := 3*len(text) + len(dsn.ORCPT) // go-smtp, tx.accepted and the envelope each store the address
 	if err := s.srv.reserveMemory(tx, textBytes); err != nil {
 		return err
 	}
@@ -213,7 +217,7 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	if err := s.srv.cfg.Directory.Verify(s.srv.ctx, addr, tx.env.Relay, tx.chargedTo); err != nil {
 		return err
 	}
-	if tx.accepted[text] { // duplicate recipient
+	if tx.accepted[text] {
 		return nil
 	}
 	if err := s.countSubaddress(addr); err != nil {
@@ -240,7 +244,7 @@ const maxSubaddresses = 10
 func (s *session) countSubaddress(addr mail.Address) error {
 	user := s.srv.cfg.SubaddressUser(addr)
 	switch {
-	case user == "":
+	case user == "": // not a subaddress that could cause an extra copy
 		return nil
 	case s.tx.subaddresses[user] == maxSubaddresses:
 		return reply.TooManyDetails.Reply()
@@ -258,7 +262,7 @@ func (s *session) Reset() {
 	}
 	s.tx, s.client.envelope = nil, nil
 	// XFORWARD only applies to one transaction.
-	s.conn.IsForwarded, s.conn.Forwarded = false, mail.Forwarded{}
+	s.conn.IsForwarded, s.conn.OriginalClient = false, mail.Forwarded{}
 	s.filter.Abort()
 }
 
@@ -286,7 +290,7 @@ func (s *session) newTrace() mail.Trace {
 		Session:   s.client.sessionID,
 		User:      s.client.userName(),
 		Client:    s.tx.chargedTo,
-		Forwarded: s.tx.xforwardAttrs,
+		Forwarded: s.tx.originalClient,
 	}
 }
 
@@ -301,7 +305,6 @@ func (cl *client) userName() string {
 
 const maxNameLength = 255 // HELO names and usernames are truncated to this many bytes
 
-// protocol records which SMTP features were used to receive a message.
 type protocol struct{ extended, tls, auth, utf8 bool }
 
 // name returns the protocol name for a Received header's "with" clause, such as

@@ -41,14 +41,15 @@ type Boundary struct {
 	Index uint64    // index of the last log entry
 	Now   mail.Time // timestamp for the next log entry
 
-	// The remaining fields control what the interface methods do and return.
+	// The remaining fields control what the interface methods at the end of
+	// this file do and return.
 	CAExpires   mail.Time
 	NoQuorum    bool // makes Propose fail
 	Member      api.MemberStatus
 	LeaderView  api.LeaderView                  // only meaningful while Member is the leader
 	Unreachable map[mail.MemberID]mail.Duration // members that Member can't reach, and for how long
-	// Reported is returned by Reports, after the three fields above have been
-	// merged into Member's own report.
+	// Reported is returned by Reports, which copies Member, LeaderView and
+	// Unreachable into Member's own report.
 	Reported         map[mail.MemberID]api.MemberReport
 	Checks           []api.Check
 	Hashes           []api.MemberHash
@@ -113,7 +114,7 @@ func NewTopology(t *testing.T, shards ...int) *Boundary {
 // createBoundary commits the commands that found the cluster, add and start its
 // members, and set up DB1 and example.test.
 func (b *Boundary) createBoundary(shards []int) {
-	b.Must(command.KindFound, command.Found{
+	b.Must(command.KindCreate, command.Found{
 		Boundary: "b1",
 		Name:     "test",
 		First:    tables.Member{ID: M1, Name: "m1", Addr: "127.0.0.1:1", Site: "north"},
@@ -125,7 +126,9 @@ func (b *Boundary) createBoundary(shards []int) {
 	}
 	b.apply(&raft.Log{Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(c)})
 
-	// Each shard needs its own join token, as does the witness.
+	// A member's join token determines its shard, or makes it a witness. The
+	// tokens here all have a zero hash, so each replaces the previous one and
+	// MemberAdd uses the latest.
 	for i := 1; i < len(shards); i++ {
 		token := command.TokenAdd{Role: tables.RoleMember, Until: b.Now.Add(time.Hour), Uses: 9}
 		member := tables.Member{ID: mail.MemberID(i + 1), Name: fmt.Sprint("m", i+1)}
@@ -156,7 +159,7 @@ func (b *Boundary) createBoundary(shards []int) {
 		Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:24"}},
 	})
 	b.Must(command.KindDirectory, command.Directory{
-		Domains: []api.Domain{{Name: "example.test", Kind: 1, AnyMailbox: true, Database: "DB1"}},
+		Domains: []api.Domain{{Name: "example.test", Kind: 1 /* api.Accepted */, AnyMailbox: true, Database: "DB1"}},
 	})
 }
 
@@ -231,10 +234,11 @@ func (b *Boundary) Join(id mail.MemberID, name string) {
 func (b *Boundary) Fail(ids ...mail.MemberID) {
 	b.t.Helper()
 	for _, id := range ids {
+		// Term must match the log's term, which apply always sets to 1.
 		b.Must(command.KindMemberDown, command.MemberChange{Member: id, Term: 1})
 	}
 	for _, id := range ids {
-		for range 2 { // a takeover has two phases: the messages it delivers, then those it backs up
+		for range 2 { // a takeover has two phases: the messages that the member delivers, then those it backs up
 			b.Must(command.KindTakeover, command.MemberChange{Member: id, Rows: 100})
 		}
 	}

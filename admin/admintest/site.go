@@ -17,6 +17,8 @@ import (
 // doesn't accept or deliver mail.
 func NewSite(t *testing.T) *Boundary {
 	t.Helper()
+	// M1 and M2 are both in shard 1. NewTopology also creates DB1 with copy
+	// "a", and the Put adds copy "b" to it.
 	b := NewTopology(t, 1, 1, Witness)
 	b.Must(command.KindDatabase, command.DatabaseChange{
 		Op:     ops.Put,
@@ -37,6 +39,7 @@ func NewSite(t *testing.T) *Boundary {
 func HealthyServer(faults ...api.FindingKind) api.ServerReport {
 	r := api.ServerReport{Users: api.UsersServed, DiskFree: 80 << 30, DiskTotal: 200 << 30, Queued: 3, HasPostfix: true}
 	r.HasPassedSelfTest = !slices.Contains(faults, api.FindingSelfTest) && !slices.Contains(faults, api.FindingIMAPBroken)
+	// The server's settings match those of the other server.
 	r.MatchesPeer = true
 	for _, kind := range faults {
 		r.Findings = append(r.Findings, api.Finding{Kind: kind, Detail: "a detail"})

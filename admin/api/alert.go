@@ -11,7 +11,9 @@ type Alert struct {
 	// "critical" for the overall health; empty if the cluster had recovered
 	Problems []string  `json:"problems,omitempty"`
 	Failover mail.Time `json:"failover,omitzero"` // time of the latest failover reported by any alert
-	Outage   mail.Time `json:"outage,omitzero"`   // outages up to this time have been reported
+	// Time of the latest alert about a loss of quorum. Outages up to then have
+	// been reported.
+	Outage mail.Time `json:"outage,omitzero"`
 }
 
 // AlertMessage is the content of an alert.

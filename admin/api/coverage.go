@@ -10,12 +10,11 @@ import "mailraft/internal/mail"
 type CoverageList struct {
 	AsOf
 	HoldTime string `json:"hold_time"` // value of the safety-net-hold-time parameter
-	// Periods for which a member lost the mail it had delivered (its Primary
-	// Safety Net) along with its disk. Other members still have those
-	// deliveries.
+	// Periods for which a member lost its copies of delivered mail along with
+	// its disk. That mail can still be resubmitted from other members.
 	Gaps []Gap `json:"gaps,omitempty"`
-	// Whether the member has just started and is still counting deliveries. The
-	// list is empty until it finishes.
+	// Whether the responding member has just started and is still counting
+	// deliveries. The list is empty until it finishes.
 	Counting bool       `json:"counting,omitempty"`
 	Items    []Coverage `json:"items"`
 }
@@ -35,10 +34,12 @@ type Coverage struct {
 // DiskUsage describes the space that one database's deliveries take up on each
 // member. Content shared by several databases is only counted for one of them.
 type DiskUsage struct {
-	Bytes       int64     `json:"bytes"`
-	HourBytes   int64     `json:"bytes_per_hour"`  // growth over the last hour
-	Projected   int64     `json:"projected_bytes"` // space needed for a full hold time at the current rate
-	Undelivered int       `json:"undelivered"`     // number of resubmissions that failed permanently
+	Bytes     int64 `json:"bytes"`
+	HourBytes int64 `json:"bytes_per_hour"`  // growth over the last hour
+	Projected int64 `json:"projected_bytes"` // space needed for a full hold time at the current rate
+	// Number of resubmissions that failed permanently. They're retained so that
+	// they can be tried again.
+	Undelivered int       `json:"undelivered"`
 	Oldest      mail.Time `json:"oldest,omitzero"` // time of the earliest delivery
 	Newest      mail.Time `json:"newest,omitzero"` // time of the latest delivery
 }
@@ -52,9 +53,11 @@ type CoverageHour struct {
 
 // MissingMail describes the mail that would be resubmitted if a copy were activated.
 type MissingMail struct {
-	Copy       string        `json:"copy"`
-	Start      mail.Time     `json:"start"`      // covers mail delivered at or after this time
-	Deliveries int           `json:"deliveries"` // upper bound, since duplicates in the Safety Net are only sent once
+	Copy  string    `json:"copy"`
+	Start mail.Time `json:"start"` // mail delivered at or after this time would be resubmitted
+	// This is an upper bound, since a message that was delivered to a mailbox
+	// twice is only resubmitted once.
+	Deliveries int           `json:"deliveries"`
 	Bytes      int64         `json:"bytes"`
 	Duration   mail.Duration `json:"duration"` // time needed to resubmit it at the cluster's rate
 }
@@ -66,8 +69,8 @@ type PurgeRequest struct {
 	ChangeRequest
 	Consent string `json:"consent,omitempty"` // cluster name, to confirm that the mail can no longer be resubmitted
 	// A database name. Mail is retained past its hold time while its database
-	// is down or suspended. This limits the purge to messages that are only
-	// still retained because of this database's outage.
+	// is down or suspended. If this is set, the purge is limited to messages
+	// that would have expired but for this database's outage.
 	Retained string `json:"retained,omitempty"`
 }
 

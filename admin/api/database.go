@@ -41,8 +41,9 @@ type Database struct {
 
 	TestMailbox string `json:"test_mailbox,omitempty"` // receives a test message if a copy seems unable to store mail
 
-	// Deadline of a switchover that is waiting for replication. Users and mail
-	// are held up until then at the latest.
+	// Deadline of a switchover that has locked out users and paused delivery
+	// while it waits for a final replication run. Omitted during the earlier
+	// catch-up phase, when users are still connected.
 	Switchover mail.Time `json:"switchover,omitzero"`
 
 	// Why fast failover isn't available. Normally, a database fails over after
@@ -86,6 +87,9 @@ func (d *Database) DescribeResends(c Copy, r Resends) string {
 		count = "(currently " + english.Plural(r.Deliveries, "message", "") + ") "
 	}
 	hint := "see: mailraft database report --help"
+	// Declaring a copy live (continuously in sync) also avoids the
+	// resubmission, but could lose mail if it isn't true. Only suggest it if
+	// nothing indicates that the copies are synced periodically.
 	if d.CanSuggestLive() {
 		declareLive := mail.ShellCommand("mailraft database copy set", d.Name, c.Name, "--replication", "live")
 		hint = "only if its storage is shared or replicated synchronously: " + declareLive + "; otherwise " + hint
@@ -182,12 +186,12 @@ func (d *Database) Dead() (names []string) {
 }
 
 // StuckDatabase is a database whose active copy is dead, but that the Active
-// Manager can't fail over.
+// Manager can't fail over at the moment.
 type StuckDatabase struct {
 	Database          string    `json:"database"`
 	Reason            string    `json:"reason"`
 	Since             mail.Time `json:"since"`
-	ActivationPending bool      `json:"activation_pending,omitempty"` // whether another copy will be activated soon
+	ActivationPending bool      `json:"activation_pending,omitempty"` // whether the failover is only delayed, and will happen automatically
 }
 
 // ActiveCopy is the response to GET /v1/databases/{name}/active. Programs that
@@ -260,8 +264,9 @@ type CopyReport struct {
 	// healthy.
 	Exceptions *Exceptions `json:"exceptions,omitempty"`
 	// If there are exceptions, the remaining mailboxes, which are in sync as of
-	// data_through. Encoded as the first eight bytes of each name's SHA-256
-	// hash, sorted.
+	// data_through. They must be listed because any other address might lead to
+	// a mailbox that is behind. Encoded as the first eight bytes of each name's
+	// SHA-256 hash, sorted.
 	Healthy tables.NameSet `json:"healthy,omitempty"`
 	// Mailboxes with quarantined mail. A report that has data_through but omits
 	// this field clears the quarantine warning.
@@ -339,9 +344,10 @@ type Roles struct {
 }
 
 // HostRequest is the body of POST /v1/mailbox-hosts/{host}/{op}, which acts on
-// all database copies on one mail server. For example, "vacate" moves the
-// active databases to other servers before maintenance, and "return" moves them
-// back.
+// all database copies on one mail server. Before maintenance, "vacate" moves
+// the active databases to other servers and suspends failover to this one.
+// Afterward, "resume" lifts that suspension, and "return" also moves the
+// databases back. The other operations are sent by a server as it reboots.
 type HostRequest struct {
 	ChangeRequest
 	Force bool `json:"force,omitempty"` // for vacate and return: switch even if the final replication run fails

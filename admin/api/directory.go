@@ -53,8 +53,10 @@ type RecipientVerification struct {
 	Accepted mail.Time `json:"accepted,omitzero"`    // when the server last accepted it, to within a day
 	Refused  mail.Time `json:"refused,omitzero"`     // when the server started rejecting it after having accepted it
 	// The reply with which the server rejected it.
-	Refusal  string    `json:"refusal,omitempty"`
-	Last     string    `json:"last,omitempty"`     // latest reply this member received in the past few hours
+	Refusal string `json:"refusal,omitempty"`
+	// The latest reply from the mailbox server, if this member received one in
+	// the past few hours.
+	Last     string    `json:"last,omitempty"`
 	LastTime mail.Time `json:"last_time,omitzero"` // time of the latest reply
 }
 
@@ -102,9 +104,13 @@ type Document struct {
 // doesn't control which copy is active, whether activation is suspended, or the
 // copies' data-through times.
 type DocumentDatabase struct {
-	Name        string  `json:"name"`
-	Verify      *bool   `json:"verify,omitempty"`       // omit to keep the current setting on import
-	TestMailbox *string `json:"test_mailbox,omitempty"` // omit to keep the current setting on import
+	Name string `json:"name"`
+	// Whether to ask the mailbox server about recipients that aren't in the
+	// directory. Omit to keep the current setting on import.
+	Verify *bool `json:"verify,omitempty"`
+	// The address that receives a test message when a copy seems unable to
+	// store mail. Omit to keep the current setting on import.
+	TestMailbox *string `json:"test_mailbox,omitempty"`
 	Copies      []Copy  `json:"copies"`
 }
 
@@ -144,9 +150,10 @@ type ImportRequest struct {
 	// Database for new mailboxes that don't specify one. Defaults to their
 	// domain's database. Existing mailboxes aren't moved.
 	Database string `json:"database,omitempty"`
-	// Allow risky changes: removing or moving many addresses or a domain's
-	// unlisted addresses, changing a copy's address, removing group members,
-	// and replacing entries that were added in other ways.
+	// Allow risky changes: removing or moving many addresses, rejecting or
+	// rerouting mail that a domain accepts for addresses not in the directory,
+	// changing a copy's address, removing group members, and replacing entries
+	// that were added in other ways.
 	Force bool `json:"force,omitempty"`
 	// Remove objects and reset parameters that aren't in the document, instead
 	// of just warning about them. Addresses that were only added by imports

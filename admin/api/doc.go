@@ -8,7 +8,16 @@
 // mailbox databases. A database is a group of mailboxes with copies on one or
 // more mail servers, of which only the active copy receives mail. Members
 // retain delivered mail in the Safety Net, so that after a failover they can
-// resubmit (deliver again) whatever the newly active copy is missing. See
+// resubmit (deliver again) whatever the newly active copy is missing.
+//
+// A message's primary server is the member that delivers it, and afterward
+// keeps it in its Primary Safety Net. Its shadow server is a second member that
+// stores it and takes over if the primary fails. A discard status tells the
+// shadow that the message no longer needs to be delivered.
+//
+// A shard is a group of members that store the same mail. A member that's
+// running low on a resource such as disk space is under back pressure, which
+// first pauses resubmission and then stops it from accepting mail. See
 // docs/reference/glossary.md for other terms.
 //
 // Start with [Client], which sends requests to a member and returns API errors

@@ -74,10 +74,12 @@ type Filter struct {
 	Address   string    `json:"Address"` // a CompileAddress pattern, like Sender, Recipient and User
 	Sender    string    `json:"Sender"`
 	Recipient string    `json:"Recipient"`
-	User      string    `json:"User"`      // login name, which is often an address
-	Client    string    `json:"Client"`    // IP address or mail.Client name
-	MessageID string    `json:"MessageID"` // including angle brackets
-	Subject   string    `json:"Subject"`
+	User      string    `json:"User"` // login name, which is often an address
+	// Client is an IP address, or the username or network that the message's
+	// disk space is charged to.
+	Client    string `json:"Client"`
+	MessageID string `json:"MessageID"` // including angle brackets
+	Subject   string `json:"Subject"`
 	// Words is a space-separated list of search terms. Each must be a substring
 	// of the sender, a recipient, the subject or the upstream queue ID. If
 	// IsAddress is true for a term, it must instead match the whole sender,
@@ -94,9 +96,9 @@ type Filter struct {
 	Reason   string          `json:"Reason"`  // a CompilePattern expression
 	Start    Moment          `json:"Start"`   // Start and End bound the time of a Safety Net delivery
 	End      Moment          `json:"End"`
-	Request  uint64          `json:"Request"` // ID of the resubmit request that created the message
-	Limit    int             `json:"Limit"`   // 0 if not specified
-	Given    bool            `json:"Given"`   // whether any filter other than limit was specified
+	Request  uint64          `json:"Request"`
+	Limit    int             `json:"Limit"` // 0 if not specified
+	Given    bool            `json:"Given"` // whether any filter other than limit was specified
 
 	// Before is the pagination cursor for a search of the tracking records (the
 	// history of past messages). Only messages with lower IDs match. It's taken
@@ -148,8 +150,10 @@ func ParseLabeledFilter(q url.Values, label func(param string) string) (Filter, 
 	return f, nil
 }
 
-// States returns the valid values for the "state" filter. A recipient state
-// selects the messages that have a recipient in that state.
+// States returns the valid values for the "state" filter. Each message is in
+// exactly one of messageStates, and collectiveStates match several of those at
+// once. protectionStates describe missing redundancy or content. A recipient
+// state selects the messages that have a recipient in that state.
 func States() []State {
 	return slices.Concat(messageStates, collectiveStates, protectionStates, recipientStates)
 }

@@ -17,7 +17,6 @@ import (
 // MemberState indicates whether a member is in service.
 type MemberState string
 
-// Member states.
 const (
 	MemberUp       MemberState = "up"
 	MemberDown     MemberState = "down"
@@ -55,8 +54,8 @@ type MemberInfo struct {
 	Name  string        `json:"name"`
 	Site  string        `json:"site,omitempty"`
 	Shard int           `json:"shard,omitempty"` // shard number, from 1; members of a shard store the same mail
-	// a witness votes and stores mail for shards that are short of members, but
-	// doesn't accept or deliver mail
+	// a witness votes, but doesn't accept or deliver mail; it belongs to no
+	// shard, but stores mail for any that are short of members
 	Witness    bool        `json:"witness,omitempty"`
 	Address    string      `json:"address"`        // address that other members connect to
 	SMTP       string      `json:"smtp,omitempty"` // SMTP listen address
@@ -73,10 +72,11 @@ type MemberInfo struct {
 	Progress       *MemberProgress `json:"progress,omitempty"`        // omitted if the leader didn't respond
 	Refill         *Refill         `json:"refill,omitempty"`          // progress in fetching missing content
 	UnreachableFor mail.Duration   `json:"unreachable_for,omitempty"` // how long the member has been unreachable
-	// heard if it responded or another member is connected to it, otherwise
-	// unheard; omitted if too few voters responded to tell
+	// whether any member can reach it: heard if it responded to a status
+	// request or another member is connected to it, otherwise unheard; omitted
+	// if too few voters responded to tell
 	Reach             MemberReach `json:"reach,omitempty"`
-	Contact           mail.Time   `json:"last_contact,omitzero"`        // when the responding member last heard from it
+	LastContact       mail.Time   `json:"last_contact,omitzero"`        // when the responding member last heard from it
 	Refusal           *Check      `json:"refusal,omitempty"`            // why the member isn't accepting mail
 	Drained           mail.Time   `json:"drained,omitzero"`             // when a draining member handed over its last message
 	Leaving           bool        `json:"leaving,omitempty"`            // whether the member will be removed once it's drained
@@ -93,7 +93,8 @@ type MemberInfo struct {
 
 	DiskFree  int64 `json:"disk_free,omitempty"`  // free bytes on the data directory's disk; omitted if unknown
 	DiskTotal int64 `json:"disk_total,omitempty"` // size of that disk in bytes
-	Sessions  int   `json:"smtp_sessions,omitempty"`
+	// number of open SMTP sessions
+	Sessions int `json:"smtp_sessions,omitempty"`
 }
 
 // MemberProgress is a member's progress, as measured by the leader.
@@ -112,7 +113,8 @@ type MemberRequest struct {
 	// For remove: skip draining the member. For drain: start even if the other
 	// members can't accept mail.
 	Now bool `json:"now,omitempty"`
-	// For remove: fail without making changes if the member is running.
+	// For remove: the member is expected to be down, so fail without making
+	// changes if it's up. Unlike "now", this doesn't skip any checks.
 	Dead bool `json:"dead,omitempty"`
 	// For remove: the member name, to confirm that mail will be lost or left on
 	// only one disk.
@@ -126,8 +128,8 @@ type MemberRequest struct {
 // ClientRequest is the body of POST /v1/clients/{name}/{op}.
 type ClientRequest struct {
 	ChangeRequest
-	// The client's key was stolen. If its role is "client", all tokens and all
-	// other clients with that role are removed too.
+	// The client's key was stolen. If its role is "client" (full access), all
+	// tokens and all other clients with that role are removed too.
 	Stolen bool `json:"stolen,omitempty"`
 }
 
@@ -146,7 +148,11 @@ type Leader struct {
 // TokenRole determines what a host is allowed to do after joining with a token.
 type TokenRole = tables.Role
 
-// Token roles that clients handle specially.
+// Some of the token roles. The "member" role joins the cluster, and the others
+// are for API clients: "client" has full access, "mailbox" can only report on
+// database copies, and "helpdesk" can search, retry and resubmit mail, but not
+// read it. There's also "reader", which is read-only and can't read mail
+// either, and "monitor", which only sees health and statistics.
 const (
 	TokenMember   = tables.RoleMember
 	TokenClient   = tables.RoleClient
@@ -197,7 +203,8 @@ type Hashes struct {
 	Items []MemberHash `json:"items"`
 }
 
-// MemberHash is one member's hash of the replicated state.
+// MemberHash is one member's hash of the replicated state as of a log index.
+// All members are asked for the same index.
 type MemberHash struct {
 	Member string `json:"member"`
 	Index  uint64 `json:"index,omitempty"`

@@ -9,7 +9,6 @@ import "mailraft/internal/mail"
 // RaftRole is the current role of a member's Raft node.
 type RaftRole string
 
-// Raft roles.
 const (
 	RaftLeader    RaftRole = "leader"
 	RaftFollower  RaftRole = "follower"
@@ -28,7 +27,7 @@ type MemberStatus struct {
 	Term         uint64        `json:"term"`
 	CommitIndex  uint64        `json:"commit_index"`
 	AppliedIndex uint64        `json:"applied_index"`
-	Lag          uint64        `json:"lag"` // number of log entries not yet applied
+	Lag          uint64        `json:"lag"` // number of entries in the member's own log that it hasn't applied yet
 	// Time left on the member's lease, which is the leader's permission to
 	// deliver mail. A member without a lease doesn't deliver anything.
 	LeaseLeft mail.Duration `json:"lease_left"`
@@ -41,17 +40,19 @@ type MemberStatus struct {
 	Refill          Refill `json:"refill"` // progress in fetching missing content
 	Scrub           Scrub  `json:"scrub"`  // progress in checking stored content for corruption
 	// Size of the replicated state.
-	StateBytes   int64                 `json:"state_bytes"`
-	LogBytes     int64                 `json:"log_bytes"`                   // size of the Raft log
-	TrackedSince mail.Time             `json:"tracked_since,omitzero"`      // how far back the member's tracking records go
-	CertNotAfter mail.Time             `json:"cert_not_after"`              // when the member's certificate expires
-	SMTPCerts    []Certificate         `json:"smtp_certificates,omitempty"` // certificates used by the SMTP listeners
-	Sessions     int                   `json:"smtp_sessions"`
-	Uptime       mail.Duration         `json:"uptime"`
-	Draining     bool                  `json:"draining,omitempty"`
-	Pressure     Pressure              `json:"pressure"`
-	Milters      []Milter              `json:"milters,omitempty"`
-	Unusable     []UnusableDestination `json:"unusable_destinations,omitempty"` // destinations this member can't deliver to
+	StateBytes   int64         `json:"state_bytes"`
+	LogBytes     int64         `json:"log_bytes"`                   // size of the Raft log
+	TrackedSince mail.Time     `json:"tracked_since,omitzero"`      // how far back the member's tracking records go
+	CertNotAfter mail.Time     `json:"cert_not_after"`              // when the member's certificate expires
+	SMTPCerts    []Certificate `json:"smtp_certificates,omitempty"` // certificates used by the SMTP listeners
+	// Number of open SMTP sessions.
+	Sessions int           `json:"smtp_sessions"`
+	Uptime   mail.Duration `json:"uptime"`
+	// Whether the member is shutting down and has stopped accepting new mail.
+	Draining bool                  `json:"draining,omitempty"`
+	Pressure Pressure              `json:"pressure"`
+	Milters  []Milter              `json:"milters,omitempty"`
+	Unusable []UnusableDestination `json:"unusable_destinations,omitempty"` // destinations this member can't deliver to
 	// files, settings and listeners that are broken, or would be after a restart
 	Faults []string `json:"faults,omitempty"`
 
@@ -65,11 +66,11 @@ type MemberStatus struct {
 // LeaderView holds information that only the leader has. It's empty if the
 // leader didn't respond.
 type LeaderView struct {
-	TimeTrusted bool `json:"time_trusted"` // whether a majority of the clocks agree
+	TimeTrusted bool `json:"time_trusted"` // whether a majority of the voters' clocks agree
 	// how far the cluster time, which is the time recorded in log entries, is
-	// ahead of those clocks
+	// ahead of the voters' clocks
 	TimeAhead  mail.Duration    `json:"time_ahead"`
-	TimeBehind mail.Duration    `json:"time_behind"`        // how far the cluster time is behind those clocks
+	TimeBehind mail.Duration    `json:"time_behind"`        // how far the cluster time is behind the voters' clocks
 	Progress   []MemberProgress `json:"progress,omitempty"` // each member's progress
 	// databases whose active copy is dead, but that can't be failed over automatically
 	Stuck []StuckDatabase `json:"stuck_databases,omitempty"`
@@ -157,8 +158,9 @@ func (r MemberReport) AcceptsMail() bool { return r.HasLease() && r.Refusal == n
 // must have completed since.
 //
 // Refill only counts the content missing for log entries that the member has
-// applied, so it can be zero on a member that is far behind. We therefore also
-// require a lease, which a member only gets once it has caught up.
+// applied, so it can show nothing missing on a member that is far behind. We
+// therefore also require a lease, which a member only gets once it has caught
+// up.
 func (r MemberReport) HasAllMail() bool {
 	return r.HasLease() && !r.Refill.IsPending() && !r.Scrub.IsPending()
 }

@@ -14,7 +14,9 @@ import (
 // delivers it, and its shadow server takes over if the primary fails.
 type Message struct {
 	ID mail.ID `json:"id"`
-	// ready, deferred, suspended, poison, waiting-for-content, expanding or safety-net
+	// ready, deferred, suspended, poison, waiting-for-content (no running
+	// member has the content), expanding (a large group is being expanded) or
+	// safety-net
 	State           State     `json:"state"`
 	Sender          string    `json:"sender"` // empty for the null reverse-path
 	Size            int64     `json:"size"`   // in bytes
@@ -80,13 +82,14 @@ type Recipient struct {
 	// for a subaddress such as anna+shop@example.org, the addresses without the
 	// detail part, such as anna@example.org
 	BaseAddresses []string `json:"base_addresses,omitempty"`
-	// pending, delivered, relayed, failed, expired, deleted, undelivered or redirected
+	// pending, delivered, relayed, failed, expired, deleted, undelivered (a
+	// resubmission failed permanently) or redirected
 	State       State       `json:"state"`
 	Attempts    int         `json:"attempts"`
 	NextAttempt mail.Time   `json:"next_attempt,omitzero"`
 	Done        mail.Time   `json:"done,omitzero"`    // when the recipient reached its final state
-	Reply       *mail.Reply `json:"reply,omitempty"`  // the server's last reply
-	Remote      string      `json:"remote,omitempty"` // the server's address
+	Reply       *mail.Reply `json:"reply,omitempty"`  // reply to the last delivery attempt
+	Remote      string      `json:"remote,omitempty"` // destination server that sent the reply
 	Copy        string      `json:"copy,omitempty"`   // database copy that the message was delivered to
 	// the database's activation number at the time, which increases whenever a
 	// copy is made active
@@ -110,7 +113,8 @@ type Event struct {
 	Server    string    `json:"server,omitempty"` // for a delivery attempt, the server that replied
 	TLS       string    `json:"tls,omitempty"`    // for a delivery attempt, the connection's TLS protection
 	Text      string    `json:"text,omitempty"`   // for a delivery attempt, the server's reply
-	Times     int       `json:"times,omitempty"`  // number of times a DEFER was repeated
+	// number of attempts that a deferral or rejection stands for; one if omitted
+	Times int `json:"times,omitempty"`
 }
 
 // Describe returns a human-readable description of the event. For a delivery
@@ -122,7 +126,9 @@ func (e *Event) Describe() string {
 
 // eventDescriptions provides descriptions for events that are stored without
 // any text. The names come from Microsoft Exchange, where HA stands for high
-// availability.
+// availability. A discard status tells the shadow server that a message no
+// longer needs delivering, and the Primary Safety Net is the primary server's
+// part of the Safety Net.
 var eventDescriptions = map[EventName]string{
 	"HAREDIRECT":     "sent from the primary server to a shadow server",
 	"HARECEIVE":      "written to disk on the shadow server",
@@ -171,8 +177,9 @@ type OneMessage struct {
 // accident.
 type MessageRequest struct {
 	ChangeRequest
-	// Select all queued messages. If "to" is set, this instead means that all
-	// pending recipients of the selected messages are redirected.
+	// Select all queued messages. In a redirect with "to", it instead allows
+	// all of a message's pending recipients to be redirected, unless the filter
+	// excludes some. The messages must then be chosen by ids or a filter.
 	All      bool      `json:"all,omitempty"`
 	IDs      []mail.ID `json:"ids,omitempty"`
 	Database string    `json:"to_database,omitempty"` // for redirect: the destination mailbox database

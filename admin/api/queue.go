@@ -24,14 +24,18 @@ type Queue struct {
 // QueueGroup summarizes the queued messages that share a property, such as
 // their destination or sender.
 type QueueGroup struct {
-	Name        string    `json:"name"`
-	Messages    int       `json:"messages"`
-	Recipients  int       `json:"recipients"` // pending recipients
-	Bytes       int64     `json:"bytes"`
-	Deferred    int       `json:"deferred"` // pending recipients that have been attempted at least once
-	Oldest      mail.Time `json:"oldest,omitzero"`
+	Name       string `json:"name"`
+	Messages   int    `json:"messages"`
+	Recipients int    `json:"recipients"` // pending recipients
+	Bytes      int64  `json:"bytes"`
+	Deferred   int    `json:"deferred"` // pending recipients that have been attempted at least once
+	// when the oldest message was accepted
+	Oldest mail.Time `json:"oldest,omitzero"`
+	// earliest time at which a pending recipient is due
 	NextAttempt mail.Time `json:"next_attempt,omitzero"`
-	LastError   string    `json:"last_error,omitempty"`
+	// last reply for one of the pending recipients, which may not be the most
+	// recent in the group
+	LastError string `json:"last_error,omitempty"`
 	// histogram of pending recipients by message age: up to 5m, 15m, 1h, 4h,
 	// 12h, 1d, 2d, and older
 	Ages []int `json:"ages"`
@@ -52,7 +56,8 @@ var QueueAges = []time.Duration{
 type QueueRequest struct {
 	ChangeRequest
 	Keys []mail.QueueKey `json:"keys,omitempty"`
-	All  bool            `json:"all,omitempty"`
+	// Apply to every queue. Cannot be combined with keys.
+	All bool `json:"all,omitempty"`
 }
 
 // AllQueues is the queue name listed when all queues are suspended.
@@ -61,7 +66,10 @@ const AllQueues = "(all)"
 // Grouping is a property that a queue summary can group messages by.
 type Grouping string
 
-// Groupings for a queue summary.
+// Groupings for a queue summary. ByDatabase and ByDomain use the recipient's
+// database and domain, and ByDestination its queue, which may also be a next
+// hop. ByMember uses the member that delivers the message, BySender the
+// envelope sender, and ByUser the authenticated user who submitted it.
 const (
 	ByDatabase    Grouping = "database"
 	ByDestination Grouping = "destination"

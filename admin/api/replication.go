@@ -26,9 +26,10 @@ type Replication struct {
 	// When a failover would start losing mail, because the Safety Net starts
 	// expiring mail that the copy may be missing. Omitted if it's unknown how
 	// much mail the copy has.
-	LossFrom mail.Time       `json:"loss_from,omitzero"`
-	Failures int             `json:"failures,omitempty"` // number of mailboxes that failed in the last report
-	Failed   []FailedMailbox `json:"failed,omitempty"`   // the first few failed mailboxes; hidden from the monitor role
+	LossFrom mail.Time `json:"loss_from,omitzero"`
+	// Number of mailboxes that failed in the replication service's last report.
+	Failures int             `json:"failures,omitempty"`
+	Failed   []FailedMailbox `json:"failed,omitempty"` // the first few failed mailboxes; hidden from the monitor role
 	// the copy is new or was emptied and still needs its initial sync, so it
 	// won't be activated automatically
 	Unseeded bool `json:"unseeded,omitempty"`
@@ -45,7 +46,8 @@ type Replication struct {
 	// fields and the copy's data_through don't apply to them.
 	Exceptions *Exceptions `json:"exceptions,omitempty"`
 	// Like loss_from, but for the mailbox in exceptions that is furthest
-	// behind, ignoring disabled accounts.
+	// behind, ignoring disabled accounts. Omitted if there's no such mailbox,
+	// or it's unknown how much mail it has.
 	ExceptionsLossFrom mail.Time `json:"exceptions_loss_from,omitzero"`
 }
 
@@ -76,10 +78,11 @@ func (r *Replication) NeedsRepair() bool {
 	return r != nil && r.Exceptions != nil && r.Exceptions.Count > r.Exceptions.Disabled
 }
 
-// DescribeLoss returns a clause, starting with "; ", that says when a failover
-// would start losing mail for the mailboxes that are behind. It returns "" if
+// DescribeFailoverLoss returns a clause, starting with "; ", that says when a
+// failover would start losing mail for the mailboxes that are behind. If that
+// time is unknown, it assumes that mail is already at risk. It returns "" if
 // none of them needs repair.
-func (r *Replication) DescribeLoss(now mail.Time) string {
+func (r *Replication) DescribeFailoverLoss(now mail.Time) string {
 	switch {
 	case !r.NeedsRepair():
 		return ""
@@ -107,7 +110,8 @@ func DescribeExceptions(x *Exceptions) string {
 }
 
 // DescribeQuarantine describes how many mailboxes have quarantined mail, with
-// their names where known and the commands for dealing with it.
+// their names where known and the commands for dealing with it. The replication
+// service quarantines mail when it can't tell whether it was lost or deleted.
 func DescribeQuarantine(q *Quarantine) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "mailboxes with possibly lost mail in quarantine: %d", q.Count)
@@ -171,9 +175,10 @@ func (r *Replication) DescribeFailures() string {
 // copy is assumed to have all mail whenever it responds, so a wrong suggestion
 // could lose mail.
 //
-// We don't suggest it if a replication tool has reported on any copy, since
-// that shows that the copies are synced periodically. Nor do we with more than
-// two copies, since the third may be an empty server that was added to a pair.
+// We don't suggest it if a replication tool has reported on any copy
+// (d.Reported is the time of the last report), since that shows that the copies
+// are synced periodically. Nor do we with more than two copies, since the third
+// may be an empty server that was added to a pair.
 func (d *Database) CanSuggestLive() bool {
 	return d.Reported == 0 && len(d.Copies) <= 2
 }

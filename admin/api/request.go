@@ -107,7 +107,9 @@ func (f RequestFilter) Verb() string {
 // results in a plan.
 type RequestCounts struct {
 	RequestTotal
-	First    mail.Time  `json:"first_delivery,omitzero"`
+	// earliest time at which a matching delivery was originally made
+	First mail.Time `json:"first_delivery,omitzero"`
+	// latest time at which a matching delivery was originally made
 	Last     mail.Time  `json:"last_delivery,omitzero"`
 	ServedBy []ServedBy `json:"served_by,omitempty"`
 	LeftOut  []LeftOut  `json:"left_out,omitempty"` // matching deliveries that were skipped
@@ -223,6 +225,8 @@ type RequestTotal struct {
 
 // CreateResubmitRequest is the body of POST /v1/requests. At least one of
 // database, recipients, sender, message_id, ids and unrestored is required.
+// correlation_id is free-form text to store with the request, such as a ticket
+// number.
 type CreateResubmitRequest struct {
 	ChangeRequest
 	IDs        []mail.ID `json:"ids,omitempty"` // queue IDs

@@ -23,17 +23,20 @@ import (
 // directory and the undelivered messages in it.
 type SalvageRequest struct {
 	ChangeRequest
-	Boundary string          `json:"boundary"` // ID of the cluster that the directory belonged to
+	Boundary string          `json:"boundary"` // ID of the cluster that the data directory belonged to
 	Terms    []tables.Term   `json:"terms"`    // the directory's Raft terms, used to find where the logs diverged
 	End      uint64          `json:"end"`      // the directory's last log index
 	Messages []StrandedEntry `json:"messages"` // sorted by queue ID
 }
 
-// StrandedEntry is an undelivered message in an old data directory.
+// StrandedEntry is an undelivered message in an old data directory, given by
+// its queue ID and pending recipients. The cluster decides whether it's
+// actually stranded.
 type StrandedEntry struct {
 	tables.Stranded
-	// log index of the message's original if it's derived from one, as a bounce
-	// is; otherwise its own log index
+	// log index at which the message was created or, for a derived message such
+	// as a bounce, at which its original was; if the cluster's log has the same
+	// entry, the message isn't stranded
 	Root uint64 `json:"root"`
 }
 
@@ -41,13 +44,13 @@ type StrandedEntry struct {
 // cluster never received and the content that the responding member is missing.
 type Salvage struct {
 	Name        string            `json:"name"`         // cluster name
-	CommonIndex uint64            `json:"common_index"` // last log index shared by the directory and the cluster
+	CommonIndex uint64            `json:"common_index"` // last log index shared by the data directory and the cluster
 	Messages    []StrandedMessage `json:"messages"`
 
 	Absent map[mail.ID]mail.ContentID `json:"absent"` // content that the member is missing, by queue ID
 }
 
-// StrandedMessage is a message that the cluster never received.
+// StrandedMessage is a message that the cluster has confirmed it never received.
 type StrandedMessage struct {
 	tables.Stranded
 	Term tables.Term `json:"term"` // Raft term in which the message was accepted

@@ -37,15 +37,17 @@ const (
 
 // Recipient states.
 const (
-	StatePending     State = "pending"
-	StateDelivered   State = "delivered"   // delivered to a mailbox
-	StateRelayed     State = "relayed"     // sent to a next hop
-	StateFailed      State = "failed"      // failed permanently
-	StateExpired     State = "expired"     // deferred for too long
-	StateDeleted     State = "deleted"     // deleted by an administrator
-	StateUndelivered State = "undelivered" // a resubmission failed permanently
-	StateRedirected  State = "redirected"  // replaced by another recipient
-	StateRejected    State = "rejected"    // never accepted; only appears in message tracking
+	StatePending   State = "pending"
+	StateDelivered State = "delivered" // delivered to a mailbox
+	StateRelayed   State = "relayed"   // sent to a next hop
+	StateFailed    State = "failed"    // failed permanently
+	StateExpired   State = "expired"   // deferred for too long
+	StateDeleted   State = "deleted"   // deleted by an administrator
+	// StateUndelivered means that a resubmission failed permanently. The
+	// message isn't bounced, and can be resubmitted again.
+	StateUndelivered State = "undelivered"
+	StateRedirected  State = "redirected" // replaced by another recipient
+	StateRejected    State = "rejected"   // never accepted; only appears in message tracking
 )
 
 var (
@@ -58,7 +60,9 @@ var (
 	}
 )
 
-// IsOutcome reports whether s is one of the recipient states listed above, from
+// IsStoredWithRecipient reports whether s is one of the recipient states from
 // [StatePending] to [StateRejected]. That excludes [StateUnrouted], which is
-// computed rather than stored with the recipient.
-func (s State) IsOutcome() bool { return s != StateUnrouted && slices.Contains(recipientStates, s) }
+// computed.
+func (s State) IsStoredWithRecipient() bool {
+	return s != StateUnrouted && slices.Contains(recipientStates, s)
+}

@@ -7,9 +7,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Status is the response to GET /v1/status. It contains everything that
-// administrators and monitoring systems need to assess the cluster, including
-// an overall verdict and the facts behind it.
+// Status is the response to GET /v1/status. It contains the cluster's overall
+// health and the facts behind it. The headline sums these up in one sentence,
+// the answers as yes-or-no questions, and the flow as the mail entering and
+// leaving the cluster.
 type Status struct {
 	AsOf
 	Health      string       `json:"health"`             // healthy, degraded or critical
@@ -36,7 +37,8 @@ type Status struct {
 	// its key for as long as it lasts, even if the counts and ages in its text
 	// change.
 	Problems map[string]string `json:"problems,omitempty"`
-	// Imports that weren't applied because they need an administrator's confirmation.
+	// Imports of the recipient directory that weren't applied because they need
+	// an administrator's confirmation.
 	RefusedImports []tables.RejectedImport `json:"refused_imports,omitempty"`
 }
 
@@ -80,8 +82,9 @@ type BoundaryInfo struct {
 	Protected bool `json:"protected"`
 	Voters    int  `json:"voters"`
 	VotersUp  int  `json:"voters_up"`
-	// number of disks that must store a message before it's accepted; if this
-	// differs between shards, the lowest
+	// number of disks that must store a message before it's accepted; the
+	// lowest, if this differs between shards (groups of members that store the
+	// same mail)
 	Holders   int       `json:"holders"`
 	Tolerance int       `json:"failure_tolerance"`   // how many members, whichever they are, can fail without stopping mail
 	Lost      int       `json:"content_lost"`        // messages whose content isn't on any member
@@ -161,8 +164,8 @@ type OutageRetention struct {
 }
 
 // ExpiryPause explains why deliveries aren't expiring from the Safety Net.
-// After a long period without a quorum, all mail is retained until the active
-// copies are known to be healthy.
+// After a long period without a quorum, from no_quorum_from to no_quorum_until,
+// all mail is retained until the active copies are known to be healthy.
 type ExpiryPause struct {
 	From  mail.Time `json:"no_quorum_from"`
 	Until mail.Time `json:"no_quorum_until"`
@@ -206,18 +209,18 @@ const (
 	// it has a lease (permission to deliver), which only a leader with a quorum
 	// can grant
 	CheckQuorum    CheckName = "quorum"
-	CheckVoters    CheckName = "voters"     // at least min-voters members have joined
+	CheckMinVoters CheckName = "voters"     // at least min-voters members have joined
 	CheckMember    CheckName = "member"     // the cluster hasn't marked it as down
 	CheckDisk      CheckName = "disk"       // it has enough disk space
-	CheckPressure  CheckName = "pressure"   // its back pressure isn't high
+	CheckPressure  CheckName = "pressure"   // it isn't so short of resources that it refuses mail (back pressure)
 	CheckInService CheckName = "in-service" // it isn't draining or shutting down
-	CheckVoter     CheckName = "voter"      // it's a voter
+	CheckIsVoter   CheckName = "voter"      // it's a voter
 	CheckShadow    CheckName = "shadow"     // another member is available to store its messages as their shadow server
 	CheckHolders   CheckName = "holders"    // full disks on other members aren't preventing them from storing its messages
 )
 
 // Cluster health levels, which are also the exit codes of "mailraft status" and
-// "mailraft check".
+// "mailraft check". Unknown means that the status couldn't be obtained.
 const (
 	Healthy  = 0
 	Degraded = 1 // working, but another failure could stop it

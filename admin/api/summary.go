@@ -17,9 +17,10 @@ import (
 func (st *Status) WriteSummary(w io.Writer) {
 	fmt.Fprintf(w, "%s\n\n", st.Headline.Text)
 
-	// Label the answers about the mail servers with the full question. With the
-	// short name, "failover Yes" would suggest that a failover had happened,
-	// rather than that one would work.
+	// The answers about the mail servers exist only if those servers send
+	// health reports. Label them with the full question, because "failover Yes"
+	// would suggest that a failover had happened, rather than that one would
+	// work.
 	if site := st.Answers.ListForSite(); site != nil {
 		st.writeAnswers(w, site, func(a NamedAnswer) string { return a.Question })
 		fmt.Fprintln(w)
@@ -35,6 +36,8 @@ func (st *Status) WriteSummary(w io.Writer) {
 
 	b := &st.Boundary
 	fmt.Fprintf(w, "\nCluster %s is %s: %d of %d voters up, %d can fail\n", b.Name, st.Health, b.VotersUp, b.Voters, b.Tolerance)
+	// Reasons say why the cluster isn't healthy. Warnings are risks that don't
+	// affect its health.
 	for _, r := range slices.Concat(st.Reasons, st.Warnings) {
 		fmt.Fprintln(w, "  "+r)
 	}
@@ -50,7 +53,7 @@ func (st *Status) writeAnswers(w io.Writer, answers []NamedAnswer, labelOf func(
 		}
 		fmt.Fprintf(t, "  %s\t%s\t%s\n", labelOf(a), short, a.Text)
 	}
-	_ = t.Flush() // write errors are left for the caller to detect
+	_ = t.Flush() // write errors are ignored
 }
 
 // Describe returns the action's label, followed by its host and effect if set.

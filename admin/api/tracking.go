@@ -13,11 +13,12 @@ import (
 // Members keep tracking records for longer than the messages themselves, and
 // also keep them for rejected mail.
 
-// ForRecipient narrows m to the recipient named by the search parameters q, so
-// that search results show that recipient's outcome instead of the whole
-// message's. If the recipient is no longer pending, the message is shown as
-// finished even if other recipients are still queued. If q doesn't match any
-// recipient, m is returned unchanged.
+// ForRecipient narrows m to the first recipient that matches the search filter
+// in q, so that search results show that recipient's outcome instead of the
+// whole message's. If the recipient is no longer pending, the message is shown
+// as finished even if other recipients are still queued, and its Reason is the
+// recipient's last reply, or empty if delivery succeeded. If q doesn't match
+// any recipient, m is returned unchanged.
 func (m Message) ForRecipient(q url.Values) Message {
 	i := m.Detail.findRecipient(cmp.Or(q.Get("recipient"), q.Get("address"), q.Get("words")))
 	if i < 0 {
@@ -44,8 +45,9 @@ func (m Message) ForRecipient(q url.Values) Message {
 }
 
 // findRecipient returns the index of the first recipient that matches one of
-// the space-separated search terms in words. It returns -1 if there's no match
-// or d is nil.
+// the space-separated search terms in words. A subaddress such as
+// anna+shop@example.org also matches by its base address, anna@example.org. It
+// returns -1 if there's no match or d is nil.
 func (d *MessageDetail) findRecipient(words string) int {
 	for word := range strings.FieldsSeq(words) {
 		if !IsAddress(word) {

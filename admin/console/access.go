@@ -42,8 +42,8 @@ import (
 type access struct {
 	proxySecret string // secret for deriving form tokens; set only behind a proxy
 
-	host string // expected Host header, including the port
-	base string // random path prefix for all pages; empty behind a proxy
+	host       string // expected Host header, including the port
+	pathPrefix string // random path prefix for all pages; empty behind a proxy
 	// announce shows each new login URL to the administrator.
 	announce func(address string)
 
@@ -96,7 +96,7 @@ func (a *access) protect(h http.Handler) http.Handler {
 			return
 		}
 
-		if a.sessionOf(r) == "" || !strings.HasPrefix(r.URL.Path, a.base+"/") {
+		if a.sessionOf(r) == "" || !strings.HasPrefix(r.URL.Path, a.pathPrefix+"/") {
 			deny(w, http.StatusForbidden,
 				"Access denied. Open the latest URL printed by the console; each one works only once.")
 			return
@@ -179,7 +179,7 @@ func (a *access) redeemKey(w http.ResponseWriter, key string) {
 		return
 	}
 
-	home := a.base + "/"
+	home := a.pathPrefix + "/"
 	http.SetCookie(w, &http.Cookie{Name: cookieName, Value: session, Path: home, HttpOnly: true, SameSite: http.SameSiteStrictMode})
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	fmt.Fprintf(w, `<!doctype html><meta http-equiv="refresh" content="0;url=%s"><title>mailraft</title><a href="%[1]s">Continue</a>`, home)

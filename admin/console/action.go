@@ -27,7 +27,7 @@ type action struct {
 	Steps   []string // what will happen, in order
 	Note    string   // shown as a warning
 	Danger  bool     // the change is irreversible or stops mail flow
-	Consent string   // cluster name to type to confirm data loss; empty if not needed
+	Consent string   // cluster name to type to confirm data loss, which commit must check; empty if not needed
 	Example string   // placeholder for the reason input
 	Command string   // equivalent command line, without --reason
 	Button  string
@@ -152,12 +152,13 @@ func (c *Console) runAction(plan planner) http.HandlerFunc {
 			return
 		}
 
-		_ = r.readStatus() // on failure, the page just omits the cluster name and footer
+		_ = r.refreshSnapshot() // on failure, the page just omits the cluster name and footer
 		r.writePage(w, code, view{Title: "Result", Template: "result", Data: page})
 	}
 }
 
-// resultPage is the template data for the page shown after a change.
+// resultPage is the template data for the page shown after a change. Mark
+// selects the status icon, and Back is the URL to return to.
 type resultPage struct{ Mark, Title, Text, Back string }
 
 // errResultUnknown means that a change was sent to a member, which neither
@@ -168,12 +169,13 @@ var errResultUnknown = errors.New("check whether the change took effect before r
 // message and the page to return to. If the change may have been applied
 // despite an error, the error wraps errResultUnknown.
 func (r *pageRequest) commitAction(plan planner) (text, back string, err error) {
-	if err := r.readStatus(); err != nil {
+	if err := r.refreshSnapshot(); err != nil {
 		return "", "/", err
 	}
-	// MayRetry is the weaker of the two permissions, so a user without it can't
-	// make any change at all.
-	if !r.MayRetry { // the member authorizes the specific change
+	// refreshSnapshot sets MayRetry if the cluster has a leader and the certificate
+	// allows at least retries and resubmissions. Without that, no change is
+	// possible. The member authorizes the specific change.
+	if !r.MayRetry {
 		return "", "/", api.Forbiddenf("cannot make changes: there is no quorum, or your certificate is read-only")
 	}
 

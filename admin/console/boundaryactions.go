@@ -22,7 +22,7 @@ import (
 
 // dataThroughOptions are the choices for a copy's data-through time, up to
 // which the administrator declares it to be in sync. Mail delivered after that
-// time is resubmitted.
+// time is resubmitted. By default, the Safety Net only reaches back two days.
 var dataThroughOptions = []option{
 	{"", "the time reported by replication"},
 	{"1h", "1 hour ago"},
@@ -69,9 +69,10 @@ func (r *pageRequest) planActivation() (*action, error) {
 	}
 
 	a := &action{
-		Title:   fmt.Sprintf("Activate copy %s of %s", copy, name),
-		Text:    "Currently active: copy " + d.Active,
-		Button:  "Activate copy " + copy,
+		Title:  fmt.Sprintf("Activate copy %s of %s", copy, name),
+		Text:   "Currently active: copy " + d.Active,
+		Button: "Activate copy " + copy,
+		// The dialog shows Example as the placeholder for the reason.
 		Example: "replacing a disk in the mailbox server",
 		Command: mail.ShellCommand("mailraft database activate", name, "--copy", copy),
 		Fields: []field{
@@ -109,7 +110,8 @@ func (r *pageRequest) planActivation() (*action, error) {
 		return a, nil
 	}
 
-	// Do a dry run to preview what would be resubmitted.
+	// Do a dry run to preview the resubmission, which would cover the mail
+	// delivered since planned.Start.
 	req.DryRun = true
 	planned, err := send[api.Activation](r, path, req)
 	if err != nil {

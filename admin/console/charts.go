@@ -26,11 +26,12 @@ import (
 // values so that the browser can show the figure for any minute. In the SVG
 // paths, x is the minute's index and y runs from 0 (top) to 100 (bottom).
 type chart struct {
-	Title      string
-	Class      string // CSS class that sets the color
-	Unit       string // shown after Now
-	Values     string // one per minute, space-separated, with "-" for unknown
-	Start      int    // first value's time, in minutes since midnight in the console's zone, not the browser's
+	Title  string
+	Class  string // CSS class that sets the color, "one" to "four"
+	Unit   string // shown after Now
+	Values string // one per minute, space-separated, with "-" for unknown
+	Start  int    // first value's time, in minutes since midnight in the console's zone, not the browser's
+	// From is the first value's time, which labels the left end of the x axis.
 	From       *timeText
 	Now        string   // number in the caption: the latest known value, unless isSum is set
 	isSum      bool     // Now is the total for the hour
@@ -40,11 +41,11 @@ type chart struct {
 	Last       int      // x coordinate of the last minute
 }
 
-// drawCharts returns the overview's line charts. Each has a vertical line for
-// every recent member or copy failure in faults. Rates are normally per second.
-// If the hour was quiet (the accept and delivery rates stayed below one per
-// second), the charts show counts per minute instead, captioned with the hour's
-// total.
+// drawCharts returns the overview's line charts. r has one value per minute
+// (r.Step). Each chart has a vertical line for every recent member or copy
+// failure in faults. Rates are normally per second. If the hour was quiet (the
+// accept and delivery rates stayed below one per second), the charts show
+// counts per minute instead, captioned with the hour's total.
 func drawCharts(snap snapshot, r api.Rates, faults []eventLine) []chart {
 	queue := make([]float64, len(r.Queue))
 	for i, n := range r.Queue {
@@ -169,7 +170,7 @@ func busiestPanels(panels []safetyNetPanel) []safetyNetPanel {
 		return panels
 	}
 
-	order := make([]int, len(panels)) // indexes into panels
+	order := make([]int, len(panels))
 	for i := range order {
 		order[i] = i
 	}
@@ -208,6 +209,7 @@ func drawSafetyNet(snap snapshot, c *api.Coverage) safetyNetPanel {
 // drawLane builds the lane for one passive copy. database may be nil.
 func drawLane(snap snapshot, c *api.Coverage, missing api.MissingMail, database *api.Database) lane {
 	first, _ := hoursShown(snap, c)
+	// The share can fall outside [0, 1], but percent clamps it.
 	hasShare := missing.Start.Sub(first).Seconds() / snap.Now.Sub(first).Seconds()
 	return lane{
 		MissingMail: missing,

@@ -76,9 +76,11 @@ func New(config Config, l net.Listener) *Console {
 	c.members.addDiscovered(config.Members)
 
 	if _, isBehindProxy := l.(*net.UnixListener); isBehindProxy {
+		// The proxy authenticates users, so we only need a secret for deriving
+		// CSRF tokens.
 		c.access = access{proxySecret: randomText()}
 	} else {
-		c.access = access{host: l.Addr().String(), base: "/" + randomText(), announce: config.Announce, sessions: map[string]bool{}}
+		c.access = access{host: l.Addr().String(), pathPrefix: "/" + randomText(), announce: config.Announce, sessions: map[string]bool{}}
 		c.access.announceLoginURL()
 	}
 
@@ -104,8 +106,10 @@ func (c *Console) Serve(ctx context.Context, l net.Listener) error {
 
 // addRoutes registers the pages, the actions (GET shows the confirmation dialog
 // and POST commits the change), the live update stream and the static files.
+// Unless we're behind a proxy, all paths start with a random prefix, which
+// keeps the browser from sending our session cookie to other local servers.
 func (c *Console) addRoutes() {
-	base := c.access.base
+	base := c.access.pathPrefix
 	c.pages = map[string]loader{}
 	for path, load := range map[string]loader{
 		"/{$}":           (*pageRequest).loadOverview,
@@ -137,14 +141,14 @@ func (c *Console) addRoutes() {
 type pageRequest struct {
 	*Console
 	*http.Request
-	snapshot // set by readStatus
+	snapshot // set by refreshSnapshot
 }
 
 // loader fetches the data for a page. The request's snapshot has already been set.
 type loader func(*pageRequest) (view, error)
 
-// loadNothing is the loader for requests that only need the status.
-func loadNothing(*pageRequest) (view, error) { return view{}, nil }
+// loadStatusOnly is the loader for requests that only need the status.
+func loadStatusOnly(*pageRequest) (view, error) { return view{}, nil }
 
 // view is a page's content, ready to be rendered.
 type view struct {
@@ -159,7 +163,8 @@ type view struct {
 }
 
 // snapshot is the cluster's status and the user's permissions at the time a
-// page is rendered. Most pages embed it in their template data.
+// page is rendered. Its clock formats times and ages. Most pages embed a
+// snapshot in their template data.
 type snapshot struct {
 	clock
 	Status    *api.Status // nil if no member responded
@@ -178,9 +183,9 @@ func (snap snapshot) Post(path, label, class string) postButton {
 	return postButton{Path: path, Label: label, Class: class, Token: snap.Token}
 }
 
-// readStatus fetches the cluster's status and sets r.snapshot. On error, only
+// refreshSnapshot fetches the cluster's status and sets r.snapshot. On error, only
 // the snapshot's clock is set.
-func (r *pageRequest) readStatus() error {
+func (r *pageRequest) refreshSnapshot() error {
 	status, err := r.cachedStatus()
 	if err != nil {
 		r.snapshot = snapshot{clock: newClock(mail.At(time.Now()))}
@@ -200,19 +205,17 @@ func (r *pageRequest) readStatus() error {
 	return nil
 }
 
-// load sets r's snapshot and then runs the loader.
-func (r *pageRequest) load(load loader) (view, error) {
-	if err := r.readStatus(); err != nil {
+func (r *pageRequest) loadWithStatus(load loader) (view, error) {
+	if err := r.refreshSnapshot(); err != nil {
 		return view{}, err
 	}
 	return load(r)
 }
 
-// servePage returns the GET handler for a page.
 func (c *Console) servePage(load loader) http.HandlerFunc {
 	return func(w http.ResponseWriter, request *http.Request) {
 		r := &pageRequest{Console: c, Request: request}
-		v, err := r.load(load)
+		v, err := r.loadWithStatus(load)
 		code := http.StatusOK
 		if err != nil {
 			// Keep the regions, so that live updates go on trying to load the
@@ -265,7 +268,6 @@ type errorPage struct {
 	Unreachable bool
 }
 
-// describeError returns the error page for err.
 func describeError(err error) view {
 	p := errorPage{Title: "Cannot display this page", Text: err.Error()}
 	if errors.Is(err, api.ErrUnreachable) {

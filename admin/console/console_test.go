@@ -177,7 +177,7 @@ func enterConsole(t *testing.T, config Config) *testConsole {
 	config.Announce = func(address string) { c.keys <- address }
 	console := New(config, l)
 	go console.Serve(t.Context(), l)
-	c.host, c.base = "http://"+l.Addr().String(), "http://"+l.Addr().String()+console.access.base
+	c.host, c.base = "http://"+l.Addr().String(), "http://"+l.Addr().String()+console.access.pathPrefix
 	c.browser.Jar, _ = cookiejar.New(nil)
 	if code, text := c.get(<-c.keys); code != http.StatusOK {
 		t.Fatalf("entering failed: %s", text)

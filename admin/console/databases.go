@@ -27,7 +27,6 @@ type databaseLine struct {
 	Events []eventLine
 }
 
-// copyLine is the table row for one database copy.
 type copyLine struct {
 	api.DatabaseCopy
 	Exceptions string // mailboxes that lag behind the rest; not a warning, as they may all be disabled accounts
@@ -39,7 +38,6 @@ type copyLine struct {
 	Link       string    // URL of the activation dialog
 }
 
-// maxDatabaseEvents is the number of recent events shown for each database.
 const maxDatabaseEvents = 3
 
 func (r *pageRequest) loadDatabases() (view, error) {
@@ -47,6 +45,7 @@ func (r *pageRequest) loadDatabases() (view, error) {
 		Page:     "databases",
 		Title:    "Databases",
 		Template: "databases",
+		// These parts of the page update live, at the given interval.
 		Regions:  []string{"databases-list"},
 		Interval: 2 * time.Second,
 	}
@@ -56,6 +55,8 @@ func (r *pageRequest) loadDatabases() (view, error) {
 		return v, err
 	}
 	q := url.Values{"object": {string(ops.Database), string(ops.Copy)}, "limit": {"1000"}}
+	// On failure, events is empty and err is returned at the end. The caller
+	// then shows it instead of the page.
 	events, err := read[api.List[api.BoundaryEvent]](r, searchTimeout, "/v1/events", q)
 
 	p := databasesPage{snapshot: r.snapshot}
@@ -90,14 +91,16 @@ func describeDatabase(snap snapshot, d *api.Database, coverage []api.Coverage) d
 			row.Warnings = append(row.Warnings, "Stale: "+r.Describe(snap.Now))
 		}
 		if r := c.Replication; r != nil && r.Failures > 0 {
-			row.Warnings = append(row.Warnings, "Incomplete: "+r.DescribeFailures()+r.DescribeLoss(snap.Now))
+			row.Warnings = append(row.Warnings, "Incomplete: "+r.DescribeFailures()+r.DescribeFailoverLoss(snap.Now))
 		}
 		if r := c.Replication; r != nil && r.Exceptions != nil {
 			row.Exceptions = "Exceptions: " + api.DescribeExceptions(r.Exceptions)
 		}
+		// DescribeSeeding accepts a nil receiver.
 		if progress := c.Replication.DescribeSeeding(); progress != "" {
 			row.Warnings = append(row.Warnings, "Seeding: "+progress)
 		}
+		// Unreplicated describes the mailboxes that exist only on this copy.
 		if c.Unreplicated != nil {
 			row.Warnings = append(row.Warnings, "Not replicated: "+api.DescribeUnreplicated(c.Unreplicated))
 		}
@@ -116,7 +119,6 @@ func describeDatabase(snap snapshot, d *api.Database, coverage []api.Coverage) d
 			row.Mark, row.Word = markOK, "Responding"
 		}
 
-		// For a passive copy, show the deliveries it may be missing.
 		if coverageIndex >= 0 && !row.Active {
 			for _, missing := range coverage[coverageIndex].Missing {
 				if missing.Copy == c.Name {

@@ -169,7 +169,7 @@ func describeDestination(queue mail.QueueKey) (name, kind string) {
 // templateFuncs returns the functions available to all templates.
 func (c *Console) templateFuncs() template.FuncMap {
 	return template.FuncMap{
-		"base":     func() string { return c.access.base },
+		"base":     func() string { return c.access.pathPrefix },
 		"helpdesk": c.members.isHelpdesk,
 		"mark":     drawMark,
 		"icon":     drawIcon,

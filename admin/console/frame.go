@@ -8,8 +8,9 @@ import (
 )
 
 // frame is the data for the "page" template, which wraps every page's content
-// with the navigation bar and footer. It shows which member supplied the data
-// and when, and warns if the data is stale.
+// (the view) with the navigation bar and footer. From the snapshot of the
+// cluster's status, it shows which member supplied the data and when, and warns
+// if the data is stale.
 type frame struct {
 	view
 	snapshot
@@ -17,9 +18,9 @@ type frame struct {
 
 	Live string // URL of the event stream that updates this page
 
-	Boundary    string    // cluster name
+	Boundary    string    // cluster name, or "mailraft" if no member responded
 	Seen        *timeText // when the status was fetched
-	LastContact *timeText // when the member last had a quorum; nil if it has one now
+	LastContact *timeText // when the member last had a leader; nil if it has one now
 	Zone        string    // time zone of all displayed times, such as "CET"
 	User        string    // username supplied by the reverse proxy, if any
 }
@@ -29,23 +30,24 @@ func (r *pageRequest) newFrame(v view, body template.HTML) frame {
 		view:     v,
 		snapshot: r.snapshot,
 		Body:     body,
-		Live:     r.access.base + "/live",
+		Live:     r.access.pathPrefix + "/live",
 		User:     api.UserFromContext(r.Context()),
 		Boundary: "mailraft",
 		Seen:     r.At(r.Now),
 		Zone:     r.format(r.Now, "MST"),
 	}
 
-	// If parts of the page's content update live, tell the stream which page to
-	// reload. Otherwise it only updates the frame.
+	// v.Regions lists the parts of the content that update live. If there are
+	// any, tell the stream which page to reload. Otherwise it only updates the
+	// frame.
 	if v.Regions != nil {
 		f.Live += "?page=" + url.QueryEscape(r.URL.RequestURI())
 	}
 	if r.Status != nil {
 		f.Boundary = r.Status.Boundary.Name
 	}
-	// The member has no leader, so its state is frozen at Status.Time, the time
-	// of the last change that it applied.
+	// Stopped means that a member responded but has no leader. Its state is
+	// frozen at Status.Time, the time of the last change that it applied.
 	if r.Stopped {
 		f.LastContact = r.At(r.Status.Time)
 	}

@@ -45,8 +45,9 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	// Look up the loader for the page that the browser is showing.
-	load := loadNothing
+	// Look up the loader for the page that the browser is showing. The frame
+	// only needs the cluster's status, which is fetched before any loader runs.
+	loadPage := loadStatusOnly
 	request := &pageRequest{Console: c, Request: r.Clone(r.Context())}
 	if text := r.URL.Query().Get("page"); text != "" {
 		page, err := url.Parse(text)
@@ -54,9 +55,9 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 			request.URL = page
 			request.SetPathValue("id", path.Base(page.Path)) // mux.Handler doesn't set path values; {id} is always the last segment
 			_, pattern := c.mux.Handler(request.Request)
-			load = c.pages[pattern]
+			loadPage = c.pages[pattern]
 		}
-		if err != nil || load == nil {
+		if err != nil || loadPage == nil {
 			deny(w, http.StatusNotFound, "Page %q not found.", text)
 			return
 		}
@@ -66,15 +67,14 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("X-Accel-Buffering", "no") // stop nginx from buffering events
 	stream := http.NewResponseController(w)
 
-	// Remember the HTML last sent for each region ID.
-	sent := map[string]string{}
+	sentByID := map[string]string{}
 	for {
-		v, err := request.sendRegions(w, load, sent)
+		v, err := request.sendRegions(w, loadPage, sentByID)
 		if err != nil || stream.Flush() != nil {
 			return // the browser will reconnect
 		}
-		if v.Final { // from now on, only the frame needs updating
-			load = loadNothing
+		if v.Final { // the page's own regions won't change again, so only update the frame
+			loadPage = loadStatusOnly
 		}
 		if !await.Sleep(r.Context(), max(v.Interval, liveInterval)) {
 			return
@@ -87,15 +87,15 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 // If loading fails, for example because no member is reachable, it writes a
 // "lost" event instead and returns a nil error. Write errors are left for the
 // caller to detect when it flushes w.
-func (r *pageRequest) sendRegions(w http.ResponseWriter, load loader, sent map[string]string) (view, error) {
-	v, err := r.load(load)
+func (r *pageRequest) sendRegions(w http.ResponseWriter, loadPage loader, sent map[string]string) (view, error) {
+	v, err := r.loadWithStatus(loadPage)
 	if err != nil {
 		text, _ := json.Marshal(describeError(err).Title)
 		fmt.Fprintf(w, "event: lost\ndata: %s\n\n", text)
 		return view{}, nil
 	}
 
-	f := r.newFrame(v, "")
+	f := r.newFrame(v, "" /* body */)
 	// Collect the template data for each region ID. The frame has three
 	// regions: the number of open resubmit requests in the navigation bar
 	// ("open"), the footer ("foot"), and the warning that the data is stale

@@ -16,8 +16,9 @@ import (
 )
 
 // This file builds the confirmation dialogs and API calls for changes to
-// queues, individual messages and resubmit requests. See action.go for how the
-// dialogs work.
+// queues, individual messages and resubmit requests. Each dialog asks for a
+// reason, and shows the action's Example as a placeholder for it. See action.go
+// for how the dialogs work.
 //
 // A resubmit request delivers mail again from the Safety Net, where members
 // retain messages for a while after delivery.
@@ -103,8 +104,8 @@ func (r *pageRequest) planRetry() (*action, error) {
 	return a, r.completeMessageAction(a, ops.Retry, api.MessageRequest{}, success)
 }
 
-// planRedirect plans sending a queued message to a new address instead of to
-// its pending recipients.
+// planRedirect plans sending the queued message in the URL's path to a new
+// address instead of to its pending recipients.
 func (r *pageRequest) planRedirect() (*action, error) {
 	to := r.FormValue("to")
 	a := &action{
@@ -113,6 +114,8 @@ func (r *pageRequest) planRedirect() (*action, error) {
 		Example: "recipient has left the company",
 		Fields:  []field{{Name: "to", Label: "New recipient", Value: to, Type: "email", Placeholder: "postmaster@example.test"}},
 	}
+	// Combined with To, All selects every pending recipient rather than every
+	// message. The command line only needs --all if there are several.
 	req := api.MessageRequest{To: to, All: true}
 	if err := r.completeMessageAction(a, ops.Redirect, req, "Message redirected."); err != nil {
 		return nil, err
@@ -233,8 +236,9 @@ func (r *pageRequest) planResubmitMailbox() (*action, error) {
 }
 
 // completeResubmission fills in the action a so that it creates the resubmit
-// request req, and adds a field that asks whether to deliver duplicates. For a
-// preview, it also does a dry run to count the matching deliveries.
+// request req, and adds a field that asks whether to deliver duplicates. If r
+// only shows the dialog (a preview), a.commit won't be called, and we do a dry
+// run to count the matching deliveries.
 func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequest) error {
 	a.Button = "Resubmit"
 	a.Fields = append(a.Fields, field{
@@ -270,6 +274,7 @@ func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequ
 	planned, err := send[api.AddedRequest](r, "/v1/requests", req)
 	a.Note = mail.Prefix("Warning: ", strings.Join(planned.Warnings, ". Also, "))
 	a.Steps = []string{"Nothing matches, so nothing will be resubmitted."}
+	// The plan holds the totals that the request is expected to end with.
 	if p := planned.Plan; p != nil && p.Total.Sent > 0 {
 		deliveries := countDeliveries(p.Total.Sent)
 		a.Steps = []string{
@@ -315,6 +320,7 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 			countDeliveries(max(total.Matched-total.Sent, 0)) + " matched but will not be resubmitted.",
 			countDeliveries(max(total.Sent-total.Delivered-total.Failed, 0)) + " already in progress will continue.",
 		}
+		// The request only covers one database, for example after a failover.
 		if request.Database != "" {
 			a.Note = request.Database + " may be left without mail delivered since " + request.Start.String() + "."
 		}

@@ -26,16 +26,16 @@ import (
 // messagesPage is the template data for search results, listed newest first.
 type messagesPage struct {
 	snapshot
-	Query         string // as typed by the user
+	Query         string
 	Day           string // optional date filter, such as 2026-12-18
 	IsLater       bool   // this isn't the first page of results
 	Only          string // queue, sender or other group chosen on the Queues page; empty for a search
 	Results       []resultFilter
 	Messages      []messageLine
 	Older         string    // URL of the next page of results
-	First         string    // page size, if a group's list was cut off after the first page; otherwise empty
+	First         string    // if the list for Only was cut off, the N in "the first N messages"; otherwise empty
 	Since         *timeText // start of the available tracking records
-	Newer, Before *timeText // start and end of the time range given in the query
+	Newer, Before *timeText // the query asks for mail newer than Newer and before Before
 	StoppedAt     *timeText // if the search timed out, how far back it got
 	Gaps          []string  // other reasons the results may be incomplete
 	Problem       string    // why the search was rejected
@@ -102,8 +102,9 @@ func (r *pageRequest) loadMessages() (view, error) {
 }
 
 // listQueued returns the first page of queued messages in one group from the
-// Queues page. g says what the messages were grouped by, such as sender, and
-// p.Only is the value to match. It sets p.First if there are more.
+// Queues page. g.filter is the query parameter that selects the group, such as
+// "sender", and p.Only is the value to match. It sets p.First if there are
+// more.
 func (r *pageRequest) listQueued(p *messagesPage, g grouping) ([]api.Message, error) {
 	q := url.Values{"state": {string(api.StateActive)}, "limit": {pageSize}, "detail": {"true"}}
 	if g.By == api.ByError { // the group's name is a server reply, possibly truncated
@@ -168,7 +169,6 @@ func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
 	return found.Items, nil
 }
 
-// setNonEmpty sets a query parameter unless value is empty.
 func setNonEmpty(q url.Values, name, value string) {
 	if value != "" {
 		q.Set(name, value)
@@ -190,7 +190,6 @@ func selectDay(q url.Values, text string, zone *time.Location) error {
 	return nil
 }
 
-// describeMessage builds the table row for the message m.
 func describeMessage(snap snapshot, m *api.Message) messageLine {
 	l := messageLine{
 		Message: *m,
@@ -207,7 +206,7 @@ func describeMessage(snap snapshot, m *api.Message) messageLine {
 		l.Mark, l.Word = active.mark, active.word
 	case hasRecipient(m, api.StateRejected):
 		l.Mark, l.Word = markNo, "Rejected"
-		l.At = snap.At(m.Finished) // the record covers up to an hour of attempts; show the last, not the first
+		l.At = snap.At(m.Finished) // one record covers a client and sender's rejections in an hour; show the last one's time
 		if m.Detail.Client != "" {
 			l.Title = "Rejected from " + m.Detail.Client
 		}
@@ -243,12 +242,14 @@ var activeStates = map[api.State]struct{ mark, word string }{
 }
 
 // hasRecipient reports whether any of msg's recipients is in the given state.
+// Recipients are listed in msg.Detail, which tracking records always have, but
+// lists of queued messages only have with "detail=true".
 func hasRecipient(msg *api.Message, state api.State) bool {
 	return msg.Detail != nil && slices.ContainsFunc(msg.Detail.Recipients, func(r api.Recipient) bool { return r.State == state })
 }
 
-// hasResubmit reports whether the latest resubmission to any of msg's
-// recipients is in one of the given states.
+// hasResubmit reports whether, for any of msg's recipients, the state of the
+// latest resubmission (SentAgain) is one of states.
 func hasResubmit(msg *api.Message, states ...api.State) bool {
 	hasState := func(r api.Recipient) bool { return slices.Contains(states, r.SentAgain) }
 	return msg.Detail != nil && slices.ContainsFunc(msg.Detail.Recipients, hasState)
@@ -263,7 +264,7 @@ type messagePage struct {
 	Life       []timelineRow
 	Held       bool // the cluster still has the message, so it can be changed or resubmitted
 	Waits      bool // still queued
-	Resendable bool // no longer queued, and delivered to a mailbox; only such mail can be resent
+	Resendable bool // no longer queued, and delivered to a mailbox; the page offers to resubmit it if Held is also set
 }
 
 // CanRetry reports whether retrying the message would have any effect. It
@@ -321,7 +322,7 @@ func (r *pageRequest) loadMessage() (view, error) {
 
 // findMessage returns the message whose ID is in the request's path. If the
 // cluster no longer has it, findMessage falls back to its tracking record and
-// held is false.
+// held is false. Either way, msg.Detail is non-nil on success.
 func (r *pageRequest) findMessage() (msg api.Message, held bool, err error) {
 	id := r.PathValue("id")
 	one, err := read[api.OneMessage](r, readTimeout, "/v1/messages/"+url.PathEscape(id), nil)

@@ -22,7 +22,8 @@ import (
 type overview struct {
 	snapshot
 	SiteAnswers []answer // about mailbox access and failover; only for installations behind Postfix
-	Answers     []answer
+	// Answers are about the flow of mail through the cluster.
+	Answers []answer
 	// Sites shows the health of each database's mail servers, if they report it.
 	Sites    []sitePanel
 	Summary  string      // plain-text version of the answers, to paste into a chat during an outage
@@ -58,8 +59,8 @@ const (
 // loadOverview loads the home page, which has three forms. Helpdesk users only
 // see the headline and answers. Administrators also see the servers and
 // members, along with either the setup checklist (for a new cluster) or the
-// traffic and recent events. v.Regions names the parts of each form that update
-// live.
+// traffic and recent events. Each name in v.Regions is a template, such as
+// "seen" in templates/overview.html, that updates live.
 func (r *pageRequest) loadOverview() (view, error) {
 	st := r.Status
 	o := overview{snapshot: r.snapshot, Flow: drawFlow(st), Voters: summarizeQuorum(st)}
@@ -119,7 +120,8 @@ func describeAnswers(snap snapshot, answers []api.NamedAnswer) (list []answer) {
 	return list
 }
 
-// addHistory adds the recent events and the last hour's charts to o.
+// addHistory adds the recent events and the last hour's charts to o. If it
+// returns an error, o is incomplete and shouldn't be shown.
 func (r *pageRequest) addHistory(o *overview) error {
 	events, err := r.events.read(r, eventsTTL, "/v1/events", url.Values{"limit": {"30"}})
 	if err != nil {
@@ -202,7 +204,7 @@ type memberLine struct {
 	Up         bool
 	IsLeader   bool
 	CanDrain   bool
-	Stored     string // how much of the mail it holds
+	Stored     string // how much of the mail it holds; see describeStored
 	Days       int    // days of mail that fit in the free space, up to maxDays; 0 if unknown
 }
 
@@ -212,8 +214,9 @@ const maxDays = 99
 // DiskUsed returns the fraction of the disk that's in use.
 func (l memberLine) DiskUsed() float64 { return 1 - float64(l.DiskFree)/float64(max(l.DiskTotal, 1)) }
 
-// describeMembers builds the table rows for members. bytesPerDay is the volume
-// of mail that each one has to store, or 0 if unknown.
+// describeMembers builds the table rows for members, none of which may be
+// retired. bytesPerDay is the volume of mail that each one has to store, or 0
+// if unknown.
 func describeMembers(snap snapshot, members []*api.MemberInfo, bytesPerDay int64) (list []memberLine) {
 	for _, member := range members {
 		line := memberLine{
@@ -229,6 +232,8 @@ func describeMembers(snap snapshot, members []*api.MemberInfo, bytesPerDay int64
 		case member.State == api.MemberDown && member.UnreachableFor != 0:
 			line.Mark, line.Word = markNo, "Unreachable"
 		case member.State == api.MemberDown:
+			// It isn't reported as unreachable, but the replicated state still
+			// has it marked as down.
 			line.Mark, line.Word = markNo, "Down"
 		case member.State == api.MemberUp:
 			line.Mark, line.Word = markOK, "Up"
@@ -246,15 +251,16 @@ func describeMembers(snap snapshot, members []*api.MemberInfo, bytesPerDay int64
 	return list
 }
 
-// describeStored describes how much of its shard's mail a member holds. It's
-// mostly based on member.Refill, its progress in fetching the message content
-// that it's missing.
+// describeStored describes how much of its shard's mail a member holds. If the
+// member is down, we go by the time it was last heard from (LastContact).
+// Otherwise we go by its progress in fetching the messages that it's missing
+// (Refill).
 func describeStored(snap snapshot, member *api.MemberInfo) string {
 	switch {
 	case member.Witness:
 		return "only mail from outages"
-	case member.State == api.MemberDown && member.Contact != 0:
-		return "nothing newer than " + snap.At(member.Contact).Text
+	case member.State == api.MemberDown && member.LastContact != 0:
+		return "nothing newer than " + snap.At(member.LastContact).Text
 	case member.Refill == nil:
 		return "unknown"
 	case member.Refill.Counting:

@@ -41,6 +41,8 @@ type queuesPage struct {
 // queueLine is the table row for one destination's queue.
 type queueLine struct {
 	api.Queue
+	// Mark selects the status icon. Title and Kind describe the destination,
+	// such as "DB1" and "mailbox database".
 	Mark, Title, Kind      string
 	Since                  *timeText // how long the destination has been unavailable; nil if it's available
 	OldestAge              *timeText
@@ -75,6 +77,7 @@ func (r *pageRequest) loadQueues() (view, error) {
 	}
 
 	by := r.URL.Query().Get("by")
+	// The default grouping, at index 0, uses a different endpoint and is handled below.
 	if i := slices.IndexFunc(groupings, func(g grouping) bool { return g.By == api.Grouping(by) }); i > 0 {
 		p.Grouping = groupings[i]
 		list, err := read[api.List[api.QueueGroup]](r, searchTimeout, "/v1/queues/summary", url.Values{"by": {by}})
@@ -87,8 +90,7 @@ func (r *pageRequest) loadQueues() (view, error) {
 	return v, err
 }
 
-// describeQueues builds the table rows for the default view, which has one row
-// per destination.
+// describeQueues builds the table rows for the default view, by destination.
 func describeQueues(snap snapshot, queues []api.Queue) (list []queueLine) {
 	most := 1
 	for _, q := range queues {
@@ -111,7 +113,10 @@ func describeQueues(snap snapshot, queues []api.Queue) (list []queueLine) {
 			l.Link = "/messages?state=pending"
 		}
 
-		for _, u := range snap.Status.Member.Unusable { // destinations that the responding member can't deliver to
+		// Check whether the responding member is unable to deliver to this
+		// destination. An entry without a Queue stands for the domains whose MX
+		// lookup failed.
+		for _, u := range snap.Status.Member.Unusable {
 			if u.Queue == queue && u.Queue != "" {
 				l.Since = snap.Age(u.Since)
 			}
@@ -135,7 +140,6 @@ func describeQueues(snap snapshot, queues []api.Queue) (list []queueLine) {
 	return list
 }
 
-// describeNextAttempt describes when a queue's next delivery attempt will be.
 func describeNextAttempt(snap snapshot, l *queueLine) string {
 	switch {
 	case snap.Stopped || l.Messages == 0:

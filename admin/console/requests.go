@@ -45,6 +45,8 @@ var requestMarks = map[api.RequestState]string{
 // so if none of the usual ones is set, it must select the mail that an earlier
 // failover failed to restore ("unrestored mail").
 func describeRequest(snap snapshot, r *api.Request) requestLine {
+	// Either count can be the larger one. Matched includes deliveries that were
+	// skipped, and Sent includes every recipient that a group expanded to.
 	total := float64(max(r.Matched, r.Sent, 1))
 	l := requestLine{
 		Request:        *r,
@@ -63,7 +65,7 @@ func describeRequest(snap snapshot, r *api.Request) requestLine {
 }
 
 // describeRequests formats the top-level requests, skipping shadow requests,
-// which have a Parent.
+// which have a Parent. The counts don't include those of the shadow requests.
 func describeRequests(snap snapshot, requests []api.Request) (lines []requestLine) {
 	for _, r := range requests {
 		if r.Parent == "" {
@@ -76,7 +78,6 @@ func describeRequests(snap snapshot, requests []api.Request) (lines []requestLin
 // IsOpen reports whether the request can still be suspended or canceled.
 func (l requestLine) IsOpen() bool { return l.Ended == 0 }
 
-// IsSuspended reports whether the request is suspended.
 func (l requestLine) IsSuspended() bool { return l.State == api.RequestSuspended }
 
 type requestsPage struct {
@@ -113,7 +114,8 @@ func (r *pageRequest) loadRequest() (view, error) {
 	id := r.PathValue("id")
 	v := view{Page: "requests", Title: "Request " + id, Template: "request", Regions: []string{"request-state", "progress-now"}}
 	doc, err := read[api.OneRequest](r, readTimeout, "/v1/requests/"+url.PathEscape(id), nil)
-	// Replace the request's own counts with totals that include its shadow requests.
+	// The embedded RequestTotal holds the request's own counts. Replace them
+	// with Total, which includes its shadow requests.
 	doc.RequestTotal = doc.Total
 	v.Data = &requestPage{snapshot: r.snapshot, requestLine: describeRequest(r.snapshot, &doc.Request)}
 	return v, err

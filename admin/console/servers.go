@@ -60,7 +60,8 @@ func describeSites(snap snapshot) (sites []sitePanel) {
 
 func describeServer(snap snapshot, d *api.Database, s api.Server) serverCard {
 	postfix := serverPart{Name: "Postfix", Condition: s.Postfix}
-	// A silent server has stopped sending reports, so its queue length is unknown.
+	// A silent server has stopped sending reports, so its queue length is
+	// unknown. The mirror copies queued messages to the other server.
 	if s.HasPostfix && !s.Silent {
 		postfix.Detail = countOf(s.Queued, "message") + " queued" + mail.Prefix(", ", s.DescribeMirror())
 	}
@@ -97,12 +98,13 @@ func mailboxCondition(snap snapshot, d *api.Database, s api.Server) api.Conditio
 	}
 
 	behind := formatSpan(s.Behind.Std()) + " behind"
+	// LookupCopy returns the zero value for an unknown copy.
 	c := d.LookupCopy(s.Copy)
-	// Treat replication as stopped if the whole copy is far behind (Stale), or
-	// if any enabled mailbox lags behind the rest (NeedsRepair).
+	// Treat replication as stopped if the whole copy is far behind (Stale), if
+	// any enabled mailbox lags behind the rest (NeedsRepair), or if most
+	// members find the server unresponsive or unable to store mail (IsDead).
 	replicationStalled := c.Replication.Stale || c.Replication.NeedsRepair()
 	switch {
-	// Some mailboxes are still having their initial sync, and it's going well.
 	case c.Replication.Seeding.Remaining > 0 && c.Replication.Failures == 0 && !c.IsDead():
 		return api.Condition{Value: markWarn, Short: behind + ", seeding: " + c.Replication.DescribeSeeding()}
 	case replicationStalled || c.IsDead():

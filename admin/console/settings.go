@@ -40,7 +40,8 @@ var topics = []topic{
 }
 
 // setting is a parameter and its most recent change. Change and Changed are
-// zero if there's no change in the last year's events.
+// zero if the cluster's events, which are kept for up to a year, don't include
+// one.
 type setting struct {
 	api.Parameter
 	Change  api.BoundaryEvent
@@ -61,6 +62,7 @@ func (r *pageRequest) loadSettings() (view, error) {
 		return v, err
 	}
 	q := url.Values{"object": {string(ops.Parameter)}}
+	// An error here is returned at the end, and fails the whole page.
 	changes, err := read[api.List[api.BoundaryEvent]](r, searchTimeout, "/v1/events", q)
 
 	for _, parameter := range parameters.Items {
@@ -88,7 +90,6 @@ func (r *pageRequest) planSetting() (*action, error) {
 	}
 	p := found.Items[0] // never empty, since the member rejects unknown names
 	value := strings.TrimSpace(r.FormValue("value"))
-	// Start with the current value when the dialog is first opened.
 	if !r.Form.Has("value") {
 		value = p.Value
 	}
@@ -103,14 +104,17 @@ func (r *pageRequest) planSetting() (*action, error) {
 		return nil, err
 	}
 
+	// The parameter has an item even if its value is unchanged, in which case
+	// planned.Count is zero.
 	change := planned.Items[0]
 	newValue := cmp.Or(change.To, "none")
 	a := &action{
-		Title:   "Change " + p.Name,
-		Text:    strings.ToUpper(p.Doc[:1]) + p.Doc[1:] + ".",
-		Fields:  []field{newValueField(p, value)},
-		Steps:   []string{"The value is already " + newValue + ", so nothing will change."},
-		Button:  "Save",
+		Title:  "Change " + p.Name,
+		Text:   strings.ToUpper(p.Doc[:1]) + p.Doc[1:] + ".",
+		Fields: []field{newValueField(p, value)},
+		Steps:  []string{"The value is already " + newValue + ", so nothing will change."},
+		Button: "Save",
+		// Example is the placeholder for the dialog's reason field.
 		Example: "ticket 1234",
 		Command: mail.ShellCommand("mailraft config set", p.Name+"="+change.To),
 		Danger:  planned.NeedsConsent,
@@ -129,13 +133,15 @@ func (r *pageRequest) planSetting() (*action, error) {
 	}
 
 	// The new value would delete or bounce mail at once, so the user must
-	// confirm it by typing the cluster's name, which arrives in req.Consent.
+	// confirm it by typing the cluster's name. The submitted form supplies it
+	// as req.Consent.
 	if planned.NeedsConsent {
 		a.Consent = r.Status.Boundary.Name
 		a.Command = mail.ShellCommand(a.Command, "--confirm", a.Consent)
 	}
 
 	a.commit = func(common api.ChangeRequest) (string, error) {
+		// The member checks this too, but its error refers to the --confirm flag.
 		if planned.NeedsConsent && !strings.EqualFold(req.Consent, a.Consent) {
 			return "", api.Conflictf("no changes made: to accept the loss, type %s", a.Consent)
 		}
@@ -147,7 +153,8 @@ func (r *pageRequest) planSetting() (*action, error) {
 }
 
 // newValueField returns the input for a parameter's value: a drop-down list if
-// it has fixed choices, or a text box otherwise.
+// it has fixed choices, or a text box otherwise. An empty value restores the
+// default.
 func newValueField(p api.Parameter, value string) field {
 	f := field{Name: "value", Label: "New value", Value: value, Type: "text", Optional: true, Placeholder: p.Default}
 	f.Help = fmt.Sprintf("Allowed: %s. Default: %s%s.", p.Allowed, cmp.Or(p.Default, "none"), mail.Prefix("; in Exchange: ", p.Exchange))
@@ -158,9 +165,10 @@ func newValueField(p api.Parameter, value string) field {
 }
 
 // describeHoldTime returns a dialog step that estimates the Safety Net's size
-// under the new hold time. It returns nil if there's no traffic data.
+// under the new hold time, based on the deliveries that it holds now. It
+// returns nil if there are no recent ones.
 func (r *pageRequest) describeHoldTime(change api.ChangeItem) []string {
-	coverage, _ := r.cachedCoverage() // treat an error as no traffic
+	coverage, _ := r.cachedCoverage() // treat an error as an empty Safety Net
 	delivered := dailyBytes(r.snapshot, coverage.Items)
 	if delivered == 0 {
 		return nil

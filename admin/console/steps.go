@@ -72,7 +72,8 @@ func setupSteps(st *api.Status, seenMail bool) []setupStep {
 }
 
 // hasSeenMail reports whether the cluster has accepted mail, and so no longer
-// needs the setup checklist.
+// needs the setup checklist. r.seenMail, which all of the Console's requests
+// share, remembers that it has.
 //
 // coverage summarizes the delivered mail retained in the Safety Net. That
 // doesn't include relayed mail, so the queue and the traffic history are
@@ -92,6 +93,8 @@ func (r *pageRequest) hasSeenMail(coverage api.CoverageList) (bool, error) {
 		r.seenMail.Store(true)
 		return true, nil
 	}
+	// rates is empty if the request fails. A restricted certificate may not be
+	// allowed to read it, which shouldn't keep the page from loading.
 	rates, err := read[api.Rates](r, readTimeout, "/v1/rates", url.Values{"minutes": {strconv.Itoa(api.MaxRatesMinutes)}})
 	if highest(rates.Accepted) > 0 {
 		r.seenMail.Store(true)

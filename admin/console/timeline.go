@@ -23,10 +23,10 @@ type timelineRow struct {
 	Later       bool   // the step is in the future
 }
 
-// buildTimeline returns the past and future steps for msg. held is false if the
-// message itself is gone and the cluster only has its tracking record, the
+// buildTimeline returns the past and future steps for msg. isStored is false if
+// the message itself is gone and the cluster only has its tracking record, the
 // history of what happened to it.
-func buildTimeline(snap snapshot, msg *api.Message, held bool) (steps []timelineRow) {
+func buildTimeline(snap snapshot, msg *api.Message, isStored bool) (steps []timelineRow) {
 	deferrals := map[string]int{}
 	for _, e := range msg.Detail.Events {
 		if step, ok := stepForEvent(msg, &e, deferrals); ok {
@@ -35,7 +35,9 @@ func buildTimeline(snap snapshot, msg *api.Message, held bool) (steps []timeline
 		}
 	}
 
-	// Add the recipients that were rejected during the SMTP session.
+	// A rejection is recorded as a recipient's state rather than as an event.
+	// Repeated rejections share one record, so r.Attempts counts them and
+	// r.Done is the time of the latest.
 	for _, r := range msg.Detail.Recipients {
 		if r.State == api.StateRejected && r.Reply != nil {
 			steps = append(steps, timelineRow{
@@ -48,7 +50,7 @@ func buildTimeline(snap snapshot, msg *api.Message, held bool) (steps []timeline
 		}
 	}
 
-	return append(steps, futureSteps(snap, msg, held)...)
+	return append(steps, futureSteps(snap, msg, isStored)...)
 }
 
 // stepForEvent returns the timeline step for e, or false if e is an internal
@@ -63,12 +65,16 @@ func stepForEvent(msg *api.Message, e *api.Event, deferrals map[string]int) (ste
 
 	switch e.Event {
 	case api.TrackReceive:
+		// For this event, e.Text describes the client, starting with its
+		// address. If msg is one piece of a message to a large group, it names
+		// the original message instead.
 		text := fmt.Sprintf("From %s.", cmp.Or(joinTexts(msg.Detail.Helo, e.Text), "an unknown client"))
 		if len(msg.Detail.Holders) > 0 {
 			text += fmt.Sprintf(" Written to disk on %s before the 250 reply.", english.WordSeries(msg.Detail.Holders, "and"))
 		}
 		return timelineRow{Mark: markOK, Title: "Accepted by " + e.Member, Text: text}, true
 	case api.TrackDefer, api.TrackDeferUncertain, api.TrackResubmitDefer:
+		// One event can stand for several deferrals, which e.Times counts.
 		deferrals[e.Recipient] += max(e.Times, 1)
 		if e.Times > 1 {
 			return attemptRow(markWarn, fmt.Sprintf("%d attempts deferred", e.Times)), true
@@ -109,10 +115,9 @@ var otherSteps = map[api.EventName]timelineRow{
 // futureSteps returns what will happen to msg next. A queued message will be
 // retried. A finished one stays in the Safety Net until its hold time expires,
 // and can be resubmitted (delivered again) until then if it reached a mailbox.
-// If held is false, the message is already gone and there are no more steps.
-func futureSteps(s snapshot, msg *api.Message, held bool) []timelineRow {
+func futureSteps(s snapshot, msg *api.Message, isStored bool) []timelineRow {
 	switch {
-	case !held:
+	case !isStored:
 		return nil
 	case msg.State == api.StateSafetyNet:
 		text := "Its hold time expires."

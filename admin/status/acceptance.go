@@ -27,7 +27,7 @@ var rejectionReasons = map[api.CheckName]string{
 	api.CheckDisk:      "its disk is full",
 	api.CheckPressure:  "its disk, memory or queue is nearly full",
 	api.CheckInService: "it is being drained or shut down",
-	api.CheckVoter:     "it is not a voter yet",
+	api.CheckIsVoter:   "it is not a voter yet",
 	api.CheckShadow:    "no other member can store its messages",
 	api.CheckHolders:   "no other member has space for its messages",
 }
@@ -35,6 +35,8 @@ var rejectionReasons = map[api.CheckName]string{
 // evaluateAcceptance reports why members aren't accepting mail. The problem is
 // critical if none of them is.
 func (e *evaluator) evaluateAcceptance() {
+	// Members that are down, unresponsive, drained or not yet voters are in
+	// neither list, and neither is a healthy witness.
 	accepting, rejecting := e.partitionByAcceptance()
 	if !e.hasLeader() {
 		return // evaluateQuorum reports the cause
@@ -43,20 +45,25 @@ func (e *evaluator) evaluateAcceptance() {
 	// e.Boundary.Holders is the number of disks that must store a message
 	// before it's accepted, unless the parameters allow unreplicated mail
 	// (RequiresShadow is false). If too few disks have free space, even a
-	// member that passes its own checks can't accept anything.
+	// member that passes its own checks can't accept anything. Capping the
+	// number at VotersUp limits this test to full disks, rather than members
+	// that are down.
 	disksNeeded := min(e.Boundary.Holders, e.Boundary.VotersUp)
 	if e.RequiresShadow() && countVotersWithSpace(e.Members) < disksNeeded {
 		accepting = nil
 	}
 
-	for _, c := range e.Checks { // report the local member's checks even if it's drained
+	// Report the local member's checks even if it's drained.
+	for _, c := range e.Checks {
 		if !c.OK {
-			e.reportFailedCheck(&e.self, e.Member.Name, c, accepting)
+			e.reportFailedCheck(&e.selfInfo, e.Member.Name, c, accepting)
 		}
 	}
 	for _, m := range rejecting {
-		// m.Refusal is the failed check that m reported. The loop above has
-		// already covered the local member's checks.
+		// A member is in rejecting because it reported a failed check
+		// (m.Refusal), or because it's the local member and one of e.Checks
+		// failed. The loop above covered the second case, in which m.Refusal
+		// may be nil.
 		alreadyReported := m.ID == e.Member.ID && slices.ContainsFunc(e.Checks, isFailed)
 		if !alreadyReported {
 			e.reportFailedCheck(m, m.Name, *m.Refusal, accepting)
@@ -67,11 +74,11 @@ func (e *evaluator) evaluateAcceptance() {
 	// them are drained. A drained member's own status shows this as a failed
 	// check. A witness has no such check, so without this its status would be
 	// healthy.
-	if len(accepting)+len(rejecting) == 0 && e.self.Witness {
+	if len(accepting)+len(rejecting) == 0 && e.selfInfo.Witness {
 		e.add(problem{
 			critical:   true,
 			text:       "no member is accepting mail",
-			acceptance: answerNo(unknownSince, sendersRetry),
+			acceptance: answerNo(unknownStartTime, sendersRetryText),
 			fixes:      e.adviseUndrain(),
 		})
 	}
@@ -102,6 +109,8 @@ func countVotersWithSpace(members []api.MemberInfo) int {
 // passed separately because m is empty if the member isn't in the replicated
 // state yet.
 func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Check, accepting []string) {
+	// c has no name if the cause isn't a readiness check, such as a mail filter
+	// that's down. The key then uses the start of its reason.
 	p := problem{
 		key:  member + ": " + cmp.Or(string(c.Name), stablePrefix(c.Reason)),
 		text: member + ": " + c.Describe(),
@@ -113,12 +122,11 @@ func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Ch
 		cause = fmt.Sprintf("Witness %s cannot stand in for a member because %s.", member, why)
 	}
 
-	// Describe the effect on mail.
 	switch {
 	case len(accepting) == 0:
 		p.critical = true
 		p.headline = "No member is accepting mail. " + cause
-		p.acceptance = answerNo(unknownSince, sendersRetry)
+		p.acceptance = answerNo(unknownStartTime, sendersRetryText)
 		p.fixes = e.adviseUndrain()
 	case m.Witness:
 		// Senders never connect to a witness, so they aren't affected.
@@ -127,13 +135,14 @@ func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Ch
 		others := english.WordSeries(accepting, "and")
 		p.headline = fmt.Sprintf("%s is not accepting mail because %s. %s %s still accepting mail.",
 			member, why, others, english.PluralWord(len(accepting), "is", "are"))
-		p.acceptance = answerPartly("not on "+member, unknownSince,
+		p.acceptance = answerPartly("not on "+member, unknownStartTime,
 			fmt.Sprintf("%s %s accepting mail. Senders that connect to %s will have to retry.",
 				others, english.PluralWord(len(accepting), "is", "are"), member))
 	}
 
-	// Suggest a fix for the cause. CheckHolders fails when full disks prevent
-	// other members from storing this member's messages.
+	// Suggest a fix for the cause. c.Resource is the resource that's running
+	// short, if any. CheckHolders fails when full disks prevent other members
+	// from storing this member's messages.
 	anyDiskFull := countVotersWithSpace(e.Members) < e.Boundary.VotersUp
 	causedByOtherDisk := c.Name == api.CheckHolders && anyDiskFull
 	switch {
@@ -144,7 +153,7 @@ func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Ch
 	case causedByOtherDisk && !p.critical:
 		return // the member whose disk is full gets its own problem, with a fix
 	default:
-		p.fixes = append(p.fixes, advise("Show details", cmp.Or(c.Command, recentWarnings)).on(hostOf(m)))
+		p.fixes = append(p.fixes, advise("Show details", cmp.Or(c.Command, recentWarningsCommand)).on(hostOf(m)))
 	}
 	e.add(p)
 }

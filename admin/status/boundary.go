@@ -54,7 +54,7 @@ func (e *evaluator) evaluateDataLoss() {
 				"restored from the backup taken at %s: delivery, activation and expiry are suspended until you resume all queues",
 				b.Restored.BackupTime),
 			headline: text,
-			delivery: answerNo(unknownSince, text),
+			delivery: answerNo(unknownStartTime, text),
 			fixes:    []fix{advise("Resume delivery", resumeAll)},
 		})
 	}
@@ -89,7 +89,7 @@ func (e *evaluator) evaluateRedundancy() {
 		e.add(problem{
 			text:       "UNPROTECTED: shadow-redundancy-enabled is false",
 			headline:   text,
-			protection: answerNo(unknownSince, text),
+			protection: answerNo(unknownStartTime, text),
 			fixes:      []fix{advise("Re-enable shadow redundancy", "mailraft config set shadow-redundancy-enabled=true")},
 		})
 	}

@@ -13,7 +13,8 @@ import (
 // majority, and explains any difference between cluster time and the wall
 // clocks.
 
-// maxClockOffset is how far a clock can be off before the cluster ignores it.
+// maxClockOffset is how far a clock can be off before we report it. It matches
+// maxSkew in package cluster, beyond which the leader ignores a clock.
 const maxClockOffset = 5 * time.Second
 
 // evaluateClocks reports clock skew, based on the leader's measurements.
@@ -47,6 +48,8 @@ func (e *evaluator) evaluateClocks() {
 	}
 
 	// A majority agrees with the leader, so any clock that differs is wrong.
+	// ClockOffset is the absolute difference, and Progress is nil if the leader
+	// has no heartbeat from the member.
 	for _, m := range e.Members {
 		if m.Progress != nil && m.Progress.ClockOffset.Std() > maxClockOffset {
 			offset := formatSpan(m.Progress.ClockOffset.Std())

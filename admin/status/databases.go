@@ -27,10 +27,9 @@ import (
 // automatic activation (the Suspended field of a database or copy), which stops
 // failovers.
 
-// deliveryResumes describes the effect of a fix that unblocks a destination.
-const deliveryResumes = "Queued mail will be delivered immediately."
+// deliveryResumesText describes the effect of a fix that unblocks a destination.
+const deliveryResumesText = "Queued mail will be delivered immediately."
 
-// evaluateDatabases reports problems with each mailbox database and its copies.
 func (e *evaluator) evaluateDatabases() {
 	for i := range e.Databases {
 		d := &e.Databases[i]
@@ -67,15 +66,15 @@ func (e *evaluator) evaluateSwitchover(d *api.Database) {
 		text:             key + "; timeout in " + left,
 		headline:         fmt.Sprintf("A switchover of %s is in progress. Deliveries and logins are delayed for up to %s.", d.Name, left),
 		stoppedDatabases: []string{d.Name},
-		stoppedSince:     unknownSince,
+		stoppedSince:     unknownStartTime,
 		fixes: []fix{advise("If the switchover takes more than a few seconds, check the replication service's log",
 			"journalctl -u mailraft-host")},
 	})
 }
 
 // lookupStuckDatabase returns the leader's reason for not having replaced d's
-// dead active copy, or the zero value if it hasn't given one. Only the leader
-// has this information.
+// dead active copy. It returns the zero value if the leader has no reason or
+// didn't respond to our request for its report.
 func (e *evaluator) lookupStuckDatabase(d *api.Database) api.StuckDatabase {
 	for _, s := range e.LeaderView.Stuck {
 		if s.Database == d.Name {
@@ -93,11 +92,10 @@ func (e *evaluator) stoppedDeliveryReason(d *api.Database) string {
 	switch state := d.State(); {
 	case state == api.DatabaseNoCopy:
 		return "no copy is healthy"
-	case state != api.DatabaseActiveDead: // the active copy isn't dead
+	case state != api.DatabaseActiveDead:
 		return ""
 	case stuck.ActivationPending: // the leader is about to activate another copy
 		return ""
-	// The leader has explained why it can't activate another copy.
 	case stuck.Database != "":
 		return stuck.Reason
 	case d.Suspended != nil: // no reason from the leader, but the replicated state shows one
@@ -107,7 +105,8 @@ func (e *evaluator) stoppedDeliveryReason(d *api.Database) string {
 }
 
 // reportStoppedDelivery reports that d won't receive mail until an
-// administrator intervenes.
+// administrator intervenes. This is in addition to any problems that
+// evaluateCopies reports for the dead copies themselves.
 func (e *evaluator) reportStoppedDelivery(d *api.Database, why string) {
 	active := d.ActiveCopy()
 	p := problem{
@@ -116,22 +115,22 @@ func (e *evaluator) reportStoppedDelivery(d *api.Database, why string) {
 		text:             fmt.Sprintf("database %s: delivery has stopped: %s", d.Name, why),
 		stoppedDatabases: []string{d.Name},
 		stoppedSince:     active.Health.Since,
-		fixes:            adviseRepairingCopy(active, deliveryResumes),
+		fixes:            adviseRepairingCopy(active, deliveryResumesText),
 	}
 
 	switch {
 	case d.State() == api.DatabaseActiveDead:
 		p.headline = fmt.Sprintf("%s is not receiving mail because %s %s, and no other copy has been activated.",
-			d.Name, serverOf(active), describeCopyFault(active))
+			d.Name, hostOrMaildir(active), describeCopyFault(active))
 		p.fixes = append(p.fixes, adviseOtherCopy(d)...)
 	case len(d.Copies) == 1:
 		p.headline = fmt.Sprintf("%s is not receiving mail because its only server, %s, %s.",
-			d.Name, serverOf(active), describeCopyFault(active))
+			d.Name, hostOrMaildir(active), describeCopyFault(active))
 	default: // there are several copies, all dead
 		var places []string
 		verb := "is responding"
 		for _, c := range d.Copies {
-			places = append(places, c.Name+" on "+serverOf(c))
+			places = append(places, c.Name+" on "+hostOrMaildir(c))
 			if cannotStoreMail(c) {
 				verb = "can store mail"
 			}
@@ -187,10 +186,12 @@ func (e *evaluator) evaluateCopies(d *api.Database) {
 // failover has to resubmit everything in the Safety Net, and users could
 // receive days of duplicates.
 func (e *evaluator) evaluateFailoverCost(d *api.Database, c api.DatabaseCopy) {
-	// Resends is set only if the data-through time is unknown and the Safety
-	// Net has mail for the database.
+	// Resends counts the mail that such a failover would resubmit. It's nil if
+	// the data-through time is known or there's no such mail, and for copies
+	// that are live or can skip duplicates (see view.ResubmitsAll).
 	wouldResubmitAll := c.Resends != nil
 	awaitsSeeding := c.Replication != nil && c.Replication.Unseeded // a new copy really does need all the mail; see reportUnseededCopy
+	// A server fault that stops replication already explains the unknown time.
 	if !wouldResubmitAll || awaitsSeeding || e.serverFaultStopsReplication(d) {
 		return
 	}
@@ -201,6 +202,8 @@ func (e *evaluator) evaluateFailoverCost(d *api.Database, c api.DatabaseCopy) {
 		headline: fmt.Sprintf(
 			"A failover of %s to copy %s would resubmit all mail in the Safety Net because the copy's data-through time is unknown.",
 			d.Name, c.Name),
+		// If the copy has shared or synchronously replicated storage, it can be
+		// declared live, and then needs no data-through time.
 		fixes: adviseDeclaringLive(d, c),
 	})
 }
@@ -212,13 +215,13 @@ func (e *evaluator) reportDeadCopy(d *api.Database, c api.DatabaseCopy) {
 	which := "copy"
 	if c.Name == d.Active {
 		which = "active copy"
-		p.headline = fmt.Sprintf("%s is not currently receiving mail because %s %s.", d.Name, serverOf(c), describeCopyFault(c))
+		p.headline = fmt.Sprintf("%s is not currently receiving mail because %s %s.", d.Name, hostOrMaildir(c), describeCopyFault(c))
 		p.stoppedDatabases = []string{d.Name}
 		p.stoppedSince = c.Health.Since
-		p.fixes = adviseRepairingCopy(c, deliveryResumes)
+		p.fixes = adviseRepairingCopy(c, deliveryResumesText)
 	} else {
 		p.headline = fmt.Sprintf("Copy %s of %s on %s %s. %s is running on copy %s.",
-			c.Name, d.Name, serverOf(c), describeCopyFault(c), d.Name, d.Active)
+			c.Name, d.Name, hostOrMaildir(c), describeCopyFault(c), d.Name, d.Active)
 		p.fixes = adviseRepairingCopy(c, fmt.Sprintf("%s will stay on copy %s until you activate another copy.", d.Name, d.Active))
 	}
 
@@ -271,6 +274,7 @@ func (e *evaluator) evaluateActivation(d *api.Database) {
 		if copyName != allCopies {
 			resume = mail.ShellCommand(resume, "--copy", copyName)
 		}
+		// mail.Prefix returns "" if its second argument is empty.
 		fault := "automatic activation" + mail.Prefix(" of copy ", copyName) + " is suspended" + mail.Prefix(": ", s.Reason)
 		e.add(problem{
 			text:     "database " + d.Name + ": " + fault,
@@ -290,8 +294,8 @@ func (e *evaluator) evaluateActivation(d *api.Database) {
 	}
 }
 
-// serverOf returns c's hostname, or its directory if it's a Maildir copy.
-func serverOf(c api.DatabaseCopy) string {
+// hostOrMaildir returns c's hostname, or its directory if it's a Maildir copy.
+func hostOrMaildir(c api.DatabaseCopy) string {
 	if u, err := url.Parse(c.Addr); err == nil && u.Hostname() != "" {
 		return u.Hostname()
 	}
@@ -312,9 +316,9 @@ func adviseRepairingCopy(c api.DatabaseCopy, effect string) []fix {
 		a.Effect += " The copy is considered failed until it stores a test message."
 		return []fix{a}
 	case strings.HasPrefix(c.Addr, maildirScheme):
-		return []fix{advise("Check that the disk for copy "+c.Name+" is mounted", "df -h", serverOf(c)).
+		return []fix{advise("Check that the disk for copy "+c.Name+" is mounted", "df -h", hostOrMaildir(c)).
 			withEffect(effect)}
 	}
 	return []fix{advise("Restart the mailbox server for copy "+c.Name+", such as Dovecot",
-		"systemctl restart dovecot").on(serverOf(c)).withEffect(effect)}
+		"systemctl restart dovecot").on(hostOrMaildir(c)).withEffect(effect)}
 }

@@ -22,8 +22,8 @@ import (
 
 const statesDiffer = "member states have diverged"
 
-// evaluateDivergence adds a problem if the members' state hashes disagree.
-func (e *evaluator) evaluateDivergence() {
+// evaluateStateHashes adds a problem if the members' state hashes disagree.
+func (e *evaluator) evaluateStateHashes() {
 	mark, groups := e.groupByState()
 	if len(groups) < 2 {
 		return

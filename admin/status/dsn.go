@@ -31,9 +31,10 @@ type stuckDSNs struct {
 	reply  mail.Reply // most recent reply for the oldest DSN
 }
 
-// addToDSNs adds m to q.dsns if it is a stuck DSN. The queue scan calls it for
-// each queued message.
-func (q *queueScan) addToDSNs(m *tables.Message) {
+// addToStuckDSNs adds m to q.stuckDSNs if it is a stuck DSN. The queue scan
+// calls it for each queued message. Suspended messages don't count, since we
+// aren't trying to deliver them.
+func (q *queueScan) addToStuckDSNs(m *tables.Message) {
 	// Origin is the earlier message that m was created from. Both DSNs and
 	// resubmitted messages have one, but only the latter belong to a resubmit
 	// request.
@@ -43,8 +44,9 @@ func (q *queueScan) addToDSNs(m *tables.Message) {
 		return
 	}
 
-	// Ignore recipient-specific replies, such as "mailbox full". They don't
-	// indicate a problem with the next hop.
+	// Look for a recipient deferred by q.dsnHop, the value of notice-next-hop.
+	// There are none if that's unset. Ignore recipient-specific replies, such
+	// as "mailbox full", which don't indicate a problem with the next hop.
 	i := slices.IndexFunc(m.Recipients, func(r tables.Recipient) bool {
 		isQueuedForHop := r.State == tables.Pending && r.Destination() == mail.QueueRelay.Key(q.dsnHop)
 		isDeferred := r.Reply != nil && !isRecipientSpecific(r.Reply)
@@ -54,7 +56,7 @@ func (q *queueScan) addToDSNs(m *tables.Message) {
 		return
 	}
 
-	n := &q.dsns
+	n := &q.stuckDSNs
 	n.count++
 	if n.oldest == 0 || m.Accepted < n.oldest {
 		n.oldest, n.reply = m.Accepted, *m.Recipients[i].Reply
@@ -67,9 +69,9 @@ var recipientCodes = []string{"4.1.0", "4.1.1", "4.1.2", "4.1.3", "4.1.4", "4.1.
 
 func isRecipientSpecific(r *mail.Reply) bool { return slices.Contains(recipientCodes, r.Enhanced) }
 
-// isStuckDSNHop reports whether queue is the notice-next-hop queue and has
+// hasStuckDSNs reports whether queue is the notice-next-hop queue and has
 // stuck DSNs, in which case evaluateDSNs already covers it.
-func (e *evaluator) isStuckDSNHop(queue mail.QueueKey) bool {
+func (e *evaluator) hasStuckDSNs(queue mail.QueueKey) bool {
 	return e.stuckDSNs.count > 0 && queue == mail.QueueRelay.Key(e.NoticeNextHop)
 }
 

@@ -46,7 +46,8 @@ type problem struct {
 	stoppedSince     mail.Time
 }
 
-// health returns the cluster's health if p were its only problem.
+// health returns the cluster's health if p were its only problem. Higher values
+// are worse.
 func (p *problem) health() int {
 	if p.critical {
 		return api.Critical
@@ -83,7 +84,6 @@ func (f fix) withEffect(effect string) fix {
 type facts struct {
 	params.Params
 
-	// Members.
 	reports       map[mail.MemberID]api.MemberReport // omits members that didn't respond
 	isBackfilling map[mail.MemberID]bool             // true for new members that are still fetching older mail
 
@@ -92,16 +92,14 @@ type facts struct {
 	// of some mail, so the cluster is waiting for them to rejoin.
 	awaitedMembers []string
 
-	// Mail.
-	day              dayCount            // totals for the last 24 hours
-	suspensions      []tables.Suspension // queues suspended by an administrator
-	queuedByDatabase map[string]int      // number of queued messages, by database name
-	shortfalls       []shortfall         // mail that couldn't be restored after an activation
-	stuckDSNs        stuckDSNs           // bounces and other DSNs that can't be sent
-	stuck, full      stuckMailboxes      // mailboxes with mail deferred for hours, by an error or by their quota
-	largestClients   []tables.Stored     // SMTP clients by size of stored mail; nil unless disk space is low
+	day                        dayCount            // totals for the last 24 hours
+	suspensions                []tables.Suspension // queues suspended by an administrator
+	queuedByDatabase           map[string]int      // number of queued messages, by database name
+	shortfalls                 []shortfall         // mail that couldn't be restored after an activation
+	stuckDSNs                  stuckDSNs           // bounces and other DSNs that can't be sent
+	stuckOnError, stuckOnQuota stuckMailboxes      // mailboxes with mail deferred for hours, by an error or by their quota
+	largestClients             []tables.Stored     // SMTP clients by size of stored mail; nil unless disk space is low
 
-	// Other hosts.
 	apiClients  []tables.Peer          // enrolled API clients, such as mailbox servers
 	siteRecords map[string]siteRecords // mailbox server reports by database; omits databases with none
 }
@@ -112,7 +110,7 @@ type facts struct {
 type evaluator struct {
 	facts
 	*api.Status                // supplies the remaining inputs and receives the results
-	self        api.MemberInfo // the local member; empty if it isn't in the replicated state yet
+	selfInfo    api.MemberInfo // the local member; empty if it isn't in the replicated state yet
 	shards      []api.Shard    // groups of members that store the same mail
 	sites       []*site        // databases whose mailbox servers send reports
 	now         mail.Time
@@ -122,18 +120,19 @@ type evaluator struct {
 // evaluate finds the cluster's problems and fills in st's health, reasons,
 // headline, answers and suggested actions.
 func evaluate(st *api.Status, f facts) {
-	e := evaluator{facts: f, Status: st, self: st.Self(), shards: st.Shards(), now: st.Now()}
+	e := evaluator{facts: f, Status: st, selfInfo: st.Self(), shards: st.Shards(), now: st.Now()}
 	e.sites = e.buildSites()
 	base := e.defaultAnswers()
 
-	// Start with whether the cluster is working at all.
 	switch {
 	case st.Boundary.Opened:
 		// The usual case: enough members have joined for the cluster to start
-		// accepting SMTP connections.
+		// accepting mail.
 		e.evaluateQuorum()
 		e.evaluateAcceptance()
-		e.limitToOwnView()
+		// If most voters haven't responded, they may be working without us, so
+		// narrow "No" to "Not on" the local member.
+		e.narrowAnswersIfIsolated()
 	case f.reports[st.Member.ID].RolledBack:
 		// The cluster only looks new because this member has set aside its
 		// corrupt state and is waiting for a fresh copy.
@@ -147,11 +146,12 @@ func evaluate(st *api.Status, f facts) {
 		base = e.evaluateSetup()
 	}
 
-	// Member reports are current even if there's no leader.
+	// These checks of individual members and the differences between them use
+	// the members' own reports, which are current even if there's no leader.
 	e.evaluateMembers()
-	e.evaluateReports()
+	e.evaluateMemberReports()
 	e.evaluateSettings()
-	e.evaluateDivergence()
+	e.evaluateStateHashes()
 
 	// Everything else comes from the replicated state. Without a leader, that
 	// may be stale, and no fix could change it anyway.
@@ -165,6 +165,9 @@ func evaluate(st *api.Status, f facts) {
 		e.evaluateMail()
 	}
 
+	// Add the answers about the mailbox servers: whether users can read their
+	// mail, and whether a failover would work. A doubtful failover only becomes
+	// a problem if there are no others, so it must be evaluated last.
 	e.answerForSites(&base)
 	e.evaluateFailoverReadiness(base.Failover)
 	e.writeResults(base)
@@ -181,7 +184,8 @@ func (e *evaluator) add(p problem) {
 	}
 }
 
-// warn adds a problem that doesn't affect any answers. text must not change
+// warn adds a problem that doesn't affect any answers. Unlike an entry in
+// Status.Warnings, it still makes the cluster degraded. text must not change
 // while the problem lasts; use warnWithKey if it does.
 func (e *evaluator) warn(text string, fixes ...fix) {
 	e.add(problem{text: text, fixes: fixes})
@@ -217,7 +221,10 @@ func stablePrefix(text string) string {
 const maxActions = 5
 
 // writeResults ranks the problems, worst first, and writes the results to the
-// status. base holds the answers that apply if there are no problems.
+// status, where Reasons lists their texts in that order and Problems has the
+// same texts by key. base holds the answers that apply if there are no
+// problems. After a failover, the headline may start by saying which server the
+// users are on.
 func (e *evaluator) writeResults(base api.Answers) {
 	e.setStoppedDeliveryAnswers()
 	slices.SortStableFunc(e.problems, func(a, b problem) int {
@@ -238,11 +245,11 @@ func (e *evaluator) writeResults(base api.Answers) {
 	st.Actions = e.chooseActions()
 	st.Warnings = e.collectWarnings()
 	st.Servers = e.listServers()
-	explainFindings(st.Servers)
+	describeServerFindings(st.Servers)
 
 	if len(e.problems) == 0 {
 		st.Health = api.HealthName(api.Healthy)
-		st.Headline = api.Headline{Value: api.ValueOK, Text: e.describeFailovers() + healthyHeadline(st)}
+		st.Headline = api.Headline{Value: api.ValueOK, Text: e.failoverHeadlinePrefix() + healthyHeadline(st)}
 		return
 	}
 
@@ -251,7 +258,7 @@ func (e *evaluator) writeResults(base api.Answers) {
 	// The headline is never OK, even if the problem doesn't affect any answers.
 	minSeverity := slices.Index(severities, api.ValueWarn)
 	st.Headline.Value = severities[max(worst.severity(), minSeverity)]
-	headline := e.describeFailovers() + cmp.Or(worst.headline, sentence(worst.text))
+	headline := e.failoverHeadlinePrefix() + cmp.Or(worst.headline, sentence(worst.text))
 	st.Headline.Text = strings.Join(strings.Fields(headline), " ") // server replies can span several lines
 }
 
@@ -322,12 +329,11 @@ func sentence(text string) string {
 	return strings.TrimSuffix(text, ".") + "."
 }
 
-// unknownSince is the start time to give for a problem if the replicated state
+// unknownStartTime is the start time to give for a problem if the replicated state
 // doesn't record one. answerHistory later replaces it with the time at which we
 // saw the answer change.
-const unknownSince = 0
+const unknownStartTime = 0
 
-// answerNo returns a "No" answer with text as its explanation.
 func answerNo(since mail.Time, text string) api.StatusAnswer {
 	return api.StatusAnswer{Value: api.ValueNo, Short: "No", Since: since, Text: text}
 }
@@ -346,7 +352,6 @@ func answerPartly(exception string, since mail.Time, text string) api.StatusAnsw
 	return a
 }
 
-// answerUnknown returns an "Unknown" answer with text as its explanation.
 func answerUnknown(text string) api.StatusAnswer {
 	return api.StatusAnswer{Value: api.ValueNone, Short: "Unknown", Text: text}
 }

@@ -159,11 +159,11 @@ func TestStaleStateIsNotReportedAsCurrent(t *testing.T) {
 		}
 	}
 	for i, want := range []string{"up", "up", "down"} { // m2 is connected again
-		if m := st.Members[i]; string(m.State) != want || st.Now().Sub(m.Contact) != b.Unreachable[m.ID].Std() {
-			t.Errorf("%s is %s, last contact %s ago", m.Name, m.State, st.Now().Sub(m.Contact))
+		if m := st.Members[i]; string(m.State) != want || st.Now().Sub(m.LastContact) != b.Unreachable[m.ID].Std() {
+			t.Errorf("%s is %s, last contact %s ago", m.Name, m.State, st.Now().Sub(m.LastContact))
 		}
 	}
-	_, metrics := fetch(newReporter(b).Health(), "/metrics")
+	_, metrics := fetch(newReporter(b).HealthHandler(), "/metrics")
 	for _, series := range []string{"mailraft_messages{", "mailraft_copy_healthy{", "mailraft_databases{", "mailraft_safetynet_deliveries{", "mailraft_resubmit_requests{"} {
 		if hasSeries(metrics, series) {
 			t.Errorf("the metrics have %s", series)

@@ -17,9 +17,9 @@ func describeFinding(f api.Finding) string {
 	return lookupFinding(f.Kind).text + mail.Prefix(": ", f.Detail)
 }
 
-// explainFindings adds a sentence to each server's Problems for each of its
+// describeServerFindings adds a sentence to each server's Problems for each of its
 // findings. The console displays these.
-func explainFindings(servers []api.Server) {
+func describeServerFindings(servers []api.Server) {
 	for i := range servers {
 		for _, f := range servers[i].Findings {
 			servers[i].Problems = append(servers[i].Problems, sentence(describeFinding(f)))

@@ -15,7 +15,7 @@ func TestMetricsReflectSiteStatus(t *testing.T) {
 	reportDifferences("a", 2, "user carl@example.org")(b)
 	reportFindings("b", api.FindingPostfixDown, api.FindingPostfixBacklog)(b)
 
-	_, metrics := fetch(newReporter(b).Health(), "/metrics")
+	_, metrics := fetch(newReporter(b).HealthHandler(), "/metrics")
 	for _, want := range []string{
 		`mailraft_answer{question="readable"} 1`,
 		`mailraft_answer{question="failover"} 0`,
@@ -43,7 +43,7 @@ func TestSilentServerHasNoOtherMetrics(t *testing.T) {
 	b := admintest.NewSite(t)
 	silenceSecondServer(b)
 
-	_, metrics := fetch(newReporter(b).Health(), "/metrics")
+	_, metrics := fetch(newReporter(b).HealthHandler(), "/metrics")
 	var got []string
 	for line := range strings.Lines(metrics) {
 		if strings.Contains(line, `server="m2"`) {
@@ -61,7 +61,7 @@ func TestMetricCountsMailboxesWithQuarantinedMail(t *testing.T) {
 	for quarantine, count := range map[*api.Quarantine]string{{Count: 2}: "2", nil: "0"} {
 		b.ReportReplication(command.DatabaseChange{Quarantine: quarantine})
 
-		_, metrics := fetch(newReporter(b).Health(), "/metrics")
+		_, metrics := fetch(newReporter(b).HealthHandler(), "/metrics")
 		if want := `mailraft_database_mailboxes_with_quarantined_mail{database="DB1"} ` + count; !hasSeries(metrics, want) {
 			t.Errorf("no %s", want)
 		}
@@ -78,7 +78,7 @@ func TestStaleSubscriptionsWarnWithoutImpairingTheStandby(t *testing.T) {
 		if isWarned != (count > 0) {
 			t.Errorf("with %d affected mailboxes, the problems are %q", count, status.Reasons)
 		}
-		if _, metrics := fetch(newReporter(b).Health(), "/metrics"); !hasSeries(metrics, `mailraft_answer{question="failover"} 1`) {
+		if _, metrics := fetch(newReporter(b).HealthHandler(), "/metrics"); !hasSeries(metrics, `mailraft_answer{question="failover"} 1`) {
 			t.Errorf("with %d affected mailboxes, a failover isn't expected to work", count)
 		}
 	}

@@ -81,7 +81,7 @@ func TestFlowIsLimitedToImportantDestinations(t *testing.T) {
 
 func TestStoppedMailHasTheEarliestKnownTime(t *testing.T) {
 	j := &evaluator{Status: &api.Status{Databases: make([]api.Database, 1)}}
-	for _, since := range []mail.Time{9, 5, unknownSince, 7} {
+	for _, since := range []mail.Time{9, 5, unknownStartTime, 7} {
 		j.problems = append(j.problems, problem{stoppedDatabases: []string{"DB1"}, stoppedSince: since})
 	}
 	j.setStoppedDeliveryAnswers()

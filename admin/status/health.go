@@ -17,7 +17,7 @@ import (
 	"mailraft/internal/metric"
 )
 
-// Health returns the handler for the health listener, which is used by load
+// HealthHandler returns the handler for the health listener, which is used by load
 // balancers and monitoring systems. It's unauthenticated, so it is read-only
 // and doesn't expose any mail. It serves these paths:
 //
@@ -28,18 +28,18 @@ import (
 //	                       draining or unknown, 409 if it's passive, 503 if
 //	                       there's no quorum; ?last allows a stale result
 //	/metrics               Prometheus metrics
-func (r *Reporter) Health() http.Handler {
+func (r *Reporter) HealthHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", r.serveReadiness)
-	mux.Handle("/active/", r.Active())
+	mux.Handle("/active/", r.ActiveHandler())
 	mux.Handle("GET /metrics", r.checkHost(r.metricsHandler()))
 	return mux
 }
 
-// Active returns a handler that serves only /active/DATABASE/COPY, as described
-// in [Reporter.Health].
-func (r *Reporter) Active() http.Handler {
+// ActiveHandler returns a handler that serves only /active/DATABASE/COPY, as
+// described in [Reporter.HealthHandler].
+func (r *Reporter) ActiveHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /active/{database}/{copy}", r.serveActive)
 	return mux
@@ -123,6 +123,7 @@ const drainPeriod = 2 * time.Second
 func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 	ctx, cancel := context.WithTimeout(req.Context(), catchUpTimeout)
 	defer cancel()
+	// CatchUp is optional. Without it, we assume that our state is current.
 	isCurrent := r.CatchUp == nil || r.CatchUp(ctx) == nil
 	if isCurrent {
 		r.hasHadQuorum.Store(true)
@@ -139,10 +140,15 @@ func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 	d, ok := v.Database(req.PathValue("database"))
 	name := req.PathValue("copy")
 	// A copy is draining while a planned switchover is moving users away from
-	// it, and briefly after any activation replaces it. d.Since is the time of
-	// the last activation.
+	// it. PendingSwitchover returns the switchover's deadline, or zero if
+	// there's none or it has passed. We go by the time of the last applied log
+	// entry, which stands still without a quorum, so a stale result ignores
+	// switchovers.
 	isSwitchingOver := isCurrent && d.Active == name && d.PendingSwitchover(v.Tables.Applied().Time) != 0
-	isJustReplaced := d.Active != name && d.Previous == name && time.Since(d.Since.Std()).Abs() < drainPeriod
+	// A copy also drains briefly after any activation replaces it.
+	// d.ActivatedAt is in cluster time, which may be far ahead of our clock.
+	// Without Abs, the copy would keep draining until our clock caught up.
+	isJustReplaced := d.Active != name && d.Previous == name && time.Since(d.ActivatedAt.Std()).Abs() < drainPeriod
 
 	switch {
 	case !ok || d.Copy(name) == nil:

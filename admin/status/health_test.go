@@ -27,7 +27,7 @@ func fetch(h http.Handler, path string) (int, string) {
 func TestHealth(t *testing.T) {
 	b := admintest.New(t)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
-	h := newReporter(b).Health()
+	h := newReporter(b).HealthHandler()
 	bad := api.Check{Name: "disk", Reason: "1 GiB free, below 2 GiB"}
 	for _, tt := range []struct {
 		path   string
@@ -58,8 +58,8 @@ func TestCopyIsDrainedWhileUsersLeaveIt(t *testing.T) {
 		b := admintest.NewSite(t)
 		expect := func(when string, wantA, wantB int) {
 			t.Helper()
-			gotA, _ := fetch(newReporter(b).Active(), "/active/DB1/a")
-			gotB, _ := fetch(newReporter(b).Active(), "/active/DB1/b")
+			gotA, _ := fetch(newReporter(b).ActiveHandler(), "/active/DB1/a")
+			gotB, _ := fetch(newReporter(b).ActiveHandler(), "/active/DB1/b")
 			if gotA != wantA || gotB != wantB {
 				t.Errorf("%s: the codes are %d and %d, want %d and %d", when, gotA, gotB, wantA, wantB)
 			}
@@ -84,7 +84,7 @@ func TestOutdatedMemberReportsNoActiveCopy(t *testing.T) {
 	r := newReporter(b)
 	r.CatchUp = func(context.Context) error { return context.DeadlineExceeded }
 	for _, path := range []string{"/active/DB1/a", "/active/DB1/b", "/active/DB9/a"} {
-		if code, body := fetch(r.Health(), path); code != http.StatusServiceUnavailable {
+		if code, body := fetch(r.HealthHandler(), path); code != http.StatusServiceUnavailable {
 			t.Errorf("%s: %d %q", path, code, body)
 		}
 	}
@@ -96,7 +96,7 @@ func TestNewLoadBalancerLearnsTheLastActiveCopyWithoutAQuorum(t *testing.T) {
 	r.CatchUp = func(context.Context) error { return quorum }
 	expect := func(when, path string, want int) {
 		t.Helper()
-		if got, _ := fetch(r.Active(), path); got != want {
+		if got, _ := fetch(r.ActiveHandler(), path); got != want {
 			t.Errorf("%s: %s has the code %d, want %d", when, path, got, want)
 		}
 	}
@@ -128,7 +128,7 @@ func currentStatus(t *testing.T, b *admintest.Boundary) api.Status {
 func TestMetricsAreServedOnlyForOwnHostnames(t *testing.T) {
 	r := newReporter(admintest.New(t))
 	r.Names = []string{"m1.example.org"}
-	h := r.Health()
+	h := r.HealthHandler()
 	for _, c := range []struct {
 		path, host string
 		code       int

@@ -25,16 +25,14 @@ import (
 const (
 	maxUnusable    = 15 * time.Minute // a destination is unusable, perhaps only because it's restarting
 	maxBriefOutage = 45 * time.Second // like maxUnusable, but for a destination that we expect to be up
-	maxOverdue     = 15 * time.Minute // a message is due for delivery to a database but hasn't been attempted
+	maxOverdue     = 15 * time.Minute // a message is due but its database is receiving no mail; counted in scan.go
 )
 
-// Commands shared by several fixes.
 const (
 	listQueues = "mailraft queue list"
 	resumeAll  = "mailraft queue resume --all"
 )
 
-// adviseListing suggests listing the messages in the given state.
 func adviseListing(state api.State) fix {
 	return advise("List the affected messages", "mailraft message list --state", string(state))
 }
@@ -55,7 +53,7 @@ func (e *evaluator) evaluateMail() {
 	e.evaluateSuspensions()
 	e.evaluateMemberDelivery()
 	e.evaluateQueue()
-	e.evaluateStuckMailboxes() // after evaluateQueue, so one mailbox isn't mistaken for the cause of overdue mail
+	e.evaluateStuckMailboxes() // after evaluateQueue, or its delivery answer would suppress the report of overdue mail
 	e.evaluateImports()
 	e.evaluateRequests()
 	e.evaluateShortfalls()
@@ -124,8 +122,8 @@ func (e *evaluator) evaluateDestinations() {
 		if !isPersistent || e.isReceivingMail(u.Queue) {
 			continue
 		}
-		if e.isStuckDSNHop(u.Queue) {
-			continue // already reported as stuck bounces
+		if e.hasStuckDSNs(u.Queue) {
+			continue // evaluateDSNs has already reported that bounces can't be sent there
 		}
 
 		text := fmt.Sprintf("%s has not accepted mail for %s", u.Name, e.formatAge(u.Since))
@@ -147,7 +145,7 @@ func (e *evaluator) evaluateDestinations() {
 			p.stoppedDatabases = []string{d.Name}
 			p.stoppedSince = u.Since
 			if active := d.ActiveCopy(); active.Name != "" {
-				p.fixes = append(adviseRepairingCopy(active, deliveryResumes), p.fixes...)
+				p.fixes = append(adviseRepairingCopy(active, deliveryResumesText), p.fixes...)
 			}
 		} else if u.Queue.Kind() == mail.QueueRelay {
 			p.fixes = append(p.fixes, advise("Once it is accepting mail again, retry delivery", "mailraft queue retry", u.Name))
@@ -163,6 +161,7 @@ func unusableKey(member string, queue mail.QueueKey) string {
 }
 
 // isReceivingMail reports whether any member is currently delivering to queue's
+// destination. e.Flow.Out has the cluster-wide delivery rate for each
 // destination.
 func (e *evaluator) isReceivingMail(queue mail.QueueKey) bool {
 	return slices.ContainsFunc(e.Flow.Out, func(f api.Outflow) bool { return f.Queue == queue && f.Rate > 0 })
@@ -176,7 +175,7 @@ func (e *evaluator) isReceivingMail(queue mail.QueueKey) bool {
 func (e *evaluator) evaluateMemberDelivery() {
 	for _, m := range e.Members {
 		for _, u := range e.reports[m.ID].Unusable {
-			if e.isStuckDSNHop(u.Queue) {
+			if e.hasStuckDSNs(u.Queue) {
 				continue
 			}
 
@@ -192,6 +191,7 @@ func (e *evaluator) evaluateMemberDelivery() {
 			}
 
 			key := unusableKey(m.Name, u.Queue)
+			// Queue.Database is "" for a destination that isn't a database.
 			isDuplicate := func(p problem) bool { return p.key == key || slices.Contains(p.stoppedDatabases, u.Queue.Database()) }
 			if !slices.ContainsFunc(e.problems, isDuplicate) {
 				text := fmt.Sprintf("%s: %s has not accepted mail from this member for %s", m.Name, u.Name, e.formatAge(u.Since))
@@ -207,15 +207,15 @@ func (e *evaluator) evaluateMemberDelivery() {
 // those are the only two databases.
 func (e *evaluator) setStoppedDeliveryAnswers() {
 	var databases []string
-	var since mail.Time = unknownSince // earliest known start time
+	var since mail.Time = unknownStartTime // earliest known start time
 	for _, p := range e.problems {
 		if len(p.stoppedDatabases) == 0 {
 			continue
 		}
 
 		databases = append(databases, p.stoppedDatabases...)
-		isEarlier := p.stoppedSince != unknownSince && p.stoppedSince < since
-		if since == unknownSince || isEarlier {
+		isEarlier := p.stoppedSince != unknownStartTime && p.stoppedSince < since
+		if since == unknownStartTime || isEarlier {
 			since = p.stoppedSince
 		}
 	}
@@ -281,7 +281,6 @@ func (e *evaluator) evaluateQueue() {
 			advise("See which mail is queued and why", listQueues))
 	}
 
-	// Poison messages are those that have caused internal errors.
 	if q.Poison > 0 {
 		e.warnWithKey("messages are marked as poison",
 			countMessages(q.Poison, "is", "are")+" marked as poison", adviseListing(api.StatePoison))
@@ -294,7 +293,7 @@ func (e *evaluator) evaluateQueue() {
 		e.add(problem{
 			key:        "messages are waiting for their content",
 			text:       text,
-			delivery:   answerDegraded(unknownSince, sentence(text)),
+			delivery:   answerDegraded(unknownStartTime, sentence(text)),
 			fixes:      []fix{adviseListing(api.StateWaiting), salvageContent},
 			lastResort: e.adviseRemovingAwaited(),
 		})
@@ -311,8 +310,8 @@ func (e *evaluator) evaluateQueue() {
 }
 
 // evaluateUnprotectedMail reports queued messages that a single member failure
-// could delay or lose. It does nothing while replication is disabled, since
-// that is reported separately.
+// could delay or lose. It does nothing while replication is disabled
+// (Boundary.Protected is false), since that is reported separately.
 func (e *evaluator) evaluateUnprotectedMail() {
 	q := &e.Queue
 	reportUnprotected := func(n int, state api.State, predicate string) {
@@ -321,14 +320,15 @@ func (e *evaluator) evaluateUnprotectedMail() {
 			e.add(problem{
 				key:        "messages are in state " + string(state),
 				text:       text,
-				protection: answerDegraded(unknownSince, sentence(text)),
+				protection: answerDegraded(unknownStartTime, sentence(text)),
 				fixes:      []fix{adviseListing(state)},
 			})
 		}
 	}
 
-	// A message's primary server is the member that delivers it, and its shadow
-	// server is the one that takes over if the primary fails.
+	// A message's shadow server is the member that takes over if the one
+	// delivering it fails. FewHolders counts messages whose content isn't known
+	// to be on as many members as required.
 	reportUnprotected(q.NoShadow, api.StateNoShadow, english.PluralWord(q.NoShadow, "has", "have")+" no shadow server")
 	reportUnprotected(q.FewHolders, api.StateFewHolders, "may be on too few members")
 }
@@ -346,7 +346,7 @@ func (e *evaluator) evaluateOverdueMail() {
 			key:      "messages are overdue",
 			critical: true,
 			text:     text,
-			delivery: answerNo(unknownSince, sentence(text)),
+			delivery: answerNo(unknownStartTime, sentence(text)),
 			fixes: []fix{
 				advise("See which queues are delayed", listQueues),
 				advise("Check the members' logs", "journalctl -u mailraft -p warning"),
@@ -375,7 +375,7 @@ func (e *evaluator) evaluateSuspensions() {
 	resume := mail.ShellCommand("mailraft queue resume", queues...)
 	p := problem{
 		text:  "queues are suspended: " + names,
-		fixes: []fix{advise("Resume delivery", resume).withEffect(deliveryResumes)},
+		fixes: []fix{advise("Resume delivery", resume).withEffect(deliveryResumesText)},
 	}
 
 	subject := "Queue " + names + " has"

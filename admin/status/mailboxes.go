@@ -18,9 +18,10 @@ import (
 // look healthy, so nobody notices until the mail bounces. This file detects
 // such mailboxes by scanning the replicated queue.
 //
-// The scan collects them in two groups, stuck and full. Full mailboxes are
-// listed as a warning but don't affect the cluster's health. They're common,
-// and the user can free up space.
+// The scan passes them to the evaluator in two groups: stuckOnQuota for full
+// mailboxes, and stuckOnError for the rest. Full mailboxes are listed as a
+// warning but don't affect the cluster's health. They're common, and the user
+// can free up space.
 
 const (
 	// stuckAge is the age at which deferred mail counts as stuck. It's longer
@@ -37,14 +38,13 @@ type stuckMailboxes struct {
 	addresses map[string]bool
 
 	// Details of the oldest message.
-	oldestAccepted mail.Time
-	recipient      string
-	reply          mail.Reply // from the most recent attempt
+	accepted  mail.Time
+	recipient string
+	reply     mail.Reply // from the most recent attempt
 }
 
-// addToMailboxes records any mailboxes for which m is stuck, in q.full if
-// they're over quota and in q.stuck otherwise. The queue scan calls it for each
-// queued message.
+// addToMailboxes records any mailboxes for which m is stuck. The queue scan
+// calls it for each queued message.
 func (q *queueScan) addToMailboxes(m *tables.Message) {
 	if m.Suspension != nil || q.now.Sub(m.Accepted) < stuckAge {
 		return
@@ -53,14 +53,15 @@ func (q *queueScan) addToMailboxes(m *tables.Message) {
 	for r := range m.PendingRecipients() {
 		switch {
 		case r.Database == "" || r.Unrouted:
-			// The recipient is on another server, or no longer has a destination.
+			// The recipient isn't one of our mailboxes, or is no longer in the
+			// directory.
 		case r.Reply == nil || r.Remote == "":
 			// No mailbox server (Remote) has replied, so the problem isn't
 			// specific to this mailbox.
 		case r.Reply.Enhanced == mailboxFull:
-			q.full.add(r, m.Accepted)
+			q.stuckOnQuota.add(r, m.Accepted)
 		default:
-			q.stuck.add(r, m.Accepted)
+			q.stuckOnError.add(r, m.Accepted)
 		}
 	}
 }
@@ -69,8 +70,8 @@ func (s *stuckMailboxes) add(r *tables.Recipient, accepted mail.Time) {
 	if s.addresses == nil {
 		s.addresses = map[string]bool{}
 	}
-	if len(s.addresses) == 0 || accepted < s.oldestAccepted {
-		s.oldestAccepted, s.recipient, s.reply = accepted, r.Address, *r.Reply
+	if len(s.addresses) == 0 || accepted < s.accepted {
+		s.accepted, s.recipient, s.reply = accepted, r.Address, *r.Reply
 	}
 	s.addresses[r.Address] = true
 }
@@ -78,7 +79,7 @@ func (s *stuckMailboxes) add(r *tables.Recipient, accepted mail.Time) {
 // describeStuck describes the mailbox that has been stuck the longest,
 // including its last reply, and lists some of the others.
 func (e *evaluator) describeStuck(s stuckMailboxes) string {
-	text := fmt.Sprintf("mail for %s has been queued for %s: %s", s.recipient, e.formatAge(s.oldestAccepted), s.reply.String())
+	text := fmt.Sprintf("mail for %s has been queued for %s: %s", s.recipient, e.formatAge(s.accepted), s.reply.String())
 
 	others := slices.DeleteFunc(slices.Sorted(maps.Keys(s.addresses)), func(address string) bool { return address == s.recipient })
 	return text + mail.Prefix("; mail is also deferred for ", formatMailboxes(others))
@@ -96,18 +97,19 @@ func formatMailboxes(addresses []string) string {
 // evaluateStuckMailboxes reports all stuck mailboxes as a single problem, since
 // they often share a cause.
 func (e *evaluator) evaluateStuckMailboxes() {
-	if len(e.stuck.addresses) == 0 {
+	if len(e.stuckOnError.addresses) == 0 {
 		return
 	}
 
-	text := e.describeStuck(e.stuck)
+	text := e.describeStuck(e.stuckOnError)
 	e.add(problem{
-		key:      "mail is deferred for some mailboxes",
-		text:     text,
-		delivery: answerPartly("not to "+english.Plural(len(e.stuck.addresses), "mailbox", ""), e.stuck.oldestAccepted, sentence(text)),
+		key:  "mail is deferred for some mailboxes",
+		text: text,
+		delivery: answerPartly("not to "+english.Plural(len(e.stuckOnError.addresses), "mailbox", ""),
+			e.stuckOnError.accepted, sentence(text)),
 		fixes: []fix{
 			advise("Fix the problem reported in the mailbox server's log, then retry delivery",
-				"mailraft message retry --recipient", e.stuck.recipient),
+				"mailraft message retry --recipient", e.stuckOnError.recipient),
 			adviseListing(api.StateDeferred),
 		},
 	})
@@ -117,9 +119,9 @@ func (e *evaluator) evaluateStuckMailboxes() {
 // returns nil if there are none, or if there's no leader, since our copy of the
 // queue may then be stale.
 func (e *evaluator) fullMailboxWarnings() []string {
-	n := len(e.full.addresses)
+	n := len(e.stuckOnQuota.addresses)
 	if n == 0 || !e.hasLeader() {
 		return nil
 	}
-	return []string{english.Plural(n, "mailbox is", "mailboxes are") + " full. " + sentence(e.describeStuck(e.full))}
+	return []string{english.Plural(n, "mailbox is", "mailboxes are") + " full. " + sentence(e.describeStuck(e.stuckOnQuota))}
 }

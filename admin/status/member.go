@@ -28,7 +28,8 @@ const (
 )
 
 // Members returns a description of every member, with Problems filled in from
-// that member's own report.
+// that member's own report. A member that didn't respond has an empty report,
+// and therefore no Problems.
 func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	now := v.Tables.Applied().Time.Add(reports.Own().StateAge.Std()) // the state's time doesn't advance without a leader
 	members := view.Members(v, reports)
@@ -45,17 +46,18 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	return members
 }
 
-// evaluateReports evaluates each member's report, starting with the local member's.
-func (e *evaluator) evaluateReports() {
-	// e.Member is the local member's report, and e.self is its entry in the
-	// member list.
+// evaluateMemberReports evaluates each member's report, starting with the local member's.
+func (e *evaluator) evaluateMemberReports() {
 	self := &e.Member
-	e.evaluateMember(self, &e.self)
+	e.evaluateMember(self, &e.selfInfo)
 
 	// The leader delays resubmission while any member is under back pressure,
-	// meaning that its disk, memory or queue is nearly full. Level 0 is normal.
-	// Any other local level has been reported by evaluatePressure, unless this
-	// member is a witness.
+	// meaning that its disk, memory or queue is nearly full. If the local
+	// member is under pressure itself (Number is 0 for the normal level), leave
+	// the warning to evaluatePressure.
+	//
+	// Known limitation: evaluatePressure isn't called for a witness, so if the
+	// local member is a witness under pressure, it gives neither warning.
 	alreadyReported := self.Pressure.Number() != 0
 	if reason := e.LeaderView.RequestDelayReason; reason != "" && !alreadyReported {
 		e.warnWithKey("resubmission is delayed by back pressure",
@@ -74,8 +76,8 @@ func (e *evaluator) evaluateReports() {
 func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 	host := hostOf(info)
 
-	// A notice is an unusual condition that m has observed in any member.
-	// n.Name identifies that member.
+	// A notice describes an unusual condition, such as a slow disk. It can be
+	// about any member, so use n.Name rather than m.Name.
 	for _, n := range m.Notices {
 		e.warnForMember(n.Name, n.Text)
 	}
@@ -101,8 +103,10 @@ func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 		}
 	}
 
-	// A witness has no SMTP clients to throttle. If its disk is full,
-	// evaluateAcceptance reports that.
+	// These report a member that is short of resources, and so is delaying
+	// resubmission or deferring some or all new mail. A witness has no SMTP
+	// clients to throttle. If its disk is full, evaluateAcceptance reports
+	// that.
 	if !info.Witness {
 		e.evaluatePressure(m, host)
 		e.evaluateSpace(m, host)
@@ -214,7 +218,7 @@ func (e *evaluator) evaluateUnreadableContent(m *api.MemberStatus, host string) 
 		key:      key,
 		text:     key + ": " + m.Scrub.Error,
 		headline: m.Name + " cannot read some of its stored messages.",
-		protection: answerDegraded(unknownSince,
+		protection: answerDegraded(unknownStartTime,
 			m.Name+" cannot read some messages. Do not erase another member's disk until this is fixed."),
 		fixes: []fix{
 			advise("Find the unreadable files and fix the cause", "journalctl -u mailraft -g corrupt").

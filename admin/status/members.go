@@ -23,21 +23,23 @@ import (
 // from us, so we take care not to claim more than the reports prove. We
 // distinguish three things about another member:
 //
-//   - It's down if its connection has been lost for several seconds, or if the
-//     replicated state says so. It may still be running.
+//   - It's down (api.MemberDown) if its connection has been lost for several
+//     seconds (UnreachableFor is nonzero), or if the replicated state says so.
+//     It may still be running.
 //   - It has responded if we received its report for this status
 //     (hasResponded).
 //   - It's known to be running if it has responded, or is connected to a member
 //     that has (isKnownRunning).
 //
-// In e.Boundary, VotersUp counts the voters that aren't down, Holders is the
-// number of disks that store each message, and Tolerance is how many more
-// members can fail without stopping mail.
+// Looking up a member that hasn't responded in e.reports yields an empty
+// report, which has no lease and accepts no mail. In e.Boundary, VotersUp
+// counts the voters that aren't down, Holders is the number of disks that must
+// store each message, and Tolerance is how many more members can fail without
+// stopping mail.
 
-// Commands shared by several fixes.
 const (
-	restartCommand = "systemctl restart mailraft" // also works if the process is hung
-	recentWarnings = "journalctl -u mailraft -p warning --since -10min"
+	restartCommand        = "systemctl restart mailraft" // also works if the process is hung
+	recentWarningsCommand = "journalctl -u mailraft -p warning --since -10min"
 )
 
 // adviseAddingMember suggests adding a member to the cluster.
@@ -156,7 +158,7 @@ func (e *evaluator) evaluateMinVoters() {
 			critical:   true,
 			text:       fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", e.MinVoters),
 			headline:   singleDisk,
-			protection: answerNo(unknownSince, singleDisk),
+			protection: answerNo(unknownStartTime, singleDisk),
 			fixes:      []fix{addAnother},
 		})
 	case b.Voters < e.MinVoters:
@@ -166,9 +168,9 @@ func (e *evaluator) evaluateMinVoters() {
 }
 
 // adviseAnotherVoter suggests adding a voter. If the cluster was recovered
-// after losing its majority, it suggests rejoining one of the lost members
-// instead of a new one, because the old disk may have the only copy of some
-// mail.
+// after losing its majority, it suggests rejoining one of the members that the
+// recovery left out (e.awaitedMembers) instead of a new one, because the old
+// disk may have the only copy of some mail.
 func (e *evaluator) adviseAnotherVoter() fix {
 	if len(e.awaitedMembers) > 0 {
 		name := e.awaitedMembers[0]
@@ -180,7 +182,6 @@ func (e *evaluator) adviseAnotherVoter() fix {
 // isVoter reports whether role is a voting role, which includes the leader.
 func isVoter(role api.MemberRole) bool { return role != api.RoleNonVoter }
 
-// downVoters returns the voters that are down.
 func (e *evaluator) downVoters() (down []*api.MemberInfo) {
 	for i := range e.Members {
 		if m := &e.Members[i]; isVoter(m.Role) && m.State == api.MemberDown {
@@ -225,11 +226,11 @@ func (e *evaluator) othersAccepting() (names []string) {
 	return names
 }
 
-// limitToOwnView stops a partitioned member from claiming that all mail has
+// narrowAnswersIfIsolated stops a partitioned member from claiming that all mail has
 // stopped. If a majority of the voters haven't responded, we can't tell whether
 // they've failed or are running without us. In problems that stop acceptance,
 // "No" is therefore narrowed to "Not on" the local member.
-func (e *evaluator) limitToOwnView() {
+func (e *evaluator) narrowAnswersIfIsolated() {
 	var unresponsive []string // voters that haven't responded, even if not marked as down
 	for _, m := range e.Members {
 		if isVoter(m.Role) && !e.hasResponded(&m) {
@@ -254,7 +255,7 @@ func (e *evaluator) limitToOwnView() {
 }
 
 // majorityLostSince returns the time at which the quorum was lost, or
-// unknownSince. needed is the number of voters that must be running. For
+// unknownStartTime. needed is the number of voters that must be running. For
 // example, if three of five are needed, it returns the time of the third
 // failure.
 func (e *evaluator) majorityLostSince(down []*api.MemberInfo, needed int) mail.Time {
@@ -267,11 +268,11 @@ func (e *evaluator) majorityLostSince(down []*api.MemberInfo, needed int) mail.T
 	if spare := e.Boundary.Voters - needed; spare >= 0 && spare < len(times) {
 		return times[spare]
 	}
-	return unknownSince
+	return unknownStartTime
 }
 
-// sendersRetry explains what happens to new mail while no member is accepting it.
-const sendersRetry = "Senders will queue their mail and retry later, so none is lost."
+// sendersRetryText explains what happens to new mail while no member is accepting it.
+const sendersRetryText = "Senders will queue their mail and retry later, so none is lost."
 
 // describeNoQuorum returns the reason for the loss of quorum. If there's no
 // leader, it also says how stale the local member's replicated state is.
@@ -313,13 +314,13 @@ func (e *evaluator) reportMajorityLost(down []*api.MemberInfo, needed int) {
 		critical:   true,
 		text:       e.describeNoQuorum(),
 		headline:   fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s for a quorum.", e.Member.Name, anyDown, howMany),
-		acceptance: answerNo(since, sendersRetry),
+		acceptance: answerNo(since, sendersRetryText),
 		delivery:   answerNo(since, "Accepted mail is queued on disk. Delivery will resume automatically once enough members are up."),
 		protection: answerDegraded(since, fmt.Sprintf("Accepted mail is stored on %d of %d members. Do not erase the disk on %s.",
 			b.Holders, b.Voters, anyDown)),
 		lastResort: []fix{advise("Only if the disks in "+english.WordSeries(names, "and")+" are destroyed",
 			"mailraft boundary recover --help").
-			on(hostOf(&e.self)).withEffect("Explains how to recover without them.")},
+			on(hostOf(&e.selfInfo)).withEffect("Explains how to recover without them.")},
 	}
 
 	// Suggest restarting the first few voters. Any beyond the number that must
@@ -358,9 +359,9 @@ func (e *evaluator) reportNoLeader() {
 		text:     e.describeNoQuorum(),
 		headline: "Mail has stopped because the cluster has no leader. " +
 			"An election takes seconds, or a minute if a member has been down for a long time.",
-		acceptance: answerNo(unknownSince, sendersRetry),
-		delivery:   answerNo(unknownSince, "Accepted mail is queued on disk until a leader is elected."),
-		fixes:      []fix{advise("If it takes longer, check the log", recentWarnings).on(hostOf(&e.self))},
+		acceptance: answerNo(unknownStartTime, sendersRetryText),
+		delivery:   answerNo(unknownStartTime, "Accepted mail is queued on disk until a leader is elected."),
+		fixes:      []fix{advise("If it takes longer, check the log", recentWarningsCommand).on(hostOf(&e.selfInfo))},
 	})
 }
 
@@ -371,11 +372,11 @@ func (e *evaluator) reportPartitioned() {
 	self := e.Member.Name
 
 	others := "The other members have a leader and are running without " + self + "."
-	elsewhere := answerNo(unknownSince, others)
+	elsewhere := answerNo(unknownStartTime, others)
 	elsewhere.Short = "Not on " + self
 	advice := "The other members have a leader; check their status to see whether mail is flowing."
 	if working := e.othersAccepting(); len(working) > 0 {
-		elsewhere = answerPartly("not on "+self, unknownSince, others)
+		elsewhere = answerPartly("not on "+self, unknownStartTime, others)
 		advice = "Mail is flowing on " + english.WordSeries(working, "and") + "."
 	}
 
@@ -385,7 +386,7 @@ func (e *evaluator) reportPartitioned() {
 		headline:   self + " is not accepting mail because it cannot reach the leader. " + advice,
 		acceptance: elsewhere,
 		delivery:   elsewhere,
-		fixes:      []fix{advise("Check its firewall", "nft list ruleset").on(hostOf(&e.self))},
+		fixes:      []fix{advise("Check its firewall", "nft list ruleset").on(hostOf(&e.selfInfo))},
 	})
 }
 
@@ -399,8 +400,8 @@ func (e *evaluator) reportVotersDown() {
 		return
 	}
 
-	// Name the voters that are down. If they're all known to be running, none
-	// has actually failed.
+	// If the voters that are down are all known to be running, none has
+	// actually failed.
 	subject := "Member " + names[0] + " is"
 	if len(names) > 1 {
 		subject = "Members " + english.WordSeries(names, "and") + " are"
@@ -411,7 +412,6 @@ func (e *evaluator) reportVotersDown() {
 		state = " running, but out of service."
 	}
 
-	// Describe the effect of another failure.
 	toleranceClause := "but the cluster cannot tolerate another failure"
 	var risk string
 	switch {
@@ -424,10 +424,10 @@ func (e *evaluator) reportVotersDown() {
 		risk = "If another member fails, mail will stop until one of them is back."
 	}
 
-	// Say where mail is being stored during the outage. If mailbox servers
-	// report on their own services (e.sites), the headline may also have to say
-	// which server the users are on. To keep it short, put the details in the
-	// protection answer instead.
+	// describeStandIns returns "" or sentences to append, which say where mail
+	// is stored during the outage. If mailbox servers report on their own
+	// services (e.sites), the headline may also have to say which server the
+	// users are on, so keep it short and use the protection answer instead.
 	headline := subject + state + " Mail is still flowing, " + toleranceClause + "."
 	protection := fmt.Sprintf("New mail is stored on %s. %s", english.Plural(min(b.VotersUp, b.Holders), "member", ""), risk)
 	if len(e.sites) > 0 {
@@ -475,7 +475,7 @@ func (e *evaluator) isKnownRunning(m *api.MemberInfo) bool {
 func (e *evaluator) adviseRestart(m *api.MemberInfo) fix {
 	if e.isKnownRunning(m) {
 		label := m.Name + " is running; check the network and firewall between it and the other members"
-		return advise(label, recentWarnings).on(hostOf(m))
+		return advise(label, recentWarningsCommand).on(hostOf(m))
 	}
 
 	command := restartCommand
@@ -495,6 +495,7 @@ func (e *evaluator) evaluateMembers() {
 			e.warnForMember(m.Name, text)
 		}
 
+		// RoleVoter excludes the leader.
 		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter && !e.isKnownRunning(m)
 		if isDeadVoter && e.canSuggestRemoval(m) {
 			e.warn(m.Name+" is down but still counts toward the quorum",
@@ -520,12 +521,12 @@ func (e *evaluator) canSuggestRemoval(dead *api.MemberInfo) bool {
 		// Its disk may have the only copy of some mail.
 		return false
 	case e.IsUnsharded():
-		// Every member stores all the mail, so they're interchangeable.
+		// There's no witness and only one shard, so every member stores all the mail.
 		return true
 	default:
 		// Only members of the same shard store the same mail, so two of them
-		// must remain. A witness isn't in a shard, so we never suggest removing
-		// it.
+		// must remain. Shards are numbered from 1 and a witness has Shard 0, so
+		// we never suggest removing it.
 		hasTwoOthers := func(s api.Shard) bool { return s.Number == dead.Shard && len(s.Running) >= 2 }
 		return slices.ContainsFunc(e.shards, hasTwoOthers)
 	}

@@ -235,8 +235,8 @@ func writeQueue(w metric.Writer, q *queueScan) {
 	w.Gauge("messages_few_holders", "Active messages that may be on too few members.", float64(q.total.FewHolders))
 	w.Gauge("messages_unavailable", "Active messages whose content is not available on any running member.", float64(q.total.Waiting))
 	w.Gauge("mailboxes_stuck", "Mailboxes with deferred mail that is more than two hours old, excluding full mailboxes.",
-		float64(len(q.stuck.addresses)))
-	w.Gauge("mailboxes_full", "Full mailboxes with deferred mail that is more than two hours old.", float64(len(q.full.addresses)))
+		float64(len(q.stuckOnError.addresses)))
+	w.Gauge("mailboxes_full", "Full mailboxes with deferred mail that is more than two hours old.", float64(len(q.stuckOnQuota.addresses)))
 	w.Gauge("scan_truncated", "1 if there are more active messages than were counted for these metrics.",
 		metric.Bool(q.total.Truncated), "of", "queue")
 }

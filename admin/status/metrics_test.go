@@ -19,7 +19,7 @@ func TestMetrics(t *testing.T) {
 	extra.Add(5)
 	s := newReporter(b)
 	s.Metrics = []prometheus.Collector{extra}
-	code, body := fetch(s.Health(), "/metrics")
+	code, body := fetch(s.HealthHandler(), "/metrics")
 	if code != 200 {
 		t.Fatalf("%d %s", code, body)
 	}

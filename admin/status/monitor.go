@@ -33,7 +33,7 @@ var monitorAllowlist = []string{
 // actions with generic ones.
 func ForMonitor(full api.Status) (st api.Status) {
 	copyRedacted(reflect.ValueOf(&st).Elem(), reflect.ValueOf(full))
-	explainFindings(st.Servers) // regenerate each server's problem descriptions, now without details
+	describeServerFindings(st.Servers) // regenerate each server's problem descriptions, now without details
 
 	// Rebuild the headline and reasons from the redacted data.
 	st.Headline.Text = healthyHeadline(&st)

@@ -9,10 +9,13 @@ import (
 
 // This file explains what's happening to users after a site's active mailbox
 // server has been rebooted or reverted to a snapshot, and how an administrator
-// can override it. A site is a mailbox database together with its servers.
+// can override it. A site is a mailbox database together with its servers. Some
+// of the suggested commands use --force, so that users are moved even if the
+// final sync between the servers fails.
 //
-// When the active server reboots, what happens depends on the passive copy's
-// rating (see fsm/failover/reboot.go for the full rules):
+// A passive copy's rating says how fit it is to take over. When the active
+// server reboots, the rating determines what happens (see
+// fsm/failover/reboot.go for the full rules):
 //
 //   - Ready: users would lose nothing by moving, so they're moved to the
 //     passive server. Afterward, a failback returns them to the copy they
@@ -25,7 +28,8 @@ import (
 //     isn't activated automatically.
 
 // evaluateRebootWait adds a problem if users are waiting for the active server
-// to reboot because the passive server is impaired.
+// to reboot because the passive server is impaired. s.rebootDeadline is when
+// that wait ends, and is zero once it has passed.
 func (e *evaluator) evaluateRebootWait(s *site) {
 	active, passive := s.find((*server).isActive), s.find((*server).isPassive)
 	if s.rebootDeadline == 0 || active == nil || passive == nil {
@@ -34,11 +38,12 @@ func (e *evaluator) evaluateRebootWait(s *site) {
 
 	key := fmt.Sprintf("users are waiting for %s to reboot because %s was impaired when the reboot began", active.Name, passive.Name)
 	text := key + "; failing over in " + formatSpan(s.rebootDeadline.Sub(e.now))
-	p := problem{key: key, text: text, critical: true, mailAccess: answerNo(unknownSince, sentence(text))}
+	p := problem{key: key, text: text, critical: true, mailAccess: answerNo(unknownStartTime, sentence(text))}
 
 	// Don't promise or suggest a failover if the passive copy wouldn't be
 	// activated at the deadline anyway, because automatic activation is
-	// suspended or the copy is unusable.
+	// suspended or the copy is unusable. A server's copy field describes its
+	// database copy, and Copy is that copy's name.
 	isSuspended := s.Suspended != nil || passive.copy.Suspended != nil
 	if isSuspended || s.ratings[passive.Copy].Grade() == failover.Unusable {
 		p.text = key
@@ -61,7 +66,7 @@ func (e *evaluator) evaluateRevert(s *site) {
 
 	key := active.Name + " was reverted to a snapshot and is still active"
 	snapshot := active.revert.SnapshotAt.String()
-	p := problem{key: key, text: key + ", so users are missing mail since " + snapshot, critical: true, mailAccess: e.answerReadable(s)}
+	p := problem{key: key, text: key + ", so users are missing mail since " + snapshot, critical: true, mailAccess: e.answerMailAccess(s)}
 	if passive != nil && !passive.revert.IsPending && s.ratings[passive.Copy].Grade() != failover.Unusable {
 		label := "Once " + passive.Name + " is working, move users there"
 		p.fixes = append(p.fixes, advise(label, "mailraft database activate", s.Name, "--copy", passive.Copy, "--force"))
@@ -89,6 +94,7 @@ func (e *evaluator) evaluateFailback(s *site) {
 	if s.ratings[designated.Copy].Grade() == failover.Ready {
 		p.fixes = append(p.fixes, advise("To move them now", "mailraft database activate", s.Name, "--copy", designated.Copy))
 	}
+	// Activating the copy that's already active cancels the failback.
 	p.fixes = append(p.fixes, advise("To keep them on "+active.Name, "mailraft database activate", s.Name, "--copy", active.Copy))
 	e.add(p)
 }

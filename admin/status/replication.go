@@ -38,25 +38,27 @@ func (e *evaluator) evaluateReplication(d *api.Database, c api.DatabaseCopy) {
 	}
 
 	// If a known server fault has stopped replication, report that fault rather
-	// than its symptoms.
+	// than its symptoms. A stale copy is still reported, since its lag has used
+	// up too much of the Safety Net's hold time, whatever the cause.
 	isExplained := e.serverFaultStopsReplication(d)
 	if r.Failures > 0 && !isExplained { // number of mailboxes that failed to replicate
 		e.add(problem{
 			key:      fmt.Sprintf("database %s: replication to copy %s has failed", d.Name, c.Name),
-			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()+r.DescribeLoss(e.now)),
+			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()+r.DescribeFailoverLoss(e.now)),
 			headline: fmt.Sprintf("Replication of %s to copy %s has failed for some or all mailboxes.", d.Name, c.Name),
 			fixes:    []fix{fixReplication},
 		})
 	}
 
-	// Seeding is the initial sync of a whole copy or of individual mailboxes. A
-	// backlog is expected during seeding, so don't report it as slow
-	// replication.
+	// Seeding is the initial sync of a whole copy or of individual mailboxes.
+	// Don't report slow replication if seeding accounts for all the waiting
+	// mailboxes. Seeding.Mailboxes may include failed mailboxes, but Waiting
+	// doesn't, so subtract the failures before comparing.
 	switch {
 	case isExplained:
 	case r.Unseeded:
 		e.reportUnseededCopy(d, c)
-	case r.Waiting > 0 && r.Waiting <= r.Seeding.Mailboxes-r.Failures: // Waiting counts mailboxes, and seeding accounts for all of them
+	case r.Waiting > 0 && r.Waiting <= r.Seeding.Mailboxes-r.Failures:
 		e.reportSeedingMailboxes(d, c)
 	default:
 		e.evaluateReplicationSpeed(d, c)
@@ -126,14 +128,15 @@ func (e *evaluator) evaluateReplicationSpeed(d *api.Database, c api.DatabaseCopy
 	}
 	e.add(problem{
 		key:      key,
-		text:     fmt.Sprintf("%s; mailboxes waiting: %d%s", text, r.Waiting, r.DescribeLoss(e.now)),
+		text:     fmt.Sprintf("%s; mailboxes waiting: %d%s", text, r.Waiting, r.DescribeFailoverLoss(e.now)),
 		headline: fmt.Sprintf("Replication of %s to copy %s is falling behind.", d.Name, c.Name),
 		fixes:    []fix{advise("If this persists, check the load on both mailbox servers", "mailraft database show", d.Name)},
 	})
 }
 
-// reportStaleCopy adds a problem for a copy that is so far behind that an
-// administrator needs to intervene.
+// reportStaleCopy adds a problem for a stale copy, one whose lag is a large
+// enough share of the Safety Net's hold time that an administrator needs to
+// intervene.
 func (e *evaluator) reportStaleCopy(d *api.Database, c api.DatabaseCopy) {
 	state := c.Replication.Describe(e.now)
 	key := fmt.Sprintf("database %s: copy %s is stale", d.Name, c.Name)
@@ -144,7 +147,7 @@ func (e *evaluator) reportStaleCopy(d *api.Database, c api.DatabaseCopy) {
 	}
 
 	show := advise("See how far behind copy "+c.Name+" is", "mailraft database show", d.Name)
-	hasFailedOver := d.Request != "" // every activation creates a resubmit request
+	hasFailedOver := d.Request != "" // every activation but the first creates a resubmit request
 	failedOverToNonLive := hasFailedOver && !d.ActiveCopy().Live
 	switch {
 	case c.Live && failedOverToNonLive:
@@ -193,10 +196,10 @@ func (e *evaluator) evaluateQuarantinedMail(d *api.Database) {
 	})
 }
 
-// adviseDeclaringLive suggests declaring c live. It returns nil if the copy
-// could lag, for example because a tool replicates it. Almost nothing is
-// resubmitted after a failover to a live copy, so declaring a lagging copy live
-// would lose mail.
+// adviseDeclaringLive suggests declaring c live. It returns nil if d's copies
+// could lag, for example because a replication tool has reported on one of
+// them. Almost nothing is resubmitted after a failover to a live copy, so
+// declaring a lagging copy live would lose mail.
 func adviseDeclaringLive(d *api.Database, c api.DatabaseCopy) []fix {
 	if !d.CanSuggestLive() {
 		return nil

@@ -20,7 +20,8 @@ import (
 //
 // The scan also detects deliveries that are stuck without an error. A message
 // is overdue if its delivery to a mailbox database has been due for at least
-// maxOverdue, and the database hasn't received any mail in the last maxOverdue.
+// maxOverdue (15 minutes), and the database hasn't received any mail for that
+// long either.
 
 // Queue size thresholds, in messages.
 const (
@@ -112,14 +113,14 @@ type queueScan struct {
 	dsnHop      string    // the notice-next-hop parameter: the relay for all DSNs
 
 	// Results.
-	total         api.QueueTotals
-	lost          int                       // messages whose content isn't on any member
-	metricSums    map[queueLabels]*queueSum // for metrics
-	byDatabase    map[string]int            // message count by database
-	overdue       map[string]int            // messages due for at least maxOverdue, by database, even if it's receiving mail
-	byDestination map[mail.QueueKey]int     // message count by destination, with all MX-routed domains combined
-	dsns          stuckDSNs                 // DSNs that can't be sent
-	stuck, full   stuckMailboxes            // mailboxes with mail deferred for hours, due to an error or their quota
+	total                      api.QueueTotals
+	lost                       int                       // messages whose content isn't on any member
+	metricSums                 map[queueLabels]*queueSum // for metrics
+	byDatabase                 map[string]int            // message count by database, or under "none" for other recipients
+	overdue                    map[string]int            // messages due for at least maxOverdue, by database, even if it's receiving mail
+	byDestination              map[mail.QueueKey]int     // message count by destination, with all MX-routed domains combined
+	stuckDSNs                  stuckDSNs                 // DSNs that can't be sent
+	stuckOnError, stuckOnQuota stuckMailboxes            // mailboxes with mail deferred for hours, due to an error or their quota
 }
 
 // queueLabels holds the metric labels for a queueSum.
@@ -174,7 +175,7 @@ func (q *queueScan) addMessages(v *tables.View, maxMessages int) {
 			q.addToTotal(m, state)
 			q.addToMetricSums(m, state)
 			q.addToDestinations(m)
-			q.addToDSNs(m)
+			q.addToStuckDSNs(m)
 			q.addToMailboxes(m)
 		}
 	}
@@ -184,7 +185,7 @@ func (q *queueScan) addMessages(v *tables.View, maxMessages int) {
 // didn't reach. Each gets a count of 1, as a lower bound.
 func (q *queueScan) addUnscannedDestinations(v *tables.View) {
 	for member := range v.Members() {
-		for _, queue := range v.Destinations(member.ID) {
+		for _, queue := range v.QueuedDestinations(member.ID) {
 			if name, ok := view.FlowQueue(queue); ok {
 				q.byDestination[name] = max(q.byDestination[name], 1)
 			}
@@ -198,7 +199,7 @@ func (q *queueScan) addUnscannedDestinations(v *tables.View) {
 // rechecked.
 func countLostMessages(v *tables.View, maxMessages int) (n int) {
 	examined := 0
-	// The zero ID starts the iteration at the beginning.
+	// The zero ID starts at the beginning.
 	for m := range v.Lost(mail.ID{}) {
 		if m.Lost() {
 			n++
@@ -221,7 +222,6 @@ func hasDeliveries(v *tables.View, database string, since mail.Time) bool {
 	return false
 }
 
-// addToTotal adds m to the queue-wide totals.
 func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	q.total.Messages++
 	q.total.Bytes += m.Content.Size
@@ -241,12 +241,14 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 		}
 	}
 
+	// A recipient is unrouted if the directory no longer has a destination for it.
 	if m.Unrouted() {
 		q.total.Unrouted++
 	}
 	if m.Shadow == 0 { // no shadow server could take over delivery
 		q.total.NoShadow++
 	}
+	// The content is stored on fewer members than required.
 	if m.Risks.FewHolders {
 		q.total.FewHolders++
 	}
@@ -265,7 +267,7 @@ func (q *queueScan) overdueDatabase(m *tables.Message) string {
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		isQueuedForDatabase := r.State == tables.Pending && r.Database != ""
-		dueSince := max(r.Next, m.Accepted, q.quorumSince) // r.Next is the scheduled retry; delivery also requires a quorum
+		dueSince := max(r.NextAttempt, m.Accepted, q.quorumSince) // r.NextAttempt is the scheduled retry; delivery also requires a quorum
 		if isQueuedForDatabase && q.now.Sub(dueSince) >= maxOverdue {
 			return r.Database
 		}
@@ -298,7 +300,8 @@ func (q *queueScan) addToMetricSums(m *tables.Message, state api.State) {
 }
 
 // addToDestinations counts m once for each destination that it has pending
-// recipients for.
+// recipients for. view.FlowQueue combines the MX-routed domains, and skips
+// queues that have no destination server.
 func (q *queueScan) addToDestinations(m *tables.Message) {
 	counted := map[mail.QueueKey]bool{}
 	for i := range m.Recipients {

@@ -62,7 +62,6 @@ const (
 	findingUsersFail   api.FindingKind = "users-fail"
 )
 
-// Commands used in suggested fixes.
 const (
 	connectHost    = "mailraft host connect"
 	reloadWatchdog = "systemctl reload mailraft-host" // makes mailraft-host rerun all its checks immediately
@@ -221,9 +220,8 @@ var knownFindings = map[api.FindingKind]findingInfo{
 	},
 }
 
-// lookupFinding returns the description of a kind of finding. It falls back to
-// a generic one, because a newer mailraft-host may report kinds that this
-// member doesn't know.
+// lookupFinding describes a kind of finding. It falls back to a generic
+// description, because a newer mailraft-host may report unknown kinds.
 func lookupFinding(kind api.FindingKind) findingInfo {
 	if f, isKnown := knownFindings[kind]; isKnown {
 		return f
@@ -257,13 +255,12 @@ func (e *evaluator) evaluateSilence(s *site, srv *server) {
 	key := srv.Name + ": mailraft-host is not reporting"
 	switch {
 	case !srv.Silent:
-		// The server is reporting normally.
 	case srv.isMemberDown:
 		// mailraft-host reports through the cluster member on its own server.
 		// That member is down, which is a separate problem.
 	case srv.Reported == 0 && e.now.Sub(s.Since) <= failover.MaxServerSilence:
-		// "host connect" has just added the database, and mailraft-host is
-		// still running its first checks.
+		// "host connect" has only just activated the database (at s.Since), and
+		// mailraft-host is still running its first checks.
 		e.warnWithKey(key, srv.Name+": mailraft-host has not sent its first report yet",
 			advise("Check again in a minute", "mailraft status"))
 	case srv.Reported == 0:
@@ -277,8 +274,8 @@ func (e *evaluator) evaluateSilence(s *site, srv *server) {
 }
 
 // evaluateSyncSilence adds a problem if the replication service has stopped
-// reporting. Otherwise nothing would show up until hours later, when the
-// passive server was already far behind.
+// reporting (it last did at s.Reported). Otherwise nothing would show up until
+// hours later, when the passive server was already far behind.
 func (e *evaluator) evaluateSyncSilence(s *site) {
 	if !s.isSyncSilent || e.serverFaultStopsReplication(s.Database) {
 		return
@@ -291,7 +288,8 @@ func (e *evaluator) evaluateSyncSilence(s *site) {
 }
 
 // rootCauses returns the findings for srv that aren't explained by another
-// fault. It also synthesizes a finding if Dovecot is down or can't serve users.
+// fault, to be stored in srv.causes. It also synthesizes a finding if Dovecot
+// is down or can't serve users.
 func (s *site) rootCauses(srv *server) []api.Finding {
 	all := slices.Clone(srv.Findings)
 	switch {
@@ -313,8 +311,8 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 
 	switch kind {
 	case findingDovecotDown:
-		// Either the whole host is down, or Dovecot is missing our settings and
-		// can't start because HAProxy is listening on its ports.
+		// Either the whole host is down (its member is too), or Dovecot is
+		// missing our settings and can't start because HAProxy has its ports.
 		return srv.isMemberDown || missingSettings
 
 	case findingUsersFail:
@@ -330,8 +328,7 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 		return missingSettings
 
 	case api.FindingSelfTest, api.FindingIMAPBroken:
-		// The self-test uses a temporary mailbox, so it depends on a working
-		// Dovecot just as replication does.
+		// The self-test uses a mailbox, so it needs a working Dovecot.
 		return srv.stopsReplication()
 
 	case api.FindingProxyDown, api.FindingProxyMisleads:
@@ -371,7 +368,8 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 }
 
 // stopsReplication reports whether the server has a known fault that prevents
-// mailbox replication.
+// mailbox replication. cannotServeUsers means that its Dovecot is dead, or
+// failed for every user that mailraft-host tested.
 func (srv *server) stopsReplication() bool {
 	usersUnavailable := srv.cannotServeUsers() || srv.Has(api.FindingUserList, api.FindingLookupSlow)
 	serviceStopped := srv.Silent && srv.Reported != 0 && !srv.isMemberDown
@@ -387,8 +385,8 @@ func (e *evaluator) serverFaultStopsReplication(d *api.Database) bool {
 	})
 }
 
-// serverFaultStopsDelivery reports whether d's active server has a known fault
-// that prevents it from storing mail.
+// serverFaultStopsDelivery reports whether d's active server has an unusable
+// disk, or a Dovecot that's dead or failing for all users.
 func (e *evaluator) serverFaultStopsDelivery(d *api.Database) bool {
 	srv := e.findServer(d, d.Active)
 	if srv == nil {
@@ -397,7 +395,6 @@ func (e *evaluator) serverFaultStopsDelivery(d *api.Database) bool {
 	return srv.cannotServeUsers() || srv.Has(api.FindingDiskUnusable)
 }
 
-// reportFinding adds a problem for the finding f on srv.
 func (e *evaluator) reportFinding(s *site, srv *server, f api.Finding) {
 	info := lookupFinding(f.Kind)
 	key := srv.Name + ": " + info.text
@@ -411,40 +408,40 @@ func (e *evaluator) reportFinding(s *site, srv *server, f api.Finding) {
 	switch f.Kind {
 	case api.FindingPostfixDown, api.FindingPostfixDefers:
 		if others := s.listNames((*server).mayAcceptMail); len(others) > 0 {
-			p.acceptance = answerPartly("not on "+srv.Name, unknownSince, "Senders must try "+english.WordSeries(others, "or")+".")
+			p.acceptance = answerPartly("not on "+srv.Name, unknownStartTime, "Senders must try "+english.WordSeries(others, "or")+".")
 		} else {
 			p.critical = true
-			p.acceptance = answerNo(unknownSince, "Postfix is not accepting mail on any server. "+sendersRetry)
+			p.acceptance = answerNo(unknownStartTime, "Postfix is not accepting mail on any server. "+sendersRetryText)
 		}
 
 	case api.FindingPostfixBypass:
 		p.critical = true
-		p.protection = answerNo(unknownSince,
+		p.protection = answerNo(unknownStartTime,
 			"Mail received by "+srv.Name+" is stored on only one disk, and would not be resubmitted after a failover.")
 		if !srv.Active {
-			p.delivery = answerPartly("not from "+srv.Name, unknownSince,
+			p.delivery = answerPartly("not from "+srv.Name, unknownStartTime,
 				"Mail received by "+srv.Name+" is stored where users cannot see it.")
 		}
 
 	case api.FindingPostfixBacklog:
-		p.delivery = answerDegraded(unknownSince, "Mail is queued in Postfix on "+srv.Name+".")
+		p.delivery = answerDegraded(unknownStartTime, "Mail is queued in Postfix on "+srv.Name+".")
 
 	case api.FindingSpoolUncopied:
-		p.protection = answerPartly("not in Postfix", unknownSince,
+		p.protection = answerPartly("not in Postfix", unknownStartTime,
 			"Mail queued in Postfix on "+srv.Name+" could be lost if its disk fails.")
 
 	case api.FindingSpoolStranded, api.FindingSpoolCloned:
-		p.delivery = answerDegraded(unknownSince,
+		p.delivery = answerDegraded(unknownStartTime,
 			"Mail from the other server's Postfix queue is mirrored on "+srv.Name+", but has not been sent yet.")
 
 	case api.FindingProxyDown, api.FindingProxyMisleads:
-		p.mailAccess = e.answerReadable(s)
+		p.mailAccess = e.answerMailAccess(s)
 		p.critical = p.mailAccess.Value == api.ValueNo
 
 	case api.FindingDovecotPort, api.FindingUserList, api.FindingLookupSlow, api.FindingCertificateExpired, api.FindingIMAPBroken:
 		if srv.Active {
 			p.critical = true
-			p.mailAccess = e.answerReadable(s)
+			p.mailAccess = e.answerMailAccess(s)
 		}
 
 	case findingDovecotDown, findingUsersFail, api.FindingDovecotSettings, api.FindingDiskUnusable, api.FindingDiskMissing:
@@ -460,20 +457,22 @@ func (e *evaluator) reportFinding(s *site, srv *server, f api.Finding) {
 // activating the passive copy where possible.
 func (e *evaluator) addUserImpact(p *problem, s *site) {
 	p.critical = true
-	p.mailAccess = e.answerReadable(s)
+	p.mailAccess = e.answerMailAccess(s)
 	if !e.serverFaultStopsDelivery(s.Database) {
-		return // Dovecot can still store mail
+		return
 	}
 
+	// A missing disk can make Dovecot fail for all users, yet deliveries may
+	// still succeed in the directory where it should be mounted.
 	if s.find((*server).isActive).Has(api.FindingDiskMissing) {
-		p.delivery = answerDegraded(unknownSince, "New mail may be written underneath the mount point, and will be resubmitted.")
+		p.delivery = answerDegraded(unknownStartTime, "New mail may be written underneath the mount point, and will be resubmitted.")
 	} else {
+		// setStoppedDeliveryAnswers later derives p.delivery from these.
 		p.stoppedDatabases = []string{s.Name}
 		p.stoppedSince = p.mailAccess.Since
 	}
 
-	// Only suggest the passive server if it has finished its initial sync and
-	// is known to be working.
+	// Only suggest a passive server that's known to be usable.
 	canServe := func(srv *server) bool {
 		hasMailboxes := srv.Behind != nil // nil until the initial sync has finished
 		works := !srv.Silent && !srv.stopsReplication()
@@ -497,6 +496,7 @@ func (e *evaluator) evaluateDifferences(s *site) {
 		return
 	}
 
+	// c.First names only the first few of the differences.
 	first := strings.Join(c.First, ", ")
 	if more := c.Count - len(c.First); more > 0 {
 		first += fmt.Sprintf(", and %d more", more)
@@ -541,6 +541,8 @@ func (e *evaluator) evaluateFailoverReadiness(failover api.StatusAnswer) {
 // adviseForFailover suggests how to investigate failover obstacles that aren't
 // reported as problems in their own right.
 func (e *evaluator) adviseForFailover() (fixes []fix) {
+	// The cluster can't spare the active server's member. That can be because
+	// another member is drained, and so doesn't deliver mail.
 	if e.Boundary.Tolerance == 0 {
 		fixes = append(fixes, advise("Check for drained members", "mailraft boundary members"))
 	}
@@ -553,8 +555,7 @@ func (e *evaluator) adviseForFailover() (fixes []fix) {
 // setConditions sets the condition of each of the server's components, based on
 // its findings. srv.causes must already be set.
 func (srv *server) setConditions() {
-	// Start with the condition that applies in the absence of findings. If the
-	// server is silent, we don't have a current report.
+	// Start with the condition that applies in the absence of findings.
 	initial := api.Condition{Value: api.ValueOK, Short: "ok"}
 	switch {
 	case srv.isHostDown():
@@ -567,14 +568,15 @@ func (srv *server) setConditions() {
 	if !srv.Silent && !srv.HasPostfix {
 		srv.Postfix = api.Condition{Value: api.ValueNone, Short: "not used"}
 	}
+	// A server that's silent or down has no DiskTotal, so the disk only stays
+	// "ok" if its size has been reported.
 	if srv.DiskTotal == 0 {
 		srv.Disk = unknownCondition
 	} else {
 		srv.Disk.Short = "ok"
 	}
 
-	// Apply each root cause to its component. If a component has multiple
-	// failures, the first one wins.
+	// Apply each root cause to its component. The first failure wins.
 	conditions := map[part]*api.Condition{postfixPart: &srv.Postfix, proxyPart: &srv.Proxy, dovecotPart: &srv.Dovecot, diskPart: &srv.Disk}
 	for _, f := range srv.causes {
 		info := lookupFinding(f.Kind)
@@ -590,7 +592,9 @@ func (srv *server) setConditions() {
 			*c = unknownCondition
 		}
 	}
+	// Dovecot can fail with no root cause of its own, because a disk fault
+	// explains it or because it responds to the members but stores nothing.
 	if srv.cannotServeUsers() && srv.Dovecot.Value == api.ValueOK {
-		srv.Dovecot = failedCondition("cannot store mail") // any other reason would have produced a finding
+		srv.Dovecot = failedCondition("cannot store mail")
 	}
 }

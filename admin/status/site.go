@@ -45,14 +45,15 @@ type server struct {
 	*api.Server // the latest report, plus the fields shown in the status
 
 	copy api.DatabaseCopy // the members' view of this server's Dovecot
-	host string           // where to run suggested commands
+	host string           // where to run suggested commands: the member's host, or else the host in the copy's address
 	// revert describes the last time the server was reverted to a snapshot.
 	// It's pending until the copy has been resynced or activated again.
 	revert       tables.Revert
 	isMemberDown bool // the member on this host is down or unreachable, so the server can't report
 
 	// causes holds the findings that aren't explained by another fault. The
-	// status shows these instead of the full list.
+	// status shows these instead of the full list, which is in Findings and is
+	// what Has searches.
 	causes []api.Finding
 }
 
@@ -84,10 +85,10 @@ func loadSiteRecords(v *tables.View) map[string]siteRecords {
 
 		r.rebootDeadline = failover.RebootDeadline(v.Tables, d, now)
 		// A reboot has moved users away from their usual copy, called the
-		// designated copy. The explanation refers to that copy's server by its
-		// member name if we know it.
+		// designated copy. The explanation calls that copy's server by its
+		// member's name, or "copy NAME" if the member is unknown.
 		if d.Failback != nil {
-			server := failover.DefaultServerName(d.Designated())
+			server := failover.ServerLabelForCopy(d.Designated())
 			if m := v.Settings().Member(v.ServerOf(d.Name, d.Designated()).Member); m != nil {
 				server = m.Name
 			}
@@ -138,8 +139,8 @@ func (e *evaluator) buildSites() (sites []*site) {
 // newServer returns the server that hosts copy c. r is its latest report, or
 // the zero value if it has never reported.
 func (e *evaluator) newServer(d *api.Database, c api.DatabaseCopy, r tables.ServerRecord) *server {
-	srv := &server{copy: c, host: serverOf(c), revert: r.Revert}
-	srv.Server = &api.Server{Name: serverOf(c), Database: d.Name, Copy: c.Name, Active: c.Name == d.Active, Reported: r.Reported}
+	srv := &server{copy: c, host: hostOrMaildir(c), revert: r.Revert}
+	srv.Server = &api.Server{Name: hostOrMaildir(c), Database: d.Name, Copy: c.Name, Active: c.Name == d.Active, Reported: r.ReportedAt}
 	if i := slices.IndexFunc(e.Members, func(m api.MemberInfo) bool { return m.ID == r.Member }); i >= 0 {
 		m := &e.Members[i]
 		srv.Name, srv.host = m.Name, hostOf(m)
@@ -150,7 +151,7 @@ func (e *evaluator) newServer(d *api.Database, c api.DatabaseCopy, r tables.Serv
 	// unavailable or the report is old, we can't trust it, so keep only whether
 	// the server runs Postfix.
 	canReport := !srv.isMemberDown && e.hasLeader()
-	srv.Silent = !canReport || e.now.Sub(r.Reported) > failover.MaxServerSilence
+	srv.Silent = !canReport || e.now.Sub(r.ReportedAt) > failover.MaxServerSilence
 	if srv.Silent {
 		srv.HasPostfix = r.Report.HasPostfix
 	} else {
@@ -177,7 +178,6 @@ func (e *evaluator) findServer(d *api.Database, copy string) *server {
 	return nil
 }
 
-// find returns the first matching server, or nil.
 func (s *site) find(matches func(*server) bool) *server {
 	if i := slices.IndexFunc(s.servers, matches); i >= 0 {
 		return s.servers[i]
@@ -185,7 +185,6 @@ func (s *site) find(matches func(*server) bool) *server {
 	return nil
 }
 
-// listNames returns the names of the matching servers.
 func (s *site) listNames(matches func(*server) bool) (names []string) {
 	for _, srv := range s.servers {
 		if matches(srv) {
@@ -202,8 +201,8 @@ func (srv *server) isPassive() bool { return !srv.Active }
 // its member and its Dovecot have failed.
 func (srv *server) isHostDown() bool { return srv.isMemberDown && srv.copy.IsDead() }
 
-// cannotServeUsers reports whether the server's Dovecot is dead or is failing
-// for all users.
+// cannotServeUsers reports whether the server's Dovecot is dead, failed for all
+// of the users that mailraft-host tested, or is missing most of its mailboxes.
 func (srv *server) cannotServeUsers() bool { return srv.copy.IsDead() || srv.Users == api.UsersFailed }
 
 // mayAcceptMail reports whether the server's Postfix is accepting mail, as far
@@ -215,7 +214,8 @@ func (srv *server) isPostfixFailing() bool {
 }
 
 // proxyMayWork reports whether mail clients can connect through the server's
-// HAProxy, as far as we know.
+// HAProxy, as far as we know. It only considers root causes, because the
+// HAProxy check also fails when the active Dovecot is broken.
 func (srv *server) proxyMayWork() bool {
 	isProxyFinding := func(f api.Finding) bool { return lookupFinding(f.Kind).part == proxyPart }
 	return !srv.isHostDown() && !slices.ContainsFunc(srv.causes, isProxyFinding)
@@ -225,14 +225,15 @@ func (srv *server) proxyMayWork() bool {
 // there are multiple sites, the worst answer wins.
 func (e *evaluator) answerForSites(a *api.Answers) {
 	for _, s := range e.sites {
-		replaceIfWorse(&a.Readable, e.answerReadable(s))
+		replaceIfWorse(&a.Readable, e.answerMailAccess(s))
 		replaceIfWorse(&a.Failover, e.answerFailover(s))
 	}
 }
 
-// answerReadable answers the question of whether a site's users can read their
-// mail, and on which server.
-func (e *evaluator) answerReadable(s *site) api.StatusAnswer {
+// answerMailAccess answers the question of whether a site's users can read
+// their mail, and on which server. The first argument to answerPartly completes
+// the short answer "Yes, but ...".
+func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 	active := s.find((*server).isActive)
 	if active == nil {
 		return answerUnknown(fmt.Sprintf("Copy %s is active, but its server is not reporting.", s.Active))
@@ -246,31 +247,34 @@ func (e *evaluator) answerReadable(s *site) api.StatusAnswer {
 	switch {
 	case !e.hasLeader():
 		return answerUnknown("Without a quorum, the servers cannot report. Users were last " + on + ".")
+	// Unlike IsDead, this excludes a Dovecot that responds but can't store new
+	// mail, since its users may still be able to read.
 	case isUnresponsive(active.copy):
 		return answerNo(active.copy.Health.Since, "Dovecot "+on+" is not responding.")
 	case active.Users == api.UsersFailed:
-		return answerNo(unknownSince, "Dovecot "+on+" cannot serve any users.")
+		return answerNo(unknownStartTime, "Dovecot "+on+" cannot serve any users.")
 	case active.Has(api.FindingIMAPBroken):
-		return answerNo(unknownSince, "IMAP sessions cannot start with the current configuration "+on+".")
+		return answerNo(unknownStartTime, "IMAP sessions cannot start with the current configuration "+on+".")
 	case active.revert.IsPending:
 		return answerPartly("not recent mail", active.revert.ReportedAt, "Users are "+on+", which was reverted to a snapshot.")
 	case active.Has(api.FindingDiskMissing):
-		return answerPartly("not all", unknownSince, "A disk "+on+" is missing, so some users see empty mailboxes.")
+		return answerPartly("not all", unknownStartTime, "A disk "+on+" is missing, so some users see empty mailboxes.")
 	case active.Has(api.FindingDovecotPort):
-		return answerPartly("not on all ports", unknownSince, "Dovecot "+on+" is not responding on some or all of its ports.")
+		return answerPartly("not on all ports", unknownStartTime, "Dovecot "+on+" is not responding on some or all of its ports.")
 	case len(proxies) == 0:
-		return answerNo(unknownSince, "No server is routing mail clients to Dovecot "+on+".")
+		return answerNo(unknownStartTime, "No server is routing mail clients to Dovecot "+on+".")
 	case active.Silent:
 		return answerUnknown("Users are " + on + ", which is not reporting.")
 	case active.Has(api.FindingLookupSlow):
-		return answerPartly("logins are slow", unknownSince, "Dovecot "+on+" is slow to look up users, so new logins may fail.")
+		return answerPartly("logins are slow", unknownStartTime, "Dovecot "+on+" is slow to look up users, so new logins may fail.")
 	case active.Has(api.FindingUserList):
-		return answerPartly("possibly not all", unknownSince, "Dovecot "+on+" cannot list its users and may be serving only cached ones.")
+		return answerPartly("possibly not all", unknownStartTime,
+			"Dovecot "+on+" cannot list its users and may be serving only cached ones.")
 	case len(proxies) < len(s.servers):
-		return answerPartly("only through "+through, unknownSince,
+		return answerPartly("only through "+through, unknownStartTime,
 			"Users are "+on+". Mail clients cannot connect through the other server.")
 	case active.Has(api.FindingCertificateExpired):
-		return answerPartly("with a warning", unknownSince,
+		return answerPartly("with a warning", unknownStartTime,
 			"Users are "+on+", which has an invalid certificate. Mail clients may reject it.")
 	}
 
@@ -283,7 +287,7 @@ func (e *evaluator) answerReadable(s *site) api.StatusAnswer {
 func (e *evaluator) answerFailover(s *site) api.StatusAnswer {
 	passive := s.find((*server).isPassive)
 	if passive == nil {
-		return answerNo(unknownSince, s.Name+" has no second server.")
+		return answerNo(unknownStartTime, s.Name+" has no second server.")
 	}
 
 	// Only the first matching condition is reported. rating lists the passive
@@ -292,30 +296,33 @@ func (e *evaluator) answerFailover(s *site) api.StatusAnswer {
 	// separately.
 	switch rating := s.ratings[passive.Copy]; {
 	case !e.hasLeader():
-		return answerNo(unknownSince, "Failover requires a quorum.")
+		return answerNo(unknownStartTime, "Failover requires a quorum.")
 	case passive.isHostDown():
-		return answerNo(unknownSince, passive.Name+" is down.")
+		return answerNo(unknownStartTime, passive.Name+" is down.")
 	case passive.copy.IsDead():
-		return answerNo(unknownSince, "Dovecot on "+passive.Name+" "+describeCopyFault(passive.copy)+".")
+		return answerNo(unknownStartTime, "Dovecot on "+passive.Name+" "+describeCopyFault(passive.copy)+".")
 	// The worst problem affects every user, so a failover wouldn't restore service.
 	case len(rating) > 0 && rating[0].AffectsAll:
-		return answerNo(unknownSince, rating.Describe(passive.Name))
+		return answerNo(unknownStartTime, rating.Describe(passive.Name))
 	case s.Suspended != nil || passive.copy.Suspended != nil:
-		return answerNo(unknownSince, "Automatic activation is suspended.")
+		return answerNo(unknownStartTime, "Automatic activation is suspended.")
 	case e.Boundary.Tolerance == 0: // the active server also runs a member, and the cluster can't spare one
-		return answerNo(unknownSince,
+		return answerNo(unknownStartTime,
 			"Mail would stop if a whole server failed, because the cluster cannot tolerate losing another member.")
 	case passive.Silent:
 		return answerUnknown(passive.Name + " is not reporting.")
-	// An impaired server is better than a dead one, but not good enough to move
-	// users to for a mere reboot.
+	// Users are moved to an impaired server if the active one crashes. If it
+	// just reboots, they wait up to ten minutes for it first.
 	case rating.Grade() == failover.Impaired:
-		return answerDegraded(unknownSince,
+		return answerDegraded(unknownStartTime,
 			rating.Describe(passive.Name)+" If the active server rebooted, users would have to wait for it.")
 	case len(rating) > 0:
-		return answerDegraded(unknownSince, rating.Describe(passive.Name))
+		return answerDegraded(unknownStartTime, rating.Describe(passive.Name))
+	// Replication is set for every passive copy, and Stale means that it lags
+	// enough to need attention. Behind, used below, isn't nil either, because
+	// an unseeded copy has a problem in its rating.
 	case s.isSyncSilent || passive.copy.Replication.Stale:
-		return answerDegraded(unknownSince, "The mailboxes on "+passive.Name+" are far behind.")
+		return answerDegraded(unknownStartTime, "The mailboxes on "+passive.Name+" are far behind.")
 	}
 
 	text := fmt.Sprintf("%s would take over. Its mailboxes are %s behind, and mail from that period would be resubmitted.",
@@ -339,9 +346,9 @@ func (s *site) latestComparison() (newest api.Comparison) {
 // mention a failover.
 const recentFailoverPeriod = 24 * time.Hour
 
-// describeFailovers returns the prefix for the headline after a failover, or
+// failoverHeadlinePrefix returns the prefix for the headline after a failover, or
 // "". An old failover is only mentioned if the cluster has problems.
-func (e *evaluator) describeFailovers() (text string) {
+func (e *evaluator) failoverHeadlinePrefix() (text string) {
 	for _, s := range e.sites {
 		active := s.find((*server).isActive)
 		isActiveKnown := active != nil && e.hasLeader() // the state may be stale without a leader
@@ -357,8 +364,9 @@ func (e *evaluator) describeFailovers() (text string) {
 	return text
 }
 
-// listServers returns every site's servers as they appear in the status, with
-// component conditions set and only root causes as findings.
+// listServers returns every site's servers as they appear in the status. Each
+// has the condition of its components, such as Postfix and Dovecot, and only
+// root causes as findings.
 func (e *evaluator) listServers() (all []api.Server) {
 	for _, s := range e.sites {
 		for _, srv := range s.servers {

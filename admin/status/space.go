@@ -44,9 +44,9 @@ func loadLargestClients(v *tables.View, reports api.Reports) []tables.Stored {
 	return nil
 }
 
-// evaluateSpace adds a problem if a member is deferring mail from the largest
+// evaluateSpace adds a problem if member m is deferring mail from the largest
 // clients. If it's deferring all mail, that's reported as back pressure
-// instead.
+// instead. host is m's host, where the suggested commands must be run.
 func (e *evaluator) evaluateSpace(m *api.MemberStatus, host string) {
 	space := diskSpace(m)
 	isAccepted := func(s tables.Stored) bool { return !space.ShouldDefer(s.Client, s.Bytes) }
@@ -56,8 +56,8 @@ func (e *evaluator) evaluateSpace(m *api.MemberStatus, host string) {
 	}
 
 	// With even less space, the member also defers untrusted clients that
-	// haven't stored anything yet. Untrusted clients are those other than our
-	// users and the listed networks.
+	// haven't stored anything yet. A client is untrusted unless it has
+	// authenticated, or its network is allowed to relay or exempt from limits.
 	const nothingStored = 0
 	who := "the largest senders"
 	defersAllUntrusted := space.ShouldDefer(mail.Client{Kind: mail.UntrustedClient}, nothingStored)
@@ -71,12 +71,11 @@ func (e *evaluator) evaluateSpace(m *api.MemberStatus, host string) {
 		key:        key,
 		text:       key + ": " + describeClients(deferred),
 		headline:   headline,
-		acceptance: answerDegraded(unknownSince, headline),
+		acceptance: answerDegraded(unknownStartTime, headline),
 		fixes:      e.adviseFullDisk(host),
 	})
 }
 
-// describeClients formats the first few clients with the size of their stored mail.
 func describeClients(clients []tables.Stored) string {
 	const shown = 3
 	var names []string
@@ -95,14 +94,16 @@ func (e *evaluator) adviseFullWitness(witness *api.MemberInfo) []fix {
 	fixes := []fix{advise("Expand the witness's disk, or delete unrelated files", showDisks).on(hostOf(witness))}
 
 	// The witness may have the only copy of some mail, so only suggest wiping
-	// its disk if all other members have all of their mail.
+	// its disk if all other members have responded and have all of their mail.
 	mayBeMissingMail := func(m api.MemberInfo) bool { return m.ID != witness.ID && !e.reports[m.ID].HasAllMail() }
 	if !slices.ContainsFunc(e.Members, mayBeMissingMail) {
 		return append(fixes, adviseReplacing("Or rejoin it with an empty disk, since the other members have its mail", witness.Name))
 	}
 
-	// If too few disks have free space, no new mail is accepted. The
-	// administrator may prefer to risk storing it on a single disk.
+	// With reject-message-on-shadow-failure set (RequiresShadow), a message is
+	// only accepted once Holders disks have stored it. If too few have free
+	// space, the administrator may prefer to risk storing mail on a single
+	// disk.
 	tooFewDisks := countVotersWithSpace(e.Members) < e.Boundary.Holders
 	if e.RequiresShadow() && tooFewDisks {
 		fixes = append(fixes,
@@ -116,7 +117,6 @@ func (e *evaluator) adviseFullWitness(witness *api.MemberInfo) []fix {
 // showDisks includes inodes because a disk that has run out of them counts as full.
 const showDisks = "df -h --output=target,size,avail,iavail"
 
-// adviseFullDisk suggests fixes for a full disk on host.
 func (e *evaluator) adviseFullDisk(host string) []fix {
 	fixes := []fix{advise("Check disk usage and delete unrelated files", showDisks).
 		on(host).withEffect("Mail will be accepted again within seconds.")}
@@ -129,6 +129,7 @@ func (e *evaluator) adviseFullDisk(host string) []fix {
 					describeClients(e.largestClients)+"."))
 	}
 
+	// A database's mail is retained past the hold time during and after an outage.
 	var retained []api.OutageRetention
 	if e.Status != nil { // nil when the Members function evaluates one member's report on its own
 		retained = e.SafetyNet.Retained

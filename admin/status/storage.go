@@ -46,6 +46,9 @@ func (e *evaluator) evaluateSuspectedCopy(d *api.Database) {
 		return // already reported as a dead copy or a server fault
 	}
 
+	// The first two levels set stoppedDatabases. Their delivery answer is
+	// computed later, from that and stoppedSince. The third level sets the
+	// answer directly.
 	p := problem{
 		key: fmt.Sprintf("database %s: active copy %s is not storing mail", d.Name, d.Active),
 		text: fmt.Sprintf("database %s: active copy %s has not stored any mail for %s: %s",
@@ -56,16 +59,16 @@ func (e *evaluator) evaluateSuspectedCopy(d *api.Database) {
 
 	switch {
 	case s.TestRejected:
-		p.headline = fmt.Sprintf("%s is not currently receiving mail because %s %s.", d.Name, serverOf(active), faultCannotStoreMail)
+		p.headline = fmt.Sprintf("%s is not currently receiving mail because %s %s.", d.Name, hostOrMaildir(active), faultCannotStoreMail)
 		p.stoppedDatabases = []string{d.Name}
 	case s.SeveralMailboxes:
-		p.headline = fmt.Sprintf("%s is not receiving mail because %s %s.", d.Name, serverOf(active), faultCannotStoreMail)
+		p.headline = fmt.Sprintf("%s is not receiving mail because %s %s.", d.Name, hostOrMaildir(active), faultCannotStoreMail)
 		p.critical = true // there's no automatic failover without a failed test message
 		p.stoppedDatabases = []string{d.Name}
 		p.fixes = append(p.fixes, adviseOtherCopy(d)...)
 	default:
 		p.headline = fmt.Sprintf("%s refused mail for one mailbox in %s and has not stored any other mail since.",
-			serverOf(active), d.Name)
+			hostOrMaildir(active), d.Name)
 		p.delivery = answerDegraded(s.Since, p.headline)
 	}
 
@@ -107,14 +110,14 @@ func describeCopyFault(c api.DatabaseCopy) string {
 // that can't store mail.
 func adviseInspectingStorage(c api.DatabaseCopy) fix {
 	a := advise("See why copy "+c.Name+" cannot store mail, for example in Dovecot's log", "doveadm log errors").
-		on(serverOf(c)).withEffect("Its disk may be full or read-only.")
+		on(hostOrMaildir(c)).withEffect("Its disk may be full or read-only.")
 
-	// A Maildir copy has no server, because the members write to its directory
-	// directly.
+	// A Maildir copy has no server, because the members write to it directly.
+	// For such a copy, hostOrMaildir returns the directory.
 	if strings.HasPrefix(c.Addr, maildirScheme) {
 		a.Label = "Check that the members can write to copy " + c.Name
 		a.Host = anyHost
-		a.Command = mail.ShellCommand("ls -l", serverOf(c))
+		a.Command = mail.ShellCommand("ls -l", hostOrMaildir(c))
 	}
 	return a
 }

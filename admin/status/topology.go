@@ -42,6 +42,8 @@ func (e *evaluator) evaluateShards() {
 		case len(s.Running) == 0:
 			e.reportShardDown(s)
 			continue
+		// A draining or drained member counts as running, but is skipped here.
+		// It isn't in state MemberUp and accepts no new mail.
 		case len(s.Members) == 1 && s.Members[0].State == api.MemberUp:
 			p.text = fmt.Sprintf("shard %d has only %s", s.Number, s.Members[0].Name)
 			p.fixes = []fix{adviseAddingToShard("Add another member", s.Number)}
@@ -51,7 +53,7 @@ func (e *evaluator) evaluateShards() {
 			continue
 		}
 
-		p.protection = answerDegraded(unknownSince, sentence(p.text))
+		p.protection = answerDegraded(unknownStartTime, sentence(p.text))
 		e.add(p)
 	}
 }
@@ -61,16 +63,18 @@ func (e *evaluator) evaluateShards() {
 func (e *evaluator) reportShardDown(s api.Shard) {
 	p := problem{text: fmt.Sprintf("no member of shard %d is running", s.Number)}
 
-	// A non-voter hasn't started accepting mail yet. A drained member has
-	// handed its mail over, at the time given by Drained.
+	// A non-voter hasn't started accepting mail yet. m.Drained is the time when
+	// a draining member finished handing its mail over, or zero.
 	mayHaveMail := func(m *api.MemberInfo) bool { return isVoter(m.Role) && m.Drained == 0 }
+	// Queue.Waiting counts the queued messages, in any shard, whose content no
+	// running member has. They may be this shard's.
 	mailWaitsForContent := e.Queue.Waiting > 0
 	if mailWaitsForContent || slices.ContainsFunc(s.Members, mayHaveMail) {
 		effect := "Its mail is waiting for " + cmp.Or(english.WordSeries(namesOf(s.Members), "or"), "missing message content") + "."
 		p.critical = true
 		p.headline = sentence(p.text) + " " + effect
-		p.delivery = answerPartly(fmt.Sprintf("not from shard %d", s.Number), unknownSince, effect)
-		p.protection = answerDegraded(unknownSince, fmt.Sprintf("Do not erase the disks in shard %d; they hold its mail.", s.Number))
+		p.delivery = answerPartly(fmt.Sprintf("not from shard %d", s.Number), unknownStartTime, effect)
+		p.protection = answerDegraded(unknownStartTime, fmt.Sprintf("Do not erase the disks in shard %d; they hold its mail.", s.Number))
 	}
 
 	for _, m := range s.Members {
@@ -83,7 +87,6 @@ func (e *evaluator) reportShardDown(s api.Shard) {
 	e.add(p)
 }
 
-// adviseAddingToShard suggests adding a member to the given shard.
 func adviseAddingToShard(label string, number int) fix {
 	a := adviseAddingMember(label)
 	a.Command += fmt.Sprint(" --shard ", number)
@@ -92,8 +95,8 @@ func adviseAddingToShard(label string, number int) fix {
 
 // detectStranded reports whether a shard has stranded mail. If so, it also
 // returns the report of the running member that has failed to fetch the most
-// messages (Refill.Unavailable). Nothing is stranded if any running member has
-// all of the shard's mail.
+// messages (Refill.Unavailable). Nothing is stranded if any running member
+// reports that it has all of the shard's mail.
 func (e *evaluator) detectStranded(s api.Shard) (worst api.MemberReport, isStranded bool) {
 	for _, m := range s.Running {
 		report := e.reports[m.ID]
@@ -107,7 +110,6 @@ func (e *evaluator) detectStranded(s api.Shard) (worst api.MemberReport, isStran
 	return worst, worst.Refill.Unavailable > 0
 }
 
-// hasStrandedMail reports whether some mail may exist only on members that are down.
 func (e *evaluator) hasStrandedMail() bool {
 	return slices.ContainsFunc(e.shards, func(s api.Shard) bool {
 		_, isStranded := e.detectStranded(s)
@@ -146,13 +148,13 @@ func (e *evaluator) evaluateStranded() {
 			key:        "some mail may exist only on a member that is down",
 			text:       fmt.Sprintf("%s may exist only on %s; do not erase that disk", messages, anyDown),
 			headline:   warning + ", which is down. " + cause,
-			protection: answerDegraded(unknownSince, warning+". It may have the only copy of "+messages+"."),
+			protection: answerDegraded(unknownStartTime, warning+". It may have the only copy of "+messages+"."),
 			fixes:      restarts,
 		}
 		// Undelivered counts missing content that might belong to queued
 		// messages. It's an upper bound, so cap it at the queue size.
 		if queued := min(int(report.Refill.Undelivered), e.Queue.Messages); queued > 0 {
-			p.delivery = answerDegraded(unknownSince, countMessages(queued, "is", "are")+" waiting for content from "+anyDown+".")
+			p.delivery = answerDegraded(unknownStartTime, countMessages(queued, "is", "are")+" waiting for content from "+anyDown+".")
 		}
 		e.add(p)
 	}
@@ -162,6 +164,9 @@ func (e *evaluator) evaluateStranded() {
 // one running member. It skips shards with stranded mail, which
 // evaluateStranded covers. A non-empty result starts with a space so that it
 // can be appended to other text.
+//
+// The cluster must have a quorum. If there's only one shard and it's down to
+// one member, the other running voter must therefore be a witness.
 func (e *evaluator) describeStandIns() (text string) {
 	standIn := "a member of another shard"
 	if len(e.shards) == 1 {
@@ -209,7 +214,7 @@ func (e *evaluator) witnessSpaceWarnings() (warnings []string) {
 // setting. There's no warning if all voters are in one location, since that
 // risk is obvious.
 func (e *evaluator) locationWarnings() (warnings []string) {
-	voters := map[string]int{} // by location
+	voters := map[string]int{}
 	for _, m := range e.Members {
 		if isVoter(m.Role) && m.Site != "" {
 			voters[m.Site]++
@@ -229,14 +234,14 @@ func (e *evaluator) locationWarnings() (warnings []string) {
 
 // estimateStorageHours estimates how many hours of new mail a member has space
 // for. For example, if the last 48 hours of mail take up 10 GB, then 5 GB will
-// last 24 hours. isKnown is false if the member's free space is unknown.
+// last 24 hours. isKnown is false if the member didn't respond or couldn't
+// measure its free space.
 func (e *evaluator) estimateStorageHours(id mail.MemberID) (hours float64, isKnown bool) {
 	report := e.reports[id]
 	space := diskSpace(&report.MemberStatus)
 	usable := max(space.Free-space.Min, 0) // the member stops accepting mail below Min
 
-	// Estimate the mail volume from the member that stores the most.
-	stored := int64(1) // avoid dividing by zero
+	stored := int64(1) // the most that any member stores; at least 1 to avoid dividing by zero
 	for _, r := range e.reports {
 		stored = max(stored, r.ContentBytes)
 	}

@@ -41,7 +41,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		Name:        d.Name,
 		Active:      d.Active,
 		Activation:  d.Activation,
-		Since:       d.Since,
+		Since:       d.ActivatedAt,
 		Suspended:   d.Suspended,
 		Verify:      d.Verify,
 		Request:     RequestID(d.Request),
@@ -52,7 +52,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 	}
 
 	// If the users were moved to another copy temporarily, as for a reboot,
-	// show the one they'll return to.
+	// Designated is the one they'll return to.
 	if d.Failback != nil {
 		doc.Designated = d.Failback.Copy
 	}
@@ -83,7 +83,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 			described.DataThrough = r.HealthyThrough
 		}
 
-		doc.Reported = max(doc.Reported, d.ReplicationOf(c.Name).Reported)
+		doc.Reported = max(doc.Reported, d.ReplicationOf(c.Name).ReportedAt)
 		doc.Copies = append(doc.Copies, described)
 	}
 
@@ -91,10 +91,12 @@ func Database(v *tables.View, d tables.Database) api.Database {
 	return doc
 }
 
-// explainSlowFailover returns the reason why d can't use the faster failover
-// set by host-failover-after. It returns "" if it can, or if that parameter
-// isn't relevant to d.
+// explainSlowFailover returns the reason why d would have to wait for the
+// failover-after parameter (30s by default) if its active copy's host died,
+// rather than the shorter host-failover-after (6s). It returns "" if the
+// shorter wait applies, or if host failures aren't relevant to d.
 func explainSlowFailover(v *tables.View, d tables.Database) string {
+	// WasInSync is always false for the active copy.
 	isInSync := func(c tables.Copy) bool { return failover.WasInSync(d, c, v.Tables.Applied().Time) }
 	switch active := d.ActiveCopy(); {
 	case active == nil || len(d.Copies) == 1:
@@ -111,9 +113,8 @@ func explainSlowFailover(v *tables.View, d tables.Database) string {
 
 const (
 	// A copy is stale once it has used up 1/staleDivisor of the lag that a
-	// failover can recover from. With the default parameters, a copy is stale
-	// when it's about six hours behind, which leaves 41 hours to fix the
-	// problem.
+	// failover can recover from. That lag is 47 hours with the default
+	// parameters, so a copy is stale when it's about six hours behind.
 	staleDivisor = 8
 	// minLiveStaleLag is the lowest staleness threshold for a live
 	// (continuously replicated) copy. A live copy counts as in sync whenever
@@ -139,25 +140,30 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 
 	since := now                    // when the copy started falling behind
 	staleLag := hold / staleDivisor // lag beyond which it's stale
-	// missing.Through is the copy's data-through time, or zero if it's unknown.
-	// A failover would resubmit mail from missing.At, which is earlier by a
-	// safety margin. Passing 0 means that we aren't overriding the recorded
-	// time.
-	missing := failover.MissingSince(v.Tables, d, c.Name, 0, now)
+	// missing.Through is the copy's data-through time, ignoring exceptions, or
+	// zero if it's unknown. A failover would resubmit mail from missing.At,
+	// which is earlier by a safety margin. BeyondSafetyNet means that some of
+	// that mail has already expired.
+	missing := failover.ResubmitStartFor(v.Tables, d, c.Name, 0 /* use the recorded time */, now)
 	if missing.Through != 0 {
 		since = missing.Through
-		margin := c.Lag.Std() + safetynet.Slack(v.Params(), c) // the copy's deliberate delay plus a safety allowance
+		margin := c.Lag.Std() + safetynet.Slack(v.Params(), c) // the safety margin: the copy's deliberate delay plus an allowance
 		staleLag = (hold - margin) / staleDivisor
 		b := &v.Settings().Boundary
+		// The first mail to be lost is the oldest that a failover would need,
+		// which expires one hold time after its delivery. No mail was delivered
+		// before the cluster was created.
 		r.LossFrom = max(missing.At, b.Created).Add(hold)
 		// Nothing expires for a while after the cluster's clock has jumped forward.
 		if !missing.BeyondSafetyNet {
 			r.LossFrom = max(r.LossFrom, b.ClockStep.PausedUntil)
 		}
-	} else if n := len(record.Progress); n > 0 { // we don't know what it has, so use its last progress record
+	} else if n := len(record.Progress); n > 0 {
+		// Progress lists the changes of the copy's data-through time, so the
+		// last entry says when it became unknown.
 		since = record.Progress[n-1].At
 	}
-	if missing.BeyondSafetyNet { // some mail has already expired, perhaps under a shorter hold time
+	if missing.BeyondSafetyNet { // mail has already been lost, perhaps under a shorter hold time
 		r.LossFrom = min(r.LossFrom, now)
 		staleLag = 0
 	}
@@ -167,10 +173,11 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 
 	r.MayBeEmpty = failover.MayBeEmpty(v.Tables, d, c)
 	r.Exceptions, r.Seeding = record.Exceptions, record.Seeding
-	// Compute the equivalent of LossFrom for the exceptions. Named[0] is the
-	// enabled mailbox that's furthest behind.
+	// Compute the equivalent of LossFrom for the exceptions, ignoring disabled
+	// accounts. NeedsRepair means that at least one exception is enabled, and
+	// Named[0] is the enabled one that's furthest behind.
 	if r.NeedsRepair() && len(r.Exceptions.Named) > 0 && r.Exceptions.Named[0].Through != 0 {
-		start := failover.MissingSince(v.Tables, d, c.Name, r.Exceptions.Named[0].Through, now).At
+		start := failover.ResubmitStartFor(v.Tables, d, c.Name, r.Exceptions.Named[0].Through, now).At
 		r.ExceptionsLossFrom = max(start, v.Settings().Boundary.Created).Add(hold)
 	}
 
@@ -180,7 +187,7 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	// A large initial sync (seeding) can outlast the staleness limit, so exempt
 	// a copy that's still seeding. We require a recent report as evidence of
 	// progress.
-	isAdvancing := r.Unseeded && r.Seeding.Remaining > 0 && now.Sub(record.Reported) < time.Minute
+	isAdvancing := r.Unseeded && r.Seeding.Remaining > 0 && now.Sub(record.ReportedAt) < time.Minute
 	r.Stale = behind > staleLag && !isAdvancing
 	return r
 }
@@ -195,5 +202,5 @@ func ResubmitsAll(v *tables.View, d tables.Database, c tables.Copy) bool {
 	if c.Name == d.Active || c.Live || skipsDuplicates {
 		return false
 	}
-	return failover.MissingSince(v.Tables, d, c.Name, 0, v.Tables.Applied().Time).Through == 0
+	return failover.ResubmitStartFor(v.Tables, d, c.Name, 0 /* use the recorded time */, v.Tables.Applied().Time).Through == 0
 }

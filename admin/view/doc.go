@@ -7,5 +7,14 @@
 // translates member IDs into names, and [Selection] finds the messages that
 // match a filter.
 //
-// The package never modifies the state and doesn't handle HTTP.
+// The package never modifies the state and doesn't handle HTTP. The current
+// time normally means the time of the last applied log entry (Applied().Time)
+// rather than the local clock. A mail.Time or mail.Duration is in milliseconds,
+// and a zero time means unset.
+//
+// A message is active while it has pending recipients. Once finished, it's kept
+// in the Safety Net for the hold time, so that a resubmit request can deliver
+// it again. Unless it selects messages by ID, the request scans each database's
+// deliveries in time order. A tracking record is a message's history without
+// its content, which members keep separately from the replicated state.
 package view

@@ -22,6 +22,7 @@ import (
 // messages over to the others.
 func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	self := reports.Own()
+	// If the leader didn't reply, leader is the zero value and progress is empty.
 	leader, leaderReplied := reports.Leader()
 	progress := leader.LeaderView.Progress
 	unreachable := self.Unreachable
@@ -42,13 +43,15 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	}
 
 	for m := range v.Members() {
+		// unreachableFor is zero if m is connected, and acceptsMail is false if
+		// m didn't send a report.
 		unreachableFor := unreachable[m.ID]
 		acceptsMail := reports.ByMember[m.ID].AcceptsMail()
 		if unreachableFor.Std() < downThreshold || acceptsMail {
 			unreachableFor = 0
 		}
 		if self.Leader == 0 {
-			m.Up = true // without a leader, m.Up may be stale, so rely on connectivity alone
+			m.Up = true // only a leader can update Up, so ignore it and go by unreachableFor alone
 		}
 
 		info := api.MemberInfo{
@@ -69,7 +72,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			CompleteIndex:     m.Complete,
 			JoinedFrom:        m.JoinedFrom,
 			InvitedBy:         m.InvitedBy,
-			Drained:           m.Drained,
+			Drained:           m.DrainedAt,
 			Leaving:           m.Leaving,
 			RemainingMessages: m.Remaining,
 			Gap:               gaps[m.ID],
@@ -85,12 +88,16 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			info.Role = api.RoleVoter
 		}
 
-		if m.Retired == 0 {
-			info.Contact = now.Add(-self.Unreachable[m.ID].Std())
+		// LastContact is when we last heard from m ourselves, so it doesn't use
+		// the leader's view.
+		if m.RetiredAt == 0 {
+			info.LastContact = now.Add(-self.Unreachable[m.ID].Std())
 		}
 		if k := slices.IndexFunc(progress, func(p api.MemberProgress) bool { return p.ID == m.ID }); k >= 0 {
 			info.Progress = &progress[k]
 		}
+		// Our own report lists the problems that we've noticed in any member,
+		// not only in this one.
 		for _, n := range self.Notices {
 			if n.Member == m.ID {
 				info.Notices = append(info.Notices, n.Text)
@@ -146,11 +153,11 @@ const downThreshold = 5 * time.Second
 // over m's messages, which may be hours later.
 func memberState(m tables.Member, unreachable bool) api.MemberState {
 	switch {
-	case m.Retired != 0:
+	case m.RetiredAt != 0:
 		return api.MemberRetired
 	case !m.Up || unreachable:
 		return api.MemberDown
-	case m.Draining && m.Drained != 0:
+	case m.Draining && m.DrainedAt != 0:
 		return api.MemberDrained
 	case m.Draining:
 		return api.MemberDraining
@@ -158,10 +165,10 @@ func memberState(m tables.Member, unreachable bool) api.MemberState {
 	return api.MemberUp
 }
 
-// Gaps returns the periods for which delivered mail is missing from a member's
+// LostDiskGaps returns the periods for which delivered mail is missing from a member's
 // Primary Safety Net (its own store of the mail it delivered) because its disk
 // was lost.
-func Gaps(v *tables.View) (list []api.Gap) {
+func LostDiskGaps(v *tables.View) (list []api.Gap) {
 	for f := range v.RecentlyLostMembers() {
 		list = append(list, describeGap(f))
 	}

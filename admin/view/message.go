@@ -31,15 +31,15 @@ func LookupMessage(v *tables.View, id mail.ID) (*tables.Message, error) {
 // StateOf returns m's state as shown in the API, such as api.StateReady. If
 // several states apply, the first case below wins.
 //
-// A message is active while it has pending recipients. It then moves to the
-// Safety Net, from which it can be resubmitted (delivered again) until the hold
-// time expires. An active message isn't delivered while m.Suspension is set,
+// A message is active while it has pending recipients, and then moves to the
+// Safety Net. An active message isn't delivered while m.Suspension is set,
 // either by an administrator, by a mail filter's quarantine, or because the
 // message is poison (it causes internal errors).
 func StateOf(m *tables.Message, now mail.Time) api.State {
 	switch {
 	case !m.Active():
 		return api.StateSafetyNet
+	// No member that could deliver m has its content.
 	case m.WaitsForContent():
 		return api.StateWaiting
 	case m.IsSuspended(tables.AsPoison):
@@ -54,7 +54,8 @@ func StateOf(m *tables.Message, now mail.Time) api.State {
 
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		isDue := r.Attempts == 0 || r.Next <= now
+		// A recipient only counts as deferred once it has had an attempt.
+		isDue := r.Attempts == 0 || r.NextAttempt <= now
 		if r.State == tables.Pending && isDue {
 			return api.StateReady
 		}
@@ -62,7 +63,9 @@ func StateOf(m *tables.Message, now mail.Time) api.State {
 	return api.StateDeferred
 }
 
-// Message returns a summary of m. It leaves the Detail field nil.
+// Message returns a summary of m. It leaves the Detail field nil. Reason is the
+// reply for the last recipient in the list that has one and wasn't delivered or
+// relayed, unless m is poison or quarantined.
 func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 	doc := api.Message{
 		ID:              m.ID,
@@ -80,7 +83,8 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		Request:         RequestID(m.Request),
 		Parent:          m.Parent,
 		FewHolders:      m.Risks.FewHolders,
-		Acknowledged:    m.Status == tables.StatusAcknowledged,
+		// The shadow server acknowledges a message when it learns that it's finished.
+		Acknowledged: m.Status == tables.StatusAcknowledged,
 	}
 
 	for i := range m.Recipients {
@@ -89,8 +93,8 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 			doc.FirstRecipient = r.Address
 		}
 		if r.State == tables.Pending {
-			if doc.NextAttempt == 0 || r.Next < doc.NextAttempt {
-				doc.NextAttempt = r.Next
+			if doc.NextAttempt == 0 || r.NextAttempt < doc.NextAttempt {
+				doc.NextAttempt = r.NextAttempt
 			}
 		} else {
 			doc.RecipientsDone++
@@ -154,14 +158,14 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 			Destination:   string(r.Destination()),
 			State:         api.State(r.State.String()),
 			Attempts:      r.Attempts,
-			NextAttempt:   r.Next,
+			NextAttempt:   r.NextAttempt,
 			Done:          r.Done,
 			Reply:         r.Reply,
 			Remote:        r.Remote,
 			Copy:          r.Copy,
 			Activation:    r.Activation,
 			Notify:        m.RequestedDSN(r).Notify.String(),
-			ORCPT:         m.RequestedDSN(r).Original,
+			ORCPT:         m.RequestedDSN(r).ORCPT,
 			To:            describeRedirect(m, r),
 			SentAgain:     resubmitted[r.Address],
 		})
@@ -177,12 +181,16 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 func expiryOf(v *tables.View, m *tables.Message) mail.Time {
 	switch {
 	case !m.Active():
-		// ShadowHoldStart is set if only the shadow server still keeps m, in
-		// which case its hold time starts later.
+		// If the shadow server never acknowledged m, it keeps m after the
+		// primary server's hold time ends (StatusShadowOnly). Its own hold time
+		// runs from ShadowHoldStart, which is otherwise zero.
 		return max(m.Finished, m.ShadowHoldStart).Add(v.Params().SafetyNetHoldTime)
 	case m.Suspension != nil:
 		return 0
 	}
+	// Resuming a suspended queue postpones the bounces in that queue. m may be
+	// in several queues and we want the earliest time, so pass EveryQueue.
+	// BounceTime then ignores queues that were resumed individually.
 	return v.Settings().BounceTime(m, mail.EveryQueue)
 }
 

@@ -23,8 +23,9 @@ type patterns struct {
 	addressWords map[string]*regexp.Regexp // by search word; the word may match an address or the Message-ID
 	// terms are lowercase substrings that must each appear in an address, the
 	// subject, or the queue ID assigned by the upstream server
-	// (Trace.Forwarded.ID). They also include subjectParts, so that
-	// ContainsTerms can rule out a tracking record without decoding it.
+	// (Trace.Forwarded.ID). They also include subjectParts. That doesn't change
+	// what matches, but lets package tracker rule out more of its stored
+	// records with ContainsTerms before decoding them.
 	terms []string
 	// subjectWords are whole words that the subject must contain, in lowercase.
 	subjectWords []string
@@ -69,7 +70,8 @@ func compilePatterns(f api.Filter) (p patterns, err error) {
 	return p, err
 }
 
-// matchTexts reports whether m satisfies the message-level text conditions. The
+// matchTexts reports whether m satisfies the message-level text conditions.
+// addressesOf is Selection.addressesOf, which needs the replicated state. The
 // recipient and reason patterns are checked separately, by MatchRecipient.
 func (p *patterns) matchTexts(m *tables.Message, addressesOf func(*tables.Message) []string) bool {
 	switch {
@@ -110,7 +112,8 @@ func (s *Selection) addressesOf(m *tables.Message) []string {
 }
 
 // matchRecipientAddress reports whether r matches the filter's recipient
-// pattern, which must not be nil.
+// pattern, which must not be nil. If s.Subaddresses is set, the pattern anna@
+// also matches anna+shop@.
 func (s *Selection) matchRecipientAddress(r *tables.Recipient) bool {
 	if s.recipient.MatchString(r.Address) || s.recipient.MatchString(r.Original) {
 		return true

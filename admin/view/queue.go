@@ -17,12 +17,13 @@ import (
 
 // QueueName resolves a name typed by an administrator to a full queue key. It
 // accepts the keys themselves (db/NAME for a database's new mail, resubmit/NAME
-// for mail being redelivered to it, and relay/NEXTHOP) as well as these
-// shorthands:
+// for mail being redelivered to it, relay/NEXTHOP, "fail" and "unrouted") as
+// well as these shorthands:
 //   - a database name, such as "DB1" for "db/DB1"
-//   - a next hop, for its relay queue
+//   - a next hop, such as smtp://host or mx:example.org, for its relay queue
 //   - the empty string, for all queues
 //
+// Database names are case-insensitive, and the result uses the stored spelling.
 // It returns an error if the name is malformed or the database doesn't exist.
 func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 	key := mail.QueueKey(name)
@@ -56,7 +57,6 @@ func FlowQueue(queue mail.QueueKey) (name mail.QueueKey, ok bool) {
 }
 
 var (
-	// mailAddress matches email addresses in server replies.
 	mailAddress  = regexp.MustCompile(`[^\s"<>\\]+@[^\s"<>\\]+`)
 	localAddress = regexp.MustCompile(`\S+->`) // as in the network error "read tcp LOCAL->REMOTE"
 	// statusCode matches an enhanced status code, such as 4.2.2.

@@ -55,9 +55,8 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 	}
 
 	// Flag an administrator's request that matched nothing, since they were
-	// expecting some mail. It's normal for the other kinds, which are shadow
-	// requests (Parent is set) and those created by activating a database copy
-	// (Activation is set).
+	// expecting some mail. An empty result is normal for shadow requests and
+	// for those created by activating a database copy.
 	isManual := r.Activation == 0 && r.Parent == 0
 	if isManual && r.State == tables.RequestCompleted && !hasMatched(v, r) {
 		doc.NoMatch = true
@@ -111,7 +110,8 @@ func Plan(v *tables.View, p safetynet.Plan, as api.AsOf) *api.Plan {
 		Waiting:       root.Waiting,
 		Rate:          p.Rate,
 		Duration:      mail.Duration(p.Duration().Milliseconds()),
-		Partial:       !p.Request.Scanned,
+		// The dry run may have timed out before it finished scanning.
+		Partial: !p.Request.Scanned,
 	}
 
 	plan.Total.Add(&root)
@@ -124,6 +124,8 @@ func Plan(v *tables.View, p safetynet.Plan, as api.AsOf) *api.Plan {
 	return plan
 }
 
+// requestFilter describes the mail that r selects. UnrestoredRequest, if set,
+// limits it to the mail that an earlier request failed to redeliver.
 func requestFilter(r tables.Request) api.RequestFilter {
 	return api.RequestFilter{
 		IDs:        r.IDs,
@@ -134,7 +136,7 @@ func requestFilter(r tables.Request) api.RequestFilter {
 		Start:      r.Start,
 		End:        r.End,
 		Returned:   r.Returned,
-		Unrestored: RequestID(r.Unrestored),
+		Unrestored: RequestID(r.UnrestoredRequest),
 	}
 }
 
@@ -159,10 +161,10 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		c.ServedBy = append(c.ServedBy, api.ServedBy{Member: n.Name(s.Member), SafetyNet: net, Count: s.Count})
 	}
 
-	// List the reasons why matching deliveries weren't resubmitted. The message
-	// may already have been sent, or be underway in another request. Otherwise
-	// the mailbox has moved or been removed, or its address is now external
-	// (Outside) or an alias.
+	// List the reasons why matching deliveries weren't resubmitted. Either this
+	// request already sent the message or another is sending it (Underway), or
+	// the mailbox has since moved to another database, been removed, or become
+	// an external address (Outside) or an alias.
 	for _, l := range []api.LeftOut{
 		{Reason: api.LeftOutAlready, Count: r.Counts.AlreadySent - r.Counts.Underway}, // AlreadySent includes Underway
 		{Reason: api.LeftOutUnderway, Count: r.Counts.Underway},
@@ -186,11 +188,12 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 // requestProgress estimates how much of r is done, from 0 to 1. A request scans
 // the Safety Net for matching deliveries and queues them as it goes. The
 // estimate is the scan's progress, multiplied by the fraction of the recipients
-// found so far that have been delivered or have failed. Those of r's shadow
-// requests are included, as are those still waiting for an unavailable member.
+// found so far that have been delivered or have failed. Recipients count as
+// found if r or its shadow requests have queued them (Counts.Sent), or if
+// they're waiting for an unavailable member.
 func requestProgress(v *tables.View, r tables.Request) float64 {
 	wasAborted := r.State == tables.RequestCancelled || r.State == tables.RequestFailed
-	if !r.Open() && !wasAborted {
+	if !r.IsOpen() && !wasAborted {
 		return 1
 	}
 
@@ -233,12 +236,15 @@ func scanProgress(v *tables.View, r tables.Request) float64 {
 		return float64(scanned) / float64(scanned+remaining)
 	}
 	// Narrow the time range to the part that has mail, from the first match
-	// (r.First) to the database's last delivery. The last delivery is no guide
-	// if the request is for bounced mail (r.Returned).
+	// (r.First) to the database's last delivery. LastDelivery doesn't see
+	// bounced mail, so it's no guide for a request that selects those messages
+	// (r.Returned).
 	start, end := max(r.Start, r.First), r.End
 	if d, ok := v.LastDelivery(r.Database, start, end); ok && r.Database != "" && !r.Returned {
 		end = d.At
 	}
+	// r.Scanned is set once the scan has finished. Until then, r.Position is
+	// the delivery time that it has reached.
 	if r.Scanned || end <= start {
 		return 1
 	}

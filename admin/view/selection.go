@@ -21,12 +21,14 @@ import (
 //
 //   - It meets the message-level conditions, such as sender and size.
 //   - It's in one of the requested states. If none are given, it must be active
-//     (have pending recipients) unless the filter's IncludesFinished method
-//     returns true.
+//     (have pending recipients), unless the filter selects by ID, Message-ID,
+//     resubmit request or delivery time.
 //   - A single recipient meets all of the recipient-level conditions. The
 //     reason condition can match either that recipient's last reply or the
 //     message's quarantine reason.
 type Selection struct {
+	// Newer and Older bound the time of acceptance, and Start and End the time
+	// of delivery.
 	api.Filter
 	Names    Names
 	view     *tables.View
@@ -39,6 +41,8 @@ type Selection struct {
 	Subaddresses bool
 
 	isTracking bool // matching tracking records; see NewTrackingSelection
+	// The filter's compiled text conditions. s.recipient and s.reason are
+	// regular expressions, or nil if the filter has no such condition.
 	patterns
 }
 
@@ -107,7 +111,9 @@ func (s *Selection) checkNames() (err error) {
 	s.Queues = queues
 
 	if s.Database != "" {
-		if _, existed := s.view.LastActivation(s.Database); !existed { // allow removed databases, whose mail may still be in the Safety Net
+		// LastActivation also finds removed databases, whose mail may still be
+		// in the Safety Net.
+		if _, existed := s.view.LastActivation(s.Database); !existed {
 			return api.NotFoundf("database %q not found; for other queues, use the \"queue\" filter", s.Database)
 		}
 	}
@@ -145,18 +151,20 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 		}
 	case s.MessageID != "":
 		return s.view.ByMessageID(s.MessageID)
+	// The filter's states, or the default, rule out finished messages.
 	case s.ActiveOnly():
 		return activeByID(s.view)
 	case s.Request != 0: // only scan messages created during the request's lifetime
 		r, _ := s.view.Request(s.Request)
-		first := mail.NewID(max(r.Created, s.Newer.Resolve(s.now)), 0, 0)
+		first := mail.NewID(max(r.Created, s.Newer.Resolve(s.now)), 0 /* index */, 0 /* n */)
 		return stopAfter(s.view.Messages(first), r.CompletedAt())
 	default:
-		// IDs sort by creation time, so we can start at the lowest possible ID
+		// An ID consists of a creation time, a log index and a counter, and
+		// sorts in that order. We can therefore start at the lowest possible ID
 		// for s.Newer, the earliest acceptance time wanted. We can't stop at
 		// s.Older in the same way, because a message to a large group is split
 		// into parts that get their IDs after it was accepted.
-		return s.view.Messages(mail.NewID(s.Newer.Resolve(s.now), 0, 0))
+		return s.view.Messages(mail.NewID(s.Newer.Resolve(s.now), 0 /* index */, 0 /* n */))
 	}
 }
 
@@ -216,6 +224,8 @@ func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 func (s *Selection) Match(m *tables.Message) bool {
 	address := strings.TrimPrefix(m.Trace.ClientAddress(), "IPv6:")
 	switch {
+	// matchTexts checks the sender, user, subject and other text conditions
+	// that apply to the whole message.
 	case !s.matchTexts(m, s.addressesOf),
 		s.Client != "" && s.Client != m.Trace.Client.Name && !strings.EqualFold(s.Client, address),
 		s.MessageID != "" && !hasMessageID(m, s.MessageID),
@@ -274,7 +284,10 @@ func (s *Selection) hasRecipientFilter() bool {
 func (s *Selection) matchAnyRecipient(m *tables.Message) bool {
 	isSelected := func(r tables.Recipient) bool { return s.MatchRecipient(&r) }
 	// When tracking, try the envelope addresses too. If two of them resolve to
-	// the same mailbox, only one has an entry in m.Recipients.
+	// the same mailbox, only one has an entry in m.Recipients. An envelope
+	// address has no database or reply, so it fails any condition on those.
+	// Test s.recipient first, because isSelected would also accept a
+	// subaddress.
 	matchAddr := func(address string) bool {
 		return s.isTracking && (s.recipient == nil || s.recipient.MatchString(address)) && isSelected(tables.Recipient{Address: address})
 	}
@@ -283,7 +296,8 @@ func (s *Selection) matchAnyRecipient(m *tables.Message) bool {
 
 // MatchRecipient reports whether r meets all of the recipient-level conditions.
 // If the filter has a delivery time range (SelectsDeliveries), r must have been
-// delivered in that range and still be in the Safety Net.
+// delivered in that range and still be in the Safety Net. A Redirected
+// recipient has been replaced by another, so it's in no queue.
 func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
 	switch {
 	case s.recipient != nil && !s.matchRecipientAddress(r),

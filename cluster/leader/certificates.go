@@ -22,9 +22,9 @@ const (
 // can enroll again. It scans at most once per lapseScanInterval.
 func (d *duties) removeLapsedClients(ctx context.Context) error {
 	boot := d.node.SinceBoot()
-	now, ok := d.node.Time()
+	now, isLeader := d.node.ClusterTime()
 	scannedRecently := d.lastLapseScan != 0 && boot-d.lastLapseScan < lapseScanInterval
-	if !ok || scannedRecently {
+	if !isLeader || scannedRecently {
 		return nil
 	}
 

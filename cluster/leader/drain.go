@@ -18,8 +18,9 @@ import (
 //
 // The leader reassigns their messages by making repeated passes over all
 // messages (see fsm/queue/drain.go). A pass consists of many Takeover entries,
-// each covering one batch, and may span several rounds of the control loop. If
-// the leader is draining or retired itself, it also gives up leadership.
+// the same command that's used after a failure. Each covers one batch, and the
+// pass may span several rounds of the control loop. If the leader is draining
+// or retired itself, it also gives up leadership.
 
 const (
 	passRows        = 500             // messages examined per log entry
@@ -42,8 +43,8 @@ func (p pass) isTooSoon(now time.Duration) bool {
 
 // isAheadOfMembers reports whether the pass should pause until a running member
 // has applied the pass's entries so far. A member can't use a new lease until
-// it has applied every entry before the grant, so a slow one would otherwise be
-// unable to accept mail until the pass finished.
+// it has applied every entry from before the lease was granted, so a slow one
+// would otherwise be unable to accept mail until the pass finished.
 //
 // A member counts as running if its last heartbeat is more recent than
 // MaxLease. The pause is capped at MaxLease too, so that a member with a hung
@@ -62,7 +63,7 @@ func (p pass) isAheadOfMembers(beats cluster.Heartbeats, now time.Duration) bool
 // reason to wait for the usual timeout.
 func (d *duties) declareRetiredDown(ctx context.Context) error {
 	for _, m := range d.members() {
-		retiredButUp := m.Retired != 0 && m.Up
+		retiredButUp := m.RetiredAt != 0 && m.Up
 		// BlockLeases stops new leases, and returns true once the existing ones
 		// have expired.
 		if !retiredButUp || !d.node.BlockLeases(m.ID) {
@@ -82,17 +83,17 @@ func (d *duties) declareRetiredDown(ctx context.Context) error {
 
 // emptyMembers moves messages off draining and retired members. Each call
 // continues a pass over all messages, and passes are repeated until one finds
-// nothing to move. It handles a member if either:
+// nothing to move.
 //
-//   - The member is being drained. If it goes down during the drain, we first
-//     wait for the takeover, which reassigns its undelivered messages, to reach
-//     PhaseDone.
-//   - The member is retired and its takeover has reached PhaseHolders. In this
-//     last phase, other members replace it in the Safety Net, the store of
-//     delivered mail.
+// When a member goes down, a takeover first reassigns its undelivered messages,
+// and emptyMembers waits for that. Its Phase then returns to PhaseDone, so a
+// drain can continue. A retired member enters PhaseHolders instead, and stays
+// there until our passes have replaced it in the Safety Net, the store of
+// delivered mail.
 func (d *duties) emptyMembers(ctx context.Context) error {
 	for _, m := range d.members() {
-		drainUnfinished := m.Draining && m.Drained == 0 && m.Retired == 0
+		// Draining stays set after a drain finishes.
+		drainUnfinished := m.Draining && m.DrainedAt == 0 && m.RetiredAt == 0
 		inTakeover := !m.Up && m.Phase != tables.PhaseDone
 		draining := drainUnfinished && !inTakeover
 		if !draining && m.Phase != tables.PhaseHolders {
@@ -101,9 +102,9 @@ func (d *duties) emptyMembers(ctx context.Context) error {
 
 		now := d.node.SinceBoot()
 		p := d.passes[m.ID]
-		if m.DrainCursor == nil { // the next entry would start a new pass
-			// If the last pass left messages that it couldn't move, don't retry
-			// them right away.
+		if m.DrainCursor == nil { // the state machine clears the cursor at the end of each pass
+			// Remaining counts the messages that the last pass couldn't move.
+			// Don't retry them right away.
 			if m.Remaining > 0 && p.isTooSoon(now) {
 				continue
 			}
@@ -112,8 +113,11 @@ func (d *duties) emptyMembers(ctx context.Context) error {
 			continue
 		}
 
+		// Propose batches until the pass ends or this round's time is up.
+		// LastWorkIndex then gives the index of the latest entry, ignoring
+		// routine ones such as clock ticks.
 		err := d.proposeWithinBudget(ctx, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: passRows})
-		p.lastEntryAt, p.index = d.node.SinceBoot(), d.state.LastWork()
+		p.lastEntryAt, p.index = d.node.SinceBoot(), d.state.LastWorkIndex()
 		p.workTime += p.lastEntryAt - now
 		d.passes[m.ID] = p
 		if err != nil {
@@ -129,7 +133,7 @@ func (d *duties) emptyMembers(ctx context.Context) error {
 // over, this one remains the leader.
 func (d *duties) yieldLeadership(context.Context) error {
 	mustYield := slices.ContainsFunc(d.members(), func(m tables.Member) bool {
-		return m.ID == d.node.ID() && (m.Draining || m.Witness || m.Retired != 0)
+		return m.ID == d.node.ID() && (m.Draining || m.Witness || m.RetiredAt != 0)
 	})
 	if !mustYield {
 		return nil

@@ -9,13 +9,36 @@
 // lease to deliver mail (see cluster.Heartbeat).
 //
 // The main type is [Term], which represents one term as leader. Start reading
-// at [Term.RunDuties] and runRound, which lists every task. Term also
-// implements the interfaces that package resubmit uses to manage mailbox
+// at [Term.RunDuties] and runRound, which lists every task. The tasks are
+// methods of duties, which adds the loop's timers and cursors to a Term. Term
+// also implements the interfaces that package resubmit uses to manage mailbox
 // databases and resubmit requests.
 //
 // The package only reads the state and proposes entries, and keeps nothing that
-// the next leader would need. Timestamps of type time.Duration are boot times,
-// measured from when the host started (see cluster.Clock), so they can't jump.
+// the next leader would need. New mail waits while an entry is applied, so bulk
+// commands handle one batch per entry, and are proposed again while their
+// result has More set. Most tasks stop after roundBudget and continue in the
+// next round.
+//
+// # Members
+//
+// A member's row (tables.Member) records how far it is from leaving:
+//
+//   - Draining: an administrator has asked for its messages to be moved to
+//     other members. If Leaving is also set, it will then be removed.
+//   - DrainedAt: the time when that finished, or zero.
+//   - RetiredAt: the time when it was removed or replaced, or zero for a
+//     current member.
+//
+// The Takeover command moves messages off both draining members and those that
+// are down.
+//
+// # Times
+//
+// Timestamps of type time.Duration are boot times, measured from when the host
+// started (see cluster.Clock), so they can't jump. Those of type mail.Time are
+// in cluster time, the timestamp that the leader puts on log entries. In both
+// cases, zero means that the event hasn't happened.
 package leader
 
 import (
@@ -51,9 +74,9 @@ type State interface {
 	View() *tables.View
 	// Changed returns a channel that is closed the next time entries are applied.
 	Changed() <-chan struct{}
-	// LastWork returns the index of the last applied entry, ignoring routine
+	// LastWorkIndex returns the index of the last applied entry, ignoring routine
 	// entries such as ticks that are proposed even in an idle cluster.
-	LastWork() uint64
+	LastWorkIndex() uint64
 }
 
 // Term represents one Raft term in which this member is the leader. It reads
@@ -98,7 +121,7 @@ type duties struct {
 	// lastTick is the boot time of the last Tick entry, which advances the
 	// state's time. It's 0 before the first.
 	lastTick             time.Duration
-	lastWork             uint64                          // State.LastWork as of the previous round
+	lastWorkIndex        uint64                          // State.LastWorkIndex as of the previous round
 	busyUntil            time.Duration                   // boot time when the cluster will count as idle
 	protectAfter         time.Duration                   // boot time when protect may next try to restore messages' redundancy
 	nextRiskCheck        mail.ID                         // message at which scanForRisk resumes

@@ -32,7 +32,7 @@ func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan str
 	changed = t.state.Changed() // get this before the view so we can't miss a new request
 	v := t.state.View()
 	defer v.Close()
-	now, _ := t.node.Time()
+	now, _ := t.node.ClusterTime()
 
 	sums := map[uint64]tables.RequestCounts{} // by request ID, including shadow requests
 	for r := range v.OpenRequests() {
@@ -48,14 +48,20 @@ func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan str
 			continue
 		}
 		list = append(list, resubmit.Request{
-			ID:                  r.ID,
+			ID: r.ID,
+			// Activation is set if a change of active copy, such as a failover,
+			// created the request. OwnMail limits a request to one mailbox's
+			// own mail, and is set on all requests from the helpdesk role.
 			ForActivation:       r.Activation != 0,
 			ForHelpdesk:         r.OwnMail,
 			Rate:                r.Rate,
 			Suspended:           r.State == tables.RequestSuspended,
 			SuspendedByPressure: r.ByBackPressure,
-			Ready:               safetynet.CanAdvance(v.Tables, &r, now),
-			RetriesQueued:       r.RetryCursor != nil,
+			// Ready means that Advance has work to do. An activation's request
+			// first retries the database's queued mail, and has a RetryCursor
+			// until that's done.
+			Ready:         safetynet.CanAdvance(v.Tables, &r, now),
+			RetriesQueued: r.RetryCursor != nil,
 		})
 	}
 
@@ -69,10 +75,12 @@ func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan str
 }
 
 // Advance implements resubmit.Requests. It processes a request's next batch,
-// examining at most rows deliveries. The command lists the members that aren't
-// responding, since the state may still have a dead member marked as up.
+// examining at most rows deliveries, and returns an error if the command can't
+// be committed or is rejected. The command lists the members that aren't
+// responding, so that it can avoid giving mail to a dead member that the state
+// still has marked as up.
 func (t *Term) Advance(ctx context.Context, id uint64, rows int) (resubmit.Batch, error) {
-	result, err := t.submitChecked(ctx, command.KindAdvance, command.Advance{Request: id, Rows: rows, Unresponsive: t.node.Silent()})
+	result, err := t.submitChecked(ctx, command.KindAdvance, command.Advance{Request: id, Rows: rows, Unresponsive: t.node.Unresponsive()})
 	return resubmit.Batch{Messages: result.Count, More: result.More}, err
 }
 

@@ -26,7 +26,9 @@ const takeoverRows = 250
 
 // declareDown proposes MemberDown for each member that has gone too long
 // without a lease. We block new leases for the member until we know the
-// outcome, since it mustn't hold one when the entry is committed.
+// outcome, since it mustn't hold one when the entry is committed. After that
+// the block isn't needed, because a member that is down is denied leases
+// anyway.
 //
 // If a proposal's outcome is unknown, it could still be committed later. The
 // block then stays in place, and the member is added to d.maybeDeclaredDown so
@@ -37,8 +39,15 @@ func (d *duties) declareDown(ctx context.Context) error {
 	v.Close()
 
 	for _, id := range append(slices.Clone(d.maybeDeclaredDown), d.node.Overdue(span)...) {
+		// BlockLeases always sets the block, and reports whether the member's
+		// leases have all expired. If they haven't, undo the block and try
+		// again in a later round.
+		//
+		// This never unblocks a member in maybeDeclaredDown. Its leases have
+		// already expired, so BlockLeases only returns false if we're no longer
+		// the leader, and then AllowLeases does nothing.
 		if !d.node.BlockLeases(id) {
-			d.node.AllowLeases(id) // its last lease hasn't expired yet, so undo the block
+			d.node.AllowLeases(id)
 			continue
 		}
 
@@ -95,13 +104,15 @@ func (d *duties) takeOver(ctx context.Context) error {
 func (d *duties) readmit(ctx context.Context) error {
 	now := d.node.SinceBoot()
 	for _, m := range d.members() {
-		if m.Up || m.Phase != tables.PhaseDone || m.Retired != 0 {
+		if m.Up || m.Phase != tables.PhaseDone || m.RetiredAt != 0 {
 			continue
 		}
 
+		// beat.At is 0 if there's been no heartbeat in this term, and downSince
+		// is 0 if the member was declared down in an earlier one.
 		beat := d.node.Heartbeats()[m.ID]
 		caughtUp := !beat.Stalled && beat.Lag <= cluster.MaxLag
-		isBack := now-beat.At <= maxHeartbeatAge && beat.At > d.downSince[m.ID] // At is 0 if there's no heartbeat
+		isBack := now-beat.At <= maxHeartbeatAge && beat.At > d.downSince[m.ID]
 		if !caughtUp || !isBack {
 			continue
 		}

@@ -16,10 +16,11 @@ import (
 // This file contains the leader's routine maintenance tasks. The state machine
 // has no clock and never acts on its own, so the leader proposes an entry
 // whenever work is due. Each entry handles a limited number of messages,
-// because new mail is held up while it's applied.
+// because new mail is held up while it's applied. proposeWithinBudget repeats a
+// command until its work is done or roundBudget, one second, has passed.
 
 const (
-	tickInterval              = time.Second            // time between ticks
+	tickInterval              = time.Second
 	idleTickInterval          = 20 * time.Second       // longer while idle, since every entry costs a disk sync
 	idleAfter                 = 15 * time.Second       // time without work before the cluster counts as idle
 	slowTick                  = 500 * time.Millisecond // a slower tick may indicate a slow disk
@@ -38,43 +39,47 @@ const (
 // A tick also copies members' progress from their heartbeats into the state, if
 // any of these numbers has increased:
 //
-//   - Complete and Active, the log indexes up to which the member has the
-//     content of all its messages, and of the undelivered ones. A member can
-//     only take over a message whose content it has.
+//   - Complete and CompleteActive, the log indexes up to which the member has
+//     the content of all its messages, and of the undelivered ones. A member
+//     can only take over a message whose content it has.
 //   - Commit and Starts, its commit index and number of startups. These reveal
 //     a member that comes back with an older disk image.
 func (d *duties) tick(ctx context.Context) error {
-	now, lastWork := d.node.SinceBoot(), d.state.LastWork()
-	if lastWork != d.lastWork {
-		d.lastWork, d.busyUntil = lastWork, now+idleAfter
+	now, lastWorkIndex := d.node.SinceBoot(), d.state.LastWorkIndex()
+	if lastWorkIndex != d.lastWorkIndex {
+		d.lastWorkIndex, d.busyUntil = lastWorkIndex, now+idleAfter
 	}
 	if d.lastTick != 0 && now-d.lastTick < tickInterval {
 		return nil
 	}
 
 	v := d.state.View()
-	settings, hasMail := v.Settings(), v.CountActive(1) > 0
+	settings, hasMail := v.Settings(), v.CountActive(1 /* limit */) > 0
 	v.Close()
 	tick := command.Tick{Clocks: d.clockStatus()}
-	// Retries and the wait after a clock jump are driven by the log's time, so
-	// they need frequent ticks.
+	// Retries are driven by the log's time, so they need frequent ticks. So
+	// does a forward jump in the members' clocks. A tick that reports the jump
+	// sets FollowJumpAt, which is otherwise zero, and the log's time must reach
+	// that point before it catches up with the clocks. The delay leaves time to
+	// correct a mistake.
 	isBusy := hasMail || tick.Clocks.AreAhead() || settings.Boundary.FollowJumpAt != 0
 
 	beats := d.node.Heartbeats()
 	for _, recorded := range settings.Members {
 		beat := beats[recorded.ID] // zero if the member hasn't reported, so nothing has increased
-		hasMoreContent := beat.Complete > recorded.Complete || beat.Active > recorded.CompleteActive
+		hasMoreContent := beat.Complete > recorded.Complete || beat.CompleteActive > recorded.CompleteActive
 		hasRestarted := beat.Starts > recorded.Starts
 		// Ticks themselves increase the indexes that members report. Only count
-		// a member as catching up if it's behind lastWork, which ignores ticks.
-		// Otherwise we'd never go idle.
-		isCatchingUp := hasMoreContent && recorded.Complete < lastWork
+		// a member as catching up if it's behind lastWorkIndex, the last entry
+		// that an idle cluster wouldn't have produced. Otherwise we'd never go
+		// idle.
+		isCatchingUp := hasMoreContent && recorded.Complete < lastWorkIndex
 		isBusy = isBusy || hasRestarted || isCatchingUp
 		if hasMoreContent || hasRestarted || beat.Commit > recorded.Commit {
 			tick.Complete = append(tick.Complete, command.Complete{
 				Member: beat.Member,
 				Index:  beat.Complete,
-				Active: beat.Active,
+				Active: beat.CompleteActive,
 				Commit: beat.Commit,
 				Starts: beat.Starts,
 			})
@@ -90,8 +95,9 @@ func (d *duties) tick(ctx context.Context) error {
 
 	d.lastTick = now
 	_, err := d.propose(ctx, command.KindTick, tick)
-	// Keep ticking frequently if our disk may be slow. Followers need to see a
-	// series of slow entries before they'll replace us.
+	// Keep ticking frequently if our disk may be slow. Followers detect a slow
+	// leader by timing how long it takes to apply the latest entry, so they can
+	// only replace us if we keep writing entries.
 	if end := d.node.SinceBoot(); err != nil || end-now > slowTick {
 		d.busyUntil = end + idleAfter
 	}
@@ -99,7 +105,7 @@ func (d *duties) tick(ctx context.Context) error {
 }
 
 // clockStatus tells the state machine whether the members' wall clocks are far
-// ahead of the cluster time, and if so, whether they jumped or were already
+// ahead of the cluster time (jumped), and if so, whether they were already
 // ahead at startup. It returns ClocksUnknown if no majority agrees on the time.
 func (d *duties) clockStatus() command.Clocks {
 	switch jumped, known := d.node.ClocksJumped(); {
@@ -116,9 +122,10 @@ func (d *duties) clockStatus() command.Clocks {
 // protect restores the redundancy of undelivered messages. Each one needs a
 // running primary server to deliver it, a shadow server to take over if the
 // primary fails, and enough holders (members that store its content). The
-// Protect command assigns a new primary or shadow server where one is missing.
-// Members fetch content on their own, so it only rechecks whether there are
-// enough holders. Messages that it can't fix yet are retried on a later call.
+// Protect command assigns missing primary and shadow servers. It doesn't copy
+// content, which members fetch on their own, but records when a message has
+// enough holders again. Messages that it can't fix yet are retried on a later
+// call.
 //
 // Those retries can be futile and cover a large backlog, for example while one
 // of the two members that store the mail is down. protect therefore waits
@@ -131,7 +138,7 @@ func (d *duties) protect(ctx context.Context) error {
 	now := d.node.SinceBoot()
 	v := d.state.View()
 	isDue := now >= d.protectAfter && v.NeedsProtection()
-	isAlone := tables.Count(v.Settings().Members, func(m tables.Member) bool { return m.Retired == 0 }) == 1
+	isAlone := tables.Count(v.Settings().Members, func(m tables.Member) bool { return m.RetiredAt == 0 }) == 1
 	mayHelp := isDue && (!isAlone || d.scanForRisk(v))
 	interval := tickInterval
 	if !v.Params().ShadowRedundancyEnabled {
@@ -147,16 +154,17 @@ func (d *duties) protect(ctx context.Context) error {
 		err = d.proposeWithinBudget(ctx, command.KindProtect, command.Limit{Rows: protectRows})
 	}
 
+	// Cap took so that one stalled proposal can't postpone the next run for long.
 	took := min(d.node.SinceBoot()-now, roundBudget)
 	d.protectAfter = now + max(interval, protectShare*took)
 	return err
 }
 
 // scanForRisk examines the next batch of messages that need the Protect
-// command, and reports whether any is missing more than a shadow server.
-// Message.Risks records the other two cases, no primary server or too few
-// holders, which arise after the other members are lost or removed. A long
-// queue takes several calls to scan.
+// command, and reports whether any has Risks set, meaning that it has no
+// running primary server or too few holders. Each call resumes with the message
+// that the previous one stopped at, so a long queue takes several calls to
+// scan.
 func (d *duties) scanForRisk(v *tables.View) bool {
 	rows := 0
 	for m := range v.Unprotected(d.nextRiskCheck) {
@@ -171,8 +179,9 @@ func (d *duties) scanForRisk(v *tables.View) bool {
 }
 
 // expandGroups continues expanding messages addressed to groups (mailing lists)
-// that have too many recipients for one entry. It works through the messages
-// round-robin, so that one large group doesn't delay the others.
+// that have too many recipients for one entry. It works through the oldest
+// groupsPerRound messages round-robin, so that one large group doesn't delay
+// the others. Newer messages wait until some of those are done.
 func (d *duties) expandGroups(ctx context.Context) error {
 	v := d.state.View()
 	var ids []mail.ID
@@ -203,7 +212,7 @@ func (d *duties) expandGroups(ctx context.Context) error {
 // time in the Safety Net, where they're kept in case they need to be
 // resubmitted.
 func (d *duties) expire(ctx context.Context) error {
-	now, ok := d.node.Time()
+	now, ok := d.node.ClusterTime()
 	if !ok {
 		return cluster.ErrNotLeader
 	}

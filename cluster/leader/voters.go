@@ -23,11 +23,11 @@ import (
 //
 // A graceful removal sets these fields of tables.Member, in order:
 //
-//   - Leaving: an administrator has requested the removal, and the member's
-//     messages are being moved to others.
-//   - Drained: the messages have been moved, so it can be dropped from Raft.
-//   - Retired: it's no longer a member. A forced removal goes straight to this
-//     step.
+//   - Leaving: an administrator has requested the removal. Draining is set too,
+//     so the member's messages are being moved to others.
+//   - DrainedAt: the messages have been moved, so it can be dropped from Raft.
+//   - RetiredAt: it's no longer a member. A forced removal goes straight to
+//     this step.
 
 const (
 	rejectedChangeDelay = 30 * time.Second // after the state machine rejects a membership change
@@ -47,7 +47,9 @@ type departure struct {
 // list in the replicated state. New members are added as non-voters and
 // promoted once they've caught up, and removed members are dropped. It makes
 // one change at a time, and only after the previous change has been applied
-// locally.
+// locally. Each change carries the log index of the last applied configuration
+// (ConfigIndex), so that Raft refuses it if the configuration has changed
+// since.
 func (d *duties) reconcileVoters(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, proposalTimeout)
 	defer cancel()
@@ -83,7 +85,8 @@ func (d *duties) reconcileVoters(ctx context.Context) error {
 		s, configured := servers[raft.ServerID(m.ID.String())]
 		changed, err := d.reconcileMember(ctx, b, m, s, configured)
 		if err != nil && ctx.Err() == nil && !errors.Is(err, cluster.ErrNotLeader) {
-			// Don't let this member hold up the other members or tasks.
+			// Move on to the other members, then pause all membership changes,
+			// so that repeated failures don't hold up the leader's other tasks.
 			d.nextMembershipChange = d.node.SinceBoot() + failedChangeDelay
 			d.log.Warn("cannot change Raft membership, will retry", "member", m.Name, "address", m.Addr, "error", err)
 			continue
@@ -97,7 +100,7 @@ func (d *duties) reconcileVoters(ctx context.Context) error {
 
 // mustLeave reports whether a member should be dropped from the Raft configuration.
 func mustLeave(m tables.Member) bool {
-	return m.Retired != 0 || m.Leaving && m.Drained != 0
+	return m.RetiredAt != 0 || m.Leaving && m.DrainedAt != 0
 }
 
 // reconcileMember makes the next membership change that m needs, and reports
@@ -106,11 +109,12 @@ func mustLeave(m tables.Member) bool {
 func (d *duties) reconcileMember(
 	ctx context.Context, b tables.Boundary, m tables.Member, s raft.Server, configured bool,
 ) (changed bool, err error) {
-	hasLeftRaft := !configured && m.Drained != 0
+	hasLeftRaft := !configured && m.DrainedAt != 0
 	isTakenOver := !m.Up && m.Phase == tables.PhaseDone // others now deliver its messages, but its disk may come back
 	switch {
-	// Finish the removal by retiring the member. One that's down doesn't need
-	// to complete its drain, as long as the others have its mail.
+	// Finish the removal. With SkipDrain, MemberRemove sets RetiredAt instead
+	// of starting a drain. A member that's down doesn't need to complete its
+	// drain, as long as the others have its mail.
 	case m.Leaving && (hasLeftRaft || isTakenOver && d.canLeave(m)):
 		err = d.proposeChange(ctx, command.KindMemberRemove, command.MemberRemove{Member: m.ID, SkipDrain: true})
 	// reconcileVoters drops it from Raft once that's safe.
@@ -125,7 +129,8 @@ func (d *duties) reconcileMember(
 			d.log.Info("member promoted to voter", "member", m.Name)
 		}
 	case string(s.Address) != m.Contact():
-		// Adding an existing server again updates its address.
+		// Adding an existing server again updates its address, which Raft
+		// stores in Contact's ID@ADDRESS form.
 		setAddress := d.node.AddVoter
 		if s.Suffrage == raft.Nonvoter {
 			setAddress = d.node.AddNonvoter
@@ -152,7 +157,8 @@ func (d *duties) proposeChange(ctx context.Context, k command.Kind, body any) er
 
 // canPromote reports whether a non-voter has caught up enough to become a
 // voter. It needs the state and the content of all undelivered mail, up to the
-// log index at which this term first saw it. Delivered mail can be copied after
+// log index at which this term first considered it. That target is fixed, so
+// that new mail can't keep it out of reach. Delivered mail can be copied after
 // it becomes a voter.
 func (d *duties) canPromote(id mail.MemberID) bool {
 	beat, hasReported := d.node.Heartbeats()[id]
@@ -163,15 +169,18 @@ func (d *duties) canPromote(id mail.MemberID) bool {
 		// This sum is the leader's applied index when the heartbeat arrived.
 		d.promotionIndex[id] = beat.Applied + beat.Lag
 	}
-	return !beat.Stalled && d.node.SinceBoot()-beat.At <= maxHeartbeatAge && beat.Active >= d.promotionIndex[id]
+	// Stalled means that it's applying entries too slowly. CompleteActive is
+	// the log index up to which it has the content of undelivered mail.
+	return !beat.Stalled && d.node.SinceBoot()-beat.At <= maxHeartbeatAge && beat.CompleteActive >= d.promotionIndex[id]
 }
 
 // canLeave reports whether the cluster can do without a departing member's
 // disk.
 //
-// A non-voter can always leave. So can a retired member, since it's already
-// locked out and waiting wouldn't help. Any other voter may be storing mail for
-// shards other than its own, because members stand in when a shard is short of
+// A non-voter can always leave, because it doesn't count toward the members
+// that must store a message. So can a retired member, since it's already locked
+// out and waiting wouldn't help. Any other voter may be storing mail for shards
+// other than its own, because members stand in when a shard is short of
 // holders. We therefore require enough of the remaining voters in every shard
 // to have that shard's content, up to the log index at which this term first
 // saw the departure.
@@ -179,10 +188,10 @@ func (d *duties) canLeave(leaving tables.Member) bool {
 	v := d.state.View()
 	defer v.Close()
 	after := *v.Settings()
-	if leaving.Retired != 0 || !after.IsVoter(leaving.ID) {
+	if leaving.RetiredAt != 0 || !after.IsVoter(leaving.ID) {
 		return true
 	}
-	key := departure{member: leaving.ID, drained: leaving.Drained, since: leaving.Since}
+	key := departure{member: leaving.ID, drained: leaving.DrainedAt, since: leaving.Since}
 	if _, ok := d.departureIndex[key]; !ok {
 		d.departureIndex[key] = v.Tables.Applied().Index
 	}
@@ -201,21 +210,24 @@ func (d *duties) canLeave(leaving tables.Member) bool {
 //
 // If every remaining voter in the leaving member's shard is draining, the shard
 // itself is being removed. In that case we require instead that every member of
-// the shard has been emptied, and they all leave together. That includes the
-// leaving member, which may have gone down before it was emptied, and any
-// retired member whose messages nobody has taken over.
+// the shard has been emptied, even of delivered mail (IsFullyDrained), and they
+// all leave together. That includes the leaving member, which may have gone
+// down before it was emptied, and any retired member whose messages nobody has
+// taken over.
 func isMailSafe(s *tables.Settings, leaving *tables.Member, beats cluster.Heartbeats, index uint64) bool {
 	isComplete := func(m tables.Member) bool {
 		beat, hasReported := beats[m.ID]
+		// Complete is the log index up to which it has the content of both
+		// delivered and undelivered mail.
 		return hasReported && !beat.Stalled && beat.Complete >= index
 	}
 	for _, shard := range s.Shards() {
 		voters := slices.DeleteFunc(slices.Clone(s.Members), func(m tables.Member) bool {
-			return !m.InShard(shard) || !s.IsVoter(m.ID) || m.Retired != 0
+			return !m.InShard(shard) || !s.IsVoter(m.ID) || m.RetiredAt != 0
 		})
 		isSafe := tables.Count(voters, isComplete) >= min(s.HoldersNeeded(shard), len(voters))
 		if leaving.InShard(shard) && tables.Count(voters, func(m tables.Member) bool { return m.Draining }) == len(voters) {
-			isSafe = !slices.ContainsFunc(s.Members, func(m tables.Member) bool { return m.InShard(shard) && !m.IsEmptied() })
+			isSafe = !slices.ContainsFunc(s.Members, func(m tables.Member) bool { return m.InShard(shard) && !m.IsFullyDrained() })
 		}
 		if !isSafe {
 			return false

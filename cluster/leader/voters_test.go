@@ -25,17 +25,17 @@ func TestMemberLeavesOnlyWhenItsMailIsSafe(t *testing.T) {
 	const index = 100
 	complete := func(ids ...mail.MemberID) (beats []cluster.Heartbeat) {
 		for _, id := range ids {
-			beats = append(beats, cluster.Heartbeat{Member: id, Complete: index, Active: index})
+			beats = append(beats, cluster.Heartbeat{Member: id, Complete: index, CompleteActive: index})
 		}
 		return beats
 	}
-	onlyActive := cluster.Heartbeat{Member: 2, Complete: index - 1, Active: index}
-	stalled := cluster.Heartbeat{Member: 2, Complete: index, Active: index, Stalled: true}
+	onlyActive := cluster.Heartbeat{Member: 2, Complete: index - 1, CompleteActive: index}
+	stalled := cluster.Heartbeat{Member: 2, Complete: index, CompleteActive: index, Stalled: true}
 	m1, m2, m3 := tables.Member{ID: 1}, tables.Member{ID: 2}, tables.Member{ID: 3}
 	other4, other5 := tables.Member{ID: 4, Shard: 1}, tables.Member{ID: 5, Shard: 1}
 	witness := tables.Member{ID: 6, Witness: true}
-	draining, drained := tables.Member{ID: 1, Draining: true}, tables.Member{ID: 1, Draining: true, Drained: 1}
-	retired := tables.Member{ID: 2, Retired: 1}
+	draining, drained := tables.Member{ID: 1, Draining: true}, tables.Member{ID: 1, Draining: true, DrainedAt: 1}
+	retired := tables.Member{ID: 2, RetiredAt: 1}
 	for _, c := range []struct {
 		name      string
 		remaining *tables.Settings
@@ -65,7 +65,7 @@ func TestMemberLeavesOnlyWhenItsMailIsSafe(t *testing.T) {
 // The other member only counts as drained because it handed all its mail to
 // this one. If both left, the mail would be lost.
 func TestLastMemberOfADrainedShardDoesNotLeaveWhileItIsDown(t *testing.T) {
-	s := withVoters(tables.Member{ID: 1, Up: true, Draining: true, Leaving: true, Drained: 1})
+	s := withVoters(tables.Member{ID: 1, Up: true, Draining: true, Leaving: true, DrainedAt: 1})
 	last := tables.Member{ID: 2, Draining: true, Leaving: true, Remaining: 5}
 	s.Members = append(s.Members, last)
 	if isMailSafe(s, &last, byMember(cluster.Heartbeat{Member: 1, Complete: 100}), 100) {

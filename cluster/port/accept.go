@@ -33,13 +33,15 @@ func (p *Port) acceptConnections() {
 		raw, err := p.ln.Accept()
 		if err == nil {
 			wait = minWait
-			// Don't spend a slot on a liveness check that has already hung up.
+			// Don't spend a slot on a ping, a liveness check that just connects
+			// and hangs up.
 			if isFinishedPing(raw) {
 				raw.Close()
 				continue
 			}
 
 			slot := p.handshakeSlots.Acquire(p.isFromConnectedHost(raw), func() { raw.Close() })
+			// There's no slot if none is free and no handshake can be evicted.
 			if slot == nil {
 				raw.Close()
 				continue
@@ -68,10 +70,9 @@ func (p *Port) handshake(raw net.Conn, slot *limit.Slot) {
 	c, err := newConn(context.Background(), p, raw, tls.Server(raw, p.serverConfig())) // bounded by raw's deadline
 	slot.Release()
 	if err != nil {
-		// A ping connects and hangs up without sending anything, so it isn't
-		// worth logging. Anyone can trigger the other failures, so their
-		// logging is rate limited. The empty prefix makes all clients share one
-		// limit.
+		// A ping hangs up without sending anything, and isn't worth logging.
+		// Anyone can trigger the other failures, so their logging is rate
+		// limited. The empty prefix makes all clients share one limit.
 		isPing := errors.Is(err, io.EOF)
 		if !isPing && p.failureLogLimit.Allow(netip.Prefix{}, time.Now()) {
 			p.cfg.Logger.Info("handshake on the cluster port failed", "remote", raw.RemoteAddr(), "error", err)
@@ -111,6 +112,7 @@ func (p *Port) dispatch(c *Conn) error {
 // queue to the peer as a rejection. On success, the caller must call the
 // queue's push or release method.
 func (p *Port) reserveQueue(c *Conn) (*queue, error) {
+	// Register c before authorizing it, or a Drop between the two steps would miss it.
 	if err := p.addConn(c); err != nil {
 		return nil, err
 	}

@@ -7,6 +7,10 @@
 // net.Listener for each protocol, and [Port.Dial] connects to other members.
 // The package doesn't interpret the data on these connections.
 //
+// A ping is a liveness check that opens a TCP connection and closes it without
+// a handshake. Anyone can connect, so the number of concurrent handshakes is
+// limited, and each must hold a slot (see accept.go).
+//
 // # Authentication
 //
 // Peers are identified only by their certificates (see package pki), never by

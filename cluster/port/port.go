@@ -129,8 +129,8 @@ func NewDialer(cfg Config) (*Port, error) {
 	return &Port{
 		cfg:             cfg,
 		quit:            make(chan struct{}),
-		handshakeSlots:  limit.NewSlots(cfg.MaxHandshakes, cfg.MaxHandshakes/4),
-		joinSlots:       limit.NewSlots(maxJoins, 0),
+		handshakeSlots:  limit.NewSlots(cfg.MaxHandshakes, cfg.MaxHandshakes/4 /* reserved */),
+		joinSlots:       limit.NewSlots(maxJoins, 0 /* reserved */),
 		failureLogLimit: limit.New(limit.Rate{Count: 60, Per: time.Minute}),
 		queues:          map[string]*queue{},
 		conns:           map[*Conn]struct{}{},
@@ -191,6 +191,8 @@ func (p *Port) Drop(match func(pki.Identity) bool) {
 func (p *Port) Recheck() {
 	creds, now := p.cfg.Credentials(), p.cfg.Now()
 	p.closeConns(func(c *Conn) bool {
+		// The second test is only a precaution, since every other protocol
+		// requires a certificate.
 		if c.proto == Join || len(c.peerChain) == 0 {
 			return false
 		}
@@ -217,12 +219,13 @@ func (p *Port) closeConns(match func(*Conn) bool) {
 
 // addConn registers c, enforcing the limits on Join and API client connections.
 // It must be called before Config.Allow, or a Drop between the two calls would
-// miss the connection.
+// miss the connection. If it fails, the caller must close c, which releases any
+// Join slot.
 func (p *Port) addConn(c *Conn) error {
 	// Joining hosts are anonymous, so none counts as a known client. If we run
 	// out of slots, an idle connection is aborted to admit the new one.
 	if c.proto == Join {
-		c.joinSlot = p.joinSlots.Acquire(false, c.abort)
+		c.joinSlot = p.joinSlots.Acquire(false /* known */, c.abort)
 		if c.joinSlot == nil {
 			return errors.New("too many hosts are joining at the same time; try again later")
 		}
@@ -251,6 +254,7 @@ func (p *Port) countConns(c *Conn) (n int) {
 }
 
 func (p *Port) removeConn(c *Conn) {
+	// Only Join connections have a slot. Releasing a nil one does nothing.
 	c.joinSlot.Release()
 	p.mu.Lock()
 	defer p.mu.Unlock()

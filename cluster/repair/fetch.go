@@ -29,15 +29,18 @@ import (
 
 // missingContent is content that this member should have but doesn't.
 type missingContent struct {
-	content        mail.Content
-	message        mail.ID   // oldest message that uses the content; zero if unknown
-	active         bool      // needed by an undelivered message
-	corrupt        bool      // we had the content, but it was corrupt
-	isMarkedLost   bool      // marked as lost, so Repairer.Complete doesn't count it as missing
-	holderCount    int       // members listed as having it; finishedQueue is sorted by fewest first
-	delayStart     time.Time // start of the delay before the next attempt; zero for no delay
-	tries          int       // failed attempts; if nonzero, the item is counted in Repairer.unavailable
-	notFoundStreak int       // consecutive attempts in which every other member reported not having it
+	content      mail.Content
+	message      mail.ID   // oldest message that uses the content; zero if unknown
+	active       bool      // needed by an undelivered message; the scan may set it later, under Repairer.mu
+	corrupt      bool      // we had the content, but it was corrupt
+	isMarkedLost bool      // marked as lost, so it isn't retried and Repairer.Complete ignores it
+	holderCount  int       // members listed as having it; the scan sorts finishedQueue by fewest first
+	delayStart   time.Time // start of the delay before the next attempt; zero for no delay
+	tries        int       // failed attempts; if nonzero, the item is counted in Repairer.unavailable
+	// notFoundStreak counts consecutive attempts in which every other member
+	// reported not having the content. At lostThreshold, runMarkLost marks it
+	// as lost.
+	notFoundStreak int
 }
 
 const (
@@ -51,7 +54,7 @@ const (
 	fetchTimeout = 5 * time.Minute
 	// The scan pauses at these limits, since finding more missing content would
 	// only waste memory.
-	maxQueued      = 2000    // items not yet attempted
+	maxQueued      = 2000    // items not yet attempted; doubled when scanning new messages
 	maxUnavailable = 100_000 // items that have failed at least once
 )
 
@@ -127,11 +130,11 @@ func (r *Repairer) runFetcher() {
 }
 
 // awaitNext blocks until an item is ready to be fetched and dequeues it. It
-// returns nil when the member stops. Only one idle fetcher polls the queues at
-// a time, so the rest can stay asleep.
+// returns nil when the member stops. r.pollerLock ensures that only one idle
+// fetcher polls the queues while the rest sleep.
 func (r *Repairer) awaitNext() *missingContent {
-	r.polling <- struct{}{}
-	defer func() { <-r.polling }()
+	r.pollerLock <- struct{}{}
+	defer func() { <-r.pollerLock }()
 	for ; r.ctx.Err() == nil; await.Sleep(r.ctx, pollInterval) {
 		if !r.hasAppliedOwnJoin() { // our state is too old to say who the other members are
 			continue
@@ -169,6 +172,7 @@ func (r *Repairer) fetchOne(item *missingContent) {
 	if err == nil && !isLocal {
 		r.counts.Fetched++
 		r.counts.FetchedBytes += item.content.Size
+		// The survey estimates how much content is still missing.
 		r.survey.recordFetch(item.message, item.content.Size)
 	}
 	if err == nil && item.corrupt { // even if a delivery attempt fetched the replacement before we did
@@ -176,9 +180,10 @@ func (r *Repairer) fetchOne(item *missingContent) {
 		r.Logger.Info("repaired corrupt content", "content", id.String(), "bytes", item.content.Size)
 	}
 
-	// Forget the item if we have the content or no longer need it. Content that
-	// is marked as lost isn't retried here either, because enqueueLost queues
-	// it again for as long as another member reports having it.
+	// Forget the item if we have the content or no longer need it. Also forget
+	// it if it's marked as lost. We still try to fetch such content whenever
+	// another member reports having found it, but enqueueLost queues a new item
+	// for that.
 	if err == nil || !wanted || item.isMarkedLost {
 		delete(r.missing, id)
 		if item.tries > 0 {

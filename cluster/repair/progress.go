@@ -16,7 +16,7 @@ type survey struct {
 	round          int     // identifies this survey, so that results from older ones are ignored
 	next           mail.ID // messages with lower IDs have been counted
 	done           bool    // all messages have been counted
-	isScanComplete bool    // Repairer.missing lists everything, so the survey's estimate isn't needed
+	isScanComplete bool    // set by the scan when Repairer.missing lists everything, so no estimate is needed
 	missingItems   int64   // content items counted as missing and not fetched since
 	missingBytes   int64
 	started        time.Time
@@ -71,8 +71,9 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 		}
 
 		throttle.yield()
-		// checkMessage returns nil unless we need to fetch the content.
-		if r.checkMessage(v, lookup, id, c) != nil {
+		// missingContentOf returns nil unless we need to fetch the content that c
+		// describes.
+		if r.missingContentOf(v, lookup, id, c) != nil {
 			contents++
 			bytes += c.Size
 		}
@@ -129,8 +130,9 @@ func (r *Repairer) Progress() Progress {
 	}
 	s.Missing = max(s.Missing, r.survey.missingItems)
 	s.MissingBytes = max(s.MissingBytes, r.survey.missingBytes)
-	// The survey's count can reach zero too early, so keep reporting Counting
-	// until the scan confirms it.
+	// The survey's count can reach zero too early, because recordFetch also
+	// subtracts items that weren't counted, such as replacements for corrupt
+	// content. Keep reporting Counting until the scan confirms it.
 	s.Counting = !r.survey.done || r.survey.missingItems <= 0
 
 	// Extrapolate from the fetch rate so far. A mail.Duration is in milliseconds.

@@ -12,7 +12,7 @@ func listMissing(r *Repairer) (items []*missingContent) {
 	v := r.State.View()
 	defer v.Close()
 	for id, c := range v.Placements(mail.ID{}) {
-		items = append(items, r.checkMessage(v, r.Content.Lookup(), id, c))
+		items = append(items, r.missingContentOf(v, r.Content.Lookup(), id, c))
 	}
 	return items
 }

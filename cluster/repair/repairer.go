@@ -11,14 +11,33 @@
 // Start with [Repairer], which runs these jobs in the background:
 //
 //   - The scan finds missing content (scan.go), which is then fetched from
-//     other members (fetch.go).
-//   - The scrub reads everything on disk to detect corruption (scrub.go).
-//   - Messages whose content no member has are marked as lost (lost.go).
+//     other members (fetch.go). It pauses when many fetches are queued, so a
+//     separate survey counts what's missing for status reports (progress.go).
+//   - The scrub reads everything on disk to detect corruption (scrub.go). Any
+//     corruption, wherever it's noticed, triggers an urgent pass.
+//   - Messages whose content no member has are marked as lost, and every member
+//     keeps checking whether that content has reappeared (lost.go).
 //   - The sweep deletes content that is no longer needed (sweep.go).
 //
 // The replicated state alone determines which content is needed. It's read
 // through views, which are consistent snapshots. Package cluster/replica
 // transfers content between members. See DESIGN.md for the guarantees.
+//
+// # Terms
+//
+//   - A placement (tables.Placement) is the part of a message's row that
+//     describes its content and who must store it. View.Placements yields
+//     message IDs and placements in order of acceptance, and the zero ID starts
+//     at the oldest. A placement's own ID is that of the content, which several
+//     messages can share.
+//   - A message is active until it has been delivered, and finished after that.
+//     The content of active messages is fetched first.
+//   - A member is complete up to a log index if it has all the content it's
+//     responsible for, of the messages accepted up to that index. The leader
+//     checks this before giving it messages or a vote (see
+//     [Repairer.Complete]).
+//   - A segment is one of the content store's large files, each holding the
+//     content of many messages.
 package repair
 
 import (
@@ -40,14 +59,14 @@ import (
 
 // Config holds a [Repairer]'s settings and dependencies.
 type Config struct {
-	Self    mail.MemberID
-	Name    string // this member's name, recorded when marking messages as lost
-	State   State
-	Changed func() <-chan struct{} // returns a channel that is closed when State next changes
-	Rows    Rows
-	Content *content.Store
-	Log     Log
-	Caller  link.Caller // sends requests to other members
+	Self      mail.MemberID
+	Name      string // this member's name, recorded when marking messages as lost
+	State     State
+	Changed   func() <-chan struct{} // returns a channel that is closed when State next changes
+	LocalRows LocalRows
+	Content   *content.Store
+	Log       Log
+	Caller    link.Caller // sends requests to other members
 
 	FetchRate     int64         // bytes per second; undelivered messages are exempt
 	ScrubRate     int64         // bytes per second; 0 disables routine scrubs
@@ -57,8 +76,9 @@ type Config struct {
 
 	// HasKnownCorruption indicates that the log or state is corrupt and the
 	// member couldn't repair it at startup. Reading the corrupt data would stop
-	// the process, so the Repairer reads only the rows needed to keep mail
-	// flowing.
+	// the process, so the Repairer doesn't scan older delivered mail, scrub the
+	// log and state, or mark messages as lost. It only sweeps when space is
+	// low.
 	HasKnownCorruption bool
 }
 
@@ -66,11 +86,11 @@ type Config struct {
 type State interface {
 	View() *tables.View
 	Settings() *tables.Settings
-	Freed() int64 // running count of content items whose last message has been removed
+	FreedCount() int64 // running count of content items whose last message has been removed
 }
 
-// Rows stores rows that are local to this member, alongside the replicated state.
-type Rows interface {
+// LocalRows stores rows that are local to this member, alongside the replicated state.
+type LocalRows interface {
 	LocalRow(name string) ([]byte, bool)
 	SetLocalRow(name string, value []byte)
 	Sync()
@@ -112,13 +132,17 @@ type Repairer struct {
 	rescan              atomic.Bool   // tells the scan to recheck all messages
 	startIndex          uint64        // applied log index at startup
 	hasReportedVanished atomic.Bool   // content that we had before startup was found missing, and a scrub requested
-	checked             atomic.Int64  // messages checked since startup
+	checked             atomic.Int64
 	limiter             rateLimiter   // enforces FetchRate
-	polling             chan struct{} // semaphore held by the fetcher that is polling in awaitNext
+	pollerLock          chan struct{} // held by the one idle fetcher that polls the queues, so the rest can sleep
 	scan                scan          // owned by runScan
-	nextLost            mail.ID       // where the search for lost content resumes; owned by runFindLost
-	scrub               *scrub
-	backupPins          pins
+	// nextLost is where runRediscoverLost, which owns it, resumes searching our disk
+	// for content that was marked as lost.
+	nextLost mail.ID
+	scrub    *scrub
+	// backupPins holds the views that backups are reading, whose content the
+	// sweep must not delete.
+	backupPins pins
 
 	mu sync.Mutex
 	// The remaining fields are guarded by mu.
@@ -137,11 +161,11 @@ type Repairer struct {
 // Canceling ctx stops its background jobs.
 func New(ctx context.Context, c Config) *Repairer {
 	r := &Repairer{
-		Config:  c,
-		ctx:     ctx,
-		missing: map[mail.ContentID]*missingContent{},
-		limiter: rateLimiter{rate: c.FetchRate},
-		polling: make(chan struct{}, 1),
+		Config:     c,
+		ctx:        ctx,
+		missing:    map[mail.ContentID]*missingContent{},
+		limiter:    rateLimiter{rate: c.FetchRate},
+		pollerLock: make(chan struct{}, 1),
 	}
 	v := c.State.View()
 	defer v.Close()
@@ -157,7 +181,7 @@ func (r *Repairer) Start(peers Peers, p Proposer, spawn func(func())) {
 	for range maxFetches {
 		spawn(r.runFetcher)
 	}
-	for _, work := range []func(){r.runScan, r.scrub.run, r.runSweeps, r.runFindLost, r.runMarkLost} {
+	for _, work := range []func(){r.runScan, r.scrub.run, r.runSweeps, r.runRediscoverLost, r.runMarkLost} {
 		spawn(work)
 	}
 }
@@ -180,12 +204,14 @@ func (r *Repairer) Complete() (all, active uint64) {
 // replacing the state, for example.
 func (r *Repairer) Rescan() { r.rescan.Store(true) }
 
-// Refetch discards the corrupt content reported by err, queues a fetch to
-// replace it, and triggers an urgent scrub. It does nothing if err doesn't wrap
-// a *content.Damage, or if that corruption has already been handled.
-func (r *Repairer) Refetch(err error) {
+// HandleCorruption discards the corrupt content reported by err, queues a fetch
+// to replace it, and triggers an urgent scrub. It does nothing if err doesn't
+// wrap a *content.Damage, or if that corruption has already been handled.
+func (r *Repairer) HandleCorruption(err error) {
 	d := new(content.Damage)
-	if !errors.As(err, &d) || !r.Content.Forget(d) {
+	// Invalidate returns true only if this corruption is new and leaves us
+	// without a copy.
+	if !errors.As(err, &d) || !r.Content.Invalidate(d) {
 		return
 	}
 	r.Logger.Error("stored content is corrupt and will be fetched from another member", "error", err)

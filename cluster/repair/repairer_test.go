@@ -86,7 +86,7 @@ func (d disk) open() (r *Repairer, stop func()) {
 		d.t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(d.t.Context())
-	r = New(ctx, Config{Self: self, Name: "m1", State: machine, Rows: machine, Content: contents, Log: raft.NewInmemStore(),
+	r = New(ctx, Config{Self: self, Name: "m1", State: machine, LocalRows: machine, Content: contents, Log: raft.NewInmemStore(),
 		Changed: machine.Changed, FetchRate: 1 << 30, ScrubRate: 1 << 30, ScrubInterval: 24 * time.Hour, Logger: hclog.NewNullLogger()})
 	return r, func() {
 		d.t.Helper()

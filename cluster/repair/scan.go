@@ -23,17 +23,18 @@ import (
 // these indexes before giving this member messages or a vote, so they must
 // never advance past an unchecked message.
 
-// scan tracks which messages have been checked for missing content.
+// scan tracks which messages have been checked for missing content. Only
+// runScan's goroutine uses it, so it needs no lock.
 //
 // Message IDs increase in order of acceptance, so new messages can be checked
 // as they arrive. Because a file can disappear without a trace, we also recheck
-// all existing messages at startup, when the state is replaced and after each
-// scrub (a pass over the disk that looks for corruption). These messages are
-// the backlog, which is processed from newest to oldest. The checked range
+// all existing messages at startup, after installing a Raft snapshot and after
+// each scrub (a pass over the disk that looks for corruption). These messages
+// are the backlog, which is processed from newest to oldest. The checked range
 // therefore grows in both directions:
 //
 //	oldest ... backlogEnd ... next ... newest
-//	   backlog     |   checked  |   new
+//	    backlog    |  checked  |    new
 type scan struct {
 	next         mail.ID    // where scanNew resumes
 	seenIndex    uint64     // applied log index when scanNew last caught up
@@ -52,8 +53,8 @@ const (
 )
 
 // resetBacklog restarts the scan with all existing messages in the backlog. It
-// also discards the survey, the count of missing content used for progress
-// reports.
+// also discards the survey, which counts missing content for progress reports.
+// Incrementing survey.round invalidates one that's still running.
 func (r *Repairer) resetBacklog() {
 	v := r.State.View()
 	defer v.Close()
@@ -70,8 +71,8 @@ func (r *Repairer) resetBacklog() {
 }
 
 // precheckBacklog clears the backlog if a quick check shows that no content is
-// missing. Otherwise it starts a survey, which counts what's missing in the
-// background for progress reports.
+// missing. Otherwise it starts a survey, and scanBacklog has to check each
+// message.
 func (r *Repairer) precheckBacklog() {
 	v := r.State.View()
 	defer v.Close()
@@ -84,8 +85,8 @@ func (r *Repairer) precheckBacklog() {
 }
 
 // hasAllContent reports whether this member has all the content that the state
-// refers to, which is usually the case after a restart in a single-shard
-// cluster. It's about ten times faster than checking each message.
+// refers to, in any shard. That's usually the case after a restart in a
+// single-shard cluster. It's about ten times faster than checking each message.
 func (r *Repairer) hasAllContent(v *tables.View) bool {
 	contents := r.Content.Lookup()
 	throttle := newThrottle(r.ctx)
@@ -115,7 +116,8 @@ func (r *Repairer) runScan() {
 		}
 		r.updateComplete()
 
-		if r.completeTo.Load() == r.scan.seenIndex { // nothing is missing
+		// If nothing is missing, scan less often until the state changes.
+		if r.completeTo.Load() == r.scan.seenIndex {
 			select {
 			case <-changed:
 			case <-time.After(idleDelay):
@@ -147,9 +149,9 @@ func (r *Repairer) scanSome() (more bool) {
 		r.resetBacklog()
 	}
 
-	// New messages get twice the limit that older ones do. Otherwise a large
-	// backlog would keep the fetch queues full and stop us from checking new
-	// mail.
+	// The scan pauses when maxQueued items are waiting to be fetched, but new
+	// messages get twice that limit. Otherwise a large backlog would keep the
+	// fetch queues full and stop us from checking new mail.
 	if r.hasTooManyFetches(2 * maxQueued) {
 		return false
 	}
@@ -188,7 +190,7 @@ func (r *Repairer) scanNew() (more bool) {
 			return true
 		}
 		r.scan.next = nextID(id)
-		if item := r.checkMessage(v, contents, id, c); item != nil {
+		if item := r.missingContentOf(v, contents, id, c); item != nil {
 			item.delayStart = time.Now() // delay the fetch in case the upload is still in progress
 			r.addMissing([]*missingContent{item})
 		}
@@ -219,7 +221,7 @@ func (r *Repairer) scanBacklog() (more bool) {
 		}
 		throttle.yield()
 		r.scan.backlogEnd = id
-		if item := r.checkMessage(v, contents, id, c); item != nil {
+		if item := r.missingContentOf(v, contents, id, c); item != nil {
 			found = append(found, item)
 		}
 	}
@@ -229,14 +231,11 @@ func (r *Repairer) scanBacklog() (more bool) {
 	return false
 }
 
-// checkMessage returns an item to fetch if this member should have message id's
-// content but doesn't, and nil otherwise. c describes the content and who
-// should store it, and c.ID is the content's ID. Messages marked as lost are
-// left to checkLost.
-//
-// The first time it finds that content we had before startup has disappeared,
-// it triggers an urgent scrub.
-func (r *Repairer) checkMessage(v *tables.View, contents *content.Lookup, id mail.ID, c tables.Placement) *missingContent {
+// missingContentOf returns an item to fetch if this member should have message
+// id's content but doesn't, and nil otherwise. contents is the content store
+// with a short-lived cache. c describes the content and who should store it,
+// and c.ID is the content's ID. Messages marked as lost are left to checkLost.
+func (r *Repairer) missingContentOf(v *tables.View, contents *content.Lookup, id mail.ID, c tables.Placement) *missingContent {
 	r.checked.Add(1)
 	if !r.mustStore(c) {
 		return nil
@@ -248,8 +247,10 @@ func (r *Repairer) checkMessage(v *tables.View, contents *content.Lookup, id mai
 	if !ok || m.ContentLost {
 		return nil
 	}
-	// If the message predates this process and the state says that we have its
-	// content, the content has vanished from our disk.
+	// If the message was accepted before this process started (at r.startIndex)
+	// and the state says that we have its content, the content has vanished
+	// from our disk. Report only the first such case, because recordCorruption
+	// triggers an urgent scrub.
 	self := r.State.Settings().Member(r.Self)
 	wasStored := id.Index() <= r.startIndex && self != nil && self.HasContent(m)
 	if wasStored && !r.hasReportedVanished.Swap(true) {
@@ -309,7 +310,7 @@ func (r *Repairer) updateComplete() {
 
 	r.mu.Lock()
 	for _, item := range r.missing {
-		if item.isMarkedLost { // content marked as lost mustn't hold back the indexes
+		if item.isMarkedLost { // checkLost's retries of lost content mustn't hold back the indexes
 			continue
 		}
 		completeTo = min(completeTo, indexBefore(item.message))

@@ -78,8 +78,8 @@ func (r *Repairer) scanActive() {
 				return
 			}
 			a.next = nextID(m.ID)
-			// checkMessage returns nil unless we need to fetch the content.
-			if item := r.checkMessage(v, contents, m.ID, m.Placement()); item != nil {
+			// missingContentOf returns nil unless we need to fetch the content.
+			if item := r.missingContentOf(v, contents, m.ID, m.Placement()); item != nil {
 				found = append(found, item)
 			}
 		}

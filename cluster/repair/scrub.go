@@ -17,8 +17,7 @@ import (
 
 // scrub slowly reads everything this member has stored, to detect corruption
 // while other members still have intact copies. Corrupt content is fetched
-// again. A corrupt log or state stops the process, so that it can be replaced
-// on restart.
+// again. A corrupt log or state stops the process, and is replaced on restart.
 //
 // Each pass reads the content (stored in numbered files called segments), the
 // Raft log and the replicated state, then triggers a rescan for missing
@@ -74,13 +73,14 @@ type ScrubProgress struct {
 func (r *Repairer) ScrubProgress() ScrubProgress { return r.scrub.progress() }
 
 // savedScrub is the scrub state that is persisted so that a pass can resume
-// after a restart.
+// after a restart. It's stored under keyScrub in Repairer.LocalRows, which
+// isn't replicated.
 type savedScrub struct {
 	Pass    int64     `json:"pass"`
 	Segment uint32    `json:"segment"` // next segment to read
 	Last    uint32    `json:"last"`    // newest segment when the pass started; later ones wait for the next pass
 	Bytes   int64     `json:"bytes"`
-	Done    mail.Time `json:"done"` // wall clock time when the last pass finished; zero while one is running
+	DoneAt  mail.Time `json:"done"` // wall clock time when the last pass finished; zero while one is running
 	// FoundCorruption triggers an urgent pass after a restart. It remains set
 	// until all corrupt content has been replaced and all unchecked segments
 	// have been checked. We only track those items and segments in memory, so
@@ -106,7 +106,7 @@ func newScrub(r *Repairer) *scrub {
 		unchecked:     map[uint32]error{},
 	}
 
-	if b, ok := r.Rows.LocalRow(keyScrub); ok {
+	if b, ok := r.LocalRows.LocalRow(keyScrub); ok {
 		if err := json.Unmarshal(b, &s.saved); err != nil {
 			r.Logger.Warn("cannot read the saved scrub position, starting over", "error", err)
 		}
@@ -138,8 +138,6 @@ func (s *scrub) run() {
 	}
 }
 
-// isPassRequested reports whether corruption has been found since the last pass
-// started.
 func (s *scrub) isPassRequested() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -161,7 +159,7 @@ func (s *scrub) requestUrgentPass() {
 	// Only sync when the flag is first set, since corruption tends to be
 	// reported in bursts.
 	if !wasAlreadySet {
-		s.r.Rows.Sync()
+		s.r.LocalRows.Sync()
 	}
 
 	select {
@@ -183,6 +181,7 @@ func (s *scrub) isUrgent() bool {
 // urgent pass.
 func (s *scrub) clearRepairedCorruption() {
 	isChecked := !s.isUrgent() && len(s.listUnchecked()) == 0
+	// Corrupt content counts as missing until its replacement has been fetched.
 	if !s.savedState().FoundCorruption || !isChecked || s.r.Progress().Missing > 0 {
 		return
 	}
@@ -194,8 +193,8 @@ func (s *scrub) clearRepairedCorruption() {
 // wrong, and doesn't count.
 func (s *scrub) finishedRecently() bool {
 	row := s.savedState()
-	age := cluster.WallNow().Sub(row.Done)
-	return row.Done != 0 && age >= 0 && age < s.r.ScrubInterval
+	age := cluster.WallNow().Sub(row.DoneAt)
+	return row.DoneAt != 0 && age >= 0 && age < s.r.ScrubInterval
 }
 
 func (s *scrub) savedState() savedScrub {
@@ -212,7 +211,7 @@ func (s *scrub) runPass() {
 		// Last is zero if there has never been a pass with segments to read.
 		// New corruption forces a fresh start, because it may affect segments
 		// that the interrupted pass has already read.
-		isUnfinished := r.Done == 0 && r.Last != 0
+		isUnfinished := r.DoneAt == 0 && r.Last != 0
 		if isUnfinished && !s.hasNewCorruption {
 			return
 		}
@@ -226,24 +225,26 @@ func (s *scrub) runPass() {
 			return
 		}
 		if next == 0 {
-			break // no more segments
+			break
 		}
 		s.updateSaved(func(r *savedScrub) { r.Segment = next })
 	}
 	s.endUrgentPass()
 
-	// Skip the log and state if they're known to be corrupt. Reading them would
-	// only stop a member that the cluster still needs.
+	// ScrubRate is zero if routine scrubs are disabled, in which case we only
+	// check content. Also skip the log and state if the member started with
+	// corruption in them that it couldn't repair. Reading them would only stop
+	// a member that the cluster still needs.
 	if s.r.ScrubRate > 0 && !s.r.HasKnownCorruption {
 		if !s.readLog() || !s.readState() {
-			return // the member is stopping
+			return
 		}
 	}
 
 	// The pass can't notice a file that has disappeared altogether, so check
 	// the messages in the state against the disk.
 	s.r.Rescan()
-	s.updateSaved(func(r *savedScrub) { r.Done = cluster.WallNow() })
+	s.updateSaved(func(r *savedScrub) { r.DoneAt = cluster.WallNow() })
 	if len(s.listUnchecked()) == 0 {
 		s.r.Logger.Info("scrub pass complete", "pass", s.savedState().Pass, "bytes", s.savedState().Bytes)
 	}
@@ -257,7 +258,8 @@ func (s *scrub) readSegment(from uint32) (next uint32) {
 	if s.r.ctx.Err() != nil {
 		return next
 	}
-	// number is the segment that was actually read.
+	// number is the segment that was actually read. It's meaningless if next is
+	// 0, but then err is nil and nothing is recorded for it.
 	number := next - 1
 
 	s.mu.Lock()
@@ -269,6 +271,8 @@ func (s *scrub) readSegment(from uint32) (next uint32) {
 	}
 	s.mu.Unlock()
 
+	// s.unchecked isn't saved, so set FoundCorruption to get another pass after
+	// a restart.
 	if isNewFailure {
 		s.r.Logger.Error("cannot check stored content for corruption, will retry", "error", err)
 		s.updateSaved(func(r *savedScrub) { r.FoundCorruption = true })
@@ -276,7 +280,6 @@ func (s *scrub) readSegment(from uint32) (next uint32) {
 	return next
 }
 
-// retryUnchecked retries the segments that couldn't be checked.
 func (s *scrub) retryUnchecked() {
 	for _, number := range s.listUnchecked() {
 		s.readSegment(number)
@@ -318,12 +321,14 @@ func (s *scrub) limitRead(size int64) bool {
 }
 
 // handleCorruptContent counts corrupt content found by the scrub and has it
-// fetched again.
+// fetched again. It ignores c because HandleCorruption identifies the content
+// from err. If the corruption is new, HandleCorruption also calls
+// recordCorruption.
 func (s *scrub) handleCorruptContent(c mail.Content, err error) {
 	s.mu.Lock()
 	s.stats.Damaged++
 	s.mu.Unlock()
-	s.r.Refetch(err)
+	s.r.HandleCorruption(err)
 }
 
 // recordCorruption saves err as the most recent corruption error and requests
@@ -367,8 +372,9 @@ func (s *scrub) readLog() bool {
 }
 
 // readState reads every row of the replicated state, relying on the store to
-// stop the process if one is corrupt. It opens a new view for each batch. It
-// returns false if the member is stopping.
+// stop the process if one is corrupt. It opens a new view for each batch,
+// because deleted rows keep using disk space while a view is open. It returns
+// false if the member is stopping.
 func (s *scrub) readState() bool {
 	// low is the key at which the next batch starts, or nil after the last batch.
 	low := tables.ReplicatedLow
@@ -402,21 +408,20 @@ func (s *scrub) updateSaved(f func(*savedScrub)) {
 	b, _ := json.Marshal(s.saved) // can't fail for this type
 	s.mu.Unlock()
 
-	s.r.Rows.SetLocalRow(keyScrub, b)
+	s.r.LocalRows.SetLocalRow(keyScrub, b)
 }
 
-// progress returns a snapshot of the scrub's status.
 func (s *scrub) progress() ScrubProgress {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	out := s.stats
-	out.Pass, out.Bytes, out.Finished = s.saved.Pass, s.saved.Bytes, s.saved.Done
+	out.Pass, out.Bytes, out.Finished = s.saved.Pass, s.saved.Bytes, s.saved.DoneAt
 	out.Urgent = s.hasNewCorruption || s.isUrgentPass
 	if out.Unchecked = len(s.unchecked); out.Unchecked > 0 {
 		oldest := slices.Min(slices.Collect(maps.Keys(s.unchecked)))
 		out.Error = s.unchecked[oldest].Error()
 	}
-	if s.saved.Done == 0 {
+	if s.saved.DoneAt == 0 {
 		out.TotalBytes = s.r.Content.Stats().Bytes
 	}
 	return out

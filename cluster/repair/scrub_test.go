@@ -29,7 +29,7 @@ func TestScrubPassEnds(t *testing.T) {
 		for last, next := range map[uint32]uint32{1: 2, 3: 4, 9: 5} {
 			r.scrub.updateSaved(func(r *savedScrub) { *r = savedScrub{Pass: 1, Last: last} })
 			r.scrub.runPass()
-			if at := r.scrub.savedState(); at.Segment != next || at.Done == 0 {
+			if at := r.scrub.savedState(); at.Segment != next || at.DoneAt == 0 {
 				t.Errorf("a pass up to segment %d ended at %+v", last, at)
 			}
 		}
@@ -67,7 +67,7 @@ func checkIntact(t *testing.T, r *Repairer) {
 }
 
 func TestCorruptionTriggersFullScrub(t *testing.T) {
-	readOne := func(r *Repairer) { r.Refetch(r.Content.Verify(contentID(2))) }
+	readOne := func(r *Repairer) { r.HandleCorruption(r.Content.Verify(contentID(2))) }
 	for name, tt := range map[string]struct {
 		scrubRate int64
 		find      func(*Repairer)
@@ -98,7 +98,7 @@ func TestUrgentScrubSurvivesRestart(t *testing.T) {
 		d, _, stop := openCorrupted(t, 1<<30)
 		stop()
 		r, stop := d.open()
-		r.Refetch(r.Content.Verify(contentID(2)))
+		r.HandleCorruption(r.Content.Verify(contentID(2)))
 		stop()
 
 		r, stop = d.open()
@@ -153,7 +153,7 @@ func TestContentReplacedByDeliveryCountsAsRepaired(t *testing.T) {
 		r.Content.RollAndWait()
 		d.flip(body(contentID(0)))
 
-		r.Refetch(r.Content.Verify(contentID(0)))
+		r.HandleCorruption(r.Content.Verify(contentID(0)))
 		store(t, r.Content, contentID(0))
 		r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
 		time.Sleep(time.Minute)

@@ -13,8 +13,8 @@ import (
 // This file supports "mailraft salvage", which recovers content from a disk
 // that no member uses anymore. The command gets a list of missing content from
 // ListMissing and passes whatever it finds to Supply. Normal repair takes over
-// from there. If the content had been marked as lost, runFindLost tells the
-// cluster that it's here, and the other members fetch it.
+// from there. If the content had been marked as lost, a background job (see
+// lost.go) tells the cluster that it's here, and the other members fetch it.
 
 // ListMissing returns the IDs of content that this member should have but
 // doesn't, keyed by message ID. It checks the disk rather than relying on
@@ -32,17 +32,18 @@ func (r *Repairer) ListMissing() map[mail.ID]mail.ContentID {
 	contents := r.Content.Lookup()
 	s := v.Settings()
 	self, _ := v.Member(r.Self)
-	for id, c := range v.Placements(mail.ID{}) {
-		_, isPresent := contents.Stat(c.ID)
+	// Each message's placement identifies its content and which members must store it.
+	for id, placement := range v.Placements(mail.ID{} /* from */) {
+		_, isPresent := contents.Stat(placement.ID)
 		// Another shard's content counts as present if a member that is running
 		// and hasn't been removed is known to have it.
-		if !c.MustBeStoredBy(&self) {
+		if !placement.MustBeStoredBy(&self) {
 			m, _ := v.Message(id)
-			canSend := func(other tables.Member) bool { return other.Up && other.Retired == 0 && other.HasContent(m) }
+			canSend := func(other tables.Member) bool { return other.Up && other.RetiredAt == 0 && other.HasContent(m) }
 			isPresent = slices.ContainsFunc(s.Members, canSend)
 		}
 		if !isPresent {
-			absent[id] = c.ID
+			absent[id] = placement.ID
 		}
 	}
 	return absent

@@ -37,12 +37,12 @@ func (r *Repairer) runSweeps() {
 	)
 
 	mayHaveMore := true   // the last sweep may have left something to delete
-	var freedBefore int64 // State.Freed at the start of the last sweep
+	var freedBefore int64 // State.FreedCount at the start of the last sweep
 	finished := time.Now()
 	var took time.Duration
 
 	for await.Sleep(r.ctx, checkInterval) {
-		freed := r.State.Freed() // read first, so content freed during the sweep triggers another
+		freed := r.State.FreedCount() // read first, so content freed during the sweep triggers another
 		idle := time.Since(finished)
 		delay := max(minSweepInterval, delayFactor*took)
 		free := r.Content.Stats().Free // negative if unknown
@@ -72,8 +72,9 @@ func (r *Repairer) runSweeps() {
 		finished = time.Now()
 		took = finished.Sub(started)
 		freedBefore = freed
-		// Rolled means that the segment file being written held nothing we
-		// need. It's being closed so that the next sweep can delete it.
+		// Content is stored in large files called segments. Rolled means that
+		// the one being written held nothing we need. It's being closed so that
+		// the next sweep can delete it.
 		mayHaveMore = err != nil || stats.Removed > 0 || stats.Rolled
 	}
 }
@@ -113,16 +114,20 @@ func (r *Repairer) Sweep(v *tables.View, now mail.Time) (content.SweepStats, err
 		return !decided && now < c.NotAfter
 	}
 
-	syncState := func() error { // otherwise a crash could restore messages whose content we've deleted
-		r.Rows.Sync()
+	// The store calls this to flush the replicated state to disk before it
+	// deletes anything. Otherwise a crash could restore messages whose content
+	// is gone. The local rows are in the same database, so syncing them syncs
+	// the state too.
+	syncState := func() error {
+		r.LocalRows.Sync()
 		return nil
 	}
 
 	stats, err := r.Content.Sweep(isNeeded, syncState)
-	// The sweep copies needed content out of mostly unused files, and may find
-	// that some of it is corrupt.
+	// The sweep copies needed content out of mostly unused segments, and may
+	// find that some of it is corrupt.
 	for _, c := range stats.Damaged {
-		r.Refetch(c)
+		r.HandleCorruption(c)
 	}
 	if stats.Removed > 0 {
 		r.Logger.Info("deleted old content", "segments", stats.Removed, "bytes", stats.Freed)
@@ -133,7 +138,7 @@ func (r *Repairer) Sweep(v *tables.View, now mail.Time) (content.SweepStats, err
 // pins tracks the views that backups are reading. Content referenced by these
 // views must not be deleted.
 type pins struct {
-	mu    sync.RWMutex // read-locked for the duration of a sweep
+	mu    sync.RWMutex
 	views map[*tables.View]struct{}
 }
 

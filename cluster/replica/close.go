@@ -17,7 +17,7 @@ import (
 // content is called a holder. This member must always be one, and Config
 // supplies the remaining rules:
 //
-//   - MinHolders is the number of voters that must be holders, normally a
+//   - MinHolders returns the number of voters that must be holders, normally a
 //     majority of the shard and at least two.
 //   - Acceptable constrains who they are. For example, one of them must be able
 //     to take over the message.
@@ -75,6 +75,7 @@ func (u *Upload) noMajority(cause error) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	e := &NoMajority{Holders: u.holdersLocked(), Cause: cause}
+	// Until all the data is written, this member isn't expected to have synced it.
 	if u.allWritten && !u.syncedLocally {
 		e.Missing = append(e.Missing, Missing{Name: "this member", Reason: errNoResponse})
 	}
@@ -110,6 +111,9 @@ func (u *Upload) Close(ctx context.Context, notAfter mail.Time) (mail.Content, [
 	if err := u.sendEnd(ctx, notAfter); err != nil {
 		return mail.Content{}, nil, u.fail(err)
 	}
+	// Don't call fail from here on, because it discards the content. Once the
+	// local commit starts, the content is kept even if the upload fails; see
+	// NoMajority.
 	u.local.Commit(notAfter, u.recordLocalCommit)
 	holders, err := u.waitForMajority(ctx)
 	if err != nil {
@@ -130,7 +134,7 @@ func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 	}
 	if u.sentBegin {
 		u.recordSizeAndSum(notAfter)
-		u.sendControl(frame{kind: kindEnd, id: u.id, size: u.content.Size, sum: u.content.Sum, notAfter: notAfter})
+		u.broadcastControl(frame{kind: kindEnd, id: u.id, size: u.content.Size, sum: u.content.Sum, notAfter: notAfter})
 		return nil
 	}
 
@@ -147,8 +151,9 @@ func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 
 	u.recordSizeAndSum(notAfter)
 	b.seal(frame{kind: kindPut, id: u.id, sum: u.content.Sum, notAfter: notAfter})
+	// This is the first frame, so choose the stand-ins and each peer's connection.
 	u.joinSessions()
-	return u.offer(ctx, b)
+	return u.offerToPeers(ctx, b)
 }
 
 // recordSizeAndSum sets u.content once all the data has been written. The peers
@@ -201,7 +206,8 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 		switch {
 		case v.localErr != nil:
 			return nil, fmt.Errorf("commit to local disk: %w", v.localErr)
-		case !v.syncedLocally: // wait for the local sync
+		// Nothing is decided until the local sync finishes, so keep waiting.
+		case !v.syncedLocally:
 		case hasMajority && u.r.Acceptable(u.Holders()):
 			// The content is durable. Keep waiting only if an outstanding
 			// response could still satisfy Preferred.
@@ -219,8 +225,9 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 			retry.start(ctx, u)
 		}
 
-		// Poll if we're waiting for better holders or have started resending
-		// (retry.u is set).
+		// Poll if we're waiting for better holders, or if retry.start has been
+		// called, which sets retry.u. Calling it again skips the resends that
+		// are already running.
 		if v.syncedLocally && (hasMajority || retry.u != nil) {
 			recheck = time.After(recheckInterval)
 		}
@@ -268,14 +275,15 @@ func (u *Upload) updateVoters(peers []Peer) {
 // tally summarizes an upload's progress. Every count except unansweredPeers
 // covers only voters.
 type tally struct {
-	// voters and confirmed include this member.
+	// voters and confirmed include this member. voters is the count for the
+	// whole cluster, not just our shard.
 	voters        int
 	confirmed     int
-	expected      int  // streaming, and not yet overdue (see markOverdue)
-	mayConfirm    int  // streaming (even if overdue), dropped or spare
-	down          int  // the dropped or spare ones that have been disconnected for over downThreshold
-	rejected      int  // won't be retried
-	syncedLocally bool // the local disk has synced the content
+	expected      int // streaming, and not overdue (silent for StragglerWait after the local sync)
+	mayConfirm    int // streaming (even if overdue), dropped or spare
+	down          int // the dropped or spare ones that have been disconnected for over downThreshold
+	rejected      int // won't be retried
+	syncedLocally bool
 	localErr      error
 
 	unansweredPeers int // all streaming peers, including non-voters and overdue ones

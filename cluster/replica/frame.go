@@ -17,8 +17,9 @@ import (
 // single PUT frame. Anything larger is sent as BEGIN, DATA frames and END, so
 // that it can be streamed as it arrives and interleaved with other uploads.
 // ABORT cancels an unfinished upload. The receiver responds to an upload with
-// ACK or NACK. PULL requests content from a peer, and PING is a keepalive that
-// gets no response.
+// ACK or NACK. PULL requests content from a peer, which responds with the same
+// frames as for an upload, or with NACK. PING is a keepalive that gets no
+// response.
 
 // Frame kinds. The values are part of the protocol and must not change.
 //
@@ -52,7 +53,8 @@ const (
 	maxFrame      = maxHeaderSize + maxData
 )
 
-// NACK reasons. The values are part of the protocol and must not change.
+// NACK reasons. The values are part of the protocol and must not change. The
+// last two answer a PULL for content that is missing or corrupt.
 const (
 	reasonFull     = 1 // not enough disk space
 	reasonBusy     = 2 // content is already being written, or too many uploads are open; worth retrying

@@ -14,17 +14,17 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// link manages this member's outgoing connections to one peer.
+// peerLink manages this member's outgoing connections to one peer.
 //
 // All uploads share a single connection, the session. It's kept open and
 // redialed whenever it fails, so that new mail doesn't have to wait for a
 // handshake. Pulls use a separate pool of connections, so that fetching missing
 // content doesn't delay new mail.
-type link struct {
-	r    *Replica
-	id   mail.MemberID
-	ctx  context.Context
-	stop context.CancelFunc
+type peerLink struct {
+	replica *Replica
+	id      mail.MemberID
+	ctx     context.Context
+	stop    context.CancelFunc
 
 	mu             sync.Mutex
 	addr           string
@@ -34,28 +34,28 @@ type link struct {
 	idlePullConns  []pullConn    // pull connections available for reuse
 }
 
-func newLink(r *Replica, p Peer) *link {
-	l := &link{r: r, id: p.ID, addr: p.Addr, disconnectedAt: time.Now(), sessChanged: make(chan struct{})}
+func newLink(r *Replica, p Peer) *peerLink {
+	l := &peerLink{replica: r, id: p.ID, addr: p.Addr, disconnectedAt: time.Now(), sessChanged: make(chan struct{})}
 	l.ctx, l.stop = context.WithCancel(r.ctx)
 	return l
 }
 
 // setAddr sets the address for future connections. Open connections aren't affected.
-func (l *link) setAddr(addr string) {
+func (l *peerLink) setAddr(addr string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.addr = addr
 }
 
-// session returns the current session, or nil if the peer is disconnected.
-func (l *link) session() *session {
+// currentSession returns the current session, or nil if the peer is disconnected.
+func (l *peerLink) currentSession() *session {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.sess
 }
 
 // downtime returns how long the peer has been disconnected, or 0 if it's connected.
-func (l *link) downtime() time.Duration {
+func (l *peerLink) downtime() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.sess != nil {
@@ -66,7 +66,7 @@ func (l *link) downtime() time.Duration {
 
 // waitSession returns the current session, waiting for the peer to connect if
 // necessary.
-func (l *link) waitSession(ctx context.Context) (*session, error) {
+func (l *peerLink) waitSession(ctx context.Context) (*session, error) {
 	for {
 		l.mu.Lock()
 		s, changed := l.sess, l.sessChanged
@@ -84,7 +84,7 @@ func (l *link) waitSession(ctx context.Context) (*session, error) {
 	}
 }
 
-func (l *link) setSession(s *session) {
+func (l *peerLink) setSession(s *session) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.sess = s
@@ -100,41 +100,41 @@ const warnInterval = 10 * time.Minute
 
 // run maintains the upload connection until the link is stopped, reconnecting
 // with exponential backoff.
-func (l *link) run() {
+func (l *peerLink) run() {
 	defer l.closeIdleConns()
-	backoff := l.r.MinBackoff
+	backoff := l.replica.MinBackoff
 	var warnedAt time.Time
 	for l.ctx.Err() == nil {
 		conn, dec, err := l.dial(l.ctx, roleUpload)
 		if err == nil {
 			s := newSession(l, conn, dec)
 			l.setSession(s)
-			l.r.log.Info("content connection opened", "peer", l.id)
+			l.replica.log.Info("content connection opened", "peer", l.id)
 			warnedAt = time.Time{}
 			start := time.Now()
 			err = s.run(l.ctx)
 			l.setSession(nil)
-			if time.Since(start) > l.r.IdleTimeout { // it outlasted the idle timeout, so it was healthy
-				backoff = l.r.MinBackoff
+			if time.Since(start) > l.replica.IdleTimeout { // it outlasted the idle timeout, so it was healthy
+				backoff = l.replica.MinBackoff
 			}
 		}
 		if l.ctx.Err() != nil {
 			return
 		}
 
-		l.r.count.redials.Add(1)
+		l.replica.count.redials.Add(1)
 		level := hclog.Info // brief outages are normal while a peer starts or restarts
 		switch {
 		case time.Since(warnedAt) < warnInterval:
 			level = hclog.Debug
-		case l.downtime() > l.r.IdleTimeout:
+		case l.downtime() > l.replica.IdleTimeout:
 			level, warnedAt = hclog.Warn, time.Now()
 		}
-		l.r.log.Log(level, "content connection failed, will reconnect", "peer", l.id, "error", err, "in", backoff)
+		l.replica.log.Log(level, "content connection failed, will reconnect", "peer", l.id, "error", err, "in", backoff)
 
 		// Add jitter so that members don't redial in lockstep.
 		await.Sleep(l.ctx, backoff/2+rand.N(backoff/2+1))
-		backoff = min(2*backoff, l.r.MaxBackoff)
+		backoff = min(2*backoff, l.replica.MaxBackoff)
 	}
 }
 
@@ -142,14 +142,14 @@ func (l *link) run() {
 // protocol version and both member IDs. role is roleUpload or rolePull, and
 // tells the peer what the connection is for. dial fails if the address turns
 // out to belong to a different member.
-func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) {
+func (l *peerLink) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) {
 	l.mu.Lock()
 	addr := l.addr
 	l.mu.Unlock()
 
-	ctx, cancel := context.WithTimeout(ctx, l.r.IdleTimeout)
+	ctx, cancel := context.WithTimeout(ctx, l.replica.IdleTimeout)
 	defer cancel()
-	raw, err := l.r.Dial(ctx, addr)
+	raw, err := l.replica.Dial(ctx, addr)
 	if err != nil {
 		return nil, nil, fmt.Errorf("dial %s: %w", addr, err)
 	}
@@ -157,13 +157,13 @@ func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) 
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
 	defer stop()
 
-	conn := &idleTimeoutConn{Conn: raw, readTimeout: l.r.IdleTimeout, writeTimeout: l.r.IdleTimeout}
+	conn := &idleTimeoutConn{Conn: raw, readTimeout: l.replica.IdleTimeout, writeTimeout: l.replica.IdleTimeout}
 	maxFrameSize := 4 << 10 // the peer only sends small responses and pings on an upload connection
 	if role == rolePull {
 		maxFrameSize = maxFrame
 	}
 	dec := newDecoder(conn, maxFrameSize)
-	h := hello{version: version, role: role, from: l.r.Self, to: l.id}
+	h := hello{version: version, role: role, from: l.replica.Self, to: l.id}
 	if _, err = conn.Write(h.frame().append(nil)); err == nil {
 		h, err = dec.readHello()
 	}
@@ -172,9 +172,9 @@ func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) 
 	case err != nil:
 	case h.version != version:
 		err = fmt.Errorf("%w: peer has version %d, this member has %d", ErrProtocol, h.version, version)
-	case h.from != l.id || h.to != l.r.Self || h.role != role:
+	case h.from != l.id || h.to != l.replica.Self || h.role != role:
 		err = fmt.Errorf("%w: found member %s at %s, expected %s", ErrProtocol, h.from, addr, l.id)
-	case !l.r.matchesCertificate(raw, l.id):
+	case !l.replica.matchesCertificate(raw, l.id):
 		err = fmt.Errorf("%w: the certificate at %s does not belong to member %s", ErrProtocol, addr, l.id)
 	case !stop(): // too late to cancel the AfterFunc, which is closing the connection
 		err = ctx.Err()

@@ -17,12 +17,13 @@ import (
 // has been given every frame and hasn't responded. Once it's dropped it gets no
 // more frames, although Close can resend it the entire content.
 
-// offer queues the encoded frame b for every streaming peer. If a peer's send
-// queue is full:
+// offerToPeers queues the encoded frame b for every streaming peer. If a peer's
+// send queue is full:
 //
 //   - We wait if the upload needs that peer. It doesn't if this member and the
 //     voters that are keeping up (their queues are at most half full) are
-//     enough to satisfy Config.MinHolders and Config.Acceptable.
+//     enough to satisfy both Config.MinHolders and Config.Acceptable, which
+//     checks requirements other than their number.
 //   - Otherwise, we wait for what's left of the upload's grace period and then
 //     drop the peer. Without a grace period, the slower of two similar peers
 //     would be dropped from every large upload.
@@ -31,12 +32,13 @@ import (
 //
 // If too few voters are streaming but enough are connected, the upload
 // continues, since Close can resend the content to them. If too few are
-// connected, offer waits for them to reconnect, unless Close is the caller.
-// Close does its own waiting afterwards.
+// connected, offerToPeers waits for them to reconnect, unless Close is the
+// caller. Close does its own waiting afterwards.
 //
-// offer returns a *NoMajority if it waits longer than Limits.WriteTimeout, too
-// many voters reject the upload, ctx is done or the Replica is closed.
-func (u *Upload) offer(ctx context.Context, b *buffer) error {
+// offerToPeers returns a *NoMajority if it waits longer than
+// Limits.WriteTimeout, too many voters reject the upload, ctx is done or the
+// Replica is closed.
+func (u *Upload) offerToPeers(ctx context.Context, b *buffer) error {
 	for _, t := range u.targets {
 		t.hasFrame = false
 	}
@@ -63,6 +65,7 @@ func (u *Upload) offer(ctx context.Context, b *buffer) error {
 		}
 
 		select {
+		// A peer or the local disk has made progress.
 		case <-u.wake:
 		case <-time.After(wait):
 		case <-ctx.Done():
@@ -77,7 +80,7 @@ func (u *Upload) offer(ctx context.Context, b *buffer) error {
 	return nil
 }
 
-// nextStep tells offer what to do after an attempt to queue a frame.
+// nextStep tells offerToPeers what to do after an attempt to queue a frame.
 type nextStep byte
 
 const (
@@ -91,9 +94,9 @@ const (
 // queueForAll tries to queue b for each streaming peer that doesn't have it
 // yet, and returns what the upload should do next. It doesn't block.
 func (u *Upload) queueForAll(b *buffer) nextStep {
-	voters := 1     // including this member
-	reachable := 1  // voters that have the frame or could take a resend, including this member
-	fullQueues := 0 // streaming peers whose queue is too full for the frame
+	voters := 1    // including this member
+	reachable := 1 // voters that have the frame or could take a resend, including this member
+	fullQueues := 0
 	rejections := 0 // voters that will never store the content
 	keepingUp := append(make([]mail.MemberID, 0, 8), u.r.Self)
 
@@ -114,7 +117,7 @@ func (u *Upload) queueForAll(b *buffer) nextStep {
 			}
 		case state == rejected:
 			rejections++
-		case t.link.session() != nil: // not streaming, but connected, so Close could send it the content
+		case t.link.currentSession() != nil: // not streaming, but connected, so Close could send it the content
 			reachable++
 		}
 	}
@@ -147,7 +150,9 @@ func (u *Upload) dropSlowPeers() nextStep {
 			continue
 		}
 		exhausted := u.graceUsed >= u.r.GracePeriod
-		if !t.sess.updateSlow(exhausted) {
+		// markOrCheckSlow marks the peer as slow if exhausted is set, and reports
+		// whether any upload has marked it.
+		if !t.sess.markOrCheckSlow(exhausted) {
 			next = waitSlowPeer
 			continue
 		}

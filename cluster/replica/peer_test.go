@@ -173,7 +173,7 @@ func TestPeerWithHangingDiskIsDisconnected(t *testing.T) {
 
 func TestSlowPeerHasNoGraceUntilItsQueueIsHalfEmpty(t *testing.T) {
 	r := &Replica{Config: Config{Limits: Limits{MaxQueueBytes: 4 * smallSize, MaxUploadQueueBytes: 1 << 30}}}
-	s := &session{link: &link{r: r}, queued: make(chan struct{}, 1)}
+	s := &session{link: &peerLink{replica: r}, queued: make(chan struct{}, 1)}
 	to := &target{wake: make(chan struct{}, 1)}
 	b := newSmallBuffer()
 	for range 4 {
@@ -184,17 +184,17 @@ func TestSlowPeerHasNoGraceUntilItsQueueIsHalfEmpty(t *testing.T) {
 	if s.queueData(to, b) != queueFull {
 		t.Fatal("the queue has no limit")
 	}
-	if s.updateSlow(false) {
+	if s.markOrCheckSlow(false) {
 		t.Fatal("the peer has no grace before an upload has used it up")
 	}
-	if !s.updateSlow(true) {
+	if !s.markOrCheckSlow(true) {
 		t.Fatal("the peer has grace after an upload has used it up")
 	}
 	items := s.takeQueue(nil)
 	for i, want := range []bool{true, false, false, false} {
 		s.releaseFrames(items[i : i+1])
-		if s.updateSlow(false) != want {
-			t.Errorf("%d of 4 frames written: updateSlow returned %v", i+1, !want)
+		if s.markOrCheckSlow(false) != want {
+			t.Errorf("%d of 4 frames written: markOrCheckSlow returned %v", i+1, !want)
 		}
 	}
 	select {

@@ -32,9 +32,11 @@ type sharedPull struct {
 }
 
 // Pull fetches content from any peer that has it, verifies it against want's
-// size and checksum, and returns once it's synced to the local disk. If
-// want.NotAfter is zero, the peer's value is used. Concurrent calls for the
-// same content share one transfer.
+// size and checksum, and returns once it's synced to the local disk. Concurrent
+// calls for the same content share one transfer.
+//
+// want.NotAfter is stored with the content, and says when it may be deleted if
+// no message refers to it. If it's zero, the peer's value is used.
 //
 // The error wraps ErrNotFound only if every peer reported that it doesn't have
 // the content.
@@ -75,7 +77,6 @@ func (r *Replica) Pull(ctx context.Context, want mail.Content) error {
 	return fmt.Errorf("pull content %s: %w", want.ID, context.Cause(ctx))
 }
 
-// runPull performs the transfer for p and reports the result to its waiters.
 func (r *Replica) runPull(ctx context.Context, p *sharedPull, want mail.Content) {
 	defer p.cancel()
 	r.count.pulls.Add(1)
@@ -152,9 +153,9 @@ func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink,
 	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
 	slices.SortStableFunc(peers, func(a, b Peer) int { return cmp.Compare(a.Rank, b.Rank) })
 
-	var connected, others []*link
+	var connected, others []*peerLink
 	for _, p := range peers {
-		if l := r.linkTo(p); l.session() != nil {
+		if l := r.linkTo(p); l.currentSession() != nil {
 			connected = append(connected, l)
 		} else {
 			others = append(others, l)
@@ -203,16 +204,16 @@ type pullConn struct {
 // connection first.
 const pullIdleFactor = 6
 
-// fetchContent pulls content from this peer. If a pooled connection turns out
-// to be dead, it retries on another connection.
-func (l *link) fetchContent(ctx context.Context, want *mail.Content) (Sink, error) {
+// fetchContent pulls content from l's peer. If a pooled connection turns out to
+// be dead, it retries on another connection.
+func (l *peerLink) fetchContent(ctx context.Context, want *mail.Content) (Sink, error) {
 	for {
 		c, isNew, err := l.openPullConn(ctx)
 		if err != nil {
 			return nil, err
 		}
 		stop := context.AfterFunc(ctx, func() { c.conn.Close() })
-		sink, state, err := l.r.receiveContent(c, want)
+		sink, state, err := l.replica.receiveContent(c, want)
 		// stop returns false if ctx was done in time to close the connection.
 		if stop() && state == connReusable {
 			l.putIdleConn(c)
@@ -228,7 +229,7 @@ func (l *link) fetchContent(ctx context.Context, want *mail.Content) (Sink, erro
 
 // openPullConn takes a connection from the idle pool, or dials one if the pool
 // is empty.
-func (l *link) openPullConn(ctx context.Context) (c pullConn, isNew bool, err error) {
+func (l *peerLink) openPullConn(ctx context.Context) (c pullConn, isNew bool, err error) {
 	l.mu.Lock()
 	if n := len(l.idlePullConns); n > 0 {
 		c = l.idlePullConns[n-1]
@@ -241,7 +242,7 @@ func (l *link) openPullConn(ctx context.Context) (c pullConn, isNew bool, err er
 	return c, true, err
 }
 
-func (l *link) putIdleConn(c pullConn) {
+func (l *peerLink) putIdleConn(c pullConn) {
 	c.idleSince = time.Now()
 	l.mu.Lock()
 	l.idlePullConns = append(l.idlePullConns, c)
@@ -255,11 +256,11 @@ func (l *link) putIdleConn(c pullConn) {
 // closeIdleConns closes pull connections that have been idle for too long, or
 // all idle ones if the link has stopped. Closing can block on the network, so
 // it's done without holding l.mu.
-func (l *link) closeIdleConns() {
+func (l *peerLink) closeIdleConns() {
 	var expired []pullConn
 	l.mu.Lock()
 	l.idlePullConns = slices.DeleteFunc(l.idlePullConns, func(c pullConn) bool {
-		isExpired := l.ctx.Err() != nil || time.Since(c.idleSince) > pullIdleFactor*l.r.IdleTimeout
+		isExpired := l.ctx.Err() != nil || time.Since(c.idleSince) > pullIdleFactor*l.replica.IdleTimeout
 		if isExpired {
 			expired = append(expired, c)
 		}
@@ -360,7 +361,6 @@ func verifyContent(sink Sink, last frame, want *mail.Content) error {
 	return nil
 }
 
-// pullError converts the reason code in a peer's NACK to an error.
 func pullError(reason byte) error {
 	switch reason {
 	case reasonNotFound:

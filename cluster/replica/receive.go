@@ -51,7 +51,7 @@ func (r *Replica) startConn(c net.Conn) {
 		c.Close()
 		return
 	}
-	started := r.startTask(func() {
+	started := r.tryStartTask(func() {
 		defer r.connSlots.Release(1)
 		stop := context.AfterFunc(r.ctx, func() { c.Close() })
 		defer stop()

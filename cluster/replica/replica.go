@@ -24,7 +24,8 @@ type Peer struct {
 	// Voter is set if the peer votes in Raft elections. Only voters count
 	// toward Config.MinHolders.
 	Voter bool
-	// Rank says whether the peer is in our shard, in another shard or a witness.
+	// Rank says whether the peer is in our shard, in another shard or a witness
+	// (a voter that belongs to no shard).
 	Rank Rank
 }
 
@@ -38,13 +39,16 @@ type Config struct {
 	Logger hclog.Logger
 
 	// PeerOf identifies the member at the other end of a connection from its
-	// certificate. If PeerOf is nil, the ID in the peer's hello is trusted.
+	// certificate. If PeerOf is nil, we trust the ID that the peer sends in its
+	// first frame.
 	PeerOf func(net.Conn) (mail.MemberID, bool)
 
 	// MinHolders returns how many voters, including this member, must have the
 	// content for an upload to succeed. This is normally a majority of the
-	// shard and at least two, but can be lower if the administrator has turned
-	// off redundancy.
+	// shard and at least two, but is 1 if the administrator has turned off
+	// shadow-redundancy-enabled or reject-message-on-shadow-failure. Its
+	// argument is the number of voters in the whole cluster, including
+	// witnesses, and is ignored outside of tests.
 	MinHolders func(voters int) int
 
 	// Acceptable reports whether the holders meet any requirements beyond their
@@ -84,11 +88,11 @@ type Limits struct {
 	StragglerWait       time.Duration
 	MaxQueueBytes       int64         // size of each peer's send queue
 	MaxUploadQueueBytes int64         // how much of that queue any one upload may use
-	GracePeriod         time.Duration // total time an upload waits for peers it doesn't need
+	GracePeriod         time.Duration // total time an upload waits for queue space on peers it doesn't need
 	WriteTimeout        time.Duration // how long Upload.Write waits for a majority to take each frame
 	IdleTimeout         time.Duration // a connection fails if the peer doesn't send or accept data for this long
 	MaxOpenUploads      int           // open incoming uploads; at most half on one connection
-	MaxPulls            int           // concurrent outgoing pulls
+	MaxPulls            int           // concurrent pulls of content from peers
 	MaxConns            int64         // incoming connections
 	MaxInFlight         int           // outgoing uploads awaiting a response, per peer
 	MaxCommits          int           // incoming uploads waiting for a disk sync, per connection
@@ -129,12 +133,13 @@ type Replica struct {
 	wg    sync.WaitGroup
 	count counters
 
-	connSlots       *semaphore.Weighted // limits incoming connections
-	pullSlots       chan struct{}       // semaphore for running pulls
-	incomingUploads atomic.Int64        // uploads from peers that are being received or committed
+	connSlots       *semaphore.Weighted
+	pullSlots       chan struct{}
+	incomingUploads atomic.Int64 // uploads from peers that are being received or committed
 
-	mu     sync.Mutex // also held while canceling ctx, so that nothing is added to wg after Close
-	links  map[mail.MemberID]*link
+	mu sync.Mutex // also held while canceling ctx, so that nothing is added to wg after Close
+	// links holds our outgoing connections to each peer.
+	links  map[mail.MemberID]*peerLink
 	claims map[mail.ContentID]chan struct{} // content that's being written; see claimContent
 	pulls  map[mail.ContentID]*sharedPull
 }
@@ -145,7 +150,7 @@ func New(c Config) *Replica {
 	r := &Replica{
 		Config:    c,
 		log:       c.Logger,
-		links:     map[mail.MemberID]*link{},
+		links:     map[mail.MemberID]*peerLink{},
 		claims:    map[mail.ContentID]chan struct{}{},
 		pulls:     map[mail.ContentID]*sharedPull{},
 		connSlots: semaphore.NewWeighted(c.MaxConns),
@@ -153,7 +158,7 @@ func New(c Config) *Replica {
 	}
 	r.ctx, r.stop = context.WithCancelCause(context.Background())
 	r.updateLinks(r.Peers())
-	r.startTask(r.maintainLinks)
+	r.tryStartTask(r.maintainLinks)
 	return r
 }
 
@@ -178,7 +183,9 @@ func (r *Replica) PeersOutOfSpace() bool {
 			continue
 		}
 		voters++
-		switch s := r.linkTo(p).session(); {
+		switch s := r.linkTo(p).currentSession(); {
+		// A peer is only writable while we have a session, the connection that
+		// carries uploads.
 		case s == nil:
 		case s.peerDiskFull.Load():
 			isAnyFull = true
@@ -189,9 +196,9 @@ func (r *Replica) PeersOutOfSpace() bool {
 	return isAnyFull && (len(writable) < r.MinHolders(voters) || !r.Acceptable(writable))
 }
 
-// startTask runs f in a goroutine that Close will wait for. If the Replica is
+// tryStartTask runs f in a goroutine that Close will wait for. If the Replica is
 // already closed, it returns false without running f.
-func (r *Replica) startTask(f func()) bool {
+func (r *Replica) tryStartTask(f func()) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ctx.Err() != nil {
@@ -202,7 +209,8 @@ func (r *Replica) startTask(f func()) bool {
 }
 
 // maintainLinks polls the membership every second, so that a new member is
-// connected before an upload needs it. It also closes expired pull connections.
+// connected before an upload needs it. It also closes pull connections that
+// have been idle for too long.
 func (r *Replica) maintainLinks() {
 	for await.Sleep(r.ctx, time.Second) {
 		for _, l := range r.updateLinks(r.Peers()) {
@@ -213,10 +221,10 @@ func (r *Replica) maintainLinks() {
 
 // updateLinks starts links to new peers, stops links to removed peers, and
 // returns the links that remain.
-func (r *Replica) updateLinks(peers []Peer) []*link {
+func (r *Replica) updateLinks(peers []Peer) []*peerLink {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	links := make([]*link, 0, len(peers))
+	links := make([]*peerLink, 0, len(peers))
 	for _, p := range peers {
 		links = append(links, r.linkToLocked(p))
 	}
@@ -230,13 +238,13 @@ func (r *Replica) updateLinks(peers []Peer) []*link {
 }
 
 // linkTo returns the link to p, starting one if necessary.
-func (r *Replica) linkTo(p Peer) *link {
+func (r *Replica) linkTo(p Peer) *peerLink {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.linkToLocked(p)
 }
 
-func (r *Replica) linkToLocked(p Peer) *link {
+func (r *Replica) linkToLocked(p Peer) *peerLink {
 	l := r.links[p.ID]
 	if l == nil {
 		l = newLink(r, p)

@@ -49,7 +49,8 @@ func (rs *resender) start(ctx context.Context, u *Upload) {
 	for i, t := range u.targets {
 		isWanted := t.peer.Voter && t.state == dropped || slices.Contains(standIns, t)
 		if isWanted && !rs.running[i] {
-			rs.running[i] = u.r.startTask(func() { rs.run(i) })
+			// tryStartTask returns false if the Replica is closed.
+			rs.running[i] = u.r.tryStartTask(func() { rs.run(i) })
 		}
 	}
 }
@@ -65,14 +66,13 @@ func (rs *resender) stopAll() {
 func (rs *resender) run(i int) {
 	ctx, cancel := context.WithCancel(rs.ctx)
 	defer cancel()
-	// Also give up if the Replica is closed.
 	defer context.AfterFunc(rs.u.r.ctx, cancel)()
 	if err := rs.u.resend(ctx, i); err != nil {
 		rs.u.r.log.Debug("cannot resend content", "content", rs.u.id, "error", err)
 		if errors.Is(err, ErrDamaged) {
 			rs.u.r.OnCorruption(rs.u.id, err)
 		}
-		await.Sleep(ctx, 100*time.Millisecond) // the peer is probably still busy with the previous attempt
+		await.Sleep(ctx, 100*time.Millisecond) // don't retry this error in a tight loop
 	}
 	rs.u.mu.Lock()
 	delete(rs.running, i)
@@ -122,7 +122,7 @@ func (u *Upload) resend(ctx context.Context, i int) error {
 // frames, as fast as the peer accepts them. It stops early and returns nil if t
 // is no longer streaming, because the peer has responded or disconnected.
 func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error {
-	t.sess.sendControl(frame{kind: kindBegin, id: u.id})
+	t.sess.queueControlFrame(frame{kind: kindBegin, id: u.id})
 	for u.stateOf(t) == streaming {
 		b := newLargeBuffer()
 		n, err := b.readFrom(src)
@@ -136,9 +136,11 @@ func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error
 		b.release()
 
 		switch {
+		// Like io.ReadFull, readFrom returns ErrUnexpectedEOF if the end of the
+		// content only partly fills the buffer.
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 			c := u.content
-			t.sess.sendControl(frame{kind: kindEnd, id: u.id, size: c.Size, sum: c.Sum, notAfter: c.NotAfter})
+			t.sess.queueControlFrame(frame{kind: kindEnd, id: u.id, size: c.Size, sum: c.Sum, notAfter: c.NotAfter})
 			return nil
 		case err != nil:
 			return fmt.Errorf("read local content: %w", err)
@@ -147,8 +149,9 @@ func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error
 	return nil
 }
 
-// waitAndQueue blocks until there's space in the send queue, then queues b. If
-// t stops streaming first, it returns nil without queueing anything.
+// waitAndQueue blocks until there's space in the send queue, then queues b. The
+// queue takes its own reference, so the caller must still release b. If t stops
+// streaming first, waitAndQueue returns nil without queueing anything.
 func (u *Upload) waitAndQueue(ctx context.Context, t *target, b *buffer) error {
 	for u.stateOf(t) == streaming {
 		switch t.sess.queueData(t, b) {
@@ -157,6 +160,8 @@ func (u *Upload) waitAndQueue(ctx context.Context, t *target, b *buffer) error {
 		case sessionDead:
 			return errNotConnected
 		}
+		// The queue is full. The session wakes t after its next write, or when
+		// the peer responds or disconnects.
 		select {
 		case <-t.wake:
 		case <-ctx.Done():

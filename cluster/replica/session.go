@@ -13,7 +13,8 @@ import (
 )
 
 // session multiplexes all uploads to one peer over a single connection. It
-// lasts only as long as that connection; reconnecting creates a new session.
+// lasts only as long as that connection. Its link, which manages all
+// connections to the peer, then redials and creates a new session.
 //
 // Uploads add frames to a send queue, which a writer goroutine drains, so a
 // slow peer never blocks an upload in a network write. The queue is limited
@@ -22,7 +23,7 @@ import (
 // uploads, each of which is represented here by a target, the upload's state
 // for this peer.
 type session struct {
-	link         *link
+	link         *peerLink
 	conn         net.Conn
 	dec          *decoder
 	queued       chan struct{} // signaled when a frame is queued
@@ -34,7 +35,7 @@ type session struct {
 	queue           []queuedFrame
 	queuedBytes     int64                      // memory used by frames that are queued or being written
 	pending         map[mail.ContentID]*target // uploads awaiting the peer's response
-	peerIsSlow      bool                       // an upload ran out of time waiting for this peer; see updateSlow
+	peerIsSlow      bool                       // an upload ran out of time waiting for this peer; see markOrCheckSlow
 	waitingForSpace []*target                  // targets to wake after the next write frees up queue space
 }
 
@@ -56,7 +57,7 @@ const (
 	sessionDead
 )
 
-func newSession(l *link, conn net.Conn, dec *decoder) *session {
+func newSession(l *peerLink, conn net.Conn, dec *decoder) *session {
 	return &session{
 		link:    l,
 		conn:    conn,
@@ -113,7 +114,7 @@ func (s *session) end(err error) {
 func (s *session) join(t *target) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.err != nil || len(s.pending) >= s.link.r.MaxInFlight {
+	if s.err != nil || len(s.pending) >= s.link.replica.MaxInFlight {
 		return false
 	}
 	s.pending[t.upload.id] = t
@@ -140,7 +141,7 @@ func (s *session) queueData(t *target, b *buffer) queueResult {
 	if s.err != nil {
 		return sessionDead
 	}
-	r := s.link.r
+	r := s.link.replica
 	size := b.memorySize()
 	peerFull := s.queuedBytes > 0 && s.queuedBytes+size > r.MaxQueueBytes
 	uploadFull := t.queuedBytes > 0 && t.queuedBytes+size > r.MaxUploadQueueBytes
@@ -153,9 +154,9 @@ func (s *session) queueData(t *target, b *buffer) queueResult {
 	return frameQueued
 }
 
-// queueControl queues a control frame, retaining b. Control frames are small,
+// queueControlBuffer queues a control frame, retaining b. Control frames are small,
 // so they bypass the queue limits.
-func (s *session) queueControl(b *buffer) {
+func (s *session) queueControlBuffer(b *buffer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.err == nil {
@@ -163,10 +164,10 @@ func (s *session) queueControl(b *buffer) {
 	}
 }
 
-// sendControl encodes a frame that has no payload and queues it for this peer only.
-func (s *session) sendControl(f frame) {
+// queueControlFrame encodes a frame that has no payload and queues it for this peer only.
+func (s *session) queueControlFrame(f frame) {
 	b := newControlBuffer(f)
-	s.queueControl(b)
+	s.queueControlBuffer(b)
 	b.release()
 }
 
@@ -185,7 +186,7 @@ func (s *session) enqueue(it queuedFrame) {
 func (s *session) isKeepingUp(t *target) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	hasSpace := t.queuedBytes <= s.link.r.MaxUploadQueueBytes/2 && s.queuedBytes <= s.link.r.MaxQueueBytes/2
+	hasSpace := t.queuedBytes <= s.link.replica.MaxUploadQueueBytes/2 && s.queuedBytes <= s.link.replica.MaxQueueBytes/2
 	if s.err == nil && hasSpace {
 		return true
 	}
@@ -202,14 +203,14 @@ func (s *session) wakeAfterWrite(t *target) {
 	}
 }
 
-// updateSlow marks the peer as slow if graceExhausted is set, and reports
+// markOrCheckSlow marks the peer as slow if graceExhausted is set, and reports
 // whether it's now marked as slow.
 //
 // An upload only waits for a peer it doesn't need for a short grace period, and
 // sets graceExhausted once that has run out. From then until the queue is half
 // empty, other uploads that don't need the peer drop it without waiting.
 // Otherwise a frozen peer would delay every message by a full grace period.
-func (s *session) updateSlow(graceExhausted bool) bool {
+func (s *session) markOrCheckSlow(graceExhausted bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.peerIsSlow = s.peerIsSlow || graceExhausted
@@ -239,7 +240,7 @@ func (s *session) releaseFrames(items []queuedFrame) {
 		}
 		it.b.release()
 	}
-	if s.queuedBytes <= s.link.r.MaxQueueBytes/2 {
+	if s.queuedBytes <= s.link.replica.MaxQueueBytes/2 {
 		s.peerIsSlow = false
 	}
 	for _, t := range s.waitingForSpace {
@@ -253,7 +254,7 @@ func (s *session) releaseFrames(items []queuedFrame) {
 // writeFrames drains the send queue until the session ends. It sends periodic
 // pings while the queue is empty.
 func (s *session) writeFrames() error {
-	ping := time.NewTicker(s.link.r.IdleTimeout / 5)
+	ping := time.NewTicker(s.link.replica.IdleTimeout / 5)
 	defer ping.Stop()
 
 	w := batchWriter{s: s, buf: make([]byte, 0, largeSize)}
@@ -269,6 +270,7 @@ func (s *session) writeFrames() error {
 
 		select {
 		case <-s.queued:
+		// s.err never changes once done is closed, so it can be read without the lock.
 		case <-s.done:
 			return s.err
 		case <-ping.C:
@@ -294,7 +296,8 @@ type batchWriter struct {
 
 // writeBatch writes the frames in order. It releases them as it goes, so that
 // blocked uploads can continue without waiting for the whole batch. If a write
-// fails, it releases the rest.
+// fails, it releases the remaining buffers without updating queuedBytes, since
+// the session is about to end.
 func (w *batchWriter) writeBatch(batch []queuedFrame) error {
 	released := 0 // frames released so far
 	defer func() {
@@ -347,7 +350,7 @@ func (w *batchWriter) write(b []byte) error {
 	if len(b) == 0 {
 		return nil
 	}
-	if err := w.s.link.r.writeCounted(w.s.conn, b); err != nil {
+	if err := w.s.link.replica.writeCounted(w.s.conn, b); err != nil {
 		return fmt.Errorf("write to peer: %w", err)
 	}
 	return nil
@@ -362,6 +365,7 @@ func (s *session) readResponses() error {
 			return fmt.Errorf("read from peer: %w", err)
 		}
 		switch f.kind {
+		// The peer sends FULL instead of PING for as long as its disk is full.
 		case kindPing, kindFull:
 			s.peerDiskFull.Store(f.kind == kindFull)
 		case kindAck, kindNack:

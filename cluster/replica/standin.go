@@ -31,10 +31,12 @@ const (
 	Witness // belongs to no shard; the last resort, since its disk is small and its link may be slow
 )
 
-// chooseStandIns returns the spare targets that the upload must add to satisfy
-// Config.NeedsNoStandIn. If no choice would satisfy it, chooseStandIns returns
-// all the candidates. Repeated calls give the same result until a connection or
-// a target changes state. u.mu must be held.
+// chooseStandIns returns the spare targets that the upload must add.
+// Config.NeedsNoStandIn decides whether a set of voters is sufficient. Normally
+// there must be enough of them, and one must be able to take over the message
+// if this member fails. If no choice is sufficient, chooseStandIns returns all
+// the candidates. Repeated calls give the same result until a connection or a
+// target changes state. u.mu must be held.
 func (u *Upload) chooseStandIns() (chosen []*target) {
 	if !slices.ContainsFunc(u.targets, (*target).isSpare) {
 		return nil
@@ -82,7 +84,7 @@ func (u *Upload) markOverdue() {
 // byte, which is random. u.mu must be held.
 func (u *Upload) standInCandidates() (candidates []*target) {
 	for _, t := range u.targets {
-		if t.isSpare() && t.peer.Voter && t.link.session() != nil {
+		if t.isSpare() && t.peer.Voter && t.link.currentSession() != nil {
 			candidates = append(candidates, t)
 		}
 	}

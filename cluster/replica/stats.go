@@ -54,7 +54,7 @@ func (r *Replica) Stats() Stats {
 	defer r.mu.Unlock()
 	for id, l := range r.links {
 		p := PeerStats{ID: id, Downtime: l.downtime()}
-		if sess := l.session(); sess != nil {
+		if sess := l.currentSession(); sess != nil {
 			p.Connected = true
 			sess.mu.Lock()
 			p.QueuedBytes = sess.queuedBytes

@@ -51,11 +51,14 @@ type Upload struct {
 type target struct {
 	upload *Upload
 	peer   Peer
-	link   *link
-	sess   *session      // connection that carries this upload; nil before the first frame, or if the peer wasn't connected
-	wake   chan struct{} // signaled when the target's state or queue changes
+	// link manages the connections to the peer, and outlives any one session.
+	link *peerLink
+	sess *session // connection that carries this upload; nil before the first frame, or if the peer wasn't connected
+	// wake is signaled when the target's state or queue changes. It's the same
+	// as upload.wake, except in a target created by Upload.resend.
+	wake chan struct{}
 
-	hasFrame          bool        // the frame that offer is currently sending has been queued for this peer
+	hasFrame          bool        // the frame that Upload.offerToPeers is currently sending has been queued for this peer
 	skipData          atomic.Bool // tells the session to discard any data that's still queued
 	queuedBytes       int64       // bytes in the session's send queue; guarded by sess.mu
 	isWaitingForSpace bool        // listed in sess.waitingForSpace; guarded by sess.mu
@@ -71,7 +74,7 @@ type targetState byte
 const (
 	streaming targetState = iota // every frame so far has been queued, and the peer hasn't responded
 	confirmed                    // the peer has synced the content, with the right size and checksum
-	dropped                      // the peer missed some data, but the content can be resent
+	dropped                      // the peer missed some data, but Close can resend the content from the local disk
 	rejected                     // the peer rejected the content, and retrying wouldn't help
 	spare                        // the peer is outside the shard and hasn't been chosen as a stand-in
 )
@@ -119,9 +122,11 @@ func (r *Replica) createLocal(id mail.ContentID) (Sink, error) {
 }
 
 // addTargets creates a target for each peer. Those in the shard start out as
-// streaming, the zero state, and the rest as spare.
+// streaming, the zero state, and the rest as spare. A spare's err is a
+// placeholder, whether or not the peer is connected. It's only reported if the
+// upload fails without using that peer.
 func (u *Upload) addTargets(peers []Peer) {
-	all := make([]target, len(peers)) // allocate all targets at once
+	all := make([]target, len(peers))
 	for i, p := range peers {
 		t := &all[i]
 		*t = target{upload: u, peer: p, link: u.r.linkTo(p), wake: u.wake}
@@ -203,8 +208,9 @@ func (u *Upload) discard() {
 	}
 }
 
-// sendBuffer writes the buffered data to the local disk and offers it to the
-// peers as a DATA frame, preceded by BEGIN if it's the first.
+// sendBuffer writes the buffered data to the local disk and queues it for the
+// peers as a DATA frame, preceded by BEGIN if it's the first. If a peer's queue
+// is full, offerToPeers either waits or drops the peer.
 func (u *Upload) sendBuffer(ctx context.Context) error {
 	b := u.buf
 	u.buf = nil
@@ -215,10 +221,10 @@ func (u *Upload) sendBuffer(ctx context.Context) error {
 	if !u.sentBegin {
 		u.sentBegin = true
 		u.joinSessions()
-		u.sendControl(frame{kind: kindBegin, id: u.id})
+		u.broadcastControl(frame{kind: kindBegin, id: u.id})
 	}
 	b.seal(frame{kind: kindData, id: u.id})
-	return u.offer(ctx, b)
+	return u.offerToPeers(ctx, b)
 }
 
 // joinSessions binds each peer in the shard, and any required stand-ins, to its
@@ -243,20 +249,20 @@ func (u *Upload) joinSessions() {
 }
 
 func (u *Upload) joinSession(t *target) {
-	t.sess = t.link.session()
+	t.sess = t.link.currentSession()
 	if t.sess == nil || !t.sess.join(t) {
 		u.dropTarget(t, errNotConnected)
 	}
 }
 
-// sendControl queues f, a frame without a payload, for every peer that's still
-// streaming.
-func (u *Upload) sendControl(f frame) {
+// broadcastControl queues f, a frame without a payload, for every peer that's
+// still streaming.
+func (u *Upload) broadcastControl(f frame) {
 	b := newControlBuffer(f)
 	defer b.release()
 	for _, t := range u.targets {
 		if u.stateOf(t) == streaming {
-			t.sess.queueControl(b)
+			t.sess.queueControlBuffer(b)
 		}
 	}
 }
@@ -283,7 +289,7 @@ func (u *Upload) dropTarget(t *target, reason error) {
 	t.skipData.Store(true)
 	if t.sess != nil {
 		t.sess.leave(t)
-		t.sess.sendControl(frame{kind: kindAbort, id: u.id})
+		t.sess.queueControlFrame(frame{kind: kindAbort, id: u.id})
 	}
 }
 

@@ -212,8 +212,8 @@ func (a arity) check(c *cli.Context) error {
 	return nil
 }
 
-// guard wraps action so that it runs only if the arguments satisfy a.
-func (a arity) guard(action cli.ActionFunc) cli.ActionFunc {
+// checkBefore wraps action so that it runs only if the arguments satisfy a.
+func (a arity) checkBefore(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		if err := a.check(c); err != nil {
 			return err
@@ -223,7 +223,7 @@ func (a arity) guard(action cli.ActionFunc) cli.ActionFunc {
 }
 
 // sessionAction returns an action that checks the arguments and calls run. The
-// session has no API client; use [memberAction] if you need one.
+// session has no API client; use [connectedAction] if you need one.
 func sessionAction(arguments arity, run func(*session) error) cli.ActionFunc {
-	return arguments.guard(func(c *cli.Context) error { return run(newSession(c, nil)) })
+	return arguments.checkBefore(func(c *cli.Context) error { return run(newSession(c, nil)) })
 }

@@ -13,7 +13,9 @@ import (
 
 // boundaryCommand returns the "boundary" commands, which manage the cluster
 // itself: its members, its certificates and remote CLI access. "Boundary" is
-// the Exchange Server term for the cluster.
+// the Exchange Server term for the cluster. In the help text, nowFlag's
+// argument follows "do not wait for", and confirmFlag's arguments fill in "NAME
+// of the ..., to accept that ...".
 func boundaryCommand() *cli.Command {
 	return newGroup("boundary", "manage cluster membership and remote access",
 		newQuery("members", "list cluster members", noArguments, listMembers),
@@ -27,19 +29,21 @@ func boundaryCommand() *cli.Command {
 				return s.sendChange(apiPath("tokens", s.argument, "revoke"), nil, &api.ChangeRequest{})
 			}),
 		boundaryJoinCommand(),
-		memberChange(ops.Drain, "stop accepting mail on a member and hand over its messages to the other members",
+		// memberChangeCommand copies the flags into an api.MemberRequest, which
+		// documents their effects.
+		memberChangeCommand(ops.Drain, "stop accepting mail on a member and hand over its messages to the other members",
 			nowFlag("two other members to be ready to accept mail")),
-		memberChange(ops.Undrain, "return a drained member to service and cancel any pending removal"),
-		memberChange(ops.Remove, "permanently remove a member, draining it first if it is running",
+		memberChangeCommand(ops.Undrain, "return a drained member to service and cancel any pending removal"),
+		memberChangeCommand(ops.Remove, "permanently remove a member, draining it first if it is running",
 			nowFlag("the drain or the message content comparison; the other members take over once the member's lease expires"),
 			boolFlag("compromised", "like --now, but also revoke all tokens and all clients with the client role; rotate the CA afterward"),
 			boolFlag("dead", "remove the member only if it is down"),
 			confirmFlag("member", "message content stored only on this member will be lost, or mail will be left on a single disk")),
-		memberChange(ops.Set, "give this member the new address of a member it cannot reach",
+		memberChangeCommand(ops.Set, "give this member the new address of a member it cannot reach",
 			requiredFlag("address", "the other member's new cluster address, as `HOST:PORT`")),
 		hide(newQuery("former", "list removed and replaced members", noArguments, listFormerMembers)),
 		hide(newChange("transfer-leader [NAME]", "transfer leadership to another member", optionalArgument, transferLeader)),
-		boundaryTurnCommand(),
+		boundaryAwaitTurnCommand(),
 		newChange("finish-upgrade",
 			"switch to the new data format now instead of after a week; you cannot downgrade afterward",
 			noArguments, sendEmptyRequest("/v1/upgrade/finish")),
@@ -146,6 +150,8 @@ func countTimes(n int) string {
 	return fmt.Sprintf("%d times", n)
 }
 
+// listMembers implements "boundary members". Administrators know a member's ID,
+// which identifies its data directory, as its "queue database ID".
 func listMembers(s *session) error {
 	var st api.Status // only the table needs this, for the "shard" and "behind" columns
 	if s.output == outputTable {

@@ -17,7 +17,7 @@ func boundaryCACommand() *cli.Command {
 	rotationStep := func(op ops.Op, usage string, flags ...cli.Flag) *cli.Command {
 		return newChange(string(op), usage,
 			noArguments, func(s *session) error {
-				return s.sendChange(apiPath("ca", string(op)), nil, &api.CARequest{Now: s.Bool("now")})
+				return s.sendChange(apiPath("ca", string(op)), nil /* query */, &api.CARequest{Now: s.Bool("now")})
 			},
 			flags...)
 	}
@@ -25,19 +25,21 @@ func boundaryCACommand() *cli.Command {
 		newQuery("show", "show the CA and its rotation status", noArguments, showCA),
 		rotationStep(ops.Rotate, "create a new CA; members renew their certificates once they all trust it"),
 		rotationStep(ops.Finish, "stop trusting the old CA once all members have renewed their certificates",
+			// The flag's help text is "do not wait for " followed by this phrase.
 			nowFlag("lagging members; they will have to rejoin")),
 	)
 }
 
-// showCA prints the current CA and each member's progress in a rotation. CAs
-// are identified by their pin, a hash of the public key.
+// showCA prints the current CA and each member's progress in a rotation: the
+// newest CA that it trusts, and the one that signed its certificate. CAs are
+// identified by their pin, a hash of the public key.
 func showCA(s *session) error {
 	ca, err := get[api.CAInfo](s, "/v1/ca", nil)
 	if err != nil {
 		return err
 	}
 
-	return printDocument(s, ca, ca.Pin, func(w screen) {
+	return printDocument(s, ca, ca.Pin /* id */, func(w screen) {
 		w.printf("signing CA: %s, valid until %s\n", ca.Pin, formatTime(ca.Expires))
 		switch r := ca.Rotation; {
 		case r == nil:

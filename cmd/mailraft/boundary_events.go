@@ -32,7 +32,7 @@ func listBoundaryEvents(s *session) error {
 // the local time zone. A table shows only the newest events unless q sets its
 // own limit.
 func printEvents(s *session, q url.Values) error {
-	s.limitTable(q)
+	s.setDefaultTableLimit(q)
 	return printList(s, "/v1/events", q, listing[api.BoundaryEvent]{
 		// The API returns the newest events first so that a limit drops the
 		// oldest. Sort them by Raft log index to print them in chronological

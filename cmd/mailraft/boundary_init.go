@@ -38,29 +38,32 @@ func initBoundary(base *session) error {
 	return s.inviteMembers(st)
 }
 
-// createBoundary creates a cluster with this host as its only member, after
-// completing its configuration file. If we're root and the host has a systemd
+// createBoundary completes this host's configuration file and creates a cluster
+// with the host as its only member. If we're root and the host has a systemd
 // unit for the member (s.useSystemd), it also starts the member and returns its
-// status.
+// status. In that case it can be rerun, and keeps the member that it created
+// before.
 func (s *setup) createBoundary(name string) (st api.Status, err error) {
 	parameters, err := parseSettings(s.Parameters)
 	if err != nil {
 		return st, err
 	}
-	if err := s.prepare(); err != nil {
+	if err := s.prepareConfig(); err != nil {
 		return st, err
 	}
 
-	// The member's files must belong to the owner of the data directory.
-	// createMember normally just calls the function below. If we're root and
-	// another user owns the directory, it runs "mailraft boundary" with args as
-	// that user instead. The empty string is that command's standard input.
+	// The member's files must belong to the owner of the data directory. If
+	// we're root and that's another user, as is usual under systemd,
+	// ensureMember runs "mailraft boundary" with args as that user, and hides
+	// its output if we're about to start the member ourselves. Otherwise it
+	// calls the function below. It does neither if an earlier run created the
+	// member.
 	args := []string{"init", "--name", name}
 	for _, setting := range s.Parameters {
 		args = append(args, "--set", setting)
 	}
 
-	err = s.createMember(args, "", func() error {
+	err = s.ensureMember(args, "" /* input */, func() error {
 		id, err := boundary.Init(s.cfg, name, parameters)
 		if err != nil {
 			return err
@@ -82,12 +85,14 @@ func (s *setup) createBoundary(name string) (st api.Status, err error) {
 // with the command to run there. st is the new member's status.
 func (s *setup) inviteMembers(st api.Status) error {
 	s.printMembership(st)
-	// If the command was rerun after enough members joined, no tokens are needed.
-	if len(st.Members) > 1 && statusCheck(st, api.CheckVoters).OK {
+	// If this is a rerun and at least min-voters members have joined, no tokens
+	// are needed. A lone member always gets tokens, even if min-voters is 1.
+	if len(st.Members) > 1 && statusCheck(st, api.CheckMinVoters).OK {
 		s.printNextStep(st, s.cfg.Cluster.Advertise)
 		return nil
 	}
 
+	// A token works once unless Uses is set.
 	invitations := []invitation{{hosts: "the other two hosts", req: api.TokenRequest{Uses: 2}}}
 	if s.Bool("with-witness") {
 		invitations = []invitation{{hosts: "the other server"}, {hosts: "the witness", req: api.TokenRequest{Witness: true}}}

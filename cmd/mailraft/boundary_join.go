@@ -13,7 +13,6 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// joinDescription is the help text shared by "boundary join" and "boundary enroll".
 const joinDescription = "HOST:PORT is any member's cluster address. The command prompts for the token or reads it from standard input."
 
 // boundaryJoinCommand returns "boundary join", which adds this host to an
@@ -27,13 +26,16 @@ func boundaryJoinCommand() *cli.Command {
 
 func joinBoundary(base *session) error {
 	s := newSetup(base)
-	// The token may be needed more than once, but should only be prompted for once.
-	s.Peer, s.token = base.argument, sync.OnceValues(base.readToken)
+	// Only prompt once. The token may be needed more than once, because
+	// prepareConfig checks whether it's for a witness, a member that needs no
+	// SMTP port.
+	s.Peer, s.loadToken = base.argument, sync.OnceValues(base.readToken)
 	st, err := s.join()
 	if err != nil || !s.useSystemd {
 		return err
 	}
 
+	// With systemd, join has started the member, so we can report its status.
 	s.printMembership(st)
 	s.printNextStep(st, s.Peer)
 	return nil
@@ -41,24 +43,27 @@ func joinBoundary(base *session) error {
 
 // join completes the configuration file and adds this host to the cluster,
 // through the existing member at s.Peer. If an earlier run already created the
-// member (s.memberExists), it doesn't ask for a token or join again. If we're
-// root and the host has a systemd unit for the member (s.useSystemd), it also
-// starts the member and returns its status.
+// member, it doesn't ask for a token or join again. If we're root and the host
+// has a systemd unit for the member, it also starts the member and returns its
+// status. Otherwise the status is empty.
 func (s *setup) join() (st api.Status, err error) {
-	if err := s.prepare(); err != nil {
+	// This sets s.useSystemd. Only with systemd does it check for an earlier
+	// run and set s.memberExists.
+	if err := s.prepareConfig(); err != nil {
 		return st, err
 	}
 	if !s.memberExists {
-		if s.Token, err = s.token(); err != nil {
+		if s.Token, err = s.loadToken(); err != nil {
 			return st, err
 		}
 	}
 
 	// The member's files must belong to the owner of the data directory.
-	// createMember normally just calls this function. If we're root and another
-	// user owns the directory, it runs "mailraft boundary join" as that user
-	// instead, with the token on standard input.
-	err = s.createMember([]string{"join", s.Peer}, s.Token, func() error {
+	// ensureMember normally just runs the callback below. If we're root and
+	// another user owns the directory, it runs "mailraft boundary join" as that
+	// user instead, with the token on standard input, and hides its output if
+	// we're about to start the member ourselves.
+	err = s.ensureMember([]string{"join", s.Peer}, s.Token, func() error {
 		id, err := boundary.Join(s.ctx, s.cfg, s.Peer, s.Token)
 		if err != nil {
 			return err

@@ -48,7 +48,7 @@ func TestWitnessNeedsNoSMTPPortOrFQDN(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := setup{session: newSession(cli.NewContext(&cli.App{Reader: strings.NewReader("")}, new(flag.FlagSet), nil), nil)}
-	s.token = func() (string, error) { return token.String(), nil }
+	s.loadToken = func() (string, error) { return token.String(), nil }
 	s.cfg.Dir, s.cfg.SMTP.Listen, s.cfg.Cluster.Listen = t.TempDir(), mailServer.Addr().String(), "127.0.0.1:0"
 	if err := s.cfg.SMTP.Complete(); err != nil {
 		t.Fatal(err)

@@ -17,13 +17,14 @@ import (
 // This file implements the "boundary" subcommands that act on a single member,
 // and the notes column of "boundary members".
 
-// memberChange returns a command that applies op (drain, undrain, remove or
+// memberChangeCommand returns a command that applies op (drain, undrain, remove or
 // set) to one member. To drain a member is to stop it from accepting mail and
 // hand its messages to the other members.
 //
 // flags lists the flags that op supports. Reading any other flag yields its
-// zero value, which lets all four commands share one action.
-func memberChange(op ops.Op, usage string, flags ...cli.Flag) *cli.Command {
+// zero value, which lets all four commands share one action. See
+// [api.MemberRequest] for their effects.
+func memberChangeCommand(op ops.Op, usage string, flags ...cli.Flag) *cli.Command {
 	isAsync := op == ops.Drain || op == ops.Remove
 	return newChange(string(op)+" NAME", usage,
 		oneArgument, func(s *session) error {
@@ -50,7 +51,7 @@ func transferLeader(s *session) error {
 	if err != nil {
 		return err
 	}
-	return printDocument(s, l, l.Member, func(w screen) {
+	return printDocument(s, l, l.Member /* id */, func(w screen) {
 		if l.DryRun {
 			w.println("dry run: leader not changed")
 			return
@@ -109,8 +110,7 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 // from the other members.
 func refillText(r api.Refill) string {
 	qualifier := ""
-	// While the member is still searching for missing content, the totals are
-	// only a lower bound.
+	// While the member is still counting, the totals are only a lower bound.
 	if r.Counting {
 		qualifier = "at least "
 	}

@@ -56,7 +56,7 @@ func reportRecovery(s *session, cfg config.Config, report recovery.Recovery, err
 	// Even if the report can't be written, say whether the recovery took place.
 	var writeErr error
 	if s.output == outputJSON {
-		writeErr = writeJSON(s.out, report)
+		writeErr = writeJSON(s.rawOut, report)
 	} else {
 		printRecovery(s.screen, report)
 	}
@@ -92,8 +92,7 @@ func newWarningLog(s *session) hclog.Logger {
 	})
 }
 
-// maxMissingRows limits the table of messages with missing content.
-const maxMissingRows = 10
+const maxMissingContentRows = 10
 
 // printRecovery prints what the administrator needs to know before confirming:
 // where this member's Raft log ends, which messages it has no content for
@@ -101,6 +100,8 @@ const maxMissingRows = 10
 // (r.Lost). In r, "active" means not yet delivered. The generation is a number
 // that increases with each recovery.
 func printRecovery(w screen, r recovery.Recovery) {
+	// r.Done is also set if an earlier run did the recovery, and has therefore
+	// removed the lost members already.
 	if r.Done && len(r.Lost) == 0 {
 		w.printf("Cluster %s has already been recovered from %s (generation %d)\n", r.Name, r.Member, r.Generation)
 		return
@@ -120,6 +121,9 @@ func printRecovery(w screen, r recovery.Recovery) {
 	t.Flush()
 
 	w.println()
+	// Each row shows the undelivered messages that the member was responsible
+	// for, and the progress that it last reported to the cluster. "Queue
+	// database ID" is the user-facing term for a member ID.
 	t = newTable(w, "lost member\tvoter\taddress\tmessages\tlast report\tqueue database id\tnote")
 	for _, lost := range r.Lost {
 		voter, note := "no", ""
@@ -151,7 +155,7 @@ func printMissingContent(w screen, messages []api.Unstored) {
 	}
 	w.println("\nThe content of these messages may be permanently lost (use -o json for the full list):")
 	t := newTable(w, "queue id\tsize\tsender\tstate")
-	for _, u := range messages[:min(len(messages), maxMissingRows)] {
+	for _, u := range messages[:min(len(messages), maxMissingContentRows)] {
 		state := "Safety Net"
 		if u.Active {
 			state = "undelivered"

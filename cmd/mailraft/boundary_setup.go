@@ -42,7 +42,7 @@ func setupFlags() []cli.Flag {
 }
 
 // setup holds the state for turning this host into a member of a new or
-// existing cluster. Callers run prepare, then createMember, and then
+// existing cluster. Callers run prepareConfig, then ensureMember, and then
 // startService if useSystemd is set.
 type setup struct {
 	*session
@@ -50,10 +50,9 @@ type setup struct {
 	cfg          config.Config
 	useSystemd   bool // the member runs under systemd, and we're root
 	memberExists bool // an earlier run already created the member
-	// token returns the join token, reading it on first use. It's nil for
-	// "boundary init". Once join has called it, the result is also in
-	// MemberOptions.Token.
-	token func() (string, error)
+	// loadToken returns the join token, reading it on first use. It's nil for
+	// "boundary init".
+	loadToken func() (string, error)
 }
 
 func newSetup(s *session) *setup {
@@ -61,10 +60,10 @@ func newSetup(s *session) *setup {
 	return &setup{session: s, MemberOptions: o}
 }
 
-// prepare completes the configuration, stores it in s.cfg and saves it. If
+// prepareConfig completes the configuration, stores it in s.cfg and saves it. If
 // we're going to start the service, it first checks that the service will be
 // able to run.
-func (s *setup) prepare() error {
+func (s *setup) prepareConfig() error {
 	draft, err := config.LoadDraft(s.configPath())
 	if errors.Is(err, os.ErrNotExist) {
 		err = fmt.Errorf("%w\nInstall the package, or create a file containing dir = \"/PATH/FOR/DATA\" and pass it with --config", err)
@@ -95,10 +94,10 @@ func (s *setup) prepare() error {
 // or a fully qualified hostname. We ignore token errors here, since join
 // reports them later.
 func (s *setup) isWitness() bool {
-	if s.token == nil {
+	if s.loadToken == nil {
 		return false
 	}
-	text, _ := s.token()
+	text, _ := s.loadToken()
 	return boundary.IsWitnessToken(text)
 }
 
@@ -170,14 +169,14 @@ func (s *setup) portConflictError(addr string) error {
 - To keep both: add --smtp-listen %s`, cmp.Or(name, "another program"), addr, stopAdvice, alternativeAddr)
 }
 
-// createMember creates the member's data as the owner of the data directory, so
+// ensureMember creates the member's data as the owner of the data directory, so
 // that the service can use it. It does nothing if the member already exists.
 //
 // Normally it just calls create. If we're root and another user owns the
 // directory, it instead runs "mailraft boundary" as that user, passing args and
 // writing input to its standard input. We can't drop privileges ourselves,
 // because we still have to start the service.
-func (s *setup) createMember(args []string, input string, create func() error) error {
+func (s *setup) ensureMember(args []string, input string, create func() error) error {
 	if s.memberExists {
 		return nil
 	}
@@ -189,6 +188,7 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 	if err != nil {
 		return err
 	}
+	// There's no need to switch users if we aren't root, or if root owns the directory.
 	if owner == nil {
 		return create()
 	}
@@ -202,8 +202,10 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: owner}
 	cmd.Stdin = strings.NewReader(input)
 	cmd.Stderr = s.App.ErrWriter
+	// The child's output says how to start the member, which is only useful if
+	// we aren't about to start it ourselves.
 	if !s.useSystemd {
-		cmd.Stdout = s.out
+		cmd.Stdout = s.rawOut
 	}
 
 	err = cmd.Run()
@@ -215,11 +217,11 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 
 var errInterrupted = errors.New("interrupted; run the command again")
 
-// startTimeout limits how long we wait for the service to become ready.
 const startTimeout = time.Minute
 
 // startService enables and starts the systemd unit, and points s.client at the
-// member. It then waits until the member is a voter and has a quorum.
+// member. It then waits until the member itself is a voter (CheckIsVoter) and has
+// a quorum.
 func (s *setup) startService() (st api.Status, err error) {
 	err = s.runProgram("systemctl", "enable", "--quiet", config.ServiceName)
 	if err == nil {
@@ -235,7 +237,7 @@ func (s *setup) startService() (st api.Status, err error) {
 	s.client = api.NewClient(s.cfg.Socket)
 	for deadline := time.Now().Add(startTimeout); time.Now().Before(deadline); {
 		if st, err = s.getStatus(); err == nil {
-			quorum, voter := statusCheck(st, api.CheckQuorum), statusCheck(st, api.CheckVoter)
+			quorum, voter := statusCheck(st, api.CheckQuorum), statusCheck(st, api.CheckIsVoter)
 			if quorum.OK && voter.OK {
 				return st, nil
 			}
@@ -276,11 +278,11 @@ func (s *setup) printMembership(st api.Status) {
 }
 
 // printNextStep tells the user how to continue setting up a new cluster. If it
-// has too few voters to accept mail, the next step is to join another host
-// through the member at address peer. After that, it's to add a mailbox
-// database.
+// has too few voters to accept mail (CheckMinVoters), the next step is to join
+// another host through the member at address peer. After that, it's to add a
+// mailbox database.
 func (s *setup) printNextStep(st api.Status, peer string) {
-	if check := statusCheck(st, api.CheckVoters); !check.OK {
+	if check := statusCheck(st, api.CheckMinVoters); !check.OK {
 		s.printf(
 			"The cluster is not accepting mail yet: %s. Run this on the next host:\n\n  %s\n",
 			check.Reason, mail.ShellCommand("mailraft boundary join", peer))

@@ -20,7 +20,7 @@ func boundaryStatsCommand() *cli.Command {
 	return newCommand("stats",
 		"show how much mail was accepted, delivered, deferred and rejected\n"+
 			"Counts cover the whole cluster. REJECTED counts rejected recipients and messages; DEFERRED counts failed attempts per recipient.",
-		memberAction(noArguments, showRates),
+		connectedAction(noArguments, showRates),
 		slices.Concat([]cli.Flag{last}, connectionFlags(), []cli.Flag{outputFlag(outputTable, outputJSON)})...)
 }
 
@@ -34,12 +34,13 @@ func showRates(s *session) error {
 	if err != nil {
 		return err
 	}
-	return printDocument(s, r, "", func(w screen) { printRates(w, r) })
+	return printDocument(s, r, "" /* id */, func(w screen) { printRates(w, r) })
 }
 
 // printRates prints one row per interval, followed by the totals. It converts
-// the API's per-second rates to counts. A negative rate means that there's no
-// data for the interval, so it's shown as "-" and left out of the total.
+// the API's per-second rates to counts, and adds the queue length at the end of
+// the interval. A negative rate means that there's no data, so it's left out of
+// the total.
 func printRates(w screen, r api.Rates) {
 	step := r.Step.Std()
 	columns := [][]float64{r.Accepted, r.Delivered, r.Deferred, r.Rejected}

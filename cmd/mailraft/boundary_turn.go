@@ -13,10 +13,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryTurnCommand returns "boundary await-turn", which coordinates rolling
+// boundaryAwaitTurnCommand returns "boundary await-turn", which coordinates rolling
 // restarts. An unattended upgrade can reach every host at the same time, and
 // the cluster would stop accepting mail if all its members restarted together.
-func boundaryTurnCommand() *cli.Command {
+func boundaryAwaitTurnCommand() *cli.Command {
 	return hide(newQuery("await-turn",
 		"wait until this member can restart without interrupting mail flow\n"+
 			"Members take turns, so you can run this on all of them at once. If the others cannot accept mail without this member, it takes its turn after ten minutes anyway. If there is no quorum, it does not wait for a turn.\n"+

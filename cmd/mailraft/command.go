@@ -24,7 +24,7 @@ func newCommand(synopsis, help string, action cli.ActionFunc, flags ...cli.Flag)
 // says how many positional arguments it takes. own lists the command's own
 // flags, to which newQuery adds the connection and output flags.
 func newQuery(synopsis, help string, arguments arity, run func(*session) error, own ...cli.Flag) *cli.Command {
-	return newCommand(synopsis, help, memberAction(arguments, run), memberFlags(own...)...)
+	return newCommand(synopsis, help, connectedAction(arguments, run), memberFlags(own...)...)
 }
 
 // newChange is like [newQuery], but for a command that changes the cluster. It

@@ -18,7 +18,7 @@ import (
 // settings: parameters, which are replicated to all members, and the local
 // configuration file. The commands for the file don't need a running member.
 func configCommand() *cli.Command {
-	confirm := confirmFlag("cluster", "shortening a time limit will immediately delete or bounce mail")
+	confirm := confirmFlag("cluster" /* object to name */, "shortening a time limit will immediately delete or bounce mail")
 	return newGroup("config",
 		"manage cluster parameters and check the local configuration\n"+
 			"Parameters apply to all members and take effect immediately; see show and set.\n"+
@@ -78,7 +78,7 @@ func printDKIMRecord(s *session, cfg config.Config) error {
 // values that differ from the default, and the "exchange" column gives the
 // Exchange Server equivalent.
 func showConfig(s *session) error {
-	names, err := s.readNames(0)
+	names, err := s.readNames(0 /* skip */)
 	if err != nil {
 		return err
 	}
@@ -99,13 +99,14 @@ func showConfig(s *session) error {
 // testAlert implements "config test-alert". It prints one result per
 // destination and exits with a failure status if any of them failed.
 func testAlert(s *session) error {
+	// post fills in the request's fields, including the one for --dry-run.
 	t, err := post[api.AlertTest](s, "/v1/alerts/test", nil, &api.ChangeRequest{})
 	if err != nil {
 		return err
 	}
 
 	failed := slices.ContainsFunc(t.Results, func(r api.AlertResult) bool { return r.Error != "" })
-	err = printDocument(s, t, t.Subject, func(w screen) {
+	err = printDocument(s, t, t.Subject /* id */, func(w screen) {
 		if s.isDryRun {
 			w.printf("Subject: %s\n\n%s", t.Subject, t.Text)
 		}
@@ -143,7 +144,6 @@ func (s *session) sendParameters(req api.ParameterRequest) error {
 	return s.sendChange("/v1/parameters", nil, &req)
 }
 
-// parseSettings parses NAME=VALUE arguments, rejecting duplicate names.
 func parseSettings(args []string) (map[string]string, error) {
 	set := map[string]string{}
 	for _, a := range args {

@@ -26,7 +26,7 @@ func consoleCommand() *cli.Command {
 			"The console runs with your permissions and accepts only local connections. If a member fails, it switches to another one.\n"+
 			"To use it from your workstation, run it there with --addr, or open an SSH tunnel to a member:\n"+
 			"  ssh -t -L 8026:127.0.0.1:8026 mx1 sudo mailraft console --port 8026",
-		memberAction(noArguments, runConsole),
+		connectedAction(noArguments, runConsole),
 		append([]cli.Flag{
 			intFlag("port", "loopback `PORT` to listen on; default: any free port"),
 			stringFlag("proxy-socket", "listen on a Unix socket at `PATH` instead, behind an HTTPS reverse proxy that authenticates users "+

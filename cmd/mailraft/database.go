@@ -114,7 +114,7 @@ func applyCopyFlags(s *session, c *api.Copy) (err error) {
 func (s *session) parseTime(name string) (mail.Time, error) {
 	m, err := s.parseMoment(name)
 	if err != nil || !m.IsRelative() {
-		return m.Resolve(0), err
+		return m.Resolve(0 /* now, unused */), err
 	}
 	// The response carries the cluster time, which is all we need from it.
 	resp, err := get[api.List[api.Database]](s, "/v1/databases", url.Values{"limit": {"1"}})
@@ -196,7 +196,7 @@ func setCopy(s *session) error {
 	}
 	name := s.Args().Get(1)
 	c := d.Item.LookupCopy(name).Copy
-	c.Name = name // if there's no such copy, let the member reject it
+	c.Name = name // LookupCopy returns a zero value for an unknown name, which we leave for the member to reject
 	if err := applyCopyFlags(s, &c); err != nil {
 		return err
 	}
@@ -204,7 +204,7 @@ func setCopy(s *session) error {
 }
 
 func removeCopies(s *session) error {
-	names, err := s.readNames(1)
+	names, err := s.readNames(1 /* skip */)
 	if err != nil {
 		return err
 	}
@@ -265,7 +265,7 @@ func showDatabase(s *session) error {
 		return err
 	}
 	if s.output != outputTable {
-		return printDocument(s, one, one.Item.Name, nil)
+		return printDocument(s, one, one.Item.Name, nil /* printText */)
 	}
 
 	d := one.Item
@@ -280,13 +280,15 @@ func showDatabase(s *session) error {
 	if d.TestMailbox != "" {
 		s.printf("a test message is sent to %s if a copy appears unable to store mail\n", d.TestMailbox)
 	}
-	// A reboot moved users away from this copy, and they haven't returned yet.
+	// Users were moved off the designated copy temporarily, for example while
+	// its server rebooted.
 	if d.Designated != "" {
 		s.printf("users will fail back to designated copy %s when it is ready; see: mailraft status\n", d.Designated)
 	}
 	if d.Suspended != nil {
 		s.printf("automatic activation was %s\n", suspensionText(one.Time, d.Suspended))
 	}
+	// Replication has set aside possibly lost mail for an administrator to review.
 	if d.Quarantine != nil {
 		s.println(api.DescribeQuarantine(d.Quarantine))
 	}
@@ -306,7 +308,7 @@ func showDatabase(s *session) error {
 			s.printf("copy %s is stale: %s\n", c.Name, localizeTimes(r.Describe(one.Time)))
 		}
 		if r := c.Replication; r != nil && r.Failures > 0 {
-			s.printf("copy %s: %s\n", c.Name, r.DescribeFailures()+r.DescribeLoss(one.Time))
+			s.printf("copy %s: %s\n", c.Name, r.DescribeFailures()+r.DescribeFailoverLoss(one.Time))
 		}
 		// Exceptions are mailboxes that are behind the rest of the copy.
 		if r := c.Replication; r != nil && r.Exceptions != nil {
@@ -315,7 +317,7 @@ func showDatabase(s *session) error {
 	}
 
 	s.println()
-	t := newTable(s.out, "copy\thealth\tsince\tseen\taddress\tsite\tlag\tpreference\tslack\tdata through\treplication\tlast error")
+	t := newTable(s.rawOut, "copy\thealth\tsince\tseen\taddress\tsite\tlag\tpreference\tslack\tdata through\treplication\tlast error")
 	for _, c := range d.Copies {
 		t.addRow(copyRow(one.Time, d, c)...)
 	}

@@ -36,6 +36,7 @@ func activateCopy(s *session) error {
 		return err
 	}
 	s.printWarnings(a.Warnings...)
+	// a.Request is the ID of the resubmit request that the activation created.
 	return printDocument(s, a, a.Request, func(w screen) { printActivation(w, &a) })
 }
 
@@ -68,9 +69,9 @@ func changeMailboxServer(s *session, host string, op ops.Op) error {
 // numbered in increasing order.
 func printActivation(w screen, a *api.Activation) {
 	switch {
-	// The copy was already active because a reboot moved users to it. All that
-	// changes is that it becomes the designated copy, the one that users return
-	// to after a reboot, so they'll now stay there.
+	// Users were moved to this copy so that their usual server could reboot,
+	// and were due to move back afterward. Activating it makes it the
+	// designated copy, so they stay here instead. Nothing is resubmitted.
 	case a.IsDesignation && a.DryRun:
 		w.printf("dry run: copy %s of %s is already active and would become the designated copy\n", a.Copy, a.Database)
 		return

@@ -69,13 +69,13 @@ func reportCopy(s *session) error {
 	path := apiPath("databases", s.argument, "report")
 	report := api.CopyReport{Copy: s.String("copy"), From: s.String("from"), DataThrough: through}
 	if report.From == "" {
-		return s.sendChange(path, nil, &report)
+		return s.sendChange(path, nil /* query */, &report)
 	}
 	// The member skips reports about the active copy, which sendChange treats
 	// as an error. With --from, the caller may be a replication job that
 	// reports both directions without knowing which copy is active, so a skip
 	// isn't an error.
-	_, err = s.sendChangeAllowingSkips(path, nil, &report)
+	_, err = s.sendChangeAllowingSkips(path, nil /* query */, &report)
 	return err
 }
 
@@ -90,6 +90,8 @@ func changeAutoActivation(s *session, op ops.Op) error {
 
 func suspendActivation(s *session) error { return changeAutoActivation(s, ops.SuspendActivation) }
 
+// resumeActivation resumes automatic activation for one database or copy, or
+// with --host, for all of the databases on a mailbox server.
 func resumeActivation(s *session) error {
 	if host := s.String("host"); host != "" {
 		return changeMailboxServer(s, host, ops.Resume)

@@ -19,23 +19,25 @@ func verifyDatabaseCommand() *cli.Command {
 	flags := []cli.Flag{
 		stringFlag("copy", "`NAME` of the copy; default: the active copy"),
 		stringFlag("recipient", "check only the mailbox with this `ADDRESS`"),
-		stringFlag("start", "check only mail delivered at or after `TIME`, such as "+momentForms),
+		stringFlag("start", "check only mail delivered at or after `TIME`, such as "+timeFormatsHelp),
 		boolFlag("restore", "resubmit missing messages (active copy only)"),
 		reasonFlag,
-		outputFlag(outputTable, outputLines),
+		outputFlag(outputTable, outputJSONLines),
 	}
 	return newCommand("verify NAME",
 		"check mailboxes against the Safety Net for missing messages\n"+
 			"The copy must be a Maildir or have an IMAP address. No changes are made without --restore.\n"+
 			"Exits with status 1 if a message is not found or a mailbox cannot be read.\n"+
 			example("mailraft database verify DB1 --copy b --start 6h"),
-		memberAction(oneArgument, verifyDatabase), append(flags, connectionFlags()...)...)
+		connectedAction(oneArgument, verifyDatabase), append(flags, connectionFlags()...)...)
 }
 
 // verifySummary accumulates the results of mailbox checks.
 type verifySummary struct {
-	mailboxes, unreadable      int       // mailboxes tried, and how many of those couldn't be read
-	remaining                  int       // mailboxes not yet tried; stays nonzero if the member gives up early
+	mailboxes, unreadable int // mailboxes tried, and how many of those couldn't be read
+	// remaining counts the mailboxes not yet tried. It stays nonzero if the
+	// member gives up, which it does after many unreadable ones in a row.
+	remaining                  int
 	present, deleted, notFound int       // message counts; deleted means found only in mail.ExpungedFolder
 	firstMissing, lastMissing  mail.Time // earliest and latest delivery times of the missing messages
 }
@@ -130,8 +132,8 @@ func checkMailboxes(s *session, copy string) (v verifySummary, err error) {
 		}
 
 		switch {
-		case s.output == outputLines:
-			return mail.NewJSONEncoder(s.out).Encode(c)
+		case s.output == outputJSONLines:
+			return mail.NewJSONEncoder(s.rawOut).Encode(c)
 		case c.Error != "":
 			s.printf("%s: not checked: %s\n", c.Mailbox, c.Error)
 		case len(c.NotFound) > 0:

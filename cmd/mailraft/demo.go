@@ -45,7 +45,7 @@ func demoCommand() *cli.Command {
 		sessionAction(noArguments, func(s *session) error {
 			ctx, cancel := context.WithTimeout(s.ctx, demoTimeout)
 			defer cancel()
-			return runDemo(ctx, s.out)
+			return runDemo(ctx, s.rawOut)
 		}))
 }
 

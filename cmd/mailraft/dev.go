@@ -61,14 +61,15 @@ func runDev(s *session) error {
 	}
 
 	cluster, err := loopback.Start(s.ctx, loopback.Options{
-		Dir:          dir,
-		Members:      n,
-		Shards:       shards,
-		Witness:      s.Bool("witness"),
-		SMTPPort:     s.Int("smtp-port"),
-		Domain:       s.String("domain"),
-		FrontEnd:     s.Bool("frontend"),
-		Standby:      true,
+		Dir:      dir,
+		Members:  n,
+		Shards:   shards,
+		Witness:  s.Bool("witness"),
+		SMTPPort: s.Int("smtp-port"),
+		Domain:   s.String("domain"),
+		FrontEnd: s.Bool("frontend"),
+		// Give DB1 a second copy, b, to fail over to.
+		StandbyCopy:  true,
 		Params:       devParams,
 		StartTimeout: 2 * time.Minute,
 	})
@@ -86,10 +87,10 @@ func runDev(s *session) error {
 	}
 	infoOut := s.screen
 	if s.output == outputJSON {
-		infoOut = s.errs // keep standard output valid JSON
-		err = json.NewEncoder(s.out).Encode(description)
+		infoOut = s.errs // s.screen is standard output, which must remain valid JSON
+		err = json.NewEncoder(s.rawOut).Encode(description)
 	} else {
-		err = describeDev(s.out, dir, description)
+		err = describeDev(s.rawOut, dir, description)
 	}
 	if err != nil {
 		return err

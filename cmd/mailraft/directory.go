@@ -65,7 +65,7 @@ func objectCommand[T any](kind objectKind[T]) *cli.Command {
 			oneArgument, put(ops.Set),
 			slices.Concat(kind.flags, []cli.Flag{forceFlag("some addresses would stop receiving mail")})...),
 		newQuery("list ["+kind.argument+"]", "list "+kind.plural+", or show just one",
-			optionalArgument, func(s *session) error { return listObjects(s, kind) }, limitFlag("")),
+			optionalArgument, func(s *session) error { return listObjects(s, kind) }, limitFlag("" /* help category */)),
 		newChange("remove "+kind.argument+"…|-", "remove "+kind.plural,
 			someArguments, func(s *session) error { return removeObjects(s, ops.Object(kind.name)) },
 			forceFlag("they are still in use")),
@@ -90,7 +90,6 @@ func putObject[T any](s *session, kind objectKind[T], mode ops.Op) error {
 	return s.sendChange("/v1/directory", nil, &req)
 }
 
-// getObject fetches the object named by the first argument.
 func getObject[T any](s *session, kind objectKind[T]) (api.One[T], error) {
 	return get[api.One[T]](s, apiPath(kind.api, s.argument), nil)
 }
@@ -110,13 +109,16 @@ func listObjects[T any](s *session, kind objectKind[T]) error {
 	if err != nil {
 		return err
 	}
-	if s.output == outputLines {
-		return mail.NewJSONEncoder(s.out).Encode(one.Item)
+	if s.output == outputJSONLines {
+		return mail.NewJSONEncoder(s.rawOut).Encode(one.Item)
 	}
 	list := api.List[T]{AsOf: one.AsOf, Items: []T{one.Item}}
 	return printDocument(s, list, kind.list.idOf(one.Item), func(w screen) { kind.list.printTable(w, list) })
 }
 
+// removeObjects removes the objects named by the arguments. For "-", it reads
+// the names from standard input. The 0 passed to readNames means that no
+// arguments are skipped.
 func removeObjects(s *session, kind ops.Object) error {
 	names, err := s.readNames(0)
 	if err != nil {
@@ -141,6 +143,7 @@ func domainKind() objectKind[api.Domain] {
 		example:  "example.org --database DB1 --any-mailbox",
 		usage:    "A domain either has local mailboxes or is relayed to a next hop. The domain * is the default route for all others.",
 		flags: []cli.Flag{
+			// Unlike other flags, a clearable one accepts an empty value.
 			clearableFlag("database", "`NAME` of the mailbox database for addresses that are not in the directory"),
 			boolFlag("any-mailbox", "accept every local part as a mailbox"),
 			boolFlag("verify", "verify unlisted recipients with the mailbox server or next hop"),
@@ -189,7 +192,7 @@ func domainKind() objectKind[api.Domain] {
 				if d.AnyMailbox {
 					recipients = "any"
 				}
-				if !d.HasAddresses() {
+				if !d.CanListAddresses() {
 					recipients = "-"
 				}
 				if d.Verify {
@@ -303,6 +306,7 @@ func resolveAddresses(s *session) error {
 		header: "recipient\tdelivered to\tkind\tdestination\tvia",
 		id:     func(r api.Resolution) any { return r.Address },
 		row: func(now mail.Time, r api.Resolution) cells {
+			// A recipient has either a database or a next hop, never both.
 			where := orDash(r.Database + r.NextHop)
 			if r.Reply != nil {
 				where = r.Reply.String()
@@ -317,7 +321,8 @@ func resolveAddresses(s *session) error {
 
 // describeVerification summarizes what the mailbox server said when we asked
 // whether a recipient exists. "known for" is the time since it first accepted
-// the recipient, and "rejected for" is the time since it stopped doing so.
+// the recipient, and "rejected for" is the time since it stopped doing so. If
+// it isn't known to have accepted the recipient, we show its latest reply.
 func describeVerification(now mail.Time, a *api.RecipientVerification) string {
 	switch {
 	case a.Refused != 0:

@@ -28,7 +28,7 @@ func exportDirectory(s *session) error {
 
 	name := s.argument
 	if name == "" || name == "-" {
-		return writeJSON(s.out, d.Document)
+		return writeJSON(s.rawOut, d.Document)
 	}
 
 	var b bytes.Buffer

@@ -21,7 +21,7 @@ func diskCommand() *cli.Command {
 
 func checkDisk(s *session) error {
 	dir := s.String("dir")
-	corruptionCount, err := datadir.Verify(dir, s.out)
+	corruptionCount, err := datadir.Verify(dir, s.rawOut)
 	if err != nil {
 		return err
 	}

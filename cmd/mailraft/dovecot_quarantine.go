@@ -75,7 +75,7 @@ func dovecotPurgedFoldersCommand() *cli.Command {
 // replicationAction returns an action that checks the arguments and calls run
 // with a client for the service that replicates the pair's mailboxes.
 func replicationAction(arguments arity, run func(*cli.Context, scheduler.Control) error) cli.ActionFunc {
-	return arguments.guard(func(c *cli.Context) error {
+	return arguments.checkBefore(func(c *cli.Context) error {
 		service, err := scheduler.OpenControl(c.Context, localDovecot(c))
 		if err != nil {
 			return err

@@ -15,9 +15,9 @@ import (
 
 // dovecotSetupCommand returns "dovecot setup", which adds the settings needed
 // for failover to the local Dovecot's configuration. Two Dovecot servers can
-// form a pair, in which one of them runs a service that replicates the
-// mailboxes. With --peer, this server runs the service, so the command also
-// obtains a cluster certificate for it and starts it.
+// form a pair, in which each holds one copy of a mailbox database and one runs
+// the service that replicates it. With --peer, this server runs the service, so
+// the command also obtains a cluster certificate for it and starts it.
 func dovecotSetupCommand() *cli.Command {
 	return newCommand("setup", "configure the local Dovecot for failover\n"+
 		"Opens an LMTP port, keeps deleted mail in the Expunged folder, "+
@@ -60,7 +60,7 @@ func dovecotSetupCommand() *cli.Command {
 // does the work. Dovecot's settings are passed as an edit to those of the
 // previous setup, so that omitted flags keep their values.
 func setUpDovecot(c *cli.Context) error {
-	s := newSession(c, nil)
+	s := newSession(c, nil /* client */)
 	syncConfig, err := readSyncFlags(c)
 	if err := cmp.Or(noArguments.check(c), err); err != nil {
 		return err
@@ -72,7 +72,7 @@ func setUpDovecot(c *cli.Context) error {
 		ReadToken:     s.readToken,
 		Confirmations: confirmations(c),
 		IsDryRun:      s.isDryRun,
-		Out:           s.out,
+		Out:           s.rawOut,
 		Edit: func(o *dovecot.Options) {
 			setFromFlag(s, "lmtp-port", &o.LMTPPort)
 			setFromFlag(s, "doveadm-port", &o.DoveadmPort)

@@ -33,7 +33,7 @@ func dovecotSyncCommand() *cli.Command {
 		"\"host serve\" runs this on one of the two servers. " +
 		"It keeps running if the cluster or the other server is unreachable.\n\n" +
 		example("mailraft dovecot sync --peer mbx2.example.org:12345 --database DB1 --copy a --peer-copy b")
-	return hide(newCommand("sync", help, noArguments.guard(syncDovecot), append([]cli.Flag{
+	return hide(newCommand("sync", help, noArguments.checkBefore(syncDovecot), append([]cli.Flag{
 		stringFlag("peer", "`HOST:PORT` of doveadm on the other server, or - to run that server's commands from standard input"),
 		stringFlag("database",
 			"`NAME` of the database to report progress for; if omitted, nothing is reported and this server is treated as active"),
@@ -45,8 +45,7 @@ func dovecotSyncCommand() *cli.Command {
 	}, connectionFlags()...)...))
 }
 
-// localDovecot returns this host's Dovecot server, as selected by
-// --dovecot-config. Config is empty if the flag isn't set.
+// localDovecot returns this host's Dovecot server, as selected by --dovecot-config.
 func localDovecot(c *cli.Context) doveadm.Server {
 	return doveadm.Server{Config: c.String("dovecot-config")}
 }
@@ -84,7 +83,12 @@ func syncDovecot(c *cli.Context) error {
 		return usageError("--interval must be greater than 0")
 	}
 
-	pair := &scheduler.Pair{Local: localDovecot(c), Peer: peer, Boundary: newRemoteBoundary(c), Logger: newLogger("dovecot", "info", false)}
+	pair := &scheduler.Pair{
+		Local:    localDovecot(c),
+		Peer:     peer,
+		Boundary: newRemoteBoundary(c),
+		Logger:   newLogger("dovecot", "info", false /* asJSON */),
+	}
 	pair.PeerCopy = scheduler.CopyID{Database: c.String("database"), Copy: c.String("peer-copy")}
 	if c.Bool("once") {
 		r, err := pair.SynchronizeOnce(c.Context)
@@ -111,8 +115,8 @@ func servePeer(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	// With the default configuration file, doveadm can get its settings from
-	// the running Dovecot, which is faster.
+	// Without --dovecot-config, doveadm can get its settings from the running
+	// Dovecot, which is faster.
 	server.UsesRunningConfig = localDovecot(c).Config == ""
 
 	type stdio struct {

@@ -28,7 +28,7 @@ func newFilterFlags[T ~string](filters []string, choices []T) (flags []cli.Flag)
 	for _, filter := range filters {
 		name, usage := flagName(filter), api.FilterHelp[filter]
 		if slices.Contains(api.TimeFilters, filter) {
-			usage += ", such as " + momentForms
+			usage += ", such as " + timeFormatsHelp
 		}
 
 		switch filter {
@@ -64,12 +64,14 @@ func limitFlag(category string) cli.Flag {
 }
 
 // readFilterFlags converts the flags for the named filters to query parameters,
-// omitting any flags that aren't set.
+// omitting any flags that aren't set. A time filter takes either an absolute
+// time or an age such as 2h.
 func (s *session) readFilterFlags(filters ...string) (url.Values, error) {
 	q := url.Values{}
 	for _, filter := range filters {
 		name := flagName(filter)
 		switch {
+		// IsSet is also false if there's no such flag, as for "id".
 		case !s.IsSet(name):
 		case filter == "state" || filter == "kind":
 			q[filter] = s.StringSlice(name)
@@ -81,6 +83,8 @@ func (s *session) readFilterFlags(filters ...string) (url.Values, error) {
 			text, _ := m.MarshalText()
 			q.Set(filter, string(text))
 		default:
+			// String returns the text of any type of flag, including the
+			// integer --limit.
 			q.Set(filter, s.String(name))
 		}
 	}
@@ -96,14 +100,15 @@ func (s *session) readSelection(argFilter string) (url.Values, error) {
 	if err != nil {
 		return nil, err
 	}
-	names, err := s.readNames(0)
+	names, err := s.readNames(0 /* arguments to skip */)
 	if err != nil {
 		return nil, err
 	}
 	if len(names) > 0 {
 		q[argFilter] = append(q[argFilter], names...)
 	}
-	// The error starts with the flag's name, so it only needs the dashes.
+	// The error starts with the invalid flag's name, so prefixing "--" gives a
+	// message such as "--sender is empty".
 	if _, err := api.ParseLabeledFilter(q, flagName); err != nil {
 		return nil, usageError("--%w", err)
 	}
@@ -113,9 +118,9 @@ func (s *session) readSelection(argFilter string) (url.Values, error) {
 // hasSelection reports whether q contains any filter other than the limit.
 func hasSelection(q url.Values) bool { return len(q) > 1 || len(q) == 1 && !q.Has("limit") }
 
-// limitTable adds a default limit to q if we're printing a table and the user
+// setDefaultTableLimit adds a default limit to q if we're printing a table and the user
 // didn't set --limit.
-func (s *session) limitTable(q url.Values) {
+func (s *session) setDefaultTableLimit(q url.Values) {
 	const rows = "100"
 	if s.output == outputTable && !q.Has("limit") {
 		q.Set("limit", rows)

@@ -28,8 +28,12 @@ import (
 func hostCommand() *cli.Command {
 	dryRun := boolFlag("dry-run", "run the checks and show the changes without making them")
 	verbose := boolFlag("verbose", "show every step and changed line")
+	// confirmFlag(x, y) has the help text "NAME of the x, to accept that y".
 	confirm := confirmFlag("risk given in the error message", "it remains unresolved; separate multiple names with commas")
 
+	// Each kind of action builds on the previous one: checkBefore checks the
+	// arguments, sessionAction adds a session, and connectedAction adds an API
+	// client for talking to a member.
 	return newGroup("host", "set up and manage Postfix and Dovecot integration",
 		newCommand("init ADDRESS",
 			"start installing two servers and a witness, from your existing mail server\n"+
@@ -80,7 +84,7 @@ func hostCommand() *cli.Command {
 				"It exits silently with status 1 on the passive server and during a switchover. If it can't tell, it prints the reason and "+
 				"exits with 69 (member down), 75 (no quorum) or 78 (host not connected).\n\n"+
 				example("mailraft host is-active"),
-			noArguments.guard(checkActive)),
+			noArguments.checkBefore(checkActive)),
 		hostPullConfigCommand(),
 		newCommand("takeover-queue",
 			"take over and deliver the other server's Postfix queue\n"+
@@ -93,7 +97,7 @@ func hostCommand() *cli.Command {
 			"enable or disable mirroring of the Postfix queue\n"+
 				"Mirroring is on by default. Turning it off on either server stops it in both directions.\n\n"+
 				example("mailraft host queue-mirror off"),
-			surviveHangup(oneArgument.guard(setMirror))),
+			surviveHangup(oneArgument.checkBefore(setMirror))),
 		newCommand("disconnect",
 			"revert to a single server without mailraft\n"+
 				"Run this on the passive server first, where it stops all mail services, and then on the active server. "+
@@ -111,9 +115,9 @@ func hostCommand() *cli.Command {
 				"Runs when mailraft-handover.service stops, and takes up to 30 seconds. "+
 				"It does nothing unless this host is shutting down.\n\n"+
 				example("mailraft host hand-over"),
-			memberAction(noArguments, func(s *session) error {
+			connectedAction(noArguments, func(s *session) error {
 				s.client.Administrator = "mailraft-handover.service"
-				return daemon.HandOver(s.ctx, daemon.Options{Member: s.client, Logger: newLogger("host", "info", false)})
+				return daemon.HandOver(s.ctx, daemon.Options{Member: s.client, Logger: newLogger("host", "info", false /* asJSON */)})
 			}))),
 		hide(hostServeCommand()),
 	)
@@ -127,7 +131,7 @@ func hostServeCommand() *cli.Command {
 			"it also monitors Postfix, HAProxy, Dovecot and the disk, and reloads mailraft's nftables table if it is missing. "+
 			"SIGHUP runs all checks immediately.\n\n"+
 			example("mailraft host serve"),
-		noArguments.guard(serveHost), dovecotConfigFlag,
+		noArguments.checkBefore(serveHost), dovecotConfigFlag,
 		&cli.DurationFlag{Name: "interval", Value: time.Minute, Usage: "`TIME` between checks; slow checks run at multiples of it"},
 		&cli.DurationFlag{Name: "lost-after", Value: time.Hour, Usage: "`TIME` until a failed server's Postfix is deemed lost"})
 }
@@ -150,8 +154,6 @@ func hostCompareCommand() *cli.Command {
 		stringFlag("try", "existing `USER` account to test on both servers instead of comparing settings"))
 }
 
-// checkActive implements "host is-active". If this server isn't the active one,
-// it exits with status 1 and no message.
 func checkActive(c *cli.Context) error {
 	isActive, err := hostconfig.IsActive(c.Context)
 	if err == nil && !isActive {
@@ -170,7 +172,7 @@ func hostPullConfigCommand() *cli.Command {
 			"Password files and DKIM keys are only overwritten if you name them. "+
 			"It never deletes files, and never copies main.cf, master.cf or Dovecot settings.\n\n"+
 			example("mailraft host pull-config /etc/postfix/virtual"),
-		surviveHangup(memberAction(anyArguments, pull)),
+		surviveHangup(connectedAction(anyArguments, pull)),
 		confirmFlag("source server", "local files will be overwritten without a prompt; use the server's address"),
 		boolFlag("dry-run", "list the files without copying them"))
 }
@@ -189,7 +191,6 @@ func setMirror(c *cli.Context) error {
 	return install.SetMirror(c.Context, install.Options{Screen: screen{c.App.Writer}, Out: c.App.Writer}, choice == "on")
 }
 
-// serveHost implements "host serve", the long-running service on each server of a pair.
 func serveHost(c *cli.Context) error {
 	if c.Duration("interval") < time.Second {
 		return usageError("--interval must be at least 1s")
@@ -214,7 +215,7 @@ func serveHost(c *cli.Context) error {
 		TakeoverAfter: c.Duration("lost-after"),
 		Member:        member,
 		Reload:        hangup,
-		Logger:        newLogger("host", "info", false),
+		Logger:        newLogger("host", "info", false /* asJSON */),
 	})
 }
 
@@ -222,13 +223,13 @@ func serveHost(c *cli.Context) error {
 // without arguments. The action calls run with the options from
 // [session.readHostOptions], and ignores SIGHUP.
 func installerAction(run func(context.Context, install.Options) error) cli.ActionFunc {
-	return surviveHangup(memberAction(noArguments, func(s *session) error { return run(s.ctx, s.readHostOptions()) }))
+	return surviveHangup(connectedAction(noArguments, func(s *session) error { return run(s.ctx, s.readHostOptions()) }))
 }
 
-// installerActionWithAddress is like [installerAction], for a command that takes another host's
-// address as its argument.
+// installerActionWithAddress is like [installerAction], for a command that
+// takes another host's address as its argument.
 func installerActionWithAddress(run func(context.Context, install.Options, string) error) cli.ActionFunc {
-	return surviveHangup(memberAction(oneArgument, func(s *session) error { return run(s.ctx, s.readHostOptions(), s.argument) }))
+	return surviveHangup(connectedAction(oneArgument, func(s *session) error { return run(s.ctx, s.readHostOptions(), s.argument) }))
 }
 
 // surviveHangup wraps action to ignore SIGHUP, like nohup. Otherwise, a dropped
@@ -244,11 +245,11 @@ func surviveHangup(action cli.ActionFunc) cli.ActionFunc {
 // and callbacks for prompting the user. All the installer commands share it, so
 // a flag that the current command doesn't define reads as its zero value.
 func (s *session) readHostOptions() install.Options {
-	// The installer writes its normal output to Screen, and step-by-step
-	// details to Out.
+	// The installer writes summaries and warnings to Screen, and individual
+	// steps and diffs to Out.
 	details := io.Discard
 	if s.isDryRun || s.Bool("verbose") {
-		details = s.out
+		details = s.rawOut
 	}
 
 	return install.Options{
@@ -274,7 +275,7 @@ func (s *session) readHostOptions() install.Options {
 // the next steps, since the installer has its own.
 func (s *session) createHostMember(o install.MemberOptions) (err error) {
 	sessionCopy := *s // a copy, because setup replaces the session's API client
-	member := &setup{session: &sessionCopy, MemberOptions: o, token: func() (string, error) { return o.Token, nil }}
+	member := &setup{session: &sessionCopy, MemberOptions: o, loadToken: func() (string, error) { return o.Token, nil }}
 	if o.Peer == "" {
 		_, err = member.createBoundary(defaultBoundaryName)
 	} else {

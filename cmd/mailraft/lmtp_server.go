@@ -21,7 +21,7 @@ func lmtpServerCommand() *cli.Command {
 			"Use it as a database copy, with the address lmtp://ADDR.\n"+
 			"There is no authentication, so make sure that only members can connect to ADDR.\n"+
 			"To add a user's address, use \"mailraft directory mailbox add ADDRESS --database NAME\" instead.",
-		noArguments.guard(serveLMTP),
+		noArguments.checkBefore(serveLMTP),
 		flagWithDefault("listen", "127.0.0.1:2424", "`ADDR` to listen on"),
 		requiredFlag("dir", "`DIR` containing one Maildir per mailbox; Maildirs are created as needed"))
 }
@@ -41,7 +41,7 @@ func serveLMTP(c *cli.Context) error {
 		return err
 	}
 
-	log := newLogger("lmtp-server", "info", false)
+	log := newLogger("lmtp-server", "info", false /* asJSON */)
 	s := mailbox.New(mailbox.Options{Dir: dir, Host: host, Logger: log})
 	done := make(chan error, 1)
 	go func() { done <- s.Serve(l) }()

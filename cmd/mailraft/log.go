@@ -27,8 +27,7 @@ const (
 // and level is the lowest level to log, such as "info".
 //
 // The logger writes to logbuffer.Stderr, a buffer in front of standard error
-// that drops lines rather than blocking if the reader stalls. It also becomes
-// the process's logger for warnings about dropped lines and state files.
+// that drops lines rather than blocking if the reader stalls.
 func newLogger(name, level string, asJSON bool) hclog.Logger {
 	// Log messages can quote untrusted text, so escape control characters.
 	var out io.Writer = mail.EscapingWriter{Writer: logbuffer.Stderr}
@@ -46,9 +45,11 @@ func newLogger(name, level string, asJSON bool) hclog.Logger {
 		DisableTime:        isJournal && !asJSON, // the journal adds its own timestamps
 	})
 
+	// Mark the buffer as used (see errorWriter), and have it report dropped lines.
 	logbuffer.Stderr.Use(func(lines int) {
 		log.Error("dropped log lines because the log reader stalled", "lines", lines)
 	})
+	// Send warnings about unreadable state files to this logger too.
 	files.SetStateLogger(log.Warn)
 	return log
 }

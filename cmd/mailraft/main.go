@@ -1,6 +1,7 @@
 // Mailraft is a replicated mail queue. This one binary contains both the
 // servers (a cluster member, a frontend and a minimal LMTP server) and the
-// commands that administer them.
+// commands that administer them. In code and command names, the cluster is
+// called a boundary.
 //
 // Most commands are thin API clients: they parse their arguments, send a
 // request to a member, and print the response. The member makes all the
@@ -11,6 +12,24 @@
 // command.go. A running command gets its flags, API client and output streams
 // from a session (session.go), and prints results with the helpers in
 // output.go. queue.go is a typical example.
+//
+// The commands share these conventions:
+//
+//   - --output (-o) selects a table, JSON, or just IDs. That's why
+//     printDocument takes a document to encode as JSON, the value to print for
+//     "-o id", and a function that prints the table.
+//   - Text for people goes through a screen, a writer that replaces control
+//     characters, since much of it comes from untrusted hosts. Output for
+//     programs goes to session.rawOut.
+//   - A command that changes the cluster calls sendChange with a route, query
+//     parameters (often nil) and a request. The current user, --dry-run and
+//     --reason are added to the request automatically.
+//   - Some changes that could lose or duplicate mail need --confirm NAME, which
+//     API requests carry as Consent. --now skips the graceful steps before a
+//     change. The strings passed to confirmFlag and nowFlag are fragments of
+//     their help text.
+//   - A selection is the set of query parameters, built from filter flags and
+//     positional arguments, that says which messages or queues to act on.
 package main
 
 import (
@@ -35,6 +54,7 @@ func main() {
 	context.AfterFunc(ctx, stop) // let a second signal kill the process immediately
 	code := run(ctx, os.Args, os.Stdin, os.Stdout, os.Stderr)
 	stop()
+	// Flush any buffered log lines.
 	logbuffer.Stderr.Close()
 	os.Exit(code)
 }

@@ -79,12 +79,15 @@ var messageListing = listing[api.Message]{
 	},
 }
 
+// listMessages implements "message list". Here and in the other commands,
+// readSelection turns the filter flags into query parameters, and adds the
+// positional arguments as the "id" parameter.
 func listMessages(s *session) error {
 	q, err := s.readSelection("id")
 	if err != nil {
 		return err
 	}
-	s.limitTable(q)
+	s.setDefaultTableLimit(q)
 	if s.output != outputTable {
 		return printList(s, "/v1/messages", q, messageListing)
 	}
@@ -136,7 +139,6 @@ func (s *session) printFinishedHint(q url.Values, shown int) {
 	s.printf("not shown: %s; to include delivered mail, add: --state all\n", text)
 }
 
-// senderText formats a sender address for a table, using "<>" for the null sender.
 func senderText(address string) string { return truncateText(cmp.Or(address, "<>"), 40) }
 
 // showMessages implements "message show". A single ID is fetched directly, and
@@ -178,17 +180,20 @@ func showMessages(s *session) error {
 // printMessage prints m's envelope, recipients and history. m.Detail must be set.
 func printMessage(w screen, m *api.Message) {
 	detail := m.Detail
-	t := newTable(w, "")
+	t := newTable(w, "" /* header */)
+	// line omits a field whose value is empty.
 	line, linef := t.addField, t.addFieldf
 	line("ID", m.ID)
 	line("State", m.State)
 	line("Message-ID", m.MessageID)
 	line("Subject", truncateText(m.Subject, 100))
 	line("Sender", senderText(m.Sender))
+	// Quarantine is the reason that a milter gave for holding the message.
 	line("Quarantine", truncateText(detail.Quarantine, 100))
 	linef("Size", "%s (%d bytes)", formatSize(m.Size), m.Size)
 	from := orDash(detail.Client) + mail.Prefix(", authenticated as ", detail.User)
 	linef("Accepted", "%s from %s", formatTime(m.Accepted), from)
+	// ForwardedID is the message's queue ID on the upstream mail server.
 	line("Previous ID", detail.ForwardedID)
 	line("Finished", m.Finished)
 	line("Primary", primaryText(m))
@@ -206,11 +211,10 @@ func printMessage(w screen, m *api.Message) {
 	for _, id := range detail.Resubmitted {
 		line("Resubmitted as", id)
 	}
-	// A message to a large group is split into parts.
+	// A message to a large group is split into pieces, shown to the user as parts.
 	if !m.Parent.IsZero() {
 		line("Part of", m.Parent)
 	}
-	// A holder is a member that has the message content on disk.
 	if m.FewHolders {
 		line("Risk", "accepted with too few holders")
 	}
@@ -223,6 +227,7 @@ func printMessage(w screen, m *api.Message) {
 		if r.Reply != nil {
 			reply = joinLines(r.Reply.String())
 		}
+		// The time column shows when the recipient finished, or else its next attempt.
 		t.addRow(truncateText(r.Address, 60), r.State, r.Destination, r.Attempts, cmp.Or(r.Done, r.NextAttempt), reply)
 	}
 	t.Flush()
@@ -238,10 +243,11 @@ func printMessage(w screen, m *api.Message) {
 	events.Flush()
 }
 
-// primaryText describes what m's primary server is currently doing with it. The
-// primary server is the member responsible for delivering m. Once m is
-// finished, that member keeps it in its part of the Safety Net, called the
-// Primary Safety Net.
+// primaryText describes what m's primary server, the member responsible for
+// delivering it, is currently doing with it. Once m is finished, that member
+// keeps it in its part of the Safety Net, called the Primary Safety Net.
+// ShadowOnly means that it has expired from there, and only the shadow server
+// still has it.
 func primaryText(m *api.Message) string {
 	switch {
 	case m.State != api.StateSafetyNet:
@@ -255,7 +261,7 @@ func primaryText(m *api.Message) string {
 // shadowText describes what m's shadow server is currently doing with it. The
 // shadow server is a second member that stores m in case the primary server
 // fails. Once m is finished, the shadow server receives a "discard status"
-// saying so, and moves m to its Shadow Safety Net.
+// saying so (m.Acknowledged), and moves m to its Shadow Safety Net.
 func shadowText(m *api.Message) string {
 	switch {
 	case m.Shadow == "":
@@ -311,7 +317,7 @@ func catMessage(s *session) error {
 	if s.Bool("raw") {
 		q.Set("raw", "true")
 	}
-	return s.download(s.out, apiPath("messages", s.argument, "content"), q, "*/*")
+	return s.download(s.rawOut, apiPath("messages", s.argument, "content"), q, "*/*")
 }
 
 func allMessagesFlag() *cli.BoolFlag {
@@ -350,7 +356,6 @@ func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 		filterFlags(append(own, all)...)...)
 }
 
-// parseIDs parses queue IDs, returning a usage error if any is invalid.
 func parseIDs(texts []string) (ids []mail.ID, err error) {
 	for _, text := range texts {
 		id, err := mail.ParseID(text)

@@ -24,7 +24,9 @@ func messageExportCommand() *cli.Command {
 }
 
 func exportMessages(s *session) error {
-	q, err := s.readSelection("id")
+	// Build a query from the filter flags and any message IDs. The user must
+	// either select something this way or pass --all.
+	q, err := s.readSelection("id" /* argFilter */)
 	if err != nil {
 		return err
 	}
@@ -46,12 +48,11 @@ func exportMessages(s *session) error {
 			return fmt.Errorf("export %s: %w", m.ID, err)
 		}
 
-		// The table format only prints a total at the end. All other formats
-		// print each ID as it's exported.
+		// The table format only prints a total, at the end.
 		if s.output == outputTable {
 			return nil
 		}
-		_, err := fmt.Fprintln(s.out, m.ID)
+		_, err := fmt.Fprintln(s.rawOut, m.ID)
 		return err
 	})
 
@@ -79,5 +80,6 @@ func writeFile(name string, write func(io.Writer) error) error {
 	if err != nil {
 		return err
 	}
+	// Commit renames f to name, or deletes f if write returned an error.
 	return files.Commit(f, name, write(f))
 }

@@ -6,11 +6,11 @@ import (
 	"mailraft/admin/api"
 )
 
-// momentForms lists the formats accepted by time flags such as --start, for use
+// timeFormatsHelp lists the formats accepted by time flags such as --start, for use
 // in help and errors.
-const momentForms = "2h (two hours ago), 13:50, today, yesterday, friday, 2026-12-21 (all in local time) or 2026-12-21T13:50:00+01:00"
+const timeFormatsHelp = "2h (two hours ago), 13:50, today, yesterday, friday, 2026-12-21 (all in local time) or 2026-12-21T13:50:00+01:00"
 
-// parseMoment parses the named flag as a time in one of the [momentForms]. An
+// parseMoment parses the named flag as a time in one of the [timeFormatsHelp]. An
 // [api.Moment] is either an absolute time or an age such as 2h, and is zero if
 // the flag isn't set. The member doesn't know the user's time zone, so local
 // times are made absolute here.
@@ -27,7 +27,7 @@ func (s *session) parseMoment(name string) (api.Moment, error) {
 	}
 	m, err := api.ParseLocalMoment(text, time.Now(), edge)
 	if err != nil {
-		return m, usageError("--%s: invalid time %q: expected a value such as %s", name, text, momentForms)
+		return m, usageError("--%s: invalid time %q: expected a value such as %s", name, text, timeFormatsHelp)
 	}
 	return m, nil
 }

@@ -23,12 +23,11 @@ import (
 // printDocument for a single object, and sendChange for the result of a change.
 // The helpers at the end format table cells.
 
-// Values of --output.
 const (
-	outputTable = "table"
-	outputJSON  = "json"
-	outputLines = "jsonl" // one JSON object per line
-	outputID    = "id"    // one name or ID per line
+	outputTable     = "table"
+	outputJSON      = "json"
+	outputJSONLines = "jsonl" // one JSON object per line
+	outputID        = "id"    // one name or ID per line
 )
 
 // screen is a writer for human-readable output. It replaces control characters
@@ -68,12 +67,12 @@ type listing[T any] struct {
 func printList[T any](s *session, route string, q url.Values, l listing[T]) error {
 	switch s.output {
 	case outputJSON:
-		return s.download(s.out, route, q, "application/json")
-	case outputLines:
-		return s.download(s.out, route, q, api.TypeLines)
+		return s.download(s.rawOut, route, q, "application/json")
+	case outputJSONLines:
+		return s.download(s.rawOut, route, q, api.TypeLines)
 	case outputID:
 		return api.Each(s.ctx, s.client, route, q, func(item T) error {
-			_, err := fmt.Fprintln(s.out, l.idOf(item))
+			_, err := fmt.Fprintln(s.rawOut, l.idOf(item))
 			return err
 		})
 	}
@@ -117,7 +116,7 @@ func (l listing[T]) printTable(w screen, doc api.List[T]) {
 	w.println(countItems(len(doc.Items), l.noun) + more)
 	if len(doc.Unreachable) > 0 {
 		w.printf("%s did not respond; %s may be missing\n",
-			strings.Join(doc.Unreachable, " and "), english.PluralWord(2, l.noun, ""))
+			strings.Join(doc.Unreachable, " and "), english.PluralWord(2 /* quantity */, l.noun, "" /* plural */))
 	}
 }
 
@@ -129,11 +128,11 @@ func printDocument(s *session, doc, id any, printText func(screen)) error {
 	var err error
 	switch s.output {
 	case outputJSON:
-		err = writeJSON(s.out, doc)
-	case outputLines:
-		err = mail.NewJSONEncoder(s.out).Encode(doc)
+		err = writeJSON(s.rawOut, doc)
+	case outputJSONLines:
+		err = mail.NewJSONEncoder(s.rawOut).Encode(doc)
 	case outputID:
-		_, err = fmt.Fprintln(s.out, id)
+		_, err = fmt.Fprintln(s.rawOut, id)
 	default:
 		printText(s.screen)
 	}
@@ -146,7 +145,6 @@ func writeJSON(w io.Writer, doc any) error {
 	return e.Encode(doc)
 }
 
-// maxChangeRows limits the table of changed objects.
 const maxChangeRows = 50
 
 // sendChange posts req, a request to change the cluster, and prints the result.
@@ -195,8 +193,8 @@ func (s *session) printWarnings(warnings ...string) {
 func (s *session) printChange(c api.Change) error {
 	switch s.output {
 	case outputJSON:
-		return writeJSON(s.out, c)
-	case outputLines, outputID:
+		return writeJSON(s.rawOut, c)
+	case outputJSONLines, outputID:
 		for _, item := range c.Items {
 			isUnchanged := item.Action == ops.Skip || item.Action == ops.None
 			if s.output == outputID && isUnchanged {
@@ -209,13 +207,15 @@ func (s *session) printChange(c api.Change) error {
 		return nil
 	}
 
-	t := newTable(s.out, "")
+	// newTable wraps its writer in a screen, so it's safe to pass rawOut.
+	t := newTable(s.rawOut, "" /* header */)
 	rows := 0
 	for _, item := range c.Items {
 		if item.Action == ops.None {
 			continue
 		}
 		if rows++; rows <= maxChangeRows {
+			// Only a skipped item has a Reason, and it has no From or To.
 			detail := truncateText(localizeTimes(changeText(item.From, item.To)+item.Reason), changeWidth)
 			t.addRow(string(item.Action), string(item.Kind), item.Name, detail)
 		}

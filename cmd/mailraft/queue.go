@@ -39,6 +39,8 @@ func queueCommand() *cli.Command {
 // listQueues implements "queue list". By default, it prints one row per queue.
 // With --ages or another --by key, it prints a summary instead.
 func listQueues(s *session) error {
+	// The arguments are queue names, so they become values of the "queue" query
+	// parameter.
 	q, err := s.readSelection("queue")
 	if err != nil {
 		return err
@@ -59,9 +61,9 @@ func listQueues(s *session) error {
 				if queue.Reason != "" {
 					lastError = "suspended: " + queue.Reason
 				}
-			// The database is switching over to another mailbox server, and
-			// delivery is on hold. Switchover is the deadline for that, so
-			// don't show an earlier time for the next try.
+			// Delivery is on hold while the database switches over to another
+			// mailbox server. Switchover is the deadline for that, so don't
+			// show an earlier time for the next try.
 			case queue.Switchover != 0:
 				state, lastError = "waiting", "switchover is waiting for replication"
 				queue.NextAttempt = max(queue.NextAttempt, queue.Switchover)
@@ -87,7 +89,6 @@ func groupRow(now mail.Time, g api.QueueGroup) cells {
 	}
 }
 
-// summarizeQueues prints totals for pending mail, grouped by the --by key.
 func summarizeQueues(s *session, q url.Values) error {
 	by := s.String("by")
 	q.Set("by", by)
@@ -128,12 +129,13 @@ func agesRow(_ mail.Time, group api.QueueGroup) cells {
 }
 
 // queueChange returns a command that applies op to the named queues, or to
-// every queue with --all.
+// every queue with --all. An argument of "-" reads the names from standard
+// input.
 func queueChange(op ops.Op, usage string) *cli.Command {
 	all := boolFlag("all", "select all destinations")
 	return newChange(string(op)+" QUEUE…|-", usage,
 		anyArguments, func(s *session) error {
-			keys, err := s.readNames(0)
+			keys, err := s.readNames(0 /* arguments to skip */)
 			if err != nil {
 				return err
 			}
@@ -145,7 +147,7 @@ func queueChange(op ops.Op, usage string) *cli.Command {
 			for _, key := range keys {
 				req.Keys = append(req.Keys, mail.QueueKey(key))
 			}
-			return s.sendChange(apiPath("queues", string(op)), nil, &req)
+			return s.sendChange(apiPath("queues", string(op)), nil /* query */, &req)
 		},
 		all)
 }

@@ -34,7 +34,6 @@ func getRequest(s *session, id string) (api.OneRequest, error) {
 	return get[api.OneRequest](s, apiPath("requests", id), nil)
 }
 
-// watchInterval is how often --watch polls a request.
 const watchInterval = time.Second
 
 // watchRequest shows a request's progress until it ends, then prints it in
@@ -47,7 +46,7 @@ func watchRequest(s *session, id string) error {
 	}
 
 	// With jsonl, followRequest has already printed the final state.
-	if err == nil && s.output != outputLines {
+	if err == nil && s.output != outputJSONLines {
 		err = printDocument(s, request, request.ID, func(w screen) {
 			w.println()
 			printRequest(w, &request)
@@ -64,7 +63,7 @@ func watchRequest(s *session, id string) error {
 // jsonl, it prints a line whenever the progress changes. It prints nothing in
 // the other formats.
 func followRequest(s *session, id string) (api.OneRequest, error) {
-	hasBar := s.output == outputTable && isTerminal(s.out)
+	hasBar := s.output == outputTable && isTerminal(s.rawOut)
 	if hasBar {
 		defer s.println()
 	}
@@ -79,10 +78,11 @@ func followRequest(s *session, id string) (api.OneRequest, error) {
 		line := progressText(&request)
 		switch {
 		case hasBar:
-			fmt.Fprintf(s.out, "\r%s %s\x1b[K", progressBar(request.Progress), line) // \x1b[K erases the rest of the line
+			fmt.Fprintf(s.rawOut, "\r%s %s\x1b[K", progressBar(request.Progress), line) // \x1b[K erases the rest of the line
+		// There's nothing new to print.
 		case line == previousLine:
-		case s.output == outputLines:
-			err = mail.NewJSONEncoder(s.out).Encode(request)
+		case s.output == outputJSONLines:
+			err = mail.NewJSONEncoder(s.rawOut).Encode(request)
 		case s.output == outputTable:
 			s.printf("%s %s\n", formatTime(request.Time), line)
 		}
@@ -105,10 +105,11 @@ func progressBar(fraction float64) string {
 	return "[" + strings.Repeat("=", n) + strings.Repeat(" ", barWidth-n) + "]"
 }
 
-// progressText summarizes the progress of a request, including its shadow
-// requests, in one line.
+// progressText summarizes the progress of a request in one line. It uses
+// request.Total, which includes the shadow requests.
 func progressText(request *api.OneRequest) string {
 	if request.NoMatch {
+		// This says "nothing matched".
 		return formatProgress(&request.Request)
 	}
 
@@ -156,10 +157,10 @@ func duplicateCheckText(request *api.OneRequest) string {
 	return strings.Join(parts, ", ")
 }
 
-// printRequest prints a request in full: its settings, its counts, and a table
-// of any shadow requests.
+// printRequest prints a request's settings, its counts, and a table of any
+// shadow requests. Settings with empty values are omitted.
 func printRequest(w screen, request *api.OneRequest) {
-	t := newTable(w, "")
+	t := newTable(w, "" /* no header */)
 	line, linef := t.addField, t.addFieldf
 	line("Request", request.ID)
 	line("State", stateText(&request.Request))
@@ -171,6 +172,7 @@ func printRequest(w screen, request *api.OneRequest) {
 	}
 	line("Sent to", request.ResubmitTo)
 	line("Created by", originText(&request.Request))
+	// request.Time is the cluster's time as of the response.
 	linef("Created", "%s, %s ago", formatTime(request.Created), formatAge(request.Time, request.Created))
 	line("Ended", request.Ended)
 	line("Correlation ID", request.CorrelationID)
@@ -180,6 +182,7 @@ func printRequest(w screen, request *api.OneRequest) {
 	if request.Rate > 0 {
 		linef("Rate", "at most %d/s", request.Rate)
 	}
+	// The shadow servers resubmit these members' mail instead.
 	line("Not waiting for", strings.Join(request.Unresponsive, " "))
 	line("Progress", progressText(request))
 	t.Flush()
@@ -281,7 +284,6 @@ func gapText(g api.RequestGap) string {
 	return text + ": no longer in the Safety Net"
 }
 
-// printPlan prints the result of a dry run.
 func printPlan(w screen, p *api.Plan) {
 	w.printf("%s, %s %s\n", filterText(p.RequestFilter), p.Verb(), intervalText(p.RequestFilter))
 	printEstimate(w, p)

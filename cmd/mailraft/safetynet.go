@@ -41,6 +41,7 @@ func purgeMail(s *session) error {
 	if err != nil {
 		return err
 	}
+	// The value of --confirm is the cluster's name.
 	req := api.PurgeRequest{Consent: s.String("confirm"), Retained: s.String("retained")}
 	return s.sendChange("/v1/safetynet/purge", q, &req)
 }
@@ -65,6 +66,7 @@ func summarizeSafetyNet(s *session) error {
 		return err
 	}
 
+	// "-o id" prints only the database names.
 	var names []string
 	for _, c := range list.Items {
 		names = append(names, c.Database)
@@ -78,6 +80,8 @@ func summarizeSafetyNet(s *session) error {
 
 		printTable(w, list)
 		w.printf("hold time: %s\n", list.HoldTime)
+		// A member's Primary Safety Net holds the mail that it delivered
+		// itself. A gap means that it lost that mail along with its disk.
 		for _, g := range list.Gaps {
 			w.printf("%s has lost the mail in its Primary Safety Net from before %s; other members still have it\n",
 				g.Member, formatTime(g.Until))
@@ -105,8 +109,6 @@ func printCoverage(w screen, list api.CoverageList) {
 	t.Flush()
 }
 
-// printDiskUsage prints the table for --disk. "Projected" is the space that a
-// full hold time's mail would need at the last hour's delivery rate.
 func printDiskUsage(w screen, list api.CoverageList) {
 	t := newTable(w, "database\tdeliveries\tundelivered\toldest\tnewest\tdisk\tper hour\tprojected")
 	var projected int64

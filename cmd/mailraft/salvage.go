@@ -26,7 +26,7 @@ func salvageCommand() *cli.Command {
 			"Each message is accepted only once, so it is safe to interrupt and rerun the command, "+
 			"or to salvage several members' directories.\n"+
 			"Start with the directory that has the most recent log, because it shows which messages have been delivered.",
-		memberAction(oneArgument, salvageMessages),
+		connectedAction(oneArgument, salvageMessages),
 		append(connectionFlags(), outputFlag(outputTable, outputJSON),
 			confirmFlag("cluster", "some messages may be delivered twice"),
 			forceFlag("the state in DIR is corrupt; messages that can't be listed are abandoned"))...)
@@ -51,8 +51,9 @@ func salvageMessages(s *session) error {
 	}
 	defer dir.Close()
 
-	// Corruption may hide some messages. The cluster assumes that any we don't
-	// list are finished, and would then reject them from other directories too.
+	// Corruption may hide some messages. Once we confirm, the cluster treats
+	// any message that's in this directory's log but not in our list as
+	// finished, and rejects it from other directories too.
 	if err := dir.Damage(); err != nil && !s.Bool("force") {
 		return fmt.Errorf("%w; some undelivered messages cannot be listed. Salvage the other members' directories first, "+
 			"then add --force to send the readable messages and abandon the rest", err)
@@ -61,7 +62,7 @@ func salvageMessages(s *session) error {
 	// Start with a dry run to find out what the cluster is missing.
 	var report salvageReport
 	report.LastIndex, report.LastTerm, report.LastTime = dir.LastEntry()
-	report.Boundary, report.Messages, err = dir.Find(s.ctx, s.client, api.ChangeRequest{DryRun: true})
+	report.Boundary, report.Messages, err = dir.Offer(s.ctx, s.client, api.ChangeRequest{DryRun: true})
 	if err != nil {
 		report.Messages = dir.All()
 		err = fmt.Errorf("showing all undelivered messages in the directory. The cluster may already have some of them, "+
@@ -78,18 +79,16 @@ func salvageMessages(s *session) error {
 		return err
 	}
 
-	// The user has confirmed. Repeat the query, this time not as a dry run. The
-	// cluster then records which messages it's missing, and will accept them
-	// from us.
-	if _, report.Messages, err = dir.Find(s.ctx, s.client, api.ChangeRequest{By: currentUser()}); err != nil {
+	// The user has confirmed, so repeat the offer, this time not as a dry run.
+	// The cluster then records which messages it's missing, and will accept
+	// them from us.
+	if _, report.Messages, err = dir.Offer(s.ctx, s.client, api.ChangeRequest{By: currentUser()}); err != nil {
 		return err
 	}
 
-	// Send the messages, except those marked Missing, whose content isn't in
-	// this directory.
 	for i := range report.Messages {
 		m := &report.Messages[i]
-		if m.Missing {
+		if m.MissingContent {
 			continue
 		}
 		if err = dir.Send(s.ctx, s.client, m); err != nil {
@@ -111,14 +110,14 @@ const maxSalvageRows = 20
 
 func (s *session) printSalvage(r salvageReport) error {
 	if s.output == outputJSON {
-		return writeJSON(s.out, r)
+		return writeJSON(s.rawOut, r)
 	}
 
 	var size int64
 	withoutContent := 0
 	for _, m := range r.Messages {
 		size += m.Size
-		if m.Missing {
+		if m.MissingContent {
 			withoutContent++
 		}
 	}
@@ -153,7 +152,7 @@ func printSalvagedMessages(w screen, list []recovery.SalvagedMessage) {
 	for _, m := range list {
 		note := ""
 		switch {
-		case m.Missing:
+		case m.MissingContent:
 			note = "content not in this directory"
 		case m.Refused != "":
 			note = m.Refused

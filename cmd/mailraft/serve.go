@@ -16,8 +16,7 @@ import (
 )
 
 // serveCommand returns "serve", which runs a member in the foreground. This is
-// what the systemd unit runs. The rest of this file loads the member's
-// configuration and tunes the garbage collector for it.
+// what the systemd unit runs.
 func serveCommand() *cli.Command {
 	return newCommand("serve",
 		"run a cluster member\n"+
@@ -29,7 +28,7 @@ func serveCommand() *cli.Command {
 // loadMember loads the configuration at startup. If the file is invalid, it
 // falls back to the last valid version that the member saved. Refusing to start
 // would be worse, because the cluster needs this member's Raft vote and the
-// messages it stores.
+// messages it stores. The running member reports the invalid file as a fault.
 func (s *session) loadMember() (config.Config, error) {
 	path := s.String("config")
 	cfg, err := config.Load(path)
@@ -53,8 +52,9 @@ func (s *session) reloadMember() (config.Config, error) {
 	return cfg, err
 }
 
-// startMember starts a member. [runDaemon] calls it at startup and again for
-// each reload.
+// startMember starts a member. [runDaemon] calls it at startup. After a reload,
+// or when the member asks to be restarted, runDaemon stops the member and calls
+// it again.
 func startMember(cfg config.Config) (daemonHandle, error) {
 	tuneGarbageCollector(cfg.Pressure.MemoryBytes)
 	log := newLogger(cfg.Name, cfg.LogLevel, cfg.LogJSON)
@@ -63,7 +63,7 @@ func startMember(cfg config.Config) (daemonHandle, error) {
 	if err != nil {
 		return daemonHandle{}, exit{datadir.ExitCode(err), err}
 	}
-	return daemonHandle{stop: m.Stop, ready: m.Ready(), restart: m.Restart(), failedPorts: m.ClosedPorts, log: log}, nil
+	return daemonHandle{stop: m.Stop, ready: m.Ready(), restart: m.Restart(), failedPorts: m.FailedPorts, log: log}, nil
 }
 
 const noMemoryLimit = 0
@@ -92,7 +92,8 @@ func adaptGCPercent(previous int) {
 		debug.SetGCPercent(percent)
 	}
 	// Nothing refers to this new object, so the next collection frees it and
-	// runs the cleanup.
+	// runs the cleanup. It's a pointer because the runtime may batch tiny
+	// pointer-free objects with live ones, and then never run the cleanup.
 	runtime.AddCleanup(new(*byte), adaptGCPercent, percent)
 }
 

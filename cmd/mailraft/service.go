@@ -132,15 +132,16 @@ func isServiceRunning() bool {
 }
 
 // prepareDataDir creates dir if necessary and makes the service user its owner,
-// since a newly mounted disk belongs to root. It does nothing unless we're
-// root, the member runs under systemd, and dir doesn't belong to a member yet.
+// since a newly mounted disk belongs to root. It does nothing unless we're root
+// and the member runs under systemd. It also leaves dir alone if it already
+// belongs to a member, which CheckNoIdentity reports as an error.
 func (s *session) prepareDataDir(dir string) error {
 	setsUpService := os.Geteuid() == 0 && s.hasService()
 	if !setsUpService || datadir.CheckNoIdentity(dir) != nil {
 		return nil
 	}
 
-	name, err := program.Run(s.ctx, "", "systemctl", "show", "--property=User", "--value", config.ServiceName)
+	name, err := program.Run(s.ctx, "" /* input */, "systemctl", "show", "--property=User", "--value", config.ServiceName)
 	if err != nil {
 		return fmt.Errorf("look up service user: %w", err)
 	}
@@ -170,13 +171,13 @@ func detectListener(addr string) (name string, isService bool) {
 	if m == nil {
 		return "", false
 	}
-	program, pid := string(m[1]), string(m[2])
+	processName, pid := string(m[1]), string(m[2])
 	// A service's cgroup is named after its unit, as in
 	// "0::/system.slice/exim4.service".
-	group, _ := os.ReadFile("/proc/" + pid + "/cgroup")
-	unit, isService := strings.CutSuffix(path.Base(strings.TrimSpace(string(group))), ".service")
+	cgroup, _ := os.ReadFile("/proc/" + pid + "/cgroup")
+	unit, isService := strings.CutSuffix(path.Base(strings.TrimSpace(string(cgroup))), ".service")
 	if !isService {
-		return program, false
+		return processName, false
 	}
 	name, _, _ = strings.Cut(unit, "@") // Debian runs Postfix as postfix@-.service
 	return name, true
@@ -184,6 +185,6 @@ func detectListener(addr string) (name string, isService bool) {
 
 // runProgram runs an external program and discards its output.
 func (s *session) runProgram(argv ...string) error {
-	_, err := program.Run(s.ctx, "", argv...)
+	_, err := program.Run(s.ctx, "" /* input */, argv...)
 	return err
 }

@@ -64,7 +64,7 @@ func memberFlags(own ...cli.Flag) []cli.Flag {
 // [printList] supports.
 func outputFlag(formats ...string) cli.Flag {
 	if formats == nil {
-		formats = []string{outputTable, outputJSON, outputLines, outputID}
+		formats = []string{outputTable, outputJSON, outputJSONLines, outputID}
 	}
 
 	last := len(formats) - 1
@@ -134,7 +134,7 @@ type session struct {
 	client   *api.Client     // nil if the command doesn't connect to a member
 	output   string          // value of --output
 	isDryRun bool
-	out      io.Writer // raw standard output, for programs
+	rawOut   io.Writer // raw standard output, for programs
 	errs     screen    // sanitized standard error
 }
 
@@ -147,15 +147,15 @@ func newSession(c *cli.Context, client *api.Client) *session {
 		client:   client,
 		output:   c.String("output"),
 		isDryRun: c.Bool("dry-run"),
-		out:      c.App.Writer,
+		rawOut:   c.App.Writer,
 		errs:     screen{c.App.ErrWriter},
 	}
 }
 
-// memberAction returns an action that connects to a member. It checks the
+// connectedAction returns an action that connects to a member. It checks the
 // number of positional arguments, then calls run with a session that has an API
 // client.
-func memberAction(arguments arity, run func(*session) error) cli.ActionFunc {
+func connectedAction(arguments arity, run func(*session) error) cli.ActionFunc {
 	return sessionAction(arguments, func(s *session) (err error) {
 		if s.client, err = newClient(s.Context); err != nil {
 			return err

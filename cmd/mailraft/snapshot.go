@@ -31,7 +31,7 @@ func snapshotCommand() *cli.Command {
 				"Mail keeps flowing during the backup. The file is not compressed or encrypted, but is readable only by its owner.\n"+
 				"Exit code: 0 if the backup is complete, 1 if it failed or if some message content was not available from any "+
 				"member.\n"+example("mailraft snapshot save - | age -R backup.pub > backup.age"),
-			memberAction(oneArgument, saveBackup),
+			connectedAction(oneArgument, saveBackup),
 			append(connectionFlags(), quiet, output,
 				forceFlag("there is no quorum; the backup may be missing recent mail"))...),
 		newCommand("inspect FILE|-", "verify a backup and summarize its contents",
@@ -69,7 +69,6 @@ func newProgressReporter(s *session) func(h backup.Header, contents, bytes int64
 	}
 }
 
-// saveBackup implements "snapshot save".
 func saveBackup(s *session) error {
 	body, err := s.client.Backup(s.ctx, s.Bool("force"))
 	if err != nil {
@@ -83,7 +82,7 @@ func saveBackup(s *session) error {
 	if file := s.argument; file == "-" {
 		// Standard output is taken by the backup itself.
 		summary = s.errs
-		head, tail, err = copyBackup(s, body, s.out)
+		head, tail, err = copyBackup(s, body, s.rawOut)
 	} else {
 		head, tail, err = saveFile(s, body, file)
 	}
@@ -104,7 +103,8 @@ func copyBackup(s *session, body io.Reader, w io.Writer) (backup.Header, backup.
 }
 
 // saveFile writes a backup to file, which must not already exist. It writes to
-// a temporary file first, so a failed backup never appears under that name.
+// a temporary file, which files.Commit renames on success and removes on error,
+// so a failed backup never appears under that name.
 func saveFile(s *session, body io.Reader, file string) (head backup.Header, tail backup.Trailer, err error) {
 	if _, err := os.Lstat(file); err == nil {
 		return head, tail, fmt.Errorf("%s already exists; choose another name", file)
@@ -121,7 +121,6 @@ func saveFile(s *session, body io.Reader, file string) (head backup.Header, tail
 	return head, tail, files.Commit(f, file, err)
 }
 
-// openBackup opens the file named by the first argument, or standard input for "-".
 func openBackup(s *session) (io.ReadCloser, error) {
 	if file := s.argument; file != "-" {
 		return os.Open(file)
@@ -159,6 +158,10 @@ func printBackup(s *session, w screen, head backup.Header, tail backup.Trailer) 
 	return nil
 }
 
+// printBackupSummary prints a backup's summary as text. head.Boundary is the
+// cluster's ID, and head.Generation increases with each recovery from a lost
+// majority. Expired content was no longer needed when the backup reached it,
+// whereas Absent content is needed but no member could supply it.
 func printBackupSummary(w screen, head backup.Header, tail backup.Trailer) {
 	counts := tail.Counts
 	w.printf("Backup of cluster %s (%s), generation %d, as of %s\n",
@@ -230,7 +233,7 @@ func restoreBackup(s *session) error {
 	}
 
 	if s.output == outputJSON {
-		return writeJSON(s.out, r)
+		return writeJSON(s.rawOut, r)
 	}
 
 	s.printf(

@@ -17,7 +17,6 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// statusTimeout limits how long [session.fetchStatus] waits for the member.
 const statusTimeout = 10 * time.Second
 
 // statusCommand returns "status", which shows whether mail is flowing and what
@@ -41,7 +40,6 @@ func checkCommand() *cli.Command {
 		noArguments, showHealth(printCheck)))
 }
 
-// fetchStatus returns the member's status, giving up after statusTimeout.
 func (s *session) fetchStatus(ctx context.Context) (status api.Status, err error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -57,7 +55,7 @@ func showHealth(printText func(screen, api.Status)) func(*session) error {
 		if err != nil {
 			return exit{api.Unknown, fmt.Errorf("unknown: %w", err)}
 		}
-		if err := printDocument(s, st, st.Health, func(w screen) { printText(w, st) }); err != nil {
+		if err := printDocument(s, st, st.Health /* id */, func(w screen) { printText(w, st) }); err != nil {
 			return err
 		}
 		if code := api.HealthCode(st.Health); code != api.Healthy {
@@ -71,6 +69,7 @@ func showHealth(printText func(screen, api.Status)) func(*session) error {
 // (summary, servers, members, queue and databases), and then the member that
 // we're connected to, self.
 func printStatus(w screen, st api.Status) {
+	// Unlike st.Time, st.Now keeps advancing while there's no leader.
 	self, now := st.Member, st.Now()
 	var summary strings.Builder
 	st.WriteSummary(&summary)
@@ -91,11 +90,14 @@ func printStatus(w screen, st api.Status) {
 	}
 	q := st.Queue
 	queued := countItems(q.Messages, "message")
+	// The member may have stopped counting before the end of the queue.
 	if q.Truncated {
 		queued = formatCount(q.Messages) + " or more messages"
 	}
 	w.printf("Queue   %s, %s, %s deferred, oldest %s\n", queued, formatSize(q.Bytes),
 		formatCount(q.Deferred), formatAge(now, q.Oldest))
+	// After an outage or clock jump, queued mail gets a grace period before it
+	// can expire.
 	if until := st.Boundary.GraceUntil; until != 0 {
 		w.printf("        no mail from before the outage or clock jump expires until %s\n", formatTime(until))
 	}
@@ -156,6 +158,8 @@ func printServers(w screen, st api.Status) {
 	for _, s := range st.Servers {
 		postfix, disk := s.Postfix.Short, s.Disk.Short
 		if s.Queued > 0 {
+			// Postfix's queue is mirrored to the other server. Show how much of
+			// it hasn't been.
 			postfix += ", " + formatCount(s.Queued) + " queued, " + s.DescribeMirror()
 		}
 		if s.DiskTotal > 0 {
@@ -269,9 +273,9 @@ func printCheck(w screen, st api.Status) {
 	w.printf("MAILRAFT %s - %s | %s\n", level, formatForPlugin(text), performanceData(st))
 }
 
-// reportCheckFailure prints an UNKNOWN result for "check" and returns the
-// matching exit code. w should be standard output, which is all that Nagios
-// reads.
+// reportCheckFailure prints an UNKNOWN result and returns the matching exit
+// code. It replaces the usual error message when "check" fails. w should be
+// standard output, which is all that Nagios reads.
 func reportCheckFailure(w io.Writer, reason string) int {
 	reason = strings.ReplaceAll(strings.TrimPrefix(reason, "unknown: "), "\n", "; ")
 	fmt.Fprintln(mail.EscapingWriter{Writer: w}, "MAILRAFT UNKNOWN - "+formatForPlugin(reason))

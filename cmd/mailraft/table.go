@@ -20,8 +20,9 @@ type textTable struct {
 	aligned *bytes.Buffer
 }
 
-// newTable returns a table that writes to w. header contains tab-separated
-// column names, or is empty for a table without a header.
+// newTable returns a table that writes to w through a [screen], which replaces
+// control characters with "?". header contains tab-separated column names, or
+// is empty for a table without a header.
 func newTable(w io.Writer, header string) textTable {
 	const tabWidth, padding = 8, 2
 	t := textTable{out: screen{w}, aligned: new(bytes.Buffer)}
@@ -83,7 +84,6 @@ func (t textTable) addField(name string, value any) {
 	}
 }
 
-// addFieldf adds a name and value row, formatting the value with [fmt.Sprintf].
 func (t textTable) addFieldf(name, format string, args ...any) {
 	t.addRow(name, fmt.Sprintf(format, args...))
 }

@@ -63,7 +63,8 @@ func trackMessages(s *session) error {
 	})
 }
 
-// searchTracking prints one row per matching message, oldest first.
+// searchTracking prints one row per matching message, oldest first. It then
+// explains any gaps in the results, such as a member that didn't respond.
 func searchTracking(s *session, q url.Values) error {
 	found, err := get[api.Tracked](s, "/v1/tracking", q)
 	if err != nil {

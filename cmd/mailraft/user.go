@@ -105,8 +105,8 @@ func listUsers(s *session) error {
 
 	switch s.output {
 	case outputJSON:
-		return mail.NewJSONEncoder(s.out).Encode(map[string]any{"items": items})
-	case outputLines, outputID:
+		return mail.NewJSONEncoder(s.rawOut).Encode(map[string]any{"items": items})
+	case outputJSONLines, outputID:
 		for _, u := range items {
 			if err := printDocument(s, u, u.Name, nil); err != nil {
 				return err
@@ -115,7 +115,7 @@ func listUsers(s *session) error {
 		return nil
 	}
 
-	t := newTable(s.out, "user\tadditional sender addresses")
+	t := newTable(s.rawOut, "user\tadditional sender addresses")
 	for _, u := range items {
 		t.addRow(u.Name, orDash(strings.Join(u.Senders, " ")))
 	}

@@ -60,9 +60,9 @@ func randomRecipient(domain string) string {
 
 func randomName() string { return "no-such-user-" + strings.ToLower(rand.Text()[:12]) }
 
-// filterShareable decides which verifications to share with the other members
-// by storing them in the replicated state. It returns those that can be shared
-// now and those that need to be checked again later, and drops the rest.
+// filterShareable decides which recent callout results to share with the other
+// members by storing them in the replicated state. It returns those that can be
+// shared now and those that need to be checked again later, and drops the rest.
 //
 // If a server accepts every address in a domain, untrusted clients could fill
 // the replicated state with made-up recipients. Before sharing a new recipient,
@@ -89,13 +89,13 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 		}
 		r, ok := v.lookup(a)
 		if !ok {
-			continue // now listed in the directory, so it needs no verification
+			continue // needs no verification, for example because it's now listed in the directory
 		}
 
 		if c.Rejection != "" || r.wasAccepted() {
 			// The made-up queries are only needed before adding a record to the
-			// state. A rejection never adds one, and a recipient that was
-			// accepted before already has one.
+			// state. A recipient that was accepted before already has one, and
+			// a rejection only updates an existing record.
 			ready = append(ready, c)
 			continue
 		}
@@ -109,11 +109,10 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 			domainResults[key] = v.checkDomain(ctx, &r, a.Domain)
 		}
 		// The candidate is shared if the last made-up query has the required
-		// result. That's the query for a made-up user, unless the server
-		// rejected that user and the candidate is a subaddress. In that case,
-		// we go on to query a made-up detail.
+		// result: a made-up user must be rejected and then, for a subaddress, a
+		// made-up detail must be accepted.
 		probeResult := domainResults[key]
-		required := missing // a made-up user must be rejected
+		required := missing
 		if madeUp, ok := directory.ReplaceDetail(a, randomName()); ok && probeResult == missing {
 			// Share the made-up subaddress in place of the original. Members
 			// use the stored address when they recheck the record, so they'll
@@ -121,7 +120,7 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 			// that a client happened to use.
 			c.Address = madeUp.String()
 			_, probeResult, _ = v.queryOnce(ctx, r.Server, c.Address)
-			required = exists // a made-up detail must be accepted
+			required = exists
 		}
 
 		// If neither case matches, the server failed the test and the candidate

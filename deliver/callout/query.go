@@ -13,14 +13,9 @@ import (
 // This file queries a mailbox server about a single recipient and caches the
 // result.
 //
-// A rejection makes us reject or bounce mail, but a server whose user database
-// is down rejects everyone. We therefore only trust a rejection if the server
-// accepts another recipient, the "control", at the same time. See runQuery.
-//
 // There are two levels of caching. Each member caches its own queries, and the
-// replicated state records the recipients that a server has accepted.
-// Recipient.Known is that record, and "sharing" a result means storing it
-// there.
+// replicated state records the recipients that a server has accepted. A query's
+// Record is a copy of that record from before the query started.
 
 // query is a pending or completed check of one recipient. Concurrent requests
 // for the same recipient share a query.
@@ -28,13 +23,13 @@ type query struct {
 	Recipient
 	done chan struct{} // closed once the fields below are set
 
-	result result     // inconclusive if reply is a rejection that couldn't be confirmed
-	reply  mail.Reply // zero if the server didn't reply to RCPT
-	at     time.Time
-	// isConfirmed is set if the server permanently rejected the recipient
+	result     result     // inconclusive if reply is a rejection that couldn't be confirmed
+	reply      mail.Reply // zero if the server didn't reply to RCPT
+	finishedAt time.Time
+	// rejectionConfirmed is set if the server permanently rejected the recipient
 	// twice, for any reason, and accepted a control recipient in between.
-	isConfirmed bool
-	wasSlow     bool // took longer than clientTimeout, so any waiting SMTP client was deferred
+	rejectionConfirmed bool
+	wasSlow            bool // took longer than clientTimeout, so any waiting SMTP client was deferred
 }
 
 // result is what a reply says about whether a recipient exists.
@@ -82,9 +77,9 @@ func (q *query) isDone() bool {
 	}
 }
 
-// isDoubtful reports whether the server rejected a recipient that the
+// contradictsRecord reports whether the server rejected a recipient that the
 // replicated state records as accepted.
-func (q *query) isDoubtful() bool {
+func (q *query) contradictsRecord() bool {
 	return q.isDone() && interpret(q.reply) == missing && q.wasAccepted()
 }
 
@@ -94,14 +89,14 @@ func (q *query) isDoubtful() bool {
 func (q *query) isFresh(r *Recipient, maxAge time.Duration) bool {
 	ttl := map[result]time.Duration{exists: existsTTL, missing: missingTTL, inconclusive: inconclusiveTTL}[q.result]
 	switch {
-	case q.reply.Code == 0: // no reply
+	case q.reply.Code == 0: // no reply; expire when the server is due to be tried again
 		ttl = downBackoff
-	case q.isConfirmed && q.wasSlow: // we had already replied 450, so keep the rejection for the client's retry
+	case q.rejectionConfirmed && q.wasSlow: // we had already replied 450, so keep the rejection for the client's retry
 		ttl = existsTTL
 	}
-	// Known.Forgotten changes when an administrator flushes this recipient's results.
-	stillApplies := q.Server == r.Server && q.Known.Forgotten == r.Known.Forgotten
-	return stillApplies && time.Since(q.at) < min(ttl, maxAge)
+	// Record.Forgotten is when an administrator last flushed this recipient's results.
+	stillApplies := q.Server == r.Server && q.Record.Forgotten == r.Record.Forgotten
+	return stillApplies && time.Since(q.finishedAt) < min(ttl, maxAge)
 }
 
 // startQuery returns a query for r without waiting for its result. It reuses
@@ -149,8 +144,6 @@ func (v *Verifier) tryStartQuery(client mail.Client, r Recipient, maxAge time.Du
 	return q, nil
 }
 
-// newInconclusiveQuery returns a completed, inconclusive query without
-// contacting the server.
 func newInconclusiveQuery(r Recipient) *query {
 	q := &query{Recipient: r, done: make(chan struct{})}
 	close(q.done)
@@ -168,9 +161,9 @@ func (v *Verifier) LastReply(a mail.Address) (text string, at mail.Time) {
 	case q == nil || !q.isDone():
 		return "", 0
 	case q.reply.Code == 0:
-		return "no reply from the server", mail.At(q.at)
+		return "no reply from the server", mail.At(q.finishedAt)
 	}
-	return q.reply.String(), mail.At(q.at)
+	return q.reply.String(), mail.At(q.finishedAt)
 }
 
 func domainOf(address string) string {
@@ -178,24 +171,29 @@ func domainOf(address string) string {
 }
 
 // evictIfFull evicts an arbitrary completed query if the cache is full.
-// Doubtful queries are kept, because recheckRejected repeats them to see
-// whether the rejection persists. v.mu must be held.
+// Rejections of previously accepted recipients are kept, because
+// recheckRejected repeats those queries to see whether the rejection persists.
+// v.mu must be held.
 func (v *Verifier) evictIfFull() {
 	if len(v.queries) < maxCacheSize {
 		return
 	}
 	for key, q := range v.queries {
-		if q.isDone() && !q.isDoubtful() {
+		if q.isDone() && !q.contradictsRecord() {
 			delete(v.queries, key)
 			return
 		}
 	}
 }
 
-// runQuery performs q, records the result and releases client's slot. A
-// rejection is only trusted if the server then accepts a control recipient and
-// rejects this one a second time. Otherwise its user database may have been
-// down.
+// runQuery performs q, records the result and releases client's slot. If the
+// server doesn't reply, recordHealth starts its backoff.
+//
+// A rejection makes us reject or bounce mail, but a server whose user database
+// is down rejects everyone. We therefore only trust a rejection if the server
+// then accepts another recipient, the "control", and rejects this one a second
+// time. The second query is needed because the user database may have come back
+// in between.
 func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
 	ctx, cancel := context.WithTimeout(v.ctx, queryTimeout)
 	defer cancel()
@@ -212,24 +210,25 @@ func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
 
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	q.reply, q.at = r, time.Now()
-	q.isConfirmed = control == exists && r.Permanent()
-	q.wasSlow = q.at.Sub(start) > clientTimeout
-	// Always trust an acceptance, but only trust a rejection if a control was
-	// accepted. Otherwise q.result remains inconclusive.
+	q.reply, q.finishedAt = r, time.Now()
+	q.rejectionConfirmed = control == exists && r.Permanent()
+	q.wasSlow = q.finishedAt.Sub(start) > clientTimeout
+	// Always trust an acceptance, but only trust a rejection if a control was accepted.
 	if res == exists || control == exists {
 		q.result = res
 	}
 	close(q.done)
 	s.releaseSlot(client)
-	s.record(q, err)
+	s.recordHealth(q, err)
 
-	// Update the domain's anomaly, which records that the server is accepting
-	// or rejecting every recipient in it.
+	// A server that rejects the controls too probably has its user database
+	// down, so record an anomaly for the domain until it accepts a recipient
+	// again. The exception is a server that rejects all callouts but still
+	// accepts real mail.
 	switch domain := domainOf(q.Address); {
 	case res == exists:
 		s.setAccepted(q.Address)
-	case control == missing && !s.rejectsOnlyCallouts(q): // rejects everyone: user database down
+	case control == missing && !s.rejectsOnlyCallouts(q):
 		s.setAnomaly(domain, missing)
 	case control == exists: // rejects this recipient but accepts others
 		delete(s.anomalies, domain)
@@ -252,10 +251,13 @@ func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
 //
 //   - Many domains have no postmaster, so a rejection is inconclusive.
 //   - Many servers accept postmaster without consulting their user database. We
-//     therefore skip the fallback if the server accepted q's recipient within
-//     the last hour, rather than risk confirming the rejection of a valid user.
+//     therefore skip the fallback if q's recipient is the last one that the
+//     server accepted in its domain, within existsTTL, rather than risk
+//     confirming the rejection of a valid user.
 func (v *Verifier) queryControls(ctx context.Context, q *query, s *server) result {
-	controls := v.Controls(q.Recipient, maxControls)
+	// These are other recipients that this server has accepted, preferably from
+	// the same domain.
+	controls := v.ControlRecipients(q.Recipient, maxControlRecipients)
 	v.mu.Lock()
 	last := s.accepted[domainOf(q.Address)]
 	v.mu.Unlock()
@@ -296,7 +298,7 @@ func (v *Verifier) queryControls(ctx context.Context, q *query, s *server) resul
 //     untrusted clients can make up any number of others.
 func (v *Verifier) shareIfNew(q *query) {
 	switch {
-	case q.result == exists && (q.Known.RejectedSince != 0 || mail.At(q.at).Sub(q.Known.Accepted) > reshareInterval):
+	case q.result == exists && (q.Record.RejectedSince != 0 || mail.At(q.finishedAt).Sub(q.Record.Accepted) > reshareInterval):
 		v.addUnshared(Verification{Address: q.Address})
 	case q.result == missing && q.wasAccepted():
 		v.addUnshared(Verification{Address: q.Address, Rejection: q.reply.String()})

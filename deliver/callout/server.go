@@ -32,7 +32,7 @@ const (
 
 // server holds the concurrency limit and health of one mailbox server or next hop.
 type server struct {
-	destination string // mailbox database or next hop
+	destination string // name of the mailbox database or next hop, for messages
 
 	// The remaining fields are guarded by Verifier.mu.
 	active            []mail.Client       // the client behind each running query
@@ -51,10 +51,12 @@ type accepted struct {
 	at      time.Time
 }
 
-// anomaly records that a server gives the same result for every recipient in a domain.
+// anomaly records that a server gives the same result for every recipient in a
+// domain. The result is either exists, if it accepts made-up recipients, or
+// missing, if it rejects known ones.
 type anomaly struct {
-	res  result    // exists if it accepts made-up recipients, missing if it rejects known ones
-	seen time.Time // last occurrence; the anomaly expires after existsTTL
+	res  result
+	seen time.Time // last occurrence; the anomaly expires after existsTTL, like a cached acceptance
 }
 
 // ensureServer returns the state for r's server, creating it if necessary. v.mu
@@ -104,31 +106,33 @@ func (s *server) releaseSlot(client mail.Client) {
 	s.slotFreed = make(chan struct{})
 }
 
-// record updates the server's health after q completes, and saves the reason
+// recordHealth updates the server's health after q completes, and saves the reason
 // for an inconclusive result for Problems. err is the error from
 // Config.SendRcpt, which means that the server didn't reply to RCPT at all.
-func (s *server) record(q *query, err error) {
+func (s *server) recordHealth(q *query, err error) {
 	s.failedAt = time.Time{}
 	if err != nil {
-		s.failedAt = q.at
+		s.failedAt = q.finishedAt
 	}
 
-	if q.result != inconclusive || q.isConfirmed || !q.MustVerify {
-		// Nothing to report: the result was conclusive, the server confirmed a
-		// rejection for another reason (such as a full mailbox), or no mail
-		// depends on the result.
+	if q.result != inconclusive || q.rejectionConfirmed || !q.MustVerify {
+		// There's nothing to report if the result was conclusive or no mail
+		// depends on it. A confirmed rejection can still be inconclusive, for
+		// example if it says that the mailbox is full. But the server accepted
+		// the control recipient, so it's working.
 		s.inconclusiveSince, s.problem = time.Time{}, ""
 		return
 	}
 
 	if s.inconclusiveSince.IsZero() {
-		s.inconclusiveSince = q.at
+		s.inconclusiveSince = q.finishedAt
 	}
-	s.lastInconclusive = q.at
+	s.lastInconclusive = q.finishedAt
 
 	s.problem = fmt.Sprintf("it replied %d %s to RCPT", q.reply.Code, q.reply.Enhanced) // omit the text, which may contain addresses
 	if interpret(q.reply) == missing {
-		// The reply was a rejection, but runQuery couldn't confirm it.
+		// The reply said that the recipient doesn't exist, but we only trust
+		// that if the server accepts some other recipient.
 		s.problem += " and has not accepted any other recipient, even postmaster"
 	}
 	if err != nil {
@@ -186,8 +190,8 @@ func (s *server) clearAnomaly(domain string, res result) {
 	}
 }
 
-// is reports whether f is an unexpired anomaly with the result res.
-func (f anomaly) is(res result) bool { return f.res == res && time.Since(f.seen) < existsTTL }
+// is reports whether the anomaly has the result res and hasn't expired.
+func (a anomaly) is(res result) bool { return a.res == res && time.Since(a.seen) < existsTTL }
 
 // Problems returns a message for administrators about each server that accepts
 // every address in a domain, rejects previously accepted recipients, or keeps

@@ -17,8 +17,8 @@ import (
 // Servers found through MX records aren't checked. They belong to third
 // parties, who might mistake the callouts for address harvesting.
 type Transport struct {
-	ProbingTransport // the wrapped transport
-	Verifier         *Verifier
+	ProbingTransport
+	Verifier *Verifier
 }
 
 // ProbingTransport is a deliver.Transport that can also probe its destinations.
@@ -27,12 +27,14 @@ type ProbingTransport interface {
 	deliver.Prober
 }
 
-// minRejectionPeriod is how long a next hop with inconclusive callouts has to
-// keep rejecting a message before we bounce it. The first retries come within
-// seconds, but a user database can be down for much longer.
+// minRejectionPeriod is how long a next hop (a server in another mail system)
+// with inconclusive callouts has to keep rejecting a message before we bounce
+// it. The first retries come within seconds, but a user database can be down
+// for much longer.
 const minRejectionPeriod = time.Hour
 
-// Deliver implements deliver.Transport.
+// Deliver implements deliver.Transport. Replies to test messages are passed on
+// unchanged.
 func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	results := t.ProbingTransport.Deliver(ctx, a)
 	if a.IsTest || a.Destination.IsMX() {
@@ -42,7 +44,8 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 
-	// Start a callout for each recipient that was rejected as unknown.
+	// Start a callout for each recipient that was rejected as unknown. Remember
+	// the accepted ones, which callouts can use as controls.
 	queries := make([]*query, len(results))
 	for i := range results {
 		switch interpret(results[i].Reply) {
@@ -81,7 +84,8 @@ func newRecipient(a *deliver.Attempt, i int) Recipient {
 
 // firstRejectionTime returns when the server started rejecting the message,
 // given the Doubt saved by the previous attempt. If that has no start time, the
-// current rejection counts as the first.
+// current rejection counts as the first. Mail that the server has accepted
+// since then is evidence that its user database works.
 func firstRejectionTime(previous mail.Doubt) time.Time {
 	if previous.Since.IsZero() {
 		return time.Now()
@@ -102,7 +106,7 @@ func (t Transport) recheck(ctx context.Context, r Recipient) *query {
 			r = known
 		}
 	}
-	return t.Verifier.startQuery(ctx, mail.Client{}, r, 0) // maxAge 0 bypasses cached results
+	return t.Verifier.startQuery(ctx, mail.Client{}, r, 0) // the zero Client is the cluster itself; maxAge 0 skips the cache
 }
 
 // evaluateRejection waits for q and returns the reason to doubt the server's
@@ -116,9 +120,10 @@ func (t Transport) recheck(ctx context.Context, r Recipient) *query {
 //     recipient existing.
 //  2. The server rejects the message but accepts its recipient in a callout,
 //     for the second time in a row.
-//  3. The server isn't required to support callouts (most next hops aren't), q
-//     is inconclusive, there's no sign that its user database is down, and it
-//     has been rejecting the message for minRejectionPeriod.
+//  3. The server isn't required to support callouts (MustVerify is only set for
+//     our own mailbox databases and for domains with recipient verification
+//     enabled), q is inconclusive, there's no sign that its user database is
+//     down, and it has been rejecting the message for minRejectionPeriod.
 func (t Transport) evaluateRejection(ctx context.Context, q *query, previous mail.Doubt) mail.Doubt {
 	first := firstRejectionTime(previous) // not q.firstRejection, since messages can share a query
 	switch res := q.wait(ctx); {
@@ -133,7 +138,7 @@ func (t Transport) evaluateRejection(ctx context.Context, q *query, previous mai
 		// rejecting the message for another reason. The next attempt will tell.
 		return mail.Doubt{RecipientExists: true}
 	case res == inconclusive && !q.MustVerify && !t.Verifier.rejectsKnownUsers(&q.Recipient) && time.Since(first) >= minRejectionPeriod:
-		return mail.Doubt{} // no callout support, and rejected for long enough
+		return mail.Doubt{}
 	}
 	return mail.Doubt{Since: mail.At(first)}
 }

@@ -8,11 +8,22 @@
 // reading at [Verifier.Verify]. [Transport] uses a Verifier to double-check
 // rejections during delivery.
 //
-// Recipients that exist are stored in the replicated state for all members, and
-// the state machine decides when to drop one that its server has started
-// rejecting. Other results are only cached on this member, usually for minutes,
-// because untrusted clients can make up any number of recipients. The package
-// only accesses the replicated state through the callbacks in [Config].
+// A query's result is exists, missing or inconclusive. A server whose user
+// database is down rejects everyone, so a rejection only counts once it's
+// "confirmed": the server must accept another recipient, the "control", and
+// then reject the first one again. If a server gives the same result for
+// everyone in a domain, we record an "anomaly" and warn the administrator.
+//
+// Recipients that exist are "shared", that is, stored in the replicated state
+// for all members, and are then said to be "known". The state machine decides
+// when to drop one that its server has started rejecting. Other results are
+// only cached on this member, usually for minutes, because untrusted clients
+// can make up any number of recipients. The package only accesses the
+// replicated state through the callbacks in [Config].
+//
+// Each query is charged to the mail.Client that caused it, so that no one
+// client can use up a server's limit. The zero Client stands for the cluster
+// itself.
 package callout
 
 import (
@@ -36,10 +47,10 @@ type Config struct {
 	// Lookup returns the Recipient to verify for an address. It returns false
 	// if the directory alone determines whether the address exists.
 	Lookup func(mail.Address) (Recipient, bool)
-	// Controls returns up to n other recipients that r's server has accepted,
-	// from the same domain if there are any. We query them after a rejection,
-	// to check that the server isn't rejecting everyone.
-	Controls func(r Recipient, n int) []mail.Address
+	// ControlRecipients returns up to n other recipients that r's server has
+	// accepted, from the same domain if there are any. We query them after a
+	// rejection, to check that the server isn't rejecting everyone.
+	ControlRecipients func(r Recipient, n int) []mail.Address
 	// Share stores verifications in the replicated state.
 	Share  func(context.Context, []Verification) error
 	Go     func(func()) // starts a goroutine that the member waits for on shutdown
@@ -51,7 +62,7 @@ type Recipient struct {
 	Address     string              // as sent to the server
 	Server      string              // such as lmtp://host:24; empty if there is none
 	Destination string              // mailbox database or next hop
-	Known       directory.Recipient // the recipient's record in the replicated state
+	Record      directory.Recipient // the recipient's record in the replicated state
 	// MustVerify is set if mail is deferred until the server gives a conclusive
 	// reply. That's the case for our own mailbox databases, and for "verified
 	// domains", which have recipient verification enabled. Other next hops are
@@ -64,7 +75,7 @@ type Recipient struct {
 
 // wasAccepted reports whether the replicated state records that the server has
 // accepted r.
-func (r *Recipient) wasAccepted() bool { return r.Known.Since != 0 }
+func (r *Recipient) wasAccepted() bool { return r.Record.Since != 0 }
 
 // Verification is a callout result to be shared with all members.
 type Verification struct {
@@ -81,10 +92,10 @@ const (
 	missingTTL      = 5 * time.Minute  // cache TTL for rejected recipients
 	inconclusiveTTL = 30 * time.Second // cache TTL for inconclusive replies
 
-	shareInterval   = 5 * time.Second // at most one log entry per interval
-	maxShareBatch   = 500             // verifications per log entry
-	reshareInterval = 24 * time.Hour  // share an acceptance again after this long, so it doesn't expire
-	maxControls     = 4               // control recipients to request from Config.Controls
+	shareInterval        = 5 * time.Second // at most one log entry per interval
+	maxShareBatch        = 500             // verifications per log entry
+	reshareInterval      = 24 * time.Hour  // share an acceptance again after this long, so it doesn't expire
+	maxControlRecipients = 4
 )
 
 // Verifier checks whether recipients exist and caches the results. It's safe
@@ -127,17 +138,24 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 		return nil
 	}
 
+	// A cached result is only reused if it's younger than maxAge. We use a
+	// shorter limit for a known recipient if the server has been rejecting it
+	// or its domain.
 	maxAge := existsTTL
 	if r.wasAccepted() {
-		if r.Known.RejectedSince == 0 && !v.rejectsKnownUsers(&r) {
-			v.tryStartQuery(client, r, existsTTL) // refresh a stale result in the background
+		if r.Record.RejectedSince == 0 && !v.rejectsKnownUsers(&r) {
+			// Refresh a stale result in the background, without waiting for a
+			// query slot.
+			v.tryStartQuery(client, r, existsTTL)
 			return nil
 		}
-		maxAge = missingTTL // the last result was a rejection
+		maxAge = missingTTL
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, clientTimeout)
 	defer cancel()
+	// q may be a cached query. If the server can't be asked in time, it's an
+	// inconclusive one with no reply.
 	q := v.startQuery(ctx, client, r, maxAge)
 	switch q.wait(ctx) {
 	case exists:
@@ -155,12 +173,16 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 	// itself, because of its null reverse-path or our IP address. Even a
 	// confirmed one may be, since the control recipient could have been
 	// postmaster, which is exempt from most rules.
+	//
+	// We only quote a reply that says nothing about whether the recipient
+	// exists. One that does say either arrived just after the timeout, or is a
+	// rejection that couldn't be confirmed.
 	const mailboxFull = "5.2.2"
 	hasReply := q.isDone() && q.reply.Code != 0
 	switch {
-	case !hasReply || interpret(q.reply) != inconclusive: // no reply, one that came too late, or an unconfirmed rejection
+	case !hasReply || interpret(q.reply) != inconclusive:
 		return reply.NotVerified.Reply()
-	case q.isConfirmed && !r.wasAccepted() && q.reply.Enhanced == mailboxFull:
+	case q.rejectionConfirmed && !r.wasAccepted() && q.reply.Enhanced == mailboxFull:
 		return reply.ServerRejects.Reply(q.reply.String())
 	}
 	return reply.ServerDefers.Reply(q.reply.String())
@@ -171,19 +193,19 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 // (user+detail) may share one record.
 func (v *Verifier) lookup(a mail.Address) (Recipient, bool) {
 	r, ok := v.Lookup(a)
-	r.MustVerify = ok // ok means that the address is in a verified domain
+	r.MustVerify = ok // Lookup only succeeds for addresses that need verification
 	local, _, _ := strings.Cut(r.Address, "@")
 	name, _, _ := strings.Cut(local, "+")
-	if !mail.IsASCII(name) && mail.IsASCII(r.Known.Address) {
+	if !mail.IsASCII(name) && mail.IsASCII(r.Record.Address) {
 		// The replicated state's keys are case-folded, so a name containing a
 		// character such as the Kelvin sign (U+212A) finds the record for the
 		// name with an ASCII "k". The server distinguishes the two, so ignore
-		// that record. Keep only Forgotten, the time of an administrator's last
-		// cache flush.
-		r.Known = directory.Recipient{Forgotten: r.Known.Forgotten}
+		// that record. Keep only Forgotten, which invalidates our cached
+		// results when an administrator flushes the recipient.
+		r.Record = directory.Recipient{Forgotten: r.Record.Forgotten}
 	}
 	if r.wasAccepted() {
-		r.Address = r.Known.Address
+		r.Address = r.Record.Address
 	}
 	return r, ok
 }
@@ -219,8 +241,9 @@ func (v *Verifier) Run() {
 	}
 }
 
-// sharePending shares the next batch of verifications, and requeues any that
-// can't be shared yet.
+// sharePending shares the next batch of verifications. filterShareable drops
+// new recipients whose server also accepts made-up addresses. Those that it
+// can't check yet are requeued, as are those that Share fails to store.
 func (v *Verifier) sharePending() {
 	v.mu.Lock()
 	var list []Verification
@@ -267,16 +290,17 @@ func shareKey(a Verification) string {
 	return directory.RecipientKey(parsed)
 }
 
-// recheckRejected repeats the queries for known recipients that were rejected,
-// so the state machine can tell whether the rejections persist. It also evicts
-// old queries from the cache.
+// recheckRejected repeats the queries for known recipients that were rejected
+// (contradictsRecord), so the state machine can tell whether the rejections
+// persist. It also evicts queries that are well past existsTTL, the longest
+// that any result is reused.
 func (v *Verifier) recheckRejected() {
 	v.mu.Lock()
 	var due []string
 	for key, q := range v.queries {
-		if q.isDoubtful() && time.Since(q.at) >= missingTTL {
+		if q.contradictsRecord() && time.Since(q.finishedAt) >= missingTTL {
 			due = append(due, q.Address)
-		} else if q.isDone() && time.Since(q.at) > 2*existsTTL {
+		} else if q.isDone() && time.Since(q.finishedAt) > 2*existsTTL {
 			delete(v.queries, key)
 		}
 	}
@@ -290,7 +314,7 @@ func (v *Verifier) recheckRejected() {
 			continue
 		}
 		if r, ok := v.lookup(a); ok && r.wasAccepted() {
-			v.startQuery(ctx, mail.Client{}, r, missingTTL)
+			v.startQuery(ctx, mail.Client{} /* client */, r, missingTTL)
 		} else { // no longer known, or now listed in the directory
 			v.mu.Lock()
 			delete(v.queries, address)

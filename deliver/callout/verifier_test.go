@@ -75,7 +75,7 @@ func (s *site) find(a mail.Address) (Recipient, bool) {
 	defer s.mu.Unlock()
 	known := s.known[directory.RecipientKey(a)]
 	known.Forgotten = s.forgotten
-	return Recipient{Address: a.String(), Server: "lmtp://mbx:24", Destination: "DB1", Known: known}, a.Domain == "asked.example"
+	return Recipient{Address: a.String(), Server: "lmtp://mbx:24", Destination: "DB1", Record: known}, a.Domain == "asked.example"
 }
 
 func (s *site) others(r Recipient, n int) (list []mail.Address) {
@@ -141,7 +141,7 @@ func run(t *testing.T, f func(*testing.T, *site, *Verifier)) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		var work sync.WaitGroup
-		v := New(ctx, Config{SendRcpt: s.query, Lookup: s.find, Controls: s.others, Share: s.share, Go: work.Go, Logger: hclog.NewNullLogger()})
+		v := New(ctx, Config{SendRcpt: s.query, Lookup: s.find, ControlRecipients: s.others, Share: s.share, Go: work.Go, Logger: hclog.NewNullLogger()})
 		work.Go(v.Run)
 		f(t, s, v)
 		cancel()
@@ -334,7 +334,7 @@ func TestRemovedRecipientIsNotReportedAsProblem(t *testing.T) {
 // After a bulk removal, all of the control recipients may be gone too.
 func TestManyRemovedRecipientsAreNotReportedAsProblem(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
-		v.Controls = func(Recipient, int) []mail.Address {
+		v.ControlRecipients = func(Recipient, int) []mail.Address {
 			return []mail.Address{{Local: "carol", Domain: "asked.example"}, {Local: "dan", Domain: "asked.example"}}
 		}
 		wantRcpt(t, v, "bob@asked.example", 250)

@@ -20,10 +20,10 @@ func TestHostileText(t *testing.T) {
 		"enhanced code":     func(_ *Notification, r *Recipient) { r.Reply.Enhanced = "5.1.1" + bad },
 		"server":            func(_ *Notification, r *Recipient) { r.Remote = bad },
 		"long server name":  func(_ *Notification, r *Recipient) { r.Remote = strings.Repeat("h", 3000) },
-		"ORCPT":             func(_ *Notification, r *Recipient) { r.Original = "rfc822;" + bad },
-		"type of ORCPT":     func(_ *Notification, r *Recipient) { r.Original = bad + ";a@x.test" },
+		"ORCPT":             func(_ *Notification, r *Recipient) { r.ORCPT = "rfc822;" + bad },
+		"type of ORCPT":     func(_ *Notification, r *Recipient) { r.ORCPT = bad + ";a@x.test" },
 		"long ORCPT": func(_ *Notification, r *Recipient) {
-			r.Original = "utf-8;" + strings.Repeat("ж", queue.MaxORCPT/2-3)
+			r.ORCPT = "utf-8;" + strings.Repeat("ж", queue.MaxORCPT/2-3)
 		},
 		"recipient": func(_ *Notification, r *Recipient) { r.Final = `"a` + bad + `"@x.test` },
 		"long recipient": func(_ *Notification, r *Recipient) {

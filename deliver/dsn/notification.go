@@ -36,7 +36,7 @@ type Notification struct {
 type Recipient struct {
 	Action      Action
 	Final       string     // envelope address, shown as Final-Recipient
-	Original    string     // decoded ORCPT, if any, such as "rfc822;bob@example.org"
+	ORCPT       string     // decoded ORCPT, if any, such as "rfc822;bob@example.org"
 	Reply       mail.Reply // most recent reply, or zero
 	Remote      string     // server that sent Reply, or empty if we generated it
 	LastAttempt mail.Time

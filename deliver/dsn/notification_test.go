@@ -24,7 +24,7 @@ func newNotification() *Notification {
 		Arrival: 1_900_000_000_000, Now: 1_900_000_100_000, Subject: "hello\r\nBcc: x", MessageID: "<1@example.org>",
 		Original: []byte("From: sender@example.org\r\nSubject: hello\r\nMessage-ID: <1@example.org>\r\n"),
 		Recipients: []Recipient{
-			{Action: Failed, Final: "alice@example.test", Original: "rfc822;Staff+all@example.test", Reply: queue.Reply{Code: 550, Enhanced: "5.1.1", Text: "no such user\r\nAction: delivered"}, Remote: "mx.example[192.0.2.1]:24", LastAttempt: 1_900_000_090_000, Tried: true, Index: 0},
+			{Action: Failed, Final: "alice@example.test", ORCPT: "rfc822;Staff+all@example.test", Reply: queue.Reply{Code: 550, Enhanced: "5.1.1", Text: "no such user\r\nAction: delivered"}, Remote: "mx.example[192.0.2.1]:24", LastAttempt: 1_900_000_090_000, Tried: true, Index: 0},
 			{Action: Failed, Final: "bob@example.test", Reply: queue.Reply{Code: 451, Enhanced: "4.4.7", Text: "delivery time expired, last reply: " + strings.Repeat("451 busy ", 40)}, LastAttempt: 1_900_000_090_000, Tried: true, Index: 3},
 			{Action: Failed, Final: "gone@example.test", Reply: queue.Reply{Code: 550, Text: "unknown mailbox"}, Index: 4},
 		},
@@ -173,7 +173,7 @@ func TestDSNsForSameMessageHaveDifferentIDs(t *testing.T) {
 func TestInternationalRecipient(t *testing.T) {
 	n := newNotification()
 	n.Recipients[0].Final = "jörg+x@example.test"
-	n.Recipients[0].Original = "utf-8;ж@example.test"
+	n.Recipients[0].ORCPT = "utf-8;ж@example.test"
 	n.Recipients[0].Reply.Text = "kein Empfänger"
 
 	t.Run("ASCII sender", func(t *testing.T) {
@@ -317,7 +317,7 @@ func FuzzNotification(f *testing.F) {
 	f.Add("jörg@x.test", "utf-8;ж@x.test", "a\r\n\r\nAction: delivered", "x", "e\r\n", "<\n>", "\x00", []byte("\xff\r\n\r\n--"), false)
 	f.Fuzz(func(t *testing.T, final, original, reply, enhanced, envelope, id, subject string, body []byte, international bool) {
 		n := newNotification()
-		n.Recipients = []Recipient{{Action: Failed, Final: final, Original: original, Remote: reply, Tried: true,
+		n.Recipients = []Recipient{{Action: Failed, Final: final, ORCPT: original, Remote: reply, Tried: true,
 			Reply: queue.Reply{Code: 550, Enhanced: enhanced, Text: reply}}, {Action: Delivered, Final: "ok@x.test", Index: 1}}
 		n.EnvelopeID, n.MessageID, n.Subject = envelope, id, subject
 		if international {

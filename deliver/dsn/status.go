@@ -26,9 +26,8 @@ func (n *Notification) formatStatus() []byte {
 	return truncateLines(b.String()) // this part can't be encoded, so lines must fit as they are
 }
 
-// writeRecipient writes the block of status fields for r.
 func (n *Notification) writeRecipient(b *strings.Builder, r *Recipient) {
-	if kind, address, ok := strings.Cut(r.Original, ";"); ok { // only if the sender gave ORCPT (RFC 3461 §6.3)
+	if kind, address, ok := strings.Cut(r.ORCPT, ";"); ok { // only if the sender gave ORCPT (RFC 3461 §6.3)
 		fmt.Fprintf(b, "Original-Recipient: %s; %s\r\n", toASCII(kind), n.formatAddress(address))
 	}
 
@@ -63,7 +62,8 @@ func (n *Notification) writeRecipient(b *strings.Builder, r *Recipient) {
 
 // enhancedCode returns the enhanced status code (RFC 3463) from r.Reply. It
 // falls back to a generic X.0.0 code if the reply's is missing or contradicts
-// r.Action.
+// r.Action. A failure can have a temporary (4.X.X) code if the message expired
+// while being retried.
 func (r *Recipient) enhancedCode() string {
 	var class, subject, detail int
 	n, _ := fmt.Sscanf(r.Reply.Enhanced, "%d.%d.%d", &class, &subject, &detail)
@@ -85,14 +85,15 @@ func (r *Recipient) enhancedCode() string {
 	return "2.0.0"
 }
 
-// formatAddress sanitizes an address for the status part, escaping it as ASCII
-// unless the DSN may contain UTF-8.
+// formatAddress returns an address in a form that's safe for the status part.
+// Non-ASCII characters are kept if the DSN may contain UTF-8, and escaped if
+// not. Control characters are always replaced with '?'.
 func (n *Notification) formatAddress(s string) string {
 	switch {
 	case n.isInternational():
 		return toOneLine(s)
 	case !mail.IsASCII(s):
-		return EscapeAddress(s, false)
+		return EscapeAddress(s, false /* keepUTF8 */)
 	}
 	return toASCII(s)
 }

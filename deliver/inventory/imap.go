@@ -27,12 +27,12 @@ import (
 
 // An Inventory lists a mailbox's recent messages.
 type Inventory struct {
-	// Folders maps each queue ID to a folder containing that message. The
+	// FolderByID maps each queue ID to a folder containing that message. The
 	// folder for deleted mail (mail.ExpungedFolder) appears only if the message
 	// isn't in any other.
-	Folders map[mail.ID]string
-	// Unreadable is set if a folder couldn't be read, in which case Folders may
-	// be incomplete.
+	FolderByID map[mail.ID]string
+	// Unreadable is set if a folder couldn't be read, in which case FolderByID
+	// may be incomplete.
 	Unreadable error
 }
 
@@ -79,7 +79,7 @@ func Read(ctx context.Context, lookupLogin LoginFunc, addr, mailbox string, sinc
 	// Search from two days earlier. SINCE compares whole dates in the server's
 	// time zone (RFC 3501 §6.4.4), and the server's clock may be wrong.
 	s := scan{since: since.Std().AddDate(0, 0, -2), watchdog: watchdog, nextUID: map[string]imap.UID{}}
-	s.Folders = map[mail.ID]string{}
+	s.FolderByID = map[mail.ID]string{}
 	var err error
 	s.client, err = logIn(ctx, lookupLogin, addr, mailbox)
 	if err == nil {
@@ -276,7 +276,7 @@ func (s *scan) readFolder(folder string) error {
 // addMessage records that folder contains message id, preferring any other
 // folder over the one for deleted mail.
 func (s *scan) addMessage(id mail.ID, folder string) {
-	if known, ok := s.Folders[id]; !ok || mail.IsExpungedFolder(known) {
-		s.Folders[id] = folder
+	if known, ok := s.FolderByID[id]; !ok || mail.IsExpungedFolder(known) {
+		s.FolderByID[id] = folder
 	}
 }

@@ -23,8 +23,8 @@ func wantFolders(t *testing.T, want map[mail.ID]string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !maps.Equal(got.Folders, want) {
-		t.Errorf("the inventory is %v, want %v", got.Folders, want)
+	if !maps.Equal(got.FolderByID, want) {
+		t.Errorf("the inventory is %v, want %v", got.FolderByID, want)
 	}
 }
 

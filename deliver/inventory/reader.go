@@ -52,9 +52,10 @@ func (r *Reader) Read(ctx context.Context, addr, mailbox string, since mail.Time
 	return inventory, err
 }
 
-// ReadUntracked fetches a fresh inventory without affecting the server's
-// failure count. It's like the package-level Read, but also handles
-// subaddresses (user+detail@domain).
+// ReadUntracked fetches a fresh inventory, covering at least the messages
+// accepted at or after since, without affecting the server's failure count.
+// It's like the package-level Read, but also handles subaddresses
+// (user+detail@domain).
 //
 // Most servers deliver a subaddress to the user's mailbox and don't accept it
 // as a login. On others it's a separate mailbox, and searching the user's would
@@ -95,6 +96,8 @@ func (r *Reader) subaddressStateFor(addr, user string) *subaddressState {
 	const maxUsers = 100_000
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// Start over when the map is full. Forgetting a user only costs one more
+	// rejected login.
 	if r.subaddresses == nil || len(r.subaddresses) == maxUsers {
 		r.subaddresses = map[cacheKey]*subaddressState{}
 	}
@@ -211,9 +214,9 @@ func (r *Reader) fillEntry(ctx context.Context, k cacheKey, e *cacheEntry) (Inve
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.cached += len(inventory.Folders) // one entry per message
+	r.cached += len(inventory.FolderByID) // FolderByID has one entry per message
 	remove := func() {
-		r.cached -= len(inventory.Folders)
+		r.cached -= len(inventory.FolderByID)
 		if r.cache[k] == e {
 			delete(r.cache, k)
 		}

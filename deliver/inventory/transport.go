@@ -35,8 +35,8 @@ const (
 	// from the creation of the resubmit request. After that, the next attempt
 	// delivers the message regardless.
 	MaxWait = 5 * time.Minute
-	// inDoubtTimeout limits the checks for an in-doubt delivery. It's short
-	// because we're delaying new mail.
+	// inDoubtTimeout limits the checks for an in-doubt delivery, after which
+	// the message is sent anyway. It's short because we're delaying new mail.
 	inDoubtTimeout = 5 * time.Second
 	// maxCheckTime limits how long one attempt spends checking recipients, so
 	// that a resubmission with many of them doesn't tie up a connection. The
@@ -62,7 +62,7 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 		i := toSend[n]
 		// Keep our finding that the mailbox lacked the message, unless the
 		// server has now reported it as a duplicate.
-		result.Missing = results[i].Missing && !result.Duplicate
+		result.ConfirmedMissing = results[i].ConfirmedMissing && !result.Duplicate
 		results[i] = result
 	}
 	return results
@@ -70,7 +70,7 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 
 // checkMailboxes looks for the message in each recipient's mailbox. It fills in
 // results for recipients that already have it or must be deferred, and returns
-// the indexes of those that it should be sent to. If time runs out, the
+// the indexes of those that it should be sent to. After maxCheckTime, the
 // remaining recipients are left out of toSend and keep a zero result, which
 // means "not attempted".
 func (t Transport) checkMailboxes(ctx context.Context, a *deliver.Attempt) (results []deliver.RecipientResult, toSend []int) {
@@ -98,33 +98,36 @@ func (t Transport) checkMailboxes(ctx context.Context, a *deliver.Attempt) (resu
 }
 
 // checkMailbox looks for the message in r's mailbox. A result with a zero Reply
-// means that the message should be sent. Its Missing field is then set if we
-// searched every folder, and so know that the message isn't there.
+// means that the message should be sent. Its ConfirmedMissing field is then set
+// if we searched the mailbox and none of its folders was unreadable.
 func (t Transport) checkMailbox(ctx context.Context, a *deliver.Attempt, r deliver.Recipient) deliver.RecipientResult {
 	addr := a.Destination.IMAP
 	sendAt := a.RequestedAt.Add(MaxWait)
 	mayWait := a.ResubmitRequest != 0 && t.Now() < sendAt && !a.IsLastAttempt
 	if !mayWait && t.Reader.expectsFailure(addr, r.Address) {
-		return deliver.RecipientResult{} // don't make every delivery wait for a timeout
+		return deliver.RecipientResult{} // recent reads have failed, so send without waiting for another timeout
 	}
 
-	id, accepted := a.SourceMessage()
+	// A resubmission is stamped with the original message's ID, so look for
+	// that among the mail since the original was accepted.
+	id, acceptedAt := a.OriginalIDAndTime()
 	var inventory Inventory
 	var err error
 	if r.InDoubt { // a cached inventory could predate the last attempt
-		inventory, err = t.Reader.Read(ctx, addr, r.Address, accepted)
+		inventory, err = t.Reader.Read(ctx, addr, r.Address, acceptedAt)
 	} else {
 		key := cacheKey{addr: addr, mailbox: r.Address, activation: a.Destination.Activation, request: a.ResubmitRequest}
-		inventory, err = t.Reader.readCached(ctx, key, accepted)
+		inventory, err = t.Reader.readCached(ctx, key, acceptedAt)
 	}
 
-	switch folder, found := inventory.Folders[id]; {
+	switch folder, found := inventory.FolderByID[id]; {
 	case found:
 		reply := mail.Replyf(250, "2.0.0", "found in folder %q: %s", folder, deliver.DuplicateText)
 		return deliver.RecipientResult{Reply: *reply, Remote: addr, Duplicate: true}
 	case err != nil && mayWait:
 		reply := mail.Replyf(451, "4.4.3", "cannot check the mailbox for duplicates, will deliver anyway after %s: %v", sendAt, err)
+		// Postponed means that the deferral is ours, not the server's.
 		return deliver.RecipientResult{Reply: *reply, Remote: addr, Postponed: true}
 	}
-	return deliver.RecipientResult{Missing: err == nil && inventory.Unreadable == nil}
+	return deliver.RecipientResult{ConfirmedMissing: err == nil && inventory.Unreadable == nil}
 }

@@ -61,7 +61,7 @@ func (s *site) want(a *deliver.Attempt, want ...string) {
 		switch {
 		case answer.Duplicate:
 			got = append(got, "skipped")
-		case answer.Missing:
+		case answer.ConfirmedMissing:
 			got = append(got, "was missing")
 		default:
 			got = append(got, map[int]string{0: "not tried", 250: "sent", 451: "deferred"}[answer.Reply.Code])

@@ -28,7 +28,7 @@ const (
 	maxRecipients  = 1000
 	maxConnections = 256
 	maxLine        = 1 << 20          // bytes; go-smtp also applies this to message lines
-	readTimeout    = 5 * time.Minute  // per read (RFC 5321 §4.5.3.2.7)
+	readTimeout    = 5 * time.Minute  // per read, set in listener.go (RFC 5321 §4.5.3.2.7)
 	idleTimeout    = 10 * time.Second // only enforced when all connections are in use
 	writeTimeout   = time.Minute
 )
@@ -49,7 +49,8 @@ type Server struct {
 	mu      sync.Mutex
 	closing bool
 	// pending counts each message twice: once until it's stored, and once until
-	// its replies have been sent.
+	// its replies have been sent or its session ends. Either can happen first,
+	// and Close must wait for both.
 	pending sync.WaitGroup
 }
 
@@ -103,8 +104,7 @@ func (s *Server) Close(ctx context.Context) error {
 }
 
 // addMessage registers a new message, or returns false if the server is
-// closing. On success, s.pending.Done must be called twice: once when the
-// message is stored, and once when its replies have been sent.
+// closing. On success, s.pending.Done must be called twice.
 func (s *Server) addMessage() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

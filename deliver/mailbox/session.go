@@ -113,9 +113,10 @@ func (s *session) endTransaction() {
 // beginMessage registers a new message with the server and returns its
 // envelope. ok is false if the session has ended or the server is closing.
 //
-// This adds two to server.pending, which Server.Close waits for. LMTPData
-// releases one when it's done storing the message, and endTransaction releases
-// the other once the replies have been sent.
+// Server.addMessage adds two to the wait group server.pending, which
+// Server.Close waits for. LMTPData releases one when it's done storing the
+// message, and endTransaction releases the other once the replies have been
+// sent.
 func (s *session) beginMessage() (reversePath string, recipients []recipient, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -157,7 +158,7 @@ func (s *session) LMTPData(r io.Reader, status smtp.StatusCollector) error {
 	stamp.Repeated = stamp.Repeated || !mail.IsResubmission(io.NewSectionReader(content, 0, size))
 
 	for _, to := range recipients {
-		status.SetStatus(to.key, s.store(to, stamp, reversePath, io.NewSectionReader(content, 0, size)))
+		status.SetStatus(to.key, s.deliverTo(to, stamp, reversePath, io.NewSectionReader(content, 0, size)))
 	}
 	return nil
 }
@@ -175,9 +176,12 @@ func (s *session) receive(r io.Reader) (*os.File, int64, error) {
 		return nil, 0, err
 	}
 	os.Remove(f.Name())
+	// Wrapping r hides any WriteTo method, so that the copy only calls Read.
 	size, err := io.CopyBuffer(f, struct{ io.Reader }{r}, make([]byte, 64<<10))
+	// go-smtp can mistake a disconnect for the end of the message, so check
+	// whether our conn wrapper saw a read fail.
 	c, ok := s.conn.Conn().(*conn)
-	if err == nil && ok && c.readFailed.Load() { // go-smtp can mistake a disconnect for the end of the message
+	if err == nil && ok && c.readFailed.Load() {
 		err = errDisconnected
 	}
 	if err != nil {
@@ -201,23 +205,25 @@ func (s *session) receiveFailed(r io.Reader, err error) error {
 	return newReply(reply.Code, reply.Enhanced, "%s", reply.Text)
 }
 
-// store delivers the message to one recipient's mailbox and returns the reply,
-// which is non-nil even on success.
-func (s *session) store(to recipient, stamp mail.Stamp, reversePath string, content io.ReadSeeker) error {
-	// Clients other than mailraft may send a message with no headers, or with
-	// its own Return-Path. The overlay removes any Return-Path, since the store
-	// adds one, and inserts the blank line before the body if it's missing.
+// deliverTo delivers the message to one recipient's mailbox and returns the
+// reply, which is non-nil even on success.
+func (s *session) deliverTo(to recipient, stamp mail.Stamp, reversePath string, content io.ReadSeeker) error {
+	// Clients other than mailraft may send their own Return-Path, which we
+	// remove because the store adds one. They may also send a message with no
+	// headers. Applying any overlay inserts the missing blank line before its
+	// body.
 	overlay := mail.Overlay{Omit: []string{"Return-Path"}}
 	r, err := s.server.store.Deliver(maildir.Message{
-		Mailbox:     to.addr,
-		ID:          stamp.ID,
-		Repeated:    stamp.Repeated,
-		ReversePath: reversePath,
-		Content:     overlay.Apply(content),
+		Mailbox:       to.addr,
+		ID:            stamp.ID,
+		SkipDuplicate: stamp.Repeated,
+		ReversePath:   reversePath,
+		Content:       overlay.Apply(content),
 	})
 
 	log := s.server.opts.Logger.With("to", to.addr.String(), "from", reversePath)
 	if err != nil {
+		// The ignored result says whether other mailboxes are affected too.
 		reply, _ := s.server.store.Reply(err)
 		log.Warn("message deferred", "reply", reply.String())
 		return newReply(reply.Code, reply.Enhanced, "%s", reply.Text)

@@ -35,13 +35,13 @@ func TestMemberDeliversAndRecognizesDuplicates(t *testing.T) {
 				{Index: 2, Address: "jörg@example.test"},
 			},
 		},
-		Open:  func() (io.ReadSeekCloser, error) { return nopCloser{bytes.NewReader([]byte(dottedMessage))}, nil },
-		Final: func() error { return nil },
+		Open:           func() (io.ReadSeekCloser, error) { return nopCloser{bytes.NewReader([]byte(dottedMessage))}, nil },
+		BeginFinalStep: func() error { return nil },
 	}
 	for _, resubmitted := range []bool{false, true} {
 		if resubmitted {
 			a.Header = []byte("X-Mailraft-Resubmit: 9\r\n")
-			a.Recipients[0].Repeated = true
+			a.Recipients[0].MayBeDuplicate = true
 		}
 		for i, answer := range transport.Deliver(context.Background(), a) {
 			if answer.Reply.Code != 250 {

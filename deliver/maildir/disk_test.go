@@ -136,7 +136,7 @@ func TestFailedSyncFailsDelivery(t *testing.T) {
 				if r, err := s.Deliver(m); !errors.Is(err, errSync) {
 					t.Fatalf("%+v, %v, want the error of the disk", r, err)
 				}
-				m.Repeated, m.Content = true, strings.NewReader(hello)
+				m.SkipDuplicate, m.Content = true, strings.NewReader(hello)
 			}
 			d.fail = ""
 			deliverMessage(t, s, m)

@@ -29,11 +29,11 @@ type search struct {
 	ruledOut map[string]bool // names (without flags) of files known to be other messages
 }
 
-// newSearch returns a search for an earlier delivery of m. Unless m.Repeated is
-// set, the search is a no-op.
+// newSearch returns a search for an earlier delivery of m. It finds nothing
+// unless m.SkipDuplicate is set.
 func newSearch(m Message) *search {
 	s := &search{ruledOut: map[string]bool{}}
-	if m.Repeated {
+	if m.SkipDuplicate {
 		s.id = m.ID
 	}
 	return s
@@ -43,30 +43,35 @@ func newSearch(m Message) *search {
 // Unreadable folders are skipped, since a duplicate is better than lost mail. A
 // scan can miss a file that a mail client is renaming, so callers should scan
 // twice.
-func (s *search) scan(mailbox string) bool {
-	return !s.id.IsZero() && findFile(mailbox, s.isMessage)
+func (s *search) scan(maildir string) bool {
+	return !s.id.IsZero() && findFile(maildir, s.isMessage)
 }
 
-// ListMessages maps the queue ID of each message in mailbox to a folder that
-// contains it. dir is the root of the database copy and must exist, but a
-// missing mailbox is treated as empty. The result covers at least the messages
-// accepted at or after since, except for those in unreadable folders.
-func ListMessages(dir, mailbox string, since mail.Time) (map[mail.ID]string, error) {
-	a, err := mail.ParseAddress(mailbox)
+// ListMessages maps the queue ID of each message for the given address to a
+// folder that contains it. dir is the root of the database copy and must exist,
+// but a missing mailbox is treated as empty. The result covers at least the
+// messages accepted at or after since, except for those in unreadable folders.
+// It may also contain the zero ID, for files that weren't identified.
+//
+// A folder is named after its directory, so the inbox has the name of the
+// Maildir itself, such as "alice".
+func ListMessages(dir, address string, since mail.Time) (map[mail.ID]string, error) {
+	a, err := mail.ParseAddress(address)
 	if err == nil {
 		_, err = os.ReadDir(dir)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("list messages in %s: %w", mailbox, err)
+		return nil, fmt.Errorf("list messages in %s: %w", address, err)
 	}
 
 	folders := map[mail.ID]string{}
 	findFile(filepath.Join(dir, mailboxPath(a)), func(dir, name string) bool {
 		id, ok := idInName(name)
 		if !ok {
-			id, _ = readFileID(filepath.Join(dir, name), since.Std().Add(-maxClockSkew)) // zero if unreadable
+			id, _ = readFileID(filepath.Join(dir, name), since.Std().Add(-maxClockSkew)) // zero if old, unstamped or unreadable
 		}
-		// Prefer any other folder over the one that holds deleted mail.
+		// Prefer any other folder over the one that holds deleted mail. Here,
+		// dir is the folder's new or cur subdirectory.
 		if known, ok := folders[id]; !ok || mail.IsExpungedFolder(known) {
 			folders[id] = filepath.Base(filepath.Dir(dir))
 		}
@@ -77,16 +82,16 @@ func ListMessages(dir, mailbox string, since mail.Time) (map[mail.ID]string, err
 
 // findFile reports whether match returns true for any message file in the
 // mailbox's folders. It stops at the first match.
-func findFile(mailbox string, match func(dir, name string) bool) (found bool) {
-	mailbox, err := filepath.EvalSymlinks(mailbox) // WalkDir doesn't follow symlinks
+func findFile(maildir string, match func(dir, name string) bool) (found bool) {
+	maildir, err := filepath.EvalSymlinks(maildir) // WalkDir doesn't follow symlinks
 	if err != nil {
 		return false
 	}
-	_ = filepath.WalkDir(mailbox, func(path string, d fs.DirEntry, err error) error {
+	_ = filepath.WalkDir(maildir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.IsDir() {
 			return nil
 		}
-		if path != mailbox && slices.Contains([]string{"tmp", "new", "cur"}, d.Name()) {
+		if path != maildir && slices.Contains([]string{"tmp", "new", "cur"}, d.Name()) {
 			return fs.SkipDir
 		}
 		// Check new before cur, since mail clients move messages in that direction.

@@ -12,10 +12,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file locates and creates mailbox directories. Each contains an owner
-// file recording its address, which guards against delivering to someone else's
-// mailbox. The owner file is written last, so if a crash leaves a directory
-// half-created, the next delivery finishes the job.
+// This file locates and creates mailbox directories. Every address has its own
+// path. As an extra guard against delivering to someone else's mailbox, each
+// directory contains an owner file recording its address. That file is written
+// last, so if a crash leaves a directory half-created, the next delivery
+// finishes the job.
 
 // ownerFile holds the mailbox's address. Its presence means that the directory
 // has been fully created and synced.
@@ -44,7 +45,8 @@ func readOwner(dir string) (string, error) {
 }
 
 // createMailbox creates a Maildir at dir, or completes an existing one, and
-// records a as its owner.
+// records a as its owner. It locks the whole store against other mailbox
+// creations.
 func (s *Store) createMailbox(dir string, a mail.Address) error {
 	unlock, err := s.lock(s.dir)
 	if err != nil {
@@ -52,7 +54,7 @@ func (s *Store) createMailbox(dir string, a mail.Address) error {
 	}
 	defer unlock()
 	if _, err := readOwner(dir); !errors.Is(err, fs.ErrNotExist) {
-		return err // nil if another delivery got here first
+		return err // nil if another delivery to this path got here first
 	}
 
 	domain := filepath.Dir(dir)

@@ -11,10 +11,10 @@ import (
 // This file maps file system errors to SMTP replies, so that the queue can
 // treat a Maildir like any other server.
 
-// storeError marks an error that affects every mailbox in the Store.
-type storeError struct{ error }
+// storeWideError marks an error that affects every mailbox in the Store.
+type storeWideError struct{ error }
 
-func (e *storeError) Unwrap() error { return e.error }
+func (e *storeWideError) Unwrap() error { return e.error }
 
 // Reply converts an error from Deliver to an SMTP reply. File system errors are
 // always temporary, since an administrator can fix them. A *mail.Reply is
@@ -24,7 +24,7 @@ func (s *Store) Reply(err error) (r mail.Reply, down bool) {
 	if reply, ok := errors.AsType[*mail.Reply](err); ok {
 		return *reply, false
 	}
-	var c *storeError
+	var c *storeWideError
 	switch {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT), errors.Is(err, syscall.EROFS):
 		return *mail.Replyf(452, "4.3.1", "no space left in %s: %v", s.dir, err), true

@@ -42,13 +42,13 @@ func New(o Options) *Store {
 
 // Message is a message to be delivered to one mailbox.
 type Message struct {
-	Mailbox     mail.Address
-	ID          mail.ID // queue ID it was originally accepted under, or zero if unknown
-	Repeated    bool    // check whether the mailbox already has the message
-	ReversePath string
-	Header      []byte       // header fields to prepend, as complete CRLF-terminated lines
-	Content     io.Reader    // the message as received
-	Final       func() error // if non-nil, called just before moving to new/; an error aborts the delivery
+	Mailbox       mail.Address
+	ID            mail.ID // queue ID it was originally accepted under, or zero if unknown
+	SkipDuplicate bool    // check whether the mailbox already has the message
+	ReversePath   string
+	Header        []byte       // header fields to prepend, as complete CRLF-terminated lines
+	Content       io.Reader    // the message as received
+	BeforePublish func() error // if non-nil, called just before the message appears in new/; an error aborts the delivery
 }
 
 // Receipt describes the outcome of Store.Deliver.
@@ -61,8 +61,8 @@ type Receipt struct {
 // success, the message is in new/ and both the file and its directory entry
 // have been synced. Use Reply to convert an error to an SMTP reply.
 //
-// If m.Repeated is set, Deliver first searches the mailbox for m.ID and stores
-// nothing if it's already there.
+// If m.SkipDuplicate is set, Deliver first searches the mailbox for m.ID and
+// stores nothing if it's already there.
 func (s *Store) Deliver(m Message) (Receipt, error) {
 	if err := s.checkDir(); err != nil {
 		return Receipt{}, err
@@ -73,11 +73,11 @@ func (s *Store) Deliver(m Message) (Receipt, error) {
 	}
 
 	r := Receipt{Dir: dir}
-	earlier := newSearch(m)
+	duplicateSearch := newSearch(m)
 	// The first scan may read many files, so do it before taking the lock to
-	// avoid blocking other mail. Both scans are no-ops unless m.Repeated is
-	// set.
-	if earlier.scan(dir) {
+	// avoid blocking other mail. Both scans are no-ops unless m.SkipDuplicate
+	// is set.
+	if duplicateSearch.scan(dir) {
 		return s.confirmDuplicate(r)
 	}
 
@@ -95,12 +95,12 @@ func (s *Store) Deliver(m Message) (Receipt, error) {
 		return r, err
 	}
 	defer unlock()
-	if earlier.scan(dir) {
+	if duplicateSearch.scan(dir) {
 		return s.confirmDuplicate(r)
 	}
 
-	if m.Final != nil {
-		if err := m.Final(); err != nil {
+	if m.BeforePublish != nil {
+		if err := m.BeforePublish(); err != nil {
 			return r, err
 		}
 	}
@@ -117,11 +117,13 @@ func (s *Store) confirmDuplicate(r Receipt) (Receipt, error) {
 // writeTmp writes content to a new file in dir/tmp and syncs it. The file is
 // removed on error.
 func (s *Store) writeTmp(dir string, content io.Reader) (path string, size int64, err error) {
-	path = filepath.Join(dir, "tmp", newFileName(s.host, 0, mail.ID{}))
+	path = filepath.Join(dir, "tmp", newFileName(s.host, 0 /* size */, mail.ID{} /* id */))
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return "", 0, err
 	}
+	// The wrappers hide ReadFrom and WriteTo, which would make CopyBuffer
+	// ignore our buffer.
 	size, err = io.CopyBuffer(struct{ io.Writer }{f}, struct{ io.Reader }{content}, make([]byte, 64<<10))
 	if err == nil {
 		err = s.disk.SyncFile(f)
@@ -145,12 +147,13 @@ func (s *Store) publish(dir, tmp, name string) error {
 	return s.disk.SyncDir(filepath.Join(dir, "new"))
 }
 
-// checkDir checks that the root directory exists, creating it if s.create is set.
+// checkDir checks that the root directory exists, creating it if s.create is
+// set. A storeWideError indicates a failure that affects every mailbox.
 func (s *Store) checkDir() error {
 	fi, err := os.Stat(s.dir)
 	if errors.Is(err, os.ErrNotExist) && s.create {
 		if err := os.MkdirAll(s.dir, 0o700); err != nil {
-			return &storeError{error: err}
+			return &storeWideError{error: err}
 		}
 		return s.disk.SyncDir(filepath.Dir(s.dir))
 	}
@@ -158,7 +161,7 @@ func (s *Store) checkDir() error {
 		err = fmt.Errorf("%s: %w", s.dir, syscall.ENOTDIR)
 	}
 	if err != nil {
-		return &storeError{error: err}
+		return &storeWideError{error: err}
 	}
 	return nil
 }

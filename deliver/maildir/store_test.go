@@ -32,7 +32,7 @@ func message(to, content string) Message {
 // repeated is like message, but marks the delivery as a possible repeat.
 func repeated(to, content string) Message {
 	m := message(to, content)
-	m.Repeated = true
+	m.SkipDuplicate = true
 	return m
 }
 
@@ -201,7 +201,7 @@ func TestVetoedMessageIsNotVisible(t *testing.T) {
 	dir := t.TempDir()
 	m := message(alice, hello)
 	denied := errors.New("lease lost")
-	m.Final = func() error { return denied }
+	m.BeforePublish = func() error { return denied }
 	if _, err := newStore(dir).Deliver(m); !errors.Is(err, denied) {
 		t.Errorf("error %v, want %v", err, denied)
 	}

@@ -16,10 +16,9 @@ import (
 // Scheme is the scheme of Maildir addresses, such as "maildir:/srv/mail".
 const Scheme = "maildir"
 
-// Transport delivers queued mail directly to local Maildirs, at addresses such
-// as "maildir:/srv/mail". Like an LMTP server, it produces a separate reply for
-// each recipient. It implements deliver.Transport and deliver.Prober, and is
-// safe for concurrent use.
+// Transport delivers queued mail directly to local Maildirs. Like an LMTP
+// server, it produces a separate reply for each recipient. It implements
+// deliver.Transport and deliver.Prober, and is safe for concurrent use.
 type Transport struct {
 	Host   string                 // hostname to use in filenames
 	Create func(path string) bool // reports whether a missing root directory may be created; nil means never
@@ -35,7 +34,8 @@ func (t *Transport) openStore(path string) *Store {
 }
 
 // Deliver implements deliver.Transport. A mailbox shared by several recipients
-// gets the message only once.
+// gets the message only once. Once ctx is done, the remaining recipients get a
+// zero result, which leaves them queued as untried.
 func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	s := t.openStore(strings.TrimPrefix(a.Destination.Addr, Scheme+":"))
 	content, err := a.Open()
@@ -59,7 +59,8 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 
 		id := canonicalAddress(to)
 		if _, done := byMailbox[id]; !done {
-			skipDuplicate := r.Repeated && !a.AllowDuplicates
+			// MayBeDuplicate means that an earlier delivery can't be ruled out.
+			skipDuplicate := r.MayBeDuplicate && !a.AllowDuplicates
 			byMailbox[id] = s.deliverTo(to, skipDuplicate, a, header, content)
 		}
 		results[i] = byMailbox[id]
@@ -70,9 +71,9 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 // deliverTo stores the message in one mailbox. If skipDuplicate is set, it
 // first checks whether the message is already there.
 //
-// Just before the message becomes visible, a.Final checks that this member is
-// still allowed to deliver it. If not, deliverTo returns a zero result, which
-// leaves the recipient queued as untried.
+// Just before the message becomes visible, a.BeginFinalStep checks that this
+// member is still allowed to deliver it. If not, deliverTo returns a zero
+// result.
 func (s *Store) deliverTo(
 	to mail.Address, skipDuplicate bool, a *deliver.Attempt, header []byte, content io.ReadSeeker,
 ) deliver.RecipientResult {
@@ -81,18 +82,20 @@ func (s *Store) deliverTo(
 	}
 	var denied error
 	final := func() error {
-		denied = a.Final()
+		denied = a.BeginFinalStep()
 		return denied
 	}
-	id, _ := a.SourceMessage()
+	// A resubmission has its own queue ID. Use the original message's, so that
+	// we can recognize an earlier delivery.
+	id, _ := a.OriginalIDAndTime()
 	r, err := s.Deliver(Message{
-		Mailbox:     to,
-		ID:          id,
-		Repeated:    skipDuplicate,
-		ReversePath: a.ReversePath,
-		Header:      header,
-		Content:     content,
-		Final:       final,
+		Mailbox:       to,
+		ID:            id,
+		SkipDuplicate: skipDuplicate,
+		ReversePath:   a.ReversePath,
+		Header:        header,
+		Content:       content,
+		BeforePublish: final,
 	})
 	result := deliver.RecipientResult{Remote: cmp.Or(r.Dir, s.dir), Duplicate: r.Duplicate}
 	switch {
@@ -100,10 +103,11 @@ func (s *Store) deliverTo(
 		result.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: deliver.DuplicateText}
 	case err == nil:
 		result.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: "delivered to " + r.Dir}
-		result.Missing = skipDuplicate // we searched the mailbox and didn't find the message
+		result.ConfirmedMissing = skipDuplicate // searched for and not found; counted in a resubmit request's totals
 	case denied != nil && errors.Is(err, denied):
 		return deliver.RecipientResult{}
 	default:
+		// Down means that the failure affects every mailbox in the store.
 		result.Reply, result.Down = s.Reply(err)
 	}
 	return result

@@ -24,8 +24,8 @@ func newAttempt(dir string, to ...string) *deliver.Attempt {
 			ID: mail.NewID(1e12, 5, 0), ReversePath: "s@example.org", Accepted: 1e12, EnvelopeRecipients: to,
 			Trace: mail.Trace{By: "m1.example.test"}, Header: []byte("X-Mailraft-Resubmit: 9\r\n"), Destination: deliver.Destination{Addr: "maildir:" + dir},
 		},
-		Open:  func() (io.ReadSeekCloser, error) { return readSeekNopCloser{bytes.NewReader([]byte(hello))}, nil },
-		Final: func() error { return nil },
+		Open:           func() (io.ReadSeekCloser, error) { return readSeekNopCloser{bytes.NewReader([]byte(hello))}, nil },
+		BeginFinalStep: func() error { return nil },
 	}
 	for i, r := range to {
 		a.Recipients = append(a.Recipients, deliver.Recipient{Index: i, Address: r})
@@ -104,7 +104,7 @@ func TestTransportReportsDuplicates(t *testing.T) {
 	again := newAttempt(dir, "alice@example.test", "carol@example.test")
 	again.ID, again.Origin = mail.NewID(2e12, 9, 0), again.ID
 	for i := range again.Recipients {
-		again.Recipients[i].Repeated = true
+		again.Recipients[i].MayBeDuplicate = true
 	}
 	answers := tr.Deliver(context.Background(), again)
 	wantCodes(t, answers, 250, 250)
@@ -122,7 +122,7 @@ func TestTransportStoresADuplicateOnRequest(t *testing.T) {
 	a := newAttempt(dir, "alice@example.test")
 	wantCodes(t, tr.Deliver(t.Context(), a), 250)
 
-	a.AllowDuplicates, a.Recipients[0].Repeated = true, true
+	a.AllowDuplicates, a.Recipients[0].MayBeDuplicate = true, true
 	wantCodes(t, tr.Deliver(t.Context(), a), 250)
 	if n := len(newMessages(t, filepath.Join(dir, "example.test", "alice"))); n != 2 {
 		t.Errorf("the mailbox has %d messages, want 2", n)
@@ -132,7 +132,7 @@ func TestTransportStoresADuplicateOnRequest(t *testing.T) {
 func TestTransportWithoutLease(t *testing.T) {
 	dir := t.TempDir()
 	a := newAttempt(dir, "alice@example.test")
-	a.Final = func() error { return errors.New("lease lost") }
+	a.BeginFinalStep = func() error { return errors.New("lease lost") }
 	wantCodes(t, newTransport(dir).Deliver(context.Background(), a), 0)
 	if got := newMessages(t, filepath.Join(dir, "example.test", "alice")); len(got) != 0 {
 		t.Errorf("delivered %q", got)

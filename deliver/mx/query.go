@@ -98,11 +98,12 @@ func (r *Resolver) cacheAnswer(q question, a *answer) {
 }
 
 // query tries each resolver in turn until one gives a definitive answer to q.
-// If none does, the returned answer has err set.
+// If none does, or none is configured, the returned answer has err set. query
+// records the outcome for FailingSince.
 func (r *Resolver) query(ctx context.Context, q question) *answer {
 	m := new(dns.Msg)
 	m.SetQuestion(q.name, q.recordType)
-	m.SetEdns0(udpSize, false)
+	m.SetEdns0(udpSize, false /* dnssecOK */)
 
 	servers, err := r.currentServers()
 	for _, server := range servers {
@@ -118,14 +119,14 @@ func (r *Resolver) query(ctx context.Context, q question) *answer {
 		case reply.Rcode == dns.RcodeNameError && deniesRoot(ctx, server):
 			problem = "NXDOMAIN, even for the root zone (it cannot resolve any domain)"
 		case reply.Rcode == dns.RcodeSuccess, reply.Rcode == dns.RcodeNameError:
-			r.recordQuery(true)
+			r.recordQuery(true /* succeeded */)
 			return parseAnswer(reply, q)
 		}
 		err = fmt.Errorf("%s %s: resolver %s returned %s", q.name, dns.TypeToString[q.recordType], server, problem)
 	}
 
 	if ctx.Err() == nil {
-		r.recordQuery(false)
+		r.recordQuery(false /* succeeded */)
 	}
 	return &answer{err: err, expires: time.Now().Add(failureTTL)}
 }
@@ -170,11 +171,11 @@ func exchange(ctx context.Context, m *dns.Msg, server string) (reply *dns.Msg, e
 func parseAnswer(m *dns.Msg, q question) *answer {
 	a := &answer{}
 	ttl := maxTTL
-	target := "" // target of the last CNAME
+	lastCNAMETarget := ""
 	for _, rr := range m.Answer {
 		ttl = min(ttl, time.Duration(rr.Header().Ttl)*time.Second)
 		if c, ok := rr.(*dns.CNAME); ok {
-			target = strings.ToLower(c.Target)
+			lastCNAMETarget = strings.ToLower(c.Target)
 		} else if rr.Header().Rrtype == q.recordType {
 			a.addRecord(rr)
 		}
@@ -185,7 +186,7 @@ func parseAnswer(m *dns.Msg, q question) *answer {
 		// An SOA record means that it followed the chain to the end.
 		a.nxdomain = m.Rcode == dns.RcodeNameError
 		if !a.nxdomain && findSOA(m) == nil {
-			a.alias = target // empty unless there's a CNAME for lookup to follow
+			a.alias = lastCNAMETarget // empty unless there's a CNAME for lookup to follow
 		}
 		ttl = min(ttl, negativeTTL(m), maxNegativeTTL)
 	}

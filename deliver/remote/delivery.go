@@ -41,40 +41,43 @@ type delivery struct {
 	header         []byte                    // header fields to prepend to the content
 	from           string                    // encoded reverse-path
 	recipientAddrs []string                  // encoded addresses, indexed like attempt.Recipients; "" if invalid
-	utf8           bool                      // the message or an address requires SMTPUTF8
+	needsUTF8      bool                      // the message or an address requires SMTPUTF8
 	results        []deliver.RecipientResult // one per recipient; Reply.Code is 0 while pending
-	vetoed         bool                      // Attempt.Final told us to stop, for example because our lease lapsed
-	serversReached int                       // number of servers we've had a session with
-	peer           netip.Addr                // IP address of the last server that accepted a connection
+	// vetoed is set if Attempt.BeginFinalStep told us to stop, for example
+	// because this member's lease lapsed.
+	vetoed         bool
+	serversReached int        // number of servers we've had a session with
+	peer           netip.Addr // IP address of the last server that accepted a connection
 
 	respondsForOthers func(suspect string) bool // tells a broken account from a broken server; see hangup.go
 
 	// Server limitations.
-	limits         *recipientLimits // recipients per transaction, by server
-	pipelineLimits *recipientLimits // servers for which pipelining is suspended
-	pipelineFailed bool             // pipelining failed earlier in this delivery
-	maxRecipients  int              // recipients per transaction after this delivery hit a limit, or 0
+	limits              *recipientLimits // recipients per transaction, by server
+	pipelineSuspensions *recipientLimits // servers for which pipelining is suspended, stored as a limit of noPipelining
+	pipelineFailed      bool             // pipelining failed earlier in this delivery
+	maxRecipients       int              // recipients per transaction after this delivery hit a limit, or 0
 
 	// State of the current transaction.
 	sessionReused     bool  // this isn't the session's first transaction
 	pipelined         bool  // the commands through DATA were sent together (see tryPipelining)
-	sent              []int // indexes of recipients sent in RCPT commands
-	accepted          []int // the subset of sent that the server accepted
+	sentIndexes       []int // indexes of recipients sent in RCPT commands
+	acceptedIndexes   []int // the subset of sentIndexes that the server accepted
 	hasMoreRecipients bool  // some recipients didn't fit and need another transaction
 }
 
 // transact runs one transaction for the pending recipients and reports whether
-// the session can be reused. It returns errNewConnection if any recipients need
-// to be retried on a new connection.
+// the session can be reused. If it can and d.hasMoreRecipients is set,
+// Transport.useSession runs another. transact returns errNeedNewConnection if
+// any recipients need to be retried on a new connection.
 func (d *delivery) transact() (reusable bool, err error) {
 	d.hasMoreRecipients = false
-	d.sent, d.accepted = nil, nil
+	d.sentIndexes, d.acceptedIndexes = nil, nil
 	d.sessionReused = d.transactions > 0
 	d.transactions++
-	d.encodeDomains()
-	d.dropUnsupportedSender()
+	d.convertDomainsToASCII()
+	d.useNullSenderIfNeeded()
 	if r := d.checkSupported(); r != nil {
-		d.failPending(*r, false)
+		d.failPending(*r, false /* down */)
 		return true, nil
 	}
 	chosen := d.chooseRecipients()
@@ -82,51 +85,55 @@ func (d *delivery) transact() (reusable bool, err error) {
 		return true, nil
 	}
 	commands := d.newCommands(chosen)
+	// tryPipelining also returns true if it decided not to pipeline.
 	if !d.tryPipelining(commands) {
-		return false, errNewConnection
+		return false, errNeedNewConnection
 	}
 
 	// If the commands were pipelined, their replies have already been read, and
 	// runCommand just returns them.
 	if d.sessionReused && d.runCommand(commands.reset) != nil {
-		return false, errNewConnection
+		return false, errNeedNewConnection
 	}
 	if err := d.runCommand(commands.mail); err != nil {
 		if d.sessionReused {
 			// The server may just be limiting messages per connection.
-			return false, errNewConnection
+			return false, errNeedNewConnection
 		}
 		d.failTransaction(err)
 		return false, nil // don't reuse the session, since the server may reject every MAIL on it
 	}
 	if err := d.sendRecipients(chosen, commands.rcpts); err != nil {
 		if !d.sessionReused { // on a reused session, an earlier transaction could be to blame
-			d.lowerLimitOnHangup(err, len(d.sent)-1, rcptLimitTTL) // in case the last RCPT exceeded the server's limit
+			d.lowerRecipientLimitOnHangup(err, len(d.sentIndexes)-1, rcptLimitTTL) // the last RCPT may have been one too many
+			// If a mailbox server hangs up on this recipient but still responds
+			// for others, defer only this one, and retry the rest on a new
+			// connection.
 			if d.isRecipientFailure(err) {
 				return false, d.deferLastRecipient(err)
 			}
 		}
 		return d.abortTransaction(err)
 	}
-	if len(d.accepted) == 0 {
+	if len(d.acceptedIndexes) == 0 {
 		return d.continueAfter(!d.pipelined) // if we pipelined, we've already sent DATA and maybe QUIT
 	}
 
 	if err := d.runCommand(commands.data); err != nil {
 		if !d.sessionReused {
-			d.halveLimitOnHangup(err)
+			d.halveRecipientLimitOnHangup(err)
 		}
 		r, _ := serverReply(err)
 		if d.sessionReused && r.Permanent() {
-			return false, errNewConnection // could be a late reply to an earlier transaction
+			return false, errNeedNewConnection // could be a late reply to an earlier transaction
 		}
 		if r.Permanent() && !requiresAuthOrTLS(r) && d.hasMoreRecipients {
 			// The rejection is final, but only for this transaction's
 			// recipients. The rest get a transaction of their own.
-			for _, i := range d.accepted {
+			for _, i := range d.acceptedIndexes {
 				d.setResult(i, d.rejectedResult(r))
 			}
-			return false, errNewConnection
+			return false, errNeedNewConnection
 		}
 		return d.abortTransaction(err)
 	}
@@ -144,7 +151,7 @@ func (d *delivery) transact() (reusable bool, err error) {
 // reused.
 func (d *delivery) continueAfter(reusable bool) (bool, error) {
 	if !reusable && d.hasMoreRecipients {
-		return false, errNewConnection
+		return false, errNeedNewConnection
 	}
 	return reusable, nil
 }
@@ -158,14 +165,14 @@ func (d *delivery) chooseRecipients() (chosen []int) {
 	limit = min(limit, cmp.Or(d.target.settings.MaxRecipients, limit)) // configured limit
 	limit = min(limit, cmp.Or(d.maxRecipients, limit))
 	if slices.ContainsFunc(d.attempt.Recipients, func(r deliver.Recipient) bool { return r.DeliveredBefore }) {
-		// For a mailbox that has had the message before, suppressionFields puts
-		// the recipient's address in a header field, which other recipients
-		// must not see.
+		// On a repeat delivery, autoReplySuppressionFields puts the recipient's
+		// address in a header field, which other recipients must not see.
 		limit = 1
 	}
 
-	// Start from a different recipient on each attempt. Otherwise one that
-	// always breaks the connection would block everyone after it.
+	// Start from a different recipient on each attempt, using the first one's
+	// attempt count as the offset. Otherwise one that always breaks the
+	// connection would block everyone after it.
 	first := d.attempt.Recipients[0].Attempts
 	for n := range d.recipientAddrs {
 		i := (first + n) % len(d.recipientAddrs)
@@ -194,10 +201,10 @@ func (d *delivery) chooseRecipients() (chosen []int) {
 func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 	isFull := false // the server has reported too many recipients
 	for n, i := range chosen {
-		d.sent = append(d.sent, i)
+		d.sentIndexes = append(d.sentIndexes, i)
 		err := d.runCommand(rcpts[n])
 		if err == nil {
-			d.accepted = append(d.accepted, i)
+			d.acceptedIndexes = append(d.acceptedIndexes, i)
 			continue
 		}
 		if isFull {
@@ -208,8 +215,8 @@ func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 		if !ok || isClosing(r) || requiresAuthOrTLS(r) || isOutOfSync(err) {
 			return err
 		}
-		r = softenRecipientLimit(r)
-		if isRecipientLimit(r) && len(d.accepted) > 0 {
+		r = makeRecipientLimitTemporary(r)
+		if isRecipientLimit(r) && len(d.acceptedIndexes) > 0 {
 			d.hasMoreRecipients, isFull = true, true
 			if !d.pipelined {
 				return nil
@@ -224,17 +231,19 @@ func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 	}
 
 	if isFull {
-		d.maxRecipients = len(d.accepted)
+		// Avoid pipelining the excess RCPTs again in every transaction.
+		d.maxRecipients = len(d.acceptedIndexes)
 	}
 	return nil
 }
 
 // abortTransaction handles an RCPT or DATA failure that aborts the transaction.
-// It returns errNewConnection if an earlier transaction on the connection could
-// be the cause. Otherwise it fails all pending recipients.
+// It returns errNeedNewConnection if an earlier transaction on the connection
+// could be the cause. Otherwise it fails all pending recipients. If we
+// pipelined, the session can't be reused, since we've already sent DATA.
 func (d *delivery) abortTransaction(err error) (reusable bool, _ error) {
 	if isOutOfSync(err) {
-		for _, i := range d.sent {
+		for _, i := range d.sentIndexes {
 			// Make it pending again. Its reply may have been meant for another
 			// recipient.
 			d.setResult(i, deliver.RecipientResult{})
@@ -242,14 +251,15 @@ func (d *delivery) abortTransaction(err error) (reusable bool, _ error) {
 	}
 	r, replied := serverReply(err)
 	if d.sessionReused && (!replied || isOutOfSync(err) || mayBeDueToReuse(r)) {
-		return false, errNewConnection
+		return false, errNeedNewConnection
 	}
 	return d.failTransaction(err) && !d.pipelined, nil
 }
 
 // sendMessage sends the message up to, but not including, the final dot. It
 // returns false if the dot must not be sent because the message is incomplete,
-// the server has already replied, or Attempt.Final vetoed the delivery.
+// the server has already replied, or Attempt.BeginFinalStep vetoed the
+// delivery.
 func (d *delivery) sendMessage() bool {
 	content, err := d.attempt.Open()
 	if err != nil {
@@ -260,12 +270,12 @@ func (d *delivery) sendMessage() bool {
 
 	source := &errorReader{Reader: content}
 	stopWatching := d.conn.watchForInput()
-	message := io.MultiReader(bytes.NewReader(d.header), strings.NewReader(d.suppressionFields()), source)
+	message := io.MultiReader(bytes.NewReader(d.header), strings.NewReader(d.autoReplySuppressionFields()), source)
 	err = writeText(d.conn, message)
 
 	grace := time.Duration(0)
 	if err != nil && source.err == nil && !errors.Is(err, os.ErrDeadlineExceeded) {
-		grace = lastReplyTimeout // the server may have sent a reason before hanging up
+		grace = lastReplyTimeout // keep reading, since the server may have sent a reason before hanging up
 	}
 	interrupted := stopWatching(grace)
 	switch {
@@ -277,7 +287,7 @@ func (d *delivery) sendMessage() bool {
 		return false
 	}
 
-	d.vetoed = d.attempt.Final() != nil
+	d.vetoed = d.attempt.BeginFinalStep() != nil
 	return !d.vetoed
 }
 
@@ -295,7 +305,6 @@ func (r *errorReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// finalDot returns the command that ends a message.
 func finalDot() *command { return &command{line: ".", wantCode: "250", timeout: finalTimeout} }
 
 // finishSMTP sends the final dot and applies the single reply to all accepted
@@ -304,9 +313,9 @@ func (d *delivery) finishSMTP() (reusable bool) {
 	r, err := d.conn.exchange(finalDot())
 	rejection, replied := serverReply(err)
 	if err != nil && !replied {
-		d.halveLimitOnHangup(err)
+		d.halveRecipientLimitOnHangup(err)
 	}
-	for _, i := range d.accepted {
+	for _, i := range d.acceptedIndexes {
 		if err == nil {
 			d.setResult(i, d.acceptedResult(i, r))
 		} else {
@@ -317,7 +326,7 @@ func (d *delivery) finishSMTP() (reusable bool) {
 		// The server would defer any remaining recipients too, so don't try them.
 		d.failPending(rejection, d.isMailboxServer() && isClosing(rejection))
 	}
-	first := d.results[d.accepted[0]]
+	first := d.results[d.acceptedIndexes[0]]
 	return !first.Reply.Temporary() // after a 4xx, the server may not take more mail on this connection
 }
 
@@ -332,7 +341,7 @@ func (d *delivery) finishLMTP() (reusable bool) {
 	var rejected, ambiguous bool
 
 	reusable = true
-	for _, i := range d.accepted {
+	for _, i := range d.acceptedIndexes {
 		result := d.uncertainResult("no reply")
 		if connErr == nil {
 			r, err := d.conn.readReply(dot)
@@ -354,19 +363,20 @@ func (d *delivery) finishLMTP() (reusable bool) {
 	}
 
 	switch {
-	case connErr == nil: // every recipient got a reply
+	// Every recipient got a reply, so no limit is needed here.
+	case connErr == nil:
 	case replies > 0:
 		d.limitToOneRecipient() // a server that sends too few replies will do it again
 	default:
-		d.halveLimitOnHangup(connErr)
+		d.halveRecipientLimitOnHangup(connErr)
 	}
 
-	if len(d.sent) > len(d.accepted) {
+	if len(d.sentIndexes) > len(d.acceptedIndexes) {
 		// Some servers also reply for recipients that they rejected at RCPT,
 		// which shifts the replies. Send QUIT to flush out any extras. A
 		// rejection can only be trusted if we get as far as the reply to QUIT.
-		surplus, complete := d.quit()
-		mayBeShifted := rejected && !(reusable && complete)
+		surplus, gotQuitReply := d.quit()
+		mayBeShifted := rejected && !(reusable && gotQuitReply)
 		ambiguous = ambiguous || mayBeShifted || !d.matchReplies(surplus)
 		reusable = false
 		if ambiguous || len(surplus) > 0 {
@@ -375,7 +385,7 @@ func (d *delivery) finishLMTP() (reusable bool) {
 	}
 
 	if ambiguous {
-		for _, i := range d.accepted {
+		for _, i := range d.acceptedIndexes {
 			d.setResult(i, d.uncertainResult("ambiguous reply"))
 		}
 	}
@@ -383,7 +393,7 @@ func (d *delivery) finishLMTP() (reusable bool) {
 }
 
 // matchReplies corrects d.results after an LMTP server sent surplus replies to
-// the final dot. It returns false if the replies can't be matched to recipients
+// the final dot. It returns false if it can't match them to recipients
 // unambiguously.
 //
 // Some servers violate RFC 2033 §4.2 by also replying for recipients that they
@@ -395,7 +405,7 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 	}
 
 	var replies []mail.Reply
-	for _, i := range d.accepted {
+	for _, i := range d.acceptedIndexes {
 		replies = append(replies, d.results[i].Reply)
 	}
 	replies = append(replies, surplus...)
@@ -407,17 +417,17 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 
 	// Require exactly one reply per RCPT, with a negative one for each
 	// recipient that was already rejected.
-	if len(replies) != len(d.sent) {
+	if len(replies) != len(d.sentIndexes) {
 		return false
 	}
-	for n, i := range d.sent {
-		if !slices.Contains(d.accepted, i) && !isNegative(replies[n]) {
+	for n, i := range d.sentIndexes {
+		if !slices.Contains(d.acceptedIndexes, i) && !isNegative(replies[n]) {
 			return false
 		}
 	}
 
-	for n, i := range d.sent {
-		if !slices.Contains(d.accepted, i) {
+	for n, i := range d.sentIndexes {
+		if !slices.Contains(d.acceptedIndexes, i) {
 			continue
 		}
 		if isNegative(replies[n]) {
@@ -429,7 +439,8 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 	return true
 }
 
-// setResult sets the result for recipient i and any others with the same address.
+// setResult sets the result for recipient i and any others with the same
+// address. If it names a server, the session's TLS details are added.
 func (d *delivery) setResult(i int, result deliver.RecipientResult) {
 	if result.Remote != "" {
 		result.TLS, result.Encrypted = d.tlsDescription, d.encrypted
@@ -465,12 +476,12 @@ func (d *delivery) failUnreachable(to target, err error) {
 		d.peer = greeting.peer
 	}
 	if ownReply, ok := errors.AsType[*mail.Reply](err); ok {
-		d.failPending(*ownReply, true)
+		d.failPending(*ownReply, true /* down */)
 		return
 	}
 	// Defer even after a 5xx greeting, which concerns the server or us rather
 	// than this message.
-	d.failPending(*mail.Replyf(451, "4.4.1", "cannot connect to %s: %v", to.addr, err), true)
+	d.failPending(*mail.Replyf(451, "4.4.1", "cannot connect to %s: %v", to.addr, err), true /* down */)
 
 	// We open several connections to a mailbox database, and a proxy in front
 	// of it may close the excess ones without replying. Treat that as busy too.
@@ -491,11 +502,11 @@ func (d *delivery) failTransaction(err error) (reusable bool) {
 		d.failPending(*mail.Replyf(451, "4.4.2", "connection to %s lost: %v", d.serverName, err), d.isMailboxServer())
 		return false
 	case isOutOfSync(err):
-		d.failPending(*mail.Replyf(451, "4.5.0", "unexpected reply: %s", r.String()), false)
+		d.failPending(*mail.Replyf(451, "4.5.0", "unexpected reply: %s", r.String()), false /* down */)
 		return false
 	case requiresAuthOrTLS(r):
 		const text = "%s requires authentication or TLS; update the settings for its address: %s"
-		d.failPending(*mail.Replyf(451, "4.7.0", text, d.serverName, r.String()), true)
+		d.failPending(*mail.Replyf(451, "4.7.0", text, d.serverName, r.String()), true /* down */)
 		return false
 	}
 	r = softenRejection(r, d.target)
@@ -510,17 +521,15 @@ func (d *delivery) failTransaction(err error) (reusable bool) {
 // still accepting mail from others.
 func (d *delivery) isMailboxServer() bool { return d.attempt.Destination.Database != "" }
 
-// failUnreadable defers the pending recipients because we couldn't read the
-// stored message.
 func (d *delivery) failUnreadable(err error) {
-	d.failPending(*mail.Replyf(451, "4.3.0", "cannot read the stored content: %v", err), false)
+	d.failPending(*mail.Replyf(451, "4.3.0", "cannot read the stored content: %v", err), false /* down */)
 }
 
 // failInterrupted fails the accepted recipients when we couldn't send the whole
-// message. interrupted means that the server sent data or hung up while we were
-// sending. If it sent a rejection, we use that. Anything else is a temporary
-// failure, since the server can't have accepted the message without the final
-// dot.
+// message. Any that didn't fit in this transaction stay pending. interrupted
+// means that the server sent data or hung up while we were sending. If it sent
+// a rejection, we use that. Anything else is a temporary failure, since the
+// server can't have accepted the message without the final dot.
 func (d *delivery) failInterrupted(interrupted bool, err error) {
 	var r mail.Reply
 	ok := false
@@ -533,10 +542,10 @@ func (d *delivery) failInterrupted(interrupted bool, err error) {
 		r = *mail.Replyf(451, "4.4.2", "connection to %s lost while sending the message: %v", d.serverName, err)
 	}
 	if interrupted && (!ok || isClosing(r)) {
-		d.halveLimitOnHangup(cmp.Or(d.conn.watchErr, err))
+		d.halveRecipientLimitOnHangup(cmp.Or(d.conn.watchErr, err))
 	}
 	d.hasMoreRecipients = false
-	for _, i := range d.accepted {
+	for _, i := range d.acceptedIndexes {
 		d.setResult(i, deliver.RecipientResult{Reply: r, Remote: d.serverName, Down: d.isMailboxServer() && isClosing(r)})
 	}
 }
@@ -552,7 +561,9 @@ func (d *delivery) acceptedResult(i int, r mail.Reply) deliver.RecipientResult {
 	}
 }
 
-// rejectedResult returns the result for a recipient that the server rejected with r.
+// rejectedResult returns the result for a recipient that the server rejected
+// with r. softenRejection makes some permanent rejections temporary, such as a
+// full disk on a configured server (but not on an MX host).
 func (d *delivery) rejectedResult(r mail.Reply) deliver.RecipientResult {
 	r = softenRejection(r, d.target)
 
@@ -568,7 +579,7 @@ func (d *delivery) rejectedResult(r mail.Reply) deliver.RecipientResult {
 }
 
 // resultAfterDot returns the result when the reply to the final dot is missing
-// or isn't 250.
+// or isn't 250. Any other 2xx reply still counts as a success.
 func (d *delivery) resultAfterDot(err error) deliver.RecipientResult {
 	r, ok := serverReply(err)
 	switch {

@@ -150,7 +150,7 @@ func TestNoFinalDotWithoutLease(t *testing.T) {
 	for _, scheme := range []string{"lmtp", "smtp"} {
 		f := &fakeServer{lmtp: scheme == "lmtp", script: script{"RCPT b@x.test": "550 5.1.1 unknown"}}
 		a := newAttempt(scheme+"://"+f.listen(t), "a@x.test", "b@x.test")
-		a.Final = func() error { return errLease }
+		a.BeginFinalStep = func() error { return errLease }
 		wantResults(t, send(t, newTransport(t), a), "0 550")
 		f.wantMessages(t, 0)
 		if slices.Contains(f.commandsReceived(), "QUIT") {
@@ -200,7 +200,7 @@ func TestLeaseLostBetweenTransactions(t *testing.T) {
 	f := &fakeServer{maxRecipients: 1}
 	a := newAttempt("smtp://"+f.listen(t), "a@x.test", "b@x.test")
 	calls := 0
-	a.Final = func() error {
+	a.BeginFinalStep = func() error {
 		if calls++; calls == 2 {
 			return errLease
 		}
@@ -243,7 +243,7 @@ func TestReplyBeforeEndOfMessage(t *testing.T) {
 			f := &fakeServer{lmtp: scheme == "lmtp", script: script{"BODY": early}}
 			a := newAttempt(scheme+"://"+f.listenWithoutWaiting(t), "a@x.test", "b@x.test")
 			a.Open = func() (io.ReadSeekCloser, error) { return &largeContent{left: 64 << 20}, nil }
-			a.Final = func() error { t.Error("the final step was requested"); return nil }
+			a.BeginFinalStep = func() error { t.Error("the final step was requested"); return nil }
 			answers := send(t, newTransport(t), a)
 			wantResults(t, answers, want.answers)
 			if got := answers[0].Reply.String(); !strings.HasPrefix(got, want.text) {

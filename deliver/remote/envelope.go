@@ -16,9 +16,10 @@ import (
 // server supports.
 
 // encodeAddresses parses and re-encodes the envelope addresses into d.from and
-// d.recipientAddrs, so that they can't inject SMTP syntax. Recipients with
-// invalid addresses are rejected, and so are all of them if the sender's is
-// invalid. It reports whether any are left to deliver to.
+// d.recipientAddrs, so that they can't inject SMTP syntax. It sets d.needsUTF8
+// if any of them requires SMTPUTF8. Recipients with invalid addresses are
+// rejected, and so are all of them if the sender's is invalid. It reports
+// whether any are left to deliver to.
 //
 // Mail for user+detail@domain is queued for the mailbox user@domain. If
 // withDetail is set, the "+detail" is added back.
@@ -27,11 +28,11 @@ func (d *delivery) encodeAddresses(withDetail bool) bool {
 	if a.ReversePath != "" {
 		from, err := mail.ParseAddress(a.ReversePath)
 		if err != nil {
-			d.failPending(*mail.Replyf(553, "5.1.7", "malformed sender address"), false)
+			d.failPending(*mail.Replyf(553, "5.1.7", "malformed sender address"), false /* down */)
 			return false
 		}
 		d.from = from.String()
-		d.utf8 = d.utf8 || from.UTF8()
+		d.needsUTF8 = d.needsUTF8 || from.UTF8()
 	}
 
 	anyValid := false
@@ -47,17 +48,17 @@ func (d *delivery) encodeAddresses(withDetail bool) bool {
 			to.Local += r.Detail
 		}
 		d.recipientAddrs[i] = to.String()
-		d.utf8 = d.utf8 || to.UTF8()
+		d.needsUTF8 = d.needsUTF8 || to.UTF8()
 		anyValid = true
 	}
 	return anyValid
 }
 
-// encodeDomains converts internationalized domains to ASCII if the server
-// doesn't offer SMTPUTF8 (RFC 6531 §3.2). There's no equivalent for local
-// parts.
-func (d *delivery) encodeDomains() {
-	if !d.utf8 || d.offers("SMTPUTF8") {
+// convertDomainsToASCII converts internationalized domains to Punycode, the
+// form that directory.DomainKey returns, if the server doesn't offer SMTPUTF8
+// (RFC 6531 §3.2). There's no equivalent for local parts.
+func (d *delivery) convertDomainsToASCII() {
+	if !d.needsUTF8 || d.offers("SMTPUTF8") {
 		return
 	}
 	encode := func(address string) string {
@@ -74,11 +75,11 @@ func (d *delivery) encodeDomains() {
 	}
 }
 
-// dropUnsupportedSender switches to the null sender if one of our LMTP mailbox
+// useNullSenderIfNeeded switches to the null sender if one of our LMTP mailbox
 // servers can't handle the real address. An empty Return-Path is better than
 // not getting the message. We can't do this for other servers, which relay the
 // message and need the sender for bounces.
-func (d *delivery) dropUnsupportedSender() {
+func (d *delivery) useNullSenderIfNeeded() {
 	if d.target.lmtp && d.isMailboxServer() && d.checkUTF8Support(d.from) != nil {
 		d.from = ""
 	}
@@ -116,14 +117,15 @@ func (d *delivery) messageSize() int64 {
 	return d.attempt.Overlay.Size(d.attempt.Content.Size) + int64(len(d.header))
 }
 
-// suppressionFields returns header fields that stop the mailbox server from
+// autoReplySuppressionFields returns header fields that stop the mailbox server from
 // repeating a vacation reply or redirect. Rules that file or discard the
 // message still run. It returns "" unless we know that the recipient has
 // received the message before, since we might otherwise suppress the first
 // reply or redirect.
-func (d *delivery) suppressionFields() string {
-	// A repeat delivery has only one recipient per transaction (see chooseRecipients).
-	i := d.accepted[0]
+func (d *delivery) autoReplySuppressionFields() string {
+	// A repeat delivery has only one recipient per transaction (see
+	// chooseRecipients), so it's enough to check the first that passed RCPT.
+	i := d.acceptedIndexes[0]
 	if !d.attempt.Recipients[i].DeliveredBefore {
 		return ""
 	}
@@ -187,8 +189,8 @@ func (d *delivery) rcptParameters(i int) (text string) {
 		text = " NOTIFY=" + events
 	}
 
-	// Original is the sender's ORCPT value, such as "rfc822;user@example.org".
-	kind, address, _ := strings.Cut(params.Original, ";")
+	// ORCPT is the value given by the sender, such as "rfc822;user@example.org".
+	kind, address, _ := strings.Cut(params.ORCPT, ";")
 	switch {
 	case address == "" || !mail.IsPrintable(address): // omit ORCPT
 	case strings.EqualFold(kind, "rfc822") && mail.IsASCII(address):
@@ -201,7 +203,7 @@ func (d *delivery) rcptParameters(i int) (text string) {
 
 // notifiesSender reports whether the server will send a success DSN for
 // recipient i. The sender must have requested one, and the server must support
-// DSNs and have a reverse-path to send it to (see dropUnsupportedSender).
+// DSNs and have a reverse-path to send it to (see useNullSenderIfNeeded).
 func (d *delivery) notifiesSender(i int) bool {
 	isWanted := !d.attempt.SuppressDSN && d.attempt.Recipients[i].DSN.Notify.Wants(mail.NotifySuccess)
 	return isWanted && d.usesDSN() && d.from != ""

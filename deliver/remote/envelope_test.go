@@ -49,8 +49,8 @@ func TestDSNParameters(t *testing.T) {
 		}, []bool{false, false, false}},
 		"invalid parameters": {"DSN", func(a *deliver.Attempt) {
 			a.EnvelopeID, a.Return = "\r\nQUIT", 77
-			a.Recipients[0].DSN = mail.DSNParams{Notify: 1 << 7, Original: "rfc822;a\r\nb"}
-			a.Recipients[1].DSN = mail.DSNParams{Original: "utf-8;\n"}
+			a.Recipients[0].DSN = mail.DSNParams{Notify: 1 << 7, ORCPT: "rfc822;a\r\nb"}
+			a.Recipients[1].DSN = mail.DSNParams{ORCPT: "utf-8;\n"}
 		}, []string{
 			"MAIL FROM:<s@example.org>", "RCPT TO:<a@x.test>", "RCPT TO:<b@x.test>", "RCPT TO:<c@x.test>",
 		}, []bool{false, false, false}},
@@ -60,8 +60,8 @@ func TestDSNParameters(t *testing.T) {
 				f := &fakeServer{extensions: c.extensions, lmtp: scheme == "lmtp"}
 				a := newAttempt(scheme+"://"+f.listen(t), "a@x.test", "b@x.test", "c@x.test")
 				a.EnvelopeID, a.Return = "Q+1", mail.ReturnHeaders
-				a.Recipients[0].DSN = mail.DSNParams{Notify: mail.NotifySuccess | mail.NotifyDelay, Original: "rfc822;Bob+x@y.test"}
-				a.Recipients[1].DSN = mail.DSNParams{Notify: mail.NotifyNever, Original: "utf-8;jörg@y.test"}
+				a.Recipients[0].DSN = mail.DSNParams{Notify: mail.NotifySuccess | mail.NotifyDelay, ORCPT: "rfc822;Bob+x@y.test"}
+				a.Recipients[1].DSN = mail.DSNParams{Notify: mail.NotifyNever, ORCPT: "utf-8;jörg@y.test"}
 				if c.change != nil {
 					c.change(a)
 				}

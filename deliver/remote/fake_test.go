@@ -339,8 +339,8 @@ func newAttempt(addr string, to ...string) *deliver.Attempt {
 			Content: mail.Content{Size: int64(len(text))}, Accepted: 1e12, Header: []byte("X-Mailraft-Resubmit: 9\r\n"), EnvelopeRecipients: to,
 			Destination: deliver.Destination{Key: "db/DB1", Addr: addr},
 		},
-		Open:  func() (io.ReadSeekCloser, error) { return readSeekNopCloser{bytes.NewReader([]byte(text))}, nil },
-		Final: func() error { return nil },
+		Open:           func() (io.ReadSeekCloser, error) { return readSeekNopCloser{bytes.NewReader([]byte(text))}, nil },
+		BeginFinalStep: func() error { return nil },
 	}
 	if !strings.HasPrefix(addr, "mx:") {
 		a.Destination.Database = "DB1"

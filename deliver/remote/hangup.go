@@ -21,28 +21,32 @@ import (
 // call it the control recipient, as in an experiment. If the server replies, we
 // defer only the broken account. If it hangs up again, we mark the server down.
 
-// controlTimeout limits the check of the control recipient.
 const controlTimeout = 10 * time.Second
 
-// isRecipientFailure reports whether err, the error from the last RCPT, means
-// that a mailbox server hung up on that recipient while still responding for
-// others. It contacts the server to find out, since d.respondsForOthers calls
-// checkControlRecipient.
+// isRecipientFailure reports whether err means that a mailbox server hung up on
+// one recipient while still responding for others. err is the error from the
+// RCPT for the last recipient in d.sentIndexes. A 421 reply counts as hanging
+// up, but a timeout doesn't, nor does a reply that doesn't match our command
+// (isOutOfSync).
+//
+// It contacts the server to find out. d.respondsForOthers is
+// checkControlRecipient, bound to this delivery's context and server.
 func (d *delivery) isRecipientFailure(err error) bool {
 	r, replied := serverReply(err)
 	timedOut := errors.Is(err, os.ErrDeadlineExceeded)
 	hasHungUp := (!replied || isClosing(r)) && !timedOut && !isOutOfSync(err)
-	return d.isMailboxServer() && hasHungUp && d.respondsForOthers(d.recipientAddrs[d.sent[len(d.sent)-1]])
+	return d.isMailboxServer() && hasHungUp && d.respondsForOthers(d.recipientAddrs[d.sentIndexes[len(d.sentIndexes)-1]])
 }
 
-// deferLastRecipient defers the recipient that the server hung up on. It
-// returns errNewConnection if others are still pending.
+// deferLastRecipient defers the recipient that the server hung up on. If others
+// are still pending (their reply code is 0), it returns errNeedNewConnection so
+// that they're retried on a new connection.
 func (d *delivery) deferLastRecipient(err error) error {
 	r := mail.Replyf(451, "4.2.0", "%s closed the connection while processing this recipient: %v", d.serverName, err)
-	d.setResult(d.sent[len(d.sent)-1], deliver.RecipientResult{Reply: *r, Remote: d.serverName})
+	d.setResult(d.sentIndexes[len(d.sentIndexes)-1], deliver.RecipientResult{Reply: *r, Remote: d.serverName})
 
 	if slices.ContainsFunc(d.results, func(a deliver.RecipientResult) bool { return a.Reply.Code == 0 }) {
-		return errNewConnection
+		return errNeedNewConnection
 	}
 	return nil
 }

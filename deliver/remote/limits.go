@@ -62,37 +62,39 @@ func (l *recipientLimits) set(addr string, recipients int, ttl time.Duration) {
 	l.byAddr[addr] = recipientLimit{recipients: recipients, until: time.Now().Add(ttl)}
 }
 
-// transactWithFallback runs one transaction, like transact, but distrusts its
-// rejections if it had more than safeRecipients. They may only mean "too many
-// recipients", which a server can signal with any code and text, even as late
-// as DATA or the final dot.
+// transactWithFallback runs one transaction and reports whether the session can
+// be reused. If it sent more than safeRecipients RCPT commands, it distrusts
+// the rejections, both 4xx and 5xx. They may only mean "too many recipients",
+// which a server can signal with any code and text, even as late as DATA or the
+// final dot.
 //
-// The rejected recipients are made pending again, and errNewConnection is
-// returned so that they're retried right away in smaller transactions.
-// Rejections about the address itself stand, and so do Uncertain results, where
-// the message may have been delivered.
+// The rejected recipients are made pending again, and errNeedNewConnection is
+// returned so that they're retried right away in smaller transactions. Unlike
+// the limits in recipientLimits, the smaller size only applies to this
+// delivery. Rejections about the address itself stand, and so do Uncertain
+// results, where the message may have been delivered.
 func (d *delivery) transactWithFallback() (reusable bool, err error) {
 	reusable, err = d.transact()
-	if len(d.sent) <= safeRecipients {
+	if len(d.sentIndexes) <= safeRecipients {
 		return reusable, err
 	}
-	for _, i := range d.sent {
+	for _, i := range d.sentIndexes {
 		if a := d.results[i]; !isRejection(a.Reply) || isAboutAddress(a.Reply) || a.Uncertain {
 			continue
 		}
-		d.setResult(i, deliver.RecipientResult{})
+		d.setResult(i, deliver.RecipientResult{} /* pending */)
 		d.maxRecipients = safeRecipients
-		if !d.vetoed { // retry, unless Attempt.Final told us to stop
-			reusable, err = false, errNewConnection
+		if !d.vetoed { // don't retry if this member may no longer deliver the message
+			reusable, err = false, errNeedNewConnection
 		}
 	}
 	return reusable, err
 }
 
-// lowerLimitOnHangup limits this server to the given number of recipients for
+// lowerRecipientLimitOnHangup limits this server to the given number of recipients for
 // ttl if err is a 421 reply or a connection failure, including a timeout. It
 // does nothing if recipients is zero or we closed the connection ourselves.
-func (d *delivery) lowerLimitOnHangup(err error, recipients int, ttl time.Duration) {
+func (d *delivery) lowerRecipientLimitOnHangup(err error, recipients int, ttl time.Duration) {
 	r, replied := serverReply(err)
 	closedByServer := (!replied || isClosing(r)) && !errors.Is(err, net.ErrClosed)
 	if recipients > 0 && closedByServer {
@@ -100,11 +102,10 @@ func (d *delivery) lowerLimitOnHangup(err error, recipients int, ttl time.Durati
 	}
 }
 
-// halveLimitOnHangup calls lowerLimitOnHangup with half the transaction's
-// recipients. It's used for errors after the RCPT stage, which don't tell us
-// the server's actual limit.
-func (d *delivery) halveLimitOnHangup(err error) {
-	d.lowerLimitOnHangup(err, len(d.sent)/2, lostReplyLimitTTL)
+// halveRecipientLimitOnHangup is for errors after the RCPT stage, which don't tell us
+// the server's actual limit, so it guesses half the transaction's recipients.
+func (d *delivery) halveRecipientLimitOnHangup(err error) {
+	d.lowerRecipientLimitOnHangup(err, len(d.sentIndexes)/2, lostReplyLimitTTL)
 }
 
 // limitToOneRecipient works around an LMTP server that sends the wrong number

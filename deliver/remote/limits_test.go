@@ -66,7 +66,7 @@ func TestRejectionOfLargeTransactionCountsIfSmallOnesAreRejectedToo(t *testing.T
 func TestNoSmallerTransactionAfterFinalStepIsVetoed(t *testing.T) {
 	f := &fakeServer{lmtp: true, maxRecipients: 100, limitReply: "554 5.5.0 no more"}
 	a := newAttempt("lmtp://"+f.listen(t), makeRecipients(200)...)
-	a.Final = func() error { return errLease }
+	a.BeginFinalStep = func() error { return errLease }
 	if last := send(t, newTransport(t), a)[199]; last.Reply.Code != 0 {
 		t.Errorf("answer %v, want none", last.Reply)
 	}

@@ -30,7 +30,9 @@ import (
 // Limits per delivery attempt.
 const (
 	maxAddressesTried = 6 // each address can take minutes to fail
-	maxSessionsTried  = 2 // servers that greet us and then defer; like Postfix's smtp_mx_session_limit
+	// maxSessionsTried limits delivery.serversReached, the number of servers
+	// that greet us and then defer. It's like Postfix's smtp_mx_session_limit.
+	maxSessionsTried = 2
 )
 
 // deliverMX delivers to domain's mail servers in order of preference (RFC 5321 §5.1).
@@ -41,18 +43,22 @@ func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 		if !ok {
 			r = mail.Replyf(451, "4.4.3", "%v", err)
 		}
-		d.failPending(*r, r.Temporary())
+		d.failPending(*r, r.Temporary() /* down */)
 		return
 	}
-	if !d.encodeAddresses(false) { // keep addresses as queued; only configured servers get a +detail restored
+	// Check the addresses and convert them to SMTP syntax, without restoring
+	// any "+detail" that was stripped when the mail was queued. This rejects
+	// malformed addresses, so there may be no recipients left.
+	if !d.encodeAddresses(false /* withDetail */) {
 		return
 	}
 	d.tryInTurn(ctx, targets, func(to target) { t.deliverToHost(ctx, d, to) })
 }
 
 // deliverToOtherAddresses tries a next hop's remaining addresses if the first
-// server, at d.peer, deferred any recipients. It does nothing if we couldn't
-// connect at all, since the dialer will have tried every address.
+// server, whose IP address is d.peer, deferred any recipients. It does nothing
+// if we couldn't connect at all (d.peer is unset), since the dialer will have
+// tried every address.
 func (t *Transport) deliverToOtherAddresses(ctx context.Context, d *delivery, to target) {
 	if t.LookupIP == nil || !d.peer.IsValid() || !d.mayTryAnother(ctx) {
 		return
@@ -71,6 +77,10 @@ func (t *Transport) deliverToOtherAddresses(ctx context.Context, d *delivery, to
 // reach a limit. Deferred recipients are made pending again before each call.
 // Afterward, each keeps the higher ranked of its old and new results (see
 // rankResult).
+//
+// The exception is when d.vetoed is set, meaning that this member may no longer
+// deliver the message. Pending results must then stay empty, which stands for
+// "not attempted".
 func (d *delivery) tryInTurn(ctx context.Context, targets []target, try func(target)) {
 	for _, to := range targets[:min(len(targets), maxAddressesTried)] {
 		if !d.mayTryAnother(ctx) {
@@ -82,6 +92,8 @@ func (d *delivery) tryInTurn(ctx context.Context, targets []target, try func(tar
 				d.results[i] = deliver.RecipientResult{}
 			}
 		}
+		// Forget the previous server's session, and whether it needed another
+		// transaction for the remaining recipients.
 		d.session, d.hasMoreRecipients = nil, false
 		try(to)
 		for i, a := range earlier {
@@ -92,8 +104,7 @@ func (d *delivery) tryInTurn(ctx context.Context, targets []target, try func(tar
 	}
 }
 
-// mayTryAnother reports whether the delivery should continue with another
-// address. It returns false once Attempt.Final has told us to stop (d.vetoed).
+// mayTryAnother reports whether the delivery should continue with another address.
 func (d *delivery) mayTryAnother(ctx context.Context) bool {
 	mustEnd := d.vetoed || ctx.Err() != nil || d.serversReached >= maxSessionsTried
 	return !mustEnd && slices.ContainsFunc(d.results, isRetryable)
@@ -163,14 +174,16 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 	return targets, nil
 }
 
-// deliverToHost delivers to one MX host, unless it's down or at its connection limit.
+// deliverToHost delivers to one MX host, unless it's at its connection limit or
+// known to be down. A host that's down is tried anyway on the last attempt
+// before the message expires.
 func (t *Transport) deliverToHost(ctx context.Context, d *delivery, to target) {
 	switch state, reply := t.hosts.acquire(to.addr, t.MaxHostConns, d.attempt.IsLastAttempt); state {
 	case hostFull:
 		d.markBusy()
 		return
 	case hostDown:
-		d.failPending(reply, true)
+		d.failPending(reply, true /* down */)
 		return
 	}
 	t.deliverTo(ctx, d, to)
@@ -178,13 +191,16 @@ func (t *Transport) deliverToHost(ctx context.Context, d *delivery, to target) {
 	if ctx.Err() != nil || d.vetoed {
 		failure = nil // we closed the connection, so don't blame the host
 	}
+	// A host that turns us away as busy while we have other connections to it
+	// is full rather than down.
 	if full := t.hosts.release(to.addr, failure); full {
 		d.markBusy()
 	}
 }
 
 // hostFailure returns a result showing that the host was down or busy, or nil
-// if there is none.
+// if there is none. It can't come from an earlier host, because tryInTurn
+// clears such results before each try.
 func (d *delivery) hostFailure() *deliver.RecipientResult {
 	for _, a := range d.results {
 		if a.Down || a.Busy {
@@ -194,8 +210,8 @@ func (d *delivery) hostFailure() *deliver.RecipientResult {
 	return nil
 }
 
-// markBusy marks the remaining recipients as untried because the host is at its
-// connection limit.
+// markBusy marks the recipients that are pending or have a Down result as
+// untried, because the host is at its connection limit.
 func (d *delivery) markBusy() {
 	for i, a := range d.results {
 		if a.Reply.Code == 0 || a.Down {

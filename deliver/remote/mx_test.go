@@ -260,7 +260,7 @@ func TestMailboxServerThatHangsUpWithoutGreetingIsBusy(t *testing.T) {
 func deliverDuring(t *testing.T, tr *Transport, second *deliver.Attempt) (answers []deliver.RecipientResult) {
 	t.Helper()
 	first := newAttempt("mx:one-host.test", "x@one-host.test")
-	first.Final = func() error {
+	first.BeginFinalStep = func() error {
 		answers = send(t, tr, second)
 		return nil
 	}

@@ -23,7 +23,9 @@ import (
 // This can't cause a duplicate, because the message hasn't been sent yet.
 
 const (
-	noPipelining    = 0         // stored as a server's limit in pipelineLimits, which is otherwise math.MaxInt
+	// noPipelining marks a server as suspended in pipelineSuspensions. Looking
+	// up any other server there returns math.MaxInt.
+	noPipelining    = 0
 	noPipeliningTTL = time.Hour // how long the suspension lasts
 )
 
@@ -40,7 +42,7 @@ type commands struct {
 func (d *delivery) newCommands(recipients []int) commands {
 	c := commands{
 		reset: resetCommand(),
-		mail:  d.mailCommand(d.from, d.utf8),
+		mail:  d.mailCommand(d.from, d.needsUTF8),
 		data:  &command{line: "DATA", wantCode: "354", timeout: dataTimeout},
 	}
 	c.mail.line += d.mailParameters()
@@ -67,9 +69,11 @@ func (d *delivery) runCommand(c *command) error {
 // turned it off.
 //
 // It returns false only if pipelining was attempted and failed, in which case
-// the caller must close the connection.
+// the caller must close the connection and retry on a new one. If the commands
+// were pipelined and every recipient was rejected, the caller must not reuse
+// the session, because we may have sent QUIT.
 func (d *delivery) tryPipelining(c commands) (ok bool) {
-	d.pipelined = d.offers("PIPELINING") && !d.pipelineFailed && d.pipelineLimits.get(d.target.addr) != noPipelining
+	d.pipelined = d.offers("PIPELINING") && !d.pipelineFailed && d.pipelineSuspensions.get(d.target.addr) != noPipelining
 	if !d.pipelined {
 		return true
 	}
@@ -82,7 +86,7 @@ func (d *delivery) tryPipelining(c commands) (ok bool) {
 	if err == nil && c.data.result != nil {
 		// DATA was rejected, so there's no 354 to confirm the order. The
 		// rejection is expected if every RCPT was rejected too.
-		err = d.conn.confirmCount()
+		err = d.conn.quitAndCheckSync()
 		hasRecipient := slices.ContainsFunc(c.rcpts, func(rcpt *command) bool { return rcpt.result == nil })
 		if err == nil && hasRecipient {
 			err = c.data.result // the server may have rejected DATA just because it was pipelined
@@ -99,6 +103,7 @@ func (d *delivery) tryPipelining(c commands) (ok bool) {
 	d.pipelineFailed = true
 	_, replied := serverReply(err)
 	miscounted := isOutOfSync(err) || errors.Is(err, errMiscount) || errors.Is(err, os.ErrDeadlineExceeded)
+	// net.ErrClosed means that we closed the connection ourselves.
 	hungUp := !replied && !errors.Is(err, net.ErrClosed)
 	if miscounted || hungUp && !d.sessionReused { // a reused connection may be closed for unrelated reasons
 		d.suspendPipelining()
@@ -107,7 +112,7 @@ func (d *delivery) tryPipelining(c commands) (ok bool) {
 }
 
 func (d *delivery) suspendPipelining() {
-	d.pipelineLimits.set(d.target.addr, noPipelining, noPipeliningTTL)
+	d.pipelineSuspensions.set(d.target.addr, noPipelining, noPipeliningTTL)
 }
 
 // sendGroup pipelines the commands and stores each one's result. It returns an
@@ -146,9 +151,9 @@ func (c *conn) sendGroup(group []*command) error {
 	return errors.Join(<-written, c.checkUnsolicited())
 }
 
-// confirmCount sends QUIT and checks that the next reply is 221, which proves
+// quitAndCheckSync sends QUIT and checks that the next reply is 221, which proves
 // that no other replies were pending.
-func (c *conn) confirmCount() error {
+func (c *conn) quitAndCheckSync() error {
 	_, err := c.exchange(&command{line: "QUIT", wantCode: "221", timeout: quitTimeout})
 	if r, replied := serverReply(err); replied && !isClosing(r) {
 		return errMiscount

@@ -10,13 +10,17 @@ import (
 // the next message can skip the greeting, TLS handshake and login. Each idle
 // session has a timer that closes it. To avoid racing with that timer, a caller
 // may only use a session if it succeeds in stopping the timer.
+//
+// An idle session's connection is read in the background, in case the server
+// hangs up or sends something. The session's wakeOrClose method stops that
+// read, so it must be called before any use, even QUIT. If the server wasn't
+// silent, wakeOrClose closes the connection and returns false.
 
 const defaultMaxMessages = 100 // per connection
 
 // takeIdle removes and returns the most recently used idle session for a
-// target, or nil if there is none. Before using the session, the caller must
-// call its wake method, which reports whether the connection survived being
-// idle.
+// target, or nil if there is none. The caller must call the session's
+// wakeOrClose method before using it.
 func (t *Transport) takeIdle(to target) *session {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -69,7 +73,7 @@ func (t *Transport) expireIdle(s *session) {
 	t.mu.Lock()
 	t.setIdle(s.target, slices.DeleteFunc(t.idle[s.target], func(x *session) bool { return x == s }))
 	t.mu.Unlock()
-	if s.wake() {
+	if s.wakeOrClose() {
 		s.quit()
 	}
 }
@@ -83,7 +87,7 @@ func (t *Transport) Close() {
 	t.mu.Unlock()
 	for _, list := range idle {
 		for _, s := range list {
-			if s.idleTimer.Stop() && s.wake() {
+			if s.idleTimer.Stop() && s.wakeOrClose() {
 				s.quit()
 			}
 		}

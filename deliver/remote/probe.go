@@ -25,8 +25,11 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 		return fmt.Errorf("probe: %w", err)
 	}
 	to.isProbe = true
+	// isProbe keeps these sessions apart from delivery sessions in the pool.
+	// wakeOrClose fails, and closes s, if the server hung up or sent anything
+	// while it was idle.
 	s := t.takeIdle(to)
-	if s == nil || !s.wake() || !s.recheck(ctx) {
+	if s == nil || !s.wakeOrClose() || !s.recheckOrClose(ctx) {
 		// The last argument requests STARTTLS.
 		s, err = t.connect(ctx, to, to.settings.Policy() >= directory.TLSRequired && !to.settings.ImplicitTLS())
 	}
@@ -40,15 +43,16 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 	return nil
 }
 
-// recheck reports whether s, left over from an earlier probe, is still fresh
+// recheckOrClose reports whether s, left over from an earlier probe, is still fresh
 // and responds to NOOP. If not, it closes s.
-func (s *session) recheck(ctx context.Context) bool {
+func (s *session) recheckOrClose(ctx context.Context) bool {
 	if time.Since(s.opened) >= probeSessionTTL {
 		go s.quit() // don't let a slow reply use up the probe's time
 		return false
 	}
 	stop := s.closeOnCancel(ctx)
 	_, err := s.conn.exchange(&command{line: "NOOP", wantCode: "250", timeout: greetingTimeout})
+	// stop returns false if ctx has already triggered the close.
 	if !stop() || err != nil {
 		s.conn.Close()
 		return false

@@ -141,9 +141,9 @@ func isRecipientLimit(r mail.Reply) bool {
 		strings.Contains(strings.ToLower(r.Text), "too many recipients")
 }
 
-// softenRecipientLimit converts a permanent "too many recipients" reply to a
+// makeRecipientLimitTemporary converts a permanent "too many recipients" reply to a
 // temporary one. Other replies are returned unchanged.
-func softenRecipientLimit(r mail.Reply) mail.Reply {
+func makeRecipientLimitTemporary(r mail.Reply) mail.Reply {
 	if r.Permanent() && isRecipientLimit(r) {
 		r.Code, r.Enhanced = 452, "4.5.3"
 	}

@@ -38,8 +38,10 @@ type session struct {
 	rejections     int    // recipients rejected in VerifyRecipient
 
 	// Set while the session is in the pool.
-	idleTimer    *time.Timer
-	stopWatching func(grace time.Duration) bool // ends conn.watchForInput, and reports whether the server spoke or hung up
+	idleTimer *time.Timer
+	// stopWatching ends conn.watchForInput after waiting up to grace, and
+	// reports whether the server spoke or hung up.
+	stopWatching func(grace time.Duration) bool
 }
 
 // errStartTLS marks a failure that falling back to plaintext would avoid.
@@ -72,7 +74,7 @@ func (t *Transport) openSession(ctx context.Context, to target) (*session, error
 	s, err := t.connect(ctx, to, policy >= directory.TLSMay && !to.settings.ImplicitTLS())
 	if errors.Is(err, errStartTLS) && policy == directory.TLSMay {
 		reason := err
-		if s, err = t.connect(ctx, to, false); err == nil {
+		if s, err = t.connect(ctx, to, false /* startTLS */); err == nil {
 			s.tlsDescription = describePlaintext(reason.Error())
 		}
 	}
@@ -286,7 +288,8 @@ func (s *session) sendLogin(lines []string, secrets mail.Secrets) error {
 }
 
 // runDialogue sends lines[0] as a command, and each further line in response to
-// a 334 challenge. It returns the last reply, whatever its code.
+// a 334 challenge. It returns the last reply, and doesn't treat a rejection as
+// an error.
 func (s *session) runDialogue(lines ...string) (r mail.Reply, err error) {
 	for _, line := range lines {
 		r, err = s.conn.exchange(&command{line: line, timeout: greetingTimeout})
@@ -303,16 +306,15 @@ func resetCommand() *command {
 	return &command{line: "RSET", wantCode: "250", timeout: greetingTimeout}
 }
 
-// reset sends RSET and reports whether it succeeded.
 func (s *session) reset() bool {
 	_, err := s.conn.exchange(resetCommand())
 	return err == nil
 }
 
-// wake prepares an idle session for use. If the server hung up or sent anything
-// while it was idle, wake closes it and returns false.
-func (s *session) wake() bool {
-	if s.stopWatching(0) {
+// wakeOrClose prepares an idle session for use. If the server hung up or sent
+// anything while it was idle, it closes the session and returns false.
+func (s *session) wakeOrClose() bool {
+	if s.stopWatching(0 /* grace */) {
 		s.conn.Close()
 		return false
 	}
@@ -320,9 +322,9 @@ func (s *session) wake() bool {
 }
 
 // quit sends QUIT and closes the connection. It returns any replies that
-// preceded the 221, and whether the 221 arrived in time. Only call it between
-// transactions. In the middle of a message, the server would treat QUIT as
-// content.
+// preceded the 221, which reveal that the server sent more than we expected,
+// and whether the 221 arrived in time. Only call it between transactions. In
+// the middle of a message, the server would treat QUIT as content.
 func (s *session) quit() (surplus []mail.Reply, complete bool) {
 	defer s.conn.Close()
 	end := time.Now().Add(quitTimeout)

@@ -35,9 +35,9 @@ type Transport struct {
 
 	// Dial opens a connection. If nil, we use a net.Dialer bound to Source.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// LookupIP resolves the hostname of a next hop (a configured relay host),
-	// like net.Resolver.LookupNetIP. If nil, we only try the first address that
-	// accepts a connection.
+	// LookupIP resolves a next hop (a configured relay host), like
+	// net.Resolver.LookupNetIP, so that we can try its other addresses if one
+	// defers the mail. If nil, we don't try them.
 	LookupIP func(ctx context.Context, network, host string) ([]netip.Addr, error)
 	// Hop returns the TLS, login and limit settings for an address. If nil, the
 	// defaults apply.
@@ -47,13 +47,18 @@ type Transport struct {
 	// are available.
 	Credential func(name, addr string) (Credential, error)
 
-	mu                sync.Mutex
-	idle              map[target][]*session // most recently used last
-	closed            bool
-	hosts             hostTable
-	limits            recipientLimits // recipients per transaction, by server
-	pipelineLimits    recipientLimits // servers for which pipelining is suspended; see pipeline.go
-	controlRecipients sync.Map        // mailbox server address to last successful recipient; see hangup.go
+	mu     sync.Mutex
+	idle   map[target][]*session // most recently used last
+	closed bool
+	// hosts holds a connection limit and a circuit breaker for each MX host.
+	hosts  hostTable
+	limits recipientLimits // recipients per transaction, by server
+	// pipelineSuspensions marks servers for which pipelining is temporarily
+	// off. It stores a limit of noPipelining, to reuse the type's expiry.
+	pipelineSuspensions recipientLimits
+	// controlRecipients holds each mailbox server's last successful recipient,
+	// by server address (see hangup.go).
+	controlRecipients sync.Map
 }
 
 // Credential is a username and password for SMTP or LMTP authentication.
@@ -75,13 +80,15 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 	defer cancel()
 
 	d := &delivery{
-		attempt:        a,
-		header:         a.AddedHeader(),
-		results:        make([]deliver.RecipientResult, len(a.Recipients)),
-		utf8:           a.UTF8,
-		limits:         &t.limits,
-		pipelineLimits: &t.pipelineLimits,
+		attempt:             a,
+		header:              a.AddedHeader(),
+		results:             make([]deliver.RecipientResult, len(a.Recipients)),
+		needsUTF8:           a.UTF8,
+		limits:              &t.limits,
+		pipelineSuspensions: &t.pipelineSuspensions,
 	}
+	// If a mailbox server hangs up on a recipient, trying a known good one (the
+	// control recipient) tells a broken account from a broken server.
 	d.respondsForOthers = func(suspect string) bool { return t.checkControlRecipient(ctx, a.Destination.Addr, suspect) }
 
 	if domain, ok := strings.CutPrefix(a.Destination.Addr, directory.MX+":"); ok {
@@ -91,47 +98,54 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 
 	to, err := t.target(a.Destination.Addr)
 	if err != nil {
-		d.failPending(*mail.Replyf(451, "4.3.5", "%v", err), false)
+		d.failPending(*mail.Replyf(451, "4.3.5", "%v", err), false /* down */)
 		return d.results
 	}
+	// Reject malformed addresses, and stop if no recipients are left.
+	// KeepDetail sends user+detail@domain rather than user@domain.
 	if !d.encodeAddresses(to.settings.KeepDetail) {
 		return d.results
 	}
 
 	t.deliverTo(ctx, d, to)
-	// If the server looks unhealthy, make the next health check open a new
-	// connection. A pooled one could keep working and hide the problem.
+	// Health checks (Transport.Probe) keep their own sessions in the pool,
+	// which could go on working and hide a problem. If the server looks
+	// unhealthy, make the next check open a new connection.
 	if slices.ContainsFunc(d.results, func(a deliver.RecipientResult) bool { return a.Down || a.Uncertain || a.BlamesServer() }) {
 		t.expireProbeSessions(to)
 	}
 	if d.isMailboxServer() {
 		t.recordControlRecipient(d)
 	} else {
+		// This does nothing unless some recipients were deferred or not attempted.
 		t.deliverToOtherAddresses(ctx, d, to)
 	}
 	return d.results
 }
 
-// errNewConnection means that the pending recipients should be retried on a new
+// errNeedNewConnection means that the pending recipients should be retried on a new
 // connection. To guarantee that the retry loop ends, it may only be returned:
 //
 //   - if this wasn't the connection's first transaction,
 //   - if some other recipient got a result,
 //   - once to turn off pipelining, or
 //   - once to switch to smaller transactions.
-var errNewConnection = errors.New("the connection cannot be used for another message")
+var errNeedNewConnection = errors.New("the connection cannot be used for another message")
 
 // deliverTo delivers to one server. It starts with an idle session if there is
 // one, and opens new ones as needed for the remaining recipients.
 func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 	defer func() {
+		// The count limits how many of a destination's servers we try (see mx.go).
 		if d.session != nil {
 			d.serversReached++
 		}
 	}()
 
+	// An idle session is unusable if the server hung up or sent anything in the
+	// meantime.
 	s := t.takeIdle(to)
-	if s != nil && s.wake() && !errors.Is(t.useSession(ctx, d, s), errNewConnection) {
+	if s != nil && s.wakeOrClose() && !errors.Is(t.useSession(ctx, d, s), errNeedNewConnection) {
 		return
 	}
 
@@ -145,16 +159,17 @@ func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 			d.failUnreachable(to, err)
 			return
 		}
-		if !errors.Is(t.useSession(ctx, d, s), errNewConnection) {
+		if !errors.Is(t.useSession(ctx, d, s), errNeedNewConnection) {
 			return
 		}
 	}
-	d.failPending(*mail.Replyf(451, "4.4.2", "no time left for a new connection to %s", to.addr), true)
+	d.failPending(*mail.Replyf(451, "4.4.2", "no time left for a new connection to %s", to.addr), true /* down */)
 }
 
 // useSession runs transactions on s until every recipient has a result, then
-// returns s to the pool or closes it. It returns errNewConnection if some
-// recipients need a new connection.
+// returns s to the pool or closes it. It returns errNeedNewConnection if some
+// recipients need a new connection, for example because transactWithFallback
+// wants to retry them in smaller transactions.
 func (t *Transport) useSession(ctx context.Context, d *delivery, s *session) error {
 	stop := s.closeOnCancel(ctx)
 	defer stop()
@@ -163,7 +178,7 @@ func (t *Transport) useSession(ctx context.Context, d *delivery, s *session) err
 	for reusable && d.hasMoreRecipients {
 		if t.atMessageLimit(s) {
 			s.quit()
-			return errNewConnection
+			return errNeedNewConnection
 		}
 		reusable, err = d.transactWithFallback()
 	}

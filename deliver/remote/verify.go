@@ -18,7 +18,9 @@ func (t *Transport) VerifyRecipient(ctx context.Context, addr, recipient string)
 	if err != nil {
 		return r, err
 	}
-	if s := t.takeIdle(to); s != nil && s.wake() {
+	// Prefer a pooled session. wakeOrClose returns false if the server hung up
+	// or sent anything while it was idle.
+	if s := t.takeIdle(to); s != nil && s.wakeOrClose() {
 		if r, err := t.verifyOnSession(ctx, s, recipient); err == nil && !mayBeDueToReuse(r) {
 			return r, nil
 		}
@@ -45,6 +47,7 @@ func (t *Transport) verifyOnSession(ctx context.Context, s *session, recipient s
 	if r.Code/100 != 2 {
 		s.rejections++
 	}
+	// The transaction is still open, so end it with RSET before pooling the session.
 	reusable := err == nil && !isClosing(r) && s.rejections < maxRejections && s.reset()
 	// stop returns false if ctx has already closed the connection.
 	if !reusable || !stop() {
@@ -62,11 +65,13 @@ func (s *session) verify(recipient string) (r mail.Reply, err error) {
 		return *rejection, nil
 	}
 
+	// Deliveries return sessions to the pool without RSET, and some servers
+	// reject the next MAIL unless they get one.
 	s.transactions++
 	if s.transactions > 1 && !s.reset() {
 		return r, fmt.Errorf("cannot start another transaction with %s", s.serverName)
 	}
-	if _, err := s.conn.exchange(s.mailCommand("", !mail.IsASCII(recipient))); err != nil {
+	if _, err := s.conn.exchange(s.mailCommand("" /* from */, !mail.IsASCII(recipient) /* utf8 */)); err != nil {
 		return r, fmt.Errorf("%s rejected MAIL FROM:<>: %w", s.serverName, err)
 	}
 
@@ -81,5 +86,5 @@ func (s *session) verify(recipient string) (r mail.Reply, err error) {
 	}
 	// Turn a 5xx into a 4xx if it isn't really about the recipient, such as
 	// "too many recipients" or greylisting.
-	return softenRejection(softenRecipientLimit(r), s.target), nil
+	return softenRejection(makeRecipientLimitTemporary(r), s.target), nil
 }

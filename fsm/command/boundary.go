@@ -41,23 +41,29 @@ type Tick struct {
 }
 
 // Clocks indicates whether a majority of the members' clocks have jumped far
-// ahead of the time in the log.
+// ahead of the time in the log. Following such a jump would make all mail look
+// old, so the log's time waits for an hour, or for an administrator to confirm
+// it (see fsm/time.go).
 type Clocks uint8
 
 // Clock states reported in a Tick.
 const (
-	ClocksUnknown      Clocks = iota // no agreement
-	ClocksSteady                     // not far ahead
-	ClocksJumped                     // far ahead
-	ClocksConfirmed                  // far ahead, but confirmed as correct by an administrator
-	ClocksStartedAhead               // already more than a day ahead when the members started
+	ClocksUnknown   Clocks = iota // no agreement
+	ClocksSteady                  // not far ahead
+	ClocksJumped                  // far ahead
+	ClocksConfirmed               // far ahead, but confirmed as correct by an administrator
+	// ClocksStartedAhead means that the clocks were already more than a day
+	// ahead when the members started, so the hosts may have booted with the
+	// wrong time.
+	ClocksStartedAhead
 )
 
 // AreAhead reports whether the clocks are far ahead and haven't been confirmed.
 func (c Clocks) AreAhead() bool { return c == ClocksJumped || c == ClocksStartedAhead }
 
 // Complete is a member's progress report. The member has the content of every
-// message created at or before log index Index.
+// message created at or before log index Index. The cluster remembers Commit so
+// that it can tell if the member comes back with an older disk.
 type Complete struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
 	Index  uint64        `cbor:"2,keyasint"`
@@ -89,10 +95,10 @@ type UseFormat struct {
 //   - With Member set, only that member's disk was reverted, to the time From.
 //   - With From set but not Member, a majority of members have resumed from
 //     older disks, so mail may be missing.
-//   - With neither, an administrator confirms having seen the majority's
-//     report.
+//   - With neither, an administrator acknowledges the warning that mail may be
+//     missing.
 type Rollback struct {
-	From   mail.Time `cbor:"1,keyasint,omitempty"` // time of the newest of the old disks
+	From   mail.Time `cbor:"1,keyasint,omitempty"` // time of the old disk's state, or of the newest if there are several
 	By     string    `cbor:"2,keyasint,omitempty"`
 	Reason string    `cbor:"3,keyasint,omitempty"`
 
@@ -117,23 +123,28 @@ type Mark struct{}
 // survivor as the only voter.
 //
 // Recover is never proposed through Raft. It's written directly to the stopped
-// survivor's log, following a configuration that contains only that member.
+// survivor's log, after a Raft configuration entry that makes it the only
+// voter.
 type Recover struct {
-	Generation   uint64        `cbor:"1,keyasint"` // the new generation
+	Generation   uint64        `cbor:"1,keyasint"` // the new generation number; each recovery increments it
 	Survivor     mail.MemberID `cbor:"2,keyasint"`
-	CertainIndex uint64        `cbor:"3,keyasint"` // last index known to be committed
+	CertainIndex uint64        `cbor:"3,keyasint"` // last index known to be committed; later entries are kept too
 	By           string        `cbor:"4,keyasint,omitempty"`
 	Reason       string        `cbor:"5,keyasint,omitempty"`
 	Nonce        uint64        `cbor:"6,keyasint,omitempty"`
-	Config       []byte        `cbor:"7,keyasint,omitempty"` // encoded raft.Configuration before the recovery
-	LastIndex    uint64        `cbor:"8,keyasint,omitempty"` // last log index before the recovery
+	// Config is the encoded raft.Configuration from before the recovery. The
+	// survivor uses it to find the old voters, who may still have a quorum.
+	Config []byte `cbor:"7,keyasint,omitempty"`
+	// LastIndex is the last log index before the recovery. The next entry
+	// begins a new Raft term.
+	LastIndex uint64 `cbor:"8,keyasint,omitempty"`
 }
 
 // Refound creates a new cluster from the state in a backup. The cluster gets
 // its own ID and CA, and a single member that holds the content.
 //
 // Like Recover, it's written directly to that member's log, before the member
-// first starts and following a configuration that contains only that member.
+// first starts, and after an entry that makes it the only voter.
 type Refound struct {
 	Boundary string        `cbor:"1,keyasint"`           // random ID for the new cluster
 	Name     string        `cbor:"2,keyasint,omitempty"` // empty keeps the old name

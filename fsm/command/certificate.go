@@ -8,7 +8,8 @@ import (
 // Members and API clients authenticate with certificates issued by the
 // cluster's own certificate authority (CA). These commands track the CA and the
 // valid certificates in the replicated state. A CA is identified by its pin,
-// the hash of its public key.
+// the hash of its public key. Fields named By and Reason record who made a
+// change and why.
 
 // CAChange performs one step of a CA rotation. There are three steps, so that
 // members never stop trusting each other's certificates:
@@ -51,10 +52,10 @@ type PeerChange struct {
 	Name           string   `cbor:"2,keyasint"`
 	Serial         string   `cbor:"3,keyasint,omitempty"` // join, renew: the new certificate's serial number
 	PreviousSerial string   `cbor:"4,keyasint,omitempty"` // renew: serial number of the certificate it presented
-	Token          [32]byte `cbor:"6,keyasint,omitempty"` // join: hash of the client's token
+	Token          [32]byte `cbor:"6,keyasint,omitempty"` // join: hash of the client's join token
 	By             string   `cbor:"7,keyasint,omitempty"`
 	Reason         string   `cbor:"8,keyasint,omitempty"`
 	SigningCA      string   `cbor:"10,keyasint,omitempty"` // join: pin of the CA that signed the certificate
-	Key            string   `cbor:"12,keyasint,omitempty"` // join: the certificate's public key
-	Compromised    bool     `cbor:"13,keyasint,omitempty"` // remove: an attacker has the client's key
+	Key            string   `cbor:"12,keyasint,omitempty"` // join: the certificate's public key, as base32-encoded DER
+	Compromised    bool     `cbor:"13,keyasint,omitempty"` // remove: its key was stolen; may also revoke tokens and other clients
 }

@@ -23,7 +23,8 @@ type DatabaseChange struct {
 	//   - report: record the results of a replication run.
 	//   - catch-up, switchover: have the replication service clear its backlog,
 	//     and then do the final sync, before a planned activation.
-	//   - shutdown, boot: record that a copy's server is going down or is back.
+	//   - shutdown, boot: record that the server of the one listed copy is
+	//     going down or is back.
 	//   - suspend-activation, resume-activation: exclude copies from automatic
 	//     failover, or allow it again.
 	Op     ops.Op        `cbor:"1,keyasint"`
@@ -32,13 +33,16 @@ type DatabaseChange struct {
 	By     string        `cbor:"4,keyasint,omitempty"` // suspend-activation stores By and Reason
 	Reason string        `cbor:"5,keyasint,omitempty"`
 
-	// Fields for ops.Put. A nil setting is left unchanged.
+	// Fields for ops.Put. A nil setting is left unchanged. Verify makes members
+	// ask the mailbox server whether a recipient exists. TestMailbox receives a
+	// test message when a copy seems unable to store mail.
 	Verify       *bool    `cbor:"6,keyasint,omitempty"`
 	TestMailbox  *string  `cbor:"11,keyasint,omitempty"`
 	RemoveCopies []string `cbor:"12,keyasint,omitempty"`
 
-	// Vacate is set for suspend-activation if databases are being moved off the
-	// server for maintenance.
+	// Vacate is set for suspend-activation if the server is being emptied for
+	// maintenance. Ending the maintenance only lifts suspensions with this
+	// mark.
 	Vacate bool `cbor:"16,keyasint,omitempty"`
 
 	// Fields for ops.Report, which describes a mailbox replication run. Copies
@@ -48,17 +52,19 @@ type DatabaseChange struct {
 	From     string                 `cbor:"13,keyasint,omitempty"` // source copy; empty means the active one
 	Failures int                    `cbor:"14,keyasint,omitempty"` // number of mailboxes that failed to replicate
 	Failed   []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first few of those mailboxes
-	Run      tables.RunState        `cbor:"20,keyasint,omitempty"`
+	// Run holds the run's other findings, such as damage to the copy or the
+	// progress of its initial sync.
+	Run tables.RunState `cbor:"20,keyasint,omitempty"`
 	// Quarantine describes mail that replication has set aside because it can't
 	// tell whether the mail was lost or deleted.
 	Quarantine *tables.Quarantine `cbor:"25,keyasint,omitempty"`
 	// Unreplicated describes mailboxes that exist on only one copy. A copy that
 	// isn't listed keeps its previous value.
 	Unreplicated []tables.Unreplicated `cbor:"26,keyasint,omitempty"`
-	// Exceptions describes mailboxes that are behind the rest. If it's set,
-	// DataThrough applies only to the mailboxes in Healthy. HealthyDigest is a
-	// hash of that set, and Healthy is omitted if the same set is already
-	// stored.
+	// Exceptions describes mailboxes that are behind the rest. If it's set, the
+	// DataThrough times in Copies apply only to the mailboxes in Healthy.
+	// HealthyDigest is a hash of that set, and Healthy is omitted if the same
+	// set is already stored.
 	Exceptions    *tables.Exceptions `cbor:"22,keyasint,omitempty"`
 	Healthy       tables.NameSet     `cbor:"23,keyasint,omitempty"`
 	HealthyDigest uint64             `cbor:"24,keyasint,omitempty"`
@@ -86,10 +92,12 @@ type Activate struct {
 	Term       uint64 `cbor:"7,keyasint,omitempty"` // with Auto, that leader's term
 	Reason     string `cbor:"8,keyasint,omitempty"`
 	By         string `cbor:"9,keyasint,omitempty"`
-	Vacate     bool   `cbor:"10,keyasint,omitempty"` // databases are being moved off From's server for maintenance
+	// Vacate means that From's server is being emptied for maintenance. The
+	// database records that, so that it can be moved back afterward.
+	Vacate bool `cbor:"10,keyasint,omitempty"`
 
-	// IsHandover means that From's server is only rebooting, so the copy that
-	// users return to afterward (the designated copy) doesn't change.
+	// IsHandover means that From's server is only rebooting. The activation is
+	// temporary, and the database returns to its usual copy afterward.
 	IsHandover bool `cbor:"11,keyasint,omitempty"`
 }
 
@@ -101,7 +109,8 @@ type Health struct {
 	Copies []CopyHealth `cbor:"2,keyasint,omitempty"`
 }
 
-// CopyHealth is the health of one database copy.
+// CopyHealth is the health of one database copy. It's ignored if Addr is no
+// longer the copy's address.
 type CopyHealth struct {
 	Database string `cbor:"1,keyasint"`
 	Copy     string `cbor:"2,keyasint"`

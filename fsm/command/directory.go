@@ -14,7 +14,7 @@ import (
 type Directory struct {
 	Domains   []directory.Domain  `cbor:"1,keyasint,omitempty"`
 	Mailboxes []directory.Mailbox `cbor:"2,keyasint,omitempty"`
-	Groups    []directory.Group   `cbor:"3,keyasint,omitempty"` // versions are assigned when the command is applied
+	Groups    []directory.Group   `cbor:"3,keyasint,omitempty"` // each Group.Version is assigned when the command is applied
 	Remove    []ObjectName        `cbor:"4,keyasint,omitempty"`
 	Force     bool                `cbor:"5,keyasint,omitempty"` // remove objects even if they're in use
 	// GroupsAsOf is an optimistic concurrency check. A proposer that removes
@@ -24,8 +24,9 @@ type Directory struct {
 	// one so that zero can disable the check.
 	GroupsAsOf uint64 `cbor:"6,keyasint,omitempty"`
 	// RejectedImports records bulk imports of the directory that were held back
-	// for an administrator's confirmation. An element with no text clears the
-	// record after a successful import.
+	// for an administrator's confirmation. The cluster keeps one record per
+	// Source. After a successful import, an element with an empty Text deletes
+	// that source's record.
 	RejectedImports []tables.RejectedImport `cbor:"7,keyasint,omitempty"`
 }
 

@@ -50,7 +50,7 @@ const (
 	KindQueue         Kind = 18 // QueueChange: suspend or resume delivery to a destination
 	KindMessage       Kind = 19 // MessageChange: apply an administrator's action to queued messages
 	KindMark          Kind = 20 // Mark: hash the state at this entry
-	KindFound         Kind = 21 // Found: create the cluster
+	KindCreate        Kind = 21 // Found: create the cluster
 	KindMemberRemove  Kind = 24 // MemberRemove: permanently remove a member
 	KindDrain         Kind = 25 // Drain: start or stop moving a member's mail to the others
 	KindHandOver      Kind = 26 // HandOver: transfer a running member's messages to others
@@ -66,7 +66,7 @@ const (
 	KindRequestChange Kind = 36 // RequestChange: suspend, resume or cancel a resubmit request
 	KindDelays        Kind = 37 // Delays: send delay warnings
 	KindNextHop       Kind = 38 // NextHops: change next hop settings
-	KindRefound       Kind = 39 // Refound: create a new cluster from a backup
+	KindRestore       Kind = 39 // Refound: create a new cluster from a backup
 	KindPeer          Kind = 40 // PeerChange: enroll, renew or remove an API client
 	KindUseFormat     Kind = 41 // UseFormat: allow entries in a newer format
 	KindSalvage       Kind = 42 // Salvage: list the undelivered messages in an old data directory
@@ -101,9 +101,9 @@ const (
 var ErrInvalidEntry = errors.New("unknown or malformed log entry")
 
 // Encode returns the log entry for a command. body is the kind's struct,
-// optionally wrapped in a Recorded. The timestamp is left for the leader to
-// fill in with SetTimestamp. If the command is too large, the error wraps
-// ErrInvalidEntry.
+// optionally wrapped in a Recorded to attach an audit record. The timestamp is
+// left for the leader to fill in with SetTimestamp. If the command is too
+// large, the error wraps ErrInvalidEntry.
 func Encode(kind Kind, body any) ([]byte, error) {
 	if r, ok := body.(Recorded); ok {
 		return r.encode(kind)
@@ -112,6 +112,8 @@ func Encode(kind Kind, body any) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode %d entry: %w", kind, err)
 	}
+	// maxPlainSize is a little less than MaxEntrySize, to leave room for an
+	// audit record and for forwarding the entry to the leader.
 	if len(b)+HeaderSize > maxPlainSize {
 		return nil, fmt.Errorf("encode %d entry: %d bytes: %w", kind, len(b), ErrInvalidEntry)
 	}
@@ -120,8 +122,8 @@ func Encode(kind Kind, body any) ([]byte, error) {
 	return append(e, b...), nil
 }
 
-// SetTimestamp writes the state machine time t into the encoded entry e. The
-// leader calls it just before appending the entry to the log.
+// SetTimestamp sets the timestamp of the encoded entry e. The leader calls it
+// just before appending the entry to the log.
 func SetTimestamp(e []byte, t mail.Time) { binary.BigEndian.PutUint64(e[2:HeaderSize], uint64(t)) }
 
 // ParseHeader splits an entry into its kind, timestamp and encoded body,

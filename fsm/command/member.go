@@ -9,7 +9,9 @@ import (
 // and coming back up, being drained (having its mail moved to other members),
 // and being removed.
 
-// TokenAdd creates or revokes a join token. The state stores only the token's hash.
+// TokenAdd creates or revokes a join token. Role says whether the token admits
+// a member (including a witness) or one of the kinds of API client. The state
+// stores only the token's hash.
 type TokenAdd struct {
 	Hash [32]byte    `cbor:"1,keyasint"`
 	Role tables.Role `cbor:"2,keyasint"`
@@ -47,12 +49,13 @@ type MemberChange struct {
 	SMTP string `cbor:"4,keyasint,omitempty"` // MemberUp: address for SMTP clients
 	Host string `cbor:"5,keyasint,omitempty"` // MemberUp: hostname used in mail
 	Site string `cbor:"6,keyasint,omitempty"` // MemberUp: the member's site
-	Term uint64 `cbor:"7,keyasint,omitempty"` // MemberDown: term of the leader that made the decision
+	Term uint64 `cbor:"7,keyasint,omitempty"` // MemberDown: term of the leader that decided; rejected in any other term
 }
 
-// MemberSet changes a member's cluster address or settings. A new address is
-// then copied to the Raft configuration. Members also propose it to report
-// changes in their configuration files.
+// MemberSet changes a member's cluster address or settings. An administrator
+// proposes it to change the address, and a member does so to report changes in
+// its own configuration file. The leader later copies a new address to the Raft
+// configuration.
 type MemberSet struct {
 	Member   mail.MemberID          `cbor:"1,keyasint"`
 	Addr     string                 `cbor:"2,keyasint"` // empty keeps the current address
@@ -63,10 +66,10 @@ type MemberSet struct {
 
 // Drain starts or stops draining a member.
 type Drain struct {
-	Member mail.MemberID `cbor:"1,keyasint"`
-	Stop   bool          `cbor:"2,keyasint,omitempty"` // stop draining and return the member to service
-	By     string        `cbor:"3,keyasint,omitempty"`
-	Reason string        `cbor:"4,keyasint,omitempty"`
+	Member  mail.MemberID `cbor:"1,keyasint"`
+	Undrain bool          `cbor:"2,keyasint,omitempty"` // stop draining and return the member to service
+	By      string        `cbor:"3,keyasint,omitempty"`
+	Reason  string        `cbor:"4,keyasint,omitempty"`
 }
 
 // HandOver transfers messages from a running member to other members. Only the
@@ -96,9 +99,12 @@ type HandOver struct {
 // MemberRemove removes a member from the cluster, draining it first unless
 // SkipDrain is set.
 type MemberRemove struct {
-	Member      mail.MemberID `cbor:"1,keyasint"`
-	SkipDrain   bool          `cbor:"2,keyasint,omitempty"`
-	By          string        `cbor:"3,keyasint,omitempty"`
-	Reason      string        `cbor:"4,keyasint,omitempty"`
-	Compromised bool          `cbor:"5,keyasint,omitempty"` // with SkipDrain: an attacker has the member's disk
+	Member    mail.MemberID `cbor:"1,keyasint"`
+	SkipDrain bool          `cbor:"2,keyasint,omitempty"`
+	By        string        `cbor:"3,keyasint,omitempty"`
+	Reason    string        `cbor:"4,keyasint,omitempty"`
+	// Compromised reports that an attacker has the member's disk. It revokes
+	// all tokens, and the API clients that can create them. For a current
+	// member, it's ignored unless SkipDrain is set too.
+	Compromised bool `cbor:"5,keyasint,omitempty"`
 }

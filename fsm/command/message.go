@@ -37,11 +37,11 @@ const MaxStranded = 2000
 
 // Salvage is the first step in rescuing mail from an old data directory whose
 // log has diverged from the cluster's. It lists the undelivered messages there
-// that were accepted in one term, between log indexes From and End. Each can
-// then be accepted again; see Accept.Salvages.
+// that were accepted in one term, at log indexes From through End, inclusive.
+// Each can then be accepted again; see Accept.Salvages.
 //
-// Any other message in that range is known to be finished, so it won't be
-// salvaged from an even older disk that still has it queued.
+// Any message in that range that isn't listed is known to be finished, so it
+// won't be salvaged from an even older disk that still has it queued.
 type Salvage struct {
 	Term     tables.Term       `cbor:"1,keyasint"`
 	From     uint64            `cbor:"2,keyasint"`
@@ -49,12 +49,12 @@ type Salvage struct {
 	Messages []tables.Stranded `cbor:"4,keyasint,omitempty"` // sorted by log index
 }
 
-// Withdraw prevents a submission from being accepted later, for example by an
-// Accept that's still in flight. It's used when the client is given a temporary
-// error (4xx), since the client's retry would then create a duplicate. Only the
-// member that's replying to that client proposes it. If the submission was
-// already accepted, it's too late to withdraw, and the result contains its
-// queue ID.
+// Withdraw prevents a submission, identified by its content ID, from being
+// accepted later, for example by an Accept that's still in flight. It's used
+// when the client is given a temporary error (4xx), since the client's retry
+// would then create a duplicate. Only the member that's replying to that client
+// proposes it. If the submission was already accepted, it's too late to
+// withdraw, and the result contains its queue ID.
 type Withdraw struct {
 	Content mail.ContentID `cbor:"1,keyasint"`
 }
@@ -93,11 +93,11 @@ type Reroute struct {
 
 // ContentLost marks messages whose content no member has. It's proposed by an
 // administrator, or by a member that couldn't find the content anywhere. The
-// messages stay queued, but members can report that they've caught up without
-// waiting for this content.
+// messages stay queued, but members skip them when reporting the log index up
+// to which they have all content. Otherwise, that index could never advance.
 //
-// If FoundOn is set, the command does the opposite, recording that the content
-// turned up on that member.
+// If FoundOn is set, the command instead records that the content turned up on
+// that member.
 type ContentLost struct {
 	IDs     []mail.ID     `cbor:"1,keyasint"`
 	FoundOn mail.MemberID `cbor:"2,keyasint,omitempty"`
@@ -108,8 +108,8 @@ type ContentLost struct {
 // MaxContentLost is the maximum number of messages in a ContentLost command.
 const MaxContentLost = 1000
 
-// Limit is the body of Expire and Protect, which work in batches to avoid
-// delaying other entries. Expire deletes old delivered mail. Protect repairs
+// Limit is the body of two kinds of entry that work in batches to avoid
+// delaying others. KindExpire deletes old delivered mail. KindProtect repairs
 // queued messages that have too few holders or are missing a primary or shadow
 // server.
 type Limit struct {
@@ -139,6 +139,7 @@ type MessageChange struct {
 	Queue mail.QueueKey `cbor:"7,keyasint,omitempty"`
 	// Text is the explanation sent to the sender in a bounce.
 	Text string `cbor:"8,keyasint,omitempty"`
-	// Recipients limits a redirect to these addresses. Empty means all recipients.
+	// Recipients limits either kind of redirect to these addresses. Empty means
+	// all recipients.
 	Recipients []string `cbor:"9,keyasint,omitempty"`
 }

@@ -12,9 +12,9 @@ import (
 // what, and why. They share a log entry, so a crash can't separate them.
 // Nothing is recorded if the command is rejected.
 //
-// A plain entry is just a header and a body. A recorded entry has the version
-// versionRecorded in its header, and inserts the record's length and the record
-// before the body.
+// A plain entry is just a header and a body. A recorded entry has
+// versionRecorded in its header's version byte, e[1], and inserts the record's
+// length and the record before the body.
 type Recorded struct {
 	Command any    `cbor:"-"` // the kind's struct
 	Record  Record `cbor:"-"` // encoded separately from Command
@@ -30,9 +30,11 @@ type Record struct {
 }
 
 const (
-	recordLengthSize = 4                       // bytes in the record's length prefix
-	maxRecordedSize  = MaxEntrySize - 1<<10    // a larger entry couldn't be forwarded to the leader
-	maxPlainSize     = maxRecordedSize - 2<<10 // limit before adding the record; leaves 2 KiB for a shortened one
+	recordLengthSize = 4                    // bytes in the record's length prefix
+	maxRecordedSize  = MaxEntrySize - 1<<10 // a larger entry couldn't be forwarded to the leader
+	// maxPlainSize is Encode's limit for an entry without its record. It leaves
+	// 2 KiB for a shortened record.
+	maxPlainSize = maxRecordedSize - 2<<10
 )
 
 // encode returns the log entry for r, shortening the record if the entry would
@@ -55,8 +57,8 @@ func (r Recorded) encode(kind Kind) ([]byte, error) {
 	return e, nil
 }
 
-// shorten returns a copy of r with its strings truncated and only its first
-// change. The other changes are counted in Omitted.
+// shorten returns a copy of r with only its first change, and with its strings
+// truncated by tables.Sanitize. The other changes are counted in Omitted.
 func (r Record) shorten() Record {
 	if len(r.Changes) > 0 {
 		c := r.Changes[0]

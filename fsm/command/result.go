@@ -32,9 +32,9 @@ type Result struct {
 	Database *tables.Database `cbor:"8,keyasint,omitempty"`
 }
 
-// Changed is the result of a command that changed one object. Callers must not
+// ChangedOne is the result of a command that changed one object. Callers must not
 // modify it.
-var Changed = Result{Count: 1}
+var ChangedOne = Result{Count: 1}
 
 // Reject returns the result of a rejected command. code is an SMTP reply code,
 // and enhanced is an RFC 3463 status code such as "5.5.4".

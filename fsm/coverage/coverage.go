@@ -4,6 +4,10 @@
 // This lets a member report how much mail a failover would resubmit without
 // scanning all of it.
 //
+// Each database has a series, which is a time-ordered list of spans. A span is
+// the total for up to a few dozen consecutive deliveries. It never crosses an
+// hour boundary, so spans add up to exact hourly totals.
+//
 // Each member keeps its own [Sums] in memory. [Sums.Rebuild] scans the
 // deliveries once, at startup or after a snapshot is installed, and
 // [Sums.Update] then applies the changes from each commit. The sums aren't part
@@ -18,12 +22,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Sums holds the delivery totals for all databases. It's safe for concurrent
-// use. Queries only return accurate totals while Complete reports true.
+// Sums holds the delivery totals for all databases, as one series each.
+//
+// Sums is safe for concurrent use. Queries only return accurate totals while
+// Complete reports true.
 type Sums struct {
 	mu           sync.Mutex
 	complete     bool               // guarded by mu; see Complete
-	databases    map[string]*series // guarded by mu; keyed by tables.SafetyNetPrefix, not by name
+	databases    map[string]*series // guarded by mu; keyed by tables.SafetyNetPrefix, since changes arrive as table keys
 	scannedIndex uint64             // guarded by mu; last log index included in Rebuild's scan
 	backlog      *backlog           // guarded by mu; nil unless Rebuild is running
 }
@@ -143,11 +149,9 @@ func (s *Sums) Hours(database string) (hours []Hour) {
 	return hours
 }
 
-// Since returns the sum of the deliveries to database at or after start.
-//
-// We only store a total for each span, a run of a few dozen consecutive
-// deliveries. If start falls inside a span, part of that total doesn't count,
-// so Since reads the span's remaining deliveries from t instead.
+// Since returns the sum of the deliveries to database at or after start. If
+// start falls inside a span, part of that span's total doesn't count, so Since
+// reads its remaining deliveries from t instead.
 func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum) {
 	// Add up the spans that begin at or after start. find returns the last span
 	// that begins at or before start, or -1 if there's none, so unless it's an
@@ -192,7 +196,7 @@ func (s *Sums) Oldest(t tables.Tables, database string) mail.Time {
 		begin = spans[0].begin
 	}
 	s.mu.Unlock()
-	for d := range t.SafetyNet(database, begin, 0) {
+	for d := range t.SafetyNet(database, begin, 0 /* end */) {
 		return d.At
 	}
 	return 0

@@ -30,7 +30,9 @@ func (s *Sums) Rebuild(open func() *tables.View, throttle func() error) error {
 		return err
 	}
 
-	// Publish the sums and catch up with the changes made during the scan.
+	// Publish the sums and catch up with the changes made during the scan. From
+	// now on, Update ignores commits up to scannedIndex, which the scan has
+	// already counted.
 	index := v.Applied().Index
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -40,7 +42,7 @@ func (s *Sums) Rebuild(open func() *tables.View, throttle func() error) error {
 	s.complete, s.databases = true, scanned.databases
 	s.scannedIndex = index
 	s.backlog = nil
-	for _, x := range buffered.commits { // skip commits that the view already included
+	for _, x := range buffered.commits {
 		if x.index > index {
 			s.apply(x.changes...)
 		}
@@ -52,9 +54,10 @@ func (s *Sums) Rebuild(open func() *tables.View, throttle func() error) error {
 // count the deliveries and one to add their sizes.
 func (s *Sums) addRows(v *tables.View, throttle func() error) error {
 	// Count the deliveries using the TabSafetyNet index, which is sorted by
-	// database and time. The order matters, because a series can only split its
-	// totals into short spans of time if deliveries are added oldest first. The
-	// index has no sizes, so each delivery counts as zero bytes for now.
+	// database and time. The order matters, because a series, which holds one
+	// database's totals, can only split them into short spans of time if
+	// deliveries are added oldest first. The index has no sizes, so each
+	// delivery counts as zero bytes for now.
 	n := 0
 	for k := range v.ScanPrefix(tables.Tab(tables.TabSafetyNet)) {
 		s.apply(tables.SafetyNetChange{Key: k})
@@ -65,9 +68,9 @@ func (s *Sums) addRows(v *tables.View, throttle func() error) error {
 		}
 	}
 
-	// Add the sizes, which are stored in the message rows. Scanning those
-	// sequentially takes a third of the time of looking one up for each
-	// delivery.
+	// Add the sizes, which are stored in the message rows. HeldRows scans all
+	// of those, including messages outside the Safety Net, but that takes a
+	// third of the time of looking one up for each delivery.
 	for row := range v.HeldRows() {
 		for i := range row.Recipients {
 			if r := &row.Recipients[i]; r.InSafetyNet() {

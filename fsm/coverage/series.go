@@ -13,12 +13,13 @@ import (
 // rows to read.
 type series struct {
 	spans []span    // in time order
-	last  mail.Time // time of the latest delivery
+	last  mail.Time // latest delivery time ever seen, even if since removed
 	total Sum
 }
 
-// span totals consecutive deliveries within a single hour. A delivery belongs
-// to the last span that begins at or before it.
+// span totals consecutive deliveries. It never crosses an hour boundary, so
+// that Sums.Hours can add up whole spans. A delivery belongs to the last span
+// that begins at or before it.
 type span struct {
 	begin mail.Time
 	Sum

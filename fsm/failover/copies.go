@@ -16,8 +16,8 @@ import (
 // copies.
 //
 // The delicate part is Copy.DataThrough, the time up to which a copy has all
-// mail, or zero if that's unknown. A failover only resubmits newer mail, so a
-// time that's too late would lose messages. We therefore cap any time that the
+// mail, or zero if unknown. A failover only resubmits newer mail, so a time
+// that's too late would lose messages. We therefore cap any time that the
 // administrator supplies at what the copy could actually have received. See the
 // invariant on tables.Copy.DataThrough.
 
@@ -27,25 +27,25 @@ func addCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 	if r := checkCopy(t, &e.Database, c); r != nil {
 		return r
 	}
-	// A new copy has no previous data-through time, hence the zero.
-	limitToSources(t, e, &c, 0)
+	limitToSources(t, e, &c, 0 /* previous */)
 	e.Copies = append(e.Copies, c)
 	if e.Active == "" {
-		e.Active, e.Since = c.Name, t.Now()
+		e.Active, e.ActivatedAt = c.Name, t.Now()
 		e.Activation++
 	}
 	slices.SortStableFunc(e.Copies, func(a, b tables.Copy) int { return cmp.Compare(a.Name, b.Name) })
 	return nil
 }
 
-// setCopy replaces the settings of an existing copy, preserving any suspension
-// of automatic activation. A new address is taken to mean a different mail
-// store, so a passive copy's old data-through time no longer applies.
+// setCopy replaces the settings of the copy named c.Name, which must exist,
+// preserving any suspension of automatic activation. A new address is taken to
+// mean a different mail store, so a passive copy's old data-through time no
+// longer applies.
 func setCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 	old := e.Copy(c.Name)
 	c.Suspended = old.Suspended
 	switch sameAddr := c.Addr == old.Addr; {
-	case c.Name == e.Active: // its resubmit request, not an edit, determines what the active copy has
+	case c.Name == e.Active: // the active copy gets its mail from us, so an edit can't change what it has
 		c.DataThrough = old.DataThrough
 	case sameAddr && c.DataThrough == 0: // no time was specified
 		c.DataThrough = old.DataThrough
@@ -62,10 +62,12 @@ func setCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 		}
 		limitToSources(t, e, &c, previous)
 
-		// If some mailboxes are behind the rest (r.Exceptions), the
-		// administrator may have supplied a time that only holds for the
-		// others. Allow the time to move back, but not forward. The next
-		// replication report will correct it.
+		// Exceptions are mailboxes that are behind the rest, and the
+		// administrator's time may not hold for them. A recorded DataThrough
+		// holds even for those, so allow it to move back but not forward. That
+		// makes it safe to drop the exceptions, and the next replication report
+		// will list any that remain. If the address changed,
+		// updateReplicationRecords discards the whole record instead.
 		if r := e.ReplicationOf(c.Name); r.Exceptions != nil && c.Addr == old.Addr {
 			c.DataThrough, r.Exceptions = min(c.DataThrough, previous), nil
 		}
@@ -90,6 +92,7 @@ func removeCopies(e *databaseEdit, names []string) *mail.Reply {
 			return unknownCopy(&e.Database, name)
 		}
 		e.Copies = slices.DeleteFunc(e.Copies, func(x tables.Copy) bool { return x.Name == name })
+		// Cancel any plan to move users back to this copy (a failback).
 		if name == e.Designated() {
 			e.Failback = nil
 		}
@@ -111,10 +114,12 @@ func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, previous mail
 		if source.Name == c.Name || source.Name == e.Active {
 			continue
 		}
-		through := computeStart(t.Tables, e.Database, source.Name, 0, t.Now()).Through
-		// A zero time normally means that we know nothing about the source. If
-		// it has exceptions, though, we know that some of its mailboxes are
-		// behind, so it does count.
+		// With a zero time, Through is source.DataThrough or, if the source is
+		// live, any later time implied by its health checks.
+		through := computeStart(t.Tables, e.Database, source.Name, 0 /* through */, t.Now()).Through
+		// Zero normally means that we know nothing about the source. If it has
+		// exceptions, though, we know that some of its mailboxes are behind, so
+		// it does count.
 		if through != 0 || e.ReplicationOf(source.Name).Exceptions != nil {
 			c.DataThrough = min(c.DataThrough, max(through, previous))
 		}
@@ -156,7 +161,6 @@ func (e *databaseEdit) setSuspended(copies []tables.Copy, stop *tables.Stop) *ma
 	return nil
 }
 
-// unknownCopy returns the rejection for a nonexistent copy.
 func unknownCopy(d *tables.Database, name string) *mail.Reply {
 	return mail.Replyf(550, "5.1.0", "database %s has no copy %q", d.Name, name)
 }

@@ -43,21 +43,29 @@ func ChangeDatabase(t *tables.Tx, c command.DatabaseChange) command.Result {
 		return command.Result{Rejected: r}
 	}
 	// Without a second copy, no replication report would ever clear the
-	// warnings about quarantined mail and unreplicated mailboxes.
+	// warnings about quarantined mail and about mailboxes that exist only on
+	// the active copy.
 	if len(e.Copies) < 2 {
 		e.Quarantine, e.ReplicationOf(e.Active).Unreplicated = nil, nil
 	}
 
-	// Update each copy's history of data-through times before saving.
-	recordProgress(t, &e.Database)
+	// Update each copy's history of data-through times. This also creates
+	// missing replication records, and drops those of copies that were removed
+	// or changed address.
+	updateReplicationRecords(t, &e.Database)
 	t.PutDatabase(e.Database)
 
-	// Delete the rows that belong to removed copies.
+	// Delete the rows that belong to removed copies, including the list of
+	// mailboxes that were compared for each one's last switchover. Putting nil
+	// deletes a row.
 	pruneHealth(t, e.Database)
 	pruneServers(t, e.Database)
 	for _, name := range c.RemoveCopies {
 		t.PutCompared(e.Name, name, nil)
-		if e.ReplicationOf(name).HealthyDigest == 0 { // nonzero if this command added the copy back
+		// HealthyDigest is nonzero if the replication record refers to a stored
+		// set of healthy mailboxes. That can still be so if this command added
+		// the copy back at the same address, which preserves its record.
+		if e.ReplicationOf(name).HealthyDigest == 0 {
 			t.PutHealthyMailboxes(e.Name, name, nil)
 		}
 	}
@@ -99,28 +107,29 @@ func applyOperation(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 		return reportCopies(t, e, c)
 	// A planned switchover has two phases. During catch-up, replication works
 	// through its backlog while users carry on. During the switchover proper,
-	// users are locked out for a final replication run. e.CatchUp and
-	// e.Switchover are the phases' deadlines, and a zero c.Wait cancels the
-	// phase.
+	// users are locked out for a final replication run. A zero c.Wait cancels
+	// the phase. recordSwitchoverPhase does the extra bookkeeping for a
+	// switchover that's part of a reboot or failback.
 	case ops.CatchUp:
-		e.CatchUp = 0
+		e.CatchUpDeadline = 0
 		if c.Wait > 0 {
-			e.CatchUp = t.Now().Add(c.Wait.Std())
+			e.CatchUpDeadline = t.Now().Add(c.Wait.Std())
 		}
 		recordSwitchoverPhase(t, e, c)
 		return nil
 	case ops.Switchover:
-		e.CatchUp, e.Switchover = 0, 0
+		e.CatchUpDeadline, e.SwitchoverDeadline = 0, 0
 		if c.Wait > 0 {
-			e.Switchover = t.Now().Add(c.Wait.Std())
+			e.SwitchoverDeadline = t.Now().Add(c.Wait.Std())
 		}
 		recordSwitchoverPhase(t, e, c)
 		return nil
 	case ops.Shutdown, ops.Boot:
 		return recordReboot(t, e, c)
 	case ops.SuspendActivation:
-		// Exclude these copies from automatic failover. Vacate indicates that
-		// their server was cleared for maintenance.
+		// Exclude these copies from automatic failover. Vacated marks the
+		// suspension as part of their server's maintenance, so that ending the
+		// maintenance doesn't lift one that was set manually.
 		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Sanitize(c.Reason), Vacated: c.Vacate}
 		return e.setSuspended(c.Copies, stop)
 	case ops.ResumeActivation:
@@ -169,7 +178,7 @@ func removeDatabase(t *tables.Tx, d tables.Database) command.Result {
 		return command.Reject(550, "5.5.0", "database %s still has queued mail; deliver or delete it first", d.Name)
 	}
 	for r := range t.OpenRequests() {
-		if r.Parent == 0 && tables.SameName(r.Database, d.Name) { // skip shadow requests, which are created on behalf of a parent
+		if r.Parent == 0 && tables.SameName(r.Database, d.Name) { // skip shadow requests, which only keep counts for their parent
 			return command.Reject(550, "5.5.0", "resubmit request %s for database %s is %s; wait for it to finish or cancel it",
 				r.Name(), d.Name, r.State)
 		}
@@ -185,7 +194,7 @@ func removeDatabase(t *tables.Tx, d tables.Database) command.Result {
 		t.PutHealthyMailboxes(d.Name, c.Name, nil)
 		t.PutCompared(d.Name, c.Name, nil)
 	}
-	return command.Changed
+	return command.ChangedOne
 }
 
 // findDatabaseReference describes a domain or mailbox that refers to the named

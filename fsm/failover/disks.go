@@ -13,10 +13,10 @@ import (
 // failover in the meantime, it resubmits that mail. This file resubmits it when
 // the disk comes back and there hasn't been a failover.
 
-// trackDisk follows the state of the active server's mail disks, given the
-// server's previous record and a new report. It returns the new value for
-// ServerRecord.DiskMissingSince: the last time the disk was known to be present
-// if it's missing now, and zero otherwise.
+// trackDisk follows the state of a server's mail disks, given its previous
+// record and a new report. The server must hold d's active copy. It returns the
+// new value for ServerRecord.DiskMissingSince: the last time the disk was known
+// to be present if it's missing now, and zero otherwise.
 //
 // When a disk comes back or the server has rebooted, trackDisk creates a
 // resubmit request for the deliveries that may be hidden.
@@ -25,25 +25,28 @@ func trackDisk(t *tables.Tx, d tables.Database, last tables.ServerRecord, report
 
 	// During boot, Dovecot can start before the disk is mounted. The first
 	// report may come too late to show that, so treat every boot as if the disk
-	// had been missing.
+	// had been missing. Only servers with a separate mail disk report a BootID.
 	hasBooted := last.Report.BootID != "" && report.BootID != last.Report.BootID
 
 	since := last.DiskMissingSince
 	if isMissing || hasBooted {
-		// The disk was last seen at the previous report, unless it was already
-		// missing then or the server gives an earlier time in LostSince.
-		since = cmp.Or(since, last.Reported, t.Now())
+		// The disk was last seen at the time of the previous report, unless it
+		// was already missing then. A disk also counts as missing if it has
+		// lost most of its mailboxes. LostSince, if set, is when they were last
+		// intact, which may be earlier.
+		since = cmp.Or(since, last.ReportedAt, t.Now())
 		since = min(since, cmp.Or(report.LostSince, since))
 	}
+	// There's nothing to resubmit if the disk is still missing, or never was.
 	if isMissing || since == 0 {
 		return since
 	}
 
 	// The disk is back. Resubmit the mail delivered since it was last seen,
 	// plus a safety margin (the slack). There's no need to go back past
-	// d.Since, when this copy was activated. Earlier mail went to another copy,
-	// and is covered by the activation's own resubmit request.
-	start := max(since.Add(-safetynet.Slack(t.Params(), *d.ActiveCopy())), d.Since)
+	// d.ActivatedAt, when this copy was activated. Earlier mail went to another
+	// copy, and is covered by the activation's own resubmit request.
+	start := max(since.Add(-safetynet.Slack(t.Params(), *d.ActiveCopy())), d.ActivatedAt)
 	safetynet.AddDatabaseRequest(t, tables.Request{
 		Database: d.Name,
 		Start:    start,

@@ -28,23 +28,29 @@ import (
 // applyExceptions records a report of a replication run from source to target
 // that lists exceptions. The reported time, runStart, only applies to the
 // healthy mailboxes.
-func applyExceptions(t *tables.Tx, e *databaseEdit, target *tables.Copy, source tables.Copy, runStart mail.Time, c command.DatabaseChange) {
-	r := e.ReplicationOf(target.Name)
+func applyExceptions(
+	t *tables.Tx, edit *databaseEdit, target *tables.Copy, source tables.Copy, runStart mail.Time, c command.DatabaseChange,
+) {
+	replication := edit.ReplicationOf(target.Name)
 
 	// Treat the healthy mailboxes as a separate copy. Their previous time
-	// carries over as long as the set hasn't changed.
+	// carries over as long as the set hasn't changed. Otherwise they start from
+	// the whole copy's time. applyReportedTime then sets healthy.DataThrough,
+	// normally to runStart. It may choose an earlier time, and add a warning to
+	// edit, if source wasn't active for the whole run or is itself missing
+	// mail.
 	healthy := *target
-	if r.Exceptions != nil && r.HealthyDigest == c.HealthyDigest {
-		healthy.DataThrough = r.HealthyThrough
+	if replication.Exceptions != nil && replication.HealthyDigest == c.HealthyDigest {
+		healthy.DataThrough = replication.HealthyThrough
 	}
-	applyReportedTime(t, e, &healthy, source, runStart)
+	applyReportedTime(t, edit, &healthy, source, runStart)
 
 	// The copy as a whole gets the earliest exception's time. The time becomes
 	// unknown if that exception has none, or if the run found that the copy has
 	// lost old mail (Damage). Discard any warnings, since the call above has
 	// already warned about this report.
 	if earliest := min(c.Exceptions.Earliest, healthy.DataThrough); earliest > 0 && c.Run.Damage == tables.Undamaged {
-		withoutWarnings := &databaseEdit{Database: e.Database}
+		withoutWarnings := &databaseEdit{Database: edit.Database}
 		applyReportedTime(t, withoutWarnings, target, source, earliest)
 	} else {
 		target.DataThrough = 0
@@ -57,25 +63,25 @@ func applyExceptions(t *tables.Tx, e *databaseEdit, target *tables.Copy, source 
 	exceptions := *c.Exceptions
 	exceptions.Earliest, exceptions.Named = target.DataThrough, nil
 	for _, m := range c.Exceptions.Named[:min(len(c.Exceptions.Named), tables.MaxNamed)] {
-		if !hasStayedActive(&e.Database, source, m.Through) {
+		if !hasStayedActive(&edit.Database, source, m.Through) {
 			m.Through = 0
 		}
 		m.Through = max(min(m.Through, healthy.DataThrough), target.DataThrough)
 		exceptions.Named = append(exceptions.Named, m)
 	}
-	r.Exceptions, r.HealthyThrough = &exceptions, healthy.DataThrough
+	replication.Exceptions, replication.HealthyThrough = &exceptions, healthy.DataThrough
 
 	// Store the set of healthy mailboxes if it has changed. The set is large,
 	// so the proposer only sends its digest if it believes we already have it.
 	// If it was wrong, we store an empty set, and the next report will supply
 	// the real one.
-	if r.HealthyDigest != c.HealthyDigest {
-		r.HealthyDigest = c.Healthy.Digest()
-		t.PutHealthyMailboxes(e.Name, target.Name, c.Healthy)
+	if replication.HealthyDigest != c.HealthyDigest {
+		replication.HealthyDigest = c.Healthy.Digest()
+		t.PutHealthyMailboxes(edit.Name, target.Name, c.Healthy)
 	}
 }
 
-// MissingSince computes how far back mail would have to be resubmitted if the
+// ResubmitStartFor computes how far back mail would have to be resubmitted if the
 // named copy were activated now.
 //
 // If through is nonzero, it's a data-through time supplied by the
@@ -84,43 +90,50 @@ func applyExceptions(t *tables.Tx, e *databaseEdit, target *tables.Copy, source 
 //
 // through doesn't apply to the copy's exceptions, because the administrator may
 // simply have copied the healthy mailboxes' time from "database show".
-func MissingSince(t tables.Tables, d tables.Database, name string, through, now mail.Time) ResubmitStart {
-	r := d.ReplicationOf(name)
-	if r.Exceptions == nil {
+func ResubmitStartFor(t tables.Tables, d tables.Database, name string, through, now mail.Time) ResubmitStart {
+	replication := d.ReplicationOf(name)
+	if replication.Exceptions == nil {
 		return computeStart(t, d, name, through, now)
 	}
 
 	// Compute two start times: all covers every mailbox, and s, which becomes
-	// the result, only covers the healthy ones.
-	all := computeStart(t, d, name, 0, now)
+	// the result, only covers the healthy ones. In each, Through is the
+	// data-through time and At is where resubmission starts.
+	all := computeStart(t, d, name, 0 /* through */, now)
 	if through == 0 {
-		through = max(r.HealthyThrough, all.Through)
+		through = max(replication.HealthyThrough, all.Through)
 	}
 	s := computeStart(t, d, name, through, now)
 	s.HasExpiredException = all.BeyondSafetyNet
 
 	// A disabled account can stay behind indefinitely, long after the mail it's
-	// missing has left the Safety Net. If those are the only exceptions, start
-	// no earlier than the Safety Net reaches. Otherwise every failover would
-	// report mail that it couldn't resubmit.
-	if r.Exceptions.Disabled == r.Exceptions.Count {
+	// missing has left the Safety Net. If every exception is such an account,
+	// start no earlier than the Safety Net reaches. Otherwise every failover
+	// would report mail that it couldn't resubmit.
+	if replication.Exceptions.Disabled == replication.Exceptions.Count {
 		all.At = max(all.At, safetynet.HeldSince(t, d.Name, now))
 	}
+	// If s already starts early enough for the exceptions, one start time
+	// serves every mailbox.
 	if s.At <= all.At {
 		return s
 	}
 
-	// The request has to start early enough for the exceptions. The exemption
-	// lets the healthy mailboxes, and each named exception with a known time,
-	// skip the mail from before their own start times.
+	// Start the request early enough for the exceptions (s.Earliest), and
+	// exempt the healthy mailboxes from mail before s.At. Each named exception
+	// with a known time is exempt from mail before its own start time, which
+	// replaces its Through. Naming is the server's rule for turning an address
+	// into a mailbox name. An address whose mailbox is neither healthy nor
+	// named is "unlisted", and skips nothing.
 	s.Earliest = all.At
-	s.Exemption = &tables.Exemption{Copy: name, Digest: r.HealthyDigest, Before: s.At, Naming: r.Exceptions.Naming}
-	for _, m := range r.Exceptions.Named {
+	s.Exemption = &tables.Exemption{Copy: name, Digest: replication.HealthyDigest, Before: s.At, Naming: replication.Exceptions.Naming}
+	for _, m := range replication.Exceptions.Named {
 		if m.Through != 0 {
 			m.Through = min(computeStart(t, d, name, m.Through, now).At, s.At)
 			s.Exemption.Named = append(s.Exemption.Named, m)
 		}
 	}
-	s.Text += fmt.Sprintf("; mail before %s is resubmitted only for exceptions (%d) and unlisted addresses", s.At, r.Exceptions.Count)
+	s.Text += fmt.Sprintf("; mail before %s is resubmitted only for exceptions (%d) and unlisted addresses",
+		s.At, replication.Exceptions.Count)
 	return s
 }

@@ -16,15 +16,15 @@ import (
 //     unhealthy copy to a healthy one.
 //   - A live (continuously replicated) copy is considered in sync as of its
 //     last successful health check. That time is stored in
-//     CopyRecord.DataThrough. A failover only resubmits newer mail, so it must
-//     never be too late.
+//     CopyRecord.DataThrough. A failover only resubmits mail delivered after
+//     that time, so recording too late a time would lose mail.
 
 // RecordHealth stores the members' verdicts on database copies, and returns the
 // number stored in the result's Count. It skips copies that have been removed
 // or have changed address since they were probed.
 //
-// A command from an earlier Raft term is rejected, because the current leader
-// may have newer results.
+// The command is rejected if it was created in an earlier Raft term than its
+// log entry (t.At), because the current leader may have newer results.
 func RecordHealth(t *tables.Tx, c command.Health) command.Result {
 	if c.Term != t.At.Term {
 		return command.Reject(450, "4.3.2", "stale health check from term %d; the current term is %d", c.Term, t.At.Term)
@@ -46,7 +46,7 @@ func RecordHealth(t *tables.Tx, c command.Health) command.Result {
 // recordCopyHealth stores the verdict on one copy. It logs an event if this is
 // the copy's first verdict or its health has changed.
 func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
-	records := t.Health(d.Name)
+	records := t.Health(d.Name) // sorted by copy name
 	i, known := slices.BinarySearchFunc(records, result.Copy, func(r tables.CopyRecord, name string) int {
 		return strings.Compare(r.Copy, name)
 	})
@@ -83,17 +83,19 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 
 	// Advance the data-through time. We record it for every copy, but it's only
 	// used for live ones.
-	if result.Healthy && feedsLiveCopies(d) {
+	if result.Healthy && activeFeedsLiveCopies(d) {
 		r.DataThrough = activeCompleteThrough(t, d) // now, unless the active copy is itself missing mail
 		// Nothing is replicated while the active copy is down, so the others
 		// are only in sync as of the last time it was healthy, however long ago
-		// that was.
+		// that was. If it has never been seen healthy, there's no such time, so
+		// this limit doesn't apply.
 		active := slices.IndexFunc(records, func(r tables.CopyRecord) bool { return r.Copy == d.Active })
 		if active >= 0 && records[active].LastHealthy != 0 {
 			r.DataThrough = min(r.DataThrough, records[active].LastHealthy)
 		}
 		// A server that was reverted to a snapshot passes its health checks,
-		// but may still be missing the mail delivered since then.
+		// but may still be missing the mail delivered since the snapshot was
+		// taken.
 		if revert := t.ServerOf(d.Name, r.Copy).Revert; revert.IsPending {
 			r.DataThrough = min(r.DataThrough, revert.SnapshotAt)
 		}
@@ -102,12 +104,12 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 	t.PutHealth(d.Name, records)
 }
 
-// feedsLiveCopies reports whether mail delivered to the active copy also
+// activeFeedsLiveCopies reports whether mail delivered to the active copy also
 // reaches the database's live copies. We assume that it does if the active copy
 // is itself live, or is the first one that the database has had. If a copy that
 // isn't live is activated later, such as a nightly backup, the live copies
 // don't get its mail.
-func feedsLiveCopies(d tables.Database) bool {
+func activeFeedsLiveCopies(d tables.Database) bool {
 	isFirstActivation := d.Request == 0 // every later activation creates a resubmit request
 	return isFirstActivation || d.ActiveCopy().Live
 }

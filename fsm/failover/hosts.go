@@ -15,18 +15,21 @@ import (
 
 const (
 	// maxSyncGap is the longest gap between successful replication reports at
-	// which we still consider a copy in sync. It allows for brief failures,
-	// which the replication service doesn't report.
+	// which we still consider a copy in sync. It allows for routine failures,
+	// such as during a Dovecot reload, which the replication service only
+	// reports if they persist.
 	maxSyncGap = 30 * time.Second
-	// maxSyncGapIfBroken replaces maxSyncGap if the latest replication run
-	// failed entirely. It's the normal interval between reports, plus a margin.
+	// maxSyncGapIfBroken replaces maxSyncGap if the latest report says that the
+	// whole run failed, rather than individual mailboxes. It's the normal
+	// interval between reports, plus a margin.
 	maxSyncGapIfBroken = 10 * time.Second
 )
 
 // FindHostMember returns the member that runs on the same host as c, or nil if
-// none is known. A member matches if the server's reports name it, or if its
-// address has the same host as the copy's. Retired members and copies with a
-// loopback address never match.
+// none is known. A member matches if it's named in the reports that c's mailbox
+// server sends about itself, or if its address has the same host as c's.
+// Retired members never match, and neither does a copy with a loopback address,
+// which doesn't identify a host.
 func FindHostMember(t tables.Tables, d tables.Database, c tables.Copy) *tables.Member {
 	_, addr, _ := strings.Cut(c.Addr, "://")
 	host := trimPort(addr)
@@ -38,7 +41,7 @@ func FindHostMember(t tables.Tables, d tables.Database, c tables.Copy) *tables.M
 	reporter := t.ServerOf(d.Name, c.Name).Member
 	for _, m := range t.Settings().Members {
 		isOnHost := m.ID == reporter || strings.EqualFold(trimPort(m.Addr), host)
-		if isOnHost && m.Retired == 0 {
+		if isOnHost && m.RetiredAt == 0 {
 			return &m
 		}
 	}
@@ -49,9 +52,10 @@ func FindHostMember(t tables.Tables, d tables.Database, c tables.Copy) *tables.M
 func trimPort(addr string) string { return addr[:max(strings.LastIndex(addr, ":"), 0)] }
 
 // WasInSync reports whether replication to the passive copy c was still working
-// at the time until, which is typically when the active host died and must be
-// recent. Later failures don't count, since losing that host breaks replication
-// too. Individual mailboxes may still have been failing or behind.
+// at the time until, which is typically when the active host died. Later
+// failures don't count, since losing that host breaks replication too.
+// Individual mailboxes may still have been failing or behind. until must be
+// recent, because we only know the time of the latest success.
 //
 // It returns false for the active copy, and for copies with a deliberate
 // replication delay (Lag).
@@ -59,24 +63,25 @@ func WasInSync(d tables.Database, c tables.Copy, until mail.Time) bool {
 	r := d.ReplicationOf(c.Name)
 	lastSync := r.LastSuccess
 	// If c was active until a planned switchover, it was in sync at that moment
-	// (d.Since), even if there hasn't been a report about it yet.
+	// (d.ActivatedAt), even if there hasn't been a report about it yet.
 	if c.Name == d.Previous && !d.IsFailover {
-		lastSync = max(lastSync, d.Since)
+		lastSync = max(lastSync, d.ActivatedAt)
 	}
 
 	switch {
 	case c.Name == d.Active, c.Lag != 0:
 		return false
-	// A continuously replicated copy is in sync as long as the active copy's
-	// mail reaches it.
+	// A live copy is replicated continuously. We assume that its source is the
+	// database's first active copy or another live one. If any other copy is
+	// active, such as a nightly backup, the live copies don't get its mail.
 	case c.Live:
-		return feedsLiveCopies(d)
+		return activeFeedsLiveCopies(d)
 	case r.IsBroken():
 		// The latest run failed, which only matters if it happened before
-		// until. Its timestamp can't tell us, because a new leader's clock
-		// resumes from the last log entry and so may be behind. Instead,
-		// require a success so close to until that there was no time for
-		// another run in between.
+		// until. The report's timestamp can't tell us. If the leader died with
+		// the host, the new leader's clock resumes from the last log entry, so
+		// a later report can appear to be earlier. Instead, require a success
+		// so close to until that there was no time for another run in between.
 		return until.Sub(lastSync) <= maxSyncGapIfBroken
 	}
 	return until.Sub(lastSync) <= maxSyncGap

@@ -14,8 +14,10 @@ import (
 // choice. It doesn't take health or suspensions into account.
 func RankCopies(t tables.Tables, d tables.Database, now mail.Time) []tables.Copy {
 	through := map[string]mail.Time{}
+	// Use the data-through time that activating each copy would use if the
+	// administrator didn't supply one. It's zero if unknown.
 	for _, c := range d.Copies {
-		through[c.Name] = MissingSince(t, d, c.Name, 0, now).Through
+		through[c.Name] = ResubmitStartFor(t, d, c.Name, 0 /* through */, now).Through
 	}
 	return sortCopies(d.Copies, through)
 }

@@ -19,8 +19,10 @@ import (
 //	Impaired  no           after rebootTimeout  yes             with warnings
 //	Unusable  no           no                   no              only if named explicitly
 //
-// A handover is the switchover that the active server requests before it
-// reboots, and a failback moves users back afterward (see reboot.go).
+// A failover that has to wait for rebootTimeout gives the active server ten
+// minutes to come back. A handover is the switchover that the active server
+// requests before it reboots, and a failback moves users back afterward (see
+// reboot.go).
 //
 // Suspensions don't affect the rating, since they reflect an administrator's
 // decision rather than the state of a server.
@@ -49,9 +51,9 @@ func (f Problem) Describe(server string) string {
 	return strings.ReplaceAll(f.format, "SERVER", server)
 }
 
-// DefaultServerName returns the server name to pass to Describe when only the
+// ServerLabelForCopy returns the server name to pass to Describe when only the
 // copy's name is known.
-func DefaultServerName(copy string) string { return "copy " + copy }
+func ServerLabelForCopy(copy string) string { return "copy " + copy }
 
 // Rating lists a passive copy's problems, worst first. It's empty if there are none.
 type Rating []Problem
@@ -168,12 +170,14 @@ func RateCopy(t tables.Tables, d tables.Database, c tables.Copy, now mail.Time) 
 	}
 
 	// Exceptions are mailboxes that are behind the rest. Ignore those that
-	// belong to disabled accounts, which don't need repair.
+	// belong to disabled accounts, which don't need repair. Like r.Failures and
+	// r.Waiting below, the counts are numbers of mailboxes.
 	hasException := r.Exceptions != nil && r.Exceptions.Count > r.Exceptions.Disabled
 	// Only the replication service between partners is expected to report
 	// regularly. It doesn't report on a copy while that copy is active, so
-	// measure its silence from the last activation (d.Since) at the earliest.
-	isPartnerSilent := d.ArePartners(d.Active, c.Name) && now.Sub(max(r.Reported, d.Since)) > maxPartnerSilence
+	// measure its silence from the last activation (d.ActivatedAt) at the
+	// earliest.
+	isPartnerSilent := d.ArePartners(d.Active, c.Name) && now.Sub(max(r.ReportedAt, d.ActivatedAt)) > maxPartnerSilence
 	s.HasFailedMailboxes = r.Failures > 0 || hasException
 	s.IsBehind = r.Waiting > 0 || isPartnerSilent
 
@@ -182,12 +186,13 @@ func RateCopy(t tables.Tables, d tables.Database, c tables.Copy, now mail.Time) 
 }
 
 // addReports fills in the fields that come from server reports. own is the
-// record for the copy being rated.
+// record for the copy being rated. Records are decoded afresh on each read, so
+// it's safe to filter them in place.
 func (s *StandbyState) addReports(t tables.Tables, d tables.Database, own tables.ServerRecord, now mail.Time) {
 	// A server takes a while to send its first report after booting. Until
 	// then, keep using the last one from before the shutdown.
 	isSilent := func(r tables.ServerRecord) bool {
-		return now.Sub(max(r.Reported, r.Reboot.BootedAt)) > MaxServerSilence
+		return now.Sub(max(r.ReportedAt, r.Reboot.BootedAt)) > MaxServerSilence
 	}
 
 	servers := t.Servers(d.Name)

@@ -24,10 +24,12 @@ import (
 //     mail (see limitToActiveCopy).
 //  2. Otherwise, the target inherits the data-through time that the source had
 //     when the run started.
-//  3. A run in which some mailboxes failed may be reported without a time,
-//     which leaves DataThrough unchanged.
+//  3. A report may omit the time if it lists failed mailboxes or other
+//     findings. That alone leaves DataThrough unchanged.
 //  4. If the run finds that the target has lost old mail, which it reports as
-//     Damage, DataThrough becomes unknown (zero).
+//     Damage, DataThrough becomes unknown (zero). The damage is either
+//     RolledBack (some mailboxes) or Emptied (most of them, or the copy is
+//     new).
 //  5. A report may list exceptions, which are mailboxes that are behind. Its
 //     time then only applies to the other, healthy mailboxes. See
 //     exceptions.go.
@@ -36,8 +38,10 @@ import (
 // last successful health check. See health.go.
 
 // reportCopies applies ops.Report, which describes a replication run to one or
-// more copies. c.Copies lists the targets, each with the run's start time in
-// its DataThrough field.
+// more copies. c.From names the source, which defaults to the active copy.
+// c.Copies lists the targets, each with the run's start time in its DataThrough
+// field. c.Run holds the service's other findings, such as damage or the
+// progress of seeding.
 //
 // A report about the active copy is ignored with a warning, because the
 // replication service doesn't know what mail is still waiting to be resubmitted
@@ -52,14 +56,17 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		return mail.Replyf(501, "5.5.4", "report: specify a copy of %s", e.Name)
 	case source == nil:
 		return unknownCopy(&e.Database, c.From)
-	// The set of healthy mailboxes describes a single copy.
+	// A report with exceptions lists the healthy mailboxes. A report on a
+	// switchover's final sync lists those found to be identical (c.Compared).
+	// Either list can only describe one copy.
 	case c.Exceptions != nil && len(c.Copies) > 1:
 		return mail.Replyf(501, "5.5.4", "report: specify only one copy of %s when reporting exceptions", e.Name)
-	case c.Run.Switchover != 0 && len(c.Copies) > 1: // this writes its list of compared mailboxes immediately too
+	case c.Run.Switchover != 0 && len(c.Copies) > 1:
 		return mail.Replyf(501, "5.5.4", "report: specify only one copy of %s for a switchover", e.Name)
 	}
 
-	// Validate every copy first, because recordResync writes immediately.
+	// Validate every copy first. Changes to e are discarded if the command is
+	// rejected, but the next loop also writes directly to t.
 	for _, entry := range c.Copies {
 		if e.Copy(entry.Name) == nil {
 			return unknownCopy(&e.Database, entry.Name)
@@ -86,8 +93,9 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 			target.DataThrough, r.Exceptions = 0, nil
 		}
 		switch {
-		// Don't set a data-through time if the report has none, or if the copy
-		// is new or has lost most of its mail.
+		// Don't set a data-through time if the report has none or the copy was
+		// emptied. A rolled-back copy only gets one for its healthy mailboxes,
+		// and so only if the report lists exceptions.
 		case entry.DataThrough == 0 || c.Run.Damage == tables.Emptied:
 		case c.Exceptions != nil:
 			applyExceptions(t, e, target, *source, entry.DataThrough, c)
@@ -109,10 +117,13 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		}
 		recordReport(t, &e.Database, entry, source.Name, c)
 		recordQuarantine(&e.Database, entry, c)
-		recordResync(t, e.Database, entry, c)
+		// If the copy's server was reverted to a snapshot, this run may have
+		// repaired it.
+		clearRevertIfResynced(t, e.Database, entry, c)
 	}
 
-	// Record the mailboxes that exist on only one copy. A zero count clears the record.
+	// Record the mailboxes that exist on only one copy, or clear the list if
+	// there are none. An entry for an unknown copy has no effect.
 	for _, u := range c.Unreplicated {
 		r := e.ReplicationOf(u.Copy)
 		if r.Unreplicated = nil; u.Count > 0 {
@@ -156,7 +167,7 @@ func applyReportedTime(t *tables.Tx, e *databaseEdit, target *tables.Copy, sourc
 // the given time.
 func hasStayedActive(d *tables.Database, c tables.Copy, since mail.Time) bool {
 	isFirstActivation := d.Request == 0
-	return c.Name == d.Active && (isFirstActivation || since >= d.Since)
+	return c.Name == d.Active && (isFirstActivation || since >= d.ActivatedAt)
 }
 
 // inheritedThrough returns the data-through time that target gains by having
@@ -166,7 +177,7 @@ func inheritedThrough(t *tables.Tx, d tables.Database, target, source tables.Cop
 	health := t.HealthOf(d, source.Name)
 	// A live source's health checks count too, provided that it has been
 	// healthy, and there's been no activation, since before the run started.
-	if source.Live && health.Healthy && max(health.Since, d.Since) < runStart {
+	if source.Live && health.Healthy && max(health.Since, d.ActivatedAt) < runStart {
 		through = max(through, health.DataThrough)
 	}
 	// A failover resubmits from DataThrough minus the copy's lag (deliberate
@@ -182,13 +193,17 @@ func inheritedThrough(t *tables.Tx, d tables.Database, target, source tables.Cop
 const MaxFailedMailboxes = 10
 
 // recordReport updates a copy's replication record with the report's arrival
-// time, run state and failed mailboxes.
+// time, its run state, and the number of failed mailboxes (Failures) along with
+// the first few of them (Failed).
 func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source string, c command.DatabaseChange) {
-	recordProgress(t, d) // ensures that the copy has a replication record
+	updateReplicationRecords(t, d) // without a record, ReplicationOf would return a pointer that isn't part of d
 	r := d.ReplicationOf(reported.Name)
-	r.Reported, r.Switchover, r.Waiting = t.Now(), c.Run.Switchover, c.Run.Waiting
+	r.ReportedAt, r.Switchover, r.Waiting = t.Now(), c.Run.Switchover, c.Run.Waiting
 	r.CatchUp, r.Seeding = c.Run.CatchUp, c.Run.Seeding
 	r.StaleSubscriptions = c.Run.StaleSubscriptions
+	// Switchover and CatchUp are the deadlines of the switchover phases that
+	// the service says it has finished, or zero. Switchover is only set if this
+	// run was the final sync.
 	if r.Switchover != 0 {
 		t.PutCompared(d.Name, reported.Name, c.Compared)
 	}
@@ -198,9 +213,9 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	// for every mailbox.
 	isSeeded := c.Run.Seeded || reported.DataThrough != 0 && c.Exceptions == nil
 	r.Unseeded = c.Run.Damage == tables.Emptied || r.Unseeded && !isSeeded
-	// Two copies are partners if the service that replicates them takes part in
-	// switchovers (Prepares). The link can be stored on either copy, so clear
-	// both before recording the latest one.
+	// The link between partners can be stored on either copy, so clear both
+	// before recording the latest one. Prepares means that the service takes
+	// part in switchovers.
 	r.Partner, d.ReplicationOf(source).Partner = "", ""
 	if c.Run.Prepares {
 		r.Partner = source
@@ -210,6 +225,7 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 		r.Failed = append(r.Failed, tables.FailedMailbox{Mailbox: tables.Sanitize(f.Mailbox), Error: tables.Sanitize(f.Error)})
 	}
 
+	// A run counts as a success unless it failed entirely.
 	if !r.IsBroken() {
 		r.LastSuccess = t.Now()
 	}
@@ -219,8 +235,8 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 // replication service has set aside because it can't tell whether the mail was
 // lost or deleted.
 //
-// A report without a summary clears the stored one, except in two cases where
-// the omission proves nothing:
+// A report without a summary (c.Quarantine is nil) clears the stored one,
+// except in two cases where the omission proves nothing:
 //
 //   - The report has no time, so the run may not have read any mailboxes.
 //   - The report is manual and there are more than two copies, so it may
@@ -233,9 +249,9 @@ func recordQuarantine(d *tables.Database, reported tables.Copy, c command.Databa
 	}
 }
 
-// maxProgressEntries limits each copy's history of DataThrough values. If a run
-// started before its source's oldest entry, that history can't advance the
-// target.
+// maxProgressEntries limits each copy's history of DataThrough values, which
+// shows what a source had when a run started. A run that started before the
+// oldest entry can't use it to advance the target.
 const maxProgressEntries = 16
 
 // isSmallStep reports whether p can be dropped from the history because it
@@ -246,13 +262,12 @@ func isSmallStep(prev, p tables.Progress) bool {
 	return p.At.Sub(prev.At) < time.Minute && p.DataThrough > prev.DataThrough
 }
 
-// recordProgress appends each copy's DataThrough to its history if the value
-// has changed. inheritedThrough uses the history to find out what a source had
-// when a run started. recordProgress also creates missing replication records,
-// and discards those of copies that have been removed or have changed address.
+// updateReplicationRecords appends each copy's DataThrough to its history if
+// the value has changed. It also creates missing replication records, and
+// discards those of copies that have been removed or have changed address.
 //
 // It must be called before a modified database is written.
-func recordProgress(t *tables.Tx, d *tables.Database) {
+func updateReplicationRecords(t *tables.Tx, d *tables.Database) {
 	var records []tables.Replication
 	for _, c := range d.Copies {
 		r := *d.ReplicationOf(c.Name)

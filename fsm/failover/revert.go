@@ -17,19 +17,19 @@ import (
 //   - the copy is activated, which resubmits the missing mail and bumps its
 //     UIDs.
 //
-// A pending revert triggers a failover if the copy is active, and marks the
-// copy as impaired if it's passive.
+// A pending revert triggers a failover if the copy is active, and makes
+// RateCopy rate it as Impaired, a worse choice for a failover, if it's passive.
 
-// RecordRevert applies a member's report that its disk was reverted to a
-// snapshot. It marks the revert as pending for the copies on that member's
-// host, and caps their data-through times at the time of the snapshot. The
-// result's Count is the number of databases affected. Repeating a report has no
-// effect.
+// RecordRevert handles the form of the Rollback command in which one member
+// reports that its disk was reverted to a snapshot taken at c.From. It marks
+// the revert as pending for the copies on that member's host, and caps their
+// data-through times at c.From. The result's Count is the number of databases
+// affected. Repeating a report has no effect.
 func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 	for _, d := range slices.Collect(t.Databases()) {
 		records := t.Servers(d.Name)
-		// Skip databases with no copy on this member's host, or that already
-		// know about this revert.
+		// Each record describes the server of one copy. Skip databases with no
+		// copy on this member's host, or that already know about this revert.
 		i := slices.IndexFunc(records, func(r tables.ServerRecord) bool { return r.Member == c.Member })
 		if i < 0 || records[i].Revert.ID == c.RevertID {
 			continue
@@ -50,8 +50,9 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 
 		// Cap the reverted copy's time. If it's the active copy, replication
 		// may already have run from it, so we can't trust the passive copies'
-		// times either. Clearing Exceptions discards any later times that were
-		// recorded for individual mailboxes.
+		// times either. A copy's DataThrough is that of the mailbox that's
+		// furthest behind. Clearing Exceptions keeps the other mailboxes from
+		// using their own, later times.
 		isAffected := func(name string) bool { return name == r.Copy || r.Copy == d.Active }
 		for k := range d.Copies {
 			if x := &d.Copies[k]; isAffected(x.Name) {
@@ -69,7 +70,9 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 		}
 		t.PutHealth(d.Name, health)
 
-		recordProgress(t, &d)
+		// Add the capped times to each copy's history of data-through times,
+		// which is used to interpret later replication reports.
+		updateReplicationRecords(t, &d)
 		t.PutDatabase(d)
 		result.Count++
 	}
@@ -77,7 +80,7 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 }
 
 // isLongRevert reports whether a pending revert has undone more than
-// maxDowntime's worth of changes. Users aren't moved back to such a server
+// maxDowntime (an hour) of changes. Users aren't moved back to such a server
 // automatically, because replication restores the mail, but not changed
 // passwords or disabled accounts.
 func isLongRevert(r tables.Revert) bool {
@@ -91,37 +94,38 @@ func IsReverted(t tables.Tables, d tables.Database, copy string) bool {
 }
 
 // CanReplaceReverted reports whether the active copy has been reverted and
-// users would be better off on c, meaning that c hasn't been reverted too and
-// has no problem that affects every user. The caller must still check whether
-// automatic activation is suspended.
-func CanReplaceReverted(t tables.Tables, d tables.Database, c tables.Copy, now mail.Time) bool {
-	if !IsReverted(t, d, d.Active) || IsReverted(t, d, c.Name) {
+// users would be better off on candidate, meaning that it hasn't been reverted
+// too and has no problem that affects every user. The caller must still check
+// whether automatic activation is suspended.
+func CanReplaceReverted(t tables.Tables, d tables.Database, candidate tables.Copy, now mail.Time) bool {
+	if !IsReverted(t, d, d.Active) || IsReverted(t, d, candidate.Name) {
 		return false
 	}
-	return !slices.ContainsFunc(RateCopy(t, d, c, now), func(f Problem) bool { return f.AffectsAll })
+	return !slices.ContainsFunc(RateCopy(t, d, candidate, now), func(f Problem) bool { return f.AffectsAll })
 }
 
-// recordResync clears a passive copy's pending revert if the replication run
+// clearRevertIfResynced clears a passive copy's pending revert if the replication run
 // reported in c brought every mailbox up to date. The run must have started
 // after both the revert and the last activation, and the active copy must not
 // be reverted itself. reported names the copy, and its DataThrough is the run's
 // start time.
-func recordResync(t *tables.Tx, d tables.Database, reported tables.Copy, c command.DatabaseChange) {
-	// Exceptions are mailboxes that are behind. Those of disabled accounts
-	// don't matter.
+func clearRevertIfResynced(t *tables.Tx, d tables.Database, reported tables.Copy, c command.DatabaseChange) {
+	// Exceptions, Failures and Waiting count mailboxes that are behind, failed
+	// to sync or are waiting their turn. Exceptions for disabled accounts don't
+	// matter.
 	hasException := c.Exceptions != nil && c.Exceptions.Count > c.Exceptions.Disabled
 	if hasException || c.Failures > 0 || c.Run.Waiting > 0 || c.Run.Damage != tables.Undamaged {
 		return
 	}
 
 	revert := t.ServerOf(d.Name, reported.Name).Revert
-	if reported.DataThrough > max(revert.ReportedAt, d.Since) && !IsReverted(t.Tables, d, d.Active) {
+	if reported.DataThrough > max(revert.ReportedAt, d.ActivatedAt) && !IsReverted(t.Tables, d, d.Active) {
 		clearRevert(t, d, reported)
 	}
 }
 
-func clearRevert(t *tables.Tx, d tables.Database, c tables.Copy) {
-	if records, r := ensureServerRecord(t, d, c); r.Revert.IsPending {
+func clearRevert(t *tables.Tx, d tables.Database, reverted tables.Copy) {
+	if records, r := ensureServerRecord(t, d, reverted); r.Revert.IsPending {
 		r.Revert.IsPending = false
 		t.PutServers(d.Name, records)
 	}

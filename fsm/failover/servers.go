@@ -13,11 +13,12 @@ import (
 // Dovecot still sends its greeting when its user database is down, so a copy
 // can pass the members' health checks while no user can get mail. To catch
 // this, each server tests a sample of users every few seconds and reports the
-// result.
+// result. It also reports on its self-test, which exercises Dovecot with a
+// temporary mailbox.
 //
 // This file records those reports and decides whether they justify a failover.
-// The only other finding that can cause one is IMAP being broken right after a
-// reboot.
+// That's only possible if the active server can't serve users, or if its
+// self-test shows that IMAP has been broken since a reboot.
 
 const (
 	// maxReportGap is the longest gap between reports over which we assume that
@@ -46,19 +47,24 @@ func RecordServerReport(t *tables.Tx, c command.ServerReport) command.Result {
 	// Report.Users says whether the server can serve users, and UsersSince is
 	// when it started saying so. Restart that period if the result changes or
 	// reports were missed.
-	hasGap := t.Now().Sub(r.Reported) > maxReportGap
+	hasGap := t.Now().Sub(r.ReportedAt) > maxReportGap
 	if hasGap || r.Report.Users != c.Report.Users {
 		r.UsersSince = t.Now()
 	}
-	r.Member, r.Reported, r.Report = c.Member, t.Now(), c.Report.Shorten()
-	trackRecovery(t, d, last, r)
+	r.Member, r.ReportedAt, r.Report = c.Member, t.Now(), c.Report.Shorten()
+	// Note whether a rebooted server has passed its self-test, and whether it
+	// was down too long to get its users back automatically.
+	trackRebootRecovery(t, d, last, r)
 
+	// Only the active server receives mail, so only its disk is tracked.
+	// trackDisk resubmits any mail that may have been delivered while the disk
+	// was unmounted.
 	r.DiskMissingSince = 0
 	if r.Copy == d.Active {
 		r.DiskMissingSince = trackDisk(t, d, last, r.Report)
 	}
 	t.PutServers(d.Name, records)
-	return command.Changed
+	return command.ChangedOne
 }
 
 // ensureServerRecord returns all of d's server records and a pointer to the one
@@ -99,7 +105,7 @@ func pruneServers(t *tables.Tx, d tables.Database) {
 // reporting service mustn't prevent a failover.
 func MayBeEmpty(t tables.Tables, d tables.Database, c tables.Copy) bool {
 	server, health := t.ServerOf(d.Name, c.Name), t.HealthOf(d, c.Name)
-	if server.Reported == 0 || !health.Healthy {
+	if server.ReportedAt == 0 || !health.Healthy {
 		return false
 	}
 	if server.Report.Users == tables.UsersFailed && server.Report.Has(tables.FindingDiskMissing) {
@@ -107,9 +113,11 @@ func MayBeEmpty(t tables.Tables, d tables.Database, c tables.Copy) bool {
 	}
 
 	// health.Since is when the copy started responding again. If that's well
-	// after the last sign of its mailboxes, from either a server report or
-	// replication, it has had an outage and we've heard nothing since.
-	lastSeen := max(server.Reported, c.DataThrough, d.ReplicationOf(c.Name).HealthyThrough)
+	// after the last sign of its mailboxes, it has had an outage and we've
+	// heard nothing since. Replication counts as a sign too. DataThrough is
+	// held back by the mailbox that's furthest behind, while HealthyThrough
+	// covers only the healthy ones.
+	lastSeen := max(server.ReportedAt, c.DataThrough, d.ReplicationOf(c.Name).HealthyThrough)
 	return health.Since.Sub(lastSeen) > maxReportGap
 }
 
@@ -118,25 +126,26 @@ func MayBeEmpty(t tables.Tables, d tables.Database, c tables.Copy) bool {
 // copy would then time out too, which mustn't cause a failover.
 func HasSlowLookups(t tables.Tables, d tables.Database, copy string) bool {
 	r := t.ServerOf(d.Name, copy)
-	return r.Report.Has(tables.FindingLookupSlow) && t.Applied().Time.Sub(r.Reported) <= maxReportGap
+	return r.Report.Has(tables.FindingLookupSlow) && t.Applied().Time.Sub(r.ReportedAt) <= maxReportGap
 }
 
 // FindServingCopy looks for a copy to fail over to when the active copy is
 // responding but can't serve users. It returns the name of a passive copy that
-// has been serving users for at least failover-after while the active one
-// couldn't, along with the active copy's error.
+// has been serving users for at least failover-after (a cluster parameter)
+// while the active one couldn't, along with the active copy's error.
 //
 // The name is empty if there's no such copy, if a switchover is pending, or if
 // the last failover of this kind was less than unservedCooldown ago. The caller
 // must still check the usual conditions for an automatic activation.
 func FindServingCopy(t tables.Tables, d tables.Database, now mail.Time) (name, failure string) {
-	isCoolingDown := d.UnservedAt != 0 && now.Sub(d.UnservedAt) < unservedCooldown
+	isCoolingDown := d.UnservedFailoverAt != 0 && now.Sub(d.UnservedFailoverAt) < unservedCooldown
 	if isCoolingDown || d.PendingSwitchover(now) != 0 {
 		return "", ""
 	}
 
-	// Ignore servers that haven't reported recently.
-	records := slices.DeleteFunc(t.Servers(d.Name), func(r tables.ServerRecord) bool { return now.Sub(r.Reported) > maxReportGap })
+	// Ignore servers that haven't reported recently. t.Servers returns a copy,
+	// so it's safe to modify.
+	records := slices.DeleteFunc(t.Servers(d.Name), func(r tables.ServerRecord) bool { return now.Sub(r.ReportedAt) > maxReportGap })
 	i := slices.IndexFunc(records, func(r tables.ServerRecord) bool { return r.Copy == d.Active })
 	if i < 0 {
 		return "", ""
@@ -149,7 +158,7 @@ func FindServingCopy(t tables.Tables, d tables.Database, now mail.Time) (name, f
 	case hasBootedWithoutIMAP(active):
 		failure = "IMAP sessions cannot start"
 		// It's the self-test that found the problem, so only consider servers
-		// that pass it.
+		// that pass it. That also rules out the active one.
 		records = slices.DeleteFunc(records, func(r tables.ServerRecord) bool { return !r.Report.HasPassedSelfTest })
 	default:
 		return "", ""
@@ -158,10 +167,10 @@ func FindServingCopy(t tables.Tables, d tables.Database, now mail.Time) (name, f
 	// The servers may share a user database. When it fails or recovers, one
 	// server reports that a few seconds before the other, and briefly looks
 	// worse or better. To avoid failing over because of this, only count the
-	// period covered by both servers' reports.
+	// period covered by both servers' reports since the last activation.
 	for _, passive := range records {
-		start := max(active.UsersSince, passive.UsersSince, d.Since)
-		end := min(active.Reported, passive.Reported)
+		start := max(active.UsersSince, passive.UsersSince, d.ActivatedAt)
+		end := min(active.ReportedAt, passive.ReportedAt)
 		if passive.Report.Users == tables.UsersServed && end.Sub(start) >= t.Params().FailoverAfter {
 			return passive.Copy, failure
 		}

@@ -29,18 +29,20 @@ import (
 // admitDSN.
 
 // Accept turns a submission into a queued message and returns its queue ID, or
-// rejects it with an SMTP reply. It's idempotent: a retried command gets the
-// original result and doesn't create a second message.
+// rejects it with an SMTP reply. It's idempotent: createMessage and
+// rejectSubmission both store the result under the content ID, so a retried
+// command gets the original result and doesn't create a second message.
 func Accept(t *tables.Tx, c command.Accept) command.Result {
 	s := c.Submission
 	if stored, ok := lookupResult(t, s.Content.ID); ok {
 		return stored
 	}
 
-	// c.Salvages is set for a message recovered from an old disk. Such messages
-	// are first listed in the state as stranded (see salvage.go). Accepting one
-	// removes it from the list, so it's only accepted once even if several
-	// disks have it.
+	// c.Salvages is set for a message recovered from an old disk. It identifies
+	// the original by its queue ID and the Raft term in which it was accepted.
+	// Such messages are first listed in the state as stranded (see salvage.go).
+	// Accepting one removes it from the list, so it's only accepted once even
+	// if several disks have it.
 	stranded := c.Salvages
 	if stranded != nil && !t.IsStranded(stranded.Term, stranded.ID) {
 		result := command.Reject(550, "5.5.0", "message %s has already been sent, or is recorded as finished on another disk", stranded.ID)
@@ -55,7 +57,7 @@ func Accept(t *tables.Tx, c command.Accept) command.Result {
 	if stranded != nil {
 		t.DeleteStranded(stranded.Term, stranded.ID)
 	}
-	var noOrigin mail.ID // only DSNs that we generate have an origin
+	var noOrigin mail.ID
 	return command.Result{ID: createMessage(t, s, admitted, noOrigin)}
 }
 
@@ -76,7 +78,9 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 
 	// Make sure the message can survive the loss of a disk. The number of
 	// holders it needs depends on the size of the primary server's shard, the
-	// group of members that store the same mail.
+	// group of members that store the same mail. Too few is only a reason to
+	// reject it if ShadowRedundancyEnabled and RejectMessageOnShadowFailure are
+	// both set (RequiresShadow).
 	settings := t.Settings()
 	p, voters := &settings.Params, settings.Boundary.Voters
 	holds := func(id mail.MemberID) bool { return slices.Contains(s.Holders, id) }
@@ -85,7 +89,6 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 		return a, reply.TooFewHolders.Reply(tables.Count(voters, holds), len(voters))
 	}
 
-	// Choose one of the holders to take over if the primary server fails.
 	if !p.ShadowRedundancyEnabled {
 		return a, nil
 	}
@@ -97,7 +100,7 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 	// A shadow server is required, but no holder in service qualifies. Fall
 	// back to one that an administrator is draining, or has drained, for
 	// maintenance or removal.
-	if a.shadow = chooseDrainedShadow(t, s); a.shadow == 0 {
+	if a.shadow = chooseFallbackShadow(t, s); a.shadow == 0 {
 		return a, reply.NoShadow.Reply()
 	}
 	return a, nil
@@ -142,10 +145,11 @@ func checkPrimary(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member
 	return nil
 }
 
-// chooseDrainedShadow returns a draining or drained holder that can be the
-// shadow server, or zero if there isn't one. It's the last resort when no
-// member in service has the content, usually because they're down.
-func chooseDrainedShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
+// chooseFallbackShadow returns any holder that can be the shadow server, or zero
+// if there isn't one. It's only called after ChooseShadow has found no holder
+// in service, usually because they're down, so the result is a draining or
+// drained member.
+func chooseFallbackShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
 	settings := t.Settings()
 	for _, m := range settings.Members {
 		if settings.CanShadow(&m, s.Primary) && slices.Contains(s.Holders, m.ID) {
@@ -168,19 +172,19 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	e.Origin = origin
 
 	e.RecordEventBy(s.Primary, t.Now(), tables.EventReceive, describeClient(s.Trace))
-	RecordShadow(t, e.Message)
+	RecordShadowEvents(t, e.Message)
 	ReopenDrain(t, a.shadow) // if the shadow server was drained, it now has mail to move again
 	addFilterResults(t, e.Message, s)
 
-	// Resolve the envelope recipients to their destinations.
 	var lookup directory.Lookup = t.Tables
 	relay := s.Envelope.Relay
-	if !origin.IsZero() { // our own DSNs may be relayed to any address
+	if !origin.IsZero() { // our own DSNs may be relayed to any address, through notice-next-hop if it's set
 		lookup, relay = t.DSNDirectory(), true
 	}
 	// Groups that don't fit in this log entry are expanded later; see expand.go.
 	resolved, pendingGroups := directory.Resolve(lookup, s.Envelope.Recipients, relay, command.RecipientsPerRow)
 	addRecipients(t, e.Message, resolved)
+	// The sender may have asked for a DSN when a group is expanded (NOTIFY=SUCCESS).
 	addExpansionDSNs(e.Message, pendingGroups)
 	if len(pendingGroups) > 0 {
 		BeginExpansion(t, e.Message, pendingGroups)
@@ -230,22 +234,25 @@ func addFilterResults(t *tables.Tx, m *tables.Message, s mail.Submission) {
 const maxRecipientEvents = 20
 
 // addRecipients appends the resolved recipients to m, due for immediate
-// delivery. In each one, Original is the address from the envelope, Address is
-// what it resolved to, and Via lists any groups in between.
+// delivery. m is a new message or a piece of a large group, and a piece may
+// belong to a resubmission. In each recipient, Original is the address from the
+// envelope, Address is what it resolved to, and Via lists any groups in
+// between.
 func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolved) {
-	positions := dsnPositions(m)
+	// A recipient inherits the DSN parameters of its envelope address.
+	// Positions start at 1, so zero means that there are none.
+	paramPositions := dsnPositions(m)
 	for _, r := range resolved {
 		rc := tables.Recipient{
 			Address:     r.Address,
 			Detail:      r.Detail,
 			Database:    r.Database,
 			NextHop:     r.NextHop,
-			Next:        t.Now(),
+			NextAttempt: t.Now(),
 			Via:         r.Via,
 			Resubmitted: m.Request != 0,
 		}
 
-		// Record alias resolution and group expansion in the history.
 		if r.Original != r.Address {
 			rc.Original = r.Original
 			kind := tables.EventResolve
@@ -262,8 +269,8 @@ func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolve
 			// it will fail with this reply.
 			rc.Reply = r.Reply
 		}
-		rc.HasDomainRoute = r.Listed
-		rc.DSNPosition = positions[r.Original]
+		rc.HasDomainRoute = r.HasDomainRoute
+		rc.DSNPosition = paramPositions[r.Original]
 		m.Recipients = append(m.Recipients, rc)
 	}
 }

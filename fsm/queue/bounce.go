@@ -9,7 +9,8 @@ import (
 )
 
 // bounceMessage returns a queued message to its sender at an administrator's
-// request. It reports whether there was anything to bounce.
+// request. It reports whether there was anything to bounce, in which case the
+// caller saves e.
 //
 // The state machine can't generate the delivery status notification (DSN)
 // itself, so it only moves the pending recipients to mail.FailQueue. The
@@ -19,8 +20,8 @@ import (
 // The sender will see the reply in the DSN, so it includes c.Text but not the
 // administrator's name or reason.
 func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
-	if e.Request != 0 { // a resubmitted message
-		return false // resubmissions never generate DSNs
+	if e.Request != 0 {
+		return false // e is a resubmission, and those never generate DSNs
 	}
 
 	reply := mail.Replyf(550, "5.7.1", "Message bounced by the administrator")
@@ -45,7 +46,8 @@ func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 
 // addGroupsAsRecipients adds each group that hasn't been fully expanded as a
 // recipient of m. We won't look up its remaining members, so the DSN lists the
-// group's own address instead.
+// address that the sender used for the group (g.Original) instead. DSNPosition
+// links the new recipient to that address's NOTIFY and ORCPT parameters.
 func addGroupsAsRecipients(m *tables.Message) {
 	positions := dsnPositions(m)
 	for _, g := range m.PendingGroups {
@@ -62,10 +64,12 @@ func addGroupsAsRecipients(m *tables.Message) {
 func bouncePending(t *tables.Tx, m *tables.Message, reply *mail.Reply) (changed bool) {
 	for r := range m.PendingRecipients() {
 		if !r.BouncedByOperator {
-			// This flag is what puts the recipient in mail.FailQueue.
+			// This flag is what puts the recipient in mail.FailQueue. Make it
+			// due immediately, and clear Remote because no server sent this
+			// reply.
 			r.BouncedByOperator = true
 			r.Reply, r.Remote = reply, ""
-			r.Next = t.Now()
+			r.NextAttempt = t.Now()
 			changed = true
 		}
 	}

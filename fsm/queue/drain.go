@@ -22,14 +22,15 @@ import (
 //
 // The drain is complete when a pass leaves no message depending on the member.
 // The same passes reassign a failed member's finished messages after it's
-// removed.
+// removed, while its Phase is PhaseHolders.
 //
 // A full drain moves every message. A maintenance drain only moves active ones,
 // because moving the Safety Net can take hours in a large cluster. A failover
 // may still need those finished messages while the member is offline, so the
 // drain also waits until a partner has all the content. A partner is another
-// member of the same shard (a group of members that store the same mail). If
-// there's no partner, the maintenance drain becomes a full one.
+// member of the same shard (a group of members that store the same mail) that's
+// up, and neither draining nor removed. If there's no partner, the maintenance
+// drain becomes a full one.
 //
 // As a last resort, Accept can make a drained member the shadow server for a
 // new message. The drain then resumes until that message has been reassigned
@@ -38,29 +39,31 @@ import (
 // These fields of tables.Member describe the drain:
 //
 //   - Draining: a drain was requested. It stays set once the drain is complete.
-//   - Drained: when the drain completed, or zero.
+//   - DrainedAt: when the drain completed, or zero.
 //   - MaintenanceIndex: the log index at which a maintenance drain started, or
 //     zero for a full drain.
 //   - Leaving: the member will be removed once it's drained.
-//   - Retired: when the member was removed, or zero.
+//   - RetiredAt: when the member was removed, or zero.
+//   - DrainCursor: the ID of the last message that the current pass examined,
+//     or nil.
 //   - RemainingInPass: the number of messages that the current pass couldn't
 //     move. Remaining is the last pass's total.
 
-// Drain starts draining a member, or stops if c.Stop is set. Stopping also
+// Drain starts draining a member, or stops if c.Undrain is set. Stopping also
 // cancels any removal that was waiting for the drain to complete.
 func Drain(t *tables.Tx, c command.Drain) command.Result {
 	m, ok := t.Member(c.Member)
-	shouldDrain := !c.Stop
+	shouldDrain := !c.Undrain
 	switch {
 	case !ok:
 		return command.MemberNotFound(c.Member)
-	case m.Retired != 0:
+	case m.RetiredAt != 0:
 		return command.Reject(550, "5.5.0", "%s was removed", m.Name)
-	case m.Draining == shouldDrain: // already in the requested state
+	case m.Draining == shouldDrain:
 		return command.Result{}
 	}
 
-	if c.Stop {
+	if c.Undrain {
 		StopDrain(&m)
 		m.By, m.Reason = "", ""
 	} else {
@@ -68,7 +71,7 @@ func Drain(t *tables.Tx, c command.Drain) command.Result {
 		BeginDrain(t, &m)
 	}
 	t.PutMember(m)
-	return command.Changed
+	return command.ChangedOne
 }
 
 // BeginDrain starts draining m, unless it's already draining. If m.Leaving is
@@ -98,7 +101,8 @@ func BeginDrain(t *tables.Tx, m *tables.Member) {
 
 	// The entire shard is now draining, so an administrator could shut down
 	// every member that has its finished messages. Restart the other members'
-	// maintenance drains as full drains to prevent that.
+	// maintenance drains as full drains to prevent that. drainMessages will do
+	// the same for m, which has no partner.
 	for _, other := range members {
 		if inSameShard(other) && isMaintenanceDrain(&other) {
 			resetDrain(&other)
@@ -112,7 +116,7 @@ func isMaintenanceDrain(m *tables.Member) bool { return m.MaintenanceIndex != 0 
 
 // isStaying reports whether m is neither removed nor draining. Unlike
 // InService, it's also true for a member that's down.
-func isStaying(m *tables.Member) bool { return m.Retired == 0 && !m.Draining }
+func isStaying(m *tables.Member) bool { return m.RetiredAt == 0 && !m.Draining }
 
 // StopDrain cancels m's drain and any pending removal. The caller must save m.
 func StopDrain(m *tables.Member) {
@@ -123,20 +127,20 @@ func StopDrain(m *tables.Member) {
 // resetDrain clears the progress of m's drain, makes it a full drain, and
 // invalidates any HandOver still in flight.
 func resetDrain(m *tables.Member) {
-	m.Drained, m.MaintenanceIndex = 0, 0
+	m.DrainedAt, m.MaintenanceIndex = 0, 0
 	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil
 	m.HandOverNumber++
 }
 
 // ReopenDrain resumes a completed drain after the member has become the primary
 // or shadow server for a new message. Otherwise an administrator might think
-// it's safe to shut the member down. A drain that's still running needs no
-// change: the new message has the highest ID, so the current pass will reach
-// it.
+// it's safe to shut the member down. That message counts as the one remaining.
+// A drain that's still running needs no change: the new message has the highest
+// ID, so the current pass will reach it.
 func ReopenDrain(t *tables.Tx, id mail.MemberID) {
-	if cached := t.Settings().Member(id); cached != nil && cached.Drained != 0 {
+	if cached := t.Settings().Member(id); cached != nil && cached.DrainedAt != 0 {
 		m := *cached
-		m.Drained, m.Remaining = 0, 1
+		m.DrainedAt, m.Remaining = 0, 1
 		t.PutMember(m)
 	}
 }
@@ -168,11 +172,14 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Result {
 	m.HandOverNumber++
 	t.PutMember(m)
 
+	// editMessages saves and counts the messages for which the function returns true.
 	return editMessages(t, c.IDs, func(e *tables.Edit) bool {
 		next := choosePrimary(t, e.Message, m.ID, c.To)
 		isOwn := e.Active() && e.Primary == m.ID
 		canMove := isOwn && next != 0
 		if canMove {
+			// The new primary server immediately retries the recipients in
+			// c.Queue, or all of them if it's empty.
 			setPrimary(t, e.Message, next, c.Queue)
 		}
 		return canMove
@@ -184,7 +191,8 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Result {
 // Count is the number moved off m, and More is set until the pass is over. The
 // caller must save m.
 func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
-	// Without a partner, restart a maintenance drain as a full drain.
+	// Without a partner, restart a maintenance drain as a full drain. Unlike
+	// resetDrain, this doesn't invalidate a HandOver in flight.
 	if _, hasPartner := partnerProgress(t, m); isMaintenanceDrain(m) && !hasPartner {
 		m.MaintenanceIndex, m.RemainingInPass, m.DrainCursor = 0, 0, nil
 	}
@@ -201,6 +209,8 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 	isPassOver := true
 	var assigned []mail.ID // m is their primary or shadow server
 	for msg := range messages {
+		// t.Messages starts with the message at the cursor, which the previous
+		// batch has already examined.
 		if msg.ID == after {
 			continue
 		}
@@ -213,7 +223,7 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 		m.DrainCursor = msg.ID[:]
 		t.RecipientsRead += len(msg.Recipients)
 		scanned++
-		if scanned == tables.LimitRows(rows) || t.BudgetExhausted() { // this log entry has reached its work limit
+		if scanned == tables.LimitRows(rows) || t.BudgetExhausted() {
 			isPassOver = false
 			break
 		}
@@ -221,7 +231,7 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 
 	moved := 0
 	for _, id := range assigned {
-		e := t.Open(id)
+		e := t.OpenMessage(id)
 		replaceMember(t, e.Message, m)
 		if e.Primary == m.ID || e.Shadow == m.ID {
 			m.RemainingInPass++
@@ -237,9 +247,11 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 	return command.Result{Count: moved, More: !isPassOver}
 }
 
-// activeMessages returns an iterator over the active messages with IDs greater
-// than after, in ID order. It yields up to rows messages for which member is
-// the primary server, and up to rows for which it's the shadow server.
+// activeMessages returns an iterator over member's active messages with IDs
+// greater than after, in ID order. It merges two indexes of active messages, by
+// primary server (TabOwner) and by shadow server, reading up to
+// tables.LimitRows(rows) from each. The caller must stop after that many
+// messages, because the merged list may have gaps beyond that.
 func activeMessages(t *tables.Tx, member mail.MemberID, after mail.ID, rows int) iter.Seq[*tables.Message] {
 	var ids []mail.ID
 	for _, table := range []byte{tables.TabOwner, tables.TabShadow} {
@@ -253,11 +265,11 @@ func activeMessages(t *tables.Tx, member mail.MemberID, after mail.ID, rows int)
 }
 
 // partnerProgress returns the highest log index up to which one of m's partners
-// has all the content. ok is false if m has no partner in service. m itself
-// never counts, since a draining or removed member isn't in service.
+// has all the content. ok is false if m has no partner. m itself never counts,
+// since a draining or removed member isn't in service.
 func partnerProgress(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) {
 	for _, other := range t.Settings().Members {
-		isPartner := !m.Witness && other.InShard(m.Shard) // witnesses don't belong to a shard
+		isPartner := !m.Witness && other.InShard(m.Shard)
 		if isPartner && other.InService() {
 			complete, ok = max(complete, other.Complete), true
 		}
@@ -271,7 +283,7 @@ func partnerProgress(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) 
 // and has no shadow server. The shard's members are then its only backup, so if
 // they left, it would be on a single disk.
 func isSecondHolder(s *tables.Settings, msg *tables.Message, m *tables.Member) bool {
-	if msg.Shadow != 0 || m.Retired != 0 {
+	if msg.Shadow != 0 || m.RetiredAt != 0 {
 		return false
 	}
 	if !m.InShard(msg.Shard) || !m.HasContent(msg) {
@@ -279,7 +291,7 @@ func isSecondHolder(s *tables.Settings, msg *tables.Message, m *tables.Member) b
 	}
 
 	keepsItInShard := func(other tables.Member) bool {
-		inShard := other.InShard(msg.Shard) && other.Retired == 0
+		inShard := other.InShard(msg.Shard) && other.RetiredAt == 0
 		keepsIt := !other.Draining || other.ID == msg.Primary
 		return inShard && keepsIt
 	}
@@ -300,11 +312,11 @@ func endPass(t *tables.Tx, m *tables.Member) {
 		return
 	}
 
-	if m.Phase == tables.PhaseHolders { // the last step in taking over a removed member's mail
+	if m.Phase == tables.PhaseHolders {
 		m.Phase = tables.PhaseDone
 	}
 	if m.Draining {
-		m.Drained = t.Now()
+		m.DrainedAt = t.Now()
 	}
 }
 
@@ -325,8 +337,8 @@ func replaceMember(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 
 	// Keep m as the shadow server until another member can replace it. Don't
 	// wait if m is down, if the content is lost, or if the primary server
-	// should keep the message alone because the shard has no third member (see
-	// shouldBeSoleHolder). In a two-member shard, waiting would let a deferred
+	// should keep the message alone because the shard has no other member to
+	// take m's place. In a two-member shard, waiting would let a deferred
 	// message hold up the drain for days.
 	waitIsPointless := t.IsContentMissing(msg) || shouldBeSoleHolder(t, msg, msg.Primary, m)
 	shouldWait := m.Up && !waitIsPointless

@@ -25,8 +25,9 @@ import (
 
 // addExpansionDSNs marks an "expanded" DSN as pending for each envelope
 // recipient that is a group and has NOTIFY=SUCCESS (RFC 3461 §5.2.7.3 (c)). We
-// recognize a group by its presence in pendingGroups, or because one of m's
-// recipients was reached through it.
+// recognize a group by its presence in pendingGroups, which have yet to be
+// expanded, or because one of m's recipients was reached through it.
+// Recipient.Via lists the groups that led to a recipient.
 func addExpansionDSNs(m *tables.Message, pendingGroups []directory.GroupRef) {
 	if m.SuppressesDSN() {
 		return
@@ -48,23 +49,23 @@ func addExpansionDSNs(m *tables.Message, pendingGroups []directory.GroupRef) {
 // Delays marks delay warnings as pending for any of the listed messages that
 // have been queued for at least delay-notification-timeout.
 func Delays(t *tables.Tx, c command.Delays) command.Result {
-	acceptedBy := t.Now().Add(-t.Params().DelayNotificationTimeout)
-	return editMessages(t, c.IDs, func(e *tables.Edit) bool { return addDelayWarnings(e.Message, acceptedBy) })
+	cutoff := t.Now().Add(-t.Params().DelayNotificationTimeout)
+	return editMessages(t, c.IDs, func(e *tables.Edit) bool { return addDelayWarnings(e.Message, cutoff) })
 }
 
 // NeedsDelayWarning reports whether applying Delays at time now would change m.
 // It doesn't modify m.
 func NeedsDelayWarning(m *tables.Message, p *params.Params, now mail.Time) bool {
-	trial := *m // dry run on a copy
+	trial := *m
 	trial.Recipients = slices.Clone(m.Recipients)
 	return addDelayWarnings(&trial, now.Add(-p.DelayNotificationTimeout))
 }
 
 // addDelayWarnings marks a delay warning as pending for each pending recipient
 // that wants one and hasn't had one, provided that m was accepted no later than
-// acceptedBy. It reports whether it marked any.
-func addDelayWarnings(m *tables.Message, acceptedBy mail.Time) (added bool) {
-	isLate := m.Active() && m.Accepted <= acceptedBy
+// cutoff. It reports whether it marked any.
+func addDelayWarnings(m *tables.Message, cutoff mail.Time) (added bool) {
+	isLate := m.Active() && m.Accepted <= cutoff
 	if !isLate || m.SuppressesDSN() {
 		return false
 	}
@@ -79,29 +80,30 @@ func addDelayWarnings(m *tables.Message, acceptedBy mail.Time) (added bool) {
 	return added
 }
 
-// applyPendingDSN performs step 3 above. It accepts r.StatusDSN as a new
-// message, and clears the pending marks for the events that it reports, which
-// are listed in r.Notified. If the sender can't be notified, r.StatusDSN is nil
-// and the marks are simply cleared.
+// applyPendingDSN performs step 3 above, for one result in a Report command. It
+// accepts result.StatusDSN as a new message, and clears the pending marks for
+// the events listed in result.Notified. If the sender can't be notified,
+// result.StatusDSN is nil and the marks are simply cleared.
 //
 // If any of the events is no longer pending, or the DSN is rejected,
-// applyPendingDSN changes nothing and returns the reason.
-func applyPendingDSN(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.Reply {
-	for _, x := range r.Notified {
+// applyPendingDSN changes nothing and returns the reason. The caller saves m.
+func applyPendingDSN(t *tables.Tx, m *tables.Message, result mail.AttemptResult) *mail.Reply {
+	for _, x := range result.Notified {
 		if !isDSNPending(m, x) {
 			return mail.Replyf(451, "4.3.0", "the DSN is no longer pending")
 		}
 	}
 
+	// admitDSN checks the DSN and chooses its shadow server. createDSN stores it below.
 	var adm admission
-	if r.StatusDSN != nil {
+	if result.StatusDSN != nil {
 		var rejection *mail.Reply
-		if adm, rejection = admitDSN(t, *r.StatusDSN); rejection != nil {
+		if adm, rejection = admitDSN(t, *result.StatusDSN); rejection != nil {
 			return rejection
 		}
 	}
 
-	for _, x := range r.Notified {
+	for _, x := range result.Notified {
 		if isGroupEvent(x) {
 			m.PendingExpansionDSNs = slices.DeleteFunc(m.PendingExpansionDSNs, func(i int) bool { return i == x.Recipient })
 		} else {
@@ -109,8 +111,8 @@ func applyPendingDSN(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mai
 		}
 	}
 
-	if r.StatusDSN != nil {
-		createDSN(t, m, *r.StatusDSN, adm)
+	if result.StatusDSN != nil {
+		createDSN(t, m, *result.StatusDSN, adm)
 	}
 	return nil
 }
@@ -128,7 +130,6 @@ func isDSNPending(m *tables.Message, x mail.DSNEvent) bool {
 	return hasRecipient(m, x.Recipient) && m.Recipients[x.Recipient].PendingDSNs&x.Event == x.Event
 }
 
-// dropPendingDSNs discards all of m's pending DSNs.
 func dropPendingDSNs(m *tables.Message) {
 	m.PendingExpansionDSNs = nil
 	for i := range m.Recipients {
@@ -137,13 +138,14 @@ func dropPendingDSNs(m *tables.Message) {
 }
 
 // The sender's DSN parameters (RFC 3461) are stored once, in
-// Envelope.DSNParams, and recipients refer to them by DSNPosition, a 1-based
-// index that's zero if there are none. This avoids storing a thousand copies
-// for a group with a thousand members.
+// Envelope.DSNParams, which is parallel to Envelope.Recipients. The message's
+// recipients, including a group's members, refer to them by DSNPosition, a
+// 1-based index that's zero if there are none. This avoids storing a thousand
+// copies for a group with a thousand members.
 
-// dsnPositions maps each envelope recipient that has DSN parameters to their
-// 1-based position in Envelope.DSNParams. If an address is listed more than
-// once, its first set of parameters wins.
+// dsnPositions maps each envelope address that has DSN parameters to its
+// DSNPosition. If an address is listed more than once, its first set of
+// parameters wins.
 func dsnPositions(m *tables.Message) map[string]int {
 	if len(m.Envelope.DSNParams) == 0 {
 		return nil

@@ -37,10 +37,10 @@ func BeginExpansion(t *tables.Tx, m *tables.Message, groups []directory.GroupRef
 // piece or queuing a batch of them. The result's More is set until the
 // expansion is complete.
 //
-// A suspended message's pieces are created but not queued, so an administrator
-// can still delete or bounce them.
+// While a message is suspended, its pieces are created but not queued, so that
+// deleting or bouncing the message still applies to them.
 func Expand(t *tables.Tx, c command.Expand) command.Result {
-	e := t.Open(c.ID)
+	e := t.OpenMessage(c.ID)
 	if e == nil || !e.NeedsExpansion() {
 		return command.Result{}
 	}
@@ -51,7 +51,7 @@ func Expand(t *tables.Tx, c command.Expand) command.Result {
 		e.Status, e.Abort = tables.StatusQueued, nil
 		unpinGroups(t, e.Message)
 		t.ClearReached(e.ID)
-		finishMessage(t, e.Message) // the parent may have no pending recipients of its own
+		finishIfDone(t, e.Message) // does nothing if the parent has pending recipients of its own
 	}
 	t.Save(e)
 	return command.Result{Count: 1, More: e.Status == tables.StatusExpanding}
@@ -62,6 +62,7 @@ func Expand(t *tables.Tx, c command.Expand) command.Result {
 func createPiece(t *tables.Tx, e *tables.Edit) {
 	seen := func(address string) bool { return t.HasReached(e.ID, address) }
 	recipients, remaining := directory.Expand(t.Tables, e.PendingGroups, command.RecipientsPerRow, seen)
+	// Groups can contain other groups, so remaining may include new ones.
 	pinGroups(t, e.Message, remaining)
 	e.PendingGroups = remaining
 	if e.Request != 0 { // a resubmission, which may only be meant for some of the recipients
@@ -105,7 +106,8 @@ const maxPiecesPerEntry = 8
 // reports whether it was the last. If an administrator deleted or bounced
 // parent during the expansion, the pieces are deleted or bounced too.
 func queuePieces(t *tables.Tx, parent *tables.Message) bool {
-	// Read one more piece than we'll queue, to find out whether this is the last batch.
+	// Pieces lists only those that haven't been queued yet. Read one more than
+	// we'll queue, to find out whether this is the last batch.
 	var ids []mail.ID
 	for id := range t.Pieces(parent.ID) {
 		if ids = append(ids, id); len(ids) > maxPiecesPerEntry {
@@ -122,7 +124,8 @@ func queuePieces(t *tables.Tx, parent *tables.Message) bool {
 		default:
 			deletePending(t, p.Message, abort.Reply)
 		}
-		finishMessage(t, p.Message)
+		finishIfDone(t, p.Message)
+		// Tell editMessages to save the piece.
 		return true
 	})
 	return len(ids) <= maxPiecesPerEntry
@@ -130,8 +133,8 @@ func queuePieces(t *tables.Tx, parent *tables.Message) bool {
 
 // markReached records that parent's expansion already includes r.
 func markReached(t *tables.Tx, parent mail.ID, r *tables.Recipient) {
-	// Build the key from a Resolved so that it matches the one directory.Expand
-	// looks up.
+	// Use the same key that directory.Expand looks up. It depends on Kind
+	// because a mailbox and a relayed recipient can have the same address.
 	k := directory.Resolved{Address: r.Address, Kind: directory.ToMailbox}
 	if r.NextHop != "" {
 		k.Kind = directory.ToRelay
@@ -151,6 +154,8 @@ func pinGroups(t *tables.Tx, m *tables.Message, refs []directory.GroupRef) {
 	}
 	for _, g := range refs {
 		version := directory.GroupRef{Address: g.Address, Version: g.Version} // ignore the expansion's progress
+		// Finished groups stay in refs so that they aren't expanded again, but
+		// they no longer need their version.
 		if g.Expanded() || pinned[version] {
 			continue
 		}
@@ -161,7 +166,6 @@ func pinGroups(t *tables.Tx, m *tables.Message, refs []directory.GroupRef) {
 	}
 }
 
-// unpinGroups releases the references taken by pinGroups.
 func unpinGroups(t *tables.Tx, m *tables.Message) {
 	for _, g := range m.PinnedGroups {
 		t.RefGroup(g.Address, g.Version, -1)

@@ -28,19 +28,25 @@ import (
 
 // replaceHolder replaces the member leaving as a holder of the finished message
 // msg, choosing a member that has the content. If none qualifies yet but one
-// might later, nothing changes for now. If there can never be a replacement,
-// the other holder may be left to keep the message alone; see
-// shouldBeSoleHolder.
+// might later, nothing changes, and the next pass over the messages tries again
+// (see drain.go). If there can never be a replacement, the other holder may be
+// left to keep the message alone; see shouldBeSoleHolder.
 func replaceHolder(t *tables.Tx, msg *tables.Message, leaving *tables.Member) {
-	// If the message is only in the Shadow Safety Net, it must keep a shadow
-	// server, but its primary server doesn't need the content.
+	// If the message is only in the Shadow Safety Net, the shadow server is the
+	// one to resubmit it. It must therefore keep a shadow server, but its
+	// primary server doesn't need the content.
 	isShadowOnly := msg.Status == tables.StatusShadowOnly
 	isLost := t.IsContentMissing(msg) // if the content is lost, any member will do
 	hasContent := func(holder tables.Member) bool { return isLost || holder.HasContent(msg) }
 
-	// Replace the shadow server. If it's running, wait for its Discard first.
-	// chooseMember never returns its second argument, so the two holders will
-	// be different members.
+	// Replace the shadow server. If it's running and has yet to send its
+	// Discard, leave it for a later pass, so that its replacement doesn't have
+	// to.
+	//
+	// chooseMember returns a member that's in service (so never leaving) and
+	// isn't the other holder, or zero if none qualifies. It uses the content ID
+	// only to break ties. It's hasContent that favors the shard, since a member
+	// outside it only has the content if it's listed in msg.Holders.
 	awaitsDiscard := leaving.Up && msg.Status == tables.StatusFinished
 	if msg.Shadow == leaving.ID && !awaitsDiscard {
 		switch shadow := chooseMember(t, msg.Primary, msg.Content.ID, hasContent); {
@@ -55,9 +61,10 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, leaving *tables.Member) {
 		return
 	}
 
-	// Replace the primary server, promoting the shadow server if there's no
-	// prospect of a third member. Witnesses are excluded in both cases because
-	// they can't resubmit mail.
+	// Replace the primary server. If there's no prospect of a third member,
+	// promote the shadow server, unless the message is only in the Shadow
+	// Safety Net and so has to keep it. Witnesses are excluded in both cases
+	// because they can't resubmit mail.
 	primary := chooseMember(t, msg.Shadow, msg.Content.ID, func(holder tables.Member) bool {
 		return !holder.Witness && (isShadowOnly || hasContent(holder))
 	})
@@ -71,18 +78,19 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, leaving *tables.Member) {
 		return
 	}
 
-	if leaving.Retired != 0 && msg.LostWith == 0 {
+	if leaving.RetiredAt != 0 && msg.LostPrimary == 0 {
 		// The old primary server was removed without handing the message over,
 		// so its Primary Safety Net was lost. Remember which member that was. A
 		// later resubmission is then reported as coming from a shadow server on
 		// its behalf, even though the message has a new primary server.
-		msg.LostWith = leaving.ID
+		msg.LostPrimary = leaving.ID
 	}
 	msg.Primary = primary
 	msg.RecordEventBy(primary, t.Now(), tables.EventHolder, "Primary Safety Net, from "+leaving.ID.String())
 }
 
 // dropShadow removes a finished message's shadow server without replacing it.
+// The acknowledgment goes with it, so the status returns to StatusFinished.
 func dropShadow(msg *tables.Message) {
 	msg.Shadow, msg.Status = 0, tables.StatusFinished
 }
@@ -90,8 +98,9 @@ func dropShadow(msg *tables.Message) {
 // shouldBeSoleHolder reports whether keeper should become msg's only holder
 // because the other holder is leaving and can't be replaced.
 func shouldBeSoleHolder(t *tables.Tx, msg *tables.Message, keeper mail.MemberID, leaving *tables.Member) bool {
-	// Wait if the shard has a third member. Even if it's down or doesn't have
-	// the content yet, it can take over later.
+	// Wait if the shard has a third member that's neither draining nor removed.
+	// Even if it's down or doesn't have the content yet, it can take over
+	// later.
 	for m := range t.Members() {
 		isThird := m.ID != leaving.ID && m.ID != keeper
 		if isThird && m.InShard(msg.Shard) && isStaying(&m) {
@@ -110,6 +119,6 @@ func shouldBeSoleHolder(t *tables.Tx, msg *tables.Message, keeper mail.MemberID,
 		// The keeper is a stand-in, so only rely on it if the other holder has
 		// already been removed. Otherwise a whole shard could be drained and
 		// removed, leaving its mail on the stand-in's disk alone.
-		return leaving.Retired != 0
+		return leaving.RetiredAt != 0
 	}
 }

@@ -10,7 +10,8 @@ import (
 // Message content is stored outside the replicated state. Members fetch it from
 // each other, and report the log index up to which they have all of it. If no
 // member had some message's content, none of them could ever get past that
-// index, so we mark the message as lost and members skip it.
+// index, so a member that can't find it anywhere proposes ContentLost. That
+// marks the message as lost, and members skip it.
 //
 // A marked message stays queued, and is delivered if its content turns up. The
 // mark is never cleared. Since members skip the message, their reported index
@@ -37,8 +38,15 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Result {
 	}
 
 	return editMessages(t, c.IDs, func(e *tables.Edit) bool {
+		// No current member has the content, so only the awaited members stay
+		// in Holders. If a current member does turn out to have it, that member
+		// will add itself again with FoundOn.
+		//
+		// Until the message is marked, awaited also includes former members
+		// that aren't in Holders, but were in the shard (group of members) that
+		// stored the message.
 		awaited := t.AwaitedMembers(e.Message)
-		if e.ContentLost && slices.Equal(e.Holders, awaited) { // already marked, and not found since
+		if e.ContentLost && slices.Equal(e.Holders, awaited) { // nothing changed, so return false to skip the save
 			return false
 		}
 		e.ContentLost, e.Holders = true, awaited
@@ -55,7 +63,7 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Result {
 // whose content was lost or only on unreachable members. A later Protect
 // command will assign a primary server to any that need one.
 func recordContentFound(t *tables.Tx, c command.ContentLost) command.Result {
-	if m, ok := t.Member(c.FoundOn); !ok || m.Retired != 0 {
+	if m, ok := t.Member(c.FoundOn); !ok || m.RetiredAt != 0 {
 		return command.MemberNotFound(c.FoundOn)
 	}
 	return editMessages(t, c.IDs, func(e *tables.Edit) bool {

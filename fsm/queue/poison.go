@@ -17,8 +17,8 @@ const maxFaults = 2
 // recordFault updates m's fault count after an attempt to deliver it or to
 // generate one of its delivery status notifications (DSNs). by is the member
 // that reported the attempt. A nil f means there was no fault, and resets the
-// count. f.Count is the new total rather than an increment, so a duplicate
-// report is harmless.
+// count. f.Count is the new total, as counted by that member, rather than an
+// increment, so a duplicate report is harmless.
 //
 // When the count reaches maxFaults, an active message is suspended as poison. A
 // message that's finished, or was suspended for another reason, loses its
@@ -42,9 +42,9 @@ func recordFault(t *tables.Tx, m *tables.Message, f *mail.Fault, by mail.MemberI
 		return
 	}
 
-	// The message wasn't being delivered, so the faults must have come from
-	// generating a DSN. Drop the DSNs, but leave any suspension by an
-	// administrator or filter in place.
+	// A finished or suspended message gets no new delivery attempts, so we
+	// blame the faults on generating a DSN. Drop the DSNs, but leave any
+	// suspension by an administrator or filter in place.
 	m.Faults = 0
 	dropPendingDSNs(m)
 }

@@ -30,7 +30,8 @@ func Protect(t *tables.Tx, c command.Limit) command.Result {
 			break
 		}
 		b.ProtectCursor = k
-		e := t.Open(tables.LastID(k))
+		e := t.OpenMessage(tables.LastID(k))
+		// OpenMessage returns nil if the message no longer exists.
 		if e == nil {
 			continue
 		}
@@ -65,14 +66,14 @@ func repairMessage(t *tables.Tx, m *tables.Message) {
 		if owner, _ := t.Member(m.Primary); owner.Up {
 			m.Risks.NoOwner = false
 		} else {
-			replacePrimary(t, m, m.Primary)
+			replacePrimary(t, m, m.Primary /* from */)
 		}
 	}
 
 	if m.Shadow == 0 && !m.Risks.NoOwner {
 		if s := nextShadow(t, m); s != 0 {
 			m.Shadow = s
-			RecordShadow(t, m)
+			RecordShadowEvents(t, m)
 		}
 	}
 

@@ -84,8 +84,8 @@ func isRoutedTo(r *tables.Recipient, to directory.Resolved) bool {
 // redirectMessage redirects the recipients listed in c, or all eligible
 // recipients if it lists none, and reports whether it changed any. It skips
 // resubmitted messages, whose recipients are determined by their resubmit
-// request, and messages that are still being expanded, whose recipients aren't
-// all known yet.
+// request (e.Request), and messages that are still being expanded, whose
+// recipients aren't all known yet.
 func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	if e.Request != 0 || e.Status == tables.StatusExpanding {
 		return false
@@ -111,9 +111,11 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 			r.RedirectedTo = n + 1
 		}
 		r.State, r.Done = tables.Redirected, t.Now()
-		r.Next, r.PendingDSNs = 0, 0
+		// Cancel the next delivery attempt and any unsent delay warning.
+		r.NextAttempt, r.PendingDSNs = 0, 0
 		r.Reply = mail.Replyf(250, "2.1.5", "redirected to %s in %s%s", to.Address, to.Destination(), attribution(c))
 
+		// Don't let a large redirect flood the message's history.
 		if len(from) <= maxRecipientEvents {
 			e.RecordEvent(tables.Event{
 				Kind:      tables.EventRedirected,
@@ -129,7 +131,8 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 // addReplacement returns the index of the replacement for recipient i, adding
 // one if necessary. Recipients redirected to the same address share a
 // replacement, so the message is only delivered there once. isOrdinary is true
-// if the address was already a recipient in its own right.
+// if the address was already a recipient in its own right, meaning that no
+// RedirectedTo points to it.
 func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Resolved) (n int, isOrdinary bool) {
 	// Look for a recipient that's already going to the target address. There's
 	// nothing to share when the target is a database, since each recipient
@@ -146,11 +149,11 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 		Original:       cmp.Or(r.Original, r.Address),
 		Database:       target.Database,
 		NextHop:        target.NextHop,
-		Next:           t.Now(),
+		NextAttempt:    t.Now(),
 		Via:            r.Via,
 		DSNPosition:    r.DSNPosition,
 		DelayNotified:  r.DelayNotified,
-		HasDomainRoute: target.Listed,
+		HasDomainRoute: target.HasDomainRoute,
 	}
 	if target.Address != "" {
 		to.Address, to.Detail = target.Address, target.Detail
@@ -169,12 +172,11 @@ func replacedRecipients(m *tables.Message, n int) (from []int) {
 	return from
 }
 
-// dropReplacement is called after a successful delivery to r. If r had been
+// dropRedundantReplacement is called after a successful delivery to r. If r had been
 // redirected, it deletes the pending replacement, provided that all the
 // recipients it replaces now have the message.
-func dropReplacement(t *tables.Tx, m *tables.Message, r *tables.Recipient) {
+func dropRedundantReplacement(t *tables.Tx, m *tables.Message, r *tables.Recipient) {
 	// Follow the chain in case the replacement was itself redirected.
-	// RedirectedTo is 1-based.
 	for r.RedirectedTo != 0 && m.Recipients[r.RedirectedTo-1].State == tables.Redirected {
 		r = &m.Recipients[r.RedirectedTo-1]
 	}
@@ -188,7 +190,7 @@ func dropReplacement(t *tables.Tx, m *tables.Message, r *tables.Recipient) {
 	}
 
 	to.State, to.Done = tables.Deleted, t.Now()
-	to.Next, to.PendingDSNs = 0, 0
+	to.NextAttempt, to.PendingDSNs = 0, 0
 	to.Reply = mail.Replyf(250, "2.1.5", "delivered before it could be redirected")
 }
 

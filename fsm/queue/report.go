@@ -10,9 +10,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// After each delivery attempt, a member reports an outcome for every recipient
-// it tried. This file records those outcomes, and finishes the message once no
-// recipients are pending.
+// After each delivery attempt, a member sends a report (a mail.AttemptResult)
+// with an outcome for every recipient it tried. This file records those
+// outcomes, and finishes the message once no recipients are pending.
 //
 // Reports can be late or duplicated, or come from a member that no longer owns
 // the message (that is, is no longer its primary server). Two rules keep them
@@ -25,9 +25,9 @@ import (
 //  2. A failure is only recorded together with its bounce (DSN), if one is
 //     required.
 //
-// A resubmission is a message that redelivers mail from the Safety Net. Its
-// Message.Request field identifies the resubmit request. Resubmissions and DSNs
-// never generate DSNs of their own.
+// A message with a nonzero Request field is a resubmission, which redelivers
+// mail from the Safety Net. Resubmissions and DSNs never generate DSNs of their
+// own.
 
 // Report records the outcomes of a member's delivery attempts. The result's
 // Items has one element per report. An element is nil unless that report's
@@ -40,7 +40,7 @@ func Report(t *tables.Tx, c command.Report) command.Result {
 	var e *tables.Edit
 	for i, r := range c.Reports {
 		if e == nil {
-			e = t.Open(r.ID)
+			e = t.OpenMessage(r.ID)
 		}
 		if e == nil { // the message has been removed
 			continue
@@ -73,9 +73,10 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 	isUp := m != nil && m.Up
 	isOwner := isUp && e.Primary == by
 
-	// A fault is a crash or internal error during the attempt. Accept one from
-	// any member, because a crashed member's messages may already have been
-	// taken over. Only the owner can reset the count by reporting no fault.
+	// A fault is a crash or internal error during the attempt, and a message
+	// that causes too many in a row is suspended. Accept one from any member,
+	// because a crashed member's messages may already have been taken over.
+	// Only the owner can reset the count by reporting no fault.
 	if isOwner || r.Fault != nil {
 		recordFault(t, e.Message, r.Fault, by)
 	}
@@ -97,6 +98,9 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 	}
 
 	// restored collects the recipients that a resubmission has just reached.
+	// clearEarlierFailures then updates the original message and its other
+	// resubmissions, so that they no longer count as mail that those recipients
+	// are missing.
 	var restored []int
 	for _, o := range r.Outcomes {
 		if !hasRecipient(e.Message, o.Recipient) {
@@ -109,14 +113,14 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 			if e.Request != 0 && e.Recipients[o.Recipient].State != oldState {
 				restored = append(restored, o.Recipient)
 			}
-		case !isOwner: // other outcomes only count if they come from the owner
+		case !isOwner:
 		case o.Result == mail.Deferred:
 			applyDeferral(t, e.Message, o, by)
 		case !isFailure(e.Message, o): // for example, the recipient already has a final result
 		case rejection == nil:
 			applyFailure(t, e.Message, o, by)
 		default: // the failure can't be recorded, so retry the recipient
-			e.Recipients[o.Recipient].Next = t.Now().Add(unrecordedFailureDelay)
+			e.Recipients[o.Recipient].NextAttempt = t.Now().Add(unrecordedFailureDelay)
 		}
 	}
 	clearEarlierFailures(t, e.Message, restored)
@@ -127,13 +131,13 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		createDSN(t, e.Message, *r.Bounce, dsn)
 	}
 
-	if isOwner && len(r.Notified) > 0 { // the report covers a success, delay or expansion DSN
+	if isOwner && len(r.Notified) > 0 { // the attempt dealt with DSNs for successes, delays or group expansions
 		if dsnRejection := applyPendingDSN(t, e.Message, r); rejection == nil {
 			rejection = dsnRejection
 		}
 	}
 
-	finishMessage(t, e.Message)
+	finishIfDone(t, e.Message)
 	return rejection
 }
 
@@ -194,18 +198,18 @@ func admitDSN(t *tables.Tx, s mail.Submission) (a admission, rejection *mail.Rep
 	}
 
 	// A draining member doesn't accept new mail, but may generate DSNs until
-	// its drain completes. Otherwise, if no other member could take over the
-	// failed message, it would never be bounced and the drain would never
-	// finish.
+	// its drain completes (DrainedAt is set). Otherwise, if no other member
+	// could take over the failed message, it would never be bounced and the
+	// drain would never finish.
 	maySubmitDSN := func(m *tables.Member) bool {
-		isRunning := m.Up && m.Retired == 0
-		return isRunning && m.Drained == 0 && !m.Witness
+		isRunning := m.Up && m.RetiredAt == 0
+		return isRunning && m.DrainedAt == 0 && !m.Witness
 	}
 	return admitSubmission(t, s, maySubmitDSN)
 }
 
-// createDSN creates the message for an admitted DSN about m, and records its ID
-// in m's history.
+// createDSN creates the message for a DSN about m, and records its ID in m's
+// history. a is the result of admitDSN, and includes the DSN's shadow server.
 func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) {
 	id := createMessage(t, s, a, m.ID)
 	m.RecordEventBy(s.Primary, t.Now(), tables.EventDSN, id.String())
@@ -241,15 +245,16 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		ev.Kind = tables.EventStale
 		m.RecordEvent(ev)
 		if r.State == tables.Pending {
-			r.Next = t.Now()
-			// The mailbox may have the message anyway, if it was replicated
-			// from the old copy.
+			r.NextAttempt = t.Now()
+			// The old copy accepted the message (DeliveredBefore) and may have
+			// replicated it, so a retry could be a duplicate (InDoubt).
 			r.InDoubt, r.DeliveredBefore = true, true
 		}
 		return
 	}
 
-	// We had recorded this delivery as failed, so a resubmit request may be
+	// We had recorded this delivery as failed, either as a resubmission
+	// (Undelivered) or with a bounce (IsReturned), so a resubmit request may be
 	// waiting to send it again.
 	if r.State == tables.Undelivered || r.IsReturned() {
 		cancelResubmitWaits(t, m, o.Recipient)
@@ -267,8 +272,12 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		r.State = tables.Delivered
 	}
 
-	if m.Request != 0 { // a resubmission
-		r.Duplicate, r.Missing = o.Duplicate, o.Missing
+	if m.Request != 0 {
+		// Record whether the mailbox already had the message (Duplicate) or was
+		// searched and didn't (Missing).
+		r.Duplicate, r.Missing = o.Duplicate, o.ConfirmedMissing
+		// If this resubmission had been recorded as failed, r no longer counts
+		// as missing mail, and needn't be kept past its hold time.
 		markRestored(r)
 
 		// A delivery normally stays in the Safety Net for safety-net-hold-time,
@@ -291,8 +300,10 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 
 	m.RecordEvent(ev)
 	finishRecipient(t, r, o)
-	dropReplacement(t, m, r)
-	if !m.Active() { // late delivery for a message that had already finished
+	// If r was redirected during the attempt, the recipient that was added for
+	// its new address may no longer need the message.
+	dropRedundantReplacement(t, m, r)
+	if !m.Active() { // a late delivery restarts a finished message's time in the Safety Net
 		m.Finished = t.Now()
 	}
 }
@@ -313,7 +324,7 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	// generated, or this outcome is from an attempt that started before the
 	// bounce. Try again soon.
 	if r.BouncedByOperator {
-		r.Next = min(max(o.Next, t.Now()), t.Now().Add(unrecordedFailureDelay))
+		r.NextAttempt = min(max(o.Next, t.Now()), t.Now().Add(unrecordedFailureDelay))
 		return
 	}
 
@@ -327,21 +338,21 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	m.RecordEvent(attemptEvent(t, kind, by, r, o))
 
 	if hasMoved(r, o) || isStaleActivation(t, r.Database, o) { // try the new destination immediately
-		r.Next = t.Now()
+		r.NextAttempt = t.Now()
 		return
 	}
 
 	r.Attempts++
-	r.Next = min(max(o.Next, t.Now()), t.Now().Add(maxRetryDelay))
-	// r.Doubt is set if the server rejected the message permanently, but we're
-	// treating that as a deferral for now. It's unrelated to InDoubt, which
-	// means that the recipient may already have the message.
+	r.NextAttempt = min(max(o.Next, t.Now()), t.Now().Add(maxRetryDelay))
+	// o.Doubt is set if the server rejected the message permanently, but we're
+	// treating that as a deferral for now. It's unrelated to InDoubt.
 	r.Reply, r.Remote, r.RejectionDoubt = &o.Reply, o.Remote, o.Doubt
 }
 
 // applyFailure records a final failure. The report must have passed
 // admitFailures. A failed resubmission becomes Undelivered instead, which keeps
-// it in the Safety Net for a later request.
+// it in the Safety Net for a later request. If an activation may have left the
+// user without the message, the recipient is also marked Unrestored.
 func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.MemberID) {
 	r := &m.Recipients[o.Recipient]
 	kind := tables.EventFail
@@ -361,7 +372,7 @@ func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Membe
 func finishRecipient(t *tables.Tx, r *tables.Recipient, o mail.Outcome) {
 	r.Attempts++
 	r.PendingDSNs &^= mail.NotifyDelay
-	r.Done, r.Next = t.Now(), 0
+	r.Done, r.NextAttempt = t.Now(), 0
 	r.Reply, r.Remote = &o.Reply, o.Remote
 	r.RejectionDoubt = mail.Doubt{}
 	r.Copy, r.Activation = o.Copy, o.Activation
@@ -380,20 +391,21 @@ func attemptEvent(t *tables.Tx, kind tables.EventKind, by mail.MemberID, r *tabl
 	}
 }
 
-// finishMessage marks an active message as finished, which moves it to the
+// finishIfDone marks an active message as finished, which moves it to the
 // primary server's Safety Net. It does nothing if the message has pending
 // recipients or is still being expanded, so it's safe to call after any change.
 // Once the row is saved, the shadow server will notice and acknowledge it with
 // Discard.
-func finishMessage(t *tables.Tx, m *tables.Message) {
+func finishIfDone(t *tables.Tx, m *tables.Message) {
 	if !m.Active() || m.Status == tables.StatusExpanding {
 		return
 	}
 	for range m.PendingRecipients() {
-		return // at least one recipient is still pending
+		return
 	}
 
 	m.Status, m.Finished = tables.StatusFinished, t.Now()
+	// Risks, such as having too few holders, only apply to active messages.
 	m.Risks = tables.Risks{}
 	clearSuspension(m)
 }
@@ -409,7 +421,7 @@ func Discard(t *tables.Tx, c command.Discard) (result command.Result) {
 			break
 		}
 
-		e := t.Open(id)
+		e := t.OpenMessage(id)
 		awaitsDiscard := e != nil && e.Status == tables.StatusFinished && e.Shadow == c.Member
 		if !awaitsDiscard {
 			continue

@@ -25,7 +25,7 @@ import (
 // because their purpose is to restore mail to one particular database.
 
 // Reroute updates the listed messages' pending recipients to match the current
-// directory.
+// directory. It saves and counts only the messages that changed.
 func Reroute(t *tables.Tx, c command.Reroute) command.Result {
 	return editMessages(t, c.IDs, func(e *tables.Edit) (moved bool) {
 		for i := range e.Recipients {
@@ -55,7 +55,7 @@ func rerouteRecipient(t *tables.Tx, m *tables.Message, i int) bool {
 		text = "waiting: the directory no longer has a destination for this recipient"
 	}
 	m.RecordEvent(tables.Event{Kind: tables.EventRedirected, At: t.Now(), Recipient: m.Recipients[i].Address, Text: text})
-	to.Next = t.Now()
+	to.NextAttempt = t.Now()
 	m.Recipients[i] = to
 	return true
 }
@@ -65,7 +65,8 @@ func rerouteRecipient(t *tables.Tx, m *tables.Message, i int) bool {
 // which includes gaining or losing one.
 func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, moved bool) {
 	to = m.Recipients[i]
-	// A nonzero Request means that m is a resubmission.
+	// A nonzero Request means that m is a resubmission. A recipient that an
+	// administrator has bounced stays Pending until the bounce is sent.
 	isQueued := m.Status == tables.StatusQueued && m.Request == 0
 	isPending := to.State == tables.Pending && !to.BouncedByOperator
 	// An Unrouted recipient keeps its last Database or NextHop, so
@@ -83,8 +84,12 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 	// route would send it outside the organization.
 	var lookup directory.Lookup = t
 	hadOwnDomain := to.Database != "" || to.HasDomainRoute
+	// Apart from resubmissions, only delivery status notifications (DSNs) have
+	// an Origin. If notice-next-hop is set, they use a directory that contains
+	// nothing but a default route to that server, so they must be allowed to
+	// take it.
 	isDSN := !m.Origin.IsZero()
-	if isDSN && t.Params().NoticeNextHop != "" { // our own DSNs all go to notice-next-hop
+	if isDSN && t.Params().NoticeNextHop != "" {
 		lookup, hadOwnDomain = t.DSNDirectory(), false
 	}
 	current, hasDestination := directory.Relocate(lookup, to.Address, hadOwnDomain)
@@ -93,16 +98,19 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 	sameDestination := tables.SameName(to.Database, current.Database) && to.NextHop == current.NextHop
 	isUnchanged := !to.Unrouted && sameDestination && !renamed
 	switch {
-	case !hasDestination && to.Unrouted: // still no destination
+	case !hasDestination && to.Unrouted:
 		return to, false
 	case hasDestination && isUnchanged:
 		return to, false
-	case isRedirectedToDatabase(m, i): // an administrator's redirect overrides the directory
+	// An administrator's redirect to a database stands, even if the directory
+	// has no destination.
+	case isRedirectedToDatabase(m, i):
 		return to, false
 	}
 
 	to.Unrouted = !hasDestination
-	// Discard the results of attempts at the old destination.
+	// Discard the results of attempts at the old destination, including a
+	// rejection that wasn't final yet (RejectionDoubt).
 	to.Attempts = 0
 	to.Reply, to.Remote, to.RejectionDoubt = nil, "", mail.Doubt{}
 	if !hasDestination {
@@ -118,21 +126,22 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 		to.Address = current.Address
 		to.Detail = directory.UsableDetail(t, current.Address, cmp.Or(current.Detail, to.Detail))
 	}
-	to.Database, to.NextHop, to.HasDomainRoute = current.Database, current.NextHop, current.Listed
+	to.Database, to.NextHop, to.HasDomainRoute = current.Database, current.NextHop, current.HasDomainRoute
 	return to, true
 }
 
-// isSameAddress reports whether a and b are equal after normalization.
 func isSameAddress(a, b string) bool {
 	return a == b || directory.AddressKey(a) == directory.AddressKey(b)
 }
 
 // isRedirectedToDatabase reports whether an administrator chose recipient i's
-// database with a redirect. A redirect to another address doesn't count, since
-// the directory still determines that address's destination.
+// database with a redirect. A redirect replaces a recipient with a new one,
+// which keeps the same address if the target is a database. A redirect to
+// another address doesn't count, since the directory still determines that
+// address's destination.
 func isRedirectedToDatabase(m *tables.Message, i int) bool {
-	for _, from := range replacedRecipients(m, i) {
-		if m.Recipients[from].Address == m.Recipients[i].Address {
+	for _, replaced := range replacedRecipients(m, i) {
+		if m.Recipients[replaced].Address == m.Recipients[i].Address {
 			return true
 		}
 	}
@@ -140,9 +149,10 @@ func isRedirectedToDatabase(m *tables.Message, i int) bool {
 }
 
 // rerouteUndelivered reroutes the recipients of unsuccessful outcomes, in case
-// the directory changed during the attempt. It also fills in any empty Queue in
-// outcomes. Call it before applying the outcomes, so that hasMoved can
-// recognize those from an old destination.
+// the directory changed during the attempt. If an outcome doesn't say which
+// queue was tried, its Queue is set to the one from before the reroute. Call it
+// before applying the outcomes, so that hasMoved can recognize those from an
+// old destination.
 func rerouteUndelivered(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome) {
 	for i := range outcomes {
 		o := &outcomes[i]
@@ -157,7 +167,8 @@ func rerouteUndelivered(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome
 }
 
 // hasMoved reports whether the pending recipient r has changed destination
-// since the start of the attempt that produced o.
+// since the start of the attempt that produced o. Becoming Unrouted counts,
+// since those recipients have a queue of their own.
 func hasMoved(r *tables.Recipient, o mail.Outcome) bool {
 	followsDirectory := r.State == tables.Pending && !r.BouncedByOperator
 	hasOtherQueue := o.Queue != "" && o.Queue != r.Destination()

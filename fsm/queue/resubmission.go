@@ -9,18 +9,22 @@ import (
 )
 
 // A resubmission is a message that redelivers mail from the Safety Net on
-// behalf of a resubmit request. Its Request field identifies the request, and
-// Origin the original message. Package safetynet creates resubmissions, and
-// this package expands and delivers them like any other mail. The functions
-// here apply the request's recipient filter and keep its bookkeeping up to date
-// along the way. They can't live in safetynet, because it imports this package.
+// behalf of a resubmit request. The functions here apply the request's
+// recipient filter and update its bookkeeping. They can't live in package
+// safetynet, because it imports this package.
 //
-// An activation creates a request to supply the recent mail that a database's
-// new active copy may be missing. If one of its resubmissions fails, the user
-// may be left without the message. We flag that recipient as Unrestored so that
-// the status can warn about it, and the delivery is retained in the Safety Net
-// past its normal expiry (Retained and RetainedFor). A later successful
-// resubmission clears these flags.
+// Activating a database copy creates a request to supply the recent mail that
+// the copy may be missing. If the request fails to redeliver a message, the
+// user may be left without it. Three fields of tables.Recipient track this, and
+// a later successful resubmission clears them all:
+//
+//   - Unrestored is set on a failed resubmission, and makes the status warn
+//     about the recipient.
+//   - Retained keeps the delivery in the Safety Net past its hold time. Package
+//     safetynet sets it when that time is up, on the failed resubmission or, if
+//     none was sent, on the original.
+//   - RetainedFor identifies the request that failed. It's zero if the delivery
+//     is only retained because of a database outage.
 
 // filterExpanded takes the next batch of recipients from a resubmission's group
 // expansion, and returns those that its request applies to. It filters batch in
@@ -30,7 +34,7 @@ func filterExpanded(t *tables.Tx, m *tables.Message, batch []directory.Resolved)
 	if r == nil {
 		return nil // the request ended long ago and has been removed
 	}
-	return slices.DeleteFunc(batch, func(x directory.Resolved) bool { return !r.Wants(t.Tables, x) })
+	return slices.DeleteFunc(batch, func(x directory.Resolved) bool { return !r.SelectsResolved(t.Tables, x) })
 }
 
 // recordUnrestored is called when a resubmission to rc fails or is deleted. It
@@ -46,21 +50,23 @@ func recordUnrestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
 	rc.Unrestored = true
 	// An administrator may have dismissed the warning about this request's
 	// missing mail. That doesn't cover a new failure, so bring the warning
-	// back. The flag is kept on the top-level request.
+	// back. If r is a child request, which counts the mail sent on behalf of an
+	// unavailable member, the flag is on its parent.
 	if root := t.EditRequest(cmp.Or(r.Parent, r.ID)); root != nil {
 		root.Dismissed = false
 	}
 }
 
 // clearEarlierFailures is called when the resubmission m has been delivered to
-// the given recipients. This makes up for any earlier failed resubmissions to
-// them, so it clears the flags that those left on the original message and its
-// other resubmissions. Callers should pass all the recipients from a report in
-// one call, because each row that it reads and writes can have a thousand
-// recipients.
+// the given recipients, which are indexes into m.Recipients. This makes up for
+// any earlier failed resubmissions to them, so it clears the flags that those
+// left on the original message (m.Origin) and its other resubmissions. Callers
+// should pass all the recipients from a report in one call, because each row
+// that it reads and writes can have a thousand recipients.
 func clearEarlierFailures(t *tables.Tx, m *tables.Message, recipients []int) {
-	// Skip the search unless some request may have left mail unrestored.
-	if len(recipients) == 0 || !t.HasIncomplete() {
+	// Skip the search unless some request is incomplete, meaning that it may
+	// have left mail unrestored.
+	if len(recipients) == 0 || !t.HasIncompleteRequests() {
 		return
 	}
 
@@ -80,7 +86,7 @@ func clearEarlierFailures(t *tables.Tx, m *tables.Message, recipients []int) {
 		if earlier.ID == m.ID || !slices.ContainsFunc(earlier.Recipients, isNowRestored) {
 			continue
 		}
-		e := t.Open(earlier.ID)
+		e := t.OpenMessage(earlier.ID)
 		for i := range e.Recipients {
 			if rc := &e.Recipients[i]; isNowRestored(*rc) {
 				markRestored(rc)
@@ -90,20 +96,18 @@ func clearEarlierFailures(t *tables.Tx, m *tables.Message, recipients []int) {
 	}
 }
 
-// markRestored clears the marks that flag rc as missing mail and retain it past
-// the hold time.
 func markRestored(rc *tables.Recipient) { rc.Unrestored, rc.Retained, rc.RetainedFor = false, false, 0 }
 
-// cancelResubmitWaits is called when a failed delivery to recipient i turns out
-// to have succeeded. An open request may have set that delivery aside until a
-// member that can resubmit it is available. There's no longer any need, so we
-// remove it from each request's waiting list.
+// cancelResubmitWaits is called when a failed delivery to m.Recipients[i] turns
+// out to have succeeded. Requests can resend bounced mail and failed
+// resubmissions, so an open request may be waiting for a member that can resend
+// this one. Each waiting delivery has its own key, and r.Waiting counts them by
+// member. We delete the key and reduce the count.
 //
-// Call it before updating the delivery time, which is part of the keys that it
-// deletes.
+// Call it before updating the recipient's Done time, which is part of the key.
 func cancelResubmitWaits(t *tables.Tx, m *tables.Message, i int) {
-	for _, id := range slices.Collect(t.OpenIDs()) {
-		r := t.EditRequest(id) // decoded once per log entry, not per recipient
+	for _, id := range slices.Collect(t.OpenRequestIDs()) {
+		r := t.EditRequest(id)
 		if r == nil {
 			continue
 		}

@@ -14,17 +14,17 @@ import (
 // them, and Accept removes each one from the list. A message is therefore
 // accepted only once, even if the tool runs twice or several disks have it.
 //
-// The old disk's log has diverged from the cluster's, so it has different
-// entries at the same indexes. Each Salvage command covers entries From through
-// End in one Raft term of that log, and lists the undelivered messages that
-// they created. (A queue ID includes the index of the entry that created it.)
-// All other messages in the range are considered finished. The state only
-// records how far each term has been covered (SalvagedTo), so a range must not
-// leave a gap: once entries up to 200 are covered, the next range must start at
-// 201 or earlier.
+// The old disk's log has diverged from the cluster's. Each Salvage command
+// covers entries From through End in one Raft term of that log, and lists the
+// undelivered messages that they created. (A queue ID includes the index of the
+// entry that created it.) The disk has all of those entries, so any message
+// that it doesn't list is considered finished. If two disks cover the same
+// entry, its message is therefore only stranded if both list it.
 //
-// If two disks cover the same range, a message is only stranded if both list
-// it. A disk that doesn't list it knows that it was delivered.
+// The state only records the highest index covered in each term (SalvagedTo),
+// so a range must not leave a gap: once entries up to 200 are covered, the next
+// range must start at 201 or earlier. A term's first range may start anywhere,
+// because entries that the old log shares with the cluster's are left out.
 
 // Salvage records the listed messages as stranded, so that each can be accepted
 // once from any disk with the same history. It rejects a command that's
@@ -42,14 +42,16 @@ func Salvage(t *tables.Tx, c command.Salvage) command.Result {
 	}
 
 	list := StillStranded(t.Tables, c)
+	// This replaces the range's earlier list, and raises SalvagedTo to c.End if
+	// it's lower.
 	t.PutStranded(c.Term, c.From, c.End, list)
 	return command.Result{Count: len(list)}
 }
 
 // StillStranded returns the messages in c that would be stranded after applying
-// it, taking into account what other disks have reported. Each lists its
-// pending recipients, with an empty list meaning all of them. It doesn't modify
-// the state.
+// it, taking into account what other disks have reported. Each lists the
+// indexes of its pending recipients, with an empty list meaning all of them. It
+// doesn't modify the state.
 func StillStranded(t tables.Tables, c command.Salvage) (list []tables.Stranded) {
 	coveredTo := t.SalvagedTo(c.Term)
 	pending := map[mail.ID][]int{} // pending recipients according to other disks

@@ -77,21 +77,23 @@ func nextShadow(t *tables.Tx, m *tables.Message) mail.MemberID {
 func replaceShadow(t *tables.Tx, m *tables.Message) {
 	previous := m.Shadow
 	m.Shadow = nextShadow(t, m)
+	// Record a failure even if previous is zero, since a takeover clears
+	// m.Shadow before calling us.
 	if m.Shadow != previous || m.Shadow == 0 {
-		RecordShadow(t, m)
+		RecordShadowEvents(t, m)
 	}
 }
 
-// RecordShadow records m's current shadow server, or the absence of one, in its
+// RecordShadowEvents records m's current shadow server, or the absence of one, in its
 // history.
-func RecordShadow(t *tables.Tx, m *tables.Message) {
+func RecordShadowEvents(t *tables.Tx, m *tables.Message) {
 	if m.Shadow == 0 {
 		m.RecordEventBy(m.Primary, t.Now(), tables.EventUnshadowed, "")
 		return
 	}
 	// As in Exchange's message tracking log, both sides get an event:
 	// HAREDIRECT for the primary server, which sends the shadow copy, and
-	// HARECEIVE for the shadow server, which receives it.
+	// HARECEIVE (EventHAReceive) for the shadow server, which receives it.
 	m.RecordEventBy(m.Primary, t.Now(), tables.EventHARedirect, "")
-	m.RecordEventBy(m.Shadow, t.Now(), tables.EventShadow, "")
+	m.RecordEventBy(m.Shadow, t.Now(), tables.EventHAReceive, "")
 }

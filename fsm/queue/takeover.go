@@ -15,15 +15,16 @@ import (
 //     can't deliver anything, and the leader proposes MemberDown.
 //  2. The leader repeats Takeover until it has replaced the member as the
 //     primary or shadow server of each active (unfinished) message. A message
-//     stays put if no running member has its content. Each command handles one
-//     batch and stores its progress in the member's row, so a new leader can
-//     continue.
+//     keeps its primary server if no running member has its content. Each
+//     command handles one batch and stores its progress in the member's row, so
+//     a new leader can continue.
 //  3. MemberUp is rejected until then, so a returning member learns which
 //     messages it has lost before it delivers anything.
 //
-// Finished messages stay with the member unless it's fully drained or removed
-// (retired). In those cases Takeover moves them too; see drain.go. For a
-// retired member, that's the final phase of the takeover, PhaseHolders.
+// Finished messages stay with the member unless it's removed (retired) or given
+// a full drain. In those cases Takeover moves them too; see drain.go, which
+// also explains when a maintenance drain becomes a full one. For a retired
+// member, that's the final phase of the takeover, PhaseHolders.
 
 // MemberDown marks a member as down and starts the takeover of its messages.
 // It's rejected unless it was decided in the entry's own Raft term, because
@@ -44,7 +45,7 @@ func MemberDown(t *tables.Tx, c command.MemberChange) command.Result {
 	m.Up, m.Since = false, t.Now()
 	m.Phase, m.TakeoverCursor = tables.PhasePrimaries, nil
 	t.PutMember(m)
-	return command.Changed
+	return command.ChangedOne
 }
 
 // MemberUp marks a member as up, and updates its addresses, host and site if
@@ -55,7 +56,7 @@ func MemberUp(t *tables.Tx, c command.MemberChange) command.Result {
 	switch {
 	case !ok:
 		return command.MemberNotFound(c.Member)
-	case m.Retired != 0:
+	case m.RetiredAt != 0:
 		return command.Reject(550, "5.5.0", "%s is a former member", m.Name)
 	case m.Phase != tables.PhaseDone:
 		return command.Reject(450, "4.3.2", "the member's messages are still being taken over")
@@ -68,16 +69,16 @@ func MemberUp(t *tables.Tx, c command.MemberChange) command.Result {
 		m.Addr, m.SMTP, m.Host, m.Site = c.Addr, c.SMTP, c.Host, c.Site
 	}
 	t.PutMember(m)
-	return command.Changed
+	return command.ChangedOne
 }
 
 // Takeover reassigns the next batch of up to c.Rows messages from a member
 // that's down, draining or removed. It does nothing if there's no work left.
 func Takeover(t *tables.Tx, c command.MemberChange) (result command.Result) {
 	m, ok := t.Member(c.Member)
-	// Draining stays set after a drain is complete, so check Drained, the
+	// Draining stays set after a drain is complete, so check DrainedAt, the
 	// completion time, too.
-	isDraining := m.Draining && m.Drained == 0 && m.Retired == 0
+	isDraining := m.Draining && m.DrainedAt == 0 && m.RetiredAt == 0
 	switch {
 	case !ok:
 		return command.Result{}
@@ -89,13 +90,15 @@ func Takeover(t *tables.Tx, c command.MemberChange) (result command.Result) {
 		return command.Result{}
 	}
 	t.PutMember(m)
-	DeleteRetired(t, m)
+	DeleteIfRetired(t, m)
 	return result
 }
 
 // reassignMessages processes the next batch of a failed member's active
 // messages. It replaces m as the primary server in PhasePrimaries, and as the
-// shadow server in PhaseShadows. The caller must save m.
+// shadow server in PhaseShadows. The result's More field only covers these two
+// urgent phases, because the leader runs PhaseHolders separately, at the slower
+// pace of a drain. The caller must save m.
 func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 	// TabOwner indexes active messages by primary server, and TabShadow by
 	// shadow server.
@@ -105,7 +108,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 	}
 	movesPrimaries := m.Phase == tables.PhasePrimaries
 	if movesPrimaries && m.TakeoverCursor == nil {
-		m.TakenOver = 0 // restart the count reported in the takeover event
+		m.TakenOver = 0 // restart the count that the audit log reports for this takeover
 	}
 
 	keys, isPhaseOver := t.NextKeys(tables.Tab(table).Member(m.ID), m.TakeoverCursor, rows)
@@ -116,27 +119,27 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 		}
 
 		m.TakeoverCursor = k
-		e := t.Open(tables.LastID(k))
-		if e == nil {
+		edit := t.OpenMessage(tables.LastID(k))
+		if edit == nil {
 			continue
 		}
 		if movesPrimaries {
-			replacePrimary(t, e.Message, m.ID)
+			replacePrimary(t, edit.Message, m.ID)
 		} else {
-			replaceShadow(t, e.Message)
+			replaceShadow(t, edit.Message)
 		}
-		if movesPrimaries && e.Primary != m.ID {
+		if movesPrimaries && edit.Primary != m.ID {
 			m.TakenOver++
 		}
-		t.Save(e)
+		t.Save(edit)
 	}
 
-	if isPhaseOver { // advance to the next phase
+	if isPhaseOver {
 		m.TakeoverCursor = nil
 		switch {
 		case movesPrimaries:
 			m.Phase = tables.PhaseShadows
-		case m.Retired != 0:
+		case m.RetiredAt != 0:
 			m.Phase = tables.PhaseHolders
 		default:
 			m.Phase = tables.PhaseDone
@@ -147,14 +150,14 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 
 // replacePrimary moves an active message to a new primary server, and makes all
 // its pending recipients due. from is the current primary server. If no running
-// member has the content, the message has to wait.
+// member has the content, the message is marked NoOwner and has to wait.
 func replacePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID) {
-	next := choosePrimary(t, m, from, nil)
+	next := choosePrimary(t, m, from, nil /* allowed */)
 	if next == 0 {
-		m.Risks.NoOwner = true // Protect will retry periodically
+		m.Risks.NoOwner = true // the leader's periodic Protect command will try again
 		return
 	}
-	setPrimary(t, m, next, "")
+	setPrimary(t, m, next, "" /* queue */)
 }
 
 // setPrimary makes next the primary server for an active message. Pending
@@ -163,7 +166,7 @@ func setPrimary(t *tables.Tx, m *tables.Message, next mail.MemberID, queue mail.
 	m.Risks.NoOwner = false
 	m.RecordEventBy(next, t.Now(), tables.EventTakeover, "from "+m.Primary.String())
 	m.Primary = next
-	if m.Shadow == next || m.Shadow == 0 { // the message needs a new shadow server
+	if m.Shadow == next || m.Shadow == 0 { // the message needs a new shadow server, and goes without if no member qualifies
 		m.Shadow = 0
 		replaceShadow(t, m)
 	}
@@ -177,11 +180,11 @@ func setPrimary(t *tables.Tx, m *tables.Message, next mail.MemberID, queue mail.
 func choosePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed []mail.MemberID) mail.MemberID {
 	// The new primary server normally needs the content. If the content has
 	// been lost, though, no member would qualify, and a draining or removed
-	// owner could never leave. In that case, we let any member take the message
-	// and wait for the content to turn up.
-	owner, _ := t.Member(from)
-	isOwnerLeaving := owner.Draining || owner.Retired != 0
-	needsNoContent := isOwnerLeaving && t.IsContentMissing(m)
+	// primary server could never leave. In that case, we let any member take
+	// the message and wait for the content to turn up.
+	primary, _ := t.Member(from)
+	isPrimaryLeaving := primary.Draining || primary.RetiredAt != 0
+	needsNoContent := isPrimaryLeaving && t.IsContentMissing(m)
 	qualifies := func(mb tables.Member) bool {
 		isAllowed := len(allowed) == 0 || slices.Contains(allowed, mb.ID)
 		hasContent := needsNoContent || mb.HasContent(m)
@@ -210,26 +213,26 @@ func choosePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed 
 		return candidates[int(m.ID[len(m.ID)-3])%len(candidates)]
 	}
 
-	// As a last resort, use a draining shadow server if the message would
-	// otherwise go undelivered.
-	isShadowRunning := shadow.Up && shadow.Retired == 0
-	if shadowQualifies && isShadowRunning && !owner.Up {
+	// As a last resort, use a draining shadow server, but only if the primary
+	// server is down. One that's still up can deliver the message itself.
+	isShadowRunning := shadow.Up && shadow.RetiredAt == 0
+	if shadowQualifies && isShadowRunning && !primary.Up {
 		return shadow.ID
 	}
 	return 0
 }
 
-// DeleteRetired deletes a removed member's row once neither a message nor the
+// DeleteIfRetired deletes a removed member's row once neither a message nor the
 // Raft configuration refers to it. It does nothing for a member that hasn't
 // been removed.
-func DeleteRetired(t *tables.Tx, m tables.Member) {
+func DeleteIfRetired(t *tables.Tx, m tables.Member) {
 	b, _ := t.Boundary()
 	if slices.Contains(b.Voters, m.ID) || slices.Contains(b.Learners, m.ID) {
 		return
 	}
 
 	isTakenOver := !m.Up && m.Phase == tables.PhaseDone
-	if m.Retired != 0 && isTakenOver {
+	if m.RetiredAt != 0 && isTakenOver {
 		t.DeleteMember(m.ID)
 	}
 }

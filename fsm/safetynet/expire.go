@@ -49,6 +49,7 @@ func Expire(t *tables.Tx, c command.Limit) command.Result {
 
 	due := expiredMessages(t, limit)
 	openRequests := slices.Collect(t.OpenRequests())
+	// These are the activations whose unrestored mail must not expire yet.
 	retaining := retainingActivations(t.Tables, t.Now())
 	n := 0
 	for i, id := range due {
@@ -56,7 +57,7 @@ func Expire(t *tables.Tx, c command.Limit) command.Result {
 		if isRepeated || t.BudgetExhausted() { // each log entry may only do a limited amount of work
 			continue
 		}
-		if e := t.Open(id); e != nil {
+		if e := t.OpenMessage(id); e != nil {
 			expireMessage(t, e, openRequests, retaining)
 			n++
 		}
@@ -71,9 +72,12 @@ func Expire(t *tables.Tx, c command.Limit) command.Result {
 }
 
 // expiredMessages returns up to limit IDs of messages that are past their hold
-// time, or have a delivery that is. An ID may appear several times in a row. It
+// time, or have a delivery that is. The TabExpiry index lists messages by the
+// start of each such hold time, so an ID may appear several times in a row. It
 // returns nil while expiry is paused after a loss of quorum or a restore.
 func expiredMessages(t *tables.Tx, limit int) (due []mail.ID) {
+	// updateQuorumLossPause reports whether the pause after a loss of quorum is
+	// still in effect, and clears it from the state if it's over.
 	if _, isPausedByRestore := t.PausedByRestore(t.Now()); isPausedByRestore || updateQuorumLossPause(t) {
 		return nil
 	}
@@ -86,16 +90,19 @@ func expiredMessages(t *tables.Tx, limit int) (due []mail.ID) {
 // releasedMessages returns up to limit IDs of messages with a delivery that was
 // retained past its hold time but no longer needs to be.
 //
-// Retained deliveries are grouped by database and by reason. If the reason is
-// an outage (Request is zero), we release those that are older than the outage
-// still requires. If it's an activation's request that failed to restore them,
-// we release the whole group once that activation stops retaining mail.
+// Retained deliveries are grouped by database and by reason. An outage (Request
+// is zero) temporarily moves the database's expiry cutoff back, so we release
+// only the deliveries older than the adjusted cutoff. If the reason is an
+// activation's request that failed to restore them, we release the whole group
+// once the request no longer has any unrestored mail on record, an
+// administrator dismisses the warning, or the request has ended and
+// [RetainedUntil] has passed.
 func releasedMessages(t tables.Tables, now mail.Time, limit int) (ids []mail.ID) {
 	for _, group := range t.Retainers() {
 		end := group.Prefix().End()
 		if group.Request == 0 {
 			cutoff := max(now.Add(-t.Params().SafetyNetHoldTime), 0)
-			end = group.Prefix().Time(extendForOutage(t, group.Database, cutoff, now))
+			end = group.Prefix().Time(outageAdjustedCutoff(t, group.Database, cutoff, now))
 		} else if slices.ContainsFunc(retainingActivations(t, now), func(a *activation) bool { return a.request.ID == group.Request }) {
 			continue
 		}
@@ -118,9 +125,9 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 		return t.FirstKey(tables.Tab(table), tables.Tab(table).Time(cutoff)) != nil
 	}
 
-	// Submission results and pins are cleaned up even while expiry is paused.
-	// The extra minute lets old results accumulate, so that they're deleted in
-	// batches.
+	// Submission results and stale pins, whose request has nothing left to
+	// send, are cleaned up even while expiry is paused. The extra minute lets
+	// old results accumulate, so that they're deleted in batches.
 	if hasOlder(tables.TabSubmitted, tables.SubmissionRetention+time.Minute) || len(requestsWithStalePins(t)) > 0 {
 		return true
 	}
@@ -133,69 +140,73 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 	_, isPausedByRestore := t.PausedByRestore(now)
 	mayMailExpire := !isPausedByQuorumLoss && !isPausedByRestore
 
-	return mayMailExpire && hasOlder(tables.TabExpiry, p.SafetyNetHoldTime) || // delivered mail
+	return mayMailExpire && hasOlder(tables.TabExpiry, p.SafetyNetHoldTime) ||
 		mayMailExpire && len(releasedMessages(t, now, 1)) > 0 ||
-		hasOlder(tables.TabRequestEnded, p.RequestRetention) || // ended requests
+		hasOlder(tables.TabRequestEnded, p.RequestRetention) ||
 		t.HasExpiredEvents(now.Add(-tables.BoundaryEventRetention))
 }
 
 // expireMessage removes a message's expired deliveries from the Safety Net,
 // then deletes the message if its own hold time has passed too. If one of
-// openRequests needs the message, it's pinned instead.
+// openRequests needs the message, it's pinned instead. An expired delivery is
+// retained if its database has had an outage, or if one of the activations in
+// retaining failed to restore it.
 //
-// An expired delivery is retained if its database has had an outage, or if one
-// of the activations in retaining failed to restore it.
-func expireMessage(t *tables.Tx, e *tables.Edit, openRequests []tables.Request, retaining []*activation) {
-	e.KeptForRequest = pinningRequest(t.Tables, e.Message, openRequests)
-	if e.KeptForRequest != 0 {
-		t.Save(e)
+// Saving the message updates its index keys. In every case that keeps it, the
+// expired keys leave TabExpiry, so the next Expire won't find them again.
+func expireMessage(t *tables.Tx, msg *tables.Edit, openRequests []tables.Request, retaining []*activation) {
+	msg.PinnedForRequest = pinningRequest(t.Tables, msg.Message, openRequests)
+	if msg.PinnedForRequest != 0 {
+		t.Save(msg)
 		return
 	}
 
 	p := t.Params()
 	cutoff := t.Ago(p.SafetyNetHoldTime)
-	for i := range e.Recipients {
+	for i := range msg.Recipients {
 		// Decide afresh whether each expired delivery is retained or leaves the
 		// Safety Net. There's one exception: once only the shadow server has
 		// the message (StatusShadowOnly), its deliveries stay until the whole
 		// message is deleted.
-		r := &e.Recipients[i]
+		r := &msg.Recipients[i]
 		r.Retained, r.RetainedFor = false, 0
 		if !r.InSafetyNet() || r.Done >= cutoff {
 			continue
 		}
 
 		for _, a := range retaining {
-			if a.isMissing(e.Message, i) {
+			if a.isMissing(msg.Message, i) {
 				r.RetainedFor = a.request.ID
 			}
 		}
-		r.Retained = r.RetainedFor != 0 || r.Done >= extendForOutage(t.Tables, r.Database, cutoff, t.Now())
-		r.LeftSafetyNet = !r.Retained && e.Status != tables.StatusShadowOnly
+		r.Retained = r.RetainedFor != 0 || r.Done >= outageAdjustedCutoff(t.Tables, r.Database, cutoff, t.Now())
+		r.LeftSafetyNet = !r.Retained && msg.Status != tables.StatusShadowOnly
 	}
 
 	switch {
 	// A retained delivery keeps the whole message.
-	case e.IsRetained():
-	case e.Active() || max(e.Finished, e.ShadowHoldStart) >= cutoff:
+	case msg.IsRetained():
+	case msg.Active() || max(msg.Finished, msg.ShadowHoldStart) >= cutoff:
 		// Keep the message: it has pending recipients, or its own hold time
 		// hasn't passed. The hold time starts at Finished, when the last
 		// recipient's outcome was recorded. For a message that only the shadow
 		// server still has, it starts again at ShadowHoldStart.
-	case e.Shadow != 0 && e.Status == tables.StatusFinished:
+	case msg.Shadow != 0 && msg.Status == tables.StatusFinished:
 		// The message has expired on its primary server, but the shadow server
-		// never acknowledged the delivery. The shadow server considers it
-		// queued until message-expiration-timeout passes, and only then starts
-		// its own hold time, which covers all the deliveries again.
-		e.RecordEventBy(e.Primary, t.Now(), tables.EventExpire, "")
-		e.Status = tables.StatusShadowOnly
-		e.ShadowHoldStart = e.Finished.Add(p.MessageExpirationTimeout)
-		for i := range e.Recipients {
-			e.Recipients[i].LeftSafetyNet = false
+		// never acknowledged the delivery, or the status would be
+		// StatusAcknowledged. Unaware of the delivery, the shadow server
+		// considers the message queued until message-expiration-timeout passes.
+		// Only then does it start its own hold time, which covers all the
+		// deliveries again.
+		msg.RecordEventBy(msg.Primary, t.Now(), tables.EventExpire, "")
+		msg.Status = tables.StatusShadowOnly
+		msg.ShadowHoldStart = msg.Finished.Add(p.MessageExpirationTimeout)
+		for i := range msg.Recipients {
+			msg.Recipients[i].LeftSafetyNet = false
 		}
 	default:
-		t.Drop(e)
+		t.Drop(msg)
 		return
 	}
-	t.Save(e)
+	t.Save(msg)
 }

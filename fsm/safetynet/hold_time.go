@@ -17,31 +17,36 @@ import (
 // short to cover a failover.
 
 // AllDatabases can be passed to HeldSince to get a time that's valid for every
-// database.
+// database. It ignores any older mail that a single database is keeping.
 const AllDatabases = ""
 
 // HeldSince returns how far back the Safety Net reaches for a database. No mail
 // delivered at or after that time has expired.
 func HeldSince(t tables.Tables, database string, now mail.Time) mail.Time {
 	s := t.Settings()
-	// While expiry is paused, measure the hold time from the last moment at
-	// which mail could expire. There are three causes: a loss of quorum, a
-	// clock step (a forward jump in the cluster's time), and a restore of the
-	// cluster from a backup.
+	// While expiry is paused, move now back to the start of the pause, and
+	// measure the hold time from there. Expiry pauses after a loss of quorum, a
+	// clock step (a forward jump in the cluster's time), or a restore from a
+	// backup. Check for the clock step before changing now.
 	isPausedByStep := s.Boundary.ClockStep.PausesExpiry(now)
 	if pause, ok := PausedByQuorumLoss(t, now); ok {
-		now = pause.From
+		now = pause.QuorumLost
 	}
 	if isPausedByStep {
 		now = min(now, s.Boundary.ClockStep.From)
 	}
+	// Check for the restore after moving now back. If the restore's pause was
+	// still in effect when one of the others began, no mail has expired since
+	// the backup.
 	if r, ok := t.PausedByRestore(now); ok {
 		now = min(now, r.BackupTime)
 	}
 	// Raising the hold time doesn't recover expired mail, so never go back past
 	// HeldFrom, which is how far the Safety Net reached before the change.
 	held := max(s.Boundary.Created, s.Boundary.HeldFrom, now.Add(-s.Params.SafetyNetHoldTime))
-	return extendForOutage(t, database, held, now)
+	// Reach further back if the database is keeping mail for longer, because
+	// its active copy is down or its queue is suspended, or was recently.
+	return outageAdjustedCutoff(t, database, held, now)
 }
 
 // HeldSinceFor is like HeldSince, but for a resubmit request's filter. If the
@@ -62,18 +67,18 @@ func HeldSinceFor(t tables.Tables, database string, recipients []string, now mai
 // recently had no quorum. If so, it also returns the details.
 func PausedByQuorumLoss(t tables.Tables, now mail.Time) (pause ExpiryPause, ok bool) {
 	s := t.Settings()
-	pause.From, pause.Since = s.Boundary.QuorumLost, s.Boundary.QuorumReturned
-	pause.Until = pause.Since.Add(s.Params.SafetyNetHoldTime)
-	if pause.Since == 0 || now >= pause.Until {
+	pause.QuorumLost, pause.QuorumReturned = s.Boundary.QuorumLost, s.Boundary.QuorumReturned
+	pause.Until = pause.QuorumReturned.Add(s.Params.SafetyNetHoldTime)
+	if pause.QuorumReturned == 0 || now >= pause.Until {
 		return ExpiryPause{}, false
 	}
 
 	for d := range t.Databases() {
 		// The database may still need a failover, unless its active copy was
-		// activated (d.Since) or seen to be healthy after quorum returned
-		// (pause.Since).
-		wasAlreadyActive := d.Active != "" && d.Since < pause.Since
-		if wasAlreadyActive && t.HealthOf(d, d.Active).LastHealthy < pause.Since {
+		// activated (d.ActivatedAt) or seen to be healthy after quorum
+		// returned.
+		wasActiveBeforeReturn := d.Active != "" && d.ActivatedAt < pause.QuorumReturned
+		if wasActiveBeforeReturn && t.HealthOf(d, d.Active).LastHealthy < pause.QuorumReturned {
 			pause.Databases = append(pause.Databases, d.Name)
 		}
 	}
@@ -87,10 +92,10 @@ func PausedByQuorumLoss(t tables.Tables, now mail.Time) (pause ExpiryPause, ok b
 // mail until every database has a working active copy, for up to one hold time
 // after quorum returns.
 type ExpiryPause struct {
-	From      mail.Time // time of the last log entry before quorum was lost
-	Since     mail.Time // time of the first log entry after it returned
-	Until     mail.Time // when the pause ends, at the latest
-	Databases []string  // databases that may still need a failover
+	QuorumLost     mail.Time // time of the last log entry before quorum was lost
+	QuorumReturned mail.Time // time of the first log entry after it returned
+	Until          mail.Time // when the pause ends, at the latest
+	Databases      []string  // databases that may still need a failover
 }
 
 // updateQuorumLossPause reports whether expiry is paused after a loss of

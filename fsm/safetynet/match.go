@@ -35,7 +35,9 @@ func UnmatchedRecipients(t tables.Tables, c command.RequestAdd, now mail.Time, s
 
 	unmatched := slices.Clone(r.Recipients)
 	for m, i := range matchingDeliveries(t, r, stop) {
-		addresses := r.FilterValues(t, &m.Recipients[i])
+		// A delivery can match under several addresses: the mailbox's or the
+		// envelope's, with or without a subaddress such as "+shop".
+		addresses := r.SelectingAddresses(t, &m.Recipients[i])
 		unmatched = slices.DeleteFunc(unmatched, func(address string) bool { return slices.Contains(addresses, address) })
 		if len(unmatched) == 0 {
 			break
@@ -45,16 +47,16 @@ func UnmatchedRecipients(t tables.Tables, c command.RequestAdd, now mail.Time, s
 }
 
 // HasRelayedMatch reports whether the filter in c matches any mail that was
-// relayed to another mail system. Relayed mail is kept, but never resubmitted.
-// It doesn't go to a mailbox database, so a filter that names one can't match
-// it.
+// relayed to another mail system. Relayed mail is kept, but never resubmitted,
+// so matchingDeliveries skips it. It doesn't go to a mailbox database, so a
+// filter that names one can't match it.
 func HasRelayedMatch(t tables.Tables, c command.RequestAdd, now mail.Time, stop func() bool) bool {
 	r, rejection := parseRequest(t, c, now)
 	if rejection != nil || r.Database != "" {
 		return false
 	}
 
-	messages := t.Messages(mail.ID{}) // relayed mail isn't indexed, so default to a full scan
+	messages := t.Messages(mail.ID{} /* from */) // relayed mail isn't indexed, so default to a full scan
 	switch {
 	case len(r.IDs) > 0:
 		messages = tables.LoadEach(slices.Values(r.IDs), t.Message)
@@ -75,10 +77,15 @@ func HasRelayedMatch(t tables.Tables, c command.RequestAdd, now mail.Time, stop 
 	return false
 }
 
-// matchingDeliveries iterates over the deliveries that match r, starting at its
-// cursor. It yields the message and the recipient's index.
+// matchingDeliveries iterates over the deliveries that match r, meaning that
+// they pass its filter and are still in the Safety Net (or bounced, if
+// r.Returned is set). It starts at r's cursor, and yields the message and the
+// recipient's index.
 func matchingDeliveries(t tables.Tables, r tables.Request, stop func() bool) iter.Seq2[*tables.Message, int] {
 	return func(yield func(*tables.Message, int) bool) {
+		// nextDeliveries advances the cursor in our copy of r, and sets
+		// r.Scanned at the end. readMessages returns nil for a message that has
+		// been deleted.
 		for !r.Scanned && !stop() {
 			for _, m := range readMessages(t, nextDeliveries(t, &r, planBatchSize)) {
 				for i := 0; m != nil && i < len(m.Recipients); i++ {

@@ -32,11 +32,10 @@ func TrackOutages(t *tables.Tx) {
 		case isUnavailable && o.Since == 0:
 			// An outage has begun. Start retaining immediately, since we don't
 			// know how long it will last. HeldFrom records how far back the
-			// Safety Net reaches now, and mail from then on is retained.
+			// Safety Net reaches now, including any mail still retained for an
+			// earlier outage.
 			o.Since, o.HeldFrom = t.Now(), HeldSince(t.Tables, d.Name, t.Now())
 		case !isUnavailable && o.Since != 0:
-			// The outage has ended. If it was a long one, keep its mail for
-			// another hold time.
 			if IsLongOutage(*o, t.Params(), t.Now()) {
 				o.RetainUntil = t.Now().Add(t.Params().SafetyNetHoldTime)
 			}
@@ -48,9 +47,9 @@ func TrackOutages(t *tables.Tx) {
 	}
 }
 
-// ExtendRetention applies an increase in the hold time to the databases that
+// ExtendOutageRetention applies an increase in the hold time to the databases that
 // are still retaining mail after an outage.
-func ExtendRetention(t *tables.Tx, increase time.Duration) {
+func ExtendOutageRetention(t *tables.Tx, increase time.Duration) {
 	for _, d := range slices.Collect(t.Databases()) {
 		if t.Now() < d.Outage.RetainUntil {
 			d.Outage.RetainUntil = d.Outage.RetainUntil.Add(increase)
@@ -65,10 +64,11 @@ func IsLongOutage(o tables.Outage, p params.Params, now mail.Time) bool {
 	return o.Since != 0 && now.Sub(o.Since) >= min(time.Hour, p.SafetyNetHoldTime/24)
 }
 
-// extendForOutage returns the time before which a database's deliveries expire,
-// given the normal cutoff. The result is earlier than cutoff if an outage is
-// retaining the database's mail.
-func extendForOutage(t tables.Tables, database string, cutoff, now mail.Time) mail.Time {
+// outageAdjustedCutoff returns the time before which a database's deliveries
+// expire, given the normal cutoff. During an outage, and afterward until
+// RetainUntil, it moves the cutoff back, by up to maxOutageRetention, to keep
+// the mail delivered since HeldFrom.
+func outageAdjustedCutoff(t tables.Tables, database string, cutoff, now mail.Time) mail.Time {
 	if d, _ := t.SharedDatabase(database); d.Outage.Retains(now) {
 		return min(cutoff, max(d.Outage.HeldFrom, cutoff.Add(-maxOutageRetention)))
 	}

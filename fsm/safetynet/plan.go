@@ -62,7 +62,9 @@ func PlanActivation(t tables.Tables, r tables.Request, now mail.Time, stop func(
 	return planRequest(t, r, now, stop)
 }
 
-// planRequest performs a dry run of a request that has been validated but not stored.
+// planRequest performs a dry run of a request that has been validated but not
+// stored. r.Gaps already covers expired and purged mail. The decider points to
+// r, so p.add accumulates the counts there.
 func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() bool) (Plan, *mail.Reply) {
 	d, rejection := newDecider(t, &r, now)
 	if rejection != nil {
@@ -82,6 +84,8 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 		p.Shadows = append(p.Shadows, shadowRequest(&r, part))
 	}
 
+	// nextDeliveries advances r's cursor, and sets r.Scanned at the end. A
+	// message is nil if it has been deleted.
 	for !r.Scanned && !stop() {
 		found := nextDeliveries(t, &r, planBatchSize)
 		for i, m := range readMessages(t, found) {
@@ -103,50 +107,56 @@ const planBatchSize = 500
 func (p *Plan) add(d *decider, c choice) {
 	r := d.request
 	switch {
-	case len(c.matched) == 0:
+	case len(c.matchedIndexes) == 0:
 		return
-	case c.source.waits():
+	// No member can send the message yet, so count its deliveries as waiting,
+	// except those that are skipped anyway, such as for a removed mailbox.
+	case c.source.mustWait():
 		countSkipped(r, c)
 		countWaiting(r, c, d.now)
 		return
 	}
-	if c.source.onBehalf != 0 { // the primary server can't send it, so count it in a shadow request
+	if c.source.onBehalfOf != 0 { // the primary server can't send it, so count it in a shadow request
 		r = p.shadowRequestFor(r, c)
 	}
 
+	// Count the old deliveries that matched or were skipped, then the new
+	// message that would repeat them.
 	countChoice(r, c)
-	countPlanned(r, c, len(c.recipients))
+	countPlannedMessage(r, c, len(c.recipients))
 	if c.mayRecur() {
 		d.planned.add(c.origin, c.recipients)
 	}
 
 	// c.groups lists the mailing lists that are too large to expand in one log
-	// entry. Advance leaves them for later entries, but a dry run has no later
-	// entries, so expand them here.
+	// entry. Advance leaves them for later entries, but a dry run must expand
+	// them here. d serves as the directory. Recipients are selected by the root
+	// request (d.request), but counted in r, which may be its shadow request.
 	for groups := c.groups; len(groups) > 0; {
 		var next []directory.Resolved
-		wasSent := func(addressKey string) bool { return d.wasSentKey(&c, addressKey) }
+		wasSent := func(addressKey string) bool { return d.hasPriorSendKey(&c, addressKey) }
 		next, groups = directory.Expand(d, groups, command.RecipientsPerRow, wasSent)
 		var recipients []tables.Recipient
 		for _, x := range next {
-			if d.request.Wants(d.Tables, x) {
+			if d.request.SelectsResolved(d.Tables, x) {
 				recipients = append(recipients, resubmissionTo(x))
 			}
 		}
-		countPlanned(r, c, len(recipients))
+		countPlannedMessage(r, c, len(recipients))
 		d.planned.add(c.origin, recipients)
 	}
 
-	// If the recipients came from looking up the original envelope addresses in
-	// the directory again, keep later choices from repeating that lookup.
+	// If c's recipients came from resolving the original envelope addresses
+	// (c.envelope) in the current directory, record those addresses. A request
+	// resolves each one only once, however many deliveries it produced.
 	if c.resolvedAgain && c.sends() {
 		d.planned.envelopes[c.origin] = append(d.planned.envelopes[c.origin], c.envelope...)
 	}
 }
 
-// countPlanned counts a would-be message with n recipients. It does nothing if
-// n is zero.
-func countPlanned(r *tables.Request, c choice, n int) {
+// countPlannedMessage counts a would-be message with n recipients, in r's
+// totals and for the member that would send it. It does nothing if n is zero.
+func countPlannedMessage(r *tables.Request, c choice, n int) {
 	if n > 0 {
 		r.Counts.Messages++
 		r.Counts.Sent += n
@@ -158,10 +168,10 @@ func countPlanned(r *tables.Request, c choice, n int) {
 // shadowRequestFor returns the shadow request of r in which c should be
 // counted, adding it to the plan if necessary.
 func (p *Plan) shadowRequestFor(r *tables.Request, c choice) *tables.Request {
-	i := slices.IndexFunc(p.Shadows, func(s tables.Request) bool { return s.OnBehalfOf == c.source.onBehalf })
+	i := slices.IndexFunc(p.Shadows, func(s tables.Request) bool { return s.OnBehalfOf == c.source.onBehalfOf })
 	if i < 0 {
 		i = len(p.Shadows)
-		part := lostPart{member: c.source.onBehalf, start: r.Start, end: r.End}
+		part := lostPart{member: c.source.onBehalfOf, start: r.Start, end: r.End}
 		p.Shadows = append(p.Shadows, shadowRequest(r, part))
 	}
 	return &p.Shadows[i]
@@ -169,11 +179,11 @@ func (p *Plan) shadowRequestFor(r *tables.Request, c choice) *tables.Request {
 
 // mayRecur reports whether the dry run could encounter the same original
 // message (c.origin) again, through another of its deliveries or an earlier
-// resubmission of it. Most mail has a single delivery and can't recur, so we
-// save memory by not tracking it.
+// resubmission of it (c.sent.wasResubmitted). Most mail has a single delivery
+// and can't recur, so we save memory by not tracking it.
 func (c *choice) mayRecur() bool {
 	isOnlyDelivery := c.origin == c.message.ID && len(c.message.Recipients) == 1
-	return !isOnlyDelivery || c.resolvedAgain || c.sent.exists
+	return !isOnlyDelivery || c.resolvedAgain || c.sent.wasResubmitted
 }
 
 // plannedSends records what a dry run would have sent, so that it doesn't count

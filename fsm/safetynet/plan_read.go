@@ -11,7 +11,8 @@ import (
 // them in the same order. A message that has since been deleted is nil.
 //
 // A dry run spends nearly all its time here while an administrator waits, so we
-// read the rows in storage order, using several goroutines.
+// read the rows in storage order, using several goroutines. t must therefore
+// come from a View rather than a Tx.
 func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
 	byID := make([]int, len(found)) // indexes into found, sorted by message ID
 	for i := range byID {
@@ -28,6 +29,7 @@ func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
 			for _, at := range batch {
 				keys = append(keys, tables.Tab(tables.TabMessage).ID(found[at].id))
 			}
+			// GetAll needs sorted keys, and skips those that don't exist.
 			for i, b := range t.GetAll(keys) {
 				messages[batch[i]] = t.DecodeMessage(keys[i], b)
 			}
@@ -37,5 +39,4 @@ func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
 	return messages
 }
 
-// messageReaders is the number of goroutines that readMessages uses.
 const messageReaders = 2

@@ -20,22 +20,26 @@ import (
 func Purge(t *tables.Tx, c command.Purge) (res command.Result) {
 	requests := slices.Collect(t.OpenRequests())
 	for _, id := range c.IDs {
-		e := t.Open(id)
+		msg := t.OpenMessage(id)
 
-		if e == nil {
+		if msg == nil {
 			continue
 		}
-		if _, isKept := KeepReason(t.Tables, e.Message, requests); isKept {
+		if _, isKept := KeepReason(t.Tables, msg.Message, requests); isKept {
 			continue
 		}
 
-		for i := range e.Recipients {
-			if r := &e.Recipients[i]; r.InSafetyNet() {
+		for i := range msg.Recipients {
+			if r := &msg.Recipients[i]; r.InSafetyNet() {
+				// Extend the database's purged range to cover this delivery.
+				// HeldSince is how far back the Safety Net reaches. An existing
+				// range that ended by then is replaced, since its mail would have
+				// expired anyway.
 				t.RecordPurged(r.Database, r.Done, HeldSince(t.Tables, r.Database, t.Now()))
 			}
 		}
 
-		t.Drop(e)
+		t.Drop(msg)
 		res.Count++
 	}
 	return res
@@ -44,9 +48,10 @@ func Purge(t *tables.Tx, c command.Purge) (res command.Result) {
 // KeepReason reports whether m must be kept rather than purged and, if so,
 // returns a human-readable reason. requests must be the open resubmit requests.
 func KeepReason(t tables.Tables, m *tables.Message, requests []tables.Request) (reason string, isKept bool) {
-	// Undelivered means that m is a resubmission and this recipient didn't get
-	// it. That only prevents a purge during the hold time, and not once the
-	// delivery is merely being retained beyond it.
+	// If m is a resubmission that failed to reach a recipient, the recipient is
+	// Undelivered, and stays in the Safety Net so that a later request can try
+	// again. That prevents a purge only during the hold time. Once the delivery
+	// is being kept past it (Retained), an administrator may purge it.
 	isFailedResubmission := func(r tables.Recipient) bool { return r.State == tables.Undelivered && r.InSafetyNet() && !r.Retained }
 	switch {
 	case m.Active():

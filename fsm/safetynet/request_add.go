@@ -25,8 +25,8 @@ import (
 //     counted in a child request called a shadow request.
 
 // RequestAdd applies a command.RequestAdd. The result's Text is the request's
-// ID. If a recent request has the same idempotency key, RequestAdd returns its
-// ID instead of creating another.
+// ID, and its Count of changed objects is 1. If a recent request has the same
+// idempotency key, RequestAdd returns its ID instead of creating another.
 //
 // The command is rejected with a 5xx reply if it's invalid, or with 452 if too
 // many requests are open.
@@ -40,7 +40,7 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Result {
 		return command.Result{Rejected: rejection}
 	}
 
-	open := len(slices.Collect(t.OpenIDs()))
+	open := len(slices.Collect(t.OpenRequestIDs()))
 	limit := maxRequestsOpen
 	if r.OwnMail { // a helpdesk request, restricted to one mailbox
 		limit = maxOwnMailOpen
@@ -88,11 +88,10 @@ func describeSelection(c command.RequestAdd) string {
 	return tables.Sanitize(strings.TrimSpace(text))
 }
 
-// Limits on resubmit requests.
 const (
 	maxRequestsOpen = 1000 // Expire has to check every open request
-	// A helpdesk can't cancel its requests, so it gets a lower limit that
-	// leaves slots for administrators.
+	// A helpdesk can't cancel its requests, so it's turned away once this many
+	// requests of any kind are open. That leaves slots for administrators.
 	maxOwnMailOpen = 100
 	maxRequestText = 1024 // bytes per text field
 	maxRequestList = 1000 // queue IDs or recipients; both lists are rewritten on every update
@@ -119,18 +118,21 @@ func requestByIdempotencyKey(t tables.Tables, key string) (r tables.Request, ok 
 // doesn't store the request.
 //
 // If the cluster's time has jumped forward (Boundary.ClockStep) and c.Start
-// falls within the jump, it's converted to the time that deliveries were
-// stamped with before the jump, so that the request doesn't skip them.
+// falls within the jump, the start is moved back to the corresponding time
+// before the jump. Otherwise the request would skip deliveries that were
+// recorded with the old time.
 func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r tables.Request, rejection *mail.Reply) {
 	r = tables.Request{
-		IDs:             slices.Compact(slices.SortedFunc(slices.Values(c.IDs), mail.ID.Compare)),
-		Database:        c.Database,
-		MessageID:       c.MessageID,
-		OwnMail:         c.OwnMail,
-		Returned:        c.Bounced,
-		Unrestored:      c.Unrestored,
-		Start:           t.Settings().Boundary.ClockStep.Rewind(c.Start),
-		End:             now + 1, // exclusive, so this includes the current millisecond
+		IDs:       slices.Compact(slices.SortedFunc(slices.Values(c.IDs), mail.ID.Compare)),
+		Database:  c.Database,
+		MessageID: c.MessageID,
+		OwnMail:   c.OwnMail,
+		// A Returned request selects bounced mail instead of delivered mail.
+		Returned:          c.Bounced,
+		UnrestoredRequest: c.Unrestored,
+		Start:             t.Settings().Boundary.ClockStep.Rewind(c.Start),
+		End:               now + 1, // exclusive, so this includes the current millisecond
+		// Correlation is a free-form label for finding the request later.
 		Correlation:     c.Correlation,
 		Rate:            c.Rate,
 		AllowDuplicates: c.AllowDuplicates,
@@ -187,10 +189,10 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		r.Unresponsive = []mail.MemberID{m.ID}
 	}
 
-	// The request selects the mail that an activation's request, whose ID is
-	// r.Unrestored, failed to restore. That mail is retained past the hold
+	// r.UnrestoredRequest is the ID of an activation's request, and r selects
+	// the mail that it failed to restore. That mail is retained past the hold
 	// time, so there are no gaps to compute.
-	if r.Unrestored != 0 {
+	if r.UnrestoredRequest != 0 {
 		rejection = limitToUnrestored(t, &r)
 		return r, rejection
 	}
@@ -234,8 +236,8 @@ func parseAddresses(t tables.Tables, c command.RequestAdd, r *tables.Request) *m
 // mail. It returns a rejection unless the address resolves to a single local
 // mailbox.
 func resolveResubmitTo(t tables.Tables, address string) (to directory.Resolved, rejection *mail.Reply) {
-	switch found, ok := directory.ResolveOne(t, address); {
-	case !ok:
+	switch found, isSingleAddress := directory.ResolveOne(t, address); {
+	case !isSingleAddress:
 		return to, mail.Replyf(550, "5.1.1", "cannot resubmit to group %s; specify a single mailbox", address)
 	case found.Kind == directory.ToMailbox:
 		return found, nil
@@ -246,8 +248,9 @@ func resolveResubmitTo(t tables.Tables, address string) (to directory.Resolved, 
 	}
 }
 
-// addRequest assigns an ID to a validated request, stores it along with its
-// initial shadow requests, and returns it.
+// addRequest stores a validated request along with its initial shadow requests,
+// and returns it with its new ID. Activations call it too, bypassing the limits
+// in RequestAdd.
 func addRequest(t *tables.Tx, r tables.Request) tables.Request {
 	r.Created, r.State = t.Now(), tables.RequestRunning
 	e := t.NewRequest(r)
@@ -257,7 +260,6 @@ func addRequest(t *tables.Tx, r tables.Request) tables.Request {
 	return *e.Request
 }
 
-// addShadowRequest creates and stores a shadow request as a child of r.
 func addShadowRequest(t *tables.Tx, r *tables.RequestEdit, part lostPart) *tables.RequestEdit {
 	s := shadowRequest(r.Request, part)
 	s.Created = t.Now()
@@ -270,25 +272,25 @@ func addShadowRequest(t *tables.Tx, r *tables.RequestEdit, part lostPart) *table
 // Safety Nets on behalf of part.member.
 func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 	return tables.Request{
-		Parent:          r.ID,
-		OnBehalfOf:      part.member,
-		IDs:             r.IDs,
-		Database:        r.Database,
-		Recipients:      r.Recipients,
-		OwnMail:         r.OwnMail,
-		Returned:        r.Returned,
-		Unrestored:      r.Unrestored,
-		Sender:          r.Sender,
-		MessageID:       r.MessageID,
-		Start:           part.start,
-		End:             part.end,
-		ResubmitTo:      r.ResubmitTo,
-		Activation:      r.Activation,
-		AllowDuplicates: r.AllowDuplicates,
-		Correlation:     r.Correlation,
-		Reason:          r.Reason,
-		By:              r.By,
-		State:           tables.RequestRunning,
+		Parent:            r.ID,
+		OnBehalfOf:        part.member,
+		IDs:               r.IDs,
+		Database:          r.Database,
+		Recipients:        r.Recipients,
+		OwnMail:           r.OwnMail,
+		Returned:          r.Returned,
+		UnrestoredRequest: r.UnrestoredRequest,
+		Sender:            r.Sender,
+		MessageID:         r.MessageID,
+		Start:             part.start,
+		End:               part.end,
+		ResubmitTo:        r.ResubmitTo,
+		Activation:        r.Activation,
+		AllowDuplicates:   r.AllowDuplicates,
+		Correlation:       r.Correlation,
+		Reason:            r.Reason,
+		By:                r.By,
+		State:             tables.RequestRunning,
 	}
 }
 
@@ -296,14 +298,14 @@ func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 // resubmit the mail it delivered, for example because it was removed along with
 // its Primary Safety Net.
 type lostPart struct {
-	member     mail.MemberID // owner of the unavailable Primary Safety Net
+	member     mail.MemberID
 	start, end mail.Time
 }
 
 // lostParts returns a lostPart for each former member that was removed without
 // handing over its Primary Safety Net. Each covers the overlap between r's
-// interval and that member's time in the cluster. Parts whose mail has all
-// expired are omitted.
+// interval and that member's time in the cluster. Parts that end by heldSince,
+// which is as far back as the Safety Net reaches for r, are omitted.
 func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPart) {
 	heldSince := HeldSinceFor(t, r.Database, r.Recipients, now)
 	for f := range t.FormerMembers() {
@@ -317,8 +319,9 @@ func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPa
 }
 
 // computeGaps returns the parts of r's interval for which mail has expired or
-// been purged. A request with no start time only covers unexpired mail, so
-// expiry doesn't cause a gap in it.
+// been purged. Mail delivered before heldSince may have expired. A request with
+// no start time only covers unexpired mail, so expiry doesn't cause a gap in
+// it.
 func computeGaps(t tables.Tables, r tables.Request, now mail.Time) (gaps []tables.RequestGap) {
 	heldSince := HeldSinceFor(t, r.Database, r.Recipients, now)
 	start := max(r.Start, t.Settings().Boundary.Created)

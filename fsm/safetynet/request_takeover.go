@@ -28,10 +28,10 @@ import (
 // mail is gone for good.
 
 // NewActivationRequest builds, but doesn't store, the request for d's next
-// activation. It covers the mail delivered from start to now, and starts
-// earlier if it takes over unsent mail from previous activations. exemption,
-// which may be nil, describes the mailboxes that can skip the older part of the
-// interval because replication has already given them that mail.
+// activation. It covers the mail delivered from start up to and including now,
+// and starts earlier if it takes over unsent mail from previous activations.
+// exemption, which may be nil, describes the mailboxes that can skip the older
+// part of the interval because replication has already given them that mail.
 func NewActivationRequest(t tables.Tables, d tables.Database, start mail.Time, exemption *tables.Exemption, now mail.Time) tables.Request {
 	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start, End: now + 1, Exemption: exemption}
 	r.Gaps = computeGaps(t, r, now)
@@ -54,13 +54,18 @@ func NewActivationRequest(t tables.Tables, d tables.Database, start mail.Time, e
 // over. A request that has already sent everything remains open until its mail
 // is delivered, since queued mail automatically follows the active copy.
 func AddActivationRequest(t *tables.Tx, r tables.Request) tables.Request {
+	// r doesn't have an ID yet. addRequest will give it the next one.
 	reason := fmt.Sprintf("taken over by request %d", t.Settings().Boundary.LastRequest+1)
 	for _, old := range unsentRequests(t.Tables, r.Database) {
 		e := t.EditRequest(old.ID)
-		endRequest(t, e, tables.RequestCancelled, reason, "")
-		e.UnsentFrom = 0 // the new request is now responsible for that mail
+		endRequest(t, e, tables.RequestCancelled, reason, "" /* by */)
+		e.UnsentFrom = 0 // endRequest records unsent mail here, but r is now responsible for it
 	}
-	r.RetryCursor = tables.Tab(tables.TabDue) // a non-nil cursor makes Advance retry the database's queued mail first
+	// Mail that's still queued may have built up a long retry delay while the
+	// previous copy was unreachable. Setting RetryCursor to the start of
+	// TabDue, the index of pending delivery attempts, makes Advance retry that
+	// mail first.
+	r.RetryCursor = tables.Tab(tables.TabDue)
 	return addRequest(t, r)
 }
 
@@ -87,8 +92,9 @@ func takeOverUnsent(t tables.Tables, next, old *tables.Request, unsentFrom, now 
 	}
 
 	// Position is the delivery time that old's scan has reached. Unsent mail
-	// before that point isn't necessarily pinned. If old was also created
-	// longer ago than the Safety Net reaches, such mail may have expired, so
+	// before that point is only pinned if it's waiting for a member, so mail in
+	// a known gap can expire. If old was also created before HeldSince, the
+	// time that the Safety Net reaches back to, such mail may have expired, so
 	// compute the gaps as we would for any request.
 	hasPassedUnsentMail := unsentFrom < old.Position()
 	if hasPassedUnsentMail && old.Created < HeldSince(t, old.Database, now) {
@@ -98,7 +104,7 @@ func takeOverUnsent(t tables.Tables, next, old *tables.Request, unsentFrom, now 
 		return
 	}
 
-	// Otherwise the unsent mail is still available, except in old's own gaps.
+	// Otherwise, treat the unsent mail as available, except in old's own gaps.
 	// Known gaps aren't inherited, because next will retry those deliveries.
 	next.Gaps = subtractInterval(next.Gaps, unsentFrom, old.End)
 	for _, g := range old.Gaps {
@@ -109,7 +115,7 @@ func takeOverUnsent(t tables.Tables, next, old *tables.Request, unsentFrom, now 
 		}
 	}
 
-	// Mail behind old's scan was no longer pinned, so it may have been purged.
+	// Mail behind old's scan wasn't necessarily pinned, so it may have been purged.
 	passed := tables.Request{Database: old.Database, Start: unsentFrom, End: old.Position()}
 	for _, g := range purgedGaps(t, passed, HeldSince(t, old.Database, now)) {
 		addGap(g)

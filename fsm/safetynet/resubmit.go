@@ -37,9 +37,9 @@ import (
 //     new message has been delivered or has failed (request_state.go).
 
 // Advance applies a command.Advance, which processes the next batch of a
-// resubmit request. The result's Count is the number of messages created, and
-// More is set if another batch is ready. The command is rejected if the request
-// doesn't exist.
+// resubmit request, examining up to c.Rows deliveries. The result's Count is
+// the number of messages created, and More is set if another batch is ready.
+// The command is rejected if the request doesn't exist.
 func Advance(t *tables.Tx, c command.Advance) command.Result {
 	r := t.EditRequest(c.Request)
 	if r == nil {
@@ -59,8 +59,8 @@ func Advance(t *tables.Tx, c command.Advance) command.Result {
 	}
 
 	d, rejection := newDecider(t.Tables, r.Request, t.Now())
-	if rejection != nil { // the mailbox in r.ResubmitTo or the request in r.Unrestored no longer exists
-		endRequest(t, r, tables.RequestFailed, rejection.String(), "")
+	if rejection != nil { // r names a mailbox or an earlier request that no longer exists
+		endRequest(t, r, tables.RequestFailed, rejection.String(), "" /* by */)
 		return command.Result{}
 	}
 	d.unresponsive = c.Unresponsive // avoid these members even if they aren't marked as down yet
@@ -75,23 +75,24 @@ func Advance(t *tables.Tx, c command.Advance) command.Result {
 	return command.Result{Count: t.MessagesCreated, More: CanAdvance(t.Tables, r.Request, t.Now())}
 }
 
-// Limits on a single Advance, regardless of its Rows. They're checked between
-// steps of the scan, so the last step may exceed them.
+// Limits on a single Advance, regardless of its Rows, so that applying its log
+// entry doesn't take too long. They're checked between steps of the scan, so
+// the last step may exceed them.
 //
 // The last two apply if shadow-resubmit-recipients=original, which makes a
 // shadow server look up (resolve) a message's original envelope addresses in
 // the directory again. One address may be a group with many recipients.
 const (
-	maxMessages           = 200  // messages created
+	maxMessages           = 200  // messages created; Tx.MessagesCreated restarts at zero for each log entry
 	maxResolvedRecipients = 2000 // recipients produced by those lookups
 
-	maxResolvedMessages = 8 // waiting deliveries reevaluated
+	maxWaitingToResolve = 8 // waiting deliveries that resumeWaiting handles
 )
 
 // CanAdvance reports whether Advance has any work to do for r as of now.
 func CanAdvance(t tables.Tables, r *tables.Request, now mail.Time) bool {
 	switch {
-	case !r.Open() || r.State == tables.RequestSuspended:
+	case !r.IsOpen() || r.State == tables.RequestSuspended:
 		return false
 	case r.Parent != 0: // a shadow request's work is done by its parent
 		return false
@@ -111,13 +112,13 @@ func retryQueuedMail(t *tables.Tx, r *tables.RequestEdit, limit int) {
 	var ids []mail.ID
 	ids, r.RetryCursor = deferredMail(t, r.Database, r.RetryCursor, limit)
 	for _, id := range ids {
-		e := t.Open(id)
+		e := t.OpenMessage(id)
 		if e == nil {
 			continue
 		}
 		for rc := range e.PendingRecipients() {
 			if tables.SameName(rc.Database, r.Database) {
-				rc.Next = t.Now()
+				rc.NextAttempt = t.Now()
 			}
 		}
 		t.Save(e)
@@ -131,6 +132,7 @@ func retryQueuedMail(t *tables.Tx, r *tables.RequestEdit, limit int) {
 // forward.
 func deferredMail(t *tables.Tx, database string, cursor tables.Key, limit int) (ids []mail.ID, next tables.Key) {
 	// TabDue is sorted by member, then queue, then time of the next attempt.
+	// These loops follow the same order, so one cursor covers them all.
 	for _, m := range t.Settings().Members {
 		for _, queue := range mail.DatabaseQueues(database) {
 			base := tables.Tab(tables.TabDue).Member(m.ID).Queue(queue)
@@ -155,12 +157,10 @@ func deferredMail(t *tables.Tx, database string, cursor tables.Key, limit int) (
 // again, or become a gap.
 func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.RequestWait, rows int) {
 	if d.resolveAgain {
-		// Resolving the original envelopes can produce many recipients per
-		// message, so use a smaller batch.
-		rows = min(rows, maxResolvedMessages)
+		rows = min(rows, maxWaitingToResolve)
 	}
 
-	keys, _ := t.NextKeys(tables.WaitingKey(r.ID, w), nil, min(rows, maxMessages))
+	keys, _ := t.NextKeys(tables.WaitingKey(r.ID, w), nil /* after */, min(rows, maxMessages))
 	var found []foundMessage
 	for _, k := range keys {
 		t.Delete(k)
@@ -168,9 +168,9 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 	}
 	r.ReduceWaiting(w, len(keys))
 
-	// Give a running member until the deadline to fetch missing content. Until
-	// then, deliveries without content go back to waiting. After that they can
-	// become a gap.
+	// A running member has until fetchDeadline to get the missing content from
+	// another member. While awaitFetch is true, as it is by default, deliveries
+	// without content go back to waiting. Otherwise they can become a gap.
 	s := t.Settings()
 	member := s.Member(w.Member)
 	isRunning := member != nil && member.Up
@@ -189,7 +189,7 @@ func continueScan(t *tables.Tx, r *tables.RequestEdit, d *decider, rows int) {
 	for rows > 0 && !r.Scanned && hasCapacity() {
 		n := min(rows, maxMessages)
 		if d.resolveAgain {
-			n = 1 // a single message may resolve to enough recipients to fill the log entry
+			n = 1 // a single message may be enough to exceed maxResolvedRecipients
 		}
 		for _, f := range nextDeliveries(t.Tables, r.Request, n) {
 			resubmit(t, r, d, f)
@@ -209,17 +209,19 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 
 	c := d.decide(m, f.recipientIndexes)
 	switch {
-	case len(c.matched) == 0:
+	case len(c.matchedIndexes) == 0:
 		return
-	case c.source.waits():
+	case c.source.mustWait():
 		addWaiting(t, r, c)
 		return
 	}
 
-	if c.source.onBehalf != 0 { // the primary server can't send it, so a shadow request counts it
+	if c.source.onBehalfOf != 0 { // the primary server can't send it, so a shadow request counts it
 		r = shadowRequestFor(t, r, c)
 	}
 
+	// countChoice also records a gap if the content is lost. In that case, or
+	// if every delivery was skipped, there's nothing to send.
 	countChoice(r.Request, c)
 	if c.sends() {
 		createResubmission(t, r, c)
@@ -231,22 +233,22 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 // send its own mail.
 func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.RequestEdit {
 	for _, s := range t.EditChildren(r) {
-		if s.OnBehalfOf != c.source.onBehalf {
+		if s.OnBehalfOf != c.source.onBehalfOf {
 			continue
 		}
 
-		// If the shadow request was created for a removed member, its interval
-		// only covers that member's time in the cluster. The member could have
-		// held older mail too, so widen the interval to include these
-		// deliveries.
-		for _, i := range c.matched {
+		// A request can start out with a shadow request for a removed member,
+		// whose interval only covers that member's time in the cluster. The
+		// member could have held older mail too, so widen the interval to
+		// include these deliveries.
+		for _, i := range c.matchedIndexes {
 			done := c.message.Recipients[i].Done
 			s.Start, s.End = min(s.Start, done), max(s.End, done+1)
 		}
 		return s
 	}
 
-	wholeInterval := lostPart{member: c.source.onBehalf, start: r.Start, end: r.End}
+	wholeInterval := lostPart{member: c.source.onBehalfOf, start: r.Start, end: r.End}
 	return addShadowRequest(t, r, wholeInterval)
 }
 
@@ -264,30 +266,32 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	}
 	e.Trace, e.Fields, e.Overlay = old.Trace, old.Fields, old.Overlay
 	e.Request, e.Origin = r.ID, c.origin
-	e.Recategorized = c.resolvedAgain // recipients come from resolving the original envelope again
+	e.Recategorized = c.resolvedAgain
 	e.Recipients = c.recipients
+	// old.ContentLost may be true even though we have the content, because it
+	// stays set after a member finds the content again.
 	e.Shard, e.ContentLost = old.Shard, old.ContentLost
 
-	// Assign the primary server, the shadow server and the holders (the members
-	// that have the content). If the primary server had finished draining, it
-	// now has mail again, so its drain has to resume.
+	// Assign the primary server, the shadow server and the holders. The holders
+	// are the current members that have the content, which may include some
+	// that fetched it after old was accepted. If the primary server had
+	// finished draining, it now has mail again, so its drain has to resume.
 	e.Primary = c.source.member
 	queue.ReopenDrain(t, e.Primary)
 	e.Shadow = queue.ChooseShadow(t, e.Primary, old.Content.ID, func(m tables.Member) bool { return m.HasContent(old) })
 	s := t.Settings()
 	for i := range s.Members {
-		if m := &s.Members[i]; m.Retired == 0 && m.HasContent(old) {
+		if m := &s.Members[i]; m.RetiredAt == 0 && m.HasContent(old) {
 			e.Holders = append(e.Holders, m.ID)
 		}
 	}
 	e.Risks.FewHolders = !s.HasEnoughHolders(e.Shard, func(id mail.MemberID) bool { return slices.Contains(e.Holders, id) })
 
-	// The event needs no text, since the row already identifies the request and
-	// the original message.
-	e.RecordEventBy(e.Primary, t.Now(), tables.EventResubmit, "")
-	queue.RecordShadow(t, e.Message)
+	e.RecordEventBy(e.Primary, t.Now(), tables.EventResubmit, "" /* text */)
+	queue.RecordShadowEvents(t, e.Message)
 
-	// Large groups are expanded by later log entries.
+	// c.groups holds the groups (mailing lists) that are too large to expand
+	// now. Later log entries expand them.
 	if len(c.groups) > 0 {
 		queue.BeginExpansion(t, e.Message, c.groups)
 		// Make the expansion skip recipients covered by an earlier resubmission.

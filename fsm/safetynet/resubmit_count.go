@@ -12,38 +12,41 @@ import (
 // requests and dry runs share these functions so that their numbers agree.
 //
 // The input is a choice, which holds the decisions for one message's
-// deliveries:
+// deliveries, identified by their indexes in c.message.Recipients:
 //
-//  1. c.matched lists the deliveries that match the request. Each is either
-//     skipped or selected.
-//  2. Skipped deliveries are only tallied by reason (countSkipped).
-//  3. c.selected lists the ones to resubmit. If no member has the content
-//     anymore, they're counted as lost (countLost).
+//  1. c.matchedIndexes lists the deliveries that match the request. Each is
+//     either skipped or selected.
+//  2. Skipped deliveries are only tallied by reason (countSkipped): the message
+//     was already sent to the mailbox, the mailbox has moved to another
+//     database or been removed, or the address is now an alias.
+//  3. c.selectedIndexes lists the ones to resubmit. If no member has the
+//     content anymore, they're counted as lost (countLost).
 //
-// Counts.Matched is the sum of the skipped and selected deliveries. A delivery
-// that has to wait for a member isn't included until the wait is over, which is
-// why countSkipped is also called on its own.
+// Counts.Matched is the sum of the skipped and selected deliveries. If the
+// selected ones have to wait for a member, the caller uses countSkipped alone,
+// and they're counted when the wait is over.
 
 // countChoice adds c to r's counts, and extends r.First and r.Last to cover the
-// matched deliveries. The new message's outcomes are counted separately, each
-// time it's saved.
+// matched deliveries. It doesn't count the resubmission's outcomes, which are
+// updated each time that message is saved.
 func countChoice(r *tables.Request, c choice) {
 	countSkipped(r, c)
-	r.Counts.Matched += len(c.selected)
-	for _, i := range c.matched {
+	r.Counts.Matched += len(c.selectedIndexes)
+	for _, i := range c.matchedIndexes {
 		at := c.message.Recipients[i].Done
 		if r.First == 0 || at < r.First {
 			r.First = at
 		}
 		r.Last = max(r.Last, at)
-		if c.source.state == contentLost && slices.Contains(c.selected, i) {
-			countLost(r, at, c.source.onBehalf)
+		if c.source.state == contentLost && slices.Contains(c.selectedIndexes, i) {
+			countLost(r, at, c.source.onBehalfOf)
 		}
 	}
 }
 
-// countSkipped adds c's skipped deliveries to r's counts, and records skipped
-// aliases in r.Aliases.
+// countSkipped adds c's skipped deliveries to r's counts. It also lists up to
+// tables.MaxNamed skipped aliases in r.Aliases, so that the administrator can
+// resubmit their mail with a separate request.
 func countSkipped(r *tables.Request, c choice) {
 	n := &r.Counts
 	n.Matched += c.alreadySent + c.moved + c.removed + c.aliased
@@ -67,11 +70,12 @@ func countSkipped(r *tables.Request, c choice) {
 }
 
 // countLost records a delivery, made at the given time, whose content no member
-// has anymore. member is the one that should have had the content.
+// has anymore. member is the one that should have resubmitted it from its
+// Primary Safety Net.
 //
-// r keeps one gap per such member, which grows to cover all of that member's
-// lost deliveries. Gaps with a zero Count are left alone, because they
-// represent an unknown amount of expired or purged mail.
+// r keeps one gap [Start, End) per such member, which grows to cover all of
+// that member's lost deliveries. Gaps with a zero Count are left alone, because
+// they represent an unknown amount of expired or purged mail.
 func countLost(r *tables.Request, at mail.Time, member mail.MemberID) {
 	for i := range r.Gaps {
 		if g := &r.Gaps[i]; g.Member == member && g.Count > 0 {

@@ -15,7 +15,8 @@ import (
 // A decider works out what a resubmit request should do with the deliveries
 // that its scan finds. For each message, it:
 //
-//  1. Picks out the deliveries that match the request.
+//  1. Picks out the deliveries that match the request, except those that are
+//     exempt because the activated database copy is known to have them.
 //  2. Chooses the source, the member that will send the message. This is
 //     normally the primary server, which delivered it and has it in its Primary
 //     Safety Net. If that member is unavailable, the shadow server or another
@@ -33,7 +34,7 @@ type decider struct {
 	resubmitTo       directory.Resolved // mailbox that replaces all recipients (request.ResubmitTo), or zero
 	healthyMailboxes tables.NameSet     // mailboxes that replication has kept in sync; see resubmit_exemption.go
 	compared         tables.Compared    // mailboxes found to be identical on both copies before a planned activation
-	unresponsive     []mail.MemberID    // members not responding to the leader; empty in a dry run
+	unresponsive     []mail.MemberID    // members not responding to the leader, even if still marked Up; empty in a dry run
 	unrestored       *activation        // if non-nil, only select mail that this activation failed to restore
 
 	// resolveAgain makes a Shadow Safety Net send a message to whatever its
@@ -41,41 +42,41 @@ type decider struct {
 	// recipients. For example, mail to a group goes to the group's current
 	// members. It's enabled by shadow-resubmit-recipients=original.
 	resolveAgain  bool
-	resolvedCount int // number of recipients resolved again so far
+	resolvedCount int // recipients resolved again so far; continueScan limits this per log entry
 
 	// awaitFetch is true while a running member may still fetch missing
 	// content, so deliveries should wait for it rather than become a gap.
 	// resumeWaiting clears it after a timeout.
 	awaitFetch bool
 
-	resubmitted resubmittedIDs // tracks which messages have been resubmitted before
+	resubmitted resubmittedIDs // cache of which messages have been resubmitted before
 	planned     *plannedSends  // nil unless this is a dry run
 }
 
 // newDecider returns a decider for r. It returns a rejection if r.ResubmitTo no
-// longer resolves to a mailbox, or if the request identified by r.Unrestored
-// has expired.
+// longer resolves to a mailbox, or if the request identified by
+// r.UnrestoredRequest has expired.
 func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, rejection *mail.Reply) {
 	// Helpdesk requests (OwnMail), requests for bounced mail (Returned) and
-	// requests for the mail that an activation failed to restore (Unrestored)
-	// never resolve the envelope again, since the result could include
-	// mailboxes that they must not reach.
-	keepsRecipients := r.OwnMail || r.Returned || r.Unrestored != 0
+	// requests for the mail that an activation failed to restore
+	// (UnrestoredRequest) never resolve the envelope again, since the result
+	// could include mailboxes that they must not reach.
+	keepsRecipients := r.OwnMail || r.Returned || r.UnrestoredRequest != 0
 	d = &decider{
 		Tables:           t,
 		request:          r,
 		now:              now,
-		healthyMailboxes: loadHealthy(t, r),
+		healthyMailboxes: loadHealthyMailboxes(t, r),
 		resolveAgain:     t.Params().ShadowResubmitRecipients == params.OriginalRecipients && !keepsRecipients,
 		awaitFetch:       true,
 	}
 	if r.Exemption != nil && r.Exemption.ComparedBefore != 0 {
 		d.compared = t.Compared(r.Database, r.Exemption.Copy)
 	}
-	if r.Unrestored != 0 {
-		root, ok := t.Request(r.Unrestored)
+	if r.UnrestoredRequest != 0 {
+		root, ok := t.Request(r.UnrestoredRequest)
 		if !ok {
-			return d, mail.Replyf(550, "5.1.0", "request %d has expired; select its mail with --recipient", r.Unrestored)
+			return d, mail.Replyf(550, "5.1.0", "request %d has expired; select its mail with --recipient", r.UnrestoredRequest)
 		}
 		d.unrestored = loadActivation(t, root, now)
 	}
@@ -90,11 +91,11 @@ type choice struct {
 	message *tables.Message
 	// origin is the originally accepted message. It's message.ID, unless
 	// message is a resubmission or part of a group expansion.
-	origin   mail.ID
-	matched  []int      // indexes of the recipients that match the request
-	selected []int      // subset of matched that isn't skipped
-	source   source     // member that sends the message
-	sent     priorSends // recipients covered by earlier resubmissions
+	origin          mail.ID
+	matchedIndexes  []int // indexes of the recipients that match the request
+	selectedIndexes []int // subset of matchedIndexes that isn't skipped
+	source          source
+	sent            priorSends // mailboxes and envelope addresses that earlier resubmissions already cover
 
 	// The message to create. There is none if recipients and groups are both empty.
 	recipients    []tables.Recipient
@@ -113,14 +114,14 @@ type choice struct {
 	aliasedRecipients []*tables.Recipient // recipients counted in aliased that may be missing the message
 }
 
-// sends reports whether c creates a new message.
 func (c *choice) sends() bool { return len(c.recipients) > 0 || len(c.groups) > 0 }
 
 // addRecipient adds rc to the new message and its envelope, due for delivery at now.
 func (c *choice) addRecipient(rc tables.Recipient, now mail.Time) {
-	rc.Next, rc.Resubmitted = now, true
+	rc.NextAttempt, rc.Resubmitted = now, true
 	rc.DeliveredBefore = c.wasDeliveredTo(rc.Address)
 	c.recipients = append(c.recipients, rc)
+	// Original is the envelope recipient, and is only set if it differs from Address.
 	if address := cmp.Or(rc.Original, rc.Address); !slices.Contains(c.envelope, address) {
 		c.envelope = append(c.envelope, address)
 	}
@@ -149,10 +150,10 @@ func (d *decider) decide(m *tables.Message, indexes []int) choice {
 			continue
 		}
 		if d.unrestored == nil || d.unrestored.isMissing(m, i) {
-			c.matched = append(c.matched, i)
+			c.matchedIndexes = append(c.matchedIndexes, i)
 		}
 	}
-	if len(c.matched) == 0 {
+	if len(c.matchedIndexes) == 0 {
 		return c
 	}
 
@@ -163,12 +164,12 @@ func (d *decider) decide(m *tables.Message, indexes []int) choice {
 	switch {
 	case d.request.ResubmitTo != "":
 		d.selectResubmitTo(&c)
-	case c.source.waits() && d.resolveAgain:
+	case c.source.mustWait() && d.resolveAgain:
 		// The recipients depend on whether a Shadow Safety Net ends up sending
 		// the message, so choose them once the wait is over.
-		c.selected = c.matched
+		c.selectedIndexes = c.matchedIndexes
 		return c
-	case c.source.onBehalf != 0 && d.resolveAgain:
+	case c.source.onBehalfOf != 0 && d.resolveAgain:
 		d.selectFromEnvelope(&c)
 	default:
 		d.selectSameRecipients(&c)
@@ -177,6 +178,8 @@ func (d *decider) decide(m *tables.Message, indexes []int) choice {
 	if !c.sends() { // everything was skipped, so there's no wait and no gap
 		c.source.state = nothingToSend
 	}
+	// Nothing can be sent, but keep selectedIndexes so that those deliveries
+	// are counted as lost.
 	if c.source.state == contentLost {
 		c.recipients, c.groups = nil, nil
 	}
@@ -187,10 +190,10 @@ func (d *decider) decide(m *tables.Message, indexes []int) choice {
 type source struct {
 	state  sourceState
 	member mail.MemberID // the new message's primary server, or the member to wait for
-	// onBehalf is the member that should have sent the message from its Primary
+	// onBehalfOf is the member that should have sent the message from its Primary
 	// Safety Net but can't. It's set if a Shadow Safety Net is used instead, or
 	// if the content is lost.
-	onBehalf mail.MemberID
+	onBehalfOf mail.MemberID
 }
 
 type sourceState int
@@ -203,20 +206,20 @@ const (
 	contentLost                        // no member has the content
 )
 
-// waits reports whether the message has to wait for s.member.
-func (s source) waits() bool { return s.state == waitsForPrimary || s.state == waitsForContent }
+// mustWait reports whether the message has to wait for s.member.
+func (s source) mustWait() bool { return s.state == waitsForPrimary || s.state == waitsForContent }
 
 // chooseSource picks the member that will resubmit m. It prefers the primary
 // server, and falls back to a Shadow Safety Net.
 func (d *decider) chooseSource(m *tables.Message) source {
 	s := d.Settings()
 	primary := s.Member(m.Primary)
-	isRemoved := primary == nil || primary.Retired != 0
+	isRemoved := primary == nil || primary.RetiredAt != 0
 
 	switch {
-	case isRemoved || m.LostWith != 0:
+	case isRemoved || m.LostPrimary != 0:
 		// The primary server was removed without handing over the message. If
-		// the message has been reassigned since, LostWith identifies the
+		// the message has been reassigned since, LostPrimary identifies the
 		// removed member.
 		return d.shadowSource(m)
 	case m.Status == tables.StatusShadowOnly:
@@ -227,8 +230,8 @@ func (d *decider) chooseSource(m *tables.Message) source {
 		return d.shadowSource(m)
 	case primary.Draining:
 		// The primary server is being taken out of service, and may be down for
-		// maintenance. That isn't a failure, so pick another member below,
-		// without waiting.
+		// maintenance. That isn't a failure, so don't wait for it. selectSender
+		// only picks a draining member as a last resort.
 	case !primary.Up && d.now < primary.Since.Add(s.Params.UnresponsivePrimaryTimeout):
 		// It only recently went down and may come back.
 		return source{state: waitsForPrimary, member: primary.ID}
@@ -239,22 +242,24 @@ func (d *decider) chooseSource(m *tables.Message) source {
 	if id := d.selectSender(m, m.Primary, m.Shadow); id != 0 {
 		return source{state: ready, member: id}
 	}
-	return d.missingContent(m, 0)
+	return d.sourceWithoutContent(m, 0 /* onBehalf */)
 }
 
-// shadowSource returns the source for a message that its primary server can't send.
+// shadowSource returns the source for a message whose Primary Safety Net can't
+// be used. m.Primary is still the second choice of sender, because the message
+// may have been reassigned to a working member (see LostPrimary).
 func (d *decider) shadowSource(m *tables.Message) source {
-	onBehalf := cmp.Or(m.LostWith, m.Primary)
+	onBehalf := cmp.Or(m.LostPrimary, m.Primary)
 	if id := d.selectSender(m, m.Shadow, m.Primary); id != 0 {
-		return source{state: ready, member: id, onBehalf: onBehalf}
+		return source{state: ready, member: id, onBehalfOf: onBehalf}
 	}
-	return d.missingContent(m, onBehalf)
+	return d.sourceWithoutContent(m, onBehalf)
 }
 
-// selectSender returns a running member that has m's content, or zero if there
-// is none. It tries the preferred members first, in order. A member that's
-// draining or unresponsive (according to either the leader or the request) is
-// only used as a last resort.
+// selectSender returns a running (Up) member that has m's content, or zero if
+// there is none. It tries the preferred members first, in order. A member is
+// only used as a last resort if it's draining, isn't responding to the leader,
+// or was named as unresponsive by the administrator who made the request.
 func (d *decider) selectSender(m *tables.Message, preferred ...mail.MemberID) mail.MemberID {
 	s := d.Settings()
 	isUnresponsive := func(mb *tables.Member) bool {
@@ -274,9 +279,9 @@ func (d *decider) selectSender(m *tables.Message, preferred ...mail.MemberID) ma
 	var candidates, lastResort []mail.MemberID
 	for i := range s.Members {
 		switch mb := &s.Members[i]; {
-		case !mb.Up || mb.Retired != 0: // down or removed
+		case !mb.Up || mb.RetiredAt != 0:
 		case mb.Witness: // witnesses never deliver mail
-		case mb.IsEmptied(): // fully drained, so it could be removed at any time
+		case mb.IsFullyDrained(): // has handed over all its mail, and could be removed at any time
 		case !mb.HasContent(m):
 		case mb.InService() && !isUnresponsive(mb):
 			candidates = append(candidates, mb.ID)
@@ -287,28 +292,28 @@ func (d *decider) selectSender(m *tables.Message, preferred ...mail.MemberID) ma
 	return cmp.Or(queue.PickMember(candidates, m.Content.ID), queue.PickMember(lastResort, m.Content.ID))
 }
 
-// missingContent returns the source for a message that no running member can
+// sourceWithoutContent returns the source for a message that no running member can
 // send. Lost mail becomes a gap, which the request never retries, so we wait as
 // long as some member may still provide the content. onBehalf is zero unless
 // the primary server has already been ruled out.
-func (d *decider) missingContent(m *tables.Message, onBehalf mail.MemberID) source {
+func (d *decider) sourceWithoutContent(m *tables.Message, onBehalf mail.MemberID) source {
 	if id := d.likelyContentProvider(m); id != 0 {
-		return source{state: waitsForContent, member: id, onBehalf: onBehalf}
+		return source{state: waitsForContent, member: id, onBehalfOf: onBehalf}
 	}
-	return source{state: contentLost, onBehalf: cmp.Or(onBehalf, m.Primary)}
+	return source{state: contentLost, onBehalfOf: cmp.Or(onBehalf, m.Primary)}
 }
 
 // likelyContentProvider returns the member that's most likely to provide m's
 // missing content, or zero if there's none worth waiting for.
 func (d *decider) likelyContentProvider(m *tables.Message) mail.MemberID {
 	s := d.Settings()
-	var downWithContent, down, up mail.MemberID // first member found in each category
+	var downWithContent, down, up mail.MemberID // first member found in each category, among those required to store m
 
 	// If the content is marked as lost, no current member has it.
 	if !m.Lost() {
 		for i := range s.Members {
 			switch mb := &s.Members[i]; {
-			case mb.Retired != 0 || !mb.MustStore(m): // not expected to store the content
+			case mb.RetiredAt != 0 || !mb.MustStore(m):
 			case !mb.Up && mb.HasContent(m) && downWithContent == 0:
 				downWithContent = mb.ID
 			case !mb.Up && down == 0:
@@ -325,16 +330,16 @@ func (d *decider) likelyContentProvider(m *tables.Message) mail.MemberID {
 	}
 
 	// So may a member that was excluded when "boundary recover" rebuilt the
-	// cluster after a lost majority, and hasn't rejoined yet. Waiting for it
-	// also ends if a running member fetches the content.
+	// cluster after a lost majority, and hasn't rejoined yet.
 	if s.Boundary.Recovery != nil {
 		if id := findFormerHolder(d.Tables, m); id != 0 {
 			return id
 		}
 	}
 
-	// A running member may still fetch the content, for example from a witness,
-	// a member that can store mail but not deliver it.
+	// A running member may still fetch the content. If a witness (a member that
+	// can store mail but not deliver it) has it, it isn't lost, so we keep
+	// waiting even after the timeout.
 	if d.awaitFetch || isOnlyOnWitness(s, m) {
 		return up
 	}
@@ -349,7 +354,7 @@ func (d *decider) likelyContentProvider(m *tables.Message) mail.MemberID {
 func (d *decider) selectSameRecipients(c *choice) {
 	followsMailbox := (len(d.request.Recipients) > 0 || d.unrestored != nil) && d.request.Database == ""
 
-	for _, i := range c.matched {
+	for _, i := range c.matchedIndexes {
 		rc := &c.message.Recipients[i]
 		database, ok := directory.MailboxDatabase(d, rc.Address)
 		switch {
@@ -357,7 +362,9 @@ func (d *decider) selectSameRecipients(c *choice) {
 			// The alias may point to a different person, and delivering to the
 			// old address would make the server create an ownerless mailbox.
 			c.aliased++
-			// Only report the address if the activated copy may not have the message.
+			// Only warn about the address if the activated copy may not have
+			// the message. Unlike isExempt, isReplicated allows no safety
+			// margin, so this request never relies on it to skip a delivery.
 			if !d.isReplicated(rc) {
 				c.aliasedRecipients = append(c.aliasedRecipients, rc)
 			}
@@ -365,13 +372,16 @@ func (d *decider) selectSameRecipients(c *choice) {
 			c.removed++
 		case !tables.SameName(database, rc.Database) && !followsMailbox:
 			c.moved++
-		case d.wasSent(c, rc.Address) || c.sent.hasHandledEnvelopeOf(rc):
+		// Either an earlier resubmission covers this mailbox, or this request
+		// has already resolved its envelope address again in
+		// selectFromEnvelope.
+		case d.hasPriorSend(c, rc.Address) || c.sent.hasHandledEnvelopeOf(rc):
 			c.alreadySent++
 			if c.sent.recipients[directory.AddressKey(rc.Address)] == pendingInOtherRequest {
 				c.underway++
 			}
 		default:
-			c.selected = append(c.selected, i)
+			c.selectedIndexes = append(c.selectedIndexes, i)
 			// Use the database's current name, in case it has been renamed.
 			c.addRecipient(tables.Recipient{
 				Address:      rc.Address,
@@ -389,14 +399,14 @@ func (d *decider) selectSameRecipients(c *choice) {
 // mailbox, which receives each original message only once.
 func (d *decider) selectResubmitTo(c *choice) {
 	to := d.resubmitTo
-	if d.wasSent(c, to.Address) {
-		c.alreadySent = len(c.matched)
+	if d.hasPriorSend(c, to.Address) {
+		c.alreadySent = len(c.matchedIndexes)
 		if c.sent.recipients[directory.AddressKey(to.Address)] == pendingInOtherRequest {
 			c.underway = c.alreadySent
 		}
 		return
 	}
-	c.selected = c.matched
+	c.selectedIndexes = c.matchedIndexes
 	c.addRecipient(resubmissionTo(to), d.now)
 }
 
@@ -409,11 +419,11 @@ func (d *decider) selectFromEnvelope(c *choice) {
 		return slices.Contains(c.sent.envelope, address)
 	})
 	if len(envelope) == 0 {
-		c.alreadySent = len(c.matched)
+		c.alreadySent = len(c.matchedIndexes)
 		return
 	}
 
-	c.selected, c.resolvedAgain = c.matched, true
+	c.selectedIndexes, c.resolvedAgain = c.matchedIndexes, true
 	const relay = true // also resolve external addresses, so that we can count them
 	var found []directory.Resolved
 	found, c.groups = directory.Resolve(d, envelope, relay, command.RecipientsPerRow)
@@ -422,12 +432,14 @@ func (d *decider) selectFromEnvelope(c *choice) {
 	// The new recipients don't correspond one-to-one to the old deliveries, so
 	// they only count as already replicated to the activated copy if all of
 	// those deliveries were.
-	mayBeMissing := slices.ContainsFunc(c.matched, func(i int) bool { return !d.isReplicated(&c.message.Recipients[i]) })
+	mayBeMissing := slices.ContainsFunc(c.matchedIndexes, func(i int) bool { return !d.isReplicated(&c.message.Recipients[i]) })
 	for _, x := range found {
 		if x.Kind == directory.ToRelay {
 			c.external++
 		}
-		if d.request.Wants(d.Tables, x) && !d.wasSent(c, x.Address) {
+		// Keep only the mailboxes that match the request's database and
+		// recipient filters.
+		if d.request.SelectsResolved(d.Tables, x) && !d.hasPriorSend(c, x.Address) {
 			rc := resubmissionTo(x)
 			rc.IsReplicated = !mayBeMissing
 			c.addRecipient(rc, d.now)
@@ -449,7 +461,7 @@ func (d *decider) originalEnvelope(c *choice) []string {
 	}
 
 	var known []string
-	for _, i := range c.matched {
+	for _, i := range c.matchedIndexes {
 		rc := &c.message.Recipients[i]
 		if a := cmp.Or(rc.Original, rc.Address); !slices.Contains(known, a) {
 			known = append(known, a)

@@ -46,19 +46,19 @@ func TestChooseSource(t *testing.T) {
 			func(_ *tables.Message, _ *tables.Request, primary, _, _ *tables.Member) {
 				primary.Up, primary.Since = false, longAgo
 			},
-			source{state: ready, member: m2, onBehalf: m1},
+			source{state: ready, member: m2, onBehalfOf: m1},
 		},
 		{
 			"an operator calls the primary server unresponsive",
 			func(_ *tables.Message, r *tables.Request, _, _, _ *tables.Member) {
 				r.Unresponsive = []mail.MemberID{m1}
 			},
-			source{state: ready, member: m2, onBehalf: m1},
+			source{state: ready, member: m2, onBehalfOf: m1},
 		},
 		{
 			"primary server was removed with its Safety Net",
-			func(m *tables.Message, _ *tables.Request, _, _, _ *tables.Member) { m.Primary, m.LostWith = m3, m1 },
-			source{state: ready, member: m2, onBehalf: m1},
+			func(m *tables.Message, _ *tables.Request, _, _, _ *tables.Member) { m.Primary, m.LostPrimary = m3, m1 },
+			source{state: ready, member: m2, onBehalfOf: m1},
 		},
 		{
 			"primary server lacks the content",
@@ -85,7 +85,7 @@ func TestChooseSource(t *testing.T) {
 			func(m *tables.Message, _ *tables.Request, _, _, _ *tables.Member) {
 				m.Holders, m.ContentLost = nil, true
 			},
-			source{state: contentLost, onBehalf: m1},
+			source{state: contentLost, onBehalfOf: m1},
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -20,11 +20,15 @@ import (
 // lose mail, so a delivery is only exempt if the report explicitly covers its
 // mailbox.
 
-// loadHealthy returns the set of healthy mailboxes from the replication report
-// that r is based on. The request only stores a digest of the set. loadHealthy
-// returns nil if there was no report, or if a later report has replaced the set
-// and the digest no longer matches.
-func loadHealthy(t tables.Tables, r *tables.Request) tables.NameSet {
+// loadHealthyMailboxes returns the set of healthy mailboxes from the
+// replication report that r is based on, for use as decider.healthyMailboxes.
+// The request only stores a digest of the set. If there was no report, or a
+// later one has replaced the set, the result is nil and no mailbox counts as
+// healthy.
+func loadHealthyMailboxes(t tables.Tables, r *tables.Request) tables.NameSet {
+	// Both come from the same report, and either may be nil. Prefer
+	// Copied.Healthy, because a planned activation may have an Exemption with
+	// no digest, created only to hold ComparedBefore.
 	report := cmp.Or(r.Copied.Healthy, r.Exemption)
 	if report == nil {
 		return nil
@@ -41,14 +45,15 @@ func loadHealthy(t tables.Tables, r *tables.Request) tables.NameSet {
 func (d *decider) isExempt(rc *tables.Recipient) bool { return d.isCovered(d.request.Exemption, rc) }
 
 // isReplicated reports whether a delivery is known to have reached the
-// activated copy, so that failing to resubmit it costs the user nothing. Unlike
-// isExempt, it decides whether a failure deserves a warning, not whether to
-// send the message. It uses Request.Copied, whose times have no safety margin,
-// so a delivery may be replicated and still be resubmitted as a precaution.
+// activated copy. Unlike isExempt, it decides whether a failure deserves a
+// warning, not whether to send the message. It uses Request.Copied, which has
+// one time for all mailboxes (Before) and optional per-mailbox times (Healthy).
+// These have no safety margin, so a delivery may be replicated and still be
+// resubmitted as a precaution.
 //
-// It's also true for an earlier failed resubmission (Undelivered), which was
-// already reported by its own request. It's always false unless the request was
-// created by an activation.
+// It's also true if rc is Undelivered, meaning that an earlier request failed
+// to resubmit it and has already reported that. It's always false unless the
+// request was created by an activation.
 func (d *decider) isReplicated(rc *tables.Recipient) bool {
 	if d.request.Activation == 0 {
 		return false
@@ -68,9 +73,9 @@ func (d *decider) isCovered(exemption *tables.Exemption, rc *tables.Recipient) b
 		return false
 	}
 
-	// The detail is the "+news" in ann+news@example.org. We deliver with it
-	// first, and without it if the server rejects that. Either address may have
-	// received the message, so both must be covered.
+	// The detail is the "+news" in ann+news@example.org. Whether we deliver
+	// with it depends on the next hop's KeepDetail setting. Either address may
+	// have received the message, so both must be covered.
 	withDetail := address
 	withDetail.Local += rc.Detail
 	return d.hasDelivery(exemption, address, rc.Done) && d.hasDelivery(exemption, withDetail, rc.Done)
@@ -80,8 +85,10 @@ func (d *decider) isCovered(exemption *tables.Exemption, rc *tables.Recipient) b
 // delivered at the given time.
 func (d *decider) hasDelivery(exemption *tables.Exemption, address mail.Address, at mail.Time) bool {
 	switch {
-	// Before a planned activation, the mailbox was found to be identical on
-	// both copies.
+	// Just before a planned activation, replication lists the mailboxes that
+	// are identical on both copies (d.compared). Covers reports whether this
+	// one was compared after the delivery. ComparedBefore is zero for any other
+	// activation.
 	case at < exemption.ComparedBefore && d.compared.Covers(address, at):
 		return true
 	case exemption.Naming.IsUnknown: // we can't map addresses to the report's mailbox names

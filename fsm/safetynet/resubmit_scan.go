@@ -38,7 +38,8 @@ func appendDelivery(found []foundMessage, d tables.Delivery) []foundMessage {
 
 // nextDeliveries scans up to limit more deliveries and advances r.Cursor. It
 // only exceeds limit to finish the last message's deliveries. It sets r.Scanned
-// on reaching the end.
+// on reaching the end. The results haven't been checked against r's filter, so
+// the caller must test each one with matches.
 func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessage {
 	switch {
 	case len(r.IDs) > 0:
@@ -70,7 +71,6 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 			limit--
 		}
 
-		// Move on to the next database.
 		start = databasePrefix.End()
 		r.Cursor = start // not an actual key, so resuming after it skips nothing
 		databasePrefix = nextDatabasePrefix(t, r, start)
@@ -199,6 +199,7 @@ func isAheadOfScan(r *tables.Request, m *tables.Message, i int) bool {
 // request selects either bounced mail (r.Returned) or mail in the Safety Net,
 // never both.
 func matches(t tables.Tables, r *tables.Request, m *tables.Message, i int) bool {
+	// i may have come from an index key rather than from m, so check it to be safe.
 	if i >= len(m.Recipients) {
 		return false
 	}
@@ -207,7 +208,7 @@ func matches(t tables.Tables, r *tables.Request, m *tables.Message, i int) bool 
 	switch {
 	case r.Returned && !rc.IsReturned():
 		return false
-	case !r.Returned && !rc.InSafetyNet(): // for example, the delivery has expired
+	case !r.Returned && !rc.InSafetyNet():
 		return false
 	}
 	return passesFilter(t, r, m, rc)
@@ -229,14 +230,15 @@ func passesFilter(t tables.Tables, r *tables.Request, m *tables.Message, rc *tab
 	case !r.SelectsRecipient(t, rc):
 		return false
 	case r.OwnMail && m.Suspension != nil:
-		// This is a helpdesk request, and the message is suspended. Its
-		// resubmission wouldn't be, so a helpdesk could use it to release mail
-		// that an administrator is holding back.
+		// A helpdesk request must not release mail that an administrator has
+		// suspended. The resubmission would do that, because it wouldn't be
+		// suspended itself.
 		return false
 	case r.Activation != 0 && rc.Activation >= r.Activation:
-		// A database's activations are numbered in order, and each delivery
-		// records the number that was current. This one went to the copy that r
-		// is filling in, or to a later one, so it isn't missing.
+		// r was created by an activation, to restore the mail that the newly
+		// active copy is missing. Activations are numbered in order, and each
+		// delivery records the number that was current. This delivery was made
+		// during or after r's activation, so it isn't missing.
 		return false
 	}
 	return true

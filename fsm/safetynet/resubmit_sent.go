@@ -16,19 +16,21 @@ import (
 //  2. It skips a recipient that another request is currently sending the
 //     message to, unless Request.AllowDuplicates is set. A helpdesk request
 //     (Request.OwnMail) always skips such a recipient, because an administrator
-//     may have suspended the other message.
+//     may have suspended the other message, and sending a new one would bypass
+//     that.
 //  3. It doesn't skip a recipient just because another request has delivered
 //     the message, since the mailbox may have lost it again.
 //
 // There's no separate table for this. We look at the messages that requests
 // have created (resubmissions), each of which refers to the original message as
-// its origin. A dry run creates no messages, so it uses decider.planned
-// instead.
+// its origin. The decider, which makes a choice about what a request should do
+// with each message, applies these rules. A dry run creates no messages, so it
+// records what it would have sent in decider.planned, which is otherwise nil.
 
 // priorSends lists the recipients to skip because of a message's earlier resubmissions.
 type priorSends struct {
-	exists     bool                 // the message has been resubmitted before
-	recipients map[string]sendState // keyed by directory.AddressKey
+	wasResubmitted bool                 // some request has resubmitted the message before
+	recipients     map[string]sendState // keyed by directory.AddressKey
 	// envelope lists the original envelope addresses that this request has
 	// already handled. It's only used when the request looks those addresses up
 	// in the directory again, instead of reusing the previous recipients.
@@ -36,7 +38,9 @@ type priorSends struct {
 }
 
 // sendState is the status of an earlier resubmission to a recipient. Zero means
-// there is none.
+// there is none. The recipient is skipped in either state.
+// pendingInOtherRequest also adds to the request's Underway count, except in
+// selectFromEnvelope.
 type sendState uint8
 
 const (
@@ -64,8 +68,8 @@ func (d *decider) loadPriorSends(origin mail.ID) (s priorSends) {
 	if d.planned != nil {
 		s.envelope = slices.Clone(d.planned.envelopes[origin])
 	}
-	s.exists = d.resubmitted.contains(d.Tables, origin)
-	if !s.exists {
+	s.wasResubmitted = d.resubmitted.contains(d.Tables, origin)
+	if !s.wasResubmitted {
 		return s
 	}
 
@@ -73,7 +77,7 @@ func (d *decider) loadPriorSends(origin mail.ID) (s priorSends) {
 	s.recipients = map[string]sendState{}
 	for m := range d.Resubmissions(origin) {
 		// A request also owns the messages of its shadow requests.
-		own := d.request.Owns(m)
+		own := d.request.HasCreated(m)
 		if own && m.Recategorized { // m's recipients came from resolving the envelope again
 			s.envelope = append(s.envelope, m.Envelope.Recipients...)
 		}
@@ -91,24 +95,27 @@ func (d *decider) loadPriorSends(origin mail.ID) (s priorSends) {
 	return s
 }
 
-// wasSent reports whether address should be skipped because of an earlier resubmission.
-func (d *decider) wasSent(c *choice, address string) bool {
+// hasPriorSend reports whether address should be skipped under rule 1 or 2.
+// c.sent holds the result of loadPriorSends.
+func (d *decider) hasPriorSend(c *choice, address string) bool {
 	if len(c.sent.recipients) == 0 && d.planned == nil {
 		return false // common case; avoids the expensive AddressKey
 	}
-	return d.wasSentKey(c, directory.AddressKey(address))
+	return d.hasPriorSendKey(c, directory.AddressKey(address))
 }
 
-// wasSentKey is like wasSent, but takes the result of directory.AddressKey.
-func (d *decider) wasSentKey(c *choice, addressKey string) bool {
+// hasPriorSendKey is like hasPriorSend, but takes the result of
+// directory.AddressKey. It's safe to call with a nil d.planned.
+func (d *decider) hasPriorSendKey(c *choice, addressKey string) bool {
 	return c.sent.recipients[addressKey] != 0 || d.planned.has(c.origin, addressKey)
 }
 
 // resubmittedIDs is a cache for checking whether a message has been resubmitted
-// before. The scan visits messages mostly in ID order, and few have been
-// resubmitted. A single index seek finds the next one that has, and so rules
-// out every ID before it. For example, if a query for message 10 finds that the
-// next resubmitted one is 50, queries for 11 to 49 need no seek.
+// before. It lasts no longer than one log entry or dry run. The scan visits
+// messages mostly in ID order, and few have been resubmitted. A single index
+// seek finds the next one that has, and so rules out every ID before it. For
+// example, if a query for message 10 finds that the next resubmitted one is 50,
+// queries for 11 to 49 need no seek.
 type resubmittedIDs struct {
 	last mail.ID // most recently queried ID
 	next mail.ID // first resubmitted ID at or after last, as of the latest seek
@@ -121,6 +128,7 @@ func (s *resubmittedIDs) contains(t tables.Tables, id mail.ID) bool {
 	isKnownAbsent := s.last.Compare(id) < 0 && id.Compare(s.next) < 0
 	if !isKnownAbsent {
 		s.next = mail.ID(bytes.Repeat([]byte{0xff}, len(id))) // sorts after all IDs, in case the scan finds nothing
+		// TabOrigin indexes resubmissions by the ID of their origin.
 		for k := range t.Scan(tables.Tab(tables.TabOrigin).ID(id), tables.Tab(tables.TabOrigin).End()) {
 			copy(s.next[:], k[2:]) // the origin ID follows the two-byte table prefix
 			break

@@ -9,9 +9,9 @@ import (
 
 // A resubmit request can't send a message while its primary server is down, or
 // while no running member has its content. To avoid holding up other mail,
-// those deliveries are set aside in TabWaiting and grouped by member into waits
-// (tables.RequestWait). When a wait is over, the request reevaluates its
-// deliveries.
+// those deliveries are set aside in the TabWaiting index and grouped by member
+// into waits (tables.RequestWait). When a wait is over, the request reevaluates
+// its deliveries.
 //
 //  1. A wait for the primary server is over when that member is up, is draining
 //     (being taken out of service), or has been down for
@@ -24,13 +24,11 @@ import (
 //     there one while the content is only on a witness, which can store mail
 //     but not deliver it.
 //  3. Either kind of wait is over if the member is removed. The exception is a
-//     member that was excluded when "boundary recover" rebuilt the cluster
-//     after a lost majority, since its disk may be intact. We wait for its
-//     content until another member has it, the content is marked as lost, or an
-//     administrator abandons the member.
+//     wait for content from a member that was excluded when "boundary recover"
+//     rebuilt the cluster after a lost majority, since its disk may be intact.
+//     We wait until another member has the content, the content is marked as
+//     lost, or an administrator abandons the member.
 
-// nextFinishedWait returns the first of r's waits that is over. ok is false if
-// there is none.
 func nextFinishedWait(t tables.Tables, r *tables.Request, now mail.Time) (w tables.RequestWait, ok bool) {
 	for _, w := range r.Waiting {
 		if isWaitOver(t, r, w, now) {
@@ -50,19 +48,24 @@ func isWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait, now ma
 
 	s := t.Settings()
 	switch m := s.Member(w.Member); {
-	case m == nil || m.Retired != 0: // removed, and won't come back
+	case m == nil || m.RetiredAt != 0: // removed, and won't come back
 		return true
 	case m.Up:
 		return true
-	case m.Draining: // down for maintenance, so another member takes over
+	case m.Draining: // down for maintenance
 		return true
 	default:
+		// m.Since is when the member went down.
 		return now >= m.Since.Add(s.Params.UnresponsivePrimaryTimeout)
 	}
 }
 
-// isContentWaitOver reports whether a wait for missing content is over. It only
-// checks the wait's first message.
+// isContentWaitOver reports whether a wait for missing content is over.
+// w.Member is the member that was most likely to provide the content.
+//
+// It only checks the wait's first message, so the others wait as long as that
+// one does. When the wait is over, resumeWaiting decides for each message
+// whether it's sent, waits again or becomes a gap.
 func isContentWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait, now mail.Time) bool {
 	firstMessage, ok := firstWaiting(t, r, w)
 	if !ok {
@@ -75,9 +78,9 @@ func isContentWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait,
 	canSend := func(mb tables.Member) bool { return mb.CanDeliver() && mb.HasContent(firstMessage) }
 
 	switch {
-	case slices.ContainsFunc(s.Members, canSend): // the content is available again
+	case slices.ContainsFunc(s.Members, canSend): // a member that's up, not draining and not a witness has the content
 		return true
-	case isFormer || m == nil: // the member has left the cluster
+	case isFormer || m == nil: // the member has left the cluster (isFormer covers a nonzero m.RetiredAt)
 		// Keep waiting only for a member that was excluded by a recovery and
 		// may rejoin with its old disk. For an unknown member, former is the
 		// zero value and MayHaveContent returns false.
@@ -109,9 +112,9 @@ func firstWaiting(t tables.Tables, r *tables.Request, w tables.RequestWait) (*ta
 // witnesses. A witness can't send the message, but it isn't lost either. The
 // other members will fetch it, which may take hours over a slow link.
 func isOnlyOnWitness(s *tables.Settings, m *tables.Message) bool {
-	hasContent := func(mb tables.Member) bool { return mb.Up && mb.Retired == 0 && mb.HasContent(m) }
-	canSend := func(mb tables.Member) bool { return hasContent(mb) && !mb.Witness }
-	return slices.ContainsFunc(s.Members, hasContent) && !slices.ContainsFunc(s.Members, canSend)
+	hasContent := func(mb tables.Member) bool { return mb.Up && mb.RetiredAt == 0 && mb.HasContent(m) }
+	nonWitnessHasContent := func(mb tables.Member) bool { return hasContent(mb) && !mb.Witness }
+	return slices.ContainsFunc(s.Members, hasContent) && !slices.ContainsFunc(s.Members, nonWitnessHasContent)
 }
 
 // findFormerHolder returns a member that was excluded by a recovery and may
@@ -132,7 +135,7 @@ func findFormerHolder(t tables.Tables, m *tables.Message) mail.MemberID {
 func addWaiting(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	countSkipped(r.Request, c)
 	w := countWaiting(r.Request, c, t.Now())
-	for _, i := range c.selected {
+	for _, i := range c.selectedIndexes {
 		t.Set(tables.WaitingKey(r.ID, w).Bytes(c.message.DeliverySuffix(i)), nil)
 	}
 }
@@ -152,7 +155,7 @@ func countWaiting(r *tables.Request, c choice, now mail.Time) tables.RequestWait
 			ContentMissing: contentMissing,
 		})
 	}
-	r.Waiting[i].Count += len(c.selected)
+	r.Waiting[i].Count += len(c.selectedIndexes)
 	return r.Waiting[i]
 }
 

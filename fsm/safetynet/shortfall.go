@@ -13,8 +13,8 @@ const (
 	// overdueAfter is how long an activation's request may take before its
 	// remaining mail counts as missing.
 	overdueAfter = time.Hour
-	// maxShortfallRows limits the number of deliveries that ComputeShortfall
-	// reads from each index.
+	// maxShortfallRows limits the number of deliveries that each call to
+	// addFailed or addUnsent reads.
 	maxShortfallRows = 5000
 )
 
@@ -24,11 +24,12 @@ const (
 // administrator. Mail that the copy was known to have (tables.Copied) is
 // excluded.
 type Shortfall struct {
-	Failed int // failed resubmissions that no later request has delivered
+	Failed int // resubmissions that failed, and that no later request has delivered
 	Unsent int // deliveries that a stalled or ended request hasn't resubmitted
 	Queued int // resubmissions still queued after overdueAfter
-	// Gaps lists the periods whose mail was no longer available, and Aliases
-	// the addresses that were skipped because they've become aliases.
+	// Gaps lists the periods whose mail was no longer available. Aliases lists
+	// the addresses that were skipped because they've become aliases, and so
+	// may now lead to someone else.
 	Gaps    []tables.RequestGap
 	Aliases []tables.RequestAlias
 
@@ -54,8 +55,11 @@ func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Sh
 	isOverdue := now.Sub(root.Created) >= overdueAfter
 	mailboxes := map[string]bool{}
 	for _, r := range withChildren(t, root) {
+		// Unrestored and Awaited count the failed and the pending
+		// resubmissions, leaving out mail that the copy was known to have.
 		s.Failed += r.Counts.Unrestored
-		// Gaps before Copied.Before are harmless, since the copy already had that mail.
+		// Every mailbox on the copy already had the mail delivered before
+		// Copied.Before, so gaps in that period are harmless.
 		s.Gaps = append(s.Gaps, subtractInterval(r.Gaps, 0, root.Copied.Before)...)
 		s.Aliases = append(s.Aliases, r.Aliases...)
 		if isOverdue {
@@ -66,9 +70,11 @@ func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Sh
 		}
 	}
 
-	// UnsentFrom, the time of the earliest unsent delivery, is normally set
-	// when a request ends. If the request is overdue or suspended, set it in
-	// our copy as if the request had just ended.
+	// Only root can have unsent mail, since its shadow requests just keep
+	// counts. UnsentFrom, the time of the earliest unsent delivery, is normally
+	// set when a request ends. If root is still open with mail left to send,
+	// and is overdue or suspended, set it in our copy as if the request had
+	// just ended.
 	if MayStillSend(&root) && (isOverdue || root.State == tables.RequestSuspended) {
 		root.UnsentFrom, _ = earliestUnsent(t, &root)
 	}
@@ -96,11 +102,15 @@ func (s *Shortfall) addFailed(t tables.Tables, request uint64, mailboxes map[str
 	}
 }
 
-// addUnsent counts the missing deliveries that the activation's request left
-// unsent, and adds their recipients to mailboxes.
+// addUnsent counts the deliveries that the activation's request left unsent,
+// and adds their recipients to mailboxes. The activation a wraps that request.
+// Its isMissing method rules out mail that the copy is known to have, or that
+// has since been resubmitted.
 func (s *Shortfall) addUnsent(a *activation, mailboxes map[string]bool) {
-	// Repeat the scan on a copy of the request, from its first unsent delivery.
-	// Skip the period for which every mailbox is known to have its mail.
+	// Repeat the request's scan on a copy of it, from its first unsent
+	// delivery. Skip the period for which every mailbox is known to have its
+	// mail. nextDeliveries sets r.Scanned if it reaches the end within the
+	// limit.
 	r := *a.request
 	r.Start, r.Cursor, r.Scanned = min(max(r.UnsentFrom, r.Copied.Before), r.End), nil, false
 	found := nextDeliveries(a.Tables, &r, maxShortfallRows)
@@ -108,8 +118,10 @@ func (s *Shortfall) addUnsent(a *activation, mailboxes map[string]bool) {
 
 	for n, m := range readMessages(a.Tables, found) {
 		for _, i := range found[n].recipientIndexes {
-			// The request's own resubmissions are counted in Failed instead.
-			if m != nil && !r.Owns(m) && a.isMissing(m, i) {
+			// m is nil if it has been deleted. The request's own resubmissions
+			// are kept in the Safety Net too, but any that failed are already
+			// counted in Failed.
+			if m != nil && !r.HasCreated(m) && a.isMissing(m, i) {
 				mailboxes[m.Recipients[i].Address] = true
 				s.Unsent++
 			}

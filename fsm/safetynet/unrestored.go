@@ -17,7 +17,8 @@ import (
 //
 //   - resubmitted the message, but the delivery failed (Recipient.Unrestored),
 //   - ended with mail still unsent, starting at Request.UnsentFrom, or
-//   - skipped the recipient because its address has become an alias.
+//   - skipped the recipient because its address has become an alias, which may
+//     lead to someone else.
 //
 // The status warning, the retention of that mail and "resubmit add
 // --unrestored" all use the same check, so they can't disagree.
@@ -29,23 +30,24 @@ const maxUnrestoredRetention = 30 * params.Day
 // An activation wraps the resubmit request created by activating a database
 // copy, and checks which deliveries that request failed to restore. It embeds
 // the request's decider, so that it selects deliveries by the same rules as the
-// request did.
+// request did. The decider embeds tables.Tables, so an activation also serves
+// as a directory.Lookup.
 type activation struct {
 	*decider
-	hasAliases bool // the request skipped addresses that have become aliases
+	skippedAliases bool // the request skipped addresses that have become aliases
 
-	// wasResubmitted caches its results for one original message, so that a
-	// large row isn't decoded once per recipient.
-	origin      mail.ID
-	redelivered map[string]bool // keyed by lowercase address
+	// wasResubmitted caches its results for one originally accepted message, so
+	// that a large row isn't decoded once per recipient.
+	cachedOrigin mail.ID
+	redelivered  map[string]bool // keyed by lowercase address
 }
 
 // loadActivation returns the activation for root, which must be an activation's
 // request rather than one of its shadow requests.
 func loadActivation(t tables.Tables, root tables.Request, now mail.Time) *activation {
-	d, _ := newDecider(t, &root, now) // can only fail for ResubmitTo or Unrestored, which activations don't set
-	hasAliases := slices.ContainsFunc(withChildren(t, root), func(r tables.Request) bool { return len(r.Aliases) > 0 })
-	return &activation{decider: d, hasAliases: hasAliases}
+	d, _ := newDecider(t, &root, now) // can only fail for ResubmitTo or UnrestoredRequest, which activations don't set
+	skippedAliases := slices.ContainsFunc(withChildren(t, root), func(r tables.Request) bool { return len(r.Aliases) > 0 })
+	return &activation{decider: d, skippedAliases: skippedAliases}
 }
 
 // withChildren returns root followed by its shadow requests.
@@ -57,20 +59,27 @@ func withChildren(t tables.Tables, root tables.Request) []tables.Request {
 // the activation's request won't make another attempt.
 func (a *activation) isMissing(m *tables.Message, i int) bool {
 	r, rc := a.request, &m.Recipients[i]
-	// If m is one of the request's own resubmissions, it records whether it failed.
-	if r.Owns(m) {
+	// If m is a resubmission created by the request or one of its shadow
+	// requests, rc itself records whether the delivery failed. Failed
+	// resubmissions stay in the Safety Net so that they can be sent again.
+	if r.HasCreated(m) {
 		return rc.Unrestored && rc.InSafetyNet()
 	}
-	// Ignore mail that the request doesn't cover, or that the copy is known to have.
+	// Ignore mail that the request doesn't cover, or that the activated copy is
+	// known to have, with a safety margin (isExempt) or without one
+	// (isReplicated).
 	if !matches(a.Tables, r, m, i) || a.isExempt(rc) || a.isReplicated(rc) {
 		return false
 	}
 
+	// UnsentFrom is zero if the request left nothing unsent. It's also zero
+	// while the request is open, unless ComputeShortfall has set it in its own
+	// copy.
 	isUnsent := r.UnsentFrom != 0 && rc.Done >= r.UnsentFrom
 	// The request skips aliases, so their mail can be missing even if the scan
 	// got past it.
 	if directory.IsAlias(a, rc.Address) {
-		return (isUnsent || a.hasAliases) && !a.wasResubmitted(m, rc)
+		return (isUnsent || a.skippedAliases) && !a.wasResubmitted(m, rc)
 	}
 	// Unsent mail doesn't count if the mailbox has since been removed or moved
 	// to another database.
@@ -82,12 +91,12 @@ func (a *activation) isMissing(m *tables.Message, i int) bool {
 // activation. The activation's own attempts count even if they failed, because
 // Recipient.Unrestored tracks those failures.
 func (a *activation) wasResubmitted(m *tables.Message, rc *tables.Recipient) bool {
-	if origin := tables.OriginOf(m); origin != a.origin {
-		a.origin, a.redelivered = origin, map[string]bool{}
+	if origin := tables.OriginOf(m); origin != a.cachedOrigin {
+		a.cachedOrigin, a.redelivered = origin, map[string]bool{}
 		for resubmission := range a.Resubmissions(origin) {
 			for _, other := range resubmission.Recipients {
 				hasArrived := other.State == tables.Delivered && other.Activation >= a.request.Activation
-				if hasArrived || a.request.Owns(resubmission) {
+				if hasArrived || a.request.HasCreated(resubmission) {
 					a.redelivered[strings.ToLower(other.Address)] = true
 				}
 			}
@@ -97,11 +106,12 @@ func (a *activation) wasResubmitted(m *tables.Message, rc *tables.Recipient) boo
 }
 
 // retainingActivations returns the activations whose unrestored mail must not
-// expire. It's kept until an administrator dismisses the warning, or until
-// RetainedUntil once the request has ended.
+// expire. The candidates are the incomplete requests, those that may have left
+// users missing mail. Their mail is kept until an administrator dismisses the
+// warning, or until RetainedUntil once the request has ended.
 func retainingActivations(t tables.Tables, now mail.Time) (all []*activation) {
-	for r := range tables.LoadEach(t.IncompleteIDs(), t.Request) {
-		if !r.Dismissed && (r.Open() || now < RetainedUntil(t.Params(), &r)) {
+	for r := range tables.LoadEach(t.IncompleteRequestIDs(), t.Request) {
+		if !r.Dismissed && (r.IsOpen() || now < RetainedUntil(t.Params(), &r)) {
 			all = append(all, loadActivation(t, r, now))
 		}
 	}
@@ -129,20 +139,22 @@ func RetainedUntil(p params.Params, r *tables.Request) mail.Time {
 	return r.Ended.Add(min(p.RequestRetention, maxUnrestoredRetention))
 }
 
-// limitToUnrestored narrows a new request's interval to the period that can
-// contain the mail left unrestored by request r.Unrestored. It returns a
-// rejection if that isn't an activation's request, or if the resulting interval
-// is empty.
+// limitToUnrestored narrows the interval of r, a new "resubmit add
+// --unrestored" request, to the period that can contain unrestored mail.
+// r.UnrestoredRequest is the ID of the earlier request that left that mail.
+// limitToUnrestored returns a rejection if that isn't an activation's request,
+// or if the resulting interval is empty.
 func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
-	root, _ := t.Request(r.Unrestored)
+	root, _ := t.Request(r.UnrestoredRequest)
 	if root.Activation == 0 || root.Parent != 0 {
 		return mail.Replyf(550, "5.1.0",
-			`request %d was not created by a failover; see "mailraft status" for the request number`, r.Unrestored)
+			`request %d was not created by a failover; see "mailraft status" for the request number`, r.UnrestoredRequest)
 	}
 
-	// Failed resubmissions are timed by when they failed, so the interval has
-	// to extend to the completion of the activation's request rather than to
-	// root.End.
+	// Failed resubmissions are timed by when they failed, which can be after
+	// root.End, the end of root's interval. So r has to extend to when root
+	// completed. If root is still open, was canceled or failed, there's no such
+	// limit.
 	r.Start = max(r.Start, root.Start)
 	if root.CompletedAt() != 0 {
 		r.End = min(r.End, root.CompletedAt()+1)
@@ -155,26 +167,30 @@ func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 
 // clearUnsent is called when r completes successfully. If r covered all the
 // mail that an earlier activation left unsent, it clears that activation's
-// UnsentFrom. Those deliveries then no longer need to be checked individually,
-// and replicas of the active copy can be considered complete again.
+// UnsentFrom, so those deliveries no longer need to be checked individually.
+// For the current activation, it also clears the database's MissingFrom, so
+// that replicas of the active copy can again be considered fully in sync.
 func clearUnsent(t *tables.Tx, r *tables.Request) {
-	// r proves nothing if it may have left out some mail, because of a filter
-	// or an exemption, or because it skipped an alias or a recipient that
-	// another request was still sending to (Underway).
+	// r proves nothing if it's a shadow request, which only keeps counts, or if
+	// it may have left out some mail. It may have had a filter or an exemption,
+	// selected only bounced mail (Returned), or skipped an alias or a recipient
+	// that another request was still sending to (Underway).
 	isFiltered := len(r.Recipients) > 0 || r.Sender != "" || r.SelectsByID() || r.Returned || r.ResubmitTo != ""
 	hasSkipped := func(part tables.Request) bool { return part.Counts.Underway+part.Counts.Aliased > 0 }
 	if r.Parent != 0 || r.Exemption != nil || isFiltered || slices.ContainsFunc(withChildren(t.Tables, *r), hasSkipped) {
 		return
 	}
 
-	for old := range tables.LoadEach(t.IncompleteIDs(), t.Request) {
-		// r's Unrestored and Database filters must each be unset or match old.
-		selectsOld := cmp.Or(r.Unrestored, old.ID) == old.ID && tables.SameName(cmp.Or(r.Database, old.Database), old.Database)
+	for old := range tables.LoadEach(t.IncompleteRequestIDs(), t.Request) {
+		// r's UnrestoredRequest and Database filters must each be unset or match old.
+		selectsOld := cmp.Or(r.UnrestoredRequest, old.ID) == old.ID && tables.SameName(cmp.Or(r.Database, old.Database), old.Database)
 		// "resubmit add --unrestored" only selects unsent mail once old has
 		// ended, so a request created before then may have missed some.
-		if r.Unrestored != 0 && r.Created <= old.Ended {
+		if r.UnrestoredRequest != 0 && r.Created <= old.Ended {
 			continue
 		}
+		// If old is still open or left nothing unsent, both times are already
+		// zero, so clearing them is harmless.
 		if selectsOld && r.ID > old.ID && r.Start <= old.UnsentFrom && r.End >= old.End {
 			t.EditRequest(old.ID).UnsentFrom = 0
 			if d, _ := t.Database(old.Database); d.Request == old.ID {

@@ -33,10 +33,13 @@ type Boundary struct {
 	Config      []byte          `cbor:"12,keyasint,omitempty"` // encoded raft.Configuration
 	ConfigIndex uint64          `cbor:"13,keyasint,omitempty"` // log index of Config
 
-	// State that commands carry over between log entries.
-
-	// LastGroupVersion is the most recently assigned version number. All groups
-	// (mailing lists) share this counter.
+	// The next few fields hold state that commands carry over between log
+	// entries.
+	//
+	// LastGroupVersion is the most recently assigned version number. Each
+	// change to a group (mailing list) creates a new version, so that
+	// expansions in progress can keep using the old one. All groups share this
+	// counter.
 	LastGroupVersion uint64 `cbor:"14,keyasint,omitempty"`
 	// ProtectCursor is the index key at which the next Protect command resumes.
 	// That command scans the queued messages that have too little redundancy
@@ -62,20 +65,24 @@ type Boundary struct {
 	// GraceFrom and GraceUntil are the grace period that follows an outage,
 	// starting when the outage ends. Mail accepted before GraceFrom couldn't be
 	// retried during the outage, so it won't bounce until GraceUntil. The
-	// period lasts an hour, or message-expiration-timeout after a ClockStep.
+	// period lasts an hour, or message-expiration-timeout if the clocks were
+	// far ahead at startup and log time jumped to match (see ClockStep).
 	GraceFrom  mail.Time `cbor:"40,keyasint,omitempty"`
 	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
-	// FollowJumpAt is when log time will catch up with member clocks that have
-	// jumped ahead, provided they're still ahead then. It's zero if no jump is
-	// pending. The delay allows time to correct a mistake, such as a wrong
-	// year.
+	// FollowJumpAt is set when the members' clocks jump far ahead of log time.
+	// Log time keeps running from its old value until it reaches FollowJumpAt,
+	// and then catches up with the clocks if they're still ahead. The delay
+	// allows time to correct a mistake, such as a wrong year. It's zero if no
+	// jump is pending.
 	FollowJumpAt mail.Time `cbor:"42,keyasint,omitempty"`
 	// StartedAheadAt is set along with FollowJumpAt if the clocks were already
 	// far ahead when the members started, so we can't tell how much time really
-	// passed. It's the log time at which that was detected. Once log time
-	// catches up, it's cleared and ClockStep describes the jump.
+	// passed. It's the log time at which that was detected, and is cleared once
+	// log time catches up or the clocks are corrected.
 	StartedAheadAt mail.Time `cbor:"43,keyasint,omitempty"`
-	ClockStep      ClockStep `cbor:"44,keyasint,omitzero"`
+	// ClockStep is the last jump in log time that happened while StartedAheadAt
+	// was set, or zero if there hasn't been one.
+	ClockStep ClockStep `cbor:"44,keyasint,omitzero"`
 	// ResumedQueues lists the suspended queues that were recently resumed.
 	// Their mail gets a grace period too.
 	ResumedQueues []QueueGrace `cbor:"45,keyasint,omitempty"`
@@ -85,7 +92,8 @@ type Boundary struct {
 	HeldFrom mail.Time `cbor:"24,keyasint,omitempty"`
 
 	// Disaster recovery and other rare operations. Each pointer is nil unless
-	// it applies.
+	// it applies. Recovery, Restored and Rollback are never cleared, and
+	// describe the most recent such event.
 
 	Recovery *Recovery   `cbor:"25,keyasint,omitempty"` // the cluster was recovered from one survivor after losing its majority
 	Rotation *CARotation `cbor:"26,keyasint,omitempty"` // a CA rotation is in progress
@@ -103,13 +111,14 @@ type Boundary struct {
 // Theft records that a member was stolen or compromised. Its disk holds the CA
 // key, so an attacker can issue certificates until the CA is replaced.
 //
-// Only a rotation that starts after the member's removal clears the record. If
-// one was already in progress, the disk holds the new CA's key as well.
+// The record is cleared by a CA rotation that starts after the member's
+// removal. A rotation that was already in progress doesn't count, because the
+// disk holds that new CA's key as well.
 type Theft struct {
 	Member string `cbor:"1,keyasint"` // name of the compromised member
-	// KnownPin is the public key hash of the new CA if a rotation was in
+	// StolenCAPin is the public key hash of the new CA if a rotation was in
 	// progress, and empty otherwise. That CA is compromised too.
-	KnownPin string `cbor:"2,keyasint,omitempty"`
+	StolenCAPin string `cbor:"2,keyasint,omitempty"`
 }
 
 // Boundary returns the cluster-wide row. It returns false if the cluster hasn't
@@ -118,7 +127,6 @@ func (t Tables) Boundary() (Boundary, bool) {
 	return load[Boundary](t, BoundaryKey)
 }
 
-// PutBoundary writes the cluster-wide row.
 func (t *Tx) PutBoundary(b Boundary) { t.Put(BoundaryKey, b) }
 
 // GraceFor returns the end of the grace period for a message accepted at the
@@ -131,12 +139,13 @@ func (b *Boundary) GraceFor(accepted mail.Time) mail.Time {
 	return b.GraceUntil
 }
 
-// Uses reports whether the given log entry format has been enabled.
-func (b *Boundary) Uses(format uint64) bool { return format <= max(b.Format, 1) }
+// UsesFormat reports whether the given log entry format has been enabled.
+func (b *Boundary) UsesFormat(format uint64) bool { return format <= max(b.Format, 1) }
 
-// PreviousSpanTTL is how long LongestSpan takes the old value into account
-// after shadow-resubmit-time-span changes. It's measured in log time and
-// includes a safety margin.
+// PreviousSpanTTL is how long, in log time, LongestSpan takes the old value
+// into account after shadow-resubmit-time-span changes. That's enough however
+// long the span was, because no lease lasts more than 10 seconds
+// (cluster.MaxLease).
 const PreviousSpanTTL = 30 * time.Second
 
 // LongestSpan returns how long a member must be unreachable before its mail can

@@ -135,7 +135,8 @@ func (t Tables) HasExpiredEvents(before mail.Time) bool {
 	return false
 }
 
-// AddEvent records an event for the entry being applied.
+// AddEvent records an event for the entry being applied. Package fsm then
+// writes all of the entry's events as one row.
 func (t *Tx) AddEvent(e BoundaryEvent) { t.Events = append(t.Events, e) }
 
 // PutBoundaryEvents writes the events for one log entry, evicting the oldest
@@ -160,7 +161,8 @@ func (t *Tx) PutBoundaryEvents(e BoundaryEvents) {
 	if number < MaxFrequentEvents {
 		return
 	}
-	oldest, _ := t.NextKeys(Tab(tabFrequent).U64(number-MaxFrequentEvents), nil, 1)
+	// Find the one key that starts with the sequence number to evict.
+	oldest, _ := t.NextKeys(Tab(tabFrequent).U64(number-MaxFrequentEvents), nil /* after */, 1 /* rows */)
 	for _, k := range oldest {
 		t.Delete(k)
 		t.Delete(Tab(tabEvents).U64(LastU64(k))) // may already have expired
@@ -168,7 +170,8 @@ func (t *Tx) PutBoundaryEvents(e BoundaryEvents) {
 }
 
 // DeleteExpiredEvents deletes up to limit rows that are older than before,
-// oldest first. It returns the number deleted.
+// oldest first. It returns the number deleted. Their tabFrequent keys remain
+// until PutBoundaryEvents evicts them.
 func (t *Tx) DeleteExpiredEvents(before mail.Time, limit int) int {
 	var old []Key
 	for k, b := range t.ScanPrefix(Tab(tabEvents)) {

@@ -23,8 +23,8 @@ type CARotation struct {
 	Reason     string    `cbor:"8,keyasint,omitempty" json:"reason"`
 }
 
-// Next returns the rotation's next step, either ops.Use or ops.Finish.
-func (r *CARotation) Next() ops.Op {
+// NextStep returns the rotation's next step, either ops.Use or ops.Finish.
+func (r *CARotation) NextStep() ops.Op {
 	if r.NewCASigns {
 		return ops.Finish
 	}
@@ -37,7 +37,7 @@ func (r *CARotation) Next() ops.Op {
 // enrolled again.
 func (t Tables) MemberBehindCA(op ops.Op, pin string) (name string, ok bool) {
 	for m := range t.Members() {
-		if m.Retired == 0 && m.BehindCA(op, pin) {
+		if m.RetiredAt == 0 && m.BehindCA(op, pin) {
 			return m.Name, true
 		}
 	}

@@ -33,7 +33,8 @@ type Compared struct {
 // ComparedMailbox records the most recent comparison of a mailbox.
 type ComparedMailbox struct {
 	Mailbox string `cbor:"1,keyasint" json:"mailbox"`
-	// The log_time in the roles that were fetched before the comparison started.
+	// The log_time in the roles that the replication service fetched before the
+	// comparison started.
 	After mail.Time `cbor:"2,keyasint" json:"after"`
 }
 

@@ -15,12 +15,13 @@ import (
 // defines two tables keyed by that ID.
 //
 // The content table holds reference counts, which tell members what they can
-// delete. A row also proves that the submission was accepted, so retrying
-// Accept can't create a second message.
+// delete. [Tx.Create] and [Tx.CreateFrom] add references. A row also proves
+// that the submission was accepted, so retrying Accept can't create a second
+// message.
 //
-// The submission table answers retries when there's no content row. It keeps
-// the results of recent submissions that were rejected or whose messages have
-// since been removed.
+// The submission table (tabSubmission) answers retries when there's no content
+// row. It keeps the results of recent submissions that were rejected or whose
+// messages have since been removed. TabSubmitted indexes it by time.
 
 // SubmissionRetention is the minimum time that a submission's result is kept,
 // measured in log time.
@@ -31,7 +32,8 @@ type contentRow struct {
 	// Refs is the number of messages that use the content.
 	//
 	// Invariant: the row exists as long as any message refers to it. Members
-	// delete content that has no row.
+	// delete content that has no row, once its submission can no longer be
+	// accepted.
 	Refs    int          `cbor:"1,keyasint"`
 	Content mail.Content `cbor:"2,keyasint"`
 	First   mail.ID      `cbor:"3,keyasint"` // the message created when the submission was accepted
@@ -120,7 +122,6 @@ func (t Tables) Submitted(id mail.ContentID) (s Submitted, ok bool) {
 // PutSubmitted records the result of a submission that has no message.
 func (t *Tx) PutSubmitted(id mail.ContentID, s Submitted) {
 	t.Put(Tab(tabSubmission).Bytes(id[:]), s)
-	// Index the result by time, so that DeleteSubmitted can find the oldest.
 	t.Set(Tab(TabSubmitted).Time(s.At).Bytes(id[:]), nil)
 }
 

@@ -24,10 +24,10 @@ type Database struct {
 	//
 	// Invariant: the number never decreases or repeats, even if the database is
 	// removed and added again.
-	Activation uint64    `cbor:"3,keyasint"`
-	Copies     []Copy    `cbor:"4,keyasint"`
-	Since      mail.Time `cbor:"5,keyasint,omitempty"` // when the current activation happened
-	Suspended  *Stop     `cbor:"6,keyasint,omitempty"` // set if automatic activation is suspended for all copies
+	Activation  uint64    `cbor:"3,keyasint"`
+	Copies      []Copy    `cbor:"4,keyasint"`
+	ActivatedAt mail.Time `cbor:"5,keyasint,omitempty"` // when the current activation happened
+	Suspended   *Stop     `cbor:"6,keyasint,omitempty"` // set if automatic activation is suspended for all copies
 	// Request is the current activation's resubmit request, or zero for the
 	// first activation.
 	Request uint64 `cbor:"7,keyasint,omitempty"`
@@ -52,19 +52,20 @@ type Database struct {
 
 	// Previous is the copy that was active before the current one. Vacated
 	// lists the copies that the database was moved off for server maintenance
-	// and hasn't returned to. An administrator can move it back to either.
+	// and hasn't returned to. When an administrator returns a server to
+	// service, these fields identify the databases to move back to it.
 	Previous string   `cbor:"14,keyasint,omitempty"`
 	Vacated  []string `cbor:"15,keyasint,omitempty"`
 
-	// Switchover is set during the final phase of a planned activation, which
+	// SwitchoverDeadline is set during the final phase of a planned activation, which
 	// waits for one last replication run. It's the deadline for that phase, or
 	// zero. Until the deadline or the next activation, the replication service
 	// locks users out of the active copy and mail stays queued.
-	Switchover mail.Time `cbor:"20,keyasint,omitempty"`
-	// CatchUp is the deadline for the phase before Switchover, or zero. In this
-	// phase, the replication service works through its backlog while logins and
-	// deliveries continue.
-	CatchUp mail.Time `cbor:"19,keyasint,omitempty"`
+	SwitchoverDeadline mail.Time `cbor:"20,keyasint,omitempty"`
+	// CatchUpDeadline is the deadline for the phase before the final one, or
+	// zero. In this phase, the replication service works through its backlog
+	// while logins and deliveries continue.
+	CatchUpDeadline mail.Time `cbor:"19,keyasint,omitempty"`
 
 	// IsFailover is set if the current activation was automatic.
 	IsFailover bool `cbor:"21,keyasint,omitempty"`
@@ -74,10 +75,10 @@ type Database struct {
 	// instead of on a copy so that it survives a failover.
 	Quarantine *Quarantine `cbor:"22,keyasint,omitempty"`
 
-	// UnservedAt is the time of the last failover from a copy that was
+	// UnservedFailoverAt is the time of the last failover from a copy that was
 	// responding but couldn't serve any users. It's used to enforce a cooldown
 	// between such failovers.
-	UnservedAt mail.Time `cbor:"23,keyasint,omitempty"`
+	UnservedFailoverAt mail.Time `cbor:"23,keyasint,omitempty"`
 
 	// Failback is set while a reboot or a revert to a snapshot has moved users
 	// to another copy and they're due to be moved back.
@@ -111,10 +112,10 @@ func (d *Database) Designated() string {
 // locking out users and pausing delivery, or zero if there's none or the
 // deadline has passed.
 func (d *Database) PendingSwitchover(now mail.Time) mail.Time {
-	if d.Switchover <= now {
+	if d.SwitchoverDeadline <= now {
 		return 0
 	}
-	return d.Switchover
+	return d.SwitchoverDeadline
 }
 
 // Copy is one copy of a mailbox database. Its lag is a deliberate replication
@@ -130,14 +131,15 @@ type Copy struct {
 	// The copy has all mail delivered before this time. Zero means unknown. The
 	// time can move backward after a restore.
 	//
-	// Invariant: a report never advances it past the point up to which the
-	// source copy had all mail when the replication run started. A failover
-	// doesn't resubmit mail from before DataThrough - Lag - Slack, so a value
-	// that's too late would lose mail.
+	// Invariant: a replication run can't advance it past the time up to which
+	// the source copy had all mail when the run started. A value that's too
+	// late would make a failover lose mail.
 	DataThrough mail.Time `cbor:"7,keyasint,omitempty" json:"data_through,omitempty"`
-	Live        bool      `cbor:"8,keyasint,omitempty" json:"live,omitempty"`      // assumed to be in sync whenever it's healthy
-	Suspended   *Stop     `cbor:"9,keyasint,omitempty" json:"suspended,omitempty"` // set if the Active Manager must not activate this copy
-	IMAP        string    `cbor:"10,keyasint,omitempty" json:"imap,omitempty"`     // IMAP address for checking which messages the copy has
+	// Set if the copy is replicated continuously, so it's assumed to be in sync
+	// whenever it's healthy.
+	Live      bool   `cbor:"8,keyasint,omitempty" json:"live,omitempty"`
+	Suspended *Stop  `cbor:"9,keyasint,omitempty" json:"suspended,omitempty"` // set if the Active Manager must not activate this copy
+	IMAP      string `cbor:"10,keyasint,omitempty" json:"imap,omitempty"`     // IMAP address for checking which messages the copy has
 }
 
 // Text formats the copy's address and settings as a single line.
@@ -170,7 +172,7 @@ type Stop struct {
 	Vacated bool `cbor:"4,keyasint,omitempty" json:"vacated,omitempty"`
 }
 
-// Copy returns the named copy, or nil if there isn't one.
+// Copy returns a pointer to the named copy in d.Copies, or nil if there isn't one.
 func (d *Database) Copy(name string) *Copy {
 	for i := range d.Copies {
 		if d.Copies[i].Name == name {

@@ -15,9 +15,12 @@ import (
 // A mailbox is stored under each of its addresses so that a lookup takes one
 // read. Groups are versioned because expanding a large one into its recipients
 // takes many log entries, and its membership must not change partway through.
+// Lookups are cached, and Tx discards the cache whenever it changes a row that
+// may be in it.
 
 // Sections of the directory table. The section byte follows tabDirectory in a
-// key, and the comments list the rest of the key.
+// key, and the comments list the rest of the key. Key.Str appends a string that
+// more components will follow, and Key.Text appends the last one.
 const (
 	dirDomain       = 'd' // domain name
 	dirMailbox      = 'm' // address or alias
@@ -68,7 +71,8 @@ func (t Tables) Mailbox(k string) (directory.Mailbox, bool) {
 }
 
 // Group implements directory.Lookup. k is an address normalized by
-// directory.Key. Version 0 selects the current version.
+// directory.Key. Version 0 (directory.CurrentVersion) selects the current
+// version.
 func (t Tables) Group(k string, version uint64) (g directory.Group, ok bool) {
 	if version == 0 {
 		version, ok = t.lookupCache().Groups.get(k, func() (uint64, bool) { return load[uint64](t, directoryKey(dirGroup).Text(k)) })
@@ -88,8 +92,8 @@ type GroupRow struct {
 }
 
 // RefGroup adds delta to a group version's reference count, and deletes the
-// version if the count reaches zero. It returns false if the version doesn't
-// exist.
+// version if the count reaches zero. address must be normalized. It returns
+// false if the version doesn't exist.
 func (t *Tx) RefGroup(address string, version uint64, delta int) bool {
 	k := directoryKey(dirGroupVersion).Str(address).U64(version)
 	var row GroupRow
@@ -135,7 +139,9 @@ func (t *Tx) PutDomain(d directory.Domain) { t.Put(directoryKey(dirDomain).Text(
 // DeleteDomain deletes a domain.
 func (t *Tx) DeleteDomain(d directory.Domain) { t.Delete(directoryKey(dirDomain).Text(d.Key())) }
 
-// PutMailbox writes a mailbox under each of its addresses.
+// PutMailbox writes a mailbox under each of its addresses. To update one,
+// delete the old mailbox first, or any aliases that it no longer has will
+// remain.
 func (t *Tx) PutMailbox(m directory.Mailbox) {
 	for _, k := range m.Keys() {
 		t.Put(directoryKey(dirMailbox).Text(k), m)

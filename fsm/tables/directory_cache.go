@@ -8,10 +8,12 @@ import (
 
 // directoryCache caches the lookups needed to route and deliver mail. Each
 // recipient takes several, and most mail goes to a few domains and to addresses
-// we've seen before. For groups, only the current version number is cached.
+// we've seen before. A group is stored as numbered versions, and only the
+// current number is cached.
 //
 // The cache can't go stale, because it's part of Settings, and Tx discards the
-// cached Settings whenever it changes one of these rows.
+// cached Settings whenever it changes one of these rows. The fields are
+// exported so that package fsm's tests can check this.
 type directoryCache struct {
 	Domains   cache[directory.Domain]
 	Mailboxes cache[directory.Mailbox]
@@ -20,8 +22,8 @@ type directoryCache struct {
 	NextHops  cache[directory.NextHop]
 }
 
-// lookupCache returns the cache in t.CachedSettings. If the settings aren't
-// cached, it returns an empty throwaway cache.
+// lookupCache returns the cache in t.CachedSettings. If the settings have been
+// discarded or not yet loaded, it returns an empty throwaway cache.
 func (t Tables) lookupCache() *directoryCache {
 	if t.CachedSettings == nil {
 		return new(directoryCache)

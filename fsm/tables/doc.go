@@ -6,14 +6,24 @@
 // [Tables] provides read access, either to committed state through a [View] or
 // within a [Tx], which adds the methods that commands use to write. The main
 // row types are [Message], [Member], [Database], [Request] and [Boundary],
-// which holds cluster-wide state.
+// which holds cluster-wide state. Start with tables.go for reading, tx.go for
+// writing and key.go for the list of tables.
 //
-// Start with tables.go for reading, tx.go for writing and key.go for the list
-// of tables. Most other files define one row type and its accessors.
+// # Conventions
 //
-// Index keys are derived from a row whenever it's saved, so callers never
-// maintain an index themselves. The caches in directory_cache.go and starts.go
-// only affect performance.
+//   - Most lookups decode a copy of the row, so changes must be written back
+//     with a Put method or [Tx.Save]. Requests from [Tx.EditRequest] are saved
+//     automatically. [Settings] and other cached rows are shared, and must not
+//     be modified.
+//   - A key starts with 'r' and a letter for its table, so k[1] identifies the
+//     table. A message's or request's index keys are derived from its row when
+//     it's saved.
+//   - Times are in milliseconds. A zero time or ID means unset: for example, a
+//     member with a zero RetiredAt hasn't been removed.
+//   - Rows are stored as CBOR with numbered fields. The numbers must never
+//     change, and their order and gaps don't matter.
+//   - By and Reason record who made a change and why. Names such as
+//     safety-net-hold-time are cluster parameters, defined in package params.
 //
 // # Terms
 //
@@ -21,12 +31,14 @@
 //     server (or owner), the member that delivers it, and normally a shadow
 //     server, the member that takes over if the primary fails.
 //   - A message's content (its headers and body) is stored outside the Raft
-//     log. A holder is a member that has it on disk.
+//     log. A holder is a member that has it on disk, and a shard is a group of
+//     members that store the same mail.
 //   - A message is active until every recipient has an outcome, such as
-//     delivered or failed.
+//     delivered or failed. [Status] describes its lifecycle.
 //   - The Safety Net keeps delivered mail for the hold time
 //     (safety-net-hold-time). A resubmit request redelivers mail from there by
-//     creating new messages, called resubmissions.
+//     creating new messages, called resubmissions. Its children, called shadow
+//     requests, only count the mail sent on behalf of unavailable members.
 //   - A mailbox database has copies on different mailbox servers. Mail is
 //     delivered to the active copy, and an activation makes another copy
 //     active. A failover is an automatic activation, and a switchover is a
@@ -34,9 +46,11 @@
 //   - A copy's data-through time is the time up to which it's known to have all
 //     delivered mail. The replication service, which syncs mailboxes between
 //     copies, reports it.
+//   - Mail is unrestored if an activation's request failed to redeliver it, and
+//     returned if it bounced.
+//   - A message is pinned past its hold time while an open request needs it. A
+//     single delivery is retained past it if it's unrestored or its database
+//     has had an outage.
 //   - Log time is the clock formed by the log entries' timestamps. It's the
 //     same on all members and never goes backward.
-//
-// Names such as safety-net-hold-time are cluster parameters, defined in package
-// params. Fields named By and Reason record who made a change and why.
 package tables

@@ -26,14 +26,17 @@ type QueueEntry struct {
 	Next mail.Time // time of the next attempt
 }
 
-// Destinations returns, in sorted order, the destinations for which primary has
+// QueuedDestinations returns, in sorted order, the destinations for which primary has
 // queued mail. It takes one seek per destination, regardless of queue length.
-func (t Tables) Destinations(primary mail.MemberID) (all []mail.QueueKey) {
+func (t Tables) QueuedDestinations(primary mail.MemberID) (all []mail.QueueKey) {
 	base := Tab(TabDue).Member(primary)
 	k := t.FirstKey(base, base.End())
 	for k != nil {
 		_, queue, _ := SplitDueKey(k)
 		all = append(all, queue)
+		// Seek to the first key past this destination. End returns the
+		// exclusive upper bound for a prefix. Clone base because Queue, like
+		// append, may reuse its array.
 		k = t.FirstKey(slices.Clone(base).Queue(queue).End(), base.End())
 	}
 	return all
@@ -41,7 +44,7 @@ func (t Tables) Destinations(primary mail.MemberID) (all []mail.QueueKey) {
 
 // SplitDueKey parses a TabDue key.
 func SplitDueKey(k Key) (primary mail.MemberID, destination mail.QueueKey, next mail.Time) {
-	const queueOffset = 2 + 8                 // skip the table prefix and member ID
+	const queueOffset = 2 + 8
 	timeOffset := len(k) - len(mail.ID{}) - 8 // preceded by the destination's NUL terminator
 	return mail.MemberID(LastU64(k[:queueOffset])), mail.QueueKey(k[queueOffset : timeOffset-1]), timeAt(k, timeOffset)
 }

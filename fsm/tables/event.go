@@ -42,7 +42,7 @@ type EventKind uint8
 const (
 	EventReceive       EventKind = 1  // RECEIVE: accepted
 	EventHARedirect    EventKind = 2  // HAREDIRECT: copied to a shadow server
-	EventShadow        EventKind = 3  // HARECEIVE: received by the shadow server
+	EventHAReceive     EventKind = 3  // HARECEIVE: received by the shadow server
 	EventResolve       EventKind = 4  // RESOLVE: an address was resolved to a different one
 	EventExpand        EventKind = 5  // EXPAND: a group was expanded
 	EventSend          EventKind = 6  // SEND: relayed to a next hop
@@ -69,7 +69,7 @@ const (
 )
 
 var eventNames = map[EventKind]string{
-	EventReceive: "RECEIVE", EventHARedirect: "HAREDIRECT", EventShadow: "HARECEIVE", EventResolve: "RESOLVE",
+	EventReceive: "RECEIVE", EventHARedirect: "HAREDIRECT", EventHAReceive: "HARECEIVE", EventResolve: "RESOLVE",
 	EventExpand: "EXPAND", EventSend: "SEND", EventDeliver: "DELIVER", EventDuplicate: "DUPLICATEDELIVER",
 	EventDefer: "DEFER", EventFail: "FAIL", EventDSN: "DSN", EventDiscard: "HADISCARD", EventExpire: "EXPIRE",
 	EventTakeover: "TAKEOVER", EventUnshadowed: "HAREDIRECTFAIL", EventAdmin: "ADMIN",

@@ -19,22 +19,23 @@ import (
 // needs the first three hours of it. The resubmit request gets an Exemption
 // that lets everyone else skip that mail.
 //
-// We can't enumerate the addresses that deliver to an exception, because the
-// mailbox server's user database can map any address to it. Instead, the report
-// also lists the healthy mailboxes, and any address that isn't listed gets the
-// older mail.
+// It isn't enough to name Ann, because the mailbox server's user database can
+// map any other address to her mailbox. The report therefore lists the healthy
+// mailboxes too, and mail for an address that isn't listed is resubmitted from
+// 9:00.
 
 // Exceptions describes a copy's mailboxes that are behind the data-through time
 // in a replication report.
 type Exceptions struct {
 	// number of mailboxes that are behind
 	Count int `cbor:"1,keyasint" json:"count"`
-	// how many of those belong to disabled accounts and don't need repair
+	// how many of those belong to disabled accounts, which can't be synced and
+	// need no attention
 	Disabled int `cbor:"2,keyasint,omitempty" json:"disabled,omitempty"`
 	// time up to which all of them are in sync; omitted if unknown
 	Earliest mail.Time `cbor:"3,keyasint,omitempty" json:"earliest,omitzero"`
 	// the first few, with enabled accounts first and then the furthest behind;
-	// omitted for the monitor role
+	// hidden from API clients with the monitor role
 	Named []Exception `cbor:"4,keyasint,omitempty" json:"named,omitempty"`
 	// how the mailbox server maps addresses to mailbox names
 	Naming mail.Naming `cbor:"5,keyasint,omitempty" json:"naming,omitzero"`
@@ -49,7 +50,8 @@ type Exception struct {
 }
 
 // MaxNamed and MaxHealthy limit the exceptions and healthy mailboxes listed in
-// a report, to keep its log entry small.
+// a report, to keep its log entry small. A mailbox that's left out is treated
+// as being as far behind as Exceptions.Earliest.
 const (
 	MaxNamed   = 20
 	MaxHealthy = 40_000
@@ -66,7 +68,6 @@ func hashBytes(text []byte) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// NewNameSet returns a set containing the given names.
 func NewNameSet(names ...string) (set NameSet) {
 	var hashes []uint64
 	for _, name := range names {
@@ -80,7 +81,6 @@ func NewNameSet(names ...string) (set NameSet) {
 	return set
 }
 
-// Len returns the number of names in the set.
 func (s NameSet) Len() int { return len(s) / hashSize }
 
 // Has reports whether name is in the set. If s isn't sorted, the only effect is
@@ -96,7 +96,9 @@ func (s NameSet) Has(name string) bool {
 func (s NameSet) Digest() uint64 { return hashBytes(s) }
 
 // Exemption describes the deliveries that an activation's resubmit request can
-// skip because the mailbox already has them.
+// skip because the mailbox already has them. Before and the times in Named are
+// data-through times, minus the copy's deliberate replication delay (lag) and a
+// safety margin (slack).
 type Exemption struct {
 	// Copy is the activated copy, and Digest is the NameSet.Digest of its
 	// Tables.HealthyMailboxes at the time. If a later report replaces that set,
@@ -105,22 +107,27 @@ type Exemption struct {
 	Digest uint64    `cbor:"2,keyasint"`
 	Before mail.Time `cbor:"3,keyasint"` // healthy mailboxes can skip deliveries before this time
 	// Named lists the exceptions with a known time. Each can skip deliveries
-	// before its Through time, which already has the safety margins subtracted.
+	// before its Through time. Naming maps a delivery's address to the mailbox
+	// name to look for, here and in the healthy set.
 	Named  []Exception `cbor:"4,keyasint,omitempty"`
 	Naming mail.Naming `cbor:"5,keyasint,omitempty"`
 	// ComparedBefore is only set for a switchover. A delivery before this time
-	// can be skipped if the replication service compared the mailbox on both
-	// copies afterward (see Compared.Covers).
+	// can be skipped if the replication service later found the mailbox
+	// identical on both copies (see Compared.Covers).
 	ComparedBefore mail.Time `cbor:"6,keyasint,omitempty"`
 }
 
 // Copied describes the mail that a copy was known to have when it was
 // activated. The activation's resubmit request starts earlier by a safety
-// margin (the replication slack), so it resends some of this mail as a
-// precaution. Failing to deliver such mail doesn't raise an alert.
+// margin, so it resends some of this mail as a precaution. Copied doesn't
+// affect what that request resends, only whether a failure to deliver it counts
+// as unrestored mail and raises an alert.
 type Copied struct {
-	Before  mail.Time  `cbor:"1,keyasint,omitempty"` // every mailbox has the deliveries before this time
-	Healthy *Exemption `cbor:"2,keyasint,omitempty"` // later, per-mailbox times if the copy has exceptions
+	Before mail.Time `cbor:"1,keyasint,omitempty"` // every mailbox has the deliveries before this time
+	// Healthy gives later times for the healthy mailboxes and the named
+	// exceptions. It reuses the Exemption type, but the safety margin isn't
+	// subtracted from its times. It's nil if the copy has no exceptions.
+	Healthy *Exemption `cbor:"2,keyasint,omitempty"`
 }
 
 // HealthyMailboxes returns the healthy mailboxes from a copy's last report with

@@ -9,7 +9,8 @@ import (
 
 // FormerMember is a member that was removed, replaced or lost. The record is
 // kept permanently so that the member's certificates are always rejected. It
-// also shows whether the member's Primary Safety Net was lost.
+// also shows whether the member's Primary Safety Net, the delivered mail that
+// it kept as primary server, was lost.
 type FormerMember struct {
 	ID        mail.MemberID `cbor:"1,keyasint" json:"id"`
 	Name      string        `cbor:"2,keyasint" json:"name"`
@@ -17,7 +18,7 @@ type FormerMember struct {
 	Cause     string        `cbor:"4,keyasint" json:"cause"`            // "replaced", "removed" or "lost"
 	Joined    mail.Time     `cbor:"5,keyasint,omitempty" json:"joined,omitzero"`
 	At        mail.Time     `cbor:"6,keyasint" json:"at"`                           // when it left
-	Successor mail.MemberID `cbor:"7,keyasint,omitempty" json:"successor,omitzero"` // the member that replaced it
+	Successor mail.MemberID `cbor:"7,keyasint,omitempty" json:"successor,omitzero"` // the member that replaced it or took its name
 	By        string        `cbor:"8,keyasint,omitempty" json:"by,omitempty"`
 	Reason    string        `cbor:"9,keyasint,omitempty" json:"reason,omitempty"`
 	// Set if the member left without being drained, so its Safety Net was lost.
@@ -32,16 +33,19 @@ type FormerMember struct {
 }
 
 // IsAwaited reports whether the cluster still expects a lost member to rejoin
-// with the message content on its disk. That's the case until the member is
-// replaced or an administrator gives up on it.
+// with the message content on its disk. That's the case until a new member
+// takes its name or an administrator gives up on it.
 func (f *FormerMember) IsAwaited() bool {
 	return f.Cause == CauseLost && f.Successor == 0 && !f.GivenUp
 }
 
 // MayHaveContent reports whether f is a lost member whose disk may have m's
-// content, unless an administrator has given up on that disk. A member stored
-// the messages that its shard accepted before it left, apart from content that
-// was declared lost, and any message that lists it in Holders.
+// content, unless an administrator has given up on that disk. Unlike IsAwaited,
+// it doesn't check for a successor.
+//
+// A member stored the messages that list it in Holders, and those that its
+// shard accepted before it left. Once content is marked as lost, only Holders
+// counts, because marking it records the awaited members there.
 func (f *FormerMember) MayHaveContent(m *Message) bool {
 	storedForShard := !f.Witness && f.Shard == m.Shard && m.Accepted <= f.At && !m.ContentLost
 	return f.Cause == CauseLost && !f.GivenUp && (storedForShard || slices.Contains(m.Holders, f.ID))
@@ -69,18 +73,16 @@ func (t Tables) FormerMember(id mail.MemberID) (FormerMember, bool) {
 	return load[FormerMember](t, Tab(tabFormer).Member(id))
 }
 
-// PutFormerMember writes a former member.
 func (t *Tx) PutFormerMember(f FormerMember) { t.Put(Tab(tabFormer).Member(f.ID), f) }
 
 // FormerMembers iterates over the former members in ID order.
 func (t Tables) FormerMembers() iter.Seq[FormerMember] { return Rows[FormerMember](t, Tab(tabFormer)) }
 
-// RecentlyLostMembers iterates over the former members whose disks were lost
-// recently enough that they could still have held unexpired mail. Each one
-// leaves a gap: its successor starts with an empty disk, so mail that the
-// member delivered before At is missing from the successor's Primary Safety Net
-// (the delivered mail that it keeps as primary server). Members removed by an
-// administrator have no successor and are skipped.
+// RecentlyLostMembers iterates over the members that were replaced or lost
+// recently enough that their disks could still have held unexpired mail. Each
+// one leaves a gap: its successor starts with an empty disk, so mail that the
+// member delivered before At is missing from the successor's Primary Safety
+// Net. Members removed by an administrator have no successor and are skipped.
 func (t Tables) RecentlyLostMembers() iter.Seq[FormerMember] {
 	p := t.Params()
 	// A message can spend up to the expiration timeout in the queue, followed

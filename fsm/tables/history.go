@@ -13,9 +13,12 @@ import (
 // "mailraft salvage" uses the fork point to tell which messages on an old disk
 // the cluster already knows about.
 
-// Term records the start of a Raft term. Diverged histories reuse the same term
-// numbers, so an index and term aren't enough to identify an entry. The random
-// nonce tells them apart.
+// Term records the start of a Raft term. It's written by a new leader's first
+// command, which follows the no-op entry that Raft begins the term with, or by
+// a recovery or restore.
+//
+// Diverged histories reuse the same term numbers, so an index and term aren't
+// enough to identify an entry. The random nonce tells them apart.
 type Term struct {
 	Term  uint64 `cbor:"1,keyasint" json:"term"`
 	Begin uint64 `cbor:"2,keyasint" json:"begin"` // first log index in the term
@@ -27,8 +30,8 @@ type Term struct {
 type Position struct {
 	Last    Term   `cbor:"1,keyasint" json:"last"` // the latest term recorded in the state
 	Applied uint64 `cbor:"2,keyasint" json:"applied"`
-	// Term is the term of the last applied entry. It's ahead of Last.Term
-	// between a new term's first entry and the entry that records the term.
+	// Term is the term of the last applied entry. It's ahead of Last.Term until
+	// that term has been recorded.
 	Term uint64 `cbor:"3,keyasint" json:"Term"`
 }
 
@@ -56,7 +59,8 @@ func (t Tables) Term(term uint64) (Term, bool) {
 }
 
 // PutTerm records the start of a term and prunes the oldest records. A leader
-// may start its term twice, in which case the first record is kept.
+// that retries its TermStart may commit it twice, in which case the first
+// record is kept.
 func (t *Tx) PutTerm(n Term) {
 	k := Tab(tabTerm).U64(n.Term)
 	if t.Has(k) {
@@ -128,7 +132,7 @@ func (t Tables) FindFork(p Position) (fork uint64, known bool) {
 	hasTerm := own.Term != 0
 	hasLater := next.Term != 0
 	switch {
-	case p.Last.Term < oldest.Term: // too old for our records; the peer may have been rolled back
+	case p.Last.Term < oldest.Term: // too old for our records, so there's nothing to compare
 		return 0, true
 	case hasTerm && own != p.Last: // same term number, but a different start
 		return min(own.Begin, p.Last.Begin), true
@@ -138,7 +142,9 @@ func (t Tables) FindFork(p Position) (fork uint64, known bool) {
 		return 0, true
 	case hasLater: // we have a later term, but never had the peer's
 		return min(next.Begin, p.Last.Begin), true
-	// We've applied the index where the peer's term begins, but under a different term.
+	// We've reached the index where the peer's term begins, but under a
+	// different term. If the terms were equal, we might just not have recorded
+	// it yet.
 	case t.Applied().Index >= p.Last.Begin && t.Applied().Term != p.Last.Term:
 		return p.Last.Begin, true
 	}

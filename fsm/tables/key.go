@@ -21,17 +21,23 @@ import (
 // TabOwner key is "ro", a primary server's member ID and a message ID, and
 // there's one for each active message.
 //
-// In the comments, "id" is a message ID and a "request" is a resubmit request.
+// In the comments, "id" is a message ID, a "request" is a resubmit request, and
+// a "destination" is the mail.QueueKey of a mailbox database or next hop.
 // Expansion splits mail for a large group (mailing list) into smaller messages,
-// called pieces. Mail is unrestored if an activation's request failed to
-// redeliver it. See salvage.go for salvage and diverged histories.
+// called pieces. Mail is "unrestored" if an activation's request failed to
+// redeliver it.
+//
+// If the cluster is recovered without one of its disks, that disk's log
+// diverges from the cluster's, and salvage retrieves its undelivered mail. A
+// "diverged term" is a Raft term in such a log, identified by its first log
+// index and a random nonce.
 const (
 	tabApplied    = 'a' // single row
 	tabBoundary   = 'b' // single row
-	tabContent    = 'c' // content ID: reference counts
+	tabContent    = 'c' // content ID: the content's description and the number of messages that use it
 	tabDiscard    = 'd' // index: shadow server, id: finished messages that the shadow server hasn't discarded yet
 	TabExpiry     = 'e' // index: time, id: when a hold time started for the message or one of its deliveries
-	tabFormer     = 'f' // member ID: former members
+	tabFormer     = 'f' // member ID: permanent records of members that were removed, replaced or lost
 	tabMember     = 'g' // member ID
 	tabLost       = 'h' // index: id: messages whose content was declared lost
 	TabMessageID  = 'i' // index: Message-ID hash, id
@@ -43,11 +49,11 @@ const (
 	TabOwner      = 'o' // index: primary server, id: active messages
 	tabParam      = 'p' // parameter name
 	TabDue        = 'q' // index: primary server, destination, next attempt, id
-	tabSubmission = 's' // content ID: results of submissions that have no message
+	tabSubmission = 's' // content ID: the result of a submission that was rejected or whose message is gone
 	TabSubmitted  = 't' // index: time, content ID: tabSubmission by age
 	TabShadow     = 'u' // index: shadow server, id: active messages
 	tabReached    = 'v' // id, address: recipients reached so far by the message's expansion
-	TabAtRisk     = 'w' // index: id: active messages missing a shadow server, enough holders or a running owner
+	TabAtRisk     = 'w' // index: id: active messages missing a shadow server, enough holders or a running primary server
 	tabExpand     = 'x' // index: id: messages being expanded
 	tabDatabase   = 'y' // lowercase name
 	tabDirectory  = 'z' // section, name; see directory.go
@@ -58,26 +64,31 @@ const (
 	tabParked       = 'Z' // index: destination, id: active messages that can't be attempted right now
 	TabOrigin       = 'B' // index: original message's id, id: resubmissions
 	TabPinned       = 'P' // index: request, id: messages kept past their hold time for a request
-	TabWaiting      = 'S' // request, member, content-missing flag, database, delivery time, id, recipient: see WaitingKey
-	TabReturned     = 'N' // index: like TabSafetyNet, for bounced mail
-	tabUnrestored   = 'I' // index: request, id: resubmissions with an Unrestored recipient that's still held
-	TabRetained     = 'O' // index: request or 0, database, delivery time, id: deliveries retained past their hold time
-	tabIncomplete   = 'L' // index: parent request (or itself), request: activations that left mail unrestored
-	tabRemoved      = 'D' // lowercase name: a removed database's last activation number
-	tabHealth       = 'H' // lowercase database name: health of its copies
-	tabServer       = 'W' // lowercase database name: latest reports from its servers
-	tabHealthy      = 'Y' // lowercase database name, copy: mailboxes that are in sync, if some others are behind
-	tabCompared     = 'X' // lowercase database name, copy: mailboxes compared for the last switchover
-	tabPeer         = 'F' // lowercase name: API clients
-	tabTerm         = 'T' // term number: how each Raft term started
-	tabSalvage      = 'V' // first index and nonce of a term in a diverged history: the index salvaged up to
-	tabRecipient    = 'K' // domain, address key: cached recipient verification results
-	tabStranded     = 'U' // first index and nonce of a diverged term, index, id: messages that can still be salvaged
-	tabEvents       = 'J' // log index: the cluster's audit log
-	tabFrequent     = 'Q' // index: sequence number, log index: rows that count toward MaxFrequentEvents
-	tabStored       = 'C' // client kind and name: bytes of mail stored for that client
-	tabPurged       = 'G' // lowercase database name: the period purged by an administrator
-	tabMailCount    = 'M' // minute, nonce: a member's mail statistics for that minute
+	// TabWaiting indexes deliveries that can't be resubmitted until a member
+	// returns, by request, member, content-missing flag, database, delivery
+	// time, id and recipient. See WaitingKey.
+	TabWaiting    = 'S'
+	TabReturned   = 'N' // index: like TabSafetyNet, for bounced mail
+	tabUnrestored = 'I' // index: request, id: resubmissions of unrestored mail that are still in the Safety Net
+	// TabRetained indexes deliveries kept past their hold time, by failed
+	// request (0 for an outage), database, delivery time and id.
+	TabRetained   = 'O'
+	tabIncomplete = 'L' // index: Request.Parent (ID if it has none), Request.ID: requests that left mail unrestored
+	tabRemoved    = 'D' // lowercase name: a removed database's last activation number
+	tabHealth     = 'H' // lowercase database name: health of its copies
+	tabServer     = 'W' // lowercase database name: latest reports from its servers
+	tabHealthy    = 'Y' // lowercase database name, copy: mailboxes that are in sync, if some others are behind
+	tabCompared   = 'X' // lowercase database name, copy: mailboxes compared for the last switchover
+	tabPeer       = 'F' // lowercase name: API clients
+	tabTerm       = 'T' // term number: how each Raft term started
+	tabSalvage    = 'V' // diverged term: the log index salvaged up to
+	tabRecipient  = 'K' // domain, normalized address: cached recipient verification results
+	tabStranded   = 'U' // diverged term, log index, id: messages that can still be salvaged
+	tabEvents     = 'J' // log index: the cluster's audit log
+	tabFrequent   = 'Q' // index: sequence number, log index: tabEvents rows of frequent events, such as leader changes
+	tabStored     = 'C' // client kind and name: bytes of mail stored for that client
+	tabPurged     = 'G' // lowercase database name: the period purged by an administrator
+	tabMailCount  = 'M' // minute, nonce: a member's mail statistics for that minute
 )
 
 // Keys of the single-row tables.

@@ -9,7 +9,8 @@ import (
 
 // Member is a member's replicated state. It records whether the member is up
 // and how much message content it has stored, since content isn't in the Raft
-// log. This lets all members agree on who can be assigned a message.
+// log. This lets all members agree on who can be assigned a message. Site
+// labels the member's location, such as its data center.
 //
 // The row also tracks the reassignment of the member's mail, so that any leader
 // can continue the work. There are two kinds:
@@ -45,19 +46,21 @@ type Member struct {
 	Complete       uint64 `cbor:"12,keyasint,omitempty"`
 	Phase          Phase  `cbor:"13,keyasint,omitempty"` // progress of the takeover
 	TakeoverCursor []byte `cbor:"14,keyasint,omitempty"` // last index key processed in this phase
-	// Token is the hash of the member's join token. It's nil for the first member.
-	Token   *[32]byte `cbor:"15,keyasint,omitempty" json:"-"`
-	Retired mail.Time `cbor:"16,keyasint,omitempty"` // when it became a former member; zero for a current member
-	Leaving bool      `cbor:"17,keyasint,omitempty"` // it will be removed once drained
-	Drained mail.Time `cbor:"18,keyasint,omitempty"` // when the drain finished; zero if it hasn't
+	// Token is the hash of the member's join token, kept to recognize a retried
+	// join. It's nil for the first member.
+	Token     *[32]byte `cbor:"15,keyasint,omitempty" json:"-"`
+	RetiredAt mail.Time `cbor:"16,keyasint,omitempty"` // when it became a former member; zero for a current member
+	Leaving   bool      `cbor:"17,keyasint,omitempty"` // it will be removed once drained
+	DrainedAt mail.Time `cbor:"18,keyasint,omitempty"` // when the drain finished; zero if it hasn't, or if it has resumed
 	// Remaining is the number of messages that still referred to the member in
 	// the drain's last full pass.
 	Remaining       int    `cbor:"19,keyasint,omitempty"`
 	RemainingInPass int    `cbor:"20,keyasint,omitempty"` // running count for the current pass
 	DrainCursor     []byte `cbor:"21,keyasint,omitempty"` // where the current pass resumes
-	// HandOverNumber is the sequence number that the next HandOver must carry.
-	// Each HandOver increments it, so a member that never learned the result of
-	// one can send another to make sure that the first can't be applied later.
+	// HandOverNumber is the sequence number that the next HandOver must carry,
+	// and each HandOver increments it. A member that never learned the result
+	// of one can send an empty HandOver to use up the number, so that the first
+	// can't be applied later.
 	HandOverNumber uint64 `cbor:"22,keyasint,omitempty"`
 	By             string `cbor:"23,keyasint,omitempty"` // the administrator who requested the drain or removal
 	Reason         string `cbor:"24,keyasint,omitempty"`
@@ -75,8 +78,9 @@ type Member struct {
 	JoinedFrom     string `cbor:"30,keyasint,omitempty"` // network address it joined from
 	InvitedBy      string `cbor:"31,keyasint,omitempty"` // the administrator who created its token
 	TakenOver      int    `cbor:"32,keyasint,omitempty"` // active messages reassigned in the current or last takeover
-	// Key is the public key in all of the member's certificates. A certificate
-	// with this member's ID but a different key is forged.
+	// Key is the public key in all of the member's certificates, as
+	// base32-encoded DER. A certificate with this member's ID but a different
+	// key is forged.
 	Key string `cbor:"33,keyasint,omitempty"`
 	// NewSecret is the secret that decrypts the CA key from the last CA
 	// rotation. It's encrypted with the public key in Key, so only this member
@@ -87,19 +91,20 @@ type Member struct {
 	// token and never change.
 	Shard   Shard `cbor:"35,keyasint,omitempty"`
 	Witness bool  `cbor:"36,keyasint,omitempty"`
-	// MaintenanceIndex is the log index at which a maintenance drain started.
-	// Such a drain leaves delivered mail on the member. It's zero for a full
-	// drain.
+	// MaintenanceIndex is the log index at which a maintenance drain started,
+	// or zero for a full drain. A maintenance drain leaves delivered mail on
+	// the member, and doesn't finish until another member of the shard has all
+	// the content up to this index.
 	MaintenanceIndex uint64 `cbor:"40,keyasint,omitempty"`
 }
 
 // InService reports whether the member can be assigned messages, meaning that
 // it's up and neither draining nor retired.
-func (m *Member) InService() bool { return m.Up && !m.Draining && m.Retired == 0 }
+func (m *Member) InService() bool { return m.Up && !m.Draining && m.RetiredAt == 0 }
 
-// IsEmptied reports whether a drain has moved all mail off the member,
+// IsFullyDrained reports whether a drain has moved all mail off the member,
 // including delivered mail.
-func (m *Member) IsEmptied() bool { return m.Drained != 0 && m.MaintenanceIndex == 0 }
+func (m *Member) IsFullyDrained() bool { return m.DrainedAt != 0 && m.MaintenanceIndex == 0 }
 
 // CanDeliver reports whether the member can become a message's primary server.
 // A witness can't, because it doesn't connect to mailbox servers.
@@ -120,10 +125,11 @@ const (
 // messages, which is the urgent part.
 func (p Phase) MovesActive() bool { return p == PhasePrimaries || p == PhaseShadows }
 
-// MemberSettings holds the settings that a member reports from its local configuration.
+// MemberSettings holds the fields of [Member] that a member reports from its
+// local configuration.
 type MemberSettings struct {
-	SMTP string `cbor:"1,keyasint,omitempty"` // SMTP address
-	Host string `cbor:"2,keyasint,omitempty"` // hostname used in mail
+	SMTP string `cbor:"1,keyasint,omitempty"`
+	Host string `cbor:"2,keyasint,omitempty"`
 	Site string `cbor:"3,keyasint,omitempty"`
 }
 
@@ -153,7 +159,7 @@ func (t *Tx) DeleteMember(id mail.MemberID) { t.Delete(Tab(tabMember).Member(id)
 // MemberNamed looks up a member by name, ignoring case. It skips retired members.
 func (t Tables) MemberNamed(name string) (Member, bool) {
 	for m := range t.Members() {
-		if m.Retired == 0 && SameName(m.Name, name) {
+		if m.RetiredAt == 0 && SameName(m.Name, name) {
 			return m, true
 		}
 	}

@@ -24,9 +24,12 @@ type Message struct {
 	ID       mail.ID       `cbor:"1,keyasint,omitzero"`
 	Content  mail.Content  `cbor:"2,keyasint"`
 	Envelope mail.Envelope `cbor:"3,keyasint"`
-	Trace    mail.Trace    `cbor:"4,keyasint"`
-	Fields   mail.Fields   `cbor:"5,keyasint"`
-	// Overlay holds header corrections that haven't been applied to the stored content.
+	// Trace records how the message was received, and Fields holds its
+	// Message-ID, Date and Subject.
+	Trace  mail.Trace  `cbor:"4,keyasint"`
+	Fields mail.Fields `cbor:"5,keyasint"`
+	// Overlay holds the header fields to add and remove when the content is
+	// read, since stored content is never modified.
 	Overlay  *mail.Overlay `cbor:"26,keyasint,omitempty"`
 	Accepted mail.Time     `cbor:"6,keyasint,omitempty"`
 
@@ -38,15 +41,16 @@ type Message struct {
 	Shadow  mail.MemberID `cbor:"8,keyasint,omitempty"`  // takes over if Primary fails; zero if there's none
 	Shard   Shard         `cbor:"30,keyasint,omitempty"` // the group of members that stores the content; unchanged by takeovers
 	// Holders lists members known to have the content. It may omit members of
-	// the shard that have reported having all content up to this message
-	// (Member.Complete).
+	// the shard that have reported fetching all content up to this message, so
+	// use [Member.HasContent] to check a particular member.
 	Holders []mail.MemberID `cbor:"12,keyasint,omitempty"`
 	// ContentLost is set if the content was found to be missing on every
 	// member. From then on, only members in Holders can be assumed to have it.
-	ContentLost bool               `cbor:"29,keyasint,omitempty"`
-	Risks       Risks              `cbor:"18,keyasint,omitzero"`
-	Status      Status             `cbor:"9,keyasint,omitempty"`
-	Suspension  *MessageSuspension `cbor:"17,keyasint,omitempty"` // why delivery is blocked; nil if it isn't
+	ContentLost bool `cbor:"29,keyasint,omitempty"`
+	// Risks records the redundancy that an active message is missing.
+	Risks      Risks              `cbor:"18,keyasint,omitzero"`
+	Status     Status             `cbor:"9,keyasint,omitempty"`
+	Suspension *MessageSuspension `cbor:"17,keyasint,omitempty"` // why delivery is blocked; nil if it isn't
 	// Faults is the number of consecutive attempts that crashed the member or
 	// hit an internal error.
 	Faults     int         `cbor:"27,keyasint,omitempty"`
@@ -59,10 +63,16 @@ type Message struct {
 	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
 
 	// Safety Net.
-	Finished        mail.Time     `cbor:"10,keyasint,omitempty"` // when the last recipient finished; zero while active
-	ShadowHoldStart mail.Time     `cbor:"20,keyasint,omitempty"` // in StatusShadowOnly, when the shadow server's own hold time starts
-	KeptForRequest  uint64        `cbor:"24,keyasint,omitempty"` // the resubmit request keeping it past its hold time
-	LostWith        mail.MemberID `cbor:"23,keyasint,omitempty"` // a former primary server that left without handing the message over
+	Finished mail.Time `cbor:"10,keyasint,omitempty"` // when the last recipient finished; zero while active
+	// ShadowHoldStart is when the shadow server's hold time starts. It's used
+	// in StatusShadowOnly, which means that the primary server's hold time
+	// ended before the shadow server acknowledged that the message was
+	// finished.
+	ShadowHoldStart  mail.Time `cbor:"20,keyasint,omitempty"`
+	PinnedForRequest uint64    `cbor:"24,keyasint,omitempty"` // one of the requests keeping it past its hold time
+	// LostPrimary is a former primary server that was removed without handing the
+	// message over. Resubmissions are reported as made on its behalf.
+	LostPrimary mail.MemberID `cbor:"23,keyasint,omitempty"`
 
 	// Expansion, which splits mail for large groups into smaller messages
 	// called pieces.
@@ -85,7 +95,8 @@ type Message struct {
 	Recategorized bool `cbor:"25,keyasint,omitempty"`
 }
 
-// Active reports whether the message still has pending recipients or is being expanded.
+// Active reports whether the message still has pending recipients or is being
+// expanded. Statuses are numbered in lifecycle order.
 func (m *Message) Active() bool { return m.Status < StatusFinished }
 
 // HasNullSender reports whether the message has the null reverse-path, as
@@ -116,7 +127,9 @@ func (m *Message) NeedsDSN() bool {
 }
 
 // OriginOf returns the ID of the originally accepted message: m.Origin for a
-// resubmission, m.Parent for an expansion piece, and m.ID otherwise.
+// resubmission, m.Parent for an expansion piece, and m.ID otherwise. One step
+// is enough, because a resubmission's Origin is set to OriginOf the message
+// that it redelivers.
 func OriginOf(m *Message) mail.ID {
 	switch {
 	case m.Request != 0:
@@ -135,21 +148,23 @@ func OriginOf(m *Message) mail.ID {
 func (m *Message) AddedHeaders() []byte {
 	id, at := OriginOf(m), m.Accepted
 	if id != m.ID {
+		// An ID contains the time at which its message was created.
 		at = id.Time()
 	}
 	return append(m.Trace.Received(id, at, m.Envelope.Recipients), m.ResubmitHeader()...)
 }
 
 // MayHaveArrived reports whether the pending recipient r might already have the
-// message, because it's a resubmission or an earlier attempt may have
-// succeeded. Attempts to a previous destination count too, since the mailbox
-// may have moved along with its mail.
+// message, because it's a resubmission or an earlier attempt may have succeeded
+// without our knowing. Attempts to a previous destination count too, since the
+// mailbox may have moved along with its mail.
 func (m *Message) MayHaveArrived(r *Recipient) bool {
 	if m.Request != 0 || r.Attempts > 0 || r.InDoubt {
 		return true
 	}
-	// Check for redirected recipients as well as events, because redirecting
-	// many recipients at once doesn't record an event.
+	// If any recipient was redirected, r may be its replacement. The events
+	// alone aren't enough, because redirecting many recipients at once doesn't
+	// record any.
 	isRedirected := func(r Recipient) bool { return r.State == Redirected }
 	return m.HasHiddenAttempts || slices.ContainsFunc(m.Events, hidesAttempt) || slices.ContainsFunc(m.Recipients, isRedirected)
 }
@@ -172,19 +187,15 @@ func (m *Message) ResubmitHeader() []byte {
 
 // Lost reports whether the content was declared lost and no member has reported
 // having it since. A member that finds the content later is added to Holders.
-//
-// Two related checks are broader. Tables.IsContentMissing is also true if lost
-// content has only turned up on members that are down. WaitsForContent asks
-// whether an active message's delivery is blocked, even if the content was
-// never declared lost.
 func (m *Message) Lost() bool { return m.ContentLost && len(m.Holders) == 0 }
 
-// IsContentMissing reports whether m's content was declared lost and no running
-// member has reported having it since.
+// IsContentMissing is like [Message.Lost], but ignores holders that are down or
+// have been removed. If it's true, m can be moved to another member without
+// waiting for its content.
 func (t Tables) IsContentMissing(m *Message) bool {
 	return m.ContentLost && !slices.ContainsFunc(m.Holders, func(id mail.MemberID) bool {
 		h, ok := t.Member(id)
-		return ok && h.Up && h.Retired == 0
+		return ok && h.Up && h.RetiredAt == 0
 	})
 }
 

@@ -9,24 +9,25 @@ import (
 )
 
 // Edit is a message being modified by the current log entry. A command gets one
-// from Open or Create, changes its fields, and then calls Save or Drop.
+// from OpenMessage or Create, changes its fields, and then calls Save or Drop.
 //
 // Two things are derived from a message: its index keys and, for a
 // resubmission, its share of the resubmit request's progress counts. Edit
-// remembers their values for the stored row, so those methods can apply the
+// remembers their values for the stored row, so that Save can apply the
 // difference and commands never have to.
 type Edit struct {
 	*Message
-	StoredKeys []Key    // index keys of the stored row
-	counted    outcomes // outcomes already included in its resubmit request's counts
+	StoredKeys []Key    // index keys of the stored row, sorted
+	counted    outcomes // its share of those counts, as of the stored row
 }
 
-// Open loads a message for editing. It returns nil if the message doesn't exist.
-func (t *Tx) Open(id mail.ID) *Edit {
+// OpenMessage loads a message for editing. It returns nil if the message doesn't exist.
+func (t *Tx) OpenMessage(id mail.ID) *Edit {
 	m, ok := t.Message(id)
 	if !ok {
 		return nil
 	}
+	// This counts toward the limit on the work done by one log entry.
 	t.RecipientsRead += len(m.Recipients)
 	return &Edit{Message: m, StoredKeys: m.Indexes(), counted: m.outcomes()}
 }
@@ -41,6 +42,7 @@ func (t *Tx) Open(id mail.ID) *Edit {
 func (t *Tx) Create(c mail.Content) *Edit {
 	c.NotAfter = 0 // the deadline for accepting the upload no longer matters
 	e := t.newMessage(c)
+	// First lets Tables.Submitted give a retry of the submission this message's ID.
 	t.putContent(c.ID, contentRow{Refs: 1, Content: c, First: e.ID})
 	return e
 }
@@ -74,7 +76,7 @@ func (t *Tx) Save(e *Edit) {
 	for _, k := range after {
 		if !hasKey(e.StoredKeys, k) {
 			t.Set(k, nil)
-			t.recordSafetyNetChange(e.Message, k, false)
+			t.recordSafetyNetChange(e.Message, k, false /* removed */)
 		}
 	}
 	e.StoredKeys = after
@@ -88,8 +90,10 @@ func (t *Tx) Save(e *Edit) {
 	e.uncompact(id)
 }
 
-// Drop deletes a message and its index keys, subtracts it from its client's
-// storage usage, and releases its reference to the content.
+// Drop deletes a message and its index keys, and releases its reference to the
+// content. It also subtracts the message from its client's storage usage, which
+// package queue charged on acceptance. A resubmit request's counts are left as
+// they are.
 func (t *Tx) Drop(e *Edit) {
 	for _, k := range e.StoredKeys {
 		t.deleteIndex(e.Message, k)
@@ -101,7 +105,7 @@ func (t *Tx) Drop(e *Edit) {
 
 func (t *Tx) deleteIndex(m *Message, k Key) {
 	t.Delete(k)
-	t.recordSafetyNetChange(m, k, true)
+	t.recordSafetyNetChange(m, k, true /* removed */)
 }
 
 // recordSafetyNetChange appends to t.SafetyNetChanges if the added or removed
@@ -121,9 +125,9 @@ func hasKey(ks []Key, k Key) bool {
 
 // Compact strips redundant data from m in place before it's encoded. The row's
 // key provides the ID and creation time, so Compact clears the ID, along with
-// Accepted and event times that equal the creation time. It also clears the
-// fields that a recipient shares with the previous one. uncompact reverses
-// this.
+// Accepted and event times that equal the creation time. It also clears a
+// recipient's route (how its address was resolved and where it was last tried)
+// if that's the same as the previous recipient's. uncompact reverses this.
 //
 // Row size matters because a resubmission writes many rows, and every delivery
 // report rewrites the whole row.
@@ -158,7 +162,6 @@ func DecodeMessage(id mail.ID, row []byte) (*Message, error) {
 	return m, nil
 }
 
-// uncompact restores the fields that Compact cleared.
 func (m *Message) uncompact(id mail.ID) {
 	created := id.Time()
 	m.ID = id

@@ -17,7 +17,7 @@ import (
 // after a change to update the indexes, which keeps them consistent with the
 // messages.
 func (m *Message) Indexes() []Key {
-	keys := make([]Key, 0, 8) // enough for most messages
+	keys := make([]Key, 0, 8)
 	if m.Active() {
 		keys = append(keys, Tab(TabOwner).Member(m.Primary).ID(m.ID))
 		if m.Shadow != 0 {
@@ -26,10 +26,10 @@ func (m *Message) Indexes() []Key {
 		if m.Shadow == 0 || m.Risks != (Risks{}) { // redundancy needs repair
 			keys = append(keys, Tab(TabAtRisk).ID(m.ID))
 		}
-		if m.NeedsExpansion() { // large groups are being split into child messages
+		if m.NeedsExpansion() { // large groups are being split into child messages, called pieces
 			keys = append(keys, Tab(tabExpand).ID(m.ID))
 		}
-		// A child message waits under its parent until the expansion finishes.
+		// A piece waits under its parent until the expansion finishes.
 		if m.Status == StatusPiece {
 			keys = append(keys, Tab(tabChild).ID(m.Parent).ID(m.ID))
 		}
@@ -38,16 +38,18 @@ func (m *Message) Indexes() []Key {
 		if m.Shadow != 0 && m.Status == StatusFinished { // the shadow server doesn't know yet that it's finished
 			keys = append(keys, Tab(tabDiscard).Member(m.Shadow).ID(m.ID))
 		}
-		// Schedule the message's expiry, unless it or one of its deliveries is
-		// being kept past the hold time. ShadowHoldStart is only set if the
-		// hold time has restarted on the shadow server.
-		if m.KeptForRequest == 0 && !m.IsRetained() {
+		// A finished message expires one hold time after it finished, unless a
+		// resubmit request has pinned it or one of its deliveries is retained.
+		// In StatusShadowOnly, it has already expired on the primary server,
+		// and the shadow server's hold time runs from ShadowHoldStart, which is
+		// otherwise zero.
+		if m.PinnedForRequest == 0 && !m.IsRetained() {
 			keys = append(keys, Tab(TabExpiry).Time(max(m.Finished, m.ShadowHoldStart)).ID(m.ID))
 		}
 	}
 
-	if m.KeptForRequest != 0 { // a resubmit request is keeping it from expiring
-		keys = append(keys, Tab(TabPinned).U64(m.KeptForRequest).ID(m.ID))
+	if m.PinnedForRequest != 0 {
+		keys = append(keys, Tab(TabPinned).U64(m.PinnedForRequest).ID(m.ID))
 	}
 
 	if m.ContentLost {
@@ -56,35 +58,39 @@ func (m *Message) Indexes() []Key {
 	if m.Fields.MessageID != "" {
 		keys = append(keys, MessageIDPrefix(m.Fields.MessageID).ID(m.ID))
 	}
-	// Queue any DSN that's due, unless the message is poison (suspended for
-	// repeatedly causing crashes).
+	// Make any pending DSN due at once (time 0), unless the message is poison
+	// (suspended for repeatedly causing crashes).
 	if m.NeedsDSN() && !m.IsSuspended(AsPoison) {
 		keys = append(keys, Tab(TabDue).Member(m.Primary).Queue(mail.DSNQueue).Time(0).ID(m.ID))
 	}
-	if m.Request != 0 { // a resubmission of m.Origin
+	if m.Request != 0 { // request m.Request created m as a resubmission of m.Origin
 		keys = append(keys, Tab(TabOrigin).ID(m.Origin).ID(m.ID))
 	}
 
 	var lastExpiry mail.Time // recipients delivered together share one expiry key
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		// A bounced delivery can be resubmitted on request.
+		// Mail for a mailbox that was returned to its sender can be resubmitted
+		// on request.
 		if r.IsReturned() {
 			keys = append(keys, Tab(TabReturned).Bytes(m.DeliverySuffix(i)))
 		}
-		// An activation's resubmission failed, so the user may be missing the message.
+		// m is a resubmission that an activation's request failed to deliver,
+		// so the user may be missing the message. List it under that request.
 		if r.Unrestored && r.InSafetyNet() {
 			keys = append(keys, Tab(tabUnrestored).U64(m.Request).ID(m.ID))
 		}
 		if r.InSafetyNet() {
+			// List the delivery in TabSafetyNet, where resubmit requests find it.
 			keys = append(keys, m.DeliveryKey(i))
-			// Each delivery expires separately, one hold time after r.Done. It
-			// gets no key here if a request is keeping the whole message. A
-			// retained delivery is already past its hold time, so it's indexed
-			// by the reason for keeping it instead. In StatusShadowOnly, all
-			// deliveries expire with the message.
+			// A delivery normally leaves the Safety Net one hold time after
+			// r.Done, which can be before the whole message expires. Nothing
+			// expires while the message is pinned, so it then gets no key. A
+			// retained delivery is already past its hold time, so it goes in
+			// TabRetained under the reason for keeping it. In StatusShadowOnly,
+			// all deliveries expire with the message.
 			switch {
-			case m.KeptForRequest != 0:
+			case m.PinnedForRequest != 0:
 			case r.Retained:
 				keys = append(keys, Retainer{Request: r.RetainedFor, Database: r.Database}.Prefix().Time(r.Done).ID(m.ID))
 			case m.Status != StatusShadowOnly && r.Done != lastExpiry:
@@ -105,7 +111,7 @@ func (m *Message) Indexes() []Key {
 // the message is suspended, or the primary server is missing the content.
 //
 // A recipient bounced by an administrator only needs a DSN, so it's parked only
-// if the message is poison (suspended for repeatedly causing crashes).
+// if the message is poison.
 func (m *Message) dueKeys() []Key {
 	parked := m.Status != StatusQueued || m.Suspension != nil || m.ownerMissingContent()
 	next := map[mail.QueueKey]mail.Time{}
@@ -116,8 +122,8 @@ func (m *Message) dueKeys() []Key {
 			keys = append(keys, Tab(tabParked).Queue(d).ID(m.ID))
 			continue
 		}
-		if t, ok := next[d]; !ok || r.Next < t {
-			next[d] = r.Next
+		if t, ok := next[d]; !ok || r.NextAttempt < t {
+			next[d] = r.NextAttempt
 		}
 	}
 	for d, at := range next { // map order is harmless, since Indexes sorts the keys

@@ -8,10 +8,12 @@ import (
 
 // This file contains the message queries. Most of them use an index (see
 // message_index.go), because the message table includes the entire Safety Net
-// and is far too large to scan.
+// and is far too large to scan. Index entries whose message doesn't exist are
+// skipped when messages are loaded.
 //
 // A message is active until all its recipients have an outcome. Its owner is
-// its current primary server.
+// its current primary server. IDs sort by the time at which their messages were
+// created.
 
 // Message returns the message with the given ID. If there isn't one, it returns
 // an empty, non-nil message and false.
@@ -24,7 +26,8 @@ func (t Tables) Message(id mail.ID) (*Message, bool) {
 	return t.DecodeMessage(k, b), true
 }
 
-// DecodeMessage decodes the message row with key k and value b.
+// DecodeMessage decodes the message row with key k and value b. It restores the
+// fields that were left out to save space, including the ID, which ends k.
 func (t Tables) DecodeMessage(k, b []byte) *Message {
 	m := new(Message)
 	t.Decode(k, b, m)
@@ -88,7 +91,8 @@ func (t Tables) CountActive(limit int64) (n int64) {
 	return n
 }
 
-// ByMessageID iterates over the messages whose Message-ID header is s.
+// ByMessageID iterates over the messages whose Message-ID header is s. The
+// index only stores a hash, so it checks each match against the header.
 func (t Tables) ByMessageID(s string) iter.Seq[*Message] {
 	return func(yield func(*Message) bool) {
 		for m := range t.messagesWithPrefix(MessageIDPrefix(s)) {
@@ -103,7 +107,8 @@ func (t Tables) ByMessageID(s string) iter.Seq[*Message] {
 // outcome recorded in [from, to]. It uses the expiry index, which has a key for
 // the time when a message finished and for the time of each mailbox delivery. A
 // message can therefore appear more than once, and may still be active.
-// Messages that are being kept past their hold time may be missed.
+// Messages that are being kept past their hold time may be missed, because they
+// lose those keys.
 func (t Tables) FinishedBetween(from, to mail.Time) iter.Seq[mail.ID] {
 	return t.idsBetween(Tab(TabExpiry).Time(from), Tab(TabExpiry).Time(to+1))
 }
@@ -130,9 +135,9 @@ func (t Tables) Lost(from mail.ID) iter.Seq[*Message] {
 // with prefix k.
 func (t Tables) messagesWithPrefix(k Key) iter.Seq[*Message] { return LoadEach(t.IDs(k), t.Message) }
 
-// PendingDiscards iterates over the finished messages that the given shadow
-// server is still standing by to deliver. It acknowledges with a Discard
-// command that it no longer needs to.
+// PendingDiscards iterates over the finished messages whose shadow server,
+// shadow, hasn't yet acknowledged that they're finished. It does that with a
+// Discard command.
 func (t Tables) PendingDiscards(shadow mail.MemberID) iter.Seq[mail.ID] {
 	return t.IDs(Tab(tabDiscard).Member(shadow))
 }
@@ -146,8 +151,9 @@ func (t Tables) Expanding() iter.Seq[mail.ID] { return t.IDs(Tab(tabExpand)) }
 // haven't been queued yet.
 func (t Tables) Pieces(parent mail.ID) iter.Seq[mail.ID] { return t.IDs(Tab(tabChild).ID(parent)) }
 
-// HasParked reports whether queue has any parked messages. These can't be
-// attempted at the moment, for example because an administrator suspended them.
+// HasParked reports whether a destination's queue has any parked messages.
+// These can't be attempted at the moment, for example because an administrator
+// suspended them.
 func (t Tables) HasParked(queue mail.QueueKey) bool { return t.Any(Tab(tabParked).Queue(queue)) }
 
 // NeedsProtection reports whether any active message has no shadow server, too
@@ -170,7 +176,6 @@ type Placement struct {
 	Shard        Shard           `cbor:"30,keyasint"`
 }
 
-// Placement returns the message's placement.
 func (m *Message) Placement() Placement {
 	return Placement{Content: m.Content, Holders: m.Holders, Shard: m.Shard}
 }
@@ -190,7 +195,7 @@ func (t Tables) Placements(from mail.ID) iter.Seq2[mail.ID, Placement] {
 }
 
 // PlacementsBack is like Placements, but iterates over the IDs in [low, high)
-// in descending order.
+// in descending order. Unlike in MessagesBack, a zero high selects nothing.
 func (t Tables) PlacementsBack(low, high mail.ID) iter.Seq2[mail.ID, Placement] {
 	return t.decodePlacements(t.ScanBack(Tab(TabMessage).ID(low), Tab(TabMessage).ID(high)))
 }

@@ -12,9 +12,9 @@ import (
 // clients (peers) and join tokens. Both are replicated so that every member
 // accepts and rejects the same hosts.
 
-// Peer is an enrolled client of the admin API. Its certificate must match the
-// public key and one of the serial numbers on record, so removing the peer
-// revokes its access immediately.
+// Peer is an enrolled client of the admin API. The certificate that a client
+// presents must match its row's Key and one of the two serial numbers, so
+// deleting the row revokes access immediately.
 type Peer struct {
 	Name   string `cbor:"1,keyasint" json:"name"`
 	Serial string `cbor:"3,keyasint" json:"serial"` // serial number of the newest certificate
@@ -26,9 +26,11 @@ type Peer struct {
 	Token          [32]byte  `cbor:"7,keyasint" json:"-"` // hash of the token it joined with
 	// The client's role: client, reader, helpdesk, monitor or mailbox.
 	Role Role `cbor:"8,keyasint,omitempty" json:"role,omitempty"`
-	// Pin of the CA that signed the certificate the client joined with.
+	// Pin (public key hash) of the CA that signed the certificate the client
+	// joined with. When a CA rotation finishes, clients that joined under the
+	// old CA are removed.
 	SigningCA string `cbor:"9,keyasint,omitempty" json:"signing_ca,omitempty"`
-	Key       string `cbor:"11,keyasint,omitempty" json:"-"`                    // public key, the same in all its certificates
+	Key       string `cbor:"11,keyasint,omitempty" json:"-"`                    // public key of all its certificates, as base32 DER
 	InvitedBy string `cbor:"12,keyasint,omitempty" json:"invited_by,omitempty"` // administrator who created the join token
 }
 
@@ -92,8 +94,8 @@ type Token struct {
 	UsesLeft int           `cbor:"4,keyasint"`
 	Replace  mail.MemberID `cbor:"5,keyasint,omitempty"` // member allowed to rejoin with an empty disk
 	By       string        `cbor:"6,keyasint,omitempty"` // administrator who created the token
-	Shard    Shard         `cbor:"7,keyasint,omitempty"` // shard that the new member joins
-	Witness  bool          `cbor:"8,keyasint,omitempty"` // whether the new member is a witness
+	Shard    Shard         `cbor:"7,keyasint,omitempty"` // group of members whose mail the new member will store
+	Witness  bool          `cbor:"8,keyasint,omitempty"` // the new member will vote, but won't accept or deliver mail
 }
 
 // ID returns a short identifier for the token that doesn't reveal its secret.

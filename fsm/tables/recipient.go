@@ -17,13 +17,13 @@ import (
 // After delivery to a mailbox, the recipient remains in the Safety Net for the
 // hold time and can be resubmitted from there.
 type Recipient struct {
-	Address  string         `cbor:"1,keyasint"`
-	Original string         `cbor:"2,keyasint,omitempty"` // envelope recipient, if different from Address
-	Database string         `cbor:"3,keyasint,omitempty"` // mailbox database, for a local recipient
-	NextHop  string         `cbor:"4,keyasint,omitempty"` // next hop, for an external recipient
-	State    RecipientState `cbor:"5,keyasint,omitempty"`
-	Attempts int            `cbor:"6,keyasint,omitempty"`
-	Next     mail.Time      `cbor:"7,keyasint,omitempty"` // when the next attempt is due, if Pending
+	Address     string         `cbor:"1,keyasint"`
+	Original    string         `cbor:"2,keyasint,omitempty"` // envelope recipient, if different from Address
+	Database    string         `cbor:"3,keyasint,omitempty"` // mailbox database, for a local recipient
+	NextHop     string         `cbor:"4,keyasint,omitempty"` // next hop, for an external recipient
+	State       RecipientState `cbor:"5,keyasint,omitempty"`
+	Attempts    int            `cbor:"6,keyasint,omitempty"`
+	NextAttempt mail.Time      `cbor:"7,keyasint,omitempty"` // when the next attempt is due, if Pending
 	// Done is when the outcome was recorded. Resubmit requests select
 	// deliveries by this time.
 	//
@@ -82,17 +82,19 @@ type Recipient struct {
 	// match the previous recipient's. See Message.Compact.
 	SameAsPrevious bool `cbor:"28,keyasint,omitempty"`
 
-	// Detail is a subaddress suffix, such as "+shop", that may be added to
-	// Address on delivery.
+	// Detail is a subaddress suffix, such as "+shop". If the directory lists
+	// the mailbox ann@ in a database, mail for ann+shop@ is queued for ann@.
+	// Delivery only adds Detail back if the server's directory.NextHop has
+	// KeepDetail set. For unlisted or relayed recipients, the suffix stays in
+	// Address instead.
 	Detail string `cbor:"29,keyasint,omitempty"`
 
-	// IsReplicated and Unrestored only apply to the mail that's resubmitted
-	// after an activation. IsReplicated is set if the newly active copy is
-	// known to have the message already, so it's only being resent as a
-	// precaution. It's also set when retrying an earlier failed resubmission,
-	// whose own request has already reported the failure.
+	// IsReplicated is set in a resubmission after an activation if the newly
+	// active copy is known to have the message already, so that a failure needs
+	// no warning. It's also set to avoid a second warning, when retrying a
+	// failed resubmission that an earlier request has reported.
 	IsReplicated bool `cbor:"30,keyasint,omitempty"`
-	// Unrestored is set if the resubmission failed (Undelivered) and
+	// Unrestored is set if a resubmission after an activation failed and
 	// IsReplicated is false, so the user may be missing the message. It's
 	// cleared when a later resubmission succeeds.
 	Unrestored bool `cbor:"31,keyasint,omitempty"`
@@ -123,7 +125,6 @@ func (r *Recipient) copyRoute(other *Recipient) {
 // they must never change.
 type RecipientState uint8
 
-// Recipient states.
 const (
 	Pending   RecipientState = 0
 	Delivered RecipientState = 1
@@ -172,14 +173,16 @@ func (r *Recipient) IsReturned() bool {
 }
 
 // BaseAddresses returns r.Address and r.Original without their subaddress
-// detail, such as ann@example.org for ann+shop@example.org. Each result is ""
-// if the address isn't a subaddress. Searches and resubmit requests both use
-// it, so they agree on which mail belongs to a user.
+// suffix, such as ann@example.org for ann+shop@example.org. Each result is ""
+// if the address isn't a subaddress, or may belong to someone other than the
+// user at the base address. Searches and resubmit requests both use it, so they
+// agree on which mail belongs to a user.
 func (t Tables) BaseAddresses(r *Recipient) (address, original string) {
-	address = directory.BaseAddress(t, r.Address, r.Address)
+	address = directory.BaseAddress(t, r.Address, r.Address /* deliveredTo */)
 	if address != "" {
 		// With direct Maildir delivery, there's no mailbox server to strip the
-		// detail, so each address is a separate mailbox.
+		// suffix, so each address is a separate mailbox. An unknown database is
+		// the zero value, which has no active copy.
 		d, _ := t.SharedDatabase(r.Database)
 		if c := d.ActiveCopy(); c != nil && strings.HasPrefix(c.Addr, "maildir:") {
 			return "", ""
@@ -237,6 +240,7 @@ func (r *Recipient) SetDestination(queue mail.QueueKey) {
 // notifications are turned off for group members, because the sender gets a
 // single one for the whole group.
 func (m *Message) RequestedDSN(r *Recipient) mail.DSNParams {
+	// If r has no DSN parameters, the index is -1 and we get the zero value.
 	a := m.Envelope.DSNParamsOf(r.DSNPosition - 1)
 	if len(r.Via) > 0 {
 		a.Notify = a.Notify.WithoutSuccess()

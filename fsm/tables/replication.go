@@ -15,28 +15,28 @@ import (
 // copy has all mail. We need those when another copy is replicated from this
 // one, because the target only gets what this copy had when the run started.
 type Replication struct {
-	Copy     string          `cbor:"1,keyasint"`
-	Addr     string          `cbor:"2,keyasint"`
-	Reported mail.Time       `cbor:"3,keyasint,omitempty"` // time of the last report, or zero
-	Failures int             `cbor:"4,keyasint,omitempty"` // number of failed mailboxes in the last report
-	Failed   []FailedMailbox `cbor:"5,keyasint,omitempty"` // the first few of those mailboxes
-	Progress []Progress      `cbor:"6,keyasint,omitempty"` // recent values of Copy.DataThrough, oldest first
+	Copy       string          `cbor:"1,keyasint"`
+	Addr       string          `cbor:"2,keyasint"`
+	ReportedAt mail.Time       `cbor:"3,keyasint,omitempty"` // time of the last report, or zero
+	Failures   int             `cbor:"4,keyasint,omitempty"` // number of failed mailboxes in the last report
+	Failed     []FailedMailbox `cbor:"5,keyasint,omitempty"` // the first few of those mailboxes
+	Progress   []Progress      `cbor:"6,keyasint,omitempty"` // recent values of Copy.DataThrough, oldest first
 
 	// Unseeded is set if the copy is new or was emptied, and hasn't been seeded
 	// since, meaning that its initial sync of all existing mail hasn't
 	// finished. The Safety Net can't replace that much mail, so the copy won't
 	// be activated automatically.
 	Unseeded bool `cbor:"7,keyasint,omitempty"`
-	// Partner is the copy that this one is replicated from, if the program that
-	// sent the last report takes part in switchovers (RunState.Prepares).
-	// Otherwise it's empty.
+	// Partner is the copy that this one is replicated from. It's empty unless
+	// the last report said that the service takes part in switchovers
+	// (RunState.Prepares).
 	Partner string `cbor:"8,keyasint,omitempty"`
 	// Switchover identifies the switchover for which the last report's run was
 	// the final sync, or is zero. A switchover is identified by its deadline,
-	// Database.Switchover.
+	// Database.SwitchoverDeadline.
 	Switchover mail.Time `cbor:"9,keyasint,omitempty"`
-	// CatchUp equals the deadline in Database.CatchUp once the service has
-	// worked through its backlog in preparation for a switchover.
+	// CatchUp equals Database.CatchUpDeadline once the service has cleared its
+	// backlog, which is the first phase of a switchover.
 	CatchUp mail.Time `cbor:"19,keyasint,omitempty"`
 	// Waiting is the number of mailboxes waiting to be synced. Like the next
 	// two fields, it's copied from the last report's RunState.
@@ -47,15 +47,18 @@ type Replication struct {
 	// couldn't be replicated.
 	StaleSubscriptions int `cbor:"23,keyasint,omitempty"`
 
-	// Exceptions is set if some mailboxes are behind the rest. Copy.DataThrough
-	// is then the time of the one furthest behind, and HealthyThrough is the
-	// data-through time of the healthy mailboxes.
+	// Exceptions is set if some mailboxes are behind the rest, which are called
+	// healthy. Copy.DataThrough is then the time of the one furthest behind,
+	// and HealthyThrough is the data-through time of the healthy mailboxes.
 	Exceptions     *Exceptions `cbor:"11,keyasint,omitempty"`
 	HealthyThrough mail.Time   `cbor:"12,keyasint,omitempty"`
-	HealthyDigest  uint64      `cbor:"13,keyasint,omitempty"` // digest of Tables.HealthyMailboxes
+	// HealthyDigest identifies the set of healthy mailboxes, which has its own
+	// row (see Tables.HealthyMailboxes).
+	HealthyDigest uint64 `cbor:"13,keyasint,omitempty"`
 
-	// Unreplicated describes the mailboxes that exist only on this copy. It's
-	// kept for the active copy too, and survives the failure of either server.
+	// Unreplicated describes the mailboxes that exist only on this copy, or is
+	// nil if there are none. A report can set it for any copy, including the
+	// active one, and leaves it unchanged for the copies that it doesn't list.
 	Unreplicated *Unreplicated `cbor:"14,keyasint,omitempty"`
 
 	// LastSuccess is the time of the last report of a run that didn't fail entirely.
@@ -76,7 +79,7 @@ const AllMailboxes = "*"
 type Unreplicated struct {
 	Copy  string   `cbor:"1,keyasint" json:"copy"`
 	Count int      `cbor:"2,keyasint,omitempty" json:"count"`
-	Named []string `cbor:"3,keyasint,omitempty" json:"named,omitempty"` // the first few; hidden from the monitor role
+	Named []string `cbor:"3,keyasint,omitempty" json:"named,omitempty"` // the first few; hidden from API clients with the monitor role
 }
 
 // Shorten returns a copy of u that's small enough to store, with at most
@@ -104,15 +107,17 @@ const (
 // RunState is what the replication service reports about a copy in addition to
 // its data-through time.
 type RunState struct {
-	// Any damage makes the data-through time unknown, unless the report has
-	// exceptions. "emptied" also prevents automatic activation of the copy.
+	// Any damage makes the copy's data-through time unknown, although a
+	// "rolled-back" report that lists the mailboxes that are behind (the
+	// exceptions) still sets a time for the others. "emptied" also prevents
+	// automatic activation of the copy.
 	Damage Damage `cbor:"1,keyasint,omitempty" json:"damage,omitempty"`
-	// Whether the run has seeded an emptied copy, apart from individual
-	// mailboxes. A report with a data-through time and no exceptions implies
-	// this.
+	// Whether the initial sync of an emptied copy has finished, even if some
+	// mailboxes failed. A report with a data-through time and no exceptions
+	// implies this.
 	Seeded bool `cbor:"2,keyasint,omitempty" json:"seeded,omitempty"`
-	// Whether the reporting program prepares the copy for switchovers. If so, a
-	// switchover waits for it.
+	// Whether the service takes part in switchovers by running a final sync. If
+	// so, a switchover waits for it.
 	Prepares bool `cbor:"3,keyasint,omitempty" json:"prepares,omitempty"`
 	// Deadline of the switchover that this run is for. The run must have
 	// started after users were disconnected for that switchover.
@@ -120,8 +125,9 @@ type RunState struct {
 	// Number of mailboxes that haven't failed, but are waiting for their
 	// initial sync or have been waiting for more than a minute.
 	Waiting int `cbor:"5,keyasint,omitempty" json:"waiting,omitempty"`
-	// Deadline of the catch-up request that has been satisfied, meaning that no
-	// working mailbox has a backlog.
+	// Deadline of a switchover's first phase, the catch-up. It's set once the
+	// service has cleared its backlog, apart from mailboxes that are failing or
+	// too slow to wait for.
 	CatchUp mail.Time `cbor:"6,keyasint,omitempty" json:"catch_up,omitzero"`
 	// Progress of seeding. Omitted if no mailbox is being seeded.
 	Seeding Seeding `cbor:"7,keyasint,omitempty" json:"seeding,omitzero"`
@@ -141,8 +147,7 @@ type Seeding struct {
 }
 
 // ArePartners reports whether copies a and b are replicated, in either
-// direction, by a program that takes part in switchovers by running a final
-// sync.
+// direction, by a service that takes part in switchovers.
 func (d *Database) ArePartners(a, b string) bool {
 	return d.ReplicationOf(a).Partner == b || d.ReplicationOf(b).Partner == a
 }
@@ -159,7 +164,7 @@ type FailedMailbox struct {
 type Quarantine struct {
 	// Number of mailboxes with quarantined mail.
 	Count int `cbor:"1,keyasint,omitempty" json:"count"`
-	// The first few of those mailboxes. Hidden from the monitor role.
+	// The first few of those mailboxes. Hidden from API clients with the monitor role.
 	Named []QuarantinedMail `cbor:"2,keyasint,omitempty" json:"named,omitempty"`
 }
 

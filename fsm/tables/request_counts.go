@@ -10,16 +10,18 @@ import (
 // determine when it's complete. Commands don't update them when they change one
 // of the request's messages. Instead, Save compares the message's contribution
 // before and after each change, so the counts are correct whichever command
-// made it.
+// made it. Deleting a message's row with Drop doesn't change them.
 
-// outcomes is one resubmission's contribution to its request's counts. See
-// RequestCounts.
+// outcomes is one resubmission's contribution to its request's counts.
 type outcomes struct {
-	messages, expanding int // 0 or 1
+	messages, expanding int // 0 or 1; expanding means that its groups are still being expanded
 	bytes               int64
 	server              mail.MemberID // primary server
 
-	sent, delivered, duplicates, missing, failed, deferred, unrestored, awaited int // recipient counts
+	// These count recipients; see RequestCounts. Of those delivered, duplicates
+	// already had the message, and missing are known to have lacked it. Of
+	// those that failed, unrestored may still lack it.
+	sent, delivered, duplicates, missing, failed, deferred, unrestored, awaited int
 }
 
 // outcomes returns m's contribution, or the zero value if m isn't a resubmission.
@@ -32,6 +34,9 @@ func (m *Message) outcomes() (o outcomes) {
 	if m.Status == StatusExpanding {
 		o.expanding = 1
 	}
+	// A resubmission may have no recipients of its own, only large groups that
+	// remain to be expanded. In that case, just the pieces that it's expanded
+	// into count as messages.
 	if len(m.Recipients) > 0 {
 		o.messages = 1
 		o.bytes = m.Content.Size
@@ -41,7 +46,6 @@ func (m *Message) outcomes() (o outcomes) {
 	for i := range m.Recipients {
 		switch rc := &m.Recipients[i]; rc.State {
 		case Pending:
-			// If it's still pending after an attempt, it must have been deferred.
 			if rc.Attempts > 0 {
 				o.deferred++
 			}
@@ -93,7 +97,8 @@ func (t *Tx) countOutcomes(m *Message, before outcomes) {
 	c.Deferred += now.deferred - before.deferred
 
 	// r.ServedBy counts recipients by the member that sends to them. After a
-	// takeover, move the pending ones to the new primary server.
+	// takeover, move the pending ones to the new primary server. For a new
+	// message, before is zero and nothing moves.
 	if now.server != before.server {
 		pending := before.sent - before.delivered - before.failed
 		r.AddServed(before.server, -pending)
@@ -108,6 +113,8 @@ func (r *Request) AddServed(member mail.MemberID, n int) {
 	i := slices.IndexFunc(r.ServedBy, func(s RequestServer) bool { return s.Member == member })
 	if i < 0 {
 		i = len(r.ServedBy)
+		// OnBehalfOf is only set in a shadow request, which counts the mail
+		// sent in place of that member.
 		r.ServedBy = append(r.ServedBy, RequestServer{Member: member, Shadow: r.OnBehalfOf != 0})
 	}
 	r.ServedBy[i].Count += n

@@ -11,7 +11,7 @@ import (
 // the entry, and write it back at the end.
 type RequestEdit struct {
 	*Request
-	storedIndex Key // the stored row's IndexKey; nil if the request is new
+	storedIndex Key // the stored row's key in the index of open or ended requests; nil if the request is new
 	storedRow   []byte
 }
 
@@ -57,7 +57,8 @@ func (t *Tx) NewRequest(r Request) *RequestEdit {
 }
 
 // DropRequest deletes a request, if it exists. It must not be called for a
-// request created by the current log entry.
+// request created by the current log entry, which has no stored index key to
+// delete yet.
 func (t *Tx) DropRequest(id uint64) {
 	r := t.EditRequest(id)
 	if r == nil {
@@ -65,7 +66,7 @@ func (t *Tx) DropRequest(id uint64) {
 	}
 	t.Delete(r.storedIndex)
 	t.Delete(Tab(tabRequest).U64(id))
-	t.markIncomplete(r.Request, false)
+	t.markIncomplete(r.Request, false /* isIncomplete */)
 	delete(t.EditedRequests, id)
 }
 
@@ -81,6 +82,8 @@ func (t *Tx) EditedRequestIDs() (ids []uint64) {
 }
 
 // SaveRequest writes r and updates its index keys, unless r is unchanged.
+// Package fsm calls it once for each edited request at the end of the log
+// entry, and then discards r. Commands don't need to call it.
 func (t *Tx) SaveRequest(r *RequestEdit) {
 	b, err := Enc.Marshal(r.Request)
 	if err != nil {
@@ -97,8 +100,10 @@ func (t *Tx) SaveRequest(r *RequestEdit) {
 		t.Set(k, nil)
 	}
 	// Index an activation's request as incomplete if users may still be missing
-	// mail, because deliveries failed, were never sent, or were skipped as
-	// aliases.
+	// mail: deliveries failed (Unrestored), the request ended before sending
+	// them all (UnsentFrom), or it skipped addresses that have since become
+	// aliases. Package safetynet uses this index to decide which mail to
+	// retain.
 	if r.Activation != 0 {
 		t.markIncomplete(r.Request, r.Counts.Unrestored > 0 || r.UnsentFrom != 0 || len(r.Aliases) > 0)
 	}

@@ -12,8 +12,10 @@ import (
 
 // Outage tracks the periods when a database's active copy is down or its queue
 // is suspended. Repairing the database may require mail that would normally
-// have expired by then, so package safetynet retains its delivered mail past
-// the hold time.
+// have expired by then, so package safetynet retains the mail delivered since
+// HeldFrom for up to 14 days past the hold time. If the outage is long (an
+// hour, or 1/24 of the hold time if that's less), it keeps doing so until
+// RetainUntil.
 type Outage struct {
 	Since       mail.Time `cbor:"1,keyasint,omitempty"` // start of the current outage, or zero
 	RetainUntil mail.Time `cbor:"2,keyasint,omitempty"` // one hold time after the last long outage ended
@@ -55,18 +57,21 @@ func (m *Message) IsRetained() bool {
 	return slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.Retained && r.InSafetyNet() })
 }
 
-// IncompleteIDs iterates over the IDs of the activations' resubmit requests
+// IncompleteRequestIDs iterates over the IDs of the activations' resubmit requests
 // that may have left users missing mail, even if an administrator has dismissed
-// the warning. If the incomplete request is a shadow request (a child of
-// another), its parent's ID is yielded instead, so IDs can repeat.
-func (t Tables) IncompleteIDs() iter.Seq[uint64] {
+// the warning. Package safetynet uses them to decide which mail to retain.
+//
+// A request can have a child, called a shadow request, that counts the messages
+// resubmitted by their shadow servers. An incomplete child yields its parent's
+// ID, so IDs can repeat.
+func (t Tables) IncompleteRequestIDs() iter.Seq[uint64] {
 	return convertRows(t.ScanPrefix(Tab(tabIncomplete)), func(k, _ []byte) uint64 { return LastU64(k[:len(k)-8]) })
 }
 
-// HasIncomplete reports whether IncompleteIDs yields anything.
-func (t Tables) HasIncomplete() bool { return t.Any(Tab(tabIncomplete)) }
+// HasIncompleteRequests reports whether IncompleteRequestIDs yields anything.
+func (t Tables) HasIncompleteRequests() bool { return t.Any(Tab(tabIncomplete)) }
 
-// markIncomplete adds r to the index behind IncompleteIDs, or removes it if
+// markIncomplete adds r to the index behind IncompleteRequestIDs, or removes it if
 // isIncomplete is false. The key consists of the parent's ID, or r's own if it
 // has no parent, followed by r's ID.
 func (t *Tx) markIncomplete(r *Request, isIncomplete bool) {

@@ -45,7 +45,8 @@ func (t Tables) LastDelivery(database string, start, end mail.Time) (d Delivery,
 func SafetyNetPrefix(database string) Key { return Tab(TabSafetyNet).Str(strings.ToLower(database)) }
 
 // DeliveredBetween returns the key range for the deliveries in [start, end).
-// database is a key prefix, such as one from SafetyNetPrefix.
+// database is a key prefix, such as one from SafetyNetPrefix. Negative times
+// are treated as zero, because their keys would sort last.
 func DeliveredBetween(database Key, start, end mail.Time) (low, high Key) {
 	return slices.Clone(database).Time(max(start, 0)), slices.Clone(database).Time(max(end, 0))
 }
@@ -65,7 +66,8 @@ func (m *Message) DeliveryKey(i int) Key {
 
 // DeliverySuffix returns the key suffix that identifies the delivery to
 // m.Recipients[i]: the database, delivery time, message ID and i. It's used in
-// TabSafetyNet, TabReturned and TabWaiting.
+// TabSafetyNet, TabReturned (bounced mail) and TabWaiting (deliveries that
+// can't be resubmitted until a member returns).
 func (m *Message) DeliverySuffix(i int) Key {
 	rc := &m.Recipients[i]
 	return make(Key, 0, 64).Str(strings.ToLower(rc.Database)).Time(rc.Done).ID(m.ID).u16(i)
@@ -87,8 +89,10 @@ func ParseDelivery(k []byte) Delivery {
 type HeldRow struct {
 	Content    mail.Content    `cbor:"2,keyasint"`
 	Recipients []HeldRecipient `cbor:"11,keyasint"`
-	Origin     mail.ID         `cbor:"14,keyasint,omitempty"`
-	Request    uint64          `cbor:"22,keyasint,omitempty"`
+	// Origin is the original of a DSN or resubmission. Request is the resubmit
+	// request that created a resubmission, and otherwise zero.
+	Origin  mail.ID `cbor:"14,keyasint,omitempty"`
+	Request uint64  `cbor:"22,keyasint,omitempty"`
 }
 
 // HeldRecipient is the subset of a Recipient used by HeldRow. Its CBOR keys
@@ -100,7 +104,8 @@ type HeldRecipient struct {
 	LeftSafetyNet bool           `cbor:"14,keyasint,omitempty"`
 }
 
-// InSafetyNet is equivalent to Recipient.InSafetyNet.
+// InSafetyNet must match Recipient.InSafetyNet. Undelivered marks a failed
+// resubmission, which is kept so that later requests can find it.
 func (r *HeldRecipient) InSafetyNet() bool {
 	return (r.State == Delivered || r.State == Undelivered) && !r.LeftSafetyNet
 }

@@ -18,9 +18,9 @@ import (
 // already been salvaged.
 type Stranded struct {
 	ID mail.ID `cbor:"1,keyasint" json:"id"`
-	// Recipients holds the indexes of the pending recipients. It's empty if the
-	// message's groups weren't expanded, in which case it must be sent to its
-	// envelope recipients.
+	// Recipients holds the indexes of the pending recipients. It's empty if
+	// group addresses hadn't been expanded into their members yet, in which
+	// case it must be sent to its envelope recipients.
 	Recipients []int `cbor:"2,keyasint,omitempty" json:"recipients,omitempty"`
 }
 
@@ -29,8 +29,8 @@ type Stranded struct {
 // nonce instead.
 func salvageKey(table byte, n Term) Key { return Tab(table).U64(n.Begin).U64(n.Nonce) }
 
-// strandedKey returns the key for a stranded message. id.Index is the log index
-// that created it.
+// strandedKey returns the key for a stranded message. id.Index() is the log
+// index that created it.
 func strandedKey(n Term, id mail.ID) Key { return salvageKey(tabStranded, n).U64(id.Index()).ID(id) }
 
 // SalvagedTo returns the log index up to which old disks have reported the
@@ -52,7 +52,9 @@ func (t Tables) IsStranded(n Term, id mail.ID) bool { return t.Has(strandedKey(n
 
 // PutStranded records what an old disk reported for term n's log indexes in
 // [from, to]. It replaces the stranded messages in that range with list, and
-// advances SalvagedTo to the end of the range unless it's already further.
+// advances SalvagedTo to the end of the range unless it's already further. The
+// caller must first remove from list any message that another disk reported as
+// finished, or that has already been salvaged.
 func (t *Tx) PutStranded(n Term, from, to uint64, list []Stranded) {
 	t.DeleteRange(salvageKey(tabStranded, n).U64(from), salvageKey(tabStranded, n).U64(to+1))
 	for _, s := range list {

@@ -9,25 +9,26 @@ import (
 // This file defines the health reports of servers. A server is a host that runs
 // a member, a database copy, and the user-facing services: Postfix, HAProxy and
 // Dovecot. Some of these can only be tested locally, so each server has a
-// watchdog that reports problems with them. Servers come in pairs, one active
-// and one passive. Each mirrors the other's Postfix queue (the spool) and
-// compares its configuration with the other's.
+// watchdog, part of the mailraft-host daemon, that reports problems with them.
+// Servers come in pairs, one active and one passive. Each mirrors the other's
+// Postfix queue (the spool) and compares its configuration with the other's.
 //
 // The reports are replicated because a failover can depend on them, and so that
 // every member can tell when a server stops reporting.
 
 // ServerRecord holds the latest report from the server that hosts a database copy.
 type ServerRecord struct {
-	Copy     string        `cbor:"1,keyasint"`
-	Addr     string        `cbor:"2,keyasint"` // the copy's address at the time of the report
-	Member   mail.MemberID `cbor:"3,keyasint"` // member running on the server
-	Reported mail.Time     `cbor:"4,keyasint"`
-	Report   ServerReport  `cbor:"5,keyasint"`
-	// UsersSince is when the server started continuously reporting the current
-	// value of Report.Users.
+	Copy       string        `cbor:"1,keyasint"`
+	Addr       string        `cbor:"2,keyasint"` // the copy's address at the time of the report
+	Member     mail.MemberID `cbor:"3,keyasint"` // member running on the server
+	ReportedAt mail.Time     `cbor:"4,keyasint"`
+	Report     ServerReport  `cbor:"5,keyasint"`
+	// UsersSince is when Report.Users, which says whether Dovecot can serve
+	// users, took its current value. A long gap between reports also resets it.
 	UsersSince mail.Time `cbor:"6,keyasint,omitempty"`
 	// DiskMissingSince is set while the active server is missing a mail disk.
-	// It's the last time the disk was known to be present.
+	// It's the last time the disk was known to be present, based on earlier
+	// reports and Report.LostSince.
 	DiskMissingSince mail.Time `cbor:"7,keyasint,omitempty"`
 
 	Reboot Reboot `cbor:"8,keyasint,omitempty"`
@@ -40,7 +41,7 @@ type Revert struct {
 	ID         uint64    `cbor:"1,keyasint,omitempty"` // chosen by the member, to detect duplicate reports
 	ReportedAt mail.Time `cbor:"2,keyasint,omitempty"`
 	SnapshotAt mail.Time `cbor:"3,keyasint,omitempty"` // log time of the old disk; later mail may be missing
-	IsPending  bool      `cbor:"4,keyasint,omitempty"` // the copy hasn't been resynced or activated since
+	IsPending  bool      `cbor:"4,keyasint,omitempty"` // the server's copy hasn't been resynced or activated since
 }
 
 // Reboot describes the last shutdown that a server announced. The zero value
@@ -55,7 +56,9 @@ type Reboot struct {
 	// WaitingSince is the start of that wait. For back-to-back reboots, it is
 	// the first shutdown.
 	WaitingSince mail.Time `cbor:"4,keyasint,omitempty"`
-	// WasBroken is set if the server was already unable to serve users when it shut down.
+	// WasBroken is set if the server was already unable to serve users when it
+	// shut down. Failover then doesn't wait for it, unless the other server is
+	// broken too.
 	WasBroken bool `cbor:"5,keyasint,omitempty"`
 	// IsVerified is set once the server has passed its self-test (a trial
 	// delivery to a temporary mailbox) after booting.
@@ -77,24 +80,26 @@ type ServerReport struct {
 	DiskTotal  int64       `cbor:"5,keyasint,omitempty" json:"disk_total,omitempty"`  // size of the mail disk in bytes; omitted if unknown
 	Queued     int         `cbor:"6,keyasint,omitempty" json:"queued,omitempty"`      // messages in the Postfix queue
 	HasPostfix bool        `cbor:"7,keyasint,omitempty" json:"has_postfix,omitempty"` // whether the members receive mail through Postfix
-	// The latest comparison with the other server. Omitted if there hasn't been
-	// one since the service started.
+	// The latest comparison with the other server's configuration. Omitted if
+	// there hasn't been one since mailraft-host started.
 	Comparison *Comparison `cbor:"8,keyasint,omitempty" json:"comparison,omitempty"`
 	// Number of queued messages that aren't mirrored to the other server. Those
 	// less than five seconds old may not be counted.
 	Uncopied    int  `cbor:"9,keyasint,omitempty" json:"uncopied,omitempty"`
 	IsMirrorOff bool `cbor:"10,keyasint,omitempty" json:"mirror_off,omitempty"` // whether an administrator disabled the queue mirror
 	// An ID that changes on every boot. Only present if the mailboxes are on a
-	// separate disk.
+	// separate disk, which may get mounted after Dovecot has started delivering
+	// mail.
 	BootID string `cbor:"11,keyasint,omitempty" json:"boot_id,omitempty"`
 	// For a disk-missing finding, when the missing mailboxes were last intact.
 	// Omitted if that was at the time of the previous report.
 	LostSince mail.Time `cbor:"12,keyasint,omitempty" json:"lost_since,omitzero"`
-	// Whether the latest self-test since the service started passed or was skipped.
+	// Whether the latest self-test since mailraft-host started passed or was skipped.
 	HasPassedSelfTest bool `cbor:"13,keyasint,omitempty" json:"self_test_passed,omitempty"`
-	// Whether the latest comparison since the service started found no
-	// unaccepted differences, not even ones too recent to be listed in the
-	// comparison.
+	// Whether the latest comparison since mailraft-host started found no
+	// differences other than those an administrator has accepted. A new
+	// difference makes this false right away, although the comparison only
+	// lists it once either server has seen it twice.
 	MatchesPeer bool `cbor:"14,keyasint,omitempty" json:"matches_peer,omitempty"`
 }
 
@@ -117,23 +122,22 @@ const (
 // fix from its kind, so a report can't be used to suggest arbitrary commands.
 type Finding struct {
 	Kind   FindingKind `cbor:"1,keyasint" json:"kind"`
-	Detail string      `cbor:"2,keyasint,omitempty" json:"detail,omitempty"` // details, such as the port and error
+	Detail string      `cbor:"2,keyasint,omitempty" json:"detail,omitempty"` // such as the port and error
 }
 
 // FindingKind identifies a type of server problem. A report has at most one
 // finding of each kind.
 type FindingKind string
 
-// The problems that a server can report.
 const (
 	FindingPostfixDown         FindingKind = "postfix-down"         // Postfix sends no greeting on one of its ports
 	FindingPostfixDefers       FindingKind = "postfix-defers"       // Postfix responds, but defers all mail
 	FindingPostfixBypass       FindingKind = "postfix-bypass"       // Postfix is delivering to mailboxes without using mailraft
-	FindingPostfixFallback     FindingKind = "postfix-fallback"     // Postfix falls back to this server instead of the other one
+	FindingPostfixFallback     FindingKind = "postfix-fallback"     // Postfix's fallback member is the local one, not the other server's
 	FindingPostfixBacklog      FindingKind = "postfix-backlog"      // mailbox deliveries are piling up in the Postfix queue
 	FindingSpoolUncopied       FindingKind = "spool-uncopied"       // the Postfix queue isn't being mirrored to the other server
-	FindingSpoolStranded       FindingKind = "spool-stranded"       // mail mirrored from a failed server is waiting for takeover
-	FindingSpoolCloned         FindingKind = "spool-cloned"         // a repeat takeover was blocked; the other server may be cloned
+	FindingSpoolStranded       FindingKind = "spool-stranded"       // mail mirrored from a failed server is waiting to be sent from here
+	FindingSpoolCloned         FindingKind = "spool-cloned"         // the other server's queue seemed lost repeatedly; it may be cloned
 	FindingProxyDown           FindingKind = "proxy-down"           // mailraft's HAProxy isn't responding on a mail client port
 	FindingProxyMisleads       FindingKind = "proxy-misleads"       // HAProxy responds, but isn't routing to the active Dovecot
 	FindingDovecotPort         FindingKind = "dovecot-port"         // the local Dovecot sends no greeting on one of its ports
@@ -158,8 +162,9 @@ const (
 	FindingFilesUncompared     FindingKind = "files-uncompared"     // comparing those files has failed for an hour
 )
 
-// Comparison summarizes the persistent differences between the two servers that
-// an administrator hasn't accepted.
+// Comparison summarizes the persistent differences between the two servers,
+// except those that an administrator has accepted with "mailraft host compare
+// --accept".
 type Comparison struct {
 	At    mail.Time `cbor:"1,keyasint" json:"at"`
 	Count int       `cbor:"2,keyasint,omitempty" json:"count"`
@@ -173,7 +178,7 @@ const (
 )
 
 // Shorten returns a copy of r that's small enough to store. It applies
-// MaxFindings and MaxDifferences, and shortens strings with Sanitize.
+// MaxFindings and MaxDifferences, and reduces each string to one short line.
 func (r ServerReport) Shorten() ServerReport {
 	short := r
 	short.UsersError, short.BootID = Sanitize(r.UsersError), Sanitize(r.BootID)

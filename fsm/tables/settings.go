@@ -10,14 +10,17 @@ import (
 )
 
 // Settings is a cache of the rows that nearly every log entry and SMTP command
-// needs, which saves decoding them each time. It's reloaded when any of those
-// rows changes. Callers share a Settings and must not modify it.
+// needs, which saves decoding them each time. Writing any of those rows clears
+// Tables.CachedSettings, and package fsm reloads it. Callers share a Settings
+// and must not modify it.
 type Settings struct {
 	Params    params.Params
 	Boundary  Boundary
 	Members   []Member        // sorted by ID
 	Suspended []mail.QueueKey // suspended queues; may include mail.EveryQueue
-	Lookups   directoryCache
+	// Lookups caches lookups in the recipient directory. Unlike the other
+	// fields, it's filled on demand, and does its own locking.
+	Lookups directoryCache
 }
 
 // Settings returns t.CachedSettings if it's set. Otherwise it loads the
@@ -49,7 +52,7 @@ func (s *Settings) IsSuspended(queue mail.QueueKey) bool {
 	return slices.ContainsFunc(s.Suspended, func(suspended mail.QueueKey) bool { return suspended.Covers(queue) })
 }
 
-// IsVoter reports whether the member is a voter.
+// IsVoter reports whether the member votes in Raft elections.
 func (s *Settings) IsVoter(id mail.MemberID) bool { return slices.Contains(s.Boundary.Voters, id) }
 
 // CanShadow reports whether m can be the shadow server for primary's messages.
@@ -63,10 +66,10 @@ func (s *Settings) IsVoter(id mail.MemberID) bool { return slices.Contains(s.Bou
 // cluster could have a quorum and yet be unable to accept mail. Callers should
 // only use such a member as a last resort.
 func (s *Settings) CanShadow(m *Member, primary mail.MemberID) bool {
-	isDrainedVoter := m.Up && m.Draining && m.Retired == 0 && s.IsVoter(m.ID)
-	// The exception is when one of only two voters is being removed. There's
-	// nowhere to move its shadow messages, so if it kept getting new ones, it
-	// could never leave.
+	isDrainedVoter := m.Up && m.Draining && m.RetiredAt == 0 && s.IsVoter(m.ID)
+	// The exception is when one of only two voters is being drained for removal
+	// (m.Leaving). There's nowhere to move its shadow messages, so if it kept
+	// getting new ones, it could never leave.
 	isLeavingPair := m.Leaving && len(s.Boundary.Voters) == 2
 	isAvailable := m.InService() || isDrainedVoter && !isLeavingPair
 	if m.ID == primary || !isAvailable {
@@ -119,7 +122,7 @@ func (t *Tx) DeleteParam(name string) { t.Delete(Tab(tabParam).Text(name)) }
 
 // Suspension records that an administrator has suspended delivery to a destination.
 type Suspension struct {
-	Key    mail.QueueKey `cbor:"1,keyasint" json:"destination"` // "" means all destinations
+	Key    mail.QueueKey `cbor:"1,keyasint" json:"destination"` // mail.EveryQueue means all destinations
 	Reason string        `cbor:"2,keyasint,omitempty" json:"reason"`
 	By     string        `cbor:"3,keyasint,omitempty" json:"by"`
 	At     mail.Time     `cbor:"4,keyasint" json:"at"`

@@ -9,7 +9,8 @@ import (
 // This file determines which members must store a message's content. The rule
 // is the same for any cluster size: the members of a shard store the same mail.
 // If too few of them can, a member from outside the shard stores the message as
-// a stand-in, and is listed in Message.Holders.
+// a stand-in. Message.Holders lists every stand-in, and may list members of the
+// shard too.
 //
 // A message belongs to the shard of the member that accepted it, and never
 // moves. A witness is a member without a shard. It votes, but only stores mail
@@ -77,9 +78,11 @@ func (m *Member) HasContent(msg *Message) bool {
 // accepted before since, the time when m joined or returned. A member starts
 // voting and accepting mail long before it has fetched all the delivered mail.
 func (t Tables) IsBackfilling(m *Member, since mail.Time) bool {
-	// Only the newest message created before since matters. If m has all
-	// content up to that message's log index, it has everything older too.
-	for id := range t.PlacementsBack(mail.ID{}, mail.NewID(since, 0, 0)) {
+	// IDs sort by creation time, and PlacementsBack scans a range of them
+	// backward, so it first yields the newest message created before since. If
+	// m has all content up to that message's log index, it has everything older
+	// too.
+	for id := range t.PlacementsBack(mail.ID{}, mail.NewID(since, 0 /* index */, 0 /* n */)) {
 		return m.Complete < id.Index()
 	}
 	return false
@@ -89,7 +92,7 @@ func (t Tables) IsBackfilling(m *Member, since mail.Time) bool {
 // ascending order.
 func (s *Settings) Shards() (shards []Shard) {
 	for i := range s.Members {
-		if m := &s.Members[i]; m.Retired == 0 && !m.Witness {
+		if m := &s.Members[i]; m.RetiredAt == 0 && !m.Witness {
 			shards = append(shards, m.Shard)
 		}
 	}

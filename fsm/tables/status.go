@@ -35,8 +35,8 @@ const (
 	StatusAcknowledged Status = 4
 	// StatusShadowOnly means that the message expired from the Primary Safety
 	// Net without being acknowledged by the shadow server. The shadow server
-	// keeps it for longer, because its hold time only starts after
-	// message-expiration-timeout.
+	// considers it queued until message-expiration-timeout has passed, and only
+	// then starts its own hold time, so it keeps the message for longer.
 	StatusShadowOnly Status = 5
 )
 

@@ -13,9 +13,9 @@ import (
 // waiting for a restart.
 
 // Stored is the disk space used by one client's mail in the queue and the
-// Safety Net. Each message is counted once, however many members store it. The
-// total covers all shards, so with multiple shards a member usually stores only
-// part of it.
+// Safety Net. Each message is counted once, however many members store it. If
+// the members are divided into groups that store different mail (shards), the
+// total covers all of them.
 type Stored struct {
 	Client mail.Client `cbor:"1,keyasint"`
 	Bytes  int64       `cbor:"2,keyasint"`
@@ -51,7 +51,8 @@ func (t Tables) ClientsBySize() []Stored {
 	return slices.SortedStableFunc(Rows[Stored](t, Tab(tabStored)), bySize)
 }
 
-// Charge adds bytes, which may be negative, to c's total.
+// Charge adds bytes to c's total. It's called with a message's ChargedBytes
+// when the message is accepted, and with the negated value when it's deleted.
 func (t *Tx) Charge(c mail.Client, bytes int64) {
 	if bytes == 0 {
 		return

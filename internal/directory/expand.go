@@ -37,9 +37,9 @@ const (
 // GroupRef tracks the expansion of one group. A message stores a list of
 // GroupRefs until all of its groups have been expanded.
 //
-// The list is a stack: the last element is expanded next, and a nested group
-// follows its parent. Finished groups remain in the list so that they aren't
-// expanded again.
+// Finished groups come first in the list, and are kept so that they aren't
+// expanded again. The rest is a stack: the last element is expanded next, and a
+// nested group follows its parent.
 type GroupRef struct {
 	Address  string `cbor:"1,keyasint"`           // the group's normalized address; see Key
 	Version  uint64 `cbor:"2,keyasint,omitempty"` // version being expanded; 0 once finished
@@ -92,7 +92,6 @@ func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
 	if len(groups) == 0 { // most messages aren't addressed to any group
 		return x.resolved, nil
 	}
-	// Rebuild the working state from the saved list.
 	x.startedBy = map[string]string{}
 	x.reached = map[string]bool{}
 	x.members = map[string][]string{}
@@ -117,7 +116,6 @@ func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
 	if len(x.stack) == 0 {
 		return x.resolved, nil
 	}
-	// Save the state for the next step.
 	remaining := append(x.done, x.stack...)
 	for i := range remaining {
 		remaining[i].Reached = x.reached[remaining[i].Original]
@@ -130,11 +128,11 @@ func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
 // the number of members processed.
 func (x *expansion) expandTop(limit int) int {
 	ref := &x.stack[len(x.stack)-1]
-	// If none of the group's members have been processed yet, mark it as started.
 	if ref.Next == 0 {
 		if owner, ok := x.startedBy[ref.Address]; ok {
-			// The envelope names this group, but it was also nested in an
-			// earlier envelope recipient and has already been expanded there.
+			// The group was already started, either for an earlier envelope
+			// recipient or under another address, such as a subaddress, that
+			// addMember didn't recognize.
 			x.recordRepeatedGroup(ref.Original, owner)
 			x.pop()
 			return 0
@@ -142,6 +140,8 @@ func (x *expansion) expandTop(limit int) int {
 		x.startedBy[ref.Address] = ref.Original
 	}
 
+	// A deleted group becomes a failed recipient. Its member list is then
+	// empty, so the code below finishes it like any other group.
 	members, ok := x.loadMembers(ref)
 	if !ok {
 		x.add(Resolved{
@@ -178,7 +178,8 @@ func (x *expansion) expandTop(limit int) int {
 func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	original := parent.Original
 
-	// The member resolves to either a recipient r or a group g.
+	// The member resolves to either a recipient r or a group g. For a group,
+	// only r.Detail is set.
 	var r Resolved
 	var g *Group
 	a, err := mail.ParseAddress(text)
@@ -188,8 +189,8 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	case err != nil:
 		r = Resolved{Address: text, Kind: Failed, Reply: mail.Replyf(553, "5.1.3", "Invalid address")}
 	case key == parent.Address: // a group that includes itself means "forward and keep a copy"
-		// Look up the mailbox that shares the group's address. If there isn't
-		// one, skip this member.
+		// Route the address as if it weren't a group, which normally finds the
+		// mailbox of the same name. If it has nowhere to go, skip this member.
 		if r = findListed(x.lookup, a).destination(x.lookup); r.Kind == Failed {
 			return false
 		}

@@ -30,6 +30,9 @@ func Key(a mail.Address) string {
 	return mail.Address{Local: localKey(a.Local), Domain: DomainKey(a.Domain)}.String()
 }
 
+// localKey normalizes before lowercasing so that equivalent spellings get the
+// same lowercase letters, and again afterward because the result may not be in
+// NFC.
 func localKey(local string) string { return norm.NFC.String(strings.ToLower(norm.NFC.String(local))) }
 
 // DomainKey returns the directory key for a domain, which is its lowercase

@@ -31,7 +31,8 @@ import (
 // Wildcard is the local part of a group that defines a catch-all or an alias domain.
 const Wildcard = "*"
 
-// maxAliasDomains limits the length of a chain of alias domains, in case it loops.
+// maxAliasDomains limits the length of a chain of alias domains, in case it
+// loops. At the limit, the address stays in the last domain reached.
 const maxAliasDomains = 8
 
 // match holds the directory entries that apply to an address.
@@ -44,14 +45,15 @@ type match struct {
 	detail    string // suffix removed to match the mailbox or group, including the delimiter
 }
 
-// isListed reports whether the address matched a mailbox, alias or group.
 func (m match) isListed() bool { return m.mailbox != nil || m.group != nil }
 
 // findMatch matches a against the directory, following alias domains and catch-alls.
 func findMatch(l Lookup, a mail.Address) match {
 	m := findListed(l, a)
 	for range maxAliasDomains {
-		if m.isListed() || !m.domain.HasAddresses() {
+		// Only an accepted domain, or a relay domain with a recipient list
+		// (HasList), can have a wildcard group.
+		if m.isListed() || !m.domain.CanListAddresses() {
 			break
 		}
 
@@ -79,9 +81,10 @@ func findListed(l Lookup, a mail.Address) match {
 	m := match{address: a}
 	m.domain, m.hasDomain = lookupDomain(l, a)
 	if !m.hasDomain {
-		// If the default route points to a database (its Kind is Accepted), it
-		// acts as the entry for every unlisted domain. A default route to a
-		// next hop is handled later, by destination.
+		// A default route of kind Accepted points to a database, and acts as
+		// the entry for every unlisted domain. If there's no default route,
+		// Kind is zero. One that points to a next hop is handled later, by
+		// match.destination.
 		if route, _ := l.Domain(DefaultRoute); route.Kind == Accepted {
 			route.Name = a.Domain
 			m.domain, m.hasDomain = route, true
@@ -89,7 +92,7 @@ func findListed(l Lookup, a mail.Address) match {
 		return m
 	}
 
-	if !m.domain.HasAddresses() {
+	if !m.domain.CanListAddresses() {
 		return m
 	}
 	m.mailbox, m.group = lookupEntries(l, a)
@@ -132,10 +135,8 @@ func (m match) destination(l Lookup) Resolved {
 		return route.relay(a)
 	case m.mailbox != nil:
 		return resolveMailbox(l, *m.mailbox, m.detail)
-	// Reject an unlisted address, with three exceptions: the domain accepts
-	// every address, the domain verifies recipients with its server at RCPT
-	// time, or the address is postmaster, which every domain must accept (RFC
-	// 5321 §4.5.1).
+	// Reject an unlisted address if the directory is the complete list for its
+	// domain. Every domain must accept postmaster, though (RFC 5321 §4.5.1).
 	case d.RejectsUnlisted() && !isPostmaster(a):
 		return Resolved{Address: a.String(), Kind: Failed, Reply: reply.NoMailbox.Reply()}
 	case d.Kind == Relay:
@@ -151,7 +152,9 @@ func (m match) destination(l Lookup) Resolved {
 }
 
 // resolveMailbox returns the destination of a listed mailbox. The domain of its
-// primary address determines whether that's a database or a next hop.
+// primary address determines whether that's a database or a next hop. For a
+// database, the detail is returned separately, because it's only passed to the
+// server if NextHop.KeepDetail is set.
 func resolveMailbox(l Lookup, m Mailbox, detail string) Resolved {
 	a, _ := mail.ParseAddress(m.Address) // already checked by Validate
 	home, _ := lookupDomain(l, a)
@@ -159,7 +162,9 @@ func resolveMailbox(l Lookup, m Mailbox, detail string) Resolved {
 	database := cmp.Or(m.Database, home.Database)
 	switch {
 	// A relay domain's mail goes to its next hop. The exception is a mailbox
-	// that still names a database although the domain has no recipient list.
+	// left over from before the domain started relaying everything (no
+	// HasList). It can still be reached through an alias in another domain, and
+	// keeps using its own database if it has one.
 	case home.Kind == Relay && (home.HasList || database == ""):
 		a.Local += detail
 		return home.relay(a)
@@ -186,9 +191,10 @@ func UsableDetail(l Lookup, mailbox, detail string) string {
 	return detail
 }
 
-// relay returns a destination that routes a to the domain's next hop.
+// relay returns a destination that routes a to the next hop of d, which is
+// either a's own domain or the default route.
 func (d Domain) relay(a mail.Address) Resolved {
-	return Resolved{Address: a.String(), Kind: ToRelay, NextHop: d.nextHopFor(a), Listed: d.Name != DefaultRoute}
+	return Resolved{Address: a.String(), Kind: ToRelay, NextHop: d.nextHopFor(a), HasDomainRoute: d.Name != DefaultRoute}
 }
 
 // cutDetail splits the subaddress user+detail@domain into user@domain and

@@ -3,9 +3,23 @@
 // hop), or fails.
 //
 // The directory consists of [Domain], [Mailbox], [Group] and [NextHop] entries.
-// An address or domain that has an entry is said to be listed. This package
-// defines and validates the entries but doesn't store them. Callers provide
-// access through a [Lookup].
+// This package defines and validates the entries but doesn't store them.
+// Callers provide access through a [Lookup], using normalized addresses and
+// domain names as keys (see [Key]).
+//
+// These terms come up throughout:
+//
+//   - An address or domain that has an entry is "listed". Mailboxes and groups
+//     can be listed in an accepted domain, or in a relay domain with HasList
+//     set. Depending on the domain, an unlisted address is rejected, verified
+//     with its server, or simply accepted.
+//   - In a subaddress such as anna+shop@example.org, "+shop" is the "detail"
+//     and anna@example.org is the base address.
+//   - Groups also implement forwarding, catch-alls and alias domains (see
+//     match.go). A group that includes itself may share a mailbox's address,
+//     which means "forward and keep a copy".
+//   - An "import" is an address list loaded from another system. An entry's
+//     Sources name the imports that contain it.
 //
 // Start reading at [Resolve], which routes a message's recipients, and
 // [Verify], which applies the same rules at RCPT time. Large groups are
@@ -81,7 +95,8 @@ type Domain struct {
 	// be accepted (RFC 5321 §4.5.1).
 	Database string `cbor:"4,keyasint,omitempty" json:"database,omitempty"`
 	// NextHop is where a relay domain's mail is sent: smtp://host:port,
-	// smtps://host:port, mx: or mx:DOMAIN.
+	// smtps://host:port, mx:DOMAIN for that domain's MX hosts, or a bare mx:
+	// for those of the recipient's domain.
 	NextHop string `cbor:"5,keyasint,omitempty" json:"next_hop,omitempty"`
 	// Verify checks unlisted recipients with the mailbox server or next hop, so
 	// that they don't have to be added to the directory.
@@ -95,12 +110,12 @@ type Domain struct {
 	Delimiters string `cbor:"8,keyasint,omitempty" json:"delimiters,omitempty"`
 }
 
-// HasAddresses reports whether the directory can hold mailboxes and groups for d.
-func (d Domain) HasAddresses() bool { return d.Kind == Accepted || d.HasList }
+// CanListAddresses reports whether the directory can hold mailboxes and groups for d.
+func (d Domain) CanListAddresses() bool { return d.Kind == Accepted || d.HasList }
 
 // RejectsUnlisted reports whether the directory is authoritative for d, meaning
 // that an unlisted address is known not to exist.
-func (d Domain) RejectsUnlisted() bool { return d.HasAddresses() && !d.AnyMailbox && !d.Verify }
+func (d Domain) RejectsUnlisted() bool { return d.CanListAddresses() && !d.AnyMailbox && !d.Verify }
 
 // Mailbox is a mailbox's directory entry. A mailbox in a relay domain doesn't
 // need a database, because its mail goes to the next hop.
@@ -109,8 +124,8 @@ type Mailbox struct {
 	Database string   `cbor:"2,keyasint" json:"database"`
 	Aliases  []string `cbor:"3,keyasint,omitempty" json:"aliases,omitempty"` // additional addresses
 	// Sources lists the imports (address lists loaded from another system) that
-	// contain the mailbox. It may be empty if an administrator created the
-	// mailbox.
+	// contain the mailbox, with the aliases that each supplied. A mailbox that
+	// an administrator created has either no sources or an unnamed one.
 	Sources []Source `cbor:"4,keyasint,omitempty" json:"sources,omitempty"`
 }
 
@@ -173,8 +188,9 @@ func (d Domain) Validate() error {
 func (m Mailbox) Key() string { return AddressKey(m.Address) }
 
 // Keys returns the keys for m's primary address and its aliases, in that order.
-// These must be unique in the directory, except that a group that includes
-// itself may share a mailbox's address.
+// These must be unique in the directory, with one exception: a group may share
+// a mailbox's address if it includes itself, which means "forward and keep a
+// copy".
 func (m Mailbox) Keys() []string {
 	keys := []string{m.Key()}
 	for _, a := range m.Aliases {
@@ -238,7 +254,7 @@ func CheckAddressDomain(lookup func(key string) (Domain, bool), address string) 
 	case !ok || a.Domain == DefaultRoute:
 		return fmt.Errorf("domain %s is not in the directory; add it first: %s",
 			DomainKey(a.Domain), mail.ShellCommand("mailraft directory domain add", DomainKey(a.Domain), "--database", "NAME"))
-	case !d.HasAddresses():
+	case !d.CanListAddresses():
 		return fmt.Errorf("all mail for %s is relayed to %s; to accept only addresses listed in the directory, run: %s",
 			d.Name, d.NextHop, mail.ShellCommand("mailraft directory domain set", d.Name, "--has-list"))
 	}

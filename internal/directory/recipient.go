@@ -52,12 +52,14 @@ func ReplaceDetail(a mail.Address, detail string) (mail.Address, bool) {
 // for anna+shop@example.org, if neither address is in the directory and the
 // mail goes to a mailbox database. Otherwise it returns "".
 //
-// Such subaddresses can't be merged into one recipient, so the mailbox server
-// may store a copy of the message for each. Callers use the key to limit how
-// many of them a message has per user.
+// We can't merge such subaddresses into one recipient, because the mailbox
+// server may deliver them to different mailboxes or folders. It may therefore
+// store a copy of the message for each. Callers use the key to limit how many
+// of them a message has per user.
 func SubaddressUser(l Lookup, a mail.Address) string {
 	m := findMatch(l, a)
 	user, detail := m.domain.cutDetail(m.address)
+	// isListed also covers the base address, which findMatch falls back to.
 	if detail == "" || m.isListed() || m.destination(l).Kind != ToMailbox {
 		return ""
 	}
@@ -75,23 +77,28 @@ func SubaddressUser(l Lookup, a mail.Address) string {
 // to Anna.
 func IsOwnAddress(l Lookup, user, a mail.Address) bool {
 	own := Key(user)
-	// Follow a chain of imported aliases, with a limit in case it loops.
+	// Follow a chain of imported aliases. In case it loops, apply the same
+	// limit as for a chain of alias domains.
 	for range maxAliasDomains {
 		m := findMatch(l, a)
 		switch g := m.group; {
 		case m.mailbox != nil:
 			return m.mailbox.Key() == own
-		// The address is unlisted, so all we can do is compare it with the user's.
+		// The address is unlisted, so all we can do is compare it with the
+		// user's. m.address is a with any alias domain replaced by its target.
 		case g == nil:
 			withoutDetail, _ := m.domain.cutDetail(m.address)
 			return Key(withoutDetail) == own
+		// The user's own address is itself listed as a group or imported alias.
 		case g.Key() == own:
 			return true
-		// This is a real group or a catch-all, not an imported alias.
+		// This is a real group or a catch-all, not an imported alias. Sources
+		// lists the imports that contain a group, so it's empty if an
+		// administrator created the group.
 		case len(g.Sources) == 0 || len(g.Members) > 1 || g.IsCatchAll():
 			return false
 		}
-		a, _ = mail.ParseAddress(m.group.Members[0]) // already checked by Validate
+		a, _ = mail.ParseAddress(m.group.Members[0]) // Validate ensures that there is a member and that it parses
 	}
 	return false
 }

@@ -64,15 +64,15 @@ func (k Kind) String() string { return kindNames[k] }
 
 // Resolved is a recipient and its destination.
 type Resolved struct {
-	Original string // envelope recipient that it was resolved from
-	Address  string // the mailbox's address, or an external address as given
-	Kind     Kind
-	Database string      // for ToMailbox
-	Detail   string      // for ToMailbox: subaddress suffix such as "+shop", unless Address already includes it
-	NextHop  string      // for ToRelay
-	Listed   bool        // for ToRelay: NextHop comes from a listed domain, not the default route
-	Reply    *mail.Reply // for Failed: the reason
-	Via      []string    // up to 16 groups that Address was expanded from, outermost first; read-only
+	Original       string // envelope recipient that it was resolved from
+	Address        string // the mailbox's address, or an external address as given
+	Kind           Kind
+	Database       string      // for ToMailbox
+	Detail         string      // for ToMailbox: subaddress suffix such as "+shop", unless Address already includes it
+	NextHop        string      // for ToRelay
+	HasDomainRoute bool        // for ToRelay: NextHop comes from a listed domain, not the default route
+	Reply          *mail.Reply // for Failed: the reason
+	Via            []string    // up to 16 groups that Address was expanded from, outermost first; read-only
 }
 
 // Key returns the key used to deduplicate a message's recipients.
@@ -101,12 +101,12 @@ func (r Resolved) Key() string {
 // groups is attributed to the first.
 func Resolve(l Lookup, recipients []string, mayRelay bool, limit int) (resolved []Resolved, remaining []GroupRef) {
 	l = &groupCache{Lookup: l}
-	x := newExpansion(l, nil)
+	x := newExpansion(l, nil /* seen */)
 
 	// Add individual recipients before expanding any groups, so that they take
 	// precedence over duplicates in a group.
 	var groups []GroupRef
-	seenGroups := map[string]bool{} // keys of the groups seen in the envelope so far
+	seenGroups := map[string]bool{}
 	for _, original := range recipients {
 		a, err := mail.ParseAddress(original)
 		if err != nil {
@@ -240,6 +240,9 @@ func Relocate(l Lookup, address string, domainWasListed bool) (r Resolved, ok bo
 
 	m := findListed(l, a)
 	switch {
+	// hasDomain is true if the domain is listed, or if the default route points
+	// to one of our databases. Otherwise m.domain is zero, and m.destination
+	// would relay the mail through the default route, if there is one.
 	case domainWasListed && !m.hasDomain:
 		return r, false
 	case m.domain.Kind == Relay: // we've accepted the mail, so relay it even if the address is now unlisted
@@ -276,8 +279,7 @@ func IsAlias(l Lookup, address string) bool {
 	case m.mailbox == nil:
 		return false
 	}
-	// Apart from any "+detail", an address that isn't the mailbox's primary
-	// address must be one of its aliases.
+	// Apart from any "+detail", any address but the primary one is an alias.
 	a.Local = strings.TrimSuffix(a.Local, m.detail)
 	return Key(a) != m.mailbox.Key()
 }

@@ -38,15 +38,24 @@ func BaseAddress(l Lookup, address, deliveredTo string) string {
 		return ""
 	}
 
+	// m holds the directory's entries for the address: its domain, which is the
+	// zero value if unknown, and its mailbox or group if it's listed. m.detail
+	// is only set if the detail had to be removed to find that mailbox or
+	// group.
 	m := findMatch(l, a)
 	user, detail := m.domain.cutDetail(a)
 	switch {
-	case detail == "" || !m.domain.HasAddresses():
+	// If the directory can't hold mailboxes for the domain, as with someone
+	// else's, we don't know that the delimiter starts a detail.
+	case detail == "" || !m.domain.CanListAddresses():
 		return ""
 	case m.isListed() && m.detail == "": // anna+shop@ has its own mailbox, alias or group entry
 		return ""
-	// The address now resolves to a different mailbox than the one that got the
-	// mail. It must have had an entry of its own that has since been removed.
+	// Routing the address today (m.destination) leads to a different mailbox
+	// than the one that got the mail, so it must have had an entry of its own
+	// that has since been removed. We only check this if the directory lists
+	// all of the domain's addresses, and not for a group, which has no single
+	// mailbox to compare.
 	case m.group == nil && m.domain.RejectsUnlisted() && AddressKey(m.destination(l).Address) != AddressKey(deliveredTo):
 		return ""
 	}

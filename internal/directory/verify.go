@@ -29,22 +29,25 @@ import (
 // message has arrived. A recipient that passes Verify can only fail in Resolve
 // if the directory has changed or it's a group with no valid members.
 func Verify(l Lookup, a mail.Address, mayRelay bool) error {
-	d, ok := lookupDomain(l, a)
+	d, isListedDomain := lookupDomain(l, a)
 	switch {
-	case !ok && mayRelay:
+	case !isListedDomain && mayRelay:
 		// Defer rather than reject, so that the client keeps the mail until an
 		// administrator adds a default route.
 		if _, hasRoute := l.Domain(DefaultRoute); !hasRoute {
 			return reply.NoRoute.Reply(DomainKey(a.Domain))
 		}
 		return nil
-	case !ok:
+	case !isListedDomain:
 		return relayDenied(a)
-	case !mayRelay && isSourceRouted(a) && (!d.HasAddresses() || !hasExactEntry(l, a)):
+	// Rule 2. An entry only counts if its domain can have mailboxes and groups.
+	case !mayRelay && isSourceRouted(a) && (!d.CanListAddresses() || !hasExactEntry(l, a)):
 		return reply.RouteInAddress.Reply()
 	}
-	if r, g := resolveAddress(l, a); g == nil && r.Kind == Failed {
-		return r.Reply
+	// resolveAddress applies rules 3 to 5. It returns either a group, which is
+	// always accepted, or a destination.
+	if dest, group := resolveAddress(l, a); group == nil && dest.Kind == Failed {
+		return dest.Reply
 	}
 	return nil
 }

@@ -19,9 +19,8 @@ import (
 // FieldPart classifies a chunk of a message returned by FieldScanner.
 type FieldPart uint8
 
-// Kinds of chunk.
 const (
-	PartNone      FieldPart = iota // more input is needed
+	PartNone      FieldPart = iota // there's no chunk to return yet
 	PartField                      // the start of a header field
 	PartMore                       // the rest of that field, including continuation lines
 	PartOmitted                    // all or part of an omitted field, or an mbox "From " line
@@ -49,8 +48,9 @@ type FieldScanner struct {
 const maxLineStart = 256
 
 // Next returns the next chunk of the message, its kind, and the unconsumed
-// remainder of p, which the caller should pass to the following call. PartNone
-// means that more input is needed. The chunk is only valid until the next call.
+// remainder of p. Keep calling Next with the remainder until it's empty, even
+// after PartNone, which only means that the consumed input was buffered. The
+// chunk is only valid until the next call.
 func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 	if len(p) == 0 {
 		return PartNone, nil, nil
@@ -93,13 +93,13 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 // beginOrHoldLine classifies and returns a new line, or holds it back in
 // s.fromLine and returns PartNone.
 //
-// It only holds back an initial "From " line that doesn't end in the usual mbox
-// date. Such a line could be an mbox separator ("From anna") or the start of a
-// message with no header ("From now on, ..."), and only the next line will
-// tell.
+// It only holds back a short, complete "From " line that comes before any field
+// and doesn't end in the usual mbox date. Such a line could be an mbox
+// separator ("From anna") or the start of a message with no header ("From now
+// on, ..."), and only the next line will tell.
 func (s *FieldScanner) beginOrHoldLine(line []byte) (FieldPart, []byte) {
-	isFirstLine := s.continuation == PartNone && endsLine(line) && len(line) <= maxLineStart
-	if isFirstLine && beginsWithFrom(line) && fieldNameLength(line) == 0 && !mboxLine.Match(line) {
+	canHold := s.continuation == PartNone && endsLine(line) && len(line) <= maxLineStart
+	if canHold && beginsWithFrom(line) && fieldNameLength(line) == 0 && !mboxLine.Match(line) {
 		s.fromLine = bytes.Clone(line)
 		return PartNone, nil
 	}

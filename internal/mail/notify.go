@@ -104,8 +104,8 @@ const (
 
 // DSNParams holds a recipient's NOTIFY and ORCPT parameters (RFC 3461 §4.1 and §4.2).
 type DSNParams struct {
-	Notify   Notify `cbor:"1,keyasint,omitempty"`
-	Original string `cbor:"2,keyasint,omitempty"` // decoded ORCPT, including the address type: "rfc822;bob@example.org"
+	Notify Notify `cbor:"1,keyasint,omitempty"`
+	ORCPT  string `cbor:"2,keyasint,omitempty"` // decoded ORCPT, including the address type: "rfc822;bob@example.org"
 }
 
 // IsZero reports whether both parameters are unset.

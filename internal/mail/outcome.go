@@ -77,9 +77,10 @@ type Outcome struct {
 	// Queue is the destination that was tried, such as "db/DB1". The recipient
 	// may have been rerouted since the attempt started.
 	Queue QueueKey `cbor:"13,keyasint,omitempty"`
-	// Missing is set if we searched the mailbox before this delivery, to avoid
-	// creating a duplicate, and the message wasn't there.
-	Missing bool `cbor:"14,keyasint,omitempty"`
+	// ConfirmedMissing is set if we searched the mailbox before this delivery, to avoid
+	// creating a duplicate, and the message wasn't there. For a redelivered
+	// message, that confirms that the mailbox needed it.
+	ConfirmedMissing bool `cbor:"14,keyasint,omitempty"`
 	// Doubt is set if the recipient was deferred because we don't trust the
 	// server's rejection.
 	Doubt Doubt `cbor:"15,keyasint,omitempty"`
@@ -88,22 +89,24 @@ type Outcome struct {
 }
 
 // Doubt records why a rejected recipient hasn't been bounced yet. A server
-// whose user database is down may reject valid users. So when a mailbox server
-// or a fixed next hop rejects a recipient as unknown, we check separately
-// whether the recipient exists, and retry the message while the rejection is in
-// doubt. Package deliver/callout decides when to stop retrying and bounce.
+// whose user database is down may reject valid users. So when a server rejects
+// a recipient as unknown, we ask it again in a callout, which checks the
+// address without sending a message. We retry the message while the rejection
+// is in doubt. Servers found through MX records aren't checked. Package
+// deliver/callout decides when to stop retrying and bounce.
 //
 // The Doubt is stored with the recipient so that it's available to the next
 // attempt, even if another member makes it. The zero value means there's no
 // doubt.
 type Doubt struct {
-	// Since is set while we can't tell whether the recipient exists, because
-	// the check was inconclusive or it rejected a recipient that the server
+	// Since is set while we can't tell whether the recipient exists: either the
+	// callout was inconclusive, or the server now rejects a recipient that it
 	// used to accept. It's the time of the first rejection in that series.
 	Since Time `cbor:"1,keyasint,omitempty"`
-	// RecipientExists is set if the server rejected the message, but accepted
-	// the recipient in the check that followed. If that happens twice in a row,
-	// the user database isn't the cause, and the message bounces.
+	// RecipientExists is set if the server rejected the message, but then
+	// accepted the recipient in the callout. The server's user database may
+	// have just recovered, so we retry. If the next attempt ends the same way,
+	// the database isn't the cause, and the message bounces.
 	RecipientExists bool `cbor:"2,keyasint,omitempty"`
 }
 
@@ -127,9 +130,12 @@ type AttemptResult struct {
 }
 
 // DSNEvent is a successful delivery, delay or group expansion that must be
-// reported to the sender.
+// reported to the sender. An expansion refers to the envelope because a group's
+// members replace it in the message's recipients.
 type DSNEvent struct {
-	Recipient int    `cbor:"1,keyasint,omitempty"` // index into the message's recipients, or the envelope's for an expansion
+	// Recipient is an index into the message's recipients, or into the
+	// envelope's for an expansion.
+	Recipient int    `cbor:"1,keyasint,omitempty"`
 	Event     Notify `cbor:"2,keyasint,omitempty"` // NotifySuccess, NotifyDelay, or 0 for an expansion
 }
 

@@ -190,7 +190,7 @@ func (t *Tracking) message(i, n int) *tables.Message {
 		Events: []tables.Event{
 			{Kind: tables.EventReceive, At: at, Member: owner},
 			{Kind: tables.EventHARedirect, At: at, Member: owner},
-			{Kind: tables.EventShadow, At: at, Member: owner%3 + 1},
+			{Kind: tables.EventHAReceive, At: at, Member: owner%3 + 1},
 			{Kind: tables.EventDeliver, At: at.Add(300 * time.Millisecond), Member: owner, Recipient: to, Text: saved.String()},
 			{Kind: tables.EventDiscard, At: at.Add(5 * time.Second), Member: owner%3 + 1},
 		},

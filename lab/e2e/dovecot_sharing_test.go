@@ -186,7 +186,7 @@ func (d syncPeer) listByIMAP() []mail.ID {
 	if err != nil {
 		d.t.Fatal(err)
 	}
-	return slices.Collect(maps.Keys(found.Folders))
+	return slices.Collect(maps.Keys(found.FolderByID))
 }
 
 const sharing23 = `

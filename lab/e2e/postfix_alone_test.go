@@ -139,7 +139,7 @@ func (b *boundary) connectPostfix(o postfix.Options, d *dovecot) postfix.Options
 	}
 
 	maxRecipients := "0" // an earlier way may have set a limit
-	if ways.SplitsAtDelivery(ways.Originals) {
+	if ways.MembersSplitRecipients(ways.Originals) {
 		maxRecipients = "1"
 	}
 	b.cli("directory", "next-hop", "set", "lmtp://"+d.addr, "--recipients-max", maxRecipients)

@@ -178,7 +178,7 @@ func (w *world) idle() bool {
 		for m := range v.Messages(mail.ID{}) {
 			isDSN := !m.Origin.IsZero() && m.Request == 0
 			for i := range m.Recipients {
-				if r := &m.Recipients[i]; r.State == tables.Pending && (r.Next <= now || isDSN) {
+				if r := &m.Recipients[i]; r.State == tables.Pending && (r.NextAttempt <= now || isDSN) {
 					idle = false
 				}
 			}

@@ -110,8 +110,8 @@ func (p *process) dialMailbox(ctx context.Context, _, addr string) (net.Conn, er
 func (c lmtpClient) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	w := c.p.machine.world
 	watched := *a
-	watched.Final = func() error {
-		if err := a.Final(); err != nil {
+	watched.BeginFinalStep = func() error {
+		if err := a.BeginFinalStep(); err != nil {
 			return err
 		}
 		if !c.p.machine.isIntruder() { // an image from a recovery drill is expected to redeliver old mail

@@ -85,7 +85,7 @@ func (p *process) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Rec
 		return uniformResults(a, 451, "4.2.0", false)
 	}
 	p.sleep(ctx, w.deliveryDelay())
-	if a.Final() != nil {
+	if a.BeginFinalStep() != nil {
 		return make([]deliver.RecipientResult, len(a.Recipients))
 	}
 	w.checker.checkOwner(p, a)

@@ -89,7 +89,7 @@ func (o *operator) isFullyReplicated() bool {
 		b, _ := v.Boundary()
 		n := 0
 		for m := range v.Members() {
-			if !m.Up || m.Draining || m.Retired != 0 {
+			if !m.Up || m.Draining || m.RetiredAt != 0 {
 				return
 			}
 			n++
@@ -227,7 +227,7 @@ func (o *operator) drain(m *machine, stop <-chan struct{}) {
 	}
 	o.event("%s drained: %v", m.name, o.isDrained(id))
 	o.retry("stop draining "+m.name, func() error {
-		_, err := o.propose(command.KindDrain, command.Drain{Member: id, Stop: true})
+		_, err := o.propose(command.KindDrain, command.Drain{Member: id, Undrain: true})
 		return err
 	})
 }
@@ -235,7 +235,7 @@ func (o *operator) drain(m *machine, stop <-chan struct{}) {
 func (w *world) isDrained(id mail.MemberID) (drained bool) {
 	w.forEachProcess(func(p *process) {
 		row := p.engine.State().Settings().Member(id)
-		drained = drained || row != nil && row.Drained != 0
+		drained = drained || row != nil && row.DrainedAt != 0
 	})
 	return drained
 }

@@ -92,7 +92,7 @@ func (s *scenarioRun) drainVictim() {
 	s.ops.retry("drain", s.step(command.KindDrain, command.Drain{Member: id}))
 	s.tasks.Go(func() {
 		<-s.cleared
-		s.ops.retry("stop draining", s.step(command.KindDrain, command.Drain{Member: id, Stop: true}))
+		s.ops.retry("stop draining", s.step(command.KindDrain, command.Drain{Member: id, Undrain: true}))
 	})
 }
 

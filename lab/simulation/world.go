@@ -217,8 +217,8 @@ func (w *world) lease(own deliver.Lease) deliver.Lease {
 // permanentLease is a lease that never expires.
 type permanentLease struct{ deliver.Lease }
 
-func (permanentLease) Valid() bool { return true }
-func (permanentLease) Run() uint64 { return 1 }
+func (permanentLease) Valid() bool   { return true }
+func (permanentLease) RunID() uint64 { return 1 }
 
 var errTimeout = errors.New("timeout")
 
@@ -281,7 +281,7 @@ func (w *world) createBoundary() error {
 	db := command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mailbox:24"}}}
 	domain := directory.Domain{Name: "example.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}
 	steps := []func() error{
-		w.step(command.KindFound, command.Found{Boundary: boundaryName, Name: boundaryName, First: first.row(), Set: w.parameters()}),
+		w.step(command.KindCreate, command.Found{Boundary: boundaryName, Name: boundaryName, First: first.row(), Set: w.parameters()}),
 		w.step(command.KindDatabase, db),
 		w.step(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}}),
 	}

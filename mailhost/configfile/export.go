@@ -12,9 +12,11 @@ import (
 
 // Export reads a file so that it can be installed on the other server. digest
 // identifies the version that the admin agreed to copy, and Export fails if the
-// file has changed since. It also fails unless the file's state is Custom or
-// PackageDefault, which rules out certificates, symlinks and paths outside the
-// scope.
+// file has changed since.
+//
+// The file must be Custom (created or edited by the site) or PackageDefault
+// (unchanged since its package installed it). That rules out certificates,
+// symlinks and paths outside the scope.
 func (in Inventory) Export(name string, digest [sha256.Size]byte) (File, error) {
 	if state := in.Entry(name).State; state != Custom && state != PackageDefault {
 		return File{}, fmt.Errorf("%s is not included in the comparison", name)
@@ -27,7 +29,7 @@ func (in Inventory) Export(name string, digest [sha256.Size]byte) (File, error) 
 		return File{}, fmt.Errorf("%s has just changed; run the command again", name)
 	}
 
-	f.Access.resolveNames()
+	f.Access.resolveOwnerNames()
 	f.Usage, f.Parents = in.Included[name], map[string]*Access{}
 	for dir := path.Dir(name); dir != "/"; dir = path.Dir(dir) {
 		info, err := system.Stat(dir)
@@ -35,21 +37,22 @@ func (in Inventory) Export(name string, digest [sha256.Size]byte) (File, error) 
 			return File{}, err
 		}
 		f.Parents[dir] = accessOf(info)
-		f.Parents[dir].resolveNames()
+		f.Parents[dir].resolveOwnerNames()
 	}
 	return f, nil
 }
 
-// checkExposure returns an error if installing f on this host would let every
+// checkStaysPrivate returns an error if installing f on this host would let every
 // local user read a file that the exporting server keeps private.
 //
 // For example, a DKIM key with mode 0644 is safe in a directory with mode 0700.
 // But installing a file doesn't change existing directories, so the key would
 // be exposed if that directory has mode 0755 here.
-func (f File) checkExposure() error {
+func (f File) checkStaysPrivate() error {
 	const worldRead, worldSearch = 0o004, 0o001
 
 	// Look for the deepest directory that protects f on the exporting server.
+	// They're all ancestors of f, so the deepest one sorts last.
 	privateDir := ""
 	for dir, exported := range f.Parents {
 		localMode := exported.Mode // a missing directory is created with this mode
@@ -71,9 +74,9 @@ func (f File) checkExposure() error {
 	return fmt.Errorf("the file would be world-readable here; give %s the same owner and mode as on the other server", privateDir)
 }
 
-// resolveNames sets User and Group from the numeric IDs. An ID without a name
-// is left as a number, which resolveIDs will reject on the other server.
-func (a *Access) resolveNames() {
+// resolveOwnerNames sets User and Group from the numeric IDs. An ID without a name
+// is left as a number, which resolveOwnerIDs will reject on the other server.
+func (a *Access) resolveOwnerNames() {
 	a.User, a.Group = strconv.Itoa(a.uid), strconv.Itoa(a.gid)
 	if u, err := system.LookupUserID(a.User); err == nil {
 		a.User = u.Username
@@ -83,8 +86,8 @@ func (a *Access) resolveNames() {
 	}
 }
 
-// resolveIDs sets the numeric IDs by looking up User and Group on this host.
-func (a *Access) resolveIDs() error {
+// resolveOwnerIDs sets the numeric IDs by looking up User and Group on this host.
+func (a *Access) resolveOwnerIDs() error {
 	u, userErr := system.LookupUser(a.User)
 	g, groupErr := system.LookupGroup(a.Group)
 	if userErr != nil || groupErr != nil {

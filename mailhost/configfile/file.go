@@ -75,7 +75,7 @@ func openDir(name string, creatable map[string]*Access) (*os.Root, error) {
 	expected, err := parent.Lstat(base)
 	isNew := errors.Is(err, fs.ErrNotExist) && access != nil
 	if isNew {
-		if err := access.resolveIDs(); err != nil {
+		if err := access.resolveOwnerIDs(); err != nil {
 			return nil, err
 		}
 		if err := parent.Mkdir(base, 0o700); err != nil {

@@ -28,10 +28,10 @@ var validators = map[string][]string{
 	"opendkim": {"opendkim", "-n"},
 }
 
-// compiledSuffixes lists the Postfix table types that are indexed, meaning that
+// mapIndexSuffixes lists the Postfix table types that are indexed, meaning that
 // Postfix reads a compiled index instead of the text file. The value is the
 // index's filename suffix: hash:/etc/aliases is read from /etc/aliases.db.
-var compiledSuffixes = map[string]string{"hash": ".db", "btree": ".db", "lmdb": ".lmdb", "cdb": ".cdb"}
+var mapIndexSuffixes = map[string]string{"hash": ".db", "btree": ".db", "lmdb": ".lmdb", "cdb": ".cdb"}
 
 // Install writes files exported by the other server, rebuilds their compiled
 // forms, and validates and reloads the affected services. If a step fails or
@@ -62,7 +62,7 @@ func (s Scope) Install(ctx context.Context, incoming []File, backupDir string) (
 
 	// Delete the oldest backups, whose names are timestamps ending in "Z".
 	// Leave out the new one, which may not sort last if the clock was wrong.
-	older, _ := filepath.Glob(filepath.Join(backupDir, "*Z")) // the pattern is valid
+	older, _ := filepath.Glob(filepath.Join(backupDir, "*Z"))
 	older = slices.DeleteFunc(older, func(dir string) bool { return dir == tx.backup })
 	for ; len(older) >= maxBackups; older = older[1:] {
 		_ = os.RemoveAll(older[0]) // the next run will try again
@@ -71,10 +71,11 @@ func (s Scope) Install(ctx context.Context, incoming []File, backupDir string) (
 }
 
 // transaction tracks one run of Install so that it can be rolled back. The
-// three paths are only accessible to root.
+// three paths are only accessible to root. Compilers write to scratch because
+// they would follow a symlink planted in the real directory.
 type transaction struct {
 	backup  string // directory for the replaced files
-	scratch string // directory for compiler output, since compilers follow symlinks
+	scratch string // directory for compiler output
 	log     string // file for a failed command's output, which may quote secrets
 
 	// undo has a function for each file written so far, which restores the old
@@ -92,17 +93,18 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 			return fmt.Errorf("%s is not included in the comparison on this server", f.Path)
 		}
 
-		// The usage determines whether we build a Postfix index. If this server
-		// doesn't list the file as an indexed table, go by the exporting
-		// server, because our main.cf may not have been updated yet.
+		// The usage determines whether we build a Postfix index. Tables are
+		// included by their exact path, so there's no need to match patterns.
+		// If this server doesn't list the file as an indexed table, go by the
+		// exporting server, because our main.cf may not have been updated yet.
 		usage := scope.Included[f.Path]
-		if _, isIndexed := compiledSuffixes[usage.MapType]; !isIndexed {
+		if _, isIndexed := mapIndexSuffixes[usage.MapType]; !isIndexed {
 			usage = f.Usage
 		}
 		if err := tx.install(ctx, f, usage); err != nil {
 			return fmt.Errorf("install %s: %w", f.Path, err)
 		}
-		for _, usage := range scope.usages(f.Path) {
+		for _, usage := range scope.matchingUsages(f.Path) {
 			affected[usage.Service] = true
 		}
 	}
@@ -134,7 +136,9 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 
 // install writes a file, and its index if it's a Postfix map.
 func (tx *transaction) install(ctx context.Context, f File, usage Usage) error {
-	if err := cmp.Or(f.Access.resolveIDs(), f.checkExposure()); err != nil {
+	// The file's owner and group must exist here, and a file that's private on
+	// the other server must not become world-readable.
+	if err := cmp.Or(f.Access.resolveOwnerIDs(), f.checkStaysPrivate()); err != nil {
 		return err
 	}
 
@@ -142,7 +146,7 @@ func (tx *transaction) install(ctx context.Context, f File, usage Usage) error {
 	// source will still differ from the other server's, so the next run will
 	// install both. Backdate the source, because Postfix warns unless it's
 	// older than the index.
-	if suffix, isIndexed := compiledSuffixes[usage.MapType]; isIndexed {
+	if suffix, isIndexed := mapIndexSuffixes[usage.MapType]; isIndexed {
 		f.modTime = time.Now().Add(-time.Second)
 		compiler, source := "postmap", filepath.Join(tx.scratch, "map")
 		if usage.IsAliases {

@@ -27,7 +27,7 @@ func preparePull(t *testing.T) (target *testHost, incoming []File) {
 		source.must(err)
 		incoming = append(incoming, f)
 	}
-	if err := incoming[0].Access.resolveIDs(); err != nil {
+	if err := incoming[0].Access.resolveOwnerIDs(); err != nil {
 		t.Skip("the current user or group has no name")
 	}
 

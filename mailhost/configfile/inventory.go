@@ -142,7 +142,7 @@ func (s Scope) classify(f File, defaultMD5 string) Entry {
 	default:
 		// Searching all of a large blocklist line by line would take seconds.
 		head := f.Data[:min(len(f.Data), 16<<10)]
-		isKnownSecret := slices.ContainsFunc(s.usages(f.Path), func(u Usage) bool { return u.IsSecret })
+		isKnownSecret := slices.ContainsFunc(s.matchingUsages(f.Path), func(u Usage) bool { return u.IsSecret })
 		entry.IsSecret = isKey || isKnownSecret || secretPath.MatchString(f.Path) || passwordLine.Match(head)
 	}
 	return entry

@@ -78,11 +78,11 @@ func (s Scope) Excludes(name string) bool {
 // excluded. It's safe to call with untrusted input, because it rejects unclean
 // paths such as /etc/postfix/../shadow.
 func (s Scope) Covers(name string) bool {
-	return name == path.Clean(name) && len(s.usages(name)) > 0 && !s.Excludes(name)
+	return name == path.Clean(name) && len(s.matchingUsages(name)) > 0 && !s.Excludes(name)
 }
 
-// usages returns the Usage of every included pattern that matches name.
-func (s Scope) usages(name string) (found []Usage) {
+// matchingUsages returns the Usage of every included pattern that matches name.
+func (s Scope) matchingUsages(name string) (found []Usage) {
 	for pattern, usage := range s.Included {
 		if Matches(pattern, name) {
 			found = append(found, usage)
@@ -127,7 +127,7 @@ func readScope(ctx context.Context) (Scope, error) {
 		if !isInstalled(words[0]) {
 			continue
 		}
-		out, err := program.Run(ctx, "", words...)
+		out, err := program.Run(ctx, "" /* input */, words...)
 		if err != nil { // don't wrap err, which could quote a secret
 			return s, fmt.Errorf("%q failed; run it to see why", command)
 		}
@@ -144,14 +144,15 @@ func readScope(ctx context.Context) (Scope, error) {
 func (s *Scope) add(pattern string, usage Usage) {
 	pattern = path.Clean(pattern)
 	old, isKnown := s.Included[pattern]
-	// An empty Service stands for "several", so Install will reload every
-	// service in validators.
+	// If several services read the file, leave Service empty, so that Install
+	// will reload every installed service in validators.
 	if isKnown && old.Service != usage.Service {
 		usage.Service = ""
 	}
-	// Don't let a usage without an index, such as "texthash", replace one such
-	// as "hash", or we'd stop rebuilding the index when the file is installed.
-	if _, isIndexed := compiledSuffixes[usage.MapType]; !isIndexed && old.MapType != "" {
+	// Don't let a table type that Postfix reads as text, such as "texthash",
+	// replace one with a compiled index, such as "hash", or we'd stop
+	// rebuilding the index when the file is installed.
+	if _, isIndexed := mapIndexSuffixes[usage.MapType]; !isIndexed && old.MapType != "" {
 		usage.MapType = old.MapType
 	}
 
@@ -263,6 +264,8 @@ func (s *Scope) addOpenDKIM() {
 			continue
 		}
 
+		// Unlike ReadFile, read fails for a symlink or a very large file, in
+		// which case no keys are added.
 		table, _ := read(name)
 		for _, row := range keyTableRow.FindAllStringSubmatch(string(table.Data), -1) {
 			s.add(strings.ReplaceAll(row[1], "%", "*"), Usage{Service: "opendkim", IsSecret: true}) // % is the sender's domain
@@ -291,13 +294,15 @@ func (s *Scope) addRspamd() {
 }
 
 // addPathsFile applies the admin's additions and exclusions from PathsFile, if
-// it exists. A pattern that is already included keeps its Usage.
+// it exists. A pattern that is already included keeps its Usage. It fails if
+// the file is unreadable or has an invalid line.
 func (s *Scope) addPathsFile() error {
 	text, err := system.ReadFile(PathsFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 
+	// After any other read error, err is returned below the loop.
 	for i, line := range strings.Split(string(text), "\n") {
 		line = strings.TrimSpace(line)
 		pattern, isExcluded := strings.CutPrefix(line, "!")

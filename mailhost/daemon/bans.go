@@ -102,15 +102,15 @@ func sendBans(ctx context.Context, bans []netip.Addr) error {
 // readBans returns the addresses banned in fail2ban's login jails, or nil if
 // fail2ban isn't running.
 //
-// If a login jail has banned a loopback address or one of clusterHosts,
-// readBans lifts the ban and tells the jail to ignore that address. All webmail
-// users log in from such an address, and a ban on all ports would partition the
-// cluster.
+// If a login jail has banned a loopback address or one of clusterHosts (the two
+// servers and the witness), readBans lifts the ban and tells the jail to ignore
+// that address. Webmail running on such a host logs all its users in from that
+// one address, and a ban on all ports would partition the cluster.
 func readBans(ctx context.Context, log hclog.Logger, clusterHosts []string) (bans []netip.Addr) {
 	ctx, cancel := context.WithTimeout(ctx, banLifetime)
 	defer cancel()
 	fail2ban := func(words ...string) (string, error) {
-		return program.Run(ctx, "", append([]string{"fail2ban-client"}, words...)...)
+		return program.Run(ctx, "" /* input */, append([]string{"fail2ban-client"}, words...)...)
 	}
 
 	// The output is a Python literal, such as [{'sshd': []}, {'dovecot':
@@ -142,8 +142,9 @@ func readBans(ctx context.Context, log hclog.Logger, clusterHosts []string) (ban
 // banReceiver is the net/rpc service that receives the other server's bans.
 type banReceiver struct{ ctx context.Context }
 
-// Replace atomically replaces the firewall's sets of banned addresses. Each
-// entry expires after banLifetime.
+// Replace atomically replaces the sets of addresses that the firewall blocks
+// from the mail client ports (see install/files/firewall.nft). Each entry
+// expires after banLifetime.
 func (r banReceiver) Replace(bans []netip.Addr, _ *struct{}) error {
 	var script strings.Builder
 	script.WriteString("flush set inet mailraft banned_ip\nflush set inet mailraft banned_ip6\n")

@@ -47,7 +47,7 @@ func HandOver(ctx context.Context, o Options) error {
 	// We're called whenever mailraft-handover.service stops, which an admin or
 	// an upgrade can also cause, so check for a real shutdown. Ignore the
 	// error: systemctl fails in every state but "running".
-	if state, _ := program.Run(ctx, "", "systemctl", "is-system-running"); strings.TrimSpace(state) != "stopping" {
+	if state, _ := program.Run(ctx, "" /* input */, "systemctl", "is-system-running"); strings.TrimSpace(state) != "stopping" {
 		return nil
 	}
 
@@ -57,7 +57,7 @@ func HandOver(ctx context.Context, o Options) error {
 	// server, then ask it to move away any who are here.
 	handoverCtx, cancel := context.WithTimeout(ctx, handoverTimeout)
 	defer cancel()
-	change, err := o.requestHostOp(handoverCtx, ops.Shutdown, "")
+	change, err := o.requestHostOp(handoverCtx, ops.Shutdown, "" /* reason */)
 	if err == nil {
 		change, err = o.requestHostOp(handoverCtx, ops.Handover, "server shutdown")
 	}
@@ -88,7 +88,7 @@ func releaseAddress(ctx context.Context) {
 
 	// Without --job-mode, systemd would wait for our own unit to stop first.
 	// Ignore errors, since keepalived may not be installed.
-	_, _ = program.Run(ctx, "", "systemctl", "stop", "--job-mode=ignore-dependencies", "keepalived")
+	_, _ = program.Run(ctx, "" /* input */, "systemctl", "stop", "--job-mode=ignore-dependencies", "keepalived")
 }
 
 // Intervals between failback requests.
@@ -105,7 +105,7 @@ const (
 // server.
 func (o Options) runFailback(ctx context.Context) {
 	for { // retry, since the cluster can take minutes to reach a quorum
-		if _, err := o.requestHostOp(ctx, ops.Boot, ""); err == nil || !await.Sleep(ctx, time.Second) {
+		if _, err := o.requestHostOp(ctx, ops.Boot, "" /* reason */); err == nil || !await.Sleep(ctx, time.Second) {
 			break
 		}
 	}
@@ -137,6 +137,8 @@ func (o Options) runFailback(ctx context.Context) {
 // host. op is ops.Shutdown, ops.Handover, ops.Boot or ops.Failback.
 func (o Options) requestHostOp(ctx context.Context, op ops.Op, reason string) (change api.Change, err error) {
 	// The API identifies a mailbox server by the host in its copy's URL.
+	// queryPlace finds our database and its servers, and fails unless this host
+	// has a copy.
 	place, _, err := o.queryPlace(ctx)
 	if err != nil {
 		return change, err

@@ -73,7 +73,8 @@ func awaitRoute(ctx context.Context, addr string) error {
 	defer cancel()
 
 	for {
-		conn, err := system.DialWith(new(net.Dialer), ctx, "udp", net.JoinHostPort(addr, "25")) // dialing UDP sends no packets
+		// Dialing UDP sends no packets, so any port will do.
+		conn, err := system.DialWith(new(net.Dialer), ctx, "udp", net.JoinHostPort(addr, "25"))
 		if err == nil {
 			return conn.Close()
 		}
@@ -85,7 +86,8 @@ func awaitRoute(ctx context.Context, addr string) error {
 
 // queryMemberState reports whether the cluster can reach the member (cluster
 // node) at IP address addr. The mirror uses this to decide whether the other
-// server is dead.
+// server is dead. A member only counts as down if a majority of the voters
+// responded and none is connected to it (ReachUnheard).
 //
 // syncedAt is when our copy of that server's queue was last current. A member
 // that joined after that is a replacement with a new disk, so it tells us
@@ -95,6 +97,7 @@ func (o Options) queryMemberState(ctx context.Context, addr string, syncedAt tim
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var status api.Status
+	// "recent" lets the member use cached queue counts, which we don't need.
 	if err := o.Member.Get(ctx, "/v1/status", url.Values{"recent": {"true"}}, &status); err != nil {
 		return queuemirror.MemberUnknown
 	}

@@ -38,10 +38,9 @@ const (
 	noneReady = -1 // returned by findReadyMember in place of an index
 )
 
-// resumePostfix makes Postfix retry deferred mailbox deliveries after each
+// retryPostfixAfterOutages makes Postfix retry deferred mailbox deliveries after each
 // outage. It runs until ctx is done.
-func resumePostfix(ctx context.Context, log hclog.Logger, saved hostconfig.Host) {
-	// This only applies to a pair whose Postfix delivers through the cluster.
+func retryPostfixAfterOutages(ctx context.Context, log hclog.Logger, saved hostconfig.Host) {
 	if !saved.HasPostfixPair() {
 		return
 	}
@@ -51,7 +50,9 @@ func resumePostfix(ctx context.Context, log hclog.Logger, saved hostconfig.Host)
 	var users []string
 	for await.Sleep(ctx, readinessInterval) {
 		ready := findReadyMember(saved.Servers)
-		// Open a new retry window whenever the first ready member changes.
+		// Open a new retry window whenever the result changes. Besides the end
+		// of an outage, that covers the first server's member going down or
+		// coming back while the other is ready.
 		if ready != lastReady {
 			lastReady, readySince, users = ready, time.Now(), nil
 		}
@@ -60,8 +61,10 @@ func resumePostfix(ctx context.Context, log hclog.Logger, saved hostconfig.Host)
 			continue
 		}
 
-		// RetryMailboxMail needs the usernames to tell mailbox deliveries from
-		// outgoing mail. One listing per window is enough.
+		// RetryMailboxMail recognizes mailbox deliveries by their recipient's
+		// username, or by a deferral reason that names the peer, which is the
+		// last host that Postfix tries. So it's still useful if the listing
+		// fails. One listing per window is enough.
 		if users == nil {
 			listing, cancel := context.WithTimeout(ctx, listingTimeout)
 			users, _ = doveadm.Server{}.ListUsers(listing) // the watchdog reports this error
@@ -75,14 +78,14 @@ func resumePostfix(ctx context.Context, log hclog.Logger, saved hostconfig.Host)
 }
 
 // findReadyMember returns the index of the first server whose member is
-// accepting mail, or noneReady. It assumes that both members use the same HTTP
-// port.
+// accepting mail, or noneReady. It reads the HTTP port from the local member's
+// configuration, and assumes that the other member uses the same one.
 func findReadyMember(servers hostconfig.Servers) int {
-	member, err := config.LoadDraft(system.Path(config.DefaultPath))
+	memberConfig, err := config.LoadDraft(system.Path(config.DefaultPath))
 	if err != nil {
 		return noneReady
 	}
-	_, port, _ := net.SplitHostPort(member.Values.HTTP.Listen)
+	_, port, _ := net.SplitHostPort(memberConfig.Values.HTTP.Listen)
 
 	client := http.Client{Timeout: readinessInterval, Transport: &http.Transport{DisableKeepAlives: true}}
 	return slices.IndexFunc(servers, func(s hostconfig.Server) bool {

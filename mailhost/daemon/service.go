@@ -12,8 +12,8 @@
 // each server holds one "copy" of it.
 //
 // The daemon must be able to start while the local member or Dovecot is down,
-// because it's responsible for restoring the firewall. It never changes
-// settings.
+// because it's responsible for restoring the firewall. It never edits
+// configuration files, such as Postfix's or Dovecot's.
 package daemon
 
 import (
@@ -49,7 +49,10 @@ const settleTime = 5 * time.Second
 
 // Options configures the daemon.
 type Options struct {
-	Dovecot       doveadm.Server   // if Dovecot.Config is set, only replication and the SSH link run
+	// Dovecot is the local installation. If Dovecot.Config is set, only
+	// replication and the SSH link run, because the other services assume
+	// Dovecot's default configuration file.
+	Dovecot       doveadm.Server
 	CheckInterval time.Duration    // normal interval between runs of a watchdog check
 	Member        *api.Client      // client for the local member
 	Reload        <-chan os.Signal // a signal runs all checks immediately
@@ -64,7 +67,7 @@ func Serve(ctx context.Context, o Options) error {
 	if system.Geteuid() != 0 {
 		return errors.New("this command must be run as root")
 	}
-	saved, hostErr := hostconfig.ReadHost()
+	hostConfig, hostErr := hostconfig.ReadHost()
 	syncConfig, syncErr := hostconfig.ReadSync(o.Dovecot)
 	if err := errors.Join(hostErr, syncErr); err != nil {
 		return err
@@ -78,9 +81,9 @@ func Serve(ctx context.Context, o Options) error {
 	}
 
 	// Only one server in the pair has a syncConfig, and it runs replication for
-	// both. The other just watches the cluster for failovers and switchovers,
-	// so that it won't reuse IMAP UIDs if it takes over while the first is
-	// down.
+	// both. The other just watches the cluster for failovers and switchovers
+	// and keeps a new range of IMAP UIDs ready, so that it won't reuse UIDs if
+	// it takes over while the first is down.
 	var running sync.WaitGroup
 	if syncConfig != nil {
 		running.Go(func() { o.superviseSync(ctx, *syncConfig) })
@@ -88,7 +91,7 @@ func Serve(ctx context.Context, o Options) error {
 		running.Go(func() { scheduler.FollowActivations(ctx, o.Dovecot, o.Member, o.Logger) })
 	}
 	if o.Dovecot.Config == "" && hostconfig.IsConnected() {
-		w := o.startHostServices(ctx, saved, server.Methods)
+		w := o.startHostServices(ctx, hostConfig, server.Methods)
 		running.Go(func() { w.Run(ctx, o.Reload) })
 	}
 
@@ -100,22 +103,22 @@ func Serve(ctx context.Context, o Options) error {
 // startHostServices starts the background tasks that require "host connect",
 // and registers their RPCs with methods. It returns the watchdog, which the
 // caller must run.
-func (o Options) startHostServices(ctx context.Context, saved hostconfig.Host, methods *rpc.Server) *watchdog.Watchdog {
+func (o Options) startHostServices(ctx context.Context, hostConfig hostconfig.Host, methods *rpc.Server) *watchdog.Watchdog {
 	// The drift server compares the two servers' configurations.
 	driftServer := drift.NewServer(hostconfig.ReadLink, system.Path(hostconfig.AcceptedFile))
 	driftServer.Register(ctx, methods)
 
-	mirror := saved.NewMirror(o.Logger)
+	mirror := hostConfig.NewMirror(o.Logger)
 	mirror.LostAfter = o.TakeoverAfter
 	mirror.PeerMemberState = func(ctx context.Context, at time.Time) queuemirror.MemberState {
-		return o.queryMemberState(ctx, saved.Servers.Peer().Addr, at)
+		return o.queryMemberState(ctx, hostConfig.Servers.Peer().Addr, at)
 	}
 	mirror.Register(ctx, methods)
 	_ = methods.RegisterName("Bans", banReceiver{ctx: ctx}) // can only fail if the type has no RPC methods
 	go shareBans(ctx, o.Logger)
 	go mirror.Run(ctx)
 	go o.runFailback(ctx)
-	go resumePostfix(ctx, o.Logger, saved)
+	go retryPostfixAfterOutages(ctx, o.Logger, hostConfig)
 
 	send := func(ctx context.Context, database string, req api.ServerRequest) error {
 		addMirrorStatus(&req.ServerReport, mirror.Status())
@@ -123,17 +126,19 @@ func (o Options) startHostServices(ctx context.Context, saved hostconfig.Host, m
 	}
 
 	return &watchdog.Watchdog{
-		Interval:     o.CheckInterval,
-		Postfix:      saved.Postfix,
-		Logger:       o.Logger,
-		StateDir:     hostconfig.StateDir,
-		FirewallFile: hostconfig.FirewallFile,
-		ProxySocket:  hostconfig.ProxySocket,
-		Locate:       o.locate,
-		Send:         send,
-		SelfTest:     runSelfTest,
-		Compare:      func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, driftServer) },
-		CompareFiles: func(ctx context.Context) ([]string, error) { return o.compareFiles(ctx, driftServer) },
+		Interval: o.CheckInterval,
+		// These are the main.cf parameters that "host connect" redirected to
+		// the members, with their original values.
+		PostfixOriginals: hostConfig.PostfixOriginals,
+		Logger:           o.Logger,
+		StateDir:         hostconfig.StateDir,
+		FirewallFile:     hostconfig.FirewallFile,
+		ProxySocket:      hostconfig.ProxySocket,
+		Locate:           o.locate,
+		Send:             send,
+		SelfTest:         runSelfTest,
+		Compare:          func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, driftServer) },
+		CompareFiles:     func(ctx context.Context) ([]string, error) { return o.compareFiles(ctx, driftServer) },
 
 		ListOldFiles:    install.ListOldFiles,
 		ListOldPrograms: install.ListOldPrograms,
@@ -153,6 +158,7 @@ func runSelfTest(ctx context.Context) error {
 // which servers hold that database. It also returns the cluster status that it
 // got this from. It fails if there is no such database.
 func (o Options) queryPlace(ctx context.Context) (place hostconfig.Placement, status api.Status, err error) {
+	// With recent=true, the member may use cached queue statistics.
 	if err := o.Member.Get(ctx, "/v1/status", url.Values{"recent": {"true"}}, &status); err != nil {
 		return place, status, err
 	}
@@ -195,7 +201,8 @@ func (o Options) compareFiles(ctx context.Context, server *drift.Server) (paths 
 
 // locate queries the local member for what the watchdog needs to know about the
 // pair: which copy this server holds, which server is active, and the health of
-// each. ActiveAddr is left empty while users are being moved.
+// each. ActiveAddr is left empty while users are being moved, so that the
+// watchdog accepts HAProxy routing them to either server.
 func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
 	place, status, err := o.queryPlace(ctx)
 	if err != nil {
@@ -228,7 +235,6 @@ func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
 	return site, nil
 }
 
-// sendReport sends a watchdog report to the cluster through the local member.
 func (o Options) sendReport(ctx context.Context, database string, req api.ServerRequest) error {
 	return o.Member.Post(ctx, "/v1/databases/"+url.PathEscape(database)+"/server", nil, req, new(api.Change))
 }

@@ -17,8 +17,8 @@ type Account struct {
 	Home     string
 }
 
-// LookupCommand returns the command that looks up user. Pass its result to
-// ParseAccount.
+// LookupCommand returns the command that looks up user with the doveadm
+// program. Pass its result to ParseAccount.
 func LookupCommand(user string) Command {
 	return Command{Args: []string{"-f", "tab", "user", "--", user}}
 }
@@ -50,10 +50,11 @@ func (s Server) LookupAccount(ctx context.Context, user string) (Account, error)
 	// {"uid": "5000", ...}}. Callers need an exit code to tell why a lookup
 	// failed, and the doveadm server doesn't provide one, so on any failure we
 	// fall back to the doveadm program.
-	if s.pool != nil && s.pool.isAlwaysUsed {
+	if s.pool != nil && s.pool.isPreferred {
 		var reply strings.Builder
 		var users map[string]map[string]any
-		o := s.pool.execute(ctx, Command{Name: "user", Args: []string{"--", user}, sink: &reply})
+		o := s.pool.tryExecute(ctx, Command{Name: "user", Args: []string{"--", user}, outputWriter: &reply})
+		// o is nil if the doveadm server is unreachable.
 		ok := o != nil && o.Failure == "" && json.Unmarshal([]byte(reply.String()), &users) == nil
 
 		get := func(name string) string { value, _ := users[user][name].(string); return value }

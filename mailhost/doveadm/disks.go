@@ -56,8 +56,8 @@ func (d Disks) ListUnmounted() []string {
 // and anything inside it are omitted, because the user could mount and unmount
 // filesystems there.
 func (l Location) listParents() (parents []string) {
-	// l.Mail and l.Index belong to INBOX. TrimInbox gives the mailbox's root.
-	for _, root := range []string{l.Home, userfiles.TrimInbox(l.Mail), userfiles.TrimInbox(l.Index)} {
+	// l.Mail and l.Index belong to INBOX. MailboxRoot gives the mailbox's root.
+	for _, root := range []string{l.Home, userfiles.MailboxRoot(l.Mail), userfiles.MailboxRoot(l.Index)} {
 		for dir := filepath.Dir(root); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 			if !IsInside(dir, l.Home) && !slices.Contains(parents, dir) {
 				parents = append(parents, dir)
@@ -67,9 +67,9 @@ func (l Location) listParents() (parents []string) {
 	return parents
 }
 
-// FindMount returns the first of mounts that contains any of the mailbox's
+// FindContainingMount returns the first of mounts that contains any of the mailbox's
 // directories, or "" if none does.
-func (l Location) FindMount(mounts []string) string {
+func (l Location) FindContainingMount(mounts []string) string {
 	for _, dir := range mounts {
 		if IsInside(l.Home, dir) || IsInside(l.Mail, dir) || IsInside(l.Index, dir) {
 			return dir

@@ -84,6 +84,8 @@ func (l Location) NewFingerprint(index string, deliveredAt time.Time) Fingerprin
 		return f
 	}
 
+	// Without Abs, a time far in the future would count as a delivery in
+	// progress until the clock caught up.
 	age := time.Since(deliveredAt).Abs()
 	mayBeStuck := age <= maxDeliveryTime && !l.IsDbox()
 	f |= hashText(fmt.Sprint(deliveredAt.UnixNano(), mayBeStuck)).DeliveryPart() &^ inProgressBit
@@ -102,7 +104,7 @@ func hashText(text string) Fingerprint {
 // the index directory is unknown, or if the folder list's log or INBOX's
 // message directory is missing.
 func (l Location) takeFingerprint() Fingerprint {
-	folderListLog, err := os.Stat(userfiles.TrimInbox(l.Index) + "/dovecot.list.index.log")
+	folderListLog, err := os.Stat(userfiles.MailboxRoot(l.Index) + "/dovecot.list.index.log")
 	if err == nil && l.Mail != l.Index {
 		_, err = os.Stat(l.Mail)
 	}

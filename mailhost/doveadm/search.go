@@ -10,26 +10,28 @@ import (
 // headers. Users control the size of those, so we search doveadm's output as it
 // streams in rather than buffering it.
 
-// findPrefix runs a command that has FindsPrefix set. The Outcome's Output is
-// non-empty only if a value matched.
+// findPrefix runs a command that has FindsPrefix set. Its Columns must name a
+// single column, and the prefix must not contain characters that need escaping.
+// The Outcome's Output is non-empty only if a value matched.
 func (s Server) findPrefix(ctx context.Context, c Command) *Outcome {
 	// If s came from PreferConnections, use Dovecot's doveadm server. It
 	// terminates each value with a tab and escapes any tabs inside it, so a tab
 	// always marks the start of the next value. The first value has no tab
 	// before it, so we supply one in tail.
-	if s.pool != nil && s.pool.isAlwaysUsed {
+	if s.pool != nil && s.pool.isPreferred {
 		values := &searcher{wanted: []byte("\t" + c.FindsPrefix), tail: []byte("\t")}
-		c.sink = values
-		if o := s.pool.execute(ctx, c); o != nil {
+		c.outputWriter = values
+		if o := s.pool.tryExecute(ctx, c); o != nil {
 			return values.setOutput(o)
 		}
 	}
 
-	// Otherwise, or if we couldn't connect, run the doveadm program, which
-	// prints each row as {"COLUMN":"VALUE"}. Quotes inside values are escaped,
-	// so a value can't forge the start of another row.
+	// Otherwise, or if tryExecute returned nil because it couldn't connect, run
+	// the doveadm program, which prints each row as {"COLUMN":"VALUE"}. Quotes
+	// inside values are escaped, so a value can't forge the start of another
+	// row.
 	rows := &searcher{wanted: []byte(`{"` + c.Columns + `":"` + c.FindsPrefix)}
-	c.sink = rows
+	c.outputWriter = rows
 	return rows.setOutput(s.runProcess(ctx, c))
 }
 
@@ -49,7 +51,6 @@ func (s *searcher) setOutput(o *Outcome) *Outcome {
 	return o
 }
 
-// Write implements io.Writer.
 func (s *searcher) Write(data []byte) (int, error) {
 	text := append(s.tail, data...)
 	s.isFound = s.isFound || bytes.Contains(text, s.wanted)

@@ -42,9 +42,10 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 	if err != nil {
 		return err
 	}
-	// HAProxy has taken over the IMAP, POP3 and ManageSieve ports, and s.Moved
-	// records what they were at the time. The site's settings must still
-	// specify the same ones.
+	// "mailraft host connect" handed the IMAP, POP3 and ManageSieve ports to
+	// HAProxy, and recorded them in s.Moved. ports comes from the site's
+	// settings alone, without ours, so it differs only if the site has changed
+	// them. The firewall rules would then be out of date.
 	if !reflect.DeepEqual(ports, s.Moved) {
 		return errors.New("the mail client ports have changed")
 	}
@@ -72,6 +73,7 @@ func (s *Setup) checkIncluded() error {
 	if !includePattern.Match(text) {
 		return fmt.Errorf("%s no longer includes mailraft/mailraft.conf", s.Config)
 	}
+	// NewSetup sets isFirstRun if it finds no optionsFile.
 	if s.isFirstRun {
 		return fmt.Errorf("%s is missing", filepath.Join(s.Dir, optionsFile))
 	}
@@ -109,7 +111,7 @@ func (s *Setup) checkFile(ctx context.Context, f File) error {
 		// added lines after our include. The planned text moves the include
 		// back to the end. If that yields the settings already in effect, the
 		// added lines are harmless.
-		err := s.withConfig(f.New, func(path string) (err error) {
+		err := s.withTempConfig(f.New, func(path string) (err error) {
 			want, err = readSettings(ctx, path)
 			return err
 		})
@@ -121,8 +123,9 @@ func (s *Setup) checkFile(ctx context.Context, f File) error {
 		want, got = parseSettings(f.New), parseSettings(f.Old)
 	}
 
-	// Our imapsieve settings are derived from the site's, so a difference there
-	// means that the site has changed its rules.
+	// Our imapsieve settings, including the sieve_script_type that turns the
+	// site's scripts off for Expunged, are derived from the site's. A
+	// difference there means that the site has changed its rules.
 	switch name := firstDifference(want, got); {
 	case strings.HasPrefix(name, "imapsieve_"), name == "sieve_script_type":
 		return errors.New("the imapsieve rules have changed since setup, so moving mail or spam training may fail")

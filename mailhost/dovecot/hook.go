@@ -28,9 +28,9 @@ func (l Layout) Hook() string { return filepath.Join(l.Server().OwnDir(), dovead
 
 // addHook loads the hook binary from the directory of the running executable
 // and records which accounts run it at login. It must run after addLock, which
-// fills in a.Logins with an entry each for IMAP and POP3, if they will run the
-// hook.
-func (a *additions) addHook(ctx context.Context) error {
+// sets up the login hook because the lock depends on it, and lists the affected
+// protocols (IMAP and POP3) in a.Logins.
+func (a *configAdditions) addHook(ctx context.Context) error {
 	self, err := system.Executable()
 	if err != nil {
 		return err
@@ -44,7 +44,9 @@ func (a *additions) addHook(ctx context.Context) error {
 	s := &a.hookSettings
 	s.BaseDir, err = a.Server().ReadSetting(ctx, "base_dir")
 	// The hook normally runs as root. Otherwise it runs either as one fixed
-	// account (ScriptUser) or as the owner of each mailbox (RunsAsMailUser).
+	// account (ScriptUser) or as the owner of each mailbox (RunsAsMailUser). If
+	// the hook runs as root but the site's own post-login scripts don't, we
+	// record their USER:GROUP, and the self-test tries the hook as that user.
 	for _, l := range a.Logins {
 		s.IsLoginUnprivileged = s.IsLoginUnprivileged || l.ScriptUser != "" || l.RunsAsMailUser
 		s.LoginUser = cmp.Or(s.LoginUser, l.ScriptUser)
@@ -60,11 +62,12 @@ func (a *additions) addHook(ctx context.Context) error {
 }
 
 // addUserdbSocket adds a socket on which a hook that isn't root can query the
-// userdb. The socket belongs to the mail_uid account, and is omitted if there
-// is none. Dovecot needs the socket's owner as a name, so a numeric mail_uid is
-// resolved first.
-func (a *additions) addUserdbSocket() {
-	a.MailUser = a.site.get("imap", "mail_uid")
+// userdb. The socket belongs to the mail_uid account, a.MailUser. Dovecot needs
+// the owner as a name, so a numeric mail_uid is resolved first. If mail_uid is
+// unset, or is a number with no account, the hook uses Dovecot's default socket
+// instead.
+func (a *configAdditions) addUserdbSocket() {
+	a.MailUser = a.site.getFor("imap", "mail_uid")
 	if _, err := strconv.Atoi(a.MailUser); err == nil {
 		owner, err := system.LookupUserID(a.MailUser)
 		if err != nil {
@@ -81,35 +84,37 @@ func (a *additions) addUserdbSocket() {
 	}
 }
 
-// wrapSendmail makes a Dovecot 2.3 pair send Sieve redirects and replies
-// through the hook. Otherwise sendmail, which runs as the recipient, would
-// inherit LMTP's sockets. The recipient could use those to read the doveadm
-// password that the two servers share.
-func (a *additions) wrapSendmail(ctx context.Context) {
-	if a.Version != "2.3" || !a.isPair() || a.Sendmail(ctx) == "" {
+// wrapSendmail overrides LMTP's sendmail_path in a Dovecot 2.3 pair, so that
+// Sieve redirects and replies go through the hook. That version leaks its
+// connection to the config service to sendmail, which runs as the recipient.
+// The recipient could use it to read the doveadm password that the two servers
+// share, so the hook closes it before running the real sendmail.
+func (a *configAdditions) wrapSendmail(ctx context.Context) {
+	// a.SendmailProgram is empty if Dovecot sends such mail over SMTP instead.
+	if a.Version != "2.3" || !a.isPair() || a.SendmailProgram(ctx) == "" {
 		return
 	}
-	a.SendmailPath = a.Hook() + " " + hook.OpSendmail + " " + a.site.get("lmtp", "sendmail_path")
+	a.SendmailPath = a.Hook() + " " + hook.OpSendmail + " " + a.site.getFor("lmtp", "sendmail_path")
 
 	// The hook inherits LMTP's limit on address space (vsz_limit), and the Go
 	// runtime reserves about 1 GB at startup, so raise the limit if it's too
 	// low. When a service has no limit of its own, doveconf prints the largest
 	// uint64, and default_vsz_limit applies.
 	const neededBytes, unlimited, unset = 2 << 30, 0, "18446744073709551615 B"
-	serviceLimit := strings.TrimPrefix(a.site.get("", "service lmtp/vsz_limit"), unset)
-	limit := parseSize(cmp.Or(serviceLimit, a.site.get("", "default_vsz_limit")))
+	serviceLimit := strings.TrimPrefix(a.site.getFor("" /* protocol */, "service lmtp/vsz_limit"), unset)
+	limit := parseSize(cmp.Or(serviceLimit, a.site.getFor("", "default_vsz_limit")))
 	if limit != unlimited && limit < neededBytes {
 		a.LMTPSizeLimit = fmt.Sprint(neededBytes>>30, "G")
 	}
 }
 
 // renderHookSettings returns the contents of hook.SettingsFile.
-func (a *additions) renderHookSettings() string {
+func (a *configAdditions) renderHookSettings() string {
 	s := a.hookSettings
 	s.Version, s.Config, s.StateDir, s.SelfTestDir = a.Version, a.Config, a.StateDir, a.SelfTestDir()
-	s.Patterns, s.Expunged, s.SieveKey = a.Patterns, a.Expunged, a.SieveKey
-	s.DefaultUID, s.DefaultGID = a.site.get("", "mail_uid"), a.site.get("", "mail_gid")
+	s.FolderPatterns, s.Expunged, s.SieveKey = a.FolderPatterns, a.Expunged, a.SieveKey
+	s.DefaultUID, s.DefaultGID = a.site.getFor("", "mail_uid"), a.site.getFor("", "mail_gid")
 
-	text, _ := json.MarshalIndent(s, "", "  ") // marshaling plain values can't fail
+	text, _ := json.MarshalIndent(s, "", "  ")
 	return string(text) + "\n"
 }

@@ -34,11 +34,11 @@ type skipRule struct {
 	From   string // pattern for the source folder
 }
 
-// exemptFromImapsieve keeps imapsieve scripts from running on copies to Expunged,
-// or returns an error that says what the admin has to change.
-func (a *additions) exemptFromImapsieve() error {
+// exemptFromImapsieve keeps imapsieve scripts from running on copies to
+// Expunged, or returns an error that says what the admin has to change.
+func (a *configAdditions) exemptFromImapsieve() error {
 	switch {
-	case !a.site.listContains("imap", "mail_plugins", "imap_sieve"):
+	case !a.site.listContains("imap" /* protocol */, "mail_plugins", "imap_sieve"):
 		return nil
 	case a.Version == "2.3":
 		return a.addSkipRules()
@@ -62,11 +62,15 @@ type nestedScript struct {
 // might run on a copy to Expunged, so that the template can disable each by
 // name. It returns an error for scripts in a conditional section, such as
 // "remote 10.0.0.0/8" or "protocol !pop3".
-func (a *additions) overrideNestedScripts() error {
+func (a *configAdditions) overrideNestedScripts() error {
 	var found preflightErrors
 	for _, s := range a.site {
-		script := nestedScript{Name: s.enclosing("sieve_script"), From: s.enclosing("imapsieve_from")}
-		folder := cmp.Or(s.enclosing("mailbox"), "*")
+		// enclosingName returns the name of the section of a given kind around
+		// the setting, or "". A mailbox section names its folder without the
+		// namespace prefix, so we match it against mail.ExpungedFolder rather
+		// than a.Expunged.
+		script := nestedScript{Name: s.enclosingName("sieve_script"), From: s.enclosingName("imapsieve_from")}
+		folder := cmp.Or(s.enclosingName("mailbox"), "*")
 		// We recognize an imapsieve script by its cause setting, which lists
 		// the IMAP events that trigger it. doveconf may print that list as a
 		// section, with a setting named "copy" inside.
@@ -78,7 +82,7 @@ func (a *additions) overrideNestedScripts() error {
 		switch {
 		case conditionalSection.MatchString(s.sections[0]):
 			found.add(conditionalRuleFormat, s.sections[0])
-		case s.enclosing("namespace") == "" && s.enclosing("mailbox") == "":
+		case s.enclosingName("namespace") == "" && s.enclosingName("mailbox") == "":
 			// The script isn't nested, so disabling all scripts for Expunged
 			// already covers it.
 		case !slices.Contains(a.NestedScripts, script):
@@ -95,9 +99,11 @@ const conditionalRuleFormat = `the imapsieve rules in "%s" could keep users from
 // for site rules that we can't handle: those in a conditional section, which
 // could still break MOVE, and those for Expunged itself, which would stop
 // working.
-func (a *additions) addSkipRules() error {
+func (a *configAdditions) addSkipRules() error {
 	var found preflightErrors
 	for _, s := range a.site {
+		// Dovecot 2.3 keeps these settings in a plugin section, so s.sections,
+		// which lists the outermost section first, isn't empty.
 		if strings.HasPrefix(s.name, "imapsieve_mailbox") && conditionalSection.MatchString(s.sections[0]) {
 			found.add(conditionalRuleFormat, s.sections[0])
 		}
@@ -113,7 +119,7 @@ func (a *additions) addSkipRules() error {
 	for ; get("name") != ""; number++ {
 		runsOnCopy := get("causes") == "" || strings.Contains(strings.ToUpper(get("causes")), "COPY")
 		switch {
-		case get("name") == a.Expunged:
+		case get("name") == a.Expunged: // the full name, with any namespace prefix
 			found.add("imapsieve cannot run scripts in %s, where mailraft keeps deleted mail; "+
 				"remove the %s_* settings and renumber the rules that follow", a.Expunged, rulePrefix(number))
 		case runsOnCopy && mayMatchFolder(get("name"), a.Expunged):
@@ -145,8 +151,8 @@ func (a *additions) addSkipRules() error {
 
 // allowsUserScripts reports whether users can attach a script of their own to
 // all folders (RFC 6785, section 2.3.1).
-func (a *additions) allowsUserScripts() bool {
-	return a.site.getPluginSetting("imap", "imapsieve_url") != "" && a.site.get("imap", "imap_metadata") == "yes"
+func (a *configAdditions) allowsUserScripts() bool {
+	return a.site.getPluginSetting("imap", "imapsieve_url") != "" && a.site.getFor("imap", "imap_metadata") == "yes"
 }
 
 func rulePrefix(number int) string { return fmt.Sprint("imapsieve_mailbox", number) }

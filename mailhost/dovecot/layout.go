@@ -30,43 +30,45 @@ type Layout struct {
 	Config   string // absolute path of the main configuration file
 	StateDir string // our subdirectory of Dovecot's state_dir
 
-	inbox    string // section of the INBOX namespace, such as "namespace inbox"
-	Prefix   string // prefix of the INBOX namespace, usually "" or "INBOX."
-	Expunged string // full name of the Expunged folder, including Prefix
-	Format   string // such as "maildir"; empty if autodetected or set by the userdb
-	// Patterns are the doveadm mailbox patterns that match a user's own
+	inboxSection string // section of the INBOX namespace, such as "namespace inbox"
+	Prefix       string // prefix of the INBOX namespace, usually "" or "INBOX."
+	Expunged     string // full name of the Expunged folder, including Prefix
+	Format       string // such as "maildir"; empty if autodetected or set by the userdb
+	// FolderPatterns are the doveadm mailbox patterns that match a user's own
 	// folders, meaning those in the INBOX namespace. They rely on "*" not
 	// crossing into other namespaces. A query with no pattern would also cover
 	// virtual folders and inboxes shared by other users.
-	Patterns []string
+	FolderPatterns []string
 
 	Naming mail.Naming // how LMTP maps an address to a username
 
 	TrustsIndexes bool // doveadm may miss new Maildir files because it relies on the index
 
-	HasListIndex    bool        // mailbox_list_index is enabled (the default)
-	HasQuota        bool        // doveadm loads the quota plugin
-	HasWelcome      bool        // logins or deliveries load the welcome plugin
-	HasShared       bool        // a shared namespace is enabled
-	MayShare        bool        // a shared namespace exists, even if only the userdb can enable it
-	foreignPrefixes []string    // name prefixes of shared and public folders, which aren't the user's own
-	otherNamespaces []namespace // enabled namespaces, except the INBOX namespace
-	// userFolderViews are the namespaces through which a user's folders can be
-	// reached: the INBOX namespace, followed by its aliases and the shared
-	// namespaces. Disabled ones are included.
-	userFolderViews []namespace
+	HasListIndex     bool        // mailbox_list_index is enabled (the default)
+	HasQuotaPlugin   bool        // doveadm loads the quota plugin
+	HasWelcomePlugin bool        // logins or deliveries load the welcome plugin, which runs a script when INBOX is created
+	HasShared        bool        // a shared namespace is enabled
+	MayShare         bool        // a shared namespace exists, even if only the userdb can enable it
+	foreignPrefixes  []string    // name prefixes of shared and public folders, which aren't the user's own
+	otherNamespaces  []namespace // enabled namespaces, except the INBOX namespace
+	// userFolderNamespaces are the namespaces through which a user's folders
+	// can be reached: the INBOX namespace, followed by its aliases and the
+	// shared namespaces, where other users see those folders. Disabled ones are
+	// included.
+	userFolderNamespaces []namespace
 }
 
 // namespace is an IMAP namespace (RFC 2342) as configured in Dovecot.
 type namespace struct {
-	section, prefix         string
-	kind                    namespaceKind
-	hasOwnLocation, isAlias bool
-	isHidden, isListed      bool // isHidden: omitted from NAMESPACE; isListed: shown in LIST
+	section, prefix             string
+	kind                        namespaceKind
+	hasOwnLocation, hasAliasFor bool
+	isHidden, isListed          bool // isHidden: omitted from NAMESPACE; isListed: shown in LIST
 }
 
-// showsOwnFolders reports whether n exposes the same folders as the INBOX namespace.
-func (n namespace) showsOwnFolders() bool { return n.kind == personal && !n.hasOwnLocation }
+// showsInboxFolders reports whether n exposes the same folders as the INBOX
+// namespace, whether or not it's declared as an alias with alias_for.
+func (n namespace) showsInboxFolders() bool { return n.kind == personal && !n.hasOwnLocation }
 
 // namespaceKind says whose folders a namespace holds: the user's own
 // (personal), saved searches (virtual), other users' (shared) or nobody's
@@ -87,8 +89,7 @@ func ReadLayout(ctx context.Context, s doveadm.Server) (Layout, error) {
 	return l, err
 }
 
-// inboxName returns the name of the INBOX namespace.
-func (l Layout) inboxName() string { return strings.TrimPrefix(l.inbox, "namespace ") }
+func (l Layout) inboxName() string { return strings.TrimPrefix(l.inboxSection, "namespace ") }
 
 // Server returns a handle for running doveadm with l's configuration.
 func (l Layout) Server() doveadm.Server { return doveadm.Server{Config: l.Config} }
@@ -109,43 +110,43 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	}
 
 	// The INBOX namespace is the one with "inbox = yes", whatever its name.
-	l.inbox = "namespace inbox"
+	l.inboxSection = "namespace inbox"
 	if inbox, exists := all.findWithValue("namespace*/inbox", "yes"); exists {
-		l.inbox = inbox.sections[0]
+		l.inboxSection = inbox.sections[0]
 	}
 
-	l.Prefix = all.get("imap", l.inbox+"/prefix")
-	l.HasListIndex = all.get("lmtp", "mailbox_list_index") != "no" && all.get("imap", "mailbox_list_index") != "no"
+	l.Prefix = all.getFor("imap", l.inboxSection+"/prefix")
+	l.HasListIndex = all.getFor("lmtp", "mailbox_list_index") != "no" && all.getFor("imap", "mailbox_list_index") != "no"
 	l.TrustsIndexes = slices.ContainsFunc(all, allowsDirtySyncs) || slices.ContainsFunc(all, limitsLockTimeout)
-	l.HasQuota = all.listContains("doveadm", "mail_plugins", "quota")
-	l.HasWelcome = all.loadsPlugin("welcome")
+	l.HasQuotaPlugin = all.listContains("doveadm", "mail_plugins", "quota")
+	l.HasWelcomePlugin = all.loadsPlugin("welcome")
 	l.Naming = readNaming(all)
 	l.Expunged = l.Prefix + mail.ExpungedFolder
 	// INBOX itself never has the prefix, so it may need a pattern of its own.
-	l.Patterns = []string{l.Prefix + "*"}
+	l.FolderPatterns = []string{l.Prefix + "*"}
 	if l.Prefix != "" {
-		l.Patterns = append(l.Patterns, "INBOX")
+		l.FolderPatterns = append(l.FolderPatterns, "INBOX")
 	}
 
 	// The location is a value such as "maildir:~/Maildir" in Dovecot 2.3, and
 	// just the driver, such as "maildir", in 2.4.
-	inboxLocation := cmp.Or(namespaceLocation(all, l.inbox), all.get("imap", "mail_location"), all.get("imap", "mail_driver"))
+	inboxLocation := cmp.Or(namespaceLocation(all, l.inboxSection), all.getFor("imap", "mail_location"), all.getFor("imap", "mail_driver"))
 	l.Format, _, _ = strings.Cut(inboxLocation, ":")
 
 	// Classify the other namespaces. Each view of the user's folders is another
 	// way to reach Expunged, so setup has to block access to it in all of them.
-	l.userFolderViews = []namespace{{section: l.inbox, prefix: l.Prefix}}
+	l.userFolderNamespaces = []namespace{{section: l.inboxSection, prefix: l.Prefix}}
 	for _, p := range all.find("namespace*/prefix") {
 		n := readNamespace(all, p, inboxLocation)
-		aliasesInbox := n.showsOwnFolders() && n.section != l.inbox
+		aliasesInbox := n.showsInboxFolders() && n.section != l.inboxSection
 		if aliasesInbox || n.kind == shared {
-			l.userFolderViews = append(l.userFolderViews, n)
+			l.userFolderNamespaces = append(l.userFolderNamespaces, n)
 		}
 		if n.kind == shared || n.kind == public { // even if disabled, since the userdb may enable it
-			l.foreignPrefixes = append(l.foreignPrefixes, prefixEnd.ReplaceAllString(n.prefix, ""))
+			l.foreignPrefixes = append(l.foreignPrefixes, variableOrFinalSeparator.ReplaceAllString(n.prefix, ""))
 			l.MayShare = l.MayShare || n.kind == shared
 		}
-		if n.section != l.inbox && all.get("imap", n.section+"/disabled") != "yes" {
+		if n.section != l.inboxSection && all.getFor("imap", n.section+"/disabled") != "yes" {
 			l.otherNamespaces = append(l.otherNamespaces, n)
 			l.HasShared = l.HasShared || n.kind == shared
 		}
@@ -170,12 +171,12 @@ func limitsLockTimeout(s setting) bool {
 // inboxLocation is the mail location of the INBOX namespace.
 func readNamespace(all settings, prefix setting, inboxLocation string) namespace {
 	n := namespace{section: prefix.sections[0], prefix: prefix.value}
-	get := func(name string) string { return all.get("imap", n.section+"/"+name) }
+	get := func(name string) string { return all.getFor("imap", n.section+"/"+name) }
 	location := namespaceLocation(all, n.section)
 
 	isElsewhere := location != "" && location != inboxLocation
 	n.hasOwnLocation = isElsewhere || get("mail_path") != ""
-	n.isAlias = len(all.find(n.section+"/alias_for")) > 0 // in Dovecot 2.3, the value is a prefix and may be empty
+	n.hasAliasFor = len(all.find(n.section+"/alias_for")) > 0 // in Dovecot 2.3, the value is a prefix and may be empty
 	n.isHidden, n.isListed = get("hidden") == "yes", get("list") != "no"
 
 	switch {
@@ -190,7 +191,7 @@ func readNamespace(all settings, prefix setting, inboxLocation string) namespace
 }
 
 func namespaceLocation(all settings, section string) string {
-	return cmp.Or(all.get("imap", section+"/location"), all.get("imap", section+"/mail_driver"))
+	return cmp.Or(all.getFor("imap", section+"/location"), all.getFor("imap", section+"/mail_driver"))
 }
 
 // userNameFormats lists the auth_username_format values that cluster members
@@ -211,17 +212,18 @@ var userNameFormats = map[string]mail.Naming{
 
 // readNaming determines how LMTP maps an address to a username.
 func readNaming(all settings) mail.Naming {
-	naming, isKnown := userNameFormats[strings.ReplaceAll(all.get("lmtp", "auth_username_format"), " ", "")]
+	naming, isKnown := userNameFormats[strings.ReplaceAll(all.getFor("lmtp", "auth_username_format"), " ", "")]
 	naming.IsUnknown = !isKnown
-	naming.Delimiters = all.get("lmtp", "recipient_delimiter")
+	naming.Delimiters = all.getFor("lmtp", "recipient_delimiter")
 	return naming
 }
 
-// prefixEnd matches the end of a namespace prefix that isn't common to all of
-// its folders. That's either everything from the first variable on
-// ("shared/%%u/" becomes "shared/"), or else the trailing separator, which the
-// root folder's name doesn't have ("Public/" becomes "Public").
-var prefixEnd = regexp.MustCompile(`[%$].*|.$`)
+// variableOrFinalSeparator matches the end of a namespace prefix that isn't
+// common to all of its folders. That's either everything from the first
+// variable on ("shared/%%u/" becomes "shared/"), or else the trailing
+// separator, which the root folder's name doesn't have ("Public/" becomes
+// "Public").
+var variableOrFinalSeparator = regexp.MustCompile(`[%$].*|.$`)
 
 // IsForeign reports whether folder's name suggests that it is shared or public,
 // rather than one of the user's own.

@@ -34,20 +34,20 @@ import (
 // ACLs can't stop a user from renaming a folder to an unused name, so the hook
 // also creates Expunged at login.
 
-// lockedProtocols are the protocols that act for a user: logins and deliveries.
-var lockedProtocols = []string{"imap", "pop3", "lmtp", "lda"}
+// userProtocols are the protocols that act for a user: logins and deliveries.
+var userProtocols = []string{"imap", "pop3", "lmtp", "lda"}
 
 // indexer is the protocol name of Dovecot's full-text search indexer.
 const indexer = "indexer-worker"
 
-// protocolsToLock returns lockedProtocols, plus the search indexer if there are
+// protocolsToLock returns userProtocols, plus the search indexer if there are
 // virtual folders. An indexer that can see Expunged adds deleted mail to those
 // folders, which crashes the IMAP sessions that have them open.
-func (a *additions) protocolsToLock() []string {
+func (a *configAdditions) protocolsToLock() []string {
 	if a.site.listContains(indexer, "mail_plugins", "virtual") && a.site.listContains(indexer, "mail_plugins", "fts") {
-		return append(slices.Clone(lockedProtocols), indexer)
+		return append(slices.Clone(userProtocols), indexer)
 	}
-	return lockedProtocols
+	return userProtocols
 }
 
 // lockAdditions holds the template values for locking Expunged.
@@ -73,31 +73,32 @@ type lockAdditions struct {
 type lock struct {
 	Protocol   string
 	LoadPlugin bool
-	HasOwnACL  bool // the site uses ACLs in this protocol; for 2.4, see Namespaces
+	HasSiteACL bool // the site uses ACLs in this protocol; for 2.4, see Namespaces
 
 	ACL string // new acl setting for Dovecot 2.3, or empty to keep the site's
 
 	Namespaces []lockedNamespace // Dovecot 2.4 only
-	// IgnoresOwnACL is set if the site has Dovecot 2.4 ACL settings but doesn't
-	// load the acl plugin for this protocol. Those settings must not take
-	// effect when we load it.
+	// IgnoresOwnACL makes Dovecot 2.4 ignore the site's ACL settings. It's set
+	// if the site has such settings but doesn't load the acl plugin for this
+	// protocol, since they must not take effect when we load it.
 	IgnoresOwnACL bool
 }
 
 // lockedNamespace is a personal namespace in which Expunged is locked.
 type lockedNamespace struct {
-	Name      string
-	HasOwnACL bool
+	Name       string
+	HasSiteACL bool
 }
 
 // addLock locks users out of Expunged, and makes Dovecot run the hook at login
 // to create that folder. If the site's settings make either step impossible, it
 // returns an error for a pair, because replication depends on the lock. For a
 // single server, it skips both steps, sets a.LockMissing and warns the admin.
-func (a *additions) addLock(ctx context.Context) error {
-	// a.Readers says where each protocol puts deleted mail. Expunged needs no
-	// lock if they all use a folder of the site's choosing instead.
-	usesExpunged := slices.ContainsFunc(a.Readers, func(r expungeConfig) bool { return r.Folder == a.Expunged })
+func (a *configAdditions) addLock(ctx context.Context) error {
+	// a.ExpungeConfigs has an entry for each protocol that can
+	// delete mail, saying where that mail goes. Expunged needs no lock if they
+	// all use another folder.
+	usesExpunged := slices.ContainsFunc(a.ExpungeConfigs, func(r expungeConfig) bool { return r.Folder == a.Expunged })
 	if !usesExpunged {
 		return nil
 	}
@@ -106,13 +107,15 @@ func (a *additions) addLock(ctx context.Context) error {
 	if a.Version == "2.3" {
 		lockFolder = a.lockWithFiles23
 	}
-	err := errors.Join(a.addLogins(ctx), a.checkACLSettings(), a.checkUserFields(ctx), lockFolder())
+	err := errors.Join(a.addLoginHooks(ctx), a.checkACLSettings(), a.checkUserFields(ctx), lockFolder())
 
 	if err != nil && a.isPair() {
 		return prefixErrors("replication requires blocking user access to folder "+a.Expunged+", but", err)
 	}
 	if a.LockMissing = err != nil; a.LockMissing {
-		// Discard what was added above, and remove any rules left by an earlier setup.
+		// Discard the lock and the login hooks (a.Logins), and remove any rules
+		// left by an earlier setup. The text of err normally ends with advice,
+		// which the note's "Then" follows on from.
 		a.lockAdditions, a.Logins = lockAdditions{aclFiles: a.aclFilesWithoutRules()}, nil
 		a.addNote("Users can see and modify folder %s because %v. Then rerun this command.", a.Expunged, err)
 	}
@@ -135,7 +138,7 @@ func prefixErrors(text string, err error) (all error) {
 // checkACLSettings returns an error if the lock would break the site's
 // configuration or be ineffective, or if we can't tell where the site uses
 // ACLs.
-func (a *additions) checkACLSettings() error {
+func (a *configAdditions) checkACLSettings() error {
 	var found preflightErrors
 	for _, s := range a.site {
 		if s.name == "mail_full_filesystem_access" && s.value == "yes" {
@@ -148,11 +151,11 @@ func (a *additions) checkACLSettings() error {
 		}
 
 		// acl_ignore_namespace turns off ACLs for the namespace with a given
-		// prefix, which may end in "*". That must not be the INBOX namespace,
-		// which contains Expunged.
+		// prefix, which may end in "*". That must not match a.Prefix, the
+		// prefix of the INBOX namespace, which contains Expunged.
 		matchesPrefix := s.value != "" && strings.HasPrefix(a.Prefix, strings.TrimSuffix(s.value, "*"))
 		if strings.HasPrefix(s.name, "acl_ignore_namespace") && matchesPrefix {
-			found.add("%s disables ACLs for %s; remove that setting", s.name, a.inbox)
+			found.add("%s disables ACLs for %s; remove that setting", s.name, a.inboxSection)
 		}
 	}
 	return found.join()
@@ -179,10 +182,11 @@ func (s setting) isACLRule() bool {
 // the lock. Fields that enable ACLs or add namespaces are rejected, because we
 // derive the lock from the configuration files and can't allow for per-user
 // differences. It also returns an error if adding the hook would break logins.
-func (a *additions) checkUserFields(ctx context.Context) error {
-	// The last setup couldn't add the lock, possibly because of the userdb. If
-	// we aren't allowed to query the userdb now, assume that the problem
-	// remains, rather than add a hook that might break logins.
+func (a *configAdditions) checkUserFields(ctx context.Context) error {
+	// skipUserdb is set when we're only checking or regenerating an existing
+	// setup. a.LockMissing still describes that setup, which may have failed to
+	// add the lock because of the userdb. Assume that the problem remains,
+	// rather than add a hook that might break logins.
 	if a.skipUserdb && a.LockMissing {
 		return errors.New("a preflight check failed during the last setup")
 	}
@@ -191,8 +195,8 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 	}
 
 	var found preflightErrors
-	reported := map[string]bool{} // report each field once, not once per user
-	hookKnowsUID := a.site.get("", "mail_uid") != ""
+	reported := map[string]bool{}
+	hookKnowsUID := a.site.getFor("" /* protocol */, "mail_uid") != ""
 	users, _ := a.Server().ListUsers(ctx) // a single server doesn't have to list its users
 	for _, user := range SampleUsers(users) {
 		fields, _ := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", user)
@@ -214,7 +218,7 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 	// as the service's user, the hook can't see it. It won't fall back to root
 	// either, so logins would fail.
 	for _, l := range a.Logins {
-		serviceSetsUID := l.User != "" || a.site.get(l.Service, "mail_uid") != ""
+		serviceSetsUID := l.User != "" || a.site.getFor(l.Service, "mail_uid") != ""
 		if serviceSetsUID && !hookKnowsUID {
 			found.add("mailraft's hook cannot determine the mail owner in %s; set mail_uid and mail_gid globally", l.Service)
 		}
@@ -223,7 +227,7 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 }
 
 // hasUIDField reports whether the userdb itself returns a uid for user.
-func (a *additions) hasUIDField(ctx context.Context, user string) bool {
+func (a *configAdditions) hasUIDField(ctx context.Context, user string) bool {
 	// Without -u, doveadm would fall back to a protocol's mail_uid setting.
 	uid, _ := a.Server().Doveadm(ctx, "user", "-u", "-f", "uid", "--", user) // an unknown user has no fields
 	return strings.TrimSpace(string(uid)) != ""
@@ -241,7 +245,7 @@ var (
 // lockWithSettings24 locks Expunged in Dovecot 2.4, where ACLs are ordinary
 // settings that are enabled per namespace. They don't apply to access through a
 // shared namespace, so the hook also writes an ACL file for the folder.
-func (a *additions) lockWithSettings24() error {
+func (a *configAdditions) lockWithSettings24() error {
 	hasRules := slices.ContainsFunc(a.site, setting.isACLRule)
 	hasDriver := slices.ContainsFunc(a.site, func(s setting) bool { return s.name == "acl_driver" && s.value != "" })
 	// If the site has ACL rules but doesn't load the plugin for IMAP, loading
@@ -251,7 +255,7 @@ func (a *additions) lockWithSettings24() error {
 	if hasRules && !a.site.listContains("imap", "mail_plugins", "acl") {
 		return errors.New("your ACL rules aren't enabled for IMAP; load the acl plugin for imap, or remove the rules")
 	}
-	if path := a.site.get("imap", "acl_global_path"); path != "" {
+	if path := a.site.getFor("imap", "acl_global_path"); path != "" {
 		a.addNote("Any line in %s that matches %s gives users access to that folder. Move those rules into Dovecot's configuration.",
 			path, a.Expunged)
 	}
@@ -271,12 +275,16 @@ func (a *additions) lockWithSettings24() error {
 		l := lock{Protocol: protocol, LoadPlugin: !a.site.listContains(protocol, "mail_plugins", "acl")}
 		l.IgnoresOwnACL = hasSettings && l.LoadPlugin
 
-		// Lock each personal namespace, and warn about shared ones that have no ACLs.
-		for _, n := range a.userFolderViews {
-			hasACL := !l.LoadPlugin && cmp.Or(a.site.get(protocol, n.section+"/acl_driver"), a.site.get(protocol, "acl_driver")) != ""
+		// A user's folders can be reached through the INBOX namespace and its
+		// aliases, which are personal, and through shared namespaces. Lock the
+		// personal ones, and warn about shared ones that have no ACLs. POP3 and
+		// the indexer need no warning, since they don't let users choose a
+		// folder.
+		for _, n := range a.userFolderNamespaces {
+			hasACL := !l.LoadPlugin && cmp.Or(a.site.getFor(protocol, n.section+"/acl_driver"), a.site.getFor(protocol, "acl_driver")) != ""
 			switch {
 			case n.kind == personal:
-				l.Namespaces = append(l.Namespaces, lockedNamespace{Name: strings.TrimPrefix(n.section, "namespace "), HasOwnACL: hasACL})
+				l.Namespaces = append(l.Namespaces, lockedNamespace{Name: strings.TrimPrefix(n.section, "namespace "), HasSiteACL: hasACL})
 			case !hasACL && protocol != "pop3" && protocol != indexer:
 				unprotected = append(unprotected, protocol)
 			}
@@ -294,31 +302,33 @@ func (a *additions) lockWithSettings24() error {
 // lockWithFiles23 locks Expunged in Dovecot 2.3, which reads a single global
 // ACL file. If the site already has one, we add our rules to it instead of
 // making a copy, so that the admin's later edits still take effect immediately.
-func (a *additions) lockWithFiles23() error {
-	for _, n := range a.userFolderViews {
+func (a *configAdditions) lockWithFiles23() error {
+	for _, n := range a.userFolderNamespaces {
+		// Unlike a.Expunged, mail.ExpungedFolder has no namespace prefix.
 		a.LockedNames = append(a.LockedNames, ownerVariable.ReplaceAllString(n.prefix, "*")+mail.ExpungedFolder)
 	}
-	a.OpenNames = a.foreignPatterns()
+	a.OpenNames = a.sharedAndPublicPatterns()
 
 	lockRules := a.render("acl")
-	ownPath, openPath := filepath.Join(a.Dir, "acl"), filepath.Join(a.Dir, "acl-open")
+	ourPath, openPath := filepath.Join(a.Dir, "acl"), filepath.Join(a.Dir, "acl-open")
 	textByPath := map[string]string{}
 
 	// Choose the file that will hold our rules for each protocol.
 	for _, protocol := range a.protocolsToLock() {
 		siteACL := a.globalACLFor(protocol)
 		siteRules, err := siteACL.readRules()
-		l := lock{Protocol: protocol, LoadPlugin: !a.site.listContains(protocol, "mail_plugins", "acl"), HasOwnACL: siteACL.enabled}
+		l := lock{Protocol: protocol, LoadPlugin: !a.site.listContains(protocol, "mail_plugins", "acl"), HasSiteACL: siteACL.enabled}
 
 		// If the site has no ACLs, loading the plugin must not restrict any
 		// other folder, so we add the "acl-open" template, which grants full
 		// access. If it has ACLs but no global file, we supply one. Otherwise
-		// our rules go at the top of the site's file.
+		// our rules go at the top of the site's file, and only then does err
+		// matter.
 		switch {
 		case !siteACL.enabled:
 			l.ACL, textByPath[openPath] = "vfile:"+openPath, a.render("acl-open")+lockRules
 		case siteACL.path == "":
-			l.ACL, textByPath[ownPath] = "vfile:"+ownPath+siteACL.options, lockRules
+			l.ACL, textByPath[ourPath] = "vfile:"+ourPath+siteACL.options, lockRules
 		case errors.Is(err, fs.ErrNotExist):
 			textByPath[siteACL.path] = lockRules + createdMarker
 		case err != nil:
@@ -336,7 +346,7 @@ func (a *additions) lockWithFiles23() error {
 
 	// If doveadm reads a file that now has our rules, they would lock out the
 	// replication service too, since it works through doveadm. Give doveadm a
-	// copy without them.
+	// copy without them. copyOf gives the copy the original's owner and mode.
 	if siteACL := a.globalACLFor("doveadm"); siteACL.enabled && textByPath[siteACL.path] != "" {
 		siteRules := strings.TrimPrefix(textByPath[siteACL.path], lockRules)
 		copied := File{Path: filepath.Join(a.Dir, "acl-doveadm"), New: siteRules, Mode: 0o644, copyOf: siteACL.path}
@@ -346,17 +356,20 @@ func (a *additions) lockWithFiles23() error {
 	return nil
 }
 
-// foreignPatterns returns an ACL pattern for each shared or public namespace,
-// including those defined in a section such as "protocol imap".
-func (s *Setup) foreignPatterns() (patterns []string) {
-	isForeign := map[string]bool{}
+// sharedAndPublicPatterns returns an ACL pattern for each shared or public
+// namespace, including those defined in a section such as "protocol imap". The
+// pattern is the prefix up to its first variable or final separator, followed
+// by "*". For example, "shared/%%u/" yields "shared/*", and "Public/" yields
+// "Public*".
+func (s *Setup) sharedAndPublicPatterns() (patterns []string) {
+	isSharedOrPublic := map[string]bool{}
 	for _, kind := range slices.Concat(s.site.find("namespace*/type"), s.site.find("*/namespace*/type")) {
-		isForeign[kind.sectionName()] = isForeign[kind.sectionName()] || kind.value != "private"
+		isSharedOrPublic[kind.sectionName()] = isSharedOrPublic[kind.sectionName()] || kind.value != "private"
 	}
 
 	for _, prefix := range slices.Concat(s.site.find("namespace*/prefix"), s.site.find("*/namespace*/prefix")) {
-		if isForeign[prefix.sectionName()] {
-			patterns = append(patterns, prefixEnd.ReplaceAllString(prefix.value, "")+"*")
+		if isSharedOrPublic[prefix.sectionName()] {
+			patterns = append(patterns, variableOrFinalSeparator.ReplaceAllString(prefix.value, "")+"*")
 		}
 	}
 	return patterns
@@ -375,7 +388,7 @@ type globalACL struct {
 }
 
 func (s *Setup) globalACLFor(protocol string) globalACL {
-	value := s.site.get(protocol, "plugin/acl")
+	value := s.site.getFor(protocol, "plugin/acl")
 	_, rest, _ := strings.Cut(value, ":")
 	path, _, _ := strings.Cut(rest, ":")
 	return globalACL{enabled: value != "" && s.site.listContains(protocol, "mail_plugins", "acl"), path: path, options: rest[len(path):]}
@@ -400,8 +413,8 @@ const createdMarker = "# Created by mailraft. You can add your own rules.\n"
 // aclFilesWithoutRules returns the changes that remove our rules from the
 // site's global ACL files.
 func (s *Setup) aclFilesWithoutRules() (files []File) {
-	for _, protocol := range lockedProtocols {
-		path := cmp.Or(s.globalACLFor(protocol).path, s.site.get(protocol, "acl_global_path"))
+	for _, protocol := range userProtocols {
+		path := cmp.Or(s.globalACLFor(protocol).path, s.site.getFor(protocol, "acl_global_path"))
 		text, _ := system.ReadFile(path) // most sites have none
 		isListed := slices.ContainsFunc(files, func(f File) bool { return f.Path == path })
 		if ourRules.Match(text) && !isListed {

@@ -20,7 +20,7 @@ import (
 //
 // Dovecot allows only one such service per protocol. If the site has one, ours
 // replaces it and runs the site's scripts after the hook, under their original
-// user. The hook then runs a second time (hook.OpConfirm), in case users were
+// user. The hook then runs a second time (hook.OpConfirmLogin), in case users were
 // moved to the pair's other server while those scripts ran.
 //
 // A post-login script holds the socket from which Dovecot, still running as
@@ -29,10 +29,10 @@ import (
 // and switches to the user's privileges only for individual file operations.
 //
 // The exception is an imap or pop3 service that is configured to run as a
-// non-root account. That account can connect to our socket and pass arbitrary
-// environment variables, such as LD_PRELOAD. To keep it from becoming root, our
-// service runs as the same account, unless the site's script already ran as
-// root.
+// non-root account. That account can connect to our post-login service and pass
+// arbitrary environment variables, such as LD_PRELOAD. To keep it from becoming
+// root, our service runs as the same account, unless the site's script already
+// ran as root.
 
 // login holds the template values for adding the hook to the imap or pop3 service.
 type login struct {
@@ -43,15 +43,17 @@ type login struct {
 	EndsAfterSession          bool // start a new process for each session, although the site reuses them
 
 	// The remaining fields describe our post-login service, which runs the hook
-	// followed by the site's scripts.
+	// followed by the site's scripts. Command and ExtraGroups are its
+	// executable and extra_groups settings.
 	Command, ExtraGroups    string
 	ScriptUser, ScriptGroup string // empty for root
 	RunsAsMailUser          bool   // runs as each mailbox's owner, using "script-login -d"
-	SiteScriptOwner         string // USER:GROUP of the site's scripts, if they aren't root but the hook is
+	// SiteScriptOwner is the USER:GROUP of the site's scripts, if the hook runs
+	// as root and they don't. The self-test runs the hook as that user.
+	SiteScriptOwner string
 }
 
-// addLogins adds the hook to IMAP and POP3, if they're enabled.
-func (a *additions) addLogins(ctx context.Context) (errs error) {
+func (a *configAdditions) addLoginHooks(ctx context.Context) (errs error) {
 	for _, service := range []string{"imap", "pop3"} {
 		if a.site.serves(service) {
 			errs = errors.Join(errs, a.addLogin(ctx, service))
@@ -60,24 +62,29 @@ func (a *additions) addLogins(ctx context.Context) (errs error) {
 	return errs
 }
 
-// addLogin adds the hook to the named service.
-func (a *additions) addLogin(ctx context.Context, service string) (errs error) {
-	get := func(name string) string { return a.siteServices.get("", "service "+service+"/"+name) }
+// addLogin adds the hook to the imap or pop3 service. It reads the service's
+// account and limits from a.siteServices, because a.site omits Dovecot 2.4's
+// defaults. The executable needs no such help, since it defaults to the
+// service's name.
+func (a *configAdditions) addLogin(ctx context.Context, service string) (errs error) {
+	get := func(name string) string { return a.siteServices.getFor("" /* protocol */, "service "+service+"/"+name) }
 	l := login{Service: service, User: get("user"), Command: "script-login " + a.Hook() + " " + hook.OpLogin}
 
 	// In a setting such as "executable = imap imap-postlogin", the argument is
 	// the socket of the site's post-login service.
-	l.Executable = cmp.Or(a.site.get("", "service "+service+"/executable"), service)
+	l.Executable = cmp.Or(a.site.getFor("", "service "+service+"/executable"), service)
 	if _, socket, hasPostLogin := strings.Cut(programOptions.ReplaceAllString(l.Executable, ""), " "); hasPostLogin {
 		l.Executable = strings.TrimSuffix(l.Executable, " "+socket)
 		errs = a.chainSiteScripts(ctx, &l, socket)
 	} else if l.User != "" {
+		// Run as the service's own account, so that it can't become root by
+		// connecting to our post-login service.
 		l.ScriptUser, l.ScriptGroup = l.User, get("group")
 	}
 
 	// A process that starts as root drops its privileges during the first
-	// session and can't reach the hook's socket again, so it must not be
-	// reused. The number of sessions per process is service_count in Dovecot
+	// session and can't connect to our post-login service again, so it must not
+	// be reused. The number of sessions per process is service_count in Dovecot
 	// 2.3 and restart_request_count in 2.4.
 	sessions := cmp.Or(get("service_count"), get("restart_request_count"), "1")
 	l.EndsAfterSession = sessions != "1" && l.User == ""
@@ -100,8 +107,10 @@ var programOptions = regexp.MustCompile(` -\S+( \S+=\S*)?`)
 
 // chainSiteScripts updates l to run the scripts of the site's post-login
 // service, which listens on socket, after the hook.
-func (a *additions) chainSiteScripts(ctx context.Context, l *login, socket string) error {
-	// Find the service that listens on the socket.
+func (a *configAdditions) chainSiteScripts(ctx context.Context, l *login, socket string) error {
+	// Find the service that listens on the socket, or else assume that it's
+	// named after the socket. Search a.siteServices, because a.site drops
+	// listeners that have no settings.
 	section := "service " + socket
 	hasListener := func(s setting) bool { return slices.Contains(s.sections, "unix_listener "+socket) }
 	if i := slices.IndexFunc(a.siteServices, hasListener); i >= 0 {
@@ -109,7 +118,7 @@ func (a *additions) chainSiteScripts(ctx context.Context, l *login, socket strin
 	}
 
 	read := a.settingReader(ctx)
-	get := func(name string) string { return expandSettings(a.site.get("", section+"/"+name), read) }
+	get := func(name string) string { return expandSettings(a.site.getFor("", section+"/"+name), read) }
 
 	words := strings.Fields(get("executable"))
 	runsScripts := len(words) > 1 && filepath.Base(words[0]) == "script-login"
@@ -118,19 +127,20 @@ func (a *additions) chainSiteScripts(ctx context.Context, l *login, socket strin
 			l.Service, socket)
 	}
 
-	// Take the site's commands from the arguments to script-login. A relative
-	// path is relative to libexec_dir.
+	// The site's commands are the arguments to script-login, apart from its -d
+	// option, which is handled below. A relative path is relative to
+	// libexec_dir.
 	scripts := slices.DeleteFunc(slices.Clone(words[1:]), func(word string) bool { return word == "-d" })
 	if len(scripts) > 0 && !filepath.IsAbs(scripts[0]) {
 		scripts[0] = filepath.Join(read("libexec_dir"), scripts[0])
 	}
 
-	scripts = append(scripts, a.Hook(), hook.OpConfirm)
+	scripts = append(scripts, a.Hook(), hook.OpConfirmLogin)
 	groups := a.extraGroups(ctx, a.site, section)
 
 	// If neither the imap or pop3 service nor the site's post-login service
 	// runs as root, ours must not either. Otherwise their account could become
-	// root through our socket.
+	// root by connecting to our service.
 	hookCommand := a.Hook() + " " + hook.OpLogin
 	serviceUser, scriptUser := cmp.Or(expandSettings(l.User, read), "root"), cmp.Or(get("user"), "root")
 	if serviceUser != "root" && scriptUser != "root" {
@@ -154,9 +164,9 @@ func (a *additions) chainSiteScripts(ctx context.Context, l *login, socket strin
 	}
 
 	// In all other cases our service runs as root, so that the hook can act as
-	// the mailbox owner. chroot(1) then starts the site's scripts under their
-	// original account. It's only used to switch users, so the new root
-	// directory is "/".
+	// the mailbox owner. chroot(1) then starts the site's scripts with their
+	// original account and groups, so ExtraGroups stays empty. It's only used
+	// to switch users, so the new root directory is "/".
 	chroot, err := system.LookPath("chroot")
 	owner := strings.TrimSuffix(scriptUser+":"+get("group"), ":")
 	if scriptUser != "root" {
@@ -168,7 +178,8 @@ func (a *additions) chainSiteScripts(ctx context.Context, l *login, socket strin
 }
 
 // settingReader returns a function that looks up a setting by running doveconf.
-func (a *additions) settingReader(ctx context.Context) func(name string) string {
+// expandSettings uses it to replace references such as $default_internal_group.
+func (a *configAdditions) settingReader(ctx context.Context) func(name string) string {
 	return func(name string) string {
 		value, _ := a.Server().ReadSetting(ctx, name) // doveconf already worked in NewSetup
 		return value
@@ -179,9 +190,8 @@ func (a *additions) settingReader(ctx context.Context) func(name string) string 
 // space as part of a name and fail to start.
 const groupSeparator = ","
 
-// extraGroups returns the extra_groups of the service defined in section.
-func (a *additions) extraGroups(ctx context.Context, all settings, section string) []string {
-	names := all.get("", section+"/extra_groups")
+func (a *configAdditions) extraGroups(ctx context.Context, all settings, section string) []string {
+	names := all.getFor("", section+"/extra_groups")
 	for _, group := range all.find(section + "/extra_groups/*") { // Dovecot 2.4 prints the list as a section
 		names += " " + group.name
 	}

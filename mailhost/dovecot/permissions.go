@@ -26,7 +26,9 @@ import (
 func (l Layout) CheckPermissions() error {
 	paths := appendConfigPaths(nil, l.Config)
 	for _, dir := range []string{l.Server().OwnDir(), l.StateDir} {
-		// The pattern itself stands for files that could be added later.
+		// OwnDir holds the hook and our Dovecot settings. The literal path
+		// dir/* doesn't exist, so auditing it checks whether another account
+		// could add files to dir.
 		paths = append(append(paths, dir, dir+"/*"), glob(dir+"/*")...)
 	}
 

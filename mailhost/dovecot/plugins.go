@@ -14,33 +14,40 @@ import (
 
 // To the site's other plugins, a copy to Expunged or a mailbox created by
 // replication looks like something the user did. This file keeps those plugins
-// behaving as they did before setup, and rejects configurations where that isn't
-// possible. docs/install/plugins.md describes the remaining differences.
+// behaving as they did before setup, and rejects configurations where that
+// isn't possible. docs/install/plugins.md describes the remaining differences.
+//
+// Mail that a user deletes goes to Expunged. In a pair, mail that doveadm
+// deletes goes to RemovedFolder.
 
 // pluginAdditions holds the template values for the site's plugins.
 type pluginAdditions struct {
 	MuteWelcome   bool           // doveadm must not run the welcome script
-	NestedScripts []nestedScript // only for Dovecot 2.4
+	NestedScripts []nestedScript // imapsieve scripts that must be disabled for Expunged individually (Dovecot 2.4)
 
 	// The remaining fields only apply to Dovecot 2.3.
-	QuotaRules     []quotaRule // one per quota root (the settings quota, quota2 and so on)
-	SkipRules      []skipRule
-	EndOfRules     string // prefix of the first imapsieve rule after SkipRules, such as "imapsieve_mailbox4"
-	IndexExclusion string // setting that keeps the indexer out of RemovedFolder, or empty
+	QuotaRules []quotaRule // one per quota root (the settings quota, quota2 and so on)
+	// SkipRules keep imapsieve scripts from running on copies to Expunged.
+	SkipRules []skipRule
+	// EndOfRules is the prefix of the rule after ours, such as
+	// "imapsieve_mailbox4". We blank its name so that Dovecot keeps ignoring
+	// any later rules.
+	EndOfRules     string
+	IndexExclusion string // name of an unused fts_autoindex_exclude setting for RemovedFolder, or empty
 }
 
-// quotaRule names the settings, such as "quota_rule2", that exempt deleted mail
-// from a quota root. The mail is in two folders: Expunged if a user deleted it,
-// and RemovedFolder if doveadm did.
+// quotaRule names the settings, such as "quota_rule2", that exempt Expunged and
+// RemovedFolder from a quota root. ForExpunged has quotaRuleRepeats names.
 type quotaRule struct {
 	ForExpunged []string
 	ForRemoved  string
 }
 
 // adaptPlugins adds the settings that the site's plugins need. It must run
-// after addExpunged, which fills in a.Readers with the folder where each
-// protocol puts deleted mail.
-func (a *additions) adaptPlugins(ctx context.Context) error {
+// after addExpunged, which fills in a.ExpungeConfigs. That has an entry for each
+// protocol that can delete mail, whose Folder is where that mail goes, or empty
+// if the site has chosen its own folder.
+func (a *configAdditions) adaptPlugins(ctx context.Context) error {
 	a.exemptFromAntispam()
 	a.exemptFromIndexing()
 	a.moveWelcomeToHook()
@@ -54,35 +61,35 @@ func (a *additions) adaptPlugins(ctx context.Context) error {
 // antispam plugin treats a copy out of the spam folder as a report of ham
 // unless the destination is a trash folder, so deleting spam would mistrain the
 // filter.
-func (a *additions) exemptFromAntispam() {
-	for i, r := range a.Readers {
+func (a *configAdditions) exemptFromAntispam() {
+	for i, r := range a.ExpungeConfigs {
 		if r.Folder != "" && a.site.listContains(r.Protocol, "mail_plugins", "antispam") {
 			trash := a.site.getPluginSetting(r.Protocol, "antispam_trash")
-			a.Readers[i].AntispamTrash = strings.TrimPrefix(trash+";"+r.Folder, ";")
+			a.ExpungeConfigs[i].AntispamTrash = strings.TrimPrefix(trash+";"+r.Folder, ";")
 		}
 	}
 }
 
 // exemptFromIndexing keeps RemovedFolder out of the search index. The indexer
 // doesn't know that namespace, and would log errors.
-func (a *additions) exemptFromIndexing() {
-	if a.site.get("doveadm", "plugin/fts_autoindex") != "" {
-		a.IndexExclusion = a.site.findUnused("doveadm", "fts_autoindex_exclude", 1)[0]
+func (a *configAdditions) exemptFromIndexing() {
+	if a.site.getFor("doveadm", "plugin/fts_autoindex") != "" {
+		a.IndexExclusion = a.site.findUnusedNames("doveadm", "fts_autoindex_exclude", 1 /* count */)[0]
 	}
 }
 
 // quotaRuleRepeats is how many times we repeat our quota rule for Expunged.
 // Dovecot 2.3 reads rules from numbered slots (quota_rule, quota_rule2 and so
 // on) and stops at the first empty one, so we have to use the lowest free
-// slots. But the userdb can override any slot for a user, so no single one is
-// safe.
+// slots. The userdb can override any of them for a user, so we fill several to
+// make it likely that one survives.
 const quotaRuleRepeats = 9
 
 var quotaRootName = regexp.MustCompile(`^quota\d?$`)
 
 // exemptFromQuota keeps deleted mail from counting against the quota. It returns
 // an error for a backend that can't exempt folders.
-func (a *additions) exemptFromQuota() error {
+func (a *configAdditions) exemptFromQuota() error {
 	var found preflightErrors
 	var roots []string
 	if a.Version == "2.3" && a.site.loadsPlugin("quota") {
@@ -105,7 +112,7 @@ func (a *additions) exemptFromQuota() error {
 	}
 
 	for _, root := range roots {
-		slots := a.site.findUnused("", root+"_rule", quotaRuleRepeats+1)
+		slots := a.site.findUnusedNames("" /* protocol */, root+"_rule", quotaRuleRepeats+1)
 		a.QuotaRules = append(a.QuotaRules, quotaRule{ForExpunged: slots[:quotaRuleRepeats], ForRemoved: slots[quotaRuleRepeats]})
 		a.warnAboutSkippedLimits(root, slots[0])
 	}
@@ -116,7 +123,7 @@ func (a *additions) exemptFromQuota() error {
 // with "*:") that come after emptySlot, the first gap in root's numbered rules.
 // Dovecot has ignored them so far, unless the userdb fills the gap. Our rule is
 // about to fill it for everyone, which activates them.
-func (a *additions) warnAboutSkippedLimits(root, emptySlot string) {
+func (a *configAdditions) warnAboutSkippedLimits(root, emptySlot string) {
 	for _, rule := range a.site.find("plugin/" + root + "_rule[2-9]") {
 		if rule.name > emptySlot && strings.HasPrefix(rule.value, "*:") {
 			a.addNote("%s = %s will also apply to users who get no %s from the userdb. Dovecot has ignored it for them until now.",
@@ -125,7 +132,7 @@ func (a *additions) warnAboutSkippedLimits(root, emptySlot string) {
 	}
 }
 
-func (a *additions) warnAboutFilesystemQuota() {
+func (a *configAdditions) warnAboutFilesystemQuota() {
 	backends := slices.Concat(a.site.find("plugin/quota"), a.site.find("plugin/quota[0-9]"), a.site.find("quota */*driver"))
 	if slices.ContainsFunc(backends, func(s setting) bool { return strings.HasPrefix(s.value, "fs") }) {
 		a.addNote(`Deleted mail will count against filesystem quotas for %d days. See "Quotas" in docs/install/plugins.md.`, a.KeepDeletedDays)
@@ -138,22 +145,23 @@ func (a *additions) warnAboutFilesystemQuota() {
 // INBOX. If doveadm loads the plugin, the script would run on both servers of a
 // pair. If it doesn't, the script wouldn't run at all.
 //
-// We therefore disable the script for doveadm in a pair, and give the hook the
-// overrides that enable it for a single command.
-func (a *additions) moveWelcomeToHook() {
-	if !a.HasWelcome {
+// We therefore disable the script for doveadm in a pair. The hook enables it
+// again, with WelcomeOverrides, for just the first doveadm command that it runs
+// on a mailbox.
+func (a *configAdditions) moveWelcomeToHook() {
+	if !a.HasWelcomePlugin {
 		return
 	}
 	a.MuteWelcome = a.isPair() && a.site.listContains("doveadm", "mail_plugins", "welcome")
 
 	overrides := []string{"mail_plugins=" + addWord(a.site.plugins("doveadm"), "welcome")}
-	if script := cmp.Or(a.site.get("imap", "plugin/welcome_script"), a.site.get("lmtp", "plugin/welcome_script")); script != "" {
+	if script := cmp.Or(a.site.getFor("imap", "plugin/welcome_script"), a.site.getFor("lmtp", "plugin/welcome_script")); script != "" {
 		overrides = append(overrides, "plugin/welcome_script="+script)
 	}
 	a.hookSettings.WelcomeOverrides = overrides
 }
 
-func (a *additions) warnAboutVirtualFolders() {
+func (a *configAdditions) warnAboutVirtualFolders() {
 	for _, n := range a.otherNamespaces {
 		if n.kind != virtual {
 			continue
@@ -172,8 +180,8 @@ func (a *additions) warnAboutVirtualFolders() {
 // extension (RFC 7162). We can't do it for them, because that version can't
 // remove a single capability. We'd have to hardcode the complete list, which
 // would hide any capabilities added later by plugins or updates.
-func (a *additions) warnAboutQResync() {
-	list := a.site.get("imap", "imap_capability")
+func (a *configAdditions) warnAboutQResync() {
+	list := a.site.getFor("imap", "imap_capability")
 	// An empty list means Dovecot's defaults, which include QRESYNC, and a
 	// leading "+" adds to them.
 	isAdvertised := list == "" || strings.HasPrefix(list, "+") || hasWord(list, "QRESYNC")
@@ -185,7 +193,7 @@ func (a *additions) warnAboutQResync() {
 // checkFolderKeys rejects a pair that uses mail_crypt with per-folder keys.
 // Dovecot stores those keys under the folder's GUID, which can change when the
 // two servers' mailboxes are merged after a failover.
-func (a *additions) checkFolderKeys() error {
+func (a *configAdditions) checkFolderKeys() error {
 	if !a.isPair() || !a.site.loadsPlugin("mail_crypt") {
 		return nil
 	}
@@ -213,8 +221,9 @@ func (a *additions) checkFolderKeys() error {
 var pluginField = regexp.MustCompile(`(?m)^(imapsieve_mailbox\d+_name|antispam_trash|mail_crypt_curve|crypt_user_key_curve)\t`)
 
 // checkPluginFields returns an error if any user in a sample has a field that
-// matches pluginField.
-func (a *additions) checkPluginFields(ctx context.Context) error {
+// matches pluginField. Each field is reported once. The check is skipped when
+// we're only checking or regenerating an existing setup (a.skipUserdb).
+func (a *configAdditions) checkPluginFields(ctx context.Context) error {
 	hasFolderKeyRisk := a.isPair() && a.site.loadsPlugin("mail_crypt")
 	hasTraining := a.site.loadsPlugin("imap_sieve") || a.site.loadsPlugin("antispam")
 	if a.skipUserdb || !(hasTraining || hasFolderKeyRisk) {
@@ -223,7 +232,7 @@ func (a *additions) checkPluginFields(ctx context.Context) error {
 
 	var found preflightErrors
 	reported := map[string]bool{}
-	users, _ := a.Server().ListUsers(ctx) // a single server doesn't have to list its users
+	users, _ := a.Server().ListUsers(ctx) // may fail on a single server, whose userdb needn't support listing
 	for _, user := range SampleUsers(users) {
 		fields, _ := a.Server().Execute(ctx, doveadm.LookupCommand(user)) // a disabled account has no fields
 		for _, field := range unreportedFields(pluginField, fields, reported) {

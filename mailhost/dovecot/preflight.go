@@ -14,12 +14,15 @@ import (
 // Some configurations work on a single Dovecot server but would lose mail in a
 // failover. The checks in this file let setup reject them and explain the fix.
 // There are more in users.go and sieve.go.
+//
+// The checks read the existing configuration from Setup.site. The ones that are
+// methods on configAdditions run as steps of [Setup.Plan].
 
 // preflightErrors collects every problem that a check finds, so that the admin
 // can fix them all before rerunning the command.
 type preflightErrors []error
 
-// add appends a formatted error, unless one with the same message is already present.
+// add appends a formatted error, unless it's a duplicate.
 func (l *preflightErrors) add(format string, args ...any) {
 	err := fmt.Errorf(format, args...)
 	if !slices.ContainsFunc(*l, func(other error) bool { return other.Error() == err.Error() }) {
@@ -32,7 +35,7 @@ func (l preflightErrors) join() error { return errors.Join(l...) }
 // checkStorage returns an error if some personal folders couldn't be
 // replicated, or if the two servers' changes to them couldn't be merged after a
 // failover.
-func (a *additions) checkStorage() error {
+func (a *configAdditions) checkStorage() error {
 	var found preflightErrors
 	if a.Format == "mbox" {
 		found.add("replication does not support mbox, because Dovecot cannot merge it after a failover; " +
@@ -43,7 +46,7 @@ func (a *additions) checkStorage() error {
 
 	for _, n := range a.otherNamespaces {
 		if n.kind == personal && n.hasOwnLocation {
-			found.add("%s has its own location, which would not be replicated; move its folders into %s", n.section, a.inbox)
+			found.add("%s has its own location, which would not be replicated; move its folders into %s", n.section, a.inboxSection)
 		}
 	}
 	return found.join()
@@ -58,6 +61,8 @@ func (s *Setup) CheckPublicFolders() error {
 		return nil
 	}
 
+	// The second pattern finds namespaces inside another section, such as
+	// "protocol imap".
 	for _, kind := range slices.Concat(s.site.find("namespace*/type"), s.site.find("*/namespace*/type")) {
 		if kind.value == "public" {
 			return fmt.Errorf("public folders in namespace %s are not replicated, "+
@@ -72,20 +77,21 @@ func (s *Setup) CheckPublicFolders() error {
 // removing duplicate messages from them, which would restore deleted mail. Even
 // a partial configuration is rejected, because the userdb can supply
 // mail_replica.
-func (a *additions) checkReplicator() error {
+func (a *configAdditions) checkReplicator() error {
 	var parts []string
 	for _, protocol := range []string{"imap", "pop3", "lmtp", "lda", "doveadm"} {
-		if a.site.get(protocol, "plugin/mail_replica") != "" {
+		if a.site.getFor(protocol, "plugin/mail_replica") != "" {
 			parts = append(parts, "mail_replica")
 		}
 		if a.site.listContains(protocol, "mail_plugins", "replication") {
 			parts = append(parts, "replication in mail_plugins")
 		}
 	}
-	if cmp.Or(a.site.get("", "service replicator/process_min_avail"), "0") != "0" {
+	if cmp.Or(a.site.getFor("" /* protocol */, "service replicator/process_min_avail"), "0") != "0" {
 		parts = append(parts, "service replicator")
 	}
-	if cmp.Or(a.site.get("doveadm", "doveadm_port"), "0") != "0" { // would make every doveadm command do a proxy lookup
+	// The replicator's doveadm_port would make every doveadm command do a proxy lookup.
+	if cmp.Or(a.site.getFor("doveadm", "doveadm_port"), "0") != "0" {
 		parts = append(parts, "doveadm_port")
 	}
 
@@ -103,22 +109,25 @@ func (a *additions) checkReplicator() error {
 // an empty prefix or, failing that, the one whose prefix is INBOX plus a
 // separator, such as "INBOX.". It has to pick the INBOX namespace, whose prefix
 // is a.Prefix.
-func (a *additions) checkPrefixes() error {
+func (a *configAdditions) checkPrefixes() error {
 	var found preflightErrors
+	// The last character of a prefix is the separator.
 	if a.Prefix != "" && a.Prefix[:len(a.Prefix)-1] != "INBOX" {
 		found.add("cannot replicate %s with prefix %s; use an empty prefix, or INBOX followed by the separator",
-			a.inbox, a.Prefix)
+			a.inboxSection, a.Prefix)
 	}
 
-	// None of the other namespaces may be picked instead of it, or along with it.
 	for _, n := range a.otherNamespaces {
-		isUndeclaredAlias := n.showsOwnFolders() && !n.isAlias
+		// An alias shows the INBOX namespace's folders under another prefix,
+		// and should be declared with alias_for.
+		isUndeclaredAlias := n.showsInboxFolders() && !n.hasAliasFor
 		switch {
 		case n.prefix == "":
-			found.add("%s has no prefix, so it would be replicated instead of %s; add a prefix or remove the namespace", n.section, a.inbox)
+			found.add("%s has no prefix, so it would be replicated instead of %s; add a prefix or remove the namespace",
+				n.section, a.inboxSection)
 		case isUndeclaredAlias && a.Version == "2.3":
 			found.add("%s exposes the same folders as %s, so they would be replicated twice; declare it as an alias: alias_for = %s",
-				n.section, a.inbox, a.Prefix)
+				n.section, a.inboxSection, a.Prefix)
 		}
 	}
 	return found.join()
@@ -128,7 +137,7 @@ func (a *additions) checkPrefixes() error {
 // shared mail for the user's own. Members log in over IMAP as a Dovecot master
 // user to find out which messages a mailbox is missing, so the check only
 // applies if the site has master users.
-func (a *additions) checkHiddenNamespaces() error {
+func (a *configAdditions) checkHiddenNamespaces() error {
 	if _, hasMasterUser := a.site.findWithValue("passdb*/master", "yes"); !hasMasterUser {
 		return nil
 	}
@@ -154,13 +163,13 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 
 	var found preflightErrors
 	for _, name := range []string{"lda_mailbox_autocreate", "lda_mailbox_autosubscribe"} {
-		if s.site.get("lda", name) == "yes" && s.site.get("lmtp", name) != "yes" {
+		if s.site.getFor("lda", name) == "yes" && s.site.getFor("lmtp", name) != "yes" {
 			found.add(`mail will be delivered via LMTP instead of dovecot-lda; also set %s = yes in "protocol lmtp"`, name)
 		}
 	}
 
 	for _, address := range addresses {
-		if err := s.CheckDomainKept(ctx, []string{address}); err != nil {
+		if err := s.CheckLMTPKeepsDomain(ctx, []string{address}); err != nil {
 			found.add("%w", err)
 		} else if s.isUnknownToLMTP(ctx, address) {
 			dropsDomain := map[string]string{"2.3": "%Ln", "2.4": "%{user | username | lower}"}[s.Version]
@@ -184,10 +193,10 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 var ErrDomainStripped = errors.New("user lookups fail because Dovecot's LMTP service strips the domain from each address; " +
 	`remove auth_username_format from "protocol lmtp" (/etc/dovecot/conf.d/20-lmtp.conf on Debian 13) and reload Dovecot`)
 
-// CheckDomainKept returns ErrDomainStripped if any of users exists under its
+// CheckLMTPKeepsDomain returns ErrDomainStripped if any of users exists under its
 // full name, such as anna@example.org, but can't be found by LMTP, which strips
 // the domain first.
-func (l Layout) CheckDomainKept(ctx context.Context, users []string) error {
+func (l Layout) CheckLMTPKeepsDomain(ctx context.Context, users []string) error {
 	for _, name := range users {
 		losesDomain := l.Naming.DropsDomain && strings.Contains(name, "@")
 		if !losesDomain || !l.isUnknownToLMTP(ctx, name) {
@@ -246,7 +255,7 @@ func (s *Setup) CheckLowerCase(ctx context.Context, users []string) error {
 // the final recipient. Call it when LMTP replaces a Postfix transport that
 // added this header.
 func (s *Setup) CheckDeliveredTo() error {
-	if value := s.site.get("lmtp", "lmtp_hdr_delivery_address"); value != "" && value != "final" {
+	if value := s.site.getFor("lmtp", "lmtp_hdr_delivery_address"); value != "" && value != "final" {
 		return errors.New("mail would lose the Delivered-To header that Postfix currently adds; " +
 			"in Dovecot, set lmtp_hdr_delivery_address = final")
 	}

@@ -45,18 +45,19 @@ func (p UserPort) Direct() int {
 }
 
 // ListUserPorts returns the IMAP, POP3 and ManageSieve listeners that the site
-// has enabled. It returns an error if there are none, or if one is already
-// behind a proxy.
+// has enabled. It returns an error if there are none, if one is already behind
+// a proxy, or if the top-level listen setting can't be read. In the last case
+// it still returns the ports, but their Addresses may be empty.
 func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error) {
 	listen, err := s.Server().ReadSetting(ctx, "listen")
 	for _, p := range []struct{ protocol, service string }{{"imap", "imap-login"}, {"pop3", "pop3-login"}, {"sieve", "managesieve-login"}} {
 		for _, found := range s.siteServices.find("service " + p.service + "/inet_listener*/port") {
-			get := func(name string) string { return s.siteServices.get("", strings.Join(found.sections, "/")+"/"+name) }
+			get := func(name string) string { return s.siteServices.getFor("", strings.Join(found.sections, "/")+"/"+name) }
 			port := UserPort{Service: p.service, Addresses: s.listenAddresses(found, listen), HasTLS: get("ssl") == "yes"}
 			port.Name = strings.TrimPrefix(found.sections[1], "inet_listener ")
 			port.Port, _ = strconv.Atoi(found.value) // validated by doveconf
 
-			tlsUnavailable := port.HasTLS && s.site.get("", "ssl") == "no"
+			tlsUnavailable := port.HasTLS && s.site.getFor("" /* protocol */, "ssl") == "no"
 			isClosed := port.Port == 0 || tlsUnavailable
 			if isClosed || !s.site.serves(p.protocol) {
 				continue
@@ -108,7 +109,6 @@ func (s *Setup) SiteListenNetworks(ctx context.Context, port int) (networks []st
 	return networks, nil
 }
 
-// wildcards maps Dovecot's wildcard listen addresses to CIDR notation.
 var wildcards = map[string]string{"*": anyIPv4 + "/0", anyIPv4: anyIPv4 + "/0", "::": "::/0"}
 
 var anyIPv4 = net.IPv4zero.String()
@@ -119,8 +119,9 @@ var anyIPv4 = net.IPv4zero.String()
 // top-level listen setting.
 func (s *Setup) listenAddresses(listenerSetting setting, globalListen string) []string {
 	service, listener := listenerSetting.sections[0], strings.Join(listenerSetting.sections, "/")
-	get := func(section, name string) string { return s.siteServices.get("", section+"/"+name) }
+	get := func(section, name string) string { return s.siteServices.getFor("" /* protocol */, section+"/"+name) }
 
+	// A listener's setting is called address in Dovecot 2.3, and listen in 2.4.
 	list := cmp.Or(get(listener, "address"), get(listener, "listen"), get(service, "listen"), globalListen)
 	return strings.Fields(strings.NewReplacer(",", " ", "[", "", "]", "").Replace(list))
 }
@@ -129,12 +130,13 @@ func (s *Setup) listenAddresses(listenerSetting setting, globalListen string) []
 // webmail, may log in without TLS.
 type localLogin struct {
 	Protocol    string
-	RequiresTLS bool // other clients are subject to "ssl = required"
+	RequiresTLS bool // the site has "ssl = required", which must be relaxed for these programs
 }
 
-// addProxy adds the settings for running behind HAProxy. It does nothing until
-// a.Proxies, the list of addresses that HAProxy connects from, has been set.
-func (a *additions) addProxy() {
+// addProxy fills in the template values for running behind HAProxy. It does
+// nothing until a.Proxies, the list of addresses that HAProxy connects from,
+// has been set.
+func (a *configAdditions) addProxy() {
 	if len(a.Proxies) == 0 {
 		return
 	}
@@ -154,12 +156,12 @@ func (a *additions) addProxy() {
 	// user spoof their address and inject login fields.
 	for _, protocol := range []string{"imap", "pop3", "sieve"} {
 		if a.site.serves(protocol) {
-			a.LocalLogins = append(a.LocalLogins, localLogin{Protocol: protocol, RequiresTLS: a.site.get(protocol, "ssl") == "required"})
+			a.LocalLogins = append(a.LocalLogins, localLogin{Protocol: protocol, RequiresTLS: a.site.getFor(protocol, "ssl") == "required"})
 		}
 	}
 
 	// Dovecot 2.4 treats every proxied connection as secure unless TLS is
 	// required. If the site forbids cleartext logins, we have to set "ssl =
 	// required" to keep it that way.
-	a.RequiresTLS = a.site.get("", "ssl") != "no" && a.site.get("", "auth_allow_cleartext") != "yes"
+	a.RequiresTLS = a.site.getFor("" /* protocol */, "ssl") != "no" && a.site.getFor("", "auth_allow_cleartext") != "yes"
 }

@@ -26,11 +26,11 @@ import (
 // SelfTestConfig holds the Dovecot settings needed to run a self-test.
 type SelfTestConfig struct {
 	Layout
-	Dir          string // see SelfTestDir
-	LockFile     string // locked while a self-test is running
-	IsPair       bool
-	IsRunning    bool
-	HookSettings hook.Settings
+	Dir              string // see SelfTestDir
+	LockFile         string // locked while a self-test is running
+	IsPair           bool
+	IsDovecotRunning bool
+	HookSettings     hook.Settings
 
 	// These describe the lmtp service. User and Group are empty if it runs as root.
 	LMTPProgram, User, Group string
@@ -49,19 +49,19 @@ type SelfTestConfig struct {
 var ErrIMAPBroken = errors.New("self-test could not start IMAP")
 
 // SelfTestDir returns the self-test's working directory, which exists only
-// while a test is running. The hook recognizes the test user by its home being
-// under this directory.
+// while a test is running. (File names call the self-test a rehearsal.) The
+// hook recognizes the test user by its home being under this directory.
 func (l Layout) SelfTestDir() string { return l.StateDir + "-rehearsal" }
 
 // ReadSelfTestConfig reads the self-test settings for server. It returns an
-// error if setup hasn't been run.
+// error if setup hasn't saved its files in our settings directory (OwnDir).
 func ReadSelfTestConfig(ctx context.Context, server doveadm.Server) (*SelfTestConfig, error) {
 	l, all, err := readLayout(ctx, server)
 	if err != nil {
 		return nil, err
 	}
 	s := &SelfTestConfig{Layout: l, Dir: l.SelfTestDir(), allSettings: all}
-	s.MailUID, s.MailGID = all.get("lmtp", "mail_uid"), all.get("lmtp", "mail_gid")
+	s.MailUID, s.MailGID = all.getFor("lmtp", "mail_uid"), all.getFor("lmtp", "mail_gid")
 
 	var options Options
 	text, err := system.ReadFile(filepath.Join(l.Server().OwnDir(), optionsFile))
@@ -83,28 +83,29 @@ func ReadSelfTestConfig(ctx context.Context, server doveadm.Server) (*SelfTestCo
 	}
 	values := parseSettings(out)
 	expand := func(text string) string {
-		return expandSettings(text, func(name string) string { return values.get("", name) })
+		return expandSettings(text, func(name string) string { return values.getFor("" /* protocol */, name) })
 	}
-	get := func(name string) string { return expand(values.get("", "service lmtp/"+name)) }
+	lmtpSetting := func(name string) string { return expand(values.getFor("", "service lmtp/"+name)) }
 	listGroups := func(service string) []string {
 		setting := "service " + service + "/extra_groups"
-		groups := strings.Fields(strings.ReplaceAll(expand(values.get("", setting)), ",", " "))
+		groups := strings.Fields(strings.ReplaceAll(expand(values.getFor("", setting)), ",", " "))
+		// Dovecot 2.4 prints the list as a section instead.
 		for _, group := range values.find(setting + "/*") {
 			groups = append(groups, expand(group.name))
 		}
 		return groups
 	}
 
-	s.LMTPProgram = filepath.Join(values.get("", "libexec_dir"), "lmtp")
-	s.User, s.Group = get("user"), get("group")
+	s.LMTPProgram = filepath.Join(values.getFor("", "libexec_dir"), "lmtp")
+	s.User, s.Group = lmtpSetting("user"), lmtpSetting("group")
 	s.ExtraGroups = listGroups("lmtp")
 	if all.serves("imap") {
-		s.IMAPProgram, s.IMAPGroups = filepath.Join(values.get("", "libexec_dir"), "imap"), listGroups("imap")
+		s.IMAPProgram, s.IMAPGroups = filepath.Join(values.getFor("", "libexec_dir"), "imap"), listGroups("imap")
 	}
 
-	_, err = system.Stat(filepath.Join(values.get("", "base_dir"), "master.pid"))
-	s.IsRunning = err == nil
-	s.LockFile = filepath.Join(values.get("", "base_dir"), "mailraft-rehearsal.lock")
+	_, err = system.Stat(filepath.Join(values.getFor("", "base_dir"), "master.pid"))
+	s.IsDovecotRunning = err == nil
+	s.LockFile = filepath.Join(values.getFor("", "base_dir"), "mailraft-rehearsal.lock")
 	return s, nil
 }
 
@@ -113,8 +114,6 @@ func ReadSelfTestConfig(ctx context.Context, server doveadm.Server) (*SelfTestCo
 // sections.
 var settingVariable = regexp.MustCompile(`\$(SET:)?\w+`)
 
-// expandSettings replaces each setting reference in text with the value
-// returned by read.
 func expandSettings(text string, read func(name string) string) string {
 	return settingVariable.ReplaceAllStringFunc(text, func(variable string) string {
 		return read(strings.TrimPrefix(variable[1:], "SET:"))
@@ -148,10 +147,12 @@ var (
 )
 
 // Confine returns userdb fields that sandbox the test user for protocol. It
-// starts from the site's settings and from userFields, the userdb fields of the
-// real user on whom the test user is modeled. It moves all storage paths under
-// root and replaces each of the site's Sieve scripts with the one at
-// stubScript. For example, "maildir:/srv/mail" becomes "maildir:ROOT/srv/mail".
+// starts from the site's settings and from userFields, which is what "doveadm
+// user" reports for the real user on whom the test user is modeled. It moves
+// all storage paths under root and replaces each of the site's Sieve scripts
+// with the one at stubScript. For example, "maildir:/srv/mail" becomes
+// "maildir:ROOT/srv/mail". userFields must include "home", so that paths
+// relative to "~" end up under root too.
 //
 // It also returns the new locations of the absolute paths, so that the caller
 // can create their parent directories.
@@ -172,7 +173,7 @@ func (s *SelfTestConfig) Confine(
 		isDictionary := name == "mail_attribute_dict" || name == "acl_shared_dict"
 		_, isUserField := userFields[name]
 		changesRoot := name == "chroot" || name == "chdir"
-		isHarmless := !changesRoot && !strings.HasPrefix(name, "mail_plugins")
+		mayKeep := !changesRoot && !strings.HasPrefix(name, "mail_plugins")
 
 		switch {
 		case storageName.MatchString(name) && value != "":
@@ -201,14 +202,16 @@ func (s *SelfTestConfig) Confine(
 		case name == "master_user" || name == "acl_user":
 			// Drop these. They select whose ACL rights apply, and the real user
 			// has none in the test user's mailbox.
-		case isUserField && isHarmless:
-			// Keep the real user's other fields. Plugins are handled below.
+		case isUserField && mayKeep:
+			// Keep the real user's other fields, except for chroot and chdir,
+			// which lead outside root, and the plugins, which are handled
+			// below.
 			fields[name] = value
 		}
 	}
 
-	// These are redundant, since the mail field already holds the user's
-	// effective location.
+	// These are redundant, since "doveadm user" reports their effective values
+	// in the mail and home fields.
 	delete(fields, "mail_location")
 	delete(fields, "mail_home")
 	if s.Version == "2.3" {

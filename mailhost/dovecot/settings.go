@@ -36,9 +36,9 @@ func (s setting) sectionName() string {
 	return name
 }
 
-// enclosing returns the name of the surrounding section of a given kind, such as
+// enclosingName returns the name of the surrounding section of a given kind, such as
 // "Junk" for "mailbox". It returns "" if there's no such section.
-func (s setting) enclosing(kind string) string {
+func (s setting) enclosingName(kind string) string {
 	for _, section := range s.sections {
 		if name, ok := strings.CutPrefix(section, kind+" "); ok {
 			return name
@@ -48,7 +48,7 @@ func (s setting) enclosing(kind string) string {
 }
 
 // readSettings runs doveconf on the given configuration file. The result
-// includes passwords and most defaults.
+// includes most defaults (-a) and passwords (-P).
 func readSettings(ctx context.Context, config string) (settings, error) {
 	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", config, "-aP")
 	if err == nil && unnamedNamespace.MatchString(out) {
@@ -68,7 +68,8 @@ func numberNamespaces(ctx context.Context, config, output string) (string, error
 		return "", err
 	}
 
-	// The first line lists the namespaces in order, as in "namespace=inbox 0 1".
+	// In the machine-readable output of -S, the first line lists the namespaces
+	// in order, as in "namespace=inbox 0 1".
 	list, _, _ := strings.Cut(strings.TrimPrefix(simple, "namespace="), "\n")
 	for name := range strings.FieldsSeq(list) {
 		if isNumber(name) {
@@ -142,11 +143,11 @@ func (all settings) find(pattern string) (found settings) {
 	return found
 }
 
-// get returns the value of the first setting that matches pattern, or "" if
+// getFor returns the value of the first setting that matches pattern, or "" if
 // there is none. A value in protocol's section, such as "protocol imap", takes
 // precedence over the global one. Pass "" as the protocol to get the global
 // value.
-func (all settings) get(protocol, pattern string) string {
+func (all settings) getFor(protocol, pattern string) string {
 	found := slices.Concat(all.find("protocol "+protocol+"/"+pattern), all.find(pattern))
 	if len(found) == 0 {
 		return ""
@@ -154,10 +155,10 @@ func (all settings) get(protocol, pattern string) string {
 	return found[0].value
 }
 
-// getPluginSetting is like get, but also looks in the plugin section, where
+// getPluginSetting is like getFor, but also looks in the plugin section, where
 // Dovecot 2.3 keeps plugin settings.
 func (all settings) getPluginSetting(protocol, name string) string {
-	return cmp.Or(all.get(protocol, "plugin/"+name), all.get(protocol, name))
+	return cmp.Or(all.getFor(protocol, "plugin/"+name), all.getFor(protocol, name))
 }
 
 // listContains reports whether a list setting, such as mail_plugins, contains
@@ -167,12 +168,12 @@ func (all settings) getPluginSetting(protocol, name string) string {
 func (all settings) listContains(protocol, list, item string) bool {
 	words := all.getPluginSetting(protocol, list)
 	inWords := hasWord(words, item) || hasWord(words, "+"+item)
-	return inWords || all.get(protocol, list+"/"+item) == "yes"
+	return inWords || all.getFor(protocol, list+"/"+item) == "yes"
 }
 
 // drivers returns the drivers of all sections of the given kind, which is
 // "userdb" or "passdb". In Dovecot 2.4, the driver defaults to the section's
-// name.
+// name. The result may contain duplicates.
 func (all settings) drivers(kind string) (names []string) {
 	for _, s := range all {
 		if len(s.sections) == 0 || !strings.HasPrefix(s.sections[0], kind+" ") {
@@ -182,7 +183,7 @@ func (all settings) drivers(kind string) (names []string) {
 		switch {
 		case s.name == "driver" && len(s.sections) == 1:
 			names = append(names, s.value)
-		case name != "" && all.get("", s.sections[0]+"/driver") == "":
+		case name != "" && all.getFor("", s.sections[0]+"/driver") == "":
 			names = append(names, name)
 		}
 	}
@@ -204,14 +205,14 @@ func (all settings) findWithValue(pattern, value string) (setting, bool) {
 	return setting{}, false
 }
 
-// findUnused returns the first count names that protocol doesn't use in a
+// findUnusedNames returns the first count names that protocol doesn't use in a
 // numbered series of plugin settings, such as "quota_rule", "quota_rule2",
 // "quota_rule3". It returns any gaps in the numbering first, because Dovecot
 // stops reading at the first gap.
-func (all settings) findUnused(protocol, series string, count int) (names []string) {
+func (all settings) findUnusedNames(protocol, series string, count int) (names []string) {
 	name := series
 	for next := 2; len(names) < count; next++ {
-		if all.get(protocol, "plugin/"+name) == "" {
+		if all.getFor(protocol, "plugin/"+name) == "" {
 			names = append(names, name)
 		}
 		name = series + strconv.Itoa(next)
@@ -221,7 +222,9 @@ func (all settings) findUnused(protocol, series string, count int) (names []stri
 
 // plugins returns the mail plugins that a protocol loads, separated by spaces.
 func (all settings) plugins(protocol string) string {
-	names := all.get(protocol, "mail_plugins")
+	names := all.getFor(protocol, "mail_plugins")
+	// Dovecot 2.4 has a setting for each plugin. Check that it's enabled, since
+	// it may be set to "no" globally or for this protocol.
 	for _, s := range slices.Concat(all.find("mail_plugins/*"), all.find("protocol "+protocol+"/mail_plugins/*")) {
 		if all.listContains(protocol, "mail_plugins", s.name) {
 			names = addWord(names, s.name)
@@ -232,7 +235,7 @@ func (all settings) plugins(protocol string) string {
 
 // loadsPlugin reports whether a mail plugin is loaded for logins or deliveries.
 func (all settings) loadsPlugin(name string) bool {
-	return slices.ContainsFunc(lockedProtocols, func(protocol string) bool { return all.listContains(protocol, "mail_plugins", name) })
+	return slices.ContainsFunc(userProtocols, func(protocol string) bool { return all.listContains(protocol, "mail_plugins", name) })
 }
 
 func hasWord(list, word string) bool { return slices.Contains(strings.Fields(list), word) }
@@ -258,7 +261,9 @@ func detectInstallation(ctx context.Context, s doveadm.Server) (version, config 
 	}
 	out, err := doveadm.RunProgram(ctx, "doveconf", args...)
 	if err != nil {
-		return "", "", fmt.Errorf("read Dovecot configuration: %w", cmp.Or(detectUpgrade(ctx, args), err))
+		// checkOldSettings returns a more helpful error if Dovecot 2.4 is failing
+		// on our settings for 2.3, and nil otherwise.
+		return "", "", fmt.Errorf("read Dovecot configuration: %w", cmp.Or(checkOldSettings(ctx, args), err))
 	}
 
 	heading, _, _ := strings.Cut(out, "\n")

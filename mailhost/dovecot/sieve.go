@@ -35,7 +35,8 @@ const (
 	filterExtension  = "vnd.dovecot.filter"
 )
 
-// sieveAdditions holds the template values for Sieve.
+// sieveAdditions holds the Sieve part of configAdditions, the values from which
+// our configuration templates are rendered.
 type sieveAdditions struct {
 	ExecuteDir string // socket directory for the execute extension
 	// PipeDir is the socket directory for the pipe extension. It's set only if
@@ -57,10 +58,11 @@ type sieveAdditions struct {
 
 	// These are only needed for Dovecot 2.3, since 2.4 can append to a list.
 	// LoadSieve is set if LMTP doesn't load the sieve plugin yet. SievePlugins
-	// is the site's sieve_plugins plus sieve_extprograms, and
-	// OwnGlobalExtensions is the site's sieve_global_extensions.
-	LoadSieve                         bool
-	SievePlugins, OwnGlobalExtensions string
+	// is the site's sieve_plugins plus sieve_extprograms. SiteGlobalExtensions
+	// is the site's own sieve_global_extensions, to which the template appends
+	// GlobalExtensions.
+	LoadSieve                          bool
+	SievePlugins, SiteGlobalExtensions string
 }
 
 // laterScript moves one of the site's scripts later in the sequence. In Dovecot
@@ -69,24 +71,30 @@ type sieveAdditions struct {
 type laterScript struct{ Name, Value string }
 
 // addSieve configures our script to run before the site's and the user's.
-func (a *additions) addSieve() {
+//
+// Lookups with a "plugin/" path only apply to Dovecot 2.3, whereas
+// getPluginSetting and listContains handle both versions.
+func (a *configAdditions) addSieve() {
 	a.SieveKey = cmp.Or(a.SieveKey, rand.Text())
 	a.ExecuteDir, a.PipeDir = a.chooseSocketDir(a.siteSocketDir(executeDirSetting)), a.chooseSocketDir(a.pipeSocketDir())
 
 	// On a server that's busy after a failover, the duplicate check can exceed
-	// Dovecot's default timeout of 10 seconds, and the message would be stored
-	// twice. Raise the timeout unless the site has chosen its own.
+	// Dovecot's default timeout, and the message would be stored twice. Raise
+	// the timeout unless the site has changed it. Dovecot 2.4 reports the
+	// default as "10 secs".
 	a.ProgramTime = a.site.getPluginSetting("lmtp", "sieve_execute_exec_timeout")
 	if a.ProgramTime == "" || a.ProgramTime == "10 secs" {
-		a.ProgramTime = "2min" // all of a delivery's calls still finish before a member times it out
+		a.ProgramTime = "2min" // all of a delivery's calls must fit in the 10 minutes that a member waits
 	}
 
+	// Loading the plugin enables the site's scripts too. Warn about that,
+	// unless dovecot-lda was already running them.
 	a.LoadSieve = !a.site.listContains("lmtp", "mail_plugins", "sieve")
 	if a.LoadSieve && !a.site.listContains("lda", "mail_plugins", "sieve") {
 		a.addNote("Sieve was previously disabled. LMTP will now also run any Sieve scripts that you or your users have stored.")
 	}
-	a.SievePlugins = addWord(a.site.get("lmtp", "plugin/sieve_plugins"), "sieve_extprograms")
-	a.OwnGlobalExtensions = a.site.get("lmtp", "plugin/sieve_global_extensions")
+	a.SievePlugins = addWord(a.site.getFor("lmtp", "plugin/sieve_plugins"), "sieve_extprograms")
+	a.SiteGlobalExtensions = a.site.getFor("lmtp", "plugin/sieve_global_extensions")
 	a.reserveExtensions()
 
 	if a.Version == "2.3" {
@@ -103,7 +111,7 @@ const hookGroup = "mailraft-hook"
 // account could flood them until the calls for other users' mail failed.
 // Dovecot's internal group is only a fallback, because some sites add their
 // webmail to it.
-func (a *additions) addSocketGroup(ctx context.Context) (err error) {
+func (a *configAdditions) addSocketGroup(ctx context.Context) (err error) {
 	a.SocketGroup = hookGroup
 	if _, missing := system.LookupGroup(hookGroup); missing != nil {
 		a.SocketGroup, err = a.Server().ReadSetting(ctx, "default_internal_group")
@@ -130,23 +138,24 @@ func (s *Setup) siteSocketDir(setting string) string {
 }
 
 // chooseSocketDir returns the directory for the hook's socket, given the one
-// that the site has configured. It keeps dir if something already uses it, and
-// otherwise switches to defaultSocketDir. An empty dir, meaning that no socket
-// is needed, is returned as is.
+// that the site has configured. It keeps dir if something already uses it or
+// it's base_dir itself ("."), and otherwise switches to defaultSocketDir. An
+// empty dir, meaning that no socket is needed, is returned as is.
 //
 // An unused directory may not exist, and Dovecot 2.3 won't start if our
-// socket's directory is missing. That's a real risk, because many sites copied
-// the name from Dovecot's examples, and a manually created directory doesn't
-// survive a reboot.
-func (a *additions) chooseSocketDir(dir string) string {
+// socket's directory is missing. Many sites copied the name from Dovecot's
+// examples, and a manually created directory doesn't survive a reboot.
+func (a *configAdditions) chooseSocketDir(dir string) string {
+	// The pattern matches any setting of a listener named dir/SOCKET.
 	hasListener := len(a.siteServices.find("service */unix_listener "+dir+"/*/*")) > 0
 	if hasListener || slices.Contains([]string{"", ".", defaultSocketDir}, dir) {
 		return dir
 	}
 
-	// A program other than Dovecot may have a socket there.
+	// A program other than Dovecot may have a socket there. A missing directory
+	// counts as empty.
 	path := filepath.Join(a.hookSettings.BaseDir, dir)
-	if entries, _ := os.ReadDir(system.Path(path)); len(entries) == 0 { // it may be missing
+	if entries, _ := os.ReadDir(system.Path(path)); len(entries) == 0 {
 		return defaultSocketDir
 	}
 	if a.Version == "2.3" {
@@ -162,21 +171,22 @@ func (s *Setup) pipeSocketDir() string {
 	_, hasScript := s.site.findWithValue("sieve_script */type", "discard")
 	_, hasScriptForLMTP := s.site.findWithValue("protocol lmtp/sieve_script */type", "discard")
 	hasScript24 := hasScript || hasScriptForLMTP
-	hasScript23 := s.site.get("lmtp", "plugin/sieve_discard") != ""
+	hasScript23 := s.site.getFor("lmtp", "plugin/sieve_discard") != ""
 	if hasScript24 || hasScript23 {
 		return s.siteSocketDir(pipeDirSetting)
 	}
 	return ""
 }
 
-// ListSocketDirs returns the directories in which the hook needs a socket.
-func (a *additions) ListSocketDirs() []string {
+// ListSocketDirs returns the directories in which the hook needs a socket. It's
+// called by the configuration templates.
+func (a *configAdditions) ListSocketDirs() []string {
 	return slices.Compact([]string{a.ExecuteDir, cmp.Or(a.PipeDir, a.ExecuteDir)})
 }
 
 // checkSieve returns an error if the site's settings would keep our script or
 // the hook from running.
-func (a *additions) checkSieve() error {
+func (a *configAdditions) checkSieve() error {
 	var found preflightErrors
 	for _, dir := range slices.Compact([]string{a.siteSocketDir(executeDirSetting), a.pipeSocketDir()}) {
 		if strings.ContainsAny(dir, "%~") {
@@ -185,9 +195,9 @@ func (a *additions) checkSieve() error {
 		}
 	}
 
-	// Look for sieve_before settings in a plugin section that is itself inside
-	// a filter, which makes two levels of sections. We can only handle a filter
-	// for a single protocol, such as "protocol lmtp".
+	// Look for sieve_before settings whose plugin section is nested in another
+	// section, which Dovecot calls a filter. We can only handle a filter for a
+	// single protocol, such as "protocol lmtp".
 	for _, s := range a.site {
 		if !strings.HasPrefix(s.name, "sieve_before") || len(s.sections) < 2 {
 			continue
@@ -207,7 +217,7 @@ var plainProtocol = regexp.MustCompile(`^protocol \w+$`)
 // extensions our script needs, and any that the site lists in sieve_extensions
 // but that had no effect without the plugin. It skips those that users can
 // already use, because making an extension global takes it away from them.
-func (a *additions) reserveExtensions() {
+func (a *configAdditions) reserveExtensions() {
 	hasPlugin := a.site.listContains("lmtp", "sieve_plugins", "sieve_extprograms")
 
 	for _, extension := range []string{executeExtension, pipeExtension, filterExtension} {
@@ -226,10 +236,10 @@ func (a *additions) reserveExtensions() {
 // The site's sieve_before becomes sieve_before2, its sieve_before2 becomes
 // sieve_before3, and so on. It appends an empty value so that the series still
 // stops after the same script.
-func (a *additions) renumberScripts() {
+func (a *configAdditions) renumberScripts() {
 	name := "sieve_before"
 	for number := 2; ; number++ {
-		location := a.site.get("lmtp", "plugin/"+name)
+		location := a.site.getFor("lmtp", "plugin/"+name)
 		name = "sieve_before" + strconv.Itoa(number)
 		a.LaterScripts = append(a.LaterScripts, laterScript{Name: name, Value: location})
 		if location == "" {
@@ -241,7 +251,7 @@ func (a *additions) renumberScripts() {
 // postponeScripts frees up precedence 0, which runs first in Dovecot 2.4, for
 // our script. If the site uses it, every script's precedence is increased by
 // one.
-func (a *additions) postponeScripts() {
+func (a *configAdditions) postponeScripts() {
 	numbered := append(a.site.find("sieve_script */precedence"), a.site.find("protocol lmtp/sieve_script */precedence")...)
 
 	var later []laterScript

@@ -17,8 +17,8 @@ import (
 // from it.
 
 // upgradeError means that Dovecot 2.4 accepted the site's settings but failed
-// on the ones we generated for 2.3.
-type upgradeError struct{ config string }
+// on the ones we generated for 2.3. configPath is the path of dovecot.conf.
+type upgradeError struct{ configPath string }
 
 // Error suggests both commands, because we may not know how the server was
 // originally set up.
@@ -27,38 +27,40 @@ func (upgradeError) Error() string {
 		`run "mailraft host connect", or "mailraft dovecot setup" if that is all you ran originally`
 }
 
-// detectUpgrade runs doveconf with args and returns an upgradeError if it fails
-// on our Dovecot 2.3 settings. Otherwise it returns nil.
-func detectUpgrade(ctx context.Context, args []string) error {
+// checkOldSettings repeats a failed doveconf command, whose arguments are args.
+// It returns an upgradeError if the failure is in our Dovecot 2.3 settings, and
+// nil otherwise.
+func checkOldSettings(ctx context.Context, args []string) error {
 	out, stderr, _ := program.Capture(ctx, nil, "doveconf", args...) // 2.4 prints its heading even on failure
-	heading, location := doveconfHeading.FindStringSubmatch(out), configErrorLocation.FindStringSubmatch(stderr)
-	if heading == nil || location == nil {
+	heading, errorLocation := doveconfHeading.FindStringSubmatch(out), configErrorLocation.FindStringSubmatch(stderr)
+	if heading == nil || errorLocation == nil {
 		return nil
 	}
 
-	version, config := heading[1], heading[2]
-	ours := filepath.Join(doveadm.Server{Config: config}.OwnDir(), "mailraft.conf")
-	text, _ := system.ReadFile(ours) // if it's missing, it can't be the cause
+	version, configPath := heading[1], heading[2]
+	ourPath := filepath.Join(doveadm.Server{Config: configPath}.OwnDir(), "mailraft.conf")
+	text, _ := system.ReadFile(ourPath) // if it's missing, it can't be the cause
 	// Only our Dovecot 2.3 template sets sieve_before.
-	isFor23 := parseSettings(string(text)).get("lmtp", "plugin/sieve_before") != ""
-	if version == "2.4" && isFor23 && strings.HasPrefix(location[1], ours) {
-		return upgradeError{config: config}
+	isFor23 := parseSettings(string(text)).getFor("lmtp", "plugin/sieve_before") != ""
+	// errorLocation[1] has the form "PATH" or "PATH line N".
+	if version == "2.4" && isFor23 && strings.HasPrefix(errorLocation[1], ourPath) {
+		return upgradeError{configPath: configPath}
 	}
 	return nil
 }
 
 // ExcludeOldSettings removes our include line from the main configuration file
-// if Dovecot has been upgraded and rejects our old settings. The next setup
-// adds it back.
+// if Dovecot has been upgraded and rejects our old settings. The file keeps its
+// owner and mode, and the next setup adds the line back.
 func ExcludeOldSettings(ctx context.Context, s doveadm.Server) error {
 	var upgraded upgradeError
 	if _, _, err := detectInstallation(ctx, s); !errors.As(err, &upgraded) {
 		return nil // NewSetup reports other errors
 	}
 
-	text, err := system.ReadFile(upgraded.config)
+	text, err := system.ReadFile(upgraded.configPath)
 	if err != nil {
 		return err
 	}
-	return File{Path: upgraded.config}.write(includePattern.ReplaceAllString(string(text), ""))
+	return File{Path: upgraded.configPath}.write(includePattern.ReplaceAllString(string(text), ""))
 }

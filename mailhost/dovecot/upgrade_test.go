@@ -49,7 +49,7 @@ func TestUpgradeRemovesOurRulesFromTheGlobalACL(t *testing.T) {
 	const path, siteRule = "/etc/dovecot/global-acl", "Public/* anyone lr\n"
 	h := hosttest.New(t, "dovecot-2.4")
 	h.Outputs["doveconf -aP"] += "protocol imap {\nacl_global_path = " + path + "\n}\n"
-	h.WriteFile(path, (&additions{Setup: new(Setup)}).render("acl")+siteRule)
+	h.WriteFile(path, (&configAdditions{Setup: new(Setup)}).render("acl")+siteRule)
 
 	plan, err := planPair(t, h)
 	h.Must(err)

@@ -38,7 +38,7 @@ var iterationExamples = map[string]map[string]string{
 
 // checkUserList verifies that Dovecot can list its users and that the list is
 // suitable for replication. Its errors explain which setting to change.
-func (a *additions) checkUserList(ctx context.Context) error {
+func (a *configAdditions) checkUserList(ctx context.Context) error {
 	// A static userdb accepts any user known to a passdb but can't list them.
 	// Dovecot doesn't report this as long as another userdb lists at least one
 	// user.
@@ -47,7 +47,9 @@ func (a *additions) checkUserList(ctx context.Context) error {
 		return a.explainUserList(cause)
 	}
 
-	// The remaining checks query the userdb.
+	// The remaining checks query the userdb. They're skipped when we check or
+	// regenerate an existing setup, since a userdb outage isn't a configuration
+	// problem.
 	if a.skipUserdb {
 		return nil
 	}
@@ -65,8 +67,10 @@ func (a *additions) checkUserList(ctx context.Context) error {
 	if err != nil {
 		return a.explainUserList(err)
 	}
+	// CheckLMTPKeepsDomain catches users that LMTP can't find because it strips the
+	// domain from their names.
 	return errors.Join(a.checkSystemAccounts(users), a.checkUserOverrides(ctx, users), a.checkHomes(ctx, users),
-		a.CheckDomainKept(ctx, SampleUsers(users)))
+		a.CheckLMTPKeepsDomain(ctx, SampleUsers(users)))
 }
 
 // The uid range for regular users on Debian and most other systems.
@@ -76,7 +80,7 @@ const firstUID, lastUID = 1000, 59999
 // as nobody. They can't have a mailbox, so replication would report a failure
 // on every pass. An account outside the regular uid range is accepted if it
 // owns its home directory, since it could store mail there.
-func (a *additions) checkSystemAccounts(users []string) error {
+func (a *configAdditions) checkSystemAccounts(users []string) error {
 	if !slices.Contains(a.site.drivers("userdb"), "passwd") {
 		return nil
 	}
@@ -103,7 +107,7 @@ func (a *additions) checkSystemAccounts(users []string) error {
 // checkUserOverrides returns an error if the userdb overrides settings we
 // depend on for any user in a sample. It adds a note if most of the sample
 // can't be looked up.
-func (a *additions) checkUserOverrides(ctx context.Context, users []string) error {
+func (a *configAdditions) checkUserOverrides(ctx context.Context, users []string) error {
 	// These fields would override our Sieve script, its extensions, or the
 	// prefix that we derive folder names from.
 	prefix := regexp.QuoteMeta("namespace/" + a.inboxName() + "/prefix")
@@ -135,7 +139,7 @@ func (a *additions) checkUserOverrides(ctx context.Context, users []string) erro
 // the same home directory. That's where we keep a mailbox's quarantined mail
 // and the marker file that records its last UID bump, so the two users' state
 // would get mixed up. Aliases for one mailbox may share a home.
-func (a *additions) checkHomes(ctx context.Context, users []string) error {
+func (a *configAdditions) checkHomes(ctx context.Context, users []string) error {
 	query := func(args ...string) string {
 		out, _ := a.Server().Doveadm(ctx, args...) // a disabled account has no home; replication reports other failures
 		return strings.TrimSpace(string(out))
@@ -199,7 +203,7 @@ func SampleUsers(users []string) (sample []string) {
 
 // explainUserList wraps cause with example settings for the userdb drivers that
 // the site uses.
-func (a *additions) explainUserList(cause error) error {
+func (a *configAdditions) explainUserList(cause error) error {
 	examples := iterationExamples[a.Version]
 	drivers := slices.Sorted(maps.Keys(examples))
 	used := slices.Concat(a.site.drivers("userdb"), a.site.drivers("passdb"))

@@ -63,14 +63,15 @@ func (s *Server) TryAccount(ctx context.Context, peer Peer, a Account) (own, oth
 	return own, other, err
 }
 
-// accountTest tests one account on this host.
 type accountTest struct {
 	Account
 	layout dovecot.Layout
 }
 
 // tryAccount runs every step of the test on this host, even if an earlier one
-// fails. It returns an error only if the test can't start.
+// fails. It returns an error only if the test can't start. A failed command is
+// reported with redactedCommandError, which leaves out its output because that may
+// quote a secret.
 func tryAccount(ctx context.Context, a Account) (outcomes []Outcome, err error) {
 	// Prevent injection: doveadm would expand wildcards, and LMTP would treat a
 	// second line as a command.
@@ -80,7 +81,7 @@ func tryAccount(ctx context.Context, a Account) (outcomes []Outcome, err error) 
 
 	t := accountTest{Account: a}
 	if t.layout, err = dovecot.ReadLayout(ctx, doveadm.Server{}); err != nil {
-		return nil, commandError("doveconf -n")
+		return nil, redactedCommandError("doveconf -n")
 	}
 
 	// With the disk unmounted, doveadm would create an empty mailbox under the
@@ -128,17 +129,18 @@ func (t accountTest) logInToDovecot(ctx context.Context) (string, error) {
 		return "", errors.New("rejected")
 	}
 	if err != nil {
-		return "", commandError("doveadm auth login " + t.User)
+		return "", redactedCommandError("doveadm auth login " + t.User)
 	}
 	return "accepted", nil
 }
 
 // logInToPostfix authenticates on each of Postfix's public ports below 1024,
-// typically 465 and 587. It uses port 25 only if there are no others.
+// typically 465 and 587. It uses port 25 only if there are no others. If
+// Postfix isn't installed, the result is "no listener".
 func (t accountTest) logInToPostfix(ctx context.Context) (string, error) {
 	listeners, err := postfix.ListPublicListeners(ctx)
 	if err != nil && !errors.Is(err, exec.ErrNotFound) {
-		return "", commandError("postconf -n; postconf -M")
+		return "", redactedCommandError("postconf -n; postconf -M")
 	}
 
 	// Only use privileged ports. While Postfix is stopped, any local user could
@@ -177,7 +179,7 @@ func (t accountTest) logInAt(ctx context.Context, l postfix.Listener) (string, e
 	if l.IsBehindProxy {
 		fmt.Fprintf(conn, "PROXY TCP4 127.0.0.1 127.0.0.1 %d %[1]d\r\n", l.Port) // errors surface when reading the greeting
 	}
-	if l.HasTLS {
+	if l.HasImplicitTLS {
 		conn = tls.Client(conn, insecureConfig)
 	}
 
@@ -207,7 +209,7 @@ func (t accountTest) logInAt(ctx context.Context, l postfix.Listener) (string, e
 func (t accountTest) probeRecipient(ctx context.Context) (string, error) {
 	dir, err := t.layout.Server().ReadSetting(ctx, "base_dir")
 	if err != nil {
-		return "", commandError("doveconf -n")
+		return "", redactedCommandError("doveconf -n")
 	}
 	conn, err := dial(ctx, "unix", dir+"/lmtp")
 	if err != nil {
@@ -236,7 +238,7 @@ var activeScript = regexp.MustCompile(`(?m)^(.*)\tACTIVE$`)
 func (t accountTest) describeScript(ctx context.Context) (string, error) {
 	list, err := t.layout.Server().Doveadm(ctx, "-f", "tab", "sieve", "list", "-u", t.User)
 	if err != nil {
-		return "", commandError("doveadm sieve list -u " + t.User)
+		return "", redactedCommandError("doveadm sieve list -u " + t.User)
 	}
 	active := activeScript.FindSubmatch(list)
 	if active == nil {

@@ -28,14 +28,15 @@ type Difference struct {
 	IsAccepted bool
 
 	id string // see differenceID
-	// isReportedByPeer is set if the peer's last Server.Compare reported this
-	// difference.
-	isReportedByPeer bool
+	// isLastingOnPeer is set if this difference had lasted long enough for the
+	// peer's last Server.Compare to report it.
+	isLastingOnPeer bool
 }
 
-// missing is the value of an item that a server doesn't have. It can't collide
-// with a real value, because those are trimmed.
-const missing = " "
+// missingValue is the value of an item that a server doesn't have. It differs from
+// "", which is a setting with an empty value. It can't collide with a real
+// value, because those are trimmed.
+const missingValue = " "
 
 // diffInventories returns the differences between two inventories, including
 // accepted ones, sorted by name. If the Dovecot versions differ, it only
@@ -48,7 +49,7 @@ func diffInventories(own, other *Inventory, isOtherFirst bool) (differences []Di
 
 	h := newHostMasker(own, other)
 	ownItems, otherItems := h.normalizedItems(own, other), h.normalizedItems(other, own)
-	accepted, reportedByPeer := makeSet(slices.Concat(own.Accepted, other.Accepted)), makeSet(other.Lasting)
+	accepted, lastingOnPeer := makeSet(slices.Concat(own.Accepted, other.Accepted)), makeSet(other.Lasting)
 
 	both := maps.Clone(ownItems)
 	maps.Copy(both, otherItems)
@@ -56,12 +57,14 @@ func diffInventories(own, other *Inventory, isOtherFirst bool) (differences []Di
 		a, hasOwn := ownItems[name]
 		b, hasOther := otherItems[name]
 		if !hasOwn {
-			a = Item{Value: missing, Shown: "(none)", IsDefault: true}
+			a = Item{Value: missingValue, Shown: "(none)", IsDefault: true}
 		}
 		if !hasOther {
-			b = Item{Value: missing, Shown: "(none)", IsDefault: true}
+			b = Item{Value: missingValue, Shown: "(none)", IsDefault: true}
 		}
 
+		// An item can belong to another, as a quota does to its user. If only
+		// one server has the parent, we report just that.
 		parent := both[name].Parent
 		parentDiffers := parent != "" && isPresent(ownItems[parent]) != isPresent(otherItems[parent])
 		switch {
@@ -71,13 +74,13 @@ func diffInventories(own, other *Inventory, isOtherFirst bool) (differences []Di
 			continue
 		case a.IsDefault && b.IsDefault: // not set explicitly on either server
 			continue
-		case parentDiffers: // for example, report a missing user but not their missing quota
+		case parentDiffers:
 			continue
 		}
 
 		d := Difference{Name: name, id: differenceID(name, a.Value, b.Value, isOtherFirst)}
 		d.Own, d.Other = dropCommonWords(cmp.Or(a.Shown, "(empty)"), cmp.Or(b.Shown, "(empty)"))
-		d.IsAccepted, d.isReportedByPeer = accepted[d.id], reportedByPeer[d.id]
+		d.IsAccepted, d.isLastingOnPeer = accepted[d.id], lastingOnPeer[d.id]
 		differences = append(differences, d)
 	}
 	return differences
@@ -94,9 +97,9 @@ func differenceID(name, own, other string, isOtherFirst bool) string {
 	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q %q", name, values)))
 }
 
-// isPresent reports whether an item exists and isn't a disabled user. It's
+// isPresent reports whether an item has a value and isn't a disabled user. It's
 // false for the zero Item that a failed map lookup returns.
-func isPresent(item Item) bool { return item.Value != "" && item.Value != disabled }
+func isPresent(item Item) bool { return item.Value != "" && item.Value != disabledValue }
 
 // hostMasker replaces the two servers' hostnames and addresses with placeholders.
 type hostMasker struct {
@@ -211,7 +214,7 @@ func dropCommonWords(a, b string) (string, string) {
 
 	x, y := strings.Fields(a), strings.Fields(b)
 	if slices.Equal(x, y) {
-		return hidden, hidden
+		return redactedText, redactedText
 	}
 
 	var before, after string

@@ -11,9 +11,12 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// This file adds Dovecot's settings and users to an inventory. We let doveconf
-// hide the passwords it recognizes, because they can legitimately differ, for
-// example if each server has its own SQL database.
+// This file adds Dovecot's settings and users to an inventory. Each item has a
+// Value to compare, and a Shown form with possible secrets redacted. Errors
+// omit a failed command's output, which could also quote a secret.
+//
+// We let doveconf hide the passwords it recognizes, because they can
+// legitimately differ, for example if each server has its own SQL database.
 
 var (
 	// versionHeading captures "2.3" from the first line of doveconf's output,
@@ -34,7 +37,8 @@ var (
 	// whether they're set.
 	dovecotKeyPath = regexp.MustCompile(`\bssl_(\w+[_/])?(cert|key|dh)(_file|_password)?$`)
 	// dovecotOurs matches what mailraft configures itself: doveadm_password,
-	// and any section with a name like "service mailraft-imap".
+	// and any section with a name like "service mailraft-imap". These are
+	// checked on each server rather than compared.
 	dovecotOurs = regexp.MustCompile(` mailraft[\w-]*(/|$)|\bdoveadm_password$`)
 	// dovecotUnordered matches lists whose order doesn't matter.
 	dovecotUnordered = regexp.MustCompile(`(protocols|plugins|networks|listen|address|mechanisms|extensions|capability)$`)
@@ -49,7 +53,7 @@ func (in *Inventory) readDovecot(ctx context.Context, d doveadm.Server) error {
 	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", d.Config, "-n")
 	mechanisms, mechanismsErr := doveadm.RunProgram(ctx, "doveconf", "-c", d.Config, "auth_mechanisms")
 	if err != nil || mechanismsErr != nil {
-		return commandError("doveconf -n")
+		return redactedCommandError("doveconf -n")
 	}
 
 	in.addDovecot(out)
@@ -63,13 +67,15 @@ func (in *Inventory) readDovecot(ctx context.Context, d doveadm.Server) error {
 var mechanismNoise = regexp.MustCompile(`auth_mechanisms|\S+ = no\b|= yes\b|[={}]`)
 
 // addMechanisms replaces the auth_mechanisms item with the output of "doveconf
-// auth_mechanisms", which, unlike "doveconf -n", includes the default.
+// auth_mechanisms", which, unlike "doveconf -n", includes the default. It's a
+// crossVersionItem because a dovecotItem is only compared if both servers run the
+// same Dovecot version.
 func (in *Inventory) addMechanisms(text string) {
 	const name, isUnordered = "Dovecot auth_mechanisms", true
 	maps.DeleteFunc(in.Items, func(other string, _ Item) bool { return strings.HasPrefix(other, name) })
 
 	list := normalizeList(mechanismNoise.ReplaceAllString(strings.ToLower(text), ""), isUnordered)
-	in.Items[name] = Item{Kind: behaviorItem, Value: list, Shown: list}
+	in.Items[name] = Item{Kind: crossVersionItem, Value: list, Shown: list}
 }
 
 // addDovecot adds the settings in the output of "doveconf -n", under names such
@@ -103,7 +109,7 @@ func (in *Inventory) addDovecot(text string) {
 			// applies to Dovecot 2.3's passdb and userdb, and to redacted
 			// names.
 			counts[within(name)]++
-			isNameless := isDatabase(name) || strings.Contains(name, hidden)
+			isNameless := isDatabase(name) || strings.Contains(name, redactedText)
 			if count := counts[within(name)]; count > 1 && isNameless {
 				name += " " + strconv.Itoa(count)
 			}
@@ -111,7 +117,7 @@ func (in *Inventory) addDovecot(text string) {
 
 		case line == "}" && len(sections) > 0:
 			if isEmpty { // even an empty section matters: "quota user { }" enables the quota
-				in.addDovecotSetting(strings.Join(sections, "/"), present)
+				in.addDovecotSetting(strings.Join(sections, "/"), presentValue)
 			}
 			sections = sections[:len(sections)-1]
 
@@ -139,10 +145,11 @@ func (in *Inventory) addDatabaseOrder(kind, section string) {
 // a certificate file, the DNS names in that file are added too.
 func (in *Inventory) addDovecotSetting(name, value string) {
 	if dovecotCertificate.MatchString(name) {
+		// A leading "<" tells Dovecot to read the value from a file.
 		in.addCertificates("Dovecot", strings.TrimPrefix(value, "<"))
 	}
 	if dovecotKeyPath.MatchString(name) {
-		value = present
+		value = presentValue
 	}
 
 	in.Items["Dovecot "+name] = Item{
@@ -159,7 +166,7 @@ func (in *Inventory) addDovecotSetting(name, value string) {
 func (in *Inventory) readUsers(ctx context.Context, d doveadm.Server) error {
 	users, err := d.ListUsers(ctx)
 	if err != nil {
-		return commandError("doveadm user '*'")
+		return redactedCommandError("doveadm user '*'")
 	}
 
 	// doveadm would treat a name with wildcards as a pattern and look up none
@@ -178,7 +185,7 @@ func (in *Inventory) readUsers(ctx context.Context, d doveadm.Server) error {
 
 		for _, user := range batch {
 			if _, ok := in.Items["user "+user]; !ok {
-				return commandError("doveadm user -u " + user)
+				return redactedCommandError("doveadm user -u " + user)
 			}
 		}
 	}
@@ -203,11 +210,11 @@ func (in *Inventory) addUsers(text string) {
 
 		switch {
 		case unknown != nil:
-			in.Items["user "+unknown[1]] = Item{Kind: userItem, Value: disabled, Shown: disabled}
+			in.Items["user "+unknown[1]] = Item{Kind: userItem, Value: disabledValue, Shown: disabledValue}
 
 		case field == "userdb":
 			user = value
-			in.Items["user "+user] = Item{Kind: userItem, Value: present, Shown: present}
+			in.Items["user "+user] = Item{Kind: userItem, Value: presentValue, Shown: presentValue}
 
 		case quotaField.MatchString(strings.TrimSpace(field)):
 			quota := in.Items["quota for "+user]

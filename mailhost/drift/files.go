@@ -20,6 +20,7 @@ import (
 // reboot into an outage.
 
 // FileDifference is a file that differs between the servers. Name is its path.
+// Own and Other describe it on this server and the peer, for display.
 type FileDifference struct {
 	Difference
 	OwnState, OtherState configfile.State
@@ -80,10 +81,16 @@ func (s *Server) CompareFiles(ctx context.Context, peer Peer) ([]FileDifference,
 	return diffFiles(own, other, peer.IsFirst), nil
 }
 
-// diffFiles returns the files whose contents differ, sorted by path. A file is
-// only compared if neither server excludes it and it's Custom (created or
-// edited by the site) on at least one of them. See differenceID for
-// isOtherFirst.
+// diffFiles returns the files whose contents differ, sorted by path. That
+// includes files that only one server has, for which Entry returns a zero
+// Digest on the other.
+//
+// A file is only compared if it's Custom (created or edited by the site) on at
+// least one server. Either server can exclude it, through a built-in rule, such
+// as for backups and host-specific files, or a pattern in configfile.PathsFile.
+//
+// isOtherFirst must be true on exactly one server, so that both compute the
+// same ID for a difference.
 func diffFiles(own, other FileInventory, isOtherFirst bool) (differences []FileDifference) {
 	accepted := makeSet(slices.Concat(own.Accepted, other.Accepted))
 	names := slices.AppendSeq(slices.Collect(maps.Keys(own.Files.Entries)), maps.Keys(other.Files.Entries))

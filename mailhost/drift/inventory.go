@@ -21,13 +21,15 @@ import (
 // up as a difference.
 
 // Inventory is a snapshot of one server's mail configuration. Its values can
-// contain secrets, so it must only be sent to the peer.
+// contain secrets, so it must only be sent to the peer. HostNames and Addresses
+// are expected to differ between the servers, so they're masked in the items
+// before comparing.
 type Inventory struct {
 	Items     map[string]Item // keyed by a name without secrets, such as "Postfix message_size_limit"
 	HostNames []string        // short and fully qualified, in lowercase
 	Addresses []string
 	Version   string   // Dovecot version, such as "2.3"
-	Stored    []string // users whose replicated mailbox is stored on this server
+	Stored    []string // users whose replicated mailbox is stored here, so that their quota can be queried
 
 	Accepted []string // IDs of the differences that an admin has chosen to ignore
 	Lasting  []string // IDs of the differences that lasted long enough for the last Server.Compare to report them
@@ -51,24 +53,25 @@ type itemKind int
 
 const (
 	postfixItem itemKind = iota // a Postfix setting
-	dovecotItem                 // a Dovecot setting
+	dovecotItem                 // a Dovecot setting; only compared if both servers run the same version
 	userItem
+	// A quotaItem holds a user's quota fields from the userdb.
 	quotaItem
 	certificateItem
-	behaviorItem // Dovecot behavior that can be compared across versions, such as an enforced quota
+	crossVersionItem // Dovecot behavior that's compared across versions, such as an enforced quota
 )
 
 const (
 	// Special values for Item.Value.
-	present  = "present"  // for items where only existence matters
-	disabled = "disabled" // for users that Dovecot lists but can't look up
+	presentValue  = "present"  // for items where only existence matters
+	disabledValue = "disabled" // for users that Dovecot lists but can't look up
 )
 
 // readInventory takes an inventory of this host, leaving Accepted and Lasting unset.
 func readInventory(ctx context.Context) (*Inventory, error) {
 	l, err := dovecot.ReadLayout(ctx, doveadm.Server{})
 	if err != nil {
-		return nil, commandError("doveconf -n")
+		return nil, redactedCommandError("doveconf -n")
 	}
 	inventory := &Inventory{Items: map[string]Item{}, Stored: doveadm.ListStoredUsers(l.StateDir)}
 
@@ -97,9 +100,9 @@ func readInventory(ctx context.Context) (*Inventory, error) {
 	return inventory, inventory.readUsers(ctx, l.Server())
 }
 
-// commandError returns an error that tells the admin to run the failed command.
+// redactedCommandError returns an error that tells the admin to run the failed command.
 // It omits the command's output, which may quote a secret.
-func commandError(command string) error {
+func redactedCommandError(command string) error {
 	return fmt.Errorf("command failed; run it to see why: %s", command)
 }
 
@@ -136,7 +139,7 @@ func (in *Inventory) addCertificates(program, path string) {
 			if !strings.Contains(name, ".") || strings.HasSuffix(name, ".localdomain") {
 				continue
 			}
-			item := Item{Kind: certificateItem, Value: present, Shown: present, Program: program, DNSName: name}
+			item := Item{Kind: certificateItem, Value: presentValue, Shown: presentValue, Program: program, DNSName: name}
 			in.Items[certificateItemName(program, name)] = item
 		}
 	}

@@ -56,8 +56,9 @@ func (in *Inventory) readPostfix(ctx context.Context) (err error) {
 		"postconf": &out.all, "postconf -n": &out.explicit, "postconf -d": &out.builtIn, "postconf -x": &out.expanded,
 		"postconf -M": &out.services, "postconf -P": &out.options, "postconf -Px": &out.expandedOptions,
 	} {
-		if *text, err = program.Run(ctx, "", strings.Fields(command)...); err != nil {
-			return commandError("postconf -n; postconf -M")
+		if *text, err = program.Run(ctx, "" /* input */, strings.Fields(command)...); err != nil {
+			// err may quote a secret, so tell the admin how to reproduce it instead.
+			return redactedCommandError("postconf -n; postconf -M")
 		}
 	}
 
@@ -71,7 +72,7 @@ func (in *Inventory) readPostfix(ctx context.Context) (err error) {
 func (in *Inventory) addPostfix(out postconfOutput) {
 	explicit, builtIn, expanded := parseParameters(out.explicit), parseParameters(out.builtIn), parseParameters(out.expanded)
 	delete(explicit, "config_directory") // postconf always prints it, but main.cf can't set it
-	in.Items["Postfix"] = Item{Value: present, Shown: present}
+	in.Items["Postfix"] = Item{Value: presentValue, Shown: presentValue}
 
 	in.addHostName(expanded["myhostname"])
 	for _, word := range splitList(expanded["proxy_interfaces"]) { // public addresses of a host behind NAT
@@ -80,7 +81,6 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 		}
 	}
 
-	// Add main.cf.
 	for name, value := range parseParameters(out.all) {
 		_, isBuiltIn := builtIn[name]
 		_, isSet := explicit[name]
@@ -97,7 +97,6 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 		in.Items["Postfix "+name] = item
 	}
 
-	// Add master.cf.
 	in.addServices(out.services)
 	for option, value := range parseParameters(out.options) {
 		service, name := path.Split(option)
@@ -134,28 +133,29 @@ func (in *Inventory) addServices(lines string) {
 		item := Item{Value: strings.Join(words[nameColumns:], " "), Parent: "Postfix", IsOurs: isOurService(name)}
 		item.Shown = strings.Join(words[nameColumns:argumentColumn], " ")
 		if len(words) > argumentColumn {
-			item.Shown += " " + hidden
+			item.Shown += " " + redactedText
 		}
 		in.Items["Postfix service "+name] = item
 	}
 }
 
 // isOurService reports whether mailraft added the master.cf service with the
-// given name/type.
+// given name/type. Such items are checked on each server rather than compared.
 func isOurService(name string) bool { return name == "mailraft/unix" || name == postfix.BounceService }
 
 // parameterItem returns the Item for a main.cf parameter or a master.cf
-// override. isBuiltIn is false for a parameter that the site defined itself.
+// override. Value is what we compare, and Shown is the version that's safe to
+// display. isBuiltIn is false for a parameter that the site defined itself.
 func parameterItem(name, value string, isBuiltIn bool) Item {
 	switch {
 	case postfixKeyPath.MatchString(name) && value != "":
-		return Item{Value: present, Shown: present}
+		return Item{Value: presentValue, Shown: presentValue}
 	case name == "myorigin" && path.IsAbs(value): // Debian's Postfix reads the name from /etc/mailname
 		text, _ := os.ReadFile(value)
 		value, _, _ = strings.Cut(string(text), "\n")
 	}
 
-	item := Item{Value: value, Shown: hidden, IsUnordered: postfixUnordered.MatchString(name)}
+	item := Item{Value: value, Shown: redactedText, IsUnordered: postfixUnordered.MatchString(name)}
 	// mailraft points the site's transport parameter at its own master.cf
 	// service, as in "virtual_transport = mailraft:[127.0.0.1]:2525".
 	item.IsOurs = strings.HasPrefix(value, "mailraft:")

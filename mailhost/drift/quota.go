@@ -29,20 +29,23 @@ const (
 )
 
 // chooseSample returns one user for each distinct set of quota fields, up to
-// maxSample in total. It only picks users who are enabled and have a mailbox on
-// both servers, and skips those whose quota fields already appear in known.
-func chooseSample(own, other *Inventory, known []Difference) (users []string) {
+// maxSample in total. It only picks users who are enabled and have a mailbox
+// (Inventory.Stored) on both servers, and skips those whose quota fields are
+// among the differences already found.
+func chooseSample(own, other *Inventory, found []Difference) (users []string) {
 	differs := map[string]bool{}
-	for _, d := range known {
+	for _, d := range found {
 		differs[d.Name] = true
 	}
 
 	isStoredOnPeer, isChosen := makeSet(other.Stored), map[[2]string]bool{}
 	for _, user := range slices.Sorted(slices.Values(own.Stored)) {
-		name := "quota for " + user
-		fields := [2]string{own.Items[name].Value, other.Items[name].Value}
+		quotaItemName := "quota for " + user
+		fields := [2]string{own.Items[quotaItemName].Value, other.Items[quotaItemName].Value}
+		// An inventory has items named "user NAME" and "quota for NAME".
+		// isPresent is false for a user who is missing or disabled.
 		isEnabledOnBoth := isPresent(own.Items["user "+user]) && isPresent(other.Items["user "+user])
-		if isEnabledOnBoth && isStoredOnPeer[user] && !differs[name] && !isChosen[fields] {
+		if isEnabledOnBoth && isStoredOnPeer[user] && !differs[quotaItemName] && !isChosen[fields] {
 			users, isChosen[fields] = append(users, user), true
 		}
 	}
@@ -71,18 +74,20 @@ func (s *Server) compareLimits(ctx context.Context, peer Peer, own, other Invent
 	return slices.DeleteFunc(diffInventories(&own, &other, peer.IsFirst), isIncomplete), nil
 }
 
-// readLimits returns the quota that the local Dovecot enforces for each user.
-// Users for whom doveadm fails are omitted.
-func readLimits(ctx context.Context, users []string) (map[string]Item, error) {
+// readLocalLimits returns the quota that the local Dovecot enforces for each
+// user. Users for whom doveadm fails are omitted. It's the value of
+// Server.readLimits, except in tests.
+func readLocalLimits(ctx context.Context, users []string) (map[string]Item, error) {
 	l, err := dovecot.ReadLayout(ctx, doveadm.Server{})
 	if err != nil {
-		return nil, commandError("doveconf -n")
+		return nil, redactedCommandError("doveconf -n")
 	}
 
 	items := map[string]Item{}
 	for _, user := range users {
 		if limit, err := readLimit(ctx, l, user); err == nil {
-			items["enforced quota for "+user] = Item{Kind: behaviorItem, Value: limit, Shown: limit}
+			// The limit isn't secret, so Shown needs no redaction.
+			items["enforced quota for "+user] = Item{Kind: crossVersionItem, Value: limit, Shown: limit}
 		}
 	}
 	return items, nil
@@ -91,7 +96,7 @@ func readLimits(ctx context.Context, users []string) (map[string]Item, error) {
 // readLimit returns user's quota limits in a form that doesn't depend on the
 // Dovecot version.
 func readLimit(ctx context.Context, l dovecot.Layout, user string) (string, error) {
-	if !l.HasQuota {
+	if !l.HasQuotaPlugin {
 		return "no quota in mail_plugins", nil
 	}
 
@@ -99,7 +104,7 @@ func readLimit(ctx context.Context, l dovecot.Layout, user string) (string, erro
 	defer cancel()
 	out, err := l.Server().Doveadm(ctx, "-f", "json", "quota", "get", "-u", user)
 	if err != nil {
-		return "", commandError("doveadm quota get -u " + user)
+		return "", redactedCommandError("doveadm quota get -u " + user)
 	}
 	return formatLimits(out)
 }
@@ -118,7 +123,7 @@ func formatLimits(out []byte) (string, error) {
 	var limits []string
 	units := map[string]string{"STORAGE": " KiB", "MESSAGE": " messages"}
 	for _, r := range rows {
-		if n, _ := strconv.Atoi(r.Limit); n != noLimit { // "-" also means unlimited, and parses as 0
+		if n, _ := strconv.Atoi(r.Limit); n != noLimit { // "-" also means unlimited, and parses as 0, which is noLimit
 			limits = append(limits, r.Limit+units[r.Type])
 		}
 	}

@@ -10,15 +10,16 @@ import (
 // blocklist names. No denylist could cover them all, so we allowlist the forms
 // known to be safe and hide everything else.
 
-// hidden replaces text that might be a secret.
-const hidden = "(hidden)"
+// redactedText replaces text that might be a secret.
+const redactedText = "(hidden)"
 
 var (
 	// safeName matches the Dovecot setting and section names that we can show.
 	safeName = regexp.MustCompile(`^[\w .*!/-]*$`)
 	// safeScalar matches an empty value, boolean, number, size or duration,
-	// such as "yes", "50M" or "30 secs".
-	safeScalar = regexp.MustCompile(`(?i)^(|yes|no|` + present + `|unlimited|\d+ ?([kmgt]?b?|[smhdw]|(sec|min|hour|day|week)s?))$`)
+	// such as "yes", "50M" or "30 secs". It also matches presentValue, the
+	// placeholder value for items where only existence matters.
+	safeScalar = regexp.MustCompile(`(?i)^(|yes|no|` + presentValue + `|unlimited|\d+ ?([kmgt]?b?|[smhdw]|(sec|min|hour|day|week)s?))$`)
 	// quotaRule matches a Dovecot quota rule, such as "*:storage=1G" or "Trash:ignore".
 	quotaRule = regexp.MustCompile(`^[\w*/. -]+:(ignore|((storage|bytes|messages)=[+-]?\d+[a-zA-Z%]*:?)+)$`)
 
@@ -60,7 +61,7 @@ var (
 func redactParameter(name, value string) string {
 	isCommandLine := strings.Contains(name, "command") && !safeScalar.MatchString(value)
 	if isCommandLine || strings.HasSuffix(name, "_environment") {
-		return hidden
+		return redactedText
 	}
 	return redactWords(value, blockList.MatchString(name+value))
 }
@@ -69,8 +70,8 @@ func redactParameter(name, value string) string {
 // define arbitrary settings, so free-form text is only shown for known ones.
 func redactDovecotSetting(name, value string) string {
 	switch {
-	case dovecotSecret.MatchString(name) && value != present:
-		return hidden
+	case dovecotSecret.MatchString(name) && value != presentValue:
+		return redactedText
 	case dovecotNonSecret.MatchString(name):
 		const hidesDomains = false // only Postfix blocklists have keys in their domain names
 		return redactWords(value, hidesDomains)
@@ -78,13 +79,11 @@ func redactDovecotSetting(name, value string) string {
 	return redactUnlessScalar(value)
 }
 
-// redactUnlessScalar returns value if it's a number, size, duration, boolean or
-// quota rule. Otherwise it returns "(hidden)".
 func redactUnlessScalar(value string) string {
 	if safeScalar.MatchString(value) || quotaRule.MatchString(value) {
 		return value
 	}
-	return hidden
+	return redactedText
 }
 
 // redactWords hides every word in a list that isn't known to be safe. If
@@ -96,13 +95,13 @@ func redactWords(value string, hidesDomains bool) string {
 		// mistaken for an inline table.
 		form := safeConditional.ReplaceAllString(word, "keyword")
 		if inlineData.MatchString(form) {
-			return strings.Join(append(shown, hidden), " ")
+			return strings.Join(append(shown, redactedText), " ")
 		}
 
 		isDomain := strings.Contains(word, ".") && !strings.Contains(word, "/")
 		mayHaveAPIKey := hidesDomains && isDomain
 		if !safeWord.MatchString(form) || mayHaveAPIKey {
-			word = hidden
+			word = redactedText
 		}
 		shown = append(shown, word)
 	}
@@ -121,7 +120,7 @@ func redactSection(kind, name string) string {
 
 func redactName(name string) string {
 	if !safeName.MatchString(name) {
-		return hidden
+		return redactedText
 	}
 	return name
 }

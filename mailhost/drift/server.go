@@ -39,9 +39,9 @@ type Server struct {
 	readLimits    func(ctx context.Context, users []string) (map[string]Item, error)
 	scanFiles     func(context.Context) (configfile.Inventory, error)
 
-	mu       sync.Mutex
-	seen     []string // IDs of the unaccepted differences in the last Compare
-	reported []string // the subset of seen that was reported
+	mu      sync.Mutex
+	seen    []string // IDs of the unaccepted differences in the last Compare
+	lasting []string // the subset of seen that was reported
 }
 
 // Peer identifies the other server in the pair.
@@ -60,7 +60,7 @@ func NewServer(readLink func(context.Context) (sshlink.Config, error), acceptedF
 		acceptedFile:  acceptedFile,
 		readLink:      readLink,
 		readInventory: readInventory,
-		readLimits:    readLimits,
+		readLimits:    readLocalLimits,
 		scanFiles:     configfile.Scan,
 	}
 }
@@ -71,7 +71,6 @@ func (s *Server) Register(ctx context.Context, methods *rpc.Server) {
 	_ = methods.RegisterName("Drift", &rpcService{ctx: ctx, server: s}) // only fails if the type has no RPC methods
 }
 
-// rpcService implements the RPCs that the peer calls.
 type rpcService struct {
 	ctx    context.Context
 	server *Server
@@ -118,20 +117,20 @@ func (s *Server) Compare(ctx context.Context, peer Peer) (c api.Comparison, isEq
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	wasSeen := makeSet(s.seen)
-	s.seen, s.reported = nil, nil
+	s.seen, s.lasting = nil, nil
 
 	for _, d := range differences {
 		if d.IsAccepted {
 			continue
 		}
 		s.seen = append(s.seen, d.id)
-		if wasSeen[d.id] || d.isReportedByPeer {
-			s.reported = append(s.reported, d.id)
+		if wasSeen[d.id] || d.isLastingOnPeer {
+			s.lasting = append(s.lasting, d.id)
 			c.First = append(c.First, d.Name)
 		}
 	}
 
-	c.Count = len(s.reported)
+	c.Count = len(s.lasting)
 	c.First = c.First[:min(c.Count, api.MaxDifferences)]
 	return c, len(s.seen) == 0, nil
 }
@@ -165,8 +164,9 @@ func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference
 	return append(differences, enforced...), own.Version != other.Version, nil
 }
 
-// takeInventory returns a fresh inventory of this host, along with the IDs of
-// the differences that we have reported and accepted.
+// takeInventory returns a fresh inventory of this host. It includes the IDs of
+// the differences that we have accepted, and of those that we last reported
+// (Lasting), from which the peer sets isLastingOnPeer.
 func (s *Server) takeInventory(ctx context.Context) (*Inventory, error) {
 	ctx, cancel := context.WithTimeout(ctx, inventoryTimeout)
 	defer cancel()
@@ -176,7 +176,7 @@ func (s *Server) takeInventory(ctx context.Context) (*Inventory, error) {
 	}
 
 	s.mu.Lock()
-	inventory.Lasting = s.reported
+	inventory.Lasting = s.lasting
 	s.mu.Unlock()
 
 	inventory.Accepted, err = s.readAccepted()
@@ -184,7 +184,7 @@ func (s *Server) takeInventory(ctx context.Context) (*Inventory, error) {
 }
 
 // Accept makes both servers ignore the given differences until one of their
-// values changes.
+// values changes, which gives the difference a new ID.
 func (s *Server) Accept(ctx context.Context, peer Peer, differences []Difference) error {
 	var ids []string
 	for _, d := range differences {

@@ -46,7 +46,7 @@ func startPair(t *testing.T) (a, b *testServer, end sshlink.Config) {
 
 	start := func(addr string, peer Peer) *testServer {
 		s, own := &testServer{t: t, peer: peer, limit: "1"}, end
-		own.Port.Listen = addr
+		own.Port.BindAddr = addr
 		s.Server = &Server{
 			acceptedFile:  filepath.Join(t.TempDir(), "accepted.json"),
 			readLink:      func(context.Context) (sshlink.Config, error) { return own, nil },
@@ -80,7 +80,7 @@ func (s *testServer) readQuota(_ context.Context, users []string) (map[string]It
 	if s.quota == "" {
 		return map[string]Item{}, nil
 	}
-	return map[string]Item{"enforced quota for " + users[0]: {Kind: behaviorItem, Value: s.quota}}, nil
+	return map[string]Item{"enforced quota for " + users[0]: {Kind: crossVersionItem, Value: s.quota}}, nil
 }
 
 func (s *testServer) enforce(quota string) {

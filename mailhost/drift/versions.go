@@ -13,8 +13,9 @@ import (
 // versions.
 
 // versionNeutral returns a copy of in without Dovecot's settings, and with each
-// quota converted to a limit in bytes. Unlimited quotas are dropped, so that
-// they compare equal to having no quota fields.
+// user's quota fields converted to a limit in bytes. Unlimited quotas are
+// dropped, so that they compare equal to having no quota fields. Other kinds of
+// items are unchanged.
 func (in *Inventory) versionNeutral() *Inventory {
 	kept := *in
 	kept.Items = maps.Clone(in.Items)
@@ -26,6 +27,7 @@ func (in *Inventory) versionNeutral() *Inventory {
 		case quotaItem:
 			bytes := parseStorageLimit(item.Value)
 			item.Value = strconv.FormatUint(bytes, 10) + " bytes"
+			// Shown is Value with secrets redacted, and a size has none.
 			item.Shown = item.Value
 			kept.Items[name] = item
 			if bytes == noLimit {

@@ -8,8 +8,10 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// account is a request together with the mailbox it applies to. home and owner
-// are either supplied by the hook's caller or filled in by loadFromUserdb.
+// account combines a request, which is one invocation of the hook, with the
+// mailbox it applies to. home and owner (the system user that owns the
+// mailbox's files) are either supplied by the hook's caller or filled in by
+// loadFromUserdb.
 //
 // There are two ways to run doveadm commands for an account: by starting a
 // doveadm process for each one, which is the default, or over the doveadm
@@ -47,6 +49,7 @@ func (a *account) preferDoveadmSocket() {
 func (a *account) avoidDoveadmSocket() { a.dovecot = a.server }
 
 // disableACLs runs subsequent commands as separate processes that ignore ACLs.
+// It changes request.server, so ACLs stay off for the rest of the request.
 // Bumping UIDs requires the "a" (administer) right, which a site may withhold
 // from the mailbox's user.
 func (a *account) disableACLs() {

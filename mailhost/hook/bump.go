@@ -26,8 +26,8 @@ import (
 //
 // The UID space is divided into numbered blocks. One server uses the even
 // blocks and the other the odd ones, so their bumps never land in the same
-// block. The block for the current activation is part of the server's role
-// (role.go), which also says whether the server is closed to logins.
+// block. The server's role (role.go) names the block for the current
+// activation.
 
 const (
 	blockSize = 1 << 16
@@ -40,8 +40,9 @@ const (
 )
 
 // planBump returns the change that moves f to the next of this server's blocks
-// that starts more than half a block above its UIDNEXT. It returns an error if
-// the folder has run out of UIDs.
+// that starts more than half a block above its UIDNEXT. That gap leaves room
+// for UIDs that the other server assigned but didn't replicate. It returns an
+// error if the folder has run out of UIDs.
 //
 // first is the server's first block in this activation. The target block is at
 // least first and has the same parity. For example, if first is 4, a folder
@@ -55,7 +56,9 @@ func planBump(f mailbox.Folder, first uint64) (mailbox.Change, error) {
 		return mailbox.Change{}, fmt.Errorf("folder %s has run out of UIDs", f.Name)
 	}
 
-	// Mod-sequences are wider than UIDs, so they advance in steps of 2^32.
+	// Mod-sequences are wider than UIDs, so they aren't divided into blocks.
+	// Add 2^32, and go at least as far as first*2^32, a minimum that rises with
+	// each activation.
 	modSeq := max(f.HighestModSeq+1<<32, mailbox.Number(first<<32))
 	return mailbox.Change{MinUIDNext: mailbox.Number(target * blockSize), MinHighestModSeq: modSeq}, nil
 }
@@ -64,7 +67,7 @@ func planBump(f mailbox.Folder, first uint64) (mailbox.Change, error) {
 type purpose int
 
 const (
-	forLogin    purpose = iota // a login, which skips the bump if the role changed while it was waiting
+	forLogin    purpose = iota // a login, which skips the bump if the role changed, since it will be disconnected
 	forDelivery                // a delivery, which bumps INBOX right away even if no slot is free
 	// forService is a bump requested by the replication service.
 	forService
@@ -81,11 +84,11 @@ func (a *account) readMarker() (m userfiles.Marker) {
 	return m
 }
 
-// bumpUIDs bumps every folder to at least block, unless the marker shows that
-// this has already been done. If ctx expires partway through, the marker
-// records the finished folders so that the next attempt can resume.
+// bumpUIDs bumps every folder to at least block, unless the marker shows a
+// finished bump to that block or a later one. If ctx expires partway through,
+// the marker records the finished folders so that the next attempt can resume.
 func (a *account) bumpUIDs(ctx context.Context, block uint64, p purpose) error {
-	if err := a.requireHome(); err != nil || a.readMarker().Covers(block) {
+	if err := a.requireHome(); err != nil || a.readMarker().IsBumpedTo(block) {
 		return err
 	}
 
@@ -119,7 +122,7 @@ func (a *account) bumpUIDs(ctx context.Context, block uint64, p purpose) error {
 // waiting for a slot.
 func (a *account) lockAndBump(ctx context.Context, lock *os.File, block uint64, p purpose) error {
 	for {
-		if err := files.AwaitLock(ctx, lock); err != nil || a.readMarker().Covers(block) {
+		if err := files.AwaitLock(ctx, lock); err != nil || a.readMarker().IsBumpedTo(block) {
 			return err
 		}
 
@@ -143,7 +146,7 @@ func (a *account) lockAndBump(ctx context.Context, lock *os.File, block uint64, 
 			current, err := a.readRole()
 			roleChanged := err != nil || current.isClosed() || current.block != block
 			if roleChanged && p == forLogin {
-				return nil // confirmLogin will disconnect the client
+				return nil // confirmLogin will see the change too, and disconnect the client
 			}
 			return a.bumpLocked(ctx, block, allFolders)
 		}
@@ -151,7 +154,6 @@ func (a *account) lockAndBump(ctx context.Context, lock *os.File, block uint64, 
 	}
 }
 
-// bumpScope selects the folders to bump.
 type bumpScope int
 
 const (
@@ -160,10 +162,12 @@ const (
 )
 
 // bumpLocked bumps the folders in scope that aren't listed in the marker yet,
-// and then updates the marker. The caller must hold the home directory lock.
+// and then updates the marker. If the marker shows an unfinished bump to a
+// later block, it continues that one instead. The caller must hold the home
+// directory lock.
 func (a *account) bumpLocked(ctx context.Context, block uint64, scope bumpScope) error {
 	m := a.readMarker()
-	if m.Covers(block) {
+	if m.IsBumpedTo(block) {
 		return nil
 	}
 	if m.Block < block {
@@ -178,9 +182,9 @@ func (a *account) bumpLocked(ctx context.Context, block uint64, scope bumpScope)
 		return err
 	}
 
-	// The user is let in even if the bump fails, so retry once. The retry uses
-	// separate processes without ACLs, in case the cause was an overloaded
-	// doveadm server or missing rights.
+	// The user is let in even if the bump fails, so retry once. disableACLs
+	// also switches to separate doveadm processes, so the retry helps whether
+	// the cause was missing rights or an overloaded doveadm server.
 	err := a.bumpFolders(ctx, &m, scope)
 	if err != nil && ctx.Err() == nil {
 		a.disableACLs()
@@ -202,8 +206,12 @@ func (a *account) bumpLocked(ctx context.Context, block uint64, scope bumpScope)
 
 // bumpFolders bumps the outstanding folders in scope and adds each one's GUID
 // to m.BumpedFolders. It continues past broken folders and returns the first
-// error. If the replication service has exempted the mailbox from this bump
-// (exemption.go), all folders are added without being bumped.
+// error.
+//
+// After a switchover, a mailbox may be exempt from the bump because we already
+// know every UID that the other server used (exemption.go). In that case,
+// provided that no folder has been bumped yet, all folders are added without
+// being bumped.
 func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker, scope bumpScope) error {
 	folders, firstErr := a.listFolders(ctx)
 	if firstErr == nil && len(m.BumpedFolders) == 0 && a.isExempt(a.user, folders, m.Block) {
@@ -254,7 +262,7 @@ func (a *account) bumpFolder(ctx context.Context, f mailbox.Folder, block uint64
 // listFolders returns the user's folders, creating the deleted-mail folder if
 // necessary. It may return a partial list along with an error.
 func (a *account) listFolders(ctx context.Context) ([]mailbox.Folder, error) {
-	folders, err := a.client().Status(ctx, a.Patterns...)
+	folders, err := a.client().Status(ctx, a.FolderPatterns...)
 	isNew, createErr := a.createExpunged(ctx, folders)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
@@ -265,7 +273,7 @@ func (a *account) listFolders(ctx context.Context) ([]mailbox.Folder, error) {
 	// because the other server may create its own. If there were no folders
 	// before, return none so that the mailbox still counts as empty.
 	if isNew && len(folders) > 0 {
-		return a.client().Status(ctx, a.Patterns...)
+		return a.client().Status(ctx, a.FolderPatterns...)
 	}
 	return folders, err
 }

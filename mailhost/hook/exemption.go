@@ -26,13 +26,13 @@ const exemptionFile = "waivers"
 // number, followed by the exemptions.
 func (r *request) storeExemptions(lines []string) error {
 	text := []byte(strings.Join(lines, "\n") + "\n")
-	return files.WriteOwned(filepath.Join(r.roleDir, exemptionFile), text, os.Getuid(), os.Getgid(), 0o644)
+	return files.WriteOwned(filepath.Join(r.currentStateDir, exemptionFile), text, os.Getuid(), os.Getgid(), 0o644)
 }
 
 // isExempt reports whether the user's folders, in their current state, are
 // exempt from being bumped to block.
 func (r *request) isExempt(user string, folders []mailbox.Folder, block uint64) bool {
-	text, _ := os.ReadFile(filepath.Join(r.roleDir, exemptionFile))
+	text, _ := os.ReadFile(filepath.Join(r.currentStateDir, exemptionFile))
 	if !bytes.HasPrefix(text, fmt.Appendln(nil, block)) {
 		return false
 	}

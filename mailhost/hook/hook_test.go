@@ -44,7 +44,7 @@ func TestStampOfADeliveryCanOnlyAdvanceTheBlockALittle(t *testing.T) {
 	}
 }
 
-func newTestRequest(t *testing.T) *request { return &request{roleDir: t.TempDir()} }
+func newTestRequest(t *testing.T) *request { return &request{currentStateDir: t.TempDir()} }
 
 func TestMissingRoleMeansASingleServer(t *testing.T) {
 	if got, err := newTestRequest(t).readRole(); !got.isSingleServer() || err != nil {
@@ -55,7 +55,7 @@ func TestMissingRoleMeansASingleServer(t *testing.T) {
 func TestCorruptRoleIsAnError(t *testing.T) {
 	r := newTestRequest(t)
 	for _, text := range []string{"", "4", "0 0", "four 0"} {
-		if err := os.WriteFile(filepath.Join(r.roleDir, RoleFile), []byte(text), 0o644); err != nil {
+		if err := os.WriteFile(filepath.Join(r.currentStateDir, RoleFile), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 		if got, err := r.readRole(); err == nil {

@@ -29,13 +29,17 @@ const maxSlotHold = 3 * time.Second
 
 func numSlots() int { return 2 * runtime.NumCPU() }
 
-// slot is one unit of the semaphore. file is nil if the slot file couldn't be opened.
+// slot is one unit of the semaphore. file is nil if the slot file couldn't be
+// opened. That's safe, because the methods of a nil *os.File just return
+// errors.
 type slot struct{ file *os.File }
 
-func (s slot) release() { s.file.Close() } // safe to call twice, or with a nil file
+func (s slot) release() { s.file.Close() } // safe to call twice
 
+// openSlot opens a slot's file in the hook's state directory, creating it if
+// necessary. It doesn't lock the file.
 func (r *request) openSlot(number int) slot {
-	file, _ := os.OpenFile(filepath.Join(r.roleDir, fmt.Sprint("slot-", number)), os.O_RDONLY|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
+	file, _ := os.OpenFile(filepath.Join(r.currentStateDir, fmt.Sprint("slot-", number)), os.O_RDONLY|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	return slot{file: file}
 }
 
@@ -74,7 +78,7 @@ func (r *request) awaitSlot(ctx context.Context) (slot, error) {
 // login hook on some sites, so that it can open them. It does nothing if there
 // is no such user, and ignores errors.
 func (r *request) chownSlots() {
-	o, err := parseOwner(r.LoginUser, "0")
+	o, err := parseOwner(r.LoginUser, "0" /* gid */)
 	if err != nil {
 		return
 	}

@@ -31,7 +31,6 @@ const ActiveURLFile = "/var/lib/mailraft-active.url"
 // reach a quorum responds after one second.
 const activeTimeout = 5 * time.Second
 
-// Errors returned by IsActive.
 var (
 	ErrNotConnected = errors.New(`this host is not a connected mailbox server; see "mailraft host connect"`)
 	ErrMemberDown   = errors.New(`the local member isn't responding; see "systemctl status mailraft"`)
@@ -67,6 +66,8 @@ func IsActive(ctx context.Context) (bool, error) {
 	}
 	defer resp.Body.Close()
 
+	// Given a quorum, the member responds with 200 if the copy is active, 409
+	// if it's passive, and 404 if it's unknown or users are being moved off it.
 	if resp.StatusCode == http.StatusServiceUnavailable {
 		return false, ErrNoQuorum
 	}

@@ -6,11 +6,18 @@
 //
 // A cluster has two mailbox servers, each with a copy of the database (the set
 // of mailboxes), and a witness, a third host that votes but has no mailboxes.
-// Each of the three runs a member, the mailraft cluster service.
+// Each of the three runs a member, the mailraft cluster service. A server is
+// connected once "mailraft host connect" has routed its deliveries through the
+// members, and its mail clients through HAProxy to the active Dovecot.
 //
 // Start with [Host], which ReadHost loads from HostFile. [Sync] configures
 // mailbox replication, and [Placement] is the cluster's view of where this host
 // belongs.
+//
+// File names here are as the admin sees them. Package system prefixes them with
+// a fake root directory in tests, so pass them through system.Path when
+// accessing a file other than through that package. Settings and messages
+// should use the original name.
 package hostconfig
 
 import (
@@ -45,24 +52,27 @@ const Service = "mailraft-host"
 // Host is the configuration saved in HostFile.
 type Host struct {
 	Addresses
-	// Allow lists the additional addresses and networks that may use the
-	// member's HTTP port.
-	Allow []string `json:"allow,omitempty"`
-	// Postfix holds the original values of the main.cf parameters that "host
-	// connect" changed. It's empty if Postfix isn't connected to mailraft.
-	Postfix postfix.Settings `json:"postfix,omitempty"`
+	// AllowedMonitors lists the additional addresses and networks that may use
+	// the member's HTTP port.
+	AllowedMonitors []string `json:"allow,omitempty"`
+	// PostfixOriginals holds the original values of the main.cf parameters that
+	// "mailraft host connect" changed to route mail through the cluster. It's
+	// empty if Postfix isn't connected to mailraft.
+	PostfixOriginals postfix.Settings `json:"postfix,omitempty"`
 	// AddsOriginalTo is set if Postfix added an X-Original-To header before
 	// "host connect" replaced its transports. We save it because the original
 	// transports can't be detected on later runs.
 	AddsOriginalTo bool `json:"original_to,omitempty"`
 	// FilterUsers are the uids that run the content filter between Postfix and
-	// the member. The firewall lets them send mail to the member. They're kept
-	// if the filter is removed, so that admitting a different user later still
-	// requires confirmation.
+	// the member. The firewall lets them send mail to the member if HasFilter
+	// is set. Once the list is non-empty, the admin must confirm any change to
+	// it, because another user could have taken over the filter's port. It's
+	// kept even if the filter is removed, so that this check still applies if a
+	// filter reappears.
 	FilterUsers []int `json:"filter_users,omitempty"`
 	HasFilter   bool  `json:"has_filter,omitempty"` // a filter is currently configured
 
-	IsMirrorOff bool `json:"mirror_off,omitempty"` // don't mirror the Postfix queue to the peer
+	IsMirrorOff bool `json:"mirror_off,omitempty"` // don't replicate the Postfix queue to the peer (see package queuemirror)
 
 	// Database and Servers identify the pair. The cluster has this information
 	// too, but we keep a local copy so that a compromised witness can't
@@ -84,7 +94,8 @@ type Server struct {
 // Servers lists a database's servers. If this host is one of them, it comes first.
 type Servers []Server
 
-// Self returns this host. It panics if s is empty.
+// Self returns the first server, which is this host unless it has no copy of
+// the database (see Placement.HasOwnCopy). It panics if s is empty.
 func (s Servers) Self() Server { return s[0] }
 
 // Peer returns the other server. It panics if s has fewer than two entries.
@@ -93,8 +104,9 @@ func (s Servers) Peer() Server { return s[1] }
 // Addresses lists the IP addresses of the cluster's hosts, for use in firewall rules.
 type Addresses struct {
 	Hosts []string `json:"hosts,omitempty"` // both servers and the witness
-	// MailHosts may connect to the internal ports. The witness is excluded
-	// because it doesn't deliver mail or check database copies.
+	// MailHosts are the two servers, which may connect to internal ports such
+	// as LMTP and doveadm. The witness is excluded because it doesn't deliver
+	// mail or check database copies.
 	MailHosts    []string `json:"mail_hosts,omitempty"`
 	OwnAddresses []string `json:"own_addresses,omitempty"` // the Hosts assigned to a local interface; empty behind NAT
 }
@@ -108,14 +120,17 @@ func (a Addresses) ListWitnesses() []string {
 // saved until that setup is done and the server has been connected.
 type Pairing struct {
 	// Secret authenticates the two servers to each other.
-	Secret        string   `json:"secret,omitempty"`
-	IsDriver      bool     `json:"is_driver,omitempty"`     // this server runs the replication scheduler
-	AddsDatabase  bool     `json:"adds_database,omitempty"` // this is the first server of a new cluster
-	Confirmations []string `json:"consents,omitempty"`      // --confirm values given on either server
+	Secret       string `json:"secret,omitempty"`
+	IsDriver     bool   `json:"is_driver,omitempty"`     // this server runs the replication scheduler
+	AddsDatabase bool   `json:"adds_database,omitempty"` // this is the first server of a new cluster
+	// Confirmations are the --confirm values given on either server, which
+	// override installation checks.
+	Confirmations []string `json:"consents,omitempty"`
 
 	// These must be the same on both servers.
-	LMTPPort        int `json:"lmtp_port,omitempty"`
-	DoveadmPort     int `json:"doveadm_port,omitempty"`
+	LMTPPort    int `json:"lmtp_port,omitempty"`
+	DoveadmPort int `json:"doveadm_port,omitempty"`
+	// KeepDeletedDays is how long Dovecot retains deleted mail.
 	KeepDeletedDays int `json:"keep_deleted_days,omitempty"`
 }
 

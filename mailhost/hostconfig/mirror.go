@@ -32,9 +32,10 @@ var ErrNoPostfix = errors.New(`mailraft is not connected to Postfix on this host
 // HasMirror reports whether this server mirrors its Postfix queue to its peer.
 func (s Host) HasMirror() bool { return s.HasPostfixPair() && !s.IsMirrorOff }
 
-// HasPostfixPair reports whether this server's Postfix is connected to mailraft
-// and the server has a peer.
-func (s Host) HasPostfixPair() bool { return len(s.Postfix) > 0 && len(s.Servers) == 2 }
+// HasPostfixPair reports whether this server has a peer and its Postfix is
+// connected to mailraft, which is when s.PostfixOriginals holds the original
+// main.cf settings.
+func (s Host) HasPostfixPair() bool { return len(s.PostfixOriginals) > 0 && len(s.Servers) == 2 }
 
 // NewMirror returns this server's queue mirror. The mirror only connects to the
 // peer address saved in s, and works without a cluster member.
@@ -50,7 +51,9 @@ func (s Host) NewMirror(log hclog.Logger) *queuemirror.Mirror {
 		Logger:   log,
 		QueueDir: findQueue,
 		WakePostfix: func(ctx context.Context) {
-			_, _ = program.Run(ctx, "", "postkick", "public", "qmgr", "I") // scan the incoming queue; a stopped Postfix does so at startup
+			// Ask Postfix to scan the incoming queue. If it's stopped, it will
+			// do so at startup.
+			_, _ = program.Run(ctx, "" /* input */, "postkick", "public", "qmgr", "I")
 		},
 		Dial: func(ctx context.Context) (queuemirror.Conn, error) {
 			link, err := ReadLink(ctx)
@@ -59,6 +62,7 @@ func (s Host) NewMirror(log hclog.Logger) *queuemirror.Mirror {
 			}
 			return link.Dial(ctx, s.Servers.Peer().Addr)
 		},
+		// The mirror doesn't consider the peer dead while its SMTP port is open.
 		IsPeerSMTPOpen: func(ctx context.Context) bool {
 			conn, err := system.Dial(ctx, net.JoinHostPort(s.Servers.Peer().Addr, "25"), probeTimeout)
 			if err == nil {
@@ -87,7 +91,7 @@ func (q *queueDirCache) get(ctx context.Context) (string, error) {
 		return q.dir, nil
 	}
 
-	out, err := program.Run(ctx, "", "postconf", "-hx", "queue_directory", "hash_queue_names")
+	out, err := program.Run(ctx, "" /* input */, "postconf", "-hx", "queue_directory", "hash_queue_names")
 	if err != nil {
 		return "", err
 	}

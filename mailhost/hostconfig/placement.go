@@ -16,7 +16,8 @@ type Placement struct {
 	Database api.Database
 	// Servers lists the hosts that have a copy of Database and run a member.
 	Servers Servers
-	// HasOwnCopy is set if this host has a copy, which is then Servers[0].
+	// HasOwnCopy is set if this host has a copy. Only then is Servers.Self(),
+	// the first entry, really this host.
 	HasOwnCopy bool
 }
 
@@ -52,8 +53,9 @@ func FindPlacement(ctx context.Context, status api.Status, member string) (p Pla
 }
 
 // DriftPeer identifies the other server for package drift, which compares the
-// two servers' configurations. Ordering the servers by copy name ensures that
-// both agree on which is first. It panics if p has fewer than two servers.
+// two servers' configurations. The servers must agree on an order to compute
+// the same ID for a difference, so IsFirst is set if the other server's copy
+// name sorts before ours. It panics if p has fewer than two servers.
 func (p Placement) DriftPeer() drift.Peer {
 	own, other := p.Servers.Self(), p.Servers.Peer()
 	return drift.Peer{Addr: other.Addr, IsFirst: other.Copy < own.Copy}

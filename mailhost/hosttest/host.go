@@ -37,8 +37,9 @@ const (
 
 // Host is a fake server running Dovecot and Postfix.
 type Host struct {
-	// Outputs maps a command line to its output. To make the command fail, end
-	// the output with a line such as "exit status 1".
+	// Outputs maps a command line to its output. A command that the Host
+	// neither finds here nor knows how to fake fails the test. To make the
+	// command fail, end the output with a line such as "exit status 1".
 	Outputs map[string]string
 	// Changes logs the state-changing commands that have run, which all
 	// succeed. A command with an entry in Outputs is replayed instead and isn't
@@ -86,7 +87,6 @@ func New(t *testing.T, site string) *Host {
 	return h
 }
 
-// replace sets *variable to value until the test ends.
 func replace[T any](t *testing.T, variable *T, value T) {
 	old := *variable
 	*variable = value
@@ -139,7 +139,8 @@ func dial(*net.Dialer, context.Context, string, string) (net.Conn, error) {
 	return connection{near}, far.Close()
 }
 
-// connection reports Addr as its local address.
+// connection reports Addr as its local address. That's a UDP address because
+// setup finds the host's own IP address by dialing UDP.
 type connection struct{ net.Conn }
 
 func (connection) LocalAddr() net.Addr { return &net.UDPAddr{IP: net.ParseIP(Addr)} }

@@ -20,11 +20,15 @@ import (
 // This file contains the changes that the installer makes to the cluster (the
 // "boundary") rather than to this host: the mailbox database, delivery settings
 // and join tokens. Each one is an admin API request to the local member,
-// h.Member.
+// h.Member. Only changeBoundary checks for a dry run, so callers must skip
+// changes that don't go through it.
 
 // addDatabase creates the pair's mailbox database in a new cluster, with one
 // copy on each server, and routes all domains to it. This server has the
 // existing mail, so the other server's copy is marked as empty.
+//
+// h.Database must already have been set from h.saved, the choices that "host
+// init" saved.
 func (h *host) addDatabase() error {
 	name, own, other := h.saved.Database, h.saved.Servers.Self(), h.saved.Servers.Peer()
 	exists := slices.ContainsFunc(h.status.Databases, func(d api.Database) bool { return d.Name == name })
@@ -54,10 +58,10 @@ func (h *host) lmtpURL(s hostconfig.Server) string {
 	return "lmtp://" + net.JoinHostPort(s.Addr, strconv.Itoa(h.dovecot.LMTPPort))
 }
 
-// limitRecipients makes the members deliver to both Dovecot servers one
+// deliverOneRecipientAtATime makes the members deliver to both Dovecot servers one
 // recipient at a time, because Dovecot only adds a Delivered-To header if there
 // is a single recipient. Other next-hop settings are preserved.
-func (h *host) limitRecipients() error {
+func (h *host) deliverOneRecipientAtATime() error {
 	var req api.DirectoryRequest
 	for _, s := range h.Servers {
 		// The database doesn't exist yet when the second server joins, so fall
@@ -73,9 +77,9 @@ func (h *host) limitRecipients() error {
 	return h.changeBoundary("deliver to Dovecot one recipient at a time so that it adds Delivered-To", "/v1/directory", &req)
 }
 
-// copyNextHop copies the next-hop settings, if any, from a server's old address
+// copyNextHopSettings copies the next-hop settings, if any, from a server's old address
 // to its new one.
-func (h *host) copyNextHop(from, to string) error {
+func (h *host) copyNextHopSettings(from, to string) error {
 	hop, found, err := h.readNextHop(from)
 	if err != nil || !found || from == to {
 		return err
@@ -108,21 +112,21 @@ func (h *host) markCopyEmpty(s hostconfig.Server) error {
 	return h.Member.Post(h.ctx, "/v1/databases/"+url.PathEscape(h.saved.Database)+"/report", nil, report, new(api.Change))
 }
 
-// createSyncToken returns a token that this host's replication service can
+// createReplicationToken returns a token that this host's replication service can
 // exchange for a client certificate. It first removes any existing client for
 // that service, since an interrupted run may have obtained a certificate
 // without saving it.
-func (h *host) createSyncToken() (string, error) {
-	if err := h.removeSyncClient(h.memberConfig.Values.Name); err != nil {
+func (h *host) createReplicationToken() (string, error) {
+	if err := h.removeReplicationClient(h.memberConfig.Values.Name); err != nil {
 		return "", err
 	}
 	token, err := h.createToken(api.TokenRequest{Role: api.TokenMailbox})
 	return token.Token, err
 }
 
-// removeSyncClient revokes the API access, if any, of the replication service
+// removeReplicationClient revokes the API access, if any, of the replication service
 // on the named member's host.
-func (h *host) removeSyncClient(member string) error {
+func (h *host) removeReplicationClient(member string) error {
 	var clients api.List[api.ClientInfo]
 	if err := h.Member.Get(h.ctx, "/v1/clients", nil, &clients); err != nil {
 		return err
@@ -131,7 +135,7 @@ func (h *host) removeSyncClient(member string) error {
 	// A client's name includes its hostname, which may be fully qualified. For
 	// example, dovecot@mx1.example.org belongs to member mx1.
 	for _, c := range clients.Items {
-		if name, _, _ := strings.Cut(c.Name, "."); name == syncClientPrefix+member {
+		if name, _, _ := strings.Cut(c.Name, "."); name == replicationClientPrefix+member {
 			return h.changeBoundary("remove client "+c.Name, "/v1/clients/"+url.PathEscape(c.Name)+"/remove", &api.ClientRequest{})
 		}
 	}
@@ -145,10 +149,10 @@ func (h *host) createToken(req api.TokenRequest) (token api.Token, err error) {
 	return token, nil
 }
 
-// revokeMemberTokens revokes all unused tokens for joining as a member. A token
+// revokeUnusedMemberTokens revokes all unused tokens for joining as a member. A token
 // printed by an earlier run may have been left lying around, and anyone who
 // joins with it receives the cluster's CA key.
-func (h *host) revokeMemberTokens() error {
+func (h *host) revokeUnusedMemberTokens() error {
 	var tokens api.List[api.TokenInfo]
 	if err := h.Member.Get(h.ctx, "/v1/tokens", nil, &tokens); err != nil {
 		return fmt.Errorf("cannot list tokens: %w", err)

@@ -40,11 +40,14 @@ func (h *host) hasClonedMember(invited invitation, ownAddr string) bool {
 		// configuration and left the member's identity in the data directory.
 		_, err := system.Stat(h.memberConfig.Values.Dir + "/identity")
 		return err == nil
-	case hostOf(invited.Member):
-		// It's the address of the server that printed the token.
+	case hostOf(invited.MemberAddr):
+		// The member was set up for the server that printed the token.
 		return true
 	default:
-		return h.readStatus() != nil // if the member responds, it's ours and just uses another local address
+		// A cloned member can't listen on another host's address, so one that
+		// responds is ours and just uses another local address. Treat an error
+		// as a sign of a clone.
+		return h.refreshStatus() != nil
 	}
 }
 
@@ -52,20 +55,24 @@ func (h *host) hasClonedMember(invited invitation, ownAddr string) bool {
 // member and move all its state aside, by renaming each directory to
 // DIR.cloned.
 func (h *host) clonedMemberError() error {
+	// The last directory holds the web console's identity.
 	dirs := []string{"/etc/mailraft", h.memberConfig.Values.Dir, hostconfig.StateDir, "/var/lib/mailraft-console"}
 
-	// These lookups fail on a witness, which has neither Dovecot nor Postfix.
+	// Add the directories that we keep inside Dovecot's and Postfix's own.
+	// These lookups fail on a witness, which has neither program.
 	if layout, err := dovecot.ReadLayout(h.ctx, doveadm.Server{}); err == nil {
 		dirs = append(dirs, layout.StateDir)
 	}
-	if dir, err := program.Run(h.ctx, "", "postconf", "-xh", "queue_directory"); err == nil {
+	if dir, err := program.Run(h.ctx, "" /* input */, "postconf", "-xh", "queue_directory"); err == nil {
 		dirs = append(dirs, strings.TrimSpace(dir)+"/mailraft")
 	}
 	dirs = slices.DeleteFunc(dirs, isMissing)
 
-	// The cloned Dovecot still listens on its internal ports, so the firewall
-	// has to stay in place until the join replaces its rules. The list of
-	// compared paths must be the same on both servers.
+	// Put two files back afterward. The cloned Dovecot still listens on ports
+	// that only the firewall protects, such as LMTP, so the firewall has to
+	// stay in place until the join replaces its rules. PathsFile lists the
+	// extra configuration files that the two servers compare, and must be the
+	// same on both.
 	var restore string
 	for _, file := range slices.DeleteFunc([]string{hostconfig.FirewallFile, configfile.PathsFile}, isMissing) {
 		restore += fmt.Sprintf("\n  cp -p /etc/mailraft.cloned/%s /etc/mailraft/", filepath.Base(file))
@@ -111,7 +118,8 @@ func (h *host) checkClonedQueue() error {
 		return nil
 	}
 
-	queue, err := postfix.ReadQueue(h.ctx, nil, time.Time{})
+	// The users and cutoff only select overdue messages, and don't affect the total.
+	queue, err := postfix.ReadQueue(h.ctx, nil /* users */, time.Time{} /* cutoff */)
 	if err != nil {
 		return fmt.Errorf(`cannot list the Postfix queue: %w; make sure that "postqueue -p" works`, err)
 	}

@@ -54,17 +54,18 @@ func Compare(ctx context.Context, o Options) error {
 
 // tryAccount tests one account on both servers and prints the results side by
 // side. The steps include logging in, checking the address over LMTP and
-// reading the quota.
+// reading the quota. It takes the servers' addresses from the host's saved
+// configuration, which has them even before the installation is finished.
 func (h *host) tryAccount() error {
 	if len(h.saved.Servers) != 2 {
 		return errors.New(`no second server is configured; run "mailraft host init" or "mailraft host connect"`)
 	}
 	peer := drift.Peer{Addr: h.saved.Servers.Peer().Addr}
 
-	// We reach the other server over an SSH link, whose port and secret
-	// normally come from Dovecot's settings. Until "host connect" has run on
-	// the first server, they're only in the saved pairing, the record of the
-	// unfinished installation.
+	// We reach the other server over an SSH link. Its secret, and the doveadm
+	// port from which its own port is derived, normally come from Dovecot's
+	// settings. Until "host connect" has run on the first server, they're only
+	// in the saved pairing, the record of the unfinished installation.
 	readLink := hostconfig.ReadLink
 	if pairing := h.saved.Pairing; pairing != nil {
 		readLink = func(context.Context) (sshlink.Config, error) {
@@ -120,17 +121,16 @@ func (h *host) printOutcomes(own, other []drift.Outcome) (failedSteps []string) 
 }
 
 // newDriftServer returns the drift.Server that compares this server with the
-// other one. It also sets h.Servers, which h.DriftPeer needs in order to return
-// the other server's address.
+// other one. It fails unless the cluster's status lists a pair that includes
+// this host (h.HasOwnCopy). Call it before h.DriftPeer, which identifies the
+// other server using the h.Servers loaded here.
 func (h *host) newDriftServer() (*drift.Server, error) {
-	if h.locateDatabase(); len(h.Servers) != 2 || !h.HasOwnCopy {
+	if h.loadPlacement(); len(h.Servers) != 2 || !h.HasOwnCopy {
 		return nil, errors.New("no database has one copy on this host and one on another member's host")
 	}
 	return drift.NewServer(hostconfig.ReadLink, system.Path(hostconfig.AcceptedFile)), nil
 }
 
-// compare implements [Compare] when no account is being tested. It checks both
-// settings and files.
 func (h *host) compare() error {
 	server, err := h.newDriftServer()
 	if err != nil {
@@ -179,7 +179,7 @@ func (h *host) compare() error {
 	unaccepted := slices.DeleteFunc(differences, func(d drift.Difference) bool { return d.IsAccepted })
 	if len(unaccepted) > 0 {
 		err = fmt.Errorf("found %s; make the servers match, or run: mailraft host compare --accept NAME",
-			english.Plural(len(unaccepted), "unaccepted difference", ""))
+			english.Plural(len(unaccepted), "unaccepted difference", "" /* plural */))
 	}
 	// One setting must differ: each Postfix should fall back to the other
 	// server's member. Copying main.cf between the servers breaks that.

@@ -52,9 +52,10 @@ func (h *host) connect() error {
 	return nil
 }
 
-// configureServer runs the given steps and then makes all of connect's changes,
-// with mailraft-host stopped throughout. Postfix is changed last so that mail
-// isn't rerouted until the new path is complete.
+// configureServer makes all of connect's changes, with mailraft-host stopped
+// throughout. Any given steps run first, which "host replace" uses to switch to
+// the new server's address. Postfix is changed last so that mail isn't rerouted
+// until the new path is complete.
 func (h *host) configureServer(steps ...func() error) error {
 	steps = append(steps, h.configureFirewall)
 	if pairing := h.saved.Pairing; pairing != nil {
@@ -64,11 +65,15 @@ func (h *host) configureServer(steps ...func() error) error {
 		}
 	}
 
-	// The branches differ only in order. recordRoutes records how Postfix
-	// delivers to Dovecot, and normally comes first because connectMember uses
-	// the result. However, it fails unless Dovecot is listening for LMTP. If an
-	// earlier run moved the client ports to HAProxy but Dovecot has since lost
-	// our settings, moveClientPorts must restore them first.
+	// recordRoutes normally comes first, because connectMember uses the Postfix
+	// parameters that it saves. However, it fails unless Dovecot is listening
+	// for LMTP, which may not be the case if Dovecot's configuration has lost
+	// our settings since an earlier run. moveClientPorts rewrites all of those
+	// settings, so it then has to run sooner, and connectMember uses the
+	// parameters that the earlier run saved.
+	//
+	// h.dovecot.Moved still tells us that there was an earlier run, because
+	// it's saved in a file of our own.
 	wasConnected := len(h.dovecot.Moved) > 0
 	if wasConnected && h.checkLMTPListening() != nil {
 		steps = append(steps, h.connectMember, h.moveClientPorts, h.recordRoutes, h.save)
@@ -76,11 +81,12 @@ func (h *host) configureServer(steps ...func() error) error {
 		steps = append(steps, h.recordRoutes, h.save, h.connectMember, h.moveClientPorts)
 	}
 
-	return h.withServiceStopped(append(steps, h.writeActiveURL, h.connectPostfix, h.finishPairing)...)
+	return h.withHostServiceStopped(append(steps, h.writeActiveURL, h.connectPostfix, h.finishPairing)...)
 }
 
 // writeActiveURL saves the URL that "host is-active" queries for this server's
-// database copy.
+// database copy. It does nothing until moveClientPorts has written HAProxy's
+// configuration, which is what IsConnected checks for.
 func (h *host) writeActiveURL() error {
 	if h.IsDryRun || !hostconfig.IsConnected() {
 		return nil
@@ -103,10 +109,11 @@ func (h *host) finishPairing() error {
 // cluster's state, and must not be able to redirect users to a host of its
 // choosing.
 func (h *host) resolvePair() error {
-	h.locateDatabase() // sets h.Database, h.Servers and h.HasOwnCopy
+	h.loadPlacement()
 
-	// The cluster knows the pair if a database has one copy here and one on
-	// another member's host.
+	// loadPlacement has looked for the pair in the cluster's status. It's
+	// there if a database has one copy here (HasOwnCopy) and one on another
+	// member's host.
 	isInCluster, isSaved := h.HasOwnCopy && len(h.Servers) == 2, len(h.saved.Servers) == 2
 	switch {
 	case !isInCluster && !isSaved:
@@ -184,7 +191,7 @@ func (h *host) printSummary(finished *hostconfig.Pairing) {
 
 	own, other := h.Servers.Self(), h.Servers.Peer()
 	h.printf("This server is connected as copy %s of %s. The other server is %s.\n\n", own.Copy, h.Database.Name, other.Addr)
-	if len(h.saved.Postfix) > 0 {
+	if len(h.saved.PostfixOriginals) > 0 {
 		h.println("  Postfix   delivers to mailboxes through mailraft")
 	}
 	h.printf("  HAProxy   listens on %s and routes users to the active Dovecot\n", strings.Join(ports, ", "))
@@ -204,11 +211,12 @@ func (h *host) printSummary(finished *hostconfig.Pairing) {
 	}
 }
 
-// withServiceStopped runs steps with mailraft-host stopped, because its
+// withHostServiceStopped runs steps with mailraft-host stopped, because its
 // watchdog would report the restarts as failures. On success, it enables and
-// starts the service. On failure, it starts the service only if it was already
-// enabled.
-func (h *host) withServiceStopped(steps ...func() error) error {
+// starts the service. If this server has a Postfix queue mirror (mirror.go), it
+// also enables the unit that reconciles the queue at boot. On failure, it
+// starts the service only if it was already enabled.
+func (h *host) withHostServiceStopped(steps ...func() error) error {
 	wasEnabled := h.runProgram("systemctl", "is-enabled", hostconfig.Service) == nil
 	if wasEnabled {
 		steps = slices.Insert(steps, 0, func() error { return h.runSystemctl("stop", hostconfig.Service) })
@@ -219,7 +227,7 @@ func (h *host) withServiceStopped(steps ...func() error) error {
 	switch {
 	case err == nil:
 		return errors.Join(
-			h.setReconcileUnit(),
+			h.enableReconcileIfMirroring(),
 			h.runSystemctl("enable", hostconfig.Service),
 			h.runSystemctl("restart", hostconfig.Service),
 		)
@@ -249,9 +257,9 @@ func (h *host) checkIMAPAddresses() error {
 }
 
 // trustedAddrs returns the addresses that Postfix and HAProxy on either server
-// connect from. The order matters: dovecot.Options.Proxies must end with an
-// address in the family (IPv4 or IPv6) that the servers use to reach each
-// other.
+// connect from. A server's address must come last, because the last entry in
+// h.dovecot.Proxies decides whether Dovecot listens for HAProxy on IPv4 or
+// IPv6.
 func (h *host) trustedAddrs() []string {
 	return []string{"127.0.0.1", "::1", h.Servers.Self().Addr, h.Servers.Peer().Addr}
 }
@@ -271,7 +279,7 @@ func (h *host) connectMember() error {
 	// Serve health checks on all addresses. Relaying is only needed if
 	// recordRoutes has found Postfix settings for us to redirect.
 	err := h.memberConfig.Set("http.listen", ":"+h.HTTPPort)
-	if len(h.saved.Postfix) > 0 {
+	if len(h.saved.PostfixOriginals) > 0 {
 		err = errors.Join(err, h.memberConfig.SetList("smtp.relay-networks", addTrusted(smtp.RelayNetworks)),
 			h.memberConfig.SetList("smtp.limits.exempt-networks", addTrusted(smtp.Limits.ExemptNetworks)))
 	}
@@ -288,9 +296,10 @@ func (h *host) connectMember() error {
 	return h.runSystemctl("restart", config.ServiceName)
 }
 
-// moveClientPorts hands the mail client ports over from Dovecot to HAProxy.
-// Dovecot then listens on other ports, to which HAProxy forwards. If either
-// program fails to start with its new configuration, both are rolled back.
+// moveClientPorts hands the mail client ports (h.Ports) over from Dovecot to
+// HAProxy. Dovecot then listens on other ports, to which HAProxy forwards. If
+// either program fails to start with its new configuration, both are rolled
+// back.
 func (h *host) moveClientPorts() error {
 	oldProxy, _ := system.ReadFile(hostconfig.HAProxyFile) // doesn't exist on the first run
 	h.dovecot.Proxies, h.dovecot.Moved = h.trustedAddrs(), h.Ports
@@ -299,7 +308,8 @@ func (h *host) moveClientPorts() error {
 		return ConfigError{err}
 	}
 
-	if err := h.writeTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil {
+	// "haproxy -c -f" validates the new file before it's installed.
+	if err := h.writeCheckedTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil {
 		return err
 	}
 	printFileChanges(h.Out, h.dovecot, plan)
@@ -313,7 +323,7 @@ func (h *host) moveClientPorts() error {
 	if err := h.runSystemctl("enable", haproxyService); err != nil {
 		return err
 	}
-	if err := h.reloadClientPorts(); err != nil {
+	if err := h.activateClientPorts(); err != nil {
 		// Users can't connect at this point, so go back to the configuration
 		// that worked.
 		err = fmt.Errorf("cannot move the client ports to HAProxy: %w", plan.Undo(err))
@@ -329,17 +339,17 @@ func (h *host) moveClientPorts() error {
 	return nil
 }
 
-// reloadClientPorts makes Dovecot and HAProxy pick up their new configuration.
-func (h *host) reloadClientPorts() error {
+// activateClientPorts makes Dovecot and HAProxy use their new configurations.
+func (h *host) activateClientPorts() error {
 	if !h.isReplacing() {
 		return h.runSystemctl("restart", "dovecot", haproxyService)
 	}
 
-	// The other server is being replaced, so restarting our member has just
-	// broken the quorum. Wait for a new leader. A restarted HAProxy can't serve
-	// users until a quorum tells it which server is active.
+	// With the other server gone, the quorum depends on our member, which
+	// connectMember has just restarted. Wait for a new leader. A restarted
+	// HAProxy can't serve users until a quorum tells it which server is active.
 	hasLeader := func() (bool, error) {
-		var status api.Status // don't overwrite h.status, which adoptAddress has edited
+		var status api.Status // don't overwrite h.status, in which "host replace" has changed the lost member's address
 		err := h.Member.Get(h.ctx, "/v1/status", nil, &status)
 		return status.Member.Leader != 0, err
 	}
@@ -348,8 +358,9 @@ func (h *host) reloadClientPorts() error {
 	}
 
 	// No ports are moving, so reloading Dovecot is enough. A restart would be
-	// risky: the cluster may still be resubmitting mail after the failover, and
-	// we'd kill the checks that keep Dovecot from storing it twice.
+	// risky: the cluster may still be resubmitting mail after the failover.
+	// We'd kill the duplicate checks that Dovecot runs during those deliveries,
+	// and the mail could be stored twice.
 	if err := h.runSystemctl("reload-or-restart", "dovecot"); err != nil {
 		return err
 	}

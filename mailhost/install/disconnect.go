@@ -26,18 +26,21 @@ import (
 // then returns to its original, standalone configuration, with every message
 // that either of them accepted.
 func (h *host) disconnect() error {
-	h.locateDatabase()
+	h.loadPlacement()
+	// h.Servers now lists the servers that still have a copy of the database.
+	// It starts with this host if HasOwnCopy is set. Once the passive server
+	// has disconnected, only the active one is listed.
 	isActive := h.HasOwnCopy && h.Database.Active == h.Servers.Self().Copy
 
 	// By default, assume this is the passive server, which must hand over all
 	// its mail. The active server only has to wait for the members to deliver
 	// theirs.
-	steps := []func() error{h.drainPostfix, h.removeCopy, h.disableService, h.disconnectPostfix, h.awaitDelivery}
+	steps := []func() error{h.drainPostfix, h.removeCopy, h.disableServiceAndMirror, h.disconnectPostfix, h.awaitDelivery}
 	switch {
-	// With --confirm MEMBER, skip all the waiting and leave Dovecot running, as
-	// on the active server.
+	// With --confirm MEMBER, skip all the waiting. Treat the server as active
+	// even if it isn't, so that Dovecot is left running.
 	case slices.Contains(h.Confirmations, h.memberConfig.Values.Name):
-		isActive, steps = true, []func() error{h.disableService, h.disconnectPostfix}
+		isActive, steps = true, []func() error{h.disableServiceAndMirror, h.disconnectPostfix}
 	case len(h.Confirmations) > 0:
 		return UsageError{fmt.Errorf("--confirm must be %s", h.memberConfig.Values.Name)}
 	case len(h.Servers) == 0:
@@ -47,11 +50,13 @@ func (h *host) disconnect() error {
 		return fmt.Errorf("this is the active server; run this command on %s first, or if that server will never return, run: "+
 			"mailraft database copy remove %s %s", h.Servers.Peer().Addr, h.Database.Name, h.Servers.Peer().Copy)
 	case isActive:
-		steps = []func() error{h.disableService, h.disconnectPostfix, h.awaitDelivery}
+		steps = []func() error{h.disableServiceAndMirror, h.disconnectPostfix, h.awaitDelivery}
 	}
 
+	// Postfix's listener for the members' bounces is closed last, because they
+	// can generate bounces until their queues are empty.
 	if err := runSteps(append(steps, h.closeBouncePort)...); err != nil {
-		return errors.Join(err, h.resumeService())
+		return errors.Join(err, h.resumeHostService())
 	}
 
 	if err := h.runSystemctl("disable", "--now", haproxyService); err != nil {
@@ -63,9 +68,11 @@ func (h *host) disconnect() error {
 	if isActive {
 		dovecotAction = []string{"restart", "dovecot"}
 	}
-	// Take our settings out of Dovecot, then stop our remaining units and
-	// unload the firewall rules.
-	err := runSteps(h.removeMirror, h.dovecot.Remove,
+	// Take our files out of Postfix's queue directory and our settings out of
+	// Dovecot, then stop our remaining units and unload the firewall rules.
+	// handoverService is the unit that moves users to the other server at
+	// shutdown.
+	err := runSteps(h.uninstallMirror, h.dovecot.Remove,
 		func() error { return h.runSystemctl("stop", handoverService) },
 		func() error { return h.runSystemctl(dovecotAction...) },
 		func() error { return h.runSystemctl("disable", "--now", config.ServiceName, firewallService) },
@@ -94,7 +101,8 @@ Remove "mailraft host is-active" from your cron jobs, or they will no longer run
 		system.RemoveAll(hostconfig.HAProxyFile),
 		system.RemoveAll(hostconfig.StateDir),
 		system.RemoveAll(hostconfig.ActiveURLFile),
-		// Saving nil removes the replication settings.
+		// Saving nil removes the replication settings. The zero Server is the
+		// default Dovecot instance.
 		hostconfig.WriteSync(doveadm.Server{}, nil),
 	)
 }
@@ -109,20 +117,20 @@ func (h *host) warnAboutMariaDB() {
 	}
 }
 
-// disableService stops and disables mailraft-host, our monitoring and
+// disableServiceAndMirror stops and disables mailraft-host, our monitoring and
 // replication service. If it kept running, it would report the remaining steps
-// as failures and reload the firewall. disableService also retires the queue
+// as failures and reload the firewall. disableServiceAndMirror also deletes the queue
 // mirror, each server's copy of the other's Postfix queue.
-func (h *host) disableService() error {
+func (h *host) disableServiceAndMirror() error {
 	if err := h.runSystemctl("disable", "--now", hostconfig.Service); err != nil {
 		return err
 	}
-	return h.retireMirror()
+	return h.deleteMirroredMail()
 }
 
-// resumeService re-enables mailraft-host after a failed disconnect, so that a
+// resumeHostService re-enables mailraft-host after a failed disconnect, so that a
 // server that's still connected continues to be monitored.
-func (h *host) resumeService() error {
+func (h *host) resumeHostService() error {
 	if !hostconfig.IsConnected() {
 		return nil
 	}
@@ -135,15 +143,16 @@ func (h *host) resumeService() error {
 // disables Postfix, which would otherwise deliver to mailboxes that nobody
 // reads.
 func (h *host) drainPostfix() error {
-	// There's nothing to do if "host connect" didn't reroute Postfix.
-	if len(h.saved.Postfix) == 0 {
+	// PostfixOriginals holds the original values of the settings that "host
+	// connect" changed, so it's empty if Postfix was never rerouted.
+	if len(h.saved.PostfixOriginals) == 0 {
 		return nil
 	}
 
 	var drain postfix.Drain
 	return h.await(`the Postfix queue is empty; see "postqueue -p"`, func() (bool, error) {
 		queued, stuck, err := drain.Flush(h.ctx)
-		if stuck > 0 { // deferred or held mail could take days, so don't wait
+		if stuck > 0 { // still deferred or held after several flushes; it could take days
 			return false, fmt.Errorf(`the Postfix queue still has %s deferred or on hold (see "postqueue -p"); `+
 				`forward the mail to %s as shown in "Transfer the Postfix queue" in docs/install/uninstall.md, then rerun this command`,
 				english.Plural(stuck, "message", ""), h.saved.Servers.Peer().Addr)
@@ -169,17 +178,17 @@ func (h *host) drainPostfix() error {
 // can activate it. It first waits for a full replication round, which also
 // merges any mail that only this server had.
 func (h *host) removeCopy() error {
-	if !h.HasOwnCopy { // already removed by an earlier run
+	if !h.HasOwnCopy { // removed by an earlier run
 		return nil
 	}
 
 	// DataThrough is the time up to which a copy has all the mail, so a value
 	// after start means that a round has completed since. Also wait until no
-	// mailbox has failed or fallen behind, other than those of disabled
-	// accounts, which are checked below.
+	// mailbox has failed or fallen behind. NeedsRepair ignores the mailboxes of
+	// disabled accounts, which are checked below.
 	start, own := time.Now(), h.Servers.Self().Copy
 	err := h.awaitStatus(`the servers are in sync; see "mailraft status"`, func() bool {
-		h.locateDatabase()
+		h.loadPlacement()
 		return slices.ContainsFunc(h.Database.Copies, func(c api.DatabaseCopy) bool {
 			if c.Name != own || c.Replication == nil {
 				return false
@@ -215,7 +224,7 @@ func checkQuarantine(q *api.Quarantine) error {
 // mailboxes, and this copy may have been active when the mail arrived.
 func checkDisabledAccounts(database string, passive api.DatabaseCopy) error {
 	// Exceptions are the mailboxes that are behind the rest. removeCopy has
-	// already waited for those of enabled accounts to catch up.
+	// waited until only those of disabled accounts are left.
 	behind := passive.Replication.Exceptions
 	if behind == nil {
 		return nil
@@ -238,7 +247,7 @@ func (h *host) awaitDelivery() error {
 // awaitStatus is like await, but refreshes h.status before each call to isReached.
 func (h *host) awaitStatus(goal string, isReached func() bool) error {
 	return h.await(goal, func() (bool, error) {
-		err := h.readStatus()
+		err := h.refreshStatus()
 		return isReached(), err
 	})
 }

@@ -38,30 +38,30 @@ import (
 // because the other server sees only an IP address.
 
 const (
-	rootUID = 0
-	// probeTimeout limits each test connection.
+	rootUID      = 0
 	probeTimeout = 15 * time.Second
 	// nftDeleteTable is the nft command that unloads our rules. It declares the
 	// table first so that it also succeeds if there is none.
 	nftDeleteTable = "table inet mailraft; delete table inet mailraft"
 )
 
-// firewall is the data for the files/firewall.nft template.
+// firewall holds the data that the files/firewall.nft template reads from h.Firewall.
 type firewall struct {
 	hostconfig.Addresses
 	Monitors []string // monitoring hosts and networks that may use the member's HTTP port
-	// MemberUID is the uid that the local member runs as.
+	// MemberUID is the only user that may listen on the member's HTTP port.
 	MemberUID int
-	Inner     []internalPort
+	// Inner lists the internal ports to protect.
+	Inner []internalPort
 }
 
 // internalPort describes who may use an internal port. Users are identified by
 // uid, because a directory service may not be available early in boot.
 type internalPort struct {
-	Number  int
-	Owner   int      // uid of the listener
-	Clients []int    // uids allowed to connect, besides root
-	KeptAt  []string // addresses left open because the admin's own Dovecot settings listen there
+	Number    int
+	Owner     int      // uid of the listener
+	Clients   []int    // uids allowed to connect, besides root
+	OpenAddrs []string // addresses left open because the admin's own Dovecot settings listen there
 	// carriesMail is set if deliveries use the port, in which case applyRules
 	// tests that the new rules don't block it.
 	carriesMail bool
@@ -96,8 +96,8 @@ func (h *host) lookupServiceUIDs() (users serviceUIDs, err error) {
 	}
 
 	// Ignore errors. If one of these queries fails, that service can't run anyway.
-	memberUser, _ := program.Run(h.ctx, "", "systemctl", "show", "--property=User", "--value", config.ServiceName)
-	postfixUser, _ := program.Run(h.ctx, "", "postconf", "-xh", "mail_owner")
+	memberUser, _ := program.Run(h.ctx, "" /* input */, "systemctl", "show", "--property=User", "--value", config.ServiceName)
+	postfixUser, _ := program.Run(h.ctx, "" /* input */, "postconf", "-xh", "mail_owner")
 	users.member, users.postfix = lookupUID(memberUser), lookupUID(postfixUser)
 	if _, pathErr := system.LookPath("haproxy"); pathErr == nil {
 		users.haproxy = lookupUID("haproxy") // set in files/haproxy.cfg
@@ -112,18 +112,20 @@ func (h *host) configureFirewall() error {
 		return err
 	}
 
-	// We can get the addresses either from all three members or from the
-	// servers saved by an earlier command.
+	// The addresses come from the members in the cluster's status and from the
+	// servers that an earlier command saved on this host. Without saved
+	// servers, the status must list all three members.
 	if len(h.status.Members) < 3 && len(h.saved.Servers) == 0 {
 		return errors.New("the other server and the witness must join first, because the firewall needs their addresses")
 	}
 
-	// --allow replaces the saved list of monitoring hosts.
+	// --allow (h.Allow) replaces the saved list of monitoring hosts.
 	if len(h.Allow) > 0 {
-		h.saved.Allow = h.Allow
+		h.saved.AllowedMonitors = h.Allow
 	}
-	h.detectFilterUsers()
-	h.Firewall = firewall{Monitors: h.saved.Allow}
+	// Update h.saved.HasFilter and h.saved.FilterUsers for collectInternalPorts.
+	h.recordFilterUsers()
+	h.Firewall = firewall{Monitors: h.saved.AllowedMonitors}
 	if err := runSteps(h.resolveHosts, h.collectInternalPorts, h.applyRules); err != nil {
 		return err
 	}
@@ -179,18 +181,16 @@ func (h *host) collectInternalPorts() error {
 	}
 	member, haproxy := []int{users.member}, []int{users.haproxy}
 
-	// The two replication ports have no Clients, because only root may use them.
 	doveadmPort := sshlink.Port{Number: cmp.Or(h.dovecot.DoveadmPort, defaultDoveadmPort)}
 	ports := []internalPort{
 		{Number: h.dovecot.LMTPPort, Clients: member, carriesMail: true},
-		{Number: doveadmPort.Number},       // Dovecot's doveadm server
-		{Number: doveadmPort.LinkNumber()}, // the SSH link between the servers
-		// HAProxy sends its health checks to itself on this port, and forwards
-		// them to a member.
+		{Number: doveadmPort.Number},       // Dovecot's doveadm server; root only
+		{Number: doveadmPort.LinkNumber()}, // the SSH link between the servers; root only
+		// HAProxy's own listener, which relays its health checks to a member.
 		{Number: proxyCheckPort, Clients: haproxy},
 	}
 	if h.isBehindPostfix() {
-		number, _ := strconv.Atoi(h.SMTPPort) // already validated by the member
+		number, _ := strconv.Atoi(h.SMTPPort) // the member's port, which it has already validated
 		// If a content filter such as spampd sits between Postfix and the
 		// member, it needs to connect too.
 		senders := []int{users.postfix}
@@ -201,6 +201,7 @@ func (h *host) collectInternalPorts() error {
 			internalPort{Number: number, Owner: users.member, Clients: senders, carriesMail: true},
 			internalPort{Number: postfix.BouncePort, Clients: member}) // Postfix's listener for the member's DSNs
 	}
+	// h.Ports lists the mail client ports: IMAP, POP3 and ManageSieve.
 	for _, p := range h.Ports {
 		ports = append(ports, internalPort{Number: p.Moved(), Clients: haproxy})
 		if p.Direct() != 0 {
@@ -209,10 +210,10 @@ func (h *host) collectInternalPorts() error {
 	}
 
 	for i, p := range ports {
-		if ports[i].KeptAt, err = h.dovecot.SiteListenNetworks(h.ctx, p.Number); err != nil {
+		if ports[i].OpenAddrs, err = h.dovecot.SiteListenNetworks(h.ctx, p.Number); err != nil {
 			return err
 		}
-		if at := strings.Join(ports[i].KeptAt, " and "); at != "" {
+		if at := strings.Join(ports[i].OpenAddrs, " and "); at != "" {
 			h.printf("Note: port %d remains open on %s because your own Dovecot configuration listens there.\n", p.Number, at)
 		}
 	}
@@ -224,7 +225,8 @@ func (h *host) collectInternalPorts() error {
 // a mail path that worked before, it restores the previous rules.
 func (h *host) applyRules() error {
 	old, _ := system.ReadFile(hostconfig.FirewallFile) // doesn't exist on the first run
-	if err := h.writeTemplate(hostconfig.FirewallFile, "nft", "--check", "-f"); err != nil || h.IsDryRun {
+	// The new file is only installed if "nft --check" accepts it.
+	if err := h.writeCheckedTemplate(hostconfig.FirewallFile, "nft", "--check", "-f"); err != nil || h.IsDryRun {
 		return err
 	}
 

@@ -33,7 +33,7 @@ type testServer struct {
 func newTestServer(h *hosttest.Host) *testServer {
 	s := &testServer{Host: h, member: h.InstallPackage()}
 	s.invited = invitation{
-		Token: "token", Member: net.JoinHostPort(hosttest.PeerAddr, "8025"), Boundary: s.member.Status.Boundary.ID,
+		Token: "token", MemberAddr: net.JoinHostPort(hosttest.PeerAddr, "8025"), BoundaryID: s.member.Status.Boundary.ID,
 		SMTPPort: "2525", Database: "DB1",
 		Servers: hostconfig.Servers{{Copy: "b", Addr: hosttest.Addr}, {Copy: "a", Addr: hosttest.PeerAddr}},
 		Pairing: hostconfig.Pairing{Secret: "the secret of the pair", LMTPPort: 24, DoveadmPort: 12345, KeepDeletedDays: 7},

@@ -23,10 +23,6 @@ import (
 	"mailraft/member/config"
 )
 
-// This file defines host, the type on which the "mailraft host" commands are
-// implemented, along with their options and shared helpers. It also has the
-// entry points for the firewall, connect and disconnect commands.
-
 const (
 	// Our systemd units. The first two load the nftables rules and run HAProxy.
 	// The third moves users to the other server when this one shuts down.
@@ -86,7 +82,7 @@ type MemberOptions struct {
 // internal ports to the hosts and local services that need them.
 func ConfigureFirewall(ctx context.Context, o Options) error {
 	return runOnHost(ctx, o, func(h *host) error {
-		if err := reportPreflight(h.portsErr, h.checkFirewall()); err != nil {
+		if err := reportPreflight(h.clientPortsErr, h.checkFirewall()); err != nil {
 			return err
 		}
 		if err := h.configureFirewall(); err != nil || !h.IsDryRun {
@@ -114,7 +110,8 @@ func Connect(ctx context.Context, o Options) error {
 // mail. It must be run on the passive server first.
 //
 // If o.Confirmations contains the local member's name, Disconnect doesn't need
-// a running member and doesn't wait for mail to be delivered or replicated.
+// a running member and doesn't wait for mail to be delivered or replicated. If
+// it only contains other values, Disconnect returns an error.
 func Disconnect(ctx context.Context, o Options) error {
 	if len(o.Confirmations) == 0 {
 		return runOnHost(ctx, o, (*host).disconnect)
@@ -124,8 +121,8 @@ func Disconnect(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	_ = h.readStatus() // --confirm is for when no member is responding
-	return runSteps(h.readDovecot, h.disconnect)
+	_ = h.refreshStatus() // the member may be down; h.disconnect checks the confirmed name
+	return runSteps(h.loadDovecot, h.disconnect)
 }
 
 // host is the state of the local server for the duration of one command. It's
@@ -134,7 +131,7 @@ type host struct {
 	Options
 	ctx context.Context
 	// What we know about the cluster and this server: the status from the last
-	// readStatus, the member's editable configuration file, Dovecot's
+	// refreshStatus, the member's editable configuration file, Dovecot's
 	// configuration, and the choices that earlier commands saved in
 	// hostconfig.HostFile.
 	status       api.Status
@@ -142,9 +139,9 @@ type host struct {
 	dovecot      *dovecot.Setup
 	saved        hostconfig.Host
 
-	isDriver    bool     // this server runs mailbox replication
-	portsErr    error    // why Dovecot's client ports can't be moved, or nil
-	formerAddrs []string // addresses of the server being replaced; only set by "host replace"
+	isDriver       bool     // this server runs mailbox replication
+	clientPortsErr error    // why HAProxy can't take over Dovecot's mail client ports, or nil
+	formerAddrs    []string // addresses of the server being replaced; only set by "host replace"
 
 	// The member's SMTP and HTTP ports, Dovecot's mail client ports (IMAP, POP3
 	// and ManageSieve), and the data for the firewall rules.
@@ -152,7 +149,7 @@ type host struct {
 	Ports              []dovecot.UserPort
 	Firewall           firewall
 
-	hostconfig.Placement // Database, Servers and HasOwnCopy; set by locateDatabase
+	hostconfig.Placement // Database, Servers and HasOwnCopy; set by loadPlacement
 
 	// MovedBy is added to a mail client port, such as 993, to get the port that
 	// Dovecot listens on behind HAProxy, such as 10993.
@@ -160,17 +157,18 @@ type host struct {
 }
 
 // runOnHost loads this server's configuration and the cluster's status, and
-// then calls run. It requires a running member.
+// then calls run. It requires a running member, so it first waits for any
+// restart that an interrupted command left in progress.
 func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
 	h, err := newHost(ctx, o)
 	if err != nil {
 		return err
 	}
-	if err := h.awaitRestart(); err != nil {
+	if err := h.awaitMemberRestart(); err != nil {
 		return err
 	}
 
-	err = h.readStatus()
+	err = h.refreshStatus()
 	// A member has no name until it has created or joined a cluster.
 	if err != nil && h.memberConfig.Values.Name == "" {
 		return errors.New(`this host is not a member yet; run "mailraft host init" on the server that has the mail ` +
@@ -179,7 +177,7 @@ func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
 	if err != nil {
 		return err
 	}
-	return runSteps(h.readDovecot, func() error { return run(h) })
+	return runSteps(h.loadDovecot, func() error { return run(h) })
 }
 
 // newHost returns a host with mailraft's own configuration loaded. It doesn't
@@ -196,12 +194,12 @@ func newHost(ctx context.Context, o Options) (h *host, err error) {
 	// Only the driver has replication settings.
 	syncConfig, err := hostconfig.ReadSync(doveadm.Server{})
 	h.isDriver = syncConfig != nil
-	return h, errors.Join(err, h.readMemberConfig())
+	return h, errors.Join(err, h.loadMemberConfig())
 }
 
-// readMemberConfig loads the local member's configuration file, and sets
+// loadMemberConfig loads the local member's configuration file, and sets
 // h.SMTPPort and h.HTTPPort from it.
-func (h *host) readMemberConfig() (err error) {
+func (h *host) loadMemberConfig() (err error) {
 	if h.memberConfig, err = config.LoadDraft(system.Path(config.DefaultPath)); err != nil {
 		return ConfigError{err}
 	}
@@ -214,21 +212,21 @@ func (h *host) readMemberConfig() (err error) {
 	return nil
 }
 
-// readStatus refreshes h.status from the local member. The old status is
+// refreshStatus refreshes h.status from the local member. The old status is
 // discarded even if the request fails.
-func (h *host) readStatus() error {
+func (h *host) refreshStatus() error {
 	h.status = api.Status{}
 	return h.Member.Get(h.ctx, "/v1/status", nil, &h.status)
 }
 
-// readDovecot loads Dovecot's configuration and mail client ports. A problem
-// with the ports is kept in h.portsErr, so that it can be reported with the
+// loadDovecot loads Dovecot's configuration and mail client ports. A problem
+// with the ports is kept in h.clientPortsErr, so that it can be reported with the
 // other preflight failures.
-func (h *host) readDovecot() (err error) {
+func (h *host) loadDovecot() (err error) {
 	if h.dovecot, err = dovecot.NewSetup(h.ctx, doveadm.Server{}); err != nil {
 		return err
 	}
-	h.Ports, h.portsErr = h.dovecot.ListUserPorts(h.ctx)
+	h.Ports, h.clientPortsErr = h.dovecot.ListUserPorts(h.ctx)
 	return nil
 }
 
@@ -242,11 +240,11 @@ func (h *host) endDryRun() error {
 // mail from the Internet. We assume so unless the member listens on port 25.
 func (h *host) isBehindPostfix() bool { return h.SMTPPort != "25" }
 
-// locateDatabase searches h.status for the mailbox database that has a copy on
+// loadPlacement searches h.status for the mailbox database that has a copy on
 // this host, and sets h.Database, h.Servers and h.HasOwnCopy. If there is none,
-// HasOwnCopy is false and the other two describe the cluster's last database,
-// if any.
-func (h *host) locateDatabase() {
+// as on the witness, HasOwnCopy is false and the other two describe the last
+// entry in h.status.Databases, if any.
+func (h *host) loadPlacement() {
 	h.Placement = hostconfig.FindPlacement(h.ctx, h.status, h.memberConfig.Values.Name)
 }
 
@@ -270,11 +268,11 @@ func (h *host) render(path string) string {
 	return text.String()
 }
 
-// writeTemplate renders path, prints the diff and, unless this is a dry run,
-// installs the file. checker is a command that validates the new contents
-// first, such as "haproxy -c -f". The name of a temporary file is appended to
-// it.
-func (h *host) writeTemplate(path string, checker ...string) error {
+// writeCheckedTemplate renders path, prints the diff and, unless this is a dry run,
+// installs the file. checker is required. It's a command that validates the new
+// contents first, such as "haproxy -c -f". The name of a temporary file is
+// appended to it.
+func (h *host) writeCheckedTemplate(path string, checker ...string) error {
 	text := h.render(path)
 	old, _ := system.ReadFile(path) // may not exist yet
 	printDiff(h.Out, path, string(old), text)
@@ -315,7 +313,7 @@ func (h *host) runSystemctl(args ...string) error {
 
 // runProgram runs a command and discards its output. It does so even in a dry run.
 func (h *host) runProgram(args ...string) error {
-	_, err := program.Run(h.ctx, "", args...)
+	_, err := program.Run(h.ctx, "" /* input */, args...)
 	return err
 }
 

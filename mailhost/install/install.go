@@ -34,15 +34,14 @@ import (
 //  3. Connect (host.go, connect.go) connects the first server. This is the only
 //     step that interrupts users.
 //
-// Any step can be rerun after a failure, because the outstanding work is kept
-// in h.saved, which is stored in hostconfig.HostFile. That record is called the
-// pairing (h.saved.Pairing). It holds the shared secret, the ports and this
-// server's role until connecting has applied them to Dovecot (pairDovecot).
+// Any step can be rerun after a failure, because the outstanding work is saved
+// to disk in h.saved.Pairing. The pairing holds the shared secret, the ports
+// and this server's role until connecting has applied them to Dovecot
+// (pairDovecot).
 //
 // The local member gets its name when it creates or joins a cluster, so an
 // empty h.memberConfig.Values.Name means that this host has no member yet.
 
-// Names and ports for the standard topology.
 const (
 	defaultDatabase       = "DB1"
 	firstCopy, secondCopy = "a", "b"
@@ -76,7 +75,7 @@ func Init(ctx context.Context, o Options, second string) error {
 	if err != nil {
 		return err
 	}
-	if err := h.readDovecot(); err != nil {
+	if err := h.loadDovecot(); err != nil {
 		return err
 	}
 
@@ -110,7 +109,8 @@ func Init(ctx context.Context, o Options, second string) error {
 	if err := h.setUpMember(MemberOptions{Address: own, SMTPListen: ":" + h.SMTPPort, Parameters: parameters}); err != nil {
 		return err
 	}
-	return runSteps(h.readMemberConfig, h.readStatus, h.revokeMemberTokens, h.printInvitations)
+	// Revoke any unused tokens from an earlier run before printing new ones.
+	return runSteps(h.loadMemberConfig, h.refreshStatus, h.revokeUnusedMemberTokens, h.printInvitations)
 }
 
 // initialParameters returns the parameters for a new cluster. Later commands
@@ -129,8 +129,10 @@ func (h *host) initialParameters() ([]string, error) {
 	return append(parameters, "message-expiration-timeout="+mail.FormatDuration(lifetime)), err
 }
 
-// newPairing returns a pairing based on Dovecot's current options. It generates
-// a new secret unless the site has its own doveadm_password.
+// newPairing returns a pairing with this server's current role and Dovecot
+// options. It includes the risks that the admin has accepted with --confirm, so
+// that they apply to both servers. It generates a new secret unless the site
+// has its own doveadm_password.
 func (h *host) newPairing() *hostconfig.Pairing {
 	pairing := &hostconfig.Pairing{
 		Secret:          rand.Text(),
@@ -146,9 +148,10 @@ func (h *host) newPairing() *hostconfig.Pairing {
 	return pairing
 }
 
-// chooseSMTPPort picks an SMTP port for the member, unless the member already
-// exists (has a name). Some sites already use 2525 for Postfix, so it tries the
-// next few ports too. If they're all taken, checkMemberPorts reports it.
+// chooseSMTPPort sets h.SMTPPort for a new member. An existing member keeps the
+// port from its configuration. Some sites already use 2525 for Postfix, so we
+// try the next few ports too. If they're all taken, checkMemberPorts reports
+// it.
 func (h *host) chooseSMTPPort() {
 	if h.memberConfig.Values.Name != "" {
 		return
@@ -176,7 +179,7 @@ func (h *host) printInvitations() error {
 	second := h.newServerInvitation(forServer.Token, forServer.Address)
 	// The second server compares this with its own count, to detect that Init
 	// was run on the wrong server.
-	second.Messages = h.countMessages()
+	second.InboxMessages = h.countMessages()
 
 	h.printf(`All checks passed and the cluster has been created. Postfix and Dovecot haven't been changed yet.
 
@@ -212,19 +215,25 @@ func Join(ctx context.Context, o Options) error {
 	}
 	invited.Pairing.Confirmations = append(invited.Pairing.Confirmations, h.Confirmations...)
 
-	inviter, _, _ := net.SplitHostPort(invited.Member)
+	inviter, _, _ := net.SplitHostPort(invited.MemberAddr)
 	own, err := localAddrFor(inviter)
 	if err != nil {
 		return err
 	}
 	// Don't wait for a member inherited from a disk clone, because it may never
-	// finish starting.
+	// finish starting. checkMember rejects such a host below.
 	if !h.hasClonedMember(invited, own) {
-		if err := h.awaitRestart(); err != nil {
+		if err := h.awaitMemberRestart(); err != nil {
 			return err
 		}
 	}
-	failures := errors.Join(checkNetwork(invited.Pairing.Confirmations, own), h.checkReachable(invited.Member), h.checkMember(invited, own))
+	// checkNetwork rejects a public address unless the admin has confirmed it,
+	// because some traffic between the hosts isn't encrypted.
+	failures := errors.Join(
+		checkNetwork(invited.Pairing.Confirmations, own),
+		h.checkReachable(invited.MemberAddr),
+		h.checkMember(invited, own),
+	)
 
 	if boundary.IsWitnessToken(invited.Token) {
 		return h.joinAsWitness(invited, own, failures)
@@ -249,23 +258,21 @@ func (h *host) joinAsWitness(invited invitation, own string, failures error) err
 		return h.endDryRun()
 	}
 
-	if err := h.setUpMember(MemberOptions{Address: own, Peer: invited.Member, Token: invited.Token}); err != nil {
+	if err := h.setUpMember(MemberOptions{Address: own, Peer: invited.MemberAddr, Token: invited.Token}); err != nil {
 		return err
 	}
 	h.println(`This host is now the witness. Next, run "mailraft host join" on the second server.`)
 	return nil
 }
 
-// joinAsServer finishes [Join] on the second server or a replacement. It runs
-// the remaining preflight checks, creates the member and connects the server.
-// own is this host's IP address, and failures holds the preflight errors found
-// so far.
+// joinAsServer is like joinAsWitness, but for the second server or a
+// replacement. It also connects the server.
 func (h *host) joinAsServer(invited invitation, own string, failures error) error {
 	if wanted := invited.Servers.Self().Addr; own != wanted {
 		return fmt.Errorf("this token is for %s, but this host's address is %s; "+
 			"if this is the right host, rerun the command that printed the token with this host's address", wanted, own)
 	}
-	if err := h.readDovecot(); err != nil {
+	if err := h.loadDovecot(); err != nil {
 		return err
 	}
 	failures = errors.Join(failures, h.checkTokenCurrent(invited), h.checkInitRanOnRightServer(invited))
@@ -273,12 +280,13 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 	h.saved.Pairing, h.saved.Database, h.saved.Servers = &invited.Pairing, invited.Database, invited.Servers
 	h.SMTPPort = invited.SMTPPort
 
-	// Disconnect will need Postfix's original settings. A replacement may have
-	// been given the surviving server's Postfix configuration, which already
-	// points to mailraft, so take the originals from the invitation. On a
-	// rerun, keep the ones we saved.
-	if len(h.saved.Postfix) == 0 {
-		h.saved.Postfix, h.saved.AddsOriginalTo = invited.Postfix, invited.AddsOriginalTo
+	// Disconnect will need Postfix's original settings, and connectPostfix
+	// needs to know whether Postfix added an X-Original-To header. A
+	// replacement may have been given the surviving server's Postfix
+	// configuration, which already points to mailraft, so take both from the
+	// invitation. On a rerun, keep what we saved.
+	if len(h.saved.PostfixOriginals) == 0 {
+		h.saved.PostfixOriginals, h.saved.AddsOriginalTo = invited.PostfixOriginals, invited.AddsOriginalTo
 	}
 
 	// This server may have been built by cloning the other one's disk. Check
@@ -307,11 +315,11 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 	if err := errors.Join(system.RemoveAll(SyncIdentityDir), h.save()); err != nil {
 		return err
 	}
-	member := MemberOptions{Address: own, SMTPListen: ":" + h.SMTPPort, Peer: invited.Member, Token: invited.Token}
+	member := MemberOptions{Address: own, SMTPListen: ":" + h.SMTPPort, Peer: invited.MemberAddr, Token: invited.Token}
 	if err := h.setUpMember(member); err != nil {
 		return err
 	}
-	if err := runSteps(h.readMemberConfig, h.readStatus, h.connect); err != nil {
+	if err := runSteps(h.loadMemberConfig, h.refreshStatus, h.connect); err != nil {
 		return fmt.Errorf("%w\nThis server has joined the cluster. To continue, run: mailraft host connect", err)
 	}
 	return nil
@@ -341,7 +349,7 @@ func (h *host) setUpMember(o MemberOptions) error {
 // detectFQDN returns this host's fully qualified name, falling back to
 // Postfix's myhostname. It may be empty on a witness, which doesn't need one.
 func (h *host) detectFQDN() (name string, isFromPostfix bool) {
-	if name, _ = program.Run(h.ctx, "", "hostname", "--fqdn"); strings.Contains(name, ".") {
+	if name, _ = program.Run(h.ctx, "" /* input */, "hostname", "--fqdn"); strings.Contains(name, ".") {
 		return strings.TrimSpace(name), false
 	}
 	name, _ = program.Run(h.ctx, "", "postconf", "-xh", "myhostname")
@@ -356,10 +364,10 @@ func (h *host) detectFQDN() (name string, isFromPostfix bool) {
 // steps see our changes.
 func (h *host) pairDovecot() error {
 	o := h.setupOptions()
-	return runSteps(h.readDovecot,
+	return runSteps(h.loadDovecot,
 		func() error { return o.apply(h.ctx, h.dovecot) },
 		func() error { return hostconfig.WriteSync(o.Dovecot, o.Sync) },
-		h.readDovecot)
+		h.loadDovecot)
 }
 
 // setupOptions converts the saved pairing to the options that "mailraft dovecot
@@ -376,7 +384,7 @@ func (h *host) setupOptions() SetupOptions {
 	o.Secret, o.Confirmations = pairing.Secret, slices.Concat(pairing.Confirmations, h.Confirmations)
 	o.Edit = func(d *dovecot.Options) {
 		d.LMTPPort, d.DoveadmPort, d.KeepDeletedDays = pairing.LMTPPort, pairing.DoveadmPort, pairing.KeepDeletedDays
-		if d.Listen != "" { // copied settings may have the other server's address
+		if d.Listen != "" { // our Dovecot listeners' address may have been copied from the other server
 			d.Listen = own.Addr
 		}
 	}
@@ -384,16 +392,16 @@ func (h *host) setupOptions() SetupOptions {
 		return o
 	}
 
-	// The driver also needs the replication settings. List the local member
-	// first, because the service's certificate is requested from the first
-	// entry.
+	// The driver also needs the replication settings. If the service has no
+	// certificate yet, it's requested from the first member in the list, using
+	// a token from ReadToken, so list the local member first.
 	members := []string{h.memberConfig.Values.Cluster.Listen}
 	for _, m := range h.status.Members {
 		if m.Name != h.memberConfig.Values.Name && m.State != api.MemberRetired {
 			members = append(members, m.Address)
 		}
 	}
-	o.ReadToken = h.createSyncToken
+	o.ReadToken = h.createReplicationToken
 	o.Sync = &hostconfig.Sync{
 		Peer:        net.JoinHostPort(other.Addr, strconv.Itoa(pairing.DoveadmPort)),
 		Database:    h.saved.Database,
@@ -436,10 +444,10 @@ func (h *host) isMemberRunning() bool {
 	return strings.TrimSpace(pid) != "0"
 }
 
-// awaitRestart waits for systemd to finish starting or stopping the local
+// awaitMemberRestart waits for systemd to finish starting or stopping the local
 // member. An interrupted command may have left a restart in progress, and the
 // rerun must not mistake the member for a stopped one.
-func (h *host) awaitRestart() error {
+func (h *host) awaitMemberRestart() error {
 	hasNoJob := func() (bool, error) {
 		job, err := program.Run(h.ctx, "", "systemctl", "show", "--value", "--property=Job", config.ServiceName)
 		return strings.TrimSpace(job) == "", err

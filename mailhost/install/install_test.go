@@ -55,7 +55,7 @@ func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
 
 	got, err := parseInvitation(h.newServerInvitation("token", "10.0.0.1:8025").String())
 	want := invitation{
-		Token: "token", Member: "10.0.0.1:8025", SMTPPort: "2525", Database: "DB1", Hostname: "mbx1.example.org",
+		Token: "token", MemberAddr: "10.0.0.1:8025", SMTPPort: "2525", Database: "DB1", Hostname: "mbx1.example.org",
 		Servers: hostconfig.Servers{second, first}, Pairing: hostconfig.Pairing{Secret: "secret"},
 	}
 	if err != nil || !reflect.DeepEqual(got, want) {
@@ -69,7 +69,7 @@ func TestRepeatedJoinWaitsUntilItsMemberKnowsTheBoundary(t *testing.T) {
 			t.Parallel()
 			h := newStartingHost(t, api.Status{}, api.Status{Boundary: api.BoundaryInfo{ID: known}})
 
-			if err := h.checkMember(invitation{Boundary: "ours"}, "10.0.0.1"); (err != nil) != isRefused {
+			if err := h.checkMember(invitation{BoundaryID: "ours"}, "10.0.0.1"); (err != nil) != isRefused {
 				t.Errorf("the failure is %v; want one: %t", err, isRefused)
 			}
 		})
@@ -81,7 +81,7 @@ func TestRepeatedReplacementWaitsUntilTheLostMemberIsDown(t *testing.T) {
 		return api.Status{Members: []api.MemberInfo{{Name: "mbx1", State: state}}}
 	}
 	h := newStartingHost(t, statusWith(api.MemberUp), statusWith(api.MemberDown))
-	if err := h.readStatus(); err != nil {
+	if err := h.refreshStatus(); err != nil {
 		t.Fatal(err)
 	}
 

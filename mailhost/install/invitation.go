@@ -26,26 +26,30 @@ const invitationPrefix = "mailraft-host1."
 var invitationLifetime = mail.DurationOf(24 * time.Hour)
 
 // invitation is the content of a token printed by "host init" or "host
-// replace". A witness's invitation never includes the secret.
+// replace". The secret is in Pairing, and is never included in a witness's
+// invitation.
 type invitation struct {
-	Token  string `json:"token,omitempty"` // cluster token; empty if the host is already a member
-	Member string `json:"member"`          // HOST:PORT of the inviting member
+	Token      string `json:"token,omitempty"` // cluster token; empty if the host is already a member
+	MemberAddr string `json:"member"`          // HOST:PORT of the inviting member
 
 	// These fields let the invited host catch mistakes before it changes anything.
-	Boundary   string   `json:"boundary,omitempty"` // cluster ID
+	BoundaryID string   `json:"boundary,omitempty"` // cluster ID
 	TakenNames []string `json:"names,omitempty"`    // member names already in use
 	Hostname   string   `json:"hostname,omitempty"` // the inviting server's FQDN
-	Messages   int      `json:"messages,omitempty"` // inbox messages on the first server
+	// InboxMessages counts the first server's inbox messages at "host init". The
+	// second server shouldn't have more.
+	InboxMessages int `json:"messages,omitempty"`
 	// IsReplacement is set if the invitation is from "host replace".
 	IsReplacement bool `json:"is_replacement,omitempty"`
 
 	// These are the settings that the invited server adopts. A witness only
-	// gets Servers and Pairing.Confirmations.
-	Pairing  hostconfig.Pairing `json:"pairing,omitzero"`
-	SMTPPort string             `json:"smtp_port,omitempty"`
-	Database string             `json:"database,omitempty"`
-	Servers  hostconfig.Servers `json:"servers,omitempty"` // the new server (Self), then the inviting one (Peer)
-	Postfix  postfix.Settings   `json:"postfix,omitempty"` // main.cf values from before "host connect", for Disconnect
+	// gets Servers and Pairing.Confirmations, the --confirm values given so
+	// far.
+	Pairing          hostconfig.Pairing `json:"pairing,omitzero"`
+	SMTPPort         string             `json:"smtp_port,omitempty"`
+	Database         string             `json:"database,omitempty"`
+	Servers          hostconfig.Servers `json:"servers,omitempty"` // the new server (Self), then the inviting one (Peer)
+	PostfixOriginals postfix.Settings   `json:"postfix,omitempty"` // main.cf values from before "host connect", for Disconnect
 
 	AddsOriginalTo bool `json:"original_to,omitempty"` // Postfix originally added an X-Original-To header
 }
@@ -54,7 +58,8 @@ type invitation struct {
 // needs, including the witness. token is the cluster token, and memberAddr is
 // the local member's HOST:PORT.
 func (h *host) newInvitation(token, memberAddr string) invitation {
-	i := invitation{Token: token, Member: memberAddr, Boundary: h.status.Boundary.ID}
+	i := invitation{Token: token, MemberAddr: memberAddr, BoundaryID: h.status.Boundary.ID}
+	// Each server lists itself first, so swap the order for the invited one.
 	i.Servers = hostconfig.Servers{h.saved.Servers.Peer(), h.saved.Servers.Self()}
 	i.Pairing.Confirmations = h.saved.Pairing.Confirmations
 
@@ -72,7 +77,7 @@ func (h *host) newInvitation(token, memberAddr string) invitation {
 // pair. It adds the settings that both servers share, including the secret.
 func (h *host) newServerInvitation(token, memberAddr string) invitation {
 	i := h.newInvitation(token, memberAddr)
-	i.SMTPPort, i.Database, i.Postfix = h.SMTPPort, h.saved.Database, h.saved.Postfix
+	i.SMTPPort, i.Database, i.PostfixOriginals = h.SMTPPort, h.saved.Database, h.saved.PostfixOriginals
 	i.AddsOriginalTo = h.saved.AddsOriginalTo
 	i.Hostname = h.memberConfig.Values.Hostname
 

@@ -68,9 +68,9 @@ func TakeOverQueue(ctx context.Context, o Options) error {
 	})
 }
 
-// takeOverQueue is the equivalent of TakeOverQueue for use while replacing the
-// other server. It's safe to rerun.
-func (h *host) takeOverQueue() error {
+// takeOverQueueIfAny is like TakeOverQueue, but prints nothing if there's no mail.
+// Replace calls it, and it's safe to rerun.
+func (h *host) takeOverQueueIfAny() error {
 	_, err := h.takeOverMessages()
 	return err
 }
@@ -112,34 +112,38 @@ func (h *host) takeOverMessages() (messages int, err error) {
 	return deleted + messages, err
 }
 
-// SetMirror turns Postfix queue mirroring on or off in both directions. Turning
-// it off deletes the mirrored messages, which would otherwise go stale.
+// SetMirror turns Postfix queue mirroring on or off. It only changes this
+// server's setting, but a server with mirroring off neither sends nor accepts
+// mirrored mail. Turning it off deletes the mirrored messages, which would
+// otherwise go stale.
 func SetMirror(ctx context.Context, o Options, isOn bool) error {
 	return runOnMirror(ctx, o, func(h *host) error {
 		set := func() error {
 			h.saved.IsMirrorOff = !isOn
 			return h.save()
 		}
+		// withHostServiceStopped stops mailraft-host, runs the steps in order, and
+		// then starts it again.
 		if isOn {
-			return h.withServiceStopped(set)
+			return h.withHostServiceStopped(set)
 		}
-		return h.withServiceStopped(h.retireMirror, set)
+		return h.withHostServiceStopped(h.deleteMirroredMail, set)
 	})
 }
 
-// setReconcileUnit enables the unit that reconciles the Postfix queue at
+// enableReconcileIfMirroring enables the unit that reconciles the Postfix queue at
 // boot if this server has a queue mirror, and disables it otherwise.
-func (h *host) setReconcileUnit() error {
+func (h *host) enableReconcileIfMirroring() error {
 	if h.saved.HasMirror() {
 		return h.runSystemctl("enable", reconcileService)
 	}
 	return h.runSystemctl("disable", reconcileService)
 }
 
-// retireMirror deletes the mirrored messages on both servers. It returns an
+// deleteMirroredMail deletes the mirrored messages on both servers. It returns an
 // error if that could lose the last copy of a message. mailraft-host must be
 // stopped.
-func (h *host) retireMirror() error {
+func (h *host) deleteMirroredMail() error {
 	if !h.saved.HasMirror() {
 		return nil
 	}
@@ -151,10 +155,10 @@ func (h *host) retireMirror() error {
 	return err
 }
 
-// removeMirror disables the reconcile unit and removes our files from Postfix's
+// uninstallMirror disables the reconcile unit and removes our files from Postfix's
 // queue directory. It keeps any mail that was moved aside because the other
 // server took it over.
-func (h *host) removeMirror() error {
+func (h *host) uninstallMirror() error {
 	if dir, err := h.openMirror().QueueDir(h.ctx); err == nil {
 		if keptDir := queuemirror.RemoveOwnFiles(dir); keptDir != "" {
 			h.printf("%s contains mail that the other server has taken over; you can delete it\n", keptDir)

@@ -21,11 +21,13 @@ import (
 // anything. Failures are collected so that the admin sees them all in one run,
 // and each error explains how to fix the problem.
 
-// Values for --confirm.
+// Values for --confirm. Each lets the admin override one check.
 const (
 	confirmPlainText = "plain-text" // allow unencrypted traffic between public addresses
 	confirmMoreMail  = "more-mail"  // the second server has more mail than the first
-	confirmOwnQueue  = "own-queue"  // the mail in a new server's Postfix queue wasn't cloned
+	// The mail in a new server's Postfix queue is its own, and wasn't copied by
+	// cloning another server.
+	confirmOwnQueue = "own-queue"
 )
 
 const startOverHint = `see "Cancel an unfinished installation" in docs/install/uninstall.md`
@@ -34,7 +36,7 @@ const startOverHint = `see "Cancel an unfinished installation" in docs/install/u
 // failures, flattening joined errors and dropping duplicates. It returns nil if
 // all of errs are nil.
 func reportPreflight(errs ...error) error {
-	texts := describeFailures(nil, errors.Join(errs...))
+	texts := appendUniqueFailures(nil, errors.Join(errs...))
 	if len(texts) == 0 {
 		return nil
 	}
@@ -46,10 +48,9 @@ func reportPreflight(errs ...error) error {
 	return ConfigError{errors.New(list)}
 }
 
-// describeFailures flattens err and appends each message that isn't already in texts.
-func describeFailures(texts []string, err error) []string {
+func appendUniqueFailures(texts []string, err error) []string {
 	if config, isConfig := err.(ConfigError); isConfig {
-		return describeFailures(texts, config.error)
+		return appendUniqueFailures(texts, config.error)
 	}
 
 	// Split only the results of errors.Join. fmt.Errorf can also wrap multiple
@@ -57,7 +58,7 @@ func describeFailures(texts []string, err error) []string {
 	// apart, check whether rejoining the parts gives the same message.
 	if joined, isJoined := err.(interface{ Unwrap() []error }); isJoined && errors.Join(joined.Unwrap()...).Error() == err.Error() {
 		for _, part := range joined.Unwrap() {
-			texts = describeFailures(texts, part)
+			texts = appendUniqueFailures(texts, part)
 		}
 		return texts
 	}
@@ -69,18 +70,23 @@ func describeFailures(texts []string, err error) []string {
 }
 
 // checkServer returns every problem that would prevent connecting this server's
-// Postfix, Dovecot and firewall. It doesn't need a running member.
+// Postfix, Dovecot and firewall to mailraft. That includes h.clientPortsErr,
+// which loadDovecot sets if HAProxy can't take over Dovecot's ports. It doesn't
+// need a running member.
 func (h *host) checkServer() error {
 	var noProxy, noPostfix error
 	if _, err := system.LookPath("haproxy"); err != nil {
 		noProxy = errors.New("HAProxy is not installed; on Debian, run: apt install haproxy")
 	}
-	needsPostfix := h.isBehindPostfix() && len(h.saved.Postfix) == 0 // no earlier run has recorded how Postfix delivers
+	// checkPostfixRoutes needs Postfix to be running to find the settings that
+	// send mail to Dovecot. We can do without that if their original values are
+	// already saved in PostfixOriginals.
+	needsPostfix := h.isBehindPostfix() && len(h.saved.PostfixOriginals) == 0
 	if needsPostfix && !postfix.IsRunning(h.ctx) {
 		noPostfix = errors.New("the Postfix service is not running; run: systemctl start postfix")
 	}
 
-	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.portsErr, h.checkDovecot(), h.checkRoutes())
+	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.clientPortsErr, h.checkDovecot(), h.checkPostfixRoutes())
 }
 
 // checkDovecot checks that Dovecot can be configured. During an installation or
@@ -100,13 +106,16 @@ func (h *host) checkDovecot() error {
 }
 
 // checkMember returns an error unless this host is already a member of the
-// inviting cluster or can become one. invited is the decoded join token, and
-// ownAddr is this host's IP address.
+// inviting cluster or can become one. A stopped member that's configured for
+// ownAddr passes, since we can't ask which cluster it belongs to. invited is
+// the decoded join token, and ownAddr is this host's IP address.
 func (h *host) checkMember(invited invitation, ownAddr string) error {
+	// A host that was cloned from another one still has that host's member, and
+	// may have its hostname too.
 	if h.hasClonedMember(invited, ownAddr) {
 		return errors.Join(h.checkHostname(invited), h.clonedMemberError())
 	}
-	isMember := h.readStatus() == nil
+	isMember := h.refreshStatus() == nil
 
 	// A member that was just started by an interrupted run doesn't know its
 	// cluster ID until it hears from the leader. Wait for that. Otherwise we'd
@@ -120,7 +129,7 @@ func (h *host) checkMember(invited invitation, ownAddr string) error {
 	}
 
 	switch {
-	case isMember && h.status.Boundary.ID != invited.Boundary:
+	case isMember && h.status.Boundary.ID != invited.BoundaryID:
 		return errors.New("this host and the token belong to different clusters; check both, or " + startOverHint)
 	case isMember:
 		return nil
@@ -131,12 +140,12 @@ func (h *host) checkMember(invited invitation, ownAddr string) error {
 	return nil
 }
 
-// checkTokenCurrent returns an error if the inviting server's secret has
-// changed since it printed the token.
+// checkTokenCurrent returns an error if the secret of the inviting server,
+// invited.Servers.Peer(), has changed since it printed the token.
 func (h *host) checkTokenCurrent(invited invitation) error {
-	// Try the secret on the SSH link between the servers. Only a rejected
-	// secret counts as a failure, because in a new installation the first
-	// server doesn't listen until "host connect".
+	// Try the secret on the SSH link, which listens one above the port that we
+	// pass. Only a rejected secret counts as a failure, because in a new
+	// installation the first server doesn't listen until "host connect".
 	link := sshlink.Config{Port: sshlink.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
 	c, err := link.Dial(h.ctx, invited.Servers.Peer().Addr)
 	if err == nil {
@@ -162,10 +171,10 @@ func (h *host) checkInitRanOnRightServer(invited invitation) error {
 		return nil
 	}
 
-	if ownMessages := h.countMessages(); ownMessages > invited.Messages {
+	if ownMessages := h.countMessages(); ownMessages > invited.InboxMessages {
 		return fmt.Errorf(`users would be moved to %s, which has fewer inbox messages (%d) than this server (%d); "mailraft host init" `+
 			"must be run on the server that has the mail; %s; if the mail here is just a replica or isn't needed, add --confirm %s",
-			invited.Servers.Peer().Addr, invited.Messages, ownMessages, startOverHint,
+			invited.Servers.Peer().Addr, invited.InboxMessages, ownMessages, startOverHint,
 			strings.Join(append(slices.Clone(h.Confirmations), confirmMoreMail), ","))
 	}
 	return nil
@@ -177,7 +186,7 @@ func (h *host) countMessages() (sum int) {
 	out, _ := doveadm.Server{}.Doveadm(h.ctx, "-f", "flow", "mailbox", "status", "-A", "messages", "INBOX")
 	for _, field := range strings.Fields(string(out)) {
 		if text, isCount := strings.CutPrefix(field, "messages="); isCount {
-			n, _ := strconv.Atoi(text) // always a number
+			n, _ := strconv.Atoi(text)
 			sum += n
 		}
 	}
@@ -201,7 +210,6 @@ func (h *host) checkMemberPorts() (err error) {
 
 func isPortFree(port string) bool { return system.CheckPortFree(":"+port) == nil }
 
-// checkReachable returns an error unless addr accepts a TCP connection.
 func (h *host) checkReachable(addr string) error {
 	c, err := system.Dial(h.ctx, addr, 5*time.Second)
 	if err != nil {

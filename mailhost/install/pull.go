@@ -23,18 +23,20 @@ func PullConfig(ctx context.Context, o Options, paths []string) error {
 	return runOnHost(ctx, o, func(h *host) error { return h.pullConfig(paths) })
 }
 
+// pullConfig implements [PullConfig]. It uses package drift, whose Server runs
+// in this process and compares our configuration with the other server's.
 func (h *host) pullConfig(paths []string) error {
-	server, err := h.newDriftServer()
+	comparer, err := h.newDriftServer()
 	if err != nil {
 		return err
 	}
 	peer := h.DriftPeer()
-	differences, err := server.CompareFiles(h.ctx, peer)
+	differences, err := comparer.CompareFiles(h.ctx, peer)
 	if err != nil {
 		return fmt.Errorf("cannot compare files: %w", err)
 	}
 
-	h.printSettingsToEdit(server)
+	h.printSettingsToEdit(comparer)
 	h.printf("Source: %s\nTarget: %s (this server)\n\n", peer.Addr, h.Servers.Self().Addr)
 	chosen, err := h.chooseFiles(differences, paths)
 	switch {
@@ -47,17 +49,21 @@ func (h *host) pullConfig(paths []string) error {
 		return h.endDryRun()
 	}
 
+	// Passing the other server's address to --confirm skips the prompt.
 	summary := english.Plural(len(chosen), "file", "") + " from " + peer.Addr
 	if !slices.Contains(h.Confirmations, peer.Addr) && !h.Confirm("Copy "+summary+"?") {
 		return errors.New("nothing was copied; to confirm, answer yes or add --confirm " + peer.Addr)
 	}
-	backup, err := server.PullFiles(h.ctx, peer, chosen, system.Path(hostconfig.BackupDir))
+	backup, err := comparer.PullFiles(h.ctx, peer, chosen, system.Path(hostconfig.BackupDir))
 	if err != nil {
 		return err
 	}
 
 	h.printf("Copied %s. Any replaced files are in %s.\n", summary, backup)
-	_ = h.runProgram("systemctl", "reload", hostconfig.Service) // just clears the warning in "mailraft status" sooner
+	// Reloading makes the watchdog run its checks now, so that "mailraft
+	// status" stops warning about differing files. If it fails, that just takes
+	// longer.
+	_ = h.runProgram("systemctl", "reload", hostconfig.Service)
 	return nil
 }
 
@@ -65,8 +71,8 @@ func (h *host) pullConfig(paths []string) error {
 // won't fix. It leaves out those that the admin has accepted as intentional. An
 // error isn't fatal, because its cause may be the very file that we're about to
 // copy.
-func (h *host) printSettingsToEdit(server *drift.Server) {
-	differences, mixedVersions, err := server.ListDifferences(h.ctx, h.DriftPeer())
+func (h *host) printSettingsToEdit(comparer *drift.Server) {
+	differences, mixedVersions, err := comparer.ListDifferences(h.ctx, h.DriftPeer())
 	if err != nil {
 		h.printf("WARNING: cannot compare settings: %v\n\n", err)
 	}

@@ -26,10 +26,11 @@ import (
 
 // A package upgrade replaces our executable, but not the configuration that we
 // generated for Dovecot, HAProxy and nftables, or Dovecot's copy of the hook
-// (our helper program that it runs during logins and deliveries). This file
-// brings those up to date, and tells the watchdog in mailraft-host about
-// anything that is still outdated. It relies only on locally saved state,
-// because upgrades are often unattended and the other hosts may be down.
+// (our helper program that it runs during logins and deliveries). Reconfigure
+// brings those up to date, and the watchdog in mailraft-host calls ListOldFiles
+// and ListOldPrograms to find anything that is still outdated. We rely only on
+// locally saved state, because upgrades are often unattended and the other
+// hosts may be down.
 
 const proxyReloadTimeout = 30 * time.Second
 
@@ -45,8 +46,8 @@ func Reconfigure(ctx context.Context, server doveadm.Server, screen io.Writer) e
 	dovecotErr := updateDovecot(ctx, screen, setup)
 
 	// Without our firewall rules, only "dovecot setup" has been run on this
-	// host, so there's nothing more to update. The same goes for a non-default
-	// Dovecot instance.
+	// host, so there's nothing more to update. The same goes if server.Config
+	// names a Dovecot instance other than the default one.
 	if _, err := system.Stat(hostconfig.FirewallFile); err != nil || server.Config != "" {
 		return dovecotErr
 	}
@@ -56,6 +57,7 @@ func Reconfigure(ctx context.Context, server doveadm.Server, screen io.Writer) e
 	}
 
 	h.Screen = screen
+	// writeActiveURL saves the URL that "host is-active" queries.
 	return errors.Join(dovecotErr, h.updateFirewall(), h.updateProxy(), h.writeActiveURL(), h.restartOldPrograms())
 }
 
@@ -67,13 +69,15 @@ func loadHostOffline(ctx context.Context, setup *dovecot.Setup) (*host, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(h.saved.MailHosts) == 0 { // without the servers' addresses, the new rules would block the other server
+	if len(h.saved.MailHosts) == 0 { // without the two servers' addresses, the new rules would block the other server
 		return nil, fmt.Errorf(`server addresses are missing from %s; run "mailraft host connect"`, hostconfig.HostFile)
 	}
 
+	// Moved lists the mail client ports that HAProxy took over from Dovecot.
 	h.dovecot, h.Ports = setup, setup.Moved
 	h.Database, h.Servers = api.Database{Name: h.saved.Database}, h.saved.Servers
-	h.Firewall = firewall{Addresses: h.saved.Addresses, Monitors: h.saved.Allow}
+	h.Firewall = firewall{Addresses: h.saved.Addresses, Monitors: h.saved.AllowedMonitors}
+	// Complete h.Firewall with the ports to protect, such as LMTP and doveadm.
 	return h, h.collectInternalPorts()
 }
 
@@ -120,16 +124,18 @@ func (h *host) updateFirewall() error {
 // necessary. A reload keeps the ports open and also switches to an upgraded
 // executable.
 func (h *host) updateProxy() error {
-	// There are two separate questions: whether the file on disk is outdated,
-	// and whether the running process is using an old configuration or
-	// executable.
 	needsReload := func() bool { return h.proxyRunsOldConfig() || program.IsUnitStale(h.ctx, haproxyService) }
 	if !h.isFileOutdated(hostconfig.HAProxyFile) && !needsReload() {
 		return nil
 	}
 
-	old, _ := system.ReadFile(hostconfig.HAProxyFile) // HAProxy couldn't have started without it
-	if err := h.writeTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil || !needsReload() {
+	// Keep the old file in case the reload fails. We can ignore a read error,
+	// since HAProxy couldn't have started without the file.
+	previousConfig, _ := system.ReadFile(hostconfig.HAProxyFile)
+	// Install the new file if "haproxy -c -f" accepts it. No reload is needed
+	// if HAProxy is stopped, or is already running the right configuration and
+	// executable.
+	if err := h.writeCheckedTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil || !needsReload() {
 		return err
 	}
 
@@ -148,7 +154,7 @@ func (h *host) updateProxy() error {
 	for start := time.Now(); needsReload(); time.Sleep(time.Second) {
 		if time.Since(start) > proxyReloadTimeout {
 			err := fmt.Errorf("HAProxy failed to reload and is still using its old configuration; see: journalctl -u %s", haproxyService)
-			return errors.Join(err, files.WriteFile(system.Path(hostconfig.HAProxyFile), old))
+			return errors.Join(err, files.WriteFile(system.Path(hostconfig.HAProxyFile), previousConfig))
 		}
 	}
 	h.println("HAProxy reloaded.")
@@ -176,6 +182,8 @@ func (h *host) restartOldPrograms() (err error) {
 			// Leave HAProxy alone. updateProxy has already reloaded it, unless
 			// a new process wouldn't work.
 		case config.ServiceName:
+			// This is the member's unit. mailraft-restart waits its turn, so
+			// that members restart one at a time.
 			err = errors.Join(err, h.runSystemctl("start", "--no-block", "mailraft-restart"))
 			h.println("Scheduled a rolling restart of this member. To follow its progress: journalctl -fu mailraft-restart")
 		default:

@@ -30,7 +30,6 @@ func Replace(ctx context.Context, o Options, addr string) error {
 	return runOnHost(ctx, o, func(h *host) error { return h.replace(addr) })
 }
 
-// replace implements [Replace]. addr is the new server's IP address.
 func (h *host) replace(addr string) error {
 	if !hostconfig.IsConnected() {
 		return errors.New(`this server is not connected; ` +
@@ -46,6 +45,7 @@ func (h *host) replace(addr string) error {
 		return err
 	}
 	h.useSavedPair()
+	// checkServer checks this server's Postfix, Dovecot and firewall.
 	if err := reportPreflight(h.checkLost(lost, addr), h.checkNewAddress(own, addr), h.checkServer()); err != nil {
 		return err
 	}
@@ -53,9 +53,8 @@ func (h *host) replace(addr string) error {
 		return h.endDryRun()
 	}
 
-	// Send the mail that was waiting in the lost server's Postfix queue, from
-	// our mirror of it.
-	if err := h.takeOverQueue(); err != nil {
+	// Send the mail in our mirror of the lost server's Postfix queue.
+	if err := h.takeOverQueueIfAny(); err != nil {
 		return err
 	}
 
@@ -66,9 +65,10 @@ func (h *host) replace(addr string) error {
 		return err
 	}
 
-	// Rotate the secret, so that the lost server's disk no longer grants access
-	// to this one. The pairing holds the new secret until configureServer
-	// applies it to Dovecot.
+	// Rotate the secret that the two servers share, so that the lost server's
+	// disk no longer grants access to this one. Pairing holds the pending
+	// Dovecot settings, including the new secret, until configureServer applies
+	// them.
 	h.saved.Pairing = h.newPairing()
 	// The admin has already accepted that public folders aren't replicated, so
 	// don't make them confirm it again on the new server.
@@ -76,11 +76,12 @@ func (h *host) replace(addr string) error {
 		h.saved.Pairing.Confirmations = append(h.saved.Pairing.Confirmations, confirmPublic)
 	}
 
-	// The invitation needs both the new address and the pairing, which
-	// configureServer clears when it's done. So build it inside the step.
+	// configureServer stops mailraft-host and then runs adopt before its own
+	// steps. We build the invitation there because it needs both the new
+	// address and Pairing, which configureServer clears when it's done.
 	var invited invitation
 	adopt := func() error {
-		err := h.adoptAddress(lost, addr)
+		err := h.adoptPeerAddress(lost, addr)
 		invited = h.newServerInvitation(token, h.memberConfig.Values.Cluster.Listen)
 		return err
 	}
@@ -97,10 +98,10 @@ On the new server, run "mailraft host join" and paste this token. It grants root
 	return nil
 }
 
-// awaitOtherServer returns the other server's member once the cluster has
-// either heard from it or marked it as down. An interrupted run may have just
-// restarted our member, which considers a dead peer to be running for the first
-// few seconds.
+// awaitOtherServer returns the other server's member once it's known to be
+// reachable (ReachHeard) or has been marked as down. An interrupted run may
+// have just restarted our member, which considers a dead peer to be running for
+// the first few seconds.
 func (h *host) awaitOtherServer() (api.MemberInfo, error) {
 	isKnown := func() bool {
 		other, err := h.otherServer()
@@ -135,9 +136,9 @@ func (h *host) checkLost(lost api.MemberInfo, addr string) error {
 	own, other := h.Servers.Self(), h.Database.LookupCopy(h.Servers.Peer().Copy)
 
 	// A running member is fine if it's the replacement itself, which we
-	// recognize by its address and by its copy not being seeded yet. The admin
-	// reruns this command when the new server has joined but a later step
-	// failed.
+	// recognize by its address and by its copy being unseeded (still waiting
+	// for its initial sync). The admin reruns this command when the new server
+	// has joined but a later step failed.
 	isUnseeded := other.Replication != nil && other.Replication.Unseeded
 	hasJoined := hostOf(lost.Address) == addr && isUnseeded
 
@@ -168,8 +169,8 @@ func checkUnreplicated(u *api.Unreplicated, confirmed []string) error {
 		api.DescribeUnreplicated(u), strings.Join(append(slices.Clone(confirmed), confirmLastCopy), ","))
 }
 
-// checkNewAddress runs the preflight checks for the new server's address. own
-// is the local address used to reach it.
+// checkNewAddress checks the new server's address, which we reach from the
+// local address own.
 func (h *host) checkNewAddress(own, addr string) error {
 	isWitness := func(m api.MemberInfo) bool { return m.Witness && hostOf(m.Address) == addr }
 	switch {
@@ -178,7 +179,7 @@ func (h *host) checkNewAddress(own, addr string) error {
 			"specify the new server's address on the cluster network", addr, own, h.Servers.Self().Addr)
 	case slices.ContainsFunc(h.status.Members, isWitness):
 		return fmt.Errorf("%s is the witness; specify the new server's address", addr)
-	// Reusing the lost server's address needs no new confirmation.
+	// Skip the check for a public address if the pair already uses this one.
 	case addr == h.Servers.Peer().Addr:
 		return nil
 	}
@@ -188,18 +189,20 @@ func (h *host) checkNewAddress(own, addr string) error {
 // decommission revokes unused member tokens and the lost server's replication
 // certificate, and returns a token for the member that will replace it. If lost
 // is running, then this is a rerun and lost is really the replacement, which
-// has already joined. In that case, decommission does nothing and returns "".
+// has already joined. It needs no token, so decommission does nothing and
+// returns "".
 func (h *host) decommission(lost api.MemberInfo) (string, error) {
 	if lost.IsRunning() {
 		return "", nil
 	}
 
-	if err := h.revokeMemberTokens(); err != nil {
+	if err := h.revokeUnusedMemberTokens(); err != nil {
 		return "", err
 	}
 
-	// If the lost disk may hold the only copy of some mail, the cluster
-	// requires the member's name as confirmation.
+	// The cluster requires the member's name as confirmation if the lost disk
+	// may hold the only copy of queued or Safety Net mail. That's separate from
+	// confirmLastCopy, which covers mailboxes.
 	req := api.TokenRequest{Replace: lost.Name, Lifetime: invitationLifetime}
 	if slices.Contains(h.Confirmations, lost.Name) {
 		req.Consent = lost.Name
@@ -212,15 +215,15 @@ func (h *host) decommission(lost api.MemberInfo) (string, error) {
 		h.println("Warning:", token.Warning)
 	}
 
-	return token.Token, h.removeSyncClient(lost.Name)
+	return token.Token, h.removeReplicationClient(lost.Name)
 }
 
-// adoptAddress points the lost server's database copy at the new server's
+// adoptPeerAddress points the lost server's database copy at the new server's
 // address, addr, both in the cluster and in h. It also marks that copy as
 // empty, so that it isn't activated before it has been seeded. mailraft-host
 // must be stopped, or it could overwrite that mark with another report about
 // the lost server.
-func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
+func (h *host) adoptPeerAddress(lost api.MemberInfo, addr string) error {
 	// Make the local replication service treat the other server as empty too.
 	if err := scheduler.ForgetSeeding(dovecot.Layout{StateDir: system.Path(h.dovecot.StateDir)}); err != nil {
 		return err
@@ -232,7 +235,8 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	h.Servers[1].Addr = addr
 	h.saved.Servers = h.Servers
 
-	// Change the copy's LMTP and IMAP addresses, and keep its other settings.
+	// Change the copy's LMTP and IMAP addresses. Its other settings, in the
+	// embedded api.Copy, stay the same.
 	other := h.Servers.Peer()
 	old := h.Database.LookupCopy(other.Copy)
 	moved := old.Copy
@@ -240,7 +244,8 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	if imap, err := url.Parse(old.IMAP); err == nil && imap.Host != "" {
 		moved.IMAP = imap.Scheme + "://" + net.JoinHostPort(addr, imap.Port())
 	}
-	if err := h.copyNextHop(old.Addr, moved.Addr); err != nil {
+	// Next-hop settings are keyed by address, so copy them to the new one.
+	if err := h.copyNextHopSettings(old.Addr, moved.Addr); err != nil {
 		return err
 	}
 	if err := h.changeDatabase(ops.CopySet, moved); err != nil {

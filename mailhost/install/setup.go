@@ -31,16 +31,16 @@ import (
 // editing Dovecot's configuration manually, and from working out the order in
 // which to set up a pair's secret, ports and service.
 //
-// For a pair, the command is run on the first server with --doveadm-port, which
+// For a pair, the command is run on one server with --doveadm-port, which
 // generates and prints the secret. It's then run on the other server with
 // --peer, which prompts for the secret and makes that server the driver. The
 // secret is Dovecot's doveadm_password, so if the site has already set one
 // (Setup.HasSiteSecret), we use that instead. A DoveadmPort of 0 means that the
 // server isn't part of a pair.
 
-// syncClientPrefix, followed by the hostname, is the replication service's
+// replicationClientPrefix, followed by the hostname, is the replication service's
 // client name in the cluster.
-const syncClientPrefix = "dovecot@"
+const replicationClientPrefix = "dovecot@"
 
 // minSecretLen is the minimum length of a pair's secret. The key for the SSH
 // link between the servers is derived from the secret, so anyone who can
@@ -80,6 +80,8 @@ type SetupOptions struct {
 // command to run if it can't use the systemd unit.
 func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	if !o.IsDryRun {
+		// If an upgraded Dovecot rejects the settings from our last setup, stop
+		// including them so that we can read its configuration.
 		if err := dovecot.ExcludeOldSettings(ctx, o.Dovecot); err != nil {
 			return err
 		}
@@ -89,6 +91,8 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	if err != nil {
 		return err
 	}
+	// setup starts with the options saved by the previous run, and apply
+	// updates it with the admin's choices.
 	wasPaired := setup.DoveadmPort != 0
 	if err := o.apply(ctx, setup); err != nil || o.IsDryRun {
 		return err
@@ -105,7 +109,8 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 			command = mail.ShellCommand(command, "--dovecot-config", setup.Config)
 		}
 		fmt.Fprintf(o.Out, "Keep this command running as root:\n\n  %s\n\n", command)
-	// The server has just left its pair, so stop replicating.
+	// The server has just left its pair (--doveadm-port 0), so delete its
+	// replication settings and stop replicating.
 	case wasPaired && hasUnit:
 		err = errors.Join(hostconfig.WriteSync(o.Dovecot, nil), controlService(ctx, "disable"), controlService(ctx, "stop"))
 	}
@@ -116,7 +121,7 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 }
 
 func controlService(ctx context.Context, verb string) error {
-	_, err := program.Run(ctx, "", "systemctl", verb, hostconfig.Service)
+	_, err := program.Run(ctx, "" /* input */, "systemctl", verb, hostconfig.Service)
 	return err
 }
 
@@ -137,8 +142,11 @@ func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 		return nil
 	}
 
-	if o.Sync != nil { // before opening any ports, or an empty server would look healthy to the members
-		if err := o.enrollSync(ctx); err != nil {
+	// Get the certificate before opening any ports. Without it, the replication
+	// service can't tell the members that this server is still empty, and
+	// they'd consider it healthy.
+	if o.Sync != nil {
+		if err := o.enrollReplicationClient(ctx); err != nil {
 			return err
 		}
 	}
@@ -166,8 +174,9 @@ func (o SetupOptions) plan(ctx context.Context, setup *dovecot.Setup) (*dovecot.
 	o.Edit(&setup.Options)
 	setup.SkipsPublic = setup.SkipsPublic || slices.Contains(o.Confirmations, confirmPublic)
 	if o.Sync != nil {
+		// With --peer, --doveadm-port defaults to the port that the other server uses.
 		_, port, _ := net.SplitHostPort(o.Sync.Peer)
-		peerPort, _ := strconv.Atoi(port) // chooseSecret rejects an invalid address
+		peerPort, _ := strconv.Atoi(port) // an invalid port makes the login in chooseSecret fail
 		setup.DoveadmPort = cmp.Or(setup.DoveadmPort, peerPort)
 	}
 	if setup.KeepDeletedDays < 1 {
@@ -201,9 +210,9 @@ func (o SetupOptions) checkSecret(setup *dovecot.Setup) error {
 }
 
 // checkSendmail returns an error if mail sent by Sieve, such as redirects and
-// vacation replies, would never leave the server.
+// vacation replies, would be stuck in the queue of a stopped Postfix.
 func (o SetupOptions) checkSendmail(ctx context.Context, setup *dovecot.Setup) error {
-	if !postfix.SwallowsMail(ctx, setup.Sendmail(ctx)) {
+	if !postfix.SwallowsMail(ctx, setup.SendmailProgram(ctx)) {
 		return nil
 	}
 	if o.Dovecot.Config != "" { // a non-default instance may have its own Postfix
@@ -250,7 +259,8 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 		return nil
 	}
 
-	// Don't prompt on the first server or in a dry run.
+	// Only prompt with --peer, and never in a dry run. A dry run saves nothing,
+	// so it can plan with a random secret instead.
 	if o.Sync == nil || o.IsDryRun {
 		needsSecret := setup.DoveadmPort != 0 || o.Sync != nil
 		if needsSecret && setup.Secret == "" {
@@ -259,8 +269,8 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 		return nil
 	}
 
-	// Prompt only if the peer doesn't accept the current secret. Having no
-	// secret counts as a rejection.
+	// Having no secret counts as a rejection by the peer, so it also leads to
+	// the prompt.
 	peer := o.Sync.Peer
 	err := sshlink.ErrSecret
 	if setup.Secret != "" {
@@ -313,7 +323,8 @@ func runSelfTest(ctx context.Context, w io.Writer, setup *dovecot.Setup) error {
 }
 
 // printPorts tells the admin which hosts should be allowed to reach the new
-// ports. The secret is printed last so that scripts can extract it.
+// ports: LMTP, doveadm and, one above that, the SSH link. The secret is printed
+// last so that scripts can extract it.
 func printPorts(w io.Writer, setup *dovecot.Setup, isDriver bool) {
 	fmt.Fprintf(w, "Restrict port %d to cluster members: LMTP has no authentication.\n", setup.LMTPPort)
 	if setup.DoveadmPort == 0 {
@@ -330,9 +341,9 @@ func printPorts(w io.Writer, setup *dovecot.Setup, isDriver bool) {
 	}
 }
 
-// enrollSync obtains a client certificate for the replication service, unless
+// enrollReplicationClient obtains a client certificate for the replication service, unless
 // it already has one. The service handles renewals itself.
-func (o SetupOptions) enrollSync(ctx context.Context) error {
+func (o SetupOptions) enrollReplicationClient(ctx context.Context) error {
 	dir := system.Path(o.Sync.IdentityDir)
 	if _, err := boundary.DialAPI(dir); err == nil {
 		fmt.Fprintf(o.Out, "Keeping the existing certificate in %s. "+
@@ -341,7 +352,7 @@ func (o SetupOptions) enrollSync(ctx context.Context) error {
 	}
 
 	host, _ := os.Hostname()
-	name := syncClientPrefix + host
+	name := replicationClientPrefix + host
 	token, err := o.ReadToken()
 	if err == nil {
 		err = boundary.Enroll(ctx, dir, name, o.Sync.Members[0], token)

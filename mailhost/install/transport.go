@@ -27,30 +27,32 @@ import (
 // A transport is Postfix's term for a delivery method, such as
 // "lmtp:unix:private/dovecot-lmtp". A route is a setting, such as
 // virtual_transport, that selects a transport leading to Dovecot. We point
-// every route at our own transport, which delivers to the local member
-// (h.Servers.Self) or else to the other server's (h.Servers.Peer).
+// every route at our own transport, which delivers to the local member or else
+// to the other server's.
 //
-// h.saved.Postfix holds the original values of the main.cf parameters that we
-// change. They come from recordRoutes or from the other server's invitation. If
-// it's empty, we leave Postfix alone. Having no routes is only allowed if the
-// member receives mail on port 25 itself.
+// h.saved.PostfixOriginals holds the original values of the main.cf parameters
+// that we change. They come from recordRoutes, or from the other server in the
+// token for "host join". If it's empty, we leave Postfix alone. That's an error
+// if Postfix receives the mail from the Internet (isBehindPostfix), but not if
+// the member listens on port 25 itself.
 //
 // Some sites have a content filter, such as spampd, between Postfix and
 // Dovecot. It stays in the path, so the admin has to point it at the member
 // instead.
 
-// checkRoutes returns every problem that would prevent connecting Postfix.
+// checkPostfixRoutes returns every problem that would prevent connecting Postfix.
 // It changes nothing and doesn't need a running member.
-func (h *host) checkRoutes() error {
+func (h *host) checkPostfixRoutes() error {
 	if !postfix.IsRunning(h.ctx) {
 		return nil
 	}
 
 	users, _ := h.listRecipients() // checkDovecot reports any error
 	routes, err := postfix.DetectRoutes(h.ctx, users, h.dovecot.ListLMTPPorts())
-	// routes.Originals only has the routes that still lead to Dovecot. Those
-	// that an earlier run redirected are in h.saved.Postfix.
-	hasNoRoute := h.isBehindPostfix() && len(routes.Originals)+len(h.saved.Postfix) == 0
+	// An error about one route doesn't stop DetectRoutes from returning the
+	// others. routes.Originals only has those that still lead to Dovecot. Any
+	// that an earlier run redirected are in h.saved.PostfixOriginals.
+	hasNoRoute := h.isBehindPostfix() && len(routes.Originals)+len(h.saved.PostfixOriginals) == 0
 	if err == nil && hasNoRoute {
 		err = errNoRoute
 	}
@@ -59,13 +61,15 @@ func (h *host) checkRoutes() error {
 	// this works for every user. Do so only during the initial installation,
 	// when nothing has been saved yet, because one new user must not block a
 	// repair or a replacement.
-	if len(routes.Originals) > 0 && len(h.saved.Postfix) == 0 {
+	if len(routes.Originals) > 0 && len(h.saved.PostfixOriginals) == 0 {
 		err = errors.Join(err, h.dovecot.CheckLowerCase(h.ctx, users))
 	}
+	// If Postfix adds a Delivered-To header now, Dovecot must add it once we've
+	// rerouted the mail.
 	if routes.AddsDeliveredTo {
 		err = errors.Join(err, h.dovecot.CheckDeliveredTo())
 	}
-	return errors.Join(err, h.dovecot.CheckLMTP(h.ctx, routes.Samples, routes.Delimiters), postfix.CheckBouncePort(h.ctx))
+	return errors.Join(err, h.dovecot.CheckLMTP(h.ctx, routes.SampleRecipients, routes.Delimiters), postfix.CheckBouncePort(h.ctx))
 }
 
 var errNoRoute = errors.New("the Postfix service is stopped or does not deliver to Dovecot on this host; " +
@@ -84,8 +88,6 @@ func (h *host) listRecipients() ([]string, error) {
 	return users, err
 }
 
-// detectRoutes returns the routes by which Postfix currently delivers to
-// Dovecot's users.
 func (h *host) detectRoutes() (postfix.Routes, error) {
 	users, err := h.listRecipients()
 	if err != nil {
@@ -99,8 +101,8 @@ func (h *host) detectRoutes() (postfix.Routes, error) {
 }
 
 // recordRoutes finds the Postfix parameters that deliver to Dovecot and adds
-// their values to h.saved.Postfix, alongside those saved by an earlier run or
-// by the other server.
+// their values to h.saved.PostfixOriginals, alongside those saved by an earlier
+// run or by the other server. The caller must then call h.save.
 func (h *host) recordRoutes() error {
 	if postfix.IsRunning(h.ctx) {
 		routes, err := h.detectRoutes()
@@ -115,12 +117,12 @@ func (h *host) recordRoutes() error {
 		// parameter since we changed it, Disconnect should restore the newer
 		// value.
 		all := postfix.Settings{}
-		maps.Copy(all, h.saved.Postfix)
+		maps.Copy(all, h.saved.PostfixOriginals)
 		maps.Copy(all, routes.Originals)
-		h.saved.Postfix = all
+		h.saved.PostfixOriginals = all
 		h.saved.AddsOriginalTo = h.saved.AddsOriginalTo || routes.AddsOriginalTo
 	}
-	if h.isBehindPostfix() && len(h.saved.Postfix) == 0 {
+	if h.isBehindPostfix() && len(h.saved.PostfixOriginals) == 0 {
 		return errNoRoute
 	}
 	return nil
@@ -141,27 +143,33 @@ func (h *host) checkLMTPListening() error {
 // back to the other server's. It does nothing if recordRoutes found no routes
 // to redirect.
 func (h *host) connectPostfix() error {
-	if len(h.saved.Postfix) == 0 {
+	if len(h.saved.PostfixOriginals) == 0 {
 		return nil
 	}
 	routes, err := h.detectRoutes()
 	if err != nil {
 		return err
 	}
-	routes.AddsOriginalTo = h.saved.AddsOriginalTo // a rerun can't tell whether the original transports added X-Original-To
+	// Our transport must add an X-Original-To header if the original ones did.
+	// Use the saved answer, since a rerun can't detect it.
+	routes.AddsOriginalTo = h.saved.AddsOriginalTo
 	// Dovecot only adds a Delivered-To header if it gets one recipient at a
 	// time, so a site that relies on the header needs its messages split by
-	// recipient. SplitsAtDelivery reports whether the members, rather than
-	// Postfix, should do that splitting.
-	if routes.SplitsAtDelivery(h.saved.Postfix) {
-		if err := h.limitRecipients(); err != nil {
+	// recipient. The saved originals record that need by including Postfix's
+	// recipient limit. The members normally do the splitting. If the site has a
+	// content filter or uses X-Original-To, the plan below makes Postfix do it
+	// instead.
+	if routes.MembersSplitRecipients(h.saved.PostfixOriginals) {
+		if err := h.deliverOneRecipientAtATime(); err != nil {
 			return err
 		}
 	}
 
-	own, _, _ := net.SplitHostPort(h.memberConfig.Values.SMTP.Listen)
-	members := []string{net.JoinHostPort(cmp.Or(own, "127.0.0.1"), h.SMTPPort), net.JoinHostPort(h.Servers.Peer().Addr, h.SMTPPort)}
-	plan := routes.Plan(h.saved.Postfix, postfix.Transport(members))
+	// Reach the local member at the address it listens on, or over loopback if
+	// its configuration only gives a port.
+	listenHost, _, _ := net.SplitHostPort(h.memberConfig.Values.SMTP.Listen)
+	members := []string{net.JoinHostPort(cmp.Or(listenHost, "127.0.0.1"), h.SMTPPort), net.JoinHostPort(h.Servers.Peer().Addr, h.SMTPPort)}
+	plan := routes.Plan(h.saved.PostfixOriginals, postfix.Transport(members))
 	fmt.Fprintf(h.Out, "\nPostfix: add the mailraft and %s services to master.cf, and set in main.cf:\n", postfix.BounceService)
 	for _, name := range slices.Sorted(maps.Keys(plan)) {
 		fmt.Fprintf(h.Out, "+ %s = %s\n", name, plan[name])
@@ -195,10 +203,11 @@ func (h *host) connectPostfix() error {
 	return h.routeBounces()
 }
 
-// detectFilterUsers determines which system users run the content filter
+// recordFilterUsers determines which system users run the content filter
 // between Postfix and the member, if there is one. The result goes in h.saved,
 // so that the firewall still allows the filter when it's temporarily stopped.
-func (h *host) detectFilterUsers() {
+func (h *host) recordFilterUsers() {
+	// DetectFilter returns "" if there's no filter, which makes SplitHostPort fail.
 	_, port, err := net.SplitHostPort(postfix.DetectFilter(h.ctx, h.dovecot.ListLMTPPorts()))
 	if err != nil || !h.isBehindPostfix() {
 		h.saved.HasFilter = false
@@ -228,7 +237,7 @@ func (h *host) detectFilterUsers() {
 // nil if ss fails.
 func (h *host) listenerUIDs(port string) []int {
 	var users []int
-	listeners, _ := program.Run(h.ctx, "", "ss", "-Hltnp", "sport = :"+port)
+	listeners, _ := program.Run(h.ctx, "" /* input */, "ss", "-Hltnp", "sport = :"+port)
 	for _, match := range listeningProcess.FindAllStringSubmatch(listeners, -1) {
 		if info, err := system.Stat("/proc/" + match[1]); err == nil {
 			users = append(users, int(info.Sys().(*syscall.Stat_t).Uid))
@@ -251,7 +260,7 @@ func joinUsernames(uids []int) string {
 	return strings.Join(names, "+")
 }
 
-// listeningProcess extracts the PIDs from ss output such as
+// listeningProcess matches the PIDs in ss output such as
 // users:(("spampd",pid=812,fd=5)).
 var listeningProcess = regexp.MustCompile(`,pid=(\d+),`)
 
@@ -279,9 +288,9 @@ func (h *host) routeBounces() error {
 
 // disconnectPostfix restores the main.cf values from before "host connect", so
 // that Postfix delivers straight to Dovecot again. It does nothing if we never
-// changed them.
+// changed them. It ignores h.IsDryRun, since "host disconnect" has no dry run.
 func (h *host) disconnectPostfix() error {
-	if len(h.saved.Postfix) == 0 {
+	if len(h.saved.PostfixOriginals) == 0 {
 		return nil
 	}
 
@@ -295,10 +304,10 @@ func (h *host) disconnectPostfix() error {
 	}
 
 	h.println("Postfix: remove the mailraft service from master.cf, and restore in main.cf:")
-	for _, name := range slices.Sorted(maps.Keys(h.saved.Postfix)) {
-		h.printf("+ %s = %s\n", name, cmp.Or(h.saved.Postfix[name], "(default)"))
+	for _, name := range slices.Sorted(maps.Keys(h.saved.PostfixOriginals)) {
+		h.printf("+ %s = %s\n", name, cmp.Or(h.saved.PostfixOriginals[name], "(default)"))
 	}
-	if err := postfix.Disconnect(h.ctx, h.saved.Postfix); err != nil {
+	if err := postfix.Disconnect(h.ctx, h.saved.PostfixOriginals); err != nil {
 		return err
 	}
 	if err := h.runSystemctl("try-restart", "postfix"); err != nil { // closes its sessions with the members
@@ -312,7 +321,7 @@ func (h *host) disconnectPostfix() error {
 // bounces, if we added one. It's a separate step after disconnectPostfix,
 // because the members can generate bounces until their queues are empty.
 func (h *host) closeBouncePort() error {
-	if len(h.saved.Postfix) == 0 {
+	if len(h.saved.PostfixOriginals) == 0 {
 		return nil
 	}
 	if err := postfix.RemoveBounceListener(h.ctx); err != nil {

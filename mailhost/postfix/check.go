@@ -14,17 +14,17 @@ import (
 	"mailraft/internal/program"
 )
 
-// This file has the health checks that the watchdog runs against Postfix. They
-// are read-only and run often, so they only use commands that leave nothing in
-// the log of a healthy Postfix.
+// This file has the health checks that package watchdog runs against Postfix.
+// They are read-only and run often, so they only use commands that leave
+// nothing in the log of a healthy Postfix.
 
 // A Listener is a port on which Postfix accepts mail.
 type Listener struct {
-	Host          string // address for connecting to it from this host
-	Port          int
-	HasTLS        bool          // uses implicit TLS (RFC 8314)
-	IsBehindProxy bool          // expects a PROXY protocol header
-	GreetDelay    time.Duration // how long postscreen may delay the greeting; 0 for smtpd
+	Host           string // address for connecting to it from this host
+	Port           int
+	HasImplicitTLS bool
+	IsBehindProxy  bool          // expects a PROXY protocol header
+	GreetDelay     time.Duration // extra time to allow for postscreen's delayed greeting; 0 for smtpd
 }
 
 // Column indexes of a master.cf entry.
@@ -41,9 +41,9 @@ const defaultGreetWait = 6 * time.Second
 // hosts can reach. It omits loopback-only listeners, such as those used by
 // content filters.
 func ListPublicListeners(ctx context.Context) (listeners []Listener, err error) {
-	all, err := readSettings(ctx, "-x")
-	overrides, overridesErr := readSettings(ctx, "-Px")
-	services, servicesErr := program.Run(ctx, "", "postconf", "-M")
+	all, err := readPostconf(ctx, "-x")
+	overrides, overridesErr := readPostconf(ctx, "-Px")
+	services, servicesErr := program.Run(ctx, "" /* input */, "postconf", "-M")
 	if err := cmp.Or(err, overridesErr, servicesErr); err != nil {
 		return nil, err
 	}
@@ -58,7 +58,8 @@ func ListPublicListeners(ctx context.Context) (listeners []Listener, err error) 
 			continue
 		}
 
-		// A service's "-o" options in master.cf take precedence over main.cf.
+		// A service's "-o" options in master.cf (overrides) take precedence
+		// over main.cf.
 		get := func(parameter string) string {
 			if value, isSet := overrides[name+"/inet/"+parameter]; isSet {
 				return value
@@ -67,9 +68,12 @@ func ListPublicListeners(ctx context.Context) (listeners []Listener, err error) 
 		}
 		l := Listener{IsBehindProxy: get(command+"_upstream_proxy_protocol") != ""}
 		if command == "smtpd" {
-			l.HasTLS = strings.EqualFold(get("smtpd_tls_wrappermode"), "yes")
+			l.HasImplicitTLS = strings.EqualFold(get("smtpd_tls_wrappermode"), "yes")
 		} else {
-			wait, _ := parseTime(get("postscreen_greet_wait"), time.Second) // an invalid value gets the default
+			// It's safe to overestimate GreetDelay, so use the default if the
+			// setting is shorter or invalid. It must not be 0, which callers
+			// take to mean smtpd.
+			wait, _ := parseTime(get("postscreen_greet_wait"), time.Second)
 			l.GreetDelay = max(wait, defaultGreetWait)
 		}
 
@@ -119,19 +123,22 @@ func splitList(value string) []string { return strings.Fields(strings.ReplaceAll
 
 // CheckConnected returns an error if Postfix no longer routes mail for the
 // given Dovecot users through the members. The keys of connected are the
-// parameters that [Routes.Connect] set, and each transport among them must
-// still start with "mailraft:". lmtpPorts are Dovecot's local LMTP ports.
+// parameters that [Routes.Connect] set. lmtpPorts are Dovecot's local LMTP
+// ports.
 //
 // Unreadable settings and tables aren't reported, because they make Postfix
 // defer mail rather than bypass the members.
 func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []string) error {
-	all, err := readSettings(ctx, "-x")
-	entry, entryErr := program.Run(ctx, "", "postconf", "-M", "mailraft/unix")
+	all, err := readPostconf(ctx, "-x")
+	entry, entryErr := program.Run(ctx, "" /* input */, "postconf", "-M", "mailraft/unix")
 	if err != nil || entryErr != nil {
 		return nil
 	}
 
-	for _, name := range append(slices.Clone(transportParameters), ourTransportParameter) {
+	for _, name := range append(slices.Clone(siteTransportParameters), ourTransportParameter) {
+		// Each transport that we set must still start with "mailraft:", whether
+		// it's in one of Postfix's parameters, such as virtual_transport, or in
+		// our own mailraft_transport.
 		if _, isConnected := connected[name]; isConnected && !strings.HasPrefix(all[name], Transport(nil)) {
 			return fmt.Errorf("%s is %q", name, all[name])
 		}
@@ -139,12 +146,13 @@ func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []
 	if fields := strings.Fields(entry); len(fields) <= commandColumn || fields[commandColumn] != "smtp" {
 		return errors.New("the mailraft service is missing from master.cf")
 	}
+	// hasService also returns false if ctx was canceled, which proves nothing.
 	if !hasService(ctx, BounceService) && ctx.Err() == nil {
 		return fmt.Errorf("bounce listener %s is missing from master.cf", bounceAddress)
 	}
 
 	// Our own settings are intact, but the site may have added another route to
-	// Dovecot.
+	// Dovecot. DetectRoutes returns an error for one that we can't replace.
 	routes, err := DetectRoutes(ctx, users, lmtpPorts)
 	if ctx.Err() != nil {
 		return nil
@@ -158,8 +166,8 @@ func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []
 // is ownAddr, this server's IP address, main.cf was probably copied from the
 // other server. Unreadable settings are left for other checks to report.
 func CheckFallback(ctx context.Context, ownAddr string) error {
-	all, _ := readSettings(ctx, "-x")
-	for _, name := range append(slices.Clone(transportParameters), ourTransportParameter) {
+	all, _ := readPostconf(ctx, "-x")
+	for _, name := range append(slices.Clone(siteTransportParameters), ourTransportParameter) {
 		first, fallback, _ := strings.Cut(all[name], ",")
 		if strings.HasPrefix(first, Transport(nil)) && strings.Contains(fallback, "["+ownAddr+"]") {
 			return fmt.Errorf("%s falls back to %s, probably because main.cf was copied from the other server", name, ownAddr)
@@ -173,15 +181,16 @@ func CheckFallback(ctx context.Context, ownAddr string) error {
 func (r Routes) checkBypass() error {
 	// DetectRoutes only lists a transport in Originals if it still needs to be
 	// redirected.
-	for _, name := range transportParameters {
+	for _, name := range siteTransportParameters {
 		if _, isFound := r.Originals[name]; isFound {
 			return fmt.Errorf("%s delivers directly to Dovecot", name)
 		}
 	}
 
-	// Lookup tables keep their entries for Dovecot, and main.cf translates the
-	// results to our transport (see tables.go). If planning that translation
-	// again would change main.cf, some entry isn't being translated.
+	// Lookup tables keep their entries for Dovecot (r.tableRoutes), and main.cf
+	// translates the results to our transport (see tables.go). If planning that
+	// translation again would change main.cf, some entry isn't being
+	// translated.
 	plan := r.planTranslations()
 	for _, param := range tableParameters {
 		isTranslated := plan[param] == r.mainCF[param] && plan[translationsParameter] == r.mainCF[translationsParameter]
@@ -190,6 +199,9 @@ func (r Routes) checkBypass() error {
 		}
 	}
 
+	// A filtering proxy, such as spampd, must relay to a member. If it still
+	// relays to Dovecot, our SMTP commands reach an LMTP server and are
+	// rejected.
 	if r.Filter != "" && ProbeFilter(r.Filter) == LMTPBackend {
 		return fmt.Errorf("the filter at %s delivers to Dovecot, so mail is stuck in the Postfix queue", r.Filter)
 	}
@@ -207,11 +219,11 @@ type Queue struct {
 // arrived before cutoff, isn't on hold, and has a pending recipient among
 // Dovecot's users.
 func ReadQueue(ctx context.Context, users []string, cutoff time.Time) (q Queue, err error) {
-	all, err := readSettings(ctx, "-x")
+	all, err := readPostconf(ctx, "-x")
 	if err != nil {
 		return q, err
 	}
-	listing, err := program.Run(ctx, "", "postqueue", "-j")
+	listing, err := program.Run(ctx, "" /* input */, "postqueue", "-j")
 	if err != nil {
 		return q, err
 	}
@@ -229,7 +241,6 @@ type queueEntry struct {
 	} `json:"recipients"`
 }
 
-// parseQueue summarizes listing, the output of "postqueue -j", for ReadQueue.
 func (all Settings) parseQueue(listing string, users []string, cutoff time.Time) (q Queue) {
 	isMailbox := all.mailboxMatcher(users)
 	for line := range strings.Lines(listing) {

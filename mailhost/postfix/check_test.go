@@ -29,7 +29,7 @@ func TestOnlyPublicListenersAreListed(t *testing.T) {
 `
 	own := Listener{Host: "192.0.2.7", Port: 587, IsBehindProxy: true}
 	at := func(host string) []Listener {
-		return []Listener{{Host: host, Port: 25, GreetDelay: defaultGreetWait}, {Host: host, Port: 465, HasTLS: true}, own}
+		return []Listener{{Host: host, Port: 25, GreetDelay: defaultGreetWait}, {Host: host, Port: 465, HasImplicitTLS: true}, own}
 	}
 
 	for text, want := range map[string][]Listener{

@@ -19,17 +19,18 @@ import (
 //   - X-Original-To is added by our Postfix transport, because only Postfix
 //     knows the address before alias expansion.
 //   - Delivered-To is added by Dovecot's LMTP server if the transaction has a
-//     single recipient, so our transport must not add another.
+//     single recipient, so our transport must not add another. If the original
+//     route added it (AddsDeliveredTo), the installer checks that Dovecot will.
 //   - Return-Path is always added by Dovecot's LMTP server.
 //
-// X-Original-To and Delivered-To require one transaction per recipient, so we
-// only impose that limit on sites that already had those headers. Where
-// possible, the members split the message at delivery time, which lets them
-// store it just once.
+// X-Original-To and Delivered-To require splitting a message into one
+// transaction per recipient, so we only do that for sites that already had
+// those headers. Where possible, the members do the splitting, which lets them
+// store the message just once.
 
 const (
-	limitSuffix    = "_destination_recipient_limit" // appended to a transport name
-	recipientLimit = "mailraft" + limitSuffix
+	limitSuffix             = "_destination_recipient_limit" // appended to a transport name
+	recipientLimitParameter = "mailraft" + limitSuffix
 
 	// memberMaxRecipients is the most recipients per message that a member
 	// accepts by default. Postfix would otherwise send only 50 at a time.
@@ -45,12 +46,13 @@ var flagsAttribute = regexp.MustCompile(`\sflags=(\S*)`)
 // virtual(8) add by default: Delivered-To and X-Original-To.
 const builtInFlags = "DO"
 
-// recordHeaders records which headers an existing transport to Dovecot adds,
-// and whether preserving them requires a recipient limit.
-func (s *detector) recordHeaders(ctx context.Context, transport string) {
+// recordAddedHeaders records which headers an existing transport to Dovecot adds,
+// and whether preserving them requires a recipient limit. It records nothing if
+// postconf returns no master.cf entry for the transport.
+func (s *detector) recordAddedHeaders(ctx context.Context, transport string) {
 	name, _, _ := strings.Cut(transport, ":")
 	name = cmp.Or(name, "local") // without mailbox_transport, local(8) runs mailbox_command
-	entry, _ := program.Run(ctx, "", "postconf", "-M", name+"/unix")
+	entry, _ := program.Run(ctx, "" /* input */, "postconf", "-M", name+"/unix")
 	fields := strings.Fields(entry)
 	if len(fields) <= commandColumn {
 		return
@@ -65,25 +67,28 @@ func (s *detector) recordHeaders(ctx context.Context, transport string) {
 	s.AddsOriginalTo = s.AddsOriginalTo || strings.Contains(flags, "O")
 	s.AddsDeliveredTo = s.AddsDeliveredTo || strings.Contains(flags, "D")
 
-	// Listing recipientLimit in Originals tells Plan to set it. The empty value
-	// makes Disconnect remove it again.
+	// Both headers need one recipient per transaction. An lmtp(8) route that
+	// already has that limit gets Delivered-To from Dovecot, even without the D
+	// flag.
 	dovecotAddsDeliveredTo := command == "lmtp" && s.all[name+limitSuffix] == "1"
 	if strings.ContainsAny(flags, "DO") || dovecotAddsDeliveredTo {
-		s.Originals[recipientLimit] = ""
+		// Originals maps each parameter that Plan must set to the value that
+		// Disconnect restores. The empty value removes it again.
+		s.Originals[recipientLimitParameter] = ""
 	}
 }
 
-// SplitsAtDelivery reports whether the members, rather than Postfix, must split
-// messages so that Dovecot gets one recipient per transaction. originals holds
-// the main.cf parameters that we change, as for [Routes.Plan]. It only includes
-// recipientLimit if messages need to be split at all.
+// MembersSplitRecipients reports whether the members, rather than Postfix, must split
+// messages so that Dovecot gets one recipient per transaction. originals is as
+// for [Routes.Plan], and only includes recipientLimitParameter if messages need to be
+// split at all.
 //
 // Postfix has to do the splitting if X-Original-To is needed. The members can't
 // derive that header from SMTP's ORCPT parameter, which any sender can set.
 // Postfix also splits messages for a filtering proxy (r.Filter), which may
 // treat each recipient differently.
-func (r Routes) SplitsAtDelivery(originals Settings) bool {
-	_, needsLimit := originals[recipientLimit]
+func (r Routes) MembersSplitRecipients(originals Settings) bool {
+	_, needsLimit := originals[recipientLimitParameter]
 	return needsLimit && !r.AddsOriginalTo && r.Filter == ""
 }
 
@@ -108,7 +113,7 @@ func parseTime(value string, defaultUnit time.Duration) (time.Duration, error) {
 // that mail doesn't bounce during a failover, and at most 90 days, the longest
 // that the members allow.
 func ReadQueueLifetime(ctx context.Context) (time.Duration, error) {
-	all, err := readSettings(ctx, "-x")
+	all, err := readPostconf(ctx, "-x")
 	if err != nil {
 		return 0, err
 	}

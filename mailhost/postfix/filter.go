@@ -24,20 +24,21 @@ const filterTimeout = 5 * time.Second
 // virtual_transport points to, or "" if there is none. lmtpPorts are Dovecot's
 // local LMTP ports.
 func DetectFilter(ctx context.Context, lmtpPorts []string) string {
-	all, _ := readSettings(ctx, "-x") // DetectRoutes reports this error
+	all, _ := readPostconf(ctx, "-x") // "postconf -x" expands variables; DetectRoutes reports any error
 	return all.detectFilter(ctx, lmtpPorts)
 }
 
 func (all Settings) detectFilter(ctx context.Context, lmtpPorts []string) string {
 	transport := all["virtual_transport"]
 	host, port := localNextHop(transport)
-	// A filter listens on this host. Before we reconfigure Postfix, it shows up
-	// as an LMTP destination other than Dovecot. Afterwards, it's our
-	// "mailraft:" transport with a single hop, whereas a route to the members
-	// has two.
-	isOurSingleHop := strings.HasPrefix(transport, Transport(nil)) && !strings.Contains(transport, ",")
+	// A filter listens on this host, and host is empty for any other
+	// destination. Before we reconfigure Postfix, the filter shows up as an
+	// LMTP destination other than Dovecot. Afterwards, it's the only server in
+	// our transport, as in "mailraft:[127.0.0.1]:10025". Without a filter, our
+	// transport lists two members, separated by a comma.
+	isOursWithOneServer := strings.HasPrefix(transport, Transport(nil)) && !strings.Contains(transport, ",")
 	isOtherLMTP := all.classifyTransport(ctx, transport) == lmtpAgent && !isLocalDovecot(transport, lmtpPorts)
-	isFilter := isOurSingleHop || isOtherLMTP
+	isFilter := isOursWithOneServer || isOtherLMTP
 	if host == "" || !isFilter {
 		return ""
 	}
@@ -62,10 +63,11 @@ func ProbeFilter(address string) Backend {
 		return NoBackend
 	}
 	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(filterTimeout)) // can't fail on an open connection
+	_ = c.SetDeadline(time.Now().Add(filterTimeout))
 
 	session := textproto.NewConn(c)
-	if _, _, err := session.ReadResponse(2); err != nil {
+	// Read the greeting. An expectCode of 2 accepts any 2xx reply.
+	if _, _, err := session.ReadResponse(2 /* expectCode */); err != nil {
 		return NoBackend
 	}
 	_ = session.PrintfLine("EHLO localhost") // a write error shows up as a missing reply

@@ -29,7 +29,7 @@ func TestGoldenPlans(t *testing.T) {
 		lifetime, err := ReadQueueLifetime(ctx)
 		h.Must(err)
 
-		result := fmt.Sprintf("lifetime: %v\nfilter: %q\nsamples for LMTP: %q\n", lifetime, ways.Filter, ways.Samples)
+		result := fmt.Sprintf("lifetime: %v\nfilter: %q\nsamples for LMTP: %q\n", lifetime, ways.Filter, ways.SampleRecipients)
 		for line := range strings.Lines(hosttest.Diff(before, h.DescribePostfix())) {
 			if !strings.HasPrefix(line, "-") { // the recording has the old values
 				result += line[len("+ "):]

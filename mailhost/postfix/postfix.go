@@ -8,6 +8,28 @@
 // applies them, and [Disconnect] restores the originals. The package also has
 // health checks, such as [CheckConnected], and functions for inspecting and
 // flushing the queue.
+//
+// The package uses these terms:
+//
+//   - A route is a main.cf parameter or lookup table entry that sends mail to
+//     Dovecot's mailboxes.
+//   - Our transport is the "mailraft" SMTP client that we add to master.cf. A
+//     value that selects it starts with "mailraft:", which is what
+//     Transport(nil) returns.
+//   - The originals map each parameter that we change to the value to restore,
+//     or to "" if it wasn't set. Adding a key there is what makes Plan set it.
+//     Lists of lookup tables, such as transport_maps, are handled separately.
+//   - A translator goes in front of a lookup table, and maps its routes to our
+//     transport without editing the table (tables.go).
+//   - A filter is a proxy, such as spampd, between Postfix and Dovecot. It
+//     stays in the path, so the admin must point it at the member (filter.go).
+//   - The bounce listener is a local port on which Postfix accepts the member's
+//     bounces (bounces.go).
+//
+// Settings come from postconf in two forms. A variable named all has every
+// parameter, expanded and including defaults ("postconf -x"), and tells us what
+// Postfix does. One named mainCF has only what's written in main.cf, unexpanded
+// ("postconf -n"), and is what we edit and restore.
 package postfix
 
 import (
@@ -43,32 +65,30 @@ const transportEntry = "mailraft unix - - n - - smtp -o syslog_name=postfix/mail
 	"-o inet_interfaces=localhost -o myhostname=postfix.localhost"
 
 // shortHeloTimeout makes Postfix move on to the other member quickly if the
-// first one hangs. It must not be used with a filter, which only sends its
-// greeting when one of its few workers is free. Every burst of mail would be
-// deferred for minutes.
+// first one hangs. It must not be used with a filter (see Routes.Filter),
+// which only sends its greeting when one of its few workers is free. Every
+// burst of mail would be deferred for minutes.
 const shortHeloTimeout = " -o smtp_helo_timeout=10s"
 
-// transportParameters are the main.cf parameters that can route mail to the mailboxes.
-var transportParameters = []string{"virtual_transport", "mailbox_transport", "local_transport", "relay_transport", "fallback_transport"}
+// siteTransportParameters are the main.cf parameters that can route mail to the mailboxes.
+var siteTransportParameters = []string{"virtual_transport", "mailbox_transport", "local_transport", "relay_transport", "fallback_transport"}
 
 // dovecotProgram matches a command that runs Dovecot's local delivery agent.
 var dovecotProgram = regexp.MustCompile(`dovecot-lda|dovecot/deliver`)
 
 // verifyPrefix is prepended to a transport or table parameter to override it
-// for address verification (reject_unverified_recipient). Verification probes
-// must keep going to Dovecot. The members accept any address, so Postfix would
-// otherwise accept mail for unknown users and bounce it later.
+// for address verification (reject_unverified_recipient). If verification
+// probes go straight to Dovecot's LMTP service, they must keep doing so. The
+// members accept any address, so Postfix would otherwise accept mail for
+// unknown users and bounce it later.
 const verifyPrefix = "address_verify_"
 
 // Settings maps main.cf parameter names to values. An empty value means that
-// the parameter isn't set in the file. Methods whose receiver is named all need
-// every parameter, expanded and including defaults, as printed by "postconf
-// -x".
+// the parameter isn't set in the file.
 type Settings map[string]string
 
-// IsRunning reports whether Postfix is running on this host.
 func IsRunning(ctx context.Context) bool {
-	_, err := program.Run(ctx, "", "postfix", "status")
+	_, err := program.Run(ctx, "" /* input */, "postfix", "status")
 	return err == nil
 }
 
@@ -88,16 +108,17 @@ func SwallowsMail(ctx context.Context, sendmail string) bool {
 type Routes struct {
 	// Originals maps the main.cf parameters that must be changed to the values
 	// to restore on uninstall, with "" for a parameter that wasn't set. It
-	// omits tableParameters, whose changes are undone by removeTranslators
-	// instead.
+	// omits tableParameters, such as transport_maps. There we only put a
+	// "translator" in front of each lookup table, which maps routes to Dovecot
+	// to our transport, and Disconnect removes those again (see tables.go).
 	Originals Settings
-	Filter    string // host:port of the filtering proxy, if any; see DetectFilter
-	// Samples are recipient addresses in the form that Postfix will pass on.
+	Filter    string // host:port of a filtering proxy, such as spampd, between Postfix and Dovecot; empty if none
+	// SampleRecipients are recipient addresses in the form that Postfix will pass on.
 	// The caller should check that Dovecot accepts them over LMTP, which looks
 	// up users differently from the current delivery agent. There are none if
 	// Postfix already uses LMTP.
-	Samples    []string
-	Delimiters string // recipient_delimiter: characters that start an address extension
+	SampleRecipients []string
+	Delimiters       string // recipient_delimiter: characters that start an address extension
 
 	// AddsOriginalTo and AddsDeliveredTo report whether any route adds the
 	// X-Original-To and Delivered-To headers. See delivery.go.
@@ -132,8 +153,8 @@ type detector struct {
 // The error lists every route that mailraft can't replace, such as one that
 // does more than store mail. The remaining routes are still returned.
 func DetectRoutes(ctx context.Context, users, lmtpPorts []string) (Routes, error) {
-	all, err := readSettings(ctx, "-x")
-	mainCF, mainCFErr := readSettings(ctx, "-n")
+	all, err := readPostconf(ctx, "-x")
+	mainCF, mainCFErr := readPostconf(ctx, "-n")
 	if err := cmp.Or(err, mainCFErr); err != nil {
 		return Routes{}, err
 	}
@@ -145,14 +166,14 @@ func DetectRoutes(ctx context.Context, users, lmtpPorts []string) (Routes, error
 	// Without a mailbox_transport, local(8) delivers to system users itself, so
 	// its mailbox_command is what we need to inspect.
 	usesLocal := strings.HasPrefix(all["local_transport"], "local") && all["mailbox_transport"] == ""
-	for _, name := range transportParameters {
+	for _, name := range siteTransportParameters {
 		if name == "mailbox_transport" && usesLocal {
 			s.inspectLocalAgent()
 		} else {
 			s.addParameter(name, all.classifyTransport(ctx, all[name]))
 		}
 		if _, isReplaced := s.Originals[name]; isReplaced {
-			s.recordHeaders(ctx, all[name])
+			s.recordAddedHeaders(ctx, all[name])
 		}
 	}
 	for _, param := range tableParameters {
@@ -177,19 +198,20 @@ func (s *detector) inspectLocalAgent() {
 	if a == otherAgent && i >= 0 {
 		s.reject("Postfix or procmail delivers directly to system users such as %s, even on the passive server; hide them from Dovecot, "+
 			"or replace that delivery method with: postconf -e mailbox_command=/usr/lib/dovecot/dovecot-lda && postfix reload", s.users[i])
-		s.addSample(false) // report any follow-on problems in the same run
+		s.addSampleRecipient(false /* isVirtual */) // so that the caller can report LMTP problems with this user in the same run
 	}
 }
 
 // addParameter adds the named transport parameter to s.Originals if its agent,
-// a, delivers to Dovecot. If the parameter can't safely be replaced, it records
-// an error instead.
+// a, delivers to this host's Dovecot. If the parameter can't safely be
+// replaced, it records an error instead.
 //
 // Only virtual_transport may point to the filtering proxy directly. Any other
-// parameter that uses the proxy must be set to $virtual_transport, so that it
-// follows our change.
+// parameter that uses the proxy must be set to $virtual_transport. It then
+// follows our change, so it isn't added.
 func (s *detector) addParameter(name string, a agent) {
 	isVirtual := name == "virtual_transport"
+	// JoinHostPort never returns "", so usesFilter is false if there's no filter.
 	usesFilter := a == lmtpAgent && net.JoinHostPort(localNextHop(s.all[name])) == s.Filter
 
 	switch {
@@ -199,7 +221,7 @@ func (s *detector) addParameter(name string, a agent) {
 	case a == directAgent:
 		s.Originals[name] = s.mainCF[name]
 		// mailbox_transport serves system users, and the others serve virtual ones.
-		s.addSample(name != "mailbox_transport")
+		s.addSampleRecipient(name != "mailbox_transport")
 	case usesFilter && isVirtual:
 		s.Originals[name] = s.mainCF[name]
 	case usesFilter && s.mainCF[name] != "$virtual_transport":
@@ -222,7 +244,6 @@ func (s *detector) preserveVerification(name string) {
 	}
 }
 
-// reject records a route that mailraft can't replace.
 func (s *detector) reject(format string, args ...any) {
 	s.errs = append(s.errs, fmt.Errorf(format, args...))
 }
@@ -253,8 +274,9 @@ func isLocalDovecot(transport string, ports []string) bool {
 	return strings.HasPrefix(hop, "unix:") || slices.Contains(ports, port)
 }
 
-// localNextHop returns the TCP destination of an LMTP transport (see lmtp(8))
-// if it's on this host. Otherwise both results are empty.
+// localNextHop returns the TCP destination of an LMTP transport if it's on this
+// host. Otherwise both results are empty. The port defaults to 24, as in
+// lmtp(8).
 func localNextHop(transport string) (host, port string) {
 	_, hop, _ := strings.Cut(transport, ":")
 	if strings.HasPrefix(hop, "unix:") {
@@ -289,17 +311,18 @@ func classifyCommand(command string) agent {
 	return otherAgent
 }
 
-// addSample adds the address of the first virtual or system user to s.Samples.
-// A user is considered virtual if the username includes a domain.
-func (s *detector) addSample(isVirtual bool) {
+// addSampleRecipient adds the address of the first virtual or system user to
+// s.SampleRecipients. A user is considered virtual if the username includes a
+// domain.
+func (s *detector) addSampleRecipient(isVirtual bool) {
 	i := slices.IndexFunc(s.users, func(name string) bool { return strings.Contains(name, "@") == isVirtual })
 	if i < 0 {
 		return
 	}
 	local, domain, _ := strings.Cut(s.users[i], "@")
 	domain = cmp.Or(domain, s.all["myhostname"])
-	if !slices.Contains(s.Samples, local+"@"+domain) {
-		s.Samples = append(s.Samples, local+"@"+domain)
+	if !slices.Contains(s.SampleRecipients, local+"@"+domain) {
+		s.SampleRecipients = append(s.SampleRecipients, local+"@"+domain)
 	}
 }
 
@@ -325,18 +348,21 @@ func (r Routes) Plan(originals Settings, transport string) Settings {
 		baseName, isForProbes := strings.CutPrefix(name, verifyPrefix)
 		switch {
 		case name == translationsParameter:
-			// Some routes are in lookup tables; see tables.go.
+			// This key is present if a lookup table has routes to Dovecot. Put
+			// translators in front of those tables, and set the mapping that
+			// they use (see tables.go).
 			maps.Copy(plan, r.planTranslations())
-		case name == recipientLimit && r.SplitsAtDelivery(originals):
-			// Dovecot needs one recipient per transaction (see delivery.go),
-			// but the members take care of that. Otherwise Postfix must, in the
-			// next case.
+		case name == recipientLimitParameter && r.MembersSplitRecipients(originals):
+			// This key is present if Dovecot needs one recipient per
+			// transaction (see delivery.go). The members split the messages,
+			// unless there's a filter or X-Original-To is needed. Then Postfix
+			// has to, which is the next case.
 			plan[name] = memberMaxRecipients
-		case name == recipientLimit:
+		case name == recipientLimitParameter:
 			plan[name] = "1"
 		case isForProbes && slices.Contains(tableParameters, baseName):
 			// Verification probes must still reach Dovecot, so they get the
-			// site's tables without our translations or, in the next case, the
+			// site's tables without our translators or, in the next case, the
 			// original transport.
 			plan[name] = removeTranslators(r.mainCF[baseName])
 		case isForProbes:
@@ -361,14 +387,16 @@ func (s Settings) resolve(name string) string {
 	return s[name]
 }
 
-// Connect adds our transport and the bounce listener to master.cf, and applies
-// plan to main.cf. The caller must restart Postfix.
+// Connect adds our transport to master.cf, along with a listener that accepts
+// bounces from the local member, and applies plan to main.cf. The caller must
+// restart Postfix.
 func (r Routes) Connect(ctx context.Context, plan Settings) error {
 	transport := transportEntry
 	if r.Filter == "" {
 		transport += shortHeloTimeout
 	}
 	if r.AddsOriginalTo {
+		// This flag makes smtp(8) add X-Original-To.
 		transport += " flags=O"
 	}
 
@@ -385,7 +413,7 @@ func (r Routes) Connect(ctx context.Context, plan Settings) error {
 // leaves the bounce listener in place; see [RemoveBounceListener]. The caller
 // must restart Postfix.
 func Disconnect(ctx context.Context, originals Settings) error {
-	mainCF, err := readSettings(ctx, "-n")
+	mainCF, err := readPostconf(ctx, "-n")
 	if err != nil {
 		return err
 	}
@@ -430,10 +458,10 @@ func configure(ctx context.Context, flag string, settings ...string) error {
 	return err
 }
 
-// readSettings runs postconf with flag and parses its "name = value" output. We
+// readPostconf runs postconf with flag and parses its "name = value" output. We
 // use -n for the parameters set in main.cf, -x for all parameters with
 // variables expanded, and -Px for the overrides in master.cf.
-func readSettings(ctx context.Context, flag string) (Settings, error) {
+func readPostconf(ctx context.Context, flag string) (Settings, error) {
 	out, err := program.Run(ctx, "", "postconf", flag)
 	found := Settings{}
 	for line := range strings.Lines(out) {

@@ -47,8 +47,8 @@ func TestEachRouteToDovecotIsDetected(t *testing.T) {
 		"": {},
 		"virtual_transport = lmtp:unix:private/dovecot-lmtp":    {"virtual_transport": "lmtp:unix:private/dovecot-lmtp", verifyParameter: ""},
 		"virtual_transport = dovecot":                           {"virtual_transport": "dovecot"},
-		"virtual_mailbox_maps = static:x":                       {"virtual_transport": "", recipientLimit: ""},
-		"mailbox_command = /usr/lib/dovecot/dovecot-lda":        {"mailbox_transport": "", recipientLimit: ""},
+		"virtual_mailbox_maps = static:x":                       {"virtual_transport": "", recipientLimitParameter: ""},
+		"mailbox_command = /usr/lib/dovecot/dovecot-lda":        {"mailbox_transport": "", recipientLimitParameter: ""},
 		"mailbox_transport = $ours\nours = lmtp:[127.0.0.1]:24": {"mailbox_transport": "$ours"},
 		"virtual_transport = lmtp:inet:127.0.0.1":               {"virtual_transport": "lmtp:inet:127.0.0.1", verifyParameter: ""},
 		"virtual_transport = lmtp:[127.0.0.1]:10025":            {"virtual_transport": "lmtp:[127.0.0.1]:10025"},
@@ -86,19 +86,19 @@ func connect(t *testing.T, old Settings, transport string) {
 func TestDisconnectRestoresValuesAndDefaultsAfterTwoRuns(t *testing.T) {
 	useConfig(t, "mailbox_transport = $virtual_transport\nvirtual_mailbox_maps = static:x\n"+
 		"transport_maps = inline:{ example.org=dovecot, a.example=smtp:x }, pipemap:{inline:{a=b}, inline:{b=c}}\n")
-	before, _ := readSettings(t.Context(), "-n")
+	before, _ := readPostconf(t.Context(), "-n")
 
 	old := Settings{}
 	connect(t, old, "mailraft:[127.0.0.1]:2525, [192.0.2.99]:2525")
 	connect(t, old, members)
-	if all, _ := readSettings(t.Context(), "-x"); strings.Contains(fmt.Sprint(all), "192.0.2.99") {
+	if all, _ := readPostconf(t.Context(), "-x"); strings.Contains(fmt.Sprint(all), "192.0.2.99") {
 		t.Error("the former address is left")
 	}
 
 	if err := Disconnect(t.Context(), old); err != nil {
 		t.Fatal(err)
 	}
-	if after, _ := readSettings(t.Context(), "-n"); !maps.Equal(after, before) {
+	if after, _ := readPostconf(t.Context(), "-n"); !maps.Equal(after, before) {
 		t.Errorf("the settings are %q, but were %q", after, before)
 	}
 }
@@ -112,7 +112,7 @@ func TestTablesRouteToTheMembersAndKeepTheirPrecedence(t *testing.T) {
 		t.Error(err)
 	}
 
-	all, _ := readSettings(t.Context(), "-x")
+	all, _ := readPostconf(t.Context(), "-x")
 	wanted := map[string]string{"example.org": members, "example.com": "smtp:far", "example.net": members, "future.example": members}
 	for key, want := range wanted {
 		got, err := program.Run(t.Context(), "", append([]string{"postmap", "-q", key}, splitTables(all["transport_maps"])...)...)
@@ -130,7 +130,7 @@ func TestRecipientProbesStillGoToDovecot(t *testing.T) {
 		connect(t, old, members)
 		connect(t, old, members)
 
-		if all, _ := readSettings(t.Context(), "-x"); all[verifyPrefix+name] != value {
+		if all, _ := readPostconf(t.Context(), "-x"); all[verifyPrefix+name] != value {
 			t.Errorf("the probes use %q for %s, want %q", all[verifyPrefix+name], name, value)
 		}
 	}
@@ -141,7 +141,7 @@ func TestProbesDoNotFollowAReferenceToTheMembers(t *testing.T) {
 	useConfig(t, "virtual_transport = "+lmtp+"\nrelay_transport = $virtual_transport\n")
 	connect(t, Settings{}, members)
 
-	if all, _ := readSettings(t.Context(), "-x"); all["address_verify_relay_transport"] != lmtp {
+	if all, _ := readPostconf(t.Context(), "-x"); all["address_verify_relay_transport"] != lmtp {
 		t.Errorf("the probes use %q, want %q", all["address_verify_relay_transport"], lmtp)
 	}
 }
@@ -181,8 +181,8 @@ func TestSamplesAreAddressesThatLMTPMightNotAccept(t *testing.T) {
 		"mailbox_command = /usr/lib/dovecot/dovecot-lda": {"no-account@mx.example.org"},
 	} {
 		useConfig(t, text+"\n")
-		if ways, err := DetectRoutes(t.Context(), []string{"anna@example.org", "no-account"}, nil); err != nil || !slices.Equal(ways.Samples, want) {
-			t.Errorf("%s: got %q, want %q: %v", text, ways.Samples, want, err)
+		if ways, err := DetectRoutes(t.Context(), []string{"anna@example.org", "no-account"}, nil); err != nil || !slices.Equal(ways.SampleRecipients, want) {
+			t.Errorf("%s: got %q, want %q: %v", text, ways.SampleRecipients, want, err)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 // wait, but would also retry all outgoing mail. So we run "postqueue -i" on
 // each message, which only revives that message's destinations.
 func RetryMailboxMail(ctx context.Context, users []string, peer string) error {
-	all, err := readSettings(ctx, "-x")
+	all, err := readPostconf(ctx, "-x")
 	listing, listErr := program.Run(ctx, "", "postqueue", "-j")
 	if err := cmp.Or(err, listErr); err != nil {
 		return err

@@ -25,10 +25,10 @@ import (
 // tableParameters are the main.cf parameters that list transport lookup tables.
 var tableParameters = []string{"transport_maps", "mailbox_transport_maps"}
 
-// Custom parameters that we add to main.cf.
+// Custom parameters that we add to main.cf, as in the example above.
 const (
-	ourTransportParameter = "mailraft_transport"    // the transport to the members
-	translationsParameter = "mailraft_translations" // maps Dovecot transports to our transport
+	ourTransportParameter = "mailraft_transport"
+	translationsParameter = "mailraft_translations"
 )
 
 // formatTranslation returns the inline table entry that maps transport to ours.
@@ -95,8 +95,8 @@ func (s *detector) inspectTables(ctx context.Context, param string) {
 	slices.Sort(keys)
 	input := strings.Join(slices.Compact(keys), "\n") + "\n"
 
-	// Skip the translators from an earlier run. Once expanded, they contain
-	// "mailraft:", which is what Transport(nil) returns.
+	// Skip the translators from an earlier run. In s.all, their variables are
+	// expanded, so they contain "mailraft:".
 	tables := slices.DeleteFunc(splitTables(s.all[param]), func(table string) bool { return strings.Contains(table, Transport(nil)) })
 	isSeen := map[string]bool{} // most entries share the same transport
 	for _, table := range tables {
@@ -123,22 +123,31 @@ func (s *detector) inspectTables(ctx context.Context, param string) {
 // error.
 func (s *detector) addTableRoute(ctx context.Context, param, description, transport string) {
 	switch a := s.all.classifyTransport(ctx, transport); {
+	// The transport doesn't deliver to the mailboxes.
 	case a == otherAgent:
 		return
+	// A spam filter or other program runs dovecot-lda, or LMTP goes somewhere else.
 	case a == wrappedAgent, a == lmtpAgent && !isLocalDovecot(transport, s.lmtpPorts):
 		s.reject("%s, which does not deliver directly to the local Dovecot; "+
 			"remove such entries and run filters as milters or content filters",
 			description)
 		return
 	case a == directAgent:
-		// transport_maps serves virtual users, and mailbox_transport_maps
-		// serves system users.
-		s.addSample(param == "transport_maps")
+		// The transport runs dovecot-lda or virtual(8). Dovecot's LMTP, which
+		// we'll use instead, looks up users differently, so pick an address to
+		// test it with. transport_maps serves virtual users, and
+		// mailbox_transport_maps serves system users.
+		s.addSampleRecipient(param == "transport_maps" /* isVirtual */)
 	case a == lmtpAgent:
+		// Keep address verification probes going straight to Dovecot. The
+		// members accept any address, so Postfix would otherwise accept mail
+		// for unknown users.
 		s.preserveVerification(param)
 	}
 
-	s.recordHeaders(ctx, transport)
+	// Note whether the transport adds Delivered-To or X-Original-To, so that we
+	// can preserve those headers.
+	s.recordAddedHeaders(ctx, transport)
 	s.tableRoutes[param] = append(s.tableRoutes[param], transport)
 	// Listing our parameters in Originals tells Plan to set them. The empty
 	// values make Disconnect remove them again.

@@ -34,7 +34,7 @@ func TestMovingADirectoryOutOfTheSpoolDropsItsCopies(t *testing.T) {
 			a.must(command.Run())
 			a.work()
 			a.must(os.RemoveAll(file))
-			for range 2 * maxListings {
+			for range 2 * missesUntilGone {
 				a.work()
 			}
 			if s := a.mirror.Status(); b.listCopies() != nil || s.Queued != 0 {

@@ -27,13 +27,13 @@ type batch struct {
 
 func (b *batch) isFull() bool { return len(b.copies) >= maxBatchFiles || b.bytes >= maxBatchBytes }
 
-// addToBatch adds f, whose queue ID is name, to b if its copy is missing or
+// addIfOutdated adds f, whose queue ID is name, to b if its copy is missing or
 // outdated and the receiver's disk quota allows.
 //
 // It updates f.copyVersion right away, as if the receiver had already stored
 // the copy. That's safe because a failed Put makes the sender disconnect, which
 // resets copyVersion for every file.
-func (s *sender) addToBatch(b *batch, sp *spool, name string, f *queueFile) {
+func (s *sender) addIfOutdated(b *batch, sp *spool, name string, f *queueFile) {
 	// f.diskVersion is the message as we last read it, and is reset to zero
 	// whenever the file changes. f.queue is empty if the file has left the
 	// queues. Files in maildrop aren't mirrored, because Postfix hasn't checked
@@ -44,9 +44,10 @@ func (s *sender) addToBatch(b *batch, sp *spool, name string, f *queueFile) {
 		return
 	}
 
-	// Check the quota before reading the file, so that we don't reread a flood
-	// of mail in every round only to find that it doesn't fit. We check again
-	// below, once we know the exact size, including the logs.
+	// Check the quota using the queue file's size first, so that we don't
+	// reread a flood of mail in every round only to find that it doesn't fit.
+	// That leaves out the message's bounce and trace logs, so we check again
+	// after reading them.
 	if !s.hasSpaceFor(f) {
 		return
 	}
@@ -55,7 +56,7 @@ func (s *sender) addToBatch(b *batch, sp *spool, name string, f *queueFile) {
 		return // keep any old copy; a file without one counts as unmirrored
 	}
 	encoded, _ := cbor.Marshal(msg) // can't fail for this type
-	f.diskVersion = Version{Digest: sha256.Sum256(encoded), Bytes: copyCost(encoded)}
+	f.diskVersion = Version{Digest: sha256.Sum256(encoded), Bytes: quotaCost(encoded)}
 	if f.diskVersion == f.copyVersion || !s.hasSpaceFor(f) {
 		return
 	}
@@ -63,16 +64,16 @@ func (s *sender) addToBatch(b *batch, sp *spool, name string, f *queueFile) {
 	if b.copies == nil {
 		b.copies = map[string][]byte{}
 	}
-	s.availableQuota -= f.growth()
+	s.availableQuota -= f.quotaGrowth()
 	b.copies[name], f.copyVersion = encoded, f.diskVersion
 	b.bytes += len(encoded)
 }
 
-// hasSpaceFor reports whether a new copy of f would fit in the receiver's
-// quota. If not, it sets s.outOfSpace so that the status can report why mail
-// isn't being mirrored.
+// hasSpaceFor reports whether the receiver's quota has room for the bytes by
+// which the new copy of f exceeds any old one. If not, it sets s.outOfSpace so
+// that the status can report why mail isn't being mirrored.
 func (s *sender) hasSpaceFor(f *queueFile) bool {
-	fits := fitsQuota(f.growth(), s.availableQuota)
+	fits := fitsQuota(f.quotaGrowth(), s.availableQuota)
 	if !fits {
 		s.outOfSpace = true
 	}
@@ -84,13 +85,14 @@ func (s *sender) send(ctx context.Context, sp *spool, b *batch) error {
 	if len(b.copies) == 0 {
 		return nil
 	}
-	// Each Put carries a new mark, a unique ID that both servers store. The
+	// Advance s.mark, a unique ID for each Put that both servers store. The
 	// receiver later uses it to detect a spool that was restored from a
 	// snapshot (see history.go).
 	if err := s.recordNextMark(sp); err != nil {
 		return err
 	}
 
+	// The call's timeout grows with b.bytes.
 	start := time.Now()
 	if err := s.call(ctx, "Put", PutRequest{Mark: s.mark, Copies: b.copies}, new(struct{}), b.bytes); err != nil {
 		return err

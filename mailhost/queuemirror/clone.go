@@ -12,10 +12,12 @@ import (
 // This file limits the damage when the other server has been cloned, for
 // example from a VM snapshot, and both machines are running.
 //
-// The two machines have the same spool ID but different mail. When they take
-// turns connecting, each looks like a spool that has lost the other's mail (see
-// history.go). We would normally respond with a takeover, but doing so on every
-// turn would send the same messages over and over.
+// A spool counts as lost when its server reconnects with a different spool, or
+// with one that has been rolled back to an earlier state (see history.go). We
+// normally respond with a takeover. A server and its clone have the same spool
+// ID but different mail, so each looks rolled back when they take turns
+// connecting. A takeover on every turn would send the same messages over and
+// over.
 //
 // We can't tell which machine is the original, and either may have accepted
 // mail, so we keep mirroring both. After the first takeover, though, we block
@@ -27,9 +29,10 @@ const (
 	// cloneWindow is the period in which losing the same spool twice suggests a clone.
 	cloneWindow = time.Hour
 
-	blockedInfix = ".blocked-" // follows the spool ID in a blocked set's name
-	// lossPrefix, followed by a spool ID, names an empty file in takenDir whose
-	// mtime is when that spool was last lost.
+	blockedInfix = ".blocked-"
+	// lossPrefix, followed by a spool ID, names an empty file whose mtime is
+	// when that spool was last lost. It's kept in takenDir, with the notes from
+	// takeovers.
 	lossPrefix = ".lost-"
 )
 
@@ -43,6 +46,7 @@ func (st store) takeOrBlock(s set) error {
 		return st.remove(s.dir())
 	}
 
+	// A rolled-back spool's set has already been renamed to SPOOL.SUFFIX.
 	spoolID, _, _ := strings.Cut(s.name, ".")
 	lossFile, now := path.Join(takenDir, lossPrefix+spoolID), time.Now()
 	info, err := st.Lstat(lossFile)

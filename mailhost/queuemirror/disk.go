@@ -37,10 +37,10 @@ const (
 	stepSync
 )
 
-// run performs the file operation op, which kind, name and to describe as in
+// runStep performs the file operation op, which kind, name and to describe as in
 // [step]. It first calls beforeStep, which tests set to simulate a crash at any
 // point.
-func (d disk) run(kind stepKind, name, to string, op func() error) error {
+func (d disk) runStep(kind stepKind, name, to string, op func() error) error {
 	if d.beforeStep != nil {
 		if err := d.beforeStep(step{kind: kind, name: path.Join(d.Name(), name), to: path.Join(d.Name(), to)}); err != nil {
 			return err
@@ -51,7 +51,7 @@ func (d disk) run(kind stepKind, name, to string, op func() error) error {
 
 // list returns the names in a directory.
 func (d disk) list(dir string) (names []string, err error) {
-	err = d.run(stepList, dir, "", func() error {
+	err = d.runStep(stepList, dir, "", func() error {
 		f, err := d.OpenFile(dir, os.O_RDONLY|syscall.O_DIRECTORY, 0)
 		if err != nil {
 			return err
@@ -67,7 +67,7 @@ func (d disk) list(dir string) (names []string, err error) {
 // create writes and syncs a new file, replacing any existing one. It doesn't
 // sync the directory.
 func (d disk) create(name string, content []byte, mode fs.FileMode, o owner) error {
-	return d.run(stepCreate, name, "", func() error {
+	return d.runStep(stepCreate, name, "", func() error {
 		if err := d.RemoveAll(name); err != nil { // may be left over from a crash
 			return err
 		}
@@ -94,7 +94,7 @@ func (d disk) replace(name string, content []byte) error {
 // makeDirs durably creates any missing directories, in order, with mode 0700.
 func (d disk) makeDirs(dirs ...string) error {
 	for _, dir := range dirs {
-		if err := d.run(stepCreate, dir, "", func() error { return d.MkdirAll(dir, 0o700) }); err != nil {
+		if err := d.runStep(stepCreate, dir, "", func() error { return d.MkdirAll(dir, 0o700) }); err != nil {
 			return err
 		}
 		if err := d.sync(path.Dir(dir)); err != nil {
@@ -105,18 +105,18 @@ func (d disk) makeDirs(dirs ...string) error {
 }
 
 func (d disk) rename(from, to string) error {
-	return d.run(stepRename, from, to, func() error { return d.Rename(from, to) })
+	return d.runStep(stepRename, from, to, func() error { return d.Rename(from, to) })
 }
 
 // remove removes a file or directory tree. It succeeds if name doesn't exist.
 func (d disk) remove(name string) error {
-	return d.run(stepRemove, name, "", func() error { return d.RemoveAll(name) })
+	return d.runStep(stepRemove, name, "", func() error { return d.RemoveAll(name) })
 }
 
 // sync fsyncs each directory.
 func (d disk) sync(dirs ...string) error {
 	for _, dir := range dirs {
-		err := d.run(stepSync, dir, "", func() error {
+		err := d.runStep(stepSync, dir, "", func() error {
 			f, err := d.OpenFile(dir, os.O_RDONLY|syscall.O_DIRECTORY, 0)
 			if err != nil {
 				return err

@@ -3,21 +3,33 @@
 // first is lost. Queue files are treated as opaque, and Postfix never waits for
 // the mirror.
 //
-// Start with [Mirror]. Each server is both a sender of its own queue
-// (sender.go) and a receiver of the other's (store.go, takeover.go). DESIGN.md
-// explains the protocol and why it's crash-safe.
+// Start with [Mirror], which runs in the mailraft-host daemon. Each server is
+// both a sender of its own queue (sender.go) and a receiver of the other's
+// (store.go, takeover.go). DESIGN.md explains the protocol and why it's
+// crash-safe.
 //
 // The package uses these terms:
 //
 //   - A spool is one Postfix queue directory. It has a random ID, so a
 //     replacement disk is a different spool.
-//   - A copy is one queue file and its bounce and trace logs, as stored on the
-//     other server. A set holds all of a spool's copies.
+//   - A message is one queue file and its bounce and trace logs. A copy is a
+//     message as stored on the other server, and a set holds all of a spool's
+//     copies. The receiver limits a set's disk usage with a quota.
 //   - A session starts when the sender greets the receiver. The sender then
 //     runs a round every second to update the set.
+//   - A mark is the unique ID of one upload. The spool records its marks in a
+//     history, and the set keeps the latest. An [Origin] is a spool's ID and
+//     history, which together identify one version of that spool.
+//   - A spool was rolled back, for example to a snapshot, if its history lacks
+//     its set's mark. The set is then detached: it's renamed from SPOOL to
+//     SPOOL.SUFFIX, where no sender can change it. A spool is lost if its
+//     server comes back with it rolled back or replaced.
+//   - A server is silent once its rounds have stopped. It's confirmed dead if
+//     the cluster can't reach its member (its mailraft cluster node) and its
+//     port 25 is closed.
 //   - In a takeover, a server moves a set's copies into its own Postfix queue.
 //     It replaces each copy with a note, which tells the original server to
-//     move its file aside if it comes back.
+//     move its file aside if it comes back, so that the mail isn't sent twice.
 //   - A set is current if its last round was recent, or if its server was
 //     confirmed dead soon after that round. Otherwise it's stale: the server
 //     may have sent or deleted the mail since. A set that's waiting for a
@@ -44,8 +56,8 @@ const (
 	expireInterval   = time.Hour       // between expiry passes while the mirror is off
 
 	// problemThreshold is how long mail can go unmirrored before we report a
-	// problem. It must be long enough to cover a restart of either server's
-	// mailraft-host.
+	// problem. It must be long enough to cover a restart of mailraft-host, the
+	// daemon that runs the mirror, on either server.
 	problemThreshold = 90 * time.Second
 )
 
@@ -82,9 +94,10 @@ type Mirror struct {
 
 	storeMu            sync.Mutex // guards the next four fields and, together with an flock, Dir
 	session, peerSpool string     // session token and spool ID from the latest greeting
-	usedBytes          int64      // quota used by the current session's set
-	// memberUpSince records, by set name, when a silent server's member was
-	// first seen running.
+	usedBytes          int64      // disk space used by the current session's set; limited in quota.go
+	// memberUpSince records, by set name, when we first saw that a server's
+	// member was running although its rounds had stopped. If that lasts, the
+	// server no longer counts as confirmed dead.
 	memberUpSince map[string]time.Time
 
 	mu          sync.Mutex
@@ -102,7 +115,6 @@ type Conn interface {
 // quorum of the cluster.
 type MemberState int
 
-// Member states.
 const (
 	MemberUnknown MemberState = iota // no quorum, or the member was removed
 	MemberUp
@@ -129,15 +141,16 @@ type Status struct {
 // Values of Status.Problem. They are shown to the admin as the reason why mail
 // isn't being mirrored.
 var (
-	errNoResponse = errors.New("mailraft-host on the other server is not responding or cannot store messages")
-	errNoQueue    = errors.New("cannot read the Postfix queue")
-	errNoSpace    = errors.New("too much queued mail, or not enough space on the other server")
-	errSkipped    = errors.New("some queue files are unreadable, too large, or not being picked up by Postfix")
-	errSlow       = errors.New("mirroring is too slow")
-	errHashed     = errors.New("hash_queue_names in Postfix must not include incoming, hold, bounce or trace")
+	errNoResponse     = errors.New("mailraft-host on the other server is not responding or cannot store messages")
+	errNoQueue        = errors.New("cannot read the Postfix queue")
+	errNoSpace        = errors.New("too much queued mail, or not enough space on the other server")
+	errSkipped        = errors.New("some queue files are unreadable, too large, or not being picked up by Postfix")
+	errSlow           = errors.New("mirroring is too slow")
+	errHashQueueNames = errors.New("hash_queue_names in Postfix must not include incoming, hold, bounce or trace")
 )
 
-// A digest is the SHA-256 hash of an encoded message. The zero value means no message.
+// A digest is the SHA-256 hash of a message (a queue file and its logs) as
+// encoded in a copy. The zero value means no message.
 type digest [sha256.Size]byte
 
 // Register adds the receiver's RPC methods to methods, as the "Spool" service.
@@ -149,7 +162,7 @@ func (m *Mirror) Register(ctx context.Context, methods *rpc.Server) {
 // mail if it's lost. If the mirror is off, it only deletes expired files. It
 // returns when ctx is canceled.
 func (m *Mirror) Run(ctx context.Context) {
-	m.publish(Status{IsOff: m.IsOff})
+	m.publishSenderStatus(Status{IsOff: m.IsOff})
 	if m.IsOff {
 		m.repeat(ctx, "cannot delete expired files, will retry", expireInterval, func(ctx context.Context) error {
 			return m.withStore(func(st store) error { return st.expireOld(ctx) })
@@ -157,8 +170,8 @@ func (m *Mirror) Run(ctx context.Context) {
 		return
 	}
 
-	// Maintain the store in a separate goroutine, because a round can block for
-	// a long time on an unresponsive peer.
+	// Maintain the stored sets in a separate goroutine, because a round can
+	// block for a long time on an unresponsive peer.
 	var running sync.WaitGroup
 	defer running.Wait()
 	running.Go(func() {
@@ -166,7 +179,7 @@ func (m *Mirror) Run(ctx context.Context) {
 	})
 
 	s := newSender(m)
-	defer s.reset()
+	defer s.closeAll()
 	m.repeat(ctx, "cannot mirror the Postfix queue, will retry", roundInterval, s.runRound)
 }
 
@@ -197,9 +210,10 @@ func (m *Mirror) repeat(ctx context.Context, warning string, interval time.Durat
 	}
 }
 
-// publish records the sender's status. It preserves Stranded and SuspectsClone,
-// which describe the receiver and are updated by [Mirror.maintain].
-func (m *Mirror) publish(s Status) {
+// publishSenderStatus records the sender's status after each round. It preserves Stranded
+// and SuspectsClone, which describe the receiver and are updated by
+// [Mirror.maintain].
+func (m *Mirror) publishSenderStatus(s Status) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
@@ -233,7 +247,7 @@ func (m *Mirror) Status() Status {
 // immediately if the spool can't be opened.
 func (m *Mirror) Reconcile(ctx context.Context) error {
 	s := newSender(m)
-	defer s.reset()
+	defer s.closeAll()
 
 	for {
 		sp, err := m.openSpool(ctx)

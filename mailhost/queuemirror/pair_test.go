@@ -87,13 +87,13 @@ func (s *server) startService() {
 		return nil
 	}
 
-	m.publish(Status{})
+	m.publishSenderStatus(Status{})
 	s.mirror, s.sender = m, newSender(m)
 }
 
 func (s *server) stopService() {
 	s.mirror = nil
-	s.sender.reset()
+	s.sender.closeAll()
 }
 
 func (s *server) shutDown() {

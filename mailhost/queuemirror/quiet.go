@@ -9,11 +9,12 @@ import (
 	"mailraft/internal/platform"
 )
 
-// Deferred mail can sit untouched for hours, and checking each file in every
-// round would cost more than everything else we do. Postfix spreads the
-// deferred queue over hashed subdirectories, such as deferred/3. This file lets
-// the sender skip the quiet ones, meaning those that haven't changed since it
-// last listed them.
+// In each round, the sender checks the files that it's tracking for changes,
+// and then lists the queue directories to find new ones. Deferred mail can sit
+// untouched for hours, and checking each file in every round would cost more
+// than everything else we do. Postfix spreads the deferred queue over hashed
+// subdirectories, such as deferred/3. This file lets the sender skip the quiet
+// ones, meaning those that haven't changed since it last listed them.
 //
 // We can't afford to miss a file that has been added, removed, or delivered to
 // some of its recipients. Fortunately, Postfix moves a deferred file to the
@@ -25,9 +26,12 @@ import (
 // change the directory's ctime.
 const fullCheckRounds = 5
 
-// quietDirs holds the quiet directories, by path within the spool. A directory
-// only belongs here while the sender has every file from its last listing open,
-// since a file that wasn't opened can only be retried by listing it again.
+// quietDirs holds the quiet directories, by path within the spool. A nil
+// quietDirs records nothing, for callers that must list everything.
+//
+// The sender tracks a queue file by keeping it open. A directory only belongs
+// here while every file from its last listing is open, since we only try to
+// open a file when we find it in a listing.
 type quietDirs map[string]*quietDir
 
 type quietDir struct {
@@ -41,8 +45,8 @@ type quietDir struct {
 func (q quietDirs) recordListing(dir string, info fs.FileInfo) {
 	q.forget(dir)
 
-	// Don't rely on a very recent ctime. Timestamps are coarse, so the
-	// directory could change again and keep the same one.
+	// Don't rely on a ctime from the current clock tick, because the directory
+	// could change again and keep the same one.
 	isDeferred := strings.HasPrefix(dir, deferred+"/")
 	if q != nil && isDeferred && isSettled(platform.ChangeTime(info), time.Now()) {
 		q[dir] = &quietDir{info: info}
@@ -70,8 +74,9 @@ func (q quietDirs) beginRound(sp *spool) {
 
 // skipsFiles reports whether this round can skip checking the files in dir.
 // Files in a quiet directory are only checked in rounds 1, 6, 11 and so on
-// after its listing. Round 1 is needed because a file may have moved or changed
-// between our last check and the listing.
+// after its listing. Round 1 is needed because a round checks the files before
+// it lists the directory. If a file moved in between, the recorded ctime
+// already includes that change.
 func (q quietDirs) skipsFiles(dir string) bool {
 	d := q[dir]
 	return d != nil && d.rounds%fullCheckRounds != 1

@@ -32,9 +32,9 @@ var errQuotaExceeded = errors.New("the queue mirror would use too much disk spac
 // would deliver to that recipient again.
 func fitsQuota(growth, available int64) bool { return growth <= max(0, available) }
 
-// copyCost returns the quota needed to store an encoded message and the digest
+// quotaCost returns the quota needed to store an encoded message and the digest
 // that precedes it on disk, in bytes.
-func copyCost(encoded []byte) int64 { return sha256.Size + int64(len(encoded)) + copyOverhead }
+func quotaCost(encoded []byte) int64 { return sha256.Size + int64(len(encoded)) + copyOverhead }
 
 // storedCost returns the quota used by a stored copy, or 0 if it doesn't exist.
 func (st store) storedCost(file string) int64 {
@@ -65,7 +65,7 @@ func (st store) availableBytes() (int64, error) {
 func (st store) checkQuota(dir string, copies map[string][]byte) error {
 	var growth int64
 	for name, encoded := range copies {
-		growth += max(0, copyCost(encoded)-st.storedCost(path.Join(dir, name)))
+		growth += max(0, quotaCost(encoded)-st.storedCost(path.Join(dir, name)))
 	}
 
 	available, err := st.availableBytes()

@@ -57,12 +57,13 @@ type sender struct {
 	// files holds the queue files that we're tracking, by queue ID.
 	files    map[string]*queueFile
 	unopened int // files that the last listing found but didn't open
-	// quiet holds the unchanged directories that a scan can skip.
+	// quiet holds the unchanged directories. A scan can skip listing them, and
+	// only checks their files every few rounds.
 	quiet quietDirs
 
 	conn           Conn // nil while disconnected
 	sessionToken   string
-	mark           Mark    // ID of the latest Put call that the receiver may have stored; see history.go
+	mark           Mark    // ID of the latest upload (Put call) that the receiver may have stored; see history.go
 	priorHistory   History // the last mark from each earlier session
 	isPeerOff      bool
 	orphans        map[string]orphan // copies with no entry in files, by queue ID
@@ -96,9 +97,9 @@ func (f *queueFile) isOutdated() bool {
 	return f.diskVersion != Version{} && f.diskVersion != f.copyVersion
 }
 
-// growth returns the additional quota needed to update the copy, in bytes. It
+// quotaGrowth returns the additional quota needed to update the copy, in bytes. It
 // may be an underestimate until the message and its logs have been read.
-func (f *queueFile) growth() int64 {
+func (f *queueFile) quotaGrowth() int64 {
 	return max(0, max(f.diskVersion.Bytes, f.state.Size)-f.copyVersion.Bytes)
 }
 
@@ -113,8 +114,7 @@ func newSender(m *Mirror) *sender {
 	return &sender{Mirror: m, files: map[string]*queueFile{}, quiet: quietDirs{}}
 }
 
-// reset disconnects, closes all queue files and clears the directory cache.
-func (s *sender) reset() {
+func (s *sender) closeAll() {
 	s.disconnect()
 	for _, f := range s.files {
 		f.file.Close()
@@ -146,12 +146,12 @@ func (s *sender) runRound(ctx context.Context) error {
 		err = s.scan(sp)
 	}
 	if err != nil {
-		s.reset() // don't keep a failed disk from being unmounted
+		s.closeAll() // don't keep a failed disk from being unmounted
 		reason := errNoQueue
-		if errors.Is(err, errHashed) {
-			reason = errHashed
+		if errors.Is(err, errHashQueueNames) {
+			reason = errHashQueueNames
 		}
-		s.publish(Status{Problem: reason})
+		s.publishSenderStatus(Status{Problem: reason})
 		return err
 	}
 
@@ -164,9 +164,8 @@ func (s *sender) runRound(ctx context.Context) error {
 	if err != nil {
 		s.disconnect()
 	}
-	s.publish(s.computeStatus())
+	s.publishSenderStatus(s.computeStatus())
 
-	// The other server has turned the mirror off. Wait a while before asking it again.
 	if err == nil && s.isPeerOff {
 		s.disconnect()
 		await.Sleep(ctx, peerOffInterval)
@@ -174,7 +173,6 @@ func (s *sender) runRound(ctx context.Context) error {
 	return err
 }
 
-// computeStatus returns the status at the end of a round.
 func (s *sender) computeStatus() Status {
 	st := Status{IsOff: s.isPeerOff, HasCounts: true, Queued: len(s.files) + s.unopened, Unmirrored: s.unopened}
 	for _, f := range s.files {
@@ -200,7 +198,7 @@ func (s *sender) computeStatus() Status {
 // scan detects changed and finished files, and opens new ones.
 func (s *sender) scan(sp *spool) error {
 	if sp.id != s.spoolID || !os.SameFile(sp.incomingInfo, s.incomingInfo) {
-		s.reset()
+		s.closeAll()
 		s.spoolID, s.incomingInfo = sp.id, sp.incomingInfo
 	}
 
@@ -312,10 +310,10 @@ func (s *sender) openListed(sp *spool, file string) error {
 	case err != nil:
 		s.unopened++
 		if hasCopy { // the file exists but may be corrupt, so put off dropping its copy
-			s.orphans[name] = orphan{copyVersion: old.copyVersion, roundsLeft: maxListings}
+			s.orphans[name] = orphan{copyVersion: old.copyVersion, roundsLeft: missesUntilGone}
 		}
 		return nil
-	case !state.isReady():
+	case !state.isComplete():
 		return opened.Close()
 	}
 
@@ -327,7 +325,8 @@ func (s *sender) openListed(sp *spool, file string) error {
 
 // connect dials the other server and starts a session, first moving aside any
 // mail that it has taken over. If the other server has turned the mirror off,
-// connect sets isPeerOff and deletes our copies of its mail.
+// connect sets isPeerOff and deletes our copies of its mail, which it will no
+// longer update.
 func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 	s.disconnect()
 	s.isPeerOff = false
@@ -350,17 +349,18 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 	// we've dealt with, until it reports none.
 	for {
 		var welcome Welcome
-		if err := s.call(ctx, "Greet", greeting, &welcome, 0); err != nil {
+		if err := s.call(ctx, "Greet", greeting, &welcome, 0 /* size */); err != nil {
 			return err
 		}
 		if len(welcome.Takeovers) == 0 {
 			// welcome.Mark identifies the last Put that the receiver stored.
-			// Continue the spool's history of marks from there (see
-			// history.go).
+			// Continue from there, and trim old sessions from the spool's
+			// history (see history.go).
 			s.mark, s.priorHistory = welcome.Mark, greeting.History.trimAround(welcome.Mark)
 			s.applyWelcome(welcome)
+			// welcome.Origin identifies the other server's spool, if it could be read.
 			if welcome.IsOff && welcome.Origin.Spool != "" {
-				return s.deletePeerSet(welcome.Origin)
+				return s.deleteCopiesOfPeer(welcome.Origin)
 			}
 			return nil
 		}
@@ -393,8 +393,8 @@ func (s *sender) applyWelcome(welcome Welcome) {
 			f.copyVersion = copied
 		} else {
 			// The file is probably finished, but a listing can miss one that
-			// Postfix is moving. Give it a few rounds to turn up.
-			s.orphans[name] = orphan{copyVersion: copied, roundsLeft: maxListings}
+			// Postfix is moving, so give it a few rounds to turn up.
+			s.orphans[name] = orphan{copyVersion: copied, roundsLeft: missesUntilGone}
 		}
 	}
 }
@@ -424,10 +424,13 @@ func (s *sender) updateCopies(ctx context.Context, sp *spool, start time.Time) e
 		}
 	}
 
+	// addIfOutdated skips files that are up to date, are still in maildrop or
+	// don't fit in the quota. It sets copyVersion right away, so no file is
+	// added twice. Sending a batch empties it.
 	var changed batch
 	for name, f := range s.files {
 		if f.hasCopy() {
-			s.addToBatch(&changed, sp, name, f)
+			s.addIfOutdated(&changed, sp, name, f)
 		}
 		if changed.isFull() {
 			if err := s.sendAfterSuccessors(ctx, sp, &changed); err != nil {
@@ -443,7 +446,7 @@ func (s *sender) updateCopies(ctx context.Context, sp *spool, start time.Time) e
 	if len(changed.copies) > 0 || len(finished) > 0 {
 		err = s.sendAfterSuccessors(ctx, sp, &changed)
 	} else {
-		err = s.sendNew(ctx, sp, 0, minAge)
+		err = s.sendNew(ctx, sp, 0 /* relistings */, minAge)
 	}
 	if err != nil {
 		return err
@@ -457,7 +460,7 @@ func (s *sender) sendAfterSuccessors(ctx context.Context, sp *spool, changed *ba
 	if err := s.awaitPickup(ctx, sp); err != nil {
 		return err
 	}
-	if err := s.sendNew(ctx, sp, successorListings, 0); err != nil {
+	if err := s.sendNew(ctx, sp, successorListings, 0 /* age */); err != nil {
 		return err
 	}
 	return s.send(ctx, sp, changed)
@@ -465,7 +468,9 @@ func (s *sender) sendAfterSuccessors(ctx context.Context, sp *spool, changed *ba
 
 // awaitPickup waits up to a second for Postfix to pick up new files from
 // maildrop, where we can't mirror them. A filter that reinjects mail with
-// sendmail leaves its successors there.
+// sendmail leaves its successors there. Running out of time isn't an error.
+// Files first seen at least unmirroredThreshold ago are ignored, so that one
+// that's stuck doesn't keep delaying rounds.
 func (s *sender) awaitPickup(ctx context.Context, sp *spool) error {
 	if err := s.openNew(sp); err != nil {
 		return err
@@ -497,7 +502,7 @@ func (s *sender) sendNew(ctx context.Context, sp *spool, relistings int, age tim
 				continue
 			}
 
-			s.addToBatch(&fresh, sp, name, f)
+			s.addIfOutdated(&fresh, sp, name, f)
 			if fresh.isFull() {
 				if err := s.send(ctx, sp, &fresh); err != nil {
 					return err
@@ -547,8 +552,9 @@ func (s *sender) checkSpool(sp *spool) error {
 	return err
 }
 
-// finishRound tells the receiver to drop the copies of the finished files, and
-// whether the rest of the set is up to date.
+// finishRound tells the receiver to drop the copies of the finished files. It
+// reports the round as complete if all remaining copies are of mail that's
+// still queued, even if some files have no copy yet.
 func (s *sender) finishRound(ctx context.Context, sp *spool, finished []string, start time.Time) error {
 	if err := s.checkSpool(sp); err != nil {
 		return err
@@ -565,5 +571,5 @@ func (s *sender) finishRound(ctx context.Context, sp *spool, finished []string, 
 	}
 
 	end.IsComplete = len(s.orphans) == 0
-	return s.call(ctx, "EndRound", end, &s.availableQuota, 0)
+	return s.call(ctx, "EndRound", end, &s.availableQuota, 0 /* size */)
 }

@@ -46,16 +46,17 @@ const (
 	deferred = "deferred"
 	hold     = "hold"
 	// Files in maildrop aren't mirrored, because Postfix hasn't checked them
-	// yet. "postsuper -r" moves a queued file back there.
+	// yet. We still look there, since "postsuper -r" moves queued files back to
+	// it, and some filters reinject mail through it.
 	maildrop = "maildrop"
 
 	modeReady  = 0o700 // file mode that Postfix sets once a file is complete
 	modeExpire = 0o010 // mode bit that "postsuper -e" sets to make a message expire
 
 	maxFileSize = 256 << 20 // files are read into memory
-	// maxListings is how many listings must miss a file before we believe it's
+	// missesUntilGone is how many listings must miss a file before we believe it's
 	// gone. A single listing can miss a file that Postfix is moving.
-	maxListings = 5
+	missesUntilGone = 5
 )
 
 var (
@@ -78,7 +79,7 @@ var (
 func CheckHashing(hashed []string) error {
 	for _, dir := range append([]string{incoming, hold}, logDirs...) {
 		if slices.Contains(hashed, dir) {
-			return errHashed
+			return errHashQueueNames
 		}
 	}
 	return nil
@@ -132,13 +133,17 @@ type fileState struct {
 	uid     int
 }
 
-func (s fileState) isRegular() bool { return s.mode&unix.S_IFMT == unix.S_IFREG }
-func (s fileState) isReady() bool   { return s.isRegular() && s.mode&modeReady == modeReady }
+func (s fileState) isRegular() bool  { return s.mode&unix.S_IFMT == unix.S_IFREG }
+func (s fileState) isComplete() bool { return s.isRegular() && s.mode&modeReady == modeReady }
 
-// A spool is this server's open queue directory.
+// A spool is this server's open queue directory. Changes go through the
+// embedded disk, whose runStep method lets tests simulate a crash before each
+// one.
 type spool struct {
 	disk
-	id           string // random; stored in idFile
+	id string // random; stored in idFile
+	// incomingInfo describes the "incoming" directory. A new inode there tells
+	// the sender that the spool was copied to another disk.
 	incomingInfo fs.FileInfo
 	postfixOwner owner
 }
@@ -166,8 +171,8 @@ func (m *Mirror) openSpool(ctx context.Context) (*spool, error) {
 	return sp, nil
 }
 
-// prepare creates our directories and the spool ID if necessary, then loads the
-// ID and determines which user Postfix runs as.
+// prepare creates our directories and the spool ID if necessary, then fills in
+// sp's fields.
 func (sp *spool) prepare() error {
 	info, err := sp.Stat(incoming)
 	if err != nil {
@@ -190,7 +195,7 @@ func (sp *spool) prepare() error {
 	// Store the ID as a symlink target. Creating a symlink is atomic, and only
 	// one process can succeed.
 	if sp.isMissing(idFile) {
-		err := sp.run(stepCreate, idFile, "", func() error { return sp.Symlink(rand.Text(), idFile) })
+		err := sp.runStep(stepCreate, idFile, "" /* to */, func() error { return sp.Symlink(rand.Text(), idFile) })
 		if err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
@@ -231,7 +236,7 @@ func (sp *spool) walk(dirs []string, quiet quietDirs, visit func(file string) er
 // an error, or we'd conclude that its mail had been delivered.
 func (sp *spool) walkHashed(entry string, quiet quietDirs, visit func(file string) error) error {
 	var info fs.FileInfo
-	err := sp.run(stepList, entry, "", func() (err error) {
+	err := sp.runStep(stepList, entry, "" /* to */, func() (err error) {
 		info, err = sp.Lstat(entry)
 		return err
 	})
@@ -239,8 +244,9 @@ func (sp *spool) walkHashed(entry string, quiet quietDirs, visit func(file strin
 		return ignoreMissing(err)
 	}
 
-	// Never skip a directory with subdirectories, since its ctime doesn't
-	// reflect changes inside them.
+	// Remove entry's parent from the cache. A directory with subdirectories
+	// must never be skipped, since its ctime doesn't reflect changes inside
+	// them.
 	quiet.forget(path.Dir(entry))
 	if quiet.isUnchanged(entry, info) {
 		return nil
@@ -260,6 +266,7 @@ func (sp *spool) openFile(name string) (*os.File, fileState, error) {
 		return nil, fileState{}, fs.ErrNotExist
 	}
 
+	// O_NONBLOCK keeps us from hanging if the file has just been replaced by a FIFO.
 	f, err := sp.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, fileState{}, err
@@ -389,7 +396,8 @@ func (sp *spool) release(staged string, msg message) error {
 }
 
 // moveAside moves the messages that the other server has taken over from the
-// Postfix queue to asideDir, and returns how many it moved.
+// Postfix queue to a subdirectory of asideDir named after their set (t.Name),
+// and returns how many it moved.
 func (sp *spool) moveAside(t Takeover) (int, error) {
 	aside := path.Join(asideDir, path.Base(t.Name))
 	if err := sp.makeDirs(aside); err != nil {
@@ -420,7 +428,7 @@ func (sp *spool) moveAside(t Takeover) (int, error) {
 	}
 
 	// Postfix may be running, and a single listing can miss a file that it's moving.
-	for range maxListings {
+	for range missesUntilGone {
 		if err := sp.walk(queues, nil, moveMessage); err != nil {
 			return 0, err
 		}

@@ -23,12 +23,15 @@ import (
 // EndRound.
 //
 // Each set is a directory named after its spool ID, which moves from copiesDir
-// through takingDir to takenDir during a takeover. Each copy is a file named
+// through takingDir to takenDir during a takeover. When it leaves copiesDir, a
+// dot and a random suffix are added to its name. Each copy is a file named
 // after its queue ID, containing a digest followed by the encoded message.
 //
-// Every Put carries a unique ID called a mark, which both sides store. If a
-// spool greets us without its set's mark in its history, it has been rolled
-// back, for example to a snapshot, and may be missing mail (see history.go).
+// Every Put carries a unique ID called a mark, made of the session and a serial
+// number, which both sides store. A greeting carries an Origin, which is the
+// spool's ID and its history of marks. If that history lacks the set's mark,
+// the spool has been rolled back, for example to a snapshot, and may be missing
+// mail (see history.go).
 
 const (
 	copiesDir = "copies" // the other server is still responsible for the mail
@@ -49,9 +52,9 @@ type Greeting struct {
 	MovedAside []string // names of the takeovers that the sender has processed
 }
 
-// A Welcome is the response to a [Greeting]. No session is started if IsOff is
-// set or there are Takeovers. The sender must process any takeovers and then
-// greet again.
+// A Welcome is the response to a [Greeting]. No session is started if the
+// receiver's mirror is off (IsOff) or there are Takeovers. The sender must
+// process any takeovers and then greet again.
 type Welcome struct {
 	IsOff     bool
 	Origin    Origin // the receiver's spool, if IsOff is set and the spool is readable
@@ -69,7 +72,8 @@ type Version struct {
 }
 
 // A Takeover lists messages from the sender's spool that are now durably in the
-// receiver's Postfix queue. Messages is keyed by the original queue ID.
+// receiver's Postfix queue. Messages is keyed by the original queue ID. Postfix
+// reuses those IDs, so the Identity tells which file is meant.
 type Takeover struct {
 	Name     string
 	Messages map[string]Identity
@@ -86,14 +90,16 @@ type RoundEnd struct {
 	Session string
 	// Drop lists the queue IDs of finished mail, whose copies can be deleted.
 	Drop       []string
-	IsComplete bool // every remaining copy is known to have a queue file
+	IsComplete bool // all remaining copies are of mail that's still queued; newer mail may have no copy yet
 	// Took is how long the round took. The set reflects the spool as of the
 	// start of the round.
 	Took time.Duration
 }
 
 // A store provides exclusive access to the sets in Mirror.Dir. It's only valid
-// within withStore.
+// within withStore. The session, peerSpool and usedBytes fields belong to the
+// Mirror, so they persist between calls. peerSpool outlasts the session, so
+// that we can tell which sets belong to a spool that has been replaced.
 type store struct {
 	disk
 	*Mirror
@@ -123,6 +129,7 @@ func (m *Mirror) withStore(fn func(store) error) error {
 	}
 
 	st := store{disk: disk{Root: root, beforeStep: m.beforeStep}, Mirror: m}
+	// takenDir is created last, so if it exists, the others do too.
 	if st.isMissing(takenDir) {
 		if err := errors.Join(files.SyncDir(path.Dir(m.Dir)), st.makeDirs(copiesDir, takingDir, takenDir)); err != nil {
 			return err
@@ -156,6 +163,7 @@ func (r *receiver) Greet(g Greeting, w *Welcome) error {
 		if err := st.takeReplaced(g); err != nil {
 			return err
 		}
+		// This also deletes the notes for the takeovers in g.MovedAside.
 		if w.Takeovers, err = st.listTakeovers(r.ctx, g); err != nil || len(w.Takeovers) > 0 {
 			return err
 		}
@@ -186,6 +194,8 @@ func (st store) beginSession(w *Welcome) error {
 	if err := st.makeDirs(dir); err != nil {
 		return err
 	}
+	// A new set starts out up to date, since it has no copies of mail that may
+	// already have been sent.
 	if st.isMissing(path.Join(dir, upToDateFile)) {
 		if err := st.replace(path.Join(dir, upToDateFile), nil); err != nil {
 			return err
@@ -226,7 +236,7 @@ func (st store) beginSession(w *Welcome) error {
 
 // withSession calls fn with the locked store and the directory of the session's
 // set. It returns errSessionEnded for a late call from an earlier session, or
-// if the set has been taken over.
+// if that set has been taken over.
 func (r *receiver) withSession(session string, fn func(st store, dir string) error) error {
 	return r.mirror.withStore(func(st store) error {
 		dir := path.Join(copiesDir, st.peerSpool)
@@ -246,8 +256,9 @@ func (r *receiver) Put(req PutRequest, _ *struct{}) error {
 			return err
 		}
 
-		// The sender has already recorded this mark, so a spool that later
-		// greets us without it must have been rolled back.
+		// Write the mark first, so that the set has no copies newer than its
+		// mark even if this call fails partway. The sender has already added
+		// the mark to its history.
 		if err := st.writeMark(dir, req.Mark); err != nil {
 			return err
 		}
@@ -257,7 +268,7 @@ func (r *receiver) Put(req PutRequest, _ *struct{}) error {
 				return fmt.Errorf("invalid queue ID %q", name)
 			}
 			file := path.Join(dir, name)
-			growth := copyCost(encoded) - st.storedCost(file)
+			growth := quotaCost(encoded) - st.storedCost(file)
 			if err := st.writeCopy(file, encoded); err != nil {
 				return err
 			}
@@ -292,10 +303,10 @@ func (r *receiver) EndRound(end RoundEnd, available *int64) error {
 		}
 
 		// There normally can't be a takeover of this spool during a session.
-		// But if the spool was rolled back earlier, its old set was left for an
-		// admin, who may have just taken it over. The spool may still have some
-		// of that mail, so end the session. The sender will greet us again and
-		// be told which files to move aside.
+		// But if the spool was rolled back earlier, its old set was kept apart
+		// from this session's and left for an admin, who may have just taken it
+		// over. The spool may still have some of that mail, so end the session.
+		// The sender will greet us again and be told which files to move aside.
 		if taken, err := st.listSetsOf(takenDir, st.peerSpool); err != nil || len(taken) > 0 {
 			return errors.Join(errSessionEnded, err)
 		}
@@ -311,10 +322,10 @@ func (r *receiver) Leave(leaving Origin, own *Origin) (err error) {
 	if *own, err = r.mirror.localOrigin(r.ctx); err != nil {
 		return err
 	}
-	return r.mirror.deletePeerSet(leaving)
+	return r.mirror.deleteCopiesOfPeer(leaving)
 }
 
-// localOrigin returns the origin of this server's spool.
+// localOrigin returns the ID and history of this server's spool.
 func (m *Mirror) localOrigin(ctx context.Context) (Origin, error) {
 	sp, err := m.openSpool(ctx)
 	if err != nil {
@@ -324,9 +335,9 @@ func (m *Mirror) localOrigin(ctx context.Context) (Origin, error) {
 	return sp.readOrigin()
 }
 
-// deletePeerSet deletes the set for the other server's current spool. Sets from
+// deleteCopiesOfPeer deletes the set for the other server's current spool. Sets from
 // lost spools are kept, since they hold the last copies of their mail.
-func (m *Mirror) deletePeerSet(peer Origin) error {
+func (m *Mirror) deleteCopiesOfPeer(peer Origin) error {
 	if !isValidID(peer.Spool) {
 		return fmt.Errorf("invalid spool ID %q", peer.Spool)
 	}

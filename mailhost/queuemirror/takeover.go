@@ -36,9 +36,9 @@ const (
 	// silenceThreshold is how long after its last complete round we stop
 	// assuming that a server is running.
 	silenceThreshold = 10 * time.Second
-	// staleAfter is how long a server may have kept running after its last
-	// round. Beyond that, the set is stale: it may hold mail that has since
-	// been sent or deleted.
+	// staleAfter is how long after its last round a set stays current, unless
+	// its server is confirmed dead in that time. A stale set may hold mail that
+	// has since been sent or deleted.
 	staleAfter = time.Minute
 	// defaultLostAfter is the default for Mirror.LostAfter.
 	defaultLostAfter = time.Hour
@@ -111,7 +111,8 @@ func (st store) listSets() (sets []set, err error) {
 		s.messages = len(copies)
 
 		// upToDateAt and isServerDead each come from the mtime of an empty
-		// file. If neither file can be read, the set is treated as stale.
+		// file. If neither file can be read, the set is treated as stale. An
+		// mtime far in the future counts as old, both here and in age.
 		if info, err := st.Lstat(path.Join(s.dir(), upToDateFile)); err == nil {
 			s.upToDateAt = info.ModTime()
 		}
@@ -180,12 +181,18 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 		return true, nil
 	}
 
-	// If the member is running again, Postfix is probably sending mail too, so
-	// we must clear the record of the server's death, which makes the set
-	// stale. But give the server a minute to greet us first. If it has a new
-	// spool, we want to take over the set without needing confirmation.
+	// If the member is running again, the set isn't stranded. Postfix is
+	// probably sending mail too, so we must clear the record of the server's
+	// death, which makes the set stale. But give the server a minute to greet
+	// us first. If it has a new spool, we want to take over the set without
+	// needing confirmation.
+	//
+	// We ask about the member that the server had at s.upToDateAt, so that a
+	// replacement isn't mistaken for it. MemberUnknown, as when the cluster has
+	// no quorum, counts as neither running nor dead.
 	member := st.PeerMemberState(ctx, s.upToDateAt)
 	if member == MemberUp {
+		// The map belongs to the Mirror, which st embeds, so it persists between calls.
 		if st.memberUpSince == nil {
 			st.memberUpSince = map[string]time.Time{}
 		}
@@ -217,6 +224,8 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	case isDead:
 		return false, st.takeSet(s, "the other server is still down")
 	}
+	// A dead server's set is waiting for the takeover, and a stale one for an
+	// admin. Any other server has only been silent briefly.
 	return s.isServerDead || s.age() > staleAfter, nil
 }
 
@@ -229,8 +238,10 @@ func (st store) recordWatched(s set) error {
 }
 
 // takeReplaced takes over the sets of any spools that the greeting shows to be
-// lost or rolled back. Stale sets are left for the admin, and so are those of a
-// spool that keeps getting lost, which suggests a clone.
+// lost or rolled back. Stale sets are left for the admin. So are those of a
+// spool that keeps getting lost, which suggests a clone: takeOrBlock blocks
+// them. Finally, it removes identical copies from the detached sets, so that an
+// admin's takeover doesn't send them once per set.
 func (st store) takeReplaced(g Greeting) error {
 	if err := st.detachIfRolledBack(g.Origin); err != nil {
 		return err
@@ -287,7 +298,8 @@ func (st store) enqueueSet(ctx context.Context, set string) error {
 	defer st.WakePostfix(ctx)
 
 	// Sync first. Once Postfix has the messages, a power failure must not undo
-	// the takeover or the progress of an earlier attempt.
+	// the takeover or the progress of an earlier attempt, which may already
+	// have moved bounce and trace logs into logDirs.
 	dir := path.Join(takingDir, set)
 	if err := errors.Join(st.sync(takingDir, copiesDir, dir), sp.sync(logDirs...)); err != nil {
 		return err
@@ -349,8 +361,9 @@ func (st store) enqueueMessage(sp *spool, set, name string) error {
 
 var errCorrupt = errors.New("mirrored file is corrupt")
 
-// readCopy reads a copy or note. It returns errCorrupt if the file doesn't
-// match its digest or is malformed.
+// readCopy reads a copy or note. The file starts with the SHA-256 digest of the
+// rest, which is the encoded message. readCopy returns errCorrupt if the digest
+// doesn't match or the message is malformed.
 func (st store) readCopy(name string) (msg message, err error) {
 	data, err := st.ReadFile(name)
 	if err != nil {
@@ -379,7 +392,6 @@ func (st store) listTakeovers(ctx context.Context, g Greeting) (takeovers []Take
 		return nil, err
 	}
 
-	// A set only reaches takenDir once all of its messages are durably in our queue.
 	sets, err := st.listSetsOf(takenDir, g.Spool)
 	if err != nil || len(sets) == 0 {
 		return nil, err
@@ -430,7 +442,6 @@ func (st store) expireOld(ctx context.Context) error {
 // that has stopped updating them.
 type TakeoverMode int
 
-// Takeover modes.
 const (
 	SendCurrent TakeoverMode = iota // send current copies; leave stale ones and return a StaleError
 	// SendAll sends both current and stale copies.
@@ -501,10 +512,10 @@ var ErrStranded = errors.New("this server holds mail mirrored from the other ser
 //
 // Retire must not be called while [Mirror.Run] is running.
 func (m *Mirror) Retire(ctx context.Context) error {
-	peer, err := m.leave(ctx)
+	peer, err := m.leavePeer(ctx)
 	if err != nil { // the other server will delete its copies when it next greets us
 		m.Logger.Warn("cannot delete the queue mirror on the other server", "error", err)
-	} else if err := m.deletePeerSet(peer); err != nil {
+	} else if err := m.deleteCopiesOfPeer(peer); err != nil {
 		return err
 	}
 
@@ -513,9 +524,7 @@ func (m *Mirror) Retire(ctx context.Context) error {
 			return err
 		}
 
-		// If the other server responded, we deleted the set of its current
-		// spool above. Any set that remains may hold the last copies of its
-		// mail.
+		// Any set that remains may hold the last copies of its mail.
 		sets, err := st.listSets()
 		if err != nil {
 			return err
@@ -531,9 +540,9 @@ func (m *Mirror) Retire(ctx context.Context) error {
 	})
 }
 
-// leave asks the other server to delete its copies of our spool, and returns
-// the origin of that server's spool.
-func (m *Mirror) leave(ctx context.Context) (peer Origin, err error) {
+// leavePeer asks the other server to delete its copies of our spool, and
+// returns the ID and history of that server's spool.
+func (m *Mirror) leavePeer(ctx context.Context) (peer Origin, err error) {
 	own, err := m.localOrigin(ctx)
 	if err != nil {
 		return Origin{}, err

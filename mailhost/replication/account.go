@@ -14,13 +14,14 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// account provides access to one user's mail on both servers for the duration
+// mailAccess provides access to one user's mail on both servers for the duration
 // of a job. Its methods are the queries and changes that don't need the
 // checkpoint.
-type account struct {
+type mailAccess struct {
 	*Site
-	user            string
-	activation      uint64
+	user       string
+	activation uint64
+	// active and passive say which server has each role in this activation.
 	active, passive Side
 	meter           *Meter
 
@@ -29,11 +30,10 @@ type account struct {
 }
 
 // readStatus returns the counters of the folders on side s that match patterns.
-func (a *account) readStatus(ctx context.Context, s Side, patterns ...string) (status, error) {
-	// Status skips names that are listed but aren't real folders, such as a
-	// deleted parent that still has subfolders. If such a folder used to hold
-	// mail, it's treated like any other missing folder.
-	rows, err := a.on(s).Status(ctx, patterns...)
+func (a *mailAccess) readStatus(ctx context.Context, s Side, patterns ...string) (status, error) {
+	// Status skips names that aren't real folders, such as a deleted parent
+	// that still has subfolders, so those count as missing.
+	rows, err := a.clientOn(s).Status(ctx, patterns...)
 	result := status{}
 	if err != nil {
 		return result, err
@@ -52,52 +52,52 @@ func (a *account) readStatus(ctx context.Context, s Side, patterns ...string) (s
 // These limit how far back we search for duplicates. A merge searches further,
 // because mergeLookBack has to cover the whole time that a server was down.
 const (
-	lookBack      = 7 * 24 * time.Hour
-	mergeLookBack = 60 * 24 * time.Hour
+	duplicateLookBack = 7 * 24 * time.Hour
+	mergeLookBack     = 60 * 24 * time.Hour
 )
 
 // fetchRecent lists the messages in the user's own folders that were received
 // within age, including their dates and stamps.
-func (a *account) fetchRecent(ctx context.Context, sides []Side, age time.Duration) (copies, error) {
+func (a *mailAccess) fetchRecent(ctx context.Context, sides []Side, age time.Duration) (copies, error) {
 	since := time.Now().Add(-age)
-	return a.fetchFromOwn(ctx, sides, messageFields, func(q mailbox.Query) mailbox.Query { return q.ReceivedSince(since) })
+	return a.searchOwn(ctx, sides, messageFields, func(q mailbox.Query) mailbox.Query { return q.ReceivedSince(since) })
 }
 
-// fetchOwn lists the messages in the user's own folders, including Expunged.
+// fetchOwnFolders lists the messages in the user's own folders, including Expunged.
 // Folders that other users share are left out because they would produce false
 // duplicates: a message sent to both the user and a colleague has the same
 // stamp in both mailboxes.
-func (a *account) fetchOwn(ctx context.Context, sides []Side, fields string) (copies, error) {
-	return a.fetchFromOwn(ctx, sides, fields, func(all mailbox.Query) mailbox.Query { return all })
+func (a *mailAccess) fetchOwnFolders(ctx context.Context, sides []Side, fields string) (copies, error) {
+	return a.searchOwn(ctx, sides, fields, func(all mailbox.Query) mailbox.Query { return all })
 }
 
-// fetchFromOwn is like fetchOwn, but calls narrow to add conditions to each
-// query. If the mailbox is large, it first waits until few enough other large
-// mailboxes are being listed.
-func (a *account) fetchFromOwn(ctx context.Context, sides []Side, fields string, narrow func(mailbox.Query) mailbox.Query) (copies, error) {
-	if err := a.beginListing(ctx); err != nil {
+// searchOwn is like fetchOwnFolders, but calls narrow to add conditions to each
+// query. If the mailbox is large, it first waits for a listing slot, and keeps
+// it until the job ends or calls runSync.
+func (a *mailAccess) searchOwn(ctx context.Context, sides []Side, fields string, narrow func(mailbox.Query) mailbox.Query) (copies, error) {
+	if err := a.acquireListingSlot(ctx); err != nil {
 		return nil, err
 	}
 
 	var own copies
-	for _, pattern := range a.Patterns {
+	for _, pattern := range a.FolderPatterns {
 		matches, err := a.fetch(ctx, sides, fields, narrow(mailbox.InFolders(pattern)))
 		if err != nil {
 			return nil, err
 		}
+		// join only appends. It doesn't sort or remove duplicates.
 		own = own.join(matches)
 	}
 	return own, nil
 }
 
-// fetchFolders lists the messages in the folders that match pattern.
-func (a *account) fetchFolders(ctx context.Context, sides []Side, fields, pattern string) (copies, error) {
+func (a *mailAccess) fetchFolders(ctx context.Context, sides []Side, fields, pattern string) (copies, error) {
 	return a.fetch(ctx, sides, fields, mailbox.InFolders(pattern))
 }
 
 // fetch lists the messages that match q on each of the given sides. fields is a
 // space-separated list of "doveadm fetch" fields, such as messageFields.
-func (a *account) fetch(ctx context.Context, sides []Side, fields string, q mailbox.Query) (messages copies, err error) {
+func (a *mailAccess) fetch(ctx context.Context, sides []Side, fields string, q mailbox.Query) (messages copies, err error) {
 	// The expected size only decides how doveadm is run. It doesn't limit the results.
 	size := mailbox.ShortListing
 	if a.holdsListingSlot {
@@ -105,7 +105,7 @@ func (a *account) fetch(ctx context.Context, sides []Side, fields string, q mail
 	}
 
 	for _, s := range sides {
-		rows, err := mailbox.Fetch[message](ctx, a.on(s), fields, q, size)
+		rows, err := mailbox.Fetch[message](ctx, a.clientOn(s), fields, q, size)
 		if err != nil {
 			return nil, err
 		}
@@ -123,11 +123,11 @@ func (a *account) fetch(ctx context.Context, sides []Side, fields string, q mail
 	return messages, nil
 }
 
-// fetchEverything lists the messages in RemovedFolder, followed by those in the
-// user's own folders.
-func (a *account) fetchEverything(ctx context.Context, sides []Side, fields string) (copies, error) {
-	all, err := a.fetchOwn(ctx, sides, fields)
-	removed, removedErr := a.fetchFolders(ctx, sides, fields, removedPattern)
+// fetchOwnAndRemoved lists the messages in RemovedFolder, followed by those in
+// the user's own folders.
+func (a *mailAccess) fetchOwnAndRemoved(ctx context.Context, sides []Side, fields string) (copies, error) {
+	all, err := a.fetchOwnFolders(ctx, sides, fields)
+	removed, removedErr := a.fetchFolders(ctx, sides, fields, removedFolderPattern)
 	return removed.join(all), errors.Join(err, removedErr)
 }
 
@@ -167,48 +167,48 @@ func buildQueries(messages []message) (queries []query) {
 }
 
 // addFlags adds a space-separated list of flags and keywords to the messages.
-func (a *account) addFlags(ctx context.Context, messages []message, flags string) error {
+func (a *mailAccess) addFlags(ctx context.Context, messages []message, flags string) error {
 	for _, q := range buildQueries(messages) {
-		if err := a.on(q.side).AddFlags(ctx, q.Query, flags); err != nil {
+		if err := a.clientOn(q.side).AddFlags(ctx, q.Query, flags); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// Common options for transfer. The silent variants leave no tombstones, so they
-// won't later be mistaken for deletions.
+// Common options for transfer. Moving a message normally leaves a tombstone,
+// which could later be mistaken for a deletion. The options that ignore the
+// quota are for mail that the user already had.
 var (
-	byMove = mailbox.Transfer{IsMove: true}
-	// The user already had this mail, so it must not be rejected for being over quota.
-	byCopyAboveQuota = mailbox.Transfer{IgnoresQuota: true}
-	bySilentCopy     = mailbox.Transfer{IgnoresQuota: true, SkipsTombstones: true}
-	bySilentMove     = mailbox.Transfer{IgnoresQuota: true, SkipsTombstones: true, IsMove: true}
+	byMove                  = mailbox.Transfer{IsMove: true}
+	byCopyAboveQuota        = mailbox.Transfer{IgnoresQuota: true}
+	byCopyWithoutTombstones = mailbox.Transfer{IgnoresQuota: true, SkipsTombstones: true}
+	byMoveWithoutTombstones = mailbox.Transfer{IgnoresQuota: true, SkipsTombstones: true, IsMove: true}
 )
 
 // transfer moves or copies the messages selected by each query to folder, on
 // the same server.
-func (a *account) transfer(ctx context.Context, opts mailbox.Transfer, folder string, queries ...query) error {
+func (a *mailAccess) transfer(ctx context.Context, opts mailbox.Transfer, folder string, queries ...query) error {
 	for _, q := range queries {
-		if err := a.on(q.side).Transfer(ctx, opts, q.Query, folder); err != nil {
+		if err := a.clientOn(q.side).Transfer(ctx, opts, q.Query, folder); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// on returns a client for the user's mailbox on side s. The client reports
-// progress to the job's meter, and converts known Dovecot errors to
-// badFileError.
-func (a *account) on(s Side) mailbox.Client {
+// clientOn returns a client for the user's mailbox on side s. The client
+// reports progress to the job's meter. If a Dovecot error blames a particular
+// file or folder, explainBadFile turns it into advice on how to fix it.
+func (a *mailAccess) clientOn(s Side) mailbox.Client {
 	execute := func(ctx context.Context, c doveadm.Command) ([]byte, error) {
 		defer a.meter.recordProgress()
 		c.Meter = a.meter.CountTraffic
 		out, err := a.Servers.Execute(ctx, s, c)
 
-		// Hook commands have no Name. Sync commands, which use the tunnel, are
-		// left to runSync, because only it knows which server was reading the
-		// files.
+		// Commands without a Name, such as user lookups, aren't mail commands.
+		// UsesTunnel marks a "doveadm sync", which involves both servers, so
+		// runSync explains its errors instead.
 		if isMailCommand := c.Name != ""; isMailCommand && !c.UsesTunnel {
 			err = a.explainBadFile(s, err)
 		}
@@ -217,11 +217,11 @@ func (a *account) on(s Side) mailbox.Client {
 	return mailbox.Client{Server: execute, User: a.user}
 }
 
-// confirmRoles checks with the cluster that no failover or switchover has
+// confirmRolesUnchanged checks with the cluster that no failover or switchover has
 // happened since the job started. It returns an error if one has, or if the
 // query fails. Call it before a destructive change to the passive mailbox, in
 // case that server is now serving users.
-func (a *account) confirmRoles(ctx context.Context) error {
+func (a *mailAccess) confirmRolesUnchanged(ctx context.Context) error {
 	current, err := a.ReadActivation(ctx)
 	if err != nil {
 		return fmt.Errorf("cannot query the cluster for the active copy: %w", err)
@@ -235,20 +235,23 @@ func (a *account) confirmRoles(ctx context.Context) error {
 // runSync runs "doveadm sync" on side from, against the other server, and
 // returns the new sync state. Success doesn't prove that everything was copied,
 // so the caller still has to compare the mailboxes.
-func (a *account) runSync(ctx context.Context, from Side, opts mailbox.SyncOptions) (state string, err error) {
-	a.endListing() // let another large mailbox be listed, since a sync can take hours
+func (a *mailAccess) runSync(ctx context.Context, from Side, opts mailbox.SyncOptions) (state string, err error) {
+	a.releaseListingSlot() // let another large mailbox be listed, since a sync can take hours
 
-	// Extend doveadm's idle timeout. It would otherwise abort the sync while
-	// the other server is busy copying a large folder locally. The timeout
-	// still expires before the caller would cancel the job as stalled.
+	// Unless the caller expects a quick sync, extend doveadm's idle timeout. It
+	// would otherwise abort the sync while the other server is busy copying a
+	// large folder locally. The grace period grows with the number of messages.
+	// The timeout still expires before the caller would cancel the job as
+	// stalled.
 	if !opts.IsShort {
 		opts.IdleTimeout = StallTimeout*2/3 + a.meter.gracePeriod()
 	}
 
+	// If Dovecot reports a bad file, blame the server that mail is copied from.
 	source := from
 	if opts.IsReverse {
 		source = from.Other()
 	}
-	state, err = a.on(from).Sync(ctx, opts)
+	state, err = a.clientOn(from).Sync(ctx, opts)
 	return state, a.explainBadFile(source, err)
 }

@@ -34,7 +34,6 @@ type AdminRequest struct {
 // Action is the operation that an [AdminRequest] performs.
 type Action int
 
-// Values for AdminRequest.Action.
 const (
 	// RecoverMissing restores quarantined mail, and mail that a suspended
 	// mailbox has only on the passive server.
@@ -62,22 +61,26 @@ type MissingMessage struct {
 	IsAccepted bool // an administrator has accepted the loss
 }
 
-// handleAdminRequest carries out the pending admin request, if any. If it
-// returns an error, the job must stop.
+// handleAdminRequest carries out the pending admin request, if any. A job calls
+// it at most once, and must stop if it returns an error.
 func (j *job) handleAdminRequest(ctx context.Context) (err error) {
 	if j.AdminRequest == nil {
 		return nil
 	}
-	if !j.checkpoint.summarize(j.user).AwaitsDecision() { // nothing to act on; a suspension can lift by itself
+	// There's nothing to do unless the mailbox is suspended or has mail in
+	// hidden folders. A suspension may have ended on its own since the request
+	// was made.
+	if !j.checkpoint.summarize(j.user).AllowsAdminRequest() {
 		return j.replyToAdmin(ctx, Answer{}, nil)
 	}
 	action := j.AdminRequest.Action
 
-	// Lifting a suspension archives the passive mailbox, so the cluster must
-	// first be told not to rely on it. Record it as missing some mail
-	// (RolledBack), which stops this job and leaves the request pending. The
-	// scheduler reports that damage and then starts another job with MayReseed
-	// set.
+	// Ending a suspension archives the passive mailbox, so the cluster must
+	// first be told not to rely on it. That takes two jobs. In the first,
+	// scheduleReseed marks the passive mailbox as missing some mail
+	// (RolledBack), and returns an error that leaves the request pending. The
+	// scheduler reports that to the cluster, then starts a second job with
+	// MayReseed set, in which needsReseed is true.
 	isDecision := action == RecoverMissing || action == AcceptLoss
 	endsSuspension := j.checkpoint.isSuspended() && isDecision
 	isDamageReported := j.checkpoint.needsReseed() && j.MayReseed
@@ -86,11 +89,12 @@ func (j *job) handleAdminRequest(ctx context.Context) (err error) {
 	}
 
 	// If the active server lost its mail but kept its indexes, Dovecot may
-	// store new mail in folders that it no longer lists. Bring those folders
-	// back, including the ones that have nothing to restore.
+	// store new mail in folders that it no longer lists, where neither we nor
+	// the user can see it. Make those folders visible again, whether or not we
+	// have mail to restore to them.
 	if endsSuspension {
 		if err := j.reviveUnlistedFolders(ctx); err != nil {
-			return j.failAdminRequest(ctx, err)
+			return j.failAnyAdminRequest(ctx, err)
 		}
 	}
 
@@ -108,9 +112,9 @@ func (j *job) handleAdminRequest(ctx context.Context) (err error) {
 	return j.replyToAdmin(ctx, result, err)
 }
 
-// failAdminRequest replies to the pending admin request, if any, with an error
+// failAnyAdminRequest replies to the pending admin request, if any, with an error
 // that kept the job from carrying it out. It returns err.
-func (j *job) failAdminRequest(ctx context.Context, err error) error {
+func (j *job) failAnyAdminRequest(ctx context.Context, err error) error {
 	return j.replyToAdmin(ctx, Answer{}, err)
 }
 
@@ -137,9 +141,9 @@ func (j *job) recoverMail(ctx context.Context) (int, error) {
 		return restored, err
 	}
 
-	copied, f, err := j.copyMissing(ctx)
+	copied, folders, err := j.copyMissing(ctx)
 	if err == nil {
-		err = j.endSuspension(ctx, f)
+		err = j.endSuspension(ctx, folders)
 	}
 	return restored + copied, err
 }
@@ -150,34 +154,37 @@ func (j *job) recoverMail(ctx context.Context) (int, error) {
 func (j *job) acceptLoss(ctx context.Context) (int, error) {
 	quarantined, err := j.fetchQuarantined(ctx, quarantinePrefix)
 	if err == nil {
-		err = j.hideMessages(ctx, bySilentMove, acceptedPrefix, quarantined)
+		err = j.hideMessages(ctx, byMoveWithoutTombstones, acceptedPrefix, quarantined)
 	}
 	if err != nil || !j.checkpoint.isSuspended() {
 		return len(quarantined), err
 	}
 
 	// Copy rather than move, so that the passive mailbox is still intact and
-	// recoverable if a later step fails.
-	missing, f, err := j.findMissing(ctx)
+	// recoverable if a later step fails. Neither transfer leaves tombstones,
+	// because the user didn't remove this mail.
+	missing, folders, err := j.findMissing(ctx)
 	if err == nil {
-		err = j.hideMessages(ctx, bySilentCopy, acceptedPrefix, missing)
+		err = j.hideMessages(ctx, byCopyWithoutTombstones, acceptedPrefix, missing)
 	}
 	if err == nil {
-		err = j.endSuspension(ctx, f)
+		err = j.endSuspension(ctx, folders)
 	}
 	return len(quarantined) + len(missing), err
 }
 
-// endSuspension records the administrator's decision and archives the passive
-// mailbox, so that the next push copies everything again.
+// endSuspension archives the passive mailbox, so that the next push copies
+// everything again. It also cancels any pending merge and resets the counts,
+// such as checkpoint.Reseeds, that lead to a suspension.
 //
-// Call it immediately after the last search for missing mail, with the folder
-// status f that the search returned. If a message left the active server in
-// between, we couldn't tell whether it was deleted or lost, because the
-// checkpoint predates the damage.
-func (j *job) endSuspension(ctx context.Context, f folders) error {
+// Call it immediately after the last search for missing mail. If a message left
+// the active server in between, we couldn't tell whether it was deleted or
+// lost, because the checkpoint predates the damage. folders is the status that
+// the search returned. Any folder from the last push that the active server no
+// longer has is remembered as deleted.
+func (j *job) endSuspension(ctx context.Context, folders statusBySide) error {
 	j.checkpoint.recordDecision()
-	return j.archivePassive(ctx, f[j.active])
+	return j.archivePassive(ctx, folders[j.active])
 }
 
 // listMissing returns all mail that can be recovered: what only the passive
@@ -186,20 +193,22 @@ func (j *job) endSuspension(ctx context.Context, f folders) error {
 func (j *job) listMissing(ctx context.Context) (list []MissingMessage, err error) {
 	quarantined, quarantineErr := j.fetchQuarantined(ctx, quarantinePrefix)
 	accepted, acceptedErr := j.fetchQuarantined(ctx, acceptedPrefix)
-	f, err := j.readFolders(ctx)
+	// describeMessages needs the folder status. For a suspended mailbox,
+	// findMissing reads it again, and its result and error replace these.
+	folders, err := j.readFolders(ctx)
 	var missing copies
 	if j.checkpoint.isSuspended() {
-		missing, f, err = j.findMissing(ctx)
+		missing, folders, err = j.findMissing(ctx)
 	}
 	if err := errors.Join(quarantineErr, acceptedErr, err); err != nil {
 		return nil, err
 	}
 
-	list, err = j.describeMessages(ctx, slices.Concat(missing, quarantined), f)
+	list, err = j.describeMessages(ctx, slices.Concat(missing, quarantined), folders)
 	if err != nil {
 		return nil, err
 	}
-	expiring, err := j.describeMessages(ctx, accepted, f)
+	expiring, err := j.describeMessages(ctx, accepted, folders)
 	for _, m := range expiring {
 		m.IsAccepted = true
 		list = append(list, m)
@@ -207,18 +216,19 @@ func (j *job) listMissing(ctx context.Context) (list []MissingMessage, err error
 	return list, err
 }
 
-// describeMessages fetches the details of messages for display. now is the
-// current folder status, which determines where each would be restored.
-func (j *job) describeMessages(ctx context.Context, messages copies, now folders) (list []MissingMessage, err error) {
+// describeMessages fetches the details of messages for display. current is the
+// folder status, which determines where each would be restored.
+func (j *job) describeMessages(ctx context.Context, messages copies, current statusBySide) (list []MissingMessage, err error) {
 	type row struct {
 		Received number `json:"date.received.unixtime"`
 		From     string `json:"hdr.from"`
 		Subject  string `json:"hdr.subject"`
 	}
 
-	for target, group := range messages.groupBy(func(m message) string { return j.restoreTarget(m, now) }) {
+	for target, group := range messages.groupBy(func(m message) string { return j.restoreTarget(m, current) }) {
 		for _, q := range buildQueries(group) {
-			rows, err := mailbox.Fetch[row](ctx, j.on(q.side), "date.received.unixtime hdr.from hdr.subject", q.Query, mailbox.LongListing)
+			rows, err := mailbox.Fetch[row](ctx, j.clientOn(q.side), "date.received.unixtime hdr.from hdr.subject",
+				q.Query, mailbox.LongListing)
 			if err != nil {
 				return nil, err
 			}

@@ -25,7 +25,8 @@ func (e badFileError) Error() string { return e.advice }
 func (e badFileError) Unwrap() error { return e.cause }
 
 // badFiles lists the Dovecot errors that we recognize. Each advice is a format
-// string that takes the server's role and the name captured by pattern.
+// string that takes the server's role ("active" or "passive") and the name
+// captured by pattern.
 var badFiles = []struct {
 	pattern *regexp.Regexp
 	advice  string
@@ -49,7 +50,7 @@ var badFiles = []struct {
 
 // explainBadFile converts err, which came from side s, to a badFileError if it
 // matches one of badFiles. Otherwise it returns err unchanged.
-func (a *account) explainBadFile(s Side, err error) error {
+func (a *mailAccess) explainBadFile(s Side, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -63,24 +64,24 @@ func (a *account) explainBadFile(s Side, err error) error {
 }
 
 // checkLinks returns a badFileError if one folder on side s is a symbolic link
-// to another. now is that side's status.
+// to another. folders is that side's current status. Call it before syncing.
 //
-// Two folders can't share a GUID, so doveadm gives one of them a new one. With
-// a link, that changes both, so every sync would do it again, even on the
-// active server. Folders can also share a GUID because a directory was copied,
-// but that's harmless: a single sync fixes it.
-func (a *account) checkLinks(ctx context.Context, s Side, now status) error {
-	uses := map[string]int{} // number of folders with each GUID
-	for _, f := range now {
-		uses[f.GUID]++
+// When doveadm finds two folders with the same GUID, it gives one of them a new
+// one. That solves the problem if a directory was merely copied. With a link,
+// both folders get the new GUID, so every sync would change it again, even on
+// the active server.
+func (a *mailAccess) checkLinks(ctx context.Context, s Side, folders status) error {
+	foldersPerGUID := map[string]int{}
+	for _, f := range folders {
+		foldersPerGUID[f.GUID]++
 	}
 
-	for _, name := range now.names() {
-		if uses[now[name].GUID] == 1 || name == "INBOX" { // INBOX is exempt because the whole Maildir may be a link
+	for _, name := range folders.names() {
+		if foldersPerGUID[folders[name].GUID] == 1 || name == "INBOX" { // INBOX is exempt because the whole Maildir may be a link
 			continue
 		}
 
-		path, err := a.on(s).SymlinkPath(ctx, name)
+		path, err := a.clientOn(s).SymlinkPath(ctx, name)
 		if err != nil {
 			return err
 		}

@@ -13,7 +13,7 @@ import (
 
 // checkpoint is the persistent replication state of one mailbox, stored in its
 // own JSON file. Comparing the mailbox with its checkpoint is the only way to
-// tell lost mail from new or deleted mail. See the package comment for terms.
+// tell lost mail from new or deleted mail.
 //
 // A checkpoint never claims more than has actually happened. It's saved after a
 // push has been verified, and before a marker or mailbox is removed. The
@@ -28,31 +28,32 @@ type checkpoint struct {
 
 	// State as of the last verified push, meaning one after which we checked
 	// that the passive server had caught up.
-	Activation uint64    `json:"Activation"` // activation in which the push ran; 0 if there has never been one
-	Through    time.Time `json:"Through"`    // the passive mailbox is in sync as of this time; zero if unknown
-	SyncState  string    `json:"SyncState"`  // output of "doveadm sync -s"; if empty, the next sync compares everything
+	PushActivation uint64    `json:"Activation"` // activation in which the push ran; 0 if there has never been one
+	Through        time.Time `json:"Through"`    // the passive mailbox is in sync as of this time; zero if unknown
+	SyncState      string    `json:"SyncState"`  // output of "doveadm sync -s"; if empty, the next sync compares everything
 	// Folders holds the active server's status from before the push and the
 	// passive server's from after it. Both are nil if there hasn't been a push,
 	// or if the passive mailbox has since been archived.
-	Folders folders `json:"Folders"`
-	// ExpungedStatus and RemovedStatus hold the counters of each server's two
-	// tombstone folders, Expunged and RemovedFolder. Only tombstones added
-	// since then prove a deletion, because an older one may have been left by a
-	// move.
+	Folders statusBySide `json:"Folders"`
+	// ExpungedStatus and RemovedStatus are snapshots of the counters of each
+	// server's two tombstone folders, Expunged and RemovedFolder. Only a
+	// tombstone added after the snapshot proves a deletion, because an older
+	// one may have been left by a move.
 	ExpungedStatus [2]folder `json:"Deleted"`
 	RemovedStatus  [2]folder `json:"Removed"`
 	Subscribed     string    `json:"Subscribed"` // the user's folder subscriptions before the push
-	// Former lists folders that no longer exist on either server,
+	// FormerFolders lists folders that no longer exist on either server,
 	// oldest first, so that we can recognize them if a restored backup brings
 	// them back. Only Name, GUID and the last UIDNext are set.
-	Former []folder `json:"Former"`
+	FormerFolders []folder `json:"Former"`
 
 	// Fingerprints is zero unless the mailboxes were equal at the end of the
 	// last job (see fingerprint.go).
 	//
 	// As long as both servers still have these fingerprints, their mailboxes
-	// are equal, regardless of which one is active. The only exception is a
-	// delivery that the fingerprints show as in progress.
+	// are equal, regardless of which one is active. The exception is when
+	// Fingerprints.IsDelivering is true, since a delivery in progress can store
+	// a message without changing them.
 	Fingerprints Fingerprints `json:"Fingerprints"`
 	// Indexed is the active server's fingerprint from when we last made Dovecot
 	// index all delivered mail (see unindexed.go), or zero if unknown.
@@ -61,10 +62,10 @@ type checkpoint struct {
 	Locations [2]doveadm.Location `json:"Locations"`
 	MovedAt   time.Time           `json:"MovedAt"` // when we last found that the username resolves to a different mailbox
 
-	// Unfinished is nonzero if a push may have removed a moved message from its
+	// UnfinishedPush is nonzero if a push may have removed a moved message from its
 	// old folder without adding it to the new one (see unfinished.go).
-	Unfinished unfinishedPush `json:"Unfinished"`
-	Merging    mergeAttempts  `json:"Merging"` // merge attempts since the last verified push
+	UnfinishedPush unfinishedPush `json:"Unfinished"`
+	Merging        mergeAttempts  `json:"Merging"` // merge attempts since the last verified push
 
 	HasStaleSubscriptions bool `json:"HasStaleSubscriptions"` // the last push couldn't replicate the folder subscriptions
 
@@ -85,28 +86,29 @@ type checkpoint struct {
 	// directories and their owner, which Dovecot can't tell us once the user is
 	// gone.
 	Storage [2]userfiles.Storage `json:"Storage"`
-	// LostAt is when a job failed while the active server was missing most of
-	// its mailboxes. While it's set, missing files don't prove that the user
-	// was removed.
-	LostAt    time.Time `json:"LostAt"`
-	Removal   *removal  `json:"Removal"`   // set if the user was removed but the passive mailbox isn't archived yet
-	IsRemoved bool      `json:"IsRemoved"` // the mailbox was archived, and the user has been unknown on both servers since
+	// MassLossAt is when a job failed while the active server was missing most
+	// of its mailboxes. It's cleared once this mailbox's files are back. Until
+	// then, missing files don't prove that the user was removed.
+	MassLossAt time.Time `json:"LostAt"`
+	Removal    *removal  `json:"Removal"`   // set if the user was removed but the passive mailbox isn't archived yet
+	IsRemoved  bool      `json:"IsRemoved"` // the mailbox was archived, and the user has been unknown on both servers since
 
 	// Counts of messages that vanished from the active server (see quarantine.go).
-	Quarantined int `json:"Quarantined"` // awaiting an administrator's decision
-	Accepted    int `json:"Accepted"`    // still retained after an administrator accepted the loss
+	Quarantined    int `json:"Quarantined"` // awaiting an administrator's decision
+	AcceptedLosses int `json:"Accepted"`    // still retained after an administrator accepted the loss
 
 	// Scheduling of tombstone cleanup (see limit.go and tidy.go).
 	TrimmedUIDNext [2]number `json:"Limited"` // each RemovedFolder's UIDNext when it was last trimmed to the quota
-	// Untidied is the number of tombstones added to the passive server's
-	// Expunged or RemovedFolder since the last cleanup.
+	// Untidied counts the passive server's tombstones that dropOldTombstones
+	// hasn't seen yet or had to put off destroying.
 	Untidied number `json:"Untidied"`
 	Unpurged number `json:"Unpurged"` // bytes deleted on the passive server since "doveadm purge" last reclaimed space
 
 	// RemovedWhileActive is the status of the passive server's RemovedFolder at
-	// the first job of activation RecordedIn. A tombstone that was already
-	// there by then isn't blamed on a sync: it may come from an administrator
-	// running "doveadm expunge" while that server was active.
+	// the first job of activation RecordedIn. It separates two kinds of
+	// tombstone. Earlier ones are treated as an administrator's deletions
+	// ("doveadm expunge") from when that server was active. Later ones come
+	// from our syncs.
 	RemovedWhileActive folder `json:"RemovedWhileActive"`
 	RecordedIn         uint64 `json:"NotedIn"`
 
@@ -115,22 +117,23 @@ type checkpoint struct {
 	IsAdopted  bool  `json:"IsAdopted"`  // any replica that predates mailraft has been brought up to date, or there was none
 	IsAdopting bool  `json:"IsAdopting"` // the sync that updates such a replica has started, and may have copied Expunged
 
-	// Reseeds is the number of archived passive mailboxes that haven't been
-	// deleted yet, counted since an administrator's last decision (see
-	// reseed.go).
+	// Reseeds counts reseeds toward maxReseeds (see reseed.go). It's reset when
+	// their archives are deleted, or when an administrator decides how to lift
+	// a suspension.
 	Reseeds    int       `json:"Reseeds"`
 	ReseededAt time.Time `json:"ReseededAt"` // time of the latest reseed
 
-	// Scheduling of daily maintenance.
-	ScannedAt time.Time `json:"ReadAt"`    // when all message files were last checked
-	ExpiredAt time.Time `json:"ExpiredAt"` // when expired hidden mail was last deleted
+	ScannedAt time.Time `json:"ReadAt"` // when all message files were last checked
+	// ExpiredAt is when expired archives, RemovedFolder tombstones and accepted
+	// losses were last deleted.
+	ExpiredAt time.Time `json:"ExpiredAt"`
 }
 
-// checkpointSuffix is the filename extension of checkpoints.
 const checkpointSuffix = ".json"
 
 func checkpointFileName(user string) string { return url.PathEscape(user) + checkpointSuffix }
 
+// loadCheckpoint returns the zero checkpoint if the file is missing or corrupt.
 func loadCheckpoint(dir statedir.Files, user string) checkpoint {
 	return statedir.Load[checkpoint](dir, checkpointFileName(user))
 }

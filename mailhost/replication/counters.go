@@ -9,9 +9,9 @@ import (
 )
 
 // Listing every message is expensive, so most jobs check for lost mail using
-// only the folder counters. Each message uses up one UID, so the changes in
-// UIDNext and the message count tell us how many messages entered a folder and
-// how many departed from it.
+// only a status, which maps each folder's name to its counters. Each message
+// uses up one UID, so the changes in UIDNext and the message count tell us how
+// many messages entered a folder and how many departed from it.
 //
 // For example, if INBOX's UIDNext rose by 5 and its message count by 3, then 2
 // messages departed. Moving or deleting a message adds a tombstone to Expunged,
@@ -43,11 +43,11 @@ func (f folder) countDepartedSince(prev folder) number {
 	return max(prev.Messages+f.countGainedSince(prev)-f.Messages, 0)
 }
 
-// countUnexplained returns the number of messages that have departed from the
+// countUnexplainedDepartures returns the number of messages that have departed from the
 // user's folders since prev, minus the number of tombstones added to Expunged.
 // It's positive if messages departed without a tombstone, and negative if there
 // are surplus tombstones.
-func (now status) countUnexplained(prev status) number {
+func (now status) countUnexplainedDepartures(prev status) number {
 	count := -now.expunged().countGainedSince(prev.expunged())
 
 	earlier := prev.byGUID()
@@ -70,14 +70,18 @@ func (now status) countUnexplained(prev status) number {
 // mayHaveDepartures reports whether any message may have departed from a folder
 // since prev, for any reason, including an ordinary move or deletion.
 func (now status) mayHaveDepartures(prev status) bool {
-	hasDeletions := now.expunged() != prev.expunged() // countVacantUIDs isn't enough, because deleting a folder lowers it
+	hasDeletions := now.expunged() != prev.expunged()
+	// A departing message leaves its UID vacant: below UIDNext, but with no
+	// message. Deleting a folder removes its vacant UIDs from the mailbox's
+	// total, which could cancel that out, so we check Expunged as well.
 	return hasDeletions || now.countVacantUIDs() != prev.countVacantUIDs()
 }
 
 // mayHaveLostMail reports whether mail may have been lost, as opposed to moved
-// or deleted, since prev. It returns false only if the counters account for
-// every message. now and prev describe the active server, and passive is the
-// passive server's current status.
+// or deleted, since prev. It returns false only if departures and new
+// tombstones match exactly, since surplus tombstones could hide a loss. now and
+// prev describe the active server, and passive is the passive server's current
+// status.
 func (now status) mayHaveLostMail(prev, passive status) bool {
 	present, copied := now.byGUID(), passive.byGUID()
 	hasNewTombstones := now.expunged() != prev.expunged()
@@ -85,14 +89,15 @@ func (now status) mayHaveLostMail(prev, passive status) bool {
 		// If a folder was deleted, we can't tell how many messages it gained
 		// after prev. Their tombstones could make up for a loss in another
 		// folder and hide it. So ignore a deleted folder only if there are no
-		// new tombstones and it had no mail of its own to lose.
+		// new tombstones and it has no mail to lose: it was empty in prev, and
+		// is empty on the passive server.
 		_, exists := present[old.GUID]
 		hadMail := old.Messages > 0 || copied[old.GUID].Messages > 0
 		if !exists && (hasNewTombstones || hadMail) {
 			return true
 		}
 	}
-	return now.countUnexplained(prev) != 0 || now.isBehind(prev)
+	return now.countUnexplainedDepartures(prev) != 0 || now.isBehind(prev)
 }
 
 // isBehind reports whether the mailbox has gone backward since prev in a way
@@ -119,9 +124,9 @@ func (now status) isBehind(prev status) bool {
 		hasSurvivingFolder = hasSurvivingFolder || exists
 	}
 
-	// Dovecot may replace an INBOX that was never used, but it doesn't replace
-	// every folder at once.
-	return !hasSurvivingFolder && prev.countVisible() > 0
+	// Dovecot may replace an INBOX that was never used, so if every folder is
+	// new, it only matters if there was mail outside Expunged.
+	return !hasSurvivingFolder && prev.countLive() > 0
 }
 
 // soleShrunkFolder returns the GUID of the only folder, other than Expunged,
@@ -141,35 +146,39 @@ func (now status) soleShrunkFolder(prev status) (guid string) {
 	return guid
 }
 
-// readFolders returns the status of the user's folders on both servers. If a
-// server appears to be behind the checkpoint, it reads that server again and
-// trusts the second result. Dovecot can briefly underreport HighestModSeq while
-// another process is writing to a Maildir.
-func (j *job) readFolders(ctx context.Context) (all folders, err error) {
+// readFolders returns the status of the user's own folders (those matching
+// j.FolderPatterns) on both servers, and records in j.isLarge whether the
+// mailbox is expensive to list. If a server appears to be behind the
+// checkpoint, it reads that server again and trusts the second result, because
+// Dovecot can briefly underreport HighestModSeq while another process is
+// writing to a Maildir.
+func (j *job) readFolders(ctx context.Context) (all statusBySide, err error) {
 	for _, s := range BothSides {
-		all[s], err = j.readStatus(ctx, s, j.Patterns...)
+		all[s], err = j.readStatus(ctx, s, j.FolderPatterns...)
 		if err == nil && all[s].isBehind(j.checkpoint.Folders[s]) {
-			all[s], err = j.readStatus(ctx, s, j.Patterns...)
+			all[s], err = j.readStatus(ctx, s, j.FolderPatterns...)
 		}
 		if err != nil {
 			return all, err
 		}
 	}
 
-	j.recordSize(all)
+	j.updateIsLarge(all)
 	return all, nil
 }
 
-// readAllFolders stores the status of RemovedFolder and the quarantine folders
-// in j.hidden, then returns the status of the user's folders. Each server needs
-// two commands, because doveadm ignores other patterns when given "*".
+// readAllFolders stores the status of the hidden folders (RemovedFolder and the
+// quarantine folders, which all start with RemovedPrefix) in j.hiddenStatus,
+// then returns the status of the user's own folders. One doveadm command can't
+// read both sets, because j.FolderPatterns may be "*", which makes doveadm
+// ignore other patterns.
 //
-// The order matters to checkpoint.recordHidden: if j.hidden includes a
-// message's tombstone, the result must show that the message has departed from
-// its folder.
-func (j *job) readAllFolders(ctx context.Context) (own folders, err error) {
+// The hidden folders must be read first. Otherwise,
+// checkpoint.recordHiddenStatus could see a tombstone without the matching
+// departure, and wouldn't count it as evidence of a deletion.
+func (j *job) readAllFolders(ctx context.Context) (own statusBySide, err error) {
 	for _, s := range BothSides {
-		if j.hidden[s], err = j.readStatus(ctx, s, dovecot.RemovedPrefix+"*"); err != nil {
+		if j.hiddenStatus[s], err = j.readStatus(ctx, s, dovecot.RemovedPrefix+"*"); err != nil {
 			return own, err
 		}
 	}
@@ -180,11 +189,12 @@ func (j *job) readAllFolders(ctx context.Context) (own folders, err error) {
 // has changed on the active server since the checkpoint. f is the current
 // status. The listing has the new messages and a few before them.
 //
-// If any new message may be a repeat delivery, fetchLatest returns all recent
-// messages instead, because the earlier delivery could be in any folder.
-func (j *job) fetchLatest(ctx context.Context, f folders) (latest copies, err error) {
+// If any new message may be a repeat delivery, fetchLatest returns all messages
+// received within duplicateLookBack instead, because the earlier delivery could
+// be in any folder.
+func (j *job) fetchLatest(ctx context.Context, f statusBySide) (latest copies, err error) {
 	// Also list this many UIDs from before the checkpoint. If the active server
-	// was restored from a backup and has reused them for new mail, hasConflict
+	// was restored from a backup and has reused them for new mail, hasUIDConflict
 	// will find different messages under the same UID. With a smaller window,
 	// we'd miss more of these conflicts and push as if the active server had
 	// lost nothing.
@@ -209,7 +219,7 @@ func (j *job) fetchLatest(ctx context.Context, f folders) (latest copies, err er
 		// Repeated marks a message that the mailbox may already have received,
 		// for example before a failover.
 		if some.has(func(m message) bool { return m.stamp.Repeated && m.UID >= old.UIDNext }) {
-			return j.fetchRecent(ctx, BothSides, lookBack)
+			return j.fetchRecent(ctx, BothSides, duplicateLookBack)
 		}
 		latest = append(latest, some...)
 	}

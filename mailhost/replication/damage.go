@@ -11,15 +11,19 @@ import (
 // rolled back. It converts both servers' message listings into input for
 // package loss, which distinguishes lost mail from deleted mail.
 //
-// A message has the same GUID on both servers. Its UID is specific to a folder,
-// and UIDs are assigned in ascending order, so a folder's UIDNext in the
-// checkpoint separates old messages from new ones.
+// A message has the same GUID on both servers. A replicated copy also has the
+// same key (folder, UID and GUID), so a key that's listed twice is on both
+// servers. A UID is specific to a folder, and UIDs are assigned in ascending
+// order, so a folder's UIDNext in the checkpoint separates old messages from
+// new ones.
 
 // findings is the result of comparing a mailbox with its checkpoint.
 type findings struct {
-	lost         [2]copies // indexed by the server that lost them; holds the other server's surviving copies
-	isRolledBack [2]bool   // a counter decreased on that server, due to a restored backup or a lost index
-	passiveOnly  copies    // new mail on the passive server that the active server never had
+	lost [2]copies // indexed by the server that lost them; holds the other server's surviving copies
+	// isRolledBack is set for a server whose folders have gone backward, due to
+	// a restored backup or a lost index. For example, a UIDNext has decreased.
+	isRolledBack [2]bool
+	passiveOnly  copies // new mail on the passive server that the active server never had
 }
 
 func (f findings) isDamaged(s Side) bool { return len(f.lost[s]) > 0 || f.isRolledBack[s] }
@@ -29,9 +33,9 @@ func (f findings) hasMissingMail() bool {
 }
 
 // evaluate compares all, a listing of every message on both servers, with the
-// checkpoint. now is the folder status. It must have been read after the
-// listing, so that its counters cover every listed message.
-func (c *checkpoint) evaluate(now folders, all copies, active Side) (f findings) {
+// checkpoint. now is the status of the folders on both servers. It must have
+// been read after the listing, so that its counters cover every listed message.
+func (c *checkpoint) evaluate(now statusBySide, all copies, active Side) (f findings) {
 	passive := active.Other()
 	mailbox := loss.Mailbox{
 		HasCheckpoint:        c.Folders[active] != nil,
@@ -46,9 +50,10 @@ func (c *checkpoint) evaluate(now folders, all copies, active Side) (f findings)
 	f.isRolledBack[active], f.isRolledBack[passive] = mailbox.IsActiveBehind, isPassiveRolledBack
 
 	// If the active server loses a file during a sync, doveadm moves the
-	// passive copy to RemovedFolder. That folder doesn't record where a message
-	// came from, but we can infer it if only one passive folder has had
-	// messages removed.
+	// passive copy to RemovedFolder. To restore it, we need the GUID of its
+	// original folder, which isn't recorded. We can infer it if only one
+	// passive folder has had messages removed. Otherwise origin is "", meaning
+	// unknown.
 	origin := now[passive].soleShrunkFolder(c.Folders[passive])
 	byVerdict := map[loss.Verdict]copies{}
 	for i, v := range verdicts {
@@ -72,14 +77,14 @@ func (c *checkpoint) lossEntries(now status, all copies, passive Side) []loss.En
 	stored := make(map[copyKey][2]bool, len(all)/2) // which servers have each copy
 	// repeatedIn holds the latest activation in which each message was
 	// resubmitted, or delivered again, to the active server. Deliveries that
-	// we've since removed as duplicates don't count.
+	// we've since flagged with mail.DuplicateKeyword and deleted don't count.
 	repeatedIn := map[mail.ID]uint64{}
 	for _, m := range all {
 		servers := stored[m.key()]
 		servers[m.side] = true
 		stored[m.key()] = servers
 
-		isResubmitted := m.stamp.Repeated && !m.entry().IsDeduplicated()
+		isResubmitted := m.stamp.Repeated && !m.duplicateEntry().IsDeduplicated()
 		if m.side != passive && isResubmitted {
 			repeatedIn[m.stamp.ID] = max(repeatedIn[m.stamp.ID], m.stamp.Activation)
 		}
@@ -89,17 +94,19 @@ func (c *checkpoint) lossEntries(now status, all copies, passive Side) []loss.En
 	entries := make([]loss.Entry, 0, len(all))
 	for _, m := range all {
 		entries = append(entries, loss.Entry{
-			GUID:                m.GUID,
-			Folder:              m.Folder,
-			OnPassive:           m.side == passive,
-			IsUserTombstone:     m.isExpunged,
-			IsSyncTombstone:     m.isRemoved,
-			OnBoth:              stored[m.key()][m.side.Other()],
-			IsNew:               !isOld(m),
-			IsGapOnOther:        isGap(m),
-			InDeletedFolder:     slices.ContainsFunc(c.Former, m.isBefore),
-			WasResubmitted:      repeatedIn[m.stamp.ID] > m.stamp.Activation,
-			PredatesPassiveRole: m.isBefore(c.RemovedWhileActive),
+			GUID:            m.GUID,
+			Folder:          m.Folder,
+			OnPassive:       m.side == passive,
+			IsUserTombstone: m.isExpunged,
+			IsSyncTombstone: m.isRemoved,
+			OnBoth:          stored[m.key()][m.side.Other()],
+			IsNew:           !isOld(m),
+			IsGapOnOther:    isGap(m),
+			// c.FormerFolders lists the folders that no longer exist on either server.
+			InDeletedFolder: slices.ContainsFunc(c.FormerFolders, m.wasAlreadyIn),
+			WasResubmitted:  repeatedIn[m.stamp.ID] > m.stamp.Activation,
+			// m was already in RemovedFolder when its server became passive.
+			PredatesPassiveRole: m.wasAlreadyIn(c.RemovedWhileActive),
 		})
 	}
 	return entries
@@ -112,20 +119,22 @@ func (c *checkpoint) tombstonesAddUp(now status, all copies, s Side) bool {
 		return false // Expunged was replaced, so its counters aren't comparable
 	}
 
-	// Every message that left without a tombstone in Expunged needs a new one
-	// in RemovedFolder. Skip deduplicated messages, which have a tombstone in
-	// both and would be counted twice.
+	// countUnexplainedDepartures counts the messages that left without a
+	// tombstone in Expunged. Each needs a new one in RemovedFolder. Skip the
+	// duplicates that we removed, which have a tombstone in both and would be
+	// counted twice.
 	removed := all.filter(func(m message) bool {
-		isJustRemoved := m.isRemoved && !m.isBefore(c.RemovedStatus[s])
+		isJustRemoved := m.isRemoved && !m.wasAlreadyIn(c.RemovedStatus[s])
 		return m.side == s && isJustRemoved && !m.hasFlag(mail.DuplicateKeyword)
 	})
-	return int(now.countUnexplained(c.Folders[s])) <= len(removed)
+	return int(now.countUnexplainedDepartures(c.Folders[s])) <= len(removed)
 }
 
 // isOldFunc returns a predicate that reports whether a copy was already in its
-// folder at the last push. If no push is recorded, we infer how far each folder
-// was synced from the listing all: a copy is old if its UID is no higher than
-// that of the last message that both servers have.
+// folder at the last push, judging by the higher of the two servers' recorded
+// UIDNext values. If no push is recorded, we infer how far each folder was
+// synced from the listing all: a copy is old if its UID is no higher than that
+// of the last message that both servers have.
 func (c *checkpoint) isOldFunc(all copies) func(message) bool {
 	next := c.Folders.uidNextByGUID()
 	if len(next) == 0 {
@@ -139,12 +148,14 @@ func (c *checkpoint) isOldFunc(all copies) func(message) bool {
 	}
 
 	return func(m message) bool {
-		// Tombstone folders are tracked separately for each server.
+		// The tombstone folders have their own counters for each server.
+		// ExpungedStatus can be older than c.Folders, so that the tombstone of
+		// a deletion that was in progress during the push still counts as new.
 		switch {
 		case m.isExpunged:
-			return m.isBefore(c.ExpungedStatus[m.side])
+			return m.wasAlreadyIn(c.ExpungedStatus[m.side])
 		case m.isRemoved:
-			return m.isBefore(c.RemovedStatus[m.side])
+			return m.wasAlreadyIn(c.RemovedStatus[m.side])
 		}
 		return m.UID < next[m.FolderGUID]
 	}
@@ -157,8 +168,9 @@ func (c *checkpoint) isOldFunc(all copies) func(message) bool {
 //
 // An interrupted sync doesn't update the checkpoint, so the mail that it copied
 // still looks new, and losing it would go unnoticed. The UIDs reveal such a
-// loss in two ways. Suppose that the missing UID is 7: either both servers have
-// UID 8, or the passive folder's UIDNext is 8 and it has no UID 7.
+// loss in two ways. Either server has lost UID 7 if it lacks that UID and both
+// have UID 8. The passive server has also lost it if it lacks that UID and its
+// folder's UIDNext is 8.
 //
 // A UID bump jumps to a new block of uidBlock UIDs, and never assigns the ones
 // that it skips. Only nearby UIDs therefore count as evidence.
@@ -180,7 +192,7 @@ func (c *checkpoint) hasGapFunc(now status, all copies, passive Side) func(messa
 	}
 
 	return func(m message) bool {
-		if m.UID < lastCommon[blockOf(m)] { // both servers have a later message
+		if m.UID < lastCommon[blockOf(m)] { // both servers have a later message in the same block
 			return true
 		}
 
@@ -195,18 +207,20 @@ func (c *checkpoint) hasGapFunc(now status, all copies, passive Side) func(messa
 		// A bump skips at least half a block, so any UID closer than that to
 		// UIDNext was really assigned.
 		next := byGUID[m.FolderGUID].UIDNext
+		// This test only detects a gap on the passive server, since isUsed is
+		// true for all of that server's own messages.
 		isPassed := m.UID < next && next-m.UID < uidBlock/2
 		return isPassed && !isUsed[m.uidKey()]
 	}
 }
 
-// isBefore reports whether m was already in a folder when its status f was
+// wasAlreadyIn reports whether m was already in a folder when its status f was
 // read. It returns false if m is in a different folder.
-func (m message) isBefore(f folder) bool { return m.FolderGUID == f.GUID && m.UID < f.UIDNext }
+func (m message) wasAlreadyIn(f folder) bool { return m.FolderGUID == f.GUID && m.UID < f.UIDNext }
 
-// hasConflict reports whether the two servers use the same folder and UID for
+// hasUIDConflict reports whether the two servers use the same folder and UID for
 // different messages.
-func hasConflict(all copies) bool {
+func hasUIDConflict(all copies) bool {
 	guids := map[copyKey]string{}
 	for _, m := range all {
 		if known, exists := guids[m.uidKey()]; exists && known != m.GUID {

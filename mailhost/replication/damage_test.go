@@ -51,7 +51,7 @@ const synced = "INBOX/2=y Old/1=x Expunged/1=x"
 func isSuspended(r *checkpoint)      { r.Phase = suspended }
 func needsMerge(r *checkpoint)       { r.NeedsMerge = true }
 func hasNoCheckpoint(r *checkpoint)  { *r = checkpoint{} }
-func hasDeletedFolder(r *checkpoint) { r.Former = []folder{{GUID: "Gone", UIDNext: 2}} }
+func hasDeletedFolder(r *checkpoint) { r.FormerFolders = []folder{{GUID: "Gone", UIDNext: 2}} }
 
 var evaluateCases = map[string]evaluateCase{
 	"new mail":            {active: synced + " INBOX/3=z", want: "||"},
@@ -144,12 +144,12 @@ func (c evaluateCase) evaluate() string {
 	wasText := cmp.Or(c.was, synced)
 	was := parseStatus(nil, wasText)
 	removed := folder{GUID: "Removed", UIDNext: 1}
-	r := checkpoint{Folders: folders{was, was}, ExpungedStatus: [2]folder{was["Expunged"], was["Expunged"]}, RemovedStatus: [2]folder{removed, removed}}
+	r := checkpoint{Folders: statusBySide{was, was}, ExpungedStatus: [2]folder{was["Expunged"], was["Expunged"]}, RemovedStatus: [2]folder{removed, removed}}
 	if c.edit != nil {
 		c.edit(&r)
 	}
 
-	var now folders
+	var now statusBySide
 	var all copies
 	for s, text := range map[Side]string{Local: cmp.Or(c.active, wasText), Peer: cmp.Or(c.passive, wasText)} {
 		now[s], all = parseStatus(was, text), append(all, parseMailbox(s, text)...)
@@ -223,10 +223,10 @@ func TestOnlyUIDsShowThatExpungedWasRolledBack(t *testing.T) {
 
 func TestConflictIsOneUIDForTwoMessages(t *testing.T) {
 	onActive := parseMailbox(Local, "INBOX/1=x INBOX/2=y")
-	if hasConflict(append(parseMailbox(Peer, "INBOX/1=x"), onActive...)) {
+	if hasUIDConflict(append(parseMailbox(Peer, "INBOX/1=x"), onActive...)) {
 		t.Error("new mail is a conflict")
 	}
-	if !hasConflict(append(parseMailbox(Peer, "INBOX/2=z"), onActive...)) {
+	if !hasUIDConflict(append(parseMailbox(Peer, "INBOX/2=z"), onActive...)) {
 		t.Error("y and z with one UID are no conflict")
 	}
 }
@@ -235,18 +235,18 @@ func TestRestoringPassiveServerDoesNotResurrectDeletedMail(t *testing.T) {
 	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 3, Messages: 1}}
 	backup := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
 	all := append(parseMailbox(Local, "INBOX/2=y"), parseMailbox(Peer, "INBOX/1=x")...)
-	r := checkpoint{Folders: folders{was, was}}
-	if f := r.evaluate(folders{was, backup}, all, Local); f.isDamaged(Local) || !f.isDamaged(Peer) {
+	r := checkpoint{Folders: statusBySide{was, was}}
+	if f := r.evaluate(statusBySide{was, backup}, all, Local); f.isDamaged(Local) || !f.isDamaged(Peer) {
 		t.Errorf("want only the passive server damaged, got %+v", f)
 	}
 }
 
 func TestRestoringPassiveServerDoesNotResurrectDeletedFolder(t *testing.T) {
 	backup, now := status{"Old": {GUID: "Old", UIDNext: 2, Messages: 1}}, status{"INBOX": {GUID: "INBOX", UIDNext: 1}}
-	r := checkpoint{Folders: folders{backup, backup}}
-	r.recordDeletedFolders(folders{now, now})
-	r.Folders = folders{now, now}
-	f := r.evaluate(folders{now, backup}, parseMailbox(Peer, "Old/1=x Old/2=z"), Local)
+	r := checkpoint{Folders: statusBySide{backup, backup}}
+	r.recordDeletedFolders(statusBySide{now, now})
+	r.Folders = statusBySide{now, now}
+	f := r.evaluate(statusBySide{now, backup}, parseMailbox(Peer, "Old/1=x Old/2=z"), Local)
 	if f.isDamaged(Local) || !f.isDamaged(Peer) {
 		t.Errorf("want only the passive server damaged, got %+v", f)
 	}
@@ -258,37 +258,37 @@ func TestRestoringPassiveServerDoesNotResurrectDeletedFolder(t *testing.T) {
 // The user may have moved the mail before deleting its folder.
 func TestMailOfADeletedFolderIsRecoveredIfTheActiveServerIsDamaged(t *testing.T) {
 	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
-	r := checkpoint{Folders: folders{was, was}, Former: []folder{{GUID: "Old", UIDNext: 2}}}
-	if f := r.evaluate(folders{}, parseMailbox(Peer, "Old/1=x"), Local); len(f.lost[Local]) != 1 {
+	r := checkpoint{Folders: statusBySide{was, was}, FormerFolders: []folder{{GUID: "Old", UIDNext: 2}}}
+	if f := r.evaluate(statusBySide{}, parseMailbox(Peer, "Old/1=x"), Local); len(f.lost[Local]) != 1 {
 		t.Errorf("the empty active server has lost %+v, want x", f.lost[Local])
 	}
 }
 
 // Otherwise, losing its mail later would be mistaken for a deletion.
 func TestRestoredFolderIsNoLongerRecordedAsDeleted(t *testing.T) {
-	r, returned := checkpoint{Former: []folder{{GUID: "Old", UIDNext: 2}}}, status{"Old": {GUID: "Old", UIDNext: 2}}
-	if r.recordDeletedFolders(folders{returned, returned}); len(r.Former) > 0 {
-		t.Errorf("former folders: %+v", r.Former)
+	r, returned := checkpoint{FormerFolders: []folder{{GUID: "Old", UIDNext: 2}}}, status{"Old": {GUID: "Old", UIDNext: 2}}
+	if r.recordDeletedFolders(statusBySide{returned, returned}); len(r.FormerFolders) > 0 {
+		t.Errorf("former folders: %+v", r.FormerFolders)
 	}
 }
 
 func TestCheckpointKeepsOnlyTheLatestDeletedFolders(t *testing.T) {
 	var r checkpoint
 	for n := range maxDeletedFolders + 2 {
-		now := folders{{"Work": {GUID: fmt.Sprint(n), UIDNext: 1}}}
+		now := statusBySide{{"Work": {GUID: fmt.Sprint(n), UIDNext: 1}}}
 		r.recordDeletedFolders(now)
 		r.Folders = now
 	}
-	if len(r.Former) != maxDeletedFolders || r.Former[0].GUID != "1" {
-		t.Errorf("former folders: %+v", r.Former)
+	if len(r.FormerFolders) != maxDeletedFolders || r.FormerFolders[0].GUID != "1" {
+		t.Errorf("former folders: %+v", r.FormerFolders)
 	}
 }
 
 func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoCheckpoint(t *testing.T) {
 	inbox := func(next number) status { return status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: next}} }
-	r := checkpoint{Folders: folders{inbox(1), inbox(1)}}
+	r := checkpoint{Folders: statusBySide{inbox(1), inbox(1)}}
 	for next, want := range map[number]bool{1: false, 2: true, uidBlock: false} {
-		if got := r.evaluate(folders{inbox(2), inbox(next)}, parseMailbox(Local, "INBOX/1=x"), Local).isDamaged(Peer); got != want {
+		if got := r.evaluate(statusBySide{inbox(2), inbox(next)}, parseMailbox(Local, "INBOX/1=x"), Local).isDamaged(Peer); got != want {
 			t.Errorf("the passive server lacks UID 1, and has UIDNEXT %d: damaged is %t, want %t", next, got, want)
 		}
 	}
@@ -296,7 +296,7 @@ func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoCheckpoint(t *testing.T) {
 
 func TestLossIsFoundWithoutACheckpoint(t *testing.T) {
 	all := append(parseMailbox(Local, "INBOX/1=x INBOX/2=y INBOX/3=z"), parseMailbox(Peer, "INBOX/2=y")...)
-	if f := new(checkpoint).evaluate(folders{}, all, Local); len(f.lost[Peer]) != 1 || f.lost[Peer][0].GUID != "x" {
+	if f := new(checkpoint).evaluate(statusBySide{}, all, Local); len(f.lost[Peer]) != 1 || f.lost[Peer][0].GUID != "x" {
 		t.Errorf("the passive server has lost %+v, want only x", f.lost[Peer])
 	}
 }

@@ -18,9 +18,11 @@ import (
 // moved to Expunged.
 
 // step is one deduplication action: a duplicate.Step with its entries resolved
-// to messages. loser holds the copies of the delivery to remove, and keeper
-// those of the delivery that stays. Applying the step adds loser's flags to
-// keeper, moves keeper to folder if that is set, and removes loser.
+// to messages. A delivery can have copies in several folders and on both
+// servers. loser holds the copies to remove, and keeper those of the delivery
+// that stays, which is empty if the user deleted it. Applying the step adds
+// loser's flags to keeper, moves keeper to folder if that is set (to preserve
+// where the loser was filed), and removes loser.
 type step struct {
 	loser, keeper copies
 	folder        string
@@ -31,7 +33,7 @@ type step struct {
 func chooseStep(all copies) step {
 	entries := make(duplicate.Entries, len(all))
 	for i, m := range all {
-		entries[i] = m.entry()
+		entries[i] = m.duplicateEntry()
 		entries[i].Index = i
 	}
 	resolve := func(chosen duplicate.Entries) (found copies) {
@@ -45,28 +47,33 @@ func chooseStep(all copies) step {
 	return step{loser: resolve(s.Losers), keeper: resolve(s.Keepers), folder: s.Folder}
 }
 
-func (m message) entry() duplicate.Entry {
+// duplicateEntry converts m for package duplicate, which only counts copies in Expunged
+// as tombstones. deduplicate never lists RemovedFolder.
+func (m message) duplicateEntry() duplicate.Entry {
 	return duplicate.Entry{
 		Server: int(m.side), Folder: m.Folder, UID: int64(m.UID), IsTombstone: m.isExpunged, Flags: m.Flags,
 		Stamp: m.stamp, Received: int64(m.Received), Saved: int64(m.Saved),
 	}
 }
 
-func (m message) isVisible() bool { return m.entry().IsVisible() }
+// isVisible reports whether m is outside Expunged and isn't flagged \Deleted.
+// It doesn't exclude copies in RemovedFolder.
+func (m message) isVisible() bool { return m.duplicateEntry().IsVisible() }
 
-// deduplicate removes duplicates among the messages that the given sides
-// received within age. It returns an up-to-date listing of those messages.
+// deduplicate removes duplicates among the user's messages that are at most
+// maxAge old, on the servers listed in sides. It returns an up-to-date listing
+// of those messages, including the tombstones in Expunged.
 //
 // A message can need several steps, each of which changes the mailbox. Every
 // pass therefore starts with a new listing and applies one step per message.
-func (a *account) deduplicate(ctx context.Context, sides []Side, age time.Duration) (copies, error) {
+func (a *mailAccess) deduplicate(ctx context.Context, sides []Side, maxAge time.Duration) (copies, error) {
 	const (
 		maxSteps  = 10 // per message; the next sync picks up the rest
 		batchSize = 20 // duplicated messages at a time; bounds the memory for bodies, and the window for races with the user
 	)
 
 	for pass := 0; ; pass++ {
-		all, err := a.fetchRecent(ctx, sides, age)
+		all, err := a.fetchRecent(ctx, sides, maxAge)
 		if err != nil || pass == maxSteps {
 			return all, err
 		}
@@ -99,11 +106,13 @@ func findDuplicates(all copies) (duplicates []copies) {
 	return duplicates
 }
 
-// confirmSteps checks that the suspected duplicates in batch really are the
-// same message. It returns a step for each group whose copies all have the same
-// sender, subject and body. It skips a group if any copy has left its folder,
-// because the listing is then out of date.
-func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []step, err error) {
+// confirmSteps checks that the suspected duplicates in batch, which come from
+// findDuplicates, really are the same message. A stamp is just a header, so
+// matching stamps alone don't justify removing one. It returns a step for each
+// group whose copies all have the same sender, subject and body. It skips a
+// group if any copy has left its folder, because the listing is then out of
+// date.
+func (a *mailAccess) confirmSteps(ctx context.Context, batch []copies) (steps []step, err error) {
 	type content struct {
 		From    string `json:"hdr.from"`
 		Subject string `json:"hdr.subject"`
@@ -115,21 +124,20 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 		content
 	}
 
-	contents := [2]map[copyKey]content{{}, {}}
+	// Fetch the contents. Each query covers one folder on one server.
+	contentsBySide := [2]map[copyKey]content{{}, {}}
 	for _, q := range buildQueries(slices.Concat(batch...)) {
-		rows, err := mailbox.Fetch[row](ctx, a.on(q.side), "mailbox-guid uid hdr.from hdr.subject body", q.Query, mailbox.LongListing)
+		rows, err := mailbox.Fetch[row](ctx, a.clientOn(q.side), "mailbox-guid uid hdr.from hdr.subject body", q.Query, mailbox.LongListing)
 		if err != nil {
 			return nil, err
 		}
 		for _, r := range rows {
-			contents[q.side][copyKey{folderGUID: r.FolderGUID, uid: r.UID}] = r.content
+			contentsBySide[q.side][copyKey{folderGUID: r.FolderGUID, uid: r.UID}] = r.content
 		}
 	}
 
-	// A stamp is just a header, so matching stamps alone aren't enough to
-	// justify removing a message.
 	contentOf := func(m message) (content, bool) {
-		c, exists := contents[m.side][m.uidKey()]
+		c, exists := contentsBySide[m.side][m.uidKey()]
 		return c, exists
 	}
 	for _, all := range batch {
@@ -148,7 +156,7 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 // applySteps carries out steps, each of which must be for a different message.
 // It's safe to interrupt, because it updates the keepers first, then tags the
 // losers, and only then removes them.
-func (a *account) applySteps(ctx context.Context, steps []step) error {
+func (a *mailAccess) applySteps(ctx context.Context, steps []step) error {
 	// Group the keepers so that each command handles many messages.
 	var losers copies
 	byFlags, byFolder := map[string]copies{}, map[string]copies{}

@@ -22,14 +22,14 @@ const (
 // explainFullDisk adds a full-disk message to a job's error if that is a likely
 // cause. The message goes first, because "mailraft status" truncates long
 // errors.
-func (a *account) explainFullDisk(ctx context.Context, err error) error {
+func (a *mailAccess) explainFullDisk(ctx context.Context, err error) error {
 	isExplained := isSuspendedOrReseeding(err) || doveadm.HasExitCode(err, doveadm.ExitUnknownUser)
 	if err == nil || isExplained {
 		return err
 	}
 
 	for _, s := range []Side{a.passive, a.active} {
-		if full := checkDisks(ctx, a.on(s), s.RoleName(a.active)); full != nil {
+		if full := checkDisks(ctx, a.clientOn(s), s.RoleName(a.active)); full != nil {
 			return fmt.Errorf("%w; %w", full, err)
 		}
 	}
@@ -49,7 +49,7 @@ func ExplainFullDisk(ctx context.Context, server mailbox.Server, role string, er
 // checkDisks returns an error if the disk that holds mailraft's state is full.
 // If c has a user, it also checks that user's disks.
 func checkDisks(ctx context.Context, c mailbox.Client, role string) error {
-	disks, _ := c.ListDisks(ctx) // best effort; the server may be unreachable
+	disks, _ := c.MeasureDisks(ctx) // best effort; the server may be unreachable
 	for _, d := range disks {
 		var hint string
 		switch {

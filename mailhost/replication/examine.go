@@ -9,19 +9,23 @@ import (
 )
 
 // This file lists every message on both servers and checks for lost mail (see
-// checkpoint.evaluate). It's the slow path, for when the folder counters aren't
-// conclusive.
+// checkpoint.evaluate). It's the slow path, for when the folders' counters,
+// such as UIDNext, aren't conclusive.
 
 // Values for examine's opensAll parameter.
 const openingFiles, trustingIndex = true, false
 
 // examine lists all messages on both servers and compares them with the
-// checkpoint. f is the current folder status. If opensAll is set, it first
-// makes Dovecot check every message file instead of trusting its indexes, which
-// counts as the mailbox's daily scan.
-func (j *job) examine(ctx context.Context, f folders, opensAll bool) (found findings, err error) {
-	// An initial sync to an empty mailbox can't destroy anything.
-	if f[j.passive].countMessages() == 0 && j.checkpoint.Folders[j.passive] == nil {
+// checkpoint. initial is the folder status that the caller has just read.
+// examine reads the status again after each listing, since the mailbox may be
+// in use. If opensAll is set, it first scans the mailbox, which means having
+// Dovecot check that every message's file exists. That counts as the mailbox's
+// daily scan.
+func (j *job) examine(ctx context.Context, initial statusBySide, opensAll bool) (found findings, err error) {
+	// If the passive mailbox is empty and the checkpoint has no record of a
+	// push to it, this is an initial sync. It can't destroy anything, so
+	// there's nothing to check, and we count the daily scan as done.
+	if initial[j.passive].countMessages() == 0 && j.checkpoint.Folders[j.passive] == nil {
 		j.checkpoint.recordScan(j.Began)
 		return found, nil
 	}
@@ -40,32 +44,36 @@ func (j *job) examine(ctx context.Context, f folders, opensAll bool) (found find
 	}
 
 	var all copies
-	var now folders
+	var latest statusBySide
 	for _, fields := range listings {
-		if all, err = j.fetchEverything(ctx, BothSides, fields); err != nil {
+		if all, err = j.fetchOwnAndRemoved(ctx, BothSides, fields); err != nil {
 			return found, err
 		}
-		if now, err = j.readFolders(ctx); err != nil {
+		if latest, err = j.readFolders(ctx); err != nil {
 			return found, err
 		}
-		if found = j.checkpoint.evaluate(now, all, j.active); !found.hasMissingMail() {
+		if found = j.checkpoint.evaluate(latest, all, j.active); !found.hasMissingMail() {
 			return found, nil
 		}
 	}
 
-	// A listing misses a message if the user moves it to a folder that has
-	// already been listed. List the active server again to find the new copy.
+	// Some of the passive server's mail seems to be missing from the active
+	// one, which either lost it (lost[j.active]) or never had it (passiveOnly).
+	// But a listing misses a message if the user moves it to a folder that has
+	// already been listed, so look again.
 	if len(found.lost[j.active])+len(found.passiveOnly) > 0 {
-		if all, now, err = j.listActiveAgain(ctx, all, now); err != nil {
+		if all, latest, err = j.listActiveAgain(ctx, all, latest); err != nil {
 			return found, err
 		}
-		found = j.checkpoint.evaluate(now, all, j.active)
+		found = j.checkpoint.evaluate(latest, all, j.active)
 	}
 
-	// Mail can legitimately vanish without a tombstone from some folders, such
-	// as shared ones. After a rollback, though, assume that it was really lost.
+	// Mail can legitimately vanish without a tombstone from shared folders, and
+	// from folders that the admin's scripts empty. If the counters have gone
+	// backward, though, as they do after a restore, assume that it was really
+	// lost.
 	if !found.isRolledBack[j.active] {
-		found.lost[j.active] = j.excludeExpectedLosses(ctx, now, found.lost[j.active])
+		found.lost[j.active] = j.excludeExpectedLosses(ctx, latest, found.lost[j.active])
 	}
 	return found, nil
 }
@@ -73,8 +81,8 @@ func (j *job) examine(ctx context.Context, f folders, opensAll bool) (found find
 // listActiveAgain lists the active server a second time, and returns the union
 // of that listing and all, along with the updated folder status. before is the
 // status read between the two listings.
-func (j *job) listActiveAgain(ctx context.Context, all copies, before folders) (copies, folders, error) {
-	again, err := j.fetchEverything(ctx, []Side{j.active}, messageFields)
+func (j *job) listActiveAgain(ctx context.Context, all copies, before statusBySide) (copies, statusBySide, error) {
+	again, err := j.fetchOwnAndRemoved(ctx, []Side{j.active}, messageFields)
 	if err != nil {
 		return nil, before, err
 	}
@@ -111,14 +119,15 @@ func (j *job) openAllMessages(ctx context.Context) (err error) {
 	return err
 }
 
-// openMessages makes side s check that each message's file exists.
-func (a *account) openMessages(ctx context.Context, s Side) (err error) {
+// openMessages makes side s check that the file exists for each message in the
+// user's own folders.
+func (a *mailAccess) openMessages(ctx context.Context, s Side) (err error) {
 	if a.Format == "maildir" { // for Maildir, rereading the directories is enough
-		return a.on(s).Rescan(ctx)
+		return a.clientOn(s).Rescan(ctx)
 	}
 
-	for _, pattern := range a.Patterns {
-		err = errors.Join(err, a.on(s).OpenMessages(ctx, mailbox.InFolders(pattern)))
+	for _, pattern := range a.FolderPatterns {
+		err = errors.Join(err, a.clientOn(s).OpenMessages(ctx, mailbox.InFolders(pattern)))
 	}
 	return err
 }

@@ -8,19 +8,20 @@ import (
 )
 
 // The scheduler skips a mailbox while its fingerprints match the checkpoint.
-// Otherwise it starts a job, and passes the fingerprints that it saw as j.Seen.
-// The job can't simply record those, because our own commands change them too:
-// a push writes the passive server's indexes, and with Maildir even a read can.
-// Each job therefore retakes them when it finishes.
+// Otherwise it starts a job, and passes the fingerprints that it saw as
+// j.Fingerprints. The job can't simply record those, because our own commands
+// change them too: a push writes the passive server's indexes, and with Maildir
+// even a read can. Each job therefore retakes them when it finishes.
 //
 // To avoid missing a concurrent change, we record a fingerprint only if the
-// server's folder counters, read afterwards, match the checkpoint. Any change
-// by the user then either shows up in those counters or changes the next
-// fingerprint.
+// server's folder counters (such as UIDNext and HighestModSeq), read
+// afterwards, match the checkpoint. Any change by the user then either shows up
+// in those counters or changes the next fingerprint.
 //
 // A fingerprint has two parts. The index part changes with Dovecot's index
-// files. The delivery part changes when a delivery starts and again once it
-// must have finished, because a delivery doesn't always update the index.
+// files. A delivery doesn't always update the index, so the delivery part
+// changes when one starts, and again once enough time has passed for it to
+// finish.
 
 // Fingerprints holds a mailbox's fingerprint on each server, indexed by [Side].
 type Fingerprints [2]doveadm.Fingerprint
@@ -32,11 +33,11 @@ func (f Fingerprints) IsKnown() bool { return f[Local] != 0 && f[Peer] != 0 }
 // IsDelivering reports whether a delivery may be in progress on either server.
 func (f Fingerprints) IsDelivering() bool { return f[Local].IsDelivering() || f[Peer].IsDelivering() }
 
-// takeFingerprints returns the current fingerprints. It returns zero unless the
-// request had both fingerprints, and leaves a server's at zero if it can't be
-// taken.
+// takeFingerprints returns the current fingerprints, leaving a server's at zero
+// if it can't be taken. Their delivery parts come from the request, so it
+// returns zero unless the request had both fingerprints.
 func (j *job) takeFingerprints(ctx context.Context) (now Fingerprints) {
-	if !j.Seen.IsKnown() {
+	if !j.Fingerprints.IsKnown() {
 		return now
 	}
 
@@ -45,7 +46,7 @@ func (j *job) takeFingerprints(ctx context.Context) (now Fingerprints) {
 		// deliveries that the request had seen, so a later one must trigger
 		// another job.
 		if f := j.TakeFingerprint(ctx, s, j.checkpoint.Locations[s]); f != 0 {
-			now[s] = f.IndexPart() | j.Seen[s].DeliveryPart()
+			now[s] = f.IndexPart() | j.Fingerprints[s].DeliveryPart()
 		}
 	}
 	return now
@@ -66,15 +67,16 @@ func (j *job) confirmFingerprints(ctx context.Context, known Fingerprints) Finge
 		if now[s] == known[s] {
 			continue
 		}
-		if found, err := j.readStatus(ctx, s, j.Patterns...); err != nil || !maps.Equal(found, j.checkpoint.Folders[s]) {
+		if found, err := j.readStatus(ctx, s, j.FolderPatterns...); err != nil || !maps.Equal(found, j.checkpoint.Folders[s]) {
 			return Fingerprints{}
 		}
 	}
 
-	// Subscription changes don't show up in the counters. Check them again if
-	// the fingerprint has changed since the request.
-	if now[j.active] != j.Seen[j.active] {
-		if subscribed, err := j.on(j.active).ListSubscriptions(ctx); err != nil || subscribed != j.checkpoint.Subscribed {
+	// Subscription changes don't show up in the counters. Users make them on
+	// the active server, so check there if its fingerprint has changed since
+	// the request.
+	if now[j.active] != j.Fingerprints[j.active] {
+		if subscribed, err := j.clientOn(j.active).ListSubscriptions(ctx); err != nil || subscribed != j.checkpoint.Subscribed {
 			return Fingerprints{}
 		}
 	}
@@ -87,15 +89,19 @@ func (j *job) confirmFingerprints(ctx context.Context, known Fingerprints) Finge
 // work and the active server's counters are unchanged too, confirmUnchanged
 // updates the checkpoint and returns true, and the job is done.
 func (j *job) confirmUnchanged(ctx context.Context, recorded Fingerprints) bool {
-	hasSameIndexes := j.Seen[j.active].IndexPart() == recorded[j.active].IndexPart() && j.Seen[j.passive] == recorded[j.passive]
+	sameIndexes := j.Fingerprints[j.active].IndexPart() == recorded[j.active].IndexPart() &&
+		j.Fingerprints[j.passive] == recorded[j.passive]
+	// MustLocate asks for the mailbox's paths to be looked up again, and the
+	// scan is a daily check for missing message files.
 	hasOtherWork := j.MustLocate || j.AdminRequest != nil || j.checkpoint.needsRepair() || j.isScanDue()
-	if !recorded.IsKnown() || !hasSameIndexes || hasOtherWork {
+	if !recorded.IsKnown() || !sameIndexes || hasOtherWork {
 		return false
 	}
 
-	// Zero matches no fingerprint, so this forces confirmFingerprints to query
-	// the active server. A switchover relies on Dovecot confirming that nothing
-	// was delivered.
+	// Zero matches no fingerprint, so this forces confirmFingerprints to read
+	// the active server's counters. We're about to record that the passive
+	// mailbox is in sync, and a switchover (a planned change of active server)
+	// relies on Dovecot confirming that nothing was delivered.
 	recorded[j.active] = 0
 	confirmed := j.confirmFingerprints(ctx, recorded)
 	if confirmed.IsKnown() {

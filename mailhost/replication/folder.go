@@ -7,12 +7,12 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// folders holds a mailbox's status on both servers, indexed by Side.
-type folders [2]status
+// statusBySide holds a mailbox's status on both servers, indexed by Side (Local or Peer).
+type statusBySide [2]status
 
 // uidNextByGUID maps each folder's GUID to the higher of its UIDNext values on
 // the two servers.
-func (f folders) uidNextByGUID() map[string]number {
+func (f statusBySide) uidNextByGUID() map[string]number {
 	next := map[string]number{}
 	for _, ofSide := range f {
 		for _, one := range ofSide {
@@ -22,7 +22,9 @@ func (f folders) uidNextByGUID() map[string]number {
 	return next
 }
 
-// status is a snapshot of a mailbox's folders on one server, keyed by name.
+// status is a snapshot of a mailbox's folders on one server, keyed by name. It
+// covers either the user's own folders, including Expunged, or the hidden ones,
+// such as RemovedFolder.
 type status map[string]folder
 
 // folder holds a folder's identity and counters, as reported by "doveadm
@@ -44,19 +46,19 @@ type number = mailbox.Number
 
 // names returns the folder names. They are sorted so that tests can replay a
 // scenario with the same sequence of commands.
-func (now status) names() []string { return slices.Sorted(maps.Keys(now)) }
+func (s status) names() []string { return slices.Sorted(maps.Keys(s)) }
 
-func (now status) byGUID() map[string]folder {
+func (s status) byGUID() map[string]folder {
 	result := map[string]folder{}
-	for _, f := range now {
+	for _, f := range s {
 		result[f.GUID] = f
 	}
 	return result
 }
 
 // expunged returns the Expunged folder, or the zero value if there is none.
-func (now status) expunged() folder {
-	for _, f := range now {
+func (s status) expunged() folder {
+	for _, f := range s {
 		if f.IsExpunged {
 			return f
 		}
@@ -64,20 +66,20 @@ func (now status) expunged() folder {
 	return folder{}
 }
 
-func (now status) countMessages() (count number) {
-	for _, f := range now {
+func (s status) countMessages() (count number) {
+	for _, f := range s {
 		count += f.Messages
 	}
 	return count
 }
 
-// countVisible returns the number of messages outside Expunged.
-func (now status) countVisible() number { return now.countMessages() - now.expunged().Messages }
+// countLive returns the number of messages outside Expunged.
+func (s status) countLive() number { return s.countMessages() - s.expunged().Messages }
 
 // countVacantUIDs returns the number of UIDs below each folder's UIDNext that
 // have no message. It increases whenever a message leaves a folder.
-func (now status) countVacantUIDs() (count number) {
-	for _, f := range now {
+func (s status) countVacantUIDs() (count number) {
+	for _, f := range s {
 		count += f.UIDNext - 1 - f.Messages
 	}
 	return count

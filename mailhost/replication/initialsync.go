@@ -13,6 +13,8 @@ import (
 // checkpoint, because it's new or was archived. That mailbox isn't necessarily
 // empty. It may be a replica made by rsync or Dovecot's replicator, or a
 // partial copy from an interrupted sync. This file prepares it for the push.
+// Destructive steps first call confirmRolesUnchanged, which fails if that server has
+// since become active.
 
 // An initial sync counts as large if it has to copy more than this many bytes
 // or messages.
@@ -25,18 +27,18 @@ var errPostponed = errors.New("initial sync is queued behind other large mailbox
 func (j *job) isInitialSync() bool { return j.checkpoint.Folders[j.passive] == nil }
 
 // measureInitialSync records the size of both mailboxes for progress reports. f
-// is the current folder status. It returns errPostponed if the sync is large
-// and the request allows postponing it.
-func (j *job) measureInitialSync(ctx context.Context, f folders) error {
+// is the status of the folders on both servers. It returns errPostponed if the
+// sync is large and the request allows postponing it.
+func (j *job) measureInitialSync(ctx context.Context, f statusBySide) error {
 	var sizes [2]int64
 	for _, s := range BothSides {
 		if f[s].countMessages() == 0 {
 			continue
 		}
-		sizes[s], _ = j.on(s).MeasureSize(ctx, j.Patterns...) // best effort; the sync itself will report any bad file
+		sizes[s], _ = j.clientOn(s).MeasureSize(ctx, j.FolderPatterns...) // best effort; the sync itself will report any bad file
 	}
 
-	j.checkpoint.setSeedSize(sizes[j.active])
+	j.checkpoint.setInitialSyncSize(sizes[j.active])
 	j.meter.Size.Store(sizes[j.active])
 	j.meter.Copied.Store(sizes[j.passive])
 
@@ -55,7 +57,7 @@ func (j *job) measureInitialSync(ctx context.Context, f folders) error {
 // for lost mail (see sync.go) would raise a false alarm. Dovecot's indexes
 // still record those deletions, so we catch up with one sync that skips the
 // checks. That sync keeps any mail that only the replica ever had.
-func (j *job) adoptReplica(ctx context.Context, f folders) (folders, error) {
+func (j *job) adoptReplica(ctx context.Context, f statusBySide) (statusBySide, error) {
 	// Skipping the checks could hide a real loss, so it's allowed only once,
 	// before they first run for this mailbox. It also has to be in activation
 	// 1, before any failover.
@@ -71,6 +73,7 @@ func (j *job) adoptReplica(ctx context.Context, f folders) (folders, error) {
 		return f, err
 	}
 
+	// Adoption is over even if there was no replica, since the checks run next.
 	j.checkpoint.endAdoption()
 	return f, j.save()
 }
@@ -81,7 +84,7 @@ func (j *job) adoptReplica(ctx context.Context, f folders) (folders, error) {
 // instead: a copy that has it was made after deletions started leaving
 // tombstones, and doesn't need adopting. The exception is if our own
 // interrupted adoption has copied that folder (IsAdopting).
-func (j *job) isReplica(ctx context.Context, f folders) (bool, error) {
+func (j *job) isReplica(ctx context.Context, f statusBySide) (bool, error) {
 	isCopy := f[j.passive].countMessages() > 0 && f[j.passive]["INBOX"].GUID == f[j.active]["INBOX"].GUID
 	predatesSetup := j.checkpoint.IsAdopting || f[j.passive].expunged().GUID == ""
 	if !isCopy || !predatesSetup {
@@ -90,11 +93,11 @@ func (j *job) isReplica(ctx context.Context, f folders) (bool, error) {
 
 	// Any login or delivery would have left a marker.
 	m, err := j.readMarker(ctx, j.passive)
-	return !m.exists, errors.Join(err, j.confirmRoles(ctx))
+	return !m.exists, errors.Join(err, j.confirmRolesUnchanged(ctx))
 }
 
 // updateReplica runs the sync for adoptReplica and returns the new folder status.
-func (j *job) updateReplica(ctx context.Context, f folders) (folders, error) {
+func (j *job) updateReplica(ctx context.Context, f statusBySide) (statusBySide, error) {
 	if err := j.measureInitialSync(ctx, f); err != nil {
 		return f, err
 	}
@@ -104,15 +107,19 @@ func (j *job) updateReplica(ctx context.Context, f folders) (folders, error) {
 	}
 
 	// Remove passive folders that the user has since deleted and recreated,
-	// which we recognize by a higher UIDVALIDITY on the active server. The sync
-	// would otherwise mix the two and give the new folder the old UIDVALIDITY.
-	replaced := f
-	replaced[j.passive] = maps.Clone(f[j.passive])
-	maps.DeleteFunc(replaced[j.passive], func(name string, old folder) bool { return f[j.active][name].UIDValidity <= old.UIDValidity })
-	if err := j.deleteStaleFolders(ctx, replaced); err != nil {
+	// which gave them a new GUID and a higher UIDVALIDITY on the active server.
+	// The sync would otherwise mix the two and give the new folder the old
+	// UIDVALIDITY. deleteStaleFolders removes folders whose GUID the active
+	// server lacks, so pass it a copy of f whose passive side lists only the
+	// recreated ones.
+	recreated := f
+	recreated[j.passive] = maps.Clone(f[j.passive])
+	maps.DeleteFunc(recreated[j.passive], func(name string, old folder) bool { return f[j.active][name].UIDValidity <= old.UIDValidity })
+	if err := j.deleteStaleFolders(ctx, recreated); err != nil {
 		return f, err
 	}
 
+	// ComparesAll compares every message, rather than just the folders' counters.
 	if _, err := j.runSync(ctx, j.active, mailbox.SyncOptions{IsOneWay: true, ComparesAll: true}); err != nil {
 		return f, err
 	}
@@ -130,10 +137,11 @@ func (j *job) updateReplica(ctx context.Context, f folders) (folders, error) {
 // its UIDNext, so the folder has to start over. Its mail is moved to
 // RemovedFolder, where the next push can reuse it without transferring it
 // again.
-func (j *job) resumeInitialSync(ctx context.Context, f folders, found *findings) (folders, error) {
+func (j *job) resumeInitialSync(ctx context.Context, f statusBySide, found *findings) (statusBySide, error) {
 	// If the passive mailbox may have mail or changes that the active one
 	// doesn't, a reset could lose them. Leave it to applyRules, which decides
-	// whether to merge, reseed or suspend.
+	// whether to merge, reseed or suspend. Also leave a mailbox that's already
+	// suspended or waiting for a reseed, which is any phase but replicating.
 	hasOwnMail := found.isDamaged(j.active) || len(found.passiveOnly) > 0 || j.checkpoint.NeedsMerge
 	if hasOwnMail || !j.isInitialSync() || j.checkpoint.Phase != replicating {
 		return f, nil
@@ -149,7 +157,7 @@ func (j *job) resumeInitialSync(ctx context.Context, f folders, found *findings)
 	}
 
 	for _, copied := range gapped {
-		if err := j.resetFolder(ctx, copied); err != nil {
+		if err := j.restartGappedFolder(ctx, copied); err != nil {
 			return f, err
 		}
 		found.lost[j.passive] = found.lost[j.passive].without(func(m message) bool { return m.FolderGUID == copied.GUID })
@@ -159,7 +167,7 @@ func (j *job) resumeInitialSync(ctx context.Context, f folders, found *findings)
 
 // findGappedFolders returns the passive folders that have skipped a message's
 // UID, or whose UIDNext is ahead of the active folder's.
-func (j *job) findGappedFolders(ctx context.Context, f folders) (gapped []folder, err error) {
+func (j *job) findGappedFolders(ctx context.Context, f statusBySide) (gapped []folder, err error) {
 	sources := f[j.active].byGUID()
 	for _, name := range f[j.passive].names() {
 		copied := f[j.passive][name]
@@ -180,7 +188,9 @@ func (j *job) findGappedFolders(ctx context.Context, f folders) (gapped []folder
 		for _, m := range onPassive {
 			isCopied[m.key()] = true
 		}
-		isSkipped := func(m message) bool { return m.isBefore(copied) && !isCopied[m.key()] }
+		// A message was skipped if it's missing although its UID is below the
+		// passive folder's UIDNext.
+		isSkipped := func(m message) bool { return m.wasAlreadyIn(copied) && !isCopied[m.key()] }
 		if onActive.has(isSkipped) || copied.UIDNext > source.UIDNext {
 			gapped = append(gapped, copied)
 		}
@@ -188,38 +198,40 @@ func (j *job) findGappedFolders(ctx context.Context, f folders) (gapped []folder
 	return gapped, nil
 }
 
-// resetFolder moves a passive folder's mail to RemovedFolder and makes Dovecot
-// discard the folder's UIDs.
-func (j *job) resetFolder(ctx context.Context, f folder) error {
+// restartGappedFolder moves a passive folder's mail to RemovedFolder and makes
+// Dovecot discard the folder's UIDs, so that the next push fills it from
+// scratch.
+func (j *job) restartGappedFolder(ctx context.Context, f folder) error {
 	stored, storedErr := j.fetchFolders(ctx, []Side{j.passive}, indexedFields, f.Name)
-	removed, removedErr := j.fetchFolders(ctx, []Side{j.passive}, indexedFields, removedPattern)
-	if err := errors.Join(storedErr, removedErr, j.confirmRoles(ctx)); err != nil {
+	removed, removedErr := j.fetchFolders(ctx, []Side{j.passive}, indexedFields, removedFolderPattern)
+	if err := errors.Join(storedErr, removedErr, j.confirmRolesUnchanged(ctx)); err != nil {
 		return err
 	}
 	j.Logger.Info("resuming initial sync of a partially copied folder", "mailbox", j.user, "folder", f.Name)
 
-	// The Expunge below leaves a tombstone for every message. First destroy any
-	// that an earlier reset left for the same messages, so that repeated resets
-	// can't fill the disk.
-	isStored := map[string]bool{} // keyed by message GUID
+	// The Expunge below leaves a tombstone in RemovedFolder for every message.
+	// First destroy any that an earlier reset left for the same messages, so
+	// that repeated resets can't fill the disk.
+	isStoredGUID := map[string]bool{}
 	for _, m := range stored {
-		isStored[m.GUID] = true
+		isStoredGUID[m.GUID] = true
 	}
-	if err := j.destroy(ctx, removed.filter(func(m message) bool { return isStored[m.GUID] })); err != nil {
+	if err := j.destroy(ctx, removed.filter(func(m message) bool { return isStoredGUID[m.GUID] })); err != nil {
 		return err
 	}
 	for _, q := range buildQueries(stored) {
-		if err := j.on(j.passive).Expunge(ctx, q.Query); err != nil {
+		if err := j.clientOn(j.passive).Expunge(ctx, q.Query); err != nil {
 			return err
 		}
 	}
 
-	// A Maildir's INBOX can't be deleted, so remove its indexes instead.
-	err := j.confirmRoles(ctx)
+	// Deleting the folder (resetPassiveFolder) discards its UIDs. A Maildir's
+	// INBOX can't be deleted, so remove its indexes instead.
+	err := j.confirmRolesUnchanged(ctx)
 	switch {
 	case err != nil:
 	case f.Name == "INBOX" && !strings.HasSuffix(j.Format, "dbox"):
-		err = j.on(j.passive).ResetInbox(ctx)
+		err = j.clientOn(j.passive).ResetInbox(ctx)
 	default:
 		err = j.resetPassiveFolder(ctx, f.Name)
 	}
@@ -227,5 +239,5 @@ func (j *job) resetFolder(ctx context.Context, f folder) error {
 	if err != nil || j.Format == "maildir" {
 		return err
 	}
-	return j.on(j.passive).Purge(ctx)
+	return j.clientOn(j.passive).Purge(ctx)
 }

@@ -35,7 +35,7 @@ func failAlways(err error) scriptedServers {
 
 func newMailbox(t *testing.T, servers Servers, last checkpoint) *Mailbox {
 	site := &Site{Servers: servers, Files: statedir.Dir(t.TempDir()), Logger: hclog.NewNullLogger()}
-	site.Patterns = []string{"*"}
+	site.FolderPatterns = []string{"*"}
 	return &Mailbox{site: site, user: "ann", checkpoint: last}
 }
 
@@ -68,8 +68,8 @@ func TestActiveServerDecidesWhetherAMailboxIsUnusable(t *testing.T) {
 func TestDisabledAccountKeepsOnlyFingerprintsThatItStillHas(t *testing.T) {
 	recorded := Fingerprints{4, 4}
 	for seen, want := range map[Fingerprints]Fingerprints{recorded: recorded, {8, 4}: {}} {
-		m := newMailbox(t, failAlways(denied), checkpoint{Activation: 1, Fingerprints: recorded})
-		r := m.Replicate(t.Context(), Request{Activation: 1, Seen: seen, MustLocate: true, Meter: new(Meter)})
+		m := newMailbox(t, failAlways(denied), checkpoint{PushActivation: 1, Fingerprints: recorded})
+		r := m.Replicate(t.Context(), Request{Activation: 1, Fingerprints: seen, MustLocate: true, Meter: new(Meter)})
 		if r.Summary.Fingerprints != want {
 			t.Errorf("after a look that has found %v, the fingerprints are %v", seen, r.Summary.Fingerprints)
 		}
@@ -80,7 +80,7 @@ func TestDisabledAccountKeepsOnlyFingerprintsThatItStillHas(t *testing.T) {
 }
 
 func TestVanishedFilesAreRecordedEvenIfTheJobFails(t *testing.T) {
-	m := newMailbox(t, failAlways(broken), checkpoint{Activation: 1})
+	m := newMailbox(t, failAlways(broken), checkpoint{PushActivation: 1})
 	m.Replicate(t.Context(), Request{Activation: 1, HasPassiveVanished: true, Meter: new(Meter)})
 
 	if got := ReadSummary(m.site.Files, m.user).Copies[Peer].Damage; got != Emptied {
@@ -93,7 +93,7 @@ func TestOnlyALargeInitialSyncIsPostponed(t *testing.T) {
 		servers := scriptedServers(func(Side, doveadm.Command) (string, error) { return fmt.Sprintf(`[{"vsize": %d}]`, bytes), nil })
 		j := newMailbox(t, servers, checkpoint{}).newJob(Request{MayPostpone: true, Meter: new(Meter)})
 
-		if err := j.measureInitialSync(t.Context(), folders{Local: {"INBOX": {Messages: 1}}}); err != want {
+		if err := j.measureInitialSync(t.Context(), statusBySide{Local: {"INBOX": {Messages: 1}}}); err != want {
 			t.Errorf("a copy of %d bytes ends with %v", bytes, err)
 		}
 		if got := j.Meter.Size.Load(); got != int64(bytes) {
@@ -112,7 +112,7 @@ func TestLongPushRenewsItsLease(t *testing.T) {
 		time.Sleep(2 * pushLease)
 		stop()
 
-		if saved := loadCheckpoint(m.site.Files, m.user); time.Since(saved.Unfinished.SeenAt) > pushLease {
+		if saved := loadCheckpoint(m.site.Files, m.user); time.Since(saved.UnfinishedPush.SeenAt) > pushLease {
 			t.Error("mail that the push removes now would not return after a failover")
 		}
 	})
@@ -141,10 +141,10 @@ func TestMovedNameIsInSyncOnlyAsOfItsLastVerification(t *testing.T) {
 		}
 		return "", broken
 	})
-	m := newMailbox(t, servers, checkpoint{Activation: 1, RecordedIn: 1, Locations: [2]doveadm.Location{Local: {Mail: "/mail/ann"}}})
+	m := newMailbox(t, servers, checkpoint{PushActivation: 1, RecordedIn: 1, Locations: [2]doveadm.Location{Local: {Mail: "/mail/ann"}}})
 
 	verifiedAt := time.Now().Add(-time.Minute)
-	request := Request{Activation: 1, WatchesFiles: true, MustLocate: true, Through: time.Now(), VerifiedAt: verifiedAt, Meter: new(Meter)}
+	request := Request{Activation: 1, UsesFingerprints: true, MustLocate: true, Through: time.Now(), PathVerifiedAt: verifiedAt, Meter: new(Meter)}
 	got := m.Replicate(t.Context(), request).Summary
 	if !got.Through.Equal(verifiedAt) {
 		t.Errorf("the name is complete until %v after its verification", got.Through.Sub(verifiedAt))

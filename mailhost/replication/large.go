@@ -10,6 +10,10 @@ import (
 // of memory per message and may make Dovecot read every file. To limit the
 // load, a semaphore bounds concurrent listings of large mailboxes, and daily
 // scans are staggered.
+//
+// The semaphore, Site.listings, is shared by all jobs. Each job reaches it
+// through its mailAccess, which gives access to one user's mail and embeds the
+// Site.
 
 const (
 	// largeMailbox is the message count above which a listing has to acquire
@@ -25,14 +29,14 @@ const (
 	scanInterval = 23 * time.Hour
 )
 
-// recordSize updates isLarge from the folder counters.
-func (a *account) recordSize(f folders) {
+// updateIsLarge updates isLarge from the folder counters.
+func (a *mailAccess) updateIsLarge(f statusBySide) {
 	a.isLarge = max(f[Local].countMessages(), f[Peer].countMessages()) > largeMailbox
 }
 
-// beginListing waits for a listing slot if the mailbox is large. It's
+// acquireListingSlot waits for a listing slot if the mailbox is large. It's
 // idempotent, and fails only if ctx is canceled.
-func (a *account) beginListing(ctx context.Context) error {
+func (a *mailAccess) acquireListingSlot(ctx context.Context) error {
 	if !a.isLarge || a.holdsListingSlot {
 		return nil
 	}
@@ -47,8 +51,8 @@ func (a *account) beginListing(ctx context.Context) error {
 	}
 }
 
-// endListing releases the listing slot, if one is held.
-func (a *account) endListing() {
+// releaseListingSlot releases the listing slot, if one is held.
+func (a *mailAccess) releaseListingSlot() {
 	if a.holdsListingSlot {
 		<-a.listings
 		a.holdsListingSlot = false

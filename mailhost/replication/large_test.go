@@ -13,8 +13,8 @@ func TestOnlyLargeMailboxesWaitForTheirListing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := new(Site)
 		var begun atomic.Int32
-		list := func(a *account) {
-			if a.beginListing(t.Context()) == nil {
+		list := func(a *mailAccess) {
+			if a.acquireListingSlot(t.Context()) == nil {
 				begun.Add(1)
 			}
 		}
@@ -24,18 +24,18 @@ func TestOnlyLargeMailboxesWaitForTheirListing(t *testing.T) {
 			}
 		}
 
-		first := &account{Site: site, isLarge: true}
+		first := &mailAccess{Site: site, isLarge: true}
 		list(first)
 		for range 8 {
-			go list(&account{Site: site, isLarge: true})
+			go list(&mailAccess{Site: site, isLarge: true})
 		}
 		expect(maxListings, "for nine large mailboxes")
 
-		go list(&account{Site: site})
+		go list(&mailAccess{Site: site})
 		expect(maxListings+1, "with a small mailbox")
 
-		first.endListing()
-		first.endListing()
+		first.releaseListingSlot()
+		first.releaseListingSlot()
 		expect(maxListings+2, "after one has ended")
 	})
 }
@@ -46,7 +46,7 @@ func TestDailyScansAreSpreadOverTheDay(t *testing.T) {
 
 	var byHour [23]int
 	for n := range users {
-		j := job{account: account{user: fmt.Sprintf("user%d@example.org", n)}, checkpoint: &checkpoint{ScannedAt: copiedAt}}
+		j := job{mailAccess: mailAccess{user: fmt.Sprintf("user%d@example.org", n)}, checkpoint: &checkpoint{ScannedAt: copiedAt}}
 
 		readings := 0
 		for hour := range byHour {

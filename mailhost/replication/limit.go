@@ -29,13 +29,13 @@ const acceptedRetention = 30 * 24 * time.Hour
 // trimExpunged trims the active server's Expunged to the quota if it has grown
 // since the last push. It takes the current folder status and returns the new
 // one.
-func (j *job) trimExpunged(ctx context.Context, f folders) (folders, error) {
-	now := f[j.active].expunged()
-	if now.Messages == 0 || now.UIDNext == j.checkpoint.Folders[j.active].expunged().UIDNext {
+func (j *job) trimExpunged(ctx context.Context, f statusBySide) (statusBySide, error) {
+	current := f[j.active].expunged()
+	if current.Messages == 0 || current.UIDNext == j.checkpoint.Folders[j.active].expunged().UIDNext {
 		return f, nil
 	}
 
-	excess, err := j.findOverQuota(ctx, j.active, now.Name)
+	excess, err := j.findOverQuota(ctx, j.active, current.Name)
 	if err != nil || len(excess) == 0 {
 		return f, err
 	}
@@ -63,14 +63,17 @@ func (j *job) trimExpunged(ctx context.Context, f folders) (folders, error) {
 // mailbox does.
 func (j *job) findDeletionEvidence(ctx context.Context) (map[string]number, error) {
 	deleted, err := j.fetchFolders(ctx, []Side{j.active}, indexedFields, j.Expunged)
-	onPassive, passiveErr := j.fetchEverything(ctx, []Side{j.passive}, indexedFields)
+	onPassive, passiveErr := j.fetchOwnAndRemoved(ctx, []Side{j.passive}, indexedFields)
 
 	isOnPassive, evidence := map[string]bool{}, map[string]number{}
 	for _, m := range onPassive {
 		isOnPassive[m.GUID] = isOnPassive[m.GUID] || !m.isExpunged
 	}
+	// ExpungedStatus marks where the old tombstones end, and wasAlreadyIn
+	// compares m's UID with that mark. It can lag behind checkpoint.Folders, to
+	// allow for a deletion that was in progress during the last push.
 	for _, m := range deleted {
-		if isOnPassive[m.GUID] && !m.isBefore(j.checkpoint.ExpungedStatus[j.active]) {
+		if isOnPassive[m.GUID] && !m.wasAlreadyIn(j.checkpoint.ExpungedStatus[j.active]) {
 			evidence[m.GUID] = max(evidence[m.GUID], m.UID)
 		}
 	}
@@ -78,18 +81,20 @@ func (j *job) findDeletionEvidence(ctx context.Context) (map[string]number, erro
 }
 
 // trimRemoved trims RemovedFolder to the quota on each server where it has
-// grown. Call it after recording a push.
+// grown since the last trim. Call it after recording a push, which saves that
+// folder's counters in checkpoint.RemovedStatus.
 func (j *job) trimRemoved(ctx context.Context) error {
 	for _, s := range BothSides {
-		// Skip the folder if nothing has been added since it was last trimmed.
 		if j.checkpoint.RemovedStatus[s].UIDNext == j.checkpoint.TrimmedUIDNext[s] {
 			continue
 		}
 
-		excess, err := j.findOverQuota(ctx, s, removedPattern)
+		// removedFolderPattern matches RemovedFolder. Given the plain name,
+		// doveadm would fail if the folder didn't exist.
+		excess, err := j.findOverQuota(ctx, s, removedFolderPattern)
 		// Keep tombstones added since the checkpoint. The next job needs them
 		// to tell deleted mail from lost mail.
-		excess = excess.filter(func(m message) bool { return m.isBefore(j.checkpoint.RemovedStatus[s]) })
+		excess = excess.filter(func(m message) bool { return m.wasAlreadyIn(j.checkpoint.RemovedStatus[s]) })
 
 		// Save first. If we crashed now and reloaded the previous checkpoint,
 		// the next job would need these tombstones to explain what the last
@@ -111,26 +116,28 @@ func (j *job) trimRemoved(ctx context.Context) error {
 // deleteExpiredHiddenMail deletes three kinds of mail that users can't see,
 // once they're past their retention period: the contents of RemovedFolder,
 // quarantined mail whose loss an administrator has accepted, and archived
-// mailboxes. It runs at most once a day, and not while the mailbox is
-// suspended.
+// mailboxes. It runs at most once a day (ExpiredAt is the last run), and not
+// while the mailbox is suspended.
 func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 	if j.checkpoint.isSuspended() || time.Since(j.checkpoint.ExpiredAt) < 24*time.Hour {
 		return nil
 	}
 
-	// Each reseed leaves the damaged mailbox in an archive directory, which
-	// Prune deletes.
+	// Each reseed leaves the damaged mailbox in an archive directory. Once
+	// those are pruned, recordExpiry resets Reseeds.
 	isArchiveExpired := j.checkpoint.Reseeds > 0 && time.Since(j.checkpoint.ReseededAt) > retention
 	for _, s := range BothSides {
 		var err error
-		if j.hidden[s][dovecot.RemovedFolder].Messages > 0 {
-			err = j.destroyOlder(ctx, s, removedPattern, retention)
+		// Skip empty folders. hiddenStatus was read earlier in this job, and
+		// AcceptedLosses counts the kept messages whose loss was accepted.
+		if j.hiddenStatus[s][dovecot.RemovedFolder].Messages > 0 {
+			err = j.destroyOlder(ctx, s, removedFolderPattern, retention)
 		}
-		if err == nil && j.checkpoint.Accepted > 0 {
+		if err == nil && j.checkpoint.AcceptedLosses > 0 {
 			err = j.destroyOlder(ctx, s, acceptedPrefix+"*", acceptedRetention)
 		}
 		if err == nil && isArchiveExpired {
-			err = j.on(s).PruneArchives(ctx)
+			err = j.clientOn(s).PruneArchives(ctx)
 		}
 		if err != nil {
 			return err
@@ -141,28 +148,30 @@ func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 	return nil
 }
 
-// destroyOlder permanently deletes messages that were saved more than age ago
-// in the folders that match pattern.
+// destroyOlder permanently deletes messages saved more than age ago in the
+// folders that match pattern.
 func (j *job) destroyOlder(ctx context.Context, s Side, pattern string, age time.Duration) error {
-	return j.on(s).Destroy(ctx, mailbox.InFolders(pattern).SavedBefore(age))
+	return j.clientOn(s).Destroy(ctx, mailbox.InFolders(pattern).SavedBefore(age))
 }
 
 // findOverQuota returns the oldest messages that would have to be removed for
-// the named folder to fit within the user's quota. It returns nil if the user
-// has no quota.
-func (j *job) findOverQuota(ctx context.Context, s Side, name string) (copies, error) {
-	if !j.HasQuota {
+// the folder that matches pattern to fit within the user's quota. It returns
+// nil if Dovecot's quota plugin isn't loaded or the user's quota is unlimited.
+func (j *job) findOverQuota(ctx context.Context, s Side, pattern string) (copies, error) {
+	if !j.HasQuotaPlugin {
 		return nil, nil
 	}
-	available, err := j.on(s).ReadQuota(ctx)
-	if err != nil || available == mailbox.Unlimited {
+	quotaLeft, err := j.clientOn(s).ReadQuota(ctx)
+	if err != nil || quotaLeft == mailbox.Unlimited {
 		return nil, err
 	}
 
-	// Keep messages from the newest backward until the quota is used up.
-	all, err := j.fetchFolders(ctx, []Side{s}, sizedFields, name)
+	// quotaLeft starts as the user's whole quota. The messages are listed with
+	// their sizes in the order they were added, so keep them from the newest
+	// backward until it's used up.
+	all, err := j.fetchFolders(ctx, []Side{s}, sizedFields, pattern)
 	for i, m := range slices.Backward(all) {
-		if available -= m.Size; available < 0 {
+		if quotaLeft -= m.Size; quotaLeft < 0 {
 			return all[:i+1], nil
 		}
 	}

@@ -16,25 +16,31 @@ import (
 // disks are mounted.
 
 // locate looks up the mailbox's paths on both servers and records them in the
-// checkpoint.
+// checkpoint. It sets IsLocated in the result so that the scheduler knows when
+// to ask for the next lookup.
 func (j *job) locate(ctx context.Context) error {
 	for _, s := range BothSides {
-		// Ignore lookup errors. An in-memory index has no path, and the next
-		// command will report any other problem.
+		// Start with the recorded home, so that comparing loc with the
+		// checkpoint below only detects changes to the other two paths.
 		loc := doveadm.Location{Home: j.checkpoint.Locations[s].Home}
-		loc.Index, _ = j.on(s).LookupPath(ctx, mailbox.IndexPath, "INBOX")
-		loc.Mail, _ = j.on(s).LookupPath(ctx, mailbox.MailPath, "INBOX")
+		// Ignore errors from these lookups. An in-memory index has no path, and
+		// the next command will report any other problem. Leaving Index empty
+		// is safe, because it makes the fingerprint unknown, so the next job
+		// looks it up again.
+		loc.Index, _ = j.clientOn(s).LookupPath(ctx, mailbox.IndexPath, "INBOX")
+		loc.Mail, _ = j.clientOn(s).LookupPath(ctx, mailbox.MailPath, "INBOX")
 		if loc.Mail == "" { // keep the old path on failure, or we couldn't detect a later move
 			loc.Mail = j.checkpoint.Locations[s].Mail
 		} else if s == j.active {
-			j.recordLocation(loc.Mail)
+			j.verifyActivePath(loc.Mail)
 		}
 
-		// Record the directories and their owner if the paths have changed or
-		// the owner isn't known yet. We'll need them to archive the mailbox if
-		// the user is removed, and by then Dovecot can't tell us.
+		// Update the checkpoint if the paths have changed or the files' owner
+		// isn't known yet. Storage holds the directories and owner that we'll
+		// need to archive the mailbox if the user is removed, since by then
+		// Dovecot can't tell us.
 		if loc != j.checkpoint.Locations[s] || j.checkpoint.Storage[s].Owner == "" {
-			files, err := j.on(s).LookupStorage(ctx)
+			files, err := j.clientOn(s).LookupStorage(ctx)
 			if err != nil {
 				return err
 			}
@@ -44,18 +50,20 @@ func (j *job) locate(ctx context.Context) error {
 	}
 
 	j.result.IsLocated = true
-	return j.checkMounts(ctx) // the new mail directories may not be on the same disk as the home
+	return j.checkMounts(ctx) // the paths we just found may be on a disk that the job's first check didn't cover
 }
 
-// recordLocation records that the username currently resolves to path on the
-// active server. If that's a change, the scheduler may have been watching the
-// wrong files since j.VerifiedAt, so the mailbox no longer counts as in sync
-// past that time.
-func (j *job) recordLocation(path string) {
+// verifyActivePath compares path, where the username currently resolves on the
+// active server, with the checkpoint. If they differ, the scheduler may have
+// been watching the wrong files since the last such check (j.PathVerifiedAt).
+// We then record the move, and the mailbox no longer counts as in sync past
+// that check. Either way, IsPathVerified tells the scheduler that the check was
+// made. The caller must record the new path in the checkpoint.
+func (j *job) verifyActivePath(path string) {
 	if old := j.checkpoint.Locations[j.active].Mail; old != "" && old != path {
-		j.checkpoint.recordRelocation(j.VerifiedAt, time.Now())
+		j.checkpoint.recordRelocation(j.PathVerifiedAt, time.Now())
 	}
-	j.result.IsVerified = true
+	j.result.IsPathVerified = true
 }
 
 // MissingDiskHint is the advice appended to errors about an unmounted disk. It
@@ -63,9 +71,10 @@ func (j *job) recordLocation(path string) {
 // without watchdogs, where the cluster doesn't resubmit mail automatically.
 const MissingDiskHint = `see "The mail disk is missing" in docs/operations/failover.md`
 
-// checkMounts returns an error if either server is missing a disk that holds
-// the mailbox. That error also wraps any failure to look up the user, so the
-// caller can tell if the account is merely disabled.
+// checkMounts returns an error if the mailbox is under any of j.Unmounted, each
+// server's mount points whose disk is missing. That error also wraps any
+// failure to look up the user, so the caller can tell if the account is merely
+// disabled.
 func (j *job) checkMounts(ctx context.Context) error {
 	for _, s := range BothSides {
 		if len(j.Unmounted[s]) == 0 {
@@ -76,12 +85,12 @@ func (j *job) checkMounts(ctx context.Context) error {
 		// to another disk. If it has changed, the other recorded paths are out
 		// of date too.
 		l := j.checkpoint.Locations[s]
-		home, err := j.on(s).LookupHome(ctx)
+		home, err := j.clientOn(s).LookupHome(ctx)
 		if err == nil && home != l.Home {
 			l = doveadm.Location{Home: home}
 		}
 
-		if dir := l.FindMount(j.Unmounted[s]); dir != "" {
+		if dir := l.FindContainingMount(j.Unmounted[s]); dir != "" {
 			return errors.Join(fmt.Errorf("disk %s on the %s server is not mounted; %s", dir, s.RoleName(j.active), MissingDiskHint), err)
 		}
 	}

@@ -25,19 +25,25 @@ import (
 // hook therefore doesn't need to contact the other server or the cluster, and a
 // failover requires no per-mailbox work.
 
-// FirstBlock returns the number of the first UID block that side s may use in
-// an activation. The two servers use alternating blocks so that they never
-// collide, and later activations get higher blocks.
+// FirstBlock returns the number of the lowest UID block that side s may use in
+// an activation. Only one of the two servers runs the scheduler, and s is
+// always from its point of view. That server uses the even blocks and its peer
+// the odd ones, so they never collide. Later activations start at higher
+// blocks.
 func FirstBlock(activation uint64, s Side) uint64 { return 2*activation + uint64(s) }
 
 // bumpExemption returns a token that lets side s skip the UID bump for this
 // mailbox after a planned switchover, and continue the other server's UID
 // sequence instead. That's safe only if s had all of the other server's UIDs
 // and mod-sequences at the last push. Otherwise, it returns "".
+//
+// The token is a hash of the folders' counters. The hook recomputes it, so it's
+// only valid while the folders are unchanged.
 func (c *checkpoint) bumpExemption(user string, s Side) mailbox.Exemption {
 	own, other := c.Folders[s], c.Folders[s.Other()]
-	wasDamaged := c.needsRepair() || c.Reseeds > 0 // if so, both servers may have lost UIDs that a client has seen
-	if len(own) == 0 || !own.hasSameCounters(other) || wasDamaged {
+	// After damage, both servers may have lost UIDs that a client has seen.
+	wasDamaged := c.needsRepair() || c.Reseeds > 0
+	if len(own) == 0 || !own.equalIgnoringModSeq(other) || wasDamaged {
 		return ""
 	}
 
@@ -60,10 +66,8 @@ type marker struct {
 	isComplete bool   // every folder was bumped, or there were none
 }
 
-// readMarker returns the mailbox's marker on side s, or the zero value if there
-// is none.
-func (a *account) readMarker(ctx context.Context, s Side) (marker, error) {
-	found, err := a.on(s).ReadMarker(ctx)
+func (a *mailAccess) readMarker(ctx context.Context, s Side) (marker, error) {
+	found, err := a.clientOn(s).ReadMarker(ctx)
 	if found == nil {
 		return marker{}, err
 	}
@@ -72,29 +76,35 @@ func (a *account) readMarker(ctx context.Context, s Side) (marker, error) {
 	return marker{exists: true, block: found.Block, isComplete: isComplete}, err
 }
 
-// releasePassive disconnects the user from the passive server and removes the
-// marker there. Any further use will create a new one.
+// disconnectAndUnmarkPassive disconnects the user from the passive server and
+// removes the marker there, so that any further use can be detected by the new
+// marker that it creates.
 //
 // It first confirms that the server is still passive. It also saves the
 // checkpoint, which will then be the only record that the mailbox was used.
-func (j *job) releasePassive(ctx context.Context) error {
-	if err := errors.Join(j.confirmRoles(ctx), j.save()); err != nil {
+func (j *job) disconnectAndUnmarkPassive(ctx context.Context) error {
+	if err := errors.Join(j.confirmRolesUnchanged(ctx), j.save()); err != nil {
 		return err
 	}
-	return j.on(j.passive).RemoveMarker(ctx)
+	// RemoveMarker also disconnects the user.
+	return j.clientOn(j.passive).RemoveMarker(ctx)
 }
 
-// detectLateUse must follow releasePassive. before is the passive mailbox's
-// status from the start of the attempt. Someone may have first used the mailbox
-// between that reading and the marker's removal. With the marker gone, the UIDs
-// bumped by that use would look like damage. So if the status has changed,
-// detectLateUse schedules a merge and returns an error to force another
-// attempt.
+// detectLateUse checks whether the passive mailbox was first used while the job
+// was comparing the two servers. before is the passive status that the job
+// compared.
+//
+// The caller has since called disconnectAndUnmarkPassive, which removed any
+// marker left by that use, so the bumped UIDs would look like damage. If the
+// status has changed, detectLateUse therefore records that a merge is needed
+// and returns an error to force another attempt.
 func (j *job) detectLateUse(ctx context.Context, before status) error {
+	// If we already knew that the mailbox was used, the caller is about to
+	// merge it anyway.
 	if j.checkpoint.NeedsMerge {
 		return nil
 	}
-	now, err := j.readStatus(ctx, j.passive, j.Patterns...)
+	now, err := j.readStatus(ctx, j.passive, j.FolderPatterns...)
 	if err != nil || maps.Equal(now, before) {
 		return err
 	}
@@ -109,11 +119,11 @@ func (j *job) detectLateUse(ctx context.Context, before status) error {
 // program that logs in every minute would exhaust the UIDs within a week.
 const maxStrayUses = 10
 
-// readBumpState reads the active server's marker and records in the checkpoint
+// updateBumpState reads the active server's marker and records in the checkpoint
 // whether the UIDs were bumped. isUsed means that the mailbox is known to have
 // been used in this activation, so the lack of a marker counts as a missing
 // bump.
-func (j *job) readBumpState(ctx context.Context, isUsed bool) error {
+func (j *job) updateBumpState(ctx context.Context, isUsed bool) error {
 	m, err := j.readMarker(ctx, j.active)
 	j.checkpoint.recordBumpState(j.active, m, isUsed)
 	return err
@@ -124,7 +134,7 @@ func (j *job) readBumpState(ctx context.Context, isUsed bool) error {
 // "mailraft status".
 func (j *job) checkUIDBump(ctx context.Context) error {
 	const isUsed = true // an earlier job saw that the mailbox was used
-	if err := j.readBumpState(ctx, isUsed); err != nil || !j.checkpoint.IsBumpMissing {
+	if err := j.updateBumpState(ctx, isUsed); err != nil || !j.checkpoint.IsBumpMissing {
 		return err
 	}
 	return errors.New("mail is replicated, but the active server has not bumped its UIDs, so mail clients may miss new mail; " +

@@ -11,21 +11,22 @@ import (
 // instead. "mailraft dovecot recover" then copies the missing mail without
 // merging.
 
-// checkMergeSafe suspends the mailbox if earlier attempts have kept adding
-// copies, or if the merge would make encrypted mail unreadable. f is the
-// current folder status.
-func (j *job) checkMergeSafe(ctx context.Context, f folders) error {
+// checkMergeSafe suspends the mailbox if the merge would make encrypted mail
+// unreadable, or if beginMergeAttempt has already found that attempts keep
+// adding copies. f is the current folder status.
+func (j *job) checkMergeSafe(ctx context.Context, f statusBySide) error {
 	if j.checkpoint.Merging.isMultiplying() {
 		return j.suspend(multiplyingReason)
 	}
 
-	// If both servers created a folder with the same name, merging the two
-	// changes a folder's GUID. Dovecot's mail_crypt plugin looks up per-folder
-	// encryption keys by that GUID. Our setup command rejects per-folder keys,
-	// but they can be enabled later or through the user database.
-	for _, name := range f.findConflicts() {
+	// A conflict is a folder name that both servers created independently.
+	// Merging the two changes a folder's GUID. Dovecot's mail_crypt plugin
+	// looks up per-folder encryption keys by that GUID. Our setup command
+	// rejects per-folder keys, but they can be enabled later or through the
+	// user database.
+	for _, name := range f.findNameConflicts() {
 		for _, s := range BothSides {
-			hasKey, err := j.on(s).HasFolderKey(ctx, name)
+			hasKey, err := j.clientOn(s).HasFolderKey(ctx, name)
 			if err != nil {
 				return fmt.Errorf("cannot check folder %s for mail_crypt keys: %w", name, err)
 			}
@@ -37,10 +38,10 @@ func (j *job) checkMergeSafe(ctx context.Context, f folders) error {
 	return nil
 }
 
-// beginMergeAttempt records a merge attempt, given the messages on both
-// servers. It suspends the mailbox if earlier attempts have kept adding copies.
-// We count the copies before each attempt rather than after, so that we also
-// see the effect of an attempt that was killed.
+// beginMergeAttempt updates j.checkpoint.Merging for a new attempt, given the
+// messages on both servers. It suspends the mailbox if earlier attempts have
+// kept adding copies. We count the copies before each attempt rather than
+// after, so that we also see the effect of an attempt that was killed.
 func (j *job) beginMergeAttempt(all copies) error {
 	j.checkpoint.recordMergeAttempt(countExtraCopies(all))
 	if j.checkpoint.Merging.isMultiplying() {
@@ -52,6 +53,8 @@ func (j *job) beginMergeAttempt(all copies) error {
 const multiplyingReason = "failed merge attempts keep duplicating messages"
 
 // mergeAttempts summarizes the merge attempts since the last verified push.
+// Count is the number of attempts. The first one only sets the baseline for
+// ExtraCopies.
 type mergeAttempts struct {
 	Count       int `json:"Count"`
 	ExtraCopies int `json:"ExtraCopies"` // result of countExtraCopies before the latest attempt

@@ -10,15 +10,17 @@ import (
 )
 
 // message is one copy of a message, in one folder on one server, as listed by
-// "doveadm fetch". Fields that weren't fetched are zero.
+// "doveadm fetch". Fields that weren't fetched are zero. mailAccess.fetch fills
+// in the unexported fields, except for origin, which is inferred when checking
+// for lost mail.
 type message struct {
 	Folder     string `json:"mailbox"`
 	FolderGUID string `json:"mailbox-guid"`
 	UID        number `json:"UID"`
 	GUID       string `json:"GUID"`
 	Flags      string `json:"Flags"`
-	Received   number `json:"date.received.unixtime"` // delivery time
-	Saved      number `json:"date.saved.unixtime"`    // when it was added to this folder, or later
+	Received   number `json:"date.received.unixtime"` // delivery time, in Unix seconds
+	Saved      number `json:"date.saved.unixtime"`    // when it was added to this folder; Dovecot may report a later time
 	Stamps     string `json:"hdr.x-mailraft-id"`      // X-Mailraft-Id headers, one per line
 	Size       number `json:"size.physical"`          // in bytes
 

@@ -24,24 +24,25 @@ type Meter struct {
 	lastProgress atomic.Int64 // Unix time in nanoseconds
 	messages     atomic.Int64 // number of messages in the active mailbox
 
-	HasSent atomic.Bool // whether any data has been transferred since Begin
+	HasTransferred atomic.Bool // whether any data has been transferred since Begin
 	// Size is the size of the active mailbox during an initial sync, in bytes,
-	// and Copied is how much of it the passive server has so far. They're
-	// meaningful only once a job has measured the mailbox. Until then, Size is
-	// zero.
+	// or zero until a job has measured it. Copied estimates how much of it the
+	// passive server has. Each measurement resets Copied to the passive
+	// mailbox's size, and all sync traffic is then added, so it can exceed
+	// Size.
 	Size, Copied atomic.Int64
 }
 
-// Begin resets the stall timer and HasSent. Call it before each job.
+// Begin resets the stall timer and HasTransferred. Call it before each job.
 func (m *Meter) Begin() {
 	m.recordProgress()
-	m.HasSent.Store(false)
+	m.HasTransferred.Store(false)
 }
 
-// CountTraffic records that a sync transferred the given number of bytes.
+// CountTraffic records bytes that a sync transferred in either direction.
 func (m *Meter) CountTraffic(bytes int) {
 	m.recordProgress()
-	m.HasSent.Store(true)
+	m.HasTransferred.Store(true)
 	m.Copied.Add(int64(bytes))
 }
 

@@ -40,7 +40,7 @@ const smallLoss, maxQuarantine = 10, 100
 func (j *job) isMassLoss(newlyLost int) bool {
 	// The status at the last push excludes messages that were already
 	// quarantined, so add them back.
-	originalCount := int(j.checkpoint.Folders[j.active].countVisible()) + j.checkpoint.Quarantined
+	originalCount := int(j.checkpoint.Folders[j.active].countLive()) + j.checkpoint.Quarantined
 	missing := j.checkpoint.Quarantined + newlyLost
 	isMost := missing > smallLoss && missing > originalCount/2
 	return missing > maxQuarantine || isMost
@@ -50,22 +50,25 @@ func (j *job) isMassLoss(newlyLost int) bool {
 // them. lost holds the passive server's copies of the messages that the active
 // server has lost.
 func (j *job) quarantine(ctx context.Context, lost copies) error {
-	if err := j.confirmRoles(ctx); err != nil {
+	// If there has been a failover, the passive server may now be serving users.
+	if err := j.confirmRolesUnchanged(ctx); err != nil {
 		return err
 	}
 
 	j.Logger.Warn("messages disappeared from the active server, quarantining them on the passive server",
 		"mailbox", j.user, "messages", len(lost))
-	if err := j.hideMessages(ctx, bySilentMove, quarantinePrefix, lost); err != nil {
+	// The mail isn't being deleted, so the move leaves no tombstones.
+	if err := j.hideMessages(ctx, byMoveWithoutTombstones, quarantinePrefix, lost); err != nil {
 		return err
 	}
 	j.checkpoint.addQuarantined(len(lost))
 	return nil
 }
 
-// hideMessages moves or copies each message to a hidden folder on the same
-// server. The folder's name is prefix followed by the original folder's GUID.
-func (a *account) hideMessages(ctx context.Context, how mailbox.Transfer, prefix string, messages copies) error {
+// hideMessages moves or copies each message, as specified by how, to a hidden
+// folder on the same server. The folder's name is prefix followed by the
+// original folder's GUID.
+func (a *mailAccess) hideMessages(ctx context.Context, how mailbox.Transfer, prefix string, messages copies) error {
 	for origin, group := range messages.groupBy(message.originGUID) {
 		if err := a.transfer(ctx, how, prefix+origin, buildQueries(group)...); err != nil {
 			return err
@@ -95,7 +98,7 @@ func (m message) originGUID() string {
 
 // restoreTarget returns the name of the folder to restore m to, falling back to
 // INBOX. now is the current status of both servers.
-func (j *job) restoreTarget(m message, now folders) string {
+func (j *job) restoreTarget(m message, now statusBySide) string {
 	origin := m.originGUID()
 	for _, known := range []status{now[j.active], now[j.passive], j.checkpoint.Folders[j.active]} {
 		for _, f := range known {
@@ -105,18 +108,20 @@ func (j *job) restoreTarget(m message, now folders) string {
 		}
 	}
 
-	// The folder is gone from both servers, but the checkpoint may still have its name.
-	if i := slices.IndexFunc(j.checkpoint.Former, func(f folder) bool { return f.GUID == origin }); i >= 0 {
-		return j.checkpoint.Former[i].Name
+	// Neither server has the folder now, but the checkpoint's list of former
+	// folders may still have its name.
+	if i := slices.IndexFunc(j.checkpoint.FormerFolders, func(f folder) bool { return f.GUID == origin }); i >= 0 {
+		return j.checkpoint.FormerFolders[i].Name
 	}
 	return "INBOX"
 }
 
 // countQuarantined returns the total number of messages, on both servers, in
-// hidden folders whose names start with prefix.
-func (hidden folders) countQuarantined(prefix string) (count int) {
-	for _, ofSide := range hidden {
-		for name, f := range ofSide {
+// folders whose names start with prefix. The receiver must be a status of the
+// hidden folders, not the user's.
+func (hidden statusBySide) countQuarantined(prefix string) (count int) {
+	for _, ofServer := range hidden {
+		for name, f := range ofServer {
 			if strings.HasPrefix(name, prefix) {
 				count += int(f.Messages)
 			}
@@ -128,7 +133,7 @@ func (hidden folders) countQuarantined(prefix string) (count int) {
 // fetchQuarantined lists the messages in hidden folders whose names start with
 // prefix. It queries both servers, since they may have swapped roles after the
 // mail was quarantined.
-func (a *account) fetchQuarantined(ctx context.Context, prefix string) (copies, error) {
+func (a *mailAccess) fetchQuarantined(ctx context.Context, prefix string) (copies, error) {
 	return a.fetchFolders(ctx, BothSides, messageFields, prefix+"*")
 }
 
@@ -143,11 +148,12 @@ func (j *job) restoreQuarantined(ctx context.Context, prefix string) (count int,
 
 	// List the mail that the user already has. An index can include a message
 	// whose file is lost, and if we trusted it, we'd destroy the quarantined
-	// copy without restoring it. So unless Dovecot can open every file, treat
-	// all messages as missing, even though that may create duplicates.
+	// copy without restoring it. tryDropLostEntries removes such entries by
+	// opening every message. If it fails, treat all messages as missing, even
+	// though that may create duplicates.
 	var present copies
-	if j.dropLostEntries(ctx) {
-		if present, err = j.fetchOwn(ctx, []Side{j.active}, messageFields); err != nil {
+	if j.tryDropLostEntries(ctx) {
+		if present, err = j.fetchOwnFolders(ctx, []Side{j.active}, messageFields); err != nil {
 			return 0, err
 		}
 	}
@@ -181,7 +187,8 @@ func excludePresent(candidates, present copies, targetFolder func(message) strin
 
 	for _, m := range candidates {
 		target := folderEntry{folder: targetFolder(m), guid: m.GUID}
-		// A second delivery has the same queue ID in its stamp, but its own GUID.
+		// A second delivery has the same queue ID in its stamp, but its own
+		// GUID. Its stamp is marked Repeated, because it may be a duplicate.
 		isResubmitted := resubmitted.has(func(o message) bool { return o.stamp.ID == m.stamp.ID && o.GUID != m.GUID })
 		if !isFiled[target] && !isResubmitted {
 			missing = append(missing, m)
@@ -195,25 +202,27 @@ func excludePresent(candidates, present copies, targetFolder func(message) strin
 // can legitimately disappear without a tombstone. lost holds the passive
 // server's copies of the messages that the active server is missing, and f is
 // the current status of both servers.
-func (j *job) excludeExpectedLosses(ctx context.Context, f folders, lost copies) copies {
+func (j *job) excludeExpectedLosses(ctx context.Context, f statusBySide, lost copies) copies {
 	if len(lost) == 0 {
 		return nil
 	}
 
-	cleaned := j.ListPurgedFolders()
-	recorded := j.checkpoint.Folders[j.passive].byGUID()
-	// A failed sync may already have moved some of the passive copies from such
-	// folders to RemovedFolder. Count how many have left since the last push.
+	purgedFolders := j.ListPurgedFolders()
+	atLastPush := j.checkpoint.Folders[j.passive].byGUID()
+	// A sync moves the messages that it removes to RemovedFolder. A failed one
+	// may already have done so with passive copies from such folders, in which
+	// case lost lists them there. Count how many messages have been moved,
+	// deleted or lost from those passive folders since the last push.
 	expectedInRemoved := 0
 	for _, name := range f[j.active].names() {
 		guid := f[j.active][name].GUID
 		isInFolder := func(m message) bool { return m.FolderGUID == guid }
-		left := f[j.passive].byGUID()[guid].countDepartedSince(recorded[guid])
+		departed := f[j.passive].byGUID()[guid].countDepartedSince(atLastPush[guid])
 
-		isAffected := left > 0 || lost.has(isInFolder)
-		if isAffected && j.isLossExpected(ctx, name, cleaned) {
+		isAffected := departed > 0 || lost.has(isInFolder)
+		if isAffected && j.isLossExpected(ctx, name, purgedFolders) {
 			lost = lost.without(isInFolder)
-			expectedInRemoved += int(left)
+			expectedInRemoved += int(departed)
 		}
 	}
 
@@ -228,15 +237,15 @@ func (j *job) excludeExpectedLosses(ctx context.Context, f folders, lost copies)
 }
 
 // isLossExpected reports whether mail can legitimately disappear from the named
-// folder without a tombstone. That applies to shared folders, and to the
-// folders in cleaned, which an admin has declared are emptied by the site's own
+// folder without a tombstone. That applies to shared folders and to
+// purgedFolders, which an admin has declared are emptied by the site's own
 // scripts.
 //
 // Shared folders aren't exempt while the mailbox is suspended. Whatever damaged
 // the mailbox has probably affected them too, and lifting the suspension
 // archives the passive mailbox, which has the only remaining copies.
-func (j *job) isLossExpected(ctx context.Context, name string, cleaned []string) bool {
-	if slices.Contains(cleaned, name) {
+func (j *job) isLossExpected(ctx context.Context, name string, purgedFolders []string) bool {
+	if slices.Contains(purgedFolders, name) {
 		return true
 	}
 	return !j.checkpoint.isSuspended() && j.isShared(ctx, name)
@@ -244,11 +253,11 @@ func (j *job) isLossExpected(ctx context.Context, name string, cleaned []string)
 
 // isShared reports whether the user shares the named folder. Dovecot leaves no
 // tombstone when another user deletes mail from it.
-func (a *account) isShared(ctx context.Context, name string) bool {
+func (a *mailAccess) isShared(ctx context.Context, name string) bool {
 	if !a.HasShared {
 		return false
 	}
 
-	isShared, _ := a.on(a.active).IsShared(ctx, name) // on error, play it safe and treat the mail as lost
+	isShared, _ := a.clientOn(a.active).IsShared(ctx, name) // on error, play it safe and treat the mail as lost
 	return isShared
 }

@@ -19,26 +19,26 @@ import (
 // so we remove one copy for each new tombstone that has no other explanation.
 
 // removeReappeared moves duplicates caused by renumbering to the active
-// server's Expunged folder. before lists the messages before the sync, and
-// removedBefore is the status of the active server's RemovedFolder at that
-// time.
+// server's Expunged folder. before lists the copies in the user's own folders
+// on both servers before the sync, and removedBefore is the status of the
+// active server's RemovedFolder at that time.
 func (j *job) removeReappeared(ctx context.Context, before copies, removedBefore folder) error {
 	active := []Side{j.active}
-	tombstones, err := j.fetchFolders(ctx, active, indexedFields, removedPattern)
-	tombstones = tombstones.without(func(m message) bool { return m.isBefore(removedBefore) })
+	tombstones, err := j.fetchFolders(ctx, active, indexedFields, removedFolderPattern)
+	tombstones = tombstones.without(func(m message) bool { return m.wasAlreadyIn(removedBefore) })
 	if err != nil || len(tombstones) == 0 {
 		return err
 	}
-	// Only Maildir is affected, so skip the sdbox and mdbox formats.
-	if path, err := j.on(j.active).LookupPath(ctx, mailbox.MailPath, "INBOX"); err != nil || (doveadm.Location{Mail: path}).IsDbox() {
+	// Only Maildir is affected.
+	if path, err := j.clientOn(j.active).LookupPath(ctx, mailbox.MailPath, "INBOX"); err != nil || (doveadm.Location{Mail: path}).IsDbox() {
 		return err
 	}
 
 	// The leftover files only show up once Dovecot rescans its directories.
-	if err := j.on(j.active).Rescan(ctx); err != nil {
+	if err := j.clientOn(j.active).Rescan(ctx); err != nil {
 		return err
 	}
-	after, err := j.fetchOwn(ctx, active, indexedFields)
+	after, err := j.fetchOwnFolders(ctx, active, indexedFields)
 	if err != nil {
 		return err
 	}
@@ -57,23 +57,26 @@ func findReappeared(before, after, tombstones copies) (steps []step) {
 		renumbered[m.GUID]++
 	}
 
-	// Compare the two listings, leaving in isNew only the copies that the sync
-	// added. If a copy from before the sync is gone, discount its tombstone:
-	// the sync simply replicated a move or deletion.
+	// isNew starts as the set of all copies in after, and ends up with only
+	// those that the sync added.
 	isNew := map[copyKey]bool{}
 	for _, m := range after {
 		isNew[m.key()] = true
 	}
 	for _, m := range before {
+		// If m isn't in after, the sync replicated a move or deletion, which
+		// explains one tombstone. We assume that m wasn't renumbered, since
+		// that happens to messages that arrive during the sync.
 		if !isNew[m.key()] {
 			renumbered[m.GUID]--
 		}
 		delete(isNew, m.key())
 	}
 
-	// Group the new copies by folder and message. Each renumbering creates two,
-	// the renumbered copy and the reappeared original, so never remove more
-	// than half of a group.
+	// Group the new copies by folder and message, ignoring tombstones and
+	// copies flagged \Deleted. Each renumbering creates two, the renumbered
+	// copy and the reappeared original, so never remove more than half of a
+	// group. The copies listed last are the ones removed.
 	added := after.filter(func(m message) bool { return isNew[m.key()] && m.isVisible() })
 	for _, group := range added.groupBy(func(m message) string { return m.FolderGUID + m.GUID }) {
 		if count := min(renumbered[group[0].GUID], len(group)/2); count > 0 {

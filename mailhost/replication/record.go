@@ -29,8 +29,8 @@ type verifiedPush struct {
 	active     Side
 	// began is when the job started. The passive mailbox is in sync as of then.
 	began   time.Time
-	folders folders   // active server's status before the sync, passive server's after it
-	removed [2]folder // status of each RemovedFolder at those same times
+	folders statusBySide // active server's status before the sync, passive server's after it
+	removed [2]folder    // status of each RemovedFolder at those same times
 	// subscribed lists the active server's folder subscriptions before the sync.
 	subscribed string
 	// syncState is doveadm's token for the next incremental sync, or "".
@@ -38,11 +38,12 @@ type verifiedPush struct {
 	overlappedMove bool // mail may have left a folder on the active server during the sync
 }
 
-// recordPush advances the checkpoint to p.
+// recordPush advances the checkpoint to p, and clears any damage or pending merge.
 func (c *checkpoint) recordPush(p verifiedPush) {
-	// Count the passive server's new tombstones, so that tidy can remove the
-	// redundant ones once enough have accumulated. A move leaves one in both
-	// Expunged and RemovedFolder, so only count the larger increase.
+	// c.Untidied counts the passive server's new tombstones, so that the
+	// redundant ones can be destroyed once enough have accumulated (see
+	// tidy.go). A move leaves one in both Expunged and RemovedFolder, so only
+	// count the larger increase.
 	passive := p.active.Other()
 	expungedGain := p.folders[passive].expunged().countGainedSince(c.Folders[passive].expunged())
 	removedGain := p.removed[passive].countGainedSince(c.RemovedStatus[passive])
@@ -50,13 +51,13 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 
 	for _, s := range BothSides {
 		// Expunged may have gained more tombstones than messages have left the
-		// user's folders. Dovecot writes the tombstone before it removes the
-		// message, so the unmatched one may belong to a deletion that only the
-		// next sync will see. Don't advance the active server's baseline past
-		// it, or that deletion would look like lost mail. Skip this for an
-		// initial sync, where there's no baseline and every old tombstone would
-		// look unmatched.
-		hasUnmatchedTombstone := c.Folders[s] != nil && p.folders[s].countUnexplained(c.Folders[s]) < 0
+		// user's folders, which makes countUnexplainedDepartures negative. Dovecot writes
+		// the tombstone before it removes the message, so the unmatched one may
+		// belong to a deletion that only the next sync will see. Don't advance
+		// the active server's baseline past it, or that deletion would look
+		// like lost mail. Skip this for an initial sync, where there's no
+		// baseline and every old tombstone would look unmatched.
+		hasUnmatchedTombstone := c.Folders[s] != nil && p.folders[s].countUnexplainedDepartures(c.Folders[s]) < 0
 		if s == passive || !hasUnmatchedTombstone {
 			c.ExpungedStatus[s] = p.folders[s].expunged()
 		}
@@ -64,16 +65,19 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 
 	c.recordDeletedFolders(p.folders)
 	c.Folders, c.RemovedStatus, c.Subscribed, c.SyncState = p.folders, p.removed, p.subscribed, p.syncState
-	c.Activation, c.Through = p.activation, p.began
-	// Unfinished warns that the passive server may have only half of a move. It
-	// has to stay set if this push could have caused that too.
+	c.PushActivation, c.Through = p.activation, p.began
+	// UnfinishedPush warns that a push may have removed a moved message from
+	// its old folder without adding it to the new one. It has to stay set if
+	// this push could have done that too.
 	if !p.overlappedMove {
-		c.Unfinished = unfinishedPush{}
+		c.UnfinishedPush = unfinishedPush{}
 	}
 	c.Merging = mergeAttempts{}
-	c.markVerified()
+	c.clearDamageAndMerge()
 }
 
+// setStaleSubscriptions records whether the last push failed to replicate the
+// user's folder subscriptions.
 func (c *checkpoint) setStaleSubscriptions(isStale bool) { c.HasStaleSubscriptions = isStale }
 
 // recordMergeAttempt counts a merge attempt. extraCopies is the number of
@@ -94,14 +98,16 @@ func (c *checkpoint) recordUnchanged(active Side, through time.Time, f Fingerpri
 	c.ExpungedStatus[active] = c.Folders[active].expunged() // no deletion is in progress, so every tombstone is old
 }
 
-// recordArchive records that the passive mailbox was archived. It clears the
-// last push, so the next one will be an initial sync. remaining is the status
-// of the active mailbox.
-func (c *checkpoint) recordArchive(remaining status, now time.Time) {
-	c.recordDeletedFolders(folders{remaining})
-	c.Folders, c.ExpungedStatus, c.SyncState = folders{}, [2]folder{}, ""
-	c.Unfinished = unfinishedPush{}
-	c.advance(passiveReplaced)
+// recordArchive records that the passive mailbox was archived for a reseed. It
+// clears the last push, so the next one will be an initial sync.
+func (c *checkpoint) recordArchive(activeStatus status, now time.Time) {
+	// Only the active server's folders still exist. It doesn't matter which
+	// side they're passed as.
+	c.recordDeletedFolders(statusBySide{activeStatus})
+	c.Folders, c.ExpungedStatus, c.SyncState = statusBySide{}, [2]folder{}, ""
+	c.UnfinishedPush = unfinishedPush{}
+	// The reseed is no longer pending.
+	c.applyEvent(passiveReplaced)
 	c.ReseededAt = now
 	c.Reseeds++
 }
@@ -112,19 +118,21 @@ func (c *checkpoint) recordArchive(remaining status, now time.Time) {
 // intervene.
 const maxDeletedFolders = 100
 
-// recordDeletedFolders updates the checkpoint's list of deleted folders, given
-// the current status of both servers. Call it before overwriting c.Folders.
-func (c *checkpoint) recordDeletedFolders(now folders) {
+// recordDeletedFolders updates c.FormerFolders, the list of deleted folders. A
+// folder still exists if it's in either element of current, so their order
+// doesn't matter. Call it before overwriting c.Folders.
+func (c *checkpoint) recordDeletedFolders(current statusBySide) {
 	// Add every folder from the last push.
-	present := now.uidNextByGUID()
-	known := [2]map[string]folder{c.Folders[Local].byGUID(), c.Folders[Peer].byGUID()}
+	present := current.uidNextByGUID()
+	old := [2]map[string]folder{c.Folders[Local].byGUID(), c.Folders[Peer].byGUID()}
 	for guid, next := range c.Folders.uidNextByGUID() {
-		c.Former = append(c.Former, folder{Name: cmp.Or(known[Local][guid].Name, known[Peer][guid].Name), GUID: guid, UIDNext: next})
+		c.FormerFolders = append(c.FormerFolders,
+			folder{Name: cmp.Or(old[Local][guid].Name, old[Peer][guid].Name), GUID: guid, UIDNext: next})
 	}
 
 	// Then drop those that still exist, and keep the most recent of the rest.
-	former := slices.DeleteFunc(c.Former, func(f folder) bool { return present[f.GUID] > 0 })
-	c.Former = former[max(len(former)-maxDeletedFolders, 0):]
+	former := slices.DeleteFunc(c.FormerFolders, func(f folder) bool { return present[f.GUID] > 0 })
+	c.FormerFolders = former[max(len(former)-maxDeletedFolders, 0):]
 }
 
 // dropFolder removes a folder from server s's recorded status. Call it when
@@ -132,33 +140,33 @@ func (c *checkpoint) recordDeletedFolders(now folders) {
 func (c *checkpoint) dropFolder(s Side, guid string) {
 	c.Folders[s] = maps.Clone(c.Folders[s]) // the job may still be using the old map
 	maps.DeleteFunc(c.Folders[s], func(_ string, f folder) bool { return f.GUID == guid })
-	c.resetSyncState()
+	c.forceFullComparison()
 }
 
-// resetSyncState forces the next push to compare everything.
-func (c *checkpoint) resetSyncState() { c.SyncState = "" }
+func (c *checkpoint) forceFullComparison() { c.SyncState = "" }
 
 // recordPushRunning records that a push to the given server is in progress,
 // along with the status of that server's tombstone folders before the push. If
 // an earlier push to that server is unfinished, the earlier status is kept.
 func (c *checkpoint) recordPushRunning(to Side, now time.Time) {
-	if !c.Unfinished.isTo(to) {
-		c.Unfinished = unfinishedPush{To: to, Expunged: c.Folders[to].expunged(), Removed: c.RemovedStatus[to]}
+	if !c.UnfinishedPush.isTo(to) {
+		c.UnfinishedPush = unfinishedPush{To: to, Expunged: c.Folders[to].expunged(), Removed: c.RemovedStatus[to]}
 	}
-	c.Unfinished.SeenAt = now
+	c.UnfinishedPush.SeenAt = now
 }
 
-// recordHidden records the counters of the hidden folders, which are
-// RemovedFolder and the quarantine folders. own is the status of the user's
-// folders, and must have been read after hidden.
-func (c *checkpoint) recordHidden(hidden, own folders, passive Side) {
-	c.Quarantined, c.Accepted = hidden.countQuarantined(quarantinePrefix), hidden.countQuarantined(acceptedPrefix)
+// recordHiddenStatus records the counters of the hidden folders: RemovedFolder,
+// and the folders for quarantined mail and for mail whose loss an admin has
+// accepted. userFolders must have been read after hidden, or we could see a
+// deletion's tombstone without its change to the user's folders, and ignore it.
+func (c *checkpoint) recordHiddenStatus(hidden, userFolders statusBySide, passive Side) {
+	c.Quarantined, c.AcceptedLosses = hidden.countQuarantined(quarantinePrefix), hidden.countQuarantined(acceptedPrefix)
 
-	// If the user's folders are unchanged, new tombstones in RemovedFolder
-	// can't be evidence of a deletion. They were left by "doveadm backup", so
-	// move the baseline past them.
+	// A deletion changes the user's folders. If they're unchanged, new
+	// tombstones in RemovedFolder have another cause, such as someone running
+	// "doveadm backup", so move the baseline past them.
 	for _, s := range BothSides {
-		if maps.Equal(own[s], c.Folders[s]) {
+		if maps.Equal(userFolders[s], c.Folders[s]) {
 			removed := hidden[s][dovecot.RemovedFolder]
 			if s == passive {
 				c.Untidied += max(removed.countGainedSince(c.RemovedStatus[s]), 0)
@@ -168,16 +176,15 @@ func (c *checkpoint) recordHidden(hidden, own folders, passive Side) {
 	}
 }
 
-// recordActivation is called by the first job in each activation. removed is
-// the status of the passive server's RemovedFolder at that point. No sync in
-// this activation has added to it yet, so we attribute its tombstones to
-// "doveadm expunge" commands run while that server was active.
+// recordActivation is called by the first job in each activation, and sets
+// c.RecordedIn so that later jobs skip it. removed is the status of the passive
+// server's RemovedFolder at that point. No sync in this activation has added to
+// it yet, so we attribute its tombstones to "doveadm expunge" commands run
+// while that server was active.
 func (c *checkpoint) recordActivation(activation uint64, removed folder) {
 	c.RemovedWhileActive, c.RecordedIn = removed, activation
 	c.FirstActivation = cmp.Or(c.FirstActivation, activation)
 }
-
-// Mailbox files and fingerprints.
 
 // recordObservations stores what the scheduler has learned since the last job.
 // through is the latest time at which it knew the mailbox to be in sync, from
@@ -187,7 +194,8 @@ func (c *checkpoint) recordObservations(through time.Time, onPeer doveadm.Locati
 	c.Through = through
 	if c.Locations[Peer].Mail == "" {
 		c.Locations[Peer] = onPeer
-		c.IsAdopted = c.IsAdopted || onPeer.Mail != "" // the peer knows the mailbox, so it isn't a replica from before mailraft
+		// If the peer knows the mailbox, there's nothing to adopt (see beginAdoption).
+		c.IsAdopted = c.IsAdopted || onPeer.Mail != ""
 	}
 }
 
@@ -212,8 +220,6 @@ func (c *checkpoint) recordRelocation(verifiedAt, now time.Time) {
 	}
 }
 
-// Damage, and use of the mailbox on each server.
-
 // markDamage records that the passive server is missing old mail, and therefore
 // isn't in sync as of any known time.
 func (c *checkpoint) markDamage(passive Side, d Damage) {
@@ -232,11 +238,12 @@ func (c *checkpoint) recordDecision() {
 	c.Merging = mergeAttempts{}
 }
 
-// countStrayUse records a stray use, meaning a login or delivery on the passive
-// server, and returns the number of consecutive ones. The count restarts after
-// an hour without any, or in a new activation.
-func (c *checkpoint) countStrayUse(activation uint64, now time.Time) int {
-	if now.Sub(c.StrayUsedAt) > time.Hour || c.Activation != activation {
+// recordStrayUse records a stray use, meaning a login or delivery on the
+// passive server, and returns the number of consecutive ones. The count
+// restarts after an hour without any, or if there has been no verified push in
+// this activation yet.
+func (c *checkpoint) recordStrayUse(activation uint64, now time.Time) int {
+	if now.Sub(c.StrayUsedAt) > time.Hour || c.PushActivation != activation {
 		c.StrayUses = 0
 	}
 	c.StrayUses, c.StrayUsedAt = c.StrayUses+1, now
@@ -244,37 +251,42 @@ func (c *checkpoint) countStrayUse(activation uint64, now time.Time) int {
 }
 
 // recordBumpState records whether the active server has bumped the mailbox's
-// UIDs, according to its marker m. isUsed means that a bump is expected even if
-// there's no marker for this activation.
+// UIDs in the activation of the last push, according to its marker m. isUsed
+// means that the mailbox was used in that activation, so a bump is expected
+// even if there's no marker for it.
 func (c *checkpoint) recordBumpState(active Side, m marker, isUsed bool) {
-	// Each activation uses higher blocks of UIDs, so the marker's block tells
-	// us whether it was written during this one.
-	isCurrent := m.block >= FirstBlock(c.Activation, active)
+	// A bump moves the UIDs into a numbered range, called a block. Later
+	// activations use higher blocks, so a lower one means that the marker is
+	// old.
+	isCurrent := m.block >= FirstBlock(c.PushActivation, active)
 	if isCurrent && m.isComplete {
-		c.BumpedIn = c.Activation
+		c.BumpedIn = c.PushActivation
 	}
 
 	isBumpExpected := isUsed || isCurrent
-	c.IsBumpMissing = isBumpExpected && c.BumpedIn != c.Activation
+	c.IsBumpMissing = isBumpExpected && c.BumpedIn != c.PushActivation
 }
 
-// Initial sync and removed users.
-
-func (c *checkpoint) setSeedSize(bytes int64) { c.SeedSize = bytes }
+// setInitialSyncSize records the size of the active mailbox at its initial sync.
+func (c *checkpoint) setInitialSyncSize(bytes int64) { c.SeedSize = bytes }
 
 // Adoption is the one-time sync of a passive mailbox that was copied before
-// mailraft was installed (see adoptReplica).
+// mailraft was installed (see adoptReplica). IsAdopted means that it's either
+// done or not needed.
 func (c *checkpoint) beginAdoption() { c.IsAdopting = true }
 func (c *checkpoint) endAdoption()   { c.IsAdopting, c.IsAdopted = false, true }
 
-// setLostAt records when a job failed while the active server was missing most
-// of its mailboxes. The zero time clears that record.
-func (c *checkpoint) setLostAt(at time.Time) { c.LostAt = at }
-func (c *checkpoint) beginRemoval(r removal) { c.Removal = &r }
+// setMassLossAt records when a job failed while the active server was missing most
+// of its mailboxes. A disk may be missing, so the user isn't treated as removed
+// until this is cleared with the zero time.
+func (c *checkpoint) setMassLossAt(at time.Time) { c.MassLossAt = at }
+func (c *checkpoint) beginUserRemoval(r removal) { c.Removal = &r }
 
-// recordRemoval resets the checkpoint once a removed user's mailbox has been
-// archived, so that anyone who later gets the username starts from scratch.
-func (c *checkpoint) recordRemoval() {
+// recordUserRemoval resets the checkpoint once a removed user's mailbox has
+// been archived, so that anyone who later gets the username starts from
+// scratch. Neither server has the mailbox any more, so it counts as in sync as
+// of when the removal was detected.
+func (c *checkpoint) recordUserRemoval() {
 	*c = checkpoint{IsRemoved: true, Through: time.Unix(c.Removal.DetectedAt, 0), Locations: c.Locations}
 }
 
@@ -292,15 +304,15 @@ func (c *checkpoint) recordTidy(remaining int) { c.Untidied = number(remaining) 
 func (c *checkpoint) addUnpurged(bytes number) { c.Unpurged += bytes }
 func (c *checkpoint) recordPurge()             { c.Unpurged = 0 }
 
-// forceTidy makes tombstone cleanup due on the passive server, by acting as if
-// every message there had left a tombstone.
+// forceTidy makes tidying due on the passive server. It's due once c.Untidied
+// exceeds a fraction of the number of messages there (see isTidyingDue).
 func (c *checkpoint) forceTidy(passive Side) {
 	c.Untidied += c.Folders[passive].countMessages() + 1
 }
 
 // setStatus replaces server s's recorded status after a change that we made
 // ourselves, so that the next job doesn't attribute it to the user.
-func (c *checkpoint) setStatus(s Side, now status) { c.Folders[s] = now }
+func (c *checkpoint) setStatus(s Side, current status) { c.Folders[s] = current }
 
 // recordExpiry records that expired mail was deleted from the hidden folders.
 // If hasPruned is set, the archived mailboxes were deleted too, which resets

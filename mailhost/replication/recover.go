@@ -14,68 +14,77 @@ import (
 // the user sees, so it only happens at an admin's request.
 
 // copyMissing copies mail that exists only on the passive server to the active
-// one, repeating until none is left. It returns the number of messages copied
-// and the resulting folder status of both servers.
-func (j *job) copyMissing(ctx context.Context) (count int, f folders, err error) {
+// one, repeating until none is left. Each message goes to its original folder,
+// or to INBOX if that's unknown. It returns the number of messages copied and
+// the resulting folder status of both servers.
+func (j *job) copyMissing(ctx context.Context) (count int, folders statusBySide, err error) {
 	for range syncAttempts {
 		var missing copies
-		if missing, f, err = j.findMissing(ctx); err != nil || len(missing) == 0 {
-			return count, f, err
+		if missing, folders, err = j.findMissing(ctx); err != nil || len(missing) == 0 {
+			return count, folders, err
 		}
 
-		if err := j.restoreMail(ctx, missing, func(m message) string { return j.restoreTarget(m, f) }); err != nil {
-			return count, f, err
+		if err := j.restoreMail(ctx, missing, func(m message) string { return j.restoreTarget(m, folders) }); err != nil {
+			return count, folders, err
 		}
 		count += len(missing)
 	}
-	return count, f, errors.New("the active server is still missing mail")
+	return count, folders, errors.New("the active server is still missing mail")
 }
 
 // findMissing returns the mail that exists only on the passive server, along
 // with the folder status read just before the comparison.
-func (j *job) findMissing(ctx context.Context) (missing copies, f folders, err error) {
+func (j *job) findMissing(ctx context.Context) (missing copies, folders statusBySide, err error) {
 	var found findings
 	for range syncAttempts { // Dovecot fails once when it has to repair an index
-		if f, err = j.readFolders(ctx); err == nil {
-			found, err = j.examine(ctx, f, openingFiles)
+		if folders, err = j.readFolders(ctx); err == nil {
+			// Have Dovecot check every message file rather than trust its indexes.
+			found, err = j.examine(ctx, folders, openingFiles)
 		}
 		if err == nil {
 			break
 		}
 	}
 
-	// Include both new mail that only ever reached the passive server, and the
-	// passive copies of mail that the active server has lost.
-	return excludeStaged(append(found.passiveOnly, found.lost[j.active]...), j.Prefix+stagingPrefix), f, err
+	// Include both new mail that only ever reached the passive server, and mail
+	// that the active server has lost, for which found.lost[j.active] holds the
+	// passive server's copies. j.Prefix starts the names of the user's folders,
+	// and is usually "" or "INBOX.".
+	return excludeStaged(append(found.passiveOnly, found.lost[j.active]...), j.Prefix+stagingPrefix), folders, err
 }
 
-// restoreMail copies messages from either server into the active server's
-// folders, as chosen by targetFolder. The copies get new UIDs. Quotas are
-// ignored, since the user had this mail before.
+// restoreMail copies messages into the active server's folders, as chosen by
+// targetFolder. They can come from either server, because it also restores
+// quarantined mail. The copies get new UIDs. Quotas are ignored, since the user
+// had this mail before.
 func (j *job) restoreMail(ctx context.Context, messages copies, targetFolder func(message) string) error {
 	isOnActive := func(m message) bool { return m.side == j.active }
 
 	// If the active server lost its mail but not its indexes, their leftover
-	// entries would make each restored message appear twice. Have Dovecot list
-	// each target folder again, then drop those entries (see revive.go).
+	// entries would make each restored message appear twice. We can only drop
+	// the entries of folders that Dovecot lists, so first create each target
+	// folder again in case it's no longer listed (see revive.go).
 	for target := range messages.groupBy(targetFolder) {
 		j.reviveFolder(ctx, target)
 	}
-	j.dropLostEntries(ctx) // carry on if this fails: duplicates are better than missing mail
+	j.tryDropLostEntries(ctx) // carry on if this fails: duplicates are better than missing mail
 
 	for target, group := range messages.groupBy(targetFolder) {
-		if err := j.confirmRoles(ctx); err != nil {
+		if err := j.confirmRolesUnchanged(ctx); err != nil {
 			return err
 		}
 
 		// The new UIDs must be higher than any that the other server has used.
-		if err := j.on(j.active).BumpUIDs(ctx); err != nil {
+		// The bump ensures that, because each activation has a higher range of
+		// UIDs than the ones before it.
+		if err := j.clientOn(j.active).BumpUIDs(ctx); err != nil {
 			return err
 		}
 
-		// Some messages may already be on the active server, for example if
+		// transfer only copies within the server that a message is on. Use it
+		// for messages that are already on the active one, for example because
 		// they were quarantined before the servers swapped roles.
-		if err := j.transfer(ctx, bySilentCopy, target, buildQueries(group.filter(isOnActive))...); err != nil {
+		if err := j.transfer(ctx, byCopyWithoutTombstones, target, buildQueries(group.filter(isOnActive))...); err != nil {
 			return err
 		}
 		if onPassive := group.without(isOnActive); len(onPassive) > 0 {
@@ -104,21 +113,23 @@ func excludeStaged(missing copies, prefix string) copies {
 
 // copyToActive copies messages from the passive server to the target folder on
 // the active one. doveadm can only sync whole folders, so they go through a
-// temporary staging folder.
+// temporary staging folder. It's only deleted on the active server. When a
+// suspension ends, the passive server's staging folder is archived with the
+// rest of its mailbox.
 func (j *job) copyToActive(ctx context.Context, messages copies, target string) error {
 	staging := j.Prefix + stagingPrefix + rand.Text()[:8]
 
-	// Fill the staging folder, and sync just that folder to the active server.
-	if err := j.transfer(ctx, bySilentCopy, staging, buildQueries(messages)...); err != nil {
+	if err := j.transfer(ctx, byCopyWithoutTombstones, staging, buildQueries(messages)...); err != nil {
 		return err
 	}
 	if _, err := j.runSync(ctx, j.passive, mailbox.SyncOptions{IsOneWay: true, ComparesAll: true, OnlyFolder: staging}); err != nil {
 		return err
 	}
 
-	// On the active server, move its contents to the target and delete it.
-	if err := j.transfer(ctx, bySilentMove, target, query{Query: mailbox.InFolders(staging).All(), side: j.active}); err != nil {
+	// On the active server, move its contents to the target and delete it. The
+	// user didn't make this move, so it leaves no tombstones.
+	if err := j.transfer(ctx, byMoveWithoutTombstones, target, query{Query: mailbox.InFolders(staging).All(), side: j.active}); err != nil {
 		return err
 	}
-	return j.on(j.active).DeleteIfEmpty(ctx, staging)
+	return j.clientOn(j.active).DeleteIfEmpty(ctx, staging)
 }

@@ -57,14 +57,16 @@ type removal struct {
 	DetectedAt int64 `json:"Stamp"`
 }
 
-// checkRemoval archives the passive mailbox if the user has been removed,
+// archiveIfUserRemoved archives the passive mailbox if the user has been removed,
 // according to the conditions at the top of this file. It runs at the end of a
 // job, and jobErr is that job's error.
-func (j *job) checkRemoval(ctx context.Context, jobErr error) error {
-	isUnknownOnBoth := errors.Is(jobErr, errDenied)
+func (j *job) archiveIfUserRemoved(ctx context.Context, jobErr error) error {
+	// Dovecot denies unknown and disabled users with the same error.
+	isUnknownOnBoth := errors.Is(jobErr, errDeniedOnBoth)
 
-	// We archived this mailbox earlier, but the servers no longer both report
-	// the user as unknown. The name has been reused.
+	// IsRemoved means that we archived this mailbox earlier. The servers no
+	// longer both report the user as unknown, so the name has been reused.
+	// Archiving already reset the checkpoint for the new owner.
 	if j.checkpoint.IsRemoved && !isUnknownOnBoth {
 		j.checkpoint.recordNewOwner()
 		return j.save()
@@ -73,11 +75,11 @@ func (j *job) checkRemoval(ctx context.Context, jobErr error) error {
 	switch {
 	case jobErr == nil:
 		// The mailbox works, so any lost files are back.
-		return j.setLostAt(time.Time{})
-	case j.IsMissingMostMailboxes && j.checkpoint.LostAt.IsZero():
+		return j.saveMassLossAt(time.Time{})
+	case j.IsMissingMostMailboxes && j.checkpoint.MassLossAt.IsZero():
 		// A disk may be missing. Note the time in the checkpoint, which stops
 		// us from treating the user as removed until the files have reappeared.
-		return j.setLostAt(time.Now())
+		return j.saveMassLossAt(time.Now())
 	case !isUnknownOnBoth || !j.mayBeRemoved():
 		return nil
 	}
@@ -89,15 +91,15 @@ func (j *job) checkRemoval(ctx context.Context, jobErr error) error {
 	case err != nil:
 		return nil
 	case !isGone:
-		// The active server still has the mail, so the account is disabled
-		// rather than removed.
-		return errors.Join(j.setLostAt(time.Time{}), j.checkDisabledAccountFiles(ctx))
-	case !j.checkpoint.LostAt.IsZero() || j.IsUsedByOtherAccount():
+		// The active server still has the mail, so it wasn't lost with a disk,
+		// and the account is disabled rather than removed.
+		return errors.Join(j.saveMassLossAt(time.Time{}), j.checkDisabledAccountFiles(ctx))
+	case !j.checkpoint.MassLossAt.IsZero() || j.IsUsedByOtherAccount():
 		// Either the mail disappeared along with most other mailboxes, or
 		// another username still needs the passive files.
 		return nil
 	}
-	return j.beginRemoval(ctx)
+	return j.beginUserRemoval(ctx)
 }
 
 // checkDisabledAccountFiles marks the passive mailbox as damaged if a disabled
@@ -110,7 +112,7 @@ func (j *job) checkRemoval(ctx context.Context, jobErr error) error {
 // indexes.
 func (j *job) checkDisabledAccountFiles(ctx context.Context) error {
 	// A nonzero fingerprint means that the scheduler has just seen the files.
-	if j.Seen[j.passive] != 0 {
+	if j.Fingerprints[j.passive] != 0 {
 		return nil
 	}
 	if isGone, err := j.isMailGone(ctx, j.passive); err != nil || !isGone {
@@ -121,13 +123,13 @@ func (j *job) checkDisabledAccountFiles(ctx context.Context) error {
 	return j.save()
 }
 
-// setLostAt saves the time at which the mailbox may have been lost along with a
+// saveMassLossAt saves the time at which the mailbox may have been lost along with a
 // disk. The zero time clears it.
-func (j *job) setLostAt(at time.Time) error {
-	if at.Equal(j.checkpoint.LostAt) {
+func (j *job) saveMassLossAt(at time.Time) error {
+	if at.Equal(j.checkpoint.MassLossAt) {
 		return nil
 	}
-	j.checkpoint.setLostAt(at)
+	j.checkpoint.setMassLossAt(at)
 	return j.save()
 }
 
@@ -136,20 +138,20 @@ func (j *job) setLostAt(at time.Time) error {
 func (j *job) mayBeRemoved() bool {
 	// Owner is empty until we've looked up the mailbox's directories.
 	isLocated := j.checkpoint.Storage[Local].Owner != "" && j.checkpoint.Storage[Peer].Owner != ""
-	if !j.WatchesFiles || !isLocated {
-		return false // we can't check for the files
+	if !j.UsesFingerprints || !isLocated {
+		return false
 	}
 	if j.matchesRecordedFingerprints() {
-		return false // the files are unchanged, so the account is just disabled
+		return false // the files are unchanged on both servers, so the account is just disabled
 	}
 
 	// Only trust missing files if the active server is known to have had them.
-	// Unless the mailbox was in sync, that server may have lost the files, or
-	// never received them, while it was passive.
+	// If Through is zero, that server may have lost the files, or never
+	// received them, while it was passive.
 	//
 	// The passive server must also be seeded, meaning that it has received the
 	// users' existing mail. Otherwise, it may be missing the volume that holds
-	// the mailbox.
+	// the mailbox we're about to archive.
 	return !j.checkpoint.Through.IsZero() && j.IsPassiveSeeded
 }
 
@@ -158,15 +160,15 @@ func (j *job) mayBeRemoved() bool {
 // because Dovecot may still have the user in its cache, in which case our own
 // commands recreate the directory.
 func (j *job) isMailGone(ctx context.Context, s Side) (bool, error) {
-	content, err := j.on(s).Server.Inspect(ctx, j.checkpoint.Storage[s])
+	content, err := j.clientOn(s).Server.InspectRemovedUser(ctx, j.checkpoint.Storage[s])
 	isEmptied := content == userfiles.HasNoMail && j.checkpoint.Folders[s].countMessages() > 0
 	return content == userfiles.IsMissing || isEmptied, err
 }
 
-// beginRemoval archives the passive mailbox. It saves the decision first, so
+// beginUserRemoval archives the passive mailbox. It saves the decision first, so
 // that it still applies if the username is reused before the files are moved.
-func (j *job) beginRemoval(ctx context.Context) error {
-	if err := j.confirmRoles(ctx); err != nil {
+func (j *job) beginUserRemoval(ctx context.Context) error {
+	if err := j.confirmRolesUnchanged(ctx); err != nil {
 		return err
 	}
 
@@ -177,16 +179,17 @@ func (j *job) beginRemoval(ctx context.Context) error {
 		r.Server, _ = os.Hostname()
 	}
 
-	j.checkpoint.beginRemoval(r)
+	j.checkpoint.beginUserRemoval(r)
 	if err := j.save(); err != nil {
 		return err
 	}
-	return j.finishRemoval(ctx)
+	return j.finishUserRemoval(ctx)
 }
 
-// finishRemoval completes a pending removal, if there is one. It archives the
-// mailbox, lists it in RemovedUsersFile and resets the checkpoint.
-func (j *job) finishRemoval(ctx context.Context) error {
+// finishUserRemoval completes a pending removal, if there is one. It archives
+// the mailbox, lists it in RemovedUsersFile and resets the checkpoint. Later
+// jobs call it too, in case an earlier attempt failed.
+func (j *job) finishUserRemoval(ctx context.Context) error {
 	if j.checkpoint.Removal == nil {
 		return nil
 	}
@@ -194,9 +197,9 @@ func (j *job) finishRemoval(ctx context.Context) error {
 
 	// If there has been a failover since the decision, check that the user is
 	// still unknown. If the username was reused, this mailbox may hold the only
-	// copy of the new owner's mail.
+	// copy of the new owner's mail, so recordNewOwner cancels the removal.
 	if r.Activation != j.activation {
-		lookupErr := j.on(r.Side).CheckUser(ctx)
+		lookupErr := j.clientOn(r.Side).CheckUser(ctx)
 		if lookupErr == nil {
 			j.Logger.Warn("a removed username was reused, but its old mailbox may still exist", "mailbox", j.user)
 			j.checkpoint.recordNewOwner()
@@ -211,13 +214,13 @@ func (j *job) finishRemoval(ctx context.Context) error {
 	// Net, which could give the previous owner's mail to a new one. Tell both
 	// servers to discard anything accepted before the removal.
 	for _, s := range BothSides {
-		if err := j.on(s).RecordRemoval(ctx, r.DetectedAt); err != nil {
+		if err := j.clientOn(s).RecordRemoval(ctx, r.DetectedAt); err != nil {
 			return fmt.Errorf("cannot record the user's removal: %w", err)
 		}
 	}
 
 	var err error
-	if r.Path, err = j.on(r.Side).Server.Retire(ctx, r.Storage, r.DetectedAt); err != nil {
+	if r.Path, err = j.clientOn(r.Side).Server.RetireRemovedUser(ctx, r.Storage, r.DetectedAt); err != nil {
 		return fmt.Errorf("cannot archive removed user's mailbox on %s: %w", r.Server, err)
 	}
 
@@ -230,13 +233,12 @@ func (j *job) finishRemoval(ctx context.Context) error {
 		}
 	}
 
-	j.checkpoint.recordRemoval()
+	j.checkpoint.recordUserRemoval()
 	return j.save()
 }
 
 func (r removal) isSame(o removal) bool { return r.User == o.User && r.DetectedAt == o.DetectedAt }
 
-// updateRemoved applies change to the list in RemovedUsersFile and saves the result.
 func (s *Site) updateRemoved(change func([]removal) []removal) error {
 	s.removedMu.Lock()
 	defer s.removedMu.Unlock()
@@ -251,7 +253,7 @@ func (s *Site) DeleteRemoved(ctx context.Context) {
 			continue
 		}
 
-		err := ServerFor(s.Servers, r.Side).Erase(ctx, r.Storage, r.DetectedAt)
+		err := ServerFor(s.Servers, r.Side).EraseRemovedUser(ctx, r.Storage, r.DetectedAt)
 		if err == nil {
 			err = s.updateRemoved(func(all []removal) []removal { return slices.DeleteFunc(all, r.isSame) })
 		}

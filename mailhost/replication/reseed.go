@@ -26,7 +26,8 @@ import (
 var errReseedPending = errors.New("the passive mailbox is damaged and will be reseeded")
 
 // logPassiveDamage logs what's wrong with the passive mailbox, before the
-// reseed removes the evidence.
+// reseed removes the evidence: how many messages it has lost, and whether its
+// folders' counters have gone backward.
 func (j *job) logPassiveDamage(found findings) {
 	lost := found.lost[j.passive]
 	fields := []any{"mailbox", j.user, "rolled_back", found.isRolledBack[j.passive], "missing", len(lost)}
@@ -38,20 +39,23 @@ func (j *job) logPassiveDamage(found findings) {
 
 // maxReseeds is the number of times that a mailbox can be reseeded, for any
 // reason, before it's suspended. Each reseed keeps a full copy of the mailbox
-// on disk for a week.
+// on disk for a week. The count, checkpoint.Reseeds, is reset when those
+// archives are deleted or an admin decides how to lift a suspension.
 const maxReseeds = 3
 
 const reseedLimitReason = "the passive mailbox was reseeded too often and could fill the disk"
 
-// reseedWithinLimit schedules a reseed, or suspends the mailbox if it has
+// scheduleReseedOrSuspend schedules a reseed, or suspends the mailbox if it has
 // reached maxReseeds. d is how much mail the passive mailbox is missing. It
 // always returns an error, which should end the job.
-func (j *job) reseedWithinLimit(d Damage) error {
+func (j *job) scheduleReseedOrSuspend(d Damage) error {
 	if j.checkpoint.Reseeds < maxReseeds {
 		return j.scheduleReseed(d)
 	}
 
 	j.checkpoint.markDamage(j.passive, d)
+	// Record the reason for the suspension, so that later jobs stop before they
+	// can reseed individual folders and use even more space.
 	j.checkpoint.markOverReseedLimit()
 	return j.suspendWithCronHint(reseedLimitReason)
 }
@@ -60,28 +64,35 @@ func (j *job) reseedWithinLimit(d Damage) error {
 // returns errReseedPending to end the job.
 func (j *job) scheduleReseed(d Damage) error {
 	j.checkpoint.markDamage(j.passive, d)
-	j.checkpoint.advance(reseedScheduled)
+	j.checkpoint.applyEvent(reseedScheduled)
 	if err := j.save(); err != nil {
 		return err
 	}
 	return errReseedPending
 }
 
-// archivePassive disconnects any sessions on the passive mailbox and moves it
-// to an archive directory. activeStatus is the status of the active mailbox.
+// archivePassive disconnects any sessions on the passive mailbox and removes
+// its UID bump marker, so that any further use shows up as a new marker. It
+// then moves the mailbox to an archive directory, counts the reseed, and resets
+// the checkpoint so that the next push is an initial sync.
+//
+// activeStatus lists the active mailbox's folders. Any other folder from the
+// last push is remembered as deleted, so that we can recognize it if a restored
+// backup brings it back.
 func (j *job) archivePassive(ctx context.Context, activeStatus status) error {
-	if err := j.releasePassive(ctx); err != nil {
+	if err := j.disconnectAndUnmarkPassive(ctx); err != nil {
 		return err
 	}
-	// If the passive server failed during a push while it was still active, the
-	// server that took over may have only half of a move. Repair that now,
-	// since no merge will.
+	// A push from before the last failover may have removed a moved message
+	// from its old folder on the now active server, without adding it to the
+	// new one. A merge would normally repair that, but an archived mailbox is
+	// never merged.
 	if err := j.undoUnfinishedPush(ctx); err != nil {
 		return err
 	}
 
 	j.Logger.Warn("archiving damaged mailbox on the passive server before reseeding", "mailbox", j.user)
-	if err := j.on(j.passive).Archive(ctx); err != nil {
+	if err := j.clientOn(j.passive).Archive(ctx); err != nil {
 		return err
 	}
 

@@ -22,7 +22,8 @@ import (
 //     folder's UIDNEXT has then overtaken that of its source, which will assign
 //     the same UID to a different message.
 //   - Something, usually a cron job, has changed the folder on the passive
-//     server. A push can't bring back an expunged UID.
+//     server. A push can't bring back an expunged UID. We log cronHint, which
+//     tells the admin how to prevent this.
 //
 // Until the next push is verified, the passive server keeps all of the folder's
 // mail in a temporary spare folder. That way, the server still has the mail
@@ -30,14 +31,16 @@ import (
 // that mail exists only on the passive server, the next check for lost mail
 // (damage.go) will still find it.
 
-// sparePrefix starts the name of each spare folder.
 const sparePrefix = "Mailraft-spare-"
 
 // reseedOvertaking reseeds any passive folders whose UIDNEXT is ahead of their
 // source's. If there are any, it returns errDiffers, so that the job pushes
-// again. It does nothing if the passive mailbox has been used. f is the status
-// of both servers after a push.
-func (j *job) reseedOvertaking(ctx context.Context, f folders) error {
+// again. f holds each server's folders after a push.
+//
+// It does nothing if the passive mailbox has been used, and it skips the
+// Expunged folder, which can only be reseeded with the whole mailbox.
+// verifyPush goes on to compare the folders in both cases.
+func (j *job) reseedOvertaking(ctx context.Context, f statusBySide) error {
 	sources := f[j.active].byGUID()
 	var overtaking []folder
 	for _, name := range f[j.passive].names() {
@@ -64,10 +67,14 @@ func (j *job) reseedOvertaking(ctx context.Context, f folders) error {
 }
 
 // reseedDiverged reseeds diverged, the passive folders whose messages still
-// differ after a push. It only acts on a retry, because a retry has just
-// checked every message for damage and done a full push. It does nothing if
-// Expunged is one of the folders, since that requires reseeding the whole
-// mailbox.
+// differ after a push. The caller returns errDiffers either way, so that
+// they're pushed again. If the job keeps failing with that error,
+// syncWithRetries schedules a reseed of the whole mailbox.
+//
+// It does nothing on the job's first attempt, because only a retry is sure to
+// have checked every message for damage and done a full push. It also does
+// nothing if Expunged is one of the folders, since that requires reseeding the
+// whole mailbox.
 func (j *job) reseedDiverged(ctx context.Context, diverged status) error {
 	if !j.isRetry || len(diverged) == 0 || diverged.expunged().GUID != "" {
 		return nil
@@ -87,9 +94,10 @@ func (j *job) reseedDiverged(ctx context.Context, diverged status) error {
 }
 
 // isPassiveUsed reports whether the passive mailbox may contain a user's
-// changes, which call for a merge rather than a reseed. A login or delivery
-// leaves a marker file, and the checkpoint's NeedsMerge preserves that fact
-// after we've removed the marker.
+// changes. If so, reseeding could discard them, so we leave the mailbox for
+// applyRules to merge on a later attempt. A login or delivery leaves a marker
+// file, and the checkpoint's NeedsMerge preserves that fact after we've removed
+// the marker.
 func (j *job) isPassiveUsed(ctx context.Context) (bool, error) {
 	if j.checkpoint.NeedsMerge {
 		return true, nil
@@ -98,11 +106,13 @@ func (j *job) isPassiveUsed(ctx context.Context) (bool, error) {
 	return m.exists, err
 }
 
-// reseedFolder copies the mail in passive folder f to a spare folder, then
-// deletes f. f must not be Expunged, or the spare folder would expose deleted
-// mail.
+// reseedFolder copies the mail in passive folder f to a spare folder, even if
+// that exceeds the user's quota, then deletes f. f must not be Expunged, or the
+// spare folder would expose deleted mail. Before copying and again before
+// deleting, it calls confirmRolesUnchanged, which fails if there has been an
+// activation since the job started.
 func (j *job) reseedFolder(ctx context.Context, f folder) error {
-	if err := j.confirmRoles(ctx); err != nil {
+	if err := j.confirmRolesUnchanged(ctx); err != nil {
 		return err
 	}
 	if err := j.checkInheritedACL(ctx, f.Name); err != nil {
@@ -110,6 +120,7 @@ func (j *job) reseedFolder(ctx context.Context, f folder) error {
 	}
 	j.Logger.Info("reseeding folder on the passive server", "mailbox", j.user, "folder", f.Name)
 
+	// j.Prefix is the INBOX namespace's prefix, usually "" or "INBOX.".
 	spare := j.Prefix + sparePrefix + rand.Text()[:8]
 	all := query{Query: mailbox.InFolder(f.Name, f.GUID).All(), side: j.passive}
 	if err := j.transfer(ctx, byCopyAboveQuota, spare, all); err != nil {
@@ -119,7 +130,7 @@ func (j *job) reseedFolder(ctx context.Context, f folder) error {
 	// Drop the folder from the checkpoint before deleting it, or the next job
 	// would think that the passive server has lost mail.
 	j.checkpoint.dropFolder(j.passive, f.GUID)
-	if err := errors.Join(j.save(), j.confirmRoles(ctx)); err != nil {
+	if err := errors.Join(j.save(), j.confirmRolesUnchanged(ctx)); err != nil {
 		return err
 	}
 	if err := j.resetPassiveFolder(ctx, f.Name); err != nil || f.Name != "INBOX" {
@@ -129,10 +140,10 @@ func (j *job) reseedFolder(ctx context.Context, f folder) error {
 	// Dovecot recreates the inbox immediately, with a new GUID, so give it back
 	// the old one. Otherwise, a merge after a failover would change the GUID of
 	// the other server's inbox, which would look like damage.
-	if err := j.confirmRoles(ctx); err != nil {
+	if err := j.confirmRolesUnchanged(ctx); err != nil {
 		return err
 	}
-	return j.on(j.passive).Update(ctx, f.Name, mailbox.Change{GUID: f.GUID, UIDValidity: f.UIDValidity})
+	return j.clientOn(j.passive).Update(ctx, f.Name, mailbox.Change{GUID: f.GUID, UIDValidity: f.UIDValidity})
 }
 
 // checkInheritedACL returns an error if recreating a passive folder could give
@@ -140,13 +151,13 @@ func (j *job) reseedFolder(ctx context.Context, f folder) error {
 // the inbox's, with acl_defaults_from_inbox), and a push never removes those
 // entries. Reseeding the whole mailbox is safe, because dsync creates all folders
 // before it copies any ACL.
-func (a *account) checkInheritedACL(ctx context.Context, name string) error {
+func (a *mailAccess) checkInheritedACL(ctx context.Context, name string) error {
 	// Without a shared namespace, other users can't reach the folder anyway.
 	if !a.HasShared {
 		return nil
 	}
-	own, aclErr := a.on(a.passive).ReadACL(ctx, name)
-	all, err := a.readStatus(ctx, a.passive, a.Patterns...)
+	own, aclErr := a.clientOn(a.passive).ReadACL(ctx, name)
+	all, err := a.readStatus(ctx, a.passive, a.FolderPatterns...)
 	if err := errors.Join(aclErr, err); err != nil {
 		return err
 	}
@@ -155,7 +166,7 @@ func (a *account) checkInheritedACL(ctx context.Context, name string) error {
 		if !mayInheritFrom(name, parent) {
 			continue
 		}
-		inherited, err := a.on(a.passive).ReadACL(ctx, parent)
+		inherited, err := a.clientOn(a.passive).ReadACL(ctx, parent)
 		if err != nil {
 			return err
 		}
@@ -168,7 +179,8 @@ func (a *account) checkInheritedACL(ctx context.Context, name string) error {
 
 // mayInheritFrom reports whether the named folder could inherit the ACL of
 // parent. We don't know the hierarchy separator, so we assume that it can be
-// anything but a letter, a digit or a space.
+// anything but a letter, a digit or a space. A folder also matches itself,
+// which is harmless.
 func mayInheritFrom(name, parent string) bool {
 	rest, hasPrefix := strings.CutPrefix(name, parent)
 	next, _ := utf8.DecodeRuneInString(rest)
@@ -178,44 +190,44 @@ func mayInheritFrom(name, parent string) bool {
 
 // resetPassiveFolder deletes a passive folder in such a way that the next push
 // copies it from scratch.
-func (a *account) resetPassiveFolder(ctx context.Context, name string) error {
+func (a *mailAccess) resetPassiveFolder(ctx context.Context, name string) error {
 	// Change the GUID first, because Dovecot remembers the GUIDs of deleted
 	// folders. If we deleted the folder under its source's GUID, a push would
 	// never copy the source again, and a merge would delete it.
-	if err := a.on(a.passive).Update(ctx, name, mailbox.Change{GUID: newGUID()}); err != nil {
+	if err := a.clientOn(a.passive).Update(ctx, name, mailbox.Change{GUID: newGUID()}); err != nil {
 		return err
 	}
 	if name != "INBOX" || strings.HasSuffix(a.Format, "dbox") {
-		return a.on(a.passive).Delete(ctx, name)
+		return a.clientOn(a.passive).Delete(ctx, name)
 	}
 
 	// A Maildir's inbox can't be deleted, so empty it and discard its UIDs.
 	// Emptying a large inbox takes a while, so confirm in between that this
 	// server is still the passive one.
-	err := a.on(a.passive).Expunge(ctx, mailbox.InFolders(name).All())
-	if err := errors.Join(err, a.confirmRoles(ctx)); err != nil {
+	err := a.clientOn(a.passive).Expunge(ctx, mailbox.InFolders(name).All())
+	if err := errors.Join(err, a.confirmRolesUnchanged(ctx)); err != nil {
 		return err
 	}
-	return a.on(a.passive).ResetInbox(ctx)
+	return a.clientOn(a.passive).ResetInbox(ctx)
 }
 
-func (a *account) isSpare(name string) bool { return strings.HasPrefix(name, a.Prefix+sparePrefix) }
+func (a *mailAccess) isSpare(name string) bool { return strings.HasPrefix(name, a.Prefix+sparePrefix) }
 
 // deleteSpareFolders deletes the spare folders after a verified push, which moves
 // their mail to RemovedFolder. It also removes them from f, the status after
 // that push. A spare folder that exists on both servers is kept, because a
 // failover has made it one of the user's folders.
-func (j *job) deleteSpareFolders(ctx context.Context, f folders) error {
+func (j *job) deleteSpareFolders(ctx context.Context, f statusBySide) error {
 	sources := f[j.active].byGUID()
 	for _, name := range f[j.passive].names() {
 		if _, hasSource := sources[f[j.passive][name].GUID]; hasSource || !j.isSpare(name) {
 			continue
 		}
 
-		if err := j.confirmRoles(ctx); err != nil {
+		if err := j.confirmRolesUnchanged(ctx); err != nil {
 			return err
 		}
-		if err := j.on(j.passive).Delete(ctx, name); err != nil {
+		if err := j.clientOn(j.passive).Delete(ctx, name); err != nil {
 			return err
 		}
 		delete(f[j.passive], name)

@@ -12,19 +12,18 @@ import (
 //
 //   - Dovecot no longer lists the old folders, but version 2.4 still stores new
 //     mail in them, where neither we nor the user can see it. Creating such a
-//     folder again "revives" it.
+//     folder again "revives" it (reviveUnlistedFolders).
 //   - Once such a folder is listed again, its index still has entries for the
 //     lost mail, so we'd assume that the user has it. If we restored the mail
 //     anyway, Dovecot would link those entries to the new copies and show every
-//     message twice.
+//     message twice. tryDropLostEntries removes the entries.
 
 // reviveUnlistedFolders restores the folders that the active server still
-// stores mail in but no longer lists. It doesn't recreate folders that the user
-// has deleted, because Dovecot no longer recognizes their names.
+// stores mail in but no longer lists.
 func (j *job) reviveUnlistedFolders(ctx context.Context) (err error) {
-	var now folders
+	var listed statusBySide
 	for range syncAttempts { // Dovecot fails once when it has to repair an index
-		if now, err = j.readFolders(ctx); err == nil {
+		if listed, err = j.readFolders(ctx); err == nil {
 			break
 		}
 	}
@@ -36,16 +35,17 @@ func (j *job) reviveUnlistedFolders(ctx context.Context) (err error) {
 	// push, and those that the passive server has now.
 	candidates := status{}
 	maps.Copy(candidates, j.checkpoint.Folders[j.active])
-	maps.Copy(candidates, now[j.passive])
+	maps.Copy(candidates, listed[j.passive])
 
 	for _, name := range candidates.names() {
-		if _, isListed := now[j.active][name]; isListed {
+		if _, isListed := listed[j.active][name]; isListed {
 			continue
 		}
 
-		// An unlisted folder still has a status if we ask for it by name.
-		// Revive the folder on error too, since an extra empty folder is better
-		// than hidden mail.
+		// If we ask for it by name, an unlisted folder still has a status,
+		// whereas one that the user deleted has none. If the query fails,
+		// revive the folder anyway, since an extra empty folder is better than
+		// hidden mail.
 		byName, err := j.readStatus(ctx, j.active, name)
 		if _, isKnown := byName[name]; isKnown || err != nil {
 			j.reviveFolder(ctx, name)
@@ -58,13 +58,14 @@ func (j *job) reviveUnlistedFolders(ctx context.Context) (err error) {
 // of an unlisted one. It ignores errors, because Dovecot reports "already
 // exists" even when it has restored the directory.
 func (j *job) reviveFolder(ctx context.Context, folder string) {
-	_ = j.on(j.active).Create(ctx, folder)
+	_ = j.clientOn(j.active).Create(ctx, folder)
 }
 
-// dropLostEntries has the active server open every message, which removes the
-// index entries for lost mail. It reports whether that succeeded. It doesn't
-// return an error, because a single unreadable file mustn't block a recovery.
-func (j *job) dropLostEntries(ctx context.Context) bool {
+// tryDropLostEntries has the active server open every message, which removes
+// the index entries for lost mail. It reports whether that succeeded. A single
+// unreadable file mustn't block a recovery, so callers carry on after a
+// failure, at the risk of creating duplicates.
+func (j *job) tryDropLostEntries(ctx context.Context) bool {
 	for range syncAttempts { // Dovecot fails once when it has to repair an index
 		if j.openMessages(ctx, j.active) == nil {
 			return true

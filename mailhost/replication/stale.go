@@ -20,12 +20,14 @@ import (
 //
 // A passive folder's source is the active folder with the same GUID. A folder
 // keeps its GUID when it's renamed, but gets a new one if it's recreated.
+// Before a destructive change, confirmRolesUnchanged checks with the cluster that the
+// passive server hasn't become active in the meantime.
 
 // deleteStaleFolders deletes passive folders that no longer exist on the active
 // server, which moves their mail to RemovedFolder. This includes folders that
 // the user has deleted and recreated, which a push would fail to replace. f is
 // the status of both servers.
-func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
+func (a *mailAccess) deleteStaleFolders(ctx context.Context, f statusBySide) error {
 	current := f[a.active].byGUID()
 	for _, name := range f[a.passive].names() {
 		old := f[a.passive][name]
@@ -33,18 +35,19 @@ func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 		_, isNameUsed := f[a.active][name]
 		isReplacedByPush := isNameUsed && old.UIDNext == 1 // doveadm can replace a folder that was never used
 		isStale := !isCurrent && !isReplacedByPush
-		// A spare folder holds the mail of a folder that's being reseeded, so
-		// it's meant to exist only on the passive server (see
-		// reseed_folder.go).
+		// Leave INBOX alone in every format. A Maildir's can't be deleted, and
+		// Dovecot recreates any other immediately. A spare folder holds the
+		// mail of a folder that's being reseeded, so it's meant to exist only
+		// on the passive server (see reseed_folder.go).
 		mustStay := name == "INBOX" || a.isSpare(name)
 		if !isStale || mustStay {
 			continue
 		}
 
-		if err := a.confirmRoles(ctx); err != nil {
+		if err := a.confirmRolesUnchanged(ctx); err != nil {
 			return err
 		}
-		if err := a.on(a.passive).Delete(ctx, name); err != nil {
+		if err := a.clientOn(a.passive).Delete(ctx, name); err != nil {
 			return err
 		}
 	}
@@ -86,7 +89,7 @@ func (j *job) fixFolderNames(ctx context.Context) error {
 		if err := j.fixFolderName(ctx, passive, sources[passive[names[i]].GUID]); err != nil {
 			return err
 		}
-		if passive, err = j.readStatus(ctx, j.passive, j.Patterns...); err != nil {
+		if passive, err = j.readStatus(ctx, j.passive, j.FolderPatterns...); err != nil {
 			return err
 		}
 	}
@@ -97,13 +100,13 @@ func (j *job) fixFolderNames(ctx context.Context) error {
 // the passive server's status.
 func (j *job) fixFolderName(ctx context.Context, passive status, source folder) error {
 	rename := func() error {
-		if err := j.confirmRoles(ctx); err != nil {
+		if err := j.confirmRolesUnchanged(ctx); err != nil {
 			return err
 		}
 		// doveadm may have left an empty directory with that name. If we can't
 		// delete it, Rename will report the conflict.
-		_ = j.on(j.passive).DeleteIfEmpty(ctx, source.Name)
-		return j.on(j.passive).Rename(ctx, passive.byGUID()[source.GUID].Name, source.Name)
+		_ = j.clientOn(j.passive).DeleteIfEmpty(ctx, source.Name)
+		return j.clientOn(j.passive).Rename(ctx, passive.byGUID()[source.GUID].Name, source.Name)
 	}
 	err := rename()
 	if !doveadm.HasExitCode(err, doveadm.ExitNameTaken) {
@@ -111,7 +114,9 @@ func (j *job) fixFolderName(ctx context.Context, passive status, source folder) 
 	}
 
 	// The leftover directory can't be deleted while it has subfolders, so move
-	// them to temporary names. fixFolderNames will rename them back later.
+	// them to temporary names at the top of the user's namespace (j.Prefix,
+	// usually "" or "INBOX."). fixFolderNames will rename them back later. The
+	// call to rename has just confirmed the roles.
 	isBelow := func(name string) bool {
 		return strings.HasPrefix(name, source.Name+"/") || strings.HasPrefix(name, source.Name+".")
 	}
@@ -122,10 +127,10 @@ func (j *job) fixFolderName(ctx context.Context, passive status, source folder) 
 			break
 		}
 
-		if err := j.on(j.passive).Rename(ctx, names[i], j.Prefix+"Mailraft-moved-"+rand.Text()[:8]); err != nil {
+		if err := j.clientOn(j.passive).Rename(ctx, names[i], j.Prefix+"Mailraft-moved-"+rand.Text()[:8]); err != nil {
 			return err
 		}
-		if passive, err = j.readStatus(ctx, j.passive, j.Patterns...); err != nil {
+		if passive, err = j.readStatus(ctx, j.passive, j.FolderPatterns...); err != nil {
 			return err
 		}
 	}
@@ -142,7 +147,7 @@ func (j *job) removeStaleMessages(ctx context.Context, passive status) error {
 	if j.checkpoint.NeedsMerge || passive.countMessages() == 0 { // if a merge is due, such messages may be new mail
 		return nil
 	}
-	active, err := j.readStatus(ctx, j.active, j.Patterns...)
+	active, err := j.readStatus(ctx, j.active, j.FolderPatterns...)
 	if err != nil {
 		return err
 	}
@@ -151,20 +156,23 @@ func (j *job) removeStaleMessages(ctx context.Context, passive status) error {
 	for _, name := range passive.names() {
 		copied := passive[name]
 		source, exists := current[copied.GUID]
-		hasShrunk := exists && source.countDepartedSince(copied) != 0
-		if !hasShrunk || copied.Messages == 0 {
+		// Listing a folder is expensive, so skip it unless messages have left
+		// the source since it was copied. Departures are counted even if as
+		// many new messages have arrived.
+		hasDepartures := exists && source.countDepartedSince(copied) != 0
+		if !hasDepartures || copied.Messages == 0 {
 			continue
 		}
 
 		stale, err := j.findStaleMessages(ctx, source, copied)
 		if err == nil && len(stale) > 0 {
-			err = j.confirmRoles(ctx)
+			err = j.confirmRolesUnchanged(ctx)
 		}
 		if err != nil {
 			return err
 		}
 		for _, q := range buildQueries(stale) {
-			if err := j.on(q.side).Expunge(ctx, q.Query); err != nil {
+			if err := j.clientOn(q.side).Expunge(ctx, q.Query); err != nil {
 				return err
 			}
 		}
@@ -175,7 +183,9 @@ func (j *job) removeStaleMessages(ctx context.Context, passive status) error {
 // findStaleMessages returns the messages in a passive folder (copied) whose
 // UIDs have been expunged from its counterpart on the active server (source).
 func (j *job) findStaleMessages(ctx context.Context, source, copied folder) (copies, error) {
-	if err := j.beginListing(ctx); err != nil {
+	// Only a few large mailboxes may be listed at once, so this may wait for a
+	// slot. The job releases the slot when it starts a sync or ends.
+	if err := j.acquireListingSlot(ctx); err != nil {
 		return nil, err
 	}
 
@@ -189,13 +199,14 @@ func (j *job) findStaleMessages(ctx context.Context, source, copied folder) (cop
 		return nil, nil // the folder was just renamed or deleted, so the listing proves nothing
 	}
 
-	// A UID has been expunged if it's below the source's UIDNEXT but isn't in
-	// use there.
+	// A message has been expunged if its UID is below the source's UIDNEXT
+	// (wasAlreadyIn) but isn't in use there. A uidKey is a folder's GUID and a
+	// UID, so it's the same on both servers.
 	isPresent := map[copyKey]bool{}
 	for _, m := range onActive {
 		isPresent[m.uidKey()] = true
 	}
-	return onPassive.filter(func(m message) bool { return m.isBefore(source) && !isPresent[m.uidKey()] }), nil
+	return onPassive.filter(func(m message) bool { return m.wasAlreadyIn(source) && !isPresent[m.uidKey()] }), nil
 }
 
 // replacedFolders returns the folders that have the same name as in prev, but a
@@ -219,12 +230,12 @@ func (now status) replacedFolders(prev status) (replaced []folder) {
 // There are two symptoms:
 //
 //   - The new folder has the old UIDVALIDITY, even though its UIDs restart at 1.
-//     doveadm makes that change on the active server even in a one-way sync.
+//     doveadm writes the old value to the active server even in a one-way sync.
 //   - The passive folder's UIDNEXT is ahead of its source's, because doveadm
 //     gave the new GUID to the passive folder of the same name, old mail and
 //     all. This also happens if the user renamed the old folder instead of
 //     deleting it.
-func (j *job) renewReplacedFolderIDs(ctx context.Context, before status, after folders) (err error) {
+func (j *job) renewReplacedFolderIDs(ctx context.Context, before status, after statusBySide) (err error) {
 	existed, copied := before.byGUID(), after[j.passive].byGUID()
 	for _, name := range after[j.active].names() {
 		f := after[j.active][name]
@@ -237,7 +248,7 @@ func (j *job) renewReplacedFolderIDs(ctx context.Context, before status, after f
 		hasOldMail := isCreated && copied[f.GUID].UIDNext > f.UIDNext
 		if hasOldValidity || hasOldMail {
 			validity := max(f.UIDValidity+1, number(time.Now().Unix()))
-			updateErr := j.on(j.active).Update(ctx, f.Name, mailbox.Change{GUID: newGUID(), UIDValidity: validity})
+			updateErr := j.clientOn(j.active).Update(ctx, f.Name, mailbox.Change{GUID: newGUID(), UIDValidity: validity})
 			err = errors.Join(err, updateErr, fmt.Errorf("folder %s was replaced during sync", f.Name))
 		}
 	}

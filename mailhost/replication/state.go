@@ -10,16 +10,17 @@ package replication
 //     replicating again once that mailbox has been archived.
 //   - If syncing could destroy mail: replicating, suspended, resuming when an
 //     admin makes a decision, and suspended again once the passive mailbox has
-//     been archived. The next comparison finds that syncing is safe, and
-//     returns to replicating.
+//     been archived. Archiving doesn't lift the suspension itself. That's left
+//     to the next comparison, which finds that syncing is safe.
 
 // phase is a state in a mailbox's replication state machine.
 type phase string
 
 const (
 	replicating phase = "" // normal operation, and the initial phase
-	// In reseedPending, we wait for the damage to be reported, because the
-	// cluster may still rely on the passive mailbox.
+	// In reseedPending, the passive mailbox is damaged. We don't archive it
+	// until the scheduler has reported that to the cluster, because a failover
+	// may still rely on it.
 	reseedPending phase = "reseed-pending"
 	suspended     phase = "suspended" // waiting for an admin, because syncing could destroy mail
 	resuming      phase = "resuming"  // still suspended, but the reseed that should lift the suspension is scheduled
@@ -27,8 +28,7 @@ const (
 
 // mailboxState holds a mailbox's phase, along with facts that persist across
 // transitions. For example, a merge is still due after a suspension clears on
-// its own, and the passive mailbox is missing old mail until its reseed has
-// been verified.
+// its own, and Damage stays set after a reseed until a push has been verified.
 type mailboxState struct {
 	Phase      phase `json:"Phase"`
 	NeedsMerge bool  `json:"NeedsMerge"` // the passive mailbox was used, and its changes haven't been merged yet
@@ -37,8 +37,14 @@ type mailboxState struct {
 	Damage            Damage `json:"Damage"`
 	IsOverReseedLimit bool   `json:"IsOverLimit"` // suspended for reaching maxReseeds
 
-	IsEmptied [2]bool `json:"IsEmptied"` // by side: the last comparison found that it was active and had lost all mail
-	IsOnlyOn  [2]bool `json:"IsOnlyOn"`  // by side: only it has the mail, as the other never received it or lost it all
+	// IsEmptied is Damage's counterpart for the active server. It records, by
+	// Side, that the server was active in the last comparison and had lost all
+	// mail.
+	IsEmptied [2]bool `json:"IsEmptied"`
+	// IsOnlyOn records, by Side, that only that server has the mail, because
+	// the other never received it or lost it all. Unlike IsEmptied, it stays
+	// set until a push has been verified, even after a failover.
+	IsOnlyOn [2]bool `json:"IsOnlyOn"`
 }
 
 // Damage describes how much previously stored mail a mailbox or server is
@@ -80,8 +86,8 @@ var transitions = map[event]map[phase]phase{
 	passiveReplaced: {reseedPending: replicating, resuming: suspended},
 }
 
-// advance applies e. All phase changes must go through it.
-func (s *mailboxState) advance(e event) {
+// applyEvent applies e. All phase changes must go through it.
+func (s *mailboxState) applyEvent(e event) {
 	if next, exists := transitions[e][s.Phase]; exists {
 		s.Phase = next
 	}
@@ -96,18 +102,22 @@ func (s *mailboxState) advance(e event) {
 func (s *mailboxState) updateRoles(passive Side) {
 	if s.Passive != passive {
 		s.Passive, s.Damage = passive, Undamaged
-		s.advance(passiveReplaced)
+		s.applyEvent(passiveReplaced)
 	}
 }
 
-// raiseDamageLevel records damage on the passive server. It never lowers the level.
+// raiseDamageLevel records which server is passive, and raises its damage level
+// to at least d. Call updateRoles first, because it can't detect a swap of
+// roles afterwards. The new passive server would then inherit the old one's
+// damage level, scheduled reseed and IsOverReseedLimit.
 func (s *mailboxState) raiseDamageLevel(passive Side, d Damage) {
 	s.Passive, s.Damage = passive, max(s.Damage, d)
 }
 
-// recordComparison records whether the latest comparison found that the active
-// server has lost all its mail.
-func (s *mailboxState) recordComparison(active Side, isEmptied bool) {
+// recordActiveEmptied records whether the latest comparison found that the active
+// server has lost all its mail. This replaces any earlier finding about either
+// server.
+func (s *mailboxState) recordActiveEmptied(active Side, isEmptied bool) {
 	s.IsEmptied[active], s.IsEmptied[active.Other()] = isEmptied, false
 }
 
@@ -115,8 +125,8 @@ func (s *mailboxState) markOnlyOn(server Side)   { s.IsOnlyOn[server] = true }
 func (s *mailboxState) markOverReseedLimit()     { s.IsOverReseedLimit = true }
 func (s *mailboxState) setNeedsMerge(isDue bool) { s.NeedsMerge = isDue }
 
-// markVerified clears the damage and any pending merge, once a push has made
+// clearDamageAndMerge clears the damage and any pending merge, once a push has made
 // the mailboxes identical.
-func (s *mailboxState) markVerified() {
+func (s *mailboxState) clearDamageAndMerge() {
 	s.Damage, s.NeedsMerge, s.IsOnlyOn = Undamaged, false, [2]bool{}
 }

@@ -14,8 +14,8 @@ import (
 // repairSubscriptions makes one attempt to copy the active server's
 // subscriptions to the passive server. existing is the active server's folder
 // status. If any of those folders is still missing its subscription afterwards,
-// that's logged and recorded in the checkpoint. No mail is at risk, so a
-// failure doesn't fail the job.
+// that's logged and recorded in the checkpoint, so that the next push tries
+// again. No mail is at risk, so a failure doesn't fail the job.
 func (j *job) repairSubscriptions(ctx context.Context, existing status) {
 	exists := func(name string) bool { return existing[name].GUID != "" }
 
@@ -28,7 +28,7 @@ func (j *job) repairSubscriptions(ctx context.Context, existing status) {
 
 	var repairErr error
 	if len(missing)+len(obsolete) > 0 {
-		passive := j.on(j.passive)
+		passive := j.clientOn(j.passive)
 		repairErr = errors.Join(passive.Subscribe(ctx, missing), passive.Unsubscribe(ctx, obsolete))
 		onlyOn, err = j.diffSubscriptions(ctx)
 	}
@@ -45,10 +45,10 @@ func (j *job) repairSubscriptions(ctx context.Context, existing status) {
 
 // diffSubscriptions returns, for each server, the folders that are only
 // subscribed there. Both lists are empty after an error.
-func (a *account) diffSubscriptions(ctx context.Context) (onlyOn [2][]string, err error) {
+func (a *mailAccess) diffSubscriptions(ctx context.Context) (onlyOn [2][]string, err error) {
 	var names [2][]string
 	for _, s := range BothSides {
-		list, err := a.on(s).ListSubscriptions(ctx)
+		list, err := a.clientOn(s).ListSubscriptions(ctx)
 		if err != nil {
 			return onlyOn, err
 		}

@@ -12,36 +12,42 @@ import (
 // It shares no memory with the checkpoint, so it's safe to read while the next
 // job is running. Arrays are indexed by Side.
 type Summary struct {
-	Activation uint64    // activation of the last push, or 0 if never replicated
-	BumpedIn   uint64    // last activation in which the active server was seen to bump the mailbox's UIDs
-	Through    time.Time // the passive mailbox is in sync as of this time; zero if unknown
-	// Fingerprints, if nonzero, identify a state in which the mailboxes are
-	// identical. That holds for as long as both servers have these
-	// fingerprints, regardless of which one is active.
+	PushActivation uint64    // activation of the last push, or 0 if never replicated
+	BumpedIn       uint64    // last activation in which the active server was seen to bump the mailbox's UIDs
+	Through        time.Time // the passive mailbox is in sync as of this time; zero if unknown
+	// Fingerprints is zero unless the last job left the two mailboxes
+	// identical. They remain identical for as long as both servers have these
+	// fingerprints, regardless of which one is active, unless
+	// Fingerprints.IsDelivering is true.
 	Fingerprints Fingerprints
 	// Locations holds the mailbox's directories on each server.
 	Locations [2]doveadm.Location
-	MovedAt   time.Time // when the username was last found to resolve to a different mailbox
+	MovedAt   time.Time // when the username was last found to point to a different mailbox, as when an alias is reassigned
 	Copies    [2]CopySummary
 	SeedSize  int64 // size of the active mailbox at its initial sync, in bytes
 
-	IsSuspended bool
-	NeedsReseed bool
-	Quarantined int // messages in quarantine, awaiting an admin's decision
-	Accepted    int // quarantined messages that an admin has written off, but that haven't expired yet
+	IsSuspended    bool
+	NeedsReseed    bool
+	Quarantined    int // messages in quarantine, awaiting an admin's decision
+	AcceptedLosses int // quarantined messages that are still kept after an admin accepted their loss
 
 	HasStaleSubscriptions bool // the passive server's folder subscriptions are out of date
 
-	LostAt         time.Time // when a job failed while most mailboxes were missing; zero once the files are back
-	IsBeingRemoved bool      // the user was removed, but the passive mailbox hasn't been archived yet
-	IsRemoved      bool      // the mailbox was archived, and the user has been unknown on both servers since
+	// MassLossAt is when a job failed while the active server was missing most
+	// of its mailboxes, which the scheduler takes as confirmation that this one
+	// was lost, unless it's suspended. It's reset to zero once this mailbox's
+	// files are back.
+	MassLossAt     time.Time
+	IsBeingRemoved bool // the user was removed, but the passive mailbox hasn't been archived yet
+	IsRemoved      bool // the user was removed and the mailbox archived; neither server has known the user since
 }
 
-// CopySummary describes one server's copy of a mailbox.
+// CopySummary describes the whole mailbox as stored on one server. It's not
+// about the copy of a single message.
 type CopySummary struct {
-	IsRecorded bool // a push was verified, and the mailbox hasn't been archived since
-	Messages   int  // message count at that push, including deleted mail
-	Visible    int  // message count at that push, excluding deleted mail
+	IsRecorded   bool // a push was verified, and the mailbox hasn't been archived since
+	Messages     int  // message count at that push, including deleted mail
+	LiveMessages int  // message count at that push, excluding deleted mail
 
 	// Exemption lets this server skip its UID bump when it becomes active, and
 	// continue the other server's UID sequence instead. It's valid only while
@@ -49,15 +55,17 @@ type CopySummary struct {
 	// the bump would be unsafe.
 	Exemption mailbox.Exemption
 
-	Damage     Damage // how much mail this server was found to be missing while it was passive
+	Damage     Damage // how much mail (none, some or all) this server was found to be missing while passive
 	IsEmptied  bool   // this server was active and had lost all mail at the last comparison
 	IsOnlyCopy bool   // the other server never received the mail, or lost all of it
 }
 
-// AwaitsDecision reports whether an AdminRequest would have anything to act on:
+// AllowsAdminRequest reports whether an AdminRequest would have anything to act on:
 // a suspension, quarantined mail, or mail whose loss was accepted but that
 // hasn't expired yet.
-func (s Summary) AwaitsDecision() bool { return s.IsSuspended || s.Quarantined > 0 || s.Accepted > 0 }
+func (s Summary) AllowsAdminRequest() bool {
+	return s.IsSuspended || s.Quarantined > 0 || s.AcceptedLosses > 0
+}
 
 // ReadSummary loads user's checkpoint from dir and summarizes it. It returns
 // the zero Summary if there is no checkpoint.
@@ -68,20 +76,22 @@ func ReadSummary(dir statedir.Files, user string) Summary {
 
 func (c *checkpoint) summarize(user string) Summary {
 	summary := Summary{
-		Activation: c.Activation, BumpedIn: c.BumpedIn, Through: c.Through, Fingerprints: c.Fingerprints,
+		PushActivation: c.PushActivation, BumpedIn: c.BumpedIn, Through: c.Through, Fingerprints: c.Fingerprints,
 		Locations: c.Locations, MovedAt: c.MovedAt, SeedSize: c.SeedSize,
-		IsSuspended: c.isSuspended(), NeedsReseed: c.needsReseed(), Quarantined: c.Quarantined, Accepted: c.Accepted,
-		LostAt: c.LostAt, IsBeingRemoved: c.Removal != nil, IsRemoved: c.IsRemoved,
+		IsSuspended: c.isSuspended(), NeedsReseed: c.needsReseed(), Quarantined: c.Quarantined, AcceptedLosses: c.AcceptedLosses,
+		MassLossAt: c.MassLossAt, IsBeingRemoved: c.Removal != nil, IsRemoved: c.IsRemoved,
 		HasStaleSubscriptions: c.HasStaleSubscriptions,
 	}
 
 	// A server's status is nil if no push has been recorded.
-	for s, f := range c.Folders {
+	for s, status := range c.Folders {
 		summary.Copies[s] = CopySummary{
-			IsRecorded: f != nil, Messages: int(f.countMessages()), Visible: int(f.countVisible()),
+			IsRecorded: status != nil, Messages: int(status.countMessages()), LiveMessages: int(status.countLive()),
 			Exemption: c.bumpExemption(user, Side(s)), IsEmptied: c.IsEmptied[s], IsOnlyCopy: c.IsOnlyOn[s],
 		}
 	}
+	// c.Passive is the server that was passive when the damage was recorded.
+	// The roles may have swapped since.
 	summary.Copies[c.Passive].Damage = c.Damage
 	return summary
 }

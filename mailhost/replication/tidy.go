@@ -15,8 +15,9 @@ import (
 // This file removes redundant tombstones, so that the passive server doesn't
 // need much more disk space than the active one. Every move leaves a tombstone,
 // a copy of the message in Expunged. That's free on the active server, where
-// the copies share a file, but the passive server stores each one separately
-// and also keeps the old file in RemovedFolder.
+// the copies share a file, but the passive server stores each one separately.
+// It also gets a second tombstone, in RemovedFolder, when the push removes the
+// message from its old folder.
 //
 // Tombstones are also evidence: without them, our check for lost mail
 // (damage.go) would mistake a move or deletion for a lost file. So we only
@@ -24,7 +25,7 @@ import (
 // copy of the message, and one of the following holds:
 //
 //   - The other copy was added since the last push, so it proves the move by
-//     itself (dropNewTombstones).
+//     itself (dropMoveTombstones).
 //   - A recorded push has already replicated the move (dropOldTombstones).
 //
 // Separately, dropExpiredTombstones destroys the passive copies of tombstones
@@ -35,12 +36,11 @@ import (
 // sets of counters for each server:
 //
 //   - Folders is the status at the last push, including Expunged.
-//   - ExpungedStatus is a second snapshot of Expunged, which marks where the
-//     tombstones that are still needed as evidence begin. It lags behind
-//     Folders if a deletion may have been in progress during the push.
+//   - ExpungedStatus is a second snapshot of Expunged, and only tombstones
+//     added after it are still needed as evidence. It lags behind Folders if a
+//     deletion may have been in progress during the push.
 //   - RemovedStatus is a snapshot of RemovedFolder, which isn't in Folders.
 
-// Limits on how often we tidy and purge.
 const (
 	// listedPerTombstone limits the cost of tidying, which has to list the
 	// whole mailbox. It's the number of messages that we're willing to list for
@@ -74,10 +74,10 @@ func findSuperseded(all copies) copies {
 	return all.filter(isTombstone).filter(hasOtherCopy)
 }
 
-// dropNewTombstones destroys the tombstones left by moves since the last push,
+// dropMoveTombstones destroys the tombstones left by moves since the last push,
 // so that they aren't transferred. now is the active server's status, and is
 // updated in place.
-func (j *job) dropNewTombstones(ctx context.Context, now status) error {
+func (j *job) dropMoveTombstones(ctx context.Context, now status) error {
 	// There's nothing to do unless Expunged has grown since the last push. UIDs
 	// start at 1, and a new folder has no recorded UIDNext.
 	atLastPush := j.checkpoint.Folders[j.active].byGUID()
@@ -107,7 +107,7 @@ func (j *job) dropNewTombstones(ctx context.Context, now status) error {
 // active server's Expunged folder, and updates f, the status of both servers.
 // If we left this to doveadm, it would keep them for another week in
 // RemovedFolder, where they'd look like mail that the active server has lost.
-func (j *job) dropExpiredTombstones(ctx context.Context, f folders) error {
+func (j *job) dropExpiredTombstones(ctx context.Context, f statusBySide) error {
 	onActive, onPassive := f[j.active].expunged(), f[j.passive].expunged()
 	// The passive folder is a replica, so it can serve as an earlier snapshot
 	// of the active one. If no tombstones have left the active folder since
@@ -134,41 +134,45 @@ func (j *job) dropExpiredTombstones(ctx context.Context, f folders) error {
 	// active one hasn't seen yet. To preserve those, only expire tombstones
 	// that predate the last push.
 	wasCopied := func(m message) bool {
-		return !j.checkpoint.NeedsMerge || m.isBefore(j.checkpoint.Folders[j.passive].expunged())
+		return !j.checkpoint.NeedsMerge || m.wasAlreadyIn(j.checkpoint.Folders[j.passive].expunged())
 	}
 	expired := both.filter(func(m message) bool { return !isOnActive[m.key()] && wasCopied(m) })
 	return j.destroyTombstones(ctx, j.passive, f[j.passive], expired)
 }
 
 // tidy destroys redundant tombstones on both servers and reclaims their space.
-// Call it after recording a push. It normally waits for enough tombstones to
-// accumulate, unless force is set.
+// Call it after recording a push. It waits until enough tombstones have
+// accumulated for isTidyingDue, but force raises their count so that it's due
+// at once.
 func (j *job) tidy(ctx context.Context, force bool) error {
+	// The passive server keeps tombstones in both RemovedFolder and Expunged.
 	hasTombstones := j.checkpoint.RemovedStatus[j.passive].Messages+j.checkpoint.Folders[j.passive].expunged().Messages > 0
 	if hasTombstones && force {
 		j.checkpoint.forceTidy(j.passive)
 	}
 
-	// If checkpoint.Unfinished is set for the passive server, a push may have
-	// removed a moved message from its old folder without adding it to the new
-	// one, so wait for the next push. Until then, a tombstone may be needed to
-	// restore the message.
-	hasPartialMove := j.checkpoint.Unfinished.isTo(j.passive)
+	// If checkpoint.UnfinishedPush is set for the passive server, a push may
+	// have removed a moved message from its old folder without adding it to the
+	// new one, so wait for the next push. Until then, a tombstone may be needed
+	// to restore the message.
+	hasPartialMove := j.checkpoint.UnfinishedPush.isTo(j.passive)
 	if j.isTidyingDue() && !hasPartialMove {
 		if err := j.dropOldTombstones(ctx); err != nil {
 			return err
 		}
 	}
 
-	// An mdbox only frees space when it's purged. A failed purge doesn't affect
-	// the mail, and the next push will retry it.
+	// An mdbox only frees space when it's purged. Besides purging at the
+	// threshold, we purge any smaller amount in the job that does the daily
+	// scan of all message files. A failed purge doesn't affect the mail, and
+	// the next push will retry it.
 	threshold := minPurge + j.checkpoint.Folders[j.passive].countMessages()*purgePerMessage
-	isDailyPurge := j.checkpoint.Unpurged > 0 && j.checkpoint.ScannedAt.Equal(j.Began) // this job did the daily check of all message files
+	isDailyPurge := j.checkpoint.Unpurged > 0 && j.checkpoint.ScannedAt.Equal(j.Began)
 	isWorthwhile := j.checkpoint.Unpurged >= threshold || isDailyPurge
 	if j.Format == "maildir" || !isWorthwhile {
 		return nil
 	}
-	if err := j.on(j.passive).Purge(ctx); err != nil {
+	if err := j.clientOn(j.passive).Purge(ctx); err != nil {
 		j.Logger.Warn("cannot purge deleted mail on the passive server, will retry", "mailbox", j.user, "error", err)
 		return nil
 	}
@@ -179,8 +183,8 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 // isTidyingDue reports whether the passive server has accumulated enough
 // tombstones to justify listing all of its messages.
 func (j *job) isTidyingDue() bool {
-	// Untidied counts the tombstones added there since the last tidy, plus any
-	// superseded ones that it had to keep.
+	// Untidied counts the tombstones there that dropOldTombstones hasn't seen
+	// yet or had to put off destroying.
 	return j.checkpoint.Untidied*listedPerTombstone > j.checkpoint.Folders[j.passive].countMessages()
 }
 
@@ -188,18 +192,21 @@ func (j *job) isTidyingDue() bool {
 // replicated. It also removes messages from the passive server's RemovedFolder
 // if that server has another copy.
 func (j *job) dropOldTombstones(ctx context.Context) error {
-	// fetchOwn lists the user's own folders, including Expunged. It leaves out
-	// shared folders and RemovedFolder.
-	onActive, activeErr := j.fetchOwn(ctx, []Side{j.active}, indexedFields)
-	onPassive, passiveErr := j.fetchOwn(ctx, []Side{j.passive}, sizedFields)
-	removed, err := j.fetchFolders(ctx, []Side{j.passive}, sizedFields, removedPattern)
+	// The user's own folders include Expunged, but not RemovedFolder.
+	// indexedFields are the cheap ones, such as UID, GUID and flags.
+	// sizedFields adds the size, which we only need on the passive server,
+	// where it counts toward a purge.
+	onActive, activeErr := j.fetchOwnFolders(ctx, []Side{j.active}, indexedFields)
+	onPassive, passiveErr := j.fetchOwnFolders(ctx, []Side{j.passive}, sizedFields)
+	removed, err := j.fetchFolders(ctx, []Side{j.passive}, sizedFields, removedFolderPattern)
 	if err := errors.Join(activeErr, passiveErr, err); err != nil {
 		return err
 	}
 
 	// The user may be changing the mailbox, so a tombstone has to be superseded
-	// on both servers. superseded is indexed by Side: j.active and j.passive
-	// are Local and Peer, in either order.
+	// on both servers. A replicated tombstone has the same key (folder GUID,
+	// UID and message GUID) on both, so the active server's counters also apply
+	// to the passive copy.
 	superseded := [2]copies{}
 	superseded[j.active], superseded[j.passive] = findSuperseded(onActive), findSuperseded(onPassive)
 	serverCount := map[copyKey]int{}
@@ -210,14 +217,12 @@ func (j *job) dropOldTombstones(ctx context.Context) error {
 	// may belong to a deletion that was still in progress during the push,
 	// which the next job would then mistake for lost mail.
 	isRedundant := func(m message) bool {
-		return serverCount[m.key()] == 2 && m.isBefore(j.checkpoint.ExpungedStatus[j.active])
+		return serverCount[m.key()] == 2 && m.wasAlreadyIn(j.checkpoint.ExpungedStatus[j.active])
 	}
 
-	// A tombstone in RemovedFolder is redundant if the message is stored
-	// elsewhere on the passive server.
-	isStored := map[string]bool{} // by GUID
+	isStoredGUID := map[string]bool{}
 	for _, m := range onPassive {
-		isStored[m.GUID] = true
+		isStoredGUID[m.GUID] = true
 	}
 
 	// Save the checkpoint first. Until it's on disk, these tombstones are the
@@ -232,11 +237,13 @@ func (j *job) dropOldTombstones(ctx context.Context) error {
 		}
 		j.checkpoint.setStatus(s, now)
 	}
-	if err := j.destroy(ctx, removed.filter(func(m message) bool { return isStored[m.GUID] })); err != nil {
+	// A tombstone in RemovedFolder is redundant if the message is stored
+	// elsewhere on the passive server.
+	if err := j.destroy(ctx, removed.filter(func(m message) bool { return isStoredGUID[m.GUID] })); err != nil {
 		return err
 	}
 
-	// The superseded tombstones that we had to keep count toward the next tidy.
+	// The superseded tombstones that we had to keep count toward the next tidying.
 	j.checkpoint.recordTidy(len(superseded[j.passive].without(isRedundant)))
 	return nil
 }
@@ -255,6 +262,7 @@ func (j *job) destroyTombstones(ctx context.Context, s Side, known status, tombs
 
 	was := known.expunged()
 	after, err := j.readStatus(ctx, s, j.Expunged)
+	// After an error, the status is empty and fails the checks below.
 	now := after.expunged()
 	hasGainedNothing := now.GUID == was.GUID && now.UIDNext == was.UIDNext
 	hasLostOnlyTombstones := now.Messages == was.Messages-number(len(tombstones))
@@ -268,7 +276,7 @@ func (j *job) destroyTombstones(ctx context.Context, s Side, known status, tombs
 // passive server count toward its next purge.
 func (j *job) destroy(ctx context.Context, messages copies) error {
 	for _, q := range buildQueries(messages) {
-		if err := j.on(q.side).Destroy(ctx, q.Query); err != nil {
+		if err := j.clientOn(q.side).Destroy(ctx, q.Query); err != nil {
 			return err
 		}
 	}
@@ -281,6 +289,6 @@ func (j *job) destroy(ctx context.Context, messages copies) error {
 	return nil
 }
 
-// removedPattern matches RemovedFolder. Unlike the plain name, a pattern
+// removedFolderPattern matches RemovedFolder. Unlike the plain name, a pattern
 // doesn't cause an error if the folder doesn't exist.
-const removedPattern = dovecot.RemovedFolder + "*"
+const removedFolderPattern = dovecot.RemovedFolder + "*"

@@ -19,24 +19,28 @@ import (
 // first.
 
 // indexDeliveries has the active server index any mail that may have been
-// delivered since recorded was taken. That's its fingerprint from when the two
-// mailboxes were last equal.
+// delivered without updating the index. recorded is that server's fingerprint
+// from when the two mailboxes were last equal.
 //
-// It reports whether all deliveries are now known to be indexed. A false result
-// isn't an error. It only means that the work was skipped or couldn't be
-// finished.
+// It reports whether this call established that all deliveries are indexed. If
+// so, and the job succeeds, a switchover needn't redeliver this mailbox's
+// earlier mail. It returns false if it skips the work, as it does for an
+// unchanged mailbox, or can't finish it. That isn't a failure: the job
+// continues, and the scheduler still relies on the last job for which the
+// result was true.
 func (j *job) indexDeliveries(ctx context.Context, recorded doveadm.Fingerprint) (isCertain bool) {
-	// Opening every folder is our most expensive query, so only do it if
-	// there's a sign of a delivery, or if the mailbox has changed during a
-	// switchover. A routine check of an unchanged mailbox doesn't need it.
+	// Opening every folder is our most expensive query, so only do it if the
+	// mailbox has changed, and either there's a sign of a delivery or a
+	// switchover is under way.
 	//
-	// current is the fingerprint that the scheduler took for this job, or zero
-	// if it has none. Its DeliveryPart changes with every delivery, even an
-	// unindexed one. We compare that with the checkpoint's Indexed, the
-	// fingerprint from the last time we opened every folder. If either is
-	// missing, assume that there was a delivery. Mail from before the
-	// scheduler's first round, for example, leaves no marker.
-	current := j.Seen[j.active]
+	// current is the fingerprint that the scheduler took for this job, and
+	// Indexed is the one from the last time we opened every folder. Their
+	// DeliveryParts differ if a delivery has started in between, even an
+	// unindexed one. IsDelivering means that a delivery may still be in
+	// progress. If either fingerprint is unknown (zero), assume that there was
+	// a delivery. Mail from before the scheduler's first round, for example,
+	// leaves no marker.
+	current := j.Fingerprints[j.active]
 	hasChanged := current == 0 || current != recorded || current.IsDelivering()
 	isUnknown := current == 0 || j.checkpoint.Indexed == 0
 	mayHaveDelivery := isUnknown || current.DeliveryPart() != j.checkpoint.Indexed.DeliveryPart() || current.IsDelivering()
@@ -51,7 +55,7 @@ func (j *job) indexDeliveries(ctx context.Context, recorded doveadm.Fingerprint)
 	}
 
 	began := time.Now()
-	for _, pattern := range j.Patterns {
+	for _, pattern := range j.FolderPatterns {
 		// Fetching UID 1 is just a cheap way to open each folder. Don't fail
 		// the job on error, since one unreadable folder shouldn't stop the
 		// others from being replicated.

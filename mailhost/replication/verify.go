@@ -13,10 +13,11 @@ import (
 // having copied everything, and it treats a lost file as a deletion.
 
 // verifyPush checks the outcome of a push. before is both servers' folder
-// status before the push, and it returns their status after it. If it returns
-// an error, the push must not be recorded. It compares all messages if
-// isComparisonDue is set or the folder counters differ.
-func (j *job) verifyPush(ctx context.Context, before folders, isComparisonDue bool) (after folders, err error) {
+// status before the push, and it returns their status after it. It compares all
+// messages if the folder counters differ or isComparisonDue is set, as it is
+// for a full (non-incremental) push. If it returns an error, the push must not
+// be recorded, and syncWithRetries normally tries again with a full comparison.
+func (j *job) verifyPush(ctx context.Context, before statusBySide, isComparisonDue bool) (after statusBySide, err error) {
 	active, passive := j.active, j.passive
 	if after, err = j.readFolders(ctx); err != nil {
 		return after, err
@@ -25,7 +26,8 @@ func (j *job) verifyPush(ctx context.Context, before folders, isComparisonDue bo
 	// Check for three kinds of damage that the sync itself may have done:
 	// confusing a recreated folder with the old one, replicating the loss of a
 	// file, and assigning UIDs on the passive server that the active one hasn't
-	// used yet.
+	// used yet. The first and third steps also repair the folders, and then
+	// return an error so that we push again.
 	if err := j.renewReplacedFolderIDs(ctx, before[active], after); err != nil {
 		return after, err
 	}
@@ -38,7 +40,7 @@ func (j *job) verifyPush(ctx context.Context, before folders, isComparisonDue bo
 
 	// The user may have changed the mailbox during the sync, so the passive
 	// server can match the active one's status from either before or after it.
-	countersMatch := after[passive].hasSameCounters(before[active]) || after[passive].hasSameCounters(after[active])
+	countersMatch := after[passive].equalIgnoringModSeq(before[active]) || after[passive].equalIgnoringModSeq(after[active])
 	if isComparisonDue || !countersMatch {
 		return after, j.compareMessages(ctx, before[active], after)
 	}
@@ -49,20 +51,28 @@ func (j *job) verifyPush(ctx context.Context, before folders, isComparisonDue bo
 // the push. before is the active server's status before the push. The counters
 // alone can't tell a loss from a "doveadm expunge", so if they don't add up, it
 // lists all messages and checks each one for loss (see damage.go).
-func (j *job) checkNothingVanished(ctx context.Context, before status, after folders) error {
+func (j *job) checkNothingVanished(ctx context.Context, before status, after statusBySide) error {
 	// Counters that go backward mean a restored backup or a lost index.
 	if after[j.active].isBehind(before) {
 		return errVanished
 	}
 
-	// Everything that left the user's folders is accounted for in Expunged.
-	if after[j.active].countUnexplained(before) <= 0 {
+	// Each message that left the user's folders should have added a tombstone
+	// to Expunged. If none are missing, nothing was lost.
+	if after[j.active].countUnexplainedDepartures(before) <= 0 {
 		return nil
 	}
-	if j.checkpoint.NeedsMerge { // this push follows a merge, which may have spread a loss in either direction, so redo it
+	// NeedsMerge stays set until the push that follows the merge is recorded.
+	// The merge has therefore just run, and may have spread a loss in either
+	// direction, so fail the push and redo it.
+	if j.checkpoint.NeedsMerge {
 		return errVanished
 	}
 
+	// List the messages, trusting Dovecot's indexes rather than first checking
+	// that every file exists. New mail that only the passive server has also
+	// fails the check, since another push could discard it. An error from
+	// examine only matters if it found neither problem.
 	found, err := j.examine(ctx, after, trustingIndex)
 	isDamaged := found.isDamaged(j.active) || found.isDamaged(j.passive)
 	if isDamaged || len(found.passiveOnly) > 0 {
@@ -71,22 +81,22 @@ func (j *job) checkNothingVanished(ctx context.Context, before status, after fol
 	return err
 }
 
-// hasSameCounters reports whether both statuses have the same folders, with the
+// equalIgnoringModSeq reports whether both statuses have the same folders, with the
 // same identities, message counts and UIDNEXT values. It ignores modification
 // sequences.
-func (now status) hasSameCounters(other status) bool {
+func (now status) equalIgnoringModSeq(other status) bool {
 	return maps.EqualFunc(now, other, func(a, b folder) bool {
 		a.HighestModSeq = b.HighestModSeq
 		return a == b
 	})
 }
 
-// compareMessages lists all messages, and returns errDiffers unless the passive
-// server has caught up with before, the active server's status before the push.
-// after is the status of both servers after the push. On a retry, it also
-// reseeds the folders that differ.
-func (j *job) compareMessages(ctx context.Context, before status, after folders) error {
-	all, err := j.fetchOwn(ctx, BothSides, indexedFields)
+// compareMessages lists the messages in the user's own folders, and returns
+// errDiffers unless the passive server has caught up with before, the active
+// server's status before the push. after is the status of both servers after
+// the push.
+func (j *job) compareMessages(ctx context.Context, before status, after statusBySide) error {
+	all, err := j.fetchOwnFolders(ctx, BothSides, indexedFields)
 	if err != nil {
 		return err
 	}
@@ -95,9 +105,10 @@ func (j *job) compareMessages(ctx context.Context, before status, after folders)
 	// message in every personal folder, to find out whether the user has mail
 	// in another one. Ignore errors: this query also opens virtual folders and
 	// shared inboxes, and a problem there shouldn't block replication.
-	samples, _ := mailbox.Fetch[message](ctx, j.on(j.active), "mailbox", mailbox.FirstOfEachFolder(), mailbox.ShortListing)
+	samples, _ := mailbox.Fetch[message](ctx, j.clientOn(j.active), "mailbox", /* fields */
+		mailbox.FirstOfEachFolder(), mailbox.ShortListing)
 
-	now, err := j.readStatus(ctx, j.active, j.Patterns...)
+	now, err := j.readStatus(ctx, j.active, j.FolderPatterns...)
 	if err != nil {
 		return err
 	}
@@ -113,6 +124,8 @@ func (j *job) compareMessages(ctx context.Context, before status, after folders)
 	if difference == "" {
 		return nil
 	}
+	// If this push was already a retry, reseedDiverged rebuilds the diverged
+	// folders on the passive server.
 	return errors.Join(fmt.Errorf("%w: %s", errDiffers, difference), j.reseedDiverged(ctx, diverged))
 }
 
@@ -132,7 +145,6 @@ func (j *job) compareMessages(ctx context.Context, before status, after folders)
 func findDifference(before, now, passive status, all copies, active Side) (difference string, diverged status) {
 	earlier, latest, copied := before.byGUID(), now.byGUID(), passive.byGUID()
 
-	// Compare the folders.
 	for guid, f := range earlier {
 		c := copied[guid]
 		hasKeptName := latest[guid].Name == f.Name // false if the user has since renamed or deleted it

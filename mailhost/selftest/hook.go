@@ -17,11 +17,11 @@ import (
 // The delivery test only covers running it as root, and an unprivileged user
 // may be unable to read the hook's settings or look up users.
 func (r *testRun) tryLoginHook(ctx context.Context) error {
-	// Each of the site's post-login scripts runs the hook with OpConfirm, as
-	// the script's owner. The hook checks that logins are allowed and then
-	// executes the next program, for which /bin/true stands in.
+	// The site's own post-login scripts run the hook with OpConfirmLogin, to
+	// check that logins are still allowed. Do the same as each script's owner.
+	// The hook then executes the next program, for which /bin/true stands in.
 	for _, owner := range r.HookSettings.ScriptOwners {
-		if out, err := r.runHook(ctx, owner, "", hook.OpConfirm, "/bin/true"); err != nil {
+		if out, err := r.runHook(ctx, owner, "" /* home */, hook.OpConfirmLogin, "/bin/true"); err != nil {
 			return loginHookError(owner, out, err)
 		}
 	}
@@ -29,28 +29,34 @@ func (r *testRun) tryLoginHook(ctx context.Context) error {
 		return nil
 	}
 
-	// On this site, the hook bumps UIDs at login without being root, so try
-	// that as the mail's owner. The first step reads the marker (the file that
-	// records a mailbox's last bump) of the real user that the test user is
-	// modeled on, which exercises the real userdb. The other two remove the
-	// test mailbox's marker and bump it again.
-	owner := r.user.owner + ":" + cmp.Or(r.user.fields["lmtp"]["gid"], r.MailGID, r.serviceGID)
+	// The hook also bumps UIDs at login, though only on a pair. On this site it
+	// does so without being root, so try that as the mail's owner. The group is
+	// the userdb's gid for LMTP, or else Dovecot's mail_gid, or else the lmtp
+	// service's group.
+	owner := r.fakeUser.systemUser + ":" + cmp.Or(r.fakeUser.userdbFields["lmtp"]["gid"], r.MailGID, r.serviceGID)
+	// First check that the hook can use the site's userdb, by reading the
+	// marker (the file that records a mailbox's last bump) of the model, who is
+	// a real user. That changes nothing. Then remove the fake user's marker and
+	// bump its mailbox again. Those two steps use the test's userdb (see
+	// runHook).
 	for _, step := range []struct {
 		home string
 		op   mailbox.Operation
 		user string
 	}{
-		{"", mailbox.OpMarker, r.user.model},
-		{r.sandbox(), mailbox.OpRemoveMarker, r.user.name},
-		{r.sandbox(), mailbox.OpBump, r.user.name},
+		{"", mailbox.OpMarker, r.fakeUser.model},
+		{r.sandboxDir(), mailbox.OpRemoveMarker, r.fakeUser.name},
+		{r.sandboxDir(), mailbox.OpBump, r.fakeUser.name},
 	} {
 		if out, err := r.runHook(ctx, owner, step.home, step.op, step.user); err != nil {
-			return loginHookError(r.user.owner, out, err)
+			return loginHookError(r.fakeUser.systemUser, out, err)
 		}
 	}
 	return nil
 }
 
+// loginHookError reports the cause of a failed runHook, ignoring Dovecot's
+// debug lines in output.
 func loginHookError(owner, output string, err error) error {
 	return fmt.Errorf("self-test could not run the login hook: %s; fix this for system user %s",
 		extractCause(debugLine.ReplaceAllString(cmp.Or(output, err.Error()), "")), owner)
@@ -58,8 +64,8 @@ func loginHookError(owner, output string, err error) error {
 
 // runHook runs the hook as owner, given as USER:GROUP, or as root if owner is
 // empty. It returns the combined stdout and stderr. home becomes $HOME. If it's
-// inside the self-test directory, the hook looks users up in the test's userdb
-// instead of the site's.
+// inside the self-test directory, the hook looks users up in the test's userdb.
+// If it's empty, the hook uses the site's.
 func (r *testRun) runHook(ctx context.Context, owner, home string, op mailbox.Operation, arg string) (string, error) {
 	args := []string{r.Hook(), string(op), arg}
 	if owner != "" {

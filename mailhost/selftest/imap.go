@@ -19,11 +19,13 @@ import (
 // acting on the session. Running the binary directly needs no password and
 // bypasses the post-login scripts.
 func (r *testRun) tryIMAP(ctx context.Context) error {
-	if r.IMAPProgram == "" {
+	if r.IMAPProgram == "" { // IMAP is disabled
 		return nil
 	}
 
-	args := append(r.dovecotOptions("imap"), "-o", "rawlog_dir=", "-k", "-u", r.user.name) // -k keeps the environment
+	// Turn off the session transcript (rawlog), and set the service's extra
+	// groups through the environment, as Dovecot's master process would.
+	args := append(r.dovecotOptions("imap"), "-o", "rawlog_dir=", "-k", "-u", r.fakeUser.name) // -k keeps the environment
 	cmd := exec.CommandContext(ctx, r.IMAPProgram, args...)
 	cmd.Env = []string{"PATH=/usr/bin:/bin", "RESTRICT_SETEXTRAGROUPS=" + strings.Join(r.IMAPGroups, ",")}
 	cmd.Dir, cmd.WaitDelay = r.Dir, time.Second

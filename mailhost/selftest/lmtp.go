@@ -28,15 +28,16 @@ func (r *testRun) deliverTwice(ctx context.Context) (log string, err error) {
 	if r.Version == "2.3" {
 		noLimit = "lmtp_user_concurrency_limit=0"
 	}
+	// Use our own userdb socket, and turn off statistics, proxying and raw logs.
 	settings := []string{
-		"auth_socket_path=" + r.socket(), "stats_writer_socket_path=", "lmtp_proxy=no", "lmtp_rawlog_dir=", noLimit,
+		"auth_socket_path=" + r.userdbSocket(), "stats_writer_socket_path=", "lmtp_proxy=no", "lmtp_rawlog_dir=", noLimit,
 		"lmtp_save_to_detail_mailbox=no", // the hyphen in the username might be a recipient delimiter
 	}
 	for _, setting := range settings {
 		cmd.Args = append(cmd.Args, "-o", setting)
 	}
 
-	// Start lmtp with the same privileges as the real service.
+	// lmtp sets its own user and groups from the environment, as the real service does.
 	var stderr strings.Builder
 	cmd.Env = r.serviceEnv()
 	cmd.Dir, cmd.Stderr, cmd.WaitDelay = r.Dir, &stderr, time.Second
@@ -48,7 +49,6 @@ func (r *testRun) deliverTwice(ctx context.Context) (log string, err error) {
 		return "", err
 	}
 
-	// Send the commands, stopping at the first failure.
 	replies := textproto.NewReader(bufio.NewReader(output))
 	_, _, err = replies.ReadResponse(220)
 	for _, command := range r.lmtpCommands() {
@@ -80,17 +80,17 @@ func (r *testRun) deliverTwice(ctx context.Context) (log string, err error) {
 // that Dovecot won't send an auto-reply or rejection.
 func (r *testRun) lmtpCommands() []string {
 	commands := []string{"LHLO localhost"}
-	stamp := mail.Stamp{ID: mail.NewID(mail.At(time.Now()), 1, 1), Activation: 1}
+	stamp := mail.Stamp{ID: mail.NewID(mail.At(time.Now()), 1 /* index */, 1 /* n */), Activation: 1}
 	for _, stamp.Repeated = range []bool{false, true} {
 		message := string(stamp.Field()) + "Subject: Self-test\r\n\r\nThis message will be deleted immediately.\r\n."
-		commands = append(commands, "MAIL FROM:<>", "RCPT TO:<"+r.user.name+">", "DATA", message)
+		commands = append(commands, "MAIL FROM:<>", "RCPT TO:<"+r.fakeUser.name+">", "DATA", message)
 	}
 	return append(commands, "QUIT")
 }
 
 // serviceEnv returns the environment that Dovecot's master process would use to
-// set the lmtp service's user and groups. r.User is that user, or empty for
-// root.
+// set the lmtp service's user and groups. r.User is the service's system user,
+// or empty for root.
 func (r *testRun) serviceEnv() []string {
 	env := []string{"PATH=/usr/bin:/bin", "RESTRICT_SETEXTRAGROUPS=" + strings.Join(r.ExtraGroups, ",")}
 	if r.User == "" {
@@ -99,8 +99,9 @@ func (r *testRun) serviceEnv() []string {
 	return append(env, "RESTRICT_USER="+r.User, "RESTRICT_SETUID="+r.serviceUID, "RESTRICT_SETGID="+r.serviceGID)
 }
 
-// readServiceIDs looks up the lmtp service's numeric UID and GID. It does
-// nothing if the service runs as root.
+// readServiceIDs looks up the lmtp service's numeric UID and GID. If r.Group is
+// empty or unknown, it uses the user's primary group. It does nothing if the
+// service runs as root.
 func (r *testRun) readServiceIDs(ctx context.Context) error {
 	if r.User == "" {
 		return nil

@@ -41,8 +41,8 @@ const (
 // gives the step, the cause and the fix.
 //
 // The error wraps [ErrSkipped] if Dovecot isn't running, the caller isn't root,
-// another account can modify state_dir, or a server that isn't part of a pair
-// has no valid users.
+// another account can modify Dovecot's state_dir (which contains the test's
+// directory), or a server that isn't part of a pair has no valid users.
 func Run(ctx context.Context, s doveadm.Server) error {
 	for attempt := 1; ; attempt++ {
 		err := runOnce(ctx, s)
@@ -62,13 +62,12 @@ func Run(ctx context.Context, s doveadm.Server) error {
 // A testRun holds the state of one self-test attempt.
 type testRun struct {
 	*dovecot.SelfTestConfig
-	user testUser
+	fakeUser testUser
 
 	serviceUID, serviceGID string // the lmtp service's IDs; empty if it runs as root
 }
 
-// runOnce makes one attempt. It checks the prerequisites, sets up the test user
-// and mailbox, and runs the checks.
+// runOnce makes one attempt at the self-test.
 func runOnce(ctx context.Context, s doveadm.Server) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
@@ -77,7 +76,7 @@ func runOnce(ctx context.Context, s doveadm.Server) error {
 	switch {
 	case err != nil:
 		return fmt.Errorf(`self-test could not read the configuration: %s; run "mailraft dovecot setup"`, extractCause(err.Error()))
-	case !config.IsRunning:
+	case !config.IsDovecotRunning:
 		return fmt.Errorf("%w because Dovecot is not running", ErrSkipped)
 	case os.Geteuid() != 0:
 		return fmt.Errorf("%w because it requires root", ErrSkipped)
@@ -120,7 +119,7 @@ func runOnce(ctx context.Context, s doveadm.Server) error {
 func (r *testRun) perform(ctx context.Context) error {
 	// Create INBOX by querying its status. A mailbox with no folders would have
 	// no UIDs to bump.
-	if _, err := r.runDoveadm(ctx, "mailbox", "status", "-u", r.user.name, "uidnext", "INBOX"); err != nil {
+	if _, err := r.runDoveadm(ctx, "mailbox", "status", "-u", r.fakeUser.name, "uidnext", "INBOX"); err != nil {
 		return r.explain("could not open its mailbox", err.Error())
 	}
 
@@ -134,7 +133,7 @@ func (r *testRun) perform(ctx context.Context) error {
 		return r.explain("could not deliver a message", log+"\n"+err.Error())
 	}
 
-	out, err := r.runDoveadm(ctx, "-f", "flow", "fetch", "-u", r.user.name, "uid", "mailbox", "INBOX")
+	out, err := r.runDoveadm(ctx, "-f", "flow", "fetch", "-u", r.fakeUser.name, "uid", "mailbox", "INBOX")
 	uids := strings.Fields(strings.ReplaceAll(out, "uid=", ""))
 	switch {
 	case err != nil:
@@ -151,7 +150,7 @@ func (r *testRun) perform(ctx context.Context) error {
 
 	// The hook records each bump in a marker file. "2 done" means that every
 	// folder has been bumped to block 2.
-	if marker, _ := r.runHook(ctx, "", r.sandbox(), mailbox.OpMarker, r.user.name); !strings.Contains(marker, "2 done") {
+	if marker, _ := r.runHook(ctx, "" /* owner */, r.sandboxDir(), mailbox.OpMarker, r.fakeUser.name); !strings.Contains(marker, "2 done") {
 		return r.explain("could not bump UIDs in all folders", log+"\n"+marker)
 	}
 	return r.tryLoginHook(ctx)
@@ -166,13 +165,13 @@ func (r *testRun) runDoveadm(ctx context.Context, args ...string) (string, error
 // dovecotOptions returns the command-line options that let a Dovecot program
 // find the test user.
 func (r *testRun) dovecotOptions(protocol string) []string {
-	options := []string{"-c", r.Config, "-o", "auth_socket_path=" + r.socket(), "-o", "stats_writer_socket_path="}
+	options := []string{"-c", r.Config, "-o", "auth_socket_path=" + r.userdbSocket(), "-o", "stats_writer_socket_path="}
 
 	// Some sites only configure the mail's owner (mail_uid and mail_gid) for
 	// LMTP. If the userdb gives no uid for this protocol, pass LMTP's owner
 	// explicitly, just as the hook does when it runs doveadm.
-	if r.user.fields[protocol]["uid"] == "" {
-		forLMTP := r.user.fields["lmtp"]
+	if r.fakeUser.userdbFields[protocol]["uid"] == "" {
+		forLMTP := r.fakeUser.userdbFields["lmtp"]
 		uid, gid := cmp.Or(forLMTP["uid"], r.MailUID, r.serviceUID), cmp.Or(forLMTP["gid"], r.MailGID, r.serviceGID)
 		options = append(options, "-o", "mail_uid="+uid, "-o", "mail_gid="+gid)
 	}
@@ -190,7 +189,7 @@ func (r *testRun) explain(failure, messages string) error {
 			`remove any Sieve and mail_plugins fields from the userdb and run "mailraft dovecot setup"`, failure)
 	}
 	return fmt.Errorf("self-test %s: %s; fix this for system user %s, which owns the mail",
-		failure, extractCause(messages), r.user.owner)
+		failure, extractCause(messages), r.fakeUser.systemUser)
 }
 
 // debugLine matches Dovecot's debug output. It must be filtered out because

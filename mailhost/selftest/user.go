@@ -25,10 +25,10 @@ import (
 
 // A testUser is the fake user who owns the test mailbox.
 type testUser struct {
-	name   string
-	model  string                       // the real user whose userdb fields we copied
-	owner  string                       // system user that owns the mail, as a name or UID
-	fields map[string]map[string]string // the model's userdb fields, by protocol
+	name         string
+	model        string                       // the real user whose userdb fields we copied
+	systemUser   string                       // system user that owns the mail, as a name or UID
+	userdbFields map[string]map[string]string // the model's userdb fields, by protocol
 }
 
 // stubScript replaces each of the site's Sieve scripts, which might redirect or
@@ -38,14 +38,13 @@ type testUser struct {
 // the test fails.
 const stubScript = `require "fileinto"; fileinto "INBOX";`
 
-// sandbox returns the directory that holds the test user's files, and the only
+// sandboxDir returns the directory that holds the test user's files, and the only
 // one that the user can write to. Its parent, r.Dir, is writable only by root.
-func (r *testRun) sandbox() string { return filepath.Join(r.Dir, "files") }
+func (r *testRun) sandboxDir() string { return filepath.Join(r.Dir, "files") }
 
-// socket returns the path of the socket on which we serve userdb lookups.
-func (r *testRun) socket() string { return filepath.Join(r.Dir, hook.SelfTestSocket) }
+func (r *testRun) userdbSocket() string { return filepath.Join(r.Dir, hook.SelfTestSocket) }
 
-// chooseUser picks a real user as a model and initializes r.user from it.
+// chooseUser picks a real user as a model and initializes r.fakeUser from it.
 func (r *testRun) chooseUser(ctx context.Context) error {
 	model, forLMTP, err := r.chooseModel(ctx)
 	if err != nil {
@@ -60,14 +59,16 @@ func (r *testRun) chooseUser(ctx context.Context) error {
 		forIMAP = forLMTP
 	}
 
-	r.user = testUser{
-		name:   "mailraft-rehearsal",
-		model:  model,
-		owner:  cmp.Or(forLMTP["uid"], r.MailUID, r.User, "root"),
-		fields: map[string]map[string]string{"lmtp": forLMTP, "doveadm": forDoveadm, "imap": forIMAP},
+	// If the userdb has no uid, the mail belongs to LMTP's mail_uid setting
+	// (MailUID), or else to the user that the lmtp service runs as (User).
+	r.fakeUser = testUser{
+		name:         "mailraft-rehearsal",
+		model:        model,
+		systemUser:   cmp.Or(forLMTP["uid"], r.MailUID, r.User, "root"),
+		userdbFields: map[string]map[string]string{"lmtp": forLMTP, "doveadm": forDoveadm, "imap": forIMAP},
 	}
 	if _, domain, hasDomain := strings.Cut(model, "@"); hasDomain { // settings may depend on the domain
-		r.user.name += "@" + domain
+		r.fakeUser.name += "@" + domain
 	}
 	return nil
 }
@@ -78,6 +79,7 @@ func (r *testRun) chooseUser(ctx context.Context) error {
 // list may include disabled accounts, and on Debian it starts with system
 // accounts that get no mail, such as nobody.
 func (r *testRun) chooseModel(ctx context.Context) (model string, fields map[string]string, err error) {
+	// ListUsers returns an error if there are no users.
 	users, err := r.Server().ListUsers(ctx)
 	if err != nil {
 		return "", nil, err
@@ -99,7 +101,7 @@ func (r *testRun) chooseModel(ctx context.Context) (model string, fields map[str
 	if model == "" {
 		// No lookup succeeded. If that's because Dovecot strips the domain from
 		// usernames, say so.
-		return "", nil, cmp.Or(r.CheckDomainKept(ctx, dovecot.SampleUsers(users)), err)
+		return "", nil, cmp.Or(r.CheckLMTPKeepsDomain(ctx, dovecot.SampleUsers(users)), err)
 	}
 	return model, fields, nil
 }
@@ -116,11 +118,15 @@ func (r *testRun) lookupUser(ctx context.Context, user, protocol string) (map[st
 	fields := map[string]string{}
 	for line := range strings.Lines(string(out)) {
 		name, value, isField := strings.Cut(strings.TrimSuffix(line, "\n"), "\t")
-		isHeading := name == "field" || name == "user"
-		if isField && !isHeading {
+		// Skip the column headings, and the "user" field, since the test user
+		// has its own name.
+		isSkipped := name == "field" || name == "user"
+		if isField && !isSkipped {
 			fields[name] = value
 		}
 	}
+	// The test user needs a home. Any path will do, since createFiles moves it
+	// into the sandbox.
 	fields["home"] = cmp.Or(fields["home"], "/home")
 	return fields, err
 }
@@ -143,7 +149,7 @@ func (r *testRun) prepare(ctx context.Context) (cleanUp func(), err error) {
 		removeAll()
 		return nil, err
 	}
-	listener, err := net.Listen("unix", r.socket())
+	listener, err := net.Listen("unix", r.userdbSocket())
 	if err != nil {
 		removeAll()
 		return nil, err
@@ -155,8 +161,8 @@ func (r *testRun) prepare(ctx context.Context) (cleanUp func(), err error) {
 
 	// The model's fields may include secrets, so keep other system users away
 	// from the socket.
-	_, err = doveadm.RunProgram(ctx, "chown", "-hR", "--", r.user.owner, r.sandbox(), r.socket())
-	if err := errors.Join(err, os.Chmod(r.socket(), 0o600), os.Chmod(r.Dir, 0o755)); err != nil {
+	_, err = doveadm.RunProgram(ctx, "chown", "-hR", "--", r.fakeUser.systemUser, r.sandboxDir(), r.userdbSocket())
+	if err := errors.Join(err, os.Chmod(r.userdbSocket(), 0o600), os.Chmod(r.Dir, 0o755)); err != nil {
 		cleanUp()
 		return nil, err
 	}
@@ -168,11 +174,12 @@ func (r *testRun) prepare(ctx context.Context) (cleanUp func(), err error) {
 // createFiles recreates and populates the test directory, leaving it accessible
 // only to root. It returns the userdb reply for each protocol.
 func (r *testRun) createFiles() (replies map[string]string, err error) {
-	if err := errors.Join(os.RemoveAll(r.Dir), os.Mkdir(r.Dir, 0o700), os.Mkdir(r.sandbox(), 0o700)); err != nil {
+	if err := errors.Join(os.RemoveAll(r.Dir), os.Mkdir(r.Dir, 0o700), os.Mkdir(r.sandboxDir(), 0o700)); err != nil {
 		return nil, err
 	}
 
-	stubPath := filepath.Join(r.sandbox(), "site.sieve")
+	// The role file tells the hook to bump UIDs. Chmod overrides the umask.
+	stubPath := filepath.Join(r.sandboxDir(), "site.sieve")
 	for path, text := range map[string]string{filepath.Join(r.Dir, hook.RoleFile): testRole, r.hookLog(): "", stubPath: stubScript} {
 		err = errors.Join(err, os.WriteFile(path, []byte(text), 0o644), os.Chmod(path, 0o644))
 	}
@@ -180,9 +187,9 @@ func (r *testRun) createFiles() (replies map[string]string, err error) {
 	// Confine rewrites the model's fields so that all storage is inside the
 	// sandbox and the site's Sieve scripts are replaced by the stub.
 	replies = map[string]string{}
-	for protocol, userFields := range r.user.fields {
-		fields, paths := r.Confine(protocol, userFields, r.sandbox(), stubPath)
-		replies[protocol] = formatReply(r.user.name, fields)
+	for protocol, userFields := range r.fakeUser.userdbFields {
+		fields, paths := r.Confine(protocol, userFields, r.sandboxDir(), stubPath)
+		replies[protocol] = formatReply(r.fakeUser.name, fields)
 
 		err = errors.Join(err, os.MkdirAll(fields["home"], 0o700))
 		for _, path := range paths { // Dovecot won't create an mbox's parent directory, such as /var/mail
@@ -234,7 +241,7 @@ func serveLookupConn(c net.Conn, replies map[string]string) {
 			continue
 		}
 
-		protocol := "doveadm"
+		protocol := "doveadm" // unless the request names another
 		for name := range replies {
 			if slices.Contains(words, "service="+name) || slices.Contains(words, "protocol="+name) {
 				protocol = name

@@ -1,9 +1,16 @@
 // Package sshlink implements the SSH connection (RFC 4251) between the two
 // Dovecot servers of a replicated pair. It carries net/rpc calls, and forwards
 // ports so that "doveadm sync" can reach the other server's doveadm port, where
-// Dovecot accepts administrative commands. Each server runs a [Server], and
-// uses [Config.Dial] to open a [Conn] to the other. Every RPC service gets its
-// own SSH channel, with the service name as the channel type.
+// Dovecot accepts administrative commands.
+//
+// Each server runs a [Server], and uses [Config.Dial] to open a [Conn] to the
+// other. The link has no port setting of its own. A [Port] or peer address
+// always names the doveadm port, and the link listens one above it.
+//
+// Every RPC service gets its own SSH channel, with the service name as the
+// channel type. Two more channel types implement port forwarding, which both
+// ends share as a tunnel (tunnel.go). We never send SSH channel requests, so
+// the code ignores the Go channels that would deliver them.
 //
 // The link grants root access to the other server, so its key is derived from
 // the pair's shared secret (the doveadm password), which no cluster member
@@ -30,8 +37,8 @@ import (
 
 // A Port identifies a server's doveadm listener.
 type Port struct {
-	Listen string // listen address; empty means all
-	Number int
+	BindAddr string // address that both doveadm and the link bind to; empty if they aren't limited to one
+	Number   int
 }
 
 // LinkNumber returns the link's port number, which is the doveadm port plus one.
@@ -41,13 +48,14 @@ func (p Port) LinkNumber() int { return p.Number + 1 }
 type Config struct {
 	Port   Port // this host's doveadm port
 	Secret string
-	// Addresses lists the local addresses on which the server accepts
-	// connections, in the format of Dovecot's "listen" setting. Empty means
-	// all.
-	Addresses string
+	// AllowedLocalAddrs further restricts the local addresses on which the link's
+	// server accepts connections. It has the format of Dovecot's "listen"
+	// setting. Empty means no restriction.
+	AllowedLocalAddrs string
 }
 
-// A Conn is a connection to the other server. It is safe for concurrent use.
+// A Conn is a connection to the other server. The embedded tunnel provides its
+// port forwarding. It is safe for concurrent use.
 type Conn struct {
 	tunnel
 	conn net.Conn

@@ -24,7 +24,7 @@ func TestLinkWaitsForItsPortAndReloadsTheSecret(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	port := Port{Listen: "127.0.0.1", Number: squatter.Addr().(*net.TCPAddr).Port - 1}
+	port := Port{BindAddr: "127.0.0.1", Number: squatter.Addr().(*net.TCPAddr).Port - 1}
 	old, changed := Config{Port: port, Secret: "old"}, Config{Port: port, Secret: "new"}
 
 	methods := rpc.NewServer()
@@ -39,7 +39,7 @@ func TestLinkWaitsForItsPortAndReloadsTheSecret(t *testing.T) {
 		settings <- l
 		settings <- l
 	}
-	call := func(l Config) error { return l.Call(t.Context(), port.Listen, "Echo.Repeat", "hello", new(string)) }
+	call := func(l Config) error { return l.Call(t.Context(), port.BindAddr, "Echo.Repeat", "hello", new(string)) }
 
 	use(old)
 	squatter.Close()
@@ -66,8 +66,8 @@ func TestLinkRespondsOnlyOnDovecotsAddresses(t *testing.T) {
 		}
 		probe.Close()
 
-		port := Port{Listen: "127.0.0.1", Number: probe.Addr().(*net.TCPAddr).Port - 1}
-		c := Config{Port: port, Secret: "secret", Addresses: addresses}
+		port := Port{BindAddr: "127.0.0.1", Number: probe.Addr().(*net.TCPAddr).Port - 1}
+		c := Config{Port: port, Secret: "secret", AllowedLocalAddrs: addresses}
 		stop, err := Server{}.listen(c)
 		if err != nil {
 			t.Fatal(err)

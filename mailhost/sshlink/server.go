@@ -44,19 +44,19 @@ type Subsystem func(ctx context.Context, channel io.ReadWriteCloser, from string
 // the configuration changes, it closes all connections and listens again.
 // Errors are logged and retried.
 func (s Server) Serve(ctx context.Context) {
-	var active Config
+	var current Config
 	var hasWarned bool
 	stop := func() {}
 
 	for {
-		// active is the configuration that we're listening with. It's zero
+		// current is the configuration that we're listening with. It's zero
 		// after a failed listen, so that the next iteration retries.
 		wanted, err := s.ReadConfig(ctx)
-		if err == nil && wanted != active {
+		if err == nil && wanted != current {
 			stop()
-			active = Config{}
+			current = Config{}
 			if stop, err = s.listen(wanted); err == nil {
-				active = wanted
+				current = wanted
 			}
 		}
 
@@ -75,19 +75,20 @@ func (s Server) Serve(ctx context.Context) {
 	}
 }
 
-// listen starts accepting connections. The stop function closes the listener
-// and all connections, and waits for their subsystems to return. It's never
-// nil, even on error.
+// listen starts accepting connections on the link's port, which is one above
+// the doveadm port in c.Port. The stop function closes the listener and all
+// connections, and waits for their subsystems to return. It's never nil, even
+// on error.
 func (s Server) listen(c Config) (stop func(), err error) {
 	key, err := deriveKey(c.Secret)
 	if err != nil {
 		return func() {}, err
 	}
-	networks, err := resolveAddresses(c.Addresses)
+	networks, err := resolveAddresses(c.AllowedLocalAddrs)
 	if err != nil {
 		return func() {}, err
 	}
-	listener, err := net.Listen("tcp", net.JoinHostPort(c.Port.Listen, strconv.Itoa(c.Port.LinkNumber())))
+	listener, err := net.Listen("tcp", net.JoinHostPort(c.Port.BindAddr, strconv.Itoa(c.Port.LinkNumber())))
 	if err != nil {
 		return func() {}, err
 	}
@@ -124,9 +125,10 @@ func (s Server) listen(c Config) (stop func(), err error) {
 	}, nil
 }
 
-// resolveAddresses converts a Config.Addresses list, such as "192.0.2.1, [::1],
-// mail.example.com", to prefixes. A wildcard covers its entire address family:
-// "*" for IPv4 and "::" for IPv6.
+// resolveAddresses converts a Config.AllowedLocalAddrs list, such as
+// "192.0.2.1, [::1], mail.example.com", to prefixes. A wildcard covers its
+// entire address family: "*" for IPv4 and "::" for IPv6. An empty list covers
+// both.
 func resolveAddresses(list string) (networks []netip.Prefix, err error) {
 	normalizer := strings.NewReplacer("*", net.IPv4zero.String(), ",", " ", "[", "", "]", "")
 	for name := range strings.FieldsSeq(normalizer.Replace(cmp.Or(list, "*, ::"))) {
@@ -149,6 +151,10 @@ func resolveAddresses(list string) (networks []netip.Prefix, err error) {
 
 // serveClient authenticates a client and serves its channels until the
 // connection closes or ctx is canceled.
+//
+// Two channel types are for port forwarding (see tunnel.go). A doveadmChannel
+// carries one connection to our doveadm port, and a remoteForwardChannel asks us for
+// a loopback port that leads to the client's. Any other type is a service name.
 func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, doveadmPort Port) {
 	var subsystems sync.WaitGroup
 	defer subsystems.Wait()
@@ -160,6 +166,7 @@ func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, 
 	if err != nil {
 		return // a port probe, or a client with the wrong secret, which will report the error
 	}
+	// Only the dialing end measures forwarded traffic, so meters stays empty.
 	t := tunnel{ssh: sshConn, target: doveadmPort, meters: new(sync.Map)}
 	from, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 
@@ -173,7 +180,7 @@ func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, 
 		switch channel, _, err := request.Accept(); {
 		case err != nil:
 			return
-		case kind == forwardChannel:
+		case kind == remoteForwardChannel:
 			go t.serveForward(channel)
 		case s.Subsystems[kind] != nil:
 			subsystems.Go(func() { s.Subsystems[kind](ctx, channel, from) })

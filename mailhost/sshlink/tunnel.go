@@ -24,10 +24,10 @@ const (
 	// that accepts the channel. Its extra data is the address of the loopback
 	// port that the connection came in on, which identifies the Meter to use.
 	doveadmChannel = "doveadm"
-	// forwardChannel asks the server to open a loopback port for ForwardRemote.
+	// remoteForwardChannel asks the server to open a loopback port for ForwardRemote.
 	// The server sends the port's address as a line of text, and keeps the port
 	// open until the client sends a line back.
-	forwardChannel = "forward"
+	remoteForwardChannel = "forward"
 )
 
 // A tunnel provides port forwarding for either end of an SSH connection.
@@ -35,7 +35,7 @@ type tunnel struct {
 	ssh ssh.Conn
 	// target is this host's doveadm port, where forwarded connections end up.
 	target Port
-	meters *sync.Map // Meter for each active ForwardRemote call, by forwarded address
+	meters *sync.Map // Meter for each running ForwardRemote call, by forwarded address; empty on the server's end
 }
 
 // A Meter is called with the number of bytes relayed through a forwarded port,
@@ -76,7 +76,7 @@ func (c *Conn) ForwardRemote(ctx context.Context, meter Meter, fn func(addr stri
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 
 	var addr string
-	channel, _, err := c.ssh.OpenChannel(forwardChannel, nil)
+	channel, _, err := c.ssh.OpenChannel(remoteForwardChannel, nil)
 	if err == nil {
 		defer channel.Close()
 		_, err = fmt.Fscanln(channel, &addr)
@@ -110,9 +110,10 @@ func (t tunnel) serveForward(channel ssh.Channel) {
 // connectDoveadm accepts a channel and connects it to this host's doveadm port.
 // It rejects the channel if the port is unreachable.
 func (t tunnel) connectDoveadm(request ssh.NewChannel) {
-	// If doveadm has no specific listen address, use the link's local address.
+	// An empty target.BindAddr means that doveadm has no single listen address,
+	// so use the SSH connection's local one.
 	ownHost, _, _ := net.SplitHostPort(t.ssh.LocalAddr().String())
-	conn, err := net.DialTimeout("tcp", net.JoinHostPort(cmp.Or(t.target.Listen, ownHost), strconv.Itoa(t.target.Number)), peerTimeout)
+	conn, err := net.DialTimeout("tcp", net.JoinHostPort(cmp.Or(t.target.BindAddr, ownHost), strconv.Itoa(t.target.Number)), peerTimeout)
 	if err != nil {
 		_ = request.Reject(ssh.ConnectionFailed, err.Error())
 		return

@@ -31,8 +31,10 @@ func openLock(home string, flag int) (*os.File, error) {
 	// isn't enough, because another account may already have it open.
 	path := filepath.Join(home, lockFile)
 	if info, err := os.Lstat(path); err == nil && info.Mode()&^0o700 != 0 {
-		_ = os.Remove(path) // an exposed lock is still better than none
+		_ = os.Remove(path) // if this fails, we use the exposed file, which is better than no lock
 	}
+	// The user could have replaced the file, so don't follow a symlink or block
+	// on a FIFO.
 	return os.OpenFile(path, flag|os.O_RDWR|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
 }
 
@@ -45,6 +47,7 @@ func makeHome(home string) error {
 	}
 
 	if info, err := os.Stat(ancestor); err == nil && info.Mode()&fs.ModeSetgid != 0 {
+		// Clear the umask until we return, so that the mode is copied exactly.
 		defer unix.Umask(unix.Umask(0))
 		if err := os.MkdirAll(filepath.Dir(home), info.Mode().Perm()); err != nil {
 			return err

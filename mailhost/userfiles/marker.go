@@ -48,8 +48,8 @@ const (
 	Empty BumpState = "empty" // the mailbox had no folders, but may still receive some from the other server
 )
 
-// Covers reports whether every folder has been bumped to block or higher.
-func (m Marker) Covers(block uint64) bool { return m.Block >= block && m.State == Done }
+// IsBumpedTo reports whether every folder has been bumped to block or higher.
+func (m Marker) IsBumpedTo(block uint64) bool { return m.Block >= block && m.State == Done }
 
 // String formats m as it's stored in the file, without the trailing newline.
 // Examples are "4 done" and "4 begun GUID1 GUID2".

@@ -21,7 +21,7 @@ func TestOnlyAFinishedBumpCoversABlock(t *testing.T) {
 	for text, want := range map[string]bool{
 		"4 done": true, "6 done": true, "2 done": false, "4 begun a1": false, "4 empty": false, "4": false, "-4 done": false, "": false,
 	} {
-		if got := ParseMarker(text).Covers(4); got != want {
+		if got := ParseMarker(text).IsBumpedTo(4); got != want {
 			t.Errorf("%q: got %v", text, got)
 		}
 	}

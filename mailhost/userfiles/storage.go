@@ -43,9 +43,9 @@ type Storage struct {
 // /mailboxes/INBOX/dbox-Mails, for example.
 var inboxSuffix = regexp.MustCompile(`^/(mailboxes/INBOX(/[^/]+)?|\.?INBOX)$`)
 
-// TrimInbox converts one of INBOX's directories to the mailbox root that holds
+// MailboxRoot converts one of INBOX's directories to the mailbox root that holds
 // the folder list. It returns dir unchanged if it has no INBOX suffix.
-func TrimInbox(dir string) string {
+func MailboxRoot(dir string) string {
 	for _, part := range []string{"/mailboxes/", "/"} {
 		if i := strings.LastIndex(dir, part); i >= 0 && inboxSuffix.MatchString(dir[i:]) {
 			return dir[:i]
@@ -59,7 +59,7 @@ func TrimInbox(dir string) string {
 // and "/".
 func (s Storage) Directories(extra ...string) (all []string) {
 	for _, path := range slices.Concat(s.Paths, extra) {
-		if dir := filepath.Clean(TrimInbox(path)); filepath.IsAbs(dir) && dir != "/" {
+		if dir := filepath.Clean(MailboxRoot(path)); filepath.IsAbs(dir) && dir != "/" {
 			all = append(all, dir)
 		}
 	}
@@ -121,7 +121,7 @@ func pruneArchives(dir string, now time.Time) error {
 			continue
 		}
 
-		seconds, _ := strconv.ParseInt(suffix, 10, 64) // can't fail on ten digits
+		seconds, _ := strconv.ParseInt(suffix, 10, 64)
 		path := filepath.Join(parent, entry.Name())
 		isExpired := now.Sub(time.Unix(seconds, 0)) >= archiveRetention
 		wasInterrupted := isDirectory(filepath.Join(path, hiddenDir))
@@ -148,7 +148,7 @@ const (
 // read, it returns HasMail with the error, since mail can't be ruled out.
 // s.Paths must not be empty.
 func (s Storage) Inspect() (Content, error) {
-	if isMissing(TrimInbox(s.Paths[0])) {
+	if isMissing(MailboxRoot(s.Paths[0])) {
 		return IsMissing, nil
 	}
 
@@ -211,7 +211,9 @@ func (s Storage) Retire(removedAt int64) (archive string, err error) {
 		return "", err
 	}
 
-	for _, dir := range []string{TrimInbox(s.Paths[0]), filepath.Join(s.Home, hiddenDir)} {
+	// Return the mail directory's archive. If there was no mail directory, the
+	// hidden folders may still have held mail, so return theirs instead.
+	for _, dir := range []string{MailboxRoot(s.Paths[0]), filepath.Join(s.Home, hiddenDir)} {
 		if retired := retiredName(filepath.Clean(dir), removedAt); exists(retired) {
 			return retired, nil
 		}

@@ -84,7 +84,7 @@ func TestFolderListIsFoundInEachFormat(t *testing.T) {
 		"/index/ann/mailboxes/INBOX":                          "/index/ann",
 		"/srv/mailboxes/ann/mdbox/mailboxes/INBOX/dbox-Mails": "/srv/mailboxes/ann/mdbox",
 	} {
-		if got := TrimInbox(inbox); got != want {
+		if got := MailboxRoot(inbox); got != want {
 			t.Errorf("%s: got %s, want %s", inbox, got, want)
 		}
 	}

@@ -27,12 +27,11 @@ const (
 
 // check is a periodic health check, along with the state of its findings.
 type check struct {
-	kind     api.FindingKind // kind of finding to report if the check hangs; run may return other kinds too
-	run      func(context.Context, runInfo) []api.Finding
-	timeout  time.Duration
-	isUrgent bool // runs every reportInterval, and its findings need no confirmation
-	// forced wakes runCheckLoop for an immediate run. See force.
-	forced chan struct{}
+	kind        api.FindingKind // unique to this check, and reported if it hangs; run may return other kinds too
+	run         func(context.Context, runInfo) []api.Finding
+	timeout     time.Duration
+	isImmediate bool // runs every reportInterval, and its findings need no confirmation
+	reloaded    chan struct{}
 
 	isSlow     bool          // the first report doesn't wait for this check
 	hasVerdict chan struct{} // closed once a run has passed or produced a confirmed finding
@@ -56,7 +55,7 @@ func (r runInfo) isThorough() bool { return r.previousRuns == 0 || r.isAfterRelo
 // newCheck returns a check that calls run, and reports a finding of the given
 // kind if it hangs.
 func newCheck(kind api.FindingKind, run func(context.Context, runInfo) []api.Finding) *check {
-	return &check{kind: kind, run: run, timeout: checkTimeout, forced: make(chan struct{}, 1), hasVerdict: make(chan struct{})}
+	return &check{kind: kind, run: run, timeout: checkTimeout, reloaded: make(chan struct{}, 1), hasVerdict: make(chan struct{})}
 }
 
 // newSlowCheck is like newCheck, but the check has a longer timeout and doesn't
@@ -67,16 +66,17 @@ func newSlowCheck(kind api.FindingKind, run func(context.Context, runInfo) []api
 	return c
 }
 
-// force schedules c to run as soon as possible. It doesn't block.
-func (c *check) force() {
+// rerunAfterReload schedules c to run as soon as possible, because an admin has
+// reloaded the service. It doesn't block.
+func (c *check) rerunAfterReload() {
 	select {
-	case c.forced <- struct{}{}:
+	case c.reloaded <- struct{}{}:
 	default:
 	}
 }
 
 // runCheckLoop runs c until ctx is done: normally every w.Interval, but more
-// often if c is urgent or is finding problems.
+// often if c.isImmediate is set or c is finding problems.
 func (w *Watchdog) runCheckLoop(ctx context.Context, c *check) {
 	announceVerdict := sync.OnceFunc(func() { close(c.hasVerdict) })
 	for info := (runInfo{}); ; info.previousRuns++ {
@@ -98,7 +98,7 @@ func (w *Watchdog) runCheckLoop(ctx context.Context, c *check) {
 		isConfirmedExpiry := isOnlyExpiry && info.hasConfirmedFinding
 		delay := w.Interval - time.Since(began)
 		switch {
-		case c.isUrgent:
+		case c.isImmediate:
 			delay = min(w.Interval, reportInterval)
 		case info.hadFindings && !isConfirmedExpiry:
 			delay = w.retryDelay()
@@ -107,7 +107,7 @@ func (w *Watchdog) runCheckLoop(ctx context.Context, c *check) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.forced:
+		case <-c.reloaded:
 			info.isAfterReload = true
 		case <-time.After(delay):
 			info.isAfterReload = false
@@ -168,7 +168,7 @@ func (w *Watchdog) confirm(c *check, found []api.Finding, began time.Time) (conf
 		firstSeen[f.Kind] = first
 
 		// Confirm a finding once it has lasted too long to be a restart.
-		if c.isUrgent || began.Sub(first) >= w.retryDelay() {
+		if c.isImmediate || began.Sub(first) >= w.retryDelay() {
 			confirmed = append(confirmed, f)
 		}
 	}

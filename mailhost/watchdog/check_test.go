@@ -47,7 +47,7 @@ func TestOnlyPersistentProblemsAreReported(t *testing.T) {
 
 		isBroken.Store(true)
 		for range 3 {
-			c.force()
+			c.rerunAfterReload()
 			expect(t, "reloads during a restart", watchReports(w, 3*time.Second), "", "")
 		}
 		isBroken.Store(false)
@@ -157,7 +157,7 @@ func TestComparisonIsRepeatedSoonerWhileItFails(t *testing.T) {
 		}
 
 		isBroken.Store(true)
-		c.force()
+		c.rerunAfterReload()
 		expect(t, "no answer", watchReports(w, 12*time.Minute), api.FindingUncompared, "no response")
 		if runs.Load() != 15 {
 			t.Errorf("%d comparisons; want 2, and then one, its confirmation, and a retry each minute", runs.Load())
@@ -167,8 +167,8 @@ func TestComparisonIsRepeatedSoonerWhileItFails(t *testing.T) {
 
 func TestEachPortGetsItsTurn(t *testing.T) {
 	ports := []int{25, 587, 465}
-	tried := slices.Concat(alternatePorts(ports, runInfo{previousRuns: 1}), alternatePorts(ports, runInfo{previousRuns: 2}))
-	if !slices.Equal(tried, []int{587, 25, 465}) || len(alternatePorts(ports, runInfo{previousRuns: 1, hadFindings: true})) != len(ports) {
+	tried := slices.Concat(portsForThisRun(ports, runInfo{previousRuns: 1}), portsForThisRun(ports, runInfo{previousRuns: 2}))
+	if !slices.Equal(tried, []int{587, 25, 465}) || len(portsForThisRun(ports, runInfo{previousRuns: 1, hadFindings: true})) != len(ports) {
 		t.Errorf("two turns try %v, or a suspicion does not try all", tried)
 	}
 }

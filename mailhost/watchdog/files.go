@@ -20,7 +20,7 @@ const (
 	fileGraceIntervals = 60
 )
 
-// fileCheck reports configuration files, such as lookup tables and keys, that
+// fileComparisonCheck reports configuration files, such as lookup tables and keys, that
 // have differed between the two servers for fileGraceIntervals (an hour by
 // default).
 //
@@ -28,7 +28,7 @@ const (
 // servers' settings, it must not set the report's MatchesPeer or Comparison
 // fields. Those control whether users are moved automatically when a server
 // shuts down (handover) or comes back (failback).
-type fileCheck struct {
+type fileComparisonCheck struct {
 	*Watchdog
 
 	comparedAt     time.Time
@@ -42,14 +42,15 @@ type fileCheck struct {
 
 // run returns a finding if any files have differed for the whole grace period,
 // or if we've been unable to compare them for that long.
-func (c *fileCheck) run(ctx context.Context, info runInfo) []api.Finding {
+func (c *fileComparisonCheck) run(ctx context.Context, info runInfo) []api.Finding {
 	if info.previousRuns == 0 {
 		c.loadState(differingFilesFile, &c.differingSince)
 	}
-	// Comparing is expensive, so normally do it only every retryIntervals, and
-	// use the last result in between. While there's a finding, compare on every
-	// run so that it clears promptly.
-	if info.hadFindings || c.isDue(info, c.comparedAt, retryIntervals, c.failure) {
+	// Comparing is expensive, so normally reuse the last result for
+	// recheckIntervals (5 minutes by default). isDue cuts that short after a
+	// reload, or to confirm a failure. While there's a finding, compare on
+	// every run so that it clears promptly.
+	if info.hadFindings || c.isDue(info, c.comparedAt, recheckIntervals, c.failure) {
 		c.compare(ctx)
 	}
 
@@ -75,9 +76,10 @@ func (c *fileCheck) run(ctx context.Context, info runInfo) []api.Finding {
 
 // compare refreshes the list of differing files. It saves the time at which
 // each one first differed, so that a restart doesn't reset the grace period.
-func (c *fileCheck) compare(ctx context.Context) {
+func (c *fileComparisonCheck) compare(ctx context.Context) {
 	paths, err := c.CompareFiles(ctx)
 	c.comparedAt = time.Now()
+	// If the previous comparison succeeded, any run of failures starts now.
 	if c.failure == nil {
 		c.failedSince = c.comparedAt
 	}

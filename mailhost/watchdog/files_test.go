@@ -18,7 +18,7 @@ func TestFileDifferencesAreReportedAfterAnHour(t *testing.T) {
 		w := &Watchdog{Interval: time.Minute, StateDir: t.TempDir(), nextReport: matching}
 		w.CompareFiles = func(context.Context) ([]string, error) { return paths, failure }
 
-		c, next := &fileCheck{Watchdog: w}, runInfo{}
+		c, next := &fileComparisonCheck{Watchdog: w}, runInfo{}
 		after := func(minutes int) (found []api.Finding) {
 			for range minutes {
 				time.Sleep(time.Minute)
@@ -33,7 +33,7 @@ func TestFileDifferencesAreReportedAfterAnHour(t *testing.T) {
 
 		paths = []string{"/a", "/b", "/c", "/d"}
 		expect(t, "a new difference", after(59), "", "")
-		c, next = &fileCheck{Watchdog: w}, runInfo{}
+		c, next = &fileComparisonCheck{Watchdog: w}, runInfo{}
 		expect(t, "an hour, across a restart", after(2), api.FindingFilesDiffer, "/a, /b, /c, and 1 more")
 
 		paths = []string{"/e"}

@@ -12,8 +12,9 @@ import (
 
 const (
 	// outageIntervals is how long replication may be down before we report it,
-	// as a multiple of Watchdog.Interval. It must cover a restart of the other
-	// MariaDB, plus the minute between reconnection attempts.
+	// as a multiple of Watchdog.Interval (a minute by default). It must cover a
+	// restart of the other MariaDB, plus the minute between reconnection
+	// attempts.
 	outageIntervals       = 5
 	loginBackoffIntervals = 60 // intervals to wait after MariaDB denies our login, since it logs each attempt
 
@@ -60,6 +61,8 @@ func (c *replicationCheck) run(ctx context.Context, info runInfo) []api.Finding 
 // for outageIntervals while the other server was up. It returns nil if it can't
 // query MariaDB.
 func (c *replicationCheck) checkSources(ctx context.Context, info runInfo) []api.Finding {
+	// Back off after a denied login, unless an admin has reloaded the service
+	// to run all checks now.
 	if !info.isAfterReload && time.Since(c.loginDeniedAt) < loginBackoffIntervals*c.Interval {
 		return nil
 	}
@@ -103,7 +106,6 @@ func (c *replicationCheck) checkSources(ctx context.Context, info runInfo) []api
 	return newFinding(api.FindingUserReplication, "stopped or unable to connect to %s", broken[0].Host)
 }
 
-// setFailed updates c.hasFailed, and saves it if it changed.
 func (c *replicationCheck) setFailed(ctx context.Context, hasFailed bool) {
 	if hasFailed != c.hasFailed {
 		c.hasFailed = hasFailed

@@ -42,13 +42,16 @@ func (p *userProbe) checkMounts(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, usersTimeout)
 	defer cancel()
 
+	// Find the directory that holds DisksFile, unless we already know it.
 	if p.state.StateDir == "" {
 		layout, _ := dovecot.ReadLayout(ctx, p.Dovecot) // settingsCheck reports errors
 		p.state.StateDir = layout.StateDir
 	}
 	dir := p.state.StateDir
 
-	// await stops waiting at the timeout, even if the read is stuck on a failed disk.
+	// await stops waiting at the timeout, even if the read is stuck on a failed
+	// disk. p.guard remembers the stuck read under the key DisksFile, so that
+	// we don't start another.
 	found, err := await(ctx, &p.guard, doveadm.DisksFile, func() (mountState, error) { return readMountState(doveadm.ReadDisks(dir)), nil })
 
 	p.mu.Lock()
@@ -66,6 +69,8 @@ func (p *userProbe) checkMounts(ctx context.Context) error {
 // mailboxes are stored, with what's mounted now. It can block on a failing
 // disk.
 func readMountState(d doveadm.Disks) (s mountState) {
+	// d.Mounts counts the mailboxes under each mount point, other than / and
+	// any that contain the state directory, such as /var.
 	if len(d.Mounts) > 0 {
 		id, _ := os.ReadFile(bootIDFile) // always present on Linux
 		s.bootID = strings.TrimSpace(string(id))

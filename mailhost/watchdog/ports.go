@@ -56,7 +56,9 @@ var (
 )
 
 // misroutedError means that our HAProxy is running, but the greeting didn't
-// come through it from the active Dovecot.
+// come through it from the active Dovecot. It's reported as
+// FindingProxyMisleads even if it holds errNoProxy, which on its own means
+// FindingProxyDown.
 type misroutedError struct{ error }
 
 // portCheck holds the state for checkProxy and checkPassiveDovecot.
@@ -75,12 +77,15 @@ func (c *portCheck) checkProxy(ctx context.Context, info runInfo) []api.Finding 
 	all := c.settings.listClientPorts(ctx)
 	var ports []dovecot.UserPort
 	for _, service := range []string{"imap-login", "pop3-login", "managesieve-login"} {
-		// Dovecot logs every probe, so alternate between each service's ports.
+		// Dovecot logs every probe, so a routine run only probes half of each
+		// service's ports.
 		servicePorts := slices.DeleteFunc(slices.Clone(all), func(p dovecot.UserPort) bool { return p.Service != service })
-		ports = append(ports, alternatePorts(servicePorts, info)...)
+		ports = append(ports, portsForThisRun(servicePorts, info)...)
 	}
 
-	site, _ := c.querySite(ctx) // on error, site is empty, but we can still detect a dead HAProxy
+	// Ask the local member which server is active. On error, site is empty, but
+	// we can still detect a dead HAProxy.
+	site, _ := c.querySite(ctx)
 	faults := slices.Concat(runAll(ports, func(p dovecot.UserPort) []portFault { return c.probeThroughProxy(ctx, site, p) })...)
 	if len(faults) == 0 {
 		c.failingSince = time.Time{}
@@ -92,7 +97,7 @@ func (c *portCheck) checkProxy(ctx context.Context, info runInfo) []api.Finding 
 	if after, _ := c.querySite(ctx); after.ActiveAddr != site.ActiveAddr {
 		faults = slices.DeleteFunc(faults, func(f portFault) bool { return f.kind != api.FindingProxyDown })
 	}
-	if !site.isActive() {
+	if !site.isSelfActive() {
 		faults = c.dropActiveServerFaults(site, faults)
 	}
 	return summarize("Dovecot", c.dropExplained(ctx, faults))
@@ -105,14 +110,15 @@ func (c *portCheck) checkProxy(ctx context.Context, info runInfo) []api.Finding 
 // HAProxy is running.
 func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovecot.UserPort) []portFault {
 	p := probe{dialect: dovecotDialects[port.Service], host: chooseAddress(port.Addresses), port: port.Port, hasTLS: port.HasTLS}
-	p.inspect = func(source netip.AddrPort) error { return c.checkSession(ctx, source, site.ActiveAddr) }
+	// Once the greeting arrives, ask HAProxy where the connection went.
+	p.afterGreeting = func(source netip.AddrPort) error { return c.checkSession(ctx, source, site.ActiveAddr) }
 	result := p.run(ctx)
 
 	fault := func(kind api.FindingKind, text string) []portFault {
 		return []portFault{{kind: kind, port: port.Port, text: text}}
 	}
 	switch {
-	case result.err == nil && site.isActive():
+	case result.err == nil && site.isSelfActive():
 		return result.certificateFaults(time.Now())
 	case result.err == nil:
 		return nil // the other server checks its own certificate
@@ -139,25 +145,24 @@ func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovec
 	switch {
 	case direct.err == nil:
 		return fault(api.FindingProxyMisleads, describeError(result.err)+", although the active Dovecot responds at "+site.ActiveAddr)
-	case isUnreachable && !site.isActive():
+	case isUnreachable && !site.isSelfActive():
 		return fault(api.FindingProxyMisleads, fmt.Sprintf("cannot reach %s: %s", site.ActiveAddr, describeError(direct.err)))
 	}
 	return []portFault{{kind: api.FindingDovecotPort, port: port.Moved(), text: describeError(direct.err)}}
 }
 
-// dropActiveServerFaults is called when this server isn't active. It filters
-// out FindingDovecotPort faults, because they concern the active server's
-// Dovecot, and that server should report them itself.
+// dropActiveServerFaults is called when this server isn't known to be active.
+// It filters out FindingDovecotPort faults, because they concern the active
+// server's Dovecot, and that server should report them itself.
 //
 // If the active server hasn't reported a problem after enough time to do so,
 // its Dovecot must be working locally. The problem is then between the servers,
 // such as a firewall, so those faults are kept and changed to
 // FindingProxyMisleads.
 func (c *portCheck) dropActiveServerFaults(site Site, faults []portFault) (kept []portFault) {
-	// c.failingSince times the failure across runs. Clear it here, and let the
-	// loop set it again if Dovecot is still failing. Time doesn't count while
-	// the active server is reporting a problem of its own
-	// (site.IsActiveFaulty), so restart the timer in that case.
+	// c.failingSince times the failure across runs. The loop sets it again if
+	// Dovecot is still failing. The timer restarts while the active server is
+	// reporting a problem of its own.
 	since := c.failingSince
 	c.failingSince = time.Time{}
 	if since.IsZero() || site.IsActiveFaulty {
@@ -182,8 +187,9 @@ func (c *portCheck) dropActiveServerFaults(site Site, faults []portFault) (kept 
 
 // dropExplained filters out faults whose cause is reported by another check. It
 // drops all of them if the local Dovecot's configuration is unreadable or has
-// lost our settings, and the FindingDovecotPort faults if the local Dovecot
-// isn't running.
+// lost our settings, and the FindingDovecotPort ones if it isn't running. The
+// caller must therefore have removed any FindingDovecotPort faults that concern
+// the other server.
 func (c *portCheck) dropExplained(ctx context.Context, faults []portFault) []portFault {
 	if len(faults) == 0 || c.settings.verify(ctx) != nil {
 		return nil
@@ -201,7 +207,7 @@ func (c *portCheck) checkPassiveDovecot(ctx context.Context, info runInfo) []api
 		return nil
 	}
 	site, err := c.querySite(ctx)
-	if err != nil || site.isActive() {
+	if err != nil || site.isSelfActive() {
 		return nil
 	}
 
@@ -225,10 +231,11 @@ func (c *portCheck) checkPassiveDovecot(ctx context.Context, info runInfo) []api
 }
 
 // probeDirectly probes the Dovecot on host the way HAProxy would connect to it:
-// on its moved port, with a PROXY protocol header.
+// on its moved port, with a PROXY protocol header. host may be either server,
+// so the system chooses the source address (mayBeRemote).
 func probeDirectly(ctx context.Context, host string, port dovecot.UserPort) probeResult {
 	p := probe{dialect: dovecotDialects[port.Service], host: host, port: port.Moved(), hasTLS: port.HasTLS}
-	p.sendsProxyHeader, p.isRemote = true, true
+	p.sendsProxyHeader, p.mayBeRemote = true, true
 	return p.run(ctx)
 }
 

@@ -20,9 +20,9 @@ import (
 const (
 	smtpPort = 25
 
-	// backlogIntervals is the age, as a multiple of Watchdog.Interval, at which
-	// a queued message is overdue. It must allow for Postfix's first retry,
-	// which comes after five to ten minutes.
+	// backlogIntervals is the age at which a queued message is overdue, as a
+	// multiple of Watchdog.Interval (a minute by default). It must allow for
+	// Postfix's first retry, which comes after five to ten minutes.
 	backlogIntervals = 10
 	minBacklog       = 2 // overdue messages needed for a finding
 
@@ -34,8 +34,7 @@ const (
 // postfixCheck holds the state shared by the Postfix checks, which run concurrently.
 type postfixCheck struct {
 	*Watchdog
-	// sampleNumber selects the users that checkBypass looks up. Only
-	// checkBypass uses it.
+	// sampleNumber selects the users that checkBypass looks up. No other check uses it.
 	sampleNumber int
 
 	// usersMu guards listUsers's cache of Dovecot usernames.
@@ -57,11 +56,11 @@ func (c *postfixCheck) checkListeners(ctx context.Context, info runInfo) []api.F
 		faults = append(faults, portFault{kind: api.FindingPostfixDown, port: smtpPort, text: text})
 	}
 
-	// Postfix logs every probe, so each routine run only probes half of the
-	// listeners. The exception is postscreen, the only kind of listener with a
-	// GreetDelay, which we probe on every run. Waiting for its greeting already
-	// makes a failure slow to detect.
-	selected := alternatePorts(listeners, info)
+	// Postfix logs every probe, so routine runs alternate between two halves of
+	// the listeners. Those with a GreetDelay (postscreen) are probed on every
+	// run. Their probes take longer to time out, so skipping a run as well
+	// would make a failure too slow to detect.
+	selected := portsForThisRun(listeners, info)
 	listeners = slices.DeleteFunc(listeners, func(l postfix.Listener) bool { return l.GreetDelay == 0 && !slices.Contains(selected, l) })
 
 	recipient := probeRecipient(c.listUsers(ctx, info.isAfterReload))
@@ -92,15 +91,22 @@ func probeRecipient(users []string) string {
 // probeListener connects to l and checks its greeting and TLS. On port 25, it
 // also starts a message to recipient, but stops before DATA.
 func probeListener(ctx context.Context, l postfix.Listener, recipient string) probeResult {
-	p := probe{dialect: smtpDialect, host: l.Host, port: l.Port, hasTLS: l.HasTLS, sendsProxyHeader: l.IsBehindProxy, delay: l.GreetDelay}
+	p := probe{
+		dialect:          smtpDialect,
+		host:             l.Host,
+		port:             l.Port,
+		hasTLS:           l.HasImplicitTLS,
+		sendsProxyHeader: l.IsBehindProxy,
+		delay:            l.GreetDelay,
+	}
 	if l.Port == smtpPort { // the other ports require authentication
 		p.recipient = recipient
 	}
 	result := p.run(ctx)
 
 	// With smtpd_delay_reject = no, or at a connection limit, the site's policy
-	// can reject us as early as the greeting or the first EHLO. Postfix is
-	// still healthy.
+	// can reject us as early as the greeting or the first EHLO. Such a reply
+	// (5xx, 450 or 421 4.7.x) shows that Postfix is healthy.
 	if rejection, isRejected := result.err.(rejectionError); isRejected && policyReply.MatchString(rejection.reply) {
 		result.err = nil
 	}
@@ -116,9 +122,7 @@ func (c *postfixCheck) checkBypass(ctx context.Context, info runInfo) []api.Find
 		c.sampleNumber++
 	}
 
-	// Split the users into samples of at most sampleSize by taking every nth
-	// one. With 250 users, for example, there are three samples, and the second
-	// consists of users 1, 4, 7 and so on.
+	// Split the users into samples of at most sampleSize by taking every nth one.
 	var sample []string
 	users := c.listUsers(ctx, info.isAfterReload)
 	sampleCount := len(users)/sampleSize + 1
@@ -126,20 +130,23 @@ func (c *postfixCheck) checkBypass(ctx context.Context, info runInfo) []api.Find
 		sample = append(sample, users[i])
 	}
 
-	// A check that runs past checkTimeout is reported as a finding, in this
-	// case a bypass. Time out sooner, so that a hung lookup table doesn't cause
-	// that false alarm.
+	// A check that runs past checkTimeout is reported as a finding, so a hung
+	// lookup table would look like a bypass. Time out sooner, which makes
+	// CheckConnected return nil.
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 
-	if err := postfix.CheckConnected(ctx, c.Postfix, sample, dovecot.ReadLMTPPorts(ctx, c.Dovecot)); err != nil {
+	// PostfixOriginals names the main.cf parameters that we redirected to the
+	// members. The LMTP ports identify routes that lead straight to Dovecot.
+	if err := postfix.CheckConnected(ctx, c.PostfixOriginals, sample, dovecot.ReadLMTPPorts(ctx, c.Dovecot)); err != nil {
 		return newFinding(api.FindingPostfixBypass, "%s", firstLine(err))
 	}
 	return nil
 }
 
 // checkFallback verifies that Postfix would use the other server's member if
-// the local one were down.
+// the local one were down. It reports a fallback that points to this server's
+// own address, as happens when main.cf is copied from the other server.
 func (c *postfixCheck) checkFallback(ctx context.Context, _ runInfo) []api.Finding {
 	site, err := c.querySite(ctx)
 	if err != nil {
@@ -170,8 +177,8 @@ func (c *postfixCheck) checkBacklog(ctx context.Context, info runInfo) []api.Fin
 }
 
 // listUsers returns the cached list of Dovecot users, refreshing it every
-// listIntervals or if forceRefresh is set. If the refresh fails, it returns the
-// previous list.
+// listIntervals or if forceRefresh is set, as it is when an admin reloads our
+// service. If the refresh fails, it returns the previous list.
 func (c *postfixCheck) listUsers(ctx context.Context, forceRefresh bool) []string {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()

@@ -80,17 +80,16 @@ type probe struct {
 	dialect
 	host             string
 	port             int
-	hasTLS           bool          // use implicit TLS (RFC 8314)
+	hasTLS           bool          // start with a TLS handshake instead of using STARTTLS (RFC 8314)
 	sendsProxyHeader bool          // start with a PROXY protocol header
 	recipient        string        // if set, send MAIL and RCPT for this address, but not DATA
-	isRemote         bool          // host may be the other server, so don't connect from loopback
+	mayBeRemote      bool          // host may be the other server, so let the system choose the source address
 	delay            time.Duration // extra time to allow for a delayed greeting
-	// inspect, if not nil, is called after the greeting with the connection's
+	// afterGreeting, if not nil, is called after the greeting with the connection's
 	// local address. If it returns an error, the probe fails.
-	inspect func(source netip.AddrPort) error
+	afterGreeting func(source netip.AddrPort) error
 }
 
-// probeResult is the result of running a probe.
 type probeResult struct {
 	port        int
 	isConnected bool
@@ -124,7 +123,7 @@ func (p probe) run(ctx context.Context) probeResult {
 func (p probe) dial(ctx context.Context) (net.Conn, error) {
 	var dialer net.Dialer
 	switch {
-	case p.isRemote:
+	case p.mayBeRemote:
 	case strings.Contains(p.host, ":"):
 		dialer.LocalAddr = &net.TCPAddr{IP: net.IPv6loopback}
 	default:
@@ -150,9 +149,9 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 		}
 	}
 
-	features, err := s.roundTrip("", p.greeting)
-	if err == nil && p.inspect != nil {
-		err = p.inspect(source)
+	features, err := s.roundTrip("" /* command */, p.greeting)
+	if err == nil && p.afterGreeting != nil {
+		err = p.afterGreeting(source)
 	}
 	needsFeatures := !p.hasTLS && p.featuresCommand != ""
 	if err == nil && needsFeatures {
@@ -313,11 +312,11 @@ func runAll[T, R any](items []T, try func(T) R) []R {
 	return results
 }
 
-// alternatePorts returns half of ports, switching halves on each run, to reduce
+// portsForThisRun returns half of ports, switching halves on each run, to reduce
 // the number of probes in the server's log. It returns all of them if there's
 // only one, on the first run, after a reload, and after a run that had
 // findings.
-func alternatePorts[T any](ports []T, info runInfo) (chosen []T) {
+func portsForThisRun[T any](ports []T, info runInfo) (chosen []T) {
 	for i, port := range ports {
 		hasTurn := len(ports) == 1 || i%2 == info.previousRuns%2
 		if info.isThorough() || hasTurn {

@@ -48,7 +48,7 @@ func probeReplies(t *testing.T, replies ...string) error {
 		}
 	}()
 
-	listener := postfix.Listener{Host: "127.0.0.1", Port: l.Addr().(*net.TCPAddr).Port, HasTLS: replies[0] == handshake}
+	listener := postfix.Listener{Host: "127.0.0.1", Port: l.Addr().(*net.TCPAddr).Port, HasImplicitTLS: replies[0] == handshake}
 	return probeListener(t.Context(), listener, "").err
 }
 

@@ -31,13 +31,13 @@ const (
 	settingsFile = "settings.json"
 
 	// How often the expensive work is repeated, as multiples of
-	// Watchdog.Interval (a minute by default). retryIntervals applies after a
-	// failed settings check or self-test, and while the servers differ.
-	// fileCheck also uses it.
-	selfTestIntervals   = 24 * 60
-	comparisonIntervals = 60
-	oldFilesIntervals   = 10
-	retryIntervals      = 5
+	// Watchdog.Interval (a minute by default). recheckIntervals applies after a
+	// failed settings check or self-test, and while the servers differ. It's
+	// also the normal period for comparing the servers' files (files.go).
+	selfTestIntervals      = 24 * 60
+	comparisonIntervals    = 60
+	outdatedFilesIntervals = 10
+	recheckIntervals       = 5
 )
 
 // settingsCheck verifies that Dovecot's configuration still includes our
@@ -62,7 +62,7 @@ func (c *settingsCheck) run(ctx context.Context, info runInfo) []api.Finding {
 	// a full disk, for example. When a retry is due, clear the digest to make
 	// verify check again even though the configuration hasn't changed.
 	c.checkMu.Lock()
-	if c.failure != nil && c.isDue(info, c.checkedAt, retryIntervals, c.failure) {
+	if c.failure != nil && c.isDue(info, c.checkedAt, recheckIntervals, c.failure) {
 		c.digest = ""
 	}
 	c.checkMu.Unlock()
@@ -132,10 +132,12 @@ func (c *settingsCheck) isDovecotRunning(ctx context.Context) bool {
 
 // checkOutdated reports programs and files that haven't picked up an upgrade.
 // Upgrading mailraft restarts the watchdog, so the files only need to be
-// checked occasionally.
+// checked occasionally. They're always checked on a thorough run: the first,
+// one after a reload, or one that follows a finding, which keeps that finding
+// from clearing too early.
 func (w *Watchdog) checkOutdated(ctx context.Context, info runInfo) []api.Finding {
 	old := w.ListOldPrograms(ctx)
-	if info.isThorough() || info.previousRuns%oldFilesIntervals == 0 {
+	if info.isThorough() || info.previousRuns%outdatedFilesIntervals == 0 {
 		files, err := w.ListOldFiles(ctx)
 		if err != nil {
 			return newFinding(api.FindingOutdated, "%s", firstLine(err))
@@ -161,14 +163,14 @@ type selfTestCheck struct {
 }
 
 func (c *selfTestCheck) run(ctx context.Context, info runInfo) []api.Finding {
-	if !c.servesUsers() || c.settings.verify(ctx) != nil {
-		return nil // the self-test would fail for a reason that's already reported
+	if !c.userLookupsPassed() || c.settings.verify(ctx) != nil {
+		return nil // user lookups or settings are broken, which is already reported
 	}
 	digest, _ := dovecot.DigestConfig(ctx, c.Dovecot) // verify has just done this successfully
 
 	intervals := selfTestIntervals
 	if c.failure != nil {
-		intervals = retryIntervals
+		intervals = recheckIntervals
 	}
 
 	if digest != c.digest || c.isDue(info, c.testedAt, intervals, c.failure) {
@@ -198,10 +200,10 @@ type comparisonCheck struct {
 }
 
 func (c *comparisonCheck) run(ctx context.Context, info runInfo) []api.Finding {
-	// Skip the first run, when programs may still be starting. Also skip unless
-	// the latest user lookups succeeded, or the comparison would fail to list
-	// the users for a reason that's already reported.
-	if info.previousRuns == 0 || !c.servesUsers() {
+	// Skip the first run, when programs may still be starting. Also skip while
+	// user lookups are failing. That's already reported, and the comparison
+	// couldn't list the users.
+	if info.previousRuns == 0 || !c.userLookupsPassed() {
 		return nil
 	}
 
@@ -210,10 +212,11 @@ func (c *comparisonCheck) run(ctx context.Context, info runInfo) []api.Finding {
 	case c.failure != nil: // the other server may be booting; clear the finding as soon as it's back
 		intervals = 1
 	case !c.isEqual:
-		intervals = retryIntervals
+		intervals = recheckIntervals
 	}
 
 	if c.isDue(info, c.comparedAt, intervals, c.failure) {
+		// isEqual is false if the comparison fails.
 		var comparison api.Comparison
 		comparison, c.isEqual, c.failure = c.Compare(ctx)
 		c.comparedAt = time.Now()

@@ -34,8 +34,10 @@ import (
 const (
 	usersFile    = "users.json"
 	usersTimeout = 15 * time.Second // limit on all the lookups for one report
-	searchTime   = 5 * time.Second  // after this long, a search pauses until the next report
-	maxKnown     = 3
+	// searchTime is how long a search runs before pausing until the next
+	// report. It's also the timeout for reading Dovecot's error log.
+	searchTime = 5 * time.Second
+	maxKnown   = 3
 	// minErrors is how many lookups in a search must return errors, in addition
 	// to a known user's, before we conclude that the problem isn't limited to a
 	// few accounts. It's also how many users we try per report once the search
@@ -47,8 +49,8 @@ const (
 	noExitCode    = -1 // exit code of a program that failed to start or was killed
 )
 
-// userProbe looks up users before each report. It remembers up to maxKnown
-// users who have worked and tries them first. It isn't safe for concurrent use.
+// userProbe looks up users before each report. A run is the lookups for one
+// report. A userProbe isn't safe for concurrent use.
 type userProbe struct {
 	*Watchdog
 	// state is current. saved is what was last written to usersFile.
@@ -70,12 +72,12 @@ type userProbe struct {
 	searchErrors            int
 	hasSearchFailed         bool
 
-	// learnedAt is when learnUsers last looked for more users.
 	learnedAt time.Time
 	// passdbMisses counts consecutive passdb lookups that didn't succeed, but
-	// that tryPassdb didn't treat as errors. After too many, it sets
-	// passdbPausedAt and skips the passdb for learnInterval.
-	passdbMisses   int
+	// that tryPassdb didn't treat as errors.
+	passdbMisses int
+	// After too many misses, tryPassdb skips the passdb for learnInterval from
+	// this time.
 	passdbPausedAt time.Time
 }
 
@@ -95,6 +97,7 @@ type knownUser struct {
 func newUserProbe(w *Watchdog) *userProbe {
 	p := &userProbe{Watchdog: w}
 	w.loadState(usersFile, &p.state)
+	// Load a second copy, so that the two don't share the Known slice.
 	w.loadState(usersFile, &p.saved)
 	p.publishDirs()
 	return p
@@ -102,7 +105,7 @@ func newUserProbe(w *Watchdog) *userProbe {
 
 // run reports whether Dovecot can serve at least one user. With UsersFailed,
 // the error gives the reason. With UsersUntried, it's errSlowLookup if a lookup
-// timed out.
+// timed out, and may otherwise be nil or a failure of doveadm itself.
 func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 	lookupCtx, cancel := context.WithTimeout(ctx, usersTimeout)
 	defer cancel()
@@ -113,7 +116,8 @@ func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 	// Don't fail over just because lookups are slow. Anyone can slow them down,
 	// for example with wrong passwords that are delayed in PAM, and that load
 	// would follow the users to the other server. A timeout only counts as a
-	// failure if Dovecot can't connect to its database.
+	// failure if Dovecot can't connect to the SQL or LDAP server that stores
+	// its users.
 	isSlow := p.hasTimedOut && service != api.UsersServed && !p.isDatabaseUnreachable(ctx)
 	if isSlow {
 		service, err = api.UsersUntried, errSlowLookup
@@ -155,8 +159,6 @@ func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 	return service, err
 }
 
-// tryKnownThenOthers tries the users that have worked before. If they all fail,
-// it searches the full user list.
 func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, error) {
 	var failure error // error for a known user who still exists
 	p.notFound = nil
@@ -240,8 +242,9 @@ func (p *userProbe) search(ctx context.Context, users []string, hasKnownError bo
 }
 
 // forgetDeletedUsers removes the users in p.notFound from the known list. Only
-// call it after another user has worked. If none do, the database may just be
-// temporarily empty.
+// call it after a lookup has worked. If none do, the database may just be
+// temporarily empty. It never empties the list, which could otherwise happen if
+// a user in p.notFound then worked during the search.
 func (p *userProbe) forgetDeletedUsers() {
 	others := slices.DeleteFunc(slices.Clone(p.state.Known), func(u knownUser) bool { return slices.Contains(p.notFound, u.Name) })
 	if len(others) > 0 {
@@ -258,6 +261,7 @@ func (p *userProbe) learnUsers(ctx context.Context) {
 	p.learnedAt = time.Now()
 
 	users, _ := p.listUsers(ctx) // best effort; we already have one working user
+	// Some listed users may not work, so try up to twice as many as we keep.
 	for _, name := range shuffle(users)[:min(len(users), 2*maxKnown)] {
 		if len(p.state.Known) < maxKnown {
 			_ = p.tryUser(ctx, name)
@@ -286,15 +290,15 @@ func (p *userProbe) tryUser(ctx context.Context, name string) error {
 	}
 
 	u := knownUser{Name: name, Dir: parseMailDir(string(fields))}
-	if u.Dir != "" { // use a separate timeout, so a slow lookup isn't blamed on the disk
-		if _, err := p.readDisk(context.WithoutCancel(ctx), "user", u.Dir); err != nil {
+	if u.Dir != "" { // readDisk has its own timeout, so a slow lookup isn't blamed on the disk
+		if _, err := p.readDisk(context.WithoutCancel(ctx), "user" /* name of the calling check */, u.Dir); err != nil {
 			return fmt.Errorf("%s: %w", u.Dir, err)
 		}
 	}
 
-	// Put this user first, so that we start with them next time. But if their
-	// passdb lookup didn't succeed, put them last, since another user might let
-	// us test the passdb too.
+	// Put this user first, so that we start with them next time. But if
+	// tryPassdb counted a miss, put them last, since another user might let us
+	// test the passdb too.
 	others := slices.DeleteFunc(p.state.Known, func(other knownUser) bool { return other.Name == name })
 	others = others[:min(len(others), maxKnown-1)]
 	if p.passdbMisses > 0 {
@@ -326,20 +330,21 @@ func (p *userProbe) tryPassdb(ctx context.Context, name string) error {
 		return err
 	}
 
-	// Back off after repeated misses, because Dovecot may log each one.
+	// Back off after a handful of misses, because Dovecot may log each one.
 	if p.passdbMisses++; p.passdbMisses >= 2*maxKnown {
 		p.state.HasPassdb, p.passdbMisses, p.passdbPausedAt = false, 0, time.Now()
 	}
 	return nil
 }
 
+// listUsers returns all of Dovecot's users. An empty list is an error.
 func (p *userProbe) listUsers(ctx context.Context) ([]string, error) {
 	return doveadm.ParseUsers(p.runDoveadm(ctx, doveadm.UserList.Args...))
 }
 
 // runDoveadm runs doveadm and returns its output. It sets p.hasTimedOut and
 // returns errNoResponse if ctx is done first, or if an earlier call with the
-// same arguments is still hanging.
+// same arguments is still hanging. p.guard keeps track of such calls.
 func (p *userProbe) runDoveadm(ctx context.Context, args ...string) ([]byte, error) {
 	out, err := await(ctx, &p.guard, strings.Join(args, " "), func() ([]byte, error) { return p.Dovecot.Doveadm(ctx, args...) })
 	isInterrupted := err != nil && ctx.Err() != nil
@@ -434,8 +439,6 @@ func parseMailDir(output string) string {
 	return dir
 }
 
-// isUserNotFound reports whether err means that, according to Dovecot, the user
-// doesn't exist.
 func isUserNotFound(err error) bool { return doveadm.HasExitCode(err, doveadm.ExitUnknownUser) }
 
 func shuffle(users []string) []string {

@@ -1,8 +1,9 @@
 // Package watchdog runs synthetic health checks on the programs that a mail
 // server's users depend on: Postfix, HAProxy, Dovecot and MariaDB, as well as
 // the firewall and disks. It reports problems, called findings, to the local
-// cluster member every 10 seconds. The members decide what to do about them,
-// including whether to fail over.
+// cluster member. The members decide what to do about them, including whether
+// to fail over. Start with [Watchdog.Run]. DESIGN.md lists all the checks and
+// their limitations.
 //
 // A site has two servers, and each runs its own watchdog. The active server's
 // Dovecot serves all users, and the passive one stands by to take over. The
@@ -10,10 +11,24 @@
 // own state and self-test files, the only thing it changes is mailraft's
 // firewall table.
 //
-// Start with [Watchdog.Run]. Checks are registered in listChecks and scheduled
-// by check.go, which confirms each finding before it's reported. The user
-// lookups in users.go are separate, and run before every report. DESIGN.md
-// lists all the checks and their limitations.
+// Reports and checks have separate schedules:
+//
+//   - A report is sent every 10 seconds, and replaces the previous one. The
+//     user lookups (users.go) and the search for missing mail disks (mounts.go)
+//     run before each report.
+//   - Each check in listChecks normally runs once per Watchdog.Interval, a
+//     minute by default. Constants named like backlogIntervals are multiples of
+//     that.
+//   - A finding is normally only reported once it's confirmed, meaning that
+//     it's still there on a later run, 20 seconds on by default. A check has a
+//     verdict once it has passed or confirmed a finding.
+//   - Routine runs may skip expensive work or reuse a result. A run is thorough
+//     if it's the first, or follows a finding or a reload. A reload of the
+//     mailraft-host service is how an admin asks for every check to run now.
+//
+// A system call on a failed disk can block forever, so calls that might hang go
+// through await. It stops waiting when its context is done, and won't
+// start a call while an earlier one with the same key is still running.
 package watchdog
 
 import (
@@ -44,10 +59,13 @@ const (
 
 // Watchdog monitors one server. Set its exported fields, then call Run once.
 type Watchdog struct {
-	Interval time.Duration    // base time between runs of a check; slower checks use multiples of it
-	Postfix  postfix.Settings // expected parameters for routing mail to the members; empty disables the Postfix checks
-	Dovecot  doveadm.Server
-	Logger   hclog.Logger
+	Interval time.Duration // base time between runs of a check; slower checks use multiples of it
+	// PostfixOriginals holds the original values of the main.cf parameters that
+	// we redirected to the members. If it's empty, the Postfix checks are
+	// disabled.
+	PostfixOriginals postfix.Settings
+	Dovecot          doveadm.Server
+	Logger           hclog.Logger
 
 	StateDir string // directory for state that survives a restart, such as known users
 	// FirewallFile is the nftables file to load if our table goes missing.
@@ -103,11 +121,11 @@ type Site struct {
 	IsPeerUp bool
 }
 
-func (s Site) isActive() bool { return s.ActiveAddr != "" && s.ActiveAddr == s.OwnAddr }
+func (s Site) isSelfActive() bool { return s.ActiveAddr != "" && s.ActiveAddr == s.OwnAddr }
 
 // Run runs the checks and sends reports until ctx is done. A signal on reload
-// triggers every check immediately, except for the user and mount checks, which
-// run before each report anyway.
+// triggers every check immediately, except for the user lookups and the search
+// for missing mail disks, which run before each report anyway.
 func (w *Watchdog) Run(ctx context.Context, reload <-chan os.Signal) {
 	w.checks = w.listChecks()
 	users := newUserProbe(w)
@@ -125,7 +143,7 @@ func (w *Watchdog) Run(ctx context.Context, reload <-chan os.Signal) {
 			return
 		case <-reload:
 			for _, c := range w.checks {
-				c.force()
+				c.rerunAfterReload()
 			}
 		}
 	}
@@ -137,7 +155,8 @@ func (w *Watchdog) listChecks() []*check {
 	settings := &settingsCheck{Watchdog: w}
 	ports := &portCheck{Watchdog: w, settings: settings}
 	firewall := newCheck(api.FindingFirewallMissing, (&firewallCheck{Watchdog: w}).run)
-	firewall.isUrgent = true
+	// Run this check every reportInterval, and report it without confirmation.
+	firewall.isImmediate = true
 
 	checks := []*check{
 		firewall,
@@ -149,7 +168,7 @@ func (w *Watchdog) listChecks() []*check {
 		newCheck(api.FindingDiskUnusable, w.checkDisks),
 		newCheck(api.FindingStateDisk, w.checkDirectories),
 	}
-	if len(w.Postfix) > 0 {
+	if len(w.PostfixOriginals) > 0 {
 		p := &postfixCheck{Watchdog: w}
 		checks = append(checks,
 			newCheck(api.FindingPostfixDown, p.checkListeners),
@@ -167,7 +186,7 @@ func (w *Watchdog) listChecks() []*check {
 		checks = append(checks, newSlowCheck(api.FindingUncompared, (&comparisonCheck{Watchdog: w}).run))
 	}
 	if w.CompareFiles != nil {
-		checks = append(checks, newSlowCheck(api.FindingFilesUncompared, (&fileCheck{Watchdog: w}).run))
+		checks = append(checks, newSlowCheck(api.FindingFilesUncompared, (&fileComparisonCheck{Watchdog: w}).run))
 	}
 	return checks
 }
@@ -181,6 +200,8 @@ func (w *Watchdog) reportLoop(ctx context.Context, probeUsers func(context.Conte
 	// makes it into the first report.
 	service, _ := probeUsers(ctx)
 	haveUsersFailed := service == api.UsersFailed
+	// Give the checks time to pass or confirm a finding. A report without their
+	// findings would tell the members that every problem had been resolved.
 	w.awaitVerdicts(ctx)
 
 	ticker := time.NewTicker(reportInterval)
@@ -253,7 +274,6 @@ func (w *Watchdog) sendReport(ctx context.Context) error {
 	return w.Send(ctx, site.Database, api.ServerRequest{Copy: site.Copy, ServerReport: w.buildReport()})
 }
 
-// querySite calls w.Locate with a timeout.
 func (w *Watchdog) querySite(ctx context.Context) (Site, error) {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
@@ -287,7 +307,7 @@ func (w *Watchdog) buildReport() api.ServerReport {
 	}
 
 	report := w.nextReport
-	report.HasPostfix = len(w.Postfix) > 0
+	report.HasPostfix = len(w.PostfixOriginals) > 0
 	w.mounts.addTo(&report)
 	for _, f := range mergeKinds(all) {
 		isCause := func(other api.Finding) bool { return slices.Contains(causes[f.Kind], other.Kind) }
@@ -298,7 +318,6 @@ func (w *Watchdog) buildReport() api.ServerReport {
 	return report
 }
 
-// mergeKinds combines findings of the same kind by joining their details.
 func mergeKinds(all []api.Finding) (merged []api.Finding) {
 	for _, f := range all {
 		i := slices.IndexFunc(merged, func(other api.Finding) bool { return other.Kind == f.Kind })
@@ -319,8 +338,8 @@ func (w *Watchdog) updateReport(change func(*api.ServerReport)) {
 	change(&w.nextReport)
 }
 
-// servesUsers reports whether the last user probe succeeded.
-func (w *Watchdog) servesUsers() bool {
+// userLookupsPassed reports whether the latest user lookups succeeded.
+func (w *Watchdog) userLookupsPassed() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.nextReport.Users == api.UsersServed
@@ -343,7 +362,8 @@ func (w *Watchdog) saveState(ctx context.Context, name string, value any) {
 
 	text, _ := json.Marshal(value) // can't fail for the types that we save
 	path := filepath.Join(w.StateDir, name)
-	// If the write blocks, await also prevents further writes to path until it returns.
+	// If the write blocks, await also prevents further writes to path
+	// until it returns.
 	_, err := await(ctx, &w.guard, path, func() (struct{}, error) { return struct{}{}, files.WriteFile(path, text) })
 	if err != nil {
 		w.Logger.Warn("cannot save watchdog state", "file", path, "error", err)

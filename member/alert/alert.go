@@ -6,6 +6,10 @@
 // notices does. Members share a record of the last alert so that a new leader
 // doesn't repeat it.
 //
+// There are three kinds of alert, and the record tracks each separately. Health
+// alerts are debounced and rate limited. Failovers are reported right away.
+// Quorum outages are reported after the fact, at most once an hour.
+//
 // Start reading at [Alerter.Run]. The debouncing and rate limiting are in
 // watch.go. [Mailer] delivers the email directly instead of queuing it, so
 // alerts can be sent without a quorum.
@@ -55,7 +59,7 @@ type Alerter struct {
 	Config
 	mu      sync.Mutex
 	last    api.Alert // latest known alert, merged from all members by recordLast; guarded by mu
-	failing bool      // the previous alert failed for at least one destination
+	failing bool      // the previous alert failed for at least one destination; only used by Run's goroutine
 }
 
 // New returns an Alerter, restoring the last alert from c.File if possible.
@@ -97,25 +101,27 @@ func (a *Alerter) Run(ctx context.Context) {
 			continue
 		}
 
-		// Failovers and outages are reported right away. Other problems have to
-		// persist for settleTime first.
+		// Failovers and outages are reported right away.
 		if !a.reportFailovers(ctx, &st) || !a.reportOutages(ctx, &st) {
 			lastFailure = now
 			continue
 		}
 
+		// A health alert is due once a new problem or a change in health has
+		// lasted for settleTime, subject to a rate limit. It lists the problems
+		// that have started or ended since the last one.
 		if !w.isDue(now, a.Last(), &st) {
 			continue
 		}
 
 		alert := w.newAlert(now)
 		alert.At = max(alert.At, a.Last().At+1) // keep times increasing, even if the previous sender's clock is ahead
-		if !a.sendAlert(ctx, newMessage(&st, w.changes), alert) {
+		if !a.sendAlert(ctx, newMessage(&st, w.unreportedChanges), alert) {
 			lastFailure = now
 			continue
 		}
 		w.lastSent = now
-		w.changes = nil
+		w.unreportedChanges = nil
 	}
 }
 
@@ -129,7 +135,7 @@ const maxEventAge = 24 * time.Hour
 // A failover is worth reporting even if service was restored within seconds,
 // because an administrator usually has to switch back. That only happens
 // automatically if the old server was rebooted or reverted to a snapshot. These
-// alerts don't count toward the alertInterval rate limit.
+// alerts aren't rate limited, and don't count toward the limit on other alerts.
 func (a *Alerter) reportFailovers(ctx context.Context, st *api.Status) bool {
 	failovers := a.Failovers(max(a.Last().Failover, st.Time.Add(-maxEventAge)))
 	if len(failovers) == 0 {
@@ -144,11 +150,13 @@ func (a *Alerter) reportFailovers(ctx context.Context, st *api.Status) bool {
 // The periodic status checks can miss an outage that's brief or that takes down
 // every member, so outages are reported separately, after the fact. To keep a
 // flaky network from causing a flood, at most one such alert is sent per
-// alertInterval.
+// minAlertInterval.
 func (a *Alerter) reportOutages(ctx context.Context, st *api.Status) bool {
+	// Outage is the time of the last outage alert, not of the outage itself, so
+	// it also serves for the rate limit.
 	last := a.Last().Outage
 	outages := a.Outages(max(last, st.Time.Add(-maxEventAge)))
-	if len(outages) == 0 || st.Time.Sub(last) < alertInterval {
+	if len(outages) == 0 || st.Time.Sub(last) < minAlertInterval {
 		return true
 	}
 	return a.sendAlert(ctx, newOutageMessage(st, outages), api.Alert{Outage: st.Time})
@@ -257,8 +265,6 @@ func (a *Alerter) Test(ctx context.Context, dryRun bool) (api.AlertTest, error) 
 	return t, nil
 }
 
-// send passes m to alert-command and emails it to alert-address, skipping
-// either if it's unset.
 func (a *Alerter) send(ctx context.Context, m *api.AlertMessage) (results []api.AlertResult) {
 	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 	defer cancel()

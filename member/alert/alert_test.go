@@ -192,8 +192,8 @@ func TestProblemsAreNotClearedWithoutLeader(t *testing.T) {
 	for minute := range 10 {
 		w.observe(time.Unix(int64(60*minute), 0), &st)
 	}
-	if want := []string{critical, degraded, "m2: no answer for"}; len(w.changes) > 0 || !slices.Equal(w.newAlert(time.Now()).Problems, want) {
-		t.Errorf("the problems are %q, the changes %q", w.newAlert(time.Now()).Problems, w.changes)
+	if want := []string{critical, degraded, "m2: no answer for"}; len(w.unreportedChanges) > 0 || !slices.Equal(w.newAlert(time.Now()).Problems, want) {
+		t.Errorf("the problems are %q, the changes %q", w.newAlert(time.Now()).Problems, w.unreportedChanges)
 	}
 }
 

@@ -24,14 +24,17 @@ import (
 // bypasses the queue, which can't accept mail without a quorum, just when an
 // alert matters most.
 type Mailer struct {
-	Hostname   string
-	State      interface{ View() *tables.View }
-	Transports map[string]deliver.Transport      // keyed by address scheme
+	Hostname string
+	State    interface{ View() *tables.View }
+	// Transports must have an entry for every address scheme that a database
+	// copy or next hop can use.
+	Transports map[string]deliver.Transport
 	SigningKey func() (*dkim.SignOptions, error) // returns nil if no DKIM key is configured
 	Logger     hclog.Logger
 }
 
-// maxRecipients limits how many of a group's members receive an alert.
+// maxRecipients limits how many of a group's members receive an alert. The rest
+// are silently left out.
 const maxRecipients = 100
 
 // Send delivers the message text to the given address, which may be an alias or
@@ -40,12 +43,15 @@ const maxRecipients = 100
 func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, error) {
 	v := m.State.View()
 	// Expand the address into recipients, allowing those outside our own
-	// domains. Alerts are routed the same way as DSNs.
+	// domains. DSNDirectory is the usual directory, unless notice-next-hop is
+	// set to send all bounces and alerts to one server. The ignored result
+	// lists the groups that weren't fully expanded.
 	const mayRelay = true
 	resolved, _ := directory.Resolve(v.DSNDirectory(), []string{to}, mayRelay, maxRecipients)
 
-	// Build one attempt per destination. A queue key identifies a next hop or a
-	// mailbox database, although nothing is actually queued.
+	// Build one attempt per destination, identified by its queue key even
+	// though nothing is queued. A recipient goes to a next hop unless it has a
+	// mailbox in one of our databases.
 	attempts := map[mail.QueueKey]*deliver.Attempt{}
 	var replies []string
 	var errs []error
@@ -62,6 +68,7 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 
 		if attempts[key] == nil {
 			destination, ok := queue.ResolveDestination(v, key)
+			// A next hop always resolves, so the problem is with a database.
 			if !ok {
 				errs = append(errs, fmt.Errorf("%s: database %s has no active copy", r.Address, r.Database))
 				continue
@@ -91,13 +98,14 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 }
 
 // newDirectAttempt returns a delivery attempt, with no recipients yet, for a
-// message that isn't in the queue. address is the alert's address before any
-// alias or group was expanded.
+// message that isn't in the queue and won't be retried. It has the null sender,
+// like a DSN. No log entry created the message, so its ID is based on the time
+// alone. address is the alert's address before any alias or group was expanded.
 func (m *Mailer) newDirectAttempt(to deliver.Destination, address string, text []byte) *deliver.Attempt {
 	now := mail.At(time.Now())
 	return &deliver.Attempt{
 		Job: deliver.Job{
-			ID:                 mail.NewID(now, 0, 0),
+			ID:                 mail.NewID(now, 0 /* index */, 0 /* n */),
 			Content:            mail.Content{Size: int64(len(text))},
 			Accepted:           now,
 			Expires:            now,
@@ -105,9 +113,9 @@ func (m *Mailer) newDirectAttempt(to deliver.Destination, address string, text [
 			EnvelopeRecipients: []string{address},
 			Trace:              mail.Trace{Helo: m.Hostname, Address: "127.0.0.1", By: m.Hostname, Protocol: "local"},
 		},
-		Open:          func() (io.ReadSeekCloser, error) { return textReader{bytes.NewReader(text)}, nil },
-		Final:         func() error { return nil }, // never veto the delivery, since no other member could take it over
-		IsLastAttempt: true,                        // try the server even if it's known to be down
+		Open:           func() (io.ReadSeekCloser, error) { return textReader{bytes.NewReader(text)}, nil },
+		BeginFinalStep: func() error { return nil }, // never veto the delivery, since no other member could take it over
+		IsLastAttempt:  true,                        // try the server even if it's known to be down
 	}
 }
 

@@ -61,11 +61,15 @@ func newFailoverMessage(st *api.Status, failovers []api.BoundaryEvent) *api.Aler
 
 // describeFailback returns a sentence saying whether d will stay on the copy
 // that it failed over to. d is nil if the database has been removed.
+//
+// d.Designated is the copy that users are due to return to after its server was
+// rebooted or reverted to a snapshot. The switch back isn't guaranteed, and the
+// status lists any obstacle.
 func describeFailback(d *api.Database, failedOverTo string) string {
 	switch {
 	case d != nil && d.Active != failedOverTo:
 		return fmt.Sprintf("It has since switched to copy %s.", d.Active)
-	case d != nil && d.Designated != "": // after a reboot or revert; the status lists any obstacle
+	case d != nil && d.Designated != "":
 		return fmt.Sprintf("It may switch back to copy %s automatically.", d.Designated)
 	}
 	return "It will not switch back automatically."
@@ -75,7 +79,7 @@ func describeFailback(d *api.Database, failedOverTo string) string {
 // outages, followed by the current status.
 func newOutageMessage(st *api.Status, outages []api.BoundaryEvent) *api.AlertMessage {
 	var b strings.Builder
-	for _, e := range outages[:min(len(outages), maxChanges)] {
+	for _, e := range outages[:min(len(outages), maxListedItems)] {
 		fmt.Fprintf(&b, "%s. Quorum was restored at %s.\n", e.Text, e.Time)
 	}
 	m := newMessage(st, nil)

@@ -14,10 +14,10 @@ const (
 	// and how long it must be absent before it's resolved. This keeps brief
 	// outages and flapping links from triggering alerts.
 	settleTime = 2 * time.Minute
-	// alertInterval is the minimum time between alerts. It doesn't apply when
+	// minAlertInterval is the minimum time between alerts. It doesn't apply when
 	// the cluster becomes critical or healthy.
-	alertInterval = time.Hour
-	maxChanges    = 20 // maximum number of changes listed in one alert
+	minAlertInterval = time.Hour
+	maxListedItems   = 20 // maximum number of changes listed in one alert
 )
 
 // Names of the overall health levels. degraded and critical also serve as
@@ -35,10 +35,10 @@ var (
 // settleTime. Each problem is identified by a key that stays the same even if
 // its description changes.
 type watch struct {
-	confirmed    map[string]string    // descriptions of confirmed problems, by key
-	pendingSince map[string]time.Time // when each problem appeared or disappeared, if it hasn't settled yet
-	changes      []string             // problems confirmed or resolved since the last alert, one line each
-	lastSent     time.Time            // when this member last sent an alert
+	confirmed         map[string]string    // descriptions of confirmed problems, by key
+	pendingSince      map[string]time.Time // when each problem appeared or disappeared, if it hasn't settled yet
+	unreportedChanges []string             // problems confirmed or resolved since the last alert, one line each
+	lastSent          time.Time            // when this member last sent an alert
 }
 
 // newWatch returns a watch that treats the problems in the last alert as
@@ -101,14 +101,14 @@ func (w *watch) hasSettled(now time.Time, key string) bool {
 // health keys, which aren't problems in their own right.
 func (w *watch) addChange(now time.Time, key, text string) {
 	isHealth := key == degraded || key == critical
-	if !isHealth && len(w.changes) < maxChanges {
-		w.changes = append(w.changes, now.UTC().Format("15:04 ")+text)
+	if !isHealth && len(w.unreportedChanges) < maxListedItems {
+		w.unreportedChanges = append(w.unreportedChanges, now.UTC().Format("15:04 ")+text)
 	}
 }
 
 // isDue reports whether an alert should be sent now. That requires a change in
 // health or a new problem since the last alert. It also has to wait for
-// alertInterval, unless the cluster has just become critical or healthy.
+// minAlertInterval, unless the cluster has just become critical or healthy.
 func (w *watch) isDue(now time.Time, last api.Alert, st *api.Status) bool {
 	present := w.newAlert(now)
 	health, before := healthOf(present), healthOf(last)
@@ -124,7 +124,7 @@ func (w *watch) isDue(now time.Time, last api.Alert, st *api.Status) bool {
 		elapsed = now.Sub(w.lastSent)
 	}
 	isUrgent := health != before && health != degraded
-	return isUrgent || elapsed >= alertInterval
+	return isUrgent || elapsed >= minAlertInterval
 }
 
 // newAlert returns an alert listing the confirmed problems.

@@ -64,7 +64,7 @@ func (auth *Authority) handleJoin(ctx context.Context, from string, r enroll.Req
 // the replicated state along with the member. The certificate is only returned
 // if the state machine accepts the token.
 func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enroll.Response, error) {
-	b, at := auth.boundaryAt()
+	b, at := auth.boundaryWithIndex()
 	if req.Member.ID == 0 || req.Member.Name == "" || req.Member.Addr == "" {
 		return enroll.Response{}, errors.New("join request is missing the member's ID, name or address")
 	}
@@ -83,7 +83,7 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 
 	// Members sign certificates too, so the new one needs the secret that
 	// decrypts the CA's key. During a CA rotation, it also needs the new CA's
-	// secret.
+	// secret, which it will read from its own row in the replicated state.
 	response := newJoinResponse(&b, at, cert)
 	if _, response.Secret, err = auth.openCA(&b); err != nil {
 		return enroll.Response{}, err
@@ -136,14 +136,15 @@ func newJoinResponse(b *tables.Boundary, at uint64, cert []byte) enroll.Response
 }
 
 // admitClient enrolls an API client and issues its certificate. The certificate
-// is only returned if the state machine accepts the token.
+// is only returned if the state machine accepts the token. The signing CA is
+// recorded so that the client can be removed when that CA is replaced.
 func (auth *Authority) admitClient(ctx context.Context, req enroll.Request) (enroll.Response, error) {
 	token, err := pki.ParseToken(req.Token)
 	if err != nil {
 		return enroll.Response{}, err
 	}
 
-	b, at := auth.boundaryAt()
+	b, at := auth.boundaryWithIndex()
 	cert, issued, err := auth.issue(&b, req.CSR, pki.Identity{Role: pki.RoleClient, Name: req.Client}, auth.certTime())
 	if err != nil {
 		return enroll.Response{}, err
@@ -196,8 +197,9 @@ func (auth *Authority) NewToken(ctx context.Context, req api.TokenRequest) (text
 	v := auth.State.View()
 	replaced, _ := v.MemberNamed(req.Replace)
 	v.Close()
-	// A witness's replacement is also a witness. The flag is part of the
-	// token's text, so that the joining host can tell before it connects.
+	// A witness's replacement is also a witness. The state machine works that
+	// out for itself, but the flag is also part of the token's text, so that
+	// the joining host can tell before it connects.
 	token.Witness = req.Witness || replaced.Witness
 
 	return token.String(), command.TokenAdd{

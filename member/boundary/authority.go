@@ -28,8 +28,9 @@ import (
 // secret that all members share. Any member can therefore sign certificates,
 // including its own.
 //
-// Replacing the CA is called a rotation. During a rotation, both Boundary.CA
-// and Boundary.Rotation.CA are trusted, but only the former signs.
+// Replacing the CA is called a rotation. Boundary.CA is always the CA that
+// signs. During a rotation, Boundary.Rotation.CA is trusted too. It holds the
+// new CA until that starts signing, and the old one afterward.
 type Authority struct {
 	Identity     *datadir.Identity
 	State        *fsm.FSM
@@ -56,11 +57,10 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 		return c, err
 	}
 
-	// secrets maps each member's public key to its encrypted copy of the
-	// secret. Retired members have left the cluster, so they don't get one.
+	// Retired members have left the cluster, so they don't get the secret.
 	secrets := map[string][]byte{}
 	for _, m := range settings.Members {
-		if m.Retired != 0 {
+		if m.RetiredAt != 0 {
 			continue
 		}
 		if secrets[m.Key], err = pki.SealSecret(secret, m.Key); err != nil {
@@ -117,20 +117,20 @@ func (auth *Authority) CAExpiry(der []byte) (pin string, expiry mail.Time) {
 	return pki.Pin(der), mail.At(cert.NotAfter)
 }
 
-// boundaryAt returns the cluster-wide state, which includes the CAs, and the
+// boundaryWithIndex returns the cluster-wide state, which includes the CAs, and the
 // log index as of which it was read.
-func (auth *Authority) boundaryAt() (tables.Boundary, uint64) {
+func (auth *Authority) boundaryWithIndex() (tables.Boundary, uint64) {
 	v := auth.State.View()
 	defer v.Close()
 	b, _ := v.Boundary()
 	return b, v.Applied().Index
 }
 
-// isStateOutdated reports whether this member's copy of the replicated state is
+// statePredatesCAFiles reports whether this member's copy of the replicated state is
 // older than the CA certificates on its disk, which are current as of log index
 // CAIndex. This can happen while the member is receiving or replaying the
 // state, which may then contain CAs that were replaced long ago.
-func (auth *Authority) isStateOutdated() bool {
+func (auth *Authority) statePredatesCAFiles() bool {
 	at, _ := auth.State.Applied()
 	return at < auth.Identity.CAIndex
 }
@@ -147,8 +147,8 @@ func (auth *Authority) certTime() time.Time {
 	return applied.Std()
 }
 
-// issue is like issueCertificate, but signs with b's current CA and fills in
-// who.Boundary.
+// issue is like issueCertificate, but signs with b's signing CA and sets
+// who.Boundary to the cluster's ID.
 func (auth *Authority) issue(b *tables.Boundary, csr []byte, who pki.Identity, now time.Time) ([]byte, pki.Identity, error) {
 	ca, _, err := auth.openCA(b)
 	if err != nil {
@@ -178,7 +178,6 @@ func issueCertificate(ca *pki.CA, csr []byte, who pki.Identity, now time.Time) (
 	return cert, issued, err
 }
 
-// memberIdentity returns the identity to put in a member's certificate.
 func memberIdentity(id *datadir.Identity) pki.Identity {
 	return pki.Identity{Boundary: id.Boundary, Role: pki.RoleMember, Member: id.ID, Name: id.Name}
 }

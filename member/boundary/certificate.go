@@ -45,8 +45,10 @@ func (auth *Authority) MaintainCertificate(ctx context.Context) {
 	var lastAttempt time.Time
 	for {
 		// Check the expiry on every pass, since a clock jump could invalidate
-		// the certificate at any time.
-		if time.Since(lastAttempt) >= renewInterval && !auth.isStateOutdated() && auth.renewIfDue() {
+		// the certificate at any time. Don't renew while our copy of the state
+		// is older than the CA files on disk, because it may hold a CA that has
+		// since been replaced.
+		if time.Since(lastAttempt) >= renewInterval && !auth.statePredatesCAFiles() && auth.renewIfDue() {
 			lastAttempt = time.Now()
 		}
 		if err := auth.followCA(ctx); err != nil && ctx.Err() == nil {
@@ -59,8 +61,9 @@ func (auth *Authority) MaintainCertificate(ctx context.Context) {
 	}
 }
 
-// renewIfDue renews the certificate if two thirds of its lifetime have passed.
-// It reports whether renewal was attempted, and logs any failure.
+// renewIfDue renews the certificate if two thirds of its lifetime have passed,
+// by the later of the wall clock and the cluster time. It reports whether
+// renewal was attempted, and logs any failure.
 func (auth *Authority) renewIfDue() bool {
 	now := auth.certTime()
 	leaf := auth.Identity.Credentials().Cert.Leaf
@@ -76,9 +79,10 @@ func (auth *Authority) renewIfDue() bool {
 }
 
 // RenewCertificate issues and saves a new certificate for this member's
-// existing key. It takes effect with the next TLS handshake.
+// existing key, with a lifetime counted from now. It takes effect with the next
+// TLS handshake.
 func (auth *Authority) RenewCertificate(now time.Time) error {
-	b, _ := auth.boundaryAt()
+	b, _ := auth.boundaryWithIndex()
 	if b.CA == nil {
 		return errors.New("the cluster state has no CA yet")
 	}
@@ -127,10 +131,11 @@ func (auth *Authority) recordCertificate(ctx context.Context) {
 // The steps are ordered so that the files on disk always include the CA that
 // signed the certificate, even after a crash.
 func (auth *Authority) followCA(ctx context.Context) error {
-	b, at := auth.boundaryAt()
-	// The CA files on disk are current as of log index CAIndex. An older state
-	// may list CAs that were replaced long ago.
-	if b.CA == nil || at < auth.Identity.CAIndex {
+	b, index := auth.boundaryWithIndex()
+	// The CA files on disk are current as of log index CAIndex. A member that's
+	// replaying the log has an older state, and must not take its CAs or its
+	// certificate from that.
+	if b.CA == nil || index < auth.Identity.CAIndex {
 		return nil
 	}
 
@@ -140,13 +145,15 @@ func (auth *Authority) followCA(ctx context.Context) error {
 		return err
 	}
 
-	// Reissue the certificate if it isn't from the current signing CA. Skip
-	// this during a rotation's trust step, since the signing CA doesn't change
-	// until the switch step.
+	// Reissue the certificate if it isn't from the signing CA, except during
+	// the trust step. A member that's replaying the log can see that step after
+	// it already has a certificate from the new CA, and must not go back to the
+	// old one. CAIndex doesn't catch this, because the switch step leaves the
+	// CA files unchanged.
 	if !isFromSigningCA && (b.Rotation == nil || b.Rotation.NewCASigns) {
 		// Keep trusting the current certificate's CA until the new certificate
 		// is on disk.
-		if err := auth.trustCAs(append(trustedCAs(&b), creds.IssuerDER), at); err != nil {
+		if err := auth.trustCAs(append(trustedCAs(&b), creds.IssuerDER), index); err != nil {
 			return err
 		}
 		if err := auth.RenewCertificate(auth.certTime()); err != nil {
@@ -154,7 +161,7 @@ func (auth *Authority) followCA(ctx context.Context) error {
 		}
 	}
 
-	if err := auth.trustCAs(trustedCAs(&b), at); err != nil {
+	if err := auth.trustCAs(trustedCAs(&b), index); err != nil {
 		return err
 	}
 	auth.recordCertificate(ctx)
@@ -162,15 +169,15 @@ func (auth *Authority) followCA(ctx context.Context) error {
 }
 
 // trustCAs replaces this member's set of trusted CAs and, if it changed,
-// revalidates open connections. at is the log index as of which cas was read
+// revalidates open connections. index is the log index as of which cas was read
 // from the state.
-func (auth *Authority) trustCAs(cas [][]byte, at uint64) error {
+func (auth *Authority) trustCAs(cas [][]byte, index uint64) error {
 	cas = slices.CompactFunc(slices.SortedFunc(slices.Values(cas), bytes.Compare), bytes.Equal)
 	current := slices.SortedFunc(slices.Values(auth.Identity.Credentials().CAs), bytes.Compare)
 	if slices.EqualFunc(cas, current, bytes.Equal) {
 		return nil
 	}
-	if err := auth.Identity.SetCAs(cas, at); err != nil {
+	if err := auth.Identity.SetCAs(cas, index); err != nil {
 		return err
 	}
 	auth.Logger.Info("trusted CAs changed", "count", len(cas))

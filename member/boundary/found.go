@@ -50,7 +50,7 @@ func Init(c config.Config, boundaryName string, overrides map[string]string) (*d
 	if err != nil {
 		return nil, err
 	}
-	f.Files[datadir.FileFound], err = command.Encode(command.KindFound, command.Found{
+	f.Files[datadir.FileFound], err = command.Encode(command.KindCreate, command.Found{
 		Boundary: f.Identity.Boundary,
 		Name:     boundaryName,
 		CA:       f.CA,

@@ -40,8 +40,8 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	}
 
 	// The directory has no identity yet, so any key in it was left by an
-	// interrupted join. Reuse that key, because the cluster only accepts a
-	// spent token again with the same one.
+	// interrupted join. ResumeJoin makes enroll.Join reuse that key, because
+	// the cluster only accepts a spent token again with the same one.
 	enroll.ResumeJoin(datadir.IdentityDir(c.Dir))
 	request := enroll.Request{Member: memberRow(&c, id.ID), Format: fsm.Format}
 	resp, err := enroll.Join(ctx, datadir.IdentityDir(c.Dir), addr, token, request)
@@ -49,8 +49,10 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 		return nil, err
 	}
 	id.Boundary = resp.Boundary
+	// The CA certificates we received are current as of this log index.
 	id.CAIndex = resp.Index
 	id.Witness = resp.Witness
+	// The secret decrypts the CA key in the replicated state.
 	if err := id.Create(c.Dir, map[string][]byte{datadir.FileSecret: resp.Secret}); err != nil {
 		return nil, err
 	}

@@ -40,6 +40,7 @@ type Peers struct {
 // being rejected. It also lets in a leader that we don't know yet, because it
 // joined while we were down.
 func (p *Peers) Allow(peer pki.Identity, protocol string) error {
+	// The TLS handshake has already limited clients to the admin API.
 	if peer.Role == pki.RoleClient {
 		_, err := p.ClientRole(peer)
 		return err
@@ -57,7 +58,8 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 	if err := p.checkFormer(peer); err != nil {
 		return err
 	}
-	hasState := settings.Boundary.Boundary != "" // false on a new member, which doesn't know the others yet
+	// The cluster ID is empty on a new member, which doesn't know the others yet.
+	hasState := settings.Boundary.Boundary != ""
 	if row == nil && hasState {
 		return fmt.Errorf("%s (%s) is not currently a member of this cluster", peer.Name, peer.Member)
 	}
@@ -102,7 +104,7 @@ func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
 	const minScanInterval = 100 * time.Millisecond
 	for await.Sleep(ctx, minScanInterval) {
 		changed := p.State.Changed()
-		removed := map[pki.Identity]bool{} // cached, since a peer may have many connections
+		removed := map[pki.Identity]bool{}
 		conns.Drop(func(peer pki.Identity) bool {
 			if _, known := removed[peer]; !known {
 				removed[peer] = p.isRemoved(peer)
@@ -123,6 +125,7 @@ func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
 func (p *Peers) ClientRole(peer pki.Identity) (tables.Role, error) {
 	v := p.State.View()
 	defer v.Close()
+	// In the replicated state, "peer" means only an API client.
 	client, ok := v.Peer(peer.Name)
 	if !ok || client.Key != peer.Key || !client.HasSerial(peer.Serial) {
 		return "", fmt.Errorf("client %s is not enrolled or was removed; "+

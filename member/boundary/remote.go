@@ -31,7 +31,6 @@ func ConnContext(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, c)
 }
 
-// connKey is the context key for a request's underlying connection.
 type connKey struct{}
 
 // Role returns the role of the client that sent r, according to the current
@@ -47,7 +46,7 @@ func (cl Clients) Role(r *http.Request) (tables.Role, error) {
 	// A certificate's role (pki) only distinguishes members from API clients,
 	// while an API role (tables) determines permissions. Members trust each
 	// other, so they get tables.RoleClient, which has full administrative
-	// rights.
+	// rights. Allow checks that the peer is still a member.
 	if peer.Role == pki.RoleMember {
 		return tables.RoleClient, cl.Peers.Allow(peer, port.API)
 	}
@@ -55,7 +54,8 @@ func (cl Clients) Role(r *http.Request) (tables.Role, error) {
 }
 
 // Renew renews the client certificate that r was sent with, and returns an
-// enroll.Renewal. It implements admin.Clients.
+// enroll.Renewal to be sent as JSON. The admin server converts errors with SMTP
+// codes to HTTP statuses.
 func (cl Clients) Renew(r *http.Request, csr []byte) (any, error) {
 	c, ok := r.Context().Value(connKey{}).(*port.Conn)
 	if !ok || c.Peer().Role != pki.RoleClient {

@@ -12,11 +12,11 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// RenewClient issues a replacement for leaf, an API client's current
-// certificate. Unlike members, clients don't have the CA's key and can't do
-// this themselves. csr must be for the same key as leaf. Early renewals are
-// rejected, since even a read-only client could otherwise flood the Raft log
-// with them.
+// RenewClient issues a replacement for leaf, the certificate that the API
+// client peer connected with. Unlike members, clients don't have the CA's key
+// and can't do this themselves. csr must be for the same key as leaf. Early
+// renewals are rejected, since even a read-only client could otherwise flood
+// the Raft log with them.
 //
 // Members only accept client certificates whose serial numbers are in the
 // replicated state, so the new serial is recorded before the certificate is
@@ -29,16 +29,18 @@ func (auth *Authority) RenewClient(
 		return r, mail.Replyf(501, "5.5.4", "request does not match the certificate's key")
 	case auth.certTime().Before(pki.RenewAt(leaf)) || auth.renewedRecently(peer):
 		return r, mail.Replyf(450, "4.5.0", "certificate is not due for renewal yet")
-	case auth.isStateOutdated():
+	// Our replicated state is older than the CA certificates on disk, so it may
+	// list CAs that have since been replaced.
+	case auth.statePredatesCAFiles():
 		return r, mail.Replyf(450, "4.3.2", "this member has not caught up yet; try another member")
 	}
-	// Give up before the client does. Otherwise it could renew through another
-	// member in the meantime, and our late command could undo that newer
-	// renewal.
+	// Give up before the client, which waits a second longer. Otherwise it
+	// could renew through another member, and our late command would then
+	// overwrite the serial number of the certificate it got there.
 	ctx, cancel := context.WithTimeout(ctx, ClientRenewTimeout)
 	defer cancel()
-	b, _ := auth.boundaryAt()
-	cert, issued, err := auth.issue(&b, csr, pki.Identity{Role: peer.Role, Name: peer.Name}, auth.certTime())
+	boundary, _ := auth.boundaryWithIndex()
+	cert, issued, err := auth.issue(&boundary, csr, pki.Identity{Role: peer.Role, Name: peer.Name}, auth.certTime())
 	if err != nil {
 		return r, err
 	}
@@ -46,7 +48,7 @@ func (auth *Authority) RenewClient(
 	if err := auth.propose(ctx, command.KindPeer, change); err != nil {
 		return r, err
 	}
-	return enroll.Renewal{Cert: cert, CAs: trustedCAs(&b)}, nil
+	return enroll.Renewal{Cert: cert, CAs: trustedCAs(&boundary)}, nil
 }
 
 // renewedRecently reports whether the certificate that peer presented has

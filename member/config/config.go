@@ -33,9 +33,8 @@ const (
 	ServiceName = "mailraft"
 )
 
-// Config is a member's configuration file. It only holds settings that can
-// differ between members. For the replicated settings, see "mailraft config
-// show".
+// Config is a member's configuration file. For the replicated settings, see
+// "mailraft config show".
 type Config struct {
 	Name     string `toml:"name"`     // member name; a single word
 	Site     string `toml:"site"`     // data center or rack; optional
@@ -147,6 +146,7 @@ func Load(path string) (Config, error) {
 // them from path.
 func Parse(path, text string) (Config, error) {
 	c := Config{file: path, Text: text}
+	// ingress.Parse decodes the TOML, rejects unknown keys and calls c.Complete.
 	err := ingress.Parse(path, text, &c)
 	return c, err
 }

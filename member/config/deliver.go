@@ -26,11 +26,14 @@ type Deliver struct {
 	// MaxConnectionsPerHost limits the connections to one MX host. Zero means 20.
 	MaxConnectionsPerHost int `toml:"connections-per-host"`
 	// MaxMessages limits the messages sent over one connection. Zero means 100.
-	MaxMessages int                   `toml:"messages-per-connection"`
+	MaxMessages int `toml:"messages-per-connection"`
+	// Credentials is keyed by the name that a next hop's credential setting refers to.
 	Credentials map[string]Credential `toml:"credential"`
 	DKIM        []DKIM                `toml:"dkim"` // keys for signing DSNs and alerts
-	IMAP        []IMAP                `toml:"imap"`
-	Sources     []netip.Addr          `toml:"-"` // parsed from SourceAddresses
+	// IMAP holds the logins used after a failover to see which messages a
+	// mailbox already has.
+	IMAP    []IMAP       `toml:"imap"`
+	Sources []netip.Addr `toml:"-"` // parsed from SourceAddresses
 }
 
 // Credential is a username and password for a next hop. The password is the
@@ -50,7 +53,8 @@ type Credential struct {
 }
 
 // complete parses and validates the [deliver] section. The error identifies the
-// invalid key.
+// invalid key. Unlike an error from Check, it makes the whole configuration
+// file invalid.
 func (d *Deliver) complete() error {
 	d.Sources = nil
 	for _, s := range d.SourceAddresses {
@@ -86,16 +90,17 @@ func (d *Deliver) complete() error {
 	return errors.Join(d.completeIMAP(), d.completeDKIM())
 }
 
-// Check returns an error if a credential is incomplete or its password or CA
-// file can't be read. Token files are allowed to be unreadable.
+// Check returns an error if a credential has no hosts or an unreadable password
+// file, or if an IMAP login's password or CA file can't be read. The member can
+// still run, but can't use that credential or login.
 func (d *Deliver) Check() error {
 	for _, name := range slices.Sorted(maps.Keys(d.Credentials)) {
 		c := d.Credentials[name]
 		if len(c.Hosts) == 0 {
 			return fmt.Errorf("deliver.credential.%s: requires hosts, the list of servers the password may be sent to", name)
 		}
-		// Ignore an unreadable token file. The token may not have been fetched
-		// yet, and that shouldn't prevent startup.
+		// Ignore an unreadable token file, since the token may not have been
+		// fetched yet.
 		if _, err := c.readPassword(); err != nil && c.TokenFile == "" {
 			return fmt.Errorf("deliver.credential.%s: %w", name, err)
 		}

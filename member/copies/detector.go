@@ -29,8 +29,8 @@ const (
 	roundsPerRefresh = 10                     // ping rounds between reloads of the host list
 	pollTimeout      = time.Second
 	// blockedAfter is how long pings must fail before IsBlocked suspects a
-	// firewall. If the member had died instead, its other connections would
-	// have dropped by then too.
+	// firewall. It's long enough that a dead member no longer appears to be
+	// connected.
 	blockedAfter = 30 * time.Second
 )
 
@@ -42,18 +42,21 @@ const (
 // Set the exported fields before calling any methods. The methods are safe for
 // concurrent use.
 type Detector struct {
-	Self    mail.MemberID
-	State   *fsm.FSM
-	Caller  link.Caller
+	Self   mail.MemberID
+	State  *fsm.FSM
+	Caller link.Caller
+	// Manager decides on failovers while this member is the leader.
 	Manager *resubmit.Manager
-	// Pressure returns this member's back pressure, which accompanies its votes.
+	// Pressure returns this member's back pressure, or how close it is to being
+	// overloaded. It's sent with votes because Manager expects it in every
+	// report of probe results.
 	Pressure func() resubmit.Pressure
 	// Ping opens and closes a TCP connection to addr, which is either host:port
 	// or a member's contact (ID@ADDRESS).
 	Ping func(ctx context.Context, addr string) error
 
 	mu         sync.Mutex
-	watch      *resubmit.Watch // nil until Run is called
+	watch      *resubmit.Watch // set by Run, before any host can be found silent
 	histories  map[mail.MemberID]pingHistory
 	majorityAt time.Time // start of the last round in which a majority of the voters responded
 }
@@ -130,7 +133,6 @@ func (d *Detector) listHosts() map[mail.MemberID]host {
 	return hosts
 }
 
-// pingAll runs one round of pings and updates the histories.
 func (d *Detector) pingAll(ctx context.Context, hosts map[mail.MemberID]host) {
 	start, settings := time.Now(), d.State.Settings()
 	ctx, cancel := context.WithTimeout(ctx, pingInterval)
@@ -186,7 +188,6 @@ func (d *Detector) pingAll(ctx context.Context, hosts map[mail.MemberID]host) {
 	d.histories = histories
 }
 
-// isMajority reports whether members includes more than half of voters.
 func isMajority(voters []mail.MemberID, members map[mail.MemberID]bool) bool {
 	counted := slices.DeleteFunc(slices.Clone(voters), func(id mail.MemberID) bool { return !members[id] })
 	return len(counted) > len(voters)/2
@@ -220,6 +221,7 @@ type hostVote struct {
 }
 
 // hostVoteMethod is the RPC that requests a voter's vote on a member's host.
+// Kind identifies it on the wire.
 var hostVoteMethod = link.Method[mail.MemberID, hostVote]{Kind: 0x39}
 
 // HandleRequests registers the RPC handler that the leader calls to get this
@@ -246,12 +248,12 @@ func (d *Detector) voteOn(id mail.MemberID) hostVote {
 }
 
 // ConfirmDead polls the voters and reports whether a majority consider the
-// given member's host dead. It passes their probe results on to d.Manager. It's
-// called on the leader, and blocks for up to a second.
+// given member's host dead. It passes the probe results of those that do on to
+// d.Manager. It's called on the leader, and blocks for up to a second.
 func (d *Detector) ConfirmDead(id mail.MemberID) bool {
 	settings := d.State.Settings()
 	// Skip voters that are silent themselves, since we'd only wait for them to
-	// time out.
+	// time out. Like voters whose call fails, they count as disagreeing.
 	contacts := map[mail.MemberID]string{}
 	for _, m := range settings.Members {
 		if m.ID != d.Self && settings.IsVoter(m.ID) && d.SilentFor(m.ID) == 0 {

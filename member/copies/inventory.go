@@ -16,12 +16,14 @@ import (
 )
 
 // Inventories looks up which messages a mailbox already has in a given database
-// copy. After a failover, the newly active copy may be missing recent mail. An
-// inventory shows exactly what's missing, so that nothing else is delivered
-// twice.
+// copy, and checks that such lookups work.
+//
+// After a failover, recent mail is resubmitted to the newly active copy, and
+// inventory.Transport uses these lookups to avoid delivering anything twice. It
+// shares our Reader, so its failures also show up in IMAPFaults.
 type Inventories struct {
 	State  *fsm.FSM
-	Reader *inventory.Reader // IMAP client; also remembers each server's last failure
+	Reader *inventory.Reader // IMAP client
 }
 
 // Read returns the inventory of a mailbox in copy c, mapping each message's
@@ -30,7 +32,8 @@ type Inventories struct {
 // IMAP.
 //
 // If some folders can't be read, Read returns a partial inventory along with an
-// error.
+// error. Read serves an administrator's "database verify" command, so it uses
+// ReadUntracked, whose failures don't count toward IMAPFaults.
 func (in *Inventories) Read(ctx context.Context, c tables.Copy, mailbox string, since mail.Time) (map[mail.ID]string, error) {
 	if dir, ok := strings.CutPrefix(c.Addr, maildir.Scheme+":"); ok {
 		return maildir.ListMessages(dir, mailbox, since)
@@ -39,7 +42,7 @@ func (in *Inventories) Read(ctx context.Context, c tables.Copy, mailbox string, 
 	if err != nil {
 		return nil, err
 	}
-	return found.Folders, found.Unreadable
+	return found.FolderByID, found.Unreadable
 }
 
 // Intervals between IMAP test logins.
@@ -52,7 +55,7 @@ const (
 // so that a wrong password shows up in the status before a failover depends on
 // it. The results don't affect the copy's health.
 func (in *Inventories) ProbeIMAP(ctx context.Context) {
-	lastSuccess := map[string]time.Time{} // last successful login, by IMAP address
+	lastSuccess := map[string]time.Time{} // by IMAP address
 	for await.Sleep(ctx, imapRetryInterval) {
 		for _, c := range in.imapCopies() {
 			// Skip a server that passed recently, unless it has started failing since.
@@ -69,8 +72,12 @@ func (in *Inventories) ProbeIMAP(ctx context.Context) {
 	}
 }
 
-// testIMAP tries logging in to a mailbox. On the active copy, it also opens the
-// folders to catch ACL problems.
+// testIMAP tries logging in to a mailbox. On the active copy, it also checks
+// that INBOX is readable. It doesn't on a passive copy, where Dovecot would
+// create a missing INBOX that may not merge with the real one.
+//
+// Either way, the Reader records the outcome, and its Failure method returns an
+// error after three failures in a row.
 func (in *Inventories) testIMAP(ctx context.Context, c imapCopy, mailbox string) error {
 	if !c.isActive {
 		return in.Reader.TestLogin(ctx, c.IMAP, mailbox)
@@ -98,7 +105,7 @@ type imapCopy struct {
 	tables.Copy
 	database  string
 	isActive  bool
-	mailboxes []string // candidates for a test login
+	mailboxes []string // candidates for a test login; if there are none, the copy isn't tested
 }
 
 // imapCopies returns every healthy copy that has an IMAP address, across all databases.

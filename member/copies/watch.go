@@ -1,7 +1,10 @@
 // Package copies monitors mailbox database copies from one member's point of
 // view, so that the cluster can fail over when a mailbox server dies. It only
 // gathers evidence. The leader decides whether a copy is healthy, based on
-// reports from a majority of the members.
+// reports from a majority of the members. The reports go to its
+// resubmit.Manager. Each one also carries the sender's back pressure (how short
+// it is of disk, memory and queue space), so that the leader can pause
+// resubmission.
 //
 // [NewWatch] sets up the health checks and reports their results (findings) to
 // the leader. [Detector] pings the servers' hosts, so that a dead host can be
@@ -46,16 +49,19 @@ type WatchConfig struct {
 }
 
 // NewWatch returns a watch that checks every database copy whose transport
-// supports probing, and reports its findings to the leader. The caller must run
-// it.
+// supports probing, and reports its findings to the leader, along with this
+// member's back pressure. The caller must run it.
 func NewWatch(c WatchConfig) *resubmit.Watch {
 	return &resubmit.Watch{
 		Targets: func() ([]resubmit.Target, time.Duration) {
+			// The watch also needs the current failover-after parameter.
 			return c.targets(), c.State.Settings().Params.FailoverAfter
 		},
-		Probe:     func(ctx context.Context, addr string) error { return deliver.Probe(ctx, c.Transports, addr) },
-		Test:      c.sendTest,
-		Send:      c.sendFindings,
+		Probe: func(ctx context.Context, addr string) error { return deliver.Probe(ctx, c.Transports, addr) },
+		Test:  c.sendTest,
+		Send:  c.sendFindings,
+		// When a failing server passes a probe again, end the backoff on
+		// deliveries to it.
 		OnRecover: c.Deliverer.ProbeNow,
 		Logger:    c.Logger,
 	}
@@ -79,11 +85,11 @@ func (w WatchConfig) targets() (list []resubmit.Target) {
 				continue
 			}
 
-			// A copy that was declared dead for not storing mail needs a test,
-			// since it stays unhealthy until it passes one. Any other copy is
-			// exempt from tests while its server reports slow user lookups. The
-			// test message would time out and cause a needless failover. An
-			// empty mailbox disables tests.
+			// Don't test a copy while its server reports slow user lookups,
+			// because the test message would time out and cause a needless
+			// failover. The exception is a copy that was declared dead for not
+			// storing mail (NeedsTest), since it stays unhealthy until it
+			// passes a test. An empty testMailbox disables tests.
 			needsTest := d.TestMailbox != "" && v.HealthOf(d, c.Name).NeedsTest
 			testMailbox := d.TestMailbox
 			if !needsTest && failover.HasSlowLookups(v.Tables, d, c.Name) {

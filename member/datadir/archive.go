@@ -89,7 +89,7 @@ func (a *Archive) openState(dir string) error {
 		return err
 	}
 	a.closers = append(a.closers, func() { _ = db.Close() })
-	openErr := a.Damage // non-nil if opening the state found lost commits; its rows are still readable
+	damageAtOpen := a.Damage // non-nil if OpenReadOnly called Fatal because commits were lost; the other rows are readable
 
 	machine := fsm.New(db, recordDamage, hclog.NewNullLogger())
 	if err := checkFormat(machine); err != nil {
@@ -101,23 +101,24 @@ func (a *Archive) openState(dir string) error {
 		return err
 	}
 	a.closers = append(a.closers, unlock)
-	at, _ := machine.Applied()
-	// Find the end of the log. If there's no log file, log is nil and there's
-	// nothing more to apply.
-	last := at
+	appliedIndex, _ := machine.Applied()
+	// If there's no log file, log is nil and there's nothing more to apply.
+	last := appliedIndex
 	if log != nil {
 		if last, err = log.LastIndex(); err != nil {
 			return fmt.Errorf("read last log index: %w", err)
 		}
 	}
 
-	// Apply the rest of the log. If the state opened cleanly, corruption stops
-	// the replay and is returned. Otherwise, a.Damage keeps openErr and we apply
-	// every readable entry. The caller already knows that the state is
-	// incomplete, and failing here would prevent it from salvaging anything.
+	// Apply the rest of the log. Preview does so before it returns.
+	//
+	// a.Damage only keeps the first error, so it can only change here if the
+	// state opened cleanly. In that case, we stop and return the error. If the
+	// state was already damaged, we skip unreadable entries instead, so that
+	// the caller can salvage whatever is left.
 	var release func()
 	a.State, release = machine.Preview(func(yield func(*raft.Log) bool) {
-		for i := at + 1; i <= last && a.Damage == openErr; i++ {
+		for i := appliedIndex + 1; i <= last && a.Damage == damageAtOpen; i++ {
 			var l raft.Log
 			if err := log.GetLog(i, &l); err != nil {
 				recordDamage(fmt.Errorf("read entry %d: %w", i, err))
@@ -128,8 +129,8 @@ func (a *Archive) openState(dir string) error {
 	})
 	a.closers = append(a.closers, release)
 
-	if a.Damage == openErr {
-		return nil // let the caller decide whether an incomplete state is good enough
+	if a.Damage == damageAtOpen {
+		return nil
 	}
 	return a.Damage
 }

@@ -29,12 +29,13 @@ import (
 
 // Healing is the on-disk record of a member's most recent healing.
 type Healing struct {
-	At mail.Time `json:"at"`
-	// Damage describes the corruption that was found.
-	Damage string `json:"damage"`
-	Start  uint64 `json:"start"` // Identity.Starts of the process that healed
-	Term   uint64 `json:"term"`  // highest term known to the other voters; older leaders must not be followed
-	Index  uint64 `json:"index"` // leader's last log index, which covers everything the member lost
+	At     mail.Time `json:"at"`
+	Damage string    `json:"damage"`
+	// StartNumber identifies the process that healed, by the number of times the
+	// member had started (Identity.Starts).
+	StartNumber uint64 `json:"start"`
+	Term        uint64 `json:"term"`  // highest term known to the other voters; older leaders must not be followed
+	Index       uint64 `json:"index"` // leader's last log index, which covers everything the member lost
 }
 
 const (
@@ -98,17 +99,16 @@ func (h Healing) isRecent(within time.Duration) bool {
 	return h.At != 0 && cluster.WallNow().Sub(h.At).Abs() < within
 }
 
-// CheckCanHeal returns an error if the member isn't allowed to heal, because
-// it's waiting for an administrator, has healed in the last week, or hasn't
-// caught up since it last healed. It doesn't check whether the other members
-// have a quorum.
+// CheckCanHeal returns an error if the member isn't allowed to heal: it has
+// healed in the last week, it hasn't caught up since it last healed
+// (MarkRolledBack is still set), the record of that healing is corrupt, or it's
+// waiting for an administrator because the cluster was recovered without it. It
+// doesn't check whether the other members have a quorum.
 func (id *Identity) CheckCanHeal() error {
 	if _, waiting := id.Mark(MarkWaitingForAdmin); waiting {
 		return errors.New("it is waiting for an administrator")
 	}
 	h, err := id.LastHealing()
-	// h.At is zero if there's no healing on record. MarkRolledBack stays set
-	// until the member has caught up.
 	if _, isRolledBack := id.Mark(MarkRolledBack); h.isRecent(minHealInterval) || h.At != 0 && isRolledBack {
 		return fmt.Errorf("it already repaired corruption at %s, so its disk is unreliable", h.At)
 	}
@@ -131,13 +131,14 @@ func (id *Identity) RecentlyRestartedToHeal() bool {
 }
 
 // Heal moves the log and state to [DirDamaged] and marks the member as rolled
-// back. It sets h.At and h.Start before saving h. The stores must be closed,
-// and [Identity.CheckCanHeal] must have succeeded.
+// back. It sets h.At and h.StartNumber before saving h, and the caller supplies
+// the other fields. The stores must be closed, and [Identity.CheckCanHeal] must
+// have succeeded.
 //
 // Heal is crash-safe: either nothing has been moved, or
 // [Identity.FinishHealing] will complete the move.
 func (id *Identity) Heal(c *config.Config, fs vfs.FS, h Healing) error {
-	h.At, h.Start = cluster.WallNow(), id.Starts
+	h.At, h.StartNumber = cluster.WallNow(), id.Starts
 	text, err := marshalChecked(h)
 	if err != nil {
 		return err
@@ -202,6 +203,9 @@ func (id *Identity) FinishHealing(c *config.Config, fs vfs.FS) error {
 		}
 	}
 
+	// Clear the marks before the final rename. Once dirMoving is gone, a crash
+	// would leave them set, and markDamaged would make the new log and state
+	// look corrupt.
 	err := errors.Join(syncDir(fs, c.Path(dirMoving)), syncDir(fs, c.Dir),
 		id.ClearMark(markHealing), id.ClearMark(markDamaged), id.ClearMark(markRestart))
 	if err == nil {

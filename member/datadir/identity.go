@@ -9,6 +9,22 @@
 //
 // Tools that work on a stopped member use [Offline] to modify the directory,
 // [Archive] to read it, and [Verify] to check it for corruption.
+//
+// The package uses these terms:
+//
+//   - A mark is a small file in the identity directory that makes a restriction
+//     or a pending report survive restarts. Package peering decides when to set
+//     most of them.
+//   - A rollback means that the disk has gone back to an older image, so the
+//     member has lost data that it acknowledged. Package peering detects this
+//     when the member's log ends before a commit index that it reported
+//     earlier.
+//   - Damage is corruption of the log or state. Healing repairs it by moving
+//     both aside and fetching them again from the other members.
+//   - A restart loop is a series of short runs that all ended while delivering
+//     the same message. Other members then take over the deliveries.
+//   - Flapping is any series of short runs without a clean shutdown. It's only
+//     reported in the status.
 package datadir
 
 import (
@@ -44,7 +60,7 @@ type Identity struct {
 	// Boundary is the cluster's ID.
 	Boundary string `json:"boundary"`
 	Addr     string `json:"address"`
-	Starts   uint64 `json:"starts"` // number of times the member has started
+	Starts   uint64 `json:"starts"` // number of times the member has started; reported to the leader
 	// Witness is set if the member votes but doesn't accept or deliver mail.
 	// It's duplicated from the replicated state, because a new member has to
 	// open its ports before it receives the state.
@@ -122,9 +138,9 @@ func (id *Identity) SetSecret(secret []byte) error {
 	return nil
 }
 
-// OpenIdentity is like [ReadIdentity], but also increments Starts and saves it.
+// OpenIdentityForStartup is like [ReadIdentity], but also increments Starts and saves it.
 // It should be called once each time the member starts.
-func OpenIdentity(dir string) (*Identity, error) {
+func OpenIdentityForStartup(dir string) (*Identity, error) {
 	id, err := ReadIdentity(dir)
 	if err != nil {
 		return nil, err
@@ -213,7 +229,7 @@ func CheckIdentity(dir string) (*Identity, error) {
 //
 //   - the member isn't in state
 //   - the CA is being or has been replaced, and state holds the new secret for
-//     this member
+//     this member (NewSecret)
 //   - state hasn't reached CAIndex, so its CA may be older than the secret
 func (id *Identity) CheckSecret(state tables.Tables) error {
 	b, _ := state.Boundary()
@@ -277,6 +293,8 @@ func (id *Identity) SetCertificate(der []byte) error { return id.credentials.Set
 // SetCAs replaces the trusted CAs with the DER-encoded certificates in ders. at
 // is the log index of the state they came from, and becomes the new CAIndex.
 func (id *Identity) SetCAs(ders [][]byte, at uint64) error {
+	// Save the index first, so that after a crash an older state can't
+	// overwrite the new certificates.
 	id.CAIndex = at
 	if err := id.write(); err != nil {
 		return err

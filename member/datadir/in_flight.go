@@ -30,10 +30,13 @@ import (
 // failure.
 type InFlight struct {
 	f             *os.File
-	pendingFaults []mail.AttemptResult // faults to report for the previous process's deliveries
+	pendingFaults []mail.AttemptResult // set at startup; see PendingFaults
 	onWriteError  func(error)
 
-	// Restart loop detection; see restarts.go.
+	// These are set by watchRestarts. inRestartLoop means that several short
+	// runs (processes that died before stableUptime) ended while delivering the
+	// same message. flapping means that there were several short runs in a row,
+	// whatever they were doing. The file at shortRunsPath counts them.
 	inRestartLoop atomic.Bool
 	flapping      atomic.Bool
 	shortRunsPath string
@@ -48,10 +51,11 @@ const (
 )
 
 // OpenInFlight opens or creates the in-flight file in the data directory dir.
-// crashed indicates whether the previous process crashed. If it was stopped or
-// killed instead, the file is cleared, and its messages are only blamed if the
-// member keeps getting killed while delivering them (a restart loop). Write
-// errors are passed to fail.
+// crashed indicates whether the previous process left a crash report (see
+// [OpenCrashReport]). If it was stopped or killed instead, the file is cleared
+// and read errors are ignored. Its messages are then only blamed if the member
+// keeps getting killed while delivering them (a restart loop). Write errors are
+// passed to fail.
 func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error) {
 	f, err := os.OpenFile(filepath.Join(dir, inFlightName), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -68,6 +72,9 @@ func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error)
 		f.Close()
 		return nil, fmt.Errorf("read in-flight deliveries file: %w", err)
 	}
+	// Count each message's interrupted deliveries, in a separate file. If that
+	// reveals a restart loop and pendingFaults is empty, watchRestarts fills it
+	// with the messages behind the loop.
 	fl.watchRestarts(filepath.Join(dir, interruptedName), interrupted)
 	return fl, nil
 }
@@ -90,8 +97,8 @@ func readFaults(file io.Reader) (reports []mail.AttemptResult, err error) {
 }
 
 // Track records the start of a delivery and returns a function to call when it
-// finishes. It implements deliver.Config.Track and is safe for concurrent use.
-// A write error doesn't prevent the delivery.
+// finishes. It implements deliver.Config.TrackCrashes and is safe for
+// concurrent use. A write error doesn't prevent the delivery.
 //
 // faults is the count that the message will have if the process crashes now: 1
 // for a normal message, or more for a suspect. Suspects share a single record,
@@ -100,8 +107,9 @@ func (fl *InFlight) Track(id mail.ID, faults int) (done func()) {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
 
-	n := 0           // record index; suspects use record 0
-	if faults == 1 { // not a suspect, so it gets its own record
+	// Suspects use record 0. Any other message gets a free record of its own.
+	n := 0
+	if faults == 1 {
 		n = len(fl.ids)
 		if free := slices.Index(fl.ids[1:], mail.ID{}); free >= 0 {
 			n = 1 + free
@@ -124,6 +132,7 @@ func (fl *InFlight) Track(id mail.ID, faults int) (done func()) {
 func (fl *InFlight) write(n int, id mail.ID, faults int) {
 	fl.ids[n] = id
 	_, err := fl.f.WriteAt(append(id[:], byte(faults)), int64(n*recordSize))
+	// A hanging delivery may finish after Close.
 	if err != nil && !errors.Is(err, os.ErrClosed) {
 		fl.onWriteError(err)
 	}

@@ -18,8 +18,9 @@ type Offline struct {
 }
 
 // OpenOffline locks the data directory and opens its stores as the member would
-// at startup, except that it doesn't increment Identity.Starts. See
-// [OpenStores] for fatal.
+// at startup, except that it doesn't count as a start in Identity.Starts. If
+// the member crashed while moving corrupt stores aside (healing), OpenOffline
+// finishes that first. See [OpenStores] for fatal.
 func OpenOffline(c *config.Config, log hclog.Logger, fatal func(error)) (*Offline, error) {
 	unlock, err := files.LockDir(c.Dir)
 	if err != nil {

@@ -27,9 +27,9 @@ import (
 const (
 	interruptedName = "interrupted" // file holding a JSON map from message ID to number of interrupted deliveries
 	// maxInterrupted is the number of interrupted deliveries of one message
-	// that makes a restart loop. It's higher than the two crashes that get a
-	// poison message suspended, so such a message is stopped before other
-	// members take over and crash too.
+	// that makes a restart loop. A message that makes the process panic is
+	// suspended after only two, so it's stopped before other members take over
+	// and panic too.
 	maxInterrupted = 3
 	stableUptime   = time.Minute // running this long resets both counts
 
@@ -71,24 +71,26 @@ func countInterruptions(path string, inFlight []mail.AttemptResult) (inLoop bool
 
 // watchRestarts checks for a restart loop and for flapping at startup, and
 // resets both counts once the process has run for stableUptime. path is the
-// file of interruption counts, and inFlight lists the messages that the
-// previous process left in flight.
+// file of interruption counts, and inFlight holds a fault for each message that
+// the previous process left in flight.
 //
-// The messages behind a loop are blamed for one fault, as if they had caused a
-// single crash. Two faults suspend a message, so one that gets every member
-// killed is suspended after the second loop.
+// A fault is a report that blames a message for ending the process, and the
+// cluster suspends a message after two. If the process crashed, as in a panic,
+// every message in flight gets a fault. If it was killed, as by SIGKILL, the
+// messages only get one when a loop is detected. A message that gets every
+// member killed is therefore suspended after the second loop.
 func (fl *InFlight) watchRestarts(path string, inFlight []mail.AttemptResult) {
 	inLoop, suspects, err := countInterruptions(path, inFlight)
 	if err != nil {
 		fl.onWriteError(err)
 	}
-	// If the previous process crashed, all of its messages are being blamed already.
+	// After a crash, pendingFaults already lists every message in inFlight.
 	if len(fl.pendingFaults) == 0 {
 		fl.pendingFaults = suspects
 	}
 	fl.inRestartLoop.Store(inLoop)
-	// Count this run as short until it reaches stableUptime. Errors are ignored
-	// because the count is only informational.
+	// Count this run as short until it reaches stableUptime or Close is called.
+	// Errors are ignored because the count is only informational.
 	shortRuns, _ := os.ReadFile(fl.shortRunsPath)
 	_ = os.WriteFile(fl.shortRunsPath, append(shortRuns, '.'), 0o600)
 	fl.flapping.Store(len(shortRuns) >= maxShortRuns)
@@ -105,7 +107,7 @@ func (fl *InFlight) watchRestarts(path string, inFlight []mail.AttemptResult) {
 // false once this process has run for a minute.
 func (fl *InFlight) IsFlapping() bool { return fl.flapping.Load() }
 
-// KeepsRestarting reports whether the member is in a restart loop that
+// InRestartLoop reports whether the member is in a restart loop that
 // interrupts its deliveries, in which case other members should deliver its
 // mail. It returns false if fl is nil.
-func (fl *InFlight) KeepsRestarting() bool { return fl != nil && fl.inRestartLoop.Load() }
+func (fl *InFlight) InRestartLoop() bool { return fl != nil && fl.inRestartLoop.Load() }

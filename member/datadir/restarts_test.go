@@ -42,11 +42,11 @@ func TestRestartLoop(t *testing.T) {
 				}
 			}
 			fl, next := start(), start() // a process that delivers nothing does not end the loop
-			if fl.KeepsRestarting() != c.want || next.KeepsRestarting() != c.want {
+			if fl.InRestartLoop() != c.want || next.InRestartLoop() != c.want {
 				t.Errorf("%s: keeps restarting is not %v", name, c.want)
 			}
 			time.Sleep(2 * stableUptime)
-			if fl.KeepsRestarting() || start().KeepsRestarting() {
+			if fl.InRestartLoop() || start().InRestartLoop() {
 				t.Errorf("%s: the loop does not end", name)
 			}
 		})

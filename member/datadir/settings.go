@@ -53,6 +53,7 @@ func LoadSavedConfig(path string) (config.Config, error) {
 // cause a problem at the next restart, or has been fixed but not yet reloaded.
 // Otherwise it returns "". c is the running configuration.
 func CheckConfigFile(c *config.Config, id *Identity) string {
+	// changed is always true if c is the fallback, even if the file now matches it.
 	next, changed, err := c.LoadChanged()
 	if err != nil {
 		return fmt.Sprintf("the configuration file is invalid, so the last valid version is in use: %v", err)
@@ -61,7 +62,8 @@ func CheckConfigFile(c *config.Config, id *Identity) string {
 		return ""
 	}
 
-	// Check that the new settings still lead to a usable identity.
+	// A new data directory must contain an identity. In the same directory, the
+	// configured name must still match it.
 	if next.Dir != c.Dir {
 		_, err = ReadIdentity(next.Dir)
 	} else {

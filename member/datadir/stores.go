@@ -152,7 +152,8 @@ func (s *Stores) UseLog(log *raftlog.Store) error {
 }
 
 // finishInterrupted finishes any snapshot installation or cluster recovery that
-// was interrupted by a crash.
+// was interrupted by a crash. It runs before Raft starts, so it can ignore
+// Reconcile's restart result.
 func (s *Stores) finishInterrupted() error {
 	v := s.FSM.View()
 	at := v.Applied()
@@ -163,18 +164,19 @@ func (s *Stores) finishInterrupted() error {
 	return s.FinishRecovery()
 }
 
-// Reconcile makes the log consistent with the state after a snapshot from the
-// leader has been installed. It discards the log if it ends before the
-// snapshot's last entry or has a conflicting entry there. If restart is true, a
-// running Raft instance depends on the discarded entries and must be restarted.
+// Reconcile checks the log against the state, whose last applied entry is
+// identified by index and term. A nonempty log that ends before that entry or
+// has a conflicting one there is discarded if installing is true, and is an
+// error otherwise. Any other mismatch, such as a gap between the state and the
+// log, is always an error. If restart is true, a running Raft instance depends
+// on the discarded entries and must be restarted.
+//
+// installing indicates that the state has just been replaced by a snapshot from
+// the leader. That flag is persisted in the state and only cleared here, so a
+// crash can't cause this step to be skipped.
 //
 // Entries are deleted through l, which is either s.Log or the wrapper around it
-// that a running Raft instance uses. index and term identify the last entry
-// applied to the state.
-//
-// installing indicates that the state has just been replaced by a snapshot.
-// That flag is persisted in the state and only cleared here, so a crash can't
-// cause this step to be skipped.
+// that a running Raft instance uses.
 func (s *Stores) Reconcile(l raft.LogStore, index, term uint64, installing bool) (restart bool, err error) {
 	discard, restart, err := s.Log.MatchState(index, term, installing)
 	if err != nil {

@@ -17,11 +17,9 @@ import (
 // member acknowledged, or the member has been removed from the cluster.
 var ErrUnusable = errors.New("this data directory must not be used")
 
-// fileUnusable marks a data directory as unusable and contains the reason.
-//
-// The other members recognize an old disk image because its Identity.Starts is
-// lower than the count they last saw. Every restart increments that count, so
-// without this file they would eventually accept the image.
+// fileUnusable marks a data directory as unusable and contains the reason. The
+// mark keeps the member from starting even when the peers that rejected it
+// can't be reached.
 const fileUnusable = "unusable"
 
 // MarkUnusable prevents the member from starting with this data directory
@@ -42,8 +40,8 @@ func (id *Identity) MarkUnusable(why error) error {
 // VM snapshot is restored, so the member has lost data that it acknowledged.
 const (
 	// MarkRolledBack stops the member from voting until it has caught up. It's
-	// set after a rollback, and after discarding a corrupt log and state
-	// (healing).
+	// set after a rollback, and after the member has discarded a corrupt log
+	// and state, which is called healing.
 	MarkRolledBack = "rolled-back"
 	// MarkWaitingForAdmin stops the member from connecting to the others. It's
 	// set if the cluster was recovered without this member.
@@ -58,7 +56,8 @@ const (
 	MarkUnreportedRollback = "reverted"
 )
 
-// SetMark durably sets a mark, storing reason as its contents.
+// SetMark durably sets a mark. reason becomes the file's contents, and is
+// usually an explanation for the administrator.
 func (id *Identity) SetMark(mark, reason string) error {
 	return files.WriteFile(id.Path(mark), []byte(reason+"\n"))
 }
@@ -84,17 +83,18 @@ func (id *Identity) ClearMark(mark string) error {
 	return files.SyncDir(id.dir)
 }
 
-// ClearRestrictions removes the marks that prevent the member from voting. It's
-// used when an administrator recovers the cluster from this member after losing
-// a majority, which makes its log complete by definition.
+// ClearRestrictions removes the marks that keep the member from voting or
+// connecting to the others. It's used when an administrator recovers the
+// cluster from this member after losing a majority, which makes its log
+// complete by definition.
 func (id *Identity) ClearRestrictions() error {
 	return errors.Join(id.ClearMark(MarkRolledBack), id.ClearMark(MarkWaitingForAdmin))
 }
 
 // Reinstate clears the unusable and waiting marks, which a member sets when it
 // concludes that the cluster has continued without it. Administrators use it if
-// that conclusion was wrong or no longer applies. This is safe because the
-// member checks with its peers again at startup.
+// that conclusion was wrong or no longer applies. If it still holds, the member
+// will set the mark again when it hears from its peers.
 //
 // The member must be stopped. Reinstate returns the reasons stored in the
 // marks, or nil if neither was set.

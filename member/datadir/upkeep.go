@@ -18,8 +18,9 @@ import (
 //
 // It syncs every second while entries are arriving steadily. The occasional
 // entries of an idle cluster can wait for up to a minute, which lets the disk
-// stay idle. Even a single piece of real work counts as steady activity,
-// because the leader follows it with a Tick entry every second.
+// stay idle. Even a single message counts as steady activity, because the
+// leader proposes a Tick entry every second while mail is queued and for a
+// short time afterward.
 func (s *Stores) SyncState(ctx context.Context) {
 	const maxActivityGap = 2500 * time.Millisecond // entries closer together than this count as steady activity
 	var lastApplied uint64
@@ -50,8 +51,7 @@ func (s *Stores) CountDeliveries(ctx context.Context) {
 		}
 		start := time.Now()
 		err := s.FSM.Coverage().Rebuild(s.FSM.View, func() error {
-			// Rebuild calls this periodically. Sleep four times as long as it
-			// just worked.
+			// Sleep four times as long as Rebuild has worked since the last call.
 			await.Sleep(ctx, 4*time.Since(start))
 			start = time.Now()
 			return ctx.Err()
@@ -72,7 +72,7 @@ func (s *Stores) CompactState(ctx context.Context) {
 	)
 	var compacted int64 // value of freed at the last compaction
 	for await.Sleep(ctx, interval) {
-		freed := s.FSM.Freed()
+		freed := s.FSM.FreedCount()
 		// freed counts the blobs (message contents) released since startup,
 		// which approximates the number of deleted messages. Compaction
 		// rewrites the whole state, so wait until enough have accumulated

@@ -38,7 +38,7 @@ type verifier struct {
 	dir      string
 	out      io.Writer
 	problems int      // number found so far
-	identity Identity // set by checkIdentity; zero if unreadable
+	identity Identity // set by checkIdentity; zero if unreadable or marked unusable
 }
 
 // reportDamage prints and counts a problem.
@@ -82,7 +82,7 @@ func Verify(dir string, out io.Writer) (problems int, err error) {
 
 func (v *verifier) checkIdentity() {
 	id, err := CheckIdentity(v.dir)
-	if errors.Is(err, ErrUnusable) { // marked unusable, but not corrupt
+	if errors.Is(err, ErrUnusable) { // the directory is marked unusable, which is printed but isn't corruption
 		v.printf("identity  %v", err)
 		return
 	}
@@ -126,6 +126,8 @@ func (v *verifier) checkState() (required map[mail.ContentID]bool, applied table
 	applied = view.Applied()
 	numMessages := view.Verify(bad)
 
+	// Without an identity, self is the zero Member. It has acknowledged no
+	// blobs, so missing ones won't count as problems.
 	self, _ := view.Member(v.identity.ID)
 	for m := range view.Messages(mail.ID{}) {
 		if self.MustStore(m) {
@@ -141,8 +143,8 @@ func (v *verifier) checkState() (required map[mail.ContentID]bool, applied table
 	return required, applied, nil
 }
 
-// checkLog checks every log entry, and that there's no gap between the state
-// and the log.
+// checkLog checks every log entry, that there's no gap between the state and
+// the log, and that the log's current term isn't behind the state's.
 func (v *verifier) checkLog(applied tables.Applied) {
 	r, err := raftlog.Check(filepath.Join(v.dir, DirLog, fileLog))
 	if err != nil {
@@ -160,8 +162,7 @@ func (v *verifier) checkLog(applied tables.Applied) {
 
 // checkContent checks every content file, and removes the intact blobs from
 // required, leaving the missing ones. A missing blob only counts as a problem
-// if its value in required is true, meaning that the member had acknowledged
-// storing it.
+// if the member had acknowledged storing it (its value is true).
 func (v *verifier) checkContent(required map[mail.ContentID]bool) error {
 	found := func(c mail.Content) { delete(required, c.ID) }
 	bad := func(err error) { v.reportDamage("content", err) }

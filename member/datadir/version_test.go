@@ -22,7 +22,7 @@ func TestVersionMismatchIsNotReportedAsCorruption(t *testing.T) {
 		if err := id.write(); err != nil {
 			t.Fatal(err)
 		}
-		_, startErr := OpenIdentity(dir)
+		_, startErr := OpenIdentityForStartup(dir)
 		_, checkErr := Verify(dir, io.Discard)
 		_, salvageErr := OpenArchive(dir, hclog.NewNullLogger())
 		for command, err := range map[string]error{"serve": startErr, "disk check": checkErr, "salvage": salvageErr} {

@@ -24,9 +24,10 @@ import (
 // Addresses connects to other members by ID, even if their addresses have
 // changed. It's safe for concurrent use.
 //
-// The address in the replicated state is tried first. However, updating the
-// state takes a quorum, which members can't form if they can't find each other.
-// If a member doesn't respond there, we fall back to:
+// Callers supply the address to try first, normally the one in the replicated
+// state. However, updating the state takes a quorum, which members can't form
+// if they can't find each other. If a member doesn't respond there, we fall
+// back to:
 //
 //  1. the address where we last reached it;
 //  2. the address it advertised in its greeting (see [Greeter]);
@@ -39,7 +40,7 @@ type Addresses struct {
 	identity        *datadir.Identity
 	state           Settings
 	dialAddr        DialFunc
-	configuredPeers []string // fallback addresses from the configuration file
+	configuredPeers []string
 	log             hclog.Logger
 
 	mu         sync.Mutex
@@ -131,8 +132,9 @@ func (a *Addresses) Dial(ctx context.Context, contact, protocol string) (net.Con
 	return c, nil
 }
 
-// Ping sends a TCP ping to contact. If contact names a member that we've
-// reached before, it uses that IP address so that it doesn't depend on DNS.
+// Ping checks that contact's address accepts TCP connections. If contact names
+// a member that we've reached before, it uses that IP address so that it
+// doesn't depend on DNS.
 func (a *Addresses) Ping(ctx context.Context, contact string) error {
 	id, addr := mail.SplitContact(contact)
 	a.mu.Lock()
@@ -141,7 +143,9 @@ func (a *Addresses) Ping(ctx context.Context, contact string) error {
 	return port.Ping(ctx, addr)
 }
 
-// dialMember connects to addr, and fails if the peer is a member other than id.
+// dialMember connects to addr, and fails if the peer's certificate names a
+// member other than id. The check is skipped if the connection has no
+// certificate, which never happens with port.Port.Dial.
 func (a *Addresses) dialMember(ctx context.Context, addr, protocol string, id mail.MemberID) (net.Conn, error) {
 	c, err := a.dialAddr(ctx, addr, protocol)
 	if err != nil {
@@ -178,7 +182,6 @@ func (a *Addresses) fallbacks(id mail.MemberID, addr string) (list []string) {
 	return list
 }
 
-// recordAdvertised records the address from a member's greeting.
 func (a *Addresses) recordAdvertised(id mail.MemberID, addr string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -195,7 +198,7 @@ func (a *Addresses) isTaken(addr string) bool {
 	defer a.mu.Unlock()
 	for _, m := range members {
 		hasMoved := a.advertised[m.ID] != "" && a.advertised[m.ID] != addr
-		hasLeft := m.Retired != 0 || hasMoved
+		hasLeft := m.RetiredAt != 0 || hasMoved
 		isOtherMember := m.ID != a.identity.ID
 		if isOtherMember && m.Addr == addr && !hasLeft {
 			return true
@@ -231,7 +234,7 @@ func (a *Addresses) recordReached(id mail.MemberID, addr, remote string) {
 // Probe checks that member id responds at addr, an address supplied by an
 // administrator. If it does, the address is cached for future calls to Dial.
 func (a *Addresses) Probe(ctx context.Context, id mail.MemberID, addr string) error {
-	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	c, err := a.dialMember(ctx, addr, port.Raft, id)
 	if err != nil {

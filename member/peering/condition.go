@@ -26,8 +26,8 @@ import (
 // file runs the surveys and derives the member's condition from the results. It
 // uses these terms:
 //
-//   - A member is rolled back if its disk was restored from an old image, and
-//     intact otherwise.
+//   - A member is rolled back if it has lost log entries, usually because its
+//     disk was restored from an old image. Otherwise it's intact.
 //   - A clone is a second process running on a copy of a member's disk.
 //   - A lease is the leader's permission to accept and deliver mail for a few
 //     seconds. Holding one proves that a member is part of a working majority.
@@ -35,8 +35,9 @@ import (
 //     lost. It starts a new generation.
 //   - A denial is one member's statement that another doesn't belong to its
 //     cluster. In a peer, theirDenial is aimed at us and ourDenial at the peer.
-//   - A rival is a peer that holds a lease in a cluster that was recovered
-//     without this member and has multiple voters again.
+//   - A rival is a peer that says the cluster was recovered without this
+//     member, and that holds a lease in a cluster with several voters. A lone
+//     voter's lease doesn't count, since it's a majority by itself.
 
 // condition describes whether this member's participation in the cluster is
 // restricted, and why. It's persisted in the data directory so that a restart
@@ -47,13 +48,14 @@ type condition struct {
 }
 
 // kind values are in order of increasing severity. updateCondition only ever
-// moves to a more severe one.
+// moves to a more severe one. A rolled-back member returns to normal through
+// resumeVoting, in vote.go.
 type kind int
 
 const (
 	normal kind = iota
-	// rolledBack means that the disk was restored from an old image. The member
-	// receives entries, but doesn't vote until it has caught up. See vote.go.
+	// rolledBack means that the member has lost log entries. It receives
+	// entries, but doesn't vote until it has caught up. See vote.go.
 	rolledBack
 	// waiting means that the cluster was recovered without this member. It
 	// doesn't connect to other members until an administrator intervenes.
@@ -88,7 +90,7 @@ func readCondition(id *datadir.Identity) condition {
 // localMember is decideCondition's view of this member.
 type localMember struct {
 	id               mail.MemberID
-	generation       uint64          // incremented by each cluster recovery
+	generation       uint64
 	hadLeaseRecently bool            // held a lease in the last two minutes
 	voters           []mail.MemberID // from the latest known configuration; see lastVoters
 }
@@ -183,7 +185,8 @@ func (g *Greeter) updateCondition() {
 	}
 
 	// Only an administrator can clear the waiting condition, so don't enter it
-	// until the startup survey has shown whether our own majority is working.
+	// until the startup check (see startupCheckPassed) has shown whether our
+	// own majority is working.
 	next := decideCondition(self, recent)
 	isPremature := next.kind == waiting && !g.startupChecked
 	if next.kind > g.condition.kind && !isPremature {
@@ -191,7 +194,6 @@ func (g *Greeter) updateCondition() {
 	}
 }
 
-// greetingTTL is how long a peer's greeting is considered recent.
 const greetingTTL = 15 * time.Second
 
 func (p peer) isRecent() bool { return time.Since(p.greetedAt) < greetingTTL }
@@ -271,8 +273,8 @@ func lastVoters(b *tables.Boundary, self mail.MemberID) (voters []mail.MemberID,
 }
 
 const (
-	surveyInterval = time.Second     // delay between surveys
-	surveyTimeout  = 2 * time.Second // how long a survey waits for responses
+	surveyInterval = time.Second
+	peerTimeout    = 2 * time.Second // how long to wait for other members, as in a survey
 )
 
 // Run greets the other voters at startup, which is required before this member
@@ -284,7 +286,7 @@ func (g *Greeter) Run(ctx context.Context, n Node) {
 	g.node.Store(&n)
 	for {
 		if n.Lease().Valid() {
-			g.lastLease.Store(int64(time.Since(g.started)))
+			g.lastLeaseSinceStart.Store(int64(time.Since(g.started)))
 		}
 
 		leader, _ := n.Leader()
@@ -294,8 +296,8 @@ func (g *Greeter) Run(ctx context.Context, n Node) {
 		g.greetRivals(ctx)
 
 		if leader != 0 {
-			g.reportRevert(ctx)
-			g.reportPossibleLoss(ctx) // has a short timeout, since other members may need our greetings to vote
+			g.commitRevertReport(ctx)
+			g.commitPossibleLoss(ctx) // has a short timeout, since other members may need our greetings to vote
 		}
 
 		if !await.Sleep(ctx, surveyInterval) {
@@ -318,7 +320,7 @@ func (g *Greeter) hadLeaseRecently() bool {
 	if g.hasLease() {
 		return true // Run may not have recorded it yet
 	}
-	at := time.Duration(g.lastLease.Load())
+	at := time.Duration(g.lastLeaseSinceStart.Load())
 	return at > 0 && time.Since(g.started)-at < 2*time.Minute
 }
 
@@ -347,12 +349,13 @@ func (g *Greeter) survey(ctx context.Context) {
 	defer g.mu.Unlock()
 	g.startupChecked = g.startupChecked || g.startupCheckPassed(voters, surveyStart, own)
 	g.updateCondition()
-	g.checkHealed()
+	g.resumeVotingIfHealed()
 
 	// A member that has healed (discarded a corrupt log and state; see heal.go)
-	// replays the log from the beginning. Until it reaches healing.Index, where
-	// the leader's log ended at that time, its list of voters may be out of
-	// date. Their responses must not allow it to vote yet.
+	// replays the log from the beginning. healing.Index is where the leader's
+	// log ended when the member healed. Until it gets there, its list of voters
+	// may be out of date, so don't let updateVoteRule use their responses to
+	// allow it to vote.
 	if g.condition.kind == rolledBack && applied >= g.healing.Index {
 		g.updateVoteRule(voters, surveyStart, own)
 	}
@@ -387,8 +390,9 @@ const (
 // or waited long enough, to start voting. Its disk may have been rolled back
 // while it was down, and only the other voters would know.
 //
-// Only responses received since surveyStart are counted. own is this member's
-// greeting. g.mu must be held.
+// voters includes this member, which the survey doesn't greet. Only responses
+// received since surveyStart are counted. own is this member's greeting. g.mu
+// must be held.
 func (g *Greeter) startupCheckPassed(voters []mail.MemberID, surveyStart time.Time, own greeting) bool {
 	responses := 0
 	for _, id := range voters {
@@ -399,17 +403,19 @@ func (g *Greeter) startupCheckPassed(voters []mail.MemberID, surveyStart time.Ti
 		}
 	}
 
-	// Estimate the downtime from the log as well as the state, because an idle
-	// member rarely syncs its state.
+	// Estimate the downtime from the last entry applied to the state
+	// (own.AppliedTime) or the last one in the log, whichever is later. After a
+	// crash, an idle member's state can be a minute behind its log. With Abs, a
+	// clock that has been set far back also counts as a long downtime.
 	var logTime mail.Time
 	if _, last := g.readLastEntry(); last.Type == raft.LogCommand {
 		_, logTime, _, _ = command.ParseHeader(last.Data) // zero if the log is empty
 	}
-	downTime := g.started.Sub(max(own.Time, logTime).Std()).Abs()
+	downTime := g.started.Sub(max(own.AppliedTime, logTime).Std()).Abs()
 
 	switch {
 	case len(g.State.Settings().Boundary.Voters) < 2:
-		return true // no other voters to query
+		return true // we're the only voter, though voters may list those from before a recovery
 	case overlapsEveryMajority(responses, len(voters)):
 		return true // every committed entry is on at least one respondent
 	case downTime < maxQuickRestart:
@@ -459,9 +465,10 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 }
 
 // CanChangeAddress reports whether this member may record a new address in the
-// state. A rolled-back member has to wait until five minutes after startup. It
-// could be a clone that was started at another address while the original was
-// restarting, and the original needs time to come back.
+// state. A member that has been in the rolledBack condition at any time since
+// it started has to wait until five minutes after startup, even if it has
+// caught up. It could be a clone that was started at another address while the
+// original was restarting, and the original needs time to come back.
 func (g *Greeter) CanChangeAddress() bool {
 	const gracePeriod = 5 * time.Minute
 	g.mu.Lock()
@@ -469,9 +476,9 @@ func (g *Greeter) CanChangeAddress() bool {
 	return !g.wasRolledBack || time.Since(g.started) > gracePeriod
 }
 
-// greetAll greets contacts concurrently, waiting up to surveyTimeout.
+// greetAll greets contacts concurrently, waiting up to peerTimeout.
 func (g *Greeter) greetAll(ctx context.Context, dial DialFunc, contacts ...string) {
-	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	var calls sync.WaitGroup
 	for _, contact := range contacts {
@@ -480,8 +487,8 @@ func (g *Greeter) greetAll(ctx context.Context, dial DialFunc, contacts ...strin
 	calls.Wait()
 }
 
-// greet connects to contact, performs the handshake and disconnects. ctx must
-// have a deadline.
+// greet connects to contact, performs the handshake and disconnects. The
+// handshake (Dialled) records its result in g.peers. ctx must have a deadline.
 func (g *Greeter) greet(ctx context.Context, dial DialFunc, contact string) {
 	c, err := dial(ctx, contact, port.Raft)
 	if err != nil {

@@ -78,10 +78,10 @@ type Node interface {
 // results. A Greeter is safe for concurrent use.
 type Greeter struct {
 	Config
-	processID [16]byte // random ID that distinguishes this process from a clone
-	started   time.Time
-	node      atomic.Pointer[Node] // nil until Run is called
-	lastLease atomic.Int64         // when we last held a lease, in nanoseconds since started; zero if never
+	processID           [16]byte // random ID that distinguishes this process from a clone
+	started             time.Time
+	node                atomic.Pointer[Node] // nil until Run is called
+	lastLeaseSinceStart atomic.Int64         // when we last held a lease, in nanoseconds since started; zero if never
 
 	mu     sync.Mutex
 	peers  map[mail.MemberID]peer   // result of the last handshake with each member
@@ -93,7 +93,7 @@ type Greeter struct {
 	// Invariant: the member doesn't vote until then, because its disk may have
 	// been rolled back without its knowledge.
 	startupChecked bool
-	condition      condition // current restriction, if any
+	condition      condition // normal, rolled back, waiting for an administrator, or unusable
 	votes          voteRule  // for whom we can vote while rolled back
 	wasRolledBack  bool      // rolled back at any point during this process's lifetime
 	// healing describes the last time that a corrupt log and state were
@@ -135,7 +135,6 @@ func (p peer) isRival(generation uint64) bool {
 	return p.saysRecoveredWithoutUs(generation) && hasMultiVoterQuorum
 }
 
-// mutuallyAccepted reports whether neither side rejected the other.
 func (p peer) mutuallyAccepted() bool { return p.theirDenial == "" && p.ourDenial == "" }
 
 // New returns a Greeter, restoring any condition saved in the data directory.
@@ -194,7 +193,7 @@ func (g *Greeter) Accepted(c net.Conn) error {
 	if !theirs.QueryOnly {
 		if addr := g.findOriginal(who, &theirs); addr != "" {
 			isClone = true
-			mine.Denied = fmt.Sprintf("%s is already running at %s", who.Name, addr)
+			mine.DenialReason = fmt.Sprintf("%s is already running at %s", who.Name, addr)
 		}
 	}
 
@@ -204,8 +203,8 @@ func (g *Greeter) Accepted(c net.Conn) error {
 	switch {
 	case theirs.QueryOnly:
 		return errQueryOnly
-	case isClone: // don't read a clone's verdict
-		return g.rejectClone(who, c, mine.Denied)
+	case isClone:
+		return g.rejectClone(who, c, mine.DenialReason)
 	}
 
 	var theirVerdict verdict
@@ -222,12 +221,12 @@ func (g *Greeter) Accepted(c net.Conn) error {
 // the state and then empties the log, so the opposite order could miss the
 // entries in both.
 func (g *Greeter) newGreeting() greeting {
-	own := greeting{sender: g.Identity.ID, Process: g.processID, Address: g.Identity.Addr, HadLeaseRecently: g.hadLeaseRecently()}
+	own := greeting{sender: g.Identity.ID, ProcessID: g.processID, Address: g.Identity.Addr, HadLeaseRecently: g.hadLeaseRecently()}
 
 	term, err := g.Log.GetUint64([]byte("CurrentTerm"))
 	if err != nil && err.Error() != "not found" { // package raft also detects a missing key by this text
 		g.Logger.Error("cannot read the current term", "error", err)
-		term = math.MaxUint64 // keeps other members from relying on this greeting
+		term = math.MaxUint64 // peers need the highest term we could have voted in, so overestimate it
 	}
 	own.Term = term
 
@@ -247,7 +246,7 @@ func (g *Greeter) newGreeting() greeting {
 	if lastEntry.Term > own.History.Last.Term { // the log has terms that haven't been applied yet
 		own.Unapplied = g.readUnappliedTerms(own.History, last)
 	}
-	own.Time = applied.Time
+	own.AppliedTime = applied.Time
 	own.LastIndex, own.LastTerm = max(last, applied.Index), max(lastEntry.Term, applied.Term)
 
 	if n := g.node.Load(); n != nil {
@@ -325,18 +324,21 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 func (g *Greeter) evaluatePeer(who pki.Identity, theirs *greeting) (mine verdict) {
 	hasLease := g.hasLease()
 
+	// Restriction says whether we're waiting for an administrator, and why.
 	if reason, waits := g.Restriction(); waits {
-		mine.Waiting = reason
+		mine.WaitReason = reason
 	}
 
 	v := g.State.View()
 	defer v.Close()
 	b, _ := v.Boundary()
 	row, _ := v.Member(who.Member)
-	mine.Commit = row.Commit // highest commit index the peer has reported, so it can detect a rollback
+	mine.ReceiverCommit = row.Commit // highest commit index the peer has reported, so it can detect a rollback
 
-	// fork is the first index at which our histories differ, or zero. known is
-	// false if the peer is ahead of us, in which case only it can compare them.
+	// fork is the first index at which our history differs from the part of the
+	// log that the peer has applied, or zero. known is false if we haven't
+	// applied enough of the log to compare them. We then leave the comparison
+	// to the peer by setting SenderBehind, since we're the verdict's sender.
 	fork, known := v.FindFork(theirs.History)
 
 	// The peer's unapplied entries could have diverged too. That's harmless in
@@ -346,21 +348,23 @@ func (g *Greeter) evaluatePeer(who pki.Identity, theirs *greeting) (mine verdict
 	for _, t := range theirs.Unapplied {
 		if fork == 0 && t.Term >= v.Applied().Term {
 			// Compare as if the peer had applied just the first entry of t.
+			// Last is the latest term on record, while Applied and Term are the
+			// index and term of the last applied entry.
 			fork, _ = v.FindFork(tables.Position{Last: t, Applied: t.Begin, Term: t.Term})
 		}
 	}
 
 	former, isFormer := v.FormerMember(who.Member)
-	hasNewerGeneration := b.Generation != 0 && theirs.Generation > b.Generation // each recovery starts a new generation
+	hasNewerGeneration := b.Generation != 0 && theirs.Generation > b.Generation // zero means that we have no state yet
 	switch {
 	case isFormer:
-		mine.Denied = fmt.Sprintf("%s was %s on %s", who.Name, former.Cause, former.At)
+		mine.DenialReason = fmt.Sprintf("%s was %s on %s", who.Name, former.Cause, former.At)
 	case fork != 0:
-		mine.Denied = fmt.Sprintf("its history diverged at entry %d", fork)
+		mine.DenialReason = fmt.Sprintf("its history diverged at entry %d", fork)
 	case hasLease && hasNewerGeneration:
-		mine.Denied = "it was recovered on its own while the cluster kept running"
+		mine.DenialReason = "it was recovered on its own while the cluster kept running"
 	}
-	mine.Behind = !known
+	mine.SenderBehind = !known
 	return mine
 }
 
@@ -371,14 +375,14 @@ func (g *Greeter) evaluatePeer(who pki.Identity, theirs *greeting) (mine verdict
 // have moved.
 func (g *Greeter) findOriginal(who pki.Identity, theirs *greeting) string {
 	g.mu.Lock()
-	isKnownProcess := g.peers[who.Member].Process == theirs.Process
+	isKnownProcess := g.peers[who.Member].ProcessID == theirs.ProcessID
 	g.mu.Unlock()
 	addr := g.Addresses.addressInState(who.Member)
 	if isKnownProcess || addr == "" {
 		return ""
 	}
 
-	if other, err := g.queryGreeting(addr, who.Member); err == nil && other.Process != theirs.Process {
+	if other, err := g.queryGreeting(addr, who.Member); err == nil && other.ProcessID != theirs.ProcessID {
 		return addr
 	}
 	return ""
@@ -415,11 +419,13 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 		greeting:    theirs,
 		greetedAt:   time.Now(),
 		name:        who.Name,
-		theirDenial: theirVerdict.Denied,
-		ourDenial:   mine.Denied,
-		waitReason:  theirVerdict.Waiting,
+		theirDenial: theirVerdict.DenialReason,
+		ourDenial:   mine.DenialReason,
+		waitReason:  theirVerdict.WaitReason,
 	}
-	if mine.Behind && theirVerdict.Behind { // each is ahead of the other, so neither history contains the other
+	// With a shared history, at most one member can be behind. If each lacks a
+	// term that the other has, they have diverged.
+	if mine.SenderBehind && theirVerdict.SenderBehind {
 		p.theirDenial, p.ourDenial = "this member's history has diverged", "its history has diverged"
 	}
 
@@ -448,10 +454,10 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 		return fmt.Errorf("%s is not currently a member of this cluster", who.Name)
 	}
 
-	// theirVerdict.Commit is the highest commit index we've reported, according
-	// to the peer. If our log ends before it, we've lost entries.
+	// theirVerdict.ReceiverCommit is the highest commit index we've reported,
+	// according to the peer. If our log ends before it, we've lost entries.
 	own := g.newGreeting()
-	p.saysWeRolledBack = p.mutuallyAccepted() && theirVerdict.Commit > own.LastIndex
+	p.saysWeRolledBack = p.mutuallyAccepted() && theirVerdict.ReceiverCommit > own.LastIndex
 	if p.ourDenial == "" {
 		g.Addresses.recordAdvertised(who.Member, theirs.Address)
 	}
@@ -462,10 +468,10 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 		return fmt.Errorf("%s was rejected: %s", who.Name, p.ourDenial)
 	case p.theirDenial != "":
 		return fmt.Errorf("%s rejected this member: %s", who.Name, p.theirDenial)
-	case mine.Waiting != "":
-		return fmt.Errorf("this member is waiting for an administrator: %s", mine.Waiting)
-	case theirVerdict.Waiting != "":
-		return fmt.Errorf("%s is waiting for an administrator: %s", who.Name, theirVerdict.Waiting)
+	case mine.WaitReason != "":
+		return fmt.Errorf("this member is waiting for an administrator: %s", mine.WaitReason)
+	case theirVerdict.WaitReason != "":
+		return fmt.Errorf("%s is waiting for an administrator: %s", who.Name, theirVerdict.WaitReason)
 	}
 	return nil
 }

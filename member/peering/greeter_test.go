@@ -80,8 +80,8 @@ func TestForkIsFoundInTheUnappliedLog(t *testing.T) {
 	} {
 		theirs := newGreeterWith(t, 1, c.peers...).newGreeting()
 		verdict := newGreeterWith(t, len(c.own), c.own...).evaluatePeer(pki.Identity{Member: 2}, &theirs)
-		if isFork := verdict.Denied != ""; isFork != c.isFork {
-			t.Errorf("%s: denied with %q, want a denial: %v", c.name, verdict.Denied, c.isFork)
+		if isFork := verdict.DenialReason != ""; isFork != c.isFork {
+			t.Errorf("%s: denied with %q, want a denial: %v", c.name, verdict.DenialReason, c.isFork)
 		}
 	}
 }
@@ -193,7 +193,7 @@ func (c certifiedConn) PeerCertificates() []*x509.Certificate { return []*x509.C
 // stop the member until an operator intervenes.
 func TestUnknownMemberIsTrustedOnlyWithCurrentCA(t *testing.T) {
 	present, stolen := porttest.New(t, "b1"), porttest.New(t, "b1")
-	found, err := command.Encode(command.KindFound, command.Found{Boundary: "b1", First: tables.Member{ID: 1}, CA: present.CA.Cert()})
+	found, err := command.Encode(command.KindCreate, command.Found{Boundary: "b1", First: tables.Member{ID: 1}, CA: present.CA.Cert()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -203,7 +203,7 @@ func TestUnknownMemberIsTrustedOnlyWithCurrentCA(t *testing.T) {
 		g.peers = map[mail.MemberID]peer{}
 		c := certifiedConn{cert: signer.Issue(signer.Member(9), pki.CertLifetime).Cert.Leaf}
 		recovered := greeting{Generation: 7, HasLease: true}
-		if g.finishHandshake(c, recovered, verdict{Denied: "it was recovered alone"}, verdict{Denied: "it was lost"}) == nil {
+		if g.finishHandshake(c, recovered, verdict{DenialReason: "it was recovered alone"}, verdict{DenialReason: "it was lost"}) == nil {
 			t.Fatal("a refused member may exchange messages")
 		}
 		if got := decideCondition(localMember{id: 1, generation: 1}, g.peers).kind; got != want {

@@ -18,15 +18,15 @@ import (
 type greeting struct {
 	sender mail.MemberID // not transmitted; taken from the sender's certificate
 
-	Process [16]byte `cbor:"1,keyasint"` // random ID of the sending process
-	Address string   `cbor:"2,keyasint"` // sender's advertised address
+	ProcessID [16]byte `cbor:"1,keyasint"` // random ID of the sending process, which tells a member from its clone
+	Address   string   `cbor:"2,keyasint"` // sender's advertised address
 
 	// The sender's replicated state. Generation is incremented each time the
 	// cluster is recovered after losing its majority. It's zero if there's no
 	// state yet.
-	Generation uint64          `cbor:"3,keyasint"`
-	History    tables.Position `cbor:"5,keyasint"` // last applied index and term, used to detect diverged histories
-	Time       mail.Time       `cbor:"6,keyasint"` // timestamp of the last applied entry
+	Generation  uint64          `cbor:"3,keyasint"`
+	History     tables.Position `cbor:"5,keyasint"` // last applied index and term, used to detect diverged histories
+	AppliedTime mail.Time       `cbor:"6,keyasint"` // timestamp of the last applied entry
 
 	// The sender's Raft log.
 	Term      uint64 `cbor:"7,keyasint"` // current term; the highest it could have voted in
@@ -36,12 +36,13 @@ type greeting struct {
 	// The sender's current role.
 	HasLease         bool `cbor:"10,keyasint"` // holds a lease from the leader, so it's part of a working majority
 	HadLeaseRecently bool `cbor:"14,keyasint"` // held a lease in the last two minutes
-	IsLeader         bool `cbor:"11,keyasint"` // is the leader
+	IsLeader         bool `cbor:"11,keyasint"`
 	RolledBack       bool `cbor:"12,keyasint"` // isn't voting because it has lost entries or votes
 	QueryOnly        bool `cbor:"13,keyasint"` // wants a response, but no Raft connection
 
 	OtherVoters []string `cbor:"15,keyasint"` // addresses of the other voters in its configuration
-	// Unapplied lists the terms that start in the sender's log after History.
+	// Unapplied lists the terms that start in the sender's log after History,
+	// so that entries it hasn't applied yet can be checked for divergence too.
 	// The log can be well ahead of the state, for example after a crash.
 	Unapplied []tables.Term `cbor:"16,keyasint"`
 }
@@ -56,23 +57,25 @@ func compareLogs(a, b greeting) int {
 // handshake sends one. Below, the sender is the member that made the
 // assessment, and the receiver is the member being assessed.
 type verdict struct {
-	// Denied explains why the receiver doesn't belong to the sender's cluster.
+	// DenialReason explains why the receiver doesn't belong to the sender's cluster.
 	// It's empty if the receiver is accepted.
-	Denied string `cbor:"1,keyasint,omitempty"`
-	// Behind is set if the sender hasn't applied enough of the log to check the
+	DenialReason string `cbor:"1,keyasint,omitempty"`
+	// SenderBehind is set if the sender hasn't applied enough of the log to check the
 	// receiver's History, so only the receiver can tell whether the two have
 	// diverged.
-	Behind bool `cbor:"2,keyasint,omitempty"`
-	// Commit is the highest commit index that the receiver has reported,
-	// according to the sender's state. If the receiver's log ends before it,
-	// the receiver's disk was rolled back.
-	Commit uint64 `cbor:"3,keyasint,omitempty"`
-	// Waiting explains why the sender is waiting for an administrator and won't
+	SenderBehind bool `cbor:"2,keyasint,omitempty"`
+	// ReceiverCommit is the highest commit index that the receiver has reported to a
+	// leader, according to the sender's replicated state. If the receiver's log
+	// ends before it, the receiver's disk was rolled back.
+	ReceiverCommit uint64 `cbor:"3,keyasint,omitempty"`
+	// WaitReason explains why the sender is waiting for an administrator and won't
 	// connect to any member. It's normally empty.
-	Waiting string `cbor:"4,keyasint,omitempty"`
+	WaitReason string `cbor:"4,keyasint,omitempty"`
 }
 
-// response is the second message of the handshake, from the listener to the dialer.
+// response is the second of the handshake's three messages. The dialer sends
+// its greeting, the listener sends a response, and the dialer sends its
+// verdict.
 type response struct {
 	Greeting greeting `cbor:"1,keyasint"`
 	Verdict  verdict  `cbor:"2,keyasint"`

@@ -32,8 +32,9 @@ import (
 // back. See DESIGN.md for the proof.
 
 // Heal moves the corrupt log and state in fs aside, or returns an error if that
-// isn't currently safe. corruption is the error that revealed the problem. Heal
-// can block for about 20 seconds while it polls the other members.
+// isn't currently safe. corruption is the error that revealed the problem. It
+// also refuses if the member has healed recently. Heal can block for about 20
+// seconds while it polls the other members.
 //
 // The stores must be closed. The member must not respond on its cluster port
 // during the call, or another corrupt member might count it toward a quorum.
@@ -62,9 +63,12 @@ var errNoQuorum = errors.New("the other members have no quorum without it; start
 const stepDownTime = 3 * time.Second
 
 // awaitQuorum polls addrs until it's safe to discard this member's entries and
-// votes, then returns the leader's term and last log index. It returns
-// errNoQuorum if it doesn't find a leader that has a quorum without this
-// member. It polls for up to twice maxCandidacy, the longest time that a
+// votes. It returns the leader's term and last log index, which cover
+// everything that this member is about to forget. After healing, the member
+// must not follow a leader from an older term.
+//
+// It returns errNoQuorum if it doesn't find a leader that has a quorum without
+// this member. It polls for up to twice maxCandidacy, the longest time that a
 // candidate waits for votes.
 func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.Healing, error) {
 	for start := time.Now(); time.Since(start) < 2*maxCandidacy; time.Sleep(surveyInterval) {
@@ -72,26 +76,27 @@ func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.H
 		p := pollVoters(id, dial, addrs)
 
 		// Without an intact majority, the others need us for a quorum. Give up
-		// immediately, since we may still be able to run despite the
-		// corruption.
+		// immediately, so that the caller can try to start with the corrupt
+		// data and keep voting.
 		if !p.isMajority(p.intact) {
 			break
 		}
 
 		// We must not lose a committed entry along with our log. The leader has
-		// all of them, and its lease shows that it has a quorum. If it still
-		// has one after we've been silent for stepDownTime, it doesn't depend
-		// on us.
+		// all of them, and its lease (a short-lived permission to deliver mail)
+		// shows that it has a quorum. If it still has one after we've been
+		// silent for stepDownTime, it doesn't depend on us.
 		hasIndependentLeader := p.highestTerm.IsLeader && p.highestTerm.HasLease && silentFor >= stepDownTime
 
 		// A candidate in a later term must not still be counting a vote that
 		// we're about to forget. If we voted again in that term, it could have
-		// two leaders. If every other voter responded, we know the highest term
-		// and can rule this out. Otherwise, wait until any such election has
-		// timed out.
-		allResponded := p.intact >= len(p.voters)-1
+		// two leaders. There's no such candidate if every other voter responded
+		// and the leader's term is the highest. Rolled-back voters don't count,
+		// as they may have forgotten a term too. Otherwise, wait until any such
+		// election has timed out.
+		areAllOthersIntact := p.intact >= len(p.voters)-1
 		haveOldVotesExpired := silentFor > maxCandidacy
-		canForgetVotes := allResponded || haveOldVotesExpired
+		canForgetVotes := areAllOthersIntact || haveOldVotesExpired
 
 		if hasIndependentLeader && canForgetVotes {
 			return datadir.Healing{Term: p.highestTerm.Term, Index: p.highestTerm.LastIndex}, nil
@@ -100,8 +105,8 @@ func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.H
 	return datadir.Healing{}, errNoQuorum
 }
 
-// pollInterval is the minimum delay between polls in AwaitRestart.
-const pollInterval = 5 * time.Second
+// restartPollInterval is the minimum delay between polls in AwaitRestart.
+const restartPollInterval = 5 * time.Second
 
 // AwaitRestart blocks until a member that's running with a corrupt log or state
 // should restart, so that it can call [Heal] at startup. That's when a majority
@@ -112,7 +117,7 @@ const pollInterval = 5 * time.Second
 func AwaitRestart(ctx context.Context, c *config.Config, id *datadir.Identity, dial DialFunc, log hclog.Logger) bool {
 	// Add jitter, because two corrupt members that restart together would both
 	// fail to heal.
-	for await.Sleep(ctx, pollInterval+rand.N(pollInterval)) {
+	for await.Sleep(ctx, restartPollInterval+rand.N(restartPollInterval)) {
 		if id.CheckCanHeal() != nil || id.RecentlyRestartedToHeal() {
 			continue
 		}
@@ -175,10 +180,10 @@ func pollVoters(id *datadir.Identity, dial DialFunc, addrs []string) poll {
 
 // queryAll queries addrs concurrently and returns the greetings of the other
 // members that respond. It omits those that say this member doesn't belong to
-// their cluster, and those that have stopped participating until an
-// administrator intervenes.
+// their cluster (DenialReason), and those that have stopped participating until
+// an administrator intervenes (WaitReason).
 func queryAll(id *datadir.Identity, dial DialFunc, addrs []string) map[mail.MemberID]greeting {
-	ctx, cancel := context.WithTimeout(context.Background(), surveyTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), peerTimeout)
 	defer cancel()
 
 	greetings := map[mail.MemberID]greeting{}
@@ -192,14 +197,14 @@ func queryAll(id *datadir.Identity, dial DialFunc, addrs []string) map[mail.Memb
 			}
 			defer c.Close()
 
-			_ = c.SetDeadline(time.Now().Add(surveyTimeout)) // if the connection is closed, the exchange will fail
+			_ = c.SetDeadline(time.Now().Add(peerTimeout))
 			resp, err := exchange(c, greeting{Address: id.Addr, QueryOnly: true})
 			if err != nil {
 				return
 			}
 
 			from := identityOf(c).Member
-			acceptsUs := resp.Verdict.Denied == "" && resp.Verdict.Waiting == ""
+			acceptsUs := resp.Verdict.DenialReason == "" && resp.Verdict.WaitReason == ""
 			if from != id.ID && acceptsUs {
 				mu.Lock()
 				defer mu.Unlock()

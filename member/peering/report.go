@@ -68,22 +68,22 @@ func (g *Greeter) Notices() (list []api.Notice) {
 	}
 
 	// After starting, a member may hold off voting for up to maxStartupWait
-	// while it checks with the others that it wasn't rolled back. Only report
-	// this if the check is still pending after the first round of greetings has
-	// had time to finish.
-	isFirstSurveyOver := time.Since(g.started) > 2*surveyTimeout
+	// while it checks with the others that it wasn't rolled back. Don't report
+	// this until its first survey (a round of greetings with the other members)
+	// has had time to finish.
+	isFirstSurveyOver := time.Since(g.started) > 2*peerTimeout
 	if !g.startupChecked && isFirstSurveyOver {
 		add(g.Identity.ID, g.Identity.Name,
 			"waiting up to a minute for the other members before voting, because it was down for some time")
 	}
 
 	for id, p := range g.peers {
-		recorded := "" // address in the state; empty if it's no longer a member
-		if m := g.State.Settings().Member(id); m != nil && m.Retired == 0 {
-			recorded = m.Addr
+		recordedAddr := "" // from the replicated state; empty if it's no longer a member
+		if m := g.State.Settings().Member(id); m != nil && m.RetiredAt == 0 {
+			recordedAddr = m.Addr
 		}
-		isMember := recorded != ""
-		addressDiffers := p.Address != "" && p.Address != recorded
+		isMember := recordedAddr != ""
+		addressDiffers := p.Address != "" && p.Address != recordedAddr
 
 		// Most notices require a greeting from the last few seconds. Those that
 		// need an administrator's attention remain for as long as the peer is a
@@ -101,7 +101,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		case isRecent && p.RolledBack:
 			add(id, p.name, describeCondition(rolledBack, "its disk was corrupted or rolled back to an older image"))
 		case isMember && addressDiffers:
-			add(id, p.name, "advertises "+p.Address+", but its recorded address is "+recorded+"; "+
+			add(id, p.name, "advertises "+p.Address+", but its recorded address is "+recordedAddr+"; "+
 				"if this persists, check advertise under [cluster] in its configuration")
 		}
 	}

@@ -9,11 +9,12 @@ import (
 	"mailraft/member/datadir"
 )
 
-// When a member's disk is reverted to a snapshot, the mailboxes on the same
-// host usually are too. They're then missing recent mail, so the cluster needs
-// to know and fail over to other mailbox servers. The member learns of the
-// revert from a peer's greeting, before it has a leader, so it saves the report
-// in a file until it can be committed.
+// When a member's disk is reverted to a snapshot (also called a rollback), the
+// mailboxes on the same host usually are too. They're then missing recent mail,
+// so the cluster needs to know and fail over to other mailbox servers. The
+// member learns of the revert from a peer's greeting, before it has a leader,
+// so it saves the report until it can be committed. It's saved as a mark, a
+// small file that survives restarts.
 //
 // A member that discards a corrupt log (see heal.go) also counts as rolled
 // back, but doesn't send this report, since the rest of its host is unaffected.
@@ -28,14 +29,15 @@ func (g *Greeter) saveRevertReport() error {
 	return g.Identity.SetMark(datadir.MarkUnreportedRollback, fmt.Sprint(rand.Uint64(), int64(v.Applied().Time)))
 }
 
-// reportRevert commits the saved report, if any. Run retries after a failure.
-func (g *Greeter) reportRevert(ctx context.Context) {
+// commitRevertReport commits the saved report, if any, using the optional
+// g.ReportRevert callback. Run retries after a failure.
+func (g *Greeter) commitRevertReport(ctx context.Context) {
 	text, isSet := g.Identity.Mark(datadir.MarkUnreportedRollback)
 	if !isSet || g.ReportRevert == nil {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 
 	report := command.Rollback{Member: g.Identity.ID}

@@ -11,7 +11,7 @@ import (
 // If a majority of the members are restored from old disk images, mail accepted
 // after the newest image may be lost, and the administrator needs to know. The
 // members detect this before they have a leader, so each one saves the report
-// in a file until it can be committed.
+// in a file in its data directory (MarkMissingFrom) until it can be committed.
 
 // savePossibleLoss saves a report that mail accepted after from may have been
 // lost, unless one is already pending (g.missingFrom is nonzero). It must be
@@ -40,9 +40,10 @@ func readPossibleLoss(id *datadir.Identity) mail.Time {
 	return mail.Time(from)
 }
 
-// reportPossibleLoss commits the saved report, if any, to the replicated state
-// and removes its file. [Greeter.Run] calls it again after a failure.
-func (g *Greeter) reportPossibleLoss(ctx context.Context) {
+// commitPossibleLoss commits the saved report, if any, to the replicated state
+// and removes its file. [Greeter.Run] calls it again after a failure. The
+// timeout is short because Run also has to greet the other members.
+func (g *Greeter) commitPossibleLoss(ctx context.Context) {
 	g.mu.Lock()
 	from := g.missingFrom
 	g.mu.Unlock()
@@ -50,7 +51,7 @@ func (g *Greeter) reportPossibleLoss(ctx context.Context) {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	err := g.ReportPossibleLoss(ctx, from)
 	if err == nil {

@@ -37,8 +37,7 @@ type voteRule struct {
 	catchUpTerm  uint64
 	catchUpIndex uint64
 
-	// Votes that are allowed before catching up, if too few voters are intact.
-	candidates []mail.MemberID // members with the newest log; empty if no votes are allowed
+	candidates []mail.MemberID // who we can vote for before catching up; empty if nobody
 	afterTerm  uint64          // highest term known to any voter; we can only vote in later ones
 	expires    time.Time       // when the greetings behind this decision become stale
 }
@@ -50,13 +49,13 @@ const maxCandidacy = 10 * time.Second
 
 // MayVote returns an error if this member must not vote for candidate in term.
 // Besides the rules for a rolled-back member, it blocks all votes until the
-// other voters have been checked at startup. It also blocks votes in any term
-// that began before the member last discarded a corrupt log. It implements
-// cluster.Config.MayVote.
+// other voters have been checked at startup. If the member has ever healed, by
+// discarding a corrupt log and state, it also blocks votes up to the term at
+// that time (g.healing.Term). It implements cluster.Config.MayVote.
 func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.checkHealed()
+	g.resumeVotingIfHealed()
 
 	switch {
 	case term <= g.healing.Term:
@@ -80,10 +79,11 @@ func (r *voteRule) allows(term uint64, candidate raft.ServerAddress) bool {
 	return isStillValid && isNewTerm && slices.Contains(r.candidates, id)
 }
 
-// updateVoteRule updates g.votes after a survey (one round of greetings with
-// all voters), and resumes normal voting if this member has caught up. Only
-// responses received since surveyStart are counted. voters includes this
-// member, and own is its greeting. g.mu must be held.
+// updateVoteRule resumes normal voting if this rolled-back member has caught
+// up, and updates g.votes, which only matters if it hasn't. It's called after a
+// survey (one round of greetings with all voters), and only counts responses
+// received since surveyStart in which neither side rejected the other. voters
+// includes this member, and own is its greeting. g.mu must be held.
 func (g *Greeter) updateVoteRule(voters []mail.MemberID, surveyStart time.Time, own greeting) {
 	greetings := []greeting{own}
 	intact := 0
@@ -120,13 +120,16 @@ func (g *Greeter) updateVoteRule(voters []mail.MemberID, surveyStart time.Time, 
 
 	// Some committed entries may not have survived at all, unless enough voters
 	// are intact or there's still a leader. Warn the administrator that mail
-	// accepted after the newest disk image may have been lost.
+	// accepted after the newest log's last applied entry (AppliedTime) may have
+	// been lost.
 	hasLeader := slices.ContainsFunc(greetings, func(a greeting) bool { return a.IsLeader })
 	if !hasEnoughIntact && !hasLeader {
-		g.savePossibleLoss(slices.MaxFunc(greetings, compareLogs).Time)
+		g.savePossibleLoss(slices.MaxFunc(greetings, compareLogs).AppliedTime)
 	}
 	g.votes.candidates, g.votes.afterTerm = newestLogs(greetings)
-	g.votes.expires = surveyStart.Add(2 * surveyTimeout)
+	// A survey can take up to peerTimeout, so the decision has to stay valid
+	// for longer than that.
+	g.votes.expires = surveyStart.Add(2 * peerTimeout)
 }
 
 // checkCaughtUp resumes voting if this member has caught up with the leader of
@@ -142,6 +145,7 @@ func (g *Greeter) checkCaughtUp(greetings []greeting, own greeting) {
 	case g.votes.catchUpTerm != leader.Term:
 		// There's a new leader, so aim for the current end of its log.
 		g.votes.catchUpTerm, g.votes.catchUpIndex = leader.Term, leader.LastIndex
+	// Once we're in the leader's term, Raft won't let us vote in earlier ones.
 	case own.History.Applied >= g.votes.catchUpIndex && own.Term == leader.Term:
 		g.resumeVoting()
 	}
@@ -159,24 +163,25 @@ func latestTermGreeting(greetings iter.Seq[greeting]) (latest greeting) {
 	return latest
 }
 
-// checkHealed resumes voting once a member that has healed, by discarding a
-// corrupt log and state (see heal.go), has caught up. g.healing records where
-// the leader's log ended at that time, and which start of the member did the
-// healing. g.mu must be held.
+// resumeVotingIfHealed resumes voting once a member that has healed has applied
+// g.healing.Index, where the leader's log ended at the time. g.healing is zero
+// if the member has never healed. g.mu must be held.
 //
-// There's no need to query the voters again, since we did so before discarding
-// the log. This shortcut only applies to the process that healed, because a
-// later one could be running on an old disk image.
-func (g *Greeter) checkHealed() {
+// There's no need to query the voters or wait for maxCandidacy. Before
+// discarding its log, the member made sure that none of its votes could still
+// be counted (see awaitQuorum). This shortcut only applies to the process that
+// healed, because a later one could be running on an old disk image.
+func (g *Greeter) resumeVotingIfHealed() {
 	applied, _ := g.State.Applied()
-	hasThisProcessHealed := g.healing.At != 0 && g.healing.Start == g.Identity.Starts
+	hasThisProcessHealed := g.healing.At != 0 && g.healing.StartNumber == g.Identity.Starts
 	isHealing := g.condition.kind == rolledBack && hasThisProcessHealed
 	if isHealing && applied >= g.healing.Index {
 		g.resumeVoting()
 	}
 }
 
-// resumeVoting clears the rolledBack condition. g.mu must be held.
+// resumeVoting returns this member to the normal condition, which is the zero
+// value. g.mu must be held.
 func (g *Greeter) resumeVoting() {
 	if err := g.Identity.ClearMark(datadir.MarkRolledBack); err != nil {
 		g.Fatal(err)
@@ -193,8 +198,9 @@ func (g *Greeter) resumeVoting() {
 	g.Logger.Info("this member has caught up and resumed voting")
 }
 
-// newestLogs returns the members that are tied for the newest log, and the
-// highest term in greetings, which must not be empty.
+// newestLogs returns the members that are tied for the newest log, by Raft's
+// rule of comparing the last entry's term and then its index. It also returns
+// the highest term in greetings, which must not be empty.
 func newestLogs(greetings []greeting) (ids []mail.MemberID, term uint64) {
 	newest := slices.MaxFunc(greetings, compareLogs)
 	for _, a := range greetings {

@@ -17,16 +17,20 @@ import (
 // it on a per-mailbox wait list until it disappears from the replicated state.
 // Later queries skip a busy mailbox's entire list.
 
-// backlog holds a Schedule's scan position and wait lists for one destination's queue.
+// backlog holds a Schedule's scan position and wait lists for one destination's
+// queue. Schedule.addScheduled moves the position back when a new attempt is
+// scheduled before it.
 type backlog struct {
-	scanFrom  mail.Time                      // entries due before this time have been scanned; set to never once all have been
+	// Entries due before scanFrom have been scanned. It's set to the constant
+	// never when a scan reaches the end of the queue.
+	scanFrom  mail.Time
 	waitLists map[string][]tables.QueueEntry // scanned entries by mailbox, oldest first; no list is empty
 	listed    map[tables.QueueEntry]bool     // all entries in waitLists
 }
 
 const (
 	never           = mail.Time(math.MaxInt64)
-	noMailbox       = ""  // wait list for messages not held up by a busy mailbox, mostly those in flight
+	noMailbox       = ""  // wait list for messages not held up by a busy mailbox, mostly those in flight; never busy
 	maxBusyMessages = 250 // messages that one query may read only to find their mailboxes busy
 )
 
@@ -44,12 +48,12 @@ func (b *backlog) addToWaitList(entry tables.QueueEntry, mailbox string) {
 
 // collectJobs adds delivery jobs for a destination until the query has limit
 // jobs in total. It serves the wait lists first, then resumes scanning the
-// queue.
+// queue, which is sorted by entry.Next, the time of the next attempt.
 //
-// Every due entry that it scans goes on a wait list. If q.Skip says that the
-// deliverer can't start it, for example because it's already in flight, that's
-// the noMailbox list. Otherwise addJob picks the list: a busy mailbox's if the
-// entry has to wait for one, or else noMailbox.
+// Every due entry that it scans goes on a wait list. If all of the entry's
+// mailboxes are busy, tryAddJob normally returns one of them to wait for.
+// Otherwise it returns noMailbox, whether or not it added a job. The noMailbox
+// list also gets the entries that q.Skip leaves out, such as those in flight.
 func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
 	for _, mailbox := range slices.Sorted(maps.Keys(b.waitLists)) {
 		q.serveWaitList(b, mailbox, to, limit)
@@ -69,7 +73,7 @@ func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
 		case q.Skip(entry.ID, to):
 			b.addToWaitList(entry, noMailbox)
 		default:
-			b.addToWaitList(entry, q.addJob(b, entry.ID, to))
+			b.addToWaitList(entry, q.tryAddJob(b, entry.ID, to))
 		}
 	}
 }
@@ -97,7 +101,8 @@ func (q *dueQuery) serveWaitList(b *backlog, mailbox string, to deliver.Destinat
 			break
 		}
 
-		if waitsFor := q.addJob(b, entry.ID, to); waitsFor != noMailbox {
+		if waitsFor := q.tryAddJob(b, entry.ID, to); waitsFor != noMailbox {
+			// This can't be the list we're serving, since that mailbox isn't busy.
 			b.addToWaitList(entry, waitsFor)
 		} else {
 			kept = append(kept, entry)

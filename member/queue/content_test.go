@@ -15,7 +15,7 @@ import (
 // message aside after a few attempts.
 func TestCorruptLocalCopyIsNotBlamedOnMessage(t *testing.T) {
 	refetched := false
-	r := &checkedReader{ReadSeekCloser: corruptReader{}, refetch: func(error) { refetched = true }}
+	r := &checkedReader{ReadSeekCloser: corruptReader{}, handleCorruption: func(error) { refetched = true }}
 	_, err := r.Read(make([]byte, 1))
 	if !refetched {
 		t.Error("the content is not fetched again")

@@ -31,9 +31,9 @@ const (
 	maxConsecutiveDeferrals = 3 // this many deferrals in a row indicate a problem, however close together
 )
 
-// beginWait records that a client has sent its message and is waiting for it to
+// beginCommitWait records that a client has sent its message and is waiting for it to
 // be committed. The caller must call done when the wait is over.
-func (r *acceptStats) beginWait(now time.Time) (done func()) {
+func (r *acceptStats) beginCommitWait(now time.Time) (done func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.isTrying(now) {

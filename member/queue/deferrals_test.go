@@ -47,7 +47,7 @@ func TestEarlierSuccessDoesNotHideFailure(t *testing.T) {
 		r.add(now, nil)
 	}
 	now = now.Add(bucketDuration)
-	done := r.beginWait(now)
+	done := r.beginCommitWait(now)
 	expect("a client begins to wait after a pause", false)
 	now = now.Add(bucketDuration)
 	expect("the client waits for long", true)

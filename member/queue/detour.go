@@ -42,15 +42,16 @@ const (
 
 // reachMethod is the RPC that asks a member whether it can reach an address.
 // With an empty address, it asks whether the member can take over deliveries at
-// all. A member that keeps being killed during its own deliveries always says
-// no.
+// all. RunHandOvers asks that when this member is in a restart loop, meaning that
+// it keeps being killed during deliveries. A member in a restart loop always
+// says no.
 var reachMethod = link.Method[string, bool]{Kind: 0x38}
 
 // HandleRequests registers the handler that probes destinations on behalf of
 // other members.
 func (q *Queue) HandleRequests(mux link.Mux) {
 	reachMethod.Handle(mux, func(ctx context.Context, peer pki.Identity, addr string) (bool, error) {
-		mayHelp := peer.Role == pki.RoleMember && !q.KeepsRestarting()
+		mayHelp := peer.Role == pki.RoleMember && !q.InRestartLoop()
 		return mayHelp && (addr == "" || q.probe(ctx, addr) == nil), nil
 	})
 }
@@ -111,7 +112,7 @@ func (q *Queue) DetourCause(key mail.QueueKey) error {
 }
 
 // WatchDestinations periodically looks for detours to d's failing or stalled
-// destinations. It runs until the member stops, and relies on [Queue.DrainSelf]
+// destinations. It runs until the member stops, and relies on [Queue.RunHandOvers]
 // to perform the handovers.
 func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
 	for await.Sleep(q.ctx, detourInterval) {
@@ -130,9 +131,10 @@ func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
 	}
 }
 
-// takeDetour checks whether only other members can reach the destination of the
-// queue key, and records the result for DetourCause. If so, it sends the
-// messages to DrainSelf, which pauses deliveries and hands them over.
+// takeDetour checks whether only other members can reach the destination that
+// key names, a mailbox database or next hop. If so, it sends the messages to
+// RunHandOvers, which pauses deliveries and hands them over. Either way, it
+// records the result for DetourCause.
 func (q *Queue) takeDetour(d *deliver.Deliverer, key mail.QueueKey) {
 	addr, ids := q.detourCandidates(key)
 	// Even with no mail to move, keep probing while a detour is recorded, so
@@ -161,12 +163,13 @@ func (q *Queue) detourCandidates(key mail.QueueKey) (addr string, ids []mail.ID)
 	to, _ := ResolveDestination(v, key)
 	now := v.Applied().Time
 	isRecentMove := func(e tables.Event) bool { return e.Kind == tables.EventTakeover && now.Sub(e.At) < detourCooldown }
-	for w := range v.Due(q.Self, key) {
-		if w.Next.Sub(now) > detourLookahead || len(ids) == maxDetourMessages {
+	// Due lists the whole queue in order of next attempt, including future ones.
+	for entry := range v.Due(q.Self, key) {
+		if entry.Next.Sub(now) > detourLookahead || len(ids) == maxDetourMessages {
 			break
 		}
-		if m, ok := v.Message(w.ID); ok && !slices.ContainsFunc(m.Events, isRecentMove) {
-			ids = append(ids, w.ID)
+		if m, ok := v.Message(entry.ID); ok && !slices.ContainsFunc(m.Events, isRecentMove) {
+			ids = append(ids, entry.ID)
 		}
 	}
 	return to.Addr, ids

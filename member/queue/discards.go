@@ -12,8 +12,9 @@ import (
 // which takes over if the primary fails. Once the primary is done with a
 // message, it leaves a discard status in the replicated state to tell the
 // shadow server that it no longer has to deliver it. This file implements the
-// shadow server's side, which acknowledges those statuses. The terms come from
-// Microsoft Exchange.
+// shadow server's side, which acknowledges those statuses. That doesn't delete
+// a message: the shadow server keeps it in its Safety Net, in case it has to be
+// delivered again. The terms come from Microsoft Exchange.
 
 // runShadowHeartbeat acknowledges discard statuses until the member stops, at
 // the interval set by the shadow-heartbeat-frequency parameter (Exchange's name
@@ -56,7 +57,9 @@ func (q *Queue) acknowledgeDiscards() {
 			return
 		}
 
-		// Sleep for as long as the command took, to avoid starving new mail.
+		// result.More means that the command reached its work limit before the
+		// end of ids. Before continuing, sleep for as long as it took, to avoid
+		// starving new mail.
 		hasMore := result.More || len(ids) == maxIDs
 		if !hasMore || !await.Sleep(q.ctx, time.Since(start)) {
 			return

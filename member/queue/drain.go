@@ -22,8 +22,9 @@ const (
 	localDeliveryPeriod = 10 * time.Second
 )
 
-// DrainSelf hands this member's messages over to other members when necessary,
-// and runs until the member stops. There are three reasons for a handover:
+// RunHandOvers hands this member's messages over to other members when
+// necessary, and runs until the member stops. There are three reasons for a
+// handover:
 //
 //   - An administrator is draining the member, that is, emptying it for
 //     maintenance or removal.
@@ -32,30 +33,37 @@ const (
 //   - Only other members can reach a destination, so its mail needs a detour
 //     (see detour.go).
 //
-// DrainSelf pauses d during a handover, because a message must not be delivered
-// here once another member owns it. The caller must call d.Pause(true) first,
-// since a HandOver command proposed before the last restart could still be
-// committed.
-func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
+// RunHandOvers pauses d during a handover, because a message must not be
+// delivered here once another member owns it. The caller must call
+// d.Pause(true) first, since a HandOver command proposed before the last
+// restart could still be committed.
+//
+// lease is the one that d uses. Outside the simulation, it's the same as
+// q.Lease.
+func (q *Queue) RunHandOvers(lease Lease, d *deliver.Deliverer) {
 	paused := true
 	for {
-		changed := q.State.Changed() // subscribe before reading the state to avoid missing a change
+		// Subscribe before reading the state to avoid missing a change.
+		changed := q.State.Changed()
 		var helpers []mail.MemberID
-		if q.KeepsRestarting() {
+		if q.InRestartLoop() {
+			// With no address to reach, this finds any member that can take
+			// over our deliveries.
 			helpers = q.findHelpers("")
 		}
 
 		switch self, isCurrent := q.ownRow(lease); {
 		// Without a valid lease (recent contact with a quorum), our state may
-		// be stale and a drain could have started without our knowledge. Stay
-		// paused.
+		// be stale and a drain could have started without our knowledge, so
+		// stay paused. There's no need to pause if we haven't already, because
+		// no handover is pending and d checks the lease itself.
 		case !isCurrent && paused:
 			if !await.Sleep(q.ctx, checkInterval) {
 				return
 			}
 			continue
 		// Normal operation. Deliveries run, except while a detour's messages
-		// are being handed over.
+		// are being handed over. The next iteration then resumes them.
 		case !self.Draining && len(helpers) == 0:
 			if paused && q.cancelPendingHandOvers(lease) {
 				d.Pause(false)
@@ -122,12 +130,18 @@ func (q *Queue) activeIDs() (ids []mail.ID) {
 }
 
 // handOver offers the messages in h.IDs to the members in h.To, or to any
-// member if h.To is empty, which is only allowed during a drain. It skips
-// messages that are in flight, and returns the number of offered messages that
-// no member could take. It modifies the h.IDs slice.
+// member if h.To is empty, which is only allowed during a drain. It returns the
+// number of offered messages that no member could take, and modifies the h.IDs
+// slice.
+//
+// d must be paused. That keeps new deliveries from starting, but lets running
+// ones continue, so handOver skips the messages that are in flight.
 func (q *Queue) handOver(d *deliver.Deliverer, h command.HandOver) (unmoved int, err error) {
+	// The state machine accepts each handover number only once and rejects
+	// stale ones, so it doesn't matter which lease we pass or whether it's
+	// valid.
 	self, _ := q.ownRow(q.Lease)
-	h.Member, h.Number = q.Self, self.HandOverNumber // the state machine accepts each number only once
+	h.Member, h.Number = q.Self, self.HandOverNumber
 	v := q.State.View()
 	batches := v.Batches(slices.DeleteFunc(h.IDs, d.InFlight), maxHandOver)
 	v.Close()

@@ -31,7 +31,7 @@ func pendingDSNs(m *tables.Message) (list []deliver.PendingDSN) {
 				Event:       event,
 				Relayed:     r.State == tables.Relayed,
 				Remote:      r.Remote,
-				LastAttempt: r.Done,
+				LastAttempt: r.Done, // zero while the recipient is pending
 			}
 			if r.Reply != nil {
 				dsn.Reply = *r.Reply
@@ -41,7 +41,7 @@ func pendingDSNs(m *tables.Message) (list []deliver.PendingDSN) {
 	}
 
 	// These envelope recipients are groups. Their DSN reports that the message
-	// was passed on to the group's members.
+	// was passed on to the group's members, which is what a zero Event means.
 	for _, i := range m.PendingExpansionDSNs {
 		group := deliver.Recipient{Index: i, Address: m.Envelope.Recipients[i], DSN: m.Envelope.DSNParamsOf(i)}
 		list = append(list, deliver.PendingDSN{Recipient: group})
@@ -55,19 +55,20 @@ const (
 	maxDelays           = 500              // messages per Delays command
 )
 
-// reportDelays triggers delay warnings for messages that have been queued too
+// triggerDelayWarnings triggers delay warnings for messages that have been queued too
 // long, and runs until the member stops. It does so by proposing a Delays
 // command, which marks the DSNs as pending in the replicated state.
 //
 // Message IDs are ordered by acceptance time, so each scan resumes where the
 // last one stopped, except for a full rescan every delayRescanInterval.
-func (q *Queue) reportDelays() {
+func (q *Queue) triggerDelayWarnings() {
 	var from mail.ID
 	_, lastRescan := q.State.Applied()
 	for await.Sleep(q.ctx, delayScanInterval) {
 		if _, now := q.State.Applied(); now.Sub(lastRescan) > delayRescanInterval {
 			from, lastRescan = mail.ID{}, now
 		}
+		// Without a lease, our copy of the state may be out of date.
 		if !q.Lease.Valid() {
 			continue
 		}
@@ -99,7 +100,8 @@ func (q *Queue) delayedMessages(from mail.ID) (ids []mail.ID, next mail.ID) {
 	return ids, next
 }
 
-// proposeDelays requests delay warnings for the given messages and reports
+// proposeDelays requests delay warnings for the given messages, using several
+// commands if they have too many recipients for one log entry. It reports
 // whether it succeeded. On failure, the caller should retry the same messages.
 func (q *Queue) proposeDelays(ids []mail.ID) bool {
 	ctx, cancel := context.WithTimeout(q.ctx, 10*time.Second)

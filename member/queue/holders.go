@@ -12,13 +12,15 @@ import (
 // message is proposed. Content bypasses the Raft log, so it needs its own
 // replication rules.
 //
-// A holder is a member that has the content on disk. A shard is a group of
-// members that store the same mail. A message normally needs as many holders as
-// a majority of this member's shard, and at least two. If too few of the
-// shard's members are available, a member from outside it can serve as a
-// stand-in. One holder must also be eligible to be the shadow server, which
-// takes over delivery if this member fails. The state machine rejects messages
-// that don't meet these rules.
+// A holder is a member that has the content on disk. Only holders that are Raft
+// voters count toward the required number. A shard is a group of members that
+// store the same mail. A message normally needs as many holders as a majority
+// of this member's shard, and at least two. If too few of the shard's members
+// are available, a member from outside it can serve as a stand-in. One holder
+// must also be eligible to be the shadow server, which takes over delivery if
+// this member fails. That means another running member, at a site that the
+// shadow-message-preference parameter allows. The state machine rejects
+// messages that don't meet these rules.
 //
 // The methods are callbacks for package replica. MinCount and MeetsShadowRule
 // decide whether an upload succeeds, NeedsNoStandIn whether to recruit a
@@ -37,9 +39,10 @@ type Settings interface {
 // NewHolders returns the replication rules for messages received by the member self.
 func NewHolders(self mail.MemberID, s Settings) *Holders { return &Holders{self: self, state: s} }
 
-// Peers returns the other members that content can be replicated to. It returns
-// nil until this member has applied its own join, because until then its state
-// may list members that have since been removed.
+// Peers returns the other members that content can be replicated to, omitting
+// retired (former) ones. It returns nil until this member has applied its own
+// join, because until then its state may list members that have since been
+// removed.
 func (h *Holders) Peers() []replica.Peer {
 	s := h.state.Settings()
 	self := s.Member(h.self)
@@ -48,7 +51,7 @@ func (h *Holders) Peers() []replica.Peer {
 	}
 	ps := make([]replica.Peer, 0, len(s.Members))
 	for i := range s.Members {
-		if p := &s.Members[i]; p.ID != h.self && p.Retired == 0 {
+		if p := &s.Members[i]; p.ID != h.self && p.RetiredAt == 0 {
 			ps = append(ps, replica.Peer{ID: p.ID, Name: p.Name, Addr: p.Contact(), Voter: s.IsVoter(p.ID), Rank: rankOf(p, self.Shard)})
 		}
 	}
@@ -68,9 +71,9 @@ func rankOf(m *tables.Member, ownShard tables.Shard) replica.Rank {
 	return replica.OwnShard
 }
 
-// shardOf returns a member's shard, or FirstShard if the member is unknown. The
-// fallback is arbitrary, since a member doesn't accept mail until it has
-// applied its own join.
+// shardOf returns a member's shard. The fallback for an unknown member is
+// arbitrary, since a member doesn't accept mail until it has applied its own
+// join.
 func shardOf(s *tables.Settings, id mail.MemberID) tables.Shard {
 	if m := s.Member(id); m != nil {
 		return m.Shard
@@ -117,6 +120,8 @@ func (h *Holders) NeedsNoStandIn(holders []mail.MemberID) bool {
 	if !s.Params.ShadowRedundancyEnabled {
 		return true
 	}
+	// If no in-service member can be the shadow server, hasShadow is trivially
+	// true, but MeetsShadowRule may still require a draining one.
 	return hasEnoughHolders(s, h.self, holders) && h.MeetsShadowRule(holders) && h.hasShadow(s, holders, (*tables.Member).InService)
 }
 
@@ -133,8 +138,8 @@ func (h *Holders) Preferred(holders []mail.MemberID) bool {
 	return h.NeedsNoStandIn(holders) && h.hasShadow(s, holders, atOtherSite)
 }
 
-// hasEnoughHolders reports whether there are as many holders as member's shard
-// requires.
+// hasEnoughHolders reports whether holders has the number of voters that
+// member's shard normally needs, even if MinCount would allow fewer.
 func hasEnoughHolders(s *tables.Settings, member mail.MemberID, holders []mail.MemberID) bool {
 	return s.HasEnoughHolders(shardOf(s, member), func(id mail.MemberID) bool { return slices.Contains(holders, id) })
 }

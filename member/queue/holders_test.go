@@ -19,7 +19,7 @@ func TestDrainedHolderIsTheLastResort(t *testing.T) {
 	state := &fixedSettings{settings: tables.Settings{
 		Params:   params.Defaults,
 		Boundary: tables.Boundary{Voters: []mail.MemberID{1, 2, 3}},
-		Members:  []tables.Member{{ID: 1, Up: true}, {ID: 2, Up: true, Draining: true, Drained: 1}, {ID: 3, Up: true}},
+		Members:  []tables.Member{{ID: 1, Up: true}, {ID: 2, Up: true, Draining: true, DrainedAt: 1}, {ID: 3, Up: true}},
 	}}
 	h := NewHolders(1, state)
 	withDrained := []mail.MemberID{1, 2}

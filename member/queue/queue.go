@@ -4,14 +4,31 @@
 // [Queue] is the main type. For incoming mail, it verifies recipients,
 // replicates the content to enough members, and commits the message before the
 // client gets its reply. For outgoing mail, it opens content and records
-// delivery results. It also hands messages over to other members during a
-// drain. [Schedule] selects the messages that are due for delivery, and
-// [Holders] decides which members must store a message's content.
+// delivery results. [Schedule] selects the messages that are due for delivery,
+// and [Holders] decides which members must store a message's content.
 //
 // The state machine (package fsm/queue) decides whether a message is accepted,
 // which member delivers it, and when. This package proposes commands and acts
 // on the resulting state. It doesn't handle SMTP sessions or connections to
 // other mail servers.
+//
+// This member's copy of the state can be stale. A valid [Lease] proves recent
+// contact with a quorum, so we check for one before accepting mail, permanently
+// rejecting a recipient, or scanning the state for misrouted or delayed
+// messages.
+//
+// The package uses these terms:
+//
+//   - A message's primary is the member that delivers it. A shadow server also
+//     stores it, and takes over if the primary fails.
+//   - A mail.QueueKey names a queue, such as the mail for one mailbox database
+//     or next hop. A destination is a queue together with the server that
+//     currently receives its mail.
+//   - Rerouting moves recipients to another queue after a change to the
+//     directory, the replicated list of domains, mailboxes and routes.
+//   - A handover makes another member the primary. It happens in a drain, which
+//     empties this member for maintenance or removal, in a restart loop, and in
+//     a detour, when only other members can reach a destination.
 //
 // Start with upload.go for the receiving side, or schedule.go for delivery.
 package queue
@@ -45,22 +62,23 @@ type Config struct {
 	Lease    Lease
 	Replica  *replica.Replica
 	Content  *content.Store
-	Caller   link.Caller
+	// Caller sends requests to other members.
+	Caller link.Caller
 
 	// Probe returns nil if this member can connect to addr for delivery.
 	Probe func(ctx context.Context, addr string) error
-	// KeepsRestarting reports whether this member is in a restart loop, meaning
+	// InRestartLoop reports whether this member is in a restart loop, meaning
 	// that it keeps being killed during deliveries.
-	KeepsRestarting func() bool
+	InRestartLoop func() bool
 
 	// CatchUp blocks until this member has applied every entry committed before
 	// the call.
-	CatchUp  func(context.Context) error
-	Pressure func() resubmit.Pressure // reports how short this member is of disk, memory and queue space
-	Space    func() mail.Space        // measures this member's disk space
-	Refetch  func(error)              // refetches the corrupt content identified by the error
-	Go       func(func())             // starts a goroutine that the member waits for at shutdown
-	Logger   hclog.Logger
+	CatchUp          func(context.Context) error
+	Pressure         func() resubmit.Pressure // reports how short this member is of disk, memory and queue space
+	Space            func() mail.Space        // measures this member's disk space
+	HandleCorruption func(error)              // discards the corrupt content identified by the error and queues a repair
+	Go               func(func())             // starts a goroutine that the member waits for at shutdown
+	Logger           hclog.Logger
 }
 
 // A Lease is valid while this member has been in contact with a quorum recently
@@ -83,10 +101,12 @@ type Queue struct {
 	withdrawals     atomic.Int64   // submissions deferred because their outcome wasn't known in time
 	lateWithdrawals atomic.Int64   // withdrawals of messages that had already been accepted
 
-	arrivingMu sync.Mutex
-	arriving   map[mail.Client]int64 // bytes in each client's unfinished uploads; guarded by arrivingMu
+	arrivingMu    sync.Mutex
+	arrivingBytes map[mail.Client]int64 // bytes in each client's unfinished uploads; guarded by arrivingMu
 
-	detours      chan command.HandOver // mail for destinations that only other members can reach; received by DrainSelf
+	// A detour hands mail over to other members because only they can reach its
+	// destination.
+	detours      chan command.HandOver // from WatchDestinations to RunHandOvers, which performs all handovers
 	detourCauses sync.Map              // mail.QueueKey to the error that keeps us from reaching it; see DetourCause
 }
 
@@ -94,23 +114,24 @@ type Queue struct {
 // stops. Call [Queue.Start] to start the background tasks.
 func New(ctx context.Context, c Config) *Queue {
 	return &Queue{
-		Config:   c,
-		ctx:      ctx,
-		reroutes: make(chan []mail.ID, 1),
-		arriving: map[mail.Client]int64{},
-		detours:  make(chan command.HandOver),
+		Config:        c,
+		ctx:           ctx,
+		reroutes:      make(chan []mail.ID, 1),
+		arrivingBytes: map[mail.Client]int64{},
+		detours:       make(chan command.HandOver),
 	}
 }
 
-// Start launches the background tasks. They reroute messages after directory
-// changes, acknowledge that other members have finished the messages for which
-// we're the backup (discards.go), and trigger delay warnings. The caller must
-// run [Queue.DrainSelf] and [Queue.WatchDestinations] separately.
+// Start launches the background tasks, except for [Queue.RunHandOvers] and
+// [Queue.WatchDestinations]. Those need the delivery engine, so the caller runs
+// them once it has started that.
 func (q *Queue) Start() {
 	q.Go(q.rerouteDue)
-	q.Go(q.followDirectory)
+	q.Go(q.rerouteAfterDirectoryChanges)
+	// As a shadow server, periodically acknowledge the messages that their
+	// primary has finished, which we no longer have to take over.
 	q.Go(q.runShadowHeartbeat)
-	q.Go(q.reportDelays)
+	q.Go(q.triggerDelayWarnings)
 }
 
 // RejectNew makes [Queue.Ready] turn away all new mail. It's called at shutdown
@@ -142,6 +163,8 @@ func (q *Queue) Ready() error {
 		return reply.NoVoters.Reply()
 	}
 	self := s.Member(q.Self)
+	// CanDeliver is false for a witness, and for a member that's down, draining
+	// or retired.
 	if self == nil || !self.CanDeliver() || !s.IsVoter(q.Self) {
 		return reply.NotAccepting.Reply()
 	}
@@ -156,19 +179,19 @@ const verifyTimeout = 5 * time.Second
 // mailboxes and routes), and returns nil or the SMTP reply that rejects or
 // defers it. If relay is true, the client may also send to other domains.
 func (q *Queue) Verify(ctx context.Context, rcpt mail.Address, relay bool) error {
-	return q.ConfirmRejection(ctx, func() error {
+	return q.RecheckIfRejected(ctx, func() error {
 		v := q.State.View()
 		defer v.Close()
 		return directory.Verify(v, rcpt, relay)
 	})
 }
 
-// ConfirmRejection runs a recipient check and returns its result, making sure
+// RecheckIfRejected runs a recipient check and returns its result, making sure
 // that a permanent rejection isn't based on stale state. Even with a valid
 // lease, this member might not know about a mailbox created a moment ago, so
 // after a rejection it catches up with the leader and runs check again. If it
 // can't catch up, it returns a temporary error.
-func (q *Queue) ConfirmRejection(ctx context.Context, check func() error) error {
+func (q *Queue) RecheckIfRejected(ctx context.Context, check func() error) error {
 	err := q.checkUnderLease(check)
 	if !mail.IsPermanent(err) {
 		return err
@@ -232,9 +255,10 @@ func (q *Queue) Report(ctx context.Context, reports []mail.AttemptResult) error 
 	if err != nil {
 		return err
 	}
-	for i, r := range result.Items {
-		if r != nil {
-			q.Logger.Warn("cannot record failed recipient, will retry", "id", reports[i].ID.String(), "reason", r.String())
+	// result.Items has one element for each report, in the same order.
+	for i, rejection := range result.Items {
+		if rejection != nil {
+			q.Logger.Warn("cannot record failed recipient, will retry", "id", reports[i].ID.String(), "reason", rejection.String())
 		}
 	}
 	return q.Proposer.WaitApplied(ctx, result.Index)

@@ -29,18 +29,19 @@ type Directory struct {
 }
 
 // Verify returns an error if the directory or the mailbox server rejects or
-// defers the recipient a.
+// defers the recipient a. If relay is true, the client may also send to domains
+// that aren't ours.
 func (d Directory) Verify(ctx context.Context, a mail.Address, relay bool, client mail.Client) error {
 	if err := d.Queue.Verify(ctx, a, relay); err != nil {
 		return err
 	}
-	// Confirm a rejection against the latest state, in case the recipient was
-	// just added to the directory.
-	return d.ConfirmRejection(ctx, func() error { return d.Verifier.Verify(ctx, a, client) })
+	// After a rejection, catch up with the leader and check again, in case the
+	// recipient was just added to the directory.
+	return d.RecheckIfRejected(ctx, func() error { return d.Verifier.Verify(ctx, a, client) })
 }
 
 // LookupRecipient returns the server to query for a, along with any result
-// cached in the replicated state (r.Known). ok is false if a doesn't need a
+// cached in the replicated state (r.Record). ok is false if a doesn't need a
 // callout.
 //
 // r.Destination names where a's mail goes, and r.Server is the address to
@@ -60,6 +61,7 @@ func lookupRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bo
 	}
 	r = callout.Recipient{Address: to.Address, Server: to.NextHop, Destination: to.NextHop}
 	if to.Kind == directory.ToMailbox {
+		// SharedDatabase returns the database's row from a read-only cache.
 		d, _ := v.SharedDatabase(to.Database)
 		r.Destination = d.Name
 		if c := d.ActiveCopy(); c != nil {
@@ -67,7 +69,7 @@ func lookupRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bo
 		}
 	}
 	queried, _ := mail.ParseAddress(to.Address) // differs from a if a is in an alias domain
-	r.Known, _ = v.KnownRecipient(directory.RecipientKey(queried))
+	r.Record, _ = v.KnownRecipient(directory.RecipientKey(queried))
 	return r, true
 }
 
@@ -118,26 +120,29 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 		}
 	}
 
-	// Search the cache for accepted recipients (sources 1 and 2). If there are
-	// none and r has never been accepted, repeat the search for rejected ones
-	// (source 3).
+	// Search the cache for accepted recipients (sources 1 and 2), and then for
+	// rejected ones (source 3). The latter keep a server that has lost its
+	// users from bouncing mail for new recipients.
+	//
+	// Skip source 3 if r was ever accepted. r's rejection is only recorded if
+	// the server accepts a control, so deleted users that served as each
+	// other's controls would stay in the cache forever.
 	for _, wantRejected := range []bool{false, true} {
-		if len(list) > 0 || wantRejected && r.Known.Since != 0 {
+		if len(list) > 0 || wantRejected && r.Record.Since != 0 {
 			break
 		}
-		// Search r's domain. Start after r and then wrap around to the
-		// beginning, so that different recipients get different controls.
+		// Search r's domain, first after r's key and then from the beginning,
+		// so that different recipients get different controls.
 		add(v.KnownRecipients(domain, key), wantRejected)
 		add(v.KnownRecipients(domain, ""), wantRejected)
 		if len(list) == 0 {
-			// Search the other domains, wrapping around in the same way.
+			// Search the domains that sort after r's, and then all of them.
 			add(v.KnownRecipientsAfter(domain), wantRejected)
 			add(v.KnownRecipientsAfter(""), wantRejected)
 		}
 	}
 
 	if len(list) == 0 {
-		// The cache has nothing suitable, so fall back to source 4.
 		list = findRecentRecipients(v, r.Destination, key, n)
 	}
 	return list
@@ -149,10 +154,11 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 func findRecentRecipients(v *tables.View, database, except string, n int) (list []mail.Address) {
 	end := mail.Time(math.MaxInt64)
 	for range 20 { // bounds the cost of a fruitless search
-		d, ok := v.LastDelivery(database, 0, end)
+		d, ok := v.LastDelivery(database, 0 /* start */, end)
 		if !ok || len(list) == n {
 			break
 		}
+		// The end is exclusive, so this moves on to an earlier delivery.
 		end = d.At
 		m, ok := v.Message(d.ID)
 		if !ok {

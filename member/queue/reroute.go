@@ -16,7 +16,7 @@ import (
 //
 // We detect these misrouted messages in two ways. Schedule checks each message
 // as it becomes due and passes it to Reroute if necessary. In addition,
-// followDirectory scans all of this member's active (undelivered) messages
+// rerouteAfterDirectoryChanges scans all of this member's active (undelivered) messages
 // after a directory change.
 
 const (
@@ -43,12 +43,13 @@ func (q *Queue) rerouteDue() {
 		select {
 		case ids := <-q.reroutes:
 			v := q.State.View()
-			// There's no limit on messages per batch, but Batches still splits
-			// them by recipient count, so that each command fits in a log
-			// entry.
+			// Passing len(ids) removes the limit on messages per batch. Batches
+			// still splits them by recipient count, so that each command fits
+			// in a log entry.
 			batches := v.Batches(ids, len(ids))
 			v.Close()
 			for _, batch := range batches {
+				// Retry until the batch succeeds or the member stops.
 				for !q.proposeReroute(batch) && await.Sleep(q.ctx, rerouteInterval) {
 				}
 			}
@@ -58,18 +59,20 @@ func (q *Queue) rerouteDue() {
 	}
 }
 
-// followDirectory scans for misrouted messages after each directory change,
+// rerouteAfterDirectoryChanges scans for misrouted messages after each directory change,
 // until the member stops. This catches messages that Schedule doesn't see
 // because they're waiting for a retry, for a server to come back, or to be
 // resumed. After a scan, it sleeps for at least ten times as long as the scan
 // took, so that frequent changes can't keep it busy.
-func (q *Queue) followDirectory() {
+func (q *Queue) rerouteAfterDirectoryChanges() {
 	const never = -1
 	scannedAt := int64(never) // value of DirectoryChanges at the last complete scan
 	delay := rerouteInterval
 	for await.Sleep(q.ctx, delay) {
 		changes := q.State.DirectoryChanges()
 		start := time.Now()
+		// Without a lease, which proves recent contact with a quorum, our state
+		// may be stale.
 		if changes == scannedAt || !q.Lease.Valid() {
 			continue
 		}

@@ -48,6 +48,9 @@ type Schedule struct {
 type State interface {
 	View() *tables.View
 	Changed() <-chan struct{}
+	// TakeScheduled returns the queues in which the given member has had
+	// attempts scheduled since the last call, with the earliest attempt time in
+	// each.
 	TakeScheduled(primary mail.MemberID) map[mail.QueueKey]mail.Time
 }
 
@@ -76,6 +79,7 @@ func (s *Schedule) Changed() <-chan struct{} { return s.state.Changed() }
 // sort first can't monopolize the connections. Resubmitted mail always comes
 // last.
 func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job, next mail.Time, err error) {
+	// Open the view second, so that it includes every attempt in scheduled.
 	scheduled := s.state.TakeScheduled(s.self)
 	v := s.state.View()
 	defer v.Close()
@@ -118,16 +122,16 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 	return q.jobs, s.wakeAt, nil
 }
 
-// addScheduled wakes the destinations that have newly scheduled attempts.
-// scheduled holds the time of the earliest new attempt in each queue. If it's
-// nil, the changes are unknown, as they are after a snapshot is installed. In
-// that case, or on the first call, addScheduled discards all backlogs and
-// rescans every destination.
+// addScheduled wakes the destinations that have newly scheduled attempts, and
+// moves each backlog's scan position (scanFrom, a due time) back to the
+// earliest one. If scheduled is nil, the changes are unknown, as they are after
+// a snapshot is installed. In that case, or on the first call, addScheduled
+// discards all backlogs and rescans every destination.
 func (s *Schedule) addScheduled(v *tables.View, scheduled map[mail.QueueKey]mail.Time) {
 	if scheduled == nil || s.backlogs == nil {
 		s.backlogs, s.awake = map[mail.QueueKey]*backlog{}, map[mail.QueueKey]bool{}
 		scheduled = map[mail.QueueKey]mail.Time{}
-		for _, key := range v.Destinations(s.self) {
+		for _, key := range v.QueuedDestinations(s.self) {
 			scheduled[key] = 0 // scan the whole queue
 		}
 	}
@@ -140,8 +144,8 @@ func (s *Schedule) addScheduled(v *tables.View, scheduled map[mail.QueueKey]mail
 	}
 }
 
-// wakeDestinations wakes every destination that may have due mail, and
-// recomputes s.wakeAt.
+// wakeDestinations wakes every destination that has messages on a wait list or
+// due mail that hasn't been scanned (mayBeDue), and recomputes s.wakeAt.
 func (s *Schedule) wakeDestinations(now mail.Time) {
 	s.wakeAt = never
 	for key, b := range s.backlogs {
@@ -160,12 +164,12 @@ func (s *Schedule) wakeDestinations(now mail.Time) {
 // Limits.Recheck.
 //
 // It skips a database during a switchover (a planned move to another copy),
-// whose deadline is d.Switchover. Mail delivered then would miss the final
-// replication run, and the new copy would end up receiving it twice: once from
-// the Safety Net and once from the old copy.
+// whose deadline is d.SwitchoverDeadline. Mail delivered then would miss the
+// final replication run, and the new copy would end up receiving it twice: once
+// from the Safety Net and once from the old copy.
 func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
-	if d, _ := q.v.SharedDatabase(to.Database); d.Switchover > q.now {
-		s.wakeAt = min(s.wakeAt, d.Switchover)
+	if d, _ := q.v.SharedDatabase(to.Database); d.SwitchoverDeadline > q.now {
+		s.wakeAt = min(s.wakeAt, d.SwitchoverDeadline)
 		return
 	}
 
@@ -174,6 +178,7 @@ func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 	if b.mayBeDue(q.now) {
 		slots := q.Capacity(to)
 		destinationParked = slots == deliver.Parked
+		// Parked is negative, so a parked destination gets no jobs.
 		q.collectJobs(b, to, min(len(q.jobs)+slots, q.Jobs))
 	}
 
@@ -188,10 +193,10 @@ func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 	}
 }
 
-// rotateDestinations rotates the sorted keys so that they start after last.
-// Resubmit queues remain at the end.
+// rotateDestinations rotates the sorted keys so that they start after last. The
+// first resubmit queue and all the keys after it remain at the end.
 func rotateDestinations(keys []mail.QueueKey, last mail.QueueKey) []mail.QueueKey {
-	end := len(keys) // only keys[:end] are rotated
+	end := len(keys)
 	if i := slices.IndexFunc(keys, func(k mail.QueueKey) bool { return k.Kind() == mail.QueueResubmit }); i >= 0 {
 		end = i
 	}
@@ -202,9 +207,9 @@ func rotateDestinations(keys []mail.QueueKey, last mail.QueueKey) []mail.QueueKe
 	return slices.Concat(keys[n:end], keys[:n], keys[end:])
 }
 
-// Current reports whether to is still its queue's destination, which may not be
+// IsCurrent reports whether to is still its queue's destination, which may not be
 // the case after a failover. It implements deliver.Queue.
-func (s *Schedule) Current(to deliver.Destination) bool {
+func (s *Schedule) IsCurrent(to deliver.Destination) bool {
 	v := s.state.View()
 	defer v.Close()
 	current, ok := ResolveDestination(v, to.Key)
@@ -231,16 +236,18 @@ func ResolveDestination(v *tables.View, key mail.QueueKey) (deliver.Destination,
 	to.Addr = d.ActiveCopy().Addr
 	to.IMAP = d.ActiveCopy().IMAP
 	if d.Previous != "" {
-		to.ReplacedAt = d.Since
+		to.TookOverAt = d.ActivatedAt
 	}
 	return to, true
 }
 
-// dueQuery holds the state of a single call to Due.
+// dueQuery holds the state of a single call to Due. In the embedded Limits,
+// Jobs is the maximum length of jobs, and Mailboxes counts the running
+// deliveries to each mailbox, to which we add our own.
 type dueQuery struct {
 	deliver.Limits
 	v            *tables.View
-	startedAt    mail.Time // see Schedule.startedAt
+	startedAt    mail.Time
 	self         mail.MemberID
 	now          mail.Time
 	params       params.Params
@@ -251,12 +258,16 @@ type dueQuery struct {
 	busyMessages int       // messages that this query put on a wait list because their mailboxes were busy
 }
 
-// addJob adds a job for a due message, omitting recipients whose mailboxes are
-// busy. If all of them are busy, it adds nothing and returns the mailbox whose
-// wait list the message should join (see chooseWaitList). In all other cases it
-// returns noMailbox, including when the message no longer exists or has to be
-// rerouted first.
-func (q *dueQuery) addJob(b *backlog, id mail.ID, to deliver.Destination) (waitsFor string) {
+// tryAddJob adds a job for a due message, omitting recipients whose mailboxes
+// are busy. It adds nothing if all of them are busy, or if the message no
+// longer exists or has to be rerouted first.
+//
+// It returns the wait list that the message should join. If all the mailboxes
+// are busy, chooseWaitList picks the list. Otherwise it's noMailbox, a list
+// that every query checks. Even a message with a job stays there until its
+// entry leaves the replicated queue, since the deliverer might not start the
+// job.
+func (q *dueQuery) tryAddJob(b *backlog, id mail.ID, to deliver.Destination) (waitsFor string) {
 	if q.msg == nil || q.msg.ID != id {
 		m, ok := q.v.Message(id)
 		if !ok {
@@ -272,6 +283,7 @@ func (q *dueQuery) addJob(b *backlog, id mail.ID, to deliver.Destination) (waits
 		return noMailbox
 	}
 
+	// A job for this queue has no recipients, only DSNs to generate.
 	if to.Key == mail.DSNQueue {
 		j.PendingDSNs = pendingDSNs(q.msg)
 	}
@@ -312,11 +324,12 @@ func (q *dueQuery) orderTransactions(j *deliver.Job) {
 // chooseWaitList picks the wait list for a job whose mailboxes are all busy. To
 // keep one slow mailbox from delaying the other recipients, it picks the
 // shortest list. If another recipient at this destination has a retry
-// scheduled, it returns noMailbox, since that retry may come due first.
+// scheduled, that retry may come due before any of the mailboxes is free, so it
+// picks noMailbox.
 func (q *dueQuery) chooseWaitList(b *backlog, j deliver.Job) string {
 	for i := range q.msg.Recipients {
 		r := &q.msg.Recipients[i]
-		if r.State == tables.Pending && r.Next > q.now && r.Destination() == j.Destination.Key {
+		if r.State == tables.Pending && r.NextAttempt > q.now && r.Destination() == j.Destination.Key {
 			return noMailbox
 		}
 	}
@@ -361,15 +374,18 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 
 	if m.Request != 0 { // m is a resubmission, created by this resubmit request
 		request, _ := q.v.Request(m.Request)
-		j.SuppressDSN = true // don't send DSNs
+		j.SuppressDSN = true
 		j.Header = m.ResubmitHeader()
 		j.ResubmitRequest = m.Request
 		j.RequestedAt = request.Created
-		j.AllowDuplicates = request.AllowDuplicates // deliver even if the mailbox already has the message
+		j.AllowDuplicates = request.AllowDuplicates
 	}
-	// Both DSNs and resubmissions are derived from another message, their Origin.
+	// Apart from resubmissions, only DSNs have m.Origin set. NoticeNextHop is
+	// the server, if any, that's configured to relay them.
 	isDSN := !m.Origin.IsZero() && m.Request == 0
 	j.ToNoticeHop = isDSN && to.Key == mail.QueueRelay.Key(q.params.NoticeNextHop)
+	// j.Origin isn't the same as m.Origin. It's the message that m resubmits,
+	// or that m was split from when a large group was expanded.
 	if id := tables.OriginOf(m); id != m.ID {
 		j.Origin = id
 	}
@@ -386,7 +402,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		isDue := r.State == tables.Pending && r.Next <= q.now
+		isDue := r.State == tables.Pending && r.NextAttempt <= q.now
 		if !isDue || r.Destination() != to.Key {
 			continue
 		}
@@ -397,7 +413,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		// already has the message: an earlier delivery can't be ruled out, the
 		// whole message was sent without a clear reply, or a server accepted
 		// it.
-		dr.Repeated = m.Accepted <= q.startedAt || m.MayHaveArrived(r)
+		dr.MayBeDuplicate = m.Accepted <= q.startedAt || m.MayHaveArrived(r)
 		dr.InDoubt = r.InDoubt
 		dr.DeliveredBefore = r.DeliveredBefore
 		dr.Detail = r.Detail

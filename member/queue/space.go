@@ -26,7 +26,7 @@ func (q *Queue) checkSpace(client mail.Client) error {
 	v := q.State.View()
 	defer v.Close()
 	q.arrivingMu.Lock()
-	arriving := q.arriving[client]
+	arriving := q.arrivingBytes[client]
 	q.arrivingMu.Unlock()
 	if space.ShouldDefer(client, v.StoredBy(client)+arriving) {
 		return reply.ShareUsed.Reply()
@@ -44,18 +44,18 @@ func (u *upload) Charge(bytes int) error {
 	if u.received-u.charged < chargeStep {
 		return nil
 	}
-	u.setCharge(u.received)
+	u.setArrivingBytes(u.received)
 	return u.q.checkSpace(u.client)
 }
 
-// setCharge sets how many bytes this upload contributes to its client's total
-// in q.arriving. Zero releases the charge.
-func (u *upload) setCharge(bytes int64) {
+// setArrivingBytes sets how many bytes this upload contributes to its client's
+// total in q.arrivingBytes. Zero releases the charge.
+func (u *upload) setArrivingBytes(bytes int64) {
 	u.q.arrivingMu.Lock()
 	defer u.q.arrivingMu.Unlock()
-	u.q.arriving[u.client] += bytes - u.charged
-	if u.q.arriving[u.client] == 0 {
-		delete(u.q.arriving, u.client)
+	u.q.arrivingBytes[u.client] += bytes - u.charged
+	if u.q.arrivingBytes[u.client] == 0 {
+		delete(u.q.arrivingBytes, u.client)
 	}
 	u.charged = bytes
 }

@@ -29,16 +29,16 @@ func TestUnfinishedUploadsAreChargedToTheirClient(t *testing.T) {
 	first := &upload{q: q, client: flood}
 	second := &upload{q: q, client: flood}
 
-	first.setCharge(2 << 20)
+	first.setArrivingBytes(2 << 20)
 	if _, err := second.Write(make([]byte, 2<<20)); err == nil || err.Error() != reply.ShareUsed.Reply().String() {
 		t.Errorf("the second upload has got %v", err)
 	}
 	if err := q.checkSpace(mail.Client{Kind: mail.UntrustedClient, Name: "198.51.100.0/24"}); err != nil {
 		t.Errorf("another network has got %v", err)
 	}
-	first.setCharge(0)
-	second.setCharge(0)
-	if len(q.arriving) != 0 {
-		t.Errorf("uploads that have ended are still charged: %v", q.arriving)
+	first.setArrivingBytes(0)
+	second.setArrivingBytes(0)
+	if len(q.arrivingBytes) != 0 {
+		t.Errorf("uploads that have ended are still charged: %v", q.arrivingBytes)
 	}
 }

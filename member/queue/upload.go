@@ -62,7 +62,9 @@ func (q *Queue) Begin(_ context.Context, client mail.Client) (smtpd.Upload, erro
 	return u, nil
 }
 
-// checkPressure returns an SMTP reply if back pressure is high, and nil otherwise.
+// checkPressure returns an SMTP reply if back pressure is high, and nil
+// otherwise. Package resubmit defines the levels and resource names, because
+// back pressure also pauses resubmission.
 func (q *Queue) checkPressure() error {
 	if r, _ := q.Pressure().Worst(); r.Level >= resubmit.High {
 		return q.shortageReply(r.Name)
@@ -102,18 +104,25 @@ type upload struct {
 	q       *Queue
 	id      mail.ContentID
 	content *replica.Upload
-	size    int64 // bytes written so far
+	size    int64 // bytes of content written so far
 
-	client            mail.Client // charged for disk space (space.go); zero for DSNs and salvaged mail, which are exempt
-	received, charged int64       // bytes passed to Charge, and how many of them are counted in q.arriving
+	// Until it's committed or aborted, the upload counts toward client's share
+	// of the disk (see space.go). client is zero for DSNs and salvaged mail,
+	// which are exempt.
+	client mail.Client
+	// received is the number of bytes passed to Charge, both by Write and by
+	// the SMTP server as it spools the message for mail filters. charged is how
+	// many of them count toward the share so far. Charge updates it in steps,
+	// and setArrivingBytes(0) releases it.
+	received, charged int64
 }
 
 // Submission returns the ID that identifies this submission to the state
 // machine. The simulator uses it to look up the message's outcome.
 func (u *upload) Submission() mail.ContentID { return u.id }
 
-// Write implements smtpd.Upload.
 func (u *upload) Write(p []byte) (int, error) {
+	// Stop if the client has exceeded its share of the disk.
 	if err := u.Charge(len(p)); err != nil {
 		return 0, err
 	}
@@ -125,15 +134,15 @@ func (u *upload) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Abort implements smtpd.Upload.
 func (u *upload) Abort() {
-	u.setCharge(0)
+	u.setArrivingBytes(0)
 	u.content.Abort()
 }
 
 // storeContent finishes the upload and waits until enough members have the
 // content on disk. It returns the content's description and those members,
-// which are called its holders.
+// which are called its holders. They may delete the content after acceptWindow
+// if no message refers to it.
 func (u *upload) storeContent(ctx context.Context) (mail.Content, []mail.MemberID, error) {
 	_, now := u.q.State.Applied()
 	c, holders, err := u.content.Close(ctx, now.Add(acceptWindow))
@@ -151,11 +160,12 @@ func (u *upload) Commit(ctx context.Context, s mail.Submission) (id mail.ID, err
 // holders and its primary server (this member, which will deliver it), and then
 // proposes it.
 func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID, err error) {
-	defer u.setCharge(0)
-	done := u.q.stats.beginWait(time.Now())
+	defer u.setArrivingBytes(0)
+	done := u.q.stats.beginCommitWait(time.Now())
 	defer done()
 	defer func() { u.q.recordOutcome(err) }()
 
+	// ResendTime allows for sending the content to another member if one fails.
 	ctx, cancel := context.WithTimeout(ctx, u.q.State.Settings().Params.CommitTimeout+replica.ResendTime(u.size))
 	defer cancel()
 	c, holders, err := u.storeContent(ctx)
@@ -192,6 +202,8 @@ func (q *Queue) uploadError(err error) error {
 		return nil
 	case errors.Is(err, replica.ErrFull):
 		return q.shortageReply(resubmit.Disk)
+	// Our lease from the leader has lapsed too, so we're probably cut off, and
+	// the client should try another server.
 	case errors.Is(err, replica.ErrNoMajority) && !q.Lease.Valid():
 		return reply.NoQuorum.Reply()
 	// Enough members have the content, but none of them can be the shadow
@@ -252,7 +264,7 @@ func (q *Queue) Upload(ctx context.Context, r io.Reader) (mail.Content, []mail.M
 	if err != nil {
 		return mail.Content{}, nil, err
 	}
-	defer u.setCharge(0)
+	defer u.setArrivingBytes(0)
 	if _, err := io.Copy(u, r); err != nil {
 		u.Abort()
 		return mail.Content{}, nil, fmt.Errorf("upload: %w", err)

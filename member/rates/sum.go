@@ -23,8 +23,9 @@ var (
 const maxBusyValues, maxQuietValues = 360, 120
 
 // Sum returns the cluster-wide mail rates for the given number of minutes
-// leading up to now. It uses longer steps for a quiet cluster, where most short
-// ones would be empty.
+// leading up to now. It uses longer steps for a quiet cluster, whose accept and
+// delivery rates stay below [api.BusyRate], because most short ones would be
+// empty.
 func Sum(t tables.Tables, now mail.Time, minutes int) api.Rates {
 	span := time.Duration(minutes) * time.Minute
 	rates := sumSteps(t, now, span, busySteps, maxBusyValues)
@@ -90,6 +91,7 @@ func sumMinutes(t tables.Tables, begin, end mail.Time) bucket {
 		s.Deferred += count.Deferred
 		// Every member reports the length of the whole cluster's queue, so
 		// don't add them up. Use the highest value from the latest minute.
+		// MailCounts yields the oldest minute first.
 		if count.HasQueue && (count.Minute > queueMinute || count.Queue > s.queue) {
 			queueMinute, s.queue = count.Minute, count.Queue
 		}

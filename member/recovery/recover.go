@@ -45,10 +45,11 @@ var ErrNotConfirmed = errors.New("no changes made")
 // [ErrNotConfirmed]. A fatal storage error terminates the process.
 //
 // The new configuration and generation are written to the log in one
-// transaction. If the process dies after that, the recovery is completed at the
-// next startup or call to Recover. See "Recovery" in cluster/DESIGN.md for why
-// this is safe.
+// transaction. If the process dies after that, the recovery is completed the
+// next time the stores are opened, whether at startup or by Recover. See
+// "Recovery" in cluster/DESIGN.md for why this is safe.
 func Recover(c config.Config, req RecoverRequest, log hclog.Logger) (r Recovery, err error) {
+	// The callback runs if a store fails after it's opened, and must not return.
 	dir, err := datadir.OpenOffline(&c, log, func(err error) {
 		fmt.Fprintf(os.Stderr, "mailraft: cannot recover the cluster from this member: %v\n", err)
 		os.Exit(1)
@@ -85,7 +86,10 @@ func RecoverOpened(dir *datadir.Offline, req RecoverRequest) (Recovery, error) {
 	if err != nil {
 		return p.report, err
 	}
-	// Append the entries directly to the log, bypassing Raft, and then apply them.
+	// Append the entries directly to the log, bypassing Raft, and then have
+	// FinishRecovery apply the whole log. Extend gives them a new term and puts
+	// them at the end of the log. It needs the last applied entry's index and
+	// term because the log may no longer contain that entry.
 	if err := dir.Log.Extend(p.report.AppliedIndex, p.report.appliedTerm, logs); err != nil {
 		return p.report, err
 	}
@@ -97,8 +101,8 @@ func RecoverOpened(dir *datadir.Offline, req RecoverRequest) (Recovery, error) {
 	return p.report, dir.Identity.ClearRestrictions()
 }
 
-// logCloseError logs an error from closing the stores. It isn't treated as a
-// failure, because everything has already been written to disk.
+// logCloseError logs an error from closing the stores. It isn't a failure,
+// because everything is already on disk.
 func logCloseError(log hclog.Logger, err error) {
 	if err != nil {
 		log.Error("cannot close the data directory cleanly", "error", err)
@@ -115,7 +119,8 @@ type recoveryPlan struct {
 }
 
 // planRecovery applies the entire log in memory and builds the report, without
-// writing anything.
+// writing anything. It leaves most of the report to fillReport (report.go),
+// which also calls checkRecoverable and lostMembers.
 func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	v := dir.FSM.View()
 	applied := v.Applied()
@@ -171,8 +176,13 @@ func termOf(log *raftlog.Store, index uint64, applied tables.Applied) (uint64, e
 // newEntries returns the log entries that perform the recovery: a Raft
 // configuration containing only this member, and the command that starts the
 // new generation. They must be written in one transaction, since the first
-// makes no sense without the second.
+// makes no sense without the second. Their Index and Term are left for
+// Log.Extend to set.
 func (p *recoveryPlan) newEntries(req RecoverRequest) ([]*raft.Log, error) {
+	// CertainIndex is the last entry known to be committed. LastIndex and
+	// Config record the end of the log and the Raft configuration before the
+	// recovery. Nonce distinguishes our new term from a term with the same
+	// number in the abandoned cluster.
 	cmd := command.Recover{
 		Generation:   p.report.Generation + 1,
 		Survivor:     p.self.ID,
@@ -188,7 +198,6 @@ func (p *recoveryPlan) newEntries(req RecoverRequest) ([]*raft.Log, error) {
 	return log.logs, err
 }
 
-// probeTimeout is the connection timeout for probeMembers.
 const probeTimeout = time.Second
 
 // probeMembers sets Reachable for each lost member whose address accepts a TCP
@@ -237,7 +246,7 @@ func (p *recoveryPlan) checkRecoverable(self mail.MemberID, b tables.Boundary) e
 	switch {
 	case b.Boundary == "":
 		return errors.New("this member has not received the cluster state yet: recover on another member")
-	case !ok || row.Retired != 0:
+	case !ok || row.RetiredAt != 0:
 		return fmt.Errorf("this member was removed or replaced: %w", datadir.ErrUnusable)
 	case !slices.Equal(b.Voters, []mail.MemberID{self}): // the usual case: there are other voters to remove
 	case b.Recovery != nil && b.Recovery.Survivor == self:
@@ -252,16 +261,18 @@ func (p *recoveryPlan) checkRecoverable(self mail.MemberID, b tables.Boundary) e
 // of them except self and those that have already left (retired).
 func (p *recoveryPlan) lostMembers(self mail.MemberID, b tables.Boundary) (lost []LostMember) {
 	for other := range p.state.Members() {
-		if other.ID == self || other.Retired != 0 {
+		if other.ID == self || other.RetiredAt != 0 {
 			continue
 		}
 
 		member := LostMember{
-			Name:          other.Name,
-			ID:            other.ID,
-			Address:       other.Addr,
-			Voter:         slices.Contains(b.Voters, other.ID),
-			Up:            other.Up,
+			Name:    other.Name,
+			ID:      other.ID,
+			Address: other.Addr,
+			Voter:   slices.Contains(b.Voters, other.ID),
+			Up:      other.Up,
+			// These are the member's last reported commit index, and the index
+			// up to which it had all content.
 			CommitIndex:   other.Commit,
 			CompleteIndex: other.Complete,
 		}

@@ -24,11 +24,11 @@ type Recovery struct {
 	MemberID   mail.MemberID `json:"queue_database_id"`
 	Done       bool          `json:"done"` // the recovery has been performed
 
-	// Entries up to CertainIndex are known to have been committed. Later
-	// entries up to LastIndex are in this member's log and will be treated as
-	// committed. Anything committed after LastIndex is lost. If several members
-	// survive, choose the one with the highest LastTerm, then the highest
-	// LastIndex.
+	// Entries up to CertainIndex are known to have been committed, though this
+	// member may only have applied them up to AppliedIndex. Later entries up to
+	// LastIndex are in its log and will be treated as committed. Anything
+	// committed after LastIndex is lost. If several members survive, choose the
+	// one with the highest LastTerm, then the highest LastIndex.
 	CertainIndex uint64    `json:"certain_index"`
 	AppliedIndex uint64    `json:"applied_index"`
 	AppliedTime  mail.Time `json:"applied_time"`
@@ -71,8 +71,10 @@ type LostMember struct {
 	ActiveBytes   int64         `json:"active_bytes"`
 }
 
-// fillReport completes p.report from the previewed state. It returns an error
-// if the cluster can't be recovered from this member.
+// fillReport completes p.report, which already identifies this member and its
+// applied and last log indexes. It reads p.state, the state as it would be with
+// the entire log applied. It returns an error if the cluster can't be recovered
+// from this member.
 func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 	r := &p.report
 	b, _ := p.state.Boundary()
@@ -94,9 +96,9 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 	}
 	r.CertainIndex = min(committed, r.LastIndex)
 
-	// Go through every message. Its placement says which members should store
-	// its content, and its ID embeds the index of the log entry that accepted
-	// it.
+	// A message's placement gives its content ID and the members that should
+	// store that content. The message's own ID embeds the index of the log
+	// entry that accepted it.
 	contents := dir.Content.Lookup()
 	for id, placement := range p.state.Placements(mail.ID{}) {
 		r.Messages++
@@ -112,7 +114,6 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 	return nil
 }
 
-// addUnstored adds message id to the report's list of messages with missing content.
 func (p *recoveryPlan) addUnstored(id mail.ID) {
 	m, ok := p.state.Message(id)
 	if !ok {

@@ -115,7 +115,6 @@ func clearForRestore(c *config.Config) error {
 // restoredDirs lists the subdirectories that a restore creates.
 var restoredDirs = []string{datadir.DirState, datadir.DirContent, datadir.DirLog, "snapshots"}
 
-// restorer restores a backup into empty stores.
 type restorer struct {
 	config config.Config
 	*datadir.Stores
@@ -151,7 +150,8 @@ func (rs *restorer) restoreStores(in io.Reader, req RestoreRequest, r *Restorati
 	}
 	// The old cluster may have split its mail among several groups of members
 	// (shards). The new one starts with a single member, which has to store it
-	// all.
+	// all. If the backup omits the Safety Net (delivered mail), this also drops
+	// the records of that mail.
 	rs.FSM.MergeShards(b.Header.WithoutSafetyNet)
 	return rs.foundCluster(req, r)
 }
@@ -159,7 +159,7 @@ func (rs *restorer) restoreStores(in io.Reader, req RestoreRequest, r *Restorati
 // restoreContents writes all the backup's content to the content store. Commits
 // are pipelined, because waiting for each blob to be synced would be slow.
 func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Header, int64, int64)) error {
-	const maxPending = 256 // maximum number of commits in flight
+	const maxPending = 256
 	pending := make(chan error, maxPending)
 	var w *content.Writer // writer for the current blob; nil between blobs
 	numPending := 0       // commits that we haven't waited for yet
@@ -234,6 +234,8 @@ func (rs *restorer) foundCluster(req RestoreRequest, r *Restoration) (*boundary.
 	}
 
 	// The Refound command replaces the state's cluster ID, CA and membership.
+	// Its nonce distinguishes the new log from the old cluster's, which may
+	// reuse the same indexes and terms.
 	refound := command.Refound{
 		Boundary: founder.Identity.Boundary,
 		Name:     req.Name,
@@ -253,6 +255,7 @@ func (rs *restorer) foundCluster(req RestoreRequest, r *Restoration) (*boundary.
 	if err := rs.OpenLog(); err != nil {
 		return nil, err
 	}
+	// Extend numbers the entries to follow the backup's last one, in a new term.
 	if err := rs.Log.Extend(r.Backup.Index, r.Backup.Term, logs); err != nil {
 		return nil, err
 	}
@@ -267,8 +270,8 @@ func (rs *restorer) foundCluster(req RestoreRequest, r *Restoration) (*boundary.
 
 	r.Boundary, r.Name = b.Boundary, b.Name
 	r.Member, r.MemberID = founder.Identity.Name, founder.Identity.ID
-	// Record that the new CA is current as of this index. Any earlier state
-	// still has the old cluster's CA.
+	// Earlier state still has the old cluster's CA, so the member must not
+	// update its certificates from any state before this index.
 	founder.Identity.CAIndex = v.Applied().Index
 	return founder, nil
 }
@@ -282,7 +285,7 @@ func (rs *restorer) firstEntries(refound command.Refound, r *Restoration) ([]*ra
 	defer v.Close()
 	var missing []mail.ID
 	contents := rs.Content.Lookup()
-	for id, placement := range v.Placements(mail.ID{}) {
+	for id, placement := range v.Placements(mail.ID{} /* from */) {
 		if _, ok := contents.Stat(placement.ID); !ok {
 			missing = append(missing, id)
 		}
@@ -296,6 +299,6 @@ func (rs *restorer) firstEntries(refound command.Refound, r *Restoration) ([]*ra
 			return nil, err
 		}
 	}
-	err := log.addCommand(command.KindRefound, refound)
+	err := log.addCommand(command.KindRestore, refound)
 	return log.logs, err
 }

@@ -25,7 +25,7 @@ import (
 // the undelivered messages that it never received, along with any content it's
 // missing.
 //
-// Call [OpenSalvage], then [Salvage.Find], then [Salvage.Send] for each
+// Call [OpenSalvage], then [Salvage.Offer], then [Salvage.Send] for each
 // message. The directory is never modified. The cluster decides which messages
 // to accept and accepts each one only once, so an interrupted salvage can
 // safely be rerun.
@@ -42,21 +42,22 @@ type Salvage struct {
 // SalvagedMessage describes a message in the salvaged directory, and the result
 // of sending it.
 type SalvagedMessage struct {
-	ID         mail.ID   `json:"id"` // original queue ID
-	Accepted   mail.Time `json:"accepted"`
-	Sender     string    `json:"sender"`
-	Recipients []string  `json:"recipients"` // pending recipients only
-	Size       int64     `json:"size"`
-	Missing    bool      `json:"missing"`           // the content isn't in the directory
-	NewID      mail.ID   `json:"new_id,omitzero"`   // queue ID assigned by the cluster; set by Send
-	Refused    string    `json:"refused,omitempty"` // why it couldn't be salvaged; set by Send
+	ID             mail.ID   `json:"id"` // original queue ID
+	Accepted       mail.Time `json:"accepted"`
+	Sender         string    `json:"sender"`
+	Recipients     []string  `json:"recipients"` // pending recipients only
+	Size           int64     `json:"size"`
+	MissingContent bool      `json:"missing"`           // the content isn't in the directory
+	NewID          mail.ID   `json:"new_id,omitzero"`   // set by Send; the same as ID if ContentOnly is set
+	Refused        string    `json:"refused,omitempty"` // why it couldn't be salvaged; set by Send
 
 	// ContentOnly is set if the cluster already has the message and only needs
 	// its content.
 	ContentOnly bool `json:"content_only,omitempty"`
 
 	// stranded holds the indexes of the pending recipients and, if the message
-	// came from Find, the Raft term in which it was accepted.
+	// came from Offer, the Raft term in which it was accepted. It's empty if
+	// ContentOnly is set.
 	stranded api.StrandedMessage
 	// row is the message's record in the salvaged directory.
 	row *tables.Message
@@ -89,10 +90,10 @@ func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 func (sv *Salvage) Close() { sv.archive.Close() }
 
 // Damage returns an error if corruption may have left the list of undelivered
-// messages incomplete. Check it before calling [Salvage.Find], which sends that
-// list to the cluster. The cluster assumes that any message missing from the
-// list is finished, and will then reject it even if it's salvaged from another
-// directory.
+// messages incomplete. Check it before calling [Salvage.Offer], which sends
+// that list to the cluster. The cluster assumes that any message missing from
+// the list is finished, and will then reject it even if it's salvaged from
+// another directory.
 func (sv *Salvage) Damage() error { return sv.archive.Damage }
 
 // LastEntry returns the index, term and timestamp of the directory's last log entry.
@@ -101,8 +102,9 @@ func (sv *Salvage) LastEntry() (index, term uint64, at mail.Time) {
 }
 
 // isUndelivered reports whether m needs to be salvaged. Mail for large groups
-// is expanded into smaller messages called pieces. If the expansion didn't
-// finish, we salvage the original message and skip its pieces.
+// is expanded into smaller messages called pieces, which have StatusPiece until
+// the expansion finishes. If it didn't finish, we salvage the original message
+// and skip its pieces.
 func isUndelivered(m *tables.Message) bool {
 	switch m.Status {
 	case tables.StatusPiece:
@@ -137,10 +139,12 @@ func (sv *Salvage) All() (list []SalvagedMessage) {
 	return list
 }
 
-// Find queries a running member through c. It returns the cluster's name, and
-// the messages that the cluster never received or is missing the content for.
-// Unless change is a dry run, they can then be passed to [Salvage.Send].
-func (sv *Salvage) Find(ctx context.Context, c *api.Client, change api.ChangeRequest) (name string, list []SalvagedMessage, err error) {
+// Offer sends the list of undelivered messages to a running member through c.
+// It returns the cluster's name, and the messages that the cluster never
+// received or is missing the content for. Unless change.DryRun is set, the
+// cluster also records the messages that it never received, which it must do
+// before [Salvage.Send] can upload them.
+func (sv *Salvage) Offer(ctx context.Context, c *api.Client, change api.ChangeRequest) (name string, list []SalvagedMessage, err error) {
 	req := api.SalvageRequest{
 		ChangeRequest: change,
 		Boundary:      sv.boundary.Boundary,
@@ -153,11 +157,11 @@ func (sv *Salvage) Find(ctx context.Context, c *api.Client, change api.ChangeReq
 			Stranded: tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)},
 			Root:     m.ID.Index(),
 		}
-		// The cluster creates some messages from others: pieces of a group
+		// Some messages are created from a source message: pieces of a group
 		// expansion (Parent), and bounces and redeliveries (Origin). Root is
-		// the lowest log index among the message and its sources. If the
-		// cluster's log shares that entry with ours, it already knows about the
-		// source, and skips the message.
+		// the lowest log index among m and its sources. If that entry dates
+		// from before the logs diverged, the cluster already has the original
+		// message, and so doesn't ask for m.
 		for _, source := range []mail.ID{m.Parent, m.Origin} {
 			if !source.IsZero() {
 				e.Root = min(e.Root, source.Index())
@@ -181,6 +185,7 @@ func (sv *Salvage) Find(ctx context.Context, c *api.Client, change api.ChangeReq
 // findContents takes the messages whose content the cluster is missing, and
 // returns the ones that this directory can supply, oldest first.
 func (sv *Salvage) findContents(absent map[mail.ID]mail.ContentID) (list []SalvagedMessage) {
+	// The directory's content store may be missing altogether.
 	if sv.archive.Content == nil {
 		return nil
 	}
@@ -203,7 +208,6 @@ func (sv *Salvage) findContents(absent map[mail.ID]mail.ContentID) (list []Salva
 	return list
 }
 
-// describe builds the SalvagedMessage for m, limited to the recipients in s.
 func (sv *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMessage {
 	missing := sv.archive.Content == nil
 	if !missing {
@@ -211,21 +215,21 @@ func (sv *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMe
 		missing = !ok
 	}
 	return SalvagedMessage{
-		ID:         m.ID,
-		Accepted:   m.Accepted,
-		Sender:     m.Envelope.ReversePath,
-		Recipients: newEnvelope(m, s.Recipients).Recipients,
-		Size:       m.Content.Size,
-		Missing:    missing,
-		stranded:   s,
-		row:        m,
+		ID:             m.ID,
+		Accepted:       m.Accepted,
+		Sender:         m.Envelope.ReversePath,
+		Recipients:     newEnvelope(m, s.Recipients).Recipients,
+		Size:           m.Content.Size,
+		MissingContent: missing,
+		stranded:       s,
+		row:            m,
 	}
 }
 
 // newEnvelope returns m's envelope restricted to the recipients at the given
-// indexes, or with the original recipients if there are none. It uses the
-// addresses as resolved by the old cluster, so group members who already have
-// the message don't get a duplicate.
+// indexes. It uses the addresses as resolved by the old cluster, so group
+// members who already have the message don't get a duplicate. If no indexes are
+// given, the envelope keeps its original recipients.
 func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 	e := m.Envelope
 	e.Relay = true // permit relaying, since the old cluster already authorized it
@@ -242,7 +246,8 @@ func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 }
 
 // Send uploads m, or just its content if m.ContentOnly is set, to a running
-// member. m must come from [Salvage.Find] and must not be Missing.
+// member. m must come from [Salvage.Offer] and must not have MissingContent
+// set.
 //
 // If the content is corrupt or the cluster permanently rejects the message,
 // Send sets m.Refused and returns nil. It's safe to retry after an error.
@@ -269,7 +274,8 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 		Fields:   old.Fields,
 		Overlay:  old.Overlay,
 	}
-	if old.Suspension != nil { // keep it suspended
+	// The cluster suspends a message that has Quarantine set.
+	if old.Suspension != nil {
 		s.Quarantine = cmp.Or(old.Suspension.Text, "suspended in the old data directory")
 	}
 
@@ -284,7 +290,8 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 }
 
 // upload sends body to path, and records the new queue ID or a permanent
-// rejection in m.
+// rejection in m. Problem.Code is an SMTP reply code, not the HTTP status, so
+// 5xx means permanent.
 func (m *SalvagedMessage) upload(ctx context.Context, c *api.Client, path string, body io.Reader) error {
 	var resp api.Salvaged
 	err := c.Upload(ctx, path, body, &resp)

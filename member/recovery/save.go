@@ -39,15 +39,17 @@ type Saver struct {
 // another member, or recorded as absent if that fails.
 //
 // If the mail is split among several shards (groups of members), the backup
-// excludes the Safety Net, the store of mail that has already been delivered. A
-// restore starts with a single member, whose disk wouldn't have space for every
-// shard's mail.
+// excludes the content of the Safety Net, the store of mail that has already
+// been delivered. That's because a restore starts with a single member, whose
+// disk wouldn't have space for every shard's mail. The snapshot still has those
+// messages' rows, which a restore drops.
 //
 // Local content is pinned (protected from deletion) until Save returns, even if
 // its messages expire. Remote content isn't, so it may expire before we fetch
 // it. In that case it's omitted and counted as expired, since its messages have
 // expired too.
 func (s *Saver) Save(ctx context.Context, out io.Writer) error {
+	// unpin also closes the view.
 	v, unpin := s.Repair.Pin()
 	defer unpin()
 	b, ok := v.Boundary()
@@ -55,27 +57,27 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 		return errors.New("this member has not received the cluster state yet: run the backup on another member")
 	}
 
-	at := v.Applied()
+	applied := v.Applied()
 	header := backup.Header{
 		Boundary:         b.Boundary,
 		Name:             b.Name,
 		Generation:       b.Generation,
 		Member:           s.Member,
 		Version:          s.Version,
-		Index:            at.Index,
-		Term:             at.Term,
-		Time:             at.Time,
+		Index:            applied.Index,
+		Term:             applied.Term,
+		Time:             applied.Time,
 		WithoutSafetyNet: len(v.Settings().Shards()) > 1,
 	}
 
 	// Select the messages and content up front, because the header needs the
 	// totals. By default that's everything, since a zero ID starts from the
-	// first row. placements says which members store each piece of content, and
-	// is only filled in if there are several shards.
+	// first row. Both iterators can be reused. placements is only filled in if
+	// there are several shards.
 	messages, contents := v.Messages(mail.ID{}), v.Contents(mail.ContentID{})
 	placements := map[mail.ContentID]tables.Placement{}
 	if header.WithoutSafetyNet {
-		undelivered := map[mail.ContentID]mail.Content{} // deduplicates content shared by several messages
+		undelivered := map[mail.ContentID]mail.Content{}
 		// maps.Values is lazy, so contents will include what the loop adds below.
 		messages, contents = undeliveredMessages(v), maps.Values(undelivered)
 		for m := range messages {
@@ -112,10 +114,9 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 }
 
 // undeliveredMessages returns the messages to back up when the Safety Net is
-// excluded, which are those that still have work outstanding. Besides queued
-// mail, that includes messages that a mailbox is still missing or that still
-// need a bounce or other DSN. A restore keeps the same set; see
-// fsm.MergeShards.
+// excluded. Besides queued mail, those are the messages that still need a
+// bounce or other DSN, that an open resubmit request needs, or whose
+// resubmission failed. A restore keeps the same set; see fsm.MergeShards.
 func undeliveredMessages(v *tables.View) iter.Seq[*tables.Message] {
 	requests := slices.Collect(v.OpenRequests())
 	return func(yield func(*tables.Message) bool) {
@@ -127,9 +128,9 @@ func undeliveredMessages(v *tables.View) iter.Seq[*tables.Message] {
 	}
 }
 
-// isReachable reports whether the content is on this disk or should be on a
-// connected member. Without this check, if a whole shard were down, we'd wait
-// for each of its hosts to time out for every message.
+// isReachable reports whether the content that p describes (p.ID) is on this
+// disk or should be on a connected member. Without this check, if a whole shard
+// were down, we'd wait for each of its hosts to time out for every message.
 func (s *Saver) isReachable(p tables.Placement) bool {
 	_, isLocal := s.Content.Stat(p.ID)
 	return isLocal || slices.ContainsFunc(s.Replica.Stats().Peers, func(peer replica.PeerStats) bool {
@@ -138,8 +139,9 @@ func (s *Saver) isReachable(p tables.Placement) bool {
 	})
 }
 
-// maxReadAttempts allows for one retry, which fetches the content from another
-// member if the local copy is corrupt.
+// maxReadAttempts allows for one retry. If the local copy is corrupt,
+// Repair.HandleCorruption discards it, so the retry fetches the content from
+// another member.
 const maxReadAttempts = 2
 
 // saveContent writes c to the backup, or records it as absent or expired. It
@@ -157,7 +159,7 @@ func (s *Saver) saveContent(ctx context.Context, w *backup.Writer, c mail.Conten
 		case err == nil:
 			return nil
 		case errors.Is(err, replica.ErrDamaged):
-			s.Repair.Refetch(err)
+			s.Repair.HandleCorruption(err)
 		}
 		s.Logger.Debug("cannot read content for the backup", "content", c.ID.String(), "error", err)
 	}
@@ -179,9 +181,10 @@ func (s *Saver) saveContent(ctx context.Context, w *backup.Writer, c mail.Conten
 const fetchTimeout = time.Minute
 
 // openForBackup opens c, first fetching it from another member if necessary.
-// Its message may have expired since the backup started.
 func (s *Saver) openForBackup(ctx context.Context, c mail.Content) (io.ReadCloser, error) {
 	r, err := s.Content.Open(c.ID)
+	// replica.ErrNotFound and replica.ErrDamaged are aliases for the content
+	// store's errors.
 	if !errors.Is(err, replica.ErrNotFound) {
 		return r, err
 	}
@@ -193,7 +196,8 @@ func (s *Saver) openForBackup(ctx context.Context, c mail.Content) (io.ReadClose
 	return s.Content.Open(c.ID)
 }
 
-// countMessages computes the statistics for the backup's trailer.
+// countMessages computes the statistics for the backup's trailer. messages must
+// be in ID order, which is oldest first.
 func countMessages(v *tables.View, messages iter.Seq[*tables.Message]) backup.Counts {
 	var c backup.Counts
 	databases := map[string]*backup.Database{}

@@ -23,8 +23,9 @@ import (
 // sorted by queue. dnsFailingSince is zero unless all DNS resolvers are
 // failing.
 //
-// A destination is down if the latest attempts to reach it failed, and slow if
-// its server responds but defers all mail.
+// A destination is down if the latest attempts to reach it failed (Failures
+// counts consecutive failures), and slow if its server responds but defers all
+// mail.
 //
 // Remote domains that we deliver to by MX lookup ("MX domains") are combined
 // into one entry. Some of them are always down, and the operator can't fix
@@ -32,8 +33,8 @@ import (
 func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Time) []api.Outflow {
 	flows := map[mail.QueueKey]api.Outflow{}
 	for _, d := range destinations {
-		queue, ok := view.FlowQueue(d.Key)
-		if !ok {
+		queue, hasServer := view.FlowQueue(d.Key)
+		if !hasServer {
 			continue
 		}
 
@@ -58,16 +59,16 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 	return slices.SortedFunc(maps.Values(flows), func(a, b api.Outflow) int { return cmp.Compare(a.Queue, b.Queue) })
 }
 
-// SplitDetours returns the destinations that this member delivers to itself. It
-// leaves out those with a detour, meaning that this member can't reach them and
-// hands their mail to members that can. That mail is still flowing, so they
-// shouldn't be shown as down.
+// SplitDetours returns the destinations whose mail this member delivers
+// directly. It leaves out those with a detour, meaning that this member can't
+// reach them and hands their mail to members that can. That mail is still
+// flowing, so they shouldn't be shown as down.
 //
-// It also returns status notices for each detour, for a restart loop, and for
-// stalled deliveries to a database, which would otherwise take minutes to show
-// up as failures.
+// It also returns status notices for each detour, for this member being in a
+// restart loop, and for stalled deliveries to a database, which would otherwise
+// take minutes to show up as failures.
 func SplitDetours(q *queue.Queue, all []deliver.DestinationStatus) (own []deliver.DestinationStatus, notices []string) {
-	if q.KeepsRestarting() {
+	if q.InRestartLoop() {
 		notices = append(notices, "keeps restarting during deliveries, so other members are delivering its mail where possible; "+
 			`run "journalctl -u mailraft" on its host to find out why`)
 	}
@@ -130,8 +131,6 @@ func UnusableDestinations(
 	return list
 }
 
-// destinationName returns a queue's display name: its next hop or database if
-// it has one, and otherwise its key.
 func destinationName(key mail.QueueKey) string {
 	if key.Kind() == mail.QueueRelay || key.Kind() == mail.QueueDatabase {
 		return key.Name()
@@ -139,10 +138,10 @@ func destinationName(key mail.QueueKey) string {
 	return string(key)
 }
 
-// hasMail reports whether the member primary has any mail to deliver in the
-// given queue, whether or not it's due yet.
-func hasMail(v *tables.View, primary mail.MemberID, key mail.QueueKey) bool {
-	for range v.Due(primary, key) {
+// hasMail reports whether member has any mail to deliver in the given queue,
+// whether or not it's due yet.
+func hasMail(v *tables.View, member mail.MemberID, key mail.QueueKey) bool {
+	for range v.Due(member, key) {
 		return true
 	}
 	return false

@@ -16,7 +16,7 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 	// Log time is the clock that the leader uses to timestamp log entries. It's
 	// trusted if a majority of the members' clocks agree. ahead is how far log
 	// time is ahead of those clocks, and may be negative.
-	ahead, trusted := node.ClockOffset()
+	ahead, trusted := node.ClusterTimeAhead()
 	lv := api.LeaderView{TimeTrusted: trusted, TimeAhead: mail.DurationOf(max(ahead, 0))}
 	lv.TimeBehind = mail.DurationOf(max(-ahead, 0))
 

@@ -22,11 +22,14 @@ import (
 // check includes a reason and a suggested command to run.
 //
 // A witness is a member that votes, and stores content when too few others can,
-// but never accepts mail. It's therefore exempt from the pressure, shadow and
-// holder checks.
+// but never accepts mail. It's therefore exempt from the checks for back
+// pressure (a nearly full disk, memory or queue), for a shadow server, and for
+// holders (other members to store its messages).
 func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.Check {
 	v := q.State.View()
 	defer v.Close()
+	// b is the cluster-wide state. b.Opened is set once the cluster has reached
+	// min-voters.
 	b, _ := v.Boundary()
 	self, _ := v.Member(q.Self)
 	free := q.Content.Stats().Free
@@ -37,7 +40,7 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 	checks := []api.Check{
 		checkQuorum(q.Lease, greeter),
 		{
-			Name:    api.CheckVoters,
+			Name:    api.CheckMinVoters,
 			OK:      b.Opened,
 			Reason:  fmt.Sprintf("%d of %d voters (min-voters) have joined", len(b.Voters), v.Params().MinVoters),
 			Command: "mailraft boundary token",
@@ -62,7 +65,7 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 			Reason:  "it is being drained or shut down",
 			Command: listMembersCommand,
 		},
-		{Name: api.CheckVoter, OK: settings.IsVoter(q.Self), Reason: "this member is not a voter yet", Command: listMembersCommand},
+		{Name: api.CheckIsVoter, OK: settings.IsVoter(q.Self), Reason: "this member is not a voter yet", Command: listMembersCommand},
 		{
 			Name: api.CheckShadow,
 			OK:   canBeShadowed(settings, q.Self) || self.Witness,

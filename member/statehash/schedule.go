@@ -75,7 +75,8 @@ func (s *Scheduler) markIfDue(ctx context.Context) error {
 	return nil
 }
 
-// isDue reports whether this member needs a new hash and is ready to compute one.
+// isDue reports whether this member needs a new hash. It's false while hashing
+// is disabled or a hash is being computed.
 func (s *Scheduler) isDue() bool {
 	if !s.State.IsReadyToHash() {
 		return false
@@ -87,6 +88,7 @@ func (s *Scheduler) isDue() bool {
 		return true
 	}
 
+	// Hashes are dated by the log's timestamps, so use those rather than our own clock.
 	_, now := s.State.Applied()
 	// The hashes are sorted newest first.
 	return now.Sub(stored[0].At) >= compareInterval

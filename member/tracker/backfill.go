@@ -20,7 +20,9 @@ import (
 // checkpoint). This file backfills the gap from the other members of the shard,
 // which record the same mail.
 
-// copyRequest requests another member's records for a gap, newest first.
+// copyRequest requests another member's records for a gap, newest first. A gap
+// runs from the time Since up to the message ID BeforeID. IDs are ordered by
+// time, and BeforeID is zero if there is no gap.
 type copyRequest struct {
 	Gap gap `cbor:"1,keyasint"`
 }
@@ -57,7 +59,7 @@ func (t *Tracker) HandleCopy(_ context.Context, _ pki.Identity, request []byte) 
 	}
 	var resp copyResponse
 	size := 0
-	err := t.Store.Search(tracking.Query{Since: req.Gap.Since, Before: req.Gap.Before}, func(x tracking.Record) bool {
+	err := t.Store.Search(tracking.Query{Since: req.Gap.Since, Before: req.Gap.BeforeID}, func(x tracking.Record) bool {
 		if !isRejection(x.ID) { // records of rejected mail stay on the member that created them
 			resp.Records = append(resp.Records, copiedRecord{ID: x.ID, Body: x.Body})
 			size += len(x.Body)
@@ -71,12 +73,12 @@ func (t *Tracker) HandleCopy(_ context.Context, _ pki.Identity, request []byte) 
 }
 
 // runBackfill fills gaps from other members' records until ctx is canceled. It
-// holds off while MayCopy is false, because fetching missing mail takes
+// holds off while MayBackfill is false, because fetching missing mail takes
 // priority.
 func (t *Tracker) runBackfill(ctx context.Context) {
 	var progress backfillProgress
 	for {
-		if t.MayCopy() {
+		if t.MayBackfill() {
 			t.backfillGap(ctx, &progress)
 		}
 		if !await.Sleep(ctx, backfillInterval) {
@@ -97,7 +99,7 @@ type backfillProgress struct {
 // they've all responded.
 func (t *Tracker) backfillGap(ctx context.Context, progress *backfillProgress) {
 	missing := t.currentPosition().Gap
-	if missing.Before.IsZero() {
+	if missing.BeforeID.IsZero() {
 		return
 	}
 	if progress.gap != missing {
@@ -108,6 +110,8 @@ func (t *Tracker) backfillGap(ctx context.Context, progress *backfillProgress) {
 	settings := t.State.Settings()
 	incomplete := false
 	for id, addr := range t.Peers() {
+		// Ask a peer even if our state doesn't list it, since we can't rule out
+		// that it's in the shard.
 		if peer := settings.Member(id); progress.done[id] || peer != nil && !peer.InShard(shard) {
 			continue
 		}
@@ -133,7 +137,7 @@ func (t *Tracker) closeGap(copied gap) {
 		return
 	}
 	at.Gap = gap{}
-	if err := t.writeWithPosition(nil, at); err != nil {
+	if err := t.writeWithPosition(nil /* records */, at); err != nil {
 		t.Logger.Warn("cannot mark tracking records as complete, will retry", "error", err)
 	}
 }
@@ -159,7 +163,7 @@ func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) error 
 		}
 
 		// Records arrive newest first, so continue below the oldest one.
-		missing.Before = resp.Records[len(resp.Records)-1].ID
+		missing.BeforeID = resp.Records[len(resp.Records)-1].ID
 		if err := t.storeCopied(ctx, resp.Records); err != nil {
 			return err
 		}
@@ -186,12 +190,13 @@ func (t *Tracker) storeCopied(ctx context.Context, copies []copiedRecord) error 
 			return err
 		}
 
-		// Only replace a local record if it shows the message as still being
-		// delivered, and the copy shows it as finished.
+		// Only replace a local record if it's still active (being delivered)
+		// and the copy no longer is.
 		isNewer := local == nil || local.Active() && copied.Status >= tables.StatusFinished
 		if !isNewer {
 			continue
 		}
+		// toRecord drops the subject unless TrackingSubjects is set.
 		r, err := copied.toRecord(p.TrackingSubjects)
 		if err != nil {
 			return err
@@ -199,7 +204,7 @@ func (t *Tracker) storeCopied(ctx context.Context, copies []copiedRecord) error 
 		records = append(records, r)
 	}
 
-	if err := t.Store.Write(records, nil); err != nil {
+	if err := t.Store.Write(records, nil /* position */); err != nil {
 		return err
 	}
 	return throttle(ctx, start)

@@ -19,20 +19,21 @@ import (
 // from other members. If the disk can't be used, Open falls back to a small
 // in-memory store, which lasts until the next restart.
 func Open(c Config, dir string) (*Tracker, error) {
-	t, err := openOnDisk(c, dir)
+	tracker, err := openOnDisk(c, dir)
 	if isCorruption(err) {
 		c.Logger.Error("tracking records are corrupt, will copy them from other members", "error", err)
 		if err = os.RemoveAll(dir); err == nil {
-			t, err = openOnDisk(c, dir)
+			tracker, err = openOnDisk(c, dir)
 		}
 	}
 	if err == nil {
-		return t, nil
+		return tracker, nil
 	}
 	c.Logger.Error("cannot open tracking records; new records will be kept in memory until this member restarts",
 		"error", err)
+	// Keep the in-memory store small, and don't backfill it from other members.
 	c.MaxSize = func(int64) int64 { return minSize }
-	c.MayCopy = func() bool { return false }
+	c.MayBackfill = func() bool { return false }
 	return openStore(c, vfs.NewMem(), dir)
 }
 

@@ -16,12 +16,14 @@ import (
 
 // NewRecord returns the tracking record for m, without modifying m. Records are
 // kept much longer than messages, so they contain only the message's history
-// and its search terms, with no reference to the content or its holders. The
-// subject is omitted unless subjects (the tracking-subjects parameter) is true.
+// and its search terms, with no reference to the content or the members that
+// store it. The subject is omitted unless subjects (the tracking-subjects
+// parameter) is true.
 func NewRecord(m *tables.Message, subjects bool) (tracking.Record, error) {
 	// Convert m to a recordBody by encoding it as the replicated state would,
-	// and decoding only the fields we keep. Compact, which prepares a message
-	// for encoding, modifies it in place, so work on a copy.
+	// and decoding only the fields we keep. That includes calling Compact,
+	// which clears redundant values that tables.DecodeMessage later restores.
+	// It modifies the message in place, so work on a copy.
 	reduced := *m
 	reduced.Events = slices.Clone(m.Events)
 	reduced.Recipients = slices.Clone(m.Recipients)
@@ -83,6 +85,8 @@ func (k *recordBody) toRecord(subjects bool) (tracking.Record, error) {
 		k.Fields.Subject = ""
 	}
 	k.Content = mail.Content{Size: k.Content.Size}
+	// Client is only used for resource accounting. The client's IP address is a
+	// separate field, which we keep.
 	k.Trace.Client = mail.Client{}
 	k.Fields.Date, k.Trace.Helo, k.Trace.By = "", "", ""
 	var outcomes []recipientOutcome
@@ -112,7 +116,7 @@ const (
 
 // termsOf returns a message's index terms, possibly with duplicates.
 func termsOf(m *recordBody, outcomes []recipientOutcome) []string {
-	terms := make([]string, 0, 16) // enough for most messages
+	terms := make([]string, 0, 16)
 	terms = appendAddress(terms, termSender, m.Envelope.ReversePath)
 	for _, address := range m.Envelope.Recipients {
 		terms = appendRecipient(terms, address)
@@ -134,7 +138,8 @@ func termsOf(m *recordBody, outcomes []recipientOutcome) []string {
 	if m.Fields.MessageID != "" {
 		terms = append(terms, termMessageID+m.Fields.MessageID)
 	}
-	// Request is the resubmit request that created the message, if any.
+	// Request is nonzero if a resubmit request created the message. DSNs also
+	// have an Origin, but it isn't indexed.
 	if m.Request != 0 {
 		terms = append(terms, termOrigin+m.Origin.String())
 	}

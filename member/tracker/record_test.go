@@ -19,7 +19,7 @@ func sampleMessage() *tables.Message {
 		Trace:      mail.Trace{Address: "192.0.2.7", Name: "mail.example.net", Protocol: "ESMTPS", Session: "c0ffee"},
 		Fields:     mail.Fields{MessageID: "<1@example.net>", Subject: "Lunch on Friday"},
 		Recipients: []tables.Recipient{{Address: "bob@example.org", Database: "DB1", State: tables.Delivered, Done: at + 5, Attempts: 1, Copy: "a", Reply: saved}},
-		Events: []tables.Event{{Kind: tables.EventReceive, At: at, Member: 2}, {Kind: tables.EventHARedirect, At: at, Member: 2}, {Kind: tables.EventShadow, At: at, Member: 1},
+		Events: []tables.Event{{Kind: tables.EventReceive, At: at, Member: 2}, {Kind: tables.EventHARedirect, At: at, Member: 2}, {Kind: tables.EventHAReceive, At: at, Member: 1},
 			{Kind: tables.EventDeliver, At: at + 5, Member: 2, Recipient: "bob@example.org", Text: saved.String()}},
 	}
 }

@@ -51,7 +51,7 @@ type rejections struct {
 
 	mu               sync.Mutex // guards the fields below; hold it briefly, since SMTP sessions block on it
 	hour             mail.Time
-	count            uint64                            // records created so far, used to generate IDs
+	count            uint64                            // records created since startup, used with the time to generate IDs
 	records          map[rejectionKey]*rejectionRecord // may include unwritten records from earlier hours
 	recordsPerClient map[string]int                    // this hour's record count (one per sender), by client address
 	extraRecords     int                               // this hour's records beyond each client's first
@@ -183,7 +183,8 @@ func (rej *rejectionRecord) ensureRecipient(address string, limit int) *tables.R
 	return &rej.message.Recipients[i]
 }
 
-// Values for the all argument of writeRejections and flush.
+// Values for the all argument of writeRejections and flush. allRecords is used
+// after a corrupt store has been reset.
 const dirtyRecords, allRecords = false, true
 
 // writeRejections writes the modified rejection records to the store, or every
@@ -230,7 +231,7 @@ func (t *Tracker) writeRejectionBatch(batch []*rejectionRecord) error {
 		records = append(records, record)
 	}
 
-	if err := t.Store.Write(records, nil); err != nil {
+	if err := t.Store.Write(records, nil /* position */); err != nil {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		for _, rec := range batch {
@@ -298,6 +299,8 @@ func (t *Tracker) resumeRejections() error {
 func rejectionID(now mail.Time, self mail.MemberID, count uint64) mail.ID {
 	const bits, mask = 24, 1<<24 - 1
 	index := rejectionBit | (uint64(self)&mask)<<bits | count&mask
+	// The last argument normally numbers the messages created by one log entry.
+	// All rejection records use the same value.
 	return mail.NewID(now, index, math.MaxUint16)
 }
 

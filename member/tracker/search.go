@@ -18,8 +18,8 @@ import (
 // Each call therefore stops after a short time and returns a cursor for the
 // next page.
 //
-// Message IDs begin with a timestamp, so they sort by time and serve as
-// cursors. mail.NewID(t, 0, 0) is the lowest possible ID at time t.
+// Message IDs sort by time, so they serve as cursors. mail.NewID(t, 0, 0) is
+// the lowest possible ID at time t, and is the zero ID if t is zero.
 
 // Page is one page of search results.
 type Page struct {
@@ -27,8 +27,9 @@ type Page struct {
 	Next     mail.ID           // Filter.Before for the next page, or zero if this is the last
 }
 
-// Search returns one page of this member's messages that match q. A page can be
-// empty even if more pages follow.
+// Search returns one page of this member's messages that match q. The page
+// size, q.Limit, must be positive, and q.IDs may hold at most one ID. A page
+// can be empty even if more pages follow.
 //
 // It merges three sources:
 //
@@ -46,8 +47,9 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 
 	v := t.State.View()
 	defer v.Close()
-	// Write pending rejections so that the search can find them. If this fails,
-	// flushPeriodically will log the error.
+	// Write the rejection records that have changed in memory, so that the
+	// search can find them. If this fails, flushPeriodically will log the
+	// error.
 	_ = t.writeRejections(dirtyRecords)
 	selection, err := view.NewTrackingSelection(v, q)
 	if err != nil {
@@ -55,7 +57,7 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	}
 
 	p := v.Params()
-	s := searcher{tracker: t, view: v, query: q, selection: selection, subjects: p.TrackingSubjects}
+	s := searcher{tracker: t, view: v, query: q, selection: selection, tracksSubjects: p.TrackingSubjects}
 	now := v.Applied().Time
 	s.since = q.Newer.Resolve(now)
 	if len(q.IDs) > 0 {
@@ -70,12 +72,17 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 		before = olderID(before, q.Before)
 	}
 
-	recorded := t.currentPosition().LastMessage // newest message that has a record
+	recorded := t.currentPosition().LastMessage // all messages up to this ID have been recorded
+	// If the filter's states only apply to active (undelivered) messages, we
+	// can skip the records. ActiveOnly can also be true for a filter without
+	// states, but a tracking search then includes finished messages.
 	if len(q.States) > 0 && q.ActiveOnly() {
-		s.readState(mail.ID{}, before) // active (undelivered) messages are always in the state
+		s.readState(mail.ID{}, before) // active messages are always in the replicated state
 	} else {
 		s.readState(recorded, before)
 		err = s.readRecords(before)
+		// Records older than the hold time may be gone, so go back to the state
+		// for messages that old.
 		if expired := now.Add(-p.TrackingHoldTime); expired > 0 && !q.Records {
 			s.readState(mail.ID{}, olderID(before, mail.NewID(expired, 0, 0)))
 		}
@@ -92,13 +99,13 @@ func olderID(a, b mail.ID) mail.ID { return slices.MinFunc([]mail.ID{a, b}, mail
 
 // searcher holds the state for building one Page.
 type searcher struct {
-	tracker   *Tracker
-	view      *tables.View
-	query     api.Filter
-	selection *view.Selection
-	onlyID    mail.ID   // if nonzero, match only this message and its resubmissions (redeliveries)
-	since     mail.Time // earliest time to match
-	subjects  bool      // the tracking-subjects parameter
+	tracker        *Tracker
+	view           *tables.View
+	query          api.Filter
+	selection      *view.Selection
+	onlyID         mail.ID   // if nonzero, match only this message and its resubmissions (redeliveries)
+	since          mail.Time // earliest time to match
+	tracksSubjects bool
 
 	found        []*tables.Message
 	completeFrom mail.Time // results before this time may be incomplete, because a source stopped early; zero if none did
@@ -109,10 +116,12 @@ type searcher struct {
 // once the source has filled a page or run out of time.
 //
 // mayRead only stops at a millisecond boundary, because records within a
-// millisecond aren't sorted by ID. It also keeps going until it has seen an ID
-// lower than the cursor (before), so that every page makes progress.
+// millisecond aren't sorted by ID. It also reads at least one ID below the
+// cursor (before), so that every page makes progress.
 func (s *searcher) beginSource(before mail.ID) (mayRead func(mail.ID) bool) {
 	start, foundEarlier := time.Now(), len(s.found)
+	// lastRead is the time of the previous ID. It stays zero until we're below
+	// the cursor, so we can't stop before then.
 	var lastRead mail.Time
 	return func(id mail.ID) bool {
 		isDone := len(s.found)-foundEarlier > s.query.Limit || time.Since(start) >= s.tracker.sourceBudget
@@ -135,6 +144,7 @@ func (s *searcher) readState(after, before mail.ID) {
 	}
 	mayRead := s.beginSource(before)
 	for m := range s.view.MessagesBack(after, before) {
+		// MessagesBack includes after itself, so exclude it here.
 		isTooOld := m.ID == after || m.ID.Time() < max(s.since, s.completeFrom)
 		if isTooOld || !mayRead(m.ID) {
 			return
@@ -164,8 +174,9 @@ func (s *searcher) readRecords(before mail.ID) error {
 			return false
 		}
 
-		// Strings appear verbatim in the encoded body, so a substring check can
-		// rule out most records without decoding them.
+		// ContainsTerms looks for the filter's free-text words. Strings appear
+		// verbatim in the encoded body, so this rules out most records without
+		// decoding them.
 		if r.ID.Compare(before) >= 0 || !s.selection.ContainsTerms(r.Body) {
 			return true
 		}
@@ -185,14 +196,15 @@ func (s *searcher) readRecords(before mail.ID) error {
 }
 
 // matches reports whether m satisfies the query, including its start time. If
-// subjects aren't tracked, it also clears m's subject.
+// subjects aren't tracked, it also clears m's subject, which is safe because
+// each read decodes a new Message.
 func (s *searcher) matches(m *tables.Message) bool {
-	if !s.subjects {
+	if !s.tracksSubjects {
 		m.Fields.Subject = ""
 	}
 	last := m.ID.Time()
 	if isRejection(m.ID) {
-		last = m.Finished // time of the latest attempt
+		last = m.Finished // time of the latest rejected attempt
 	}
 	hasID := s.onlyID.IsZero() || m.ID == s.onlyID || m.Request != 0 && m.Origin == s.onlyID
 	return hasID && last >= s.since && s.selection.Match(m)
@@ -229,13 +241,14 @@ func (s *searcher) repeatsOriginal(m *tables.Message) bool {
 }
 
 // searchStore calls yield for each record that might match q, newest first. If
-// id is nonzero, it ignores q.Terms and yields that message's resubmissions,
-// followed by its own record. There can be false positives, so yield must check
-// both the terms and the time.
+// id is nonzero, it ignores q.Terms, the keys to look up in the index, and
+// yields that message's resubmissions, followed by its own record. There can be
+// false positives, so yield must check both the terms and the time.
 func (t *Tracker) searchStore(id mail.ID, q tracking.Query, yield func(tracking.Record) bool) error {
 	if id.IsZero() {
 		return t.Store.Search(q, yield)
 	}
+	// Resubmissions are indexed under their original message's ID.
 	q.Terms = [][]string{{termOrigin + id.String()}}
 	wantsMore := true
 	err := t.Store.Search(q, func(r tracking.Record) bool {

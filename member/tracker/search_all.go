@@ -24,7 +24,9 @@ var searchMethod = link.Method[api.Filter, api.Tracked]{Kind: 0x29}
 // Search limits. Results are fetched in pages because responses between members
 // are limited in size.
 const (
-	maxSearchDuration = 10 * time.Second // a search doesn't start any more pages after this long
+	// A search doesn't start any more pages after maxSearchDuration. The
+	// Tracker has a copy, which tests can override.
+	maxSearchDuration = 10 * time.Second
 	// sourceBudget is how long a member spends reading each source (its records
 	// or the replicated state) for one page.
 	sourceBudget   = 500 * time.Millisecond
@@ -34,9 +36,10 @@ const (
 	maxResultBytes = 32 << 20 // JSON size of a result; bounds memory use, since any client can set a huge q.Limit
 )
 
-// SearchAll searches the whole cluster and returns the newest matches for q. No
-// single member has every record: each has only those for its shard and its own
-// rejections, and may still be backfilling.
+// SearchAll searches the whole cluster and returns the newest matches for q, up
+// to q.Limit, which must be positive. No single member has every record: each
+// has only those for its shard and its own rejections, and may still be
+// backfilling.
 //
 // It fetches pages from newest to oldest. Each page's Next is the ID that the
 // following page starts below, or zero if there are no more. Since is the time

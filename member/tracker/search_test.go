@@ -23,7 +23,7 @@ func TestWordsAreFoundInAddressesAndSubjects(t *testing.T) {
 		b.accept("bmeier@lieferant.test", "Invoice"),
 	}
 	b.apply(func(t *tables.Tx) {
-		e := t.Open(ids[2])
+		e := t.OpenMessage(ids[2])
 		e.Trace.Forwarded = mail.Forwarded{Address: "203.0.113.5", ID: "4C1B2DE52D"}
 		t.Save(e)
 	})
@@ -82,7 +82,7 @@ func TestWordsAreNotFoundInUntrackedSubjects(t *testing.T) {
 func (b *boundary) resubmit(original mail.ID, recipient string) mail.ID {
 	id := b.accept(recipient, "")
 	b.apply(func(t *tables.Tx) {
-		e := t.Open(id)
+		e := t.OpenMessage(id)
 		e.Origin, e.Request = original, 1
 		t.Save(e)
 	})
@@ -126,7 +126,7 @@ func TestASearchMergesTheRecordsOfAllShards(t *testing.T) {
 	stubPeerSearch(tr, other.HandleSearch)
 	foreign, own := b.accept("anna@example.org", ""), b.accept("anna@example.org", "")
 	b.apply(func(tx *tables.Tx) {
-		e := tx.Open(foreign)
+		e := tx.OpenMessage(foreign)
 		e.Shard = otherShard
 		tx.Save(e)
 	})

@@ -23,7 +23,7 @@ func TestMemberRecordsItsShardOnceItKnowsIt(t *testing.T) {
 	foreign := b.accept("first@example.org", "")
 	own := b.accept("own@example.org", "")
 	b.apply(func(tx *tables.Tx) {
-		e := tx.Open(own)
+		e := tx.OpenMessage(own)
 		e.Shard = otherShard
 		tx.Save(e)
 	})

@@ -18,8 +18,9 @@ import (
 // quota. It matches the number of days that records are usually kept.
 const quotaDivisor = 30
 
-// dailyQuotas tracks the record space used by each untrusted network on one
-// day. It isn't persisted, so a restart resets all quotas.
+// dailyQuotas tracks the record space used by each untrusted network (an IPv4
+// /24 or IPv6 /48) on one day. Older messages are charged to this day too. It
+// isn't persisted, so a restart resets all quotas.
 type dailyQuotas struct {
 	day  mail.Time
 	size int64 // quota per network, in bytes
@@ -32,19 +33,20 @@ type quotaUsage struct {
 	lastRecorded mail.Time // acceptance time of the last message that got a record
 }
 
-// mayRecord applies the daily quota of the network that sent a message, and
-// reports whether the message's record should be written. isNew is true for a
-// new message, whose size in bytes is charged to the quota, and false for an
-// update. t.followMu must be held.
+// mayRecord applies the daily quota of the client that sent a message, and
+// reports whether the message's record should be written. Only untrusted
+// clients, which are identified by their network, have a quota. isNew is true
+// for a new message, whose size in bytes is charged to the quota, and false for
+// an update. t.followMu must be held.
 func (t *Tracker) mayRecord(id mail.ID, client mail.Client, bytes int, isNew bool) bool {
 	if client.Kind != mail.UntrustedClient {
 		return true
 	}
 
 	if day := id.Time().Truncate(params.Day); day > t.quotas.day {
-		// MaxSize is the current size plus the spare disk space, capped at a
-		// fixed share of the disk. Passing a huge current size gives us that
-		// cap, so the quota doesn't depend on how full the disk is.
+		// t.MaxSize returns the store's size limit for a given current size.
+		// The limit shrinks as the disk fills up, but the quota shouldn't, so
+		// pass a huge size to get the highest limit, a fixed share of the disk.
 		const hugeSize = math.MaxInt64 / 2
 		t.quotas = dailyQuotas{day: day, size: t.MaxSize(hugeSize) / quotaDivisor, used: map[mail.Client]quotaUsage{}}
 	}
@@ -52,7 +54,8 @@ func (t *Tracker) mayRecord(id mail.ID, client mail.Client, bytes int, isNew boo
 	used := t.quotas.used[client]
 	if used.bytes > t.quotas.size {
 		// Over quota, only update the messages that already have a record, so
-		// that those show their final outcome.
+		// that those show their final outcome. New messages are added in order
+		// of acceptance, so that means those up to lastRecorded.
 		return !isNew && id.Time() <= used.lastRecorded
 	}
 

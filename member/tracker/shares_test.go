@@ -19,7 +19,7 @@ func TestUntrustedNetworkHasDailyRecordQuota(t *testing.T) {
 	accept := func(network, recipient string) mail.ID {
 		id := b.accept(recipient, "hello")
 		b.apply(func(t *tables.Tx) {
-			e := t.Open(id)
+			e := t.OpenMessage(id)
 			e.Trace.Client = mail.Client{Kind: mail.UntrustedClient, Name: network}
 			e.Envelope.Recipients = spellings
 			t.Save(e)

@@ -14,29 +14,30 @@ import (
 //	{{"s:a@example.org", "r:a@example.org"}, {"o:delivered"}}
 //
 // A message with those terms doesn't necessarily match, so candidates must
-// still be checked with view.Selection.
+// still be checked with view.Selection. If there are no lists, every message is
+// a candidate.
 func chooseTerms(f api.Filter) (lists [][]string) {
-	// addName adds a list that matches name under any of the prefixes in kinds,
-	// or any of the extra terms. It skips wildcard patterns, which the index
-	// can't look up.
-	addName := func(name string, kinds []string, terms ...string) {
+	// addName adds a list of the given terms, plus a term for name with each of
+	// the prefixes. It adds nothing if name is empty or is a wildcard pattern,
+	// which the index can't look up.
+	addName := func(name string, prefixes []string, terms ...string) {
 		if name == "" || strings.Contains(name, "*") {
 			return
 		}
-		for _, kind := range kinds {
-			terms = append(terms, kind+strings.ToLower(strings.Trim(name, "<>")))
+		for _, prefix := range prefixes {
+			terms = append(terms, prefix+strings.ToLower(strings.Trim(name, "<>")))
 		}
 		lists = append(lists, terms)
 	}
 
-	either := []string{termSender, termRecipient}
-	addName(f.Address, either)
+	senderOrRecipient := []string{termSender, termRecipient}
+	addName(f.Address, senderOrRecipient)
 	addName(f.Sender, []string{termSender})
 	addName(f.Recipient, []string{termRecipient})
 	addName(f.User, []string{termUser})
 	// Client addresses are indexed as they appear in a Received field, where an
 	// IPv6 address has the prefix "IPv6:".
-	addName(f.Client, nil, termClient+f.Client, termClient+"IPv6:"+strings.ToLower(f.Client))
+	addName(f.Client, nil /* prefixes */, termClient+f.Client, termClient+"IPv6:"+strings.ToLower(f.Client))
 
 	if id := strings.Trim(f.MessageID, "<>"); id != "" {
 		lists = append(lists, []string{termMessageID + id, termMessageID + "<" + id + ">"})
@@ -44,9 +45,10 @@ func chooseTerms(f api.Filter) (lists [][]string) {
 	for _, word := range api.SubjectWords(f.Subject) {
 		lists = append(lists, []string{termSubject + word})
 	}
+	// Words other than addresses match as substrings, so the index can't look them up.
 	for word := range strings.FieldsSeq(f.Words) {
 		if api.IsAddress(word) { // could also be a Message-ID
-			addName(word, either, termMessageID+"<"+strings.Trim(word, "<>")+">")
+			addName(word, senderOrRecipient, termMessageID+"<"+strings.Trim(word, "<>")+">")
 		}
 	}
 
@@ -55,7 +57,7 @@ func chooseTerms(f api.Filter) (lists [][]string) {
 	// the filter includes any other kind.
 	var outcomes []string
 	for _, state := range f.States {
-		if !state.IsOutcome() {
+		if !state.IsStoredWithRecipient() {
 			return lists
 		}
 		outcomes = append(outcomes, termOutcome+string(state))

@@ -6,8 +6,13 @@
 // A [Tracker] builds its records by polling the replicated state, so accepting
 // and delivering mail never wait for it. Delivered messages stay in the state
 // for the Safety Net hold time (two days by default) in case they must be
-// delivered again, which is normally ample time to record their outcomes. A
-// member that was down for longer backfills the missing records from its peers.
+// delivered again, which is normally ample time to record their outcomes.
+//
+// The Tracker saves how far it has read (its position) along with the records.
+// A member that is new or was down for too long has a gap, a period with
+// missing records, which it backfills from its peers. Message IDs sort by
+// acceptance time, so an ID also serves as a point in time, and mail.NewID(t,
+// 0, 0) is the lowest ID at time t.
 //
 // Each member records only the messages of its own shard, the group of members
 // that store the same mail. Witnesses, which don't belong to a shard, record
@@ -57,51 +62,55 @@ type Config struct {
 	Shard func() (tables.Shard, bool)
 	// Peers returns the addresses of the other members that keep records.
 	Peers func() map[mail.MemberID]string
-	// MayCopy reports whether records may be backfilled now. It should return
+	// MayBackfill reports whether records may be backfilled now. It should return
 	// false while the member is still fetching missing mail, which takes
 	// priority.
-	MayCopy func() bool
-	Logger  hclog.Logger
+	MayBackfill func() bool
+	Logger      hclog.Logger
 }
 
 // Tracker writes and searches one member's tracking records. It's safe for
 // concurrent use.
 type Tracker struct {
 	Config
+	// rejected holds the current hour's records of rejected mail.
 	rejected rejections
 
-	sourceBudget, maxSearchDuration time.Duration // search time limits, overridden in tests
+	// These copy the search time limits in search_all.go, so that tests can
+	// override them.
+	sourceBudget, maxSearchDuration time.Duration
 	searches                        chan struct{} // semaphore for SearchAll
 
 	followMu sync.Mutex // held by Follow
-	// aged holds the old undelivered messages as of the last Follow (see
-	// writer.addAged), or nil if unknown. It's guarded by followMu.
+	// aged holds the messages that were undelivered and older than the Safety
+	// Net hold time at the last Follow, or nil if unknown. Any that have left
+	// the set by the next Follow must have finished. It's guarded by followMu.
 	aged   map[mail.ID]bool
-	quotas dailyQuotas // guarded by followMu
+	quotas dailyQuotas // limits each untrusted network's share of the records; guarded by followMu
 
-	mu           sync.Mutex
-	pos          position  // guarded by mu
-	storedReadAt mail.Time // pos.ReadAt when pos was last stored; guarded by mu
+	mu          sync.Mutex
+	pos         position  // guarded by mu
+	storedUntil mail.Time // pos.RecordedUntil when pos was last stored, for idleStoreInterval; guarded by mu
 }
 
 // position is a checkpoint of how much of the replicated state has been
 // recorded. It's written together with the records, so the two are still
 // consistent after a crash.
 type position struct {
-	LastMessage mail.ID   `cbor:"1,keyasint,omitzero"`  // all messages up to this ID have been recorded
-	ReadAt      mail.Time `cbor:"2,keyasint,omitempty"` // timestamp of the state we last read; outcomes are recorded up to here
-	Gap         gap       `cbor:"3,keyasint,omitzero"`
+	LastMessage   mail.ID   `cbor:"1,keyasint,omitzero"`  // all messages up to this ID have been recorded
+	RecordedUntil mail.Time `cbor:"2,keyasint,omitempty"` // timestamp of the state we last read; outcomes are recorded up to here
+	Gap           gap       `cbor:"3,keyasint,omitzero"`
 	// OldestActive is a lower bound on the acceptance time of all messages that
-	// were still active (undelivered) at ReadAt, or zero if unknown.
+	// were still active (undelivered) at RecordedUntil, or zero if unknown.
 	OldestActive mail.Time `cbor:"4,keyasint,omitempty"`
 }
 
 // gap is a period for which this member may be missing records. It runs from
-// the time Since up to the message ID Before. IDs begin with a timestamp, so
-// Before also marks a point in time.
+// the time Since up to the message BeforeID. IDs begin with a timestamp, so
+// BeforeID also marks a point in time.
 type gap struct {
-	Since  mail.Time `cbor:"1,keyasint,omitempty"`
-	Before mail.ID   `cbor:"2,keyasint,omitzero"` // zero if there is no gap
+	Since    mail.Time `cbor:"1,keyasint,omitempty"`
+	BeforeID mail.ID   `cbor:"2,keyasint,omitzero"` // zero if there is no gap
 }
 
 // New returns a Tracker that resumes from the position saved in c.Store. Use
@@ -174,16 +183,17 @@ func (t *Tracker) Close() error {
 	return errors.Join(t.writeRejections(dirtyRecords), t.Store.Close())
 }
 
-// flush writes pending records to disk. If all is set, it also rewrites the
-// unmodified rejection records that are in memory.
+// flush writes pending records to disk. Its argument says which of the
+// rejection records in memory to write: dirtyRecords (only the modified ones)
+// or allRecords.
 func (t *Tracker) flush(all bool) error {
 	return errors.Join(t.writeRejections(all), t.Store.Flush())
 }
 
 // resetIfCorrupt empties the store if it has detected corruption. The member
 // then recovers as if it were new: Follow rereads the whole state, and older
-// records are backfilled from other members. Only its own rejection records
-// from before the current hour are lost.
+// records are backfilled from other members. The current hour's rejection
+// records are rewritten from memory, but earlier ones are lost.
 func (t *Tracker) resetIfCorrupt() error {
 	if !t.Store.Corrupted() {
 		return nil
@@ -215,7 +225,7 @@ func (t *Tracker) trim() error {
 	v.Close()
 	if keep == 0 { // tracking is disabled, so delete today's records too
 		t.rejected.discardAll()
-		return errors.Join(t.resetPosition(), t.Store.Trim(now.Add(params.Day), 0))
+		return errors.Join(t.resetPosition(), t.Store.Trim(now.Add(params.Day), 0 /* maxSize */))
 	}
 	used, err := t.Store.Size()
 	if err != nil {
@@ -252,17 +262,17 @@ func (t *Tracker) detectGap(now mail.Time, p params.Params) {
 	defer t.mu.Unlock()
 	// Delivered messages stay in the state for SafetyNetHoldTime, so we can't
 	// have missed any within half that time.
-	if t.pos.ReadAt != 0 && now.Sub(t.pos.ReadAt) < max(p.SafetyNetHoldTime/2, minGap) {
+	if t.pos.RecordedUntil != 0 && now.Sub(t.pos.RecordedUntil) < max(p.SafetyNetHoldTime/2, minGap) {
 		return
 	}
-	since := t.pos.ReadAt.Add(-p.MessageExpirationTimeout) // a message can finish this long after being accepted
+	since := t.pos.RecordedUntil.Add(-p.MessageExpirationTimeout) // a message can finish this long after being accepted
 	if t.pos.OldestActive != 0 {
 		since = min(since, t.pos.OldestActive) // suspended mail doesn't expire, so it can be older still
 	}
-	if g := t.pos.Gap; !g.Before.IsZero() {
+	if g := t.pos.Gap; !g.BeforeID.IsZero() {
 		since = min(since, g.Since)
 	}
-	t.pos.Gap = gap{Since: max(since, 0), Before: mail.NewID(now, 0, 0)}
+	t.pos.Gap = gap{Since: max(since, 0), BeforeID: mail.NewID(now, 0 /* index */, 0 /* n */)}
 }
 
 // Follow records the messages that have been accepted or reached an outcome
@@ -281,7 +291,7 @@ func (t *Tracker) Follow(ctx context.Context) error {
 		return nil
 	}
 	now := v.Applied().Time
-	if now < t.currentPosition().ReadAt {
+	if now < t.currentPosition().RecordedUntil {
 		return nil // the log is being replayed, perhaps after corruption; don't overwrite newer records
 	}
 
@@ -289,28 +299,34 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	pos := t.currentPosition()
 
 	// Update the existing records first, then add the new messages.
-	// FinishedBetween misses messages that are kept beyond the Safety Net hold
-	// time (those in TabPinned or TabRetained), so addPinned and addAged cover
-	// those.
+	// FinishedBetween lists the messages with a recent outcome, even if other
+	// recipients are pending. The writer stores pos with each full batch, and
+	// keeps its first error in w.err.
 	w := writer{tracker: t, view: v, ctx: ctx, shard: shard, subjects: p.TrackingSubjects, batchStart: time.Now()}
-	for id := range v.FinishedBetween(pos.ReadAt, now) {
+	for id := range v.FinishedBetween(pos.RecordedUntil, now) {
 		if id.Compare(pos.LastMessage) > 0 {
 			continue // left for addNew
 		}
-		w.addOnce(id, pos) // even if other recipients are pending, so that this outcome is searchable
+		w.addOnce(id, pos)
 	}
+	// FinishedBetween reads the expiry index, so it can miss messages that are
+	// being kept beyond the Safety Net hold time, for a resubmit request
+	// (TabPinned) or after a failed resubmission or a database outage
+	// (TabRetained). addDelivered finds those that were delivered to a mailbox.
+	// addAged finds those that were relayed or failed, by checking which
+	// messages have left t.aged.
 	var aged map[mail.ID]bool
 	if v.Any(tables.Tab(tables.TabPinned)) || v.Any(tables.Tab(tables.TabRetained)) {
-		w.addPinned(pos, now)
+		w.addDelivered(pos, now)
 		aged = w.addAged(pos, now.Add(-p.SafetyNetHoldTime))
 	}
 
 	pos = w.addNew(pos)
-	if hourOf(now) != hourOf(pos.ReadAt) { // hourly is enough, since a stale value only widens a gap
+	if hourOf(now) != hourOf(pos.RecordedUntil) { // hourly is enough, since a stale value only widens a gap
 		pos.OldestActive = findOldestActive(v, now)
 	}
 
-	pos.ReadAt = now
+	pos.RecordedUntil = now
 	w.write(pos)
 	if w.err == nil { // otherwise, the next call needs the old set to find the same outcomes again
 		t.aged = aged
@@ -340,7 +356,6 @@ func throttle(ctx context.Context, start time.Time) error {
 	return ctx.Err()
 }
 
-// currentPosition returns a copy of t.pos.
 func (t *Tracker) currentPosition() position {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -357,6 +372,6 @@ func (t *Tracker) writeWithPosition(records []tracking.Record, pos position) err
 	if err := t.Store.Write(records, b); err != nil {
 		return err
 	}
-	t.pos, t.storedReadAt = pos, pos.ReadAt
+	t.pos, t.storedUntil = pos, pos.RecordedUntil
 	return nil
 }

@@ -83,7 +83,7 @@ func (b *boundary) accept(recipient, subject string) (id mail.ID) {
 
 func (b *boundary) deliver(id mail.ID) {
 	b.apply(func(t *tables.Tx) {
-		e := t.Open(id)
+		e := t.OpenMessage(id)
 		e.Status, e.Finished = tables.StatusAcknowledged, t.Now()
 		e.Recipients[0].State, e.Recipients[0].Done = tables.Delivered, t.Now()
 		t.Save(e)
@@ -91,7 +91,7 @@ func (b *boundary) deliver(id mail.ID) {
 }
 
 func (b *boundary) expire(id mail.ID) {
-	b.apply(func(t *tables.Tx) { t.Drop(t.Open(id)) })
+	b.apply(func(t *tables.Tx) { t.Drop(t.OpenMessage(id)) })
 }
 
 // newTracker returns a tracker with an empty store, which can backfill records
@@ -113,7 +113,7 @@ func openTracker(t testing.TB, disk vfs.FS, state viewer, self mail.MemberID, ot
 	if err != nil {
 		t.Fatal(err)
 	}
-	tracker, err := New(Config{Self: self, Store: store, State: viewedState{state}, MayCopy: func() bool { return true }, Logger: hclog.NewNullLogger(),
+	tracker, err := New(Config{Self: self, Store: store, State: viewedState{state}, MayBackfill: func() bool { return true }, Logger: hclog.NewNullLogger(),
 		MaxSize: func(int64) int64 { return 1 << 30 },
 		Shard:   func() (tables.Shard, bool) { return tables.FirstShard, true },
 		Peers: func() map[mail.MemberID]string {
@@ -208,13 +208,13 @@ func TestADeliveredRecipientIsFoundWhileOthersArePending(t *testing.T) {
 	tr := b.newTracker(1)
 	id := b.accept("anna@example.org", "")
 	b.apply(func(t *tables.Tx) {
-		e := t.Open(id)
+		e := t.OpenMessage(id)
 		e.Recipients = append(e.Recipients, tables.Recipient{Address: "bob@example.org", Database: "DB1"})
 		t.Save(e)
 	})
 	follow(t, tr)
 	b.apply(func(t *tables.Tx) {
-		e := t.Open(id)
+		e := t.OpenMessage(id)
 		e.Recipients[0].State, e.Recipients[0].Done = tables.Delivered, t.Now()
 		t.Save(e)
 	})
@@ -229,7 +229,7 @@ func TestAliasIsFoundWithoutItsOwnRecipient(t *testing.T) {
 	tr := b.newTracker(1)
 	id := b.accept("anna@example.org", "")
 	b.apply(func(t *tables.Tx) {
-		e := t.Open(id)
+		e := t.OpenMessage(id)
 		e.Envelope.Recipients = append(e.Envelope.Recipients, "alias@example.org")
 		t.Save(e)
 	})
@@ -244,7 +244,7 @@ func TestAnIDFindsAnExpiredMessageAfterItsResubmissions(t *testing.T) {
 	tr := b.newTracker(1)
 	original, _, again := b.accept("anna@example.org", ""), b.accept("other@example.org", ""), b.accept("again@example.org", "")
 	b.apply(func(t *tables.Tx) {
-		e := t.Open(again)
+		e := t.OpenMessage(again)
 		e.Origin, e.Request = original, 1
 		t.Save(e)
 	})
@@ -301,7 +301,7 @@ func TestAMessageWithManyOutcomesIsReadOnce(t *testing.T) {
 	follow(t, tr)
 	for i := range 20 {
 		b.apply(func(t *tables.Tx) {
-			e := t.Open(id)
+			e := t.OpenMessage(id)
 			e.Recipients = append(e.Recipients, tables.Recipient{Address: fmt.Sprintf("u%d@example.org", i), Database: "DB1", State: tables.Delivered, Done: t.Now()})
 			t.Save(e)
 		})
@@ -321,8 +321,8 @@ func TestADeliveryIsRecordedAlthoughARequestKeepsTheMessage(t *testing.T) {
 	b.apply(func(t *tables.Tx) { t.PutDatabase(tables.Database{Name: "DB1"}) })
 	id := b.accept("anna@example.org", "")
 	b.apply(func(t *tables.Tx) {
-		e := t.Open(id)
-		e.KeptForRequest = 1
+		e := t.OpenMessage(id)
+		e.PinnedForRequest = 1
 		t.Save(e)
 	})
 	follow(t, tr)
@@ -340,7 +340,7 @@ func TestARelayedRecipientIsRecordedAlthoughARequestKeepsTheMessage(t *testing.T
 	tr := b.newTracker(1)
 	relay := func(id mail.ID) {
 		b.apply(func(t *tables.Tx) {
-			e := t.Open(id)
+			e := t.OpenMessage(id)
 			e.Status, e.Finished = tables.StatusAcknowledged, t.Now()
 			e.Recipients[0].State, e.Recipients[0].Done = tables.Relayed, t.Now()
 			t.Save(e)
@@ -354,8 +354,8 @@ func TestARelayedRecipientIsRecordedAlthoughARequestKeepsTheMessage(t *testing.T
 	b.at.Time = b.at.Time.Add(72 * time.Hour)
 	for _, id := range ids {
 		b.apply(func(t *tables.Tx) {
-			e := t.Open(id)
-			e.KeptForRequest = 1
+			e := t.OpenMessage(id)
+			e.PinnedForRequest = 1
 			t.Save(e)
 		})
 	}
@@ -409,7 +409,7 @@ func TestNewMemberBackfillsRecords(t *testing.T) {
 	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered"}) {
 		t.Errorf("after copying, it found %q", got)
 	}
-	if b, err := old.HandleCopy(t.Context(), pki.Identity{}, mustEncode(t, copyRequest{gap{Before: mail.NewID(b.at.Time.Add(time.Hour), 0, 0)}})); err != nil || len(b) == 0 {
+	if b, err := old.HandleCopy(t.Context(), pki.Identity{}, mustEncode(t, copyRequest{gap{BeforeID: mail.NewID(b.at.Time.Add(time.Hour), 0, 0)}})); err != nil || len(b) == 0 {
 		t.Errorf("a member does not return its records: %v", err)
 	}
 }
@@ -580,10 +580,10 @@ func TestRecordIncludesDSN(t *testing.T) {
 	follow(t, tr)
 	notice := b.accept("sender@example.net", "")
 	b.apply(func(tx *tables.Tx) {
-		e := tx.Open(notice)
+		e := tx.OpenMessage(notice)
 		e.Origin = id
 		tx.Save(e)
-		e = tx.Open(id)
+		e = tx.OpenMessage(id)
 		e.RecordEvent(tables.Event{Kind: tables.EventDSN, At: tx.Now(), Text: notice.String()})
 		tx.Save(e)
 	})

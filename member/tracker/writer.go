@@ -14,20 +14,21 @@ import (
 // state, on behalf of Tracker.Follow. Its add methods find messages that are
 // new or have new outcomes, and it writes their records in batches. Each batch
 // is stored with a position, the checkpoint to resume from after a crash.
+// Follow only advances the position's RecordedUntil for the final write.
 //
 // Delivered mail stays in the state, in the Safety Net, for a hold time so that
 // it can be resubmitted (delivered again). Follow finds most outcomes through
 // the state's index of recently finished messages. However, a message drops out
 // of that index once it's pinned, meaning that it's kept beyond the hold time
-// because a resubmit request needs it. addPinned and addAged handle those
-// messages.
+// because a resubmit request needs it. While any mail is kept that long, Follow
+// also calls addDelivered and addAged.
 type writer struct {
 	tracker    *Tracker
 	view       *tables.View
 	ctx        context.Context
 	shard      tables.Shard // messages in other shards are skipped
 	subjects   bool         // the tracking-subjects parameter
-	batchStart time.Time    // when the current batch was started
+	batchStart time.Time    // when the current batch was started; throttle sleeps in proportion to the time taken
 	batch      []tracking.Record
 	added      map[mail.ID]bool // messages recently handled by addOnce
 	err        error            // first error; once it's set, nothing more is written
@@ -47,7 +48,7 @@ func (w *writer) addNew(pos position) position {
 			continue
 		}
 		pos.LastMessage = tables.LastID(key)
-		m := w.add(pos.LastMessage, row, pos, true)
+		m := w.add(pos.LastMessage, row, pos, true /* isNew */)
 		if w.err != nil {
 			break
 		}
@@ -72,15 +73,16 @@ func (w *writer) addOnce(id mail.ID, pos position) {
 	}
 	w.added[id] = true
 	if row, ok := w.view.Get(tables.Tab(tables.TabMessage).ID(id)); ok {
-		w.add(id, row, pos, false)
+		w.add(id, row, pos, false /* isNew */)
 	}
 }
 
 // add appends a message's record to the batch, unless the message belongs to
-// another shard or its client is over quota (see mayRecord). row is the message
-// as encoded in the state, and isNew is false if we're updating an existing
-// record. If the batch is now full, add writes it along with pos. It returns
-// the decoded row, which is only valid if w.err is nil.
+// another shard or the network that sent it has used up its daily quota of
+// tracking data (see mayRecord). row is the message as encoded in the state,
+// and isNew is false if we're updating an existing record. If the batch is now
+// full, add writes it along with pos. It returns the decoded row even if the
+// message was skipped. The result is only valid if w.err is nil.
 func (w *writer) add(id mail.ID, row []byte, pos position, isNew bool) (body *recordBody) {
 	if w.err != nil {
 		return nil
@@ -106,12 +108,13 @@ func (w *writer) add(id mail.ID, row []byte, pos position, isNew bool) (body *re
 	return body
 }
 
-// addPinned adds the messages delivered to a mailbox database since pos.ReadAt.
+// addDelivered adds the messages delivered to a mailbox database from
+// pos.RecordedUntil, the time of the last state we recorded, up to and including now.
 // It reads the Safety Net index, which includes pinned messages.
-func (w *writer) addPinned(pos position, now mail.Time) {
+func (w *writer) addDelivered(pos position, now mail.Time) {
 	v := w.view
 	for d := range v.Databases() {
-		for x := range v.SafetyNet(d.Name, pos.ReadAt, now+1) {
+		for x := range v.SafetyNet(d.Name, pos.RecordedUntil, now+1) {
 			if x.ID.Compare(pos.LastMessage) <= 0 { // newer ones are left for addNew
 				w.addOnce(x.ID, pos)
 			}
@@ -119,16 +122,18 @@ func (w *writer) addPinned(pos position, now mail.Time) {
 	}
 }
 
-// addAged adds pinned messages whose last recipient was relayed or failed since
-// the previous call. These outcomes aren't indexed by time.
+// addAged adds pinned messages that have finished since the previous call. It
+// finds those whose final outcome was a relay or a failure, which addDelivered
+// misses because they aren't indexed by time.
 //
-// Instead, Tracker.aged holds the aged messages: those that are still active
-// (undelivered) despite being accepted before holdCutoff, one hold time ago.
-// Any message that has left the set since the previous call must have finished.
-// If there is no previous set, we check every pinned message.
+// Pinned messages are older than the hold time, so it only has to watch the
+// aged messages: those that are still active (undelivered) despite being
+// accepted before holdCutoff, one hold time ago. Tracker.aged holds the
+// previous call's set, and any message that has left it must have finished. If
+// there is no previous set, we check every pinned message.
 //
-// addAged returns the new set. The caller must save it in Tracker.aged, but only
-// after the records have been written.
+// addAged returns the new set. The caller must save it in Tracker.aged, but
+// only after the records have been written.
 func (w *writer) addAged(pos position, holdCutoff mail.Time) map[mail.ID]bool {
 	t, v := w.tracker, w.view
 	aged := findAged(v, holdCutoff)
@@ -139,7 +144,7 @@ func (w *writer) addAged(pos position, holdCutoff mail.Time) map[mail.ID]bool {
 	}
 	if t.aged == nil { // messages may have finished while this member was down
 		for id := range v.IDs(tables.Tab(tables.TabPinned)) {
-			if m, ok := v.Message(id); ok && m.Finished >= pos.ReadAt {
+			if m, ok := v.Message(id); ok && m.Finished >= pos.RecordedUntil {
 				w.addOnce(id, pos)
 			}
 		}
@@ -147,8 +152,7 @@ func (w *writer) addAged(pos position, holdCutoff mail.Time) map[mail.ID]bool {
 	return aged
 }
 
-// findAged returns the active messages accepted before the given time. The set
-// is usually small, since most old messages have been delivered or bounced.
+// findAged returns the active messages accepted before the given time.
 func findAged(v *tables.View, before mail.Time) map[mail.ID]bool {
 	aged := map[mail.ID]bool{}
 	for member := range v.Members() {
@@ -171,15 +175,17 @@ func (w *writer) write(pos position) {
 	t := w.tracker
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// The backfill may have filled the gap in our records since pos was read,
-	// so keep the current value rather than reopening it.
+	// Gap is the period for which we're missing records. The backfill from
+	// other members may have filled it since pos was read, so keep the current
+	// value rather than reopening it.
 	pos.Gap = t.pos.Gap
-	// If only the time has changed, skip most writes so that an idle member has
-	// nothing to flush.
+	// If only the time has changed, usually just update the position in memory,
+	// so that an idle member has nothing to flush. t.storedUntil is the
+	// RecordedUntil of the last position that was stored.
 	unchanged := t.pos
-	unchanged.ReadAt = pos.ReadAt
+	unchanged.RecordedUntil = pos.RecordedUntil
 	onlyTimePassed := len(w.batch) == 0 && pos == unchanged
-	if onlyTimePassed && pos.ReadAt.Sub(t.storedReadAt) < idleStoreInterval {
+	if onlyTimePassed && pos.RecordedUntil.Sub(t.storedUntil) < idleStoreInterval {
 		t.pos = pos
 		return
 	}

@@ -65,7 +65,8 @@ type Listener struct {
 
 // MX returns the address that the cluster reports as this server's SMTP
 // address. That's the first listener with the mx role or, failing that, the
-// first listener.
+// first listener. Complete must have been called, which ensures that there is
+// one.
 func (c *Config) MX() string {
 	for _, l := range c.listeners {
 		if l.role == smtpd.MX {
@@ -131,7 +132,6 @@ func (l *Listener) complete(c *Config) error {
 		return errors.New("tls-cert and tls-key: must be set together")
 	}
 
-	// The default TLS policy depends on the role and on whether there's a certificate.
 	l.TLSCert, l.TLSKey = cmp.Or(l.TLSCert, c.TLSCert), cmp.Or(l.TLSKey, c.TLSKey)
 	policy := smtpd.TLSOff
 	switch {
@@ -186,7 +186,9 @@ func (l *Listener) completeAuth(c *Config) error {
 }
 
 // completeRelay validates the settings that trust a client without a password:
-// relay networks, client certificates and proxy addresses.
+// relay networks, client certificates and proxy addresses. parseNetworks
+// rejects a network that matches every address, and its second argument
+// explains the risk in that error.
 func (l *Listener) completeRelay() (err error) {
 	if l.relay, err = parseNetworks(l.RelayNetworks, "which would create an open relay"); err != nil {
 		return fmt.Errorf("relay-networks: %w", err)

@@ -114,8 +114,9 @@ func (p *Ports) prepare(l *port) (smtpd.Listener, error) {
 		RelayNetworks: l.relay,
 		ProxyFrom:     l.proxyFrom,
 		Auth:          l.auth,
-		SenderCheck:   *l.SenderLoginCheck,
-		Milters:       l.selectFilters(p.Filters),
+		// Config.Complete has set SenderLoginCheck, so it isn't nil.
+		SenderCheck: *l.SenderLoginCheck,
+		Milters:     l.selectFilters(p.Filters),
 	}
 	// AUTH and client certificates both require TLS, so without it there are no
 	// files to check.
@@ -123,8 +124,8 @@ func (p *Ports) prepare(l *port) (smtpd.Listener, error) {
 		return cfg, nil
 	}
 
-	// The last argument makes the handshake request a client certificate.
-	cert, err := p.Certificates.open(l.TLSCert, l.TLSKey, l.clients != nil)
+	cert, err := p.Certificates.open(l.TLSCert, l.TLSKey, l.clients != nil /* requestClientCert */)
+	// cert is non-nil even after an error.
 	cfg.Certificate = cert.currentConfig
 	if l.clients != nil {
 		cfg.RelayClient = l.clients.identify

@@ -15,9 +15,10 @@ import (
 // only apply them once the filter accepts the message, so a filter that fails
 // partway through doesn't change anything.
 
-// change is a modification request packet from a filter.
+// change is a modification request packet from a filter. Its code is one of
+// those listed in isChange.
 type change struct {
-	code byte // such as rspAddRcpt
+	code byte
 	data []byte
 }
 
@@ -37,7 +38,6 @@ var errNotApplied = errors.New("cannot apply the filter to this message")
 
 var errTooManyChanges = fmt.Errorf("%w: the changes are too large", errNotApplied)
 
-// isChange reports whether code is a modification request.
 func isChange(code byte) bool {
 	switch code {
 	case rspAddRcpt, rspAddRcptArgs, rspDeleteRcpt, rspChangeSender,
@@ -65,6 +65,7 @@ type changeList struct {
 // concatenated. add returns an error wrapping errNotApplied if a size limit is
 // exceeded or the spool can't be written.
 func (l *changeList) add(c change) error {
+	// Count the packet header too, so that a filter can't send unlimited empty packets.
 	l.size += packetHeaderSize
 	if c.code == rspReplaceBody {
 		l.body = cmp.Or(l.body, &span{})
@@ -84,13 +85,16 @@ func (l *changeList) add(c change) error {
 // applyChanges applies the changes in list, which p's filter requested. Header
 // and body changes modify the buffered message. Sender, recipient and
 // quarantine requests are only recorded in s.result, for the server to carry
-// out. On error, the message may be partly modified and must not be accepted.
+// out. On error, the message may be partly modified and must not be accepted,
+// so the caller wraps the error in errNotApplied.
 func (s *Session) applyChanges(p *peer, list *changeList) error {
 	headerChanges := 0
 	recipients := RecipientChanges{Filter: p.filter.Name()}
 	var applied []string // summary for Result.Filtered
 	for _, c := range list.changes {
 		var err error
+		// Only the first string is decoded, so any ESMTP parameters after an
+		// address are ignored.
 		text := decodeString(c.data)
 		switch c.code {
 		case rspAddRcpt, rspAddRcptArgs:
@@ -153,7 +157,6 @@ func (s *Session) parseMailbox(text string) (mail.Address, error) {
 	return mail.ParseAddress(text)
 }
 
-// appendAddress parses text as a recipient address and appends it to list.
 func (s *Session) appendAddress(list *[]mail.Address, text string) error {
 	addr, err := s.parseMailbox(text)
 	if err != nil {

@@ -107,8 +107,10 @@ type conn struct {
 	r         *bufio.Reader
 	out       []byte      // packets buffered until the next flush
 	stopWatch func() bool // unregisters the context.AfterFunc that closes nc
-	slot      *slot       // our share of the filter's connection limit; nil if opened by Filter.Probe
-	bodyLeft  int64       // unread bytes in the current rspReplaceBody packet
+	// slot is our share of the filter's connection limit, or nil if
+	// Filter.Probe opened the connection. The close method doesn't free it.
+	slot     *slot
+	bodyLeft int64 // unread bytes in the current rspReplaceBody packet
 
 	// Chosen by the filter during negotiation.
 	version uint32
@@ -133,7 +135,8 @@ func (c *conn) close() {
 }
 
 // negotiate sends our options and reads the filter's selection. Each consists
-// of three 32-bit integers: version, actions and flags.
+// of three 32-bit integers: version, actions and flags. We ignore the actions
+// that the filter selects, so it may request any of offeredActions.
 func (c *conn) negotiate(timeout time.Duration) error {
 	offer := binary.BigEndian.AppendUint32(nil, maxVersion)
 	offer = binary.BigEndian.AppendUint32(offer, offeredActions)
@@ -227,6 +230,8 @@ func (c *conn) readPacket() (code byte, data []byte, err error) {
 	case code == rspReplaceBody && size > 0:
 		c.bodyLeft = max(size-maxChunk, 0)
 		size -= c.bodyLeft
+	// This one request to modify the message exceeds the limit for all of them
+	// together.
 	case size > maxChangeBytes && isChange(code):
 		return 0, nil, errTooManyChanges
 	case size > maxChangeBytes || size < 0:

@@ -12,16 +12,17 @@ import (
 // header is the current message's header, including any changes made by earlier
 // filters. Filters refer to its fields by position.
 //
-// Element 0 is an empty placeholder for our own Received field, which isn't
-// added until delivery. This matches Postfix, which hides its Received field
-// from filters but counts it when they insert a field.
+// It starts with an empty placeholder for our own Received field. This matches
+// Postfix, which hides its Received field from filters but counts it when they
+// insert a field. The real field is prepended on delivery, so it comes first
+// even if a filter inserts a field before the placeholder.
 type header []field
 
 // field is a header field.
 type field struct {
 	name     string
-	text     []byte // includes the name and CRLF; of a received field, at most maxField+1 bytes
-	overflow span   // the rest of a longer received field, kept in the spool rather than in memory
+	text     []byte // includes the name and CRLF; at most maxField+1 bytes if the client sent the field
+	overflow span   // the rest of a longer field, kept in the spool rather than in memory
 }
 
 // Header size limits, in bytes. libmilter disconnects if a packet exceeds 64
@@ -84,6 +85,8 @@ func (m *message) changeHeader(c change, hasLeadingSpace bool) error {
 	data := c.data
 	index := len(m.header)
 	if c.code != rspAddHeader && len(data) >= 4 {
+		// Capping the index doesn't change its meaning for either request,
+		// since len(m.header) already refers to no existing field.
 		index = int(min(binary.BigEndian.Uint32(data), uint32(len(m.header))))
 		data = data[4:]
 	}

@@ -15,13 +15,13 @@ import (
 // as it arrives (Write), send it to each filter in turn (End), and then give
 // the server the modified message to store (CopyMessage).
 
-// message is the state of the message being filtered.
+// message is the state of the message being filtered. Session embeds it, and
+// Session.Mail resets it.
 type message struct {
 	id           string      // see Session.ID
 	failureReply *mail.Reply // set if a filter failure deferred the message; repeated for later commands
 	result       Result
 
-	// scanner splits the incoming message into header fields and a body.
 	scanner    mail.FieldScanner
 	size       int64 // bytes received
 	headerSize int   // bytes of the received header held in memory
@@ -51,12 +51,16 @@ type RecipientChanges struct {
 }
 
 // Write implements io.Writer by buffering the next part of the message. Lines
-// must end in CRLF. Filters don't see any of it until End.
+// must end in CRLF. Filters don't see any of it until End. Unlike End, it must
+// not be called on a nil Session, which has no filters.
 func (s *Session) Write(data []byte) (int, error) {
 	s.size += int64(len(data))
+	// forEachPeer skips the filters that are done with this message, applies
+	// Config.WhenAway to those that fail, and records a discard in s.result.
 	err := s.forEachPeer(func(p *peer) error {
-		// Go by the bytes received. If we trusted the SIZE parameter, a client
-		// could bypass the filter by overstating it.
+		// Bypass a filter whose size limit is exceeded. Go by the bytes
+		// received, or a client could avoid the filter by overstating the SIZE
+		// parameter.
 		if p.filter.isTooLarge(s.size) {
 			p.skipLarge()
 			return nil
@@ -80,8 +84,10 @@ func (s *Session) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// addPart appends output from the scanner to the header or body. It returns a
-// *mail.Reply if the header is too large to hold in memory.
+// addPart appends output from the scanner to the header or body. It drops the
+// fields that the server asked Session.Mail to omit, and the blank line after
+// the header, which CopyMessage restores. It returns a *mail.Reply if the
+// header is too large to hold in memory.
 func (m *message) addPart(kind mail.FieldPart, part []byte) error {
 	switch kind {
 	case mail.PartNone, mail.PartOmitted, mail.PartSeparator:
@@ -115,7 +121,8 @@ func (s *Session) End(addedFields []string) (Result, error) {
 		return Result{}, err
 	}
 	for i, text := range addedFields {
-		// Element 0 is the placeholder for our Received field, which stays first.
+		// Session.Mail starts the header with an empty placeholder for our
+		// Received field, which isn't added until delivery but must stay first.
 		s.header = slices.Insert(s.header, 1+i, newField([]byte(text)))
 	}
 	err := s.forEachPeer(s.checkMessage)
@@ -123,24 +130,26 @@ func (s *Session) End(addedFields []string) (Result, error) {
 }
 
 // checkMessage sends the message to one filter and applies the changes it
-// requests. It stops early if p.done is set, which happens when the filter
-// accepts or discards the message before seeing all of it.
+// requests. It stops early if p.skipsMessage is set, which happens when the
+// filter accepts or discards the message before seeing all of it. An error that
+// wraps errNotApplied always defers the message, whatever the filter's failure
+// policy.
 func (s *Session) checkMessage(p *peer) error {
 	for _, f := range s.header {
-		if f.name == "" { // placeholder for our Received field
+		if f.name == "" { // placeholder for our Received field, which filters don't see
 			continue
 		}
-		if err := p.call(cmdHeader, f.encode(p.wantsLeadingSpace()), nil); err != nil || p.done {
+		if err := p.call(cmdHeader, f.encode(p.wantsLeadingSpace()), nil); err != nil || p.skipsMessage {
 			return err
 		}
 	}
 
 	// "i" is the milter protocol's name for the message's ID.
 	macros := []string{"i", s.id}
-	if err := p.call(cmdEOH, nil, macros); err != nil || p.done {
+	if err := p.call(cmdEOH, nil, macros); err != nil || p.skipsMessage {
 		return err
 	}
-	if err := s.sendBody(p); err != nil || p.done {
+	if err := s.sendBody(p); err != nil || p.skipsMessage {
 		return err
 	}
 
@@ -154,11 +163,11 @@ func (s *Session) checkMessage(p *peer) error {
 	return nil
 }
 
-// sendBody sends the body to p. It uses the largest possible chunks, since each
-// one costs a round trip.
+// sendBody sends the body to p in the largest possible chunks, since each one
+// costs a round trip.
 func (s *Session) sendBody(p *peer) error {
 	buffer := make([]byte, min(s.body.size, maxChunk))
-	for sent := int64(0); sent < s.body.size && !p.done && !p.skipsBody; sent += maxChunk {
+	for sent := int64(0); sent < s.body.size && !p.skipsMessage && !p.skipsBody; sent += maxChunk {
 		chunk := buffer[:min(s.body.size-sent, maxChunk)]
 		if _, err := s.spool.ReadAt(chunk, s.body.start+sent); err != nil {
 			return fmt.Errorf("%w: read message: %w", errNotApplied, err)
@@ -171,7 +180,7 @@ func (s *Session) sendBody(p *peer) error {
 }
 
 // CopyMessage writes the message to w with every filter's changes applied. Call
-// it after End.
+// it after End, and not on a nil Session.
 //
 // If a filter signed the header, oversized fields are truncated just as they
 // were for the filter, or the signature wouldn't verify.

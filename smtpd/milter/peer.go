@@ -17,7 +17,8 @@ import (
 //
 // Each connection occupies one of the filter's limited slots. While our client
 // is idle, another session can revoke the slot, which closes the connection.
-// Always call pinConn before using conn, to keep that from happening.
+// Always pin the slot before using conn, to keep that from happening. Pins
+// don't nest, so one unpin undoes them all.
 type peer struct {
 	filter *Filter
 	conn   *conn // nil if not connected
@@ -28,26 +29,27 @@ type peer struct {
 	lastGreeting    *Sender // what the last HELO on conn was built from, or nil if none was sent
 
 	// Per-message state.
-	inMessage bool          // the filter has seen part of the message but hasn't decided yet
-	done      bool          // send no more of this message to the filter
-	discarded bool          // the filter chose to discard the message
-	skipsBody bool          // the filter chose to skip the rest of the body
-	responded bool          // the filter has responded about this message, so it counts in State.Messages
-	waitTime  time.Duration // time spent waiting for responses
+	inMessage    bool          // the filter has seen part of the message but hasn't decided yet
+	skipsMessage bool          // send no more of this message to the filter
+	discarded    bool          // the filter chose to discard the message
+	skipsBody    bool          // the filter chose to skip the rest of the body
+	responded    bool          // the filter has responded about this message, so it counts in the statistics
+	waitTime     time.Duration // time spent waiting for responses
 }
 
 // startMessage resets the per-message state.
 func (p *peer) startMessage() {
 	p.inMessage, p.discarded, p.skipsBody, p.responded = false, false, false, false
-	p.done = p.clientAccepted
+	p.skipsMessage = p.clientAccepted
 	p.waitTime = 0
 }
 
 // introduce connects to the filter if necessary, and sends the connect and HELO
 // commands unless the filter already has that information. If the filter
-// previously rejected the client, introduce returns the same reply.
+// previously rejected the client, introduce returns the same reply. It may
+// leave the slot pinned for the MAIL command that follows.
 func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) error {
-	if p.clientRejection != nil || p.done {
+	if p.clientRejection != nil || p.skipsMessage {
 		return p.clientRejection
 	}
 
@@ -63,7 +65,7 @@ func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) er
 		}
 		p.lastGreeting = nil
 		err = p.call(cmdConnect, client.connectData(), client.connectMacros())
-		if err != nil || p.done {
+		if err != nil || p.skipsMessage {
 			return err
 		}
 	}
@@ -206,7 +208,7 @@ func (p *peer) handleResponse(cmd, code byte, data []byte) error {
 		}
 	case rspAccept:
 		p.filter.countVerdict("accept")
-		p.done = true
+		p.skipsMessage = true
 		if aboutClient {
 			p.clientAccepted = true
 			p.quit()
@@ -216,7 +218,7 @@ func (p *peer) handleResponse(cmd, code byte, data []byte) error {
 	case rspDiscard:
 		if !aboutClient {
 			p.filter.countVerdict("discard")
-			p.discarded, p.done = true, true
+			p.discarded, p.skipsMessage = true, true
 			p.recordDecision()
 			return nil
 		}
@@ -290,7 +292,7 @@ func (p *peer) abort() {
 func (p *peer) skipLarge() {
 	p.filter.countVerdict("too-large")
 	p.abort()
-	p.done = true
+	p.skipsMessage = true
 }
 
 // fail closes the connection after an error and marks the filter unavailable.

@@ -15,7 +15,7 @@ import (
 // Session runs one SMTP client's messages through all of a listener's filters.
 // The server calls it at each step of a transaction, and it consults the
 // filters in order, stopping at the first rejection. If a filter fails, its
-// Policy determines whether the message continues.
+// Config.WhenAway setting determines whether the message continues.
 //
 // Mail, Rcpt, Data, Write and End return a nil error if the message can
 // continue, or a *mail.Reply to send to the client. Any other error means that
@@ -31,7 +31,7 @@ type Session struct {
 	deferredBefore bool    // an unavailable filter has already caused a deferral in this session
 
 	messageCount int // number of messages started
-	message          // the current message
+	message          // state of the current message, including id, result and failureReply
 }
 
 // NewSession returns a Session for client c, or nil if there are no filters. It
@@ -50,7 +50,8 @@ func NewSession(ctx context.Context, filters []*Filter, c Client) *Session {
 }
 
 // Mail starts a new message, aborting any previous one. It first sends the
-// client's address and greeting to any filters that don't have them yet.
+// client's address and greeting to any filters that don't have them yet. A
+// filter may accept the client at that point, and then sees none of its mail.
 func (s *Session) Mail(sender Sender) error {
 	if s == nil {
 		return nil
@@ -59,7 +60,8 @@ func (s *Session) Mail(sender Sender) error {
 	s.Abort()
 	s.messageCount++
 	s.message = message{
-		id:      s.client.Session + "." + strconv.Itoa(s.messageCount),
+		id: s.client.Session + "." + strconv.Itoa(s.messageCount),
+		// The filters don't see the header fields in Omit, which won't be delivered.
 		scanner: mail.FieldScanner{Omit: sender.Omit},
 		// The empty first field is a placeholder for our own Received field.
 		header: make(header, 1),
@@ -71,7 +73,7 @@ func (s *Session) Mail(sender Sender) error {
 	}
 
 	return s.forEachPeer(func(p *peer) error {
-		if err := p.introduce(s.ctx, &s.client, &sender); err != nil || p.done {
+		if err := p.introduce(s.ctx, &s.client, &sender); err != nil || p.skipsMessage {
 			return err
 		}
 		args := append([]string{"<" + sender.Path + ">"}, sender.Params...)
@@ -111,7 +113,8 @@ func (s *Session) Data() error {
 	return s.forEachPeer(func(p *peer) error { return p.call(cmdData, nil, []string{"i", s.id}) })
 }
 
-// Abort cancels the current message, if any, and releases its spool file.
+// Abort cancels the current message, if any, and releases its spool file. ID
+// remains valid until the next Mail.
 func (s *Session) Abort() {
 	if s == nil {
 		return
@@ -133,13 +136,13 @@ func (s *Session) Close() {
 	}
 }
 
-// forEachPeer calls fn for each filter that is still checking the message. Each
-// error from fn goes to handleError, and forEachPeer stops with whatever that
-// returns unless it's nil. Once a filter discards the message, none of the
-// filters see any more of it.
+// forEachPeer calls fn for each filter, except those that get no more of this
+// message (skipsMessage). It passes each error from fn to handleError, and
+// stops if the result isn't nil. Once a filter's response discards the message
+// (p.discarded), all of the filters skip the rest of it.
 func (s *Session) forEachPeer(fn func(*peer) error) error {
 	for _, p := range s.peers {
-		if p.done {
+		if p.skipsMessage {
 			continue
 		}
 		if err := fn(p); err != nil {
@@ -151,7 +154,7 @@ func (s *Session) forEachPeer(fn func(*peer) error) error {
 			s.result.Discarded = p.filter.Name()
 			for _, other := range s.peers {
 				other.abort()
-				other.done = true
+				other.skipsMessage = true
 			}
 		}
 	}
@@ -161,9 +164,9 @@ func (s *Session) forEachPeer(fn func(*peer) error) error {
 // handleError converts an error from p into a reply for the client, or nil if
 // the message can continue. Rejections are passed through.
 //
-// If the filter has failed, Config.WhenAway applies. Accept and Quarantine
-// continue without the filter. Tempfail defers the message, and saves the reply
-// in s.failureReply so that later commands for the same message get it too.
+// If the filter has failed, we disconnect from it and Config.WhenAway applies.
+// Accept and Quarantine continue without the filter, and Tempfail defers the
+// message.
 func (s *Session) handleError(p *peer, err error) error {
 	if rejection, ok := errors.AsType[*mail.Reply](err); ok {
 		// The filter may have rejected the client just for having no hostname.
@@ -183,16 +186,19 @@ func (s *Session) handleError(p *peer, err error) error {
 		p.quit() // the filter may still be sending changes
 		return reply.FilterChangesInvalid.Reply(p.filter.Name())
 	}
+	// Once we've disconnected from a filter, later commands for the same
+	// message fail with errDisconnected. Repeat the reply that we gave the
+	// first time.
 	if errors.Is(err, errDisconnected) && s.failureReply != nil {
-		return s.failureReply // the connection was lost during an earlier command, so repeat that reply
+		return s.failureReply
 	}
 	if s.ctx.Err() != nil {
 		return fmt.Errorf("query milter %s: %w", p.filter.Name(), err)
 	}
-	// Don't apply Config.WhenAway if the filter is merely busy, meaning that
-	// all its connections are in use (errBusy) or ours was given to another
-	// session (errRevoked). Otherwise a client could bypass the filter by
-	// exhausting its connections.
+	// Don't apply Config.WhenAway if the filter is busy, or a client could
+	// bypass it by exhausting its connections. It's busy if all its connections
+	// are in use (errBusy) while it's up (downtime is zero), or if ours was
+	// given to another session (errRevoked).
 	worksButBusy := errors.Is(err, errBusy) && p.filter.downtime() == 0
 	if worksButBusy || errors.Is(err, errRevoked) {
 		p.filter.countVerdict("busy")
@@ -205,10 +211,10 @@ func (s *Session) handleError(p *peer, err error) error {
 	case Accept:
 		p.filter.log.Info("milter skipped because it failed",
 			"session", s.client.Session, "message", s.id, "error", err)
-		p.done = true
+		p.skipsMessage = true
 		return nil
 	case Quarantine:
-		p.done = true
+		p.skipsMessage = true
 		reason := fmt.Sprintf("not checked by %s: %v", p.filter.Name(), err)
 		s.result.Quarantine = cmp.Or(s.result.Quarantine, mail.CleanText(reason, maxText))
 		return nil

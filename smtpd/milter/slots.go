@@ -25,7 +25,8 @@ type slots struct {
 }
 
 // slot permits one connection to a filter. pool.mu guards pinned, inMessage and
-// lastUsed.
+// lastUsed. The owner sets conn before it first unpins the slot, so a slot that
+// can be revoked always has a connection.
 type slot struct {
 	pool      *slots
 	conn      *conn
@@ -143,7 +144,6 @@ func (s *slot) unpin(inMessage bool) {
 	}
 }
 
-// free returns the slot to the pool.
 func (s *slot) free() {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()

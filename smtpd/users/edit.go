@@ -32,11 +32,12 @@ func Add(path string, u User, password string) error {
 	if err := errors.Join(checkSenders(u.Senders), checkPassword(password)); err != nil {
 		return err
 	}
-	return editFile(path, true, func(lines []string) ([]string, error) {
+	return editFile(path, true /* create */, func(lines []string) ([]string, error) {
 		i := findLine(lines, u.Name)
 		if i < 0 {
 			return append(lines, formatLine(u, password)), nil
 		}
+		// The line still ends in "\r" if the file has CRLF line endings.
 		old, err := parseEntry(strings.TrimSpace(lines[i]))
 		if err != nil || !slices.Equal(old.user.Senders, u.Senders) || !old.hash.Matches(password) {
 			return nil, ErrUserExists
@@ -159,7 +160,7 @@ func editFile(path string, create bool, change func([]string) ([]string, error))
 // creating it, we make it readable by the directory's group, because the server
 // doesn't run as root.
 func fileOwner(path string) (uid, gid int, mode os.FileMode) {
-	const unchanged = -1 // leave unchanged; see chown(2)
+	const unchanged = -1 // see chown(2)
 	if info, err := os.Stat(path); err == nil {
 		s := info.Sys().(*syscall.Stat_t)
 		return int(s.Uid), int(s.Gid), info.Mode().Perm()

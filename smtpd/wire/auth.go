@@ -30,7 +30,7 @@ func (c *Conn) authenticate(arg string) error {
 	}
 	if err == nil {
 		c.authenticated = true
-		c.sendEntry(reply.AuthOk)
+		c.sendPredefined(reply.AuthOk)
 	}
 	return err
 }
@@ -44,7 +44,7 @@ func (c *Conn) tryAuth(arg string) error {
 	known := slices.Contains(c.cfg.Mechanisms, name)
 	// The command line that we record may be logged, and arg may contain a
 	// password. Record only the mechanism name, and only if it really is one.
-	c.setCommand("AUTH", "AUTH")
+	c.setCommand("AUTH" /* verb */, "AUTH" /* text */)
 	if known {
 		c.setCommand("AUTH", "AUTH "+name)
 	}
@@ -99,6 +99,8 @@ func (c *Conn) runExchange(server sasl.Server, response []byte) error {
 // exchange, or the read was interrupted because the server is shutting down or
 // evicting this connection.
 func (c *Conn) readResponse() ([]byte, error) {
+	// AUTH happens outside a mail transaction, which is what phaseIdle means,
+	// so a shutdown may interrupt the wait.
 	line, err := c.readLine(time.Now().Add(c.cfg.Timeouts.Command), phaseIdle)
 	if err == errLineTooLong {
 		return nil, reply.AuthLineTooLong.Reply()

@@ -18,15 +18,17 @@ import (
 // framed or exceed a limit are rejected here. STARTTLS, AUTH, BDAT and XFORWARD
 // are implemented by this package.
 //
-// sendReply and sendEntry queue a reply. hangUp queues one and sets
-// c.closeAfterReply, and hangUpNow also shuts down the connection right away.
+// sendReply and sendPredefined queue a reply. hangUp queues one and sets
+// c.closeAfterReply. hangUpNow and closeGracefully shut down the connection
+// right away, and return io.EOF.
 
 // commandRules maps each standard command to the checks that dispatch applies
 // to it:
 //
 //   - needsHello: the command is rejected before EHLO or HELO.
 //   - noProgress: the command can be repeated forever without sending any mail,
-//     so it counts toward Config.MaxCommands.
+//     so it counts toward Config.MaxCommands. The count is reset whenever a
+//     message is accepted.
 //   - needsTLS: the command is rejected on a plaintext connection if
 //     Config.TLSRequired is set (RFC 3207 §4). BDAT doesn't need this check,
 //     because it can't succeed without MAIL.
@@ -88,7 +90,8 @@ func (c *Conn) readCommand() (string, error) {
 
 	for {
 		// Give up the message buffer, unless it still holds too much unread input.
-		c.freeLargeBuffer(false)
+		c.freeLargeBuffer(false /* discardUnread */)
+		// A server shutdown may interrupt the wait only outside a transaction.
 		waitingFor := phaseIdle
 		if c.inTransaction {
 			waitingFor = phaseTransaction
@@ -100,7 +103,7 @@ func (c *Conn) readCommand() (string, error) {
 			return "", c.hangUpNow(reply.TransactionTimeout.Reply())
 		case err == errLineTooLong:
 			c.passwordPossible = true // the discarded line may have been an AUTH command
-			c.sendEntry(reply.CommandTooLong)
+			c.sendPredefined(reply.CommandTooLong)
 			if c.closeAfterReply { // too many errors
 				return "", c.closeGracefully()
 			}
@@ -153,7 +156,7 @@ func (c *Conn) dispatch(text string) error {
 	// we stop logging those for the rest of the session.
 	c.passwordPossible = c.passwordPossible || strings.Contains(strings.ToUpper(text), "AUTH")
 	if c.passwordPossible && (!known || verb == "AUTH") {
-		text = "" // may contain a password
+		text = ""
 	}
 
 	if !known {
@@ -165,9 +168,9 @@ func (c *Conn) dispatch(text string) error {
 			c.hangUp(reply.ProxyUnlisted.Reply())
 		case verb == "XFORWARD" && c.cfg.MayForward(c.remote):
 			c.recordForwarded(arg)
-			c.sendEntry(reply.Forwarded)
+			c.sendPredefined(reply.Forwarded)
 		default:
-			c.sendEntry(reply.CommandUnknown)
+			c.sendPredefined(reply.CommandUnknown)
 		}
 		return nil
 	}
@@ -178,16 +181,17 @@ func (c *Conn) dispatch(text string) error {
 	}
 	// startBDAT does this check itself, because it also has to skip the chunk.
 	if rules.needsHello && c.helloVerb == "" && verb != "BDAT" {
-		c.sendEntry(reply.EHLORequired)
+		c.sendPredefined(reply.EHLORequired)
 		return nil
 	}
 	if rules.needsTLS && c.cfg.TLSRequired && c.tls == nil {
-		c.sendEntry(reply.TLSRequired)
+		c.sendPredefined(reply.TLSRequired)
 		return nil
 	}
 
 	switch verb {
 	case "EHLO", "HELO":
+		// Hang up on a client that pipelines before we've offered it.
 		if !c.checkSynchronized() {
 			return nil
 		}
@@ -198,6 +202,7 @@ func (c *Conn) dispatch(text string) error {
 	case "BDAT":
 		return c.startBDAT(arg)
 	case "MAIL", "RCPT":
+		// Rewrite nonstandard addresses and parameters so that they aren't rejected.
 		c.commandLine = c.normalizeCommand(verb, text)
 	}
 	c.passToLibrary(c.commandLine)
@@ -218,12 +223,12 @@ func (c *Conn) recordForwarded(arg string) {
 		addr, err := netip.ParseAddr(strings.TrimPrefix(strings.ToLower(value), "ipv6:"))
 		switch {
 		case strings.EqualFold(name, "ADDR") && err == nil:
-			c.Forwarded.Address = addr.WithZone("").String()
+			c.OriginalClient.Address = addr.WithZone("").String()
 			if addr.Is6() {
-				c.Forwarded.Address = "IPv6:" + c.Forwarded.Address
+				c.OriginalClient.Address = "IPv6:" + c.OriginalClient.Address
 			}
 		case strings.EqualFold(name, "IDENT") && value != "[UNAVAILABLE]":
-			c.Forwarded.ID = mail.CleanText(value, maxForwardedIDLen)
+			c.OriginalClient.ID = mail.CleanText(value, maxForwardedIDLen)
 		}
 	}
 }
@@ -234,12 +239,12 @@ func splitVerb(text string) (verb, arg string) {
 }
 
 // countNoProgressCommand counts a command toward Config.MaxCommands, and
-// replies 421 if the limit is exceeded. It reports whether the connection is
-// closing.
+// replies 421 if the limit is exceeded. A negative limit means none. It reports
+// whether the connection is closing.
 func (c *Conn) countNoProgressCommand() bool {
 	c.noProgressCount++
 	if maxCommands := c.cfg.MaxCommands; maxCommands >= 0 && c.noProgressCount > maxCommands {
-		c.sendEntry(reply.TooManyCommands) // a 421 reply sets c.closeAfterReply
+		c.sendPredefined(reply.TooManyCommands) // a 421 reply sets c.closeAfterReply
 	}
 	return c.closeAfterReply
 }
@@ -248,7 +253,8 @@ func (c *Conn) countNoProgressCommand() bool {
 // alternative to DATA that sends the message in chunks, each directly following
 // a command that gives its size. We pass go-smtp a DATA command instead and let
 // Message read the chunks, because go-smtp's own BDAT support mistakes a
-// disconnect for the end of the last chunk.
+// disconnect for the end of the last chunk. If go-smtp rejects the command,
+// prepareInput skips the chunk.
 func (c *Conn) startBDAT(arg string) error {
 	size, last, ok := parseBDAT(arg)
 	if !ok { // without a size, we can't tell where the next command starts
@@ -257,7 +263,7 @@ func (c *Conn) startBDAT(arg string) error {
 	}
 	c.chunkRemaining, c.lastChunk = size, last
 	if c.helloVerb == "" {
-		c.sendEntry(reply.EHLORequired)
+		c.sendPredefined(reply.EHLORequired)
 		return c.skipChunk()
 	}
 	c.passToLibrary("DATA")
@@ -271,17 +277,18 @@ func parseBDAT(arg string) (size int64, last, ok bool) {
 	if len(words) != 1 && !last {
 		return 0, false, false
 	}
-	n, err := strconv.ParseUint(words[0], 10, 62)
+	n, err := strconv.ParseUint(words[0], 10, 62 /* bitSize, to fit in an int64 */)
 	return int64(n), last, err == nil
 }
 
 // skipChunk discards whatever remains of the current BDAT chunk. The client
-// sends the whole chunk even if we reject the command (RFC 3030 §2).
+// sends the whole chunk even if we reject the command (RFC 3030 §2). As with
+// any message content, the client is disconnected if it sends too slowly.
 func (c *Conn) skipChunk() error {
-	p := c.newPace()
+	transferPace := c.newPace()
 	for c.chunkRemaining > 0 {
 		if len(c.unread()) == 0 {
-			switch err := c.fillMessage(&p, phaseTransaction); {
+			switch err := c.fillMessage(&transferPace, phaseTransaction); {
 			case err == errRevoked:
 				return c.hangUpNow(reply.Evicted.Reply())
 			case err != nil:

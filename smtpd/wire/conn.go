@@ -27,26 +27,29 @@ type Conn struct {
 	// is called. Slot is set by Config.Admit, and is nil if there is no limit.
 	Slot *limit.Slot
 	// IsForwarded is set by XFORWARD, which indicates that the client is a mail
-	// server that has already accepted the next message. Forwarded holds the
-	// command's attributes, all of which are optional. The caller must clear
-	// both fields after each transaction.
-	IsForwarded bool
-	Forwarded   mail.Forwarded
+	// server that has already accepted the next message. OriginalClient holds
+	// the command's attributes, all of which are optional. The caller must
+	// clear both fields after each transaction.
+	IsForwarded    bool
+	OriginalClient mail.Forwarded
 
 	cfg               *Config
-	raw               net.Conn // underlying network connection
-	nc                net.Conn // what we read and write: the tls field after a handshake, otherwise raw
+	socket            net.Conn // underlying network connection
+	stream            net.Conn // what we read and write: the tls field after a handshake, otherwise socket
 	tls               *tls.Conn
 	implicitTLS       bool // TLS starts before the greeting
 	expectProxyHeader bool // a PROXY header is required and hasn't been read yet
 	remote            net.Addr
 	local             net.Addr
-	identifyRejection *mail.Reply // from Config.Identify; if non-nil, sent instead of the greeting
-	onClose           func()
-	closed            bool
+	connectRejection  *mail.Reply // from Config.Identify; if non-nil, sent instead of the greeting
+	// onClose is set by the Listener. It stops watching for shutdown and calls
+	// Config.Closed.
+	onClose func()
+	closed  bool
 
 	// mu guards draining, revoked and phase. phase says what we're currently
-	// waiting for, which determines whether the other two interrupt the read.
+	// waiting for, which determines whether draining or revoked interrupts the
+	// read.
 	mu       sync.Mutex
 	draining bool // the server is shutting down; close once no transaction is open
 	revoked  bool // evicted by Revoke; close the next time we wait for the client
@@ -74,7 +77,9 @@ type session struct {
 
 	libraryInput []byte // data waiting to be read by go-smtp
 
-	dataAccepted   bool // go-smtp has accepted DATA and is waiting for the final dot
+	libraryAwaitsDot bool // go-smtp has accepted DATA and is waiting for the final dot
+	// msg is the message being received, from Begin until go-smtp is given the
+	// final dot. Otherwise it's nil.
 	msg            *Message
 	chunkRemaining int64 // unread bytes in the current BDAT chunk
 	lastChunk      bool  // the current chunk is marked LAST
@@ -90,16 +95,17 @@ const (
 func newConn(nc net.Conn, cfg *Config, implicitTLS bool) *Conn {
 	c := &Conn{
 		cfg:         cfg,
-		raw:         nc,
-		nc:          nc,
+		socket:      nc,
+		stream:      nc,
 		implicitTLS: implicitTLS,
 		remote:      nc.RemoteAddr(),
 		local:       nc.LocalAddr(),
 		phase:       phaseConnecting,
 	}
+	// ProxyFrom reports whether the address belongs to a load balancer.
 	c.expectProxyHeader = cfg.ProxyFrom(c.remote)
-	c.small = make([]byte, maxLine)
-	c.buf = c.small
+	c.smallBuf = make([]byte, maxLine)
+	c.buf = c.smallBuf
 	return c
 }
 
@@ -130,9 +136,10 @@ func (c *Conn) prepareInput() error {
 	if err := c.ensureSetup(); err != nil {
 		return err
 	}
-	if c.dataAccepted {
+	if c.libraryAwaitsDot {
 		return c.endMessage()
 	}
+	// A final reply, such as a 421, has been queued.
 	if c.closeAfterReply {
 		return c.closeGracefully()
 	}
@@ -172,10 +179,10 @@ func (c *Conn) RemoteAddr() net.Addr { return c.remote }
 // apply to the whole message that follows.
 func (c *Conn) SetDeadline(time.Time) error { return nil }
 
-// SetReadDeadline implements net.Conn, but does nothing. See [Conn.SetDeadline].
+// SetReadDeadline does nothing. See [Conn.SetDeadline].
 func (c *Conn) SetReadDeadline(time.Time) error { return nil }
 
-// SetWriteDeadline implements net.Conn, but does nothing. See [Conn.SetDeadline].
+// SetWriteDeadline does nothing. See [Conn.SetDeadline].
 func (c *Conn) SetWriteDeadline(time.Time) error { return nil }
 
 // Close flushes any buffered replies, closes the connection and calls
@@ -187,9 +194,9 @@ func (c *Conn) Close() error {
 	}
 	c.closed = true
 	_ = c.flush(closeTimeout) // the client may have disconnected
-	c.freeLargeBuffer(true)
+	c.freeLargeBuffer(true /* discardUnread */)
 	c.readErr = net.ErrClosed
-	err := c.nc.Close()
+	err := c.stream.Close()
 	if c.onClose != nil {
 		c.onClose()
 	}

@@ -25,6 +25,7 @@ import (
 // hold up others.
 func (c *Conn) ensureSetup() error {
 	if c.expectProxyHeader {
+		// An earlier call failed to read the header and closed the connection.
 		if c.readErr != nil {
 			return c.readErr
 		}
@@ -41,15 +42,17 @@ func (c *Conn) ensureSetup() error {
 // a full server evicts the connection while we wait, it closes the connection
 // without a reply.
 func (c *Conn) handleProxyHeader() error {
-	// Between startWaiting and stopWaiting, Conn.Revoke can interrupt the read.
-	_ = c.startWaiting(time.Now().Add(c.cfg.Timeouts.Proxy), phaseConnecting) // stopWaiting reports the same error
-	h, err := readProxyHeader(c.raw)
+	// Between startWaiting and stopWaiting, an eviction can interrupt the read.
+	// If we've already been evicted, the read fails at once and stopWaiting
+	// reports it, so we can ignore startWaiting's error.
+	_ = c.startWaiting(time.Now().Add(c.cfg.Timeouts.Proxy), phaseConnecting)
+	h, err := readProxyHeader(c.socket)
 	revoked := c.stopWaiting() != nil
 	if err != nil || revoked {
 		if !revoked {
-			c.cfg.ProxyFailed(c.raw.RemoteAddr(), err)
+			c.cfg.ProxyFailed(c.socket.RemoteAddr(), err)
 		}
-		c.raw.Close()
+		c.socket.Close()
 		c.readErr = net.ErrClosed
 		return c.readErr
 	}
@@ -63,7 +66,7 @@ func (c *Conn) handleProxyHeader() error {
 		c.remote = unknownAddr{}
 	}
 
-	c.identifyRejection = c.cfg.Identify(c)
+	c.connectRejection = c.cfg.Identify(c)
 	return nil
 }
 
@@ -74,7 +77,6 @@ type unknownAddr struct{}
 func (unknownAddr) Network() string { return "unknown" }
 func (unknownAddr) String() string  { return "unknown" }
 
-// proxyVerb is the first word of a version 1 PROXY header.
 const proxyVerb = "PROXY"
 
 // checkEarlyTalker returns the rejection for a client that sent data before the
@@ -108,15 +110,17 @@ func (c *Conn) detectEarlyInput() []byte {
 	delay := c.cfg.GreetDelay(c)
 	switch {
 	case delay <= 0 && c.tls == nil:
-		return peekInput(c.raw)
+		return peekInput(c.socket)
 	case delay <= 0:
 		return nil
 	}
 
+	// With phaseIdle, a shutdown can interrupt the wait, as can an eviction.
 	if c.startWaiting(time.Now().Add(delay), phaseIdle) != nil {
-		return nil // shutting down or evicted; the next read will reject the client
+		return nil // the next read will reject the client
 	}
-	n, err := c.nc.Read(c.buf[c.writePos:])
+	// Read through TLS, if any, and append to the buffer of unread input.
+	n, err := c.stream.Read(c.buf[c.writePos:])
 	c.stopWaiting()
 	c.writePos += n
 	if n == 0 && !errors.Is(err, os.ErrDeadlineExceeded) {

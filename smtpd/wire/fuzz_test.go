@@ -117,7 +117,7 @@ func FuzzData(f *testing.F) {
 		}
 		want, rest, whole := refData(string(in))
 		c, ch := chop(in, step, Config{})
-		c.verb, c.dataAccepted, c.pending354 = "DATA", true, []byte("354 go\r\n")
+		c.verb, c.libraryAwaitsDot, c.pending354 = "DATA", true, []byte("354 go\r\n")
 		m := c.Begin()
 		got, err := readAll(m)
 		clean := refClean(want)
@@ -186,7 +186,7 @@ func FuzzChunks(f *testing.F) {
 		}
 		want, whole := refChunks(string(in), int64(size), last)
 		c, _ := chop(in, step, Config{MaxCommands: -1, MaxErrors: -1})
-		c.verb, c.dataAccepted, c.chunkRemaining, c.lastChunk = "BDAT", true, int64(size), last
+		c.verb, c.libraryAwaitsDot, c.chunkRemaining, c.lastChunk = "BDAT", true, int64(size), last
 		got, err := readAll(c.Begin())
 		if whole != (err == io.EOF) || whole && got != refClean(want) {
 			t.Fatalf("%q: got %q %v, want %q %v", in, got, err, refClean(want), whole)

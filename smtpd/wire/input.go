@@ -20,10 +20,10 @@ import (
 // thousands of idle connections cheap. While receiving a message, we switch to
 // a pooled 64 KiB buffer.
 type input struct {
-	buf               []byte  // current buffer: small or *large
+	buf               []byte  // current buffer: smallBuf or *largeBuf
 	readPos, writePos int     // buf[readPos:writePos] is unread
-	small             []byte  // for commands
-	large             *[]byte // from largeBufferPool, or nil when not in use
+	smallBuf          []byte  // for commands
+	largeBuf          *[]byte // from largeBufferPool, or nil when not in use
 	readErr           error   // sticky network error, returned by all later reads
 }
 
@@ -32,25 +32,26 @@ var largeBufferPool = sync.Pool{New: func() any { b := make([]byte, largeBufferS
 func (in *input) unread() []byte { return in.buf[in.readPos:in.writePos] }
 
 func (in *input) useLargeBuffer() {
-	if in.large != nil {
+	if in.largeBuf != nil {
 		return
 	}
-	in.large = largeBufferPool.Get().(*[]byte)
-	in.writePos = copy(*in.large, in.unread())
-	in.readPos, in.buf = 0, *in.large
+	in.largeBuf = largeBufferPool.Get().(*[]byte)
+	in.writePos = copy(*in.largeBuf, in.unread())
+	in.readPos, in.buf = 0, *in.largeBuf
 }
 
 // freeLargeBuffer switches back to the small buffer if the unread data fits. If
-// force is set, it switches regardless, discarding whatever doesn't fit.
-func (in *input) freeLargeBuffer(force bool) {
-	fits := in.writePos-in.readPos < len(in.small)
-	if in.large == nil || !fits && !force {
+// discardUnread is set, it switches regardless, discarding whatever doesn't
+// fit.
+func (in *input) freeLargeBuffer(discardUnread bool) {
+	fits := in.writePos-in.readPos < len(in.smallBuf)
+	if in.largeBuf == nil || !fits && !discardUnread {
 		return
 	}
-	n := copy(in.small, in.unread())
-	largeBufferPool.Put(in.large)
-	in.large = nil
-	in.buf = in.small
+	n := copy(in.smallBuf, in.unread())
+	largeBufferPool.Put(in.largeBuf)
+	in.largeBuf = nil
+	in.buf = in.smallBuf
 	in.readPos, in.writePos = 0, n
 }
 
@@ -80,7 +81,7 @@ const (
 // Errors returned by a read that was interrupted by shutdown (errDrained) or
 // eviction (errRevoked). Each is a *mail.Reply to send to the client.
 var (
-	errDrained error = reply.Stopping.Reply()
+	errDrained error = reply.ClosingSessions.Reply()
 	errRevoked error = reply.Evicted.Reply()
 )
 
@@ -91,7 +92,7 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 		return c.readErr
 	}
 
-	c.updateSlot(waitingFor) // before flushing, so the slot is up to date by the time the client sees a reply
+	c.updateSlot(waitingFor) // startWaiting does this too, but it must be done before the client sees a reply
 	if err := c.flush(writeTimeout); err != nil {
 		c.readErr = err
 		return err
@@ -102,7 +103,7 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 		c.stopWaiting()
 		return err
 	}
-	n, err := c.nc.Read(c.buf[c.writePos:])
+	n, err := c.stream.Read(c.buf[c.writePos:])
 	interrupted := c.stopWaiting()
 	c.writePos += n
 
@@ -118,26 +119,27 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 	return err
 }
 
-// updateSlot reports what we're waiting for to the connection limiter, which
-// uses it to choose a connection to evict when the server is full.
+// updateSlot reports what we're waiting for to c.Slot, our place in the
+// connection limiter. The limiter uses that to choose a connection to evict
+// when the server is full. Any wait other than phaseReceiving counts as idle.
 func (c *Conn) updateSlot(waitingFor phase) {
 	if waitingFor == phaseReceiving {
 		c.Slot.SetReceiving()
 	} else {
-		// Any other wait counts as idle.
 		c.Slot.SetServing(false)
 	}
 }
 
 // startWaiting sets the deadline and phase for an upcoming read, making it
 // interruptible until stopWaiting is called. It returns errDrained or
-// errRevoked if the read would be interrupted immediately.
+// errRevoked if the read would be interrupted immediately. The deadline is set
+// on c.socket, the network connection under c.stream's optional TLS layer.
 func (c *Conn) startWaiting(deadline time.Time, waitingFor phase) error {
 	c.updateSlot(waitingFor)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.phase = waitingFor
-	c.raw.SetReadDeadline(deadline)
+	c.socket.SetReadDeadline(deadline)
 	c.interruptRead()
 	return c.interruption()
 }
@@ -169,7 +171,7 @@ func (c *Conn) interruption() error {
 // interrupted. c.mu must be held.
 func (c *Conn) interruptRead() {
 	if c.interruption() != nil {
-		c.raw.SetReadDeadline(time.Unix(1, 0)) // a deadline in the past unblocks the read
+		c.socket.SetReadDeadline(time.Unix(1, 0)) // a deadline in the past unblocks the read
 	}
 }
 
@@ -218,7 +220,8 @@ func (c *Conn) newPace() pace { return pace{deadline: c.deadlineIn(c.cfg.Timeout
 
 // fillMessage is like fill, but for message content. It enforces
 // Timeouts.Block, Config.MinRate and the message deadline, and fails with
-// ErrSlow, ErrLost or errRevoked.
+// ErrSlow, ErrLost or errRevoked. waitingFor is phaseReceiving, or
+// phaseTransaction if a BDAT chunk is being discarded.
 func (c *Conn) fillMessage(p *pace, waitingFor phase) error {
 	start := time.Now()
 	deadline := start.Add(c.cfg.Timeouts.Block)

@@ -16,14 +16,15 @@ import (
 // commands (see Conn.endMessage).
 //
 // go-smtp never sees the content. It receives DATA, which also stands in for
-// the first BDAT, and later just the final dot. If a BDAT message is aborted,
-// go-smtp still replies to that dot, so we set Conn.dropLibraryReply to hide
-// the reply from the client.
+// the first BDAT, and later just the final dot. It always replies to that dot.
+// After [ErrAborted] the client isn't expecting that reply, so we set
+// Conn.dropLibraryReply to hide it.
 type Message struct {
 	c *Conn
 	// pace enforces the message's deadline and minimum transfer rate.
 	pace    pace
 	cleaner Cleaner
+	// maxSize is the size limit in bytes, or 0 for no limit.
 	maxSize int64
 	size    int64 // bytes returned by Next so far
 	err     error // sticky error from Next
@@ -58,8 +59,8 @@ func (m *Message) Size() int64 { return m.size }
 // [ErrTooLarge], [ErrSlow], [ErrLost], [ErrAborted], and a *mail.Reply if the
 // connection has been evicted to make space for another client.
 func (m *Message) Next() ([]byte, error) {
-	if m.c.pending354 != nil { // first call: tell the client to start sending
-		m.c.out = append(m.c.out, m.c.pending354...)
+	if m.c.pending354 != nil { // first call for DATA; BDAT has no 354 reply
+		m.c.outbuf = append(m.c.outbuf, m.c.pending354...)
 		m.c.pending354 = nil
 	}
 
@@ -192,14 +193,15 @@ func (m *Message) awaitChunk() error {
 			c.dropLibraryReply = true
 			return ErrAborted
 		case "NOOP":
-			c.sendEntry(reply.Noop)
+			c.sendPredefined(reply.Noop)
 		default:
-			c.sendEntry(reply.ChunkSequence)
+			c.sendPredefined(reply.ChunkSequence)
 		}
 
-		// Stray commands count toward Config.MaxCommands. If that or the error
-		// limit has been exceeded, the client has already been given its final
-		// reply.
+		// Stray commands, including NOOP, count toward Config.MaxCommands. The
+		// result is true if the connection is closing, for example because that
+		// limit or Config.MaxErrors was exceeded. The client's final reply has
+		// then already been queued.
 		if c.countNoProgressCommand() {
 			c.dropLibraryReply = true
 			return ErrAborted
@@ -232,9 +234,11 @@ func (m *Message) abandon(r *mail.Reply) error {
 	return ErrAborted
 }
 
-// endMessage gives go-smtp the final dot after Session.Data has returned. Any
-// content that Session.Data left unread is discarded so that it can't be
-// interpreted as commands.
+// endMessage gives go-smtp the final dot. Conn.prepareInput calls it when
+// go-smtp next reads, after Session.Data has returned. Any content that
+// Session.Data left unread is discarded so that it can't be interpreted as
+// commands. It always returns nil, even if reading fails, so that go-smtp still
+// gets the dot.
 func (c *Conn) endMessage() error {
 	m := c.msg
 	// Session.Data may have returned without calling Begin.
@@ -242,7 +246,7 @@ func (c *Conn) endMessage() error {
 		m = c.Begin()
 	}
 
-	c.dataAccepted, c.msg = false, nil
+	c.libraryAwaitsDot, c.msg = false, nil
 	c.libraryInput = endOfData
 	c.inTransaction = false
 	if c.pending354 != nil { // 354 was never sent, so no content will follow
@@ -252,7 +256,7 @@ func (c *Conn) endMessage() error {
 
 	// go-smtp's next reply is for the content, rather than for DATA or BDAT.
 	c.verb = verbMessage
-	if m.chunked { // skipChunk will discard the rest of the chunk before the next command
+	if m.chunked { // prepareInput will discard the rest of the chunk before the next command
 		return nil
 	}
 	for !m.ended { // read errors will recur when we read the next command

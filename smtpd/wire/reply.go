@@ -21,8 +21,7 @@ import (
 // replies is a connection's output state. To support pipelining, replies are
 // buffered and flushed together before the next network read (RFC 2920 §3.2).
 type replies struct {
-	// out holds the replies that are waiting to be flushed.
-	out              []byte
+	outbuf           []byte
 	partial          []byte   // incomplete line written by go-smtp
 	helloLines       []string // lines of go-smtp's EHLO or HELO reply so far
 	pending354       []byte   // the 354 reply to DATA, held back until Message.Next is called
@@ -42,7 +41,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 		c.handleReplyLine(line)
 	}
 	c.partial = bytes.Clone(c.partial[complete:]) // copy so that an idle connection doesn't retain a large buffer
-	if len(c.out) > flushThreshold {
+	if len(c.outbuf) > flushThreshold {
 		if err := c.flush(writeTimeout); err != nil {
 			return 0, err
 		}
@@ -67,7 +66,7 @@ func (c *Conn) handleReplyLine(line []byte) {
 		// starts reading the message, so that the caller can still reject the
 		// command. If the client really sent BDAT, which we pass to go-smtp as
 		// DATA, drop the reply, because BDAT has no 354 step.
-		c.dataAccepted = true
+		c.libraryAwaitsDot = true
 		if c.verb == "DATA" {
 			c.pending354 = []byte(reply.GoAhead.Reply().String() + "\r\n")
 		}
@@ -80,7 +79,7 @@ func (c *Conn) handleReplyLine(line []byte) {
 	default:
 		_, text, _ := mail.CutEnhanced(code, text)
 		if replacement := reply.ReplacementFor(code, text); replacement != nil {
-			c.sendEntry(replacement)
+			c.sendPredefined(replacement)
 			return
 		}
 		c.queueReply(code, final, line)
@@ -97,14 +96,15 @@ func parseReplyLine(line []byte) (code int, text string, final bool) {
 	return code, strings.TrimRight(string(line[4:]), "\r\n"), line[3] != '-'
 }
 
-// sendGreeting sends line, which is go-smtp's 220 greeting, unless the client
-// is rejected.
+// sendGreeting sends line, which is go-smtp's 220 greeting. It sends a
+// rejection instead if Config.Identify or Config.Greet refused the client, or
+// if the client didn't wait for the greeting.
 func (c *Conn) sendGreeting(line []byte) {
 	c.greeted = true
-	c.setCommand(verbConnect, "")
-	if c.identifyRejection != nil { // bypass recordRejection, since Config.Identify has already counted this
+	c.setCommand(verbConnect, "" /* text */)
+	if c.connectRejection != nil { // bypass recordRejection, since Config.Identify has already counted this
 		c.closeAfterReply = true
-		c.out = append(c.out, c.identifyRejection.String()+"\r\n"...)
+		c.outbuf = append(c.outbuf, c.connectRejection.String()+"\r\n"...)
 		return
 	}
 	if r := c.cfg.Greet(c); r != nil {
@@ -115,7 +115,7 @@ func (c *Conn) sendGreeting(line []byte) {
 		c.hangUp(r)
 		return
 	}
-	c.out = append(c.out, line...)
+	c.outbuf = append(c.outbuf, line...)
 }
 
 // sendHello replies to EHLO or HELO with our name (RFC 5321 §4.1.1.1). For
@@ -131,7 +131,7 @@ func (c *Conn) sendHello() {
 		if i == len(lines)-1 {
 			sep = " "
 		}
-		c.out = append(c.out, "250"+sep+l+"\r\n"...)
+		c.outbuf = append(c.outbuf, "250"+sep+l+"\r\n"...)
 	}
 	c.helloLines = nil
 }
@@ -165,9 +165,9 @@ func (c *Conn) ehloKeywords(offered []string) (list []string) {
 // c.closeAfterReply (see recordRejection).
 func (c *Conn) sendReply(r *mail.Reply) { c.queueReply(r.Code, true, []byte(r.String()+"\r\n")) }
 
-// sendEntry is like sendReply, for one of package reply's predefined replies
+// sendPredefined is like sendReply, for one of package reply's predefined replies
 // that takes no arguments.
-func (c *Conn) sendEntry(e *reply.Entry) { c.sendReply(e.Reply()) }
+func (c *Conn) sendPredefined(e *reply.Entry) { c.sendReply(e.Reply()) }
 
 // hangUp queues a final reply and marks the connection to be closed before the
 // next command is read.
@@ -186,7 +186,7 @@ func (c *Conn) hangUpNow(r *mail.Reply) error {
 // queueReply buffers a reply line. If it's the reply's final line, it also
 // updates the session state.
 func (c *Conn) queueReply(code int, final bool, line []byte) {
-	c.out = append(c.out, line...)
+	c.outbuf = append(c.outbuf, line...)
 	if !final {
 		return
 	}
@@ -197,9 +197,9 @@ func (c *Conn) queueReply(code int, final bool, line []byte) {
 	case c.verb == "RSET":
 		c.inTransaction = false
 	case c.verb == verbMessage && code == 250:
-		// An accepted message shows that the client is doing useful work. Reset
-		// its counters, and make it less likely to be evicted from a full
-		// server.
+		// The reply accepts a message's content, so the client is doing useful
+		// work. Reset its counters, and make it less likely to be evicted from
+		// a full server.
 		c.errorCount, c.noProgressCount = 0, 0
 		c.Slot.RecordProgress()
 	}
@@ -234,16 +234,17 @@ func (c *Conn) recordRejection(code int, line []byte) {
 	}
 }
 
-// flush writes the buffered replies to the client.
+// flush writes the buffered replies to c.stream, which is the network
+// connection c.socket plus TLS, if that's in use.
 func (c *Conn) flush(timeout time.Duration) error {
-	if len(c.out) == 0 {
+	if len(c.outbuf) == 0 {
 		return nil
 	}
-	c.raw.SetWriteDeadline(time.Now().Add(timeout))
-	_, err := c.nc.Write(c.out)
-	c.out = c.out[:0]
-	if cap(c.out) > maxRetainedOutput {
-		c.out = nil
+	c.socket.SetWriteDeadline(time.Now().Add(timeout))
+	_, err := c.stream.Write(c.outbuf)
+	c.outbuf = c.outbuf[:0]
+	if cap(c.outbuf) > maxRetainedOutput {
+		c.outbuf = nil
 	}
 	return err
 }
@@ -259,9 +260,9 @@ func (c *Conn) closeGracefully() error {
 	if c.tls != nil {
 		_ = c.tls.CloseWrite() // the client may have disconnected
 	}
-	if half, ok := c.raw.(interface{ CloseWrite() error }); ok && half.CloseWrite() == nil {
-		c.raw.SetReadDeadline(time.Now().Add(lingerTimeout))
-		_, _ = io.CopyN(io.Discard, c.raw, maxLinger)
+	if half, ok := c.socket.(interface{ CloseWrite() error }); ok && half.CloseWrite() == nil {
+		c.socket.SetReadDeadline(time.Now().Add(lingerTimeout))
+		_, _ = io.CopyN(io.Discard, c.socket, maxLinger)
 	}
 	return io.EOF
 }

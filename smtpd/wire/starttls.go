@@ -38,9 +38,9 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 		return io.EOF
 	}
 
-	tc := tls.Server(c.raw, cfg)
+	tc := tls.Server(c.socket, cfg)
 	end := time.Now().Add(c.cfg.Timeouts.Handshake)
-	c.raw.SetWriteDeadline(end)
+	c.socket.SetWriteDeadline(end)
 	// Between startWaiting and stopWaiting, a full server can evict the
 	// connection, which interrupts the handshake with errRevoked.
 	_ = c.startWaiting(end, phaseConnecting) // stopWaiting reports the same error
@@ -48,18 +48,18 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 	if revoked := c.stopWaiting(); revoked != nil {
 		err = revoked
 	}
-	c.raw.SetDeadline(time.Time{})
+	c.socket.SetDeadline(time.Time{})
 
 	if err != nil {
 		if !c.rejectUnlistedProxy(err) {
 			c.reportFailedHandshake(tc, err)
 		}
-		c.raw.Close()
+		c.socket.Close()
 		c.readErr = io.EOF
 		return io.EOF
 	}
 
-	c.tls, c.nc = tc, tc
+	c.tls, c.stream = tc, tc
 	return nil
 }
 
@@ -77,8 +77,8 @@ func (c *Conn) rejectUnlistedProxy(err error) bool {
 
 	r := reply.ProxyUnlisted.Reply()
 	c.cfg.Rejected(c, "connect", r.Code, r.String())
-	c.raw.SetWriteDeadline(time.Now().Add(closeTimeout))
-	_, _ = io.WriteString(c.raw, r.String()+"\r\n") // we're closing the connection anyway
+	c.socket.SetWriteDeadline(time.Now().Add(closeTimeout))
+	_, _ = io.WriteString(c.socket, r.String()+"\r\n") // we're closing the connection anyway
 	return true
 }
 
@@ -109,21 +109,21 @@ func (c *Conn) startTLS(arg string) error {
 	cfg := c.cfg.tls()
 	switch {
 	case c.tls != nil:
-		c.sendEntry(reply.TLSActive)
+		c.sendPredefined(reply.TLSActive)
 		return nil
 	case cfg == nil && c.cfg.TLS != nil: // TLS is configured, but no certificate is available right now (RFC 3207 §4)
-		c.sendEntry(reply.TLSUnavailable)
+		c.sendPredefined(reply.TLSUnavailable)
 		return nil
 	case cfg == nil:
-		c.sendEntry(reply.TLSNotOffered)
+		c.sendPredefined(reply.TLSNotOffered)
 		return nil
 	case arg != "":
-		c.sendEntry(reply.TLSArgument)
+		c.sendPredefined(reply.TLSArgument)
 		return nil
 	}
 
 	c.readPos, c.writePos = 0, 0 // discard pipelined plaintext
-	c.sendEntry(reply.TLSReady)
+	c.sendPredefined(reply.TLSReady)
 	if err := c.flush(writeTimeout); err != nil {
 		return err
 	}

@@ -94,7 +94,7 @@ func TestSplitCommand(t *testing.T) {
 func TestIdleConnectionIsSmall(t *testing.T) {
 	c, _ := chop([]byte("NOOP\r\n"), 4096, Config{})
 	c.useLargeBuffer()
-	c.out = append(c.out, make([]byte, flushThreshold)...)
+	c.outbuf = append(c.outbuf, make([]byte, flushThreshold)...)
 	buf := make([]byte, 4096)
 	if _, err := c.Read(buf); err != nil {
 		t.Fatal(err)
@@ -102,8 +102,8 @@ func TestIdleConnectionIsSmall(t *testing.T) {
 	if _, err := c.Read(buf); err == nil {
 		t.Fatal("want the end of the input")
 	}
-	if c.large != nil || cap(c.buf) != maxLine || cap(c.out) > 4<<10 {
-		t.Errorf("the buffers have %d and %d bytes", cap(c.buf), cap(c.out))
+	if c.largeBuf != nil || cap(c.buf) != maxLine || cap(c.outbuf) > 4<<10 {
+		t.Errorf("the buffers have %d and %d bytes", cap(c.buf), cap(c.outbuf))
 	}
 }
 

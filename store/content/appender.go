@@ -23,7 +23,7 @@ const (
 type appender struct {
 	*Store
 	file      *segmentFile // the open segment, or nil
-	blobCount int          // number of blobs in the open segment
+	blobCount int
 
 	writeBuf  []byte           // small records waiting to be written at file.end
 	unwritten []appendedRecord // requests whose records will go out in the next write
@@ -41,6 +41,8 @@ type appendedRecord struct {
 // open segment.
 func (a *appender) run() {
 	defer close(a.stopped)
+	// take blocks until there are requests. It's given the previous batch only
+	// to reuse its memory.
 	for batch := a.queue.take(nil); len(batch) > 0; batch = a.queue.take(batch) {
 		a.writeBatch(batch)
 	}
@@ -84,19 +86,20 @@ func (a *appender) appendRecord(r *request) {
 	b, e := a.encodeRecord(r)
 	a.unwritten = append(a.unwritten, appendedRecord{request: r, entry: e})
 	if direct {
-		a.writeRecords(b.b)
+		a.writeRecords(b.record)
 	} else {
-		a.writeBuf = append(a.writeBuf, b.b...)
+		a.writeBuf = append(a.writeBuf, b.record...)
 	}
 	if r.header.kind == kindEnd {
-		// This buffer came from encodeRecord, so it isn't freed along with the request.
+		// encodeRecord allocated this buffer. Other records use the request's
+		// buffer, which queue.freeBuffer releases.
 		b.free()
 	}
 }
 
 // prepareFile ensures that a segment is open and has space for r's n-byte
 // record. It starts a new segment if the current one is full, or if
-// Store.Forget has requested one. It returns an error if the store or the
+// Store.Invalidate has requested one. It returns an error if the store or the
 // upload has failed, or the upload was aborted.
 func (a *appender) prepareFile(r *request, n int64) error {
 	if a.file != nil {
@@ -122,9 +125,11 @@ func (a *appender) prepareFile(r *request, n int64) error {
 	if a.file != nil {
 		return nil
 	}
+	// The blob's ID is only used to derive the segment's marker, the value that
+	// starts every record so that recovery can find it.
 	f, err := a.createSegment(r.writer.id)
 	if err != nil {
-		return a.failUnlessFull(err)
+		return a.stopUnlessDiskFull(err)
 	}
 	a.file = f
 	a.blobCount = 0
@@ -148,13 +153,13 @@ func (a *appender) encodeRecord(r *request) (*buffer, entry) {
 		// An end record's data is the list of chunk locations. Only now that
 		// all the chunks have been placed is the list complete.
 		b = newBuffer(len(r.writer.extents) * extentLen)
-		b.b = appendExtents(b.b, r.writer.extents)
+		b.record = appendExtents(b.record, r.writer.extents)
 		e.segmentsBack = a.file.number - r.writer.extents[0].segment
 	}
 	r.header.length = uint32(len(b.data()))
 	r.header.dataSum = checksum(b.data())
 	r.header.syncedEnd = uint32(a.file.syncedEnd) // lets recovery distinguish corruption from a torn write
-	r.header.encode(b.b, a.file.marker, off)
+	r.header.encode(b.record, a.file.marker, off)
 	// Count each blob once, at its last record.
 	if r.done != nil {
 		a.blobCount++
@@ -176,14 +181,14 @@ func (a *appender) flushWriteBuf() {
 func (a *appender) writeRecords(b []byte) {
 	err := a.failed()
 	if err == nil {
-		err = a.failUnlessFull(a.file.write(b))
+		err = a.stopUnlessDiskFull(a.file.write(b))
 	}
 	for _, p := range a.unwritten {
 		if err != nil {
 			a.failRequest(p.request, err)
 			continue
 		}
-		a.queue.free(p.request)
+		a.queue.freeBuffer(p.request)
 		a.recordsWritten.Add(1)
 		a.bytesWritten.Add(int64(p.request.header.length) + headerLen)
 		if p.request.done != nil {
@@ -194,9 +199,9 @@ func (a *appender) writeRecords(b []byte) {
 	a.unwritten = a.unwritten[:0]
 }
 
-// syncAndAcknowledge syncs the segment and reports the result to each upload in
-// a.unsynced. This is the commit point: after a successful sync, the blobs will
-// survive a power failure.
+// syncAndAcknowledge syncs the segment, makes the blobs visible to lookups and
+// reports the result to each upload in a.unsynced. This is the commit point:
+// after a successful sync, the blobs will survive a power failure.
 func (a *appender) syncAndAcknowledge() {
 	err := a.failed()
 	if err == nil {
@@ -223,7 +228,7 @@ func (a *appender) syncAndAcknowledge() {
 // so their error is saved in the Writer and returned by a later Write or
 // Commit.
 func (a *appender) failRequest(r *request, err error) {
-	a.queue.free(r)
+	a.queue.freeBuffer(r)
 	if r.done == nil {
 		r.writer.failure.CompareAndSwap(nil, &err)
 		return

@@ -5,8 +5,8 @@ import "sync"
 // buffer holds one record: space for the header, followed by the data. Buffers
 // are pooled because every read or write of a message needs one.
 type buffer struct {
-	b     []byte // headerLen bytes of header, then the data
-	class int    // index into sizeClasses
+	record []byte // headerLen bytes of header, then the data
+	class  int    // index into sizeClasses
 }
 
 // sizeClasses lists the data capacities of pooled buffers. If every buffer had
@@ -25,10 +25,10 @@ func newBuffer(n int) *buffer {
 		class++
 	}
 	if b, ok := pools[class].Get().(*buffer); ok {
-		b.b = b.b[:headerLen]
+		b.record = b.record[:headerLen]
 		return b
 	}
-	return &buffer{b: make([]byte, headerLen, headerLen+sizeClasses[class]), class: class}
+	return &buffer{record: make([]byte, headerLen, headerLen+sizeClasses[class]), class: class}
 }
 
 // free returns b to its pool. It does nothing if b is nil.
@@ -38,13 +38,13 @@ func (b *buffer) free() {
 	}
 }
 
-func (b *buffer) data() []byte { return b.b[headerLen:] }
+func (b *buffer) data() []byte { return b.record[headerLen:] }
 
 // grow returns a larger buffer containing b's data, with capacity for at least
 // n bytes. It frees b.
 func (b *buffer) grow(n int) *buffer {
 	larger := newBuffer(max(n, sizeClasses[b.class]+1))
-	larger.b = append(larger.b, b.data()...)
+	larger.record = append(larger.record, b.data()...)
 	b.free()
 	return larger
 }

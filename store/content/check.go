@@ -32,15 +32,15 @@ func (s *Store) VerifySegment(
 	from uint32, wait func(size int64) bool, bad func(mail.Content, error),
 ) (next uint32, err error) {
 	s.mu.RLock()
-	sealed := s.sealed
+	sealed := s.sealed // immutable, so safe to use after unlocking
 	s.mu.RUnlock()
 	i := slices.IndexFunc(sealed.segments, func(seg *segment) bool { return seg.number >= from })
 	if i < 0 {
 		return 0, nil
 	}
 	seg := sealed.segments[i]
-	cache := blockCache{}
-	b := make([]byte, headerLen+maxChunk)
+	indexCache := blockCache{}
+	scratch := make([]byte, headerLen+maxChunk)
 	f, err := s.FS.Open(s.path(seg.segmentID, segmentSuffix))
 	if err == nil {
 		defer f.Close()
@@ -49,19 +49,19 @@ func (s *Store) VerifySegment(
 	}
 
 	var skipped error // first error that kept a blob from being verified
-	err = s.eachEntry(seg, cache, func(e entry) error {
+	err = s.eachEntry(seg, indexCache, func(e entry) error {
 		if !wait(e.Size) {
 			return ErrClosed
 		}
-		if f != nil && isIntact(f, seg.segmentID, e, b) {
+		if f != nil && isIntact(f, seg.segmentID, e, scratch) {
 			return nil
 		}
 		// The quick check was inconclusive, so read the blob the normal way.
 		// Readers only use a blob's newest instance, so corruption in an older
 		// one is harmless and we skip it.
-		ok, err := s.isNewestInstance(e, seg.number, cache)
+		ok, err := s.isNewestInstance(e, seg.number, indexCache)
 		if err == nil && ok {
-			err = s.verifyWithBuffer(e.ID, b)
+			err = s.verifyWithBuffer(e.ID, scratch)
 		}
 		switch {
 		case errors.Is(err, ErrDamaged):
@@ -106,6 +106,9 @@ func (s *Store) verifyWithBuffer(id mail.ContentID, b []byte) error {
 	if err := r.loadPart(0); err != nil { // an empty blob has a record too, but Read would return EOF without verifying it
 		return err
 	}
+	// Reading the data verifies its checksums. Neither b nor the wrapper around
+	// r has any effect here: io.Discard reads into its own buffer, and Reader
+	// has no WriteTo method to hide.
 	_, err = io.CopyBuffer(io.Discard, struct{ io.Reader }{r}, b)
 	return err
 }

@@ -172,7 +172,7 @@ func TestSmallMessagesUseSmallBuffers(t *testing.T) {
 		for u.done < c.size {
 			u.write(1000)
 		}
-		if held := cap(u.w.buf.b) - headerLen; held != c.held {
+		if held := cap(u.w.buf.record) - headerLen; held != c.held {
 			t.Errorf("%d bytes written: %d held, want %d", c.size, held, c.held)
 		}
 		u.w.Abort()

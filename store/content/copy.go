@@ -17,8 +17,7 @@ import (
 // the copies until seal succeeds.
 type copier struct {
 	*Store
-	file *segmentFile // destination segment; nil until the first copy
-	// entries holds the index entries for the blobs in file.
+	file    *segmentFile // destination segment; nil until the first copy
 	entries []entry
 	copied  map[mail.ContentID]bool // blobs already in file
 }
@@ -39,8 +38,10 @@ func (c *copier) copyContent(id mail.ContentID) error {
 	defer r.Close()
 
 	if c.file == nil {
+		// The first blob's ID seeds the segment's marker, the unpredictable
+		// value that starts each of its records.
 		if c.file, err = c.createSegment(id); err != nil {
-			return c.failUnlessFull(err)
+			return c.stopUnlessDiskFull(err)
 		}
 	}
 
@@ -69,7 +70,7 @@ func (c *copier) copyContent(id mail.ContentID) error {
 		e.off = uint32(c.file.end)
 		b := newBuffer(len(extents) * extentLen)
 		defer b.free()
-		b.b = appendExtents(b.b, extents)
+		b.record = appendExtents(b.record, extents)
 		if err := c.writeRecord(header{kind: kindEnd, chunk: uint32(len(extents)), content: r.content}, b); err != nil {
 			return err
 		}
@@ -80,13 +81,14 @@ func (c *copier) copyContent(id mail.ContentID) error {
 	return nil
 }
 
-// writeRecord appends a record with header h and b's data to the new segment. A
-// write error stops the whole store, unless the disk is merely full.
+// writeRecord appends a record with header h and b's data to the new segment.
+// It encodes h into the space reserved at the start of b.record. A write error
+// stops the whole store, unless the disk is merely full.
 func (c *copier) writeRecord(h header, b *buffer) error {
 	h.length = uint32(len(b.data()))
 	h.dataSum = checksum(b.data())
-	h.encode(b.b, c.file.marker, uint32(c.file.end))
-	return c.failUnlessFull(c.file.write(b.b))
+	h.encode(b.record, c.file.marker, uint32(c.file.end))
+	return c.stopUnlessDiskFull(c.file.write(b.record))
 }
 
 // seal syncs and indexes the new segment, and makes it visible to lookups. The
@@ -96,14 +98,14 @@ func (c *copier) seal() error {
 		return c.discard()
 	}
 	if err := c.file.sync(); err != nil {
-		return errors.Join(c.failUnlessFull(err), c.discard())
+		return errors.Join(c.stopUnlessDiskFull(err), c.discard())
 	}
 	if err := c.file.f.Close(); err != nil {
-		return c.failUnlessFull(fmt.Errorf("close segment %s: %w", c.file.segmentID, err))
+		return c.stopUnlessDiskFull(fmt.Errorf("close segment %s: %w", c.file.segmentID, err))
 	}
 	seg := newSegment(c.file.segmentID, c.file.end, c.entries)
 	if err := c.saveIndex(seg); err != nil {
-		return c.failUnlessFull(err)
+		return c.stopUnlessDiskFull(err)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

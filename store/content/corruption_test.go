@@ -340,14 +340,14 @@ func TestForgedRecord(t *testing.T) {
 	// of the first content id.
 	off := uint32(segmentHeaderLen + headerLen + 100 + headerLen)
 	forged := newBuffer(10)
-	forged.b = append(forged.b, "forged 10b"...)
+	forged.record = append(forged.record, "forged 10b"...)
 	h := header{kind: kindSmall, length: 10, content: mail.Content{ID: testID(evil), Size: 10}, dataSum: checksum(forged.data())}
-	h.encode(forged.b, markerFor(testID(evil), 1), off)
+	h.encode(forged.record, markerFor(testID(evil), 1), off)
 	w, err := s.Create(testID(2))
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.Write(forged.b)
+	w.Write(forged.record)
 	if err := commit(w, 3); err != nil {
 		t.Fatal(err)
 	}
@@ -371,7 +371,7 @@ func TestForgedRecord(t *testing.T) {
 // forget reports the current copy of content n as corrupt.
 func forget(s *Store, n int) bool {
 	e, at, err := s.find(testID(n))
-	return err == nil && s.Forget(&Damage{ID: e.ID, instance: position{at.number, e.off}})
+	return err == nil && s.Invalidate(&Damage{ID: e.ID, instance: position{at.number, e.off}})
 }
 
 // Corrupt content can be recreated, and the new copy replaces the old one.
@@ -409,7 +409,7 @@ func TestForget(t *testing.T) {
 		}
 		mustPut(t, s, 2, size)
 		d := new(Damage)
-		if !errors.As(bad, &d) || s.Forget(d) {
+		if !errors.As(bad, &d) || s.Invalidate(d) {
 			t.Errorf("a late report (%v) invalidated the new copy", bad)
 		}
 		for range 2 {
@@ -428,7 +428,7 @@ func TestForget(t *testing.T) {
 	}
 }
 
-// Cached index blocks must not return content that has been passed to Forget.
+// Cached index blocks must not return content that has been passed to Invalidate.
 func TestLookupSkipsForgottenContent(t *testing.T) {
 	const contents = 300
 	s := mustOpen(t, Options{FS: vfs.NewMem(), SegmentSize: 10 << 10})

@@ -43,12 +43,13 @@ var indexMagic = [8]byte{'m', 'r', 'i', 'n', 'd', 'e', 'x', '\n'}
 var errIndexRead = errors.New("read index")
 
 // segment describes a sealed segment, and holds the in-memory part of its
-// index. It is immutable once it has been added to Store.sealed.
+// index. It is immutable once it has been added to Store.sealed, so writeIndex
+// must be called before that.
 type segment struct {
 	segmentID
-	end     int64            // offset just past the last record
-	count   int              // number of blobs
-	maxID   mail.ContentID   // highest ID
+	end     int64 // offset just past the last record
+	count   int   // number of blobs
+	maxID   mail.ContentID
 	fences  []mail.ContentID // first ID of each block
 	entries []entry          // all entries, sorted by ID, if the index exists only in memory; nil if it's on disk
 	// readFailed is set if a read failed while building the index, which may
@@ -82,7 +83,8 @@ func sortEntries(entries []entry) {
 }
 
 // appendEntry appends the encoding of e to b. It takes entryLen bytes: the
-// mail.Content, followed by off and segmentsBack as 4 bytes each.
+// mail.Content, then 4 bytes each for off (the offset of the blob's last
+// record) and segmentsBack (how many segments earlier the blob starts).
 func appendEntry(b []byte, e entry) []byte {
 	var c [entryLen]byte
 	putContent(c[:], e.Content)
@@ -91,8 +93,7 @@ func appendEntry(b []byte, e entry) []byte {
 	return append(b, c[:]...)
 }
 
-// decodeBlock verifies and decodes one index block. The segment's number is
-// part of the block's checksum.
+// decodeBlock verifies and decodes one index block.
 func decodeBlock(b []byte, segmentNumber uint32) ([]entry, error) {
 	n := (len(b) - 4) / entryLen
 	if n <= 0 || len(b) != n*entryLen+4 ||
@@ -107,8 +108,7 @@ func decodeBlock(b []byte, segmentNumber uint32) ([]entry, error) {
 			off:          binary.LittleEndian.Uint32(c[encodedContentLen:]),
 			segmentsBack: binary.LittleEndian.Uint32(c[encodedContentLen+4:]),
 		}
-		// The blob's first chunk is in segment segmentNumber-segmentsBack,
-		// which can't be negative.
+		// segmentsBack is subtracted from the segment number, which must not underflow.
 		if entries[i].Size < 0 || entries[i].Size > maxBlobSize || entries[i].segmentsBack > segmentNumber {
 			return nil, fmt.Errorf("index entry: %w", errMalformed)
 		}
@@ -151,7 +151,7 @@ func encodeIndex(seg *segment) []byte {
 //	 0  indexMagic
 //	 8  version
 //	12  segment number
-//	16  segment marker
+//	16  segment marker (the value that starts each of its records)
 //	24  end of the last record
 //	32  number of entries
 //	36  checksum of the fences
@@ -173,7 +173,7 @@ func decodeTrailer(trailer []byte) (seg *segment, fencesSum uint32, err error) {
 		maxID:     mail.ContentID(trailer[40:56]),
 	}
 	// Reject impossible values. Every entry needs at least a record header in
-	// the segment, and offsets must fit in 32 bits.
+	// the segment, and offsets must fit in 32 bits (2*maxBlobSize is 4 GiB).
 	if seg.end < segmentHeaderLen || seg.end > 2*maxBlobSize || int64(seg.count)*headerLen > seg.end {
 		return nil, 0, fmt.Errorf("index trailer: %w", errMalformed)
 	}

@@ -14,22 +14,22 @@ const maxQueued = 32 << 20
 // small blob needs one request. A large blob needs one for each chunk, and a
 // final one for the end record that lists the chunks' locations.
 type request struct {
-	// writer is the upload that the record belongs to.
 	writer *Writer
-	buf    *buffer // nil for an end record, which the appender builds itself
+	buf    *buffer // nil for a roll, and for an end record, which the appender builds itself
 	header header
-	done   func(error) // called with the result for the whole blob; nil for a chunk
+	done   func(error) // called after a roll, or with the result for the whole blob; nil for a chunk
 	roll   bool        // seal the open segment instead of writing a record
 }
 
-// recordLen returns the record's length in bytes, including its header.
+// recordLen returns the record's length in bytes, including its header. r must
+// not be a roll.
 func (r *request) recordLen() int {
 	if r.header.kind == kindEnd {
 		// An end record has no buffer yet. Its header holds the number of
 		// chunks, and its data will be one extent (location) per chunk.
 		return headerLen + int(r.header.chunk)*extentLen
 	}
-	return len(r.buf.b)
+	return len(r.buf.record)
 }
 
 // queuedBytes returns the number of bytes that r counts toward maxQueued.
@@ -37,7 +37,7 @@ func (r *request) queuedBytes() int64 {
 	if r.buf == nil {
 		return 0
 	}
-	return int64(len(r.buf.b))
+	return int64(len(r.buf.record))
 }
 
 // queue passes requests from uploads to the appender. Call init before using it.
@@ -62,8 +62,8 @@ const (
 )
 
 // put adds r to the queue. If wait is true, it first blocks until no more than
-// maxQueued bytes are queued. If the queue is closed, put frees r's buffer and
-// returns an error.
+// maxQueued bytes are queued. If the queue is closed, put frees r's buffer, if
+// it has one, and returns an error.
 func (q *queue) put(wait bool, r *request) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -94,9 +94,9 @@ func (q *queue) take(spare []*request) []*request {
 	return items
 }
 
-// free releases r's buffer and wakes any blocked writers. Call it once the
+// freeBuffer releases r's buffer and wakes any blocked writers. Call it once the
 // record has been written or has failed.
-func (q *queue) free(r *request) {
+func (q *queue) freeBuffer(r *request) {
 	n := r.queuedBytes()
 	r.buf.free()
 	r.buf = nil

@@ -57,11 +57,11 @@ type part struct {
 // After any other error, the blob may still be intact.
 func (s *Store) Open(id mail.ContentID) (*Reader, error) {
 	for {
-		e, at, err := s.find(id)
+		e, indexedIn, err := s.find(id)
 		if err != nil {
 			return nil, fmt.Errorf("open content %s: %w", id, err)
 		}
-		r, err := s.openEntry(e, at)
+		r, err := s.openEntry(e, indexedIn)
 		if err == nil {
 			return r, nil
 		}
@@ -69,7 +69,7 @@ func (s *Store) Open(id mail.ContentID) (*Reader, error) {
 			// A sweep may have moved or deleted the blob since the lookup. The
 			// missing file only indicates data loss if the lookup still points
 			// to the same segment.
-			if _, now, again := s.find(id); again != nil || now != at {
+			if _, nowIndexedIn, findErr := s.find(id); findErr != nil || nowIndexedIn != indexedIn {
 				continue
 			}
 		}
@@ -94,9 +94,10 @@ func (s *Store) openEntry(e entry, indexedIn segmentID) (*Reader, error) {
 	}
 
 	// Open every segment that holds part of the blob now, so that a later sweep
-	// can't affect the reader. Extents only have segment numbers, so we need a
-	// snapshot of the current segments, v, to get their file names.
-	v := s.newView(e.ID)
+	// can't affect the reader. Extents only have segment numbers, so we use v,
+	// a snapshot of the current segments, to get the full IDs. Those include
+	// the secret marker that starts each record, and serve as file names.
+	v := s.newBlobView(e.ID)
 	p := part{kind: kindChunk}
 	if !e.isLarge() {
 		p.kind = kindSmall
@@ -169,8 +170,8 @@ func (s *Store) openSegment(segID segmentID, id mail.ContentID, instance positio
 }
 
 // Damage is the error returned for a corrupt blob, and matches ErrDamaged. Pass
-// it to Store.Forget so that the blob can be stored again. It identifies the
-// corrupt instance, so that Forget doesn't invalidate a newer, intact one.
+// it to Store.Invalidate so that the blob can be stored again. It identifies
+// the corrupt instance, so that a newer, intact one isn't affected.
 type Damage struct {
 	ID        mail.ContentID
 	instance  position // position of the instance's last record
@@ -209,13 +210,13 @@ func (r *Reader) loadPart(i int) error {
 	}
 
 	p := r.parts[i]
-	if r.buf == nil || cap(r.buf.b) < headerLen+int(p.length) {
+	if r.buf == nil || cap(r.buf.record) < headerLen+int(p.length) {
 		r.buf.free()
 		r.buf = newBuffer(int(p.length))
 	}
 	r.loaded = noPart
-	r.buf.b = r.buf.b[:headerLen+int(p.length)]
-	h, err := readRecord(r.files[p.segment], p.segID, p.off, r.buf.b)
+	r.buf.record = r.buf.record[:headerLen+int(p.length)]
+	h, err := readRecord(r.files[p.segment], p.segID, p.off, r.buf.record)
 
 	// The record may be valid in itself but not the one we expected.
 	c := r.content
@@ -306,7 +307,7 @@ func (r *Reader) Close() error {
 	r.buf.free()
 	r.buf = nil
 	var err error
-	for _, f := range r.files { // order doesn't matter
+	for _, f := range r.files {
 		err = cmp.Or(err, f.Close())
 	}
 	return err

@@ -96,7 +96,8 @@ func (s *Store) prepareDir() (err error) {
 }
 
 // loadSegment loads a segment's index, rebuilding it from the records if it's
-// missing or corrupt.
+// missing or corrupt. A rebuilt index is saved to disk, unless a read failed,
+// the disk is full or the store is read-only.
 func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 	seg, indexErr := s.loadIndex(segID)
 
@@ -224,8 +225,7 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 	}
 
 	for _, gap := range scanned.gaps {
-		// A gap before the proof was once durable, so it's corruption. A later
-		// one is a torn write that was never acknowledged.
+		// Everything before the proof was once durable, so it can't be a torn write.
 		if gap.from < scanned.proof {
 			s.reportCorruption("content segment is corrupt", "segment", segID.number, "from", gap.from, "to", gap.to)
 		} else {
@@ -363,7 +363,6 @@ func (s *scanResult) addRecord(segID segmentID, h header, off uint32, b []byte, 
 				return
 			}
 		}
-		// The first chunk may be in an earlier segment.
 		e.segmentsBack = segID.number - extents[0].segment
 	}
 	s.entries = append(s.entries, e)

@@ -64,9 +64,11 @@ type Store struct {
 	openEnd       int64                    // offset just past the open segment's last synced record
 	openIndex     map[mail.ContentID]entry // synced blobs in the open segment
 	sealed        segmentTable
-	uploads       map[mail.ContentID]*Writer  // blobs that have been created but not yet synced
-	newestCorrupt map[mail.ContentID]position // for each blob passed to Forget, the position of its newest corrupt instance
-	wantRoll      bool                        // set by Forget to make the appender start a new segment before the next record
+	uploads       map[mail.ContentID]*Writer // blobs that have been created but not yet synced
+	// newestCorrupt holds the position of the newest corrupt instance of each
+	// blob passed to Invalidate. Sweep prunes it.
+	newestCorrupt map[mail.ContentID]position
+	wantRoll      bool // set by Invalidate to make the appender start a new segment before the next record
 }
 
 // Open opens the store in o.Dir, creating the directory if necessary and
@@ -113,6 +115,7 @@ func (s *Store) Close() error {
 		s.err = ErrClosed
 	}
 	s.mu.Unlock()
+	// There is no lock if the store is read-only or was already closed.
 	if lock == nil {
 		return nil
 	}
@@ -135,9 +138,9 @@ func (s *Store) fail(err error) {
 	}
 }
 
-// failUnlessFull stops the store if err is any error other than a full disk. It
+// stopUnlessDiskFull stops the store if err is any error other than a full disk. It
 // returns err.
-func (s *Store) failUnlessFull(err error) error {
+func (s *Store) stopUnlessDiskFull(err error) error {
 	if err != nil && !isDiskFull(err) {
 		s.fail(err)
 	}
@@ -222,8 +225,9 @@ func (s *Store) measureFree() int64 {
 	return int64(u.AvailBytes)
 }
 
-// enqueue passes a blob's last record to the appender. If the queue is closed,
-// it fails the upload.
+// enqueue passes a blob's last record to the appender, even if the queue is
+// full, because Writer.Commit must not block. If the queue is closed, it fails
+// the upload.
 func (s *Store) enqueue(r *request) {
 	if err := s.queue.put(neverWait, r); err != nil {
 		s.removeUpload(r.writer)
@@ -241,7 +245,7 @@ func (s *Store) removeUpload(w *Writer) {
 }
 
 // setOpenSegment records that the appender has started writing to the new
-// segment segID.
+// segment segID, which also satisfies wantRoll.
 func (s *Store) setOpenSegment(segID segmentID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -251,8 +255,6 @@ func (s *Store) setOpenSegment(segID segmentID) {
 	s.wantRoll = false
 }
 
-// isRollWanted reports whether the appender must start a new segment before the
-// next record.
 func (s *Store) isRollWanted() bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -321,38 +323,38 @@ type Lookup struct {
 	cache blockCache
 }
 
-// Lookup returns a new Lookup with an empty cache.
+// Lookup returns a new Lookup.
 func (s *Store) Lookup() *Lookup { return &Lookup{s: s, cache: blockCache{}} }
 
 // Stat is like Store.Stat, but uses the cache.
 func (l *Lookup) Stat(id mail.ContentID) (mail.Content, bool) { return l.s.stat(id, l.cache) }
 
 func (s *Store) stat(id mail.ContentID, cache blockCache) (mail.Content, bool) {
-	e, _, err := s.findAfter(id, 0, cache)
+	e, _, err := s.findAfterSegment(id, 0 /* all segments */, cache)
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		s.Logger.Error("cannot look up content", "content", id, "error", err)
 	}
 	return e.Content, err == nil
 }
 
-// Forget makes the store treat a corrupt blob as missing, so that it can be
-// stored again. d is the error from reading the blob. Forget returns true if
-// the corruption hadn't been reported before and the blob is now missing.
+// Invalidate makes the store treat a corrupt blob as missing, so that it can be
+// stored again. d is the error from reading the blob. Invalidate returns true
+// if the corruption hadn't been reported before and the blob is now missing.
 //
-// A blob can be on disk several times. Forget only invalidates the instance
+// A blob can be on disk several times. Invalidate only affects the instance
 // identified by d and any older ones, because a slow reader may report an
 // instance that has already been replaced. The invalidation isn't persisted.
 // After a restart, the corruption will be detected again.
-func (s *Store) Forget(d *Damage) bool {
+func (s *Store) Invalidate(d *Damage) bool {
 	s.mu.Lock()
 	isNew := s.newestCorrupt[d.ID].before(d.instance)
 	if isNew {
 		s.newestCorrupt[d.ID] = d.instance
-		// Lookups now ignore every instance up to the corrupt one's position,
-		// so the replacement must go in a later segment. The open segment may
-		// not be late enough, because the corrupt instance could be in a
-		// higher-numbered segment created by a sweep. If a segment is open,
-		// have the appender start a new one.
+		// Lookups now ignore every instance up to the corrupt one, ordered by
+		// segment number and then offset, so the replacement must come after
+		// it. A sweep may have put the corrupt instance in a segment with a
+		// higher number than the open one, so have the appender start a new
+		// segment. If none is open, it will do that anyway.
 		s.wantRoll = s.open != segmentID{}
 	}
 	s.mu.Unlock()
@@ -360,7 +362,7 @@ func (s *Store) Forget(d *Damage) bool {
 	return isNew && errors.Is(err, ErrNotFound)
 }
 
-// Revalidate rereads a blob that was invalidated by Forget, in case the read
+// Revalidate rereads a blob that was passed to Invalidate, in case the read
 // error was transient. If the blob is intact, Revalidate undoes the
 // invalidation and returns true. It returns false for a blob that wasn't
 // invalidated.
@@ -375,8 +377,8 @@ func (s *Store) Revalidate(id mail.ContentID) bool {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// The blob still can't be read. Restore the invalidation, unless Forget has
-	// recorded a newer one in the meantime.
+	// The blob still can't be read. Restore the invalidation, unless Invalidate
+	// has recorded a newer one in the meantime.
 	if s.newestCorrupt[id].before(was) {
 		s.newestCorrupt[id] = was
 	}

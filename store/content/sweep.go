@@ -37,8 +37,8 @@ type SweepStats struct {
 	Copied  int   // blobs copied
 	Rolled  bool  // the open segment had no live blobs and is being sealed, so the next sweep can delete it
 	// Damaged lists live blobs that couldn't be copied because they're corrupt.
-	// Their segments are kept. The caller should pass each to Forget and fetch
-	// the blob again.
+	// Their segments are kept. The caller should pass each to Invalidate and
+	// fetch the blob again.
 	Damaged []*Damage
 }
 
@@ -52,13 +52,14 @@ type segmentUse struct {
 	liveIDs        []mail.ContentID // live blobs to copy if the segment is compacted; nil once dense is set
 }
 
-// sweep holds the state for one call to Sweep.
+// sweep holds the state for one call to Sweep. Sealed segments and their table
+// are immutable, so the snapshot can be read without a lock.
 type sweep struct {
 	*Store
-	snapshot segmentTable           // the sealed segments when the sweep started
-	uses     map[uint32]*segmentUse // keyed by segment number
-	cache    blockCache
-	stats    SweepStats
+	snapshot   segmentTable           // the sealed segments when the sweep started
+	uses       map[uint32]*segmentUse // keyed by segment number
+	indexCache blockCache
+	stats      SweepStats
 }
 
 // Sweep reclaims disk space. It deletes sealed segments that have no live
@@ -79,8 +80,7 @@ func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepSt
 		return SweepStats{}, err
 	}
 
-	// Decide which segments to delete or compact.
-	sw := &sweep{Store: s, uses: map[uint32]*segmentUse{}, cache: blockCache{}}
+	sw := &sweep{Store: s, uses: map[uint32]*segmentUse{}, indexCache: blockCache{}}
 	sw.snapshotAndPin()
 	sw.setDensityThresholds()
 	if err := sw.tallyLive(live); err != nil {
@@ -119,7 +119,7 @@ func (sw *sweep) snapshotAndPin() {
 		sw.uses[seg.number] = &segmentUse{segment: seg, pinned: seg.readFailed}
 	}
 
-	for _, u := range sw.uploads { // order doesn't matter
+	for _, u := range sw.uploads { // map order doesn't affect the result
 		for _, x := range u.extents {
 			if use := sw.uses[x.segment]; use != nil {
 				use.pinned = true
@@ -130,21 +130,23 @@ func (sw *sweep) snapshotAndPin() {
 	// Keep the earlier chunks of any blob that ends in the open segment. The
 	// blob can't be moved, because lookups try the open segment first and would
 	// still be directed to the old chunks.
-	for _, e := range sw.openIndex { // order doesn't matter
+	for _, e := range sw.openIndex { // map order doesn't affect the result
 		if e.segmentsBack > 0 {
 			sw.pinSegments(e, sw.open)
 		}
 	}
 
-	// Store.Forget remembers the positions of corrupt blobs. Drop those that
-	// are older than every remaining segment.
+	// Store.Invalidate remembers the positions of corrupt blobs. Drop those
+	// that are older than every remaining segment. That includes the open
+	// segment, which may be older than all the sealed ones, because compaction
+	// writes and seals new segments while it stays open.
 	if len(sw.snapshot.segments) > 0 {
-		oldest := sw.snapshot.segments[0].number // the open segment may be older, since compaction creates its own segments
+		oldest := sw.snapshot.segments[0].number
 		if sw.open != (segmentID{}) {
 			oldest = min(oldest, sw.open.number)
 		}
-		for id, n := range sw.newestCorrupt { // order doesn't matter
-			if n.segment < oldest {
+		for id, corruptAt := range sw.newestCorrupt { // map order doesn't affect the result
+			if corruptAt.segment < oldest {
 				delete(sw.newestCorrupt, id)
 			}
 		}
@@ -152,7 +154,8 @@ func (sw *sweep) snapshotAndPin() {
 }
 
 // setDensityThresholds sets how much live data each segment needs in order to
-// avoid compaction. Normally, that's livePercent of the segment's size.
+// avoid compaction. Normally, that's livePercent of the segment's size
+// (segment.end).
 //
 // The threshold can be that low because mail usually expires in segment order,
 // so waiting will free a segment without any copying. Mail that an
@@ -164,7 +167,7 @@ func (sw *sweep) setDensityThresholds() {
 	const spareSegments = 4 // headroom so that the copies don't fill the disk
 	free := sw.Stats().Free
 	isAggressive := free < sw.LowSpace && free > spareSegments*sw.SegmentSize
-	for _, use := range sw.uses { // order doesn't matter
+	for _, use := range sw.uses { // map order doesn't affect the result
 		use.denseThreshold = use.end * livePercent / 100
 		if isAggressive {
 			use.denseThreshold = max(use.denseThreshold, use.end-sw.SegmentSize*livePercent/100)
@@ -172,25 +175,25 @@ func (sw *sweep) setDensityThresholds() {
 	}
 }
 
-// tallyLive totals the live bytes in each segment.
 func (sw *sweep) tallyLive(live func(mail.Content) bool) error {
 	for _, seg := range sw.snapshot.segments {
 		use := sw.uses[seg.number]
-		err := sw.eachEntry(seg, sw.cache, func(e entry) error {
+		err := sw.eachEntry(seg, sw.indexCache, func(e entry) error {
 			if e.segmentsBack == 0 && (use.dense || use.pinned) {
 				return nil // the blob is entirely in a segment that we're keeping anyway
 			}
 
 			// Normally, only a blob's newest valid instance counts. If this
 			// isn't that instance, skip it, unless the blob has no valid
-			// instance at all.
-			isNewest, err := sw.isNewestInstance(e, seg.number, sw.cache)
+			// instance at all. Both lookups search the store as it is now,
+			// rather than the snapshot.
+			isNewest, err := sw.isNewestInstance(e, seg.number, sw.indexCache)
 			if err != nil {
 				return err
 			}
-			if !isNewest { // superseded, invalidated by Forget, or missing chunks
+			if !isNewest { // superseded, invalidated as corrupt, or missing chunks
 				if _, _, err := sw.find(e.ID); !errors.Is(err, ErrNotFound) {
-					return err // nil if another segment has a valid instance
+					return err // skip e if a valid instance exists (err is nil); abort if the lookup failed
 				}
 			}
 
@@ -221,8 +224,8 @@ func (sw *sweep) rollDeadSegment(live func(mail.Content) bool) {
 	sw.mu.RLock()
 	number := sw.open.number
 	maySeal := sw.openEnd > segmentHeaderLen && len(sw.openIndex) > 0
-	entries := slices.Collect(maps.Values(sw.openIndex)) // sorted below
-	for _, u := range sw.uploads {                       // order doesn't matter
+	entries := slices.Collect(maps.Values(sw.openIndex)) // sorted below, so that live is called in a deterministic order
+	for _, u := range sw.uploads {                       // map order doesn't affect the result
 		for _, x := range u.extents {
 			maySeal = maySeal && x.segment != number // an unfinished upload needs the segment
 		}
@@ -244,7 +247,8 @@ func (sw *sweep) rollDeadSegment(live func(mail.Content) bool) {
 // Roll seals the open segment in the background, making it eligible for sweeps.
 // The next upload starts a new segment.
 func (s *Store) Roll() {
-	// This only fails if the store has stopped, which also closes the segment.
+	// With neverWait, the request is added even if the queue is full. put only
+	// fails if the store has stopped, which also closes the segment.
 	_ = s.queue.put(neverWait, &request{roll: true, done: func(error) {}})
 }
 
@@ -352,7 +356,8 @@ func (sw *sweep) removeFiles(seg *segment) error {
 var errRebuilt = errors.New("an index was rebuilt during the sweep; will continue in the next sweep")
 
 // removeFromTable removes the segments from the sealed table. If any index has
-// been rebuilt since the sweep started, it returns errRebuilt instead.
+// been rebuilt since the sweep started, it returns errRebuilt instead. A
+// rebuild replaces the table's *segment, so comparing pointers detects it.
 func (sw *sweep) removeFromTable(uses []*segmentUse) error {
 	sw.rebuilding.Lock() // wait for any rebuild that hasn't updated the table yet
 	defer sw.rebuilding.Unlock()
@@ -391,7 +396,7 @@ func (sw *sweep) compactBatch(uses []*segmentUse) ([]*segmentUse, error) {
 	for _, use := range uses[:count] {
 		isComplete := true
 		for _, id := range use.liveIDs {
-			if _, at, err := sw.find(id); err == nil && sw.uses[at.number] == nil {
+			if _, indexedIn, err := sw.find(id); err == nil && sw.uses[indexedIn.number] == nil {
 				continue // it already has an instance outside the snapshot, usually copied by an earlier batch
 			}
 
@@ -404,7 +409,7 @@ func (sw *sweep) compactBatch(uses []*segmentUse) ([]*segmentUse, error) {
 
 			d := new(Damage)
 			switch err := c.copyContent(id); {
-			case errors.Is(err, ErrNotFound): // invalidated by Forget during the sweep; this may be the only instance
+			case errors.Is(err, ErrNotFound): // invalidated as corrupt during the sweep; this may be the only instance
 				isComplete = false
 			case errors.As(err, &d):
 				isComplete = false
@@ -426,6 +431,8 @@ func (sw *sweep) compactBatch(uses []*segmentUse) ([]*segmentUse, error) {
 	return rest, sw.removeSegments(fullyCopied)
 }
 
+// sealCopied syncs c's new segment and makes it visible to lookups. The source
+// segments must not be deleted until it succeeds.
 func (sw *sweep) sealCopied(c *copier) error {
 	if err := c.seal(); err != nil {
 		return err

@@ -16,10 +16,10 @@ import (
 //
 // A blob can have several instances, because sweeps (garbage collection) copy
 // blobs out of mostly empty segments, and because corrupt blobs are stored
-// again. A lookup returns the newest valid one. An instance is invalid if
-// either of these is true:
+// again. A lookup only considers the newest one, and reports that the blob
+// doesn't exist if that instance is invalid for either of these reasons:
 //
-//   - Store.Forget has marked it, or a newer instance, as corrupt.
+//   - Store.Invalidate has marked it, or a newer instance, as corrupt.
 //   - A segment holding one of its chunks has been deleted (see hasAllChunks).
 
 // segmentTable is the set of sealed segments, sorted by number. It is
@@ -70,7 +70,6 @@ func (t segmentTable) without(gone map[uint32]bool) segmentTable {
 
 func compareNumber(seg *segment, number uint32) int { return cmp.Compare(seg.number, number) }
 
-// segment returns the segment with the given number, or nil if there is none.
 func (t segmentTable) segment(number uint32) *segment {
 	i, ok := slices.BinarySearchFunc(t.segments, number, compareNumber)
 	if !ok {
@@ -83,14 +82,13 @@ func (t segmentTable) segment(number uint32) *segment {
 // position of its last record.
 type position struct{ segment, offset uint32 }
 
-// before reports whether p precedes q, ordering by segment number and then by offset.
 func (p position) before(q position) bool {
 	return p.segment < q.segment || p.segment == q.segment && p.offset < q.offset
 }
 
-// view is a snapshot of the state needed to look up one blob. It lets the
+// blobView is a snapshot of the state needed to look up one blob. It lets the
 // lookup read files without holding a lock.
-type view struct {
+type blobView struct {
 	sealed        segmentTable
 	open          segmentID
 	openEntry     entry    // the blob's entry in the open segment
@@ -98,17 +96,17 @@ type view struct {
 	cutoff        position // instances at or before this position are ignored; normally the newest corrupt instance, or zero
 }
 
-func (s *Store) newView(id mail.ContentID) view {
+func (s *Store) newBlobView(id mail.ContentID) blobView {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	v := view{sealed: s.sealed, open: s.open, cutoff: s.newestCorrupt[id]}
+	v := blobView{sealed: s.sealed, open: s.open, cutoff: s.newestCorrupt[id]}
 	v.openEntry, v.inOpenSegment = s.openIndex[id]
 	return v
 }
 
 // lookupSegment returns the ID of the segment with the given number, and
 // reports whether it exists.
-func (v view) lookupSegment(number uint32) (segmentID, bool) {
+func (v blobView) lookupSegment(number uint32) (segmentID, bool) {
 	if number == v.open.number {
 		return v.open, true
 	}
@@ -118,29 +116,31 @@ func (v view) lookupSegment(number uint32) (segmentID, bool) {
 	return segmentID{}, false
 }
 
-// find returns a blob's newest valid instance and the segment that indexes it,
-// or ErrNotFound if there is none. After any other error, the blob may or may
-// not exist.
+// find returns a blob's newest instance and the segment that indexes it, or
+// ErrNotFound if there is none or it's invalid. After any other error, the blob
+// may or may not exist.
 func (s *Store) find(id mail.ContentID) (entry, segmentID, error) {
-	return s.findAfter(id, 0, nil)
+	return s.findAfterSegment(id, 0, nil)
 }
 
-// findAfter is like find, but only searches segments numbered higher than
+// findAfterSegment is like find, but only searches segments numbered higher than
 // number, so 0 searches them all. If it encounters a corrupt index, it rebuilds
 // the index and starts over. cache may be nil.
-func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (entry, segmentID, error) {
+func (s *Store) findAfterSegment(id mail.ContentID, number uint32, cache blockCache) (entry, segmentID, error) {
 	for {
-		v := s.newView(id)
+		v := s.newBlobView(id)
 		lastIgnored := position{segment: number, offset: math.MaxUint32}
 		if v.cutoff.before(lastIgnored) {
 			v.cutoff = lastIgnored
 		}
-		// Try the open segment first, then the sealed ones.
+		// Try the open segment first. Sweeps keep the chunks of any blob that
+		// ends there, so we don't need hasAllChunks.
 		if v.inOpenSegment && v.cutoff.before(position{segment: v.open.number, offset: v.openEntry.off}) {
 			return v.openEntry, v.open, nil
 		}
 		e, seg, err := s.findSealed(v, id, cache)
 		if err != nil {
+			// rebuildIndex just returns err if it doesn't indicate corruption.
 			if _, err = s.rebuildIndex(seg, err); err == nil {
 				continue
 			}
@@ -160,7 +160,7 @@ func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (e
 // findSealed searches v's sealed segments, newest first, for an instance after
 // v.cutoff. It returns a nil segment if there is none. If an index can't be
 // read, it returns that segment along with the error.
-func (s *Store) findSealed(v view, id mail.ContentID, cache blockCache) (entry, *segment, error) {
+func (s *Store) findSealed(v blobView, id mail.ContentID, cache blockCache) (entry, *segment, error) {
 	p := idPrefix(id)
 	for i := len(v.sealed.ranges) - 1; i >= 0; i-- {
 		if ids := v.sealed.ranges[i]; p < ids.low || p > ids.high {
@@ -186,7 +186,7 @@ func (s *Store) findSealed(v view, id mail.ContentID, cache blockCache) (entry, 
 // segment 9 and deletes segment 1, but keeps segment 2 for its other blobs.
 // When the blob expires, another sweep deletes segment 9. The end record in
 // segment 2 is now the newest, but must not be mistaken for a valid instance.
-func (s *Store) hasAllChunks(v view, segID segmentID, e entry) bool {
+func (s *Store) hasAllChunks(v blobView, segID segmentID, e entry) bool {
 	extents, err := s.readExtents(segID, e)
 	if err != nil {
 		return true // let the reader report the error
@@ -207,7 +207,7 @@ var errStopIteration = errors.New("iteration stopped")
 // included. If an index can't be read, Contents logs the error and stops early.
 func (s *Store) Contents(yield func(mail.Content) bool) {
 	s.mu.RLock()
-	open := newSegment(s.open, s.openEnd, slices.Collect(maps.Values(s.openIndex))) // newSegment sorts the entries
+	open := newSegment(s.open, s.openEnd, slices.Collect(maps.Values(s.openIndex))) // a sorted in-memory index for eachEntry
 	segments := append(slices.Clone(s.sealed.segments), open)
 	s.mu.RUnlock()
 	cache := blockCache{}
@@ -229,10 +229,10 @@ func (s *Store) Contents(yield func(mail.Content) bool) {
 }
 
 // isNewestInstance reports whether e, found in the segment with the given
-// number, is the blob's newest valid instance.
+// number, is the blob's newest instance and is valid.
 func (s *Store) isNewestInstance(e entry, number uint32, cache blockCache) (bool, error) {
 	// Older segments can't affect the result, so only search from this one on.
-	_, newest, err := s.findAfter(e.ID, number-1, cache)
+	_, newest, err := s.findAfterSegment(e.ID, number-1, cache)
 	if errors.Is(err, ErrNotFound) {
 		return false, nil
 	}

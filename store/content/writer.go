@@ -21,7 +21,7 @@ import (
 type Writer struct {
 	store  *Store
 	id     mail.ContentID
-	buf    *buffer // data not yet passed to the appender; may be nil
+	buf    *buffer // data not yet passed to the appender; may be nil, which free allows
 	size   int64
 	sum    xxhash.Digest
 	chunks uint32 // number of chunks passed to the appender
@@ -55,7 +55,8 @@ func (w *Writer) Write(p []byte) (int, error) {
 			}
 		}
 
-		// Allocate or grow the buffer.
+		// Allocate or grow the buffer. Its record holds a header followed by
+		// the data, and never has room for more than maxChunk bytes of data.
 		if w.buf == nil {
 			capacity := min(len(p), maxChunk)
 			if w.chunks > 0 {
@@ -63,12 +64,12 @@ func (w *Writer) Write(p []byte) (int, error) {
 			}
 			w.buf = newBuffer(capacity)
 		}
-		if len(w.buf.b) == cap(w.buf.b) {
+		if len(w.buf.record) == cap(w.buf.record) {
 			w.buf = w.buf.grow(min(len(w.buf.data())+len(p), maxChunk))
 		}
 
-		k := min(len(p), cap(w.buf.b)-len(w.buf.b))
-		w.buf.b = append(w.buf.b, p[:k]...)
+		k := min(len(p), cap(w.buf.record)-len(w.buf.record))
+		w.buf.record = append(w.buf.record, p[:k]...)
 		w.sum.Write(p[:k])
 		w.size += int64(k)
 		n += k
@@ -103,9 +104,10 @@ func (w *Writer) Size() int64 { return w.size }
 // Sum returns the XXH64 hash of the bytes written so far.
 func (w *Writer) Sum() uint64 { return w.sum.Sum64() }
 
-// Commit completes the upload and returns without waiting for the disk. The
-// Writer can't be used afterward. notAfter is the deadline for accepting the
-// message (see mail.Content.NotAfter). The store only saves it with the blob.
+// Commit queues the blob's last record for the appender, which completes the
+// upload. It never waits for the disk or for room in the queue. The Writer
+// can't be used afterward. notAfter is the deadline for accepting the message
+// (see mail.Content.NotAfter). The store only saves it with the blob.
 //
 // done is called once the blob has been synced or has failed. It normally runs
 // on the appender goroutine, so it must not wait for another Write or Commit.

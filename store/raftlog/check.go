@@ -59,7 +59,7 @@ func checkFile(path string, visit func(index uint64, value []byte)) (fresh bool,
 	var last uint64
 	return false, p.check(func(bucket, key, value []byte) error {
 		switch string(bucket) { // bucket names are defined by raft-boltdb
-		case "conf": // term, vote and keyJournal, each stored with a checksum
+		case "conf": // the term, the vote and a flag that a journal exists, each with a checksum
 			_, err := unseal(key, value)
 			return err
 		case "logs": // entries keyed by index; checked below
@@ -112,7 +112,8 @@ func Check(path string) (summary Summary, err error) {
 // log open. fatal is called whenever a corrupt entry is read.
 //
 // The caller must not write to the Store, and must release it by calling unlock
-// rather than Close.
+// rather than Close, which would try to move the journal's entries to the
+// database.
 func OpenReadOnly(path string, fatal func(error)) (s *Store, unlock func(), err error) {
 	fresh, err := checkFile(path, func(uint64, []byte) {})
 	if err != nil || fresh {
@@ -129,15 +130,16 @@ func OpenReadOnly(path string, fatal func(error)) (s *Store, unlock func(), err 
 	if err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("read journal %s: %w", journalPath(path), err), db.Close())
 	}
-	return &Store{path: path, db: j, fatal: fatal}, func() { db.Close() }, nil
+	return &Store{path: path, backend: j, fatal: fatal}, func() { db.Close() }, nil
 }
 
-// openForReading returns a read-only view of db that includes the entries in
-// the journal at path. Unlike openJournal, it doesn't move those entries to db.
-// It keeps them in memory, in journal.tail.
+// openForReading returns a journal that wraps db and presents both files as one
+// read-only log. Unlike openJournal, it doesn't move the entries of the journal
+// file at path to db, but keeps them in memory, in journal.tail.
 func openForReading(db Bolt, path string) (*journal, error) {
 	j := &journal{Bolt: db}
-	_, found, err := hasJournal(db, vfs.Default, path)
+	// A missing journal file is an error only if db records that it had one.
+	_, found, err := statJournal(db, vfs.Default, path)
 	if err != nil || !found {
 		return j, err
 	}

@@ -11,10 +11,19 @@
 //   - A vote's term and candidate are written atomically (hashicorp/raft #661).
 //   - Entries, the term and the vote have checksums.
 //
-// Appends first go to the journal, a small write-ahead log that needs only one
-// sync per append (see journal.go). They are later moved in bulk to bbolt, the
-// database underneath raft-boltdb.
-//
 // The package treats entries as opaque and never reads the clock. See
 // store/DESIGN.md for the commit points and crash recovery.
+//
+// # The journal
+//
+// The log consists of two files. Appends first go to the journal, a small
+// write-ahead log that needs only one sync per append (see journal.go). A
+// checkpoint later moves them in bulk to bbolt, the database underneath
+// raft-boltdb. The term and vote go straight to bbolt. The journal wraps the
+// database and implements the same [Bolt] interface, so Store sees a single
+// log.
+//
+// Each append to the journal is a frame. Frames contain a salt, a secret random
+// number that keeps data from mail senders from passing for a frame. Every run
+// writes with a new salt, and recovery reads the previous one from the file.
 package raftlog

@@ -28,9 +28,9 @@ func (s *Store) EraseDeleted() error {
 	defer f.Close()
 	const anyLength = math.MaxInt64 // disables openPages' check of the file size, since the file may be growing
 
-	s.eraseMu.Lock() // block all use of the log, since a partly written meta page (file header) would look corrupt
+	s.backendMu.Lock() // block all use of the log, since a partly written meta page (file header) would look corrupt
 	before, err := openPages(f, anyLength)
-	s.eraseMu.Unlock()
+	s.backendMu.Unlock()
 	if err != nil {
 		return err
 	}
@@ -38,8 +38,8 @@ func (s *Store) EraseDeleted() error {
 	// transaction changed the pages during the walk.
 	checkErr := before.check(func(_, _, _ []byte) error { return nil })
 
-	s.eraseMu.Lock()
-	defer s.eraseMu.Unlock()
+	s.backendMu.Lock()
+	defer s.backendMu.Unlock()
 	// If the transaction ID hasn't changed, the pages that the walk didn't
 	// visit are still free. The lock keeps bbolt from reusing them while we
 	// erase them.

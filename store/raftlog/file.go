@@ -7,20 +7,20 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// maxCopy is the most entry data, in bytes, that compactFile will copy. It
+// maxCopy is the most entry data, in bytes, that compactIfMostlyFree will copy. It
 // keeps compaction from delaying startup. A larger log keeps its free pages and
 // reuses them. maxCopy is also the file size up to which compaction isn't
 // worthwhile.
 const maxCopy = 16 << 20
 
-// compactFile reclaims disk space at startup, before the database is opened.
+// compactIfMostlyFree reclaims disk space at startup, before the database is opened.
 // bbolt never shrinks its file, so if the entries take up at most a quarter of
 // it, we replace the file with a compacted copy. liveBytes is the total size of
 // the entries.
 //
 // If compaction fails, the old file is kept. The caller must sync the directory
 // afterward, to make the replacement durable.
-func compactFile(o Options, liveBytes int64) {
+func compactIfMostlyFree(o Options, liveBytes int64) {
 	info, err := os.Stat(o.Path)
 	if err != nil {
 		return // Open will create a missing file

@@ -28,7 +28,7 @@ import (
 //	 0  uint32  CRC-32C of the rest of the frame, excluding padding
 //	 4  uint32  length of the header and entries
 //	 8  uint64  generation; incremented by each checkpoint
-//	16  uint64  salt; a secret random number
+//	16  uint64  salt; a secret random number, new for each run
 //	24  uint32  offset of the frame within its half
 //	28  uint32  number of entries; 0 in a generation's first frame
 //
@@ -235,6 +235,8 @@ func findFrame(b []byte, off int, first *journalFrame) *journalFrame {
 
 // emptyJournal returns the contents of a new journal file. Each half starts
 // with a frame that has no entries, and whose generation and salt are zero.
+// Opening the journal runs a checkpoint, which writes a real salt before any
+// entries are added.
 func emptyJournal() []byte {
 	first := appendFrame(nil, nil)
 	sealFrame(first, 0, 0, 0)

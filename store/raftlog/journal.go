@@ -28,7 +28,7 @@ type journal struct {
 	Bolt
 	file      vfs.File
 	salt      uint64      // secret included in each frame, so that message data can't pass for a frame
-	recovered []*raft.Log // entries from the previous run that weren't yet in bbolt
+	recovered []*raft.Log // entries that open moved to bbolt, kept so that Store can count their sizes
 
 	// writeLock is used as a mutex. It's held while changing the entries in
 	// either file, and guards the next four fields.
@@ -50,13 +50,14 @@ const (
 	maxFrame = journalHalf / 8
 )
 
-// keyJournal is set in bbolt when the journal is created. It lets us detect a
+// keyHasJournal is set in bbolt when the journal is created. It lets us detect a
 // database that has lost its journal, and a journal that has lost its database.
-var keyJournal = []byte("Journal")
+var keyHasJournal = []byte("Journal")
 
 // WithJournal wraps db with the journal at path in fs, creating the file if
 // necessary. Any entries left in the journal by the previous run are moved to
-// db. salt must be random, secret and different for every run.
+// db. salt must be random, secret and different for every run. It's only used
+// for writing, since recovery reads the previous salt from the file.
 func WithJournal(db Bolt, fs vfs.FS, path string, salt uint64) (Bolt, error) {
 	j, err := openJournal(db, fs, path, salt)
 	if err != nil {
@@ -80,7 +81,7 @@ func openJournal(db Bolt, fs vfs.FS, path string, salt uint64) (*journal, error)
 // database. It then moves any entries left by the previous run to bbolt, so
 // that the journal starts out empty.
 func (j *journal) open(fs vfs.FS, path string) error {
-	expected, exists, err := hasJournal(j.Bolt, fs, path)
+	expected, exists, err := statJournal(j.Bolt, fs, path)
 	if err != nil {
 		return err
 	}
@@ -107,7 +108,7 @@ func (j *journal) open(fs vfs.FS, path string) error {
 		}
 		// Only the key's presence matters. The value is a placeholder uint64
 		// with a checksum.
-		if err := j.Set(keyJournal, seal(keyJournal, make([]byte, 8))); err != nil {
+		if err := j.Set(keyHasJournal, seal(keyHasJournal, make([]byte, 8))); err != nil {
 			return err
 		}
 	}
@@ -119,11 +120,11 @@ func (j *journal) open(fs vfs.FS, path string) error {
 	return j.checkpoint()
 }
 
-// hasJournal reports whether db has recorded having a journal (expected), and
+// statJournal reports whether db has recorded having a journal (expected), and
 // whether the file at path exists. It returns ErrDamaged if an expected journal
 // is missing.
-func hasJournal(db Bolt, fsys vfs.FS, path string) (expected, exists bool, err error) {
-	_, err = readSealed(db, keyJournal)
+func statJournal(db Bolt, fsys vfs.FS, path string) (expected, exists bool, err error) {
+	_, err = readSealed(db, keyHasJournal)
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, false, err
 	}
@@ -141,9 +142,9 @@ func hasJournal(db Bolt, fsys vfs.FS, path string) (expected, exists bool, err e
 }
 
 // missingInBolt returns the journal entries in logs that come after the end of
-// db. It returns ErrMismatch if the journal and db have different terms for the
-// same index, and ErrDamaged if there's a gap between the end of db and the
-// journal's entries.
+// db, or all of them if db is empty. It returns ErrMismatch if the journal and
+// db have different terms for the same index, and ErrDamaged if there's a gap
+// between the end of db and the journal's entries.
 func missingInBolt(db Bolt, logs []*raft.Log) ([]*raft.Log, error) {
 	first, last, err := indexRange(db)
 	if err != nil {

@@ -72,23 +72,24 @@ var native = binary.NativeEndian
 type pages struct {
 	meta         // the newer of the two meta pages
 	f            io.ReaderAt
-	bytesPerPage uint64   // taken from meta page 0
+	bytesPerPage uint64   // from meta page 0; used instead of meta.pageSize, which may come from page 1 and isn't validated
 	visited      []uint64 // bitmap of visited pages
 	buf          []byte   // most recently read pages
 	bufStart     uint64   // ID of the first page in buf
 }
 
-// meta is a decoded meta page.
 type meta struct {
 	pageSize  uint64
 	root      uint64 // root page of the bucket tree
-	pageCount uint64 // number of pages
+	pageCount uint64
 	txid      uint64 // transaction ID; the meta page with the higher one is current
 }
 
 // readMeta reads and verifies meta page id (0 or 1), which starts at byte
-// offset at. The last 8 bytes of the metadata are an FNV-1a checksum of the
-// rest.
+// offset at. The metadata follows the page header, and has these byte offsets:
+//
+//	0 magic number, 4 version, 8 page size, 16 root page ID,
+//	40 page count, 48 transaction ID, 56 FNV-1a checksum of the preceding bytes
 func readMeta(f io.ReaderAt, at int64, id uint64) (meta, error) {
 	b := make([]byte, pageHeaderLen+metaLen)
 	if _, err := f.ReadAt(b, at); err != nil {
@@ -113,7 +114,7 @@ func readMeta(f io.ReaderAt, at int64, id uint64) (meta, error) {
 // openPages validates both meta pages, and checks that length, the file's size
 // in bytes, covers all of its pages.
 func openPages(f io.ReaderAt, length int64) (*pages, error) {
-	first, err := readMeta(f, 0, 0)
+	first, err := readMeta(f, 0 /* at */, 0 /* id */)
 	if err != nil {
 		return nil, err
 	}
@@ -140,6 +141,7 @@ func (p *pages) check(visit func(bucket, key, value []byte) error) error {
 		if flags&flagIsBucket == 0 {
 			return corruptionErrorf("%q is not a bucket", name)
 		}
+		// Both slices point into p.buf, which walking the bucket overwrites.
 		return p.walkBucket(bytes.Clone(name), bytes.Clone(value), visit)
 	})
 }
@@ -164,7 +166,7 @@ func (p *pages) walkBucket(name, entry []byte, visit func(bucket, key, value []b
 		return corruptionErrorf("bucket %q is malformed", name)
 	}
 	var last []byte
-	return walkLeaf(entry[bucketHeaderLen:], 0, nil, &last, each)
+	return walkLeaf(entry[bucketHeaderLen:], 0 /* id */, nil /* low */, &last, each)
 }
 
 // leafVisitor is called for each leaf element in a tree.
@@ -174,7 +176,7 @@ type leafVisitor func(flags uint32, key, value []byte) error
 // leaf element in key order.
 func (p *pages) walkTree(root uint64, visit leafVisitor) error {
 	var last []byte
-	return p.walkNode(root, 1, 0, nil, &last, visit)
+	return p.walkNode(root, 1 /* ahead */, 0 /* depth */, nil /* low */, &last, visit)
 }
 
 // walkNode does an in-order walk of the subtree at page id, checking that its
@@ -214,7 +216,6 @@ func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, 
 	return nil
 }
 
-// childID returns the page ID in element i of branch page b.
 func childID(b []byte, i int) uint64 { return native.Uint64(b[pageHeaderLen+i*pageElementLen+8:]) }
 
 // countNearby decides how far to read ahead when loading child i of branch page

@@ -39,8 +39,9 @@ type Options struct {
 	FS vfs.FS
 }
 
-// Bolt is the subset of raft-boltdb that Store uses. Tests implement it to
-// simulate a disk that fails or hangs.
+// Bolt is the subset of raft-boltdb that Store uses. In production it's
+// implemented by the journal, which wraps the real database. Tests implement it
+// to simulate a disk that fails or hangs.
 type Bolt interface {
 	raft.LogStore
 	Set(key, val []byte) error
@@ -56,11 +57,14 @@ type Bolt interface {
 // hangs.
 type Store struct {
 	path     string
-	db       Bolt
+	backend  Bolt
 	fatal    func(error)
 	watchdog *watchdog
 	sizes    sizeTracker
-	eraseMu  sync.RWMutex // read-locked around each use of db; EraseDeleted write-locks it to keep the file unchanged
+	// backendMu is read-locked around each use of backend. EraseDeleted
+	// write-locks it to keep the file unchanged while it reads the meta pages
+	// or erases free pages.
+	backendMu sync.RWMutex
 
 	mu          sync.Mutex
 	writeErr    error  // the first failed write; no writes happen once it's set
@@ -83,7 +87,7 @@ func Open(o Options) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open raft log %s: %w", o.Path, err)
 	}
-	compactFile(o, sizes.total())
+	compactIfMostlyFree(o, sizes.total())
 
 	db, err := openBolt(o.Path)
 	if errors.Is(err, bolterrors.ErrTimeout) {
@@ -106,15 +110,14 @@ func Open(o Options) (*Store, error) {
 	}
 
 	s := Guard(j, o)
-	// checkFile only saw the entries in bbolt, so add those that were recovered
-	// from the journal.
+	// Take over the totals (but not the mutex) from sizes. checkFile only saw
+	// the entries in bbolt, so add those that were recovered from the journal.
 	s.sizes.blocks = sizes.blocks
 	s.sizes.addLogs(j.recovered)
 	j.recovered = nil
 	return s, nil
 }
 
-// journalPath returns the journal's path for the database at path.
 func journalPath(path string) string { return strings.TrimSuffix(path, ".db") + ".journal" }
 
 // openBolt opens the database file. The free list isn't persisted, so bbolt
@@ -142,7 +145,8 @@ func Guard(db Bolt, o Options) *Store {
 		o.Logger.Error("raft log failed, stopping", "path", o.Path, "error", err)
 		o.Fatal(err)
 	}
-	s := &Store{path: o.Path, db: db, fatal: stop}
+	s := &Store{path: o.Path, backend: db, fatal: stop}
+	// The watchdog measures writeTimeout by counting maxTicks ticks.
 	s.watchdog = newWatchdog(time.NewTicker(writeTimeout/maxTicks), stop)
 	return s
 }
@@ -159,7 +163,7 @@ func (o *Options) setDefaults() {
 // Close stops the watchdog and closes the files.
 func (s *Store) Close() error {
 	s.watchdog.stop()
-	if err := s.db.Close(); err != nil {
+	if err := s.backend.Close(); err != nil {
 		return fmt.Errorf("close raft log: %w", err)
 	}
 	return nil
@@ -202,16 +206,16 @@ func (s *Store) FileSize() int64 {
 
 // FirstIndex implements raft.LogStore.
 func (s *Store) FirstIndex() (uint64, error) {
-	s.eraseMu.RLock()
-	defer s.eraseMu.RUnlock()
-	return s.db.FirstIndex()
+	s.backendMu.RLock()
+	defer s.backendMu.RUnlock()
+	return s.backend.FirstIndex()
 }
 
 // LastIndex implements raft.LogStore.
 func (s *Store) LastIndex() (uint64, error) {
-	s.eraseMu.RLock()
-	defer s.eraseMu.RUnlock()
-	return s.db.LastIndex()
+	s.backendMu.RLock()
+	defer s.backendMu.RUnlock()
+	return s.backend.LastIndex()
 }
 
 // indexRange returns the first and last entry index in l, or zeros if l is empty.
@@ -227,9 +231,9 @@ func indexRange(l raft.LogStore) (first, last uint64, err error) {
 // it's never applied or sent to other members.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	*log = raft.Log{} // a reused log may share its Data with an entry in the journal, which decoding would overwrite
-	s.eraseMu.RLock()
-	err := s.db.GetLog(index, log)
-	s.eraseMu.RUnlock()
+	s.backendMu.RLock()
+	err := s.backend.GetLog(index, log)
+	s.backendMu.RUnlock()
 	if err == raft.ErrLogNotFound {
 		return err
 	}
@@ -250,7 +254,7 @@ func (s *Store) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{l
 
 // StoreLogs implements raft.LogStore. It stores the entries atomically and syncs them.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
-	err := s.runWrite("append to the raft log", func() error { return s.db.StoreLogs(withChecksums(logs)) })
+	err := s.runWrite("append to the raft log", func() error { return s.backend.StoreLogs(withChecksums(logs)) })
 	if err == nil {
 		s.sizes.addLogs(logs)
 	}
@@ -287,7 +291,7 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 }
 
 func (s *Store) deleteEntries(lo, hi uint64) error {
-	err := s.runWrite("truncate the raft log", func() error { return s.db.DeleteRange(lo, hi) })
+	err := s.runWrite("truncate the raft log", func() error { return s.backend.DeleteRange(lo, hi) })
 	if err == nil {
 		s.sizes.removeRange(lo, hi)
 	}
@@ -303,9 +307,9 @@ func (s *Store) runWrite(what string, change func() error) error {
 		return err
 	}
 	done := s.watchdog.begin(what)
-	s.eraseMu.RLock()
+	s.backendMu.RLock()
 	err := change()
-	s.eraseMu.RUnlock()
+	s.backendMu.RUnlock()
 	done()
 	if err == nil {
 		return nil

@@ -40,23 +40,25 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 	return s.Set(key, seal(key, binary.BigEndian.AppendUint64(nil, val)))
 }
 
-// Set implements raft.StableStore. Setting a vote's candidate also writes the
-// term from the preceding call to SetUint64. Values for other keys are stored
-// as is, so they must already include a checksum.
+// Set implements raft.StableStore. Raft only calls it with a vote's candidate,
+// which is written together with the term from the preceding call to SetUint64.
+// Values for other keys are stored as is, so they must already include a
+// checksum, as those from SetUint64 do.
 func (s *Store) Set(key, val []byte) error {
 	if !bytes.Equal(key, keyVoteCand) {
-		return s.runWrite("write to the raft store", func() error { return s.db.Set(key, val) })
+		return s.runWrite("write to the raft store", func() error { return s.backend.Set(key, val) })
 	}
 	s.mu.Lock()
 	term, pending := s.voteTerm, s.votePending
 	s.votePending = false
 	s.mu.Unlock()
 	return s.runWrite("write the vote", func() error {
+		// Return this from inside runWrite so that it's fatal, like a failed write.
 		if !pending {
 			return errNoTerm
 		}
 		vote := append(binary.BigEndian.AppendUint64(nil, term), val...)
-		return s.db.Set(keyVote, seal(keyVote, vote))
+		return s.backend.Set(keyVote, seal(keyVote, vote))
 	})
 }
 
@@ -65,31 +67,32 @@ func (s *Store) GetUint64(key []byte) (uint64, error) {
 	if bytes.Equal(key, keyVoteTerm) {
 		key = keyVote
 	}
-	s.eraseMu.RLock()
-	defer s.eraseMu.RUnlock()
-	val, err := readSealed(s.db, key)
+	s.backendMu.RLock()
+	defer s.backendMu.RUnlock()
+	val, err := readSealed(s.backend, key)
 	if err != nil {
 		return 0, err
 	}
 	return binary.BigEndian.Uint64(val), nil
 }
 
-// Get implements raft.StableStore. For a missing key, it returns ErrNotFound
-// unwrapped, because Raft compares the error's text.
+// Get implements raft.StableStore. It verifies and removes the checksum only
+// for a vote's candidate. Other values are returned as stored. For a missing
+// key, it returns ErrNotFound unwrapped, because Raft compares the error's
+// text.
 func (s *Store) Get(key []byte) ([]byte, error) {
-	s.eraseMu.RLock()
-	defer s.eraseMu.RUnlock()
+	s.backendMu.RLock()
+	defer s.backendMu.RUnlock()
 	if !bytes.Equal(key, keyVoteCand) {
-		return s.db.Get(key)
+		return s.backend.Get(key)
 	}
-	vote, err := readSealed(s.db, keyVote)
+	vote, err := readSealed(s.backend, keyVote)
 	if err != nil {
 		return nil, err
 	}
 	return vote[8:], nil
 }
 
-// keyCurrentTerm is the key under which Raft stores its current term.
 var keyCurrentTerm = []byte("CurrentTerm")
 
 // currentTerm returns Raft's stored term, or 0 if there is none.
@@ -102,7 +105,8 @@ func (s *Store) currentTerm() (uint64, error) {
 }
 
 // RaiseTerm sets Raft's current term to term, unless it's already at least that
-// high. Raft must not be running.
+// high. It restores the term of a member whose corrupt log was discarded. Raft
+// must not be running.
 func (s *Store) RaiseTerm(term uint64) error {
 	current, err := s.currentTerm()
 	if err != nil || current >= term {

@@ -37,8 +37,10 @@ func (d *DB) compactInChunks(ctx context.Context, chunkSize uint64) error {
 	from := []byte("l")
 	ends, err := d.chunkBoundaries(chunkSize)
 	for _, to := range append(ends, []byte("s")) {
+		// Pebble includes both ends of the range, and returns an error unless
+		// from is less than to.
 		if err == nil && bytes.Compare(from, to) < 0 {
-			err = pebbleDB(d).Compact(ctx, from, to, false)
+			err = pebbleDB(d).Compact(ctx, from, to, false /* parallelize */)
 		}
 		from = append(bytes.Clone(to), 0) // the smallest key greater than to
 	}

@@ -9,10 +9,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// format pins the on-disk format so that it's only upgraded when we choose.
+// diskFormat pins the on-disk format so that it's only upgraded when we choose.
 // Pebble defaults to the oldest format it supports, which can change in a new
 // release.
-const format = pebble.FormatValueSeparation
+const diskFormat = pebble.FormatValueSeparation
 
 // pebbleOptions returns Pebble options tuned for mail, mainly to reduce write
 // amplification.
@@ -24,7 +24,7 @@ func pebbleOptions(o Options) *pebble.Options {
 	log := logger{Logger: o.Logger.Named("state"), fatal: o.Fatal}
 	po := &pebble.Options{
 		FS:                          o.FS,
-		FormatMajorVersion:          format,
+		FormatMajorVersion:          diskFormat,
 		MemTableSize:                8 << 20,
 		MemTableStopWritesThreshold: 4,
 		// Some index keys, such as Message-ID hashes, arrive in random order,
@@ -40,9 +40,10 @@ func pebbleOptions(o Options) *pebble.Options {
 		LBaseMaxBytes: 8 << 20,
 		CacheSize:     32 << 20,
 		MaxOpenFiles:  512,
-		Merger:        counterMerger,
-		Cleaner:       walDeleter{},
-		Logger:        log,
+		// The only merged row is the commit counter (see count.go).
+		Merger:  counterMerger,
+		Cleaner: walDeleter{},
+		Logger:  log,
 		EventListener: &pebble.EventListener{
 			BackgroundError: log.backgroundError,
 			// The default handler calls Fatalf. Let the read or compaction that
@@ -106,7 +107,9 @@ type logger struct {
 
 func (l logger) Infof(format string, a ...any)  { l.Trace(fmt.Sprintf(format, a...)) }
 func (l logger) Errorf(format string, a ...any) { l.Error(fmt.Sprintf(format, a...)) }
-func (l logger) Fatalf(format string, a ...any) { l.fatal(fmt.Errorf("state tables: "+format, a...)) }
+func (l logger) Fatalf(format string, a ...any) {
+	l.fatal(fmt.Errorf("state tables: "+format, a...))
+}
 
 // backgroundError handles a failed flush or compaction. Pebble retries forever,
 // which is right for a full disk but can't fix a corrupt SSTable, so we treat

@@ -10,9 +10,6 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Reads don't return errors, because no caller could recover from an unreadable
-// table. A failed read stops the process via Options.Fatal instead.
-
 // A Getter looks up rows by key.
 type Getter interface {
 	// Get returns a copy of key's value and reports whether the key exists.
@@ -35,7 +32,9 @@ type Reader interface {
 	ScanBack(lower, upper []byte) iter.Seq2[[]byte, []byte]
 }
 
-// reader implements Reader for both View and Batch.
+// reader implements Reader for both View and Batch. No caller could recover
+// from an unreadable table, so a failed read calls fatal (Options.Fatal), which
+// stops the process.
 type reader struct {
 	src   pebble.Reader
 	fatal func(error)

@@ -80,8 +80,8 @@ func (w *installWriter) writeRows(rows iter.Seq2[[]byte, []byte]) error {
 }
 
 // ingest atomically adds the SSTables to the database. Like any other commit,
-// it must update the counter row that detects lost commits (see count.go), so
-// it adds an extra SSTable that merges delta into that row.
+// it must update the counter row that detects lost commits. DB.countCommit
+// supplies that update as delta, and an extra SSTable merges it into the row.
 func (w *installWriter) ingest(delta []byte) error {
 	if err := w.createTable(); err != nil {
 		return err
@@ -130,8 +130,8 @@ func (w *installWriter) discard() error {
 	return err
 }
 
-// removeInstallFiles removes any temporary SSTables left by a crash during Replace.
-func removeInstallFiles(fs vfs.FS, dir string) error {
+// removeTempSSTables removes any temporary SSTables left by a crash during Replace.
+func removeTempSSTables(fs vfs.FS, dir string) error {
 	names, err := fs.List(dir)
 	if err != nil {
 		return err

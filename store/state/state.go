@@ -52,7 +52,7 @@ type DB struct {
 	db           any // *pebble.DB; the type is hidden to keep builds fast (see pebbleDB)
 	fs           vfs.FS
 	dir          string
-	tableOptions sstable.WriterOptions // for the SSTables that Replace writes
+	tableOptions sstable.WriterOptions // for the SSTables that Replace writes; Pebble's options for level 0
 	fatal        func(error)
 
 	commitMu sync.Mutex
@@ -82,7 +82,7 @@ func Open(o Options) (*DB, error) {
 	if err := pebbleDB(d).LogData(nil, pebble.Sync); err != nil {
 		return nil, errors.Join(fmt.Errorf("sync state tables in %s: %w", o.Dir, err), d.Close())
 	}
-	if err := removeInstallFiles(o.FS, o.Dir); err != nil {
+	if err := removeTempSSTables(o.FS, o.Dir); err != nil {
 		return nil, errors.Join(fmt.Errorf("remove unfinished files from %s: %w", o.Dir, err), d.Close())
 	}
 	return d, nil
@@ -95,7 +95,7 @@ func openPebble(o Options, po *pebble.Options) (*DB, error) {
 	if err != nil {
 		return nil, wrapOpenError(o.Dir, err)
 	}
-	return &DB{db: db, fs: o.FS, dir: o.Dir, tableOptions: po.MakeWriterOptions(0, format.MaxTableFormat()), fatal: o.Fatal}, nil
+	return &DB{db: db, fs: o.FS, dir: o.Dir, tableOptions: po.MakeWriterOptions(0, diskFormat.MaxTableFormat()), fatal: o.Fatal}, nil
 }
 
 // pebbleDB returns d's underlying Pebble database.

@@ -81,10 +81,11 @@ func (r ref) invert() ref {
 	return r
 }
 
-// next returns the smallest ref greater than r. If r is already endRef, the
-// greatest possible ref, next returns it unchanged instead of wrapping around.
-// That happens when a search asks for the records before exactly midnight,
-// because the all-zero time and index invert to all ones.
+// next returns the smallest ref greater than r. If r is all ones (endRef), next
+// returns it unchanged instead of wrapping around, which would restart a search
+// at the newest record of the day. A search passes endRef when it asks for the
+// records before exactly midnight, because the all-zero time and index invert
+// to all ones.
 func (r ref) next() ref {
 	if r == endRef {
 		return r
@@ -99,7 +100,8 @@ func (r ref) next() ref {
 }
 
 // id is the inverse of refOf. It needs the parts of the ID that a ref omits:
-// the day, and indexHigh, the high 4 bytes of the log index.
+// the day, and indexHigh, the high 4 bytes of the log index, which are stored
+// at the start of the record's value.
 func (r ref) id(d day, indexHigh uint32) mail.ID {
 	r = r.invert()
 	at := d.start() + mail.Time(binary.BigEndian.Uint32(r[:]))

@@ -62,7 +62,6 @@ func searchDays(db *pebble.DB, q Query, yield func(Record) bool) error {
 		return err
 	}
 
-	// Each day is searched in its own goroutine.
 	stopped := make(chan struct{})
 	var wg sync.WaitGroup
 	defer wg.Wait() // the goroutines must exit before the snapshot is closed
@@ -188,6 +187,7 @@ func scanDay(snapshot *pebble.Snapshot, d day, from ref, since mail.Time, yield 
 	}
 	defer rows.Close()
 	for rows.SeekGE(prefix.withRef(from)); rows.Valid(); rows.Next() {
+		// The ID will be zero if the row is too short to decode.
 		r := decodeRecord(d, ref(rows.Key()[len(prefix):]), slices.Clone(rows.Value()))
 		if r.ID.IsZero() {
 			continue

@@ -5,7 +5,9 @@
 // Pebble key-value database. Each [Record] has an opaque body and a set of
 // search terms chosen by the caller, such as addresses. Use [Store.Write] to
 // add records, [Store.Search] to find them by time and term, and [Store.Trim]
-// to expire them. The key layout is described in key.go.
+// to expire them. Keys start with the day, and identify a record by its ref, a
+// shortened form of its message ID. Within a day, refs sort from newest to
+// oldest. The full layout is described in key.go.
 //
 // Tracking must never put mail at risk. The oldest records are deleted when the
 // store grows too large, and the caller is expected to carry on if the store
@@ -45,9 +47,11 @@ type Record struct {
 
 // A Store holds one member's tracking records. It is safe for concurrent use.
 type Store struct {
-	fs        vfs.FS
-	dir       string
-	log       quietLogger
+	fs  vfs.FS
+	dir string
+	log quietLogger
+	// corrupted is set when Pebble finds a damaged or missing file. The caller
+	// checks it with Corrupted, and recovers with Reset.
 	corrupted atomic.Bool
 
 	mu   sync.RWMutex // read-locked while db is in use, write-locked to close or replace it
@@ -72,8 +76,10 @@ func (s *Store) open() error {
 		FormatMajorVersion: pebble.FormatValueSeparation,
 		// Pebble crashes the process if it can't write its write-ahead log
 		// (WAL), as happens on a full disk.
-		DisableWAL:                  true,
-		MemTableSize:                memTableSize,
+		DisableWAL:   true,
+		MemTableSize: memTableSize,
+		// Never stall writes, since on a full disk they would wait forever.
+		// Write returns an error instead.
 		MemTableStopWritesThreshold: noStallThreshold,
 		L0CompactionThreshold:       8,
 		L0StopWritesThreshold:       noStallThreshold,
@@ -83,7 +89,9 @@ func (s *Store) open() error {
 		EventListener: &pebble.EventListener{
 			DataCorruption: func(pebble.DataCorruptionInfo) { s.corrupted.Store(true) },
 			BackgroundError: func(err error) {
-				// A flush or compaction failed. Make tableFS delay the retry.
+				// A flush or compaction failed. Pebble would retry at once, so tell
+				// our file system wrapper to delay creating the next data file
+				// (SSTable).
 				disk.failed.Store(true)
 				if s.recordCorruption(err) {
 					return // Pebble retries forever, so logging this would flood the log
@@ -100,6 +108,7 @@ func (s *Store) open() error {
 	// Only spend CPU time on compressing the bottom level. Nearly all records
 	// end up there, and the other levels are soon rewritten.
 	o.Levels[len(o.Levels)-1].Compression = func() *block.CompressionProfile { return block.GoodCompression }
+	// The default scheduler would wake an idle member ten times a second.
 	o.Experimental.CompactionScheduler = state.NewScheduler()
 
 	db, err := pebble.Open(s.dir, o)
@@ -161,9 +170,9 @@ func (s *Store) Write(records []Record, position []byte) error {
 // term to a ref, all within the key, so it has no value.
 func addRecords(b *pebble.Batch, records []Record) error {
 	for _, r := range records {
-		// A ref omits the high 4 bytes of the Raft log index that's part of the
-		// ID. Store them before the body, so that decodeRecord can rebuild the
-		// full ID.
+		// The ID contains a Raft log index, of which a ref keeps only the low 3
+		// bytes. Store the other 4 before the body, so that decodeRecord can
+		// rebuild the full ID.
 		value := binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(r.Body)), uint32(r.ID.Index()>>24))
 		value = append(value, r.Body...)
 		recordKey := recordPrefix(dayOf(r.ID)).withRef(refOf(r.ID))

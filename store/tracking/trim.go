@@ -77,17 +77,20 @@ func olderHalf(db *pebble.DB, d day, maxSize uint64) ([]span, error) {
 	if used, err := db.EstimateDiskUsage(prefix, prefix.withRef(endRef)); err != nil || used <= maxSize {
 		return nil, err
 	}
-	// Within a day, records sort from newest to oldest.
+	// A record's key is prefix followed by its ref, a shortened message ID.
+	// Refs sort from newest to oldest, and endRef sorts after all of them.
 	newest, newestErr := edgeTime(db, d, (*pebble.Iterator).First)
 	oldest, oldestErr := edgeTime(db, d, (*pebble.Iterator).Last)
 	if err := errors.Join(newestErr, oldestErr); err != nil || oldest == 0 {
 		return nil, err
 	}
+	// middle is the lowest possible ID after the midpoint, so the keys of all
+	// records up to and including the midpoint sort after its key.
 	middle := mail.NewID((newest+oldest)/2+1, 0, 0)
 	if dayOf(middle) != d {
 		return nil, nil // every record is from the day's last millisecond
 	}
-	return []span{{start: prefix.withRef(refOf(middle)), end: prefix.withRef(endRef)}}, nil // older records sort last
+	return []span{{start: prefix.withRef(refOf(middle)), end: prefix.withRef(endRef)}}, nil
 }
 
 // deleteSpan deletes a key range and compacts it, since Pebble could otherwise
@@ -102,7 +105,7 @@ func deleteSpan(db *pebble.DB, keys span) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
-	if err := db.Compact(ctx, keys.start, keys.end, false); !errors.Is(err, context.DeadlineExceeded) {
+	if err := db.Compact(ctx, keys.start, keys.end, false /* parallelize */); !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	return nil

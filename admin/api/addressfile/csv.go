@@ -11,12 +11,14 @@ import (
 )
 
 // csvColumns maps each column we understand to the lowercase header names that
-// spreadsheets and other mail systems use for it. See record.go for how other
-// columns are handled.
+// spreadsheets and other mail systems use for it. Other columns aren't
+// imported, but checkRecord may warn about them or reject the row.
 var csvColumns = map[string][]string{
-	"address":  {"address", "email", "e-mail", "mail", "email address", "primary smtp address", "primarysmtpaddress"},
-	"aliases":  {"aliases", "alias"},
-	"proxies":  {"emailaddresses", "proxyaddresses"}, // Exchange's list of all of a recipient's addresses
+	"address": {"address", "email", "e-mail", "mail", "email address", "primary smtp address", "primarysmtpaddress"},
+	"aliases": {"aliases", "alias"},
+	"proxies": {"emailaddresses", "proxyaddresses"}, // Exchange's list of all of a recipient's addresses
+	// The class is the recipient's type, such as MailContact. It keeps us from
+	// importing a contact or list as a mailbox.
 	"class":    {"recipienttype", "recipienttypedetails"},
 	"database": {"database"},
 	"members":  {"members", "member"},
@@ -57,7 +59,6 @@ func (r *reader) readCSV(content []byte) {
 
 		r.line, _ = c.FieldPos(0)
 
-		// The first row may be either a header or data.
 		if columns == nil {
 			columns = parseHeader(row)
 			if _, ok := columns["address"]; ok {
@@ -77,18 +78,18 @@ func (r *reader) readCSV(content []byte) {
 
 // addRow adds the mailbox or group described by row. columns gives the index of
 // each known column, keyed as in csvColumns, and header is the header row, if
-// any. If the file has no alias column, a mailbox keeps its existing aliases.
+// any.
 func (r *reader) addRow(columns map[string]int, header, row []string) {
 	if strings.TrimSpace(strings.Join(row, "")) == "" {
 		return
 	}
 
-	cells := map[string]string{} // known columns
-	rest := slices.Clone(row)    // the row with the known columns blanked out
+	cells := map[string]string{}
+	unknownCells := slices.Clone(row)
 	for column, i := range columns {
 		if i < len(row) {
 			cells[column] = strings.TrimSpace(row[i])
-			rest[i] = ""
+			unknownCells[i] = ""
 		}
 	}
 
@@ -104,6 +105,8 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 	if len(proxies) == 0 && cells["proxies"] != "" {
 		r.fail("%s has %q instead of its addresses; export them as a space-separated list", address, cells["proxies"])
 	}
+	// Keep going after a failure, to report the row's other problems too. The
+	// main address comes first in addresses, followed by its aliases.
 	x := record{
 		addresses: r.parseAddresses(slices.Concat([]string{address}, splitCell(cells["aliases"]), proxies)),
 		targets:   r.parseAddresses(splitCell(cells["members"])),
@@ -111,7 +114,8 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 		others:    map[string][]string{},
 	}
 
-	for i, text := range rest {
+	// Pass the unknown columns to checkRecord, keyed by their names.
+	for i, text := range unknownCells {
 		name := fmt.Sprint("column ", i+1)
 		if i < len(header) {
 			name = strings.ToLower(strings.TrimSpace(header[i]))
@@ -122,13 +126,17 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 	_, hasAliases := columns["aliases"]
 	_, hasProxies := columns["proxies"]
 	switch {
-	// checkRecord has reported why the row can't be imported.
+	// Skip a row that checkRecord rejects, which includes one with no addresses.
 	case !r.checkRecord(x):
 	case len(x.targets) > 0:
+		// The main address becomes a group, and the aliases forward to it. The
+		// database column is ignored.
 		r.addForwarding(x)
 	case hasAliases || hasProxies:
 		r.addMailbox(address, cells["database"], x.addresses[1:])
 	default:
+		// The file has no alias column. Passing nil keeps the mailbox's
+		// existing aliases, whereas an empty list would remove them.
 		r.addMailbox(address, cells["database"], nil)
 	}
 }

@@ -7,6 +7,16 @@
 // doesn't stop at the first invalid entry, but collects the problems in the
 // returned [File] along with their line numbers. It doesn't check that domains
 // and databases exist, which is left to the import.
+//
+// An address that receives its own mail becomes a mailbox, and one that
+// forwards to other addresses (its targets) becomes a group. An address that
+// does both becomes one of each. If a mailbox's aliases are nil, the import
+// keeps its existing ones, whereas an empty list removes them.
+//
+// The reader reports an entry in one of three ways: fail if it's invalid,
+// unsupported if it's valid but needs a feature that mailraft lacks, and warn
+// if the document may not fully reflect it. Options.Skip lets the import go
+// ahead without the unsupported entries, but not the invalid ones.
 package addressfile
 
 import (

@@ -10,8 +10,7 @@ import (
 )
 
 // This file parses Postfix's recipient and alias tables, so a site can migrate
-// to mailraft using its existing lists. Entries that mailraft doesn't support,
-// such as pipes to programs, are reported.
+// to mailraft using its existing lists.
 
 // logicalLine is one entry in a Postfix table, with any continuation lines joined.
 type logicalLine struct {
@@ -55,8 +54,8 @@ func (r *reader) readLines(content []byte) []logicalLine {
 }
 
 // readTable calls add for each entry in a Postfix table. A key ends at
-// whitespace or at any character in separators, which lets us read SQL exports
-// too.
+// whitespace or at any character in separators. That lets us read SQL exports
+// too, such as sqlite3's, which put "|" between the columns.
 func (r *reader) readTable(content []byte, separators string, add func(key, value string)) {
 	for _, l := range r.readLines(content) {
 		r.line = l.number
@@ -67,7 +66,9 @@ func (r *reader) readTable(content []byte, separators string, add func(key, valu
 		}
 		key, value := l.text, ""
 		// Look for separators after the "@", since a local part may contain
-		// "|". An entry that starts with a quote isn't split at all.
+		// "|". A quoted local part may also contain spaces, so if the entry
+		// starts with a quote, all of it becomes the key and the value is
+		// empty.
 		at := max(strings.IndexByte(strings.Fields(l.text)[0], '@'), 0)
 		if i := at + strings.IndexAny(l.text[at:], " \t"+separators); i > at && l.text[0] != '"' {
 			key, value = l.text[:i], strings.TrimSpace(l.text[i+1:])
@@ -96,7 +97,7 @@ func (r *reader) readRecipients(content []byte) {
 			return
 		}
 		if address, ok := r.parseAddress(key); ok {
-			r.addMailbox(address, "", nil)
+			r.addMailbox(address, "" /* database */, nil /* aliases */)
 		}
 	})
 }
@@ -161,7 +162,8 @@ func (r *reader) readVirtual(content []byte) {
 	}
 }
 
-// readAliases reads an aliases(5) file.
+// readAliases reads an aliases(5) file. An alias becomes a mailbox if its
+// target is itself, a group if it has other targets, or both.
 func (r *reader) readAliases(content []byte) {
 	for _, l := range r.readLines(content) {
 		r.line = l.number

@@ -56,6 +56,9 @@ func (b *Boundary) Issue(id pki.Identity, lifetime time.Duration) port.Credentia
 	start := time.Now()
 	if lifetime < 0 {
 		lifetime = -lifetime
+		// This puts the expiry two lifetimes in the past. CA.Issue never starts
+		// a certificate before the CA's own start, so NotBefore may end up
+		// later than NotAfter.
 		start = start.Add(-3 * lifetime)
 	}
 	der, err := b.CA.Issue(csr, id, start, lifetime)

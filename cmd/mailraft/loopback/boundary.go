@@ -43,7 +43,7 @@ type Options struct {
 	StartTimeout time.Duration     // how long Start waits for readiness; 0 means one minute
 	Pprof        bool              // enables profiling
 	FrontEnd     bool              // adds a frontend (SMTP proxy), on the SMTP port following the members' ports
-	Standby      bool              // gives DB1 a copy b to fail over to; no mail is replicated to it from copy a
+	StandbyCopy  bool              // gives DB1 a copy b to fail over to; no mail is replicated to it from copy a
 
 	// Host, if non-nil, returns the IP address of member i, counting from 0.
 	// Members with their own address use fixed ports. By default, all members
@@ -68,6 +68,7 @@ type Boundary struct {
 
 // Member is one cluster member and the child process that runs it.
 type Member struct {
+	// Placement holds the name and shard, and Locations the addresses and paths.
 	Placement
 	Locations
 	ProxiedSMTP string // SMTP address that the frontend connects to; empty without a frontend
@@ -107,7 +108,7 @@ func (b *Boundary) start(ctx context.Context) error {
 		return err
 	}
 
-	err := b.createMembers()
+	err := b.writeMemberConfigs()
 	if err != nil {
 		return err
 	}
@@ -188,13 +189,14 @@ func (b *Boundary) Replace(ctx context.Context, m *Member) error {
 }
 
 // Join adds m to the cluster and starts it. tokenFlags are passed to "boundary
-// token" to create the join token. m must be stopped, and at least one other
-// member must be running.
+// token", and say which shard m joins, that it's a witness, or which member it
+// replaces. m must be stopped, and at least one other member must be running.
 func (b *Boundary) Join(ctx context.Context, m *Member, tokenFlags ...string) error {
 	via, err := b.firstRunning()
 	if err != nil {
 		return err
 	}
+	// With "-o id", the command prints only the token.
 	token, err := b.CLIOn(ctx, via, append([]string{"boundary", "token", "-o", "id"}, tokenFlags...)...)
 	if err != nil {
 		return err
@@ -205,7 +207,6 @@ func (b *Boundary) Join(ctx context.Context, m *Member, tokenFlags ...string) er
 	return m.Start()
 }
 
-// firstRunning returns the first running member, or an error if there is none.
 func (b *Boundary) firstRunning() (*Member, error) {
 	for _, m := range b.Members {
 		if m.Running() {
@@ -219,7 +220,8 @@ func (b *Boundary) firstRunning() (*Member, error) {
 func (b *Boundary) initCommand(first *Member) []string {
 	args := []string{"boundary", "init", "--config", first.Config, "--name", "dev"}
 	// By default, a new cluster doesn't accept mail until it has three voters,
-	// and defers a message if too few members can store it. Relax both rules.
+	// and defers a message if too few members can store it. Relax both rules
+	// for a smaller cluster.
 	if len(b.Members) < 3 {
 		args = append(args, "--set", fmt.Sprintf("min-voters=%d",
 			len(b.Members)), "--set", "reject-message-on-shadow-failure=false")
@@ -252,7 +254,7 @@ func (b *Boundary) ensureDatabase(ctx context.Context) error {
 	}
 
 	copies := []string{"a"}
-	if b.Standby {
+	if b.StandbyCopy {
 		copies = append(copies, "b")
 	}
 
@@ -366,6 +368,7 @@ func (b *Boundary) waitFor(ctx context.Context, what string, f func() error) err
 			return nil
 		}
 		for _, m := range b.Members {
+			// m.cmd is nil until the member is first started.
 			if m.cmd != nil && !m.Running() {
 				return fmt.Errorf("wait until %s: member %s has stopped; see %s", what, m.Name, m.LogFile())
 			}

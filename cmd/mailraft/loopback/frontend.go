@@ -45,12 +45,13 @@ func (b *Boundary) startFrontEnd(ctx context.Context) error {
 	// Use the SMTP port that follows the members' ports. If none was requested,
 	// it's left empty, and fillAddresses picks a free one, as it does for HTTP.
 	f.SMTP = b.smtpAddress(b.Options.Members)
-	if err := fillAddresses("", &f.SMTP, &f.HTTP); err != nil {
+	if err := fillAddresses("" /* host */, &f.SMTP, &f.HTTP); err != nil {
 		return err
 	}
 
 	members := ""
 	for _, m := range b.Members {
+		// ProxiedSMTP is empty for a witness, which doesn't accept mail.
 		if m.ProxiedSMTP != "" {
 			members += fmt.Sprintf("  { smtp = %q, http = %q },\n", m.ProxiedSMTP, m.HTTP)
 		}

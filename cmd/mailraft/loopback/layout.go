@@ -44,10 +44,10 @@ func (p Placement) tokenFlags() []string {
 	return []string{"--shard", fmt.Sprint(p.Shard)}
 }
 
-// createMembers creates each initial member's directory and configuration file,
+// writeMemberConfigs creates each initial member's directory and configuration file,
 // without starting any processes. Members left by an earlier run keep their
 // data and ports. It fails if that run had more members.
-func (b *Boundary) createMembers() error {
+func (b *Boundary) writeMemberConfigs() error {
 	for _, place := range b.placements() {
 		if err := b.CreateMember(place); err != nil {
 			return err
@@ -124,7 +124,8 @@ space-min = "256MiB"
 
 // smtpAddress returns the SMTP address of server i, or "" if ports are picked
 // automatically. Members count from 0, and the frontend comes after the last
-// member other than the witness.
+// member other than the witness. It can share the witness's number because a
+// witness doesn't listen for SMTP.
 func (b *Boundary) smtpAddress(i int) string {
 	if b.SMTPPort == 0 {
 		return ""

@@ -28,7 +28,8 @@ const (
 	Delete   Op = "delete" // used instead of Remove in log entries for messages
 	Bounce   Op = "bounce"
 	Redirect Op = "redirect"
-	// Purge removes a delivered message from the Safety Net early.
+	// Purge removes a delivered message from the Safety Net early. The change
+	// is reported as "release".
 	Purge Op = "release"
 	// Forget flushes the cached result of verifying a recipient.
 	Forget Op = "forget"
@@ -63,6 +64,7 @@ const (
 const (
 	Shutdown Op = "shutdown" // block activation of this server's copies until it boots
 	Handover Op = "handover" // activate copies on other servers, if they're ready
+	// Boot records that the server is back.
 	Boot     Op = "boot"
 	Failback Op = "failback" // move back the databases that belong on this server, if its copies are ready
 )
@@ -106,8 +108,9 @@ const (
 // Object is a kind of object that operations apply to.
 type Object string
 
-// Object kinds. Request is a resubmit request, Copy is a database copy, and
-// Boundary is the cluster itself.
+// Object kinds. Request is a resubmit request, Import is an import of addresses
+// from another system, Copy is a database copy, and Boundary is the cluster
+// itself.
 const (
 	Message   Object = "message"
 	Recipient Object = "recipient"

@@ -5,22 +5,25 @@ package reply
 //
 // Accepting a message takes two steps. First its content is stored on enough
 // members, including the one that received it (the primary) and normally a
-// second one that can take over its delivery (the shadow). Then a Raft log
-// entry is committed, which requires a majority of the voting members.
+// second one that can take over its delivery (the shadow). This is called the
+// upload. Then a Raft log entry is committed, which requires a majority of the
+// voting members.
 //
 // A member must also hold a lease, a short-lived permission that it keeps
 // renewing with the Raft leader. It loses the lease if it's cut off from the
 // leader, and stops accepting mail if an administrator drains it (takes it out
 // of service).
 
-// Replies to new connections and MAIL while the member isn't accepting mail. The
-// client should try another member.
+// Replies to new connections and MAIL while the member isn't accepting mail.
+// The client should try another member.
 var (
-	// Stopping is sent when the member is shutting down. Also applies to MAIL and to
-	// sessions with no transaction in progress.
-	Stopping = define(Connect, 421, "4.3.2", "Service is shutting down, try another server")
+	// ClosingSessions is sent when the member is shutting down and its SMTP server is
+	// closing sessions. Also applies to MAIL and to sessions with no
+	// transaction in progress.
+	ClosingSessions = define(Connect, 421, "4.3.2", "Service is shutting down, try another server")
 
-	// ShuttingDown is sent when the member is starting to shut down.
+	// ShuttingDown is sent when the member has just started to shut down, and
+	// its SMTP server isn't closing sessions yet.
 	ShuttingDown = define(Connect, 421, "4.3.2", "Server is shutting down, try another server")
 
 	// NoLease is sent when the member doesn't hold a lease from the leader.
@@ -45,21 +48,21 @@ var (
 	NoSpace = define(Data, 452, "4.3.1", "Insufficient storage on other members, try again later")
 
 	// DiskFull is sent when free disk space is below `disk.space-min`.
-	DiskFull = define(Data, 452, "4.3.1", "Disk on %s is almost full, try another server").enforcing("space-min")
+	DiskFull = define(Data, 452, "4.3.1", "Disk on %s is almost full, try another server").enforcingSetting("space-min")
 
 	// ShareUsed is sent when free disk space is below twice `disk.space-medium` and
 	// the client's network or user is
 	// [using more space than remains free](../operations/safety-net.md#plan-disk-space).
 	ShareUsed = define(Data, 452, "4.3.1", "Disk space is low and you have used up your share, try again later").
-			enforcing("space-medium")
+			enforcingSetting("space-medium")
 
 	// MemoryLow is sent when the process's memory usage exceeds
 	// `pressure.memory-high`.
-	MemoryLow = define(Data, 452, "4.3.1", "%s is low on memory, try another server").enforcing("memory-high")
+	MemoryLow = define(Data, 452, "4.3.1", "%s is low on memory, try another server").enforcingSetting("memory-high")
 
 	// QueueFull is sent when the number of active messages exceeds
 	// `pressure.queue-high`.
-	QueueFull = define(Data, 452, "4.3.1", "Queue on %s is full, try another server").enforcing("queue-high")
+	QueueFull = define(Data, 452, "4.3.1", "Queue on %s is full, try another server").enforcingSetting("queue-high")
 )
 
 // Replies to a complete message that could not be stored safely.
@@ -76,8 +79,8 @@ var (
 	// members.
 	NoMajority = define(Message, 451, "4.4.0", "Too few members could store the message, try again later")
 
-	// NoShadow is sent when no eligible shadow server stores the message within
-	// `commit-timeout`.
+	// NoShadow is sent when enough members store the message, but no eligible
+	// shadow server does so within `commit-timeout`.
 	NoShadow = define(Message, 451, "4.4.0", "No other member could store the shadow message, try again later")
 
 	// TooFewHolders is sent when too few voters hold the message content at the time

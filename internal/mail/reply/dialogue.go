@@ -1,6 +1,11 @@
 package reply
 
-// Replies to a new connection.
+// Replies to a new connection, including one that doesn't wait its turn.
+//
+// Each definition starts with the stage of the session at which the reply is
+// sent. enforcingSetting names the setting that triggers the reply, for use as
+// a metrics label. replacingGoSMTP gives the text of a reply built into the
+// go-smtp library, which the server swaps for this one.
 var (
 	// Greeting is sent when the connection is accepted.
 	Greeting = define(Connect, 220, "", "%s ESMTP Service Ready")
@@ -8,15 +13,15 @@ var (
 	// Busy is sent when the session limit has been reached and [no session can
 	// be
 	// evicted](../operations/security.md#denial-of-service-and-malicious-input).
-	Busy = define(Connect, 421, "4.7.0", "Too many connections, try again later").enforcing("sessions-max")
+	Busy = define(Connect, 421, "4.7.0", "Too many connections, try again later").enforcingSetting("sessions-max")
 
 	// BusyClient is sent when the client has too many concurrent sessions.
 	BusyClient = define(Connect, 421, "4.7.0", "Too many connections from your address, try again later").
-			enforcing("sessions-per-client")
+			enforcingSetting("sessions-per-client")
 
 	// ConnectionRate is sent when the client exceeds its connection rate limit.
 	ConnectionRate = define(Connect, 421, "4.7.0", "Too many new connections from your address, try again later").
-			enforcing("connection-rate")
+			enforcingSetting("connection-rate")
 
 	// NoMember is sent when none of the members behind this frontend are accepting
 	// mail.
@@ -28,12 +33,12 @@ var (
 
 	// EarlyTalker is sent when the client doesn't wait for the greeting
 	// (RFC 5321 §3.1).
-	EarlyTalker = define(Connect, 554, "5.5.0", "Data received before the greeting, closing connection").enforcing("early-talkers")
+	EarlyTalker = define(Connect, 554, "5.5.0", "Data received before the greeting, closing connection").enforcingSetting("early-talkers")
 
 	// Unsynchronized is sent when the client pipelines commands before PIPELINING has
 	// been advertised (RFC 2920 §3.1).
 	Unsynchronized = define(Hello, 554, "5.5.0", "Commands sent before the reply to EHLO, closing connection").
-			enforcing("early-talkers")
+			enforcingSetting("early-talkers")
 )
 
 // Replies to any command.
@@ -61,34 +66,34 @@ var (
 
 	// TooManyCommands is sent when the client has sent too many commands since its
 	// last accepted message.
-	TooManyCommands = define(Any, 421, "4.7.0", "Too many commands without a message, closing connection").enforcing("commands-max")
+	TooManyCommands = define(Any, 421, "4.7.0", "Too many commands without a message, closing connection").enforcingSetting("commands-max")
 
 	// Evicted is sent when the session is evicted to make room for a new
 	// client, either because it has been idle the longest or because it is slow
 	// and its network (IPv4 /24 or IPv6 /48) has many sessions.
-	Evicted = define(Any, 421, "4.7.0", "Too many connections, closing slow connection").enforcing("sessions-max")
+	Evicted = define(Any, 421, "4.7.0", "Too many connections, closing slow connection").enforcingSetting("sessions-max")
 
 	// TooManyErrors is sent when too many commands have been rejected since the last
 	// accepted message.
-	TooManyErrors = define(Any, 421, "4.7.0", "Too many errors, closing connection").enforcing("errors-max")
+	TooManyErrors = define(Any, 421, "4.7.0", "Too many errors, closing connection").enforcingSetting("errors-max")
 
 	// CommandTimeout is sent when no command arrives within `command-time`.
-	CommandTimeout = define(Any, 421, "4.4.2", "Timeout waiting for a command, closing connection").enforcing("command-time").
-			replacing("Idle timeout, bye bye")
+	CommandTimeout = define(Any, 421, "4.4.2", "Timeout waiting for a command, closing connection").enforcingSetting("command-time").
+			replacingGoSMTP("Idle timeout, bye bye")
 
 	// TransactionTimeout is sent when the client takes too long to send a message
 	// after MAIL.
-	TransactionTimeout = define(Any, 421, "4.4.2", "Transaction took too long, closing connection").enforcing("transaction-time")
+	TransactionTimeout = define(Any, 421, "4.4.2", "Transaction took too long, closing connection").enforcingSetting("transaction-time")
 
 	// InternalError is sent when an internal error occurs. See the log for details.
-	InternalError = define(Any, 421, "4.3.0", "Internal error on this server, closing connection").replacing("Internal server error")
+	InternalError = define(Any, 421, "4.3.0", "Internal error on this server, closing connection").replacingGoSMTP("Internal server error")
 )
 
 // Replies to HELO, EHLO and STARTTLS.
 var (
 	// HelloName is sent when the argument is missing.
 	HelloName = define(Hello, 501, "5.5.4", "EHLO and HELO require a domain or an address literal").
-			replacing("Domain/address argument required for HELO")
+			replacingGoSMTP("Domain/address argument required for HELO")
 
 	// TLSReady is sent when the server is ready for the TLS handshake. Any data the
 	// client has already sent is discarded (RFC 3207 §5).
@@ -111,22 +116,22 @@ var (
 // Replies to commands that are not part of a transaction.
 var (
 	// Noop is sent when the client sends NOOP.
-	Noop = define(Other, 250, "2.0.0", "Ok").replacing("I have successfully done nothing")
+	Noop = define(Other, 250, "2.0.0", "Ok").replacingGoSMTP("I have successfully done nothing")
 
 	// Reset is sent when the client sends RSET.
-	Reset = define(Other, 250, "2.0.0", "Reset").replacing("Session reset")
+	Reset = define(Other, 250, "2.0.0", "Reset").replacingGoSMTP("Session reset")
 
 	// Bye is sent when the client sends QUIT.
-	Bye = define(Other, 221, "2.0.0", "Bye").replacing("Bye")
+	Bye = define(Other, 221, "2.0.0", "Bye").replacingGoSMTP("Bye")
 
 	// Verify is sent when the client sends VRFY. The reply is always the same, to
 	// prevent address harvesting.
 	Verify = define(Other, 252, "2.5.0", "Address not verified, send mail to attempt delivery").
-		replacing("Cannot VRFY user, but will accept message")
+		replacingGoSMTP("Cannot VRFY user, but will accept message")
 
 	// ExpandNotOffered is sent when the client sends EXPN.
-	ExpandNotOffered = define(Other, 502, "5.5.1", "EXPN not supported").replacing("EXPN command not implemented")
+	ExpandNotOffered = define(Other, 502, "5.5.1", "EXPN not supported").replacingGoSMTP("EXPN command not implemented")
 
 	// HelpNotOffered is sent when the client sends HELP.
-	HelpNotOffered = define(Other, 502, "5.5.1", "HELP not supported").replacing("HELP command not implemented")
+	HelpNotOffered = define(Other, 502, "5.5.1", "HELP not supported").replacingGoSMTP("HELP command not implemented")
 )

@@ -2,7 +2,8 @@ package reply
 
 import "mailraft/internal/mail"
 
-// Replies caused by mail filters (milters).
+// Replies caused by mail filters (milters). A filter's `when-away` setting
+// determines what happens to mail if the filter fails.
 var (
 	// Discarded is sent when a filter discards the message or removes all its
 	// recipients. The ID is logged, but the message isn't stored.
@@ -33,11 +34,12 @@ var (
 	// seconds.
 	FilterUnavailableAgain = define(Message, 421, "4.7.1", "Mail filter unavailable, try another server")
 
-	// FilterBusy is sent when all `connections-max` connections to a filter are in
-	// use, regardless of `when-away`. A client that stalls for ten seconds in the
-	// middle of a message loses its connection if another client needs it.
+	// FilterBusy is sent when all `connections-max` connections to a filter are
+	// in use, regardless of `when-away`. A client that stalls for ten seconds
+	// in the middle of a message also gets this reply if its filter connection
+	// is given to another client.
 	FilterBusy = define(Message, 421, "4.7.1", "Mail filters are busy, try another server").
-			enforcing("connections-max")
+			enforcingSetting("connections-max")
 
 	// FilterChangesInvalid is sent when a filter's changes are invalid or too large,
 	// regardless of `when-away`. See the log for details.

@@ -1,16 +1,17 @@
 package reply
 
-// Replies to DATA and BDAT.
+// Replies to DATA and BDAT. Some replace a reply that's built into the go-smtp
+// library, identified by its text and, if it differs from ours, its code.
 var (
 	// GoAhead is sent when the server is ready to receive the message.
-	GoAhead = define(Data, 354, "", "Go ahead, end with CRLF.CRLF").replacing("Go ahead. End your data with <CR><LF>.<CR><LF>")
+	GoAhead = define(Data, 354, "", "Go ahead, end with CRLF.CRLF").replacingGoSMTP("Go ahead. End your data with <CR><LF>.<CR><LF>")
 
 	// DataArgument is sent when the command has an argument.
-	DataArgument = define(Data, 501, "5.5.4", "DATA takes no argument").replacing("DATA command should not have any arguments")
+	DataArgument = define(Data, 501, "5.5.4", "DATA takes no argument").replacingGoSMTP("DATA command should not have any arguments")
 
 	// RCPTRequired is sent when no recipients have been accepted. Also applies to
 	// BDAT.
-	RCPTRequired = define(Data, 503, "5.5.1", "Send RCPT first").replacing("502 Missing RCPT TO command.")
+	RCPTRequired = define(Data, 503, "5.5.1", "Send RCPT first").replacingGoSMTP("502 Missing RCPT TO command.")
 
 	// MessageBeforeReply is sent when DATA is rejected but the client has already
 	// started sending the message.
@@ -34,22 +35,22 @@ var (
 
 	// TooLarge is sent when the message exceeds `message-size-max` (RFC 1870). Also
 	// applies to BDAT and to the SIZE parameter of MAIL.
-	TooLarge = define(Message, 552, "5.3.4", "Message is larger than %d bytes").enforcing("message-size-max")
+	TooLarge = define(Message, 552, "5.3.4", "Message is larger than %d bytes").enforcingSetting("message-size-max")
 
 	// TooManyHops is sent when the message has more than `hops-max` Received headers
 	// (RFC 5321 §6.3).
-	TooManyHops = define(Message, 554, "5.4.6", "Too many hops, mail loop detected").enforcing("hops-max")
+	TooManyHops = define(Message, 554, "5.4.6", "Too many hops, mail loop detected").enforcingSetting("hops-max")
 
 	// TooManyOwnHops is sent when the message has more than `own-hops-max` Received
 	// headers from this cluster.
 	TooManyOwnHops = define(Message, 554, "5.4.6", "Message has passed through this system too many times, mail loop detected").
-			enforcing("own-hops-max")
+			enforcingSetting("own-hops-max")
 
 	// MessageTimeout is sent when no data arrives within `block-time`, the average
 	// transfer rate falls below `rate-min` bytes per second, or the transaction
 	// exceeds `transaction-time`.
 	MessageTimeout = define(Message, 421, "4.4.2", "Timeout while receiving the message, closing connection").
-			enforcing("transaction-time")
+			enforcingSetting("transaction-time")
 
 	// ConnectionLost is sent when the client disconnects. This reply only appears in
 	// the log.

@@ -57,18 +57,18 @@ func define(at Stage, code int, enhanced, text string) *Entry {
 	return e
 }
 
-// enforcing records the setting that the reply enforces.
-func (e *Entry) enforcing(limit string) *Entry {
+// enforcingSetting records the setting that the reply enforces.
+func (e *Entry) enforcingSetting(limit string) *Entry {
 	e.Limit = limit
 	return e
 }
 
-// replacing registers e as the replacement for one of the replies that are
+// replacingGoSMTP registers e as the replacement for one of the replies that are
 // built into go-smtp, the library that parses SMTP commands for us. The server
 // sends e in place of any go-smtp reply that has e's code and starts with text.
 // If go-smtp uses a different code, put that code first, as in "502 Missing
 // RCPT".
-func (e *Entry) replacing(text string) *Entry {
+func (e *Entry) replacingGoSMTP(text string) *Entry {
 	code := e.Code
 	first, rest, _ := strings.Cut(text, " ")
 	if n, err := strconv.Atoi(first); err == nil {

@@ -1,13 +1,13 @@
 package reply
 
 // Replies to the envelope commands. Recipients are looked up in the directory,
-// which lists our domains, mailboxes and groups. For a verified domain, we check
-// unlisted recipients with the mailbox server.
+// which lists our domains, mailboxes and groups. For a verified domain, we
+// check unlisted recipients with the mailbox server.
 
 // Replies to MAIL.
 var (
 	// SenderOk is sent when the sender is accepted, starting a transaction.
-	SenderOk = define(MailFrom, 250, "2.1.0", "Sender ok").replacing("Roger, accepting mail from <")
+	SenderOk = define(MailFrom, 250, "2.1.0", "Sender ok").replacingGoSMTP("Roger, accepting mail from <")
 
 	// Nested is sent when a transaction is already in progress (RFC 5321 §4.1.4).
 	Nested = define(MailFrom, 503, "5.5.1", "Nested MAIL command")
@@ -15,38 +15,38 @@ var (
 	// TooManyMessages is sent when the session has reached its message limit. The
 	// client can reconnect to send more.
 	TooManyMessages = define(MailFrom, 421, "4.7.0", "Too many messages in one session, closing connection").
-			enforcing("messages-per-session")
+			enforcingSetting("messages-per-session")
 
 	// MessageRate is sent when the client exceeds its message rate limit.
-	MessageRate = define(MailFrom, 450, "4.7.1", "Too many messages from your address, try again later").enforcing("message-rate")
+	MessageRate = define(MailFrom, 450, "4.7.1", "Too many messages from your address, try again later").enforcingSetting("message-rate")
 
 	// MailSyntax is sent when the command is malformed.
 	MailSyntax = define(MailFrom, 501, "5.5.2", "Syntax: MAIL FROM:<address> [parameters]").
-			replacing("Was expecting MAIL arg syntax of FROM:<address>")
+			replacingGoSMTP("Was expecting MAIL arg syntax of FROM:<address>")
 
 	// MailParameters is sent when the ESMTP parameters can't be parsed.
 	MailParameters = define(MailFrom, 501, "5.5.4", "Malformed MAIL parameters").
-			replacing("Unable to parse MAIL ESMTP parameters")
+			replacingGoSMTP("Unable to parse MAIL ESMTP parameters")
 
 	// MailParameterUnknown is sent when a parameter belongs to an unsupported
 	// extension.
 	MailParameterUnknown = define(MailFrom, 555, "5.5.4", "MAIL parameter not recognized").
-				replacing("500 Unknown MAIL FROM argument")
+				replacingGoSMTP("500 Unknown MAIL FROM argument")
 
 	// SizeSyntax is sent when the SIZE value isn't a number.
-	SizeSyntax = define(MailFrom, 501, "5.5.4", "SIZE requires a number").replacing("Unable to parse SIZE as an integer")
+	SizeSyntax = define(MailFrom, 501, "5.5.4", "SIZE requires a number").replacingGoSMTP("Unable to parse SIZE as an integer")
 
 	// BodySyntax is sent when the BODY value isn't recognized (RFC 6152).
-	BodySyntax = define(MailFrom, 501, "5.5.4", "BODY requires 7BIT or 8BITMIME").replacing("Unknown BODY value")
+	BodySyntax = define(MailFrom, 501, "5.5.4", "BODY requires 7BIT or 8BITMIME").replacingGoSMTP("Unknown BODY value")
 
 	// BinaryNotOffered is sent when the client requests BODY=BINARYMIME (RFC 3030 §3).
-	BinaryNotOffered = define(MailFrom, 504, "5.6.1", "BINARYMIME not supported").replacing("BINARYMIME is not implemented")
+	BinaryNotOffered = define(MailFrom, 504, "5.6.1", "BINARYMIME not supported").replacingGoSMTP("BINARYMIME is not implemented")
 
 	// RequireTLSNotOffered is sent when the client requests REQUIRETLS (RFC 8689).
-	RequireTLSNotOffered = define(MailFrom, 504, "5.5.4", "REQUIRETLS not supported").replacing("REQUIRETLS is not implemented")
+	RequireTLSNotOffered = define(MailFrom, 504, "5.5.4", "REQUIRETLS not supported").replacingGoSMTP("REQUIRETLS is not implemented")
 
 	// ReturnSyntax is sent when the RET value isn't recognized (RFC 3461 §4.3).
-	ReturnSyntax = define(MailFrom, 501, "5.5.4", "RET requires FULL or HDRS").replacing("Unknown RET value")
+	ReturnSyntax = define(MailFrom, 501, "5.5.4", "RET requires FULL or HDRS").replacingGoSMTP("Unknown RET value")
 
 	// SenderSyntax is sent when the address is invalid.
 	SenderSyntax = define(MailFrom, 501, "5.1.7", "Malformed sender address")
@@ -59,29 +59,29 @@ var (
 // Replies to RCPT.
 var (
 	// RecipientOk is sent when the recipient is accepted.
-	RecipientOk = define(RcptTo, 250, "2.1.5", "Recipient ok").replacing("I'll make sure <")
+	RecipientOk = define(RcptTo, 250, "2.1.5", "Recipient ok").replacingGoSMTP("I'll make sure <")
 
 	// MAILRequired is sent when no transaction is in progress.
-	MAILRequired = define(RcptTo, 503, "5.5.1", "Send MAIL first").replacing("502 Missing MAIL FROM command.")
+	MAILRequired = define(RcptTo, 503, "5.5.1", "Send MAIL first").replacingGoSMTP("502 Missing MAIL FROM command.")
 
 	// RcptSyntax is sent when the command is malformed.
 	RcptSyntax = define(RcptTo, 501, "5.5.2", "Syntax: RCPT TO:<address> [parameters]").
-			replacing("Was expecting RCPT arg syntax of TO:<address>")
+			replacingGoSMTP("Was expecting RCPT arg syntax of TO:<address>")
 
 	// RcptParameters is sent when the ESMTP parameters can't be parsed.
-	RcptParameters = define(RcptTo, 501, "5.5.4", "Malformed RCPT parameters").replacing("Unable to parse RCPT ESMTP parameters")
+	RcptParameters = define(RcptTo, 501, "5.5.4", "Malformed RCPT parameters").replacingGoSMTP("Unable to parse RCPT ESMTP parameters")
 
 	// RcptParameterUnknown is sent when a parameter belongs to an unsupported
 	// extension.
 	RcptParameterUnknown = define(RcptTo, 555, "5.5.4", "RCPT parameter not recognized").
-				replacing("500 Unknown RCPT TO argument").
-				replacing("504 RRVS is not implemented").
-				replacing("504 DELIVERBY is not implemented").
-				replacing("504 MT-PRIORITY is not implemented")
+				replacingGoSMTP("500 Unknown RCPT TO argument").
+				replacingGoSMTP("504 RRVS is not implemented").
+				replacingGoSMTP("504 DELIVERBY is not implemented").
+				replacingGoSMTP("504 MT-PRIORITY is not implemented")
 
 	// NotifySyntax is sent when the NOTIFY value isn't NEVER or a combination of
 	// SUCCESS, FAILURE and DELAY (RFC 3461 §4.1).
-	NotifySyntax = define(RcptTo, 501, "5.5.4", "Malformed NOTIFY").replacing("Malformed NOTIFY parameter value")
+	NotifySyntax = define(RcptTo, 501, "5.5.4", "Malformed NOTIFY").replacingGoSMTP("Malformed NOTIFY parameter value")
 
 	// RecipientSyntax is sent when the address is invalid.
 	RecipientSyntax = define(RcptTo, 501, "5.1.3", "Malformed recipient address")
@@ -107,8 +107,9 @@ var (
 	RejectedForNow = define(RcptTo, 450, "4.1.1", "Recipient currently rejected by mailbox server, try again later")
 
 	// ServerRejects is sent when a verified domain's mailbox server rejects a
-	// new recipient twice because the mailbox is full, but accepts another
-	// recipient.
+	// new recipient because the mailbox is full. To rule out a problem with the
+	// whole server, it must accept another recipient and then reject this one
+	// again.
 	ServerRejects = define(RcptTo, 550, "5.2.0", "Recipient rejected by mailbox server: %s")
 
 	// ServerDefers is sent when a verified domain's mailbox server defers the
@@ -125,9 +126,10 @@ var (
 	DirectoryStale = define(RcptTo, 451, "4.3.2", "Cannot verify recipients without a quorum, try again later")
 
 	// TooManyRecipients is sent when the message already has `recipients-max`
-	// recipients. The limit drops to 100 once recipients take up 64 MiB across all
-	// sessions. The client must send the rest in another transaction.
-	TooManyRecipients = define(RcptTo, 452, "4.5.3", "Too many recipients").enforcing("recipients-max")
+	// recipients. The limit drops to 100 once recipients take up 64 MiB of
+	// memory across all sessions. The client must send the rest in another
+	// transaction.
+	TooManyRecipients = define(RcptTo, 452, "4.5.3", "Too many recipients").enforcingSetting("recipients-max")
 
 	// TooManyDetails is sent when the message already has ten `user+detail` recipients
 	// for a user who isn't in the directory. The client must send the rest in another
@@ -136,16 +138,16 @@ var (
 
 	// RecipientRate is sent when the client exceeds its recipient rate limit.
 	RecipientRate = define(RcptTo, 450, "4.7.1", "Too many recipients from your address, try again later").
-			enforcing("recipient-rate")
+			enforcingSetting("recipient-rate")
 
 	// UnknownRate is sent when the client's network (IPv4 /24 or IPv6 /64) exceeds the
 	// rate limit for unknown recipients and no recipient has been accepted in this
 	// transaction. Before it comes to that, all RCPT replies are delayed by up to 30
 	// seconds.
 	UnknownRate = define(RcptTo, 421, "4.7.1", "Too many unknown recipients from your network, closing connection").
-			enforcing("unknown-recipient-rate")
+			enforcingSetting("unknown-recipient-rate")
 
 	// FarTooManyRecipients is sent when the number of RCPT commands in one transaction
 	// exceeds ten times `recipients-max`.
-	FarTooManyRecipients = define(RcptTo, 421, "4.7.0", "Far too many recipients, closing connection").enforcing("recipients-max")
+	FarTooManyRecipients = define(RcptTo, 421, "4.7.0", "Far too many recipients, closing connection").enforcingSetting("recipients-max")
 )

@@ -14,6 +14,9 @@ import (
 
 // This file defines Client and its folder commands. Folder names are always
 // passed after "--", because users can choose names that start with a dash.
+//
+// A command marked IsFrequent may use a pooled connection instead of starting a
+// process, so it must be short and safe to repeat.
 
 // Server runs a command on one Dovecot server and returns its output.
 // doveadm.Server.Execute and remote.Peer.Execute both have this signature.
@@ -36,8 +39,9 @@ func (c Client) run(ctx context.Context, name string, args ...string) error {
 	return err
 }
 
-// readTable runs command, which must have Columns set, and decodes its rows. If
-// the command fails, any rows it printed are returned along with the error.
+// readTable runs command and decodes the rows of its JSON output.
+// command.Columns must list the columns in the order that doveadm prints them.
+// If the command fails, any rows it printed are returned along with the error.
 func readTable[Row any](ctx context.Context, c Client, command doveadm.Command) (rows []Row, err error) {
 	out, err := c.execute(ctx, command)
 
@@ -75,7 +79,8 @@ type Folder struct {
 // listed but aren't real folders, such as a deleted folder that still has
 // subfolders. If some folders fail, it returns the rest along with the error.
 func (c Client) Status(ctx context.Context, patterns ...string) ([]Folder, error) {
-	const fields = "messages uidnext uidvalidity highestmodseq guid" // must match doveadm's fixed output order
+	// The fields must be in doveadm's fixed output order.
+	const fields = "messages uidnext uidvalidity highestmodseq guid"
 	command := statusCommand(fields, patterns)
 	command.IsFrequent = true
 	return readTable[Folder](ctx, c, command)
@@ -185,8 +190,7 @@ func (c Client) Update(ctx context.Context, name string, change Change) error {
 	add("--min-highest-modseq", change.MinHighestModSeq, change.MinHighestModSeq != 0)
 
 	// A UID bump, which raises the next UID after a failover, updates every
-	// folder and is safe to repeat. It can therefore use a pooled connection
-	// (IsFrequent) instead of starting a process for each folder.
+	// folder and is safe to repeat, so it can use a pooled connection.
 	isUIDBump := change.MinUIDNext != 0
 	_, err := c.execute(ctx, doveadm.Command{Name: "mailbox update", Args: append(args, "--", name), IsFrequent: isUIDBump})
 	return err

@@ -26,7 +26,9 @@ import (
 // "role": the block to bump mailboxes to, and whether the server is closed to
 // logins, as it is during a switchover.
 
-// Operation is the hook's first command-line argument.
+// Operation is the hook's first command-line argument. The values are sent to
+// the other server, which may run another release during an upgrade, so don't
+// change them to match the constants' names.
 type Operation string
 
 // Operations that the replication service invokes. The comments list the
@@ -36,7 +38,7 @@ const (
 	OpAnnounce      Operation = "announce"     // BLOCK SECONDS
 	OpAdvance       Operation = "advance"      // BLOCK
 	OpEndSessions   Operation = "end-sessions" // no arguments
-	OpExempt        Operation = "waive"        // BLOCK EXEMPTION...
+	OpExempt        Operation = "waive"        // BLOCK EXEMPTION...; lets mailboxes skip their bump (see [Exemption])
 	OpRecordRemoval Operation = "note-removal" // USER TIME
 	OpDisks         Operation = "disks"        // USER, which may be empty
 
@@ -87,10 +89,10 @@ func (s Server) EndSessions(ctx context.Context) (allGone bool, err error) {
 	return out == NoSessions, err
 }
 
-// ListDisks measures the disk that holds mailraft's state and, unless c.User is
+// MeasureDisks measures the disk that holds mailraft's state and, unless c.User is
 // empty, the disks that hold the user's files. On error, it still returns the
 // disks that it could measure.
-func (c Client) ListDisks(ctx context.Context) (disks []userfiles.Disk, err error) {
+func (c Client) MeasureDisks(ctx context.Context) (disks []userfiles.Disk, err error) {
 	out, err := c.Server.queryHook(ctx, OpDisks, c.User)
 	_ = json.Unmarshal([]byte(out), &disks) // a failed hook may have printed nothing
 	return disks, err
@@ -126,7 +128,7 @@ func (c Client) ResetInbox(ctx context.Context) error {
 }
 
 // Archive moves the mailbox's directories aside, leaving the user with an empty
-// mailbox.
+// mailbox. For a removed user, see [Server.RetireRemovedUser].
 func (c Client) Archive(ctx context.Context) error { return c.Server.runHook(ctx, OpArchive, c.User) }
 
 // PruneArchives deletes the directories that Archive moved aside more than a week ago.
@@ -150,22 +152,23 @@ func (c Client) RecordRemoval(ctx context.Context, removedAt int64) error {
 // Dovecot can't look up a removed user, so the following methods take a Storage
 // that was obtained while the user still existed.
 
-// Inspect checks whether a removed user's storage contains any mail.
-func (s Server) Inspect(ctx context.Context, files userfiles.Storage) (userfiles.Content, error) {
-	const noRemovalTime = 0 // ignored, since Inspect doesn't rename anything
+// InspectRemovedUser checks whether a removed user's storage contains any mail.
+func (s Server) InspectRemovedUser(ctx context.Context, files userfiles.Storage) (userfiles.Content, error) {
+	const noRemovalTime = 0 // ignored, since inspecting doesn't rename anything
 	out, err := s.queryHook(ctx, OpInspect, storageArgs(files, noRemovalTime)...)
 	return userfiles.Content(out), err
 }
 
-// Retire archives a removed user's files by renaming them with removedAt, in
+// RetireRemovedUser archives a removed user's files by renaming them with removedAt, in
 // Unix seconds, as a suffix. It returns the directory that now holds the mail,
 // or "" if there was none.
-func (s Server) Retire(ctx context.Context, files userfiles.Storage, removedAt int64) (string, error) {
+func (s Server) RetireRemovedUser(ctx context.Context, files userfiles.Storage, removedAt int64) (string, error) {
 	return s.queryHook(ctx, OpRetire, storageArgs(files, removedAt)...)
 }
 
-// Erase deletes the files that Retire archived with the same removedAt.
-func (s Server) Erase(ctx context.Context, files userfiles.Storage, removedAt int64) error {
+// EraseRemovedUser deletes the files that RetireRemovedUser archived with the
+// same removedAt.
+func (s Server) EraseRemovedUser(ctx context.Context, files userfiles.Storage, removedAt int64) error {
 	return s.runHook(ctx, OpErase, storageArgs(files, removedAt)...)
 }
 

@@ -54,9 +54,9 @@ func (q Query) commandArgs(args ...string) []string {
 // Listing is a hint about how many rows Fetch will return.
 type Listing bool
 
-// Only short listings use a pooled connection. The doveadm server sends each
-// row separately, so for a long listing it's cheaper to start the doveadm
-// program.
+// Only short listings use a pooled connection (Command.IsFrequent). The doveadm
+// server sends each row separately, so for a long listing it's cheaper to start
+// the doveadm program.
 const (
 	ShortListing Listing = true
 	LongListing  Listing = false
@@ -89,6 +89,9 @@ func (c Client) HasStamp(ctx context.Context, q Query, id mail.ID) (bool, error)
 	// with a day's margin.
 	q = q.ReceivedSince(id.Time().Std().AddDate(0, 0, -1)).and("not", "keyword", mail.DuplicateKeyword)
 
+	// A stamp looks like "QUEUE-ID; activation=3". With FindsPrefix, out is
+	// empty unless some message's value starts with the prefix, so only its
+	// first stamp can match.
 	out, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.commandArgs(field), Columns: field, FindsPrefix: id.String() + ";"})
 	return len(out) > 0, err
 }

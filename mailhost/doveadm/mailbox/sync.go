@@ -55,10 +55,13 @@ func (c Client) Sync(ctx context.Context, opts SyncOptions) (state string, err e
 	add(opts.ReuseFolder != "", "-a", opts.ReuseFolder)
 	add(opts.IdleTimeout != 0, "-T", fmt.Sprintf("%.0f", opts.IdleTimeout.Seconds()))
 
-	// -l is the number of seconds to wait for another sync of the same user.
+	// -l is the number of seconds to wait for another sync of the same user. A
+	// short sync must finish quickly, so it barely waits.
 	add(opts.IsShort, "-l", "1")
 	add(!opts.IsShort, "-l", "30")
 
+	// UsesTunnel makes package remote append the destination, a tunnel to the
+	// other server.
 	out, err := c.execute(ctx, doveadm.Command{Name: "sync", Args: args, IsFrequent: opts.IsShort, UsesTunnel: true})
 	if doveadm.HasExitCode(err, doveadm.ExitIncomplete) {
 		return "", nil

@@ -95,6 +95,9 @@ func (p *Peer) Survey(ctx context.Context, r doveadm.SurveyRequest) (result dove
 		return result, err
 	}
 
+	// A nil list tells the helper to reuse the last one. We can record the list
+	// before sending it, because a failed call normally means that the
+	// connection is broken, and the next connection gets a new Peer.
 	isUnchanged := slices.Equal(r.Locations, p.locations)
 	p.locations = r.Locations
 	if isUnchanged {
@@ -153,7 +156,6 @@ func (f *handler) Execute(c doveadm.Command, o *doveadm.Outcome) error {
 	return f.ctx.Err()
 }
 
-// Survey fingerprints this host's mailboxes and checks its disks.
 func (f *handler) Survey(r doveadm.SurveyRequest, result *doveadm.Survey) error {
 	*result = f.surveyor.Survey(r)
 	return nil

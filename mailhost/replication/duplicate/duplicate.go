@@ -20,8 +20,8 @@
 //  2. Both are visible in the same folder. Keep the older one if possible.
 //     Being visible in different folders isn't enough, because one may be the
 //     trash.
-//  3. The user filed or deleted the older one before the newer one arrived.
-//     Remove the newer one.
+//  3. The user hasn't filed or deleted the older one since the newer one
+//     arrived, though they may have before. Remove the newer one.
 //
 // The rules are ordered by strength of evidence. Rule 1 has proof that the user
 // never saw both, so it can honor every action, but the next sync destroys that
@@ -60,7 +60,7 @@ type Entry struct {
 	Server      int
 	Folder      string
 	UID         int64
-	IsTombstone bool   // stored in mail.ExpungedFolder
+	IsTombstone bool   // Folder is mail.ExpungedFolder, rather than the folder that the message left
 	Flags       string // space-separated flags and keywords
 
 	Stamp    mail.Stamp // from the message's header; the same for all entries of one delivery
@@ -100,7 +100,9 @@ func ChooseStep(all Entries) Step {
 		return chooseAcrossServers(older, newer)
 	}
 
-	// Rule 2: both are in the same folder. Prefer to remove the newer one.
+	// Rule 2: both are in the same folder. Prefer to remove the newer one, but
+	// that isn't possible if it's in that folder on a server where the older
+	// one isn't.
 	if s := chooseInSameFolder(newer, older); s.Losers != nil {
 		return s
 	}
@@ -108,7 +110,6 @@ func ChooseStep(all Entries) Step {
 		return s
 	}
 
-	// Rule 3: the user dealt with the older delivery before the newer one arrived.
 	return chooseByTime(older, newer)
 }
 
@@ -139,20 +140,23 @@ func splitDeliveries(all Entries) (older, newer Entries) {
 // was meant for the message as a whole.
 func chooseAcrossServers(older, newer Entries) Step {
 	losers, keepers := older.with(Entry.IsVisible), newer.with(Entry.IsVisible)
-	if len(losers) == 0 { // older was deleted; remove newer too unless the user moved or flagged it
+	// If the user deleted one delivery, remove the other too, unless their last
+	// action was probably to keep it. They normally act on the older delivery
+	// first, so being moved or flagged spares the newer one but not the older.
+	if len(losers) == 0 {
 		return Step{Losers: propagateDeletion(newer, older).without(Entry.isMovedOrFlagged)}
 	}
-	if len(keepers) == 0 { // newer was deleted
+	if len(keepers) == 0 {
 		return Step{Losers: propagateDeletion(older, newer)}
 	}
 
-	// Keep the newer delivery, because it's on the server that users are
-	// working on. Each step pairs one loser with a keeper.
+	// Keep the newer delivery, because it's on the server that took over. Each
+	// step pairs one loser with a keeper.
 	//
-	// Deal with entries in different folders before those in a shared folder. A
-	// deduplicated entry no longer shows which folder it was in, so once an
-	// older entry has been removed, we can't tell which folders only the newer
-	// delivery was in.
+	// Pair up entries in different folders first, and only if no older entry
+	// has been deduplicated yet. A deduplicated entry no longer shows which
+	// folder it was in, so its keeper would seem to be in a folder that only
+	// the newer delivery has.
 	shared := losers.with(keepers.hasFolderOf)
 	onlyOld := losers.without(keepers.hasFolderOf).pickOne()
 	onlyNew := keepers.without(losers.hasFolderOf).pickOne()
@@ -181,9 +185,9 @@ func chooseAcrossServers(older, newer Entries) Step {
 		case oldEntry.isInInbox():
 			return Step{Losers: onlyOld, Keepers: onlyNew}
 		case len(shared) > 0:
-			// The deliveries also share a folder, so the user must have created
-			// both of these entries. Keep them, and pair up the ones in the
-			// shared folder below.
+			// Both deliveries are also in another folder together, so we take
+			// these two entries to be extra copies that the user made. Keep
+			// them, and pair up the ones in the shared folder below.
 		case oldEntry.isMovedByUser() && !newEntry.isMovedByUser():
 			// The user filed the older delivery, while the newer one was only
 			// filed by a Sieve rule.
@@ -236,12 +240,12 @@ func chooseInSameFolder(losers, keepers Entries) Step {
 }
 
 // chooseByTime implements rule 3. It removes the newer delivery if the user
-// filed or deleted the older one before the newer one arrived.
+// hasn't moved or deleted the older one since the newer one arrived. Entries of
+// the newer one that the user has moved or flagged are kept.
 //
 // Dovecot updates a message's save date whenever it moves to another folder,
-// including the deleted-mail folder. If every older entry was saved before the
-// newer one arrived, the user hasn't moved or deleted any since both became
-// visible.
+// including the deleted-mail folder, so we check that every older entry was
+// saved before the newer one arrived.
 func chooseByTime(older, newer Entries) Step {
 	predatesNewer := func(e Entry) bool {
 		// Dovecot's save date can be later than the actual move but never
@@ -255,7 +259,9 @@ func chooseByTime(older, newer Entries) Step {
 	// A user who saw both deliveries may have deleted the older one as a
 	// duplicate, leaving the newer one as the last entry. Do nothing unless
 	// every change to the older delivery provably predates the newer one, and
-	// every server with the newer delivery also has the older.
+	// every server with the newer delivery also has the older. A deduplicated
+	// entry proves nothing, because its save date reflects our move rather than
+	// the user's.
 	hasLateEntry := len(older.without(predatesNewer)) > 0
 	hasUndatedChange := older.has(func(e Entry) bool {
 		isMarkedDeleted := e.hasFlag(`\Deleted`) && !e.IsTombstone // there's no record of when a flag was set
@@ -289,8 +295,8 @@ func (e Entry) isDeletedByUser() bool     { return !e.IsVisible() && !e.hasFlag(
 // mail.DuplicateKeyword, which means that we removed it earlier and the user
 // brought it back.
 func (e Entry) isMovedByUser() bool {
-	const deliveryTime = 1 // seconds that a delivery may take to save the message
-	isSavedLater := e.Saved > e.Received+deliveryTime
+	const maxSaveDelay = 1 // seconds that a delivery may take to save the message
+	isSavedLater := e.Saved > e.Received+maxSaveDelay
 	isDateReliable := !e.isInInbox() || e.hasFlag(mail.DuplicateKeyword)
 	return isSavedLater && isDateReliable
 }

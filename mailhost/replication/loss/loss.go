@@ -6,9 +6,10 @@
 //
 // "doveadm sync" would mistake a lost file for a deletion and replicate it. But
 // a real move or deletion always creates a new entry: either the message in its
-// new folder, or a tombstone in a folder for deleted mail. A message that
-// disappears without a new entry was therefore lost. These examples each follow
-// one message, shown as folder/UID:
+// new folder, or a tombstone in a folder for deleted mail (Expunged if the user
+// deleted it, or Removed if doveadm did). A message that disappears without a
+// new entry was therefore lost. These examples each follow one message, shown
+// as folder/UID:
 //
 //	checkpoint   active now   passive now   verdict
 //	INBOX/2      Expunged/7   INBOX/2       OK: deleted by the user
@@ -53,8 +54,8 @@ type Entry struct {
 	IsNew  bool // added to its folder after the checkpoint
 	// IsGapOnOther is set if the other server has moved past this entry's UID
 	// but doesn't have the entry: say, this is UID 7, and the other server has
-	// 8 but not 7. UIDs are copied in order, so it must once have had the
-	// entry, even if IsNew is set.
+	// 8 but not 7. UIDs are copied in order, so the other server must once have
+	// had the entry, even if IsNew is set.
 	IsGapOnOther bool
 
 	InDeletedFolder     bool // both servers deleted its folder before the checkpoint
@@ -118,8 +119,9 @@ type rule struct {
 	then Verdict
 }
 
-// decide returns the verdict of the first matching rule. If none matches, the
-// entry is new mail that only the passive server has.
+// decide returns the verdict of the first matching rule. Every entry on the
+// active server matches some rule, so one that matches none is new mail that
+// only the passive server has.
 func decide(rules []rule) Verdict {
 	for _, r := range rules {
 		if r.when {

@@ -8,18 +8,21 @@ import (
 
 // Only a job may modify a mailbox, so an administrator's request, such as one
 // to recover quarantined mail, is carried out by the mailbox's next job. This
-// file hands the request to that job and waits for the response.
+// file stores the request and waits for the response. A round that finds a
+// pending request schedules an urgent job for the mailbox (see schedule.go).
 
 // submitRequest queues req for the mailbox's next job and waits for the
 // response. Each mailbox can have only one pending request. If ctx is done
 // first, the request is withdrawn. Otherwise a job could pick it up much later,
-// and apply the administrator's decision to a different loss of mail.
+// and a decision such as accepting the loss of mail would apply to losses that
+// the administrator hasn't seen.
 func (p *Pair) submitRequest(ctx context.Context, req AdminRequest) (AdminResponse, error) {
 	// Each request gets its own channel, because an administrator can interrupt
 	// one command and run another while a job is still working on the first.
 	done := make(chan replication.Answer, 1)
 	pending := &replication.AdminRequest{Action: req.Action}
 	pending.Reply = func(a replication.Answer) {
+		// Drop the answer if the request has been withdrawn or already answered.
 		if p.adminRequests.CompareAndDelete(req.User, pending) {
 			done <- a
 		}

@@ -292,7 +292,7 @@ func (h *history) auditScenario() {
 // letters that the user can see.
 func (h *history) checkCopies() {
 	// A server keeps the tombstones from its active time until the first comparison, which an unchanged mailbox gets within an hour.
-	if replication.ReadSummary(h, modelUser).Activation != h.activation {
+	if replication.ReadSummary(h, modelUser).PushActivation != h.activation {
 		return
 	}
 

@@ -32,7 +32,8 @@ type RemoteBoundary struct {
 	createdAt time.Time
 }
 
-// Roles implements [Boundary]. It translates the name of the active copy to a [Role].
+// Roles implements [Boundary]. It translates the name of the active copy to a
+// [Role]. The result is meaningless if there's an error.
 func (b *RemoteBoundary) Roles(ctx context.Context) (Roles, error) {
 	if b.Database == "" {
 		return Roles{Activation: 1, Active: LocalActive}, nil
@@ -64,6 +65,9 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	if r.IsPeerActive {
 		report.Copy, report.From = report.From, report.Copy
 	}
+	// Prepares asks the cluster to wait for this service during a switchover.
+	// We report that a phase of one is complete by repeating the deadline that
+	// the cluster set for it.
 	report.RunState = api.RunState{
 		Damage:     map[replication.Damage]api.Damage{replication.RolledBack: api.RolledBack, replication.Emptied: api.Emptied}[r.Damage],
 		Seeded:     r.IsSeeded,
@@ -73,10 +77,13 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 
 		StaleSubscriptions: r.StaleSubscriptions,
 	}
+	// Compared lists the mailboxes found identical on both servers, so that a
+	// switchover can resubmit less mail. Naming maps addresses to mailbox
+	// names.
 	if len(r.Compared) > 0 {
 		report.Compared = &api.Compared{Mailboxes: r.Compared, Naming: r.Naming}
 	}
-	if report.Prepares { // this service keeps running, so it will get to the waiting mailboxes
+	if report.Prepares { // only report a backlog if this service will keep running to work through it
 		report.Waiting, report.Seeding = r.Waiting, r.Seeding
 	}
 
@@ -89,7 +96,9 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		addExceptions(&report, r)
 	}
 	report.Quarantine = quarantineReport(r.Quarantined)
-	if r.Err == nil && r.Mailboxes > 0 { // otherwise the cluster keeps the lists from the last complete round
+	// If the round failed or we know of no mailboxes, omit the lists so that
+	// the cluster keeps its previous ones.
+	if r.Err == nil && r.Mailboxes > 0 {
 		for s, name := range [2]string{local: b.Copy, peer: b.PeerCopy} {
 			users := r.Unreplicated[s]
 			report.Unreplicated = append(report.Unreplicated, api.Unreplicated{Copy: name, Count: len(users), Named: users}.Shorten())
@@ -100,7 +109,8 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	if r.Err != nil {
 		r.Failed = []Failure{{Mailbox: api.AllMailboxes, Err: r.Err}}
 	}
-	for _, f := range r.Failed[:min(len(r.Failed), 1000)] { // limit the request size
+	// Limit the request size. This also caps the cluster's count of failures.
+	for _, f := range r.Failed[:min(len(r.Failed), 1000)] {
 		report.Failed = append(report.Failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.300s", f.Err)})
 	}
 	return b.call(ctx, "report", report, new(api.Change))
@@ -143,6 +153,8 @@ func addExceptions(report *api.CopyReport, r Result) {
 		}
 	}
 	report.Exceptions = x
+	// Truncating the list is safe, because an unlisted mailbox just has the
+	// older mail resubmitted too.
 	report.Healthy = api.NewNameSet(r.Healthy[:min(len(r.Healthy), api.MaxHealthy)]...)
 }
 

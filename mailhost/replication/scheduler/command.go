@@ -47,8 +47,8 @@ const (
 // mailbox's next job has handled the request. They return an error if the
 // mailbox isn't suspended and has no quarantined or accepted mail.
 type Control struct {
-	files statedir.Dir
-	link  sshlink.Config
+	stateDir statedir.Dir
+	link     sshlink.Config
 }
 
 // AdminRequest is the RPC request for an administrator's command.
@@ -74,7 +74,7 @@ func OpenControl(ctx context.Context, s doveadm.Server) (Control, error) {
 		return Control{}, err
 	}
 	config, err := dovecot.ReadLink(ctx, layout.Server())
-	return Control{files: stateDirFor(layout), link: config}, err
+	return Control{stateDir: stateDirFor(layout), link: config}, err
 }
 
 // AffectedMailbox describes a mailbox that is suspended, or that has mail set
@@ -93,9 +93,9 @@ func (c Control) ListMailboxes(ctx context.Context) ([]AffectedMailbox, []replic
 	return result.Affected, result.Removed, err
 }
 
-// ListMessages returns user's quarantined messages. If the mailbox is
-// suspended, it also returns the messages that exist only on the passive
-// server.
+// ListMessages returns user's quarantined messages and those accepted as lost.
+// If the mailbox is suspended, it also returns the messages that exist only on
+// the passive server.
 func (c Control) ListMessages(ctx context.Context, user string) ([]replication.MissingMessage, error) {
 	result, err := c.send(ctx, AdminRequest{User: user, Action: replication.ListMissing})
 	return result.Messages, err
@@ -123,7 +123,9 @@ func (c Control) RecoverAccepted(ctx context.Context, user string) (int, error) 
 	return result.Count, err
 }
 
-// send sends req to the driver, which may be this server, and waits for the response.
+// send sends req to the driver, which may be this server, and waits for the
+// response. If the mailbox's job couldn't carry out the request, the response's
+// Failure says why, and send returns that as an error.
 func (c Control) send(ctx context.Context, req AdminRequest) (result AdminResponse, err error) {
 	other, err := c.loadPeer()
 	if err != nil {
@@ -151,7 +153,7 @@ func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminRes
 	if req.User == "" {
 		return c.readMailboxes()
 	}
-	if !replication.ReadSummary(c.files, req.User).AwaitsDecision() {
+	if !replication.ReadSummary(c.stateDir, req.User).AllowsAdminRequest() {
 		return result, fmt.Errorf("mailbox %s is not suspended and has no quarantined mail; "+
 			`run "mailraft dovecot quarantine" to list affected mailboxes`, req.User)
 	}
@@ -161,7 +163,7 @@ func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminRes
 	// after each one.
 	for reachedAt := time.Now(); time.Since(reachedAt) < restartTimeout && await.Sleep(ctx, 100*time.Millisecond); {
 		var client *rpc.Client
-		if client, err = rpc.Dial("unix", c.files.Join(socketFile)); err != nil {
+		if client, err = rpc.Dial("unix", c.stateDir.Join(socketFile)); err != nil {
 			continue
 		}
 
@@ -179,11 +181,11 @@ func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminRes
 // readMailboxes lists the affected mailboxes directly from the driver's state
 // files, so it works even if the service isn't running.
 func (c Control) readMailboxes() (AdminResponse, error) {
-	result := AdminResponse{Removed: replication.ListRemoved(c.files)}
-	users, err := replication.ListUsers(c.files)
+	result := AdminResponse{Removed: replication.ListRemoved(c.stateDir)}
+	users, err := replication.ListUsers(c.stateDir)
 	for _, user := range users {
-		if s := replication.ReadSummary(c.files, user); s.AwaitsDecision() {
-			m := AffectedMailbox{User: user, IsSuspended: s.IsSuspended, Quarantined: s.Quarantined, Accepted: s.Accepted}
+		if s := replication.ReadSummary(c.stateDir, user); s.AllowsAdminRequest() {
+			m := AffectedMailbox{User: user, IsSuspended: s.IsSuspended, Quarantined: s.Quarantined, Accepted: s.AcceptedLosses}
 			result.Affected = append(result.Affected, m)
 		}
 	}

@@ -57,10 +57,13 @@ func (a *account) matchesCheckpoint() bool {
 // files have disappeared from the passive server, which shows up as a zero
 // fingerprint there.
 func (a *account) hasVanished(passive side) bool {
-	// The passive server used to have the files if the checkpoint has their
-	// fingerprint, or if a survey has found them since.
-	wasJustSeen := a.hadFiles[passive] && !a.checkpoint.NeedsReseed // a reseed moves the files away on purpose
-	hadFiles := a.checkpoint.Fingerprints.IsKnown() || wasJustSeen
+	// The passive server used to have the files if the checkpoint has
+	// fingerprints for both servers (IsKnown), or if a survey has found them
+	// since the last successful job.
+	wasSeenSinceJob := a.hadFiles[passive] && !a.checkpoint.NeedsReseed // a reseed moves the files away on purpose
+	hadFiles := a.checkpoint.Fingerprints.IsKnown() || wasSeenSinceJob
+	// The message counts date from the last verified sync, when the servers
+	// matched, so either side's will do.
 	hadMail := a.checkpoint.Copies[local].Messages > 0 && !a.checkpoint.IsBeingRemoved
 	isOnlyOnActive := a.fingerprints[passive.Other()] != 0 && a.fingerprints[passive] == 0
 	return hadFiles && hadMail && isOnlyOnActive
@@ -112,7 +115,8 @@ func (p *Pair) updateDamage(passive side, now time.Time) {
 	p.damage = found
 }
 
-// storeDamage writes p.damage to damageFile if it has changed.
+// storeDamage writes p.damage to damageFile if it has changed. Jobs don't use
+// p.damage, so no lock is needed.
 func (p *Pair) storeDamage() error {
 	if p.damage.FoundAt.Equal(p.storedDamage.FoundAt) && slices.Equal(p.damage.Mailboxes, p.storedDamage.Mailboxes) {
 		return nil
@@ -124,19 +128,22 @@ func (p *Pair) storeDamage() error {
 	return nil
 }
 
-// classifyMailboxes divides the mailboxes into r.Healthy and r.Exceptions, and
+// classifyMailboxes divides the mailboxes into r.Healthy and r.Exceptions. It
 // sets r.Through to the earliest data-through time of those that aren't
-// exceptions. p.mu must be held.
+// exceptions, or leaves it zero if there are none. It also sets
+// p.hasExceptions, which makes checkUsers verify the mailboxes' paths. p.mu
+// must be held.
 func (p *Pair) classifyMailboxes(r *Result, passive side) {
 	if p.accounts == nil { // the users haven't been listed yet
 		return
 	}
-	p.updateDamage(passive, r.madeAt)
+	p.updateDamage(passive, r.summarizedAt)
 
-	// Compute each mailbox's data-through time, and the earliest and latest of
-	// them. A zero time means unknown.
+	// Find each mailbox's data-through time. earliest covers them all,
+	// including the exceptions, so whichever mailbox a name points to is in
+	// sync up to then. It's zero if any time is unknown.
 	times := map[string]time.Time{}
-	earliest, latest := r.madeAt, time.Time{}
+	earliest, latest := r.summarizedAt, time.Time{}
 	for user, a := range p.accounts {
 		// Distrust times from before the latest damage. Its cause, such as a
 		// snapshot restore, may also have affected mailboxes that we haven't
@@ -149,9 +156,8 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 		earliest, latest = earlierOf(earliest, through), laterOf(latest, through)
 	}
 
-	// Separate the healthy mailboxes from the exceptions. A disabled account's
-	// jobs always fail, so its error counts only if its fingerprints no longer
-	// show it in sync.
+	// A disabled account's jobs always fail, so its error counts only if its
+	// fingerprints no longer show it in sync.
 	var healthyTimes []time.Time
 	for _, user := range slices.Sorted(maps.Keys(times)) {
 		a, through := p.accounts[user], times[user]
@@ -161,13 +167,18 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 		isBehind := through.IsZero() || latest.Sub(through) > slowThreshold+a.backoff
 		isException := hasFailed || isBehind || a.mayHaveMoved()
 		// A username can be pointed at a different mailbox, as when an alias is
-		// reassigned (see verify.go). If that happened after earliest, some of
-		// the name's mail may have gone to a mailbox that's behind. A failover
-		// must then resubmit the name's mail from earliest, so we neither list
-		// it in Healthy nor give it a later time of its own.
+		// reassigned (see verify.go). mayHaveMoved means that we have yet to
+		// check, and MovedAt is when we last found that it had happened.
 		hasMoved := a.checkpoint.MovedAt.After(earliest)
+		// Only vouch for a name up to when we last checked which mailbox it
+		// points to, or up to earliest if that's later.
 		through = p.limitToVerified(a, through, earliest)
 
+		// A name that has moved since earliest may have had mail delivered to a
+		// mailbox that's behind, so a failover must resubmit its mail from
+		// earliest. For a name in neither list, the cluster uses the oldest
+		// time in r, which is earliest. That's why the third case leaves the
+		// name out of r.Healthy.
 		switch {
 		case isException && hasMoved:
 			r.Exceptions = append(r.Exceptions, Exception{Mailbox: user, Through: earliest, IsDisabled: a.isDisabled()})

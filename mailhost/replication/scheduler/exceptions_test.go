@@ -42,7 +42,7 @@ func playWithDeniedUser(t *testing.T, isChanged bool) Result {
 	}
 	return playRounds(t, p, all, 3*checkInterval, func(j *fakeJob, ctx context.Context) error {
 		if j.user == "user00" {
-			j.IsLocated, j.IsVerified = true, true
+			j.IsLocated, j.IsPathVerified = true, true
 			return errDenied
 		}
 		return reportInSync(j, ctx)
@@ -94,7 +94,7 @@ func TestRestartRemembersAUserWhoIsNoLongerListed(t *testing.T) {
 	for _, listed := range [][]string{{"ann", "bob"}, {"bob"}} {
 		p := &Pair{Logger: hclog.NewNullLogger()}
 		p.attach(listingServers{listed: listed}, files)
-		all, _ = p.listUsers(t.Context(), local)
+		all, _ = p.refreshAccounts(t.Context(), local)
 	}
 	if len(all) != 2 {
 		t.Errorf("%d mailboxes have a job", len(all))
@@ -109,7 +109,7 @@ func TestUnlistedUserIsForgottenOnlyIfBothMailboxesAreGone(t *testing.T) {
 		all[0].fingerprints, all[0].state, all[0].err = seen, replication.Denied, errDenied
 		all[0].checkpoint.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
 
-		if left, _ := p.listUsers(t.Context(), local); (len(left) == 2) != isKept {
+		if left, _ := p.refreshAccounts(t.Context(), local); (len(left) == 2) != isKept {
 			t.Errorf("with the fingerprints %v, %d mailboxes have a job", seen, len(left))
 		}
 	}
@@ -285,7 +285,7 @@ func TestRelistedDisabledAccountIsCheckedFromScratch(t *testing.T) {
 		a := all[0]
 		a.checkpoint.Fingerprints, a.state, a.err, a.isUnlisted = a.fingerprints, replication.Denied, errDenied, true
 
-		_, _ = p.listUsers(t.Context(), local)
+		_, _ = p.refreshAccounts(t.Context(), local)
 		if q := p.chooseJobs(all, round{began: time.Now(), length: testRound}); len(q[background]) != 1 || !a.checkpoint.Through.IsZero() {
 			t.Errorf("the mailbox has %d all, and counts as complete up to %v", len(q[background]), a.checkpoint.Through)
 		}

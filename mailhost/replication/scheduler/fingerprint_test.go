@@ -30,7 +30,7 @@ func testCountingSite(t *testing.T, test func(*countingSite)) {
 		s.send(s.addLetter(), false)
 		s.servers[local].logIn()
 		s.playFor(15 * time.Minute)
-		s.service.accounts[modelUser].checkedAt = time.Now()
+		s.service.accounts[modelUser].locatedAt = time.Now()
 
 		*s = countingSite{history: s.history}
 		test(s)

@@ -17,9 +17,9 @@ import (
 )
 
 // A server that becomes active assigns IMAP UIDs from a new range, called a UID
-// block, so that it can't reuse any that the other server assigned. Blocks are
-// numbered by activation, and the driver normally tells both servers in advance
-// which one to use next.
+// block, so that it can't reuse any that the other server assigned. In
+// activation n, the driver starts at block 2n and its peer at 2n+1. The driver
+// normally tells both servers in advance which block to use next.
 //
 // This file runs on the peer, which is called the follower here (no relation to
 // a Raft follower). If the follower misses an activation and comes back while
@@ -46,10 +46,10 @@ func FollowActivations(ctx context.Context, server doveadm.Server, member *api.C
 		layout, err = dovecot.ReadLayout(ctx, server)
 	}
 
-	// applied is the block that we last gave the server. An outage resets it to
-	// zero, so that we give the server its block again afterwards. In the
-	// meantime, a driver that was cut off from the cluster may have announced
-	// an old one.
+	// applied is the block that we last gave the server, or zero if the last
+	// query failed. Forgetting it makes us set the block again once the cluster
+	// is back, because the driver sets it too, and may have replaced it with an
+	// older, lower one while cut off from the cluster.
 	var applied uint64
 	for await.Sleep(ctx, rolesInterval) {
 		block := queryFollowerBlock(ctx, member, statedir.Load[knownPeer](stateDirFor(layout), peerFile))
@@ -58,6 +58,8 @@ func FollowActivations(ctx context.Context, server doveadm.Server, member *api.C
 			continue
 		}
 
+		// Have mailraft's Dovecot hook on this server record the block, unless
+		// it already has a higher one.
 		if err := mailbox.Server(layout.Server().Execute).AdvanceRole(ctx, block); err != nil {
 			logger.Warn("cannot update this server's UID range, will retry", "error", err)
 			await.Sleep(ctx, retryDelay)
@@ -67,24 +69,27 @@ func FollowActivations(ctx context.Context, server doveadm.Server, member *api.C
 	}
 }
 
-// queryFollowerBlock returns the follower's next UID block. It returns zero if
-// this server isn't the follower, or if its member is unreachable or has no
-// quorum.
-func queryFollowerBlock(ctx context.Context, member *api.Client, other knownPeer) uint64 {
-	if !other.IsDriver || other.Follower.Database == "" {
+// queryFollowerBlock returns the lowest UID block that this server may use,
+// either now if it's active, or when it becomes active. driver is our record of
+// the other server, and driver.Follower identifies this server's own copy.
+//
+// The result is zero if the other server isn't the driver, or if our member is
+// unreachable or has no quorum.
+func queryFollowerBlock(ctx context.Context, member *api.Client, driver knownPeer) uint64 {
+	if !driver.IsDriver || driver.Follower.Database == "" {
 		return 0
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 
 	var roles api.Roles
-	if member.Get(ctx, "/v1/databases/"+url.PathEscape(other.Follower.Database)+"/roles", nil, &roles) != nil {
+	if member.Get(ctx, "/v1/databases/"+url.PathEscape(driver.Follower.Database)+"/roles", nil, &roles) != nil {
 		return 0
 	}
 	// A passive server will need its block in the next activation at the
 	// earliest. Sides are named from the driver's point of view, so this server
-	// is peer.
-	if roles.Active != other.Follower.Copy {
+	// is always peer.
+	if roles.Active != driver.Follower.Copy {
 		roles.Activation++
 	}
 	return replication.FirstBlock(roles.Activation, peer)

@@ -15,27 +15,28 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// Each server needs to know the other's address, and which folders the site
-// purges outside of Dovecot. They exchange this in a greeting, which the driver
-// sends on every new connection, and either server sends when an administrator
-// changes the folder list. The list is a last-writer-wins register, so a
-// replaced server gets it back from the survivor.
+// Each server needs to know the other's address, and the purge list (see
+// PurgeList). They exchange this in a greeting, which the driver sends on every
+// new connection, and either server sends when an administrator changes the
+// list. The list is a last-writer-wins register, so a replaced server gets it
+// back from the survivor.
 
-// State files that store a knownPeer and a PurgeList.
+// These files in each server's state directory store a knownPeer and a PurgeList.
 const peerFile, purgeListFile = "peer", "cleaned"
 
-// knownPeer describes the other server. It's stored in peerFile.
+// knownPeer describes the other server. The driver writes it to peerFile from
+// its configuration at startup, and the follower does so when it's greeted.
 type knownPeer struct {
-	Addr string `json:"Addr"` // HOST:PORT of its doveadm port
-	// IsDriver is true if the other server is the driver.
-	IsDriver bool `json:"IsDriver"`
-	// Follower is the database copy of whichever server isn't the driver. That
-	// server needs it to track activations by itself (see follower.go).
+	Addr     string `json:"Addr"` // HOST:PORT of its doveadm port; its SSH server listens one port higher
+	IsDriver bool   `json:"IsDriver"`
+	// Follower is the cluster's name for the follower's copy of the mailboxes.
+	// The follower needs it to ask the cluster about activations by itself (see
+	// follower.go).
 	Follower CopyID `json:"Follower"`
 }
 
-// PurgeList names the folders whose files the site deletes directly, for
-// example with a cron job that removes old spam. It applies to all users.
+// PurgeList names the folders whose files are deleted outside of Dovecot, for
+// example by a cron job that removes old spam. It applies to all users.
 type PurgeList struct {
 	Folders []string `json:"Folders"`
 	Version int64    `json:"Version"` // Unix time of the change in nanoseconds, adjusted so that it always increases
@@ -43,7 +44,8 @@ type PurgeList struct {
 
 // Greeting is the RPC request in which one server introduces itself to the
 // other. IsDriver says whether the sender is the driver, Cleaned is the
-// sender's purge list, and Follower is as in knownPeer.
+// sender's purge list, and Follower is as in knownPeer. The field names are
+// part of the protocol.
 type Greeting struct {
 	IsDriver bool
 	Port     int // the sender's doveadm port
@@ -54,7 +56,7 @@ type Greeting struct {
 // PurgedFolders returns the folders in which a message that disappears is
 // treated as deleted rather than lost.
 func (c Control) PurgedFolders() []string {
-	return statedir.Load[PurgeList](c.files, purgeListFile).Folders
+	return statedir.Load[PurgeList](c.stateDir, purgeListFile).Folders
 }
 
 // SetPurgedFolders replaces the list of purged folders on both servers. If the
@@ -66,7 +68,7 @@ func (c Control) SetPurgedFolders(ctx context.Context, names []string) error {
 		return err
 	}
 
-	version := max(time.Now().UnixNano(), statedir.Load[PurgeList](c.files, purgeListFile).Version+1)
+	version := max(time.Now().UnixNano(), statedir.Load[PurgeList](c.stateDir, purgeListFile).Version+1)
 	if err := c.mergePurgeList(PurgeList{Folders: names, Version: version}); err != nil {
 		return err
 	}
@@ -77,13 +79,14 @@ func (c Control) SetPurgedFolders(ctx context.Context, names []string) error {
 }
 
 // greet sends a Greeting to the other server. Afterwards, both have the newer
-// of their two purge lists.
+// of their two purge lists. It gives up after restartTimeout, the time that
+// other commands wait for the service to come back.
 func (c Control) greet(ctx context.Context, other knownPeer) error {
 	ctx, cancel := context.WithTimeout(ctx, restartTimeout)
 	defer cancel()
 
 	var theirs PurgeList
-	own := Greeting{IsDriver: !other.IsDriver, Port: c.link.Port.Number, Cleaned: statedir.Load[PurgeList](c.files, purgeListFile)}
+	own := Greeting{IsDriver: !other.IsDriver, Port: c.link.Port.Number, Cleaned: statedir.Load[PurgeList](c.stateDir, purgeListFile)}
 	own.Follower = other.Follower
 	if err := c.callPeer(ctx, other, "Greet", own, &theirs); err != nil {
 		return err
@@ -91,17 +94,19 @@ func (c Control) greet(ctx context.Context, other knownPeer) error {
 	return c.mergePurgeList(theirs)
 }
 
-// mergePurgeList stores d if it's newer than this server's list.
-func (c Control) mergePurgeList(d PurgeList) error {
-	if d.Version <= statedir.Load[PurgeList](c.files, purgeListFile).Version {
+// mergePurgeList stores list if it's newer than this server's.
+func (c Control) mergePurgeList(list PurgeList) error {
+	if list.Version <= statedir.Load[PurgeList](c.stateDir, purgeListFile).Version {
 		return nil
 	}
-	return statedir.Store(c.files, purgeListFile, d)
+	return statedir.Store(c.stateDir, purgeListFile, list)
 }
 
-// loadPeer returns the saved description of the other server.
+// loadPeer returns the saved description of the other server. Load returns the
+// zero value on any error, so we can't tell a missing file from one that we
+// aren't allowed to read.
 func (c Control) loadPeer() (knownPeer, error) {
-	other := statedir.Load[knownPeer](c.files, peerFile)
+	other := statedir.Load[knownPeer](c.stateDir, peerFile)
 	if other.Addr == "" {
 		return other, errors.New("this command must be run as root, after the two servers have connected at least once; " +
 			`see "mailraft status"`)
@@ -120,25 +125,27 @@ func (c Control) callPeer(ctx context.Context, other knownPeer, method string, r
 }
 
 // ServePeer serves the other server's admin requests and greetings on channel.
-// from is that server's address, without a port.
+// from is that server's address, without a port. Running calls are canceled if
+// it disconnects.
 func (c Control) ServePeer(ctx context.Context, channel io.ReadWriteCloser, from string) {
 	ctx, cancel := context.WithCancel(ctx)
 	sshlink.ServeCalls(channel, ControlService, peerCalls{executor: executor{ctx: ctx, execute: c.execute}, control: c, from: from}, cancel)
 }
 
-// peerCalls implements the RPC methods available to the other server.
+// peerCalls implements the RPC methods available to the other server. The
+// embedded executor handles admin requests.
 type peerCalls struct {
 	executor
 	control Control
-	from    string
+	// from is the other server's address, without a port.
+	from string
 }
 
 // Greet handles the other server's greeting. If the sender is the driver, Greet
-// saves its address. (The driver itself gets the peer's address from its
-// configuration.) Greet then responds with this server's purge list in own, and
+// saves its address. It then responds with this server's purge list in own, and
 // keeps the newer of the two lists.
 func (p peerCalls) Greet(g Greeting, own *PurgeList) error {
-	dir := p.control.files
+	dir := p.control.stateDir
 	err := files.MakeDir(string(dir))
 	if err == nil && g.IsDriver {
 		driver := knownPeer{Addr: net.JoinHostPort(p.from, strconv.Itoa(g.Port)), IsDriver: true, Follower: g.Follower}

@@ -537,7 +537,7 @@ func (h *history) killService() {
 }
 
 func (h *history) restartService() {
-	layout := dovecot.Layout{Version: "2.3", Format: "maildir", Expunged: mail.ExpungedFolder, Patterns: []string{"*"}}
+	layout := dovecot.Layout{Version: "2.3", Format: "maildir", Expunged: mail.ExpungedFolder, FolderPatterns: []string{"*"}}
 	old := cmp.Or(h.service, &Pair{})
 	h.service = &Pair{Boundary: h, Logger: hclog.NewNullLogger(), Layout: layout, usesFingerprints: h.hasFingerprints}
 	h.service.attach(h, h)

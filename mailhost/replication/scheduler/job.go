@@ -14,8 +14,8 @@ type replicator interface {
 	Replicate(context.Context, replication.Request) replication.Result
 }
 
-// account is the scheduler's state for one mailbox. The fields after meter are
-// guarded by Pair.mu.
+// account is the scheduler's state for one mailbox. The running job reports its
+// progress to meter. The fields after meter are guarded by Pair.mu.
 type account struct {
 	user       string
 	replicator replicator
@@ -25,18 +25,19 @@ type account struct {
 	knownSince time.Time
 	isUnlisted bool // missing from Dovecot's latest user list
 
-	// Set by each survey (survey.go). The arrays are indexed by side.
+	// Set by each survey (survey.go). The arrays are indexed by side. hadFiles
+	// lets hasVanished tell lost files from ones that never existed.
 	fingerprints fingerprints
-	hadFiles     [2]bool // a survey has found the files, or their disk unmounted, since the last successful job
+	hadFiles     [2]bool // a survey since the last successful job found the files, or found their disk unmounted
 	isUnmounted  [2]bool // a disk that may hold the mailbox's files isn't mounted
 
 	// The user database can point a username at a different mailbox at any
-	// time. While doubtedAt is after verifiedAt, we assume that it may have
+	// time. While pathDoubtedAt is after pathVerifiedAt, we assume that it may have
 	// (see verify.go).
-	verifiedAt time.Time // when the name last resolved to checkpoint.Locations on the active server
-	doubtedAt  time.Time // when we last had reason to doubt that, such as a failed lookup
+	pathVerifiedAt time.Time // when the name last resolved to checkpoint.Locations on the active server
+	pathDoubtedAt  time.Time // when we last had reason to doubt that, such as a failed lookup
 
-	unchangedIn uint64 // last activation in which chooseJobs found the mailbox unchanged
+	unchangedInActivation uint64 // last activation in which a round found isUnchanged to be true
 
 	// Set by startJob for the current or latest job.
 	isRunning         bool
@@ -52,21 +53,27 @@ type account struct {
 	// folders that Dovecot can't copy, rather than about the server.
 	failedOnBadFile bool
 	endedAt         time.Time
-	checkedAt       time.Time     // when a job last looked up the mailbox's location on both servers, as the hourly check does
+	locatedAt       time.Time     // when a job last looked up the mailbox's paths on both servers
 	backoff         time.Duration // delay before the next job, unless a fingerprint change triggers one
-	comparedAfter   mail.Time     // a job saw every delivery before this cluster log time; zero after a failure
-	isSlow          bool          // a job took a long time to fail, and none has succeeded since
+	// comparedAfter is a cluster log time, which we report at the end of a
+	// switchover. A job compared the two servers after that time, and saw all
+	// mail delivered before it. It's zero unless the last job left the mailbox
+	// in sync.
+	comparedAfter mail.Time
+	failsSlowly   bool // a job took a long time to fail, and none has succeeded since
 
 	// Progress of the initial sync, also set by endJob.
-	isBulk       bool  // the initial sync is so large that it runs at bulk priority
-	maxCopied    int64 // furthest point any job has reached, in bytes
-	madeProgress bool  // the last job got at least 1 MiB past the previous maxCopied
+	needsBulkSync bool  // the initial sync is so large that it runs at bulk priority
+	maxCopied     int64 // furthest point any job has reached, in bytes
+	madeProgress  bool  // the last job got at least 1 MiB past the previous maxCopied
 }
 
 var errSlow = errors.New("sync is slow or stalled")
 
-// startJob runs a job for a in a new goroutine. When the job finishes, the
-// goroutine updates a and sends on p.ended, so that runJobs can free the job's
+// startJob runs a job for a in a new goroutine. Each priority has a fixed
+// number of slots for concurrent jobs, and the job takes one of kind's. When it
+// finishes, the goroutine updates a and sends on p.ended, so that runJobs can
+// free the slot. The send can't block, because the channel has room for every
 // slot.
 func (p *Pair) startJob(ctx context.Context, a *account, kind priority, current round) {
 	p.mu.Lock()
@@ -91,6 +98,8 @@ func (p *Pair) startJob(ctx context.Context, a *account, kind priority, current 
 		a.endJob(result, current, isInterrupted)
 
 		hasFailed := a.err != nil && !a.isDisabled()
+		// A round that waits for its jobs, such as a switchover's final phase,
+		// doesn't promise a retry.
 		if willRetry := !current.waitsForJobs() && !isInterrupted; hasFailed && willRetry {
 			p.Logger.Warn("mailbox sync failed, will retry", "mailbox", a.user, "error", a.err)
 		}
@@ -107,10 +116,10 @@ func (p *Pair) buildRequest(a *account, kind priority, current round) replicatio
 		Meter:        &a.meter,
 		AdminRequest: p.pendingAdminRequest(a.user),
 
-		WatchesFiles:       p.usesFingerprints,
-		Seen:               a.fingerprints,
+		UsesFingerprints:   p.usesFingerprints,
+		Fingerprints:       a.fingerprints,
 		Through:            a.checkpoint.Through,
-		VerifiedAt:         a.verifiedAt,
+		PathVerifiedAt:     a.pathVerifiedAt,
 		PeerLocation:       a.checkpoint.Locations[peer],
 		HasPassiveVanished: a.hasVanished(current.passive),
 		MustLocate:         a.mayHaveMoved() || a.err != nil || a.isCheckDue(current.began),
@@ -118,15 +127,15 @@ func (p *Pair) buildRequest(a *account, kind priority, current round) replicatio
 		Unmounted:              current.unmounted,
 		IsMissingMostMailboxes: current.mostMailboxesMissing,
 		IsPassiveSeeded:        p.seeded[current.passive],
-		IsUsedByOtherAccount:   func() bool { return p.isInUse(a, current.passive) },
+		IsUsedByOtherAccount:   func() bool { return p.isUsedByOtherAccount(a, current.passive) },
 
-		// A reseed empties the passive mailbox, so it has to wait until the
-		// cluster has received a report made after the job that found the
-		// damage.
+		// A reseed empties the passive mailbox and erases the evidence of
+		// damage, so it has to wait until the cluster has received a report
+		// made after the job that found the damage.
 		MayReseed:   a.checkpoint.NeedsReseed && a.endedAt.Before(p.reportedAt),
 		MayPostpone: kind != bulk && !current.waitsForJobs(),
 		IsSwitching: current.isSwitching,
-		WasInSync:   a.unchangedIn == current.activation,
+		WasInSync:   a.unchangedInActivation == current.activation,
 	}
 }
 
@@ -136,40 +145,37 @@ func (a *account) endJob(r replication.Result, started round, isInterrupted bool
 	a.isRunning, a.endedAt = false, time.Now()
 	a.checkpoint, a.state, a.err, a.failedOnBadFile = r.Summary, r.State, r.Err, r.IsBadFile
 
-	// Record what the job confirmed: where the mailbox is, that the username
-	// still points to it, and that the job saw every earlier delivery
-	// (IsIndexed).
 	if r.IsLocated {
-		a.checkedAt = started.began
+		a.locatedAt = started.began
 	}
-	if r.IsVerified {
-		a.verifiedAt = laterOf(a.verifiedAt, started.began)
+	if r.IsPathVerified {
+		a.pathVerifiedAt = laterOf(a.pathVerifiedAt, started.began)
 	}
 	switch {
 	case r.State != replication.Done:
 		a.comparedAfter = 0
-	case r.IsIndexed:
+	case r.SawAllDeliveries:
 		a.comparedAfter = started.logTime
 	}
 
 	// Track the progress of an initial sync. A job that finds the sync to be
 	// large returns Postponed. The mailbox then keeps bulk priority until the
-	// checkpoint records a complete passive copy.
+	// checkpoint records a completed sync to the passive server.
 	a.recordProgress()
 	if r.State == replication.Done {
 		a.hadFiles, a.maxCopied = [2]bool{}, 0
 	}
-	isLarge := a.isBulk || r.State == replication.Postponed
-	a.isBulk = isLarge && !a.checkpoint.Copies[started.passive].IsRecorded && !a.isDisabled()
+	isLarge := a.needsBulkSync || r.State == replication.Postponed
+	a.needsBulkSync = isLarge && !a.checkpoint.Copies[started.passive].IsRecorded && !a.isDisabled()
 
 	// Flag mailboxes that take a long time to fail, so that a switchover
 	// doesn't wait for them. If we interrupted such a job, its error only
 	// reflects the cancellation, so report the slowness instead.
 	hasFailed := a.err != nil && !a.isDisabled()
 	took := a.endedAt.Sub(a.startedAt)
-	hasTakenLong := a.isSlow || took > slowThreshold || isInterrupted && took > interruptedSlowThreshold
-	a.isSlow = hasFailed && hasTakenLong
-	if a.isSlow && isInterrupted {
+	hasTakenLong := a.failsSlowly || took > slowThreshold || isInterrupted && took > interruptedSlowThreshold
+	a.failsSlowly = hasFailed && hasTakenLong
+	if a.failsSlowly && isInterrupted {
 		a.state, a.err, a.failedOnBadFile = replication.Failed, errSlow, false
 	}
 

@@ -18,8 +18,8 @@ const (
 	// down logins.
 	minStormSize = 7
 
-	// After a switchover, jobs that can wait are held for holdPerUser times the
-	// number of mailboxes, up to maxHold.
+	// After a switchover, users are assumed to be reconnecting for holdPerUser
+	// times the number of mailboxes, up to maxHold.
 	holdPerUser = 150 * time.Millisecond
 	maxHold     = 15 * time.Second
 )
@@ -51,23 +51,24 @@ func (c *loginStorm) update(size int, current round) bool {
 }
 
 // areUsersReconnecting reports whether a switchover finished so recently that
-// users are probably still reconnecting. It relies on elapsed time because most
-// logins after a switchover skip the UID bump (see uidbump.go), which leaves
-// loginStorm nothing to count.
+// users are probably still reconnecting. If so, chooseJobs postpones routine
+// checks and most mailboxes' first job in the activation. It relies on elapsed
+// time because most logins after a switchover skip the UID bump (see
+// uidbump.go), which leaves loginStorm nothing to count.
 func (p *Pair) areUsersReconnecting(mailboxes int, current round) bool {
 	hold := min(time.Duration(mailboxes)*holdPerUser, maxHold)
 	return mailboxes >= minStormSize && !current.isSwitching && current.began.Sub(p.switchedAt) < hold
 }
 
 // changedByUIDBump reports whether a first login could explain the change in
-// the mailbox's fingerprints. That's the case if it was last synced in an
-// earlier activation, and since then only the active server's indexes have
-// changed, without any deliveries.
+// the mailbox's fingerprints. That's the case if its last sync ran in an
+// earlier activation (PushActivation), and since then only the active server's
+// indexes have changed, without any deliveries.
 func (a *account) changedByUIDBump(current round) bool {
 	previous := a.checkpoint.Fingerprints
-	wasInSync := a.err == nil && previous.IsKnown() && a.checkpoint.Activation != current.activation
+	wasSyncedEarlier := a.err == nil && previous.IsKnown() && a.checkpoint.PushActivation != current.activation
 	hasChanged := a.fingerprints[current.active].IndexPart() != previous[current.active].IndexPart()
 	hasNoNewMail := a.fingerprints[current.active].DeliveryPart() == previous[current.active].DeliveryPart()
 	isPassiveUnchanged := a.fingerprints[current.passive].IndexPart() == previous[current.passive].IndexPart()
-	return wasInSync && a.fingerprints.IsKnown() && hasChanged && hasNoNewMail && isPassiveUnchanged
+	return wasSyncedEarlier && a.fingerprints.IsKnown() && hasChanged && hasNoNewMail && isPassiveUnchanged
 }

@@ -20,9 +20,9 @@ import (
 // mass loss to the cluster, which then fails over.
 
 // minConfirmedLosses is the number of lost mailboxes that jobs must confirm
-// before we declare a mass loss, or all of them if fewer are lost. Missing
-// fingerprints aren't proof, because they also result from deleting the indexes
-// or moving the mail.
+// before we declare a mass loss. If fewer than that are lost, jobs must confirm
+// them all. Missing fingerprints aren't proof, because they also result from
+// deleting the indexes or moving the mail.
 const minConfirmedLosses = 3
 
 // detectMassLoss checks whether the active server has lost most of its
@@ -31,29 +31,31 @@ const minConfirmedLosses = 3
 // The result can cause a failover, so a mailbox counts as lost only if the
 // passive server still has it. p.mu must be held.
 func (p *Pair) detectMassLoss(active side) (loss doveadm.MassLoss) {
-	var intact, lost, confirmed int
+	var notLost, lost, confirmed int
 	for _, a := range p.accounts {
-		// Consider only listed, enabled accounts that had undeleted mail at
-		// their last sync.
-		hadMail := a.checkpoint.Copies[active].Visible > 0 && !a.checkpoint.Through.IsZero()
+		// Consider only enabled accounts that are in Dovecot's user list and
+		// had undeleted mail at their last sync.
+		hadMail := a.checkpoint.Copies[active].LiveMessages > 0 && !a.checkpoint.Through.IsZero()
 		if !hadMail || a.isUnlisted || a.isDisabled() {
 			continue
 		}
 
 		// The mailbox is missing if the survey found no files (a zero
-		// fingerprint), or if a job found it empty and suspended its
-		// replication to protect the passive copy.
+		// fingerprint), or if a job found it empty on the active server and
+		// suspended its replication to protect the passive copy.
 		isEmptied := a.checkpoint.IsSuspended && a.checkpoint.Copies[active].IsEmptied
 		isMissing := a.fingerprints[active] == 0 || isEmptied
 		if isOnPassive := a.fingerprints[active.Other()] != 0; !isMissing || !isOnPassive {
-			intact++
+			notLost++
 			continue
 		}
 
-		// A job that failed while most mailboxes were missing, which sets
-		// LostAt, also confirms the loss. If Dovecot isn't allowed to recreate
-		// the mailbox, the job fails before it gets as far as suspending it.
-		hasFailed := !a.checkpoint.LostAt.IsZero() && !a.checkpoint.IsSuspended
+		// A job confirms the loss either by finding the mailbox empty or by
+		// failing, as it does if Dovecot isn't allowed to recreate the mailbox.
+		// MassLossAt is set if a job failed while most mailboxes were missing,
+		// and is cleared once the files are back. We ignore it for a suspended
+		// mailbox, whose job may have failed just because of the suspension.
+		hasFailed := !a.checkpoint.MassLossAt.IsZero() && !a.checkpoint.IsSuspended
 		if isEmptied || hasFailed {
 			confirmed++
 		}
@@ -65,7 +67,7 @@ func (p *Pair) detectMassLoss(active side) (loss doveadm.MassLoss) {
 		loss.Dir, loss.Since = commonDir(loss.Dir, dir), earlierOf(loss.Since, a.checkpoint.Through)
 	}
 
-	if lost <= max(intact, 1) || confirmed < min(lost, minConfirmedLosses) {
+	if lost <= max(notLost, 1) || confirmed < min(lost, minConfirmedLosses) {
 		return doveadm.MassLoss{}
 	}
 	return loss

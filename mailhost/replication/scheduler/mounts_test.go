@@ -13,10 +13,10 @@ func TestMassLossRequiresMostMailboxesAndConfirmationByJobs(t *testing.T) {
 		'.': func(*account) {},
 		'v': func(a *account) { a.fingerprints[local] = 0 }, // vanished, and not tried yet
 		'e': func(a *account) { a.checkpoint.IsSuspended, a.checkpoint.Copies[local].IsEmptied = true, true },
-		'f': func(a *account) { a.fingerprints[local], a.checkpoint.LostAt = 0, time.Now() },
-		's': func(a *account) { a.checkpoint.IsSuspended, a.checkpoint.LostAt = true, time.Now() },
-		'u': func(a *account) { a.fingerprints[local], a.checkpoint.LostAt, a.isUnlisted = 0, time.Now(), true },
-		'b': func(a *account) { a.fingerprints, a.checkpoint.LostAt = fingerprints{}, time.Now() },
+		'f': func(a *account) { a.fingerprints[local], a.checkpoint.MassLossAt = 0, time.Now() },
+		's': func(a *account) { a.checkpoint.IsSuspended, a.checkpoint.MassLossAt = true, time.Now() },
+		'u': func(a *account) { a.fingerprints[local], a.checkpoint.MassLossAt, a.isUnlisted = 0, time.Now(), true },
+		'b': func(a *account) { a.fingerprints, a.checkpoint.MassLossAt = fingerprints{}, time.Now() },
 	}
 	for name, c := range map[string]struct{ mailboxes, wantDir string }{
 		"Dovecot has created empty mailboxes": {mailboxes: "eeevvvv..", wantDir: "/var/vmail"},

@@ -31,7 +31,7 @@ func newPairWithUsers(count int) (*Pair, []*account) {
 
 	var all []*account
 	for n := range count {
-		a := &account{user: fmt.Sprintf("user%02d", n), checkedAt: time.Now(), fingerprints: fingerprints{1 << 32, 1 << 32}}
+		a := &account{user: fmt.Sprintf("user%02d", n), locatedAt: time.Now(), fingerprints: fingerprints{1 << 32, 1 << 32}}
 		p.accounts[a.user], all = a, append(all, a)
 	}
 	return p, all
@@ -102,20 +102,20 @@ func playRounds(t *testing.T, p *Pair, all []*account, length time.Duration, wor
 
 // reportInSync is a task that reports the mailbox as identical on both servers.
 func reportInSync(j *fakeJob, _ context.Context) error {
-	j.Summary.Activation, j.Summary.Through, j.Summary.Fingerprints = max(j.request.Activation, 1), j.request.Began, j.request.Seen
-	j.IsLocated, j.IsIndexed = true, true
+	j.Summary.PushActivation, j.Summary.Through, j.Summary.Fingerprints = max(j.request.Activation, 1), j.request.Began, j.request.Fingerprints
+	j.IsLocated, j.SawAllDeliveries = true, true
 	return nil
 }
 
 // summarizeSynced returns the summary of a non-empty mailbox that has been synced.
 func summarizeSynced() replication.Summary {
-	withMail := replication.CopySummary{IsRecorded: true, Messages: 1, Visible: 1}
-	return replication.Summary{Activation: 1, Copies: [2]replication.CopySummary{withMail, withMail}}
+	withMail := replication.CopySummary{IsRecorded: true, Messages: 1, LiveMessages: 1}
+	return replication.Summary{PushActivation: 1, Copies: [2]replication.CopySummary{withMail, withMail}}
 }
 
 // summarizeDamaged returns the summary of a mailbox that is damaged on one server.
 func summarizeDamaged(s side, d replication.Damage) replication.Summary {
-	summary := replication.Summary{Activation: 1}
+	summary := replication.Summary{PushActivation: 1}
 	summary.Copies[s].Damage = d
 	return summary
 }
@@ -191,7 +191,7 @@ func TestChangeDoesNotWaitForInitialSyncs(t *testing.T) {
 		p, all := newPairWithUsers(99)
 		playRounds(t, p, all[98:], testRound, reportInSync)
 		copySlowly := func(j *fakeJob, ctx context.Context) error {
-			if j.Summary.Activation == 0 {
+			if j.Summary.PushActivation == 0 {
 				time.Sleep(50 * time.Second)
 			}
 			return reportInSync(j, ctx)
@@ -316,7 +316,7 @@ func TestUsersWhomBothServersDenyDoNotKeepAServerUnseeded(t *testing.T) {
 		t.Error("the server is seeded, although no mailbox was copied")
 	}
 
-	all[0].state, all[0].err, all[0].checkpoint = replication.Done, nil, replication.Summary{Activation: 1}
+	all[0].state, all[0].err, all[0].checkpoint = replication.Done, nil, replication.Summary{PushActivation: 1}
 	if p.summarize(Roles{}, nil).IsSeeded {
 		t.Error("the server is seeded, although the only known user has no mail")
 	}
@@ -364,7 +364,7 @@ func TestOnlyShortFailuresWithoutDamageAreNotReported(t *testing.T) {
 	var omitted []int
 	began := time.Now()
 	for round, r := range []Result{failed, clean, failed, failed, failed, failed, clean, damaged} {
-		r.madeAt = began.Add(time.Duration(round) * failureGracePeriod / 3)
+		r.summarizedAt = began.Add(time.Duration(round) * failureGracePeriod / 3)
 		if p.checkGracePeriod(r) {
 			omitted = append(omitted, round)
 		}

@@ -12,8 +12,9 @@ import (
 )
 
 // This file tracks the progress of running jobs. A sync can take days, so jobs
-// have an idle timeout rather than a deadline. The same measurements tell
-// administrators how far seeding has got.
+// have an idle timeout rather than a deadline. Each account has one meter,
+// which all of its jobs update in turn. The same meters tell administrators how
+// far seeding has got.
 
 // rateWindow is the minimum period over which the seeding rate is averaged,
 // once seeding has run that long.
@@ -37,34 +38,38 @@ func replicateUntilStalled(ctx context.Context, r replicator, request replicatio
 
 	result := r.Replicate(ctx, request)
 	if result.Err != nil && context.Cause(ctx) == errStalled {
+		// Report the stall instead of the job's own error. IsBadFile described
+		// that error, so it no longer applies.
 		result.State, result.Err, result.IsBadFile = replication.Failed, errStalled, false
 	}
 	return result
 }
 
 // failureToReport returns the mailbox's entry for Result.Failed. Its Err is nil
-// if there's nothing to report. A long job that's making progress counts as a
-// failure only if a switchover is waiting for it.
+// if there's nothing to report. A running job is reported as slow if it has
+// stalled for slowThreshold. One that's making progress is only reported as
+// slow during a switchover.
 func (a *account) failureToReport(isSwitching bool) Failure {
 	lastResult := Failure{Mailbox: a.user, State: a.state, Err: a.err}
 	slow := Failure{Mailbox: a.user, State: replication.Failed, Err: errSlow}
 	age := time.Since(a.startedAt)
-	isCopying := a.meter.HasSent.Load() && age > failureGracePeriod
+	isCopying := a.meter.HasTransferred.Load() && age > failureGracePeriod
 
 	switch {
-	// A switchover doesn't wait for a large initial sync (isBulk), so the
-	// mailbox counts as failed. The next case reports its own error if it has
-	// one.
-	case isSwitching && a.isBulk && a.err == nil:
+	// A switchover doesn't wait for a large initial sync (needsBulkSync), so
+	// the mailbox counts as failed: as slow if it has no error, and otherwise
+	// with that error. The cluster decides whether to go ahead.
+	case isSwitching && a.needsBulkSync && a.err == nil:
 		return slow
-	case isSwitching && a.isBulk, !a.isRunning:
+	case isSwitching && a.needsBulkSync, !a.isRunning:
 		return lastResult
 	case a.meter.StallDuration() > slowThreshold, isSwitching && age > slowThreshold:
 		return slow
 	case isCopying && !isSwitching && !a.failedOnBadFile:
-		// The retry is transferring data and may run for hours, so stop
-		// reporting the previous failure. A bad file is different: the retry is
-		// likely to fail on it again.
+		// The retry is transferring data and has outlasted a brief failure
+		// (failureGracePeriod). It may run for hours, so stop reporting the
+		// previous error. The exception is a file that Dovecot couldn't copy,
+		// since the retry is likely to fail on it again.
 		return Failure{}
 	}
 	return lastResult
@@ -73,6 +78,8 @@ func (a *account) failureToReport(isSwitching bool) Failure {
 // recordProgress records whether the job that just finished got more than 1 MiB
 // further with the initial sync than any earlier job. That distinguishes a sync
 // that will eventually finish from one that keeps failing at the same point.
+// The meter's Copied includes what earlier jobs copied. It counts all sync
+// traffic, so it can exceed Size.
 func (a *account) recordProgress() {
 	copied := min(a.meter.Copied.Load(), a.meter.Size.Load())
 	a.madeProgress = copied > a.maxCopied+1<<20
@@ -89,8 +96,10 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 	// time estimate would be meaningless.
 	measured, isWorking := 0, false
 	for _, a := range p.accounts {
-		// IsRecorded means that a sync of the mailbox has completed. Emptied
-		// means that the passive server has since lost all of that mail.
+		// IsRecorded means that a sync of the mailbox has completed, and is
+		// cleared when a reseed starts. Emptied means that the passive server
+		// has since lost all of that mail. SeedSize, below, is the mailbox's
+		// size at its initial sync.
 		isDone := a.checkpoint.Copies[passive].IsRecorded && a.passiveDamage(passive) != replication.Emptied
 		if a.isDisabled() || isDone && p.seeded[passive] {
 			continue
@@ -117,9 +126,9 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 	// Assume that mailboxes we haven't measured yet are of average size.
 	s.Bytes += s.Bytes / int64(max(measured, 1)) * int64(s.Mailboxes-measured)
 	if isWorking {
-		s.Remaining = mail.Duration(p.rate.estimate(s.BytesDone, s.Bytes).Milliseconds())
+		s.Remaining = mail.Duration(p.seedingRate.estimate(s.BytesDone, s.Bytes).Milliseconds())
 	} else {
-		p.rate = seedingRate{}
+		p.seedingRate = seedingRate{}
 	}
 
 	if s.MailboxesDone == s.Mailboxes {
@@ -133,7 +142,6 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 // covered varies between rateWindow and twice that.
 type seedingRate struct{ older, newer sample }
 
-// sample records the total number of bytes that had been copied at some time.
 type sample struct {
 	at    time.Time
 	bytes int64
@@ -144,6 +152,7 @@ type sample struct {
 func (r *seedingRate) estimate(done, total int64) time.Duration {
 	now := sample{at: time.Now(), bytes: done}
 	switch {
+	// Restart the measurement if copying hadn't begun yet, or the count has gone down.
 	case r.older.bytes == 0 || done < r.older.bytes:
 		r.older, r.newer = now, now
 	case now.at.Sub(r.newer.at) > rateWindow:

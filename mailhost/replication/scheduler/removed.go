@@ -10,28 +10,37 @@ import (
 // When a user is removed, a job archives their mailbox on the passive server
 // and later deletes it. That may be the last copy of the mail, so the job first
 // makes sure that the active server hasn't simply lost a disk
-// (mostMailboxesMissing), and that no other user shares the files (isInUse).
+// (mostMailboxesMissing), and that no other user shares the files (isUsedByOtherAccount).
 // Both checks need to know about other mailboxes, so they're implemented here
 // rather than in package replication.
 
-// massLossTTL is how long a lost mailbox continues to count as evidence of a mass loss.
+// massLossTTL is how long a lost mailbox continues to count as evidence of a
+// mass loss. Without a limit, mailboxes that never come back could keep us from
+// archiving the mail of users who are removed later.
 const massLossTTL = 24 * time.Hour
 
 // mostMailboxesMissing reports whether the active server appears to have lost
 // most of its mailboxes, and at least two. It only makes jobs more cautious, so
 // it needs less evidence than detectMassLoss, which can cause a failover.
 // Disabled accounts count too, because the user database may have been on the
-// same disk. Pair.mu must be held.
+// same disk.
+//
+// It's only called after a survey, so a zero fingerprint means that the files
+// are missing. Pair.mu must be held.
 func mostMailboxesMissing(all []*account, active side) bool {
 	var intact, missing int
 	for _, a := range all {
-		// LostAt is when a job for this mailbox first failed during such a
-		// loss. A mailbox counts as missing if its files are gone (a zero
-		// fingerprint), or if a job has suspended it as too damaged to sync.
+		// A mailbox only counts if it has been synced (Through is set) and had
+		// mail on the active server at its last sync.
 		hadMail := a.checkpoint.Copies[active].Messages > 0 && !a.checkpoint.Through.IsZero()
-		isOldLoss := !a.checkpoint.LostAt.IsZero() && time.Since(a.checkpoint.LostAt) > massLossTTL
+		// If a job fails during a mass loss, it records the time in MassLossAt,
+		// which stays set until the mailbox's files are back.
+		isOldLoss := !a.checkpoint.MassLossAt.IsZero() && time.Since(a.checkpoint.MassLossAt) > massLossTTL
 		switch {
-		case !hadMail || isOldLoss: // tells us nothing about the current disk
+		case !hadMail || isOldLoss: // the mailbox counts as neither intact nor missing
+		// Dovecot may have recreated a lost mailbox as an empty one. It then
+		// has a fingerprint, but a job suspends its replication to protect the
+		// passive copy. To be safe, count every suspended mailbox.
 		case a.fingerprints[active] == 0 || a.checkpoint.IsSuspended:
 			missing++
 		default:
@@ -41,11 +50,12 @@ func mostMailboxesMissing(all []*account, active side) bool {
 	return missing > max(intact, 1)
 }
 
-// isInUse reports whether another user has files within own's directories on
-// side s, ignoring users that both servers reject. Paths don't reveal that two
+// isUsedByOtherAccount reports whether another user's files on side s lie
+// within own's directories. It ignores users that both servers reject (state
+// Denied), since they can't be using the files. Paths don't reveal that two
 // names share a mailbox through a symbolic link, so it also checks for
 // identical fingerprints.
-func (p *Pair) isInUse(own *account, s side) bool {
+func (p *Pair) isUsedByOtherAccount(own *account, s side) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 

@@ -12,17 +12,14 @@ import (
 	"mailraft/mailhost/sshlink"
 )
 
-// This file summarizes the state of all mailboxes in a Result, which is
-// reported to the cluster after a round.
-
 // Result describes the state of the passive server's mailboxes after a round.
 type Result struct {
 	IsPeerActive bool // the passive server described here is the local one
 	Mailboxes    int
 	Waiting      int // mailboxes that haven't failed, but were never synced or are over a minute behind
 	// Through is the data-through time: the passive server has all mail that
-	// the Healthy mailboxes received before it. It is zero if no mailbox is
-	// healthy.
+	// the Healthy mailboxes received before this time. It is zero if no mailbox
+	// is healthy.
 	Through     time.Time
 	Healthy     []string
 	Exceptions  []Exception       // mailboxes that Through doesn't cover
@@ -37,20 +34,23 @@ type Result struct {
 	// mailboxes may have failed.
 	IsSeeded bool
 	Seeding  api.Seeding
-	// FinalPhaseDeadline and CatchUpDeadline echo the fields of Roles, to tell
-	// the cluster that this round has ended that phase of a switchover.
-	// Otherwise they're zero.
+	// FinalPhaseDeadline and CatchUpDeadline tell the cluster that this round
+	// has ended that phase of a switchover, by repeating the deadline that the
+	// cluster set for it. Otherwise they're zero. Pair.synchronize sets them.
 	FinalPhaseDeadline mail.Time
 
 	CatchUpDeadline mail.Time
-	Compared        []api.ComparedMailbox // when each mailbox was last compared; set only with FinalPhaseDeadline
+	// Compared records when Dovecot last compared each mailbox's two copies, so
+	// that older mail needn't be resubmitted. It's only set along with
+	// FinalPhaseDeadline.
+	Compared []api.ComparedMailbox
 
 	StaleSubscriptions int // number of mailboxes whose folder subscriptions couldn't be replicated
 
 	Failed []Failure // excludes disabled accounts
 	Err    error     // why the whole round failed; if set, Failed is empty
 
-	madeAt time.Time
+	summarizedAt time.Time
 }
 
 // Failure describes a mailbox that couldn't be synced.
@@ -74,12 +74,15 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	active, passive := roles.Source, roles.Source.Other()
-	r := Result{IsPeerActive: active == peer, Mailboxes: len(p.accounts), Naming: p.Naming, madeAt: time.Now()}
+	r := Result{IsPeerActive: active == peer, Mailboxes: len(p.accounts), Naming: p.Naming, summarizedAt: time.Now()}
+	// Fill in r.Healthy, r.Exceptions and r.Through.
 	p.classifyMailboxes(&r, passive)
 	r.Unreplicated, r.Seeding = p.listUnreplicated(), p.measureSeeding(passive)
 
-	// Count the mailboxes in each state.
 	stats := seedStats{total: len(p.accounts)}
+	// A mailbox is suspended when syncing it could destroy mail. If the active
+	// server has lost most of its mailboxes, as with a missing disk,
+	// blameMassLoss reports that instead of each suspended mailbox's own error.
 	loss := p.detectMassLoss(active)
 	for _, user := range slices.Sorted(maps.Keys(p.accounts)) {
 		a := p.accounts[user]
@@ -97,25 +100,30 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		// A new user on a seeded server gets some time for the first sync
 		// before counting as waiting.
 		isNewUser := p.seeded[passive] && time.Since(a.knownSince) < slowThreshold
+		// A slow job can count as a failure, and does so more readily during a
+		// switchover.
 		switch failure := a.failureToReport(roles.isSwitching()); {
 		case failure.Err != nil:
 			r.Failed = append(r.Failed, blameMassLoss(loss, failure))
+		// The mailbox is further behind than a.backoff, the delay between its
+		// jobs, explains.
 		case time.Since(a.checkpoint.Through) > slowThreshold+a.backoff && !isNewUser:
 			r.Waiting++
 		}
 
 		// Damage ranges from Undamaged through RolledBack (some mail is
 		// missing) to Emptied (all of it is). A single mailbox can raise the
-		// server's level only to RolledBack. We decide after the loop whether
-		// the whole server is Emptied.
+		// server's level only to RolledBack.
 		damage := a.passiveDamage(passive)
 		r.Damage = max(r.Damage, min(damage, replication.RolledBack))
 		switch {
 		case damage == replication.Emptied:
 			stats.emptied++
-		case a.checkpoint.Activation == 0:
+		// PushActivation is the activation in which the mailbox was last synced.
+		case a.checkpoint.PushActivation == 0:
 			stats.neverSynced++
 		default: // already seeded
+			// Both servers' counts are from the last sync, so either will do.
 			if a.checkpoint.Copies[local].Messages > 0 {
 				stats.withMail++
 			}
@@ -141,8 +149,8 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 
 	// If the passive peer no longer has our shared secret, assume that it was
 	// reinstalled and has no mail.
-	hasNewSecret := errors.Is(roundErr, sshlink.ErrSecret) && !r.IsPeerActive
-	if stats.mostlyEmpty() || hasNewSecret {
+	peerLostSecret := errors.Is(roundErr, sshlink.ErrSecret) && !r.IsPeerActive
+	if stats.mostlyEmpty() || peerLostSecret {
 		r.Damage = replication.Emptied
 	}
 	r.IsSeeded = roundErr == nil && stats.seeded()

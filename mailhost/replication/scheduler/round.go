@@ -23,9 +23,12 @@ type round struct {
 	// until all its jobs have finished.
 	length time.Duration
 
-	logTime      mail.Time // the cluster's log time before the round; zero if unknown or neither server is active
-	isSwitching  bool      // a switchover, in either phase, is waiting for this round
-	isFinalPhase bool      // a switchover's final phase: users are locked out until the round ends
+	// logTime is the time of the cluster's last log entry before the round, so
+	// all earlier deliveries have finished. It's zero if unknown or if neither
+	// server is active.
+	logTime      mail.Time
+	isSwitching  bool // a switchover, in either phase, is waiting for this round
+	isFinalPhase bool // a switchover's final phase: users are locked out until the round ends
 
 	// Set by surveyMailboxes.
 	mostMailboxesMissing bool        // the active server appears to have lost most of its mailboxes
@@ -42,10 +45,10 @@ func (r round) waitsForJobs() bool { return r.length == 0 }
 // recorded in their accounts.
 func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) error {
 	// p.closedRound records that a switchover's final round completed with all
-	// users disconnected. The first round after the switchover needs that to
-	// let mailboxes skip their UID bump (see uidbump.go). Keep it for as long
-	// as the final phase lasts, since another round can start before the
-	// cluster has acted on the report. Any other round clears it.
+	// users disconnected. Only the first round after the switchover may use it,
+	// to exempt mailboxes from the UID bump, so take it and clear it. Leave it
+	// in place during the final phase, though, since another round can start
+	// before the cluster has acted on our report.
 	lastClosed := p.closedRound
 	if staysClosed := roles.FinalPhaseDeadline != 0 && roles.Activation == lastClosed.activation; !staysClosed {
 		p.closedRound = closedRound{}
@@ -59,19 +62,24 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		current.logTime = roles.LogTime
 	}
 
-	// List the users. Start with those that the peer has on record, as
-	// Dovecot's list may omit disabled accounts.
+	// A newly installed driver doesn't know about disabled accounts, which
+	// Dovecot may not list, so start with the peer's saved list of mailboxes
+	// (its roster).
 	isFirstRound := p.accounts == nil
 	if err == nil && p.usesFingerprints && !p.hasAdoptedRoster {
 		err = p.adoptRoster(ctx)
 	}
-	if err != nil && current.active == peer { // the active server may be down, so report on the users we already know
+	// If err is set, the round will fail, but its report still needs a list of
+	// users. An active peer may be down, so load the list that we saved on
+	// disk. If the local server is active, we can still ask it, so that new
+	// users are included.
+	if err != nil && current.active == peer {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.loadAccounts()
 		return err
 	}
-	all, listErr := p.listUsers(ctx, current.active)
+	all, listErr := p.refreshAccounts(ctx, current.active)
 	if err = errors.Join(err, listErr); err != nil {
 		return err
 	}
@@ -83,13 +91,14 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: replication.Emptied})
 	}
 
-	// Find out which mailboxes have changed. Right after a switchover, the
-	// unchanged ones can be exempted from the UID bump.
+	// Find out which mailboxes have changed. Right after a switchover, exempt
+	// the unchanged ones from the UID bump, unless Dovecot's settings make that
+	// unsafe.
 	if p.usesFingerprints {
 		if err := p.surveyMailboxes(ctx, all, &current); err != nil {
 			return err
 		}
-		if lastClosed.precedes(current) && !p.forbidsExemptions {
+		if lastClosed.allowsExemptionsIn(current) && !p.forbidsBumpExemptions {
 			p.grantExemptions(ctx, all, current)
 		}
 		p.checkUsers(ctx, all, current)
@@ -102,17 +111,21 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	return err
 }
 
-// checkUsers looks for user database changes that fingerprints can't reveal:
-// users who are missing from the passive server, and names that now point to
-// another mailbox. Once per checkInterval, it also deletes the expired archives
-// of removed users.
+// checkUsers looks for user database changes that fingerprints can't reveal. In
+// either phase of a switchover, it looks for users who are missing from the
+// passive server, which would bounce their mail once it's active. It also looks
+// for names that now point to another mailbox and, once per checkInterval,
+// deletes the expired archives of removed users.
 func (p *Pair) checkUsers(ctx context.Context, all []*account, current round) {
-	// The order matters. checkPassiveUsers forces a job by marking an account
-	// as doubted, which has no effect if verifyLocations has already verified
+	// The order matters. checkPassiveUsers forces a job by setting an account's
+	// pathDoubtedAt, which has no effect if verifyLocations has already verified
 	// the account in this round.
 	if current.isSwitching {
 		p.checkPassiveUsers(ctx, all, current)
 	}
+	// If the last report had exceptions, a name may now point to one of those
+	// mailboxes. Its fingerprints would still come from the old mailbox, so we
+	// would wrongly report it as in sync (see verify.go).
 	if p.hasExceptions {
 		p.verifyLocations(ctx, all, current)
 	}
@@ -125,7 +138,7 @@ func (p *Pair) checkUsers(ctx context.Context, all []*account, current round) {
 
 // prepareServers announces the roles to both servers. In a switchover's final
 // round, it also disconnects the active server's users and reports whether all
-// their sessions are gone.
+// their sessions are gone. In any other round, hasNoSessions is false.
 func (p *Pair) prepareServers(ctx context.Context, roles Roles) (hasNoSessions bool, err error) {
 	if err := p.announceRole(ctx, local, roles); err != nil {
 		return false, err
@@ -141,10 +154,13 @@ func (p *Pair) prepareServers(ctx context.Context, roles Roles) (hasNoSessions b
 
 // announceRole tells side s how long to stay closed to users, and which block
 // (range) of IMAP UIDs to use when it's active. Both are enforced by our hook,
-// which Dovecot runs before each login and delivery. A passive server is given
-// the block for the next activation, so that it's ready for a failover.
+// which Dovecot runs before each login and delivery. readRoles sets
+// p.closedUntil, which is only in the future during a switchover's final phase
+// and briefly afterwards.
 func (p *Pair) announceRole(ctx context.Context, s side, roles Roles) error {
 	activation, closedFor := roles.Activation, time.Until(p.closedUntil[s])
+	// Role(s) means that s is active. A passive server is given the block for
+	// the next activation, so that it's ready for a failover.
 	if roles.Active != Role(s) {
 		activation++
 	}

@@ -41,7 +41,6 @@ type jobEnd struct {
 	err      error
 }
 
-// queues holds the mailboxes that need a job in this round, by priority.
 type queues [numPriorities][]*account
 
 // chooseJobs returns the mailboxes that need a job, with the longest-waiting
@@ -56,27 +55,31 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 
 	var disabled, bumped []*account
 	for _, a := range all {
-		// A mailbox is watched if we can rely on its fingerprints to reveal
-		// changes, so any job that it needs is for a real change, and is
-		// urgent. A mailbox that has only just started failing is urgent too,
-		// unless it needs a full reseed. The backoff grows with each failure,
-		// so a failure is new while the backoff is shorter than a round.
+		// A mailbox is watched if its fingerprints can be relied on to reveal
+		// changes. It then only needs a job for a real change, which is urgent.
 		isWatched := a.err == nil && a.fingerprints.IsKnown()
+		// A new failure is urgent too, unless it needs a full reseed. The
+		// backoff starts at a quarter of a round and roughly doubles with each
+		// failure, so normally only the first two count as new.
 		isNewFailure := a.err != nil && a.backoff < current.length
 		shouldRetrySoon := isNewFailure && !a.checkpoint.NeedsReseed
 		isUrgent := isWatched || shouldRetrySoon
-		wasSynced := a.checkpoint.Activation != 0
+		// PushActivation is the activation in which the mailbox was last synced.
+		wasSynced := a.checkpoint.PushActivation != 0
 
 		switch {
 		case a.isRunning || a.endedAt.After(current.began):
 			// The fingerprints may have been taken in the middle of the job, so
 			// leave the decision to the next round.
 		case p.pendingAdminRequest(a.user) != nil:
-			// An administrator is waiting for the response.
 			q[urgent] = append(q[urgent], a)
 		case a.isUnchanged():
-			// The mailbox is still in sync, and only needs its hourly check.
-			a.checkpoint.Through, a.unchangedIn = current.began, current.activation
+			// The mailbox is still in sync. Recording the activation tells
+			// later jobs that they needn't sync just because the activation is
+			// new. The mailbox only needs its hourly check for problems that
+			// fingerprints can't reveal, such as lost message files. Skip that
+			// if the round would have to wait for it (its length is zero).
+			a.checkpoint.Through, a.unchangedInActivation = current.began, current.activation
 			if a.isCheckDue(current.began) && current.length > 0 && !isHeld {
 				q[background] = append(q[background], a)
 			}
@@ -85,20 +88,21 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 			// finished, then run a single job. The data-through time doesn't
 			// advance until then.
 		case a.isDisabled() && a.fingerprints == a.startFingerprints:
-			// The fingerprints haven't changed since the last job, so there's
-			// no sign that the account has been re-enabled. It can wait its
-			// turn.
+			// The fingerprints haven't changed since the last job started, so
+			// there's no sign that the account has been re-enabled. It can wait
+			// its turn.
 			if time.Since(a.endedAt) >= a.backoff {
 				disabled = append(disabled, a)
 			}
-		case (a.isSlow || a.isBulk) && current.waitsForJobs():
-			// The job would take too long. A switchover reports the mailbox as
-			// failed rather than waiting for it.
-		case a.isBulk:
+		case (a.failsSlowly || a.needsBulkSync) && current.waitsForJobs():
+			// The mailbox hasn't been synced since a job took a long time to
+			// fail (failsSlowly), or it needs a large initial sync (needsBulkSync). A
+			// switchover reports it as failed rather than waiting for it.
+		case a.needsBulkSync:
 			if time.Since(a.endedAt) >= a.backoff {
 				q[bulk] = append(q[bulk], a)
 			}
-		case isHeld && isWatched && a.checkpoint.Activation != current.activation:
+		case isHeld && isWatched && a.checkpoint.PushActivation != current.activation:
 			// Hold off. The first job in an activation compares every message,
 			// which would slow down the reconnecting users.
 		case a.changedByUIDBump(current):
@@ -107,7 +111,6 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 			// until the rush is over (see loginstorm.go).
 			bumped = append(bumped, a)
 		case isUrgent && wasSynced:
-			// The user changed the mailbox, or it has only just started failing.
 			q[urgent] = append(q[urgent], a)
 		case current.waitsForJobs() || time.Since(a.endedAt) >= a.backoff:
 			// The mailbox was never synced, keeps failing or has no fingerprints.
@@ -115,12 +118,11 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 		}
 	}
 
-	if !p.storm.update(len(bumped), current) {
+	// update reports whether these jobs should keep waiting for the logins to subside.
+	if !p.loginStorm.update(len(bumped), current) {
 		q[urgent] = append(q[urgent], bumped...)
 	}
 
-	// Add a limited number of disabled accounts, and put the mailboxes that
-	// have waited longest first.
 	byStart := func(a, b *account) int { return a.startedAt.Compare(b.startedAt) }
 	slices.SortStableFunc(disabled, byStart)
 	q[background] = append(q[background], disabled[:min(len(disabled), maxDisabledPerRound)]...)
@@ -136,16 +138,22 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 // without a delivery.
 //
 // A job would be useful only if that delivery stored a message without updating
-// the index, which is rare. We wait at most a few rounds, because waiting holds
-// back the reported data-through time.
+// the index, which is rare. Waiting holds back the reported data-through time,
+// so we wait at most a few rounds, and not at all in either phase of a
+// switchover.
 func (a *account) awaitsDelivery(current round) bool {
 	const maxRounds = 3
 	hasWaited := current.began.Sub(a.checkpoint.Through) >= maxRounds*current.length
 	return a.matchesCheckpoint() && !hasWaited && !current.isSwitching
 }
 
-// runJobs runs the jobs in q until all have finished or the round is over. A
-// failed job is recorded in its account and doesn't affect the others. If the
+// runJobs runs the jobs in q until all have finished or current.length has
+// elapsed. Jobs that are still running keep their slots into the next round. A
+// length of zero (current.waitsForJobs), as in a switchover's final phase,
+// means no time limit. Only the goroutine that calls runJobs uses p.slotsInUse,
+// so it needs no lock.
+//
+// A failed job is recorded in its account and doesn't affect the others. If the
 // peer stops responding, runJobs stops starting jobs and returns an error.
 func (p *Pair) runJobs(ctx context.Context, q queues, current round) (err error) {
 	var roundEnd <-chan time.Time
@@ -154,7 +162,6 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round) (err error)
 	}
 
 	for {
-		// Start as many jobs as the limits allow.
 		for kind := range q {
 			canStart := func() bool { return len(q[kind]) > 0 && p.slotsInUse[kind] < maxJobs[kind] }
 			for err == nil && canStart() {
@@ -166,7 +173,6 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round) (err error)
 			return err
 		}
 
-		// Wait for a job to free up a slot, or for the round to end.
 		select {
 		case <-roundEnd:
 			return err

@@ -15,8 +15,8 @@ import (
 
 const seededFile = "seeded"
 
-// seededServers records whether each side has the users' existing mail. It's
-// stored in seededFile.
+// seededServers records whether each server has the users' existing mail. It's
+// indexed by replication.Side, and stored in seededFile.
 type seededServers [2]bool
 
 // ForgetSeeding makes this host's replication service treat the passive server
@@ -24,8 +24,11 @@ type seededServers [2]bool
 func ForgetSeeding(l dovecot.Layout) error { return stateDirFor(l).Remove(seededFile) }
 
 // recordSeeding updates p.seeded from a round's result, and returns the result
-// to report. If the passive server isn't seeded, it sets Damage to Emptied,
-// which stops the cluster from failing over to that server.
+// to report. The passive server counts as seeded from when a round finds that
+// it has the existing mail (r.IsSeeded) until one finds it empty. A round that
+// shows neither, such as a failed one, changes nothing. While the server is
+// unseeded, the result's Damage is set to Emptied, which stops the cluster from
+// failing over to it.
 func (p *Pair) recordSeeding(roles Roles, r Result) Result {
 	active, passive := roles.Source, roles.Source.Other()
 

@@ -38,6 +38,8 @@ type dovecots struct {
 	local    doveadm.Server
 	link     sshlink.Config
 	surveyor doveadm.Surveyor // surveys the local server
+	// peerAddr is the address of the peer's doveadm listener. The SSH link uses
+	// the next port number.
 	peerAddr string
 	// onConnect is called after each new connection to the peer.
 	onConnect func(context.Context)
@@ -63,7 +65,7 @@ func (d *dovecots) survey(ctx context.Context, s side, r doveadm.SurveyRequest) 
 	return d.surveyor.Survey(r), nil
 }
 
-// checkPeer checks the connection to the peer, reconnecting if necessary.
+// checkPeer reconnects if the connection is missing or broken.
 func (d *dovecots) checkPeer(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -88,6 +90,8 @@ func (d *dovecots) checkPeer(ctx context.Context) error {
 	return nil
 }
 
+// disconnect closes the connection to the peer. It leaves d.peer set, so that
+// later calls fail with an error instead of dereferencing nil.
 func (d *dovecots) disconnect() {
 	if other := d.peer.Load(); other != nil {
 		other.Close()

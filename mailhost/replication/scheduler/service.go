@@ -22,11 +22,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// This file contains the replication service's main loop. The service runs
-// rounds (see round.go) that sync mailboxes from the active server to the
-// passive one, and reports the results to the cluster. It polls the cluster for
-// the roles every second. When they change, it cancels all jobs and starts a
-// new round.
+// This file contains the replication service's main loop. It runs rounds (see
+// round.go) and reports their results to the cluster. It also polls the cluster
+// for the roles every second. When they change, it cancels all jobs and starts
+// a new round.
 
 // Pair is the replication service for the local Dovecot server and its peer.
 // Set Local, Peer, PeerCopy, Boundary and Logger, then call either [Pair.Run]
@@ -45,14 +44,18 @@ type Pair struct {
 	site             *replication.Site
 	usesFingerprints bool // if false, mailboxes aren't surveyed and have no fingerprints
 
-	// Roles and switchovers. closedRound and forbidsExemptions decide whether
-	// mailboxes may skip their UID bump after a switchover (uidbump.go).
-	closedUntil       [2]time.Time // by side: when the server starts accepting users again
-	catchUpBegan      time.Time    // when we learned of the latest catch-up phase
-	closedRound       closedRound
-	forbidsExemptions bool
-	storm             loginStorm
-	switchedAt        time.Time // when the last switchover finished
+	// Roles and switchovers. See uidbump.go for exemptions from the UID bump.
+	closedUntil  [2]time.Time // by side: when the server starts accepting users again
+	catchUpBegan time.Time    // when we learned of the latest catch-up phase
+	// closedRound records that a switchover's final round ended with all users
+	// disconnected, which an exemption requires.
+	closedRound closedRound
+	// forbidsBumpExemptions is set if Dovecot's settings make exemptions
+	// unsafe, or couldn't be read.
+	forbidsBumpExemptions bool
+	// loginStorm tracks the wave of first logins in an activation.
+	loginStorm loginStorm
+	switchedAt time.Time // when the last switchover finished
 
 	// Jobs (schedule.go).
 	running       sync.WaitGroup
@@ -61,10 +64,13 @@ type Pair struct {
 	adminRequests sync.Map // user -> pending *replication.AdminRequest
 
 	// Reports.
-	reportedAt           time.Time // the cluster knows about every job that finished before this
-	wasClean             bool      // the last round had no failures, and no exceptions that need fixing
-	failingSince         time.Time // end of the first round after the last clean one
-	hasExceptions        bool      // the last result had exceptions
+	reportedAt time.Time // the cluster knows about every job that finished before this
+	wasClean   bool      // the last round had no failures, and no exceptions that need fixing
+	// failingSince is the end of the first failed round after a clean one. It
+	// starts at zero, so failures at startup get no grace period.
+	failingSince  time.Time
+	hasExceptions bool // the last result had exceptions, so checkUsers verifies the mailboxes' paths
+	// seeded records, by side, whether the server has the users' existing mail.
 	seeded               seededServers
 	damage, storedDamage knownDamage // current value, and the one in damageFile
 
@@ -73,9 +79,10 @@ type Pair struct {
 	hasAdoptedRoster  bool      // we have added the mailboxes that the peer has on record
 	archivesDeletedAt time.Time // when removed users' expired archives were last deleted
 
-	mu       sync.Mutex
-	accounts map[string]*account // keyed by user
-	rate     seedingRate
+	// mu guards accounts and seedingRate.
+	mu          sync.Mutex
+	accounts    map[string]*account // keyed by user
+	seedingRate seedingRate
 }
 
 // Boundary is the replication service's view of the cluster. [RemoteBoundary]
@@ -83,7 +90,6 @@ type Pair struct {
 type Boundary interface {
 	// Roles returns the current roles. It fails if the cluster has no quorum.
 	Roles(context.Context) (Roles, error)
-	// Report sends the passive server's state to the cluster.
 	Report(context.Context, Result) error
 }
 
@@ -165,7 +171,7 @@ func (p *Pair) Run(ctx context.Context, interval time.Duration) error {
 			continue
 		}
 		if roles.FinalPhaseDeadline != 0 {
-			p.checkExemptionSettings(ctx)
+			p.reloadExemptionSettings(ctx)
 		}
 		p.runUntilRolesChange(ctx, roles, interval)
 	}
@@ -178,7 +184,6 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 	ctx, cancel := context.WithCancel(ctx)
 	defer p.running.Wait()
 
-	// Cancel all work as soon as the roles change.
 	var latest atomic.Pointer[Roles]
 	latest.Store(new(roles))
 	wake := make(chan struct{}, 1)
@@ -187,12 +192,13 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 		p.watchRoles(ctx, &latest, wake)
 	})
 
+	// A catch-up may already be in progress. If not, catchUpBegan is ignored.
 	p.catchUpBegan = time.Now()
 	p.resetBackoffs()
 
 	// A switchover needs the passive server to have all mail, so its final
-	// round waits for its jobs, which a length of zero requests. First give
-	// logins in progress time to finish.
+	// round has a length of zero, which makes it wait for all its jobs. First
+	// sleep to let logins in progress finish.
 	length := interval
 	if roles.FinalPhaseDeadline != 0 {
 		length = 0
@@ -220,12 +226,15 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 			p.Logger.Warn("replication round failed, will retry", "error", err)
 			warnedAt = time.Now()
 		}
+		// If the round failed as a whole, as when a server is unreachable, let
+		// every mailbox retry as soon as a round gets through.
 		if r.Err != nil {
 			p.resetBackoffs()
 		}
 
-		// The deadlines differ while a catch-up is incomplete. An administrator
-		// or a shutdown is waiting for it, so run rounds more often until then.
+		// r repeats the catch-up deadline only once the catch-up is over. Until
+		// then, an administrator or a shutdown is waiting for it, so run rounds
+		// more often.
 		delay := interval
 		if r.CatchUpDeadline != roles.CatchUpDeadline {
 			delay = min(interval, rolesInterval)
@@ -239,9 +248,10 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 	}
 }
 
-// watchRoles polls the cluster and keeps latest up to date. It returns when the
-// activation or FinalPhaseDeadline changes, or ctx is done. A change to
-// CatchUpDeadline only signals wake, because it must not interrupt a long job.
+// watchRoles polls the cluster and keeps latest up to date, apart from Source,
+// which it leaves unset. It returns when the activation or FinalPhaseDeadline
+// changes, or ctx is done. A change to CatchUpDeadline only signals wake,
+// because it must not interrupt a long job.
 func (p *Pair) watchRoles(ctx context.Context, latest *atomic.Pointer[Roles], wake chan<- struct{}) {
 	for await.Sleep(ctx, latest.Load().pollInterval()) {
 		polled, err := p.Boundary.Roles(ctx)
@@ -296,7 +306,9 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 }
 
 // open reads Dovecot's settings, locks the state directory and starts serving
-// admin requests. The caller must call release when it's done.
+// admin requests. both is our handle on the two Dovecot servers. The same
+// pointer is stored in p.servers, so the caller can adjust it before the first
+// round. The caller must call release when it's done.
 func (p *Pair) open(ctx context.Context) (both *dovecots, release func(), err error) {
 	if p.Layout, err = dovecot.ReadLayout(ctx, p.Local); err != nil {
 		return nil, nil, err
@@ -325,10 +337,12 @@ func (p *Pair) open(ctx context.Context) (both *dovecots, release func(), err er
 
 	// The remaining steps are best effort. If the disk is full, we still need
 	// to run rounds in order to report it.
-	control, other := Control{files: dir, link: both.link}, knownPeer{Addr: p.Peer, Follower: p.PeerCopy}
+	control, other := Control{stateDir: dir, link: both.link}, knownPeer{Addr: p.Peer, Follower: p.PeerCopy}
 	if err := statedir.Store(dir, peerFile, other); err != nil {
 		p.Logger.Warn("cannot save peer address", "error", err)
 	}
+	// On each new connection, tell the peer who we are, and agree on the list
+	// of folders that are purged outside Dovecot (see greeting.go).
 	both.onConnect = func(ctx context.Context) {
 		if err := control.greet(ctx, other); err != nil {
 			p.Logger.Warn("cannot exchange the list of externally purged folders with the peer", "error", err)
@@ -366,7 +380,6 @@ func stateDirFor(l dovecot.Layout) statedir.Dir {
 	return statedir.Dir(filepath.Join(l.StateDir, "mailboxes"))
 }
 
-// rolesFile stores the last known roles.
 const rolesFile = "roles"
 
 // readRoles fetches the roles from the cluster and updates p.closedUntil to
@@ -386,8 +399,8 @@ func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 	}
 
 	// Close the active server to users during a switchover's final phase, and
-	// keep it closed briefly after it becomes passive. The next round tells the
-	// servers.
+	// keep it closed briefly after it becomes passive. announceRole sends these
+	// times to the servers in the next round.
 	wasClosed := time.Now().Before(p.closedUntil[known.Source])
 	p.closedUntil = [2]time.Time{}
 	if wasClosed && roles.Source != known.Source {
@@ -428,10 +441,13 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 		}
 	}
 	if r.FinalPhaseDeadline != 0 {
+		// Tell the cluster when each mailbox's copies were last compared. Mail
+		// delivered before then needn't be resubmitted.
 		r.Compared = p.listCompared(r)
 	}
 
 	if inGracePeriod := p.checkGracePeriod(r); inGracePeriod && length > 0 {
+		// The cluster won't see r, so the caller must treat the catch-up as incomplete.
 		r.CatchUpDeadline = 0
 		return r, p.storeDamage()
 	}
@@ -441,7 +457,7 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 	// and reported.
 	storeErr := p.storeDamage()
 	if reportErr = errors.Join(storeErr, p.Boundary.Report(ctx, r)); reportErr == nil {
-		p.reportedAt = r.madeAt
+		p.reportedAt = r.summarizedAt
 	}
 	return r, reportErr
 }
@@ -456,11 +472,11 @@ func (p *Pair) checkGracePeriod(r Result) bool {
 	needsRepair := slices.ContainsFunc(r.Exceptions, func(e Exception) bool { return !e.IsDisabled })
 	hasFailed := r.Err != nil || len(r.Failed) > 0 || needsRepair
 	if hasFailed && p.wasClean {
-		p.failingSince = r.madeAt
+		p.failingSince = r.summarizedAt
 	}
 	p.wasClean = !hasFailed
 
-	isRecent := r.madeAt.Sub(p.failingSince) < failureGracePeriod
+	isRecent := r.summarizedAt.Sub(p.failingSince) < failureGracePeriod
 	return hasFailed && isRecent && r.Damage == replication.Undamaged
 }
 

@@ -8,20 +8,24 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// Querying Dovecot about every mailbox in every round would be too expensive,
-// so rounds detect changes using fingerprints instead (see
-// doveadm.Fingerprint). A fingerprint is a hash that changes when a mailbox's
-// index files do. It's zero if those files are missing.
-
-// fingerprints holds one mailbox's fingerprint on each server.
+// fingerprints holds one mailbox's fingerprint on each server. A fingerprint is
+// a hash that changes when the mailbox's index files do, and is zero if they're
+// missing (see doveadm.Fingerprint). Rounds use them to detect changes, because
+// querying Dovecot about every mailbox would be too expensive.
 type fingerprints = replication.Fingerprints
 
-// surveyMailboxes refreshes the fingerprints of all mailboxes on both servers,
-// and records any signs of a missing disk in current.
+// surveyMailboxes refreshes the fingerprints of all mailboxes on both servers.
+// It records any signs of a missing disk in current, which makes that round's
+// jobs more cautious.
 func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *round) error {
-	// Ask each server about the directories that jobs have found there. The
-	// request also tells the active server if it has lost most of its
-	// mailboxes, so that its watchdog can report that (see mounts.go).
+	// Ask each server about the directories that jobs have found there. Every
+	// account has a location for each side, even if it's still empty, so both
+	// lists are in the order of all.
+	//
+	// If earlier surveys and jobs have confirmed that the active server lost
+	// most of its mailboxes, Loss tells it so. That server's watchdog then
+	// reports the loss to the cluster, which can cause a failover (see
+	// mounts.go).
 	var requests [2]doveadm.SurveyRequest
 	p.mu.Lock()
 	requests[current.active].Loss = p.detectMassLoss(current.active)
@@ -44,14 +48,15 @@ func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *rou
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// Each server returns one fingerprint per mailbox, in the order of all. A
-	// zero fingerprint on an unmounted disk doesn't mean that the files are
-	// gone.
+	// A successful survey returns one fingerprint per location, so either list
+	// gives the count. hadFiles remembers that the files existed, so that
+	// hasVanished can notice their loss. An unmounted disk gives a zero
+	// fingerprint, but may still hold the files.
 	for i := range seen[peer] {
 		a := all[i]
 		for _, s := range replication.BothSides {
 			a.fingerprints[s] = seen[s][i]
-			a.isUnmounted[s] = a.checkpoint.Locations[s].FindMount(current.unmounted[s]) != ""
+			a.isUnmounted[s] = a.checkpoint.Locations[s].FindContainingMount(current.unmounted[s]) != ""
 			a.hadFiles[s] = a.hadFiles[s] || a.fingerprints[s] != 0 || a.isUnmounted[s]
 		}
 	}
@@ -76,4 +81,6 @@ func (p *Pair) takeFingerprint(ctx context.Context, s side, l doveadm.Location) 
 // files behind.
 const checkInterval = time.Hour
 
-func (a *account) isCheckDue(now time.Time) bool { return now.Sub(a.checkedAt) > checkInterval }
+// isCheckDue reports whether checkInterval has passed since a job last looked
+// up the mailbox's directories.
+func (a *account) isCheckDue(now time.Time) bool { return now.Sub(a.locatedAt) > checkInterval }

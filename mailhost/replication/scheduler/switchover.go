@@ -37,10 +37,11 @@ const (
 	// copy, so the catch-up continues.
 	backlogThreshold = 5 * time.Second
 	// interruptedSlowThreshold is how long an interrupted job must have run for
-	// its mailbox to be marked as slow (account.isSlow), which makes the final
-	// round skip it. That can happen in a forced switchover, which waits only
-	// briefly for the catch-up. A job that fails by itself has to exceed the
-	// much longer slowThreshold (one minute).
+	// its mailbox to be marked as slow (account.failsSlowly), which makes the
+	// final round skip it. Jobs are interrupted by a shutdown, finalJobTimeout
+	// or a role change, as when a forced switchover cuts the catch-up short. A
+	// job that fails by itself has to exceed the much longer slowThreshold (one
+	// minute).
 	interruptedSlowThreshold = 2 * backlogThreshold
 	// finalJobTimeout limits each job in the final round, so that a mailbox
 	// that builds up a backlog after the catch-up can't keep everyone locked
@@ -68,11 +69,11 @@ func (a *account) needsCatchUp(catchUpBegan time.Time) bool {
 	switch {
 	case a.isDisabled():
 		return false
-	case a.isSlow, a.isBulk, a.isRunning && time.Since(a.startedAt) > slowThreshold:
-		// The mailbox's jobs take a long time to fail (isSlow), it's in a large
-		// initial sync (isBulk), or its current job has already run for over a
-		// minute. Don't wait. We report it as failed and let the cluster
-		// decide.
+	case a.failsSlowly, a.needsBulkSync, a.isRunning && time.Since(a.startedAt) > slowThreshold:
+		// The mailbox's jobs take a long time to fail (failsSlowly), it's in a
+		// large initial sync (needsBulkSync), or its current job has already
+		// run for over a minute. Don't wait. We report it as failed, and the
+		// cluster decides whether to go ahead with the switchover.
 		return false
 	case a.err != nil:
 		// The last job failed. Wait for one retry during the catch-up, in case
@@ -95,7 +96,7 @@ func (a *account) needsCatchUp(catchUpBegan time.Time) bool {
 // lists. Fingerprints can't show that an account is missing from the passive
 // server, which would bounce its mail after the switchover, but a job will fail
 // and report it. If the users can't be listed, we carry on and leave it to that
-// server's watchdog to report.
+// server's watchdog (its health monitor) to report.
 func (p *Pair) checkPassiveUsers(ctx context.Context, all []*account, current round) {
 	passiveUsers, err := p.server(current.passive).ListUsers(ctx)
 	if err != nil {
@@ -106,12 +107,10 @@ func (p *Pair) checkPassiveUsers(ctx context.Context, all []*account, current ro
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, a := range all {
-		// a.isUnlisted refers to the active server, so this matches users who
-		// are listed there but not on the passive one. Setting doubtedAt marks
-		// our last lookup of the user as unreliable, which gets the mailbox a
-		// job even if it looks unchanged.
+		// a.isUnlisted refers to the active server. Setting pathDoubtedAt gets
+		// the mailbox a job even if it looks unchanged.
 		if _, isOnPassive := slices.BinarySearch(passiveUsers, a.user); !isOnPassive && !a.isUnlisted {
-			a.doubtedAt = current.began
+			a.pathDoubtedAt = current.began
 		}
 	}
 }
@@ -121,11 +120,13 @@ func (p *Pair) checkPassiveUsers(ctx context.Context, all []*account, current ro
 // started, on the cluster's clock (log time). The job saw all mail delivered
 // before then, so that mail needn't be resubmitted.
 //
-// The list is sorted by name and omits any mailbox that may have lost mail.
-// It's nil if the comparisons can't be trusted at all.
+// The list is sorted by name and omits any mailbox that may have lost mail. r
+// is the result of the final round.
 func (p *Pair) listCompared(r Result) (compared []api.ComparedMailbox) {
-	// A delivery to a locked Maildir doesn't update the index. If Dovecot is
-	// configured to trust its indexes, even a comparison can miss that message.
+	// No comparison can be trusted if the round failed or the passive server
+	// has lost mail. The same goes if Dovecot is configured to trust its
+	// indexes: a delivery to a locked Maildir doesn't update the index, so a
+	// comparison could miss it.
 	if r.Err != nil || r.Damage != replication.Undamaged || p.TrustsIndexes {
 		return nil
 	}
@@ -134,17 +135,18 @@ func (p *Pair) listCompared(r Result) (compared []api.ComparedMailbox) {
 	defer p.mu.Unlock()
 	for _, user := range r.Healthy {
 		a := p.accounts[user]
-		// Quarantined messages have disappeared from the active server. And
-		// damage found in any mailbox since this job started may have affected
-		// this one too.
+		// Quarantined messages vanished from the active server without being
+		// deleted. And whatever damaged another mailbox, such as a snapshot
+		// restore, may have affected this one too, unless it has had a job
+		// since that damage was found.
 		mayHaveLostMail := a.checkpoint.Quarantined > 0 || a.startedAt.Before(p.damage.FoundAt)
 		if a.comparedAfter != 0 && !mayHaveLostMail {
 			compared = append(compared, api.ComparedMailbox{Mailbox: user, After: a.comparedAfter})
 		}
 	}
 
-	// If there are too many, keep the most recent. Every delivery triggers a
-	// comparison, so those avoid the most resubmissions.
+	// If there are too many, keep the most recent. A mailbox is compared after
+	// it receives mail, so those avoid the most resubmissions.
 	slices.SortFunc(compared, func(a, b api.ComparedMailbox) int { return cmp.Compare(b.After, a.After) })
 	compared = compared[:min(len(compared), api.MaxCompared)]
 	slices.SortFunc(compared, func(a, b api.ComparedMailbox) int { return cmp.Compare(a.Mailbox, b.Mailbox) })

@@ -38,23 +38,25 @@ import (
 // Only the first round of an activation can establish this. When in doubt, we
 // grant no exemption and the hook bumps the UIDs as usual.
 
-// closedRound describes a round that completed while the active server was
-// closed and had no sessions. The zero value allows no exemptions.
+// closedRound records that a switchover's final round completed while the
+// active server was closed and had no sessions. runRound saves it for the first
+// round of the next activation. The zero value allows no exemptions.
 type closedRound struct {
-	activation  uint64
-	closedSide  side
+	activation uint64
+	closedSide side
+	// closedUntil is when closedSide would reopen to users by itself.
 	closedUntil time.Time
 }
 
-// precedes checks conditions 1 and 2. It reports whether current belongs to the
-// activation right after c's, with the roles swapped and the old server still
-// closed. The current round must already have told the servers their UID
-// blocks.
-func (c closedRound) precedes(current round) bool {
+// allowsExemptionsIn checks conditions 1 and 2. It reports whether current belongs to the
+// activation right after c's, with the roles swapped, and began before the old
+// server could reopen. That also covers condition 2, because a round tells both
+// servers their UID blocks before it sets began, and gives up if it can't.
+func (c closedRound) allowsExemptionsIn(current round) bool {
 	return c.activation+1 == current.activation && c.closedSide == current.passive && current.began.Before(c.closedUntil)
 }
 
-// exemptionsFile stores the most recent grant.
+// exemptionsFile stores the most recent grant. On disk, exemptions are called waivers.
 const exemptionsFile = "waivers"
 
 // grant is the set of exemptions given to the active server for one activation.
@@ -68,31 +70,36 @@ func (g grant) has(activation uint64, exemption mailbox.Exemption) bool {
 	return isFound && g.Activation == activation
 }
 
-// checkExemptionSettings determines whether Dovecot's settings allow exemptions
+// reloadExemptionSettings determines whether Dovecot's settings allow exemptions
 // (condition 5). It rereads them because a site can add a shared namespace at
 // any time.
-func (p *Pair) checkExemptionSettings(ctx context.Context) {
+func (p *Pair) reloadExemptionSettings(ctx context.Context) {
 	l, err := dovecot.ReadLayout(ctx, p.Local)
 
-	// If Dovecot is configured to trust its indexes, a comparison may have
-	// missed a delivery.
-	p.forbidsExemptions = err != nil || l.MayShare || l.TrustsIndexes
+	// Settings that make doveadm trust its indexes also rule out exemptions. A
+	// sync could then have missed a delivery, so we can't be sure of condition 3.
+	p.forbidsBumpExemptions = err != nil || l.MayShare || l.TrustsIndexes
 }
 
-// grantExemptions tells the active server which mailboxes can skip the UID
-// bump, by checking conditions 3 and 4 for each. It must be called after the
-// round's survey.
+// grantExemptions tells the active (new) server which mailboxes can skip the
+// UID bump, by checking conditions 3 and 4 for each. The caller must have
+// checked the other conditions and run the round's survey.
 func (p *Pair) grantExemptions(ctx context.Context, all []*account, current round) {
 	lastGrant, next := statedir.Load[grant](p.files, exemptionsFile), grant{Activation: current.activation}
 	previous := current.activation - 1
 
 	p.mu.Lock()
 	for _, a := range all {
-		// An exemption is a digest of the username and the folders' counters,
-		// so it stops matching if the mailbox changes. It's empty unless this
-		// server had all of the other's UIDs at the last sync.
+		// Condition 3: the last job succeeded, and the survey shows no change
+		// since. Each server has its own exemption for the mailbox, a digest of
+		// the username and that server's folder counters. It's empty unless
+		// that server had all of the other's UIDs at the last sync.
 		exemption := a.checkpoint.Copies[current.active].Exemption
 		isInSync := exemption != "" && a.err == nil && a.isUnchanged()
+		// Condition 4. BumpedIn is the last activation in which the server that
+		// was then active bumped the mailbox. The old server, now passive, must
+		// have done so in the previous activation, or been granted an exemption
+		// then that still matches its counters.
 		noBumpDue := a.checkpoint.BumpedIn == previous || lastGrant.has(previous, a.checkpoint.Copies[current.passive].Exemption)
 		if isInSync && noBumpDue {
 			next.Exemptions = append(next.Exemptions, exemption)
@@ -101,6 +108,7 @@ func (p *Pair) grantExemptions(ctx context.Context, all []*account, current roun
 	p.mu.Unlock()
 	slices.Sort(next.Exemptions)
 
+	// The exemptions only apply to a bump into this activation's block.
 	block := replication.FirstBlock(current.activation, current.active)
 	err := p.server(current.active).ExemptFromUIDBump(ctx, block, next.Exemptions)
 	if err := errors.Join(err, statedir.Store(p.files, exemptionsFile, next)); err != nil {

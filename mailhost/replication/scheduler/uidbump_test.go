@@ -28,7 +28,7 @@ func TestOnlyACleanSwitchoverSkipsTheUIDBump(t *testing.T) {
 		"nothing happens":         {isWaived: true},
 		"it has a late change":    {before: func(h *history) { h.useMailbox() }, isWaived: true},
 		"a delivery is under way": {before: func(h *history) { h.send(h.addLetter(), false) }},
-		"users can share folders": {before: func(h *history) { h.service.forbidsExemptions = true }},
+		"users can share folders": {before: func(h *history) { h.service.forbidsBumpExemptions = true }},
 		"a session survives":      {before: func(h *history) { h.service.servers = stubbornSite{history: h} }},
 		"it is a failover":        {before: func(h *history) { h.isClosed = false }},
 

@@ -32,8 +32,9 @@ func (p *Pair) listUnreplicated() (users [2][]string) {
 // removing that server would lose mail. Empty mailboxes and those of removed
 // users don't count.
 func (a *account) isOnlyOn(s side) bool {
-	// A nonzero fingerprint means that the survey found the mailbox's files. If
-	// a disk isn't mounted, assume that they're on it.
+	// Copies[s] summarizes the mailbox on side s. A nonzero fingerprint means
+	// that the survey found the mailbox's files. If a disk isn't mounted,
+	// assume that they're on it.
 	isEmpty := a.checkpoint.Copies[s].IsRecorded && a.checkpoint.Copies[s].Messages == 0
 	hasFiles := a.fingerprints[s] != 0 || a.isUnmounted[s]
 
@@ -43,12 +44,15 @@ func (a *account) isOnlyOn(s side) bool {
 	case hasFiles && a.fingerprints[s.Other()] == 0:
 		return true
 	case a.isDisabled() && (a.wasLocated() || a.isUnlisted):
-		// If we know where the files belong, the survey can be trusted: they're
-		// either on both servers, perhaps copied with rsync, or on neither. If
-		// we don't, Dovecot stopped listing the name before it ever worked.
+		// The account can't be synced, so IsOnlyCopy may be set even if it has
+		// no mail. If we know the mailbox's directories (wasLocated), we trust
+		// the survey instead, which didn't find files on s alone. If we don't,
+		// and the account is unlisted, it may never have had a mailbox, as with
+		// a system user.
 		return false
 	}
-	// The survey can't settle it, so go by what the jobs have recorded.
+	// The survey can't settle it, as for a disabled but listed user whose
+	// directories are unknown, so go by what the jobs recorded.
 	return a.checkpoint.Copies[s].IsOnlyCopy
 }
 
@@ -69,6 +73,8 @@ func (p *Pair) adoptRoster(ctx context.Context) error {
 		if p.accounts[l.User] == nil {
 			p.accounts[l.User] = p.openAccount(l.User)
 		}
+		// The next job receives this as Request.PeerLocation, and saves it in
+		// the checkpoint on disk.
 		if a := p.accounts[l.User]; a.checkpoint.Locations[peer].Mail == "" {
 			a.checkpoint.Locations[peer] = l
 		}

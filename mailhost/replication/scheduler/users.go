@@ -17,12 +17,12 @@ import (
 // aren't forgotten on restart.
 const usersFile = "users"
 
-// listUsers updates the set of known mailboxes and returns them, sorted by
+// refreshAccounts updates the set of known mailboxes and returns them, sorted by
 // name. It queries the active server, since that's where mail is delivered.
 //
 // Dovecot's list can be silently incomplete and may omit disabled accounts, so
 // once a user has been listed, we keep the account until its files are gone.
-func (p *Pair) listUsers(ctx context.Context, active side) (all []*account, err error) {
+func (p *Pair) refreshAccounts(ctx context.Context, active side) (all []*account, err error) {
 	listed, err := p.server(active).ListUsers(ctx)
 	if err != nil {
 		return nil, err
@@ -40,12 +40,12 @@ func (p *Pair) listUsers(ctx context.Context, active side) (all []*account, err 
 	}
 
 	for user, a := range p.accounts {
-		// A name that reappears may belong to a new user with a different home
-		// directory, while the old files look unchanged. Setting doubtedAt
-		// forces a job to look up its location again.
+		// A disabled account whose name reappears may be a new user with a
+		// different home directory, while the old files look unchanged. Setting
+		// pathDoubtedAt forces a job to look up its location again.
 		hasReturned := a.isUnlisted && isListed[user]
 		if hasReturned && a.isDisabled() {
-			a.doubtedAt = time.Now()
+			a.pathDoubtedAt = time.Now()
 		}
 		a.isUnlisted = !isListed[user]
 
@@ -59,7 +59,6 @@ func (p *Pair) listUsers(ctx context.Context, active side) (all []*account, err 
 		}
 	}
 
-	// Save the names for the next startup.
 	users := slices.Sorted(maps.Keys(p.accounts))
 	if !slices.Equal(users, p.storedUsers) {
 		if err := statedir.Store(p.files, usersFile, users); err != nil {
@@ -90,7 +89,9 @@ func (p *Pair) loadAccounts() {
 // openAccount creates the account for user, and loads its checkpoint if there is one.
 func (p *Pair) openAccount(user string) *account {
 	a := &account{user: user, knownSince: time.Now()}
-	a.checkedAt = time.Now().Add(-rand.N(checkInterval)) // stagger the hourly checks
+	// Every mailbox gets a job once per checkInterval to look up its location.
+	// Pretend that the last lookup was at a random time, to stagger those jobs.
+	a.locatedAt = time.Now().Add(-rand.N(checkInterval))
 	a.replicator, a.checkpoint = p.site.Open(user)
 	return a
 }
@@ -111,12 +112,15 @@ func (a *account) isGone() bool {
 
 	// Both fingerprints are zero, and not because a disk is unmounted.
 	hasNoFiles := a.wasLocated() && a.fingerprints == fingerprints{} && a.isUnmounted == [2]bool{}
-	wasInspected := a.startFingerprints == a.fingerprints // a job has checked for leftover files since they vanished
+	// The latest job started with these same fingerprints, so a job has looked
+	// at the mailbox since its files vanished.
+	wasInspected := a.startFingerprints == a.fingerprints
 	return hasNoFiles && wasInspected
 }
 
 // wasLocated reports whether we know where the mailbox's files should be, so
-// that a zero fingerprint really means they're missing. It checks the peer's
-// location because jobs look that up last, and because the peer's roster
-// preserves it if this host is replaced.
+// that a zero fingerprint really means they're missing. Checking the peer's
+// location is enough, because jobs look up the local one first. It's also the
+// only one that a newly installed driver can get from the peer (see
+// adoptRoster).
 func (a *account) wasLocated() bool { return a.checkpoint.Locations[peer].Index != "" }

@@ -9,12 +9,12 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// The user database can point a listed name at a different mailbox at any time.
-// Suppose the alias "info" moves from Ann's mailbox to Bob's, which is failing
-// to sync and is therefore an exception (see exceptions.go). The fingerprints
-// for "info" still track Ann's files and show no change. We would report "info"
-// as in sync, and a failover wouldn't resubmit its new mail, even though that
-// mail was never replicated.
+// Each account is identified by a username, which Dovecot's user database can
+// point at a different mailbox at any time. Suppose the alias "info" moves from
+// Ann's mailbox to Bob's, which is failing to sync and is therefore an
+// exception (see exceptions.go). The fingerprints for "info" still track Ann's
+// files and show no change. We would report "info" as in sync, and a failover
+// wouldn't resubmit its new mail, even though that mail was never replicated.
 //
 // To prevent this, while there are any exceptions, each round looks up the
 // location of some of the names on the active server. A name's data-through
@@ -25,28 +25,31 @@ const (
 	// It takes at least 100 rounds to verify 10,000 names.
 	maxLookupsPerRound = 100
 	lookupTimePerRound = time.Second
-	// lookupTimeout limits the wait for a single lookup.
-	lookupTimeout = 5 * time.Second
+	lookupTimeout      = 5 * time.Second
 )
 
-// mayHaveMoved reports whether the name might now resolve to a different
-// mailbox than the one we recorded. Only a job can settle that.
-func (a *account) mayHaveMoved() bool { return a.verifiedAt.Before(a.doubtedAt) }
+// mayHaveMoved reports whether a's username might now resolve to a different
+// mailbox than the one we recorded. It stays true until a job has looked up the
+// name and advanced pathVerifiedAt.
+func (a *account) mayHaveMoved() bool { return a.pathVerifiedAt.Before(a.pathDoubtedAt) }
 
 // verifyLocations looks up the least recently verified names on the active
-// server. A name is marked as verified if it still points to the recorded
-// directory, or if Dovecot doesn't know the user. If it points elsewhere or the
-// lookup fails for another reason, it's marked as doubted, which forces a job.
+// server. A name is verified if it still points to the recorded directory, or
+// if Dovecot doesn't know the user. If it points elsewhere, or the lookup fails
+// or times out, it's doubted, which forces a job. Either result is dated at the
+// start of the round.
 func (p *Pair) verifyLocations(ctx context.Context, all []*account, current round) {
 	p.mu.Lock()
-	// Skip the names that a lookup can't verify: those already in doubt, those
-	// with no recorded directory, and those on an unmounted disk.
-	needsJob := func(a *account) bool {
-		isUnmounted := a.isUnmounted[current.active] // a lookup would create directories under the mount point
+	// Skip a name if a job is already going to look it up (mayHaveMoved), or if
+	// we have no recorded INBOX directory (Mail) to compare with.
+	shouldSkip := func(a *account) bool {
+		// If the mailbox's disk isn't mounted, a lookup would create
+		// directories under the mount point.
+		isUnmounted := a.isUnmounted[current.active]
 		return a.mayHaveMoved() || a.checkpoint.Locations[current.active].Mail == "" || isUnmounted
 	}
-	due := slices.DeleteFunc(slices.Clone(all), needsJob)
-	slices.SortStableFunc(due, func(a, b *account) int { return a.verifiedAt.Compare(b.verifiedAt) })
+	due := slices.DeleteFunc(slices.Clone(all), shouldSkip)
+	slices.SortStableFunc(due, func(a, b *account) int { return a.pathVerifiedAt.Compare(b.pathVerifiedAt) })
 	p.mu.Unlock()
 
 	end := time.Now().Add(lookupTimePerRound)
@@ -61,11 +64,11 @@ func (p *Pair) verifyLocations(ctx context.Context, all []*account, current roun
 		}
 
 		p.mu.Lock()
-		isDenied := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) // the name can't receive mail anyway
-		if isDenied || path == a.checkpoint.Locations[current.active].Mail {
-			a.verifiedAt = current.began
+		isUnknownUser := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) // the name can't receive mail anyway
+		if isUnknownUser || path == a.checkpoint.Locations[current.active].Mail {
+			a.pathVerifiedAt = current.began
 		} else {
-			a.doubtedAt = current.began
+			a.pathDoubtedAt = current.began
 		}
 		p.mu.Unlock()
 	}
@@ -92,14 +95,17 @@ func (p *Pair) lookupInboxPath(ctx context.Context, s side, user string) (string
 }
 
 // limitToVerified caps through, a's data-through time, at the time a's location
-// was last verified. earliest is the minimum data-through time of all
-// mailboxes. Whichever mailbox the name now points to is in sync up to then, so
-// the cap is never lower than that.
+// was last verified. The cap is never below earliest, the minimum data-through
+// time of all mailboxes, because that time holds no matter which mailbox the
+// name now points to.
 func (p *Pair) limitToVerified(a *account, through, earliest time.Time) time.Time {
-	if !p.usesFingerprints { // without fingerprints, only jobs advance the time, and they look up the name themselves
+	// Fingerprints aren't used by SynchronizeOnce, or if Dovecot's
+	// mailbox_list_index is off. Only jobs advance the time then, and they look
+	// up the name themselves.
+	if !p.usesFingerprints {
 		return through
 	}
-	return earlierOf(through, laterOf(a.verifiedAt, earliest))
+	return earlierOf(through, laterOf(a.pathVerifiedAt, earliest))
 }
 
 func earlierOf(a, b time.Time) time.Time {

@@ -25,7 +25,7 @@ func newAliasSite(t *testing.T, count int) *aliasSite {
 	s.usesFingerprints = true
 	s.servers = scriptedServers{respond: func(_ side, c doveadm.Command) (string, error) { return s.paths[c.User], nil }}
 	for user, a := range s.accounts {
-		s.paths[user], a.checkedAt = user, time.Time{}
+		s.paths[user], a.locatedAt = user, time.Time{}
 	}
 	s.play(t, 1)
 
@@ -38,9 +38,9 @@ func (s *aliasSite) play(t *testing.T, rounds int) (r Result) {
 	work := func(j *fakeJob, ctx context.Context) error {
 		if j.request.MustLocate {
 			if old := j.Summary.Locations[local].Mail; old != "" && old != s.paths[j.user] {
-				j.Summary.MovedAt, j.Summary.Through = time.Now(), earlierOf(j.Summary.Through, j.request.VerifiedAt)
+				j.Summary.MovedAt, j.Summary.Through = time.Now(), earlierOf(j.Summary.Through, j.request.PathVerifiedAt)
 			}
-			j.Summary.Locations[local].Mail, j.IsLocated, j.IsVerified = s.paths[j.user], true, true
+			j.Summary.Locations[local].Mail, j.IsLocated, j.IsPathVerified = s.paths[j.user], true, true
 		}
 		if s.paths[j.user] == "broken" {
 			return errors.New("broken")
