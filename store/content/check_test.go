@@ -3,6 +3,7 @@ package content
 import (
 	"bytes"
 	"errors"
+	"io"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -168,5 +169,21 @@ func TestCheckReadsChunksInOtherSegments(t *testing.T) {
 	intact, bads := 0, 0
 	if _, err := Check(fs, "content", func(mail.Content) { intact++ }, func(error) { bads++ }); err != nil || intact != 2 || bads != 0 {
 		t.Errorf("after the content was stored again: %d contents, %d damages, %v; want 2 and 0", intact, bads, err)
+	}
+}
+
+// Callers that test for io.EOF with errors.Is must not mistake a truncated
+// segment for the end of the blob.
+func TestDamageDoesNotMatchEOF(t *testing.T) {
+	mem := vfs.NewMem()
+	s := mustOpen(t, Options{FS: mem})
+	defer s.Close()
+	mustPut(t, s, 1, 3000)
+	segment := fileNames(t, mem, segmentSuffix)[0]
+	writeFile(t, mem, segment, readFile(t, mem, segment)[:1000])
+
+	_, _, err := get(s, 1)
+	if !errors.Is(err, ErrDamaged) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Errorf("got %v, want ErrDamaged and no EOF", err)
 	}
 }

@@ -184,8 +184,14 @@ func (d *Damage) Error() string {
 	return fmt.Sprintf("content %s: segment %08x offset %d: %v: %v", d.ID, d.badRecord.segment, d.badRecord.offset, ErrDamaged, d.cause)
 }
 
-// Unwrap returns ErrDamaged and the underlying cause.
-func (d *Damage) Unwrap() []error { return []error{ErrDamaged, d.cause} }
+// Unwrap returns ErrDamaged and the underlying cause. It omits the EOF from a
+// truncated segment, which callers would mistake for the end of the blob.
+func (d *Damage) Unwrap() []error {
+	if errors.Is(d.cause, io.EOF) || errors.Is(d.cause, io.ErrUnexpectedEOF) {
+		return []error{ErrDamaged}
+	}
+	return []error{ErrDamaged, d.cause}
+}
 
 // readRecord reads the record at off into b and verifies it. The record,
 // including its header, must be exactly len(b) bytes long.
