@@ -126,6 +126,20 @@ func TestTruncatedFileIsDetected(t *testing.T) {
 	}
 }
 
+// A large value moves the conf bucket out of the root page and into its own.
+func TestLargeConfBucketIsNotCorruption(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "raft.db")
+	s := open(t, path)
+	key := []byte("large")
+	value := seal(key, make([]byte, os.Getpagesize()/2))
+	if err := errors.Join(s.Set(key, value), s.StoreLogs(logs(1, 50)), s.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := Check(path); err != nil || got.Last != 50 {
+		t.Errorf("got %+v, %v, want 50 entries", got, err)
+	}
+}
+
 func TestCheckIsReadOnly(t *testing.T) {
 	b := newLogFile(t, 50)
 	path := filepath.Join(t.TempDir(), "raft.db")

@@ -141,8 +141,12 @@ func (p *pages) check(visit func(bucket, key, value []byte) error) error {
 		if flags&flagIsBucket == 0 {
 			return corruptionErrorf("%q is not a bucket", name)
 		}
-		// Both slices point into p.buf, which walking the bucket overwrites.
-		return p.walkBucket(bytes.Clone(name), bytes.Clone(value), visit)
+
+		// We're still iterating over a page in p.buf, so walk the bucket with
+		// a separate buffer. The bitmap of visited pages remains shared.
+		bucket := *p
+		bucket.buf = nil
+		return bucket.walkBucket(name, value, visit)
 	})
 }
 
