@@ -79,6 +79,40 @@ func TestInvalidAckDoesNotCount(t *testing.T) {
 	}
 }
 
+func TestResendToBusyPeerBacksOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tc := newTestCluster(t, 2, nil)
+		synctest.Wait()
+		tc.replaceB(2, func(c net.Conn, d *decoder) {
+			for rejected := 0; rejected < 100; {
+				f, err := d.next()
+				if err != nil {
+					return
+				}
+				if f.kind == kindPut || f.kind == kindEnd {
+					rejected++
+					c.Write(frame{kind: kindNack, id: f.id, reason: reasonBusy}.append(nil))
+				}
+			}
+		})
+		time.Sleep(5 * time.Second)
+
+		u, err := tc.replicas[0].Begin(newID())
+		if err != nil {
+			t.Fatal(err)
+		}
+		u.Write(randomBytes(100))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, _, err := u.Close(ctx, 1); !errors.Is(err, ErrNoMajority) {
+			t.Errorf("Close returned %v", err)
+		}
+		if n := tc.replicas[0].count.resends.Load(); n < 2 || n > 11 {
+			t.Errorf("the content was resent %d times, want 2 to 11", n)
+		}
+	})
+}
+
 func TestWrongMemberAtAddressIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, 2, nil)

@@ -26,6 +26,9 @@ type resender struct {
 	running map[int]bool // resends in progress, keyed by the peer's index in u.targets; guarded by u.mu
 }
 
+// resendDelay keeps a failed or busy resend from being retried in a tight loop.
+const resendDelay = 100 * time.Millisecond
+
 // ResendTime returns the extra time that callers should allow Upload.Close for
 // content of the given size in bytes. If a peer fails during an upload, its
 // stand-in only starts receiving after the last byte has been written, possibly
@@ -72,7 +75,7 @@ func (rs *resender) run(i int) {
 		if errors.Is(err, ErrDamaged) {
 			rs.u.r.OnCorruption(rs.u.id, err)
 		}
-		await.Sleep(ctx, 100*time.Millisecond) // don't retry this error in a tight loop
+		await.Sleep(ctx, resendDelay)
 	}
 	rs.u.mu.Lock()
 	delete(rs.running, i)
@@ -89,7 +92,18 @@ func (rs *resender) run(i int) {
 func (u *Upload) resend(ctx context.Context, i int) error {
 	u.mu.Lock()
 	old := u.targets[i]
+	wasBusy := errors.Is(old.err, errBusy)
 	u.mu.Unlock()
+
+	// A busy NACK can arrive after the previous resend has returned, so we have
+	// to back off before this attempt rather than after that one.
+	if wasBusy {
+		await.Sleep(ctx, resendDelay)
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+	}
+
 	sess, err := old.link.waitSession(ctx)
 	if err != nil {
 		return err
