@@ -59,11 +59,11 @@ func (f *flight) isHanging() bool {
 	if f.transportReturned || len(f.job.Recipients) == 0 {
 		return false
 	}
-	// If the mailbox may already have the message (MayBeDuplicate), the
-	// delivery may start with an IMAP search for it. A delay there says nothing
-	// about whether the server can store mail. Only the first recipient is
-	// checked here.
-	mayWaitForIMAP := f.job.Destination.IMAP != "" && f.job.Recipients[0].MayBeDuplicate && !f.inFinalStep
+	// If any of the mailboxes may already have the message, the delivery may
+	// start with an IMAP search for it. A delay there says nothing about
+	// whether the server can store mail.
+	mayBeDuplicate := slices.ContainsFunc(f.job.Recipients, func(r Recipient) bool { return r.MayBeDuplicate })
+	mayWaitForIMAP := f.job.Destination.IMAP != "" && mayBeDuplicate && !f.inFinalStep
 	return !mayWaitForIMAP && time.Since(f.startedLocalClock) > hangThreshold
 }
 

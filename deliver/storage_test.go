@@ -86,3 +86,26 @@ func TestStorageSignsListRejectionsSinceLastStoredMessage(t *testing.T) {
 		expect("true:")
 	})
 }
+
+func TestIMAPSearchIsNotAHangingDelivery(t *testing.T) {
+	for _, c := range []struct {
+		name        string
+		recipients  []Recipient
+		inFinalStep bool
+		want        bool
+	}{
+		{name: "no search", recipients: []Recipient{{}, {}}, want: true},
+		{name: "search for the first recipient", recipients: []Recipient{{MayBeDuplicate: true}, {}}},
+		{name: "search for a later recipient", recipients: []Recipient{{}, {MayBeDuplicate: true}}},
+		{name: "search is over", recipients: []Recipient{{}, {MayBeDuplicate: true}}, inFinalStep: true, want: true},
+	} {
+		f := &flight{
+			job:               &Job{Destination: Destination{IMAP: "imap://mbx1"}, Recipients: c.recipients},
+			inFinalStep:       c.inFinalStep,
+			startedLocalClock: time.Now().Add(-2 * hangThreshold),
+		}
+		if got := f.isHanging(); got != c.want {
+			t.Errorf("%s: got %t, want %t", c.name, got, c.want)
+		}
+	}
+}
