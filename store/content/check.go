@@ -45,7 +45,7 @@ func (s *Store) VerifySegment(
 	if err == nil {
 		defer f.Close()
 	} else {
-		f = nil // skip isIntact; verifyWithBuffer reopens the file and reports any error
+		f = nil // skip isIntact; Verify reopens the file and reports any error
 	}
 
 	var skipped error // first error that kept a blob from being verified
@@ -61,7 +61,7 @@ func (s *Store) VerifySegment(
 		// one is harmless and we skip it.
 		ok, err := s.isNewestInstance(e, seg.number, indexCache)
 		if err == nil && ok {
-			err = s.verifyWithBuffer(e.ID, scratch)
+			err = s.Verify(e.ID)
 		}
 		switch {
 		case errors.Is(err, ErrDamaged):
@@ -94,10 +94,6 @@ func isIntact(f vfs.File, segID segmentID, e entry, b []byte) bool {
 // Verify reads the whole blob and verifies its checksums. It returns the same
 // errors as Store.Open and Reader.Read.
 func (s *Store) Verify(id mail.ContentID) error {
-	return s.verifyWithBuffer(id, make([]byte, maxChunk))
-}
-
-func (s *Store) verifyWithBuffer(id mail.ContentID, b []byte) error {
 	r, err := s.Open(id)
 	if err != nil {
 		return err
@@ -106,10 +102,7 @@ func (s *Store) verifyWithBuffer(id mail.ContentID, b []byte) error {
 	if err := r.loadPart(0); err != nil { // an empty blob has a record too, but Read would return EOF without verifying it
 		return err
 	}
-	// Reading the data verifies its checksums. Neither b nor the wrapper around
-	// r has any effect here: io.Discard reads into its own buffer, and Reader
-	// has no WriteTo method to hide.
-	_, err = io.CopyBuffer(io.Discard, struct{ io.Reader }{r}, b)
+	_, err = io.Copy(io.Discard, r) // reading the data verifies its checksums
 	return err
 }
 
