@@ -177,7 +177,7 @@ func (s *session) receive(r io.Reader) (*os.File, int64, error) {
 	}
 	os.Remove(f.Name())
 	// Wrapping r hides any WriteTo method, so that the copy only calls Read.
-	size, err := io.CopyBuffer(f, struct{ io.Reader }{r}, make([]byte, 64<<10))
+	size, err := io.Copy(f, struct{ io.Reader }{r})
 	// go-smtp can mistake a disconnect for the end of the message, so check
 	// whether our conn wrapper saw a read fail.
 	c, ok := s.conn.Conn().(*conn)
