@@ -140,12 +140,42 @@ func (a *pathAudit) visit(path string) {
 	case isLink && hasOtherOwner:
 		a.untrustedLinks = append(a.untrustedLinks, path)
 	case isLink:
-		if target, err := filepath.EvalSymlinks(system.Path(path)); err == nil {
-			a.visit(strings.TrimPrefix(target, system.Root))
-		}
+		a.visitTarget(path)
 	case hasOtherOwner || othersCanWrite:
 		a.writable = append(a.writable, path)
 	}
+}
+
+// visitTarget audits every path that the kernel passes through when it follows
+// link. The final target isn't enough, because whoever controls a link or
+// directory along the way can redirect it. The target need not exist.
+func (a *pathAudit) visitTarget(link string) {
+	target, err := os.Readlink(system.Path(link))
+	if err != nil {
+		return // the link has just been removed or replaced
+	}
+
+	dir := resolveLinks(filepath.Dir(link))
+	if filepath.IsAbs(target) {
+		dir, target = "/", strings.TrimPrefix(target, system.Root)
+	}
+	// Resolve each component before adding the next, because ".." after a
+	// symlink refers to the parent of its target.
+	for name := range strings.SplitSeq(target, "/") {
+		next := filepath.Join(dir, name)
+		a.visit(next)
+		dir = resolveLinks(next)
+	}
+}
+
+// resolveLinks is like filepath.EvalSymlinks, but works under system.Root and
+// returns path unchanged if it can't be resolved.
+func resolveLinks(path string) string {
+	resolved, err := filepath.EvalSymlinks(system.Path(path))
+	if err != nil {
+		return path
+	}
+	return filepath.Join("/", strings.TrimPrefix(resolved, system.Root))
 }
 
 // isWritableByOthers reports whether anyone but the owner and the root group has

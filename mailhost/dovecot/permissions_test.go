@@ -85,3 +85,45 @@ func TestPermissionsInStickyDirectory(t *testing.T) {
 		}
 	}
 }
+
+func TestPermissionsCoverEveryStepOfASymlink(t *testing.T) {
+	for target, isSafe := range map[string]bool{
+		"safe/a.conf":       true,
+		"safe/missing.conf": true,
+		"safe/link":         true,
+		"start":             true, // a loop
+		"deep/../a.conf":    true,
+		"deep/../open.conf": false, // safe/open.conf, because ".." applies to the link's target
+		"open/link":         false,
+		"open/dir/a.conf":   false,
+		"open/missing.conf": false,
+		"tmp/missing.conf":  false,
+		"tmp/foreign":       false,
+	} {
+		t.Run(target, func(t *testing.T) {
+			dir := t.TempDir()
+			for _, name := range []string{"safe/a.conf", "safe/sub/a.conf", "open/a.conf", "tmp/a.conf"} {
+				writeWithMode(t, dir+"/"+name, "", 0o644)
+			}
+			writeWithMode(t, dir+"/safe/open.conf", "", 0o666)
+
+			err := errors.Join(os.Chmod(dir+"/open", 0o777), os.Chmod(dir+"/tmp", 0o777|os.ModeSticky))
+			for link, to := range map[string]string{
+				"start": target, "deep": "safe/sub", "safe/link": dir + "/safe/a.conf",
+				"open/link": "../safe/a.conf", "open/dir": "../safe", "tmp/foreign": "../safe/a.conf",
+			} {
+				err = errors.Join(err, os.Symlink(to, dir+"/"+link))
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := os.Lchown(dir+"/tmp/foreign", 8, 8); err != nil && target == "tmp/foreign" {
+				t.Skip("requires root:", err)
+			}
+
+			if err := CheckPaths(dir + "/start"); (err == nil) != isSafe {
+				t.Errorf("got %v, want safe = %t", err, isSafe)
+			}
+		})
+	}
+}
