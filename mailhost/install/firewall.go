@@ -143,7 +143,7 @@ func (h *host) resolveHosts() error {
 		servers = append(servers, s.Addr)
 	}
 	for _, m := range h.status.Members {
-		if m.Witness && m.State == api.MemberRetired { // HAProxy also uses these addresses, and must not trust a former witness
+		if m.State == api.MemberRetired { // neither the firewall nor HAProxy may trust a former server or witness
 			continue
 		}
 
@@ -151,9 +151,12 @@ func (h *host) resolveHosts() error {
 		if err != nil {
 			return fmt.Errorf("cannot resolve the address of %s: %w", m.Name, err)
 		}
-		if m.Witness {
+		switch {
+		case m.Witness:
 			witnesses = append(witnesses, addrs...)
-		} else {
+		case h.mayBeReplaced(m): // keep any access that it has, but don't grant more
+			servers = append(servers, slices.DeleteFunc(addrs, func(a string) bool { return !slices.Contains(h.saved.MailHosts, a) })...)
+		default:
 			servers = append(servers, addrs...)
 		}
 	}
@@ -169,6 +172,17 @@ func (h *host) resolveHosts() error {
 		}
 	}
 	return err
+}
+
+// mayBeReplaced reports whether m could be a server that "host replace" has
+// locked out. Such a member isn't retired until its replacement joins, so until
+// then it looks like any other unreachable server in a pair with a witness.
+func (h *host) mayBeReplaced(m api.MemberInfo) bool {
+	hasWitness := slices.ContainsFunc(h.status.Members, func(other api.MemberInfo) bool { return other.Witness })
+	if !hasWitness || len(h.saved.Servers) == 0 || len(h.saved.MailHosts) == 0 {
+		return false
+	}
+	return !m.IsRunning() || m.Reach != api.ReachHeard
 }
 
 // collectInternalPorts adds the internal ports and their permitted users to
