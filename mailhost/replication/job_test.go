@@ -88,6 +88,17 @@ func TestVanishedFilesAreRecordedEvenIfTheJobFails(t *testing.T) {
 	}
 }
 
+func TestVanishedFilesDoNotHideASwapOfRoles(t *testing.T) {
+	old := mailboxState{Phase: resuming, Passive: Local, Damage: RolledBack, IsOverReseedLimit: true}
+	m := newMailbox(t, failAlways(broken), checkpoint{PushActivation: 1, mailboxState: old})
+	m.Replicate(t.Context(), Request{Activation: 2, Active: Local, HasPassiveVanished: true, Meter: new(Meter)})
+
+	got := loadCheckpoint(m.site.Files, m.user).mailboxState
+	if got.Phase != suspended || got.IsOverReseedLimit || got.Passive != Peer || got.Damage != Emptied {
+		t.Errorf("the state is %+v; want the peer emptied, without the other server's reseed or limit", got)
+	}
+}
+
 func TestOnlyALargeInitialSyncIsPostponed(t *testing.T) {
 	for bytes, want := range map[int]error{bulkBytes: nil, bulkBytes + 1: errPostponed} {
 		servers := scriptedServers(func(Side, doveadm.Command) (string, error) { return fmt.Sprintf(`[{"vsize": %d}]`, bytes), nil })

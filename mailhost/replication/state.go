@@ -107,11 +107,11 @@ func (s *mailboxState) updateRoles(passive Side) {
 }
 
 // raiseDamageLevel records which server is passive, and raises its damage level
-// to at least d. Call updateRoles first, because it can't detect a swap of
-// roles afterwards. The new passive server would then inherit the old one's
-// damage level, scheduled reseed and IsOverReseedLimit.
+// to at least d. If the roles have swapped, the new passive server doesn't
+// inherit the old one's damage level, scheduled reseed or IsOverReseedLimit.
 func (s *mailboxState) raiseDamageLevel(passive Side, d Damage) {
-	s.Passive, s.Damage = passive, max(s.Damage, d)
+	s.updateRoles(passive)
+	s.Damage = max(s.Damage, d)
 }
 
 // recordActiveEmptied records whether the latest comparison found that the active
