@@ -146,7 +146,7 @@ func (h *host) updateProxy() error {
 		return errors.New(`HAProxy was not reloaded: no member reports an active server; see "mailraft status"`)
 	}
 	if err := h.runSystemctl("reload", haproxyService); err != nil {
-		return err
+		return errors.Join(err, files.WriteFile(system.Path(hostconfig.HAProxyFile), previousConfig))
 	}
 
 	// Verify the reload. If the new process fails, the old one keeps running

@@ -1,0 +1,37 @@
+package install
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+
+	"mailraft/internal/system"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/hostconfig"
+)
+
+// alwaysOK is an http.RoundTripper that responds to every request with 200.
+type alwaysOK struct{}
+
+func (alwaysOK) RoundTrip(*http.Request) (*http.Response, error) {
+	return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, nil
+}
+
+func TestFailedProxyReloadRestoresTheOldFile(t *testing.T) {
+	const old = "# from an older version\n"
+	s := newJoinedServer(t, "b")
+	s.WriteFile(hostconfig.HAProxyFile, old)
+	s.WriteFile(hostconfig.ProxySocket, "") // HAProxy is running, but doesn't report the new configuration
+	s.Outputs["systemctl reload "+haproxyService] = "exit status 1\n"
+
+	transport := http.DefaultTransport
+	http.DefaultTransport = alwaysOK{} // for isKnownActive
+	t.Cleanup(func() { http.DefaultTransport = transport })
+
+	if err := Reconfigure(t.Context(), doveadm.Server{}, &s.screen); err == nil || !strings.Contains(err.Error(), "systemctl") {
+		t.Fatalf("got %v, want the error from systemctl", err)
+	}
+	if text, _ := system.ReadFile(hostconfig.HAProxyFile); string(text) != old {
+		t.Error("the new file is still installed")
+	}
+}
