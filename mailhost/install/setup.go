@@ -113,6 +113,8 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	// replication settings and stop replicating.
 	case wasPaired && hasUnit:
 		err = errors.Join(hostconfig.WriteSync(o.Dovecot, nil), controlService(ctx, "disable"), controlService(ctx, "stop"))
+	case wasPaired:
+		err = hostconfig.WriteSync(o.Dovecot, nil)
 	}
 
 	syncConfig, readErr := hostconfig.ReadSync(o.Dovecot)
