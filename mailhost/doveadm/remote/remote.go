@@ -104,7 +104,13 @@ func (p *Peer) Survey(ctx context.Context, r doveadm.SurveyRequest) (result dove
 		r.Locations = nil
 	}
 
-	if err = p.Call(ctx, Service+".Survey", r, &result); err == nil && len(result.Fingerprints) != len(p.locations) {
+	err = p.Call(ctx, Service+".Survey", r, &result)
+	// An empty list also arrives as nil, so the helper has surveyed its previous
+	// list. Discard those fingerprints.
+	if len(p.locations) == 0 {
+		result.Fingerprints = nil
+	}
+	if err == nil && len(result.Fingerprints) != len(p.locations) {
 		err = fmt.Errorf("the peer scanned %d of %d mailboxes", len(result.Fingerprints), len(p.locations))
 	}
 	return result, err
