@@ -415,6 +415,14 @@ func (d *decider) selectResubmitTo(c *choice) {
 // however many deliveries that recipient produced. As with any message, groups
 // that are too large for one log entry are expanded later.
 func (d *decider) selectFromEnvelope(c *choice) {
+	// Count the deliveries that another request is still sending. They may yet
+	// fail, so clearUnsent mustn't take this request as proof that they arrived.
+	remaining := slices.DeleteFunc(slices.Clone(c.matchedIndexes), func(i int) bool {
+		return c.sent.recipients[directory.AddressKey(c.message.Recipients[i].Address)] == pendingInOtherRequest
+	})
+	c.underway = len(c.matchedIndexes) - len(remaining)
+	c.alreadySent = c.underway
+
 	envelope := slices.DeleteFunc(d.originalEnvelope(c), func(address string) bool {
 		return slices.Contains(c.sent.envelope, address)
 	})
@@ -423,7 +431,7 @@ func (d *decider) selectFromEnvelope(c *choice) {
 		return
 	}
 
-	c.selectedIndexes, c.resolvedAgain = c.matchedIndexes, true
+	c.selectedIndexes, c.resolvedAgain = remaining, true
 	const relay = true // also resolve external addresses, so that we can count them
 	var found []directory.Resolved
 	found, c.groups = directory.Resolve(d, envelope, relay, command.RecipientsPerRow)

@@ -39,8 +39,7 @@ type priorSends struct {
 
 // sendState is the status of an earlier resubmission to a recipient. Zero means
 // there is none. The recipient is skipped in either state.
-// pendingInOtherRequest also adds to the request's Underway count, except in
-// selectFromEnvelope.
+// pendingInOtherRequest also adds to the request's Underway count.
 type sendState uint8
 
 const (
