@@ -115,9 +115,20 @@ func takeOverUnsent(t tables.Tables, next, old *tables.Request, unsentFrom, now 
 		}
 	}
 
+	// Mail in a known gap was delivered before old was created and isn't
+	// pinned, so it may have expired anyway. next wouldn't find it to retry.
+	heldSince := HeldSince(t, old.Database, now)
+	for _, part := range withChildren(t, *old) {
+		for _, g := range part.Gaps {
+			if g.Count > 0 && g.Start < heldSince {
+				addGap(tables.RequestGap{Start: g.Start, End: min(g.End, heldSince)})
+			}
+		}
+	}
+
 	// Mail behind old's scan wasn't necessarily pinned, so it may have been purged.
 	passed := tables.Request{Database: old.Database, Start: unsentFrom, End: old.Position()}
-	for _, g := range purgedGaps(t, passed, HeldSince(t, old.Database, now)) {
+	for _, g := range purgedGaps(t, passed, heldSince) {
 		addGap(g)
 	}
 }
