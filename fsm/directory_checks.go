@@ -225,7 +225,15 @@ func NextHopWarnings(t tables.Tables, addresses []string) (warnings []string) {
 			}
 		}
 		usesHop := func(queue mail.QueueKey) bool {
-			return databaseQueues[queue] || queue.Kind() == mail.QueueRelay && directory.NextHopKey(queue.NextHop()) == h.Key()
+			if queue.Kind() != mail.QueueRelay {
+				return databaseQueues[queue]
+			}
+			// An MX domain without its own settings uses the shared ones.
+			const sharedMX = directory.MX + ":"
+			if _, hasSettings := t.NextHop(queue.NextHop()); !hasSettings && strings.HasPrefix(queue.NextHop(), sharedMX) {
+				return h.Key() == sharedMX
+			}
+			return directory.NextHopKey(queue.NextHop()) == h.Key()
 		}
 		if hasQueued(t, usesHop) {
 			warnings = append(warnings, fmt.Sprintf(
