@@ -152,11 +152,14 @@ func FindServingCopy(t tables.Tables, d tables.Database, now mail.Time) (name, f
 	}
 
 	active := records[i]
+	failingSince := active.UsersSince
 	switch {
 	case active.Report.Users == tables.UsersFailed:
 		failure = active.Report.UsersError
 	case hasBootedWithoutIMAP(active):
 		failure = "IMAP sessions cannot start"
+		// UsersSince ignores IMAP, and a quick reboot doesn't reset it.
+		failingSince = max(failingSince, active.Reboot.BootedAt)
 		// It's the self-test that found the problem, so only consider servers
 		// that pass it. That also rules out the active one.
 		records = slices.DeleteFunc(records, func(r tables.ServerRecord) bool { return !r.Report.HasPassedSelfTest })
@@ -169,7 +172,7 @@ func FindServingCopy(t tables.Tables, d tables.Database, now mail.Time) (name, f
 	// worse or better. To avoid failing over because of this, only count the
 	// period covered by both servers' reports since the last activation.
 	for _, passive := range records {
-		start := max(active.UsersSince, passive.UsersSince, d.ActivatedAt)
+		start := max(failingSince, passive.UsersSince, d.ActivatedAt)
 		end := min(active.ReportedAt, passive.ReportedAt)
 		if passive.Report.Users == tables.UsersServed && end.Sub(start) >= t.Params().FailoverAfter {
 			return passive.Copy, failure
