@@ -37,6 +37,11 @@ func TestUnusableDirectoryIsNotOpened(t *testing.T) {
 			t.Errorf("started: %v", err)
 		}
 	}
+
+	var report strings.Builder
+	if _, err := datadir.Verify(c.Dir, &report); !errors.Is(err, datadir.ErrUnusable) {
+		t.Errorf("Verify returned %v, want ErrUnusable:\n%s", err, &report)
+	}
 }
 
 // A renewed certificate keeps its key, has its serial number recorded in the

@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -39,6 +40,7 @@ type verifier struct {
 	out      io.Writer
 	problems int      // number found so far
 	identity Identity // set by checkIdentity; zero if unreadable or marked unusable
+	unusable error    // set by checkIdentity if the directory is marked unusable
 }
 
 // reportDamage prints and counts a problem.
@@ -51,7 +53,9 @@ func (v *verifier) printf(format string, a ...any) { fmt.Fprintf(v.out, format+"
 
 // Verify checks the identity, state, log and content in a stopped member's data
 // directory, and writes a report to out. It doesn't modify anything. It returns
-// the number of problems found, or an error if the check couldn't be run.
+// the number of problems found, or an error if the check couldn't be run. If
+// the directory is marked unusable, it still writes the report, but returns an
+// error wrapping [ErrUnusable].
 //
 // It implements "mailraft disk check", which administrators run after a disk
 // error to decide whether to restart the member or replace it.
@@ -77,12 +81,13 @@ func Verify(dir string, out io.Writer) (problems int, err error) {
 	}
 	v.checkLog(applied)
 	err = v.checkContent(required)
-	return v.problems, err
+	return v.problems, cmp.Or(err, v.unusable)
 }
 
 func (v *verifier) checkIdentity() {
 	id, err := CheckIdentity(v.dir)
-	if errors.Is(err, ErrUnusable) { // the directory is marked unusable, which is printed but isn't corruption
+	if errors.Is(err, ErrUnusable) { // not corruption, so starting the member won't repair it
+		v.unusable = err
 		v.printf("identity  %v", err)
 		return
 	}
