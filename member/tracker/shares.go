@@ -25,6 +25,33 @@ type dailyQuotas struct {
 	day  mail.Time
 	size int64 // quota per network, in bytes
 	used map[mail.Client]quotaUsage
+
+	// skipped lists the periods of earlier days in which each network was over
+	// its quota. Updating a message from then mustn't give it a record.
+	skipped map[mail.Client][]period
+}
+
+// period is the time between after and before, excluding both.
+type period struct{ after, before mail.Time }
+
+// startDay resets the quotas to size bytes for a new day. It remembers who was
+// over quota for as long as records are usually kept.
+func (q *dailyQuotas) startDay(day mail.Time, size int64) {
+	skipped := map[mail.Client][]period{}
+	for client, periods := range q.skipped {
+		for _, p := range periods {
+			if day.Sub(p.before) < quotaDivisor*params.Day {
+				skipped[client] = append(skipped[client], p)
+			}
+		}
+	}
+	for client, used := range q.used {
+		if used.bytes > q.size {
+			skipped[client] = append(skipped[client], period{after: used.lastRecorded, before: q.day.Add(params.Day)})
+		}
+	}
+
+	*q = dailyQuotas{day: day, size: size, used: map[mail.Client]quotaUsage{}, skipped: skipped}
 }
 
 // quotaUsage is one network's usage for the day.
@@ -48,7 +75,13 @@ func (t *Tracker) mayRecord(id mail.ID, client mail.Client, bytes int, isNew boo
 		// The limit shrinks as the disk fills up, but the quota shouldn't, so
 		// pass a huge size to get the highest limit, a fixed share of the disk.
 		const hugeSize = math.MaxInt64 / 2
-		t.quotas = dailyQuotas{day: day, size: t.MaxSize(hugeSize) / quotaDivisor, used: map[mail.Client]quotaUsage{}}
+		t.quotas.startDay(day, t.MaxSize(hugeSize)/quotaDivisor)
+	}
+
+	for _, p := range t.quotas.skipped[client] {
+		if p.after < id.Time() && id.Time() < p.before {
+			return false
+		}
 	}
 
 	used := t.quotas.used[client]

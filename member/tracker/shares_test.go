@@ -28,6 +28,7 @@ func TestUntrustedNetworkHasDailyRecordQuota(t *testing.T) {
 	}
 	first := accept("192.0.2.0/24", "first@example.test")
 	second := accept("192.0.2.0/24", "second@example.test")
+	third := accept("192.0.2.0/24", "third@example.test")
 	accept("198.51.100.0/24", "other@example.test")
 	follow(t, tr)
 	b.deliver(first)
@@ -35,6 +36,8 @@ func TestUntrustedNetworkHasDailyRecordQuota(t *testing.T) {
 	follow(t, tr)
 	b.at.Time = b.at.Time.Add(24 * time.Hour)
 	accept("192.0.2.0/24", "tomorrow@example.test")
+	follow(t, tr)
+	b.deliver(third) // a new day's quota doesn't give yesterday's messages a record
 	follow(t, tr)
 
 	want := []string{"tomorrow@example.test pending", "other@example.test pending", "first@example.test delivered"}
