@@ -94,7 +94,7 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 
 	q := dueQuery{Limits: limits, v: v, startedAt: s.startedAt, self: s.self, now: now, params: v.Params()}
 	settings := v.Settings()
-	keys := []mail.QueueKey{mail.DSNQueue} // DSNs are generated even while all delivery is suspended
+	var keys []mail.QueueKey // suspending every queue also postpones DSNs, which stay pending in the state
 	if !slices.Contains(settings.Suspended, mail.EveryQueue) {
 		keys = rotateDestinations(slices.Sorted(maps.Keys(s.awake)), s.resumeAfter)
 	}
