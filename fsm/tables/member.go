@@ -70,7 +70,7 @@ type Member struct {
 	// with a shorter log, it has lost entries and must not vote until it
 	// catches up.
 	Commit uint64 `cbor:"25,keyasint,omitempty"`
-	Starts uint64 `cbor:"26,keyasint,omitempty"` // highest startup count it has reported; a lower one reveals an older disk
+	Starts uint64 `cbor:"26,keyasint,omitempty"` // highest startup count it has reported; zero if it has never started
 	// CompleteActive is like Complete, but only covers active messages.
 	CompleteActive uint64 `cbor:"27,keyasint,omitempty"`
 	TrustedCA      string `cbor:"28,keyasint,omitempty"` // pin (public key hash) of the newest CA it trusts
