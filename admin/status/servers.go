@@ -458,15 +458,18 @@ func (e *evaluator) reportFinding(s *site, srv *server, f api.Finding) {
 func (e *evaluator) addUserImpact(p *problem, s *site) {
 	p.critical = true
 	p.mailAccess = e.answerMailAccess(s)
+
+	// While a disk is missing, deliveries may still succeed in the directory
+	// where it should be mounted, even if Dovecot fails for all users.
+	isDiskMissing := s.find((*server).isActive).Has(api.FindingDiskMissing)
+	if isDiskMissing {
+		p.delivery = answerDegraded(unknownStartTime, "New mail may be written underneath the mount point, and will be resubmitted.")
+	}
+
 	if !e.serverFaultStopsDelivery(s.Database) {
 		return
 	}
-
-	// A missing disk can make Dovecot fail for all users, yet deliveries may
-	// still succeed in the directory where it should be mounted.
-	if s.find((*server).isActive).Has(api.FindingDiskMissing) {
-		p.delivery = answerDegraded(unknownStartTime, "New mail may be written underneath the mount point, and will be resubmitted.")
-	} else {
+	if !isDiskMissing {
 		// setStoppedDeliveryAnswers later derives p.delivery from these.
 		p.stoppedDatabases = []string{s.Name}
 		p.stoppedSince = p.mailAccess.Since

@@ -313,3 +313,13 @@ func TestSurvivorOfASiteIsToldToReplaceTheWholeServer(t *testing.T) {
 		t.Errorf("the last remedy is %+v", got)
 	}
 }
+
+func TestMissingDiskAloneDegradesDelivery(t *testing.T) {
+	b := admintest.NewSite(t)
+	reportFindings("a", api.FindingDiskMissing)(b)
+
+	got := currentStatus(t, b).Answers.Delivered
+	if got.Value != api.ValueWarn || !strings.Contains(got.Text, "underneath the mount point") {
+		t.Errorf("got %+v, want a warning about the mount point", got)
+	}
+}
