@@ -83,6 +83,8 @@ skipped line 6: list includes the file /etc/list, which is not supported
 		{"csv", Options{Format: CSV}, "\ufeffName;Mail;Aliases;Database;Members\n\"Smith;\nAnn\";ann@x.test;a@x.test, aa@x.test;DB2;\n;;;;\nAll;all@x.test;;;ann@x.test bob@x.test\nBob;bob@x.test;;;\n",
 			"2 ann@x.test in DB2 [a@x.test aa@x.test]\n6 bob@x.test []\n5 all@x.test -> ann@x.test,bob@x.test\n"},
 		{"csv without names of columns", Options{Format: CSV}, "ann@x.test,Ann\nbob,Bob\n", "1 ann@x.test\nline 2: bob has no domain; use --domain NAME\n"},
+		{"csv with a colon in an address", Options{Format: CSV}, "mail,aliases\n" + `"""a:b""@x.test",c@x.test`,
+			`2 "a:b"@x.test [c@x.test]` + "\n"},
 		{"tsv with empty cells", Options{Format: CSV}, "mail\taliases\tdatabase\nann@x.test\t\tDB2\n", "2 ann@x.test in DB2 []\n"},
 		{"csv without addresses", Options{Format: CSV}, "name,room\nann,7\n", "line 1: header row has no \"address\" column\n"},
 		{"empty file", Options{Format: Recipients}, "# nothing\n", "the file contains no addresses\n"},

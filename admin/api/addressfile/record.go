@@ -108,7 +108,8 @@ func (r *reader) parseAddresses(texts []string) []string {
 // trimProxy strips the prefix from a proxyAddresses value such as
 // smtp:anna@example.org. It returns "" for non-SMTP addresses such as X400:….
 func trimProxy(s string) string {
-	if kind, address, ok := strings.Cut(s, ":"); ok {
+	// A colon that follows a quote is part of the address, as in "a:b"@example.org.
+	if kind, address, ok := strings.Cut(s, ":"); ok && !strings.Contains(kind, `"`) {
 		if !strings.EqualFold(kind, "smtp") {
 			return ""
 		}
