@@ -66,16 +66,26 @@ func (r *reader) readTable(content []byte, separators string, add func(key, valu
 		}
 		key, value := l.text, ""
 		// Look for separators after the "@", since a local part may contain
-		// "|". A quoted local part may also contain spaces, so if the entry
-		// starts with a quote, all of it becomes the key and the value is
-		// empty.
-		at := max(strings.IndexByte(strings.Fields(l.text)[0], '@'), 0)
-		if i := at + strings.IndexAny(l.text[at:], " \t"+separators); i > at && l.text[0] != '"' {
+		// "|". A quoted local part may also contain spaces, so in that case
+		// start from its closing quote.
+		start := max(strings.IndexByte(strings.Fields(l.text)[0], '@'), 0)
+		if quoted := quotedLocalPart.FindString(l.text); quoted != "" {
+			start = len(quoted) - 1
+		}
+		if i := start + strings.IndexAny(l.text[start:], " \t"+separators); i > start {
 			key, value = l.text[:i], strings.TrimSpace(l.text[i+1:])
+		}
+		// Without a domain, parseAddress would take the quotes literally.
+		if strings.HasPrefix(key, `"`) && strings.HasSuffix(key, `"`) {
+			r.fail("%s is quoted, so it must include a domain", key)
+			continue
 		}
 		add(key, value)
 	}
 }
+
+// quotedLocalPart matches a leading quoted string, which may contain backslash escapes.
+var quotedLocalPart = regexp.MustCompile(`^"([^"\\]|\\.)*"`)
 
 // transportValue matches a transport(5) value, such as smtp:[mx.example.org].
 var transportValue = regexp.MustCompile(`^(smtp|lmtp|relay|error|discard|local|virtual|dovecot)?:`)
