@@ -43,16 +43,24 @@ func serveLMTP(c *cli.Context) error {
 
 	log := newLogger("lmtp-server", "info", false /* asJSON */)
 	s := mailbox.New(mailbox.Options{Dir: dir, Host: host, Logger: log})
-	done := make(chan error, 1)
-	go func() { done <- s.Serve(l) }()
 	log.Info("serving Maildirs over LMTP", "address", l.Addr().String(), "dir", dir)
+	return runLMTPServer(c.Context, s, l)
+}
 
-	// Serve until we're interrupted, then allow up to 30 seconds for a graceful
-	// shutdown.
-	<-c.Context.Done()
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+// runLMTPServer serves connections from l until ctx is done or l fails, then
+// allows up to 30 seconds for a graceful shutdown.
+func runLMTPServer(ctx context.Context, s *mailbox.Server, l net.Listener) error {
+	ctx, stop := context.WithCancel(ctx)
+	done := make(chan error, 1)
+	go func() {
+		defer stop()
+		done <- s.Serve(l)
+	}()
+	<-ctx.Done()
+
+	closeCtx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	if err := s.Close(ctx); err != nil {
+	if err := s.Close(closeCtx); err != nil {
 		return err
 	}
 	return <-done
