@@ -323,7 +323,8 @@ func TestQueues(t *testing.T) {
 			t.Errorf("by %s: %+v", by, list)
 		}
 	}
-	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueRequest{Keys: []mail.QueueKey{"db1"}, ChangeRequest: api.ChangeRequest{Reason: "upgrade", By: "op"}})
+	unsanitized := api.ChangeRequest{Reason: "upgrade\x1b", By: "op"}
+	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueRequest{Keys: []mail.QueueKey{"db1"}, ChangeRequest: unsanitized})
 	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueRequest{All: true})
 	list = get[api.List[api.Queue]](t, c, "/v1/queues").Items
 	if len(list) != 2 || list[0].Name != api.AllQueues || !list[1].Suspended || list[1].Reason != "upgrade" || list[1].SuspendedBy != "op" {

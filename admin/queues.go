@@ -233,7 +233,7 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 		p.addItemAndStep(item, command.KindQueue, command.QueueChange{
 			Key:     k,
 			Suspend: op == ops.Suspend,
-			Reason:  req.Reason,
+			Reason:  tables.Sanitize(req.Reason),
 			By:      req.By,
 		})
 	}
