@@ -54,11 +54,9 @@ func (e *evaluator) evaluateMemberReports() {
 	// The leader delays resubmission while any member is under back pressure,
 	// meaning that its disk, memory or queue is nearly full. If the local
 	// member is under pressure itself (Number is 0 for the normal level), leave
-	// the warning to evaluatePressure.
-	//
-	// Known limitation: evaluatePressure isn't called for a witness, so if the
-	// local member is a witness under pressure, it gives neither warning.
-	alreadyReported := self.Pressure.Number() != 0
+	// the warning to evaluatePressure, which runs for every member except a
+	// witness.
+	alreadyReported := self.Pressure.Number() != 0 && !e.selfInfo.Witness
 	if reason := e.LeaderView.RequestDelayReason; reason != "" && !alreadyReported {
 		e.warnWithKey("resubmission is delayed by back pressure",
 			"resubmission is delayed by back pressure: "+reason)
