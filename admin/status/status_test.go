@@ -22,6 +22,21 @@ func TestOpenRequestKeepsExpiredDeliveries(t *testing.T) {
 	}
 }
 
+func TestRequestWithoutStartTimeIsReportedOnceItPinsMail(t *testing.T) {
+	b := admintest.New(t)
+	b.AcceptSamples()
+	b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1"})
+	if p := currentStatus(t, b).SafetyNet.Pins; len(p) != 0 {
+		t.Errorf("at first: %+v", p)
+	}
+
+	b.Pass(54 * time.Hour)
+	b.Must(command.KindExpire, command.Limit{Rows: 1000})
+	if p := currentStatus(t, b).SafetyNet.Pins; len(p) != 1 || p[0].From < admintest.Start {
+		t.Errorf("two days later: %+v", p)
+	}
+}
+
 func TestUnlistedRequestsAreEvaluated(t *testing.T) {
 	const open = maxRequestsShown + 1
 	b := admintest.New(t)
