@@ -43,3 +43,13 @@ func TestADeliveredMessageShowsTheResultOfItsResubmission(t *testing.T) {
 		}
 	}
 }
+
+func TestTimelineNamesTheMessageAPieceWasSplitFrom(t *testing.T) {
+	msg := api.Message{Parent: testID, Detail: &api.MessageDetail{Helo: "client.test"}}
+	event := api.Event{Event: api.TrackReceive, Text: "split from " + testID.String()}
+
+	step, _ := stepForEvent(&msg, &event, nil)
+	if want := "Split from message " + testID.String() + ", which was sent to a large group."; step.Text != want {
+		t.Errorf("got %q, want %q", step.Text, want)
+	}
+}
