@@ -72,6 +72,10 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 // Call it only on a source's first import, when an administrator is watching.
 // Otherwise, anyone who can edit the file could block mail for an entire
 // domain.
+//
+// Known limitation: sources are only recorded on the addresses they added. If a
+// source has none, because it only lists manually created addresses or was
+// emptied with "force", its next import looks like the first.
 func (d *directoryPlan) enableRecipientLists(mailboxes []api.DocumentMailbox) {
 	for _, m := range mailboxes {
 		if domain := d.domainOf(m.Address); domain.Kind == api.Relay && !domain.HasList {
