@@ -83,6 +83,13 @@ func (id *Identity) ClearMark(mark string) error {
 	return files.SyncDir(id.dir)
 }
 
+// HasRestrictions reports whether [Identity.ClearRestrictions] has a mark to remove.
+func (id *Identity) HasRestrictions() bool {
+	_, isRolledBack := id.Mark(MarkRolledBack)
+	_, isWaiting := id.Mark(MarkWaitingForAdmin)
+	return isRolledBack || isWaiting
+}
+
 // ClearRestrictions removes the marks that keep the member from voting or
 // connecting to the others. It's used when an administrator recovers the
 // cluster from this member after losing a majority, which makes its log

@@ -72,8 +72,13 @@ func RecoverOpened(dir *datadir.Offline, req RecoverRequest) (Recovery, error) {
 
 	// An earlier call already recovered the cluster, but may have been
 	// interrupted before ClearRestrictions removed the marker files that can
-	// stop this member from voting.
+	// stop this member from voting. They may also have been set since then, to
+	// prevent split brain, so removing them needs confirmation.
 	if p.report.Done {
+		if err := p.report.checkConfirmed(req); err != nil && dir.Identity.HasRestrictions() {
+			p.report.Done = false
+			return p.report, err
+		}
 		return p.report, dir.Identity.ClearRestrictions()
 	}
 
