@@ -164,7 +164,9 @@ func (s *FieldScanner) beginLine(line []byte) FieldPart {
 		}
 		s.continuation = PartMore
 		return PartField
-	case s.continuation == PartNone && mboxLine.Match(line): // only recognized before the first field
+	// An mbox line is only recognized before the first field. It must fit in
+	// maxLineStart, or the result would depend on how the input was chunked.
+	case s.continuation == PartNone && len(line) <= maxLineStart && mboxLine.Match(line):
 		return PartOmitted
 	}
 

@@ -11,6 +11,7 @@ import (
 
 func TestOverlay(t *testing.T) {
 	const content = "Received: a\r\n\tb\r\nSubject: one\r\nSubject: two\r\n\r\nbody: x\r\n y\r\n"
+	longFrom := "From " + strings.Repeat("a", maxLineStart) + " Mon Dec  1 05:52:15 2026\r\nSubject: x\r\n\r\nb\r\n"
 	for _, c := range []struct {
 		name    string
 		content string
@@ -23,6 +24,7 @@ func TestOverlay(t *testing.T) {
 		{"nothing added, header without an empty line", "Subject: x\r\nThe scan: done\r\n", "", "Subject: x\r\n\r\nThe scan: done\r\n"},
 		{"mbox line", "From a@b  Mon Dec  1 05:52:15 2026\r\nSubject: x\r\n\r\nb\r\n", "", "Subject: x\r\n\r\nb\r\n"},
 		{"mbox line without a date", "From a@b\r\nSubject: x\r\n\r\nb\r\n", "", "Subject: x\r\n\r\nb\r\n"},
+		{"mbox line that is too long", longFrom, "", "\r\n" + longFrom},
 		{"two lines of text that begin like an mbox line", "From a@b\r\nwith love\r\n", "", "\r\nFrom a@b\r\nwith love\r\n"},
 		{"text that begins like an mbox line", "From Monday on: closed at 13:05\r\n", "", "\r\nFrom Monday on: closed at 13:05\r\n"},
 		{"fields above the first", content, "A: 1\r\nB: 2\r\n\tb\r\n", "A: 1\r\nB: 2\r\n\tb\r\n" + content},
