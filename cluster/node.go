@@ -118,7 +118,7 @@ type Config struct {
 	// isn't in the log. Up to log index all, it has every message that it
 	// should store. Up to active, it has at least the undelivered ones.
 	Complete        func() (all, active uint64)
-	Starts          uint64 // number of startups with this data directory; helps detect a rolled-back disk
+	Starts          uint64 // number of startups with this data directory; reported in heartbeats
 	SupportedFormat uint64 // newest log entry format this member supports
 	// Admit is called on the leader before an entry is appended. It returns nil
 	// to allow the entry. Any other value rejects the entry and is returned to

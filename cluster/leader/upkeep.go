@@ -42,8 +42,10 @@ const (
 //   - Complete and CompleteActive, the log indexes up to which the member has
 //     the content of all its messages, and of the undelivered ones. A member
 //     can only take over a message whose content it has.
-//   - Commit and Starts, its commit index and number of startups. These reveal
-//     a member that comes back with an older disk image.
+//   - Commit, its commit index. This reveals a member that comes back with an
+//     older disk image.
+//   - Starts, its number of startups. Once a member has started, its join can
+//     no longer be retried.
 func (d *duties) tick(ctx context.Context) error {
 	now, lastWorkIndex := d.node.SinceBoot(), d.state.LastWorkIndex()
 	if lastWorkIndex != d.lastWorkIndex {
