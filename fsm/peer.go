@@ -58,7 +58,8 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Result {
 	return command.ChangedOne
 }
 
-// removePeer deletes a peer and any tokens it created.
+// removePeer deletes a peer and any tokens it created. A token's By never has a
+// username after the client's name, because addToken rejects such requests.
 func removePeer(t *tables.Tx, peer tables.Peer) {
 	t.DeletePeer(peer)
 	for _, k := range slices.Collect(t.Tokens()) {
