@@ -62,7 +62,11 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 		if err != nil {
 			return err
 		}
-		addLoss("deletes the tracking records of %s", len(found.Items), found.More || len(found.Unreachable) > 0)
+		isIncomplete := found.More || len(found.Unreachable) > 0
+		addLoss("deletes the tracking records of %s", len(found.Items), isIncomplete)
+		if isIncomplete && len(found.Items) == 0 {
+			losses = append(losses, "may delete tracking records (the search for them timed out, or a member did not respond)")
+		}
 	}
 
 	if len(losses) == 0 {

@@ -53,3 +53,20 @@ func TestParametersThatRemoveMailImmediatelyNeedConfirmation(t *testing.T) {
 		}
 	}
 }
+
+func TestShorterTrackingNeedsConfirmationAfterIncompleteSearch(t *testing.T) {
+	for _, found := range []api.Tracked{{More: true}, {Unreachable: []string{"mbx2"}}} {
+		s := newServer(admintest.New(t))
+		s.Tracking = func(context.Context, api.Filter) (api.Tracked, error) { return found, nil }
+		client := clientOf(t, s)
+
+		req := api.ParameterRequest{Set: map[string]string{"tracking-hold-time": "3s"}}
+		err := client.Post(t.Context(), "/v1/parameters", nil, req, new(api.Change))
+		if err == nil || !strings.Contains(err.Error(), "may delete tracking records") {
+			t.Errorf("search result %+v: got %v, want a request for confirmation", found, err)
+		}
+
+		req.Consent = "test"
+		post[api.Change](t, client, "/v1/parameters", nil, req)
+	}
+}
