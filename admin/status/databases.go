@@ -151,11 +151,12 @@ func (e *evaluator) reportStoppedDelivery(d *api.Database, why string) {
 }
 
 // adviseOtherCopy suggests activating a healthy passive copy, skipping any that
-// may be empty. It returns nil if there's no candidate.
+// may be empty or haven't been seeded. Those can lack mail that is too old to
+// be resubmitted. It returns nil if there's no candidate.
 func adviseOtherCopy(d *api.Database) []fix {
 	for _, c := range d.Copies {
-		mayBeEmpty := c.Replication != nil && c.Replication.MayBeEmpty
-		if c.Name != d.Active && c.IsHealthy() && !mayBeEmpty {
+		mayLackOldMail := c.Replication != nil && (c.Replication.MayBeEmpty || c.Replication.Unseeded)
+		if c.Name != d.Active && c.IsHealthy() && !mayLackOldMail {
 			return []fix{advise("Or activate copy "+c.Name, "mailraft database activate", d.Name, "--copy", c.Name).
 				withEffect("Mail missing from this copy will be resubmitted.")}
 		}
