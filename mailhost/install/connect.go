@@ -298,8 +298,8 @@ func (h *host) connectMember() error {
 
 // moveClientPorts hands the mail client ports (h.Ports) over from Dovecot to
 // HAProxy. Dovecot then listens on other ports, to which HAProxy forwards. If
-// either program fails to start with its new configuration, both are rolled
-// back.
+// either program rejects its new configuration or fails to start with it, both
+// are rolled back.
 func (h *host) moveClientPorts() error {
 	oldProxy, _ := system.ReadFile(hostconfig.HAProxyFile) // doesn't exist on the first run
 	h.dovecot.Proxies, h.dovecot.Moved = h.trustedAddrs(), h.Ports
@@ -316,27 +316,38 @@ func (h *host) moveClientPorts() error {
 	printNotes(h.Screen, plan)
 	if !h.IsDryRun {
 		if err := plan.Apply(h.ctx); err != nil {
-			return ConfigError{err}
+			return errors.Join(ConfigError{err}, restoreHAProxyFile(oldProxy)) // Apply has restored Dovecot's files
 		}
 	}
 
-	if err := h.runSystemctl("enable", haproxyService); err != nil {
-		return err
+	err = h.runSystemctl("enable", haproxyService)
+	if err == nil {
+		err = h.activateClientPorts()
 	}
-	if err := h.activateClientPorts(); err != nil {
-		// Users can't connect at this point, so go back to the configuration
-		// that worked.
+	if err != nil {
+		// Users may be unable to connect at this point, so go back to the
+		// configuration that worked.
 		err = fmt.Errorf("cannot move the client ports to HAProxy: %w", plan.Undo(err))
 		if len(oldProxy) > 0 {
-			err = errors.Join(err, files.WriteFile(system.Path(hostconfig.HAProxyFile), oldProxy))
+			err = errors.Join(err, restoreHAProxyFile(oldProxy))
 			return errors.Join(err, h.runSystemctl("restart", "dovecot", haproxyService))
 		}
 
 		// This was the first run, so give the ports back to Dovecot.
-		err = errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), os.Remove(system.Path(hostconfig.HAProxyFile)))
+		err = errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), restoreHAProxyFile(oldProxy))
 		return errors.Join(err, h.runSystemctl("restart", "dovecot"))
 	}
 	return nil
+}
+
+// restoreHAProxyFile puts back HAProxy's old configuration. If old is empty, it
+// removes the file, which would otherwise mark this server as connected.
+func restoreHAProxyFile(old []byte) error {
+	path := system.Path(hostconfig.HAProxyFile)
+	if len(old) == 0 {
+		return os.Remove(path)
+	}
+	return files.WriteFile(path, old)
 }
 
 // activateClientPorts makes Dovecot and HAProxy use their new configurations.
