@@ -48,9 +48,12 @@ var ignoredPath = regexp.MustCompile(strings.Join([]string{
 	// Backups and hidden or temporary files, such as virtual~, virtual.bak2,
 	// virtual.dpkg-old, iRedMail's virtual.2024.01.31, or anything in .git.
 	`(~|#|\.(bak|backup|old|orig|save|swp|tmp)[\d._-]*|\.(dpkg|ucf)-\w+|\.20\d\d([._-]?\d\d){2,})(/|$)`, `/\.`,
-	// Dovecot settings, which package drift compares one by one.
-	`^/etc/dovecot/.*\.(conf|ext)(\.[^/]*)?$`,
+	dovecotSettingsPath.String(),
 }, "|"))
+
+// dovecotSettingsPath matches Dovecot's settings, which package drift compares
+// one by one.
+var dovecotSettingsPath = regexp.MustCompile(`^/etc/dovecot/.*\.(conf|ext)(\.[^/]*)?$`)
 
 // forbiddenPath matches paths that are never compared. Unlike ignoredPath, it
 // has no exceptions.
@@ -68,10 +71,32 @@ var forbiddenPath = regexp.MustCompile(strings.Join([]string{
 
 // Excludes reports whether a path is excluded by a built-in rule or by s.Excluded.
 func (s Scope) Excludes(name string) bool {
-	if usage := s.Included[name]; usage.MapType == "" && !usage.IsSecret && ignoredPath.MatchString(name) {
+	if ignoredPath.MatchString(name) && !s.isNamedBySettings(name) {
 		return true
 	}
 	return forbiddenPath.MatchString(name) || slices.ContainsFunc(s.Excluded, func(pattern string) bool { return Matches(pattern, name) })
+}
+
+// isNamedBySettings reports whether the mail software's configuration names a
+// path as a table, password file or key, which overrides ignoredPath.
+//
+// A wildcard only counts if the pattern itself would be ignored, as with
+// /srv/auth/*/passwd.db. Otherwise /srv/auth/* would pick up backups. It never
+// counts for Dovecot's settings, or /etc/dovecot/*.conf would pick up
+// dovecot.conf.
+func (s Scope) isNamedBySettings(name string) bool {
+	for pattern, usage := range s.Included {
+		if usage.MapType == "" && !usage.IsSecret {
+			continue
+		}
+		if pattern == name {
+			return true
+		}
+		if ok, _ := path.Match(pattern, name); ok && ignoredPath.MatchString(pattern) && !dovecotSettingsPath.MatchString(name) {
+			return true
+		}
+	}
+	return false
 }
 
 // Covers reports whether a path is compared: it must be included and not

@@ -16,6 +16,9 @@ virtual_mailbox_domains = /var/vmail/domains
 	h.output["doveconf -n"] = `passwd_file_path = /etc/dovecot/passwd.db
 passwd_file_path = /etc/dovecot/users.conf
 passwd_file_path = /srv/.users
+passwd_file_path = /srv/auth/%d/passwd.db
+passwd_file_path = /srv/domains/%d
+passwd_file_path = /etc/dovecot/%d.conf
 passwd_file_path = /etc/shadow
 passwd_file_path = /srv/excluded.db
 `
@@ -30,9 +33,12 @@ domain { a.example { selectors [{ path: "/srv/rsa" }, { path = '/srv/ed25519'; }
 	lists := []string{"/etc/mail/local-host-names", "/srv/guests", "/etc/postfix/relay.backup", "/var/vmail/domains", "/srv/selectors"}
 	secrets := []string{
 		"/etc/dovecot/passwd.db", "/etc/dovecot/users.conf", "/srv/.users", "/etc/postfix/signer", "/srv/keys/c.example/mail",
-		"/var/lib/rspamd/arc/a.example.arc.key", "/srv/rsa", "/srv/ed25519",
+		"/var/lib/rspamd/arc/a.example.arc.key", "/srv/rsa", "/srv/ed25519", "/srv/auth/a.example/passwd.db",
 	}
-	ignored := []string{"/etc/mailname", "/8", "/srv/ca", "/etc/shadow", "/srv/excluded.db", "/srv/live.sqlite", "/srv/retired"}
+	ignored := []string{
+		"/etc/mailname", "/8", "/srv/ca", "/etc/shadow", "/srv/excluded.db", "/srv/live.sqlite", "/srv/retired",
+		"/srv/domains/a.example.bak", "/etc/dovecot/local.conf",
+	}
 	for _, name := range slices.Concat(lists, secrets, ignored) {
 		h.write(name, "")
 	}
