@@ -45,22 +45,25 @@ func loadLargestClients(v *tables.View, reports api.Reports) []tables.Stored {
 }
 
 // evaluateSpace adds a problem if member m is deferring mail from the largest
-// clients. If it's deferring all mail, that's reported as back pressure
-// instead. host is m's host, where the suggested commands must be run.
+// clients or from all untrusted ones. If it's deferring all mail, that's
+// reported as back pressure instead. host is m's host, where the suggested
+// commands must be run.
 func (e *evaluator) evaluateSpace(m *api.MemberStatus, host string) {
 	space := diskSpace(m)
 	isAccepted := func(s tables.Stored) bool { return !space.ShouldDefer(s.Client, s.Bytes) }
 	deferred := slices.DeleteFunc(slices.Clone(e.largestClients), isAccepted)
-	if len(deferred) == 0 || m.Pressure.Level == api.PressureHigh {
-		return
-	}
 
 	// With even less space, the member also defers untrusted clients that
 	// haven't stored anything yet. A client is untrusted unless it has
 	// authenticated, or its network is allowed to relay or exempt from limits.
 	const nothingStored = 0
-	who := "the largest senders"
 	defersAllUntrusted := space.ShouldDefer(mail.Client{Kind: mail.UntrustedClient}, nothingStored)
+	isDeferring := len(deferred) > 0 || defersAllUntrusted
+	if !isDeferring || m.Pressure.Level == api.PressureHigh {
+		return
+	}
+
+	who := "the largest senders"
 	if defersAllUntrusted {
 		who = "all senders except your users and listed networks"
 	}
@@ -69,7 +72,7 @@ func (e *evaluator) evaluateSpace(m *api.MemberStatus, host string) {
 	headline := fmt.Sprintf("Disk space on %s is low, so mail from %s is being deferred.", m.Name, who)
 	e.add(problem{
 		key:        key,
-		text:       key + ": " + describeClients(deferred),
+		text:       key + mail.Prefix(": ", describeClients(deferred)),
 		headline:   headline,
 		acceptance: answerDegraded(unknownStartTime, headline),
 		fixes:      e.adviseFullDisk(host),
