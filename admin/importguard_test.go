@@ -224,6 +224,27 @@ func TestListThatMovesManyMailboxesNeedsForce(t *testing.T) {
 	expectForceRequired(t, b, client, list, "moves 5 of the 90")
 }
 
+func TestRefusedMoveNamesTheMailboxsOtherCreator(t *testing.T) {
+	for creator, want := range map[string]string{"": "an administrator already", "ldap": "the import from ldap already"} {
+		client := newClient(t, admintest.New(t))
+		settings := newSiteSettings()
+		settings.Mailboxes, settings.Groups = nil, nil
+		post[api.Change](t, client, "/v1/import", nil, api.ImportRequest{Document: settings})
+
+		doc := api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@site.test", Database: "One"}}}
+		post[api.Change](t, client, "/v1/import", nil, api.ImportRequest{Source: creator, Document: doc})
+		doc.Mailboxes[0].Aliases = []string{"anna@site.test"}
+		list := api.ImportRequest{Source: "hr", Document: doc}
+		post[api.Change](t, client, "/v1/import", nil, list)
+
+		doc.Mailboxes[0].Database = "Two"
+		err := client.Post(t.Context(), "/v1/import", nil, list, new(api.Change))
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
 func TestEmptySettingsNeedForceDespiteLongList(t *testing.T) {
 	b := admintest.New(t)
 	client := newClient(t, b)

@@ -161,7 +161,11 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, docAdd
 
 	changesDatabase := exists && mailbox.Database != "" && !tables.SameName(mailbox.Database, old.Database)
 	if changesDatabase && !d.force && hasOtherCreator(old.Sources, source) {
-		d.requireForceToOverwrite(ops.Mailbox, mailbox.Address, old.SourceNames(), "database "+old.Database)
+		var otherImports []string // left empty to name the administrator
+		if !old.IsManual() {
+			otherImports = slices.DeleteFunc(old.SourceNames(), func(name string) bool { return name == source })
+		}
+		d.requireForceToOverwrite(ops.Mailbox, mailbox.Address, otherImports, "database "+old.Database)
 	}
 
 	// completeMailbox fills in a missing database. It fails the plan if the
