@@ -48,7 +48,8 @@ func activateCopy(c *call, req api.ActivateRequest) (api.Activation, error) {
 
 	// If the active copy is healthy, and the service that replicates it to the
 	// new one takes part in switchovers, wait for it to bring the new copy up
-	// to date first.
+	// to date first. That can make the planned resp.Start out of date, so
+	// commitActivation replaces it.
 	if err := c.prepareSwitchover(activate, urgency{isForced: req.Force}); err != nil {
 		return resp, err
 	}
@@ -58,10 +59,11 @@ func activateCopy(c *call, req api.ActivateRequest) (api.Activation, error) {
 
 // planActivation validates an activation and returns the response and the
 // command to propose. For a dry run, the response also includes the plan for
-// the resubmit request.
+// the resubmit request. The response is only a prediction, since the state
+// machine repeats the calculation when it applies the command.
 //
 // In the response, DataThrough is the time up to which the copy has all mail.
-// It comes from the administrator or, by default, from the replication
+// It comes from req.DataThrough or, if that's zero, from the replication
 // service's reports. Mail delivered from Start up to, but not including, End is
 // resubmitted. Start is normally somewhat earlier than DataThrough, to leave a
 // safety margin.
@@ -116,13 +118,14 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 	// CheckActivation has verified that the copy exists.
 	resp.Warnings = readinessWarnings(c.view, d, *d.Copy(req.Copy), c.now)
 	// Exceptions are individual mailboxes that are further behind than the rest
-	// of the copy.
+	// of the copy. start.Earliest allows for them.
 	if x := d.ReplicationOf(req.Copy).Exceptions; x != nil {
 		resp.Warnings = append(resp.Warnings, "copy "+req.Copy+": "+api.DescribeExceptions(x))
 	}
 
 	// Warn if the administrator's data-through time is later than the one that
-	// replication has reported. Replication doesn't report on the active copy.
+	// replication has reported. This doesn't apply to the active copy, which
+	// gets no reports.
 	reportedThrough := failover.ResubmitStartFor(c.view.Tables, d, req.Copy, 0, c.now).Through // 0: use only the reports
 	claimsMore := reportedThrough != 0 && reportedThrough < activate.DataThrough
 	if req.Copy != d.Active && claimsMore {
@@ -136,17 +139,17 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 
 	timedOut, cancel := limitPlanning(c.ctx)
 	defer cancel()
-	// The request must start early enough for the exceptions, so
-	// start.Exemption describes the mail that each mailbox already has and can
-	// skip. It starts earlier still if it takes over unsent mail from a
-	// previous activation.
+	// Build the request that the activation would create. start.Exemption lets
+	// mailboxes skip mail that's only included for the sake of the exceptions.
+	// The request starts before start.Earliest if it takes over unsent mail
+	// from a previous activation.
 	resubmit := safetynet.NewActivationRequest(c.view.Tables, d, start.Earliest, start.Exemption, c.now)
-	p, rejected := safetynet.PlanActivation(c.view.Tables, resubmit, c.now, timedOut)
+	resubmitPlan, rejected := safetynet.PlanActivation(c.view.Tables, resubmit, c.now, timedOut)
 	if rejected != nil {
 		return resp, activate, problemFromReply(rejected)
 	}
 
-	resp.Plan = view.Plan(c.view, p, c.asOf)
+	resp.Plan = view.Plan(c.view, resubmitPlan, c.asOf)
 	if resp.Plan.Start < resp.Start {
 		resp.Start = resp.Plan.Start
 		resp.StartReason += ", including mail still pending from an earlier activation"
@@ -184,9 +187,9 @@ func (c *call) commitActivation(resp *api.Activation, activate command.Activate)
 	resp.Index = result.Index
 
 	c.openView()
-	// The result doesn't identify the resubmit request, so get it from the
-	// audit trail. BoundaryEvents yields the rows after the given index, so it
-	// may include later entries too.
+	// The result doesn't identify the resubmit request, so get it from our log
+	// entry's row in the audit trail. The loop also sees any later entries'
+	// rows, and ignores them.
 	for row := range c.view.BoundaryEvents(result.Index - 1) {
 		event := row.Events[0] // never empty; in our row, this is the activation, and Count is the request's ID
 		if request, ok := c.view.Request(uint64(event.Count)); ok && row.Index == result.Index {
@@ -239,10 +242,10 @@ func pollActiveCopy(c *call) (active api.ActiveCopy, err error) {
 	// Also stop waiting when the server shuts down.
 	defer context.AfterFunc(c.running, stopWaiting)()
 	for {
-		isLast := waiting.Err() != nil
+		isDoneWaiting := waiting.Err() != nil
 		changed := c.State.Changed() // subscribe before reading so that we can't miss a change
 		active, err := c.readActiveCopy()
-		if err != nil || active.Activation > after || isLast {
+		if err != nil || active.Activation > after || isDoneWaiting {
 			return active, err
 		}
 

@@ -16,16 +16,17 @@ import (
 // This file contains the part of directoryPlan that handles mailboxes and
 // groups. These changes can't be planned one at a time, because an address can
 // move between objects and groups refer to other addresses. Instead, we collect
-// all the changes, check them together (checkAddresses), and then split them
-// into Raft log entries (addAddressSteps).
+// them in d.addressChanges, check them together (checkAddresses), and then
+// split them into Raft log entries (addAddressSteps).
 //
-// A harmful change, such as removing an address that's still a member of a
-// group, requires --force (d.force).
+// Problems are collected too, so planning continues after d.fail, but the plan
+// is rejected before addAddressSteps runs. The same goes for a harmful change
+// reported with d.requireForce, unless the request has --force (d.force).
 
 // addressChange is a planned addition, update or removal of a mailbox or group.
-// If an update turns out to change nothing, checkChange sets its item's action
-// to ops.None. It's still listed in the plan, but isn't written. Addresses are
-// identified by their keys, the normalized form used for directory lookups.
+// If an update turns out to change nothing, its item's action is ops.None. It's
+// still listed in the plan, but isn't written. Addresses are identified by
+// their keys, the normalized form used for directory lookups.
 type addressChange struct {
 	item     api.ChangeItem
 	key      string   // key of the object's main address
@@ -53,8 +54,9 @@ func (d *directoryPlan) putMailbox(x api.Mailbox) {
 }
 
 // writeMailbox plans to store next, replacing old if it exists. Both have the
-// same address. The plan fails if next is invalid or its database doesn't
-// exist. writeMailbox reports whether anything changes.
+// same address. It reports whether anything changes. checkChange sets the
+// item's action, and fails the plan if next is invalid, its database doesn't
+// exist, or the request is "add" when it should be "set" or vice versa.
 func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mailbox) bool {
 	next.Database = d.canonicalDatabase(next.Database)
 	c := addressChange{
@@ -169,10 +171,10 @@ func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name str
 	}
 }
 
-// checkAddresses validates the mailbox and group changes as a whole and fills
-// in d.removedKeys. It looks for addresses that would belong to two objects,
-// addresses in domains that can't have mailboxes, and removed addresses that
-// are still members of a group.
+// checkAddresses validates the mailbox and group changes as a whole, and lists
+// the addresses that will no longer exist in d.removedKeys. It looks for
+// addresses that would belong to two objects, addresses in domains that can't
+// have mailboxes, and removed addresses that are still members of a group.
 func (d *directoryPlan) checkAddresses() {
 	var all command.Directory
 	kept := map[string]bool{}                // address keys that the changed objects will have
@@ -300,8 +302,8 @@ func (d *directoryPlan) addAddressSteps() {
 		entry, size = command.Directory{}, 0
 	}
 
-	// Never split a set of related changes. If it doesn't fit in the current
-	// entry, start a new one.
+	// Never split a set of related changes, even if it exceeds objectsPerEntry
+	// by itself.
 	for _, set := range partitionChanges(d.addressChanges) {
 		n := 0
 		for _, c := range set {

@@ -14,9 +14,10 @@ import (
 )
 
 // This file handles requests to show and configure mailbox databases and their
-// copies. A database is a group of mailboxes that fail over together. Mail is
-// delivered to its active copy, and the other copies are replicas. Each copy
-// has a data-through time, up to which it's known to have all delivered mail.
+// copies. A database is a group of mailboxes that fail over together. It has
+// two settings of its own, which a request leaves unchanged if they're nil.
+// Verify makes members ask the mailbox server whether a recipient exists, and
+// TestMailbox receives a test message when a copy seems unable to store mail.
 //
 // An administrator can also suspend automatic activation, which stops the
 // leader from failing over when the active copy goes down.
@@ -81,7 +82,7 @@ func planDatabasePut(p *plan, old tables.Database, req api.DatabaseRequest) erro
 			}
 			put.RemoveCopies = append(put.RemoveCopies, c.Name)
 			continue
-		case isKnown && isAdd: // a repeated add must not advance the data-through time, and zero keeps the stored one
+		case isKnown && isAdd: // a repeated add must change nothing, and zero keeps the stored time
 			c.DataThrough = 0
 		}
 		put.Copies = append(put.Copies, c)
@@ -93,8 +94,9 @@ func planDatabasePut(p *plan, old tables.Database, req api.DatabaseRequest) erro
 	}
 	p.warn(check.warnings...)
 
-	// An add must not modify an existing database or copy. p.items lists what
-	// putDatabase found would change.
+	// An add must not modify an existing database or copy. putDatabase has
+	// added an item for each one in the request, whose action is ops.Add if
+	// it's new, ops.Set if it would change, and otherwise ops.None.
 	for _, item := range p.items {
 		switch {
 		case req.Op == ops.Add && old.Name != "" && isChange(item):
@@ -111,7 +113,7 @@ func planDatabasePut(p *plan, old tables.Database, req api.DatabaseRequest) erro
 // Dovecot can't replicate.
 func (p *plan) checkUnreplicated(d tables.Database, copy, confirmation string) error {
 	u := d.ReplicationOf(copy).Unreplicated
-	if u == nil || copy == d.Active { // removing the active copy is rejected anyway
+	if u == nil || copy == d.Active { // the state machine won't remove the active copy anyway
 		return nil
 	}
 
@@ -127,11 +129,14 @@ func (p *plan) checkUnreplicated(d tables.Database, copy, confirmation string) e
 
 // putDatabase adds put to the plan. Rather than duplicating the state machine's
 // validation, it simulates the command and describes how the result differs
-// from the current database. Parameter changes already in the plan are
-// simulated first, since they can affect the outcome.
+// from the current database. An import may already have added parameter changes
+// to the plan. Those are simulated first, since the hold time, for example,
+// limits a copy's lag.
 //
-// If put enables recipient verification, check tests that the mailbox server
-// can tell real recipients from made-up ones.
+// If put enables recipient verification, putDatabase uses check to test that
+// the mailbox server can tell real recipients from made-up ones. check
+// remembers the new settings for the rest of the plan, and collects warnings
+// for the caller to add.
 func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error {
 	put.Op = ops.Put
 	parameterSteps := slices.DeleteFunc(slices.Clone(p.steps), func(st step) bool { return st.kind != command.KindConfigure })
@@ -148,15 +153,13 @@ func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error
 	next := *results[len(parameterSteps)].Database
 
 	old, exists := p.view.Database(put.Name)
-	// Tell check about the new settings, so that it uses them for the rest of the plan.
 	if err := check.recordAndCheckDatabase(old, next); err != nil {
 		return err
 	}
 
-	// Add items for the database itself, then its removed copies, then its
-	// added and updated copies. The database's own item is left out if put only
-	// concerns the copies of an existing database.
-	first := len(p.items)
+	// The database's own item is left out if put only concerns the copies of an
+	// existing database.
+	firstItem := len(p.items)
 	hasSettings := put.Verify != nil || put.TestMailbox != nil
 	hasCopies := len(put.Copies)+len(put.RemoveCopies) > 0
 	if !exists || hasSettings || !hasCopies {
@@ -178,7 +181,7 @@ func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error
 		}
 	}
 
-	if slices.ContainsFunc(p.items[first:], isChange) {
+	if slices.ContainsFunc(p.items[firstItem:], isChange) {
 		p.addStep(command.KindDatabase, put)
 		p.warnFullResubmit(next, changed...)
 	}

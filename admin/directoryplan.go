@@ -16,10 +16,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// planDirectory plans a change to the directory: the domains, mailboxes, groups
-// and next hops that determine which recipients are accepted and where their
-// mail goes. Mistakes here cause bounces, so it validates the whole request
-// before changing anything and reports all problems together.
+// planDirectory plans a change to the directory, which determines which
+// recipients are accepted and where their mail goes. Mistakes here cause
+// bounces, so it validates the whole request before changing anything.
 func planDirectory(p *plan, req api.DirectoryRequest) error {
 	switch req.Mode {
 	case "", ops.Add, ops.Set:
@@ -31,6 +30,8 @@ func planDirectory(p *plan, req api.DirectoryRequest) error {
 	d.addNextHops(req.NextHops, req.Remove)
 	d.addDomains(req.Domains, req.Remove)
 	for _, m := range req.Mailboxes {
+		// completeMailbox fills in the database, or records a problem and
+		// returns false.
 		if m, ok := d.completeMailbox(m); ok {
 			d.putMailbox(m)
 		}
@@ -63,15 +64,17 @@ func (d *directoryPlan) removeAddresses(objects []api.ObjectName) {
 // rewriting a group would create a new version of it. The methods for mailboxes
 // and groups are in addresschange.go.
 //
-// A problem reported with fail or failInvalid always rejects the plan. A
-// harmful effect reported with requireForce rejects it too, but becomes a
-// warning if the request has "force".
+// Planning continues after a problem, so that all the problems can be reported
+// together. One recorded with fail or failInvalid always rejects the plan. A
+// harmful effect recorded with requireForce rejects it too, but becomes a
+// warning if the request has "force". The commands also carry that flag,
+// because the state machine has its own checks for objects that are in use.
 //
-// Each step of the plan is committed as a separate Raft log entry, so the steps
-// are ordered such that no object ever refers to a missing one: next hops
-// first, then new and updated domains, then mailboxes and groups, and finally
-// removed domains. Next hops can be removed in the first step too, because they
-// only hold the connection settings for an address.
+// Each step is a separate Raft log entry, so the steps are ordered such that no
+// object ever refers to a missing one: next hops, then new and updated domains,
+// then mailboxes and groups, and finally removed domains. Next hops can be
+// removed in the first step, because they only hold the connection settings for
+// an address.
 type directoryPlan struct {
 	*plan
 	mode  ops.Op // ops.Add to only create objects, ops.Set to only update them, or "" for both
@@ -142,14 +145,15 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 // the default route, the domain named "*", which only reaches external senders
 // if it relays to a next hop.
 func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
-	route, exists := fsm.DomainsAfter(d.view.Tables, d.domainChanges)(directory.DefaultRoute)
+	// DomainsAfter returns a lookup function that reflects the planned changes.
+	defaultRoute, exists := fsm.DomainsAfter(d.view.Tables, d.domainChanges)(directory.DefaultRoute)
 	isAccepted := func(x api.Domain) bool { return x.Kind == directory.Accepted }
 	switch {
 	case d.view.Params().NoticeNextHop != "" || !slices.ContainsFunc(domains, isAccepted):
 	case !exists:
 		d.warnf("there is no route to other domains, so external senders will not receive bounces; add one: " +
 			"mailraft directory domain add '*' --next-hop smtp://HOST:PORT, or mx: for direct delivery")
-	case isAccepted(route):
+	case isAccepted(defaultRoute):
 		d.warnf("only senders with a local mailbox will receive bounces; to reach other senders, run: " +
 			"mailraft config set notice-next-hop=smtp://127.0.0.1:25")
 	}
@@ -203,6 +207,7 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		c.Remove = append(c.Remove, n.Name)
 	}
 
+	// Queued mail may still need the settings that are being removed.
 	for _, text := range fsm.NextHopWarnings(d.view.Tables, c.Remove) {
 		d.requireForce(ops.NextHop, "" /* name */, "%s", text)
 	}
@@ -214,10 +219,10 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 const noDatabase = ""
 
 // checkChange records any problem with an added or updated object, and returns
-// item with its action set to ops.Add, ops.Set or, if nothing changes,
-// ops.None. invalid is the object's validation error, if any. database is the
-// name of the database that the object refers to, which must exist, or
-// noDatabase.
+// item with its action set to ops.Add, ops.Set or ops.None. The object counts
+// as unchanged (ops.None) if its descriptions in item.From and item.To are
+// equal. invalid is its validation error, if any. database names the database
+// that it refers to, which must exist, or is noDatabase.
 func (d *directoryPlan) checkChange(item api.ChangeItem, exists bool, invalid error, database string) api.ChangeItem {
 	kind, name := item.Kind, item.Name
 	switch {
@@ -285,9 +290,10 @@ func (d *directoryPlan) finishPlan() error {
 	return nil
 }
 
-// checkDomains requires "force" to remove a domain that's in use. A domain with
-// the Verify option can be in use without having any mailboxes in the
-// directory, because its recipients are checked with the mailbox server.
+// checkDomains requires "force" for a change that would cut off a domain's
+// mail, such as removing a domain that's in use. A domain with the Verify
+// option can be in use without having any mailboxes in the directory, because
+// its recipients are checked with the mailbox server.
 func (d *directoryPlan) checkDomains() {
 	// Combine all the changes into one command, which is only used for this check.
 	all := d.domainChanges
@@ -306,7 +312,8 @@ func (d *directoryPlan) checkDomains() {
 }
 
 // countVerified returns the number of recipients in domain that aren't in the
-// directory but have been accepted by its mailbox server.
+// directory but have been accepted by its mailbox server, according to the
+// cluster's cache of that server's replies (KnownRecipients).
 func (d *directoryPlan) countVerified(domain string) (n int) {
 	key := directory.DomainKey(domain)
 	if x, _ := d.view.Domain(key); !x.Verify {

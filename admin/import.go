@@ -69,6 +69,9 @@ const maxRejectionBytes = 500
 // addresses it no longer lists are removed unless someone else also added them.
 // Otherwise, the document contains the cluster's settings, as written by
 // exportDirectory.
+//
+// The steps are ordered so that no object refers to a missing one. Databases
+// are therefore added before the directory changes, and removed after them.
 func planImport(p *plan, req api.ImportRequest) error {
 	if req.Prune && req.Source != "" {
 		return api.BadRequestf("--prune only applies to the output of \"directory export\" and cannot be combined with --source")
@@ -83,9 +86,9 @@ func planImport(p *plan, req api.ImportRequest) error {
 		source:      req.Source,
 	}
 	doc := req.Document
-	// surplus holds the parameters, databases, copies and directory entries
-	// (objects) that --prune removes because the document no longer lists them.
-	// It's empty without --prune.
+	// surplus holds what --prune removes because the document no longer lists
+	// it, and is empty otherwise. surplus.objects mixes all kinds of directory
+	// entry, and each method that receives it removes its own kind.
 	surplus := d.findSurplus(req)
 
 	parameterPlan := &plan{call: p.call}
@@ -103,13 +106,13 @@ func planImport(p *plan, req api.ImportRequest) error {
 	}
 
 	for _, x := range doc.Databases {
-		put := d.importDatabaseCommand(x, surplus)
+		databaseChange := d.importDatabaseCommand(x, surplus)
 		// Replacing a copy's server, or removing a copy that has unreplicated
 		// mailboxes, requires "force". If the change enables recipient
 		// verification, verifyCheck tests that the server can tell real
 		// recipients from made-up ones.
-		d.guardCopies(put)
-		if err := p.putDatabase(d.verifyCheck, put); err != nil {
+		d.guardCopies(databaseChange)
+		if err := p.putDatabase(d.verifyCheck, databaseChange); err != nil {
 			return err
 		}
 	}
@@ -140,8 +143,9 @@ func planImport(p *plan, req api.ImportRequest) error {
 		d.importAddresses(supported, req.Source)
 	}
 
-	// The methods of d record problems, including changes that need "force",
-	// instead of returning them. finishPlan returns them together.
+	// d collects the domain and address changes, along with any problems, such
+	// as a change that needs "force". finishPlan either returns the problems
+	// together or adds the collected changes to p as steps.
 	if err := d.finishPlan(); err != nil {
 		return err
 	}
@@ -164,9 +168,9 @@ func planImport(p *plan, req api.ImportRequest) error {
 }
 
 // completeMailbox fills in m's database if it's empty. An existing mailbox
-// keeps its database. A new one gets the import's database, falling back to its
-// domain's, except in a relay domain, whose mail goes to a next hop instead of
-// a database.
+// keeps its database. A new one gets the import's default (d.database), falling
+// back to its domain's. In a relay domain it stays empty, because the mail goes
+// to a next hop.
 //
 // If the domain can't have mailboxes, completeMailbox records a problem and
 // returns false.

@@ -17,11 +17,12 @@ import (
 // requireForce to record each reason, and the import is rejected later unless
 // it's forced.
 //
-// An import can break an address in many ways, through its mailbox, a group,
-// its domain or a database setting. Rather than evaluating each kind of change,
-// we resolve addresses before and after the import and compare the results. An
+// An import can break an address through its mailbox, a group, its domain or
+// its database's Verify setting. Rather than evaluating each kind of change, we
+// resolve addresses before and after the import and compare the results. An
 // address has "moved" if its mail would no longer reach any of its old
-// destinations. Addresses are compared by key, which is their normalized form.
+// destinations. Resolving identifies a database but not its servers, so
+// guardCopies checks separately for changes to those.
 //
 // d.view is the state before the import. The file being imported is either the
 // cluster's settings or, if d.source is set, an address list of that name from
@@ -39,7 +40,8 @@ const (
 )
 
 // guardImport requires "force" if the import removes or moves too many
-// addresses. It must run after checkAddresses, which fills in d.removedKeys.
+// addresses. It must run after checkAddresses, which sets d.removedKeys to the
+// keys of the addresses that will no longer exist.
 func (d *directoryPlan) guardImport() {
 	if len(d.problems) > 0 {
 		return // already rejected, and invalid objects can't be resolved
@@ -117,6 +119,9 @@ func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
 // movedAddresses returns the keys in known whose mail would no longer reach any
 // of its current destinations.
 func (d *directoryPlan) movedAddresses(known []string, after *plannedDirectory) (moved []string) {
+	// Only resolve addresses whose own mailbox, group or domain the import
+	// writes or removes. after.mailboxes and after.groups hold just those
+	// objects, by key, with nil for a removal.
 	changedDomains := map[string]bool{}
 	for _, x := range d.domainChanges.Domains {
 		changedDomains[x.Key()] = true
@@ -143,8 +148,8 @@ func (d *directoryPlan) movedAddresses(known []string, after *plannedDirectory) 
 func (d *directoryPlan) knownAddresses(after *plannedDirectory) []string {
 	keys := slices.AppendSeq(slices.Collect(d.view.MailboxKeys()), d.view.GroupKeys())
 
-	// after.mailboxes holds only the mailboxes that the import changes, under
-	// each of their keys.
+	// Go through the mailboxes that the import changes. Each appears under all
+	// of its keys.
 	for key, m := range after.mailboxes {
 		if m == nil || m.Key() != key {
 			continue // removed, or an alias; like a new group, a new alias is supposed to redirect mail
@@ -218,7 +223,7 @@ func (d *directoryPlan) guardCopies(put command.DatabaseChange) {
 
 	for _, c := range put.Copies {
 		old := current.Copy(c.Name)
-		// Treat adding one copy while removing another as a replacement.
+		// Treat adding a copy while removing others as replacing the first of them.
 		if old == nil && len(put.RemoveCopies) > 0 {
 			old = current.Copy(put.RemoveCopies[0])
 		}

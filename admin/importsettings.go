@@ -33,9 +33,10 @@ type surplus struct {
 // findSurplus returns what the import should remove. Unless req.Prune is set,
 // the result is empty and each candidate gets a warning instead.
 //
-// It ignores any kind of object for which the document has no list, as well as
-// addresses that were imported from another system's address list (a source).
-// If req is itself an import from a source, there's no surplus.
+// If the document omits a list (nil), all objects of that kind are kept,
+// whereas an empty list makes them all surplus. Addresses that were imported
+// from another system's address list (a source) are kept too. If req is itself
+// an import from a source, there's no surplus.
 func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 	if req.Source != "" {
 		return s
@@ -78,30 +79,29 @@ func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 	}
 
 	listed := objectKeys(doc)
-	check := func(kind ops.Object, name, key string, hasList bool) {
+	addIfSurplus := func(kind ops.Object, name, key string, hasList bool) {
 		if shouldRemove(kind, name, hasList && !listed[api.ObjectName{Kind: kind, Name: key}]) {
 			s.objects = append(s.objects, api.ObjectName{Kind: kind, Name: name})
 		}
 	}
 	for x := range v.NextHops() {
-		check(ops.NextHop, x.Address, strings.ToLower(x.Address), doc.NextHops != nil)
+		addIfSurplus(ops.NextHop, x.Address, strings.ToLower(x.Address), doc.NextHops != nil)
 	}
 	for x := range v.Domains() {
-		check(ops.Domain, x.Name, x.Key(), doc.Domains != nil)
+		addIfSurplus(ops.Domain, x.Name, x.Key(), doc.Domains != nil)
 	}
-	// Only consider mailboxes and groups that an administrator created, rather
-	// than a source.
 	for x := range uniqueMailboxes(v) {
-		check(ops.Mailbox, x.Address, x.Key(), doc.Mailboxes != nil && x.IsManual())
+		addIfSurplus(ops.Mailbox, x.Address, x.Key(), doc.Mailboxes != nil && x.IsManual())
 	}
 	for x := range v.Groups() {
-		check(ops.Group, x.Address, x.Key(), doc.Groups != nil && len(x.Sources) == 0)
+		addIfSurplus(ops.Group, x.Address, x.Key(), doc.Groups != nil && len(x.Sources) == 0)
 	}
 
 	return s
 }
 
-// objectKeys returns the set of directory objects in doc, identified by kind and key.
+// objectKeys returns the set of directory objects in doc. Each one's Name is
+// its key, so that differences in spelling such as case don't matter.
 func objectKeys(doc api.Document) map[api.ObjectName]bool {
 	listed := map[api.ObjectName]bool{}
 	for _, x := range doc.NextHops {
@@ -130,9 +130,12 @@ func changesParameter(v *tables.View, name, value string) bool {
 
 // importParameters plans to set the parameters that differ from the document,
 // and to reset the surplus ones. Unchanged parameters aren't set explicitly, so
-// they'll pick up any future change to their defaults. It reports whether the
-// plan shortens safety-net-hold-time, in which case the caller must change the
-// database copies first.
+// they'll pick up any future change to their defaults. A change that would
+// destroy mail requires req.Consent.
+//
+// It reports whether the plan shortens safety-net-hold-time. If so, the caller
+// must change the database copies first, because a copy's deliberate lag must
+// never exceed the hold time.
 func importParameters(p *plan, req api.ImportRequest, extra surplus) (shortensHoldTime bool, err error) {
 	set := map[string]string{}
 	for name, value := range req.Document.Parameters {
@@ -150,6 +153,9 @@ func importParameters(p *plan, req api.ImportRequest, extra surplus) (shortensHo
 }
 
 // importDatabaseCommand returns the command that creates or updates database x.
+// If x omits Verify or TestMailbox, that setting is left unchanged. A copy that
+// x lists has its settings replaced, and one that x omits is kept unless it's
+// in extra.
 func (d *directoryPlan) importDatabaseCommand(x api.DocumentDatabase, extra surplus) command.DatabaseChange {
 	current, exists := d.view.Database(x.Name)
 	put := command.DatabaseChange{Name: x.Name, Verify: x.Verify, TestMailbox: x.TestMailbox, RemoveCopies: extra.copies[x.Name]}

@@ -14,16 +14,18 @@ import (
 )
 
 // importAddresses syncs the directory with an address list from another system,
-// such as Postfix. source is the list's name. Each mailbox and group records
-// the sources that added it, which lets an import remove its own stale entries
-// without touching those of an administrator or another source. A manual
-// mailbox or group, one that an administrator created, normally has no sources.
-// If an import adds aliases to a manual mailbox, the mailbox records both that
-// import and an unnamed source that marks it as manual.
+// such as Postfix. source is the list's name. The request needs "force" to
+// overwrite someone else's settings, or to remove or move many addresses (see
+// guardImport).
 //
-// The request needs "force" to overwrite someone else's settings, or to remove
-// or move many addresses (see guardImport).
+// Each mailbox and group records the sources that added it, so that an import
+// can remove its own stale entries without touching anyone else's. A manual
+// one, created by an administrator, has no sources. If an import adds aliases
+// to a manual mailbox, Sources lists that import and an unnamed source that
+// stands for the administrator. SourceNames omits the unnamed one.
 func (d *directoryPlan) importAddresses(doc api.Document, source string) {
+	// docObjects identifies mailboxes only by their main addresses, whereas
+	// docAddresses also includes their aliases.
 	docObjects := objectKeys(doc)
 	docAddresses := usedAddresses(doc)
 
@@ -78,6 +80,8 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 // emptied with "force", its next import looks like the first.
 func (d *directoryPlan) enableRecipientLists(mailboxes []api.DocumentMailbox) {
 	for _, m := range mailboxes {
+		// Unlike d.view, domainOf reflects the changes planned so far, so each
+		// domain is only changed once.
 		if domain := d.domainOf(m.Address); domain.Kind == api.Relay && !domain.HasList {
 			domain.HasList = true
 			d.addDomains([]api.Domain{domain}, nil /* remove */)
@@ -138,7 +142,6 @@ func (d *directoryPlan) countImported(source string) (n int) {
 }
 
 // importMailbox plans to add or update a mailbox on behalf of source.
-// docAddresses contains the keys of all addresses in the document.
 func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, docAddresses map[string]bool) {
 	old, exists := d.existingMailbox(mailbox.Address)
 
@@ -160,7 +163,7 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, docAdd
 	}
 
 	changesDatabase := exists && mailbox.Database != "" && !tables.SameName(mailbox.Database, old.Database)
-	if changesDatabase && !d.force && hasOtherCreator(old.Sources, source) {
+	if changesDatabase && !d.force && hasOtherSource(old.Sources, source) {
 		var otherImports []string // left empty to name the administrator
 		if !old.IsManual() {
 			otherImports = slices.DeleteFunc(old.SourceNames(), func(name string) bool { return name == source })
@@ -168,8 +171,6 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, docAdd
 		d.requireForceToOverwrite(ops.Mailbox, mailbox.Address, otherImports, "database "+old.Database)
 	}
 
-	// completeMailbox fills in a missing database. It fails the plan if the
-	// domain can't have mailboxes.
 	if x, ok := d.completeMailbox(mailbox); ok {
 		d.writeMailbox(old, exists, x.MergeImport(old, exists, source))
 	}
@@ -247,18 +248,19 @@ func (d *directoryPlan) requireForceToOverwrite(kind ops.Object, name string, so
 	d.requireForce(kind, name, "%s %s: %s already assigned it %s", kind, name, who, setting)
 }
 
-// hasOtherCreator reports whether a mailbox with the given sources was created
-// by an administrator or by an import other than source.
-func hasOtherCreator(sources []directory.Source, source string) bool {
+// hasOtherSource reports whether a mailbox with the given sources belongs, at
+// least in part, to an administrator or to an import other than source.
+func hasOtherSource(sources []directory.Source, source string) bool {
 	return len(sources) == 0 || slices.ContainsFunc(sources, func(s directory.Source) bool { return s.Name != source })
 }
 
 // isOthersAliasOrGroup reports whether key is an alias or group that belongs,
-// at least in part, to someone other than source.
+// at least in part, to someone other than source. key must not be a mailbox's
+// main address, because view.Mailbox matches those as well as aliases.
 func (d *directoryPlan) isOthersAliasOrGroup(key, source string) bool {
 	if g, ok := d.view.Group(key, directory.CurrentVersion); ok {
 		return !slices.Equal(g.Sources, []string{source})
 	}
 	m, ok := d.view.Mailbox(key)
-	return ok && hasOtherCreator(m.Sources, source)
+	return ok && hasOtherSource(m.Sources, source)
 }

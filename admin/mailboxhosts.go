@@ -41,11 +41,12 @@ type hostPlan struct {
 // planMailboxHost plans the operation in the request path for every copy on a host.
 func planMailboxHost(base *plan, req api.HostRequest) error {
 	p := hostPlan{plan: base, host: base.r.PathValue("host")}
-	// When the plan is committed, an activation may have to wait for
-	// replication to catch up and run a final sync (see prepareSwitchover).
-	// isShutdown shortens the catch-up, isUnattended aborts the switchover if
-	// the target copy becomes ineligible, and isForced activates the copy even
-	// if the sync fails.
+	// When the plan is committed, an activation may wait for replication to
+	// catch up and then run a final sync. p.urgency controls that (see
+	// prepareSwitchover). Its isShutdown field shortens the catch-up, and
+	// isUnattended, meaning that a server made the request, aborts the
+	// switchover if the target copy becomes ineligible. isForced activates the
+	// copy even if the sync fails, which only an administrator may ask for.
 	p.urgency = urgency{isShutdown: p.op == ops.Handover, isUnattended: p.op == ops.Handover || p.op == ops.Failback}
 	p.isForced = req.Force && !p.isUnattended
 	p.reason = "back to " + p.host
@@ -110,9 +111,9 @@ func isOnHost(c api.Copy, host string) bool {
 	return strings.EqualFold(u.Hostname(), host) || strings.EqualFold(u.Host, host)
 }
 
-// vacate suspends automatic activation of c. If c is active, it also activates
-// the best copy on another host, skipping any that are unusable, suspended or
-// lagged (deliberately kept behind).
+// vacate suspends automatic activation of c, unless it's already suspended. If
+// c is active, it also activates the best copy on another host, skipping any
+// that are unusable, suspended or lagged (deliberately kept behind).
 func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 	if c.Suspended == nil {
 		p.changeSuspension(d, c, ops.Suspend, ops.SuspendActivation)
@@ -121,10 +122,10 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 		return
 	}
 
-	for _, x := range failover.RankCopies(p.view.Tables, d, p.now) {
-		isAllowed := !isOnHost(x, p.host) && x.Suspended == nil && x.Lag == 0
-		if isAllowed && p.isUsable(d, x) {
-			p.activate(d, x)
+	for _, candidate := range failover.RankCopies(p.view.Tables, d, p.now) {
+		isAllowed := !isOnHost(candidate, p.host) && candidate.Suspended == nil && candidate.Lag == 0
+		if isAllowed && p.isUsable(d, candidate) {
+			p.activate(d, candidate)
 			return
 		}
 	}
@@ -176,14 +177,14 @@ func (p *hostPlan) changeSuspension(d tables.Database, c api.Copy, action, op op
 // be resubmitted from the Safety Net, which retains delivered mail for a
 // limited time. activate warns if some of that mail is no longer available.
 func (p *hostPlan) activate(d tables.Database, c api.Copy) {
-	missing := failover.ResubmitStartFor(p.view.Tables, d, c.Name, 0 /* through: use the reported time */, p.now)
-	if missing.BeyondSafetyNet {
-		p.warnf("database %s: copy %s may be missing mail that cannot be resubmitted: %s", d.Name, c.Name, missing.Text)
+	start := failover.ResubmitStartFor(p.view.Tables, d, c.Name, 0 /* no data-through override */, p.now)
+	if start.BeyondSafetyNet {
+		p.warnf("database %s: copy %s may be missing mail that cannot be resubmitted: %s", d.Name, c.Name, start.Text)
 	}
-	// Exceptions are individual mailboxes that are further behind than the rest
-	// of the copy.
+	// The warning above only covers the mailboxes that are up to date with the
+	// rest of the copy. Those that are further behind are called exceptions.
 	switch x := d.ReplicationOf(c.Name).Exceptions; {
-	case missing.HasExpiredException:
+	case start.HasExpiredException:
 		p.warnf("database %s: copy %s may be missing mail that cannot be resubmitted: %s", d.Name, c.Name, api.DescribeExceptions(x))
 	case x != nil:
 		p.warnf("database %s: copy %s: %s", d.Name, c.Name, api.DescribeExceptions(x))
@@ -193,10 +194,13 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 		p.warnf("database %s: %s", d.Name, warning)
 	}
 
-	to := fmt.Sprintf("%s, resubmitting mail delivered since %s", c.Name, missing.At)
+	to := fmt.Sprintf("%s, resubmitting mail delivered since %s", c.Name, start.At)
 	p.addItems(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: to})
 	// If it's unknown how current c is, all the retained mail will be resubmitted.
 	p.warnFullResubmit(d, c)
+	// The command is rejected if From or Activation is out of date by the time
+	// it's applied. IsHandover marks the move as temporary, so that a failback
+	// can undo it.
 	p.addStep(command.KindActivate, command.Activate{
 		Database:   d.Name,
 		Copy:       c.Name,

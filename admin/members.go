@@ -33,7 +33,8 @@ func listMembers(c *call) (iter.Seq[api.MemberInfo], error) {
 }
 
 // lookupMember returns the member with the given name or member ID, or a 404
-// error. It ignores former members, whose RetiredAt is set.
+// error. It ignores former members, which remain in v.Members, with RetiredAt
+// set, until their messages have been taken over and Raft has dropped them.
 func lookupMember(v *tables.View, name string) (tables.Member, error) {
 	for m := range v.Members() {
 		if m.RetiredAt == 0 && (strings.EqualFold(m.Name, name) || m.ID.String() == name) {
@@ -137,7 +138,7 @@ func setMemberAddress(c *call, req api.MemberRequest) (change api.Change, err er
 		return change, api.Conflictf("cannot reach %s at %s: %v", m.Name, req.Address, err)
 	}
 
-	if c.Host.Reports(c.ctx).Own().Leader != 0 { // tell the leader, which may not know the new address yet
+	if c.Host.Reports(c.ctx).Own().Leader != 0 { // this member knows of a leader, so the change can be committed
 		set := command.MemberSet{Member: m.ID, Addr: req.Address, By: req.By, Reason: req.Reason}
 		a, err := c.propose(command.KindMemberSet, set, item)
 		if err != nil {
@@ -162,7 +163,6 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 		p.warnf(theftWarning)
 	}
 
-	// Make sure that removing the member won't lose any mail.
 	switch {
 	case m.Up && req.Dead:
 		err = api.Conflictf("%s may still be delivering mail; remove it without --dead to drain it, or if it has failed, "+
@@ -198,9 +198,11 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 const lostPerEntry = 1000
 
 // planContentLoss plans to mark the content that only the dead member has as
-// lost, which requires confirmation. Otherwise the remaining members would try
-// to fetch that content forever. None of them would ever count as having a
-// complete copy of the mail, so no other member could be removed.
+// lost, which requires confirmation. The messages themselves are kept, in case
+// the content turns up. Until it's marked, the remaining members keep trying to
+// fetch it and don't count as having all the mail, so no other member can be
+// removed. They only mark it themselves once every other member has replied
+// that it doesn't have it.
 func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 	onlyOnDead, err := p.Contents.Unstored(p.ctx, dead.ID)
 	if err != nil {
@@ -258,12 +260,13 @@ func (p *plan) warnTooFewMembers(removed tables.Member) {
 	}
 }
 
-// checkShadowServers returns an error if the cluster couldn't accept mail after
-// draining or removing a member. Each message is stored by a primary server,
-// which delivers it, and a shadow server, which takes over if the primary
-// fails. If the parameters make the shadow mandatory, at least two members must
-// remain able to store mail. A member that's already out of service passes the
-// check, since stopping it makes nothing worse.
+// checkShadowServers returns an error if draining or removing a member would
+// leave too few to give new mail a shadow server. Each message is stored by a
+// primary server, which delivers it, and a shadow server, which takes over if
+// the primary fails. If the parameters make the shadow mandatory, at least two
+// members must remain able to store mail. They needn't be in the same shard,
+// since a member can stand in for another shard's. A member that's already out
+// of service passes the check, since stopping it makes nothing worse.
 func (c *call) checkShadowServers(removed tables.Member) error {
 	reports := c.Host.Reports(c.ctx)
 	leader, _ := reports.Leader()
@@ -315,7 +318,8 @@ func transferLeader(c *call, req api.LeaderRequest) (l api.Leader, err error) {
 	}
 
 	item := newItem(ops.Member, l.Member, ops.Lead)
-	// Record the transfer in the cluster's events, using a Tick as a no-op command.
+	// propose commits item to the cluster's events along with a command, so use
+	// a Tick as a no-op.
 	result, err := c.propose(command.KindTick, command.Tick{}, item)
 	if err != nil {
 		c.Logger.Warn("cannot record leadership transfer event", "error", err)
@@ -339,8 +343,9 @@ const maxTokenLifetime = 7 * 24 * time.Hour
 
 // createToken creates a join token, a secret that a new host exchanges for a
 // certificate. By default, the token is for a member, can be used once, and
-// expires after an hour. If it replaces the member named in req.Replace, the
-// response also describes any mail that may exist only on that member.
+// expires after an hour. If it replaces the member named in req.Replace,
+// checkReplacement adds to the response any mail that may exist only on that
+// member.
 func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 	t = api.Token{
 		Role:     cmp.Or(req.Role, tables.RoleMember),

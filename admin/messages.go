@@ -78,6 +78,8 @@ func serveContent(c *call) error {
 		return err
 	}
 
+	// readView opens a view, and catches up with the leader if the message
+	// isn't found. Close the view before the transfer, which may be slow.
 	m, err := readView(c, lookupMessage)
 	if err != nil {
 		return err
@@ -107,8 +109,9 @@ func serveContent(c *call) error {
 	return nil
 }
 
-// listMessageEvents returns the history of the selected messages in chronological
-// order, including that of their resubmissions.
+// listMessageEvents returns the history of the messages with the given queue
+// IDs (id) or Message-ID header (message_id), and of their resubmissions, in
+// chronological order.
 func listMessageEvents(c *call) (iter.Seq[api.Event], error) {
 	filter, err := api.ParseFilter(url.Values{"id": c.query["id"], "message_id": c.query["message_id"]})
 	if err != nil {
@@ -118,7 +121,8 @@ func listMessageEvents(c *call) (iter.Seq[api.Event], error) {
 		return nil, api.BadRequestf("id or message_id is required")
 	}
 
-	// Look up each ID separately, since some may have expired while others are live.
+	// Look up each ID separately, since a selection fails if any of its IDs has
+	// expired.
 	filters := []api.Filter{filter}
 	if len(filter.IDs) > 1 {
 		filters = nil
@@ -129,9 +133,9 @@ func listMessageEvents(c *call) (iter.Seq[api.Event], error) {
 	}
 
 	var events []api.Event
-	// findTrackedEvents adds unresponsive members to c.unreachableMembers.
-	// Reset the list, because after a not-found error listRoute catches up with
-	// the leader and calls us again.
+	// findTrackedEvents adds to c.unreachableMembers, which listRoute includes
+	// in the response. Reset the list, because after a not-found error
+	// listRoute catches up with the leader and calls us again.
 	c.unreachableMembers = nil
 	for _, f := range filters {
 		found, err := c.findMessageEvents(f)
@@ -152,11 +156,10 @@ func listMessageEvents(c *call) (iter.Seq[api.Event], error) {
 // ID.
 //
 // Events come either from live messages (those still in the queue or the Safety
-// Net) or from tracking records, which members keep for longer. We search the
-// tracking records if there is no live message, or if the query has only a
-// Message-ID. That search takes the Message-ID from c's query string. Tracking
+// Net) or from tracking records, which members keep for longer. Tracking
 // records also cover live messages, so any events found there take the place of
-// the live ones.
+// the live ones. findTrackedEvents asks every member for them, by filter's ID,
+// if any, and the Message-ID in c's query string.
 func (c *call) findMessageEvents(filter api.Filter) ([]api.Event, error) {
 	var live []api.Event
 	// NewSelection can only fail here because of an unknown ID. That message
@@ -165,7 +168,8 @@ func (c *call) findMessageEvents(filter api.Filter) ([]api.Event, error) {
 		live = liveEvents(c.view, selection)
 	}
 
-	// A Message-ID isn't unique, so it may also match messages that have expired.
+	// A Message-ID isn't unique, so a query with no ID may also match messages
+	// that have expired.
 	mayHaveMore := c.view.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0 // zero disables tracking
 	if len(live) == 0 || mayHaveMore {
 		if events, err := c.findTrackedEvents(filter.IDs); err != nil || len(events) > 0 {

@@ -24,8 +24,8 @@ import (
 
 const (
 	lossWindow     = time.Minute // a loss this soon leaves no time to notice and fix a mistake
-	maxLossCount   = 100_000     // stop counting affected messages here
-	maxLossRecords = 1000        // stop counting affected tracking records here
+	maxLossCount   = 100_000     // stop counting queued or Safety Net messages here
+	maxLossRecords = 1000        // stop counting messages with tracking records here
 )
 
 // checkLosses checks whether switching to the parameters in next would delete
@@ -53,10 +53,10 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 		addLoss("bounces %s from the queue after one more attempt", n, n == maxLossCount)
 	}
 	if next.TrackingHoldTime < old.TrackingHoldTime {
-		// Set Records to count exactly what's stored, since a normal search
-		// hides some resubmissions and adds messages that have outlived their
-		// records. The count is a lower bound if the search stopped early or
-		// some members didn't respond.
+		// Search for the messages whose tracking records would be deleted.
+		// Records limits the results to exactly what's stored, whereas a normal
+		// search is adjusted for human readers. The count is a lower bound if
+		// the search stopped early or some members didn't respond.
 		expiring := api.Filter{Older: api.MomentAt(soon.Add(-next.TrackingHoldTime)), Records: true, Limit: maxLossRecords}
 		found, err := p.Tracking(p.ctx, expiring)
 		if err != nil {
@@ -92,10 +92,10 @@ func (p *plan) requireConfirmation(confirm, loss string) error {
 		loss, mail.ShellCommand("--confirm", name))
 }
 
-// countFinishedBefore counts the Safety Net messages whose hold time started at
-// or before end. A hold time normally starts when a message finishes or is
-// delivered to a mailbox. Mail that's being kept past its hold time may not be
-// counted. Counting stops at maxLossCount.
+// countFinishedBefore counts the messages that finished, or were delivered to a
+// mailbox, at or before end. Each of those events normally starts a Safety Net
+// hold time. The count may miss mail that has already outlasted its hold time,
+// such as mail kept for a resubmit request. It stops at maxLossCount.
 func countFinishedBefore(v *tables.View, end mail.Time) int {
 	// FinishedBetween can yield a message once for each delivery, so count
 	// distinct IDs.

@@ -20,8 +20,8 @@ import (
 // This file purges messages from the Safety Net, where delivered mail is kept
 // for the hold time so that it can be resubmitted (delivered again) after a
 // failover. Purging lets an administrator free disk space early, for example
-// after a mail flood. Purged mail can't be resubmitted, so a purge must be
-// confirmed.
+// after a mail flood. Purged mail can't be resubmitted, so the administrator
+// must confirm a purge by giving the cluster's name.
 
 // planPurge plans deleting the selected messages from the Safety Net. Messages
 // that have to be kept, for example because an open resubmit request needs
@@ -67,19 +67,21 @@ func planPurge(p *plan, req api.PurgeRequest) error {
 		}
 		p.addItems(item)
 		ids = append(ids, m.ID)
-		// The size is approximate. ChargedBytes adds an overhead per recipient,
-		// and is zero for mail that the cluster generated or that shares
-		// another message's content.
+		// This is only an estimate of the space freed. It's the amount that
+		// counts against the client that sent the message, so it includes an
+		// overhead per recipient, and is zero for mail that the cluster
+		// generated or that shares another message's content.
 		bytes += m.ChargedBytes()
 		if isUnrestored(m) {
 			unrestored++
 		}
 	}
 
-	// Add a command for each batch of messages that fits in one log entry.
-	// itemsEnd tells commit which of the plan's items to record in the audit
-	// trail with that command. It assumes that p.items matches ids one for one,
-	// so the skipped items are added last.
+	// Split the purge into steps, limiting the messages and recipients in each
+	// log entry. A step's itemsEnd is the index in p.items just past its last
+	// message, and tells commit which items to record in the audit trail with
+	// that step. This relies on p.items matching ids one for one, so the
+	// skipped items must be added afterward.
 	done := 0
 	for _, batch := range p.view.Batches(ids, idsPerEntry) {
 		done += len(batch)

@@ -31,7 +31,8 @@ import (
 // displays it as api.AllQueues.
 
 // listQueues returns the queues that contain matching mail, sorted by name.
-// Suspended queues are included even if they're empty.
+// Suspended queues are included even if they're empty. A suspension of all
+// queues gets a row of its own, and doesn't mark the other rows as suspended.
 func listQueues(c *call) (iter.Seq[api.Queue], error) {
 	selection, err := c.parseSelection()
 	if err != nil {
@@ -124,10 +125,10 @@ func (c *call) groupRecipients(selection *view.Selection, by api.Grouping) (map[
 }
 
 // groupName returns the group that m's recipient r falls into.
-func groupName(by api.Grouping, m *tables.Message, r *tables.Recipient, n view.Names, now mail.Time) string {
+func groupName(by api.Grouping, m *tables.Message, r *tables.Recipient, memberNames view.Names, now mail.Time) string {
 	switch by {
 	case api.ByMember:
-		return n.Name(m.Primary)
+		return memberNames.Name(m.Primary)
 	case api.ByState:
 		return string(view.StateOf(m, now))
 	case api.ByDestination:
@@ -153,14 +154,14 @@ func groupName(by api.Grouping, m *tables.Message, r *tables.Recipient, n view.N
 
 type groupCount struct {
 	api.QueueGroup
-	last mail.ID // most recently counted message
+	lastCounted mail.ID // most recently counted message
 }
 
 // add counts recipient r of m. A message's recipients must be added
 // consecutively, or the message will be counted more than once.
 func (g *groupCount) add(m *tables.Message, r *tables.Recipient, now mail.Time) {
-	if g.last != m.ID {
-		g.last = m.ID
+	if g.lastCounted != m.ID {
+		g.lastCounted = m.ID
 		g.Messages++
 		g.Bytes += m.Content.Size
 		if g.Oldest == 0 || m.Accepted < g.Oldest {
@@ -215,8 +216,8 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 
 	for _, k := range keys {
 		// QueueName expands shorthand such as a database name, and leaves
-		// EveryQueue as it is. It fails if the database has been removed, so
-		// skip it for a suspended queue, which must remain possible to resume.
+		// EveryQueue as it is. We don't call it for a suspended queue, which
+		// must be possible to resume even if its database has been removed.
 		if !suspended[k] {
 			if k, err = view.QueueName(p.view, string(k)); err != nil {
 				return err
@@ -283,8 +284,8 @@ func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
 		}
 		p.addItems(item)
 
-		// A queue is shown as one item, but its messages may not fit in one log
-		// entry, so add a command for each batch.
+		// A queue is shown as one item, but a log entry can only cover so many
+		// messages and recipients, so add a command for each batch.
 		for _, batch := range p.view.Batches(deferred[k], idsPerEntry) {
 			p.addStep(command.KindMessage, command.MessageChange{
 				Op:     ops.Retry,

@@ -63,29 +63,31 @@ func (p *hostPlan) handOver(d tables.Database, c api.Copy) {
 	}
 }
 
-// chooseHandover returns the copy that should take over this host's users. If
-// none is eligible, it returns nil and a sentence explaining why the
-// lowest-ranked candidate isn't.
+// chooseHandover returns the best eligible copy to take over this host's users.
+// If there's none, it returns nil and a sentence for the administrator, which
+// explains why the last candidate tried isn't eligible.
 func (p *hostPlan) chooseHandover(d tables.Database) (target *api.Copy, obstacle string) {
 	obstacle = "There is no other server."
-	for _, x := range failover.RankCopies(p.view.Tables, d, p.now) {
-		if isOnHost(x, p.host) {
+	for _, c := range failover.RankCopies(p.view.Tables, d, p.now) {
+		if isOnHost(c, p.host) {
 			continue
 		}
-		if obstacle = failover.HandoverObstacle(p.view.Tables, d, x, failover.ServerLabelForCopy(x.Name), p.now); obstacle == "" {
-			return &x, ""
+		if obstacle = failover.HandoverObstacle(p.view.Tables, d, c, failover.ServerLabelForCopy(c.Name), p.now); obstacle == "" {
+			return &c, ""
 		}
 	}
 	return nil, obstacle
 }
 
-// awaitStandby delays a handover for up to standbyTimeout while the other
-// server comes back from its own reboot, as happens when a script reboots both
-// in quick succession. Users aren't affected by the wait.
+// awaitStandby runs before any handover is planned. It waits for up to
+// standbyTimeout while the other server comes back from its own reboot, as
+// happens when a script reboots both in quick succession. Users aren't affected
+// by the wait.
 //
-// It polls by reopening p.view, and leaves it open unless it fails. On a
-// timeout, it catches up with the leader and lets the handover report why it
-// can't move the users. It only fails if catching up does.
+// It polls by reopening p.view, which also advances p.now, and leaves the view
+// open unless it fails. A timeout isn't an error, since handOver will report
+// why it can't move the users. It only fails if it then can't catch up with the
+// leader.
 func (p *hostPlan) awaitStandby() error {
 	ctx, cancel := context.WithTimeout(p.ctx, standbyTimeout)
 	defer cancel()

@@ -48,9 +48,8 @@ func (c *verifyCheck) plannedDatabase(name string) (d tables.Database, server st
 }
 
 // checkDomain returns an error if d will be verified but its server isn't
-// suitable. It skips the probe if the domain is already verified, through its
-// own setting or its database's, and isn't moving to another database or next
-// hop.
+// suitable. It skips the probe if the domain is already verified and isn't
+// moving to another database or next hop.
 func (c *verifyCheck) checkDomain(d api.Domain) error {
 	verify, server := d.Verify, d.NextHop
 	if d.Kind == directory.Accepted {
@@ -58,6 +57,8 @@ func (c *verifyCheck) checkDomain(d api.Domain) error {
 		database, server, _ = c.plannedDatabase(d.Database)
 		verify = verify || database.Verify
 	}
+	// Unlike d.Verify, old.Verify includes the database's setting, because
+	// Domain merges the two.
 	old, _ := c.view.Domain(d.Key())
 	wasChecked := old.Verify && old.Database == d.Database && old.NextHop == d.NextHop
 	if !verify || wasChecked {
@@ -67,7 +68,8 @@ func (c *verifyCheck) checkDomain(d api.Domain) error {
 }
 
 // probeServer returns an error unless server can verify recipients in d. An
-// empty server, as for a database with no active copy, fails the probe.
+// empty server, as for a database with no active copy, fails the probe. This
+// member connects to the server itself, so it can't be a witness.
 func (c *verifyCheck) probeServer(server string, d api.Domain) error {
 	if d.Name == directory.DefaultRoute { // the catch-all for unlisted domains is never verified, even if its database is
 		return nil
@@ -152,7 +154,8 @@ func (c *call) mailboxServerReplies(address string) *api.RecipientVerification {
 
 // planCacheFlush plans flushing the cached verification results for req.Addresses.
 func planCacheFlush(p *plan, req api.RecipientsRequest) error {
-	// The state machine ignores any addresses beyond this limit.
+	// To limit the work per log entry, the state machine would ignore any
+	// further addresses.
 	if len(req.Addresses) == 0 || len(req.Addresses) > command.RecipientsPerRow {
 		return api.BadRequestf("want 1 to %d addresses", command.RecipientsPerRow)
 	}

@@ -17,15 +17,16 @@ import (
 //
 // The main fact in a report is the data-through time, up to which the copy is
 // known to be in sync. After a failover to that copy, only mail delivered since
-// about then has to be resubmitted. A report that lists failed mailboxes or has
-// a RunState may omit the time. The recorded one is then kept, unless the
-// RunState reports Damage. A report can also include:
+// about then has to be resubmitted. A report with Failed or RunState may omit
+// the time. The recorded one is then kept, unless the RunState reports Damage.
+// The optional fields are:
+//   - Failed: mailboxes that couldn't be replicated, and the errors
 //   - RunState (embedded): other news, such as the progress of the initial
 //     sync, or Damage if the copy is missing old mail
-//   - Exceptions: mailboxes that are further behind than the data-through time
-//   - Healthy: when there are exceptions, the mailboxes that the time does
-//     apply to
-//   - Compared: mailboxes that were compared for a switchover, so that their
+//   - Exceptions: mailboxes that are behind the data-through time
+//   - Healthy: if there are exceptions, the remaining mailboxes, since any
+//     address not listed here might lead to one that's behind
+//   - Compared: mailboxes found to be identical before a switchover, whose
 //     earlier mail needn't be resubmitted
 //   - Quarantine: mail that was set aside because it's unclear whether it was
 //     lost or deleted
@@ -66,12 +67,10 @@ func planCopyReport(p *plan, req api.CopyReport) error {
 		To:     through.String(),
 	}
 
-	// Decide whether the report is worth a log entry. If the plan's only item
-	// is skipped or has the action ops.None, nothing is committed, even though
-	// we add a step below. A report with an unchanged time may still add or
-	// clear failures or quarantined mail, so look at what earlier reports
-	// stored too. Compared and Unreplicated are only recorded along with other
-	// news.
+	// Decide whether the report is worth a log entry. Even if its time is
+	// unchanged, it may add failures or quarantined mail, or clear those that
+	// earlier reports stored. Compared and Unreplicated are only recorded along
+	// with other news.
 	stored := d.ReplicationOf(c.Name)
 	hadFailures := stored.Failures > 0 || stored.Exceptions != nil
 	affectsFailures := len(req.Failed) > 0 || req.Exceptions != nil || hadFailures
@@ -112,6 +111,7 @@ func planCopyReport(p *plan, req api.CopyReport) error {
 			change.Healthy = req.Healthy
 		}
 	}
+	// The step isn't committed if the item was skipped or its action is ops.None.
 	p.addStep(command.KindDatabase, change)
 	return nil
 }

@@ -21,7 +21,10 @@ import (
 // running cluster never received.
 //
 // The CLI reads the old data directory, calls findStranded to learn which of
-// its messages are stranded, and uploads each of those to acceptSalvaged.
+// its messages are stranded, and uploads each of those to acceptSalvaged. The
+// directory may also have content that the cluster has lost. findStranded lists
+// the content that's missing in its Absent field, and the CLI uploads it to
+// supplyContent.
 
 // findStranded returns the stranded messages among req.Messages, which lists
 // all the undelivered messages in the old data directory. Except in a dry run,
@@ -60,7 +63,8 @@ func findStranded(c *call, req api.SalvageRequest) (resp api.Salvage, err error)
 
 	for _, salvage := range commands {
 		// Skip mail that has already been salvaged, or is finished according to
-		// another old data directory.
+		// another old data directory. StillStranded doesn't need the command to
+		// have been applied, so this also works in a dry run.
 		for _, m := range queue.StillStranded(c.view.Tables, salvage) {
 			resp.Messages = append(resp.Messages, api.StrandedMessage{Stranded: m, Term: salvage.Term})
 		}
@@ -98,9 +102,10 @@ func commonIndex(v *tables.View, b *tables.Boundary, req api.SalvageRequest) (ui
 const strandedBatchSize = 500
 
 // salvageCommands builds the commands that record the messages created after
-// log index common. A message's index is embedded in its queue ID. Each of the
-// directory's Raft terms gets separate commands, because once two histories
-// have diverged, an index alone no longer identifies an entry.
+// log index common. A message's queue ID includes the index of the entry that
+// created it. Each of the directory's Raft terms gets separate commands. Once
+// two histories have diverged, an index alone no longer identifies an entry,
+// but each term has a random nonce that tells them apart.
 //
 // A command with no messages still matters. It tells the cluster that all the
 // messages in its range are finished, so they won't be salvaged from an older
@@ -165,9 +170,8 @@ func acceptSalvaged(c *call) (resp api.Salvaged, err error) {
 }
 
 // supplyContent repairs a message that the cluster knows about but whose
-// content is missing from this member. findStranded lists such messages in its
-// Absent field. The request body is the content, taken from the old data
-// directory.
+// content is missing from this member. The request body is the content, taken
+// from the old data directory.
 func supplyContent(c *call) (resp api.Salvaged, err error) {
 	if resp.ID, err = mail.ParseID(c.r.PathValue("id")); err != nil {
 		return resp, api.BadRequestf("%v", err)

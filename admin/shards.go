@@ -21,8 +21,9 @@ import (
 
 // checkRedundancy requires confirmation if removing a member would leave any
 // mail on fewer than two disks. If the member is compromised (req.Stolen, set
-// by --compromised), removing it is urgent, so we only warn. req.Now means that
-// the member is removed immediately, without first being drained of its mail.
+// by --compromised), removing it is urgent, so we only warn. A member is
+// normally drained (taken out of service, with its mail handed over) before
+// it's removed, but req.Now removes it immediately.
 func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) error {
 	staysInShard := func(o tables.Member) bool { return o.InShard(removed.Shard) && !o.Draining }
 	if !removed.Witness && !slices.ContainsFunc(remainingMembers(p.view.Settings(), removed), staysInShard) {
@@ -51,12 +52,12 @@ func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) erro
 
 // checkReplacement checks a request for a join token that replaces the member
 // named in req.Replace. The old member is locked out when the new one joins, so
-// we reject the request if its disk is still needed.
+// while it's running, we reject the request if any mail would be left on fewer
+// than two disks.
 //
-// If the old member is down, its disk may already be gone, so the administrator
-// can confirm the replacement anyway. In that case, the mail at risk is
-// described in t. We only ask for confirmation if its disk may hold the last
-// copy of some mail.
+// If it's down, its disk may already be gone, so one disk is enough. If it may
+// hold the last copy of some mail, we describe that mail in t and require
+// confirmation.
 func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 	// There's nothing to check unless req.Replace names a current member. The
 	// state machine rejects an unknown name.
@@ -79,7 +80,8 @@ func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 	}
 
 	// Some mail isn't known to be on any other member, so ask them. Unstored
-	// returns the messages whose content none of them has.
+	// returns the messages whose content none of them has, and fails if one of
+	// them doesn't respond.
 	var err error
 	t.Unstored, err = c.Contents.Unstored(c.ctx, m.ID)
 	// A scrub checks a member's stored content for corruption. While one is
@@ -108,21 +110,21 @@ func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 // enoughDisks is the number of disks that every message should be stored on.
 const enoughDisks = 2
 
-// countDisksLeft looks at the messages that m has to store, other than those
-// already declared lost, and returns the smallest number of disks that any of
-// them would be left on without m. The result is capped at enoughDisks.
+// countDisksLeft returns the smallest number of disks that any of m's messages
+// would be left on without m, up to enoughDisks. m's messages are those of its
+// shard and any that it stores as a stand-in for another shard, except those
+// already declared lost.
 //
-// A running member of the message's shard normally counts as a disk, because it
-// will fetch any content it's missing. That can take hours for a new or
-// returning member, though. If m is leaving immediately, another member
-// therefore only counts if two sources agree that it has all its mail:
-//   - Its own report, so a member that didn't respond doesn't count. The report
-//     isn't enough alone, because a returning member can briefly report that
-//     nothing is missing before it starts looking for the content it missed.
-//   - The replicated state, which shows whether it has fetched the mail from
-//     before it last came up (the member's Since time). This isn't enough
-//     either, because it still credits a restored or corrupted disk with what
-//     it used to have.
+// A member counts as a disk if it's known to have the content, even while it's
+// down. A running member of the message's shard also counts, because it will
+// fetch any content it's missing. That can take hours, though, so if m is
+// leaving immediately, we only count members that pass both of these tests:
+//   - The member itself reports that it has all its mail, so one that didn't
+//     respond doesn't count. This catches a restored or corrupt disk, which the
+//     replicated state still credits with what it used to have.
+//   - The replicated state shows that it has fetched the mail from before it
+//     last came up (its Since time). This catches a returning member that
+//     hasn't yet started looking for the content it missed.
 func (c *call) countDisksLeft(m tables.Member, immediately bool) int {
 	v, reports := c.view, c.Host.Reports(c.ctx).ByMember
 	isMissingMail := func(o tables.Member) bool {

@@ -14,34 +14,29 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file coordinates switchovers with the replication service, which syncs
-// mailboxes between the copies of a database. A switchover is a planned
-// activation of another copy while the active one is still running.
+// A switchover is a planned activation of another copy of a database while the
+// active one is still running. After any activation, we redeliver recent
+// incoming mail from the Safety Net. That doesn't restore users' latest flag
+// changes, moves and sent mail, so a switchover first waits for the replication
+// service to sync them. The service learns what to do by polling showRoles.
+// There are two phases:
 //
-// After an activation, we redeliver recent incoming mail from the Safety Net.
-// That doesn't restore users' latest flag changes, moves and sent mail, so
-// those have to be replicated first. If the two copies are partners, meaning
-// that the service that replicates them takes part in switchovers, we therefore
-// wait for it:
+//  1. Catch-up (ops.CatchUp). We set a deadline on the database. The service
+//     replicates its backlog while users are still connected, then sends a
+//     report that echoes the deadline.
+//  2. Final sync (ops.Switchover). We replace that deadline with a second one,
+//     which also makes new mail wait in the queue. The service locks users out
+//     of the active copy, closes their sessions, syncs, and sends a report that
+//     echoes this deadline.
 //
-//  1. We set a catch-up deadline on the database, which the service sees when
-//     it polls showRoles. It replicates its backlog while users are still
-//     connected, then sends a report that echoes the deadline. If any mailbox
-//     failed, the switchover is aborted.
-//  2. We set a deadline for the final sync. New mail for the database now waits
-//     in the queue.
-//  3. The service locks users out of the active copy, closes their sessions,
-//     syncs, and sends a report that echoes this deadline.
-//  4. If every mailbox synced, the other copy is activated. Otherwise we clear
-//     the deadline and users can log in again.
+// If every mailbox synced in both phases, the other copy is activated, which
+// clears the deadline. Otherwise we clear it ourselves, and users can log in
+// again. If this member dies partway through, the deadline expires, with the
+// same effect.
 //
-// If this member dies partway through, the deadline expires, which also lets
-// users back in.
-//
-// A forced switchover goes through the same steps, so that one failing mailbox
-// doesn't cost every other user their latest changes. However, it activates the
-// copy regardless of the result, and doesn't wait for a service that's known to
-// be broken.
+// A forced switchover goes through the same phases, so that one failing mailbox
+// doesn't cost every other user their latest changes, but activates the copy
+// regardless of the result.
 
 // switchoverTimeout limits each of the two phases, and therefore how long users
 // can be locked out.
@@ -67,14 +62,16 @@ type urgency struct {
 const reportPollInterval = 20 * time.Millisecond
 
 // prepareSwitchover is called with each of a plan's commands, body, before it's
-// proposed. If the command switches over from a copy (activate.From) to its
-// partner (activate.Copy), it runs the catch-up and the final sync. A nil error
-// means that the command can be proposed.
+// proposed. If the command activates another copy (activate.Copy) in place of
+// the active one (activate.From), it runs the catch-up and the final sync. A
+// nil error means that the command can be proposed.
 //
-// It does nothing for any other command. It also skips both phases if they
-// can't be expected to work: when the members haven't found the active copy
-// healthy, or when the switchover is forced and the replication service isn't
-// working.
+// It skips both phases if they can't be expected to work:
+//
+//   - The copies aren't partners, meaning that they aren't replicated by a
+//     service whose last report said that it takes part in switchovers.
+//   - The members haven't found the active copy healthy.
+//   - The switchover is forced and the service isn't working.
 func (c *call) prepareSwitchover(body any, u urgency) error {
 	activate, isActivation := body.(command.Activate)
 	if !isActivation {
@@ -106,11 +103,10 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 	return c.runPhase(ops.Switchover, activate, finalSyncTimeout, u)
 }
 
-// runPhase asks the replication service to perform a phase, either ops.CatchUp
-// or ops.Switchover (the final sync), and waits up to timeout for its report.
-// It returns nil if the switchover can continue, which a forced one does even
-// if the phase failed. If a failure aborts the switchover, runPhase clears the
-// deadline.
+// runPhase asks the replication service to perform a phase, and waits up to
+// timeout for its report. It returns nil if the switchover can continue. A
+// forced one continues even if the phase failed, unless the request was
+// canceled. If a failure aborts the switchover, runPhase clears the deadline.
 func (c *call) runPhase(phase ops.Op, activate command.Activate, timeout time.Duration, u urgency) error {
 	c.openView()
 	d, _ := c.view.Database(activate.Database)
@@ -147,18 +143,19 @@ func (c *call) runPhase(phase ops.Op, activate command.Activate, timeout time.Du
 }
 
 // isReplicationWorking reports whether we can expect the replication service to
-// sync the latest changes to a copy. r is the service's last report on syncing
-// to that copy. It must be recent, and must not say that the entire run failed
-// or that the copy's initial sync is unfinished (Unseeded).
+// sync the latest changes to a copy. r is the service's last report on that
+// copy. It must be recent, and must not say that the copy's initial sync is
+// unfinished (Unseeded) or that the entire run failed, which is reported as a
+// single failed mailbox, api.AllMailboxes.
 func isReplicationWorking(r *tables.Replication, now mail.Time) bool {
 	hasRunFailed := len(r.Failed) > 0 && r.Failed[0].Mailbox == api.AllMailboxes
 	return now.Sub(r.ReportedAt) < forcedTimeout && !r.Unseeded && !hasRunFailed
 }
 
 // awaitReport waits up to timeout for the replication service to report on a
-// phase. If the phase didn't succeed, failure explains why without naming any
-// users. If mailboxes failed to sync, details also gives their names and
-// errors.
+// phase. If the phase didn't succeed, failure is a short reason for the
+// replicated log, and doesn't name any users. If mailboxes failed to sync,
+// details gives their names and errors for the administrator.
 //
 // Both results are empty on success. They're also empty if another activation
 // has intervened, since the state machine will then reject this one.
@@ -175,9 +172,9 @@ func (c *call) awaitReport(phase ops.Op, activate command.Activate, timeout time
 
 		// r is empty, not nil, if the service has never reported on this copy.
 		r := d.ReplicationOf(activate.Copy)
-		// A phase is identified by its deadline. The phase is over once the
-		// deadline in the service's report equals the one we requested. If the
-		// requested deadline is zero, someone else has cleared it.
+		// A phase is identified by its deadline, so it's over once the reported
+		// deadline equals the requested one. If the requested one is zero,
+		// someone else has cleared it.
 		requested, reported := d.SwitchoverDeadline, r.Switchover
 		if phase == ops.CatchUp {
 			requested, reported = d.CatchUpDeadline, r.CatchUp
@@ -213,9 +210,9 @@ func (c *call) isTargetIneligible(d tables.Database, activate command.Activate) 
 }
 
 // showRoles tells the replication service which copy is active, along with any
-// switchover deadline. It requires a quorum, because a stale response would be
-// dangerous: the service overwrites damaged mailboxes on the copy it believes
-// is passive.
+// switchover deadline that hasn't expired. It requires a quorum, because a
+// stale response would be dangerous: the service overwrites damaged mailboxes
+// on the copy it believes is passive.
 func showRoles(c *call) (roles api.Roles, err error) {
 	if err := c.openCaughtUpView(); err != nil {
 		return roles, err

@@ -68,9 +68,9 @@ func parseTracking(c *call) (f api.Filter, err error) {
 	return f, err
 }
 
-// findTrackedEvents searches the tracking records for events matching the
-// query's Message-ID and ids, which has at most one element. It saves the names
-// of unreachable members in c for the response.
+// findTrackedEvents searches every member's tracking records for the events of
+// the messages that match the query's Message-ID and ids, which has at most one
+// element. It saves the names of unreachable members in c for the response.
 func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) {
 	// Records asks for the records exactly as stored. A normal search would
 	// hide resubmissions whose original also matches.
@@ -84,8 +84,8 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 		return nil, err
 	}
 	// Even without a limit, a search stops early if it gets too large or takes
-	// too long. With --limit, the command lists the matching messages instead
-	// of their events.
+	// too long. We suggest --limit because it makes that command list the
+	// matching messages instead of their events.
 	if found.More {
 		return nil, api.BadRequestf(`too many messages to list their events; add --limit N to "mailraft message track"`)
 	}
@@ -94,9 +94,9 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 	for _, m := range found.Items {
 		events = append(events, m.Detail.Events...)
 		for _, x := range m.Detail.Recipients {
-			// Rejections are stored as a recipient state, so synthesize an
-			// event. In such a record, Primary is the member that rejected the
-			// mail, and Attempts counts the rejections.
+			// A rejection has no event, so build one from the recipient. In
+			// such a record, Primary is the member that rejected the mail, and
+			// Attempts counts the rejections.
 			if x.State == api.StateRejected {
 				events = append(events, api.Event{
 					Time:      x.Done,

@@ -11,10 +11,12 @@ import (
 // that server is wrong. Because the cluster time can't go backward, it mustn't
 // immediately follow clocks that have all jumped forward. However, the clocks
 // are also far ahead of the cluster time after an outage, and then it should
-// catch up. To tell the two cases apart, each member watches for its wall clock
-// jumping relative to its boot time (the time since the host started, which
-// can't jump), and reports this in its lease requests. The leader then decides
-// whether to follow the clocks, in timekeeper.mayFollow.
+// catch up.
+//
+// To tell the two cases apart, each member has a jumpDetector, and includes its
+// reading (the wall clock, and whether it has jumped) in every lease request.
+// The leader's timekeeper (clock.go), which maintains the cluster time, keeps
+// each member's latest reading and decides in mayFollow whether to follow them.
 
 // maxJump is the largest forward jump that the cluster time follows immediately.
 const maxJump = 10 * time.Minute
@@ -59,7 +61,7 @@ func (d *jumpDetector) read() reading {
 }
 
 // ClocksJumped reports whether the majority's clocks are more than maxJump
-// ahead of the cluster time, meaning that it hasn't followed them yet. known is
+// ahead of the cluster time, whether or not any member saw them jump. known is
 // false if this member isn't the leader or no majority agrees on the time.
 func (n *Node) ClocksJumped() (jumped, known bool) {
 	clusterAhead, known := n.ClusterTimeAhead()
@@ -67,19 +69,23 @@ func (n *Node) ClocksJumped() (jumped, known bool) {
 	return known && clocksAhead > maxJump, known
 }
 
-// StartedAhead reports whether the leader's clock is more than maxStartupStep
-// ahead of the cluster time, and some member whose clock agrees with it saw no
-// jump. That member's clock was already ahead when it started, so either the
-// cluster was off for that long or the hosts booted with the wrong time. The
-// leader records this so that mail doesn't expire as soon as the cluster time
-// catches up. StartedAhead returns false if this member isn't the leader.
+// StartedAhead reports whether the clocks were already more than maxStartupStep
+// ahead of the cluster time when the members started, because either the
+// cluster was off for that long or the hosts booted with the wrong time. It's
+// only meaningful if ClocksJumped is true, and returns false if this member
+// isn't the leader.
+//
+// The caller records this in the replicated state, so that mail doesn't expire
+// as soon as the cluster time catches up.
 func (n *Node) StartedAhead() bool {
 	l := n.readyLeadership()
 	return l != nil && l.time.startedAhead()
 }
 
-// startedAhead implements Node.StartedAhead. It uses the latest clock reading
-// from each member, however old, including the leader's own.
+// startedAhead implements Node.StartedAhead. A clock that agrees with the
+// leader's but never jumped must have been ahead from the start. One such
+// reading is enough, even the leader's own. Its age doesn't matter, because
+// agreesWith allows for the time since it was taken.
 func (k *timekeeper) startedAhead() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()

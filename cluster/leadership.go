@@ -14,13 +14,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file tracks the current leader and handles leadership transfers. Two
-// types hold the state:
-//
-//   - An epoch exists on every member, and says who that member thinks the
-//     leader is.
-//   - A leadership exists only on the leader, and holds the cluster time and
-//     the delivery leases for its term.
+// This file tracks the current leader and handles leadership transfers.
 //
 // The winner of an election may not have applied all of its predecessors'
 // entries yet. It therefore "opens" its term by proposing an entry, and doesn't
@@ -40,7 +34,7 @@ type epoch struct {
 	ctx    context.Context // canceled when the leader changes
 	cancel context.CancelFunc
 
-	complains atomic.Bool // set by monitorLeader while the leader seems crashed or stalled, and we want an election
+	complains atomic.Bool // set while the leader seems crashed or stalled, to ask for an election; see replace.go
 }
 
 func newEpoch(parent context.Context, leader mail.MemberID, addr string) *epoch {
@@ -49,7 +43,8 @@ func newEpoch(parent context.Context, leader mail.MemberID, addr string) *epoch 
 	return e
 }
 
-// leadership holds the state for a term in which this member is the leader.
+// leadership holds the state for a term in which this member is the leader,
+// including the cluster time and the leases that it has granted.
 type leadership struct {
 	term         uint64
 	ctx          context.Context // canceled when leadership is lost
@@ -146,10 +141,10 @@ func (n *Node) beginTerm() {
 		time:   newTimekeeper(n.wallClock, n.cfg.FollowJumpAt, n.cfg.ID, lastTimestamp),
 		leases: newTermLeases(began, n.memberIDs()),
 	}
-	// A new log has no cluster time yet and we're its only voter, so our clock
-	// supplies the first timestamp. With an existing log, finishOpening adds
-	// our clock reading later, because only an up-to-date state can tell us
-	// whether the clock has jumped.
+	// A zero lastTimestamp means a new log, which has no cluster time yet.
+	// We're its only voter, so our wall clock sets the time. With an existing
+	// log, finishOpening adds our clock reading later, because only an
+	// up-to-date state can tell us whether the clock has jumped.
 	if lastTimestamp == 0 {
 		l.time.addReadingAndAdjust(n.cfg.ID, n.wallClock.read(), n.Voters())
 	}
@@ -201,6 +196,7 @@ func (n *Node) finishOpening(l *leadership, index uint64) {
 	l.leases.maxEarlierLease = leaseDuration(n.cfg.LongestTakeoverSpan())
 	l.openingIndex = index
 	close(l.ready)
+	// endTerm may have discarded l in the meantime.
 	if n.lead.Load() == l {
 		n.log.Info("became leader", "term", l.term, "index", index)
 		n.publishLeadership(l)
@@ -218,8 +214,10 @@ func (n *Node) publishLeadership(l *leadership) {
 
 // OnLeader arranges for f to be called in the background each time this member
 // becomes leader and has opened its term. The context is canceled when
-// leadership is lost. Calls to f never overlap. f must use ProposeTerm for any
-// entries that depend on leases.
+// leadership is lost. Calls to f never overlap.
+//
+// If an entry depends on the leases granted in this term, f must propose it
+// with ProposeTerm, so that it isn't retried under a later leader.
 func (n *Node) OnLeader(f func(ctx context.Context, term uint64)) {
 	n.work.Go(func() {
 		for n.ctx.Err() == nil {
@@ -270,8 +268,8 @@ const AnySuccessor = noMember
 // candidate if to is AnySuccessor. The error wraps ErrNotLeader if this member
 // isn't the leader, or ErrNoSuccessor if there's no eligible voter.
 //
-// Raft doesn't accept entries during a transfer, so a transfer that hangs is
-// reported to Config.Fatal.
+// Raft doesn't accept entries during a transfer, so if one hangs, we call
+// Config.Fatal to stop the process.
 func (n *Node) TransferLeadership(to mail.MemberID) error {
 	successor, err := n.selectSuccessor(to)
 	if err != nil {
@@ -352,7 +350,7 @@ func (n *Node) inTransferBackoff(id mail.MemberID) bool {
 // selectSuccessor returns a voter that is ready to become leader immediately,
 // or ErrNoSuccessor if there is none. If to is AnySuccessor, it picks the voter
 // with the least lag among those not in backoff. Otherwise it considers only
-// that member.
+// that member, which must be ready but may be in backoff.
 //
 // A voter is ready if it's responsive, not marked down, and applying entries
 // fast enough (neither Stalled nor more than MaxLag behind). We also skip one

@@ -180,10 +180,10 @@ type Node struct {
 
 	ctx           context.Context // canceled when Shutdown is called
 	cancel        context.CancelFunc
-	raftCtx       context.Context // canceled once Raft has stopped
+	raftCtx       context.Context // canceled once Raft has stopped; relayRPCs must run until then
 	cancelRaftCtx context.CancelFunc
 	work          sync.WaitGroup      // background goroutines
-	futures       *semaphore.Weighted // counts pending calls into Raft, so that Shutdown can wait for them
+	futures       *semaphore.Weighted // one unit per pending call into Raft, so that Shutdown can wait for them
 	proposals     chan *proposal
 	lead          atomic.Pointer[leadership] // state for our term as leader; nil unless Raft considers us the leader
 	epoch         atomic.Pointer[epoch]      // who the current leader is, as far as we know
@@ -234,15 +234,17 @@ func Start(cfg Config) (*Node, error) {
 		r := running.Load()
 		return r != nil && r.State() == raft.Leader
 	}
-	// raftLog serves as both the log store and the stable store. It lets a
-	// leader write entries while replicating them, so a commit must stay hidden
-	// until the local write finishes. limitToWritten hides it from other
-	// members, and durableMachine from the state machine.
+	// raftLog lets a leader write entries while replicating them, so a commit
+	// must stay hidden until the local write finishes. limitToWritten hides it
+	// from other members, and durableMachine from the state machine. raftLog is
+	// also the stable store, where Raft saves each vote before casting it,
+	// which is how it enforces MayVote.
 	n.raftLog = newAsyncLog(cfg.Log, cfg.Stable, isLeader, cfg.MayVote)
 	// The transport records when each follower last responded, which lets us
-	// prove that we're still the leader, and works around problems in
-	// hashicorp/raft. Once a follower has accepted entries, announceCommit
-	// tells it as soon as they're committed.
+	// prove that we're still the leader. If it fails to replicate to a peer, it
+	// waits for that peer to return for as long as isFollower holds, which
+	// avoids Raft's long backoff. Once a follower has accepted entries,
+	// announceCommit tells it as soon as they're committed.
 	isFollower := func(id raft.ServerID) bool {
 		if !isLeader() {
 			return false
@@ -346,9 +348,10 @@ func (n *Node) Stats() map[string]string { return n.raft.Stats() }
 func (n *Node) Shutdown(ctx context.Context) error {
 	n.cancel()
 
-	// Acquiring the whole semaphore waits for pending calls to finish. Do that
-	// first, since Raft won't complete them after shutting down. A leader
-	// without a quorum fails them when it steps down, after leaderLeaseTimeout.
+	// Wait for pending calls by acquiring the semaphore's whole capacity
+	// (allFutures). Do that first, since Raft won't complete them after
+	// shutting down. A leader without a quorum fails them when it steps down,
+	// after leaderLeaseTimeout.
 	drainCtx, cancel := context.WithTimeout(ctx, 2*electionTimeout)
 	defer cancel()
 	if err := n.futures.Acquire(drainCtx, allFutures); err != nil {

@@ -21,7 +21,10 @@ import (
 //
 // Each follower therefore probes the leader. If the probes fail, the follower
 // "complains" and polls the other voters. It starts an election only if a
-// majority are complaining. See "Replacing a leader" in cluster/DESIGN.md.
+// majority are complaining. The poll takes the place of Raft's pre-vote, the
+// trial election that a candidate normally has to win first. A false complaint
+// can cause an unnecessary election, but nothing worse. See "Replacing a
+// leader" in cluster/DESIGN.md.
 
 const (
 	// maxSilence is how long the leader can go without contacting us before it
@@ -76,8 +79,8 @@ func (n *Node) replaceFailedLeaders() {
 //   - The leader has stalled: we've spent leaderGracePeriod longer on failed or
 //     late probes than on good ones.
 func (n *Node) monitorLeader(e *epoch) {
-	var penalty time.Duration // time spent on bad probes, minus time spent on good ones
-	agreed := 0               // consecutive polls in which a majority complained
+	var penalty time.Duration // time spent on bad probes minus good ones; capped so that a recovered leader is soon forgiven
+	majorityPolls := 0        // consecutive polls in which a majority complained
 	for e.ctx.Err() == nil {
 		began := n.SinceBoot()
 		err := n.probeLeader(e)
@@ -97,15 +100,16 @@ func (n *Node) monitorLeader(e *epoch) {
 		term := n.raft.CurrentTerm()
 		rank, hasMajority := n.pollVoters(e, term)
 		if !hasMajority {
-			agreed = 0
+			majorityPolls = 0
 			continue
 		}
 		// Let better candidates go first, to avoid a split vote. We wait two
-		// more polls for each voter that ranks ahead of us.
-		if agreed++; agreed > 2*rank {
+		// more polls for each voter that ranks ahead of us, and only campaign
+		// if its election hasn't ended the epoch by then.
+		if majorityPolls++; majorityPolls > 2*rank {
 			n.log.Warn("leader is not serving a majority of voters, starting an election", "leader", e.leader, "error", err)
 			n.campaign(e, term)
-			agreed = 0
+			majorityPolls = 0
 		}
 	}
 }
@@ -162,8 +166,8 @@ func (n *Node) handleProbe(ctx context.Context, _ pki.Identity, index uint64) (l
 }
 
 // complaintStatus reports whether this member is complaining about the leader
-// of term. A member that couldn't vote in the resulting election, for example
-// because its disk was rolled back, never complains.
+// of term. A member never complains unless it could vote for itself in the next
+// term. It can't if, for example, its disk was rolled back.
 func (n *Node) complaintStatus(term uint64) pollResponse {
 	if !n.epoch.Load().complains.Load() || n.raft.CurrentTerm() != term {
 		return pollResponse{}
@@ -213,7 +217,7 @@ func (n *Node) campaign(e *epoch, term uint64) {
 		return
 	}
 	// If we win, don't hand leadership back to the stalled leader for a while,
-	// even if we're drained.
+	// even if we'd normally give it up because we're being drained.
 	if n.isBannedLeader(e.leader) {
 		n.mu.Lock()
 		n.transferBackoffs[e.leader] = transferBackoff{until: n.SinceBoot() + maxTransferBackoff}
@@ -231,9 +235,10 @@ func (n *Node) isBannedLeader(id mail.MemberID) bool {
 	return ban != nil && ban.leader == id && n.SinceBoot() < ban.until
 }
 
-// relayRPCs passes incoming RPCs to Raft until Raft stops. It rejects pre-votes
-// for a leader that we've banned for stalling, which could otherwise be
-// reelected if the first election fails.
+// relayRPCs passes RPCs from the network (n.cfg.Transport) to the channel that
+// Raft reads (n.transport.requests) until Raft stops. It rejects pre-votes for
+// a leader that we've banned for stalling, which could otherwise be reelected
+// if the first election fails.
 func (n *Node) relayRPCs() {
 	for {
 		var rpc raft.RPC
@@ -244,6 +249,7 @@ func (n *Node) relayRPCs() {
 		}
 		request, isPreVote := rpc.Command.(*raft.RequestPreVoteRequest)
 		if isPreVote && n.isBannedLeader(memberOf(raft.ServerID(request.ID))) {
+			// The zero response denies the pre-vote.
 			rpc.Respond(&raft.RequestPreVoteResponse{}, nil)
 			continue
 		}

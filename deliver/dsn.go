@@ -18,20 +18,24 @@ import (
 // is queued as a new message.
 //
 // A bounce is committed to the replicated state in the same report that marks
-// its recipients as failed, so a crash can't drop a recipient silently. The
-// other DSNs report a successful delivery, a delay, or the expansion of a group
-// into its members. They're sent by separate jobs (see runDSNJob) from their
-// own queue, mail.DSNQueue, so that deliveries never wait for them.
+// its recipients as failed, so a crash can't drop a recipient silently.
+//
+// The other DSNs report a successful delivery, a delay, or the expansion of a
+// group into its members. The state machine decides which of them the sender is
+// owed, and they reach us as a job's PendingDSNs. Those jobs have their own
+// queue, mail.DSNQueue, so that deliveries never wait for them.
 
 // errDSNGeneration means that a DSN can't be generated, and retrying won't help.
 var errDSNGeneration = errors.New("cannot generate DSN")
 
 // addBounce adds a bounce to report if any recipients failed and the sender
 // asked to be notified. The bounce's content is replicated before the report
-// refers to it, and a single log entry then commits both.
+// refers to it. If addBounce returns an error, the caller must defer the failed
+// recipients instead.
 func (d *Deliverer) addBounce(j *Job, report *mail.AttemptResult, now mail.Time) (err error) {
-	// Don't bounce if there's no sender to notify, or if we're only
-	// redelivering the message after a failover or restore (SuppressDSN).
+	// Don't bounce if there's no sender to notify (NullSender, which means an
+	// empty ReversePath), or if we're only redelivering the message after a
+	// failover or restore (SuppressDSN).
 	if j.NullSender || j.SuppressDSN || j.ReversePath == "" {
 		return nil
 	}
@@ -88,6 +92,7 @@ func addRecipient(list []dsn.Recipient, r Recipient, entry dsn.Recipient) []dsn.
 		return append(list, entry)
 	}
 	entry.Remote = ""
+	// A zero Code means that there's no reply to hide.
 	if entry.Reply.Code != 0 && !r.BouncedByOperator {
 		entry.Reply.Text = "for details, contact the postmaster and include the queue ID"
 	}
@@ -125,19 +130,20 @@ func (d *Deliverer) runDSNJob(f *flight) {
 	if submission != nil {
 		d.Logger.Info("DSN sent", "id", j.ID, "message_id", j.Fields.MessageID, "to", j.ReversePath, "events", len(j.PendingDSNs))
 	}
-	// A DSN that's reported as finished should never become due again. If one
-	// does, the repeatGuard uses this list to delay it, so that the sender
-	// isn't flooded.
+	// The flight ends once this report is applied. A finished DSN should never
+	// become due again, but if one does, the repeatGuard uses the finished list
+	// to delay it, so that the sender isn't flooded.
 	d.reporter.add(&pendingReport{flight: f, report: report, finished: j.workIDs()})
 	// The job's slot is now free, so wake the loop to start another job.
 	d.Kick()
 }
 
-// finishDSNJob releases a DSN job's concurrency slot and reports whether report
-// should be submitted. err is the error from storing the DSN, if any. The DSN
-// queue's circuit breaker treats storage as its destination: success closes it,
-// and an error opens it so that the other DSN jobs back off. An error also ends
-// the flight.
+// finishDSNJob releases a DSN job's concurrency slot. err is the error from
+// storing the DSN, if any. If it's nil, finishDSNJob returns true and the
+// caller must submit report. Otherwise it ends the flight and returns false.
+//
+// The DSN queue's circuit breaker treats storage as its destination: success
+// closes it, and an error opens it so that the other DSN jobs back off.
 func (d *Deliverer) finishDSNJob(f *flight, now mail.Time, report mail.AttemptResult, err error) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -267,6 +273,8 @@ func (d *Deliverer) readOriginal(j *Job, n *dsn.Notification, whole bool) error 
 	}
 	defer r.Close()
 	if whole {
+		// r yields the stored content with j.Overlay applied, which can change
+		// its size.
 		n.Original, n.Whole, err = dsn.ReadMessage(r, j.Overlay.Size(j.Content.Size))
 	} else {
 		n.Original, err = dsn.ReadHeader(r)

@@ -15,14 +15,14 @@ import (
 // A mailbox server can pass every connection check and still be unable to store
 // mail, for example because its disk is full. Only real deliveries reveal this.
 // This file collects such evidence ("signs") for each database copy, that is,
-// each server's replica of a mailbox database. It also sends test messages. The
-// health check uses both to decide whether a database should fail over to
-// another copy.
+// each server's replica of a mailbox database. Members report their signs to
+// the leader. If they show failures, it asks for test messages (SendTest),
+// which decide whether the database should fail over to another copy.
 
 const (
 	hangThreshold   = 10 * time.Second // a mailbox delivery that takes longer counts as a failure
-	maxFailureSigns = 3                // mailboxes tracked per copy, in addition to the last success
-	signTTL         = 30 * time.Minute // longer than the longest retry interval
+	maxFailureSigns = 3                // failures kept per copy, each for a different mailbox
+	signTTL         = 30 * time.Minute // outlasts the default retry intervals, so a failure is kept until its retry
 )
 
 // CopyID identifies a copy of a mailbox database.
@@ -67,9 +67,9 @@ func (f *flight) isHanging() bool {
 	return !mayWaitForIMAP && time.Since(f.startedLocalClock) > hangThreshold
 }
 
-// recordStorageSigns records what a delivery's results show about a mailbox
-// server's ability to store mail. j's destination must be a database, and d.mu
-// must be held.
+// recordStorageSigns records what a delivery's results, one for each of
+// j.Recipients, show about a mailbox server's ability to store mail. j's
+// destination must be a database, and d.mu must be held.
 func (d *Deliverer) recordStorageSigns(j *Job, results []RecipientResult, now mail.Time) {
 	id := CopyID{Database: j.Destination.Database, Addr: j.Destination.Addr}
 	for i, res := range results {
@@ -93,7 +93,8 @@ func (d *Deliverer) recordStorageSigns(j *Job, results []RecipientResult, now ma
 
 // addSign appends a failure to signs, which holds at most one success followed
 // by failures, oldest first. It replaces any earlier failure for the same
-// mailbox, and drops the oldest failure if there are too many.
+// mailbox, and drops the oldest failure if there are too many. A success has no
+// Mailbox, so it's always kept.
 func addSign(signs []mail.StorageSign, failure mail.StorageSign) []mail.StorageSign {
 	signs = slices.DeleteFunc(signs, func(s mail.StorageSign) bool { return s.Mailbox == failure.Mailbox })
 	oldestFailure := slices.IndexFunc(signs, func(s mail.StorageSign) bool { return !s.Stored })
@@ -103,8 +104,9 @@ func addSign(signs []mail.StorageSign, failure mail.StorageSign) []mail.StorageS
 	return append(signs, failure)
 }
 
-// BlamesServer reports whether the server greeted us but then failed to store
-// the message, for a reason that could affect all of its mailboxes.
+// BlamesServer reports whether the server greeted us (res.Remote is set) but
+// then failed to store the message, for a reason that could affect all of its
+// mailboxes.
 func (res RecipientResult) BlamesServer() bool {
 	failedOnOurSide := res.InternalError || res.Unreadable || res.Postponed
 	if res.Reply.Code < 400 || res.Remote == "" || failedOnOurSide {

@@ -27,8 +27,8 @@ func applyLog(t *tables.Tx, l *raft.Log) command.Result {
 	}
 }
 
-// applyCommand advances the state machine's clock, runs the command's handler,
-// and adds any resulting events to the audit log.
+// applyCommand advances the log time (t.Now), runs the command's handler, and
+// adds any resulting events to the audit log.
 func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
 	kind, at, body, err := command.ParseHeader(l.Data)
 	if err != nil {
@@ -43,11 +43,11 @@ func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
 	advanceTime(t, at)
 	t.MessagesCreated, t.RecipientsRead = 0, 0 // these count toward a limit on the work done by one entry
 
-	// Most audit events, such as a member going down, are detected by comparing
-	// the settings before and after the command. The settings include the
-	// parameters, the members and the Boundary row. Comparing them for every
-	// command would be too slow, so recordEvents skips it if t.CachedSettings
-	// is still set. Writing any setting resets it to nil.
+	// recordEvents detects most audit events, such as a member going down, by
+	// comparing the settings (which include the members and the Boundary row)
+	// before and after the command. t.Settings doesn't fill the cache, so we do
+	// it here. Writing any setting clears it again, which lets recordEvents
+	// skip the slow comparison if the cache is still set.
 	before := t.Settings()
 	t.CachedSettings = before
 
@@ -145,7 +145,8 @@ var handlers = map[command.Kind]func(*tables.Tx, []byte) command.Result{
 	command.KindRecipients:    handler(recordRecipients),
 	command.KindUseFormat:     handler(setFormat),
 	command.KindMailCounts:    handler(recordMailCounts),
-	// A mark changes nothing. The caller of applyLog hashes the state afterward.
+	// A mark asks every member to hash its state at this entry, for comparison.
+	// The caller of applyLog does the hashing.
 	command.KindMark: handler(func(*tables.Tx, command.Mark) command.Result { return command.Result{} }),
 }
 
@@ -170,10 +171,10 @@ func rejectMalformed(t *tables.Tx, err error) command.Result {
 	return command.Reject(451, "4.3.0", "malformed entry")
 }
 
-// saveRequests updates the state of every resubmit request that the entry
-// touched, and writes those that changed. Handlers only edit requests in
-// memory, in t.EditedRequests. Finishing up here, once per entry, means that
-// they don't have to check whether they just completed a request.
+// saveRequests updates the state of every resubmit request (a job that
+// redelivers mail from the Safety Net) that the entry touched, and writes those
+// that changed. Handlers only edit requests in memory, in t.EditedRequests, so
+// they needn't check whether they just completed one.
 //
 // A request with a Parent is a shadow request, which counts the mail that other
 // members resubmit on behalf of an unavailable one. It can't finish until its

@@ -13,9 +13,19 @@ import (
 )
 
 // Backups let an administrator rebuild a cluster after losing every member. A
-// backup contains the replicated rows. To restore it, we load those rows into a
-// new member's empty state. The Refound command then turns that state into a
-// new cluster, which the old members can't access.
+// backup contains the replicated rows as well as the messages' content.
+// Restoring the rows takes three steps, all before the new cluster's first
+// member starts:
+//
+//  1. ReadBackup loads the rows into the member's empty state.
+//  2. MergeShards adapts them to a cluster with a single member.
+//  3. The caller writes and applies the first log entries. They make the member
+//     the only voter, mark any content that's missing from the backup as lost,
+//     and end with the Refound command (restoreBoundary), which turns the state
+//     into a new cluster that the old members can't access.
+//
+// The log time doesn't advance during these steps, so t.Now() is the time of
+// the backup.
 
 // WriteBackup writes the replicated state to w in the snapshot stream format.
 // It omits the CA's private keys so that the backup can't be used to issue
@@ -58,20 +68,20 @@ func (f *FSM) ReadBackup(r io.Reader) error {
 	return f.Restore(io.NopCloser(r))
 }
 
-// MergeShards moves every message into the first shard. A shard is a group of
-// members that store the same mail, and a cluster restored from a backup starts
-// with a single member.
+// MergeShards moves every message into the first shard, to which the new member
+// will belong. A shard is a group of members that store the same mail.
 //
 // If withoutSafetyNet is set, the backup doesn't include the Safety Net, the
 // store of delivered mail. MergeShards then also drops the messages that aren't
-// queued or otherwise needed, and records that nothing from before the backup
-// can be resubmitted.
+// queued or otherwise needed (see safetynet.KeepReason), and records that
+// nothing from before the backup can be resubmitted.
 //
 // There may be millions of messages, so MergeShards bypasses the log and
 // modifies the state directly. This is only safe before the first member
 // starts. Members that join later receive the result as a snapshot.
 func (f *FSM) MergeShards(withoutSafetyNet bool) {
 	const messagesPerCommit = 1000
+	// The view is unaffected by the commits below, so it's safe to iterate over.
 	v := f.View()
 	defer v.Close()
 	requests := slices.Collect(v.OpenRequests())
@@ -98,9 +108,8 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 
 	if withoutSafetyNet {
 		b, _ := t.Boundary()
-		// HeldFrom is how far back the Safety Net reaches, and t.Now() is the
-		// time of the backup's last entry. Each database has a HeldFrom too,
-		// for the older mail that's retained during an outage.
+		// HeldFrom is how far back the Safety Net reaches. Each database has
+		// one too, for the older mail that's retained during an outage.
 		b.HeldFrom = t.Now()
 		t.PutBoundary(b)
 		for d := range v.Databases() {
@@ -111,14 +120,10 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 	f.commit(t)
 }
 
-// restoreBoundary applies Refound. It retires all of the old cluster's members
-// so that the new first member, c.First, takes over their messages. We don't
-// know what was delivered after the backup, so delivery is suspended until an
-// administrator resumes it.
-//
-// An earlier entry has already made c.First the only voter. This entry is given
-// the backup's timestamp, so t.Now() is the time of the backup. b.Boundary and
-// c.Boundary are the old and new cluster IDs.
+// restoreBoundary applies Refound, which replaces the old cluster's ID
+// (b.Boundary) with c.Boundary. It retires all of the old members so that the
+// new one, c.First, takes over their messages. We don't know what was delivered
+// after the backup, so delivery is suspended until an administrator resumes it.
 func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 	b, _ := t.Boundary()
 	_, isMember := t.Member(c.First.ID)
@@ -147,7 +152,7 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 	b.Boundary = c.Boundary
 	b.CA, b.CAKey, b.Rotation = c.CA, c.CAKey, nil
 	b.Theft = nil    // any stolen key belongs to the old CA
-	b.Opened = false // don't accept mail until we reach min-voters again
+	b.Opened = false // refuse mail until there are min-voters voters again
 	if c.Name != "" {
 		b.Name = c.Name
 	}
@@ -160,12 +165,12 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 	// joined and not yet up. Since is when Up last changed.
 	m := resetFirstMember(c.First, t.Now())
 	m.Since = t.Now()
-	// Record that the member has the content of every message up to this entry.
-	// Earlier entries have already marked anything it's missing as lost.
+	// Record that the member has the content of every message up to this entry,
+	// apart from what was marked as lost.
 	m.Complete = t.At.Index
 	t.PutMember(m)
-	// If an old member had the same name, the status report will show its lost
-	// Safety Net under m.
+	// If an old member had the same name, the status report will show the
+	// delivered mail (Safety Net) that was lost with it under m's name.
 	inheritLostName(t, m)
 
 	t.DeleteTokens() // join tokens tell hosts to trust the old CA
@@ -173,6 +178,7 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 	// A suspension with no Key applies to every queue.
 	t.PutSuspension(tables.Suspension{Reason: reason, By: c.By, At: t.Now()})
 
+	// This sets Opened again right away if min-voters is 1.
 	openIfEnoughVoters(t)
 	return command.ChangedOne
 }

@@ -16,16 +16,15 @@ import (
 //  2. Use: the new CA starts signing, and members renew their certificates.
 //  3. Finish: members stop trusting the old CA.
 //
-// Use would lock out a member that doesn't trust the new CA yet, and Finish one
-// that has no certificate from it. The command is then rejected unless
-// c.SkipWait is set. A CA is identified by its pin, the hash of its public key:
-// c.Pin for the new one, and c.PreviousPin for the old.
+// Use and Finish are rejected if they would lock out a member that hasn't
+// completed the previous step, unless c.SkipWait is set. A CA is identified by
+// its pin, the hash of its public key: c.Pin for the new one, and c.PreviousPin
+// for the old.
 //
-// An attacker who holds the old CA's key must not gain access to the new one.
-// The new key (c.CAKey) therefore arrives encrypted with a new secret, which is
-// in turn encrypted for each current member (c.Secrets). Rotate and Use delete
-// all join tokens, and Finish deletes the API clients (peers) that enrolled
-// under the old CA.
+// A CA's key is stored encrypted with a secret that the members share. An
+// attacker may have the old key and secret, so the new key (c.CAKey) comes with
+// a new secret, which is encrypted separately for each current member
+// (c.Secrets).
 func changeCA(t *tables.Tx, c command.CAChange) command.Result {
 	b, _ := t.Boundary()
 	r := b.Rotation // nil unless a rotation is in progress
@@ -74,7 +73,8 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Result {
 		t.DeleteTokens() // tokens tell joining hosts to trust the old CA
 
 		// b.CA is the CA that signs, and r.CA is the other trusted one. Swap
-		// them, and delete the old key so that it can't sign anything else.
+		// them, and delete the old key so that it can't sign anything else. r
+		// points into b, so it's saved below.
 		b.CA, r.CA = r.CA, b.CA
 		b.CAKey, r.CAKey = r.CAKey, nil
 		r.NewCASigns, r.Since = true, t.Now()
@@ -103,14 +103,14 @@ func distributeSecret(t *tables.Tx, secrets map[string][]byte) command.Result {
 	return command.Result{}
 }
 
-// finishRotation removes the old CA from b and deletes the API clients that
-// enrolled under it.
+// finishRotation removes the old CA from b and deletes the API clients (peers)
+// that enrolled under it.
 func finishRotation(t *tables.Tx, b *tables.Boundary) {
 	pin := b.Rotation.Pin
 	b.Rotation = nil
 	// Theft records that an attacker has a member's disk, and with it the old
 	// CA's key. That no longer matters, unless the disk was stolen during this
-	// rotation and holds the new key too (StolenCAPin).
+	// rotation, in which case StolenCAPin is the new CA's.
 	if b.Theft != nil && b.Theft.StolenCAPin != pin {
 		b.Theft = nil
 	}

@@ -26,8 +26,8 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 	// Before proposing a removal, the admin API searches every group for the
 	// removed addresses, which would be too slow to do here. That search is
 	// stale if any group has been written since. LastGroupVersion counts those
-	// writes, and GroupsAsOf is the value that the API saw, plus one so that
-	// zero can mean "no search".
+	// writes, and GroupsAsOf is the value that the API expects, plus one so
+	// that zero can mean "no search".
 	wasSearched := c.GroupsAsOf != 0
 	if wasSearched && c.GroupsAsOf != t.Settings().Boundary.LastGroupVersion+1 {
 		return command.Reject(451, "4.3.0", "a group was modified concurrently; try again")
@@ -43,8 +43,9 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 		t.PutDomain(d)
 	}
 	for _, m := range c.Mailboxes {
-		// This also matches aliases, so old may be a different mailbox. If so,
-		// checkObjects has verified that c replaces that one too.
+		// Delete the old version, or aliases that m no longer has would remain.
+		// The lookup also matches aliases, so old may be a different mailbox,
+		// but checkObjects has then verified that c replaces that one too.
 		if old, ok := t.Mailbox(m.Key()); ok {
 			t.DeleteMailbox(old)
 		}

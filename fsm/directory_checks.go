@@ -44,7 +44,8 @@ func checkAddressDomains(t *tables.Tx, c command.Directory) error {
 }
 
 // DomainsAfter returns a function that looks up a domain by key as it would be
-// after applying c.
+// after applying c. A domain that c both removes and writes still exists
+// afterward.
 func DomainsAfter(t tables.Tables, c command.Directory) func(key string) (directory.Domain, bool) {
 	changed := map[string]*directory.Domain{} // nil means removed
 	for _, n := range c.Remove {
@@ -141,6 +142,7 @@ func (count *addressCount) add(address string) {
 // after applying c. Address keys are sorted by local part rather than by
 // domain, so this takes one scan of the whole directory.
 func countAddresses(t tables.Tables, counts map[string]*addressCount, c command.Directory) {
+	// The part of an address key after the "@" is its domain's key.
 	countOf := func(address string) *addressCount { return counts[address[strings.LastIndexByte(address, '@')+1:]] }
 	for _, m := range c.Mailboxes {
 		for _, address := range m.Keys() {
@@ -175,8 +177,8 @@ func countAddresses(t tables.Tables, counts map[string]*addressCount, c command.
 func wouldStrandMail(t tables.Tables, d directory.Domain, written []directory.Domain, after func(string) (directory.Domain, bool)) bool {
 	// With MX routing ("mx:"), each recipient domain has its own next hop, such
 	// as "mx:example.org", so other domains that use "mx:" don't share d's. The
-	// default route ("*") covers all unlisted domains, so any of those next
-	// hops could be its own.
+	// default route ("*") covers all unlisted domains, so we assume that any
+	// such next hop belongs to it.
 	if d.NextHop == directory.MX+":" {
 		return hasQueued(t, func(queue mail.QueueKey) bool {
 			domain, ok := strings.CutPrefix(queue.NextHop(), d.NextHop)
@@ -193,7 +195,8 @@ func wouldStrandMail(t tables.Tables, d directory.Domain, written []directory.Do
 }
 
 // hasQueued reports whether any queue that satisfies match contains messages.
-// It costs one seek per queue, regardless of queue length.
+// Queues are indexed by the member that delivers them, so it costs one seek per
+// member and queue, regardless of queue length.
 func hasQueued(t tables.Tables, match func(queue mail.QueueKey) bool) bool {
 	for _, m := range t.Settings().Members {
 		for _, queue := range t.QueuedDestinations(m.ID) {
@@ -205,9 +208,9 @@ func hasQueued(t tables.Tables, match func(queue mail.QueueKey) bool) bool {
 	return false
 }
 
-// NextHopWarnings returns a warning for each of the given next hops whose
-// settings are needed by queued mail. Without them, that mail would be sent
-// without a password or encryption, or not sent at all.
+// NextHopWarnings returns a warning for each next hop in addresses whose
+// settings can't safely be removed, because queued mail needs them. That mail
+// would be sent without a password or encryption, or not sent at all.
 func NextHopWarnings(t tables.Tables, addresses []string) (warnings []string) {
 	for _, address := range addresses {
 		h, ok := t.NextHop(address)

@@ -23,8 +23,8 @@ import (
 func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record) {
 	events := t.Events
 	t.Events = nil
-	// Writing a setting resets the cache to nil, and handlers never refill it.
-	// If it's still set, nothing has changed and we can skip the comparison.
+	// Writing a setting clears the cache, and t.Settings doesn't refill it. If
+	// it's still set, it's the same as before and we can skip the comparison.
 	if t.CachedSettings == nil {
 		t.CachedSettings = t.Settings()
 		events = append(events, diffBoundary(before, t.CachedSettings)...)
@@ -74,7 +74,7 @@ func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent
 		}
 	}
 
-	isCreated := b.Boundary != "" // the cluster has an ID; its first leader is elected before that
+	isCreated := b.Boundary != "" // b.Boundary is the cluster's ID, which is assigned after the first election
 	addIf(isCreated && b.Leader != was.Leader, tables.BoundaryEvent{
 		Kind:   tables.BoundaryLeader,
 		Object: ops.Member,
@@ -106,9 +106,10 @@ func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent
 			Reason: r.Reason,
 		})
 	}
-	// Log a rollback to older disks when it's first reported, but not when an
-	// administrator confirms it. Mail may be missing from the period between
-	// r.From and r.Until.
+	// A rollback means that a majority of the members restarted from older
+	// disks, so mail may be missing between r.From and r.Until. Each new
+	// rollback has a different From. Log it when it's reported, but not again
+	// when an administrator confirms it.
 	if r := b.Rollback; r != nil && r.Confirmed == 0 && (was.Rollback == nil || r.From != was.Rollback.From) {
 		addIf(true, tables.BoundaryEvent{Kind: tables.BoundaryRollback, From: r.From.String(), To: r.Until.String()})
 	}

@@ -40,9 +40,9 @@ type FSM struct {
 	settings         atomic.Pointer[tables.Settings]
 	freed            atomic.Int64  // see FreedCount
 	directoryChanges atomic.Int64  // see DirectoryChanges
-	lastWorkIndex    atomic.Uint64 // index of the last entry that an idle cluster wouldn't have produced
+	lastWorkIndex    atomic.Uint64 // see LastWorkIndex
 
-	scanStarts tables.ScanStarts // lets scans of time-ordered indexes skip deleted keys; shared across transactions
+	scanStarts tables.ScanStarts // where scans of time-ordered indexes can start, to skip deleted keys
 
 	mu        sync.Mutex
 	applied   tables.Applied    // guarded by mu; last committed entry
@@ -157,10 +157,11 @@ func (f *FSM) Changed() <-chan struct{} {
 func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
 // ApplyBatch implements raft.BatchingFSM. It commits the entries atomically
-// with the new log position, so a crash keeps or loses them together. The
-// exception is Mark, the command that makes every member hash its state to
-// check for divergence. It splits the batch into two commits so that we can
-// hash the state at exactly that entry.
+// with the new log position, so a crash keeps or loses them together.
+//
+// A Mark command makes every member hash its state to check for divergence. We
+// commit the batch so far when we reach one, so that the hash covers the state
+// at exactly that entry.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	results := make([]any, len(logs))
 	t := f.begin()
@@ -195,6 +196,8 @@ func (f *FSM) encodeResult(res command.Result) []byte {
 	return b
 }
 
+// begin starts a transaction. Its At field starts at the last committed entry.
+// ApplyBatch advances the index and term, and applyLog advances the time.
 func (f *FSM) begin() *tables.Tx {
 	b := f.db.NewBatch()
 	return &tables.Tx{
@@ -212,14 +215,16 @@ func (f *FSM) begin() *tables.Tx {
 }
 
 // commit makes t's changes visible, updates the in-memory state derived from
-// the rows, and wakes anyone waiting on Changed.
+// the rows, and wakes anyone waiting on Changed. The changes aren't guaranteed
+// to be durable until the next Sync.
 func (f *FSM) commit(t *tables.Tx) {
 	// Don't report freed content until the commit is visible.
 	defer f.freed.Add(t.FreedContents)
 	t.Put(tables.AppliedKey, t.At)
 	// t.Settings returns a new pointer if t wrote any of the cached rows. In
-	// that case, empty the cache during the commit, so that a view can't pair
-	// new rows with old settings.
+	// that case, empty the cache until we return, so that a view can't pair new
+	// rows with old settings. Readers load the settings from the rows in the
+	// meantime.
 	if s := t.Settings(); s != f.settings.Load() {
 		f.settings.Store(nil)
 		defer f.settings.Store(s)
@@ -229,7 +234,7 @@ func (f *FSM) commit(t *tables.Tx) {
 	if t.DirectoryChanged {
 		f.directoryChanges.Add(1)
 	}
-	if t.ScanStarts == nil { // t sets this to nil if it wrote a key that the cache would make scans skip
+	if t.ScanStarts == nil { // t wrote a key dated in the past, which scans would skip if we kept f.scanStarts
 		clear(f.scanStarts)
 	}
 	f.recordScheduled(t.Scheduled) // after the commit, but before setPosition wakes TakeScheduled's caller

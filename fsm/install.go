@@ -10,8 +10,11 @@ import (
 
 // A member that has fallen behind the start of the leader's log receives a
 // snapshot of the whole state, which this file installs. The state and the Raft
-// log are stored separately and can't be replaced together atomically, so
-// rowInstalling marks the period in which they may be inconsistent.
+// log are stored separately and can't be replaced together atomically. If the
+// process dies in between, the log won't contain the state's last entry. We
+// therefore keep a local row, rowInstalling, for as long as the two may be
+// inconsistent. If the next startup finds that row, it reconciles the log and
+// calls FinishInstall, instead of treating the mismatch as corruption.
 
 // Restore implements raft.FSM. It atomically replaces all replicated rows with
 // those in the snapshot r. It returns ErrCorruptSnapshot if r is invalid, and
@@ -24,11 +27,12 @@ import (
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
 
-	// The hashes used to compare members' states describe the old rows.
+	// Members compare hashes of their states to detect divergence. Discard ours
+	// first, so that they're never taken for hashes of the new rows.
 	f.clearHashes()
-	// Durably mark the installation as started, in a local row. Local rows
-	// aren't replicated, so the snapshot doesn't replace them. Only the row's
-	// existence matters, so it has no value.
+	// Durably mark the installation as started before changing any rows. The
+	// snapshot doesn't replace local rows, so the mark survives it. Only the
+	// row's existence matters.
 	f.SetLocalRow(rowInstalling, nil)
 	f.db.Sync()
 
@@ -36,7 +40,9 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	// snapshot was invalid or stale.
 	s := &streamReader{r: r, checkPosition: f.checkNotOlder}
 	// Disable the settings cache while the rows change, so that a concurrent
-	// view can't combine the old settings with the new rows.
+	// view can't combine the old settings with the new rows. Without the cache,
+	// a view reads the settings from its own rows, which is also how we refill
+	// it below.
 	f.settings.Store(nil)
 	err := f.db.Replace(tables.ReplicatedLow, tables.ReplicatedHigh, s.rows(), s.readErr)
 	v := f.View()
@@ -52,7 +58,8 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	// Invalidate everything derived from the old rows: the positions at which
 	// index scans start, the times of the next delivery attempts, and the
 	// Safety Net statistics. The directory may have changed too, so have queued
-	// mail checked for rerouting.
+	// mail checked for rerouting. Finally, setPosition publishes the new log
+	// position and wakes anyone waiting for a change.
 	clear(f.scanStarts)
 	f.mu.Lock()
 	f.scheduled.earliest = nil
@@ -90,10 +97,8 @@ func (f *FSM) checkNotOlder(v []byte) error {
 // snapshot.
 var ErrStaleSnapshot = errors.New("snapshot is older than the current state")
 
-// rowInstalling names a local row that exists from just before a snapshot is
-// installed until the log matches the new state. If the process dies in
-// between, the log won't contain the state's last entry. This row tells the
-// next startup that the mismatch isn't corruption.
+// rowInstalling names the local row that exists from just before a snapshot is
+// installed until the log matches the new state.
 const rowInstalling = "installing"
 
 // OnInstall registers the function that reconciles the Raft log with a newly

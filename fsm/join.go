@@ -19,8 +19,10 @@ import (
 //
 // A token can also authorize a host to replace a member that lost its disk. The
 // replacement may reuse the old name, but gets a new ID because it has none of
-// the old member's data. The old member is retired, which removes it from the
-// cluster for good.
+// the old member's data. The old member is retired, which locks it out and
+// records it permanently as a FormerMember. Its Member row remains, with
+// RetiredAt set, until its messages have been taken over and Raft has dropped
+// it.
 
 // addToken applies TokenAdd, which creates a token or, if c.Revoke is set,
 // deletes one. Creating a token also deletes any that have expired. Repeating
@@ -107,8 +109,8 @@ func describeToken(c command.TokenAdd) string {
 // A host retries if it doesn't get a response, so its row may already exist. We
 // allow retries until the member first starts. A retry still needs an unexpired
 // token: member IDs and names aren't secret, so anyone could otherwise obtain a
-// certificate for that member. A retry with the same token and public key
-// doesn't count as another use of the token.
+// certificate for that member. An exact retry, with the same token and public
+// key, doesn't count as another use of the token.
 func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 	if c.Member.ID == 0 || c.Member.Name == "" {
 		return command.Reject(501, "5.5.4", "member ID and name are required")
@@ -124,8 +126,8 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 	// member.
 	notStarted := old.Starts == 0 && old.RetiredAt == 0
 	isRetry := memberExists && old.Name == c.Member.Name && notStarted
-	sameToken := isRetry && old.Token != nil && *old.Token == c.Token && old.Key == c.Member.Key
-	isUsable := tokenExists && (token.UsesLeft >= 1 || sameToken)
+	isExactRetry := isRetry && old.Token != nil && *old.Token == c.Token && old.Key == c.Member.Key
+	isUsable := tokenExists && (token.UsesLeft >= 1 || isExactRetry)
 	switch {
 	case !isUsable:
 		return command.Reject(535, "5.7.8", "the token is unknown or has already been used; create another with: mailraft boundary token")
@@ -133,9 +135,9 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 		return command.Reject(535, "5.7.8", "the token has expired; create another with: mailraft boundary token")
 	case token.Role != tables.RoleMember:
 		return command.Reject(535, "5.7.8", "the token is for a %s, not for a member", token.Role)
-	// During a CA rotation, the new member needs the secret that decrypts the
-	// new CA's key. The member that the host contacted adds it to the command,
-	// but only if it already knows about the rotation.
+	// During a CA rotation, each member's NewSecret lets it decrypt the new
+	// CA's key. The member that the host contacted adds one to the command, but
+	// only if it already knows about the rotation.
 	case t.Settings().Boundary.Rotation != nil && len(c.Member.NewSecret) == 0:
 		return command.Reject(450, "4.3.2", "the contacted member has not received the new CA yet; try again")
 	}
@@ -145,17 +147,17 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 	// meant for replacing another member.
 	replacesOther := token.Replace != 0 && token.Replace != old.ID
 	samePlacement := token.Shard == old.Shard && token.Witness == old.Witness
-	if sameToken || isRetry && samePlacement && !replacesOther {
+	if isExactRetry || isRetry && samePlacement && !replacesOther {
 		if res := checkAddr(t, c.Member, 0 /* replaces */); res.Rejected != nil {
 			return res
 		}
-		putJoiningMember(t, c, old, token, sameToken)
+		putJoiningMember(t, c, old, token, isExactRetry)
 		return command.Result{}
 	}
 
-	// This is a new member. It needs a unique name and address, and a free slot
-	// in the cluster. A retired member still takes up a slot until its row is
-	// deleted.
+	// This is a new member, so it needs a unique name and address. MaxMembers
+	// includes retired members that still have a row, but a replacement is
+	// exempt.
 	if res := checkName(t, c.Member, token); res.Rejected != nil {
 		return res
 	}
@@ -184,17 +186,16 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 		Shard:      token.Shard,
 		Witness:    token.Witness,
 	}
-	putJoiningMember(t, c, m, token, sameToken)
+	putJoiningMember(t, c, m, token, isExactRetry)
 	inheritLostName(t, m)
 	return command.Result{}
 }
 
 // putJoiningMember writes the row for a member that hasn't started yet, taking
 // its addresses, public key and certificate serial number from c. It consumes
-// one use of token unless sameToken is set, meaning that the member already
-// joined with it.
-func putJoiningMember(t *tables.Tx, c command.MemberAdd, m tables.Member, token tables.Token, sameToken bool) {
-	if !sameToken {
+// one use of token unless this is an exact retry.
+func putJoiningMember(t *tables.Tx, c command.MemberAdd, m tables.Member, token tables.Token, isExactRetry bool) {
+	if !isExactRetry {
 		token.UsesLeft--
 		t.PutToken(token)
 		m.Token = &c.Token

@@ -14,8 +14,10 @@ import (
 //
 // Removing a member must not lose mail or quorum, so a running member is first
 // drained, which moves its mail to the others. It's then retired, which locks
-// it out and creates a permanent FormerMember record. Its Member row also
-// remains, with RetiredAt set, until no message refers to it.
+// it out and creates a permanent FormerMember record. Finally, a takeover
+// reassigns any mail that it still has, as after a failure (see
+// queue.Takeover). Its Member row remains, with RetiredAt set, until no message
+// refers to it.
 
 // updateMember applies MemberSet, which changes a member's address or the
 // settings from its configuration file. It doesn't require the address to be
@@ -70,7 +72,8 @@ func recordCertificate(t *tables.Tx, c command.MemberCert) command.Result {
 // mail, the leader repeats the command with SkipDrain set.
 //
 // c.Compromised reports a stolen disk. For a current member, it's ignored
-// unless c.SkipDrain is set too, so the admin API always sets both.
+// unless c.SkipDrain is set too, so the admin API always sets both. For a
+// former member, the theft is recorded and nothing else happens.
 //
 // Removing a former member isn't an error. If the cluster was recovered without
 // that member, it's still waiting for the member's disk to turn up (IsAwaited).
@@ -80,7 +83,7 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Result {
 	m, ok := t.Member(c.Member)
 	former, isFormer := t.FormerMember(c.Member)
 	switch {
-	case isFormer && c.Compromised: // the theft was noticed later, or the attacker removed the member
+	case isFormer && c.Compromised:
 		recordTheft(t, former.Name)
 		return command.ChangedOne
 	case isFormer && former.IsAwaited() && c.SkipDrain:
@@ -135,7 +138,9 @@ func recordTheft(t *tables.Tx, name string) {
 
 // checkQuorumWithout rejects the removal of a voter if the cluster would be
 // without a quorum either during or after the removal, since nothing could then
-// be committed. skipDrain is set if m is being removed immediately.
+// be committed. Other voters that are being removed don't count as up. Nor does
+// m if skipDrain is set, because it's locked out before Raft drops it from the
+// voters.
 func checkQuorumWithout(t *tables.Tx, m tables.Member, skipDrain bool) command.Result {
 	b, _ := t.Boundary()
 	if !slices.Contains(b.Voters, m.ID) {
@@ -163,8 +168,8 @@ func checkQuorumWithout(t *tables.Tx, m tables.Member, skipDrain bool) command.R
 
 // retireMember turns m into a former member. From now on, its certificates are
 // rejected and it gets no messages or leases (time-limited permission to
-// deliver mail). Other members take over its messages once MemberDown confirms
-// that its last lease has expired. The caller must set former.Cause.
+// deliver mail). The takeover starts once MemberDown confirms that its last
+// lease has expired. The caller must set former.Cause.
 func retireMember(t *tables.Tx, m tables.Member, former tables.FormerMember) {
 	former.ID, former.Name, former.Serial = m.ID, m.Name, m.Serial
 	former.Joined, former.At = m.Joined, t.Now()
@@ -175,15 +180,16 @@ func retireMember(t *tables.Tx, m tables.Member, former tables.FormerMember) {
 	former.SafetyNetLost = !m.IsFullyDrained() && !m.Witness
 	t.PutFormerMember(former)
 	m.RetiredAt = t.Now()
-	// A drain for maintenance, which has a nonzero MaintenanceIndex, skips
-	// delivered mail. Cancel it, or the takeover would skip that mail too.
+	// A drain for maintenance skips delivered mail. Cancel it, or the takeover
+	// would skip that mail too.
 	if m.MaintenanceIndex != 0 {
 		m.MaintenanceIndex, m.DrainedAt = 0, 0
 	}
-	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil // restart the drain's scan, which the takeover reuses in its last phase
-	// If MemberDown has already been applied, run the takeover again from its
-	// first phase. For a retired member, it has an extra phase that reassigns
-	// the delivered mail too.
+	// A retired member's takeover has an extra phase at the end, which uses the
+	// drain's scan to reassign delivered mail. Reset that scan's progress.
+	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil
+	// If MemberDown has already been applied, restart the takeover so that it
+	// gets to the extra phase.
 	if !m.Up {
 		m.Phase, m.TakeoverCursor = tables.PhasePrimaries, nil
 	}

@@ -50,8 +50,8 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Result {
 
 	// This is a renewal. Keep the certificate that the peer presented
 	// (c.PreviousSerial) valid, in case the response carrying the new one is
-	// lost. SigningCA stays the CA that the peer joined under, so renewing
-	// won't save it from removal when a CA rotation finishes.
+	// lost. Leave SigningCA alone: when a CA rotation finishes, every peer that
+	// joined under the old CA is removed, whether or not it has renewed.
 	peer.Serial, peer.PreviousSerial = c.Serial, c.PreviousSerial
 	peer.Renewed = t.Now()
 	t.PutPeer(peer)
@@ -81,8 +81,8 @@ func revokeEnrollment(t *tables.Tx) {
 	}
 }
 
-// joinPeer enrolls a peer that presents a valid join token. If known is set,
-// peer is the existing row with the same name.
+// joinPeer enrolls a peer that presents a valid join token, whose hash is
+// c.Token. If known is set, peer is the existing row with the same name.
 //
 // A peer that didn't get a response can retry with the same public key (c.Key),
 // without consuming another use of the token, until it renews its certificate

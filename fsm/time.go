@@ -40,8 +40,8 @@ const (
 //   - A grace period (GraceFrom to GraceUntil), during which mail that was
 //     already queued is retried rather than bounced.
 //   - The gap itself (QuorumLost to QuorumReturned). This pauses the expiry of
-//     delivered mail, in case a late failover needs it.
-//     safetynet.PausedByQuorumLoss decides when the pause ends.
+//     delivered mail, in case a late failover needs it. Package safetynet
+//     clears both fields when the pause ends.
 func advanceTime(t *tables.Tx, at mail.Time) {
 	previous := t.At.Time
 	t.At.Time = max(previous, at)
@@ -60,10 +60,10 @@ func advanceTime(t *tables.Tx, at mail.Time) {
 
 	if b.StartedAheadAt != 0 {
 		// The clocks were already far ahead when the members started, and we
-		// take this gap to be the log's time catching up with them. Unlike a
-		// jump that a running member saw, this could mean either a long
-		// shutdown or wrong clocks. To be safe, keep delivered mail for a full
-		// hold time (ClockStep pauses expiry) and queued mail for a full
+		// take this gap to be the log's time catching up with them. We can't
+		// tell whether the cluster was really shut down for that long or the
+		// hosts booted with the wrong time. To be safe, keep delivered mail for
+		// a full hold time (ClockStep pauses expiry) and queued mail for a full
 		// expiration timeout, starting now.
 		p := t.Params()
 		b.ClockStep = tables.ClockStep{Noticed: b.StartedAheadAt, From: previous, To: at, PausedUntil: at.Add(p.SafetyNetHoldTime)}
@@ -102,29 +102,30 @@ func recordQuorumOutage(t *tables.Tx, at mail.Time) {
 	}
 }
 
-// trackClockJump acts on the leader's report of whether the members' clocks are
-// far ahead of the log's time. It maintains FollowJumpAt, the time at which the
-// leader may start following such clocks, or zero if no jump is pending:
+// trackClockJump acts on each tick's report of whether the members' clocks are
+// far ahead of the log's time. It maintains FollowJumpAt, the log time at which
+// the leader may start following such clocks, or zero if no jump is pending:
 //
 //   - A new jump starts a wait of clockJumpDelay. If the clocks were already
 //     ahead at startup, StartedAheadAt is set too, for advanceTime.
 //   - An administrator's confirmation that the clocks are right ends the wait.
-//   - Clocks that are no longer ahead cancel the pending jump.
+//   - The jump is cleared once the clocks are no longer ahead, because they
+//     were corrected or the log's time has caught up.
 //
 // This is stored in the state because members forget about a jump when they
 // restart.
 func trackClockJump(t *tables.Tx, clocks command.Clocks) {
 	b := t.Settings().Boundary
-	isWaiting := b.FollowJumpAt != 0
+	isJumpPending := b.FollowJumpAt != 0
 	switch {
 	case clocks == command.ClocksStartedAhead && b.StartedAheadAt == 0:
 		b.StartedAheadAt = t.Now()
 		b.FollowJumpAt = cmp.Or(b.FollowJumpAt, t.Now().Add(clockJumpDelay))
-	case clocks == command.ClocksJumped && !isWaiting:
+	case clocks == command.ClocksJumped && !isJumpPending:
 		b.FollowJumpAt = t.Now().Add(clockJumpDelay)
-	case clocks == command.ClocksConfirmed && isWaiting:
+	case clocks == command.ClocksConfirmed && isJumpPending:
 		b.FollowJumpAt = t.Now()
-	case clocks == command.ClocksSteady && isWaiting:
+	case clocks == command.ClocksSteady && isJumpPending:
 		b.FollowJumpAt, b.StartedAheadAt = 0, 0
 	default:
 		return

@@ -76,6 +76,7 @@ type Member struct {
 	users      smtpd.Users // nil if authentication isn't configured
 }
 
+// raftShutdownTimeout is how long the Engine waits for Raft to stop.
 const raftShutdownTimeout = 10 * time.Second
 
 // Start opens the data directory and starts a member. When it returns, every
@@ -178,11 +179,10 @@ func (m *Member) openStores() error {
 		stores, err = datadir.OpenStores(&m.cfg, m.log, m.fatal)
 	}
 
-	// useStores passes err through if opening failed, and otherwise arranges
-	// for the stores to be closed. The next two cleanups are harmless after a
-	// failure. Cleanups run in reverse order, so we'll wait for the background
-	// tasks, close the tracker (which openTracker opens later), and then close
-	// the stores.
+	// useStores returns err if opening failed, and otherwise arranges for the
+	// stores to be closed. Cleanups run in reverse order, so we'll wait for the
+	// background tasks, close the tracker (which openTracker opens later), and
+	// then close the stores. The first two are harmless after a failure.
 	err = m.useStores(stores, err)
 	m.onClose(m.closeTracker)
 	m.onClose(m.work.Wait)
@@ -190,7 +190,8 @@ func (m *Member) openStores() error {
 }
 
 // heal sets the corrupt log and state aside so they can be rebuilt from the
-// other members. It returns an error if that isn't currently safe.
+// other members, and clears m.id.KnownDamage. It returns an error if that isn't
+// currently safe. The stores and the cluster port must be closed.
 func (m *Member) heal(corruption error) error {
 	dialer, err := port.NewDialer(port.Config{Credentials: m.id.Credentials, Now: cluster.WallTime})
 	if err != nil {
@@ -221,15 +222,15 @@ func (m *Member) openCluster() (err error) {
 
 	m.addresses = peering.NewAddresses(m.id, m.fsm, dial, m.cfg.Cluster.Peers, m.log)
 	m.greeter = peering.New(peering.Config{
-		Identity:           m.id,
-		Addresses:          m.addresses,
-		State:              m.fsm,
-		Log:                m.stores.Log,
-		Isolate:            m.isolate,
-		Fatal:              m.fatal,
-		ReportPossibleLoss: m.reportMajorityRollback,
-		ReportRevert:       m.proposeRollback,
-		Logger:             m.log.Named("peering"),
+		Identity:               m.id,
+		Addresses:              m.addresses,
+		State:                  m.fsm,
+		Log:                    m.stores.Log,
+		Isolate:                m.isolate,
+		Fatal:                  m.fatal,
+		ReportMajorityRollback: m.reportMajorityRollback,
+		ReportRevert:           m.proposeRollback,
+		Logger:                 m.log.Named("peering"),
 	})
 
 	m.peers = &boundary.Peers{State: m.fsm, CheckMember: m.greeter.CheckPeerAllowed}
@@ -284,7 +285,9 @@ func (m *Member) openCluster() (err error) {
 	return nil
 }
 
-// isolate closes all connections to and from other members.
+// isolate closes all connections to and from other members, which also forces a
+// leader to step down. The greeter calls it when this member must stop voting,
+// for example because its disk was rolled back.
 func (m *Member) isolate() {
 	m.clusterPort.Drop(func(p pki.Identity) bool { return p.Role == pki.RoleMember })
 }
@@ -336,8 +339,9 @@ func (m *Member) startServices() {
 // /readyz reports the reason.
 func (m *Member) Ready() <-chan struct{} { return m.ready }
 
-// awaitReady closes m.ready when the conditions described at Ready are met. A
-// valid delivery lease proves recent contact with a quorum.
+// awaitReady closes m.ready when the conditions described at Ready are met. The
+// lease is the leader's short-lived permission to deliver mail, so a valid one
+// proves recent contact with a quorum.
 func (m *Member) awaitReady() {
 	defer close(m.ready)
 	const interval = 50 * time.Millisecond
@@ -392,7 +396,8 @@ func (m *Member) proposeRollback(ctx context.Context, report command.Rollback) e
 }
 
 // publishSettings records this member's configured addresses, hostname and site
-// in the replicated state.
+// in the replicated state. It blocks until the change is committed or rejected,
+// or the member stops.
 func (m *Member) publishSettings() {
 	settings := tables.MemberSettings{Host: m.cfg.Hostname, Site: m.cfg.Site}
 	if !m.id.Witness {

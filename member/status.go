@@ -18,8 +18,9 @@ import (
 )
 
 // Any member can serve "mailraft status". It collects a report from each member
-// and passes them to package admin/status for evaluation. This file builds the
-// local report and fetches the others.
+// and passes them to package admin/status for evaluation, through adminHost, a
+// wrapper for Member. This file builds the local report and fetches the others.
+// The report's fields are documented in package admin/api.
 
 // Ready returns the checks that determine whether this member accepts mail. It
 // implements admin.Host.
@@ -89,10 +90,10 @@ const reportTimeout = time.Second
 
 // localReport returns this member's contribution to the cluster status.
 func (m *Member) localReport() api.MemberReport {
-	// A destination that we can't reach isn't shown as down if other members
-	// are delivering to it for us (a detour). SplitDetours returns a notice for
-	// it instead. It also adds notices for stalled deliveries and for a restart
-	// loop, in which restarts keep interrupting our deliveries.
+	// SplitDetours separates out the destinations that other members are
+	// delivering to for us (detours). They get a notice, which is a line of
+	// text for the administrator, rather than being shown as down. It also
+	// returns notices for stalled deliveries and restart loops.
 	destinations, notices := report.SplitDetours(m.queue, m.deliverer.Destinations())
 	totals := m.countMail()
 	// A standalone member is one that wasn't started by systemd, which sets
@@ -124,13 +125,15 @@ func (m *Member) localReport() api.MemberReport {
 		r.Settings.Values, r.Settings.Lists = m.cfg.SMTP.Shared(m.users)
 	}
 
-	// IsFlapping means that this member's process died soon after starting
-	// several times in a row.
-	if m.inFlight.IsFlapping() && !m.inFlight.InRestartLoop() { // a restart loop already has a notice
+	// We're flapping if the process has died soon after starting several times
+	// in a row. If the restarts also interrupt deliveries, it's a restart loop,
+	// for which SplitDetours has already returned a notice.
+	if m.inFlight.IsFlapping() && !m.inFlight.InRestartLoop() {
 		notices = append(notices, `keeps restarting; run "journalctl -u mailraft" on its host to find out why`)
 	}
-	// If a member is connected but our pings to it fail, something like a
-	// firewall rule is probably blocking them.
+	// We ping other members to detect a dead host quickly. If one is connected
+	// but our pings fail, something like a firewall rule is probably blocking
+	// them.
 	for _, peer := range m.fsm.Settings().Members {
 		if slices.Contains(r.Connected, peer.ID) && m.hostDetector.IsBlocked(peer.ID) {
 			notices = append(notices, "cannot ping "+peer.Name+", so a host failure may go undetected until failover-after expires; "+
@@ -140,6 +143,7 @@ func (m *Member) localReport() api.MemberReport {
 	// Report a corrupt log or state. The suggested fix depends on the number of voters.
 	notices = append(notices, m.id.DescribeDamage(len(m.fsm.Settings().Boundary.Voters))...)
 	diskDelay := m.stores.ContentWrites.Latency()
+	// r.Notices already holds the greeter's notices, from memberStatus.
 	for _, text := range append(notices, report.DegradationNotices(m.queue, diskDelay)...) {
 		r.Notices = append(r.Notices, api.Notice{Member: r.ID, Name: r.Name, Text: text})
 	}
@@ -167,9 +171,11 @@ func (m *Member) disconnectedPeers() map[mail.MemberID]mail.Duration {
 }
 
 // collectReports returns this member's report along with those of the leader
-// and every member whose content replication connection is up. Without a lease,
-// it asks all members. Those that don't respond within reportTimeout are
-// omitted.
+// and every member whose content replication connection is up. Those that don't
+// respond within reportTimeout are omitted.
+//
+// If we have no lease (the leader's permission to deliver mail), we may be
+// isolated, so it asks all members, to see whether mail is flowing without us.
 func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.MemberReport {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
@@ -177,7 +183,7 @@ func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.Membe
 	own := m.localReport()
 	// connectedPeers and peerContacts each return a new map from ID to address.
 	peers := m.connectedPeers()
-	if own.LeaseLeft == 0 { // no lease, so we may be isolated; try everyone to see if mail flows without us
+	if own.LeaseLeft == 0 {
 		peers = m.peerContacts()
 	}
 	if leader, addr := m.node.Leader(); leader != 0 && leader != m.id.ID {

@@ -20,9 +20,9 @@ import (
 // leader, chooses the size and timing of each batch so that the missing mail
 // arrives quickly without delaying new mail.
 //
-// A request scans the deliveries recorded in the Safety Net, and creates a new
-// message for each one that needs to be resubmitted. If the request was created
-// by an activation, it first retries any mail still queued for the database.
+// A request scans the deliveries recorded in the Safety Net, and creates new
+// messages for those that need to be resubmitted. If the request was created by
+// an activation, it first retries any mail still queued for the database.
 //
 // A request's next batch must pass three checks:
 //
@@ -30,10 +30,15 @@ import (
 //     long queue. Requests that are still retrying queued mail are exempt.
 //  2. The request hasn't filled its congestion window, which limits how many
 //     resubmitted recipients can be waiting for delivery. The window shrinks
-//     when batches slow down, since new mail is then being delayed too (see
-//     window.go). If the window is full but no recipient has finished for
-//     maxStall, a batch is sent anyway.
+//     when batches slow down, since new mail is then being delayed too. If it's
+//     full but no recipient has finished for maxStall, a batch may be sent
+//     anyway (see window.go).
 //  3. Both the cluster-wide rate limit and the request's own limit allow it.
+//     Each is a token bucket, with one token per message (see rate.go).
+//
+// A batch's size is the number of deliveries (rows) that it examines. We can't
+// know in advance how many messages or recipients it will create, so we allow
+// for one of each per row.
 
 const (
 	maxBatchRows = 32 // deliveries examined per batch; applying one delays new mail by a few milliseconds
@@ -76,8 +81,9 @@ type Batch struct {
 // *mail.Reply error if the state machine rejects the change.
 type Requests interface {
 	// ListOpen returns the open requests and their combined rate limit in
-	// messages per second. The changed channel is closed on any change to the
-	// replicated state, which may have added a request.
+	// messages per second, which is always positive. The changed channel is
+	// closed on any change to the replicated state, which may have added a
+	// request.
 	ListOpen() (list []Request, rate int, changed <-chan struct{})
 	// Advance processes a request's next batch, examining at most rows deliveries.
 	Advance(ctx context.Context, id uint64, rows int) (Batch, error)
@@ -98,13 +104,13 @@ type Driver struct {
 	totalLimiter rateLimiter // shared by all requests
 	// The window has one size, which applies to each request separately.
 	window window
-	pacers map[uint64]*pacer // by request ID
+	pacers map[uint64]*pacer // by request ID; only cleared when no request is open
 }
 
 // pacer holds the Driver's pacing state for one request.
 type pacer struct {
 	limiter        rateLimiter // only used if the request has its own rate limit
-	stall          *stall      // times how long the window has been full; reset to nil by each batch
+	stall          *stall      // how long the window has been full with no recipient finishing; nil after each batch
 	lastBatchEmpty bool        // the last batch created no messages, and was a scan rather than a retry of queued mail
 	notBefore      time.Time   // earliest next batch; set if the state machine rejects one, or there's no more work
 }
@@ -160,8 +166,11 @@ func (d *Driver) runNextBatch(ctx context.Context) (time.Duration, error) {
 	if err := d.applyBackPressure(ctx, list, level, reason); err != nil {
 		return idleInterval, err
 	}
+	// list doesn't reflect the changes just made, so a resumed request waits
+	// for the next call, and newly suspended ones must be filtered out here.
 	if level >= Medium {
-		// Keep retrying queued mail, since that shortens the queue.
+		// Only keep the requests that are retrying queued mail, since that
+		// shortens the queue.
 		list = slices.DeleteFunc(list, func(q Request) bool { return !q.RetriesQueued })
 	}
 
@@ -256,14 +265,15 @@ func (d *Driver) chooseRequest(list []Request, now time.Time) (*Request, time.Du
 }
 
 // windowAllows reports whether the congestion window permits another batch for
-// q, and tracks how long q has been stalled, meaning that its window is full
-// and none of its recipients are finishing.
+// q. It also tracks how long q has been stalled, meaning that its window is
+// full and none of its recipients are finishing.
 //
-// After maxStall it permits a batch anyway, since the stalled recipients may be
-// waiting for one database while the next ones belong to another. That stops at
-// 2*maxWindow recipients in flight. For each recipient that has settled, one
-// deferred recipient is left out of that count: if mail is getting through, the
-// deferrals are probably just individual mailboxes that are full.
+// A stalled request gets one batch every maxStall anyway, since its pending
+// recipients may be waiting for one database while the next ones belong to
+// another. To avoid filling the queue, that stops at 2*maxWindow pending
+// recipients. Each recipient that has settled exempts one deferred recipient
+// from this limit, because if mail is getting through, the deferrals are
+// probably just full mailboxes.
 func (d *Driver) windowAllows(q *Request, now time.Time) bool {
 	hasRoom := d.window.available(q) > 0
 	settled := q.settled()

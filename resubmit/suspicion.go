@@ -74,6 +74,7 @@ func (p *testBackoff) tryStart() bool {
 	}
 	p.last = time.Now()
 	p.delay = min(2*p.delay, maxTestBackoff)
+	// This also sets the first delay, because last starts at zero.
 	if waited >= testBackoffReset {
 		p.delay = minTestBackoff
 	}
@@ -81,7 +82,8 @@ func (p *testBackoff) tryStart() bool {
 }
 
 // updateStorageCheck combines all members' delivery and test results for d's
-// active copy, and decides whether they should be testing it.
+// active copy, and decides whether they should be testing it. The leader calls
+// it for every database each time it checks for failovers.
 func (m *Manager) updateStorageCheck(s *State, d *Database) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -98,8 +100,9 @@ func (m *Manager) updateStorageCheck(s *State, d *Database) {
 	}
 
 	// Collect the signs from all votes that are recent and refer to the copy's
-	// present address. A stored test message counts as a successful delivery.
-	// Members clear v.Test once they stop testing.
+	// present address. Votes don't say when a test message was stored, so it
+	// counts as a delivery made now. A member keeps reporting its result until
+	// it learns that the database has left Suspects, and then clears v.Test.
 	var signs []mail.StorageSign
 	for _, v := range m.votes[copyKey{database: d.Name, copy: d.Active}] {
 		if !v.isCurrent(s, active, now) {
@@ -128,11 +131,12 @@ func (m *Manager) updateStorageCheck(s *State, d *Database) {
 	}
 }
 
-// applySigns recomputes the suspicion from signs, which includes those seen by
-// earlier calls for as long as the members keep reporting them. It raises a
-// suspicion if the copy has deferred mail (rejected it temporarily) or is
-// rejecting the test message, and clears it otherwise. It reports whether the
-// copy has rejected any mail, even permanently, since it last stored a message.
+// applySigns recomputes the suspicion from signs and check.TestRejected, which
+// the caller must set first. There is a suspicion if the copy has deferred mail
+// (rejected it temporarily) or is rejecting the test message. Members repeat
+// their signs in each vote, so signs includes those seen by earlier calls. It
+// reports whether the copy has rejected any mail, even permanently, since it
+// last stored a message.
 func (check *storageCheck) applySigns(signs []mail.StorageSign, now mail.Time) (hasRejections bool) {
 	// A successful delivery clears the suspicion and supersedes all earlier rejections.
 	for _, sign := range signs {

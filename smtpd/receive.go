@@ -20,7 +20,9 @@ import (
 // committed it or a mail filter has deliberately discarded it.
 
 // Data implements smtp.Session, for both DATA and BDAT. It ignores go-smtp's
-// reader and gets the content from package wire (s.conn.Begin) instead.
+// reader and gets the content from package wire (s.conn.Begin) instead. Even a
+// success reply is returned as an error, since that's how we give go-smtp its
+// text.
 func (s *session) Data(io.Reader) error {
 	resp, err := s.receiveMessage(s.conn.Begin())
 	if err != nil {
@@ -56,8 +58,10 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		return nil, err
 	}
 
-	// Filters can modify the message, so if there are any, we inspect it twice:
-	// once as it arrives and again as it's stored.
+	// An inspector collects the header's fields as the message passes through
+	// it. Filters can modify the message, so if there are any, it passes
+	// through two: one as it arrives and one as it's stored. Otherwise,
+	// arriving and stored are the same inspector.
 	//
 	//	without filters: client -> stored -> upload
 	//	with filters:    client -> arriving -> filters -> stored -> upload
@@ -96,12 +100,13 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	}
 
 	// With filters, nothing has been uploaded yet. Upload their final version
-	// of the message.
+	// of the message. There's no need to call stored.finish, because
+	// CopyMessage always ends the header with a blank line.
 	if s.filter != nil {
 		if err := s.filter.CopyMessage(stored); err != nil {
 			return nil, err
 		}
-		addedFields = nil // already included in the filtered content
+		addedFields = nil // filter.End added them to the content
 	}
 
 	// Uploaded content is never modified. The header fields to add, and those
@@ -132,7 +137,9 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 
 // completeFields generates a Date and Message-ID if they're missing from mail
 // submitted by our own clients (RFC 6409 §8.2, §8.3), since other servers may
-// reject it otherwise. It updates fields and returns the header lines to add.
+// reject it otherwise. That means clients that may relay, unless they're
+// forwarding the message with XFORWARD. It updates fields and returns the
+// header lines to add.
 func (s *session) completeFields(fields *mail.Fields) (addedFields []string) {
 	if !s.tx.isSubmitted() {
 		return nil
@@ -160,7 +167,7 @@ func (s *session) logReceived(id mail.ID, sub mail.Submission, more ...any) {
 	args := append([]any{"id", id.String(), "session", sub.Trace.Session, "message_id", sub.Fields.MessageID,
 		"sender", sub.Envelope.ReversePath, "recipients", len(sub.Envelope.Recipients),
 		"remote", sub.Trace.Address, "protocol", sub.Trace.Protocol, "user", sub.Trace.User}, more...)
-	if s.filter != nil { // include the ID that the filters log, and what they changed
+	if s.filter != nil { // include the ID that the filters log, and each one's summary of its changes
 		args = append(args, "message", s.filter.ID(), "filtered", strings.Join(sub.Filtered, "; "))
 	}
 	if sub.Quarantine != "" {
@@ -237,8 +244,6 @@ func copyMessage(to *inspector, m *wire.Message) error {
 // dropUnusedExtensions clears env's SMTPUTF8 and 8BITMIME flags if the message
 // doesn't need them, so that it can be delivered to servers without those
 // extensions. Many mail libraries declare both whenever they're offered.
-// header8Bit and message8Bit indicate non-ASCII bytes in the header and
-// anywhere in the message, respectively.
 func dropUnusedExtensions(env *mail.Envelope, header8Bit, message8Bit bool) {
 	address8Bit := !mail.IsASCII(env.ReversePath + strings.Join(env.Recipients, ""))
 	env.UTF8 = env.UTF8 && (header8Bit || address8Bit)

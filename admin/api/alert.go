@@ -2,21 +2,25 @@ package api
 
 import "mailraft/internal/mail"
 
-// Alert records a cluster health notification that a member sent to the
-// administrators, by email or by running a command. Members share their latest
-// alert with each other to avoid reporting the same problem twice.
+// Alert records what the administrators were last told, by email or by running
+// a command. It covers three independent kinds of alert: cluster health,
+// failovers, and losses of quorum. Members share this record with each other to
+// avoid reporting anything twice.
 type Alert struct {
+	// time of the latest health alert
 	At mail.Time `json:"at"`
-	// keys of the problems reported, as in the status, plus "degraded" and
-	// "critical" for the overall health; empty if the cluster had recovered
+	// what that alert reported: the keys of the "problems" object in the
+	// cluster status, plus "degraded" if the cluster was unhealthy, and also
+	// "critical" if it was critical; empty if it had recovered
 	Problems []string  `json:"problems,omitempty"`
-	Failover mail.Time `json:"failover,omitzero"` // time of the latest failover reported by any alert
-	// Time of the latest alert about a loss of quorum. Outages up to then have
-	// been reported.
+	Failover mail.Time `json:"failover,omitzero"` // time of the latest failover that has been reported
+	// when the latest alert about a loss of quorum was sent; it covered all
+	// earlier outages
 	Outage mail.Time `json:"outage,omitzero"`
 }
 
-// AlertMessage is the content of an alert.
+// AlertMessage is the content of an alert. The alert-command program receives
+// the text on standard input, and the other fields in environment variables.
 type AlertMessage struct {
 	// cluster name
 	Boundary string `json:"boundary"`

@@ -62,8 +62,8 @@ type DatabaseCopy struct {
 	Copy
 	Health *CopyHealth `json:"health,omitempty"` // omitted if unknown
 	// Mail that a failover to this copy would resubmit because the copy's
-	// data-through time is unknown. Only included in the status, and only if
-	// there is such mail.
+	// data-through time is unknown. Only included when the database is part of
+	// the cluster's status, and only if there is such mail.
 	Resends     *Resends     `json:"resends,omitempty"`
 	Replication *Replication `json:"replication,omitempty"` // omitted for the active copy
 	// Mailboxes that exist only on this copy. Omitted if there are none.
@@ -84,7 +84,7 @@ type Resends struct {
 func (d *Database) DescribeResends(c Copy, r Resends) string {
 	count := ""
 	if !r.Counting {
-		count = "(currently " + english.Plural(r.Deliveries, "message", "") + ") "
+		count = "(currently " + english.Plural(r.Deliveries, "message", "" /* plural */) + ") "
 	}
 	hint := "see: mailraft database report --help"
 	// Declaring a copy live (continuously in sync) also avoids the
@@ -233,7 +233,9 @@ type Activation struct {
 	Copy           string    `json:"copy"`
 	Activation     uint64    `json:"activation"`            // new activation number
 	DataThrough    mail.Time `json:"data_through,omitzero"` // the copy is known to have all mail delivered before this time
-	Start          mail.Time `json:"start"`                 // mail delivered at or after this time is resubmitted
+	// Mail delivered at or after this time is resubmitted. It's normally
+	// data_through minus a safety margin.
+	Start mail.Time `json:"start"`
 	// Why resubmission starts at that time.
 	StartReason string    `json:"start_reason"`
 	End         mail.Time `json:"end"`               // mail delivered before this time is resubmitted
@@ -347,7 +349,9 @@ type Roles struct {
 // all database copies on one mail server. Before maintenance, "vacate" moves
 // the active databases to other servers and suspends failover to this one.
 // Afterward, "resume" lifts that suspension, and "return" also moves the
-// databases back. The other operations are sent by a server as it reboots.
+// databases back. A rebooting server sends the other operations itself:
+// "shutdown" and "boot" announce it, "handover" moves its databases away, and
+// "failback" gets them back.
 type HostRequest struct {
 	ChangeRequest
 	Force bool `json:"force,omitempty"` // for vacate and return: switch even if the final replication run fails

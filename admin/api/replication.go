@@ -72,19 +72,19 @@ func (r *Replication) DescribeSeeding() string {
 	return text
 }
 
-// NeedsRepair reports whether any mailbox with an enabled account is behind the
-// rest. It returns false if r is nil.
-func (r *Replication) NeedsRepair() bool {
+// HasLaggingMailboxes reports whether any enabled account's mailbox is behind
+// the rest. It returns false if r is nil.
+func (r *Replication) HasLaggingMailboxes() bool {
 	return r != nil && r.Exceptions != nil && r.Exceptions.Count > r.Exceptions.Disabled
 }
 
 // DescribeFailoverLoss returns a clause, starting with "; ", that says when a
 // failover would start losing mail for the mailboxes that are behind. If that
 // time is unknown, it assumes that mail is already at risk. It returns "" if
-// none of them needs repair.
+// there are none, apart from disabled accounts.
 func (r *Replication) DescribeFailoverLoss(now mail.Time) string {
 	switch {
-	case !r.NeedsRepair():
+	case !r.HasLaggingMailboxes():
 		return ""
 	case r.ExceptionsLossFrom <= now:
 		return "; in a failover, these users may lose mail that is no longer in the Safety Net"

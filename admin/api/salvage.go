@@ -20,7 +20,9 @@ import (
 // PathSalvageContent.
 
 // SalvageRequest is the body of POST /v1/salvage. It describes an old data
-// directory and the undelivered messages in it.
+// directory and the undelivered messages in it. Except in a dry run, the
+// cluster records which of them are stranded, and only those can then be
+// uploaded.
 type SalvageRequest struct {
 	ChangeRequest
 	Boundary string          `json:"boundary"` // ID of the cluster that the data directory belonged to
@@ -34,9 +36,9 @@ type SalvageRequest struct {
 // actually stranded.
 type StrandedEntry struct {
 	tables.Stranded
-	// log index at which the message was created or, for a derived message such
-	// as a bounce, at which its original was; if the cluster's log has the same
-	// entry, the message isn't stranded
+	// Log index at which the message was created. For a derived message, such
+	// as a bounce, it's the index of the original. The message isn't stranded
+	// if the logs diverged after this index.
 	Root uint64 `json:"root"`
 }
 
@@ -47,7 +49,9 @@ type Salvage struct {
 	CommonIndex uint64            `json:"common_index"` // last log index shared by the data directory and the cluster
 	Messages    []StrandedMessage `json:"messages"`
 
-	Absent map[mail.ID]mail.ContentID `json:"absent"` // content that the member is missing, by queue ID
+	// All the content that the member is missing, by queue ID, whether or not
+	// the old data directory has it.
+	Absent map[mail.ID]mail.ContentID `json:"absent"`
 }
 
 // StrandedMessage is a message that the cluster has confirmed it never received.

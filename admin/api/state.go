@@ -12,7 +12,7 @@ const (
 	StateDeferred  State = "deferred"            // every pending recipient has been attempted and is awaiting a retry
 	StateSuspended State = "suspended"           // suspended by an administrator or quarantined by a milter
 	StatePoison    State = "poison"              // caused two internal errors in a row, and needs an administrator
-	StateWaiting   State = "waiting-for-content" // no running member has the content
+	StateWaiting   State = "waiting-for-content" // delivery is blocked because no running member has the content
 	StateExpanding State = "expanding"           // a large group is being expanded
 	StateSafetyNet State = "safety-net"          // finished for all recipients, and retained for resubmission
 )
@@ -22,7 +22,7 @@ const (
 const (
 	StateNoShadow   State = "without-shadow" // active, with no second member (shadow server) to take over delivery
 	StateFewHolders State = "few-holders"    // active, and stored on too few members when it was accepted
-	StateLost       State = "content-lost"   // no member has the content
+	StateLost       State = "content-lost"   // the content was declared lost, and no member has found it since
 )
 
 // StateUnrouted selects messages with pending recipients that no longer have a
@@ -35,7 +35,8 @@ const (
 	StateAll    State = "all"
 )
 
-// Recipient states.
+// Recipient states. As filter values, they select the messages that have a
+// recipient in that state.
 const (
 	StatePending   State = "pending"
 	StateDelivered State = "delivered" // delivered to a mailbox
@@ -43,13 +44,15 @@ const (
 	StateFailed    State = "failed"    // failed permanently
 	StateExpired   State = "expired"   // deferred for too long
 	StateDeleted   State = "deleted"   // deleted by an administrator
-	// StateUndelivered means that a resubmission failed permanently. The
-	// message isn't bounced, and can be resubmitted again.
+	// StateUndelivered means that a resubmission (a repeat delivery from the
+	// Safety Net) failed permanently. The message isn't bounced, and can be
+	// resubmitted again.
 	StateUndelivered State = "undelivered"
 	StateRedirected  State = "redirected" // replaced by another recipient
 	StateRejected    State = "rejected"   // never accepted; only appears in message tracking
 )
 
+// Together, these are the valid values for the "state" filter; see [States].
 var (
 	messageStates    = []State{StateReady, StateDeferred, StateSuspended, StatePoison, StateWaiting, StateExpanding, StateSafetyNet}
 	collectiveStates = []State{StateActive, StateAll}
@@ -61,8 +64,9 @@ var (
 )
 
 // IsStoredWithRecipient reports whether s is one of the recipient states from
-// [StatePending] to [StateRejected]. That excludes [StateUnrouted], which is
-// computed.
+// [StatePending] to [StateRejected], which message tracking can look up in its
+// index. That excludes [StateUnrouted], because such a recipient's stored state
+// is pending.
 func (s State) IsStoredWithRecipient() bool {
 	return s != StateUnrouted && slices.Contains(recipientStates, s)
 }

@@ -27,10 +27,11 @@ type action struct {
 	Steps   []string // what will happen, in order
 	Note    string   // shown as a warning
 	Danger  bool     // the change is irreversible or stops mail flow
-	Consent string   // cluster name to type to confirm data loss, which commit must check; empty if not needed
+	Consent string   // cluster name to type to confirm data loss, if any; commit must check the "consent" form value
 	Example string   // placeholder for the reason input
 	Command string   // equivalent command line, without --reason
-	Button  string
+	// Button is the label of the submit button.
+	Button string
 
 	commit         commitFunc
 	reasonOptional bool   // if set, a button can commit the change without a dialog
@@ -38,8 +39,8 @@ type action struct {
 }
 
 // commitFunc applies a change and returns a success message for the user. Its
-// argument holds the fields common to all changes, such as who is making the
-// change and why.
+// argument holds the fields common to all changes: the administrator's name
+// (Console.By) and the reason.
 type commitFunc func(api.ChangeRequest) (string, error)
 
 // field is a form input in a dialog.
@@ -172,9 +173,9 @@ func (r *pageRequest) commitAction(plan planner) (text, back string, err error) 
 	if err := r.refreshSnapshot(); err != nil {
 		return "", "/", err
 	}
-	// refreshSnapshot sets MayRetry if the cluster has a leader and the certificate
-	// allows at least retries and resubmissions. Without that, no change is
-	// possible. The member authorizes the specific change.
+	// MayRetry is the weakest permission: it means that the cluster has a
+	// leader and our certificate may at least retry and resubmit mail. Without
+	// it, no change is possible. The member authorizes the specific change.
 	if !r.MayRetry {
 		return "", "/", api.Forbiddenf("cannot make changes: there is no quorum, or your certificate is read-only")
 	}
@@ -193,8 +194,9 @@ func (r *pageRequest) commitAction(plan planner) (text, back string, err error) 
 	}
 
 	text, err = a.commit(common)
-	// A 4xx status is a definite rejection. After anything else, including a
-	// timeout or a lost connection, the change may have been applied.
+	// A 4xx status is a definite rejection. After anything else, the change may
+	// have been applied. That includes a timeout or a lost connection, which
+	// errorStatus maps to 503.
 	if err != nil && errorStatus(err) >= http.StatusInternalServerError {
 		err = fmt.Errorf("%w; %w", err, errResultUnknown)
 	}

@@ -19,7 +19,8 @@ type databasesPage struct {
 	Databases []databaseLine
 }
 
-// databaseLine is a mailbox database with its copies and recent events.
+// databaseLine is a mailbox database with its copies and latest events. Since
+// and Copies hide the embedded fields with versions that are ready to display.
 type databaseLine struct {
 	api.Database
 	Since  *timeText // when the active copy was activated
@@ -45,7 +46,6 @@ func (r *pageRequest) loadDatabases() (view, error) {
 		Page:     "databases",
 		Title:    "Databases",
 		Template: "databases",
-		// These parts of the page update live, at the given interval.
 		Regions:  []string{"databases-list"},
 		Interval: 2 * time.Second,
 	}
@@ -55,8 +55,9 @@ func (r *pageRequest) loadDatabases() (view, error) {
 		return v, err
 	}
 	q := url.Values{"object": {string(ops.Database), string(ops.Copy)}, "limit": {"1000"}}
-	// On failure, events is empty and err is returned at the end. The caller
-	// then shows it instead of the page.
+	// One query fetches the events of all databases, newest first. If it fails,
+	// events is empty and err is returned at the end, so the caller shows the
+	// error instead of the page.
 	events, err := read[api.List[api.BoundaryEvent]](r, searchTimeout, "/v1/events", q)
 
 	p := databasesPage{snapshot: r.snapshot}
@@ -74,9 +75,9 @@ func (r *pageRequest) loadDatabases() (view, error) {
 	return v, err
 }
 
-// describeDatabase builds the entry for d, except for its events. coverage
-// summarizes, for every database, the recent deliveries that each passive copy
-// may be missing.
+// describeDatabase builds the entry for d, except for its events. coverage has
+// an element for each database, which summarizes the recent deliveries that
+// each passive copy may be missing.
 func describeDatabase(snap snapshot, d *api.Database, coverage []api.Coverage) databaseLine {
 	line := databaseLine{Database: *d, Since: snap.Minute(d.Since)}
 	coverageIndex := slices.IndexFunc(coverage, func(c api.Coverage) bool { return c.Database == d.Name })
@@ -87,6 +88,8 @@ func describeDatabase(snap snapshot, d *api.Database, coverage []api.Coverage) d
 			Link:         "/databases/" + url.PathEscape(d.Name) + "/activate?copy=" + url.QueryEscape(c.Name),
 		}
 
+		// A stale copy is too far behind. Failures counts the mailboxes that
+		// failed to sync.
 		if r := c.Replication; r != nil && r.Stale {
 			row.Warnings = append(row.Warnings, "Stale: "+r.Describe(snap.Now))
 		}

@@ -16,15 +16,19 @@ import (
 )
 
 // This file builds the confirmation dialogs and API calls for changes to
-// queues, individual messages and resubmit requests. Each dialog asks for a
-// reason, and shows the action's Example as a placeholder for it. See action.go
-// for how the dialogs work.
+// queues, individual messages and resubmit requests. A resubmit request
+// delivers mail again from the Safety Net, where members retain messages for a
+// while after delivery.
 //
-// A resubmit request delivers mail again from the Safety Net, where members
-// retain messages for a while after delivery.
+// A dialog lists the action's Steps (what will happen), shows its Note as a
+// warning, and asks for a reason, with Example as the placeholder. It also
+// shows the equivalent Command, built with mail.ShellCommand, which quotes
+// every argument but the first. Confirming the dialog calls commit, which makes
+// the API call and returns the text to show on success.
 
 // planQueue plans suspending, resuming or retrying the queue named by the "key"
-// form value, such as "db/DB1". The key api.AllQueues selects every queue.
+// form value, such as "db/DB1". The key api.AllQueues selects every queue. The
+// operation comes from the URL's path, as in /queues/suspend.
 func (r *pageRequest) planQueue() (*action, error) {
 	key := r.FormValue("key")
 	op := r.pathOp()
@@ -83,9 +87,9 @@ func (r *pageRequest) describeQueueLength(key string) string {
 	return " The queue is currently empty."
 }
 
-// completeMessageAction fills in the parts of the action a that are common to
-// all changes to a single message: the command line, the API call and the page
-// to return to. success is the text to show once the change is made.
+// completeMessageAction fills in a's command line, API call and the page to
+// return to, for a change to the message in the URL's path. success is the text
+// to show once the change is made.
 func (r *pageRequest) completeMessageAction(a *action, op ops.Op, req api.MessageRequest, success string) error {
 	id, err := mail.ParseID(r.PathValue("id"))
 	if err != nil {
@@ -104,8 +108,8 @@ func (r *pageRequest) planRetry() (*action, error) {
 	return a, r.completeMessageAction(a, ops.Retry, api.MessageRequest{}, success)
 }
 
-// planRedirect plans sending the queued message in the URL's path to a new
-// address instead of to its pending recipients.
+// planRedirect plans sending a queued message to a new address instead of to
+// its pending recipients.
 func (r *pageRequest) planRedirect() (*action, error) {
 	to := r.FormValue("to")
 	a := &action{
@@ -166,7 +170,9 @@ func (r *pageRequest) planBounce() (*action, error) {
 }
 
 // planResubmitMessage plans resubmitting one delivered message, either to one
-// recipient or to all of them. Helpdesk users must choose a single recipient.
+// recipient or, if the "recipient" form value is empty, to all of them. The
+// helpdesk role may only resubmit to a single recipient, and defaults to the
+// first.
 func (r *pageRequest) planResubmitMessage() (*action, error) {
 	msg, _, err := r.findMessage()
 	if err != nil {
@@ -184,6 +190,7 @@ func (r *pageRequest) planResubmitMessage() (*action, error) {
 	if !r.members.isHelpdesk() {
 		choices = append(choices, option{Text: "all mailboxes that received it"})
 	}
+	// findMessage always fills in Detail.
 	for _, recipient := range msg.Detail.Recipients {
 		if recipient.State == api.StateDelivered {
 			choices = append(choices, option{Value: recipient.Address, Text: recipient.Address})
@@ -235,10 +242,9 @@ func (r *pageRequest) planResubmitMailbox() (*action, error) {
 	return a, r.completeResubmission(a, api.CreateResubmitRequest{Recipients: []string{recipient}, Start: from})
 }
 
-// completeResubmission fills in the action a so that it creates the resubmit
-// request req, and adds a field that asks whether to deliver duplicates. If r
-// only shows the dialog (a preview), a.commit won't be called, and we do a dry
-// run to count the matching deliveries.
+// completeResubmission fills in a so that it creates the resubmit request req,
+// and adds a field that asks whether to deliver duplicates. When showing the
+// dialog, it also does a dry run to count the matching deliveries.
 func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequest) error {
 	a.Button = "Resubmit"
 	a.Fields = append(a.Fields, field{
@@ -274,7 +280,8 @@ func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequ
 	planned, err := send[api.AddedRequest](r, "/v1/requests", req)
 	a.Note = mail.Prefix("Warning: ", strings.Join(planned.Warnings, ". Also, "))
 	a.Steps = []string{"Nothing matches, so nothing will be resubmitted."}
-	// The plan holds the totals that the request is expected to end with.
+	// The plan predicts the request's final totals. Sent counts the deliveries
+	// that it would repeat.
 	if p := planned.Plan; p != nil && p.Total.Sent > 0 {
 		deliveries := countDeliveries(p.Total.Sent)
 		a.Steps = []string{
@@ -320,11 +327,13 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 			countDeliveries(max(total.Matched-total.Sent, 0)) + " matched but will not be resubmitted.",
 			countDeliveries(max(total.Sent-total.Delivered-total.Failed, 0)) + " already in progress will continue.",
 		}
-		// The request only covers one database, for example after a failover.
+		// If the request is for a database, as after a failover, warn that it
+		// may be left incomplete.
 		if request.Database != "" {
 			a.Note = request.Database + " may be left without mail delivered since " + request.Start.String() + "."
 		}
 
+		// Do a dry run to get the member's own warnings.
 		req := &api.UpdateResubmitRequest{ChangeRequest: api.ChangeRequest{DryRun: true}, IDs: []string{id}}
 		preview, err := send[api.Change](r, "/v1/requests/cancel", req)
 		if err != nil {

@@ -106,6 +106,7 @@ func (r *pageRequest) loadMessages() (view, error) {
 // "sender", and p.Only is the value to match. It sets p.First if there are
 // more.
 func (r *pageRequest) listQueued(p *messagesPage, g grouping) ([]api.Message, error) {
+	// StateActive matches any message that's still queued.
 	q := url.Values{"state": {string(api.StateActive)}, "limit": {pageSize}, "detail": {"true"}}
 	if g.By == api.ByError { // the group's name is a server reply, possibly truncated
 		q.Set("reason_match", regexp.QuoteMeta(strings.TrimSuffix(p.Only, "…")))
@@ -142,6 +143,9 @@ func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
 	}
 	q.Set("limit", pageSize)
 	setNonEmpty(q, "state", state)
+	// "before" is the paging cursor, a queue ID from the previous page's
+	// found.Next. It's unrelated to p.Before, which is the end of the period
+	// being searched.
 	setNonEmpty(q, "before", pageQuery.Get("before"))
 
 	found, err := read[api.Tracked](r, searchTimeout, "/v1/tracking", q)
@@ -242,8 +246,8 @@ var activeStates = map[api.State]struct{ mark, word string }{
 }
 
 // hasRecipient reports whether any of msg's recipients is in the given state.
-// Recipients are listed in msg.Detail, which tracking records always have, but
-// lists of queued messages only have with "detail=true".
+// It's false without msg.Detail, which tracking records always have, but lists
+// of queued messages only have with "detail=true".
 func hasRecipient(msg *api.Message, state api.State) bool {
 	return msg.Detail != nil && slices.ContainsFunc(msg.Detail.Recipients, func(r api.Recipient) bool { return r.State == state })
 }
@@ -263,7 +267,7 @@ type messagePage struct {
 	// Life is the "What happened" timeline.
 	Life       []timelineRow
 	Held       bool // the cluster still has the message, so it can be changed or resubmitted
-	Waits      bool // still queued
+	Waits      bool // the message is still queued
 	Resendable bool // no longer queued, and delivered to a mailbox; the page offers to resubmit it if Held is also set
 }
 

@@ -34,7 +34,7 @@ type overview struct {
 	Faults   []eventLine // failures marked on the charts
 	Members  []memberGroup
 	Voters   quorumSummary
-	Nets     []safetyNetPanel // delivered mail retained in the Safety Net, by database
+	Nets     []safetyNetPanel // delivered mail retained in the Safety Net, for the busiest databases
 	Requests []requestLine    // unfinished requests to deliver mail again from the Safety Net
 }
 
@@ -171,8 +171,8 @@ type memberGroup struct {
 }
 
 // groupMembers builds the member table, with a group for each shard and
-// witness. bytesPerDay is the whole cluster's mail volume, which is assumed to
-// be spread evenly over the shards.
+// witness. bytesPerDay is the whole cluster's mail volume. It's divided evenly
+// among the shards, but applies in full to a witness.
 func groupMembers(snap snapshot, bytesPerDay int64) (groups []memberGroup) {
 	shards := snap.Status.Shards()
 	for _, s := range shards {
@@ -232,8 +232,8 @@ func describeMembers(snap snapshot, members []*api.MemberInfo, bytesPerDay int64
 		case member.State == api.MemberDown && member.UnreachableFor != 0:
 			line.Mark, line.Word = markNo, "Unreachable"
 		case member.State == api.MemberDown:
-			// It isn't reported as unreachable, but the replicated state still
-			// has it marked as down.
+			// It isn't reported as unreachable, but the leader hasn't marked it
+			// as up again.
 			line.Mark, line.Word = markNo, "Down"
 		case member.State == api.MemberUp:
 			line.Mark, line.Word = markOK, "Up"
@@ -254,7 +254,7 @@ func describeMembers(snap snapshot, members []*api.MemberInfo, bytesPerDay int64
 // describeStored describes how much of its shard's mail a member holds. If the
 // member is down, we go by the time it was last heard from (LastContact).
 // Otherwise we go by its progress in fetching the messages that it's missing
-// (Refill).
+// (Refill), which is nil if it didn't report for this status.
 func describeStored(snap snapshot, member *api.MemberInfo) string {
 	switch {
 	case member.Witness:
@@ -368,15 +368,14 @@ func describeEvent(snap snapshot, e *api.BoundaryEvent) eventLine {
 	}
 }
 
-// maxFailures is the maximum number of failures marked on the charts.
-const maxFailures = 4
+const maxChartFailures = 4
 
 // recentFailures returns the latest member and copy failures since start,
 // oldest first. events must be sorted newest first.
 func recentFailures(snap snapshot, events []api.BoundaryEvent, start mail.Time) (list []eventLine) {
 	for _, e := range events {
 		isFailure := e.Kind == api.EventMemberDown || e.Kind == api.EventCopyDown
-		if isFailure && e.Time >= start && len(list) < maxFailures {
+		if isFailure && e.Time >= start && len(list) < maxChartFailures {
 			list = append(list, describeEvent(snap, &e))
 		}
 	}

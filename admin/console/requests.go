@@ -24,7 +24,7 @@ import (
 // requestLine is a resubmit request, formatted for display.
 type requestLine struct {
 	api.Request
-	Mark        string    // status symbol; see marks
+	Mark        string    // status icon, such as markOK
 	Target      string    // database, recipients or other filter that selects the mail
 	From, Until *timeText // time range of the original deliveries
 	// Asked is when the request was created.
@@ -33,7 +33,9 @@ type requestLine struct {
 	SentShare, DeliveredShare float64 // progress bar fractions, from 0 to 1
 }
 
-// requestMarks maps request states to marks. Unlisted states get markWarn.
+// requestMarks maps request states to icons. The other states, such as
+// suspended and completed-with-failures, get markWarn. RequestFailed means that
+// the request itself couldn't continue, not that a delivery failed.
 var requestMarks = map[api.RequestState]string{
 	api.RequestRunning:   markAgain,
 	api.RequestCompleted: markOK,
@@ -65,7 +67,8 @@ func describeRequest(snap snapshot, r *api.Request) requestLine {
 }
 
 // describeRequests formats the top-level requests, skipping shadow requests,
-// which have a Parent. The counts don't include those of the shadow requests.
+// which have a Parent. Each line shows only the request's own counts, whereas
+// loadRequest includes those of its shadow requests.
 func describeRequests(snap snapshot, requests []api.Request) (lines []requestLine) {
 	for _, r := range requests {
 		if r.Parent == "" {
@@ -82,10 +85,13 @@ func (l requestLine) IsSuspended() bool { return l.State == api.RequestSuspended
 
 type requestsPage struct {
 	snapshot
-	Requests []requestLine // open requests only
+	Requests []requestLine // open requests only; the "running" template, shared with the overview page, uses this name
 	All      []requestLine
 }
 
+// loadRequests loads the page that lists all requests, including those that
+// have ended. The view's Page names the navigation entry to highlight, so
+// loadRequest uses the same one.
 func (r *pageRequest) loadRequests() (view, error) {
 	v := view{
 		Page:     "requests",

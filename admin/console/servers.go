@@ -101,9 +101,9 @@ func mailboxCondition(snap snapshot, d *api.Database, s api.Server) api.Conditio
 	// LookupCopy returns the zero value for an unknown copy.
 	c := d.LookupCopy(s.Copy)
 	// Treat replication as stopped if the whole copy is far behind (Stale), if
-	// any enabled mailbox lags behind the rest (NeedsRepair), or if most
+	// any enabled mailbox lags behind the rest (HasLaggingMailboxes), or if most
 	// members find the server unresponsive or unable to store mail (IsDead).
-	replicationStalled := c.Replication.Stale || c.Replication.NeedsRepair()
+	replicationStalled := c.Replication.Stale || c.Replication.HasLaggingMailboxes()
 	switch {
 	case c.Replication.Seeding.Remaining > 0 && c.Replication.Failures == 0 && !c.IsDead():
 		return api.Condition{Value: markWarn, Short: behind + ", seeding: " + c.Replication.DescribeSeeding()}

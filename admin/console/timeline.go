@@ -19,19 +19,19 @@ type timelineRow struct {
 	Time        *timeText
 	Mark        string // status symbol; see marks
 	Title, Text string
-	Reply       string // the remote server's reply, if any
-	Later       bool   // the step is in the future
+	Reply       string // for a delivery attempt or rejection, the SMTP reply
+	Later       bool   // the row describes something that hasn't happened yet
 }
 
-// buildTimeline returns the past and future steps for msg. isStored is false if
-// the message itself is gone and the cluster only has its tracking record, the
-// history of what happened to it.
-func buildTimeline(snap snapshot, msg *api.Message, isStored bool) (steps []timelineRow) {
+// buildTimeline returns the rows for msg: its events, then any rejections, then
+// what will happen next. isStored is false if the message itself is gone and
+// the cluster only has its tracking record, the history of what happened to it.
+func buildTimeline(snap snapshot, msg *api.Message, isStored bool) (rows []timelineRow) {
 	deferrals := map[string]int{}
 	for _, e := range msg.Detail.Events {
-		if step, ok := stepForEvent(msg, &e, deferrals); ok {
-			step.Time = snap.At(e.Time)
-			steps = append(steps, step)
+		if row, ok := rowForEvent(msg, &e, deferrals); ok {
+			row.Time = snap.At(e.Time)
+			rows = append(rows, row)
 		}
 	}
 
@@ -40,7 +40,7 @@ func buildTimeline(snap snapshot, msg *api.Message, isStored bool) (steps []time
 	// r.Done is the time of the latest.
 	for _, r := range msg.Detail.Recipients {
 		if r.State == api.StateRejected && r.Reply != nil {
-			steps = append(steps, timelineRow{
+			rows = append(rows, timelineRow{
 				Time:  snap.At(r.Done),
 				Mark:  markNo,
 				Title: "Rejected" + forRecipient(msg, r.Address),
@@ -50,15 +50,16 @@ func buildTimeline(snap snapshot, msg *api.Message, isStored bool) (steps []time
 		}
 	}
 
-	return append(steps, futureSteps(snap, msg, isStored)...)
+	return append(rows, futureRows(snap, msg, isStored)...)
 }
 
-// stepForEvent returns the timeline step for e, or false if e is an internal
+// rowForEvent returns the timeline row for e, or false if e is an internal
 // event that shouldn't be shown. It updates deferrals, a running count of
 // deferrals per recipient.
-func stepForEvent(msg *api.Message, e *api.Event, deferrals map[string]int) (step timelineRow, ok bool) {
+func rowForEvent(msg *api.Message, e *api.Event, deferrals map[string]int) (row timelineRow, ok bool) {
 	who := forRecipient(msg, e.Recipient)
 	attemptRow := func(mark, title string) timelineRow {
+		// mail.Prefix returns "" if its second argument is empty.
 		by := joinTexts(mail.Prefix("by ", e.Member), mail.Prefix("server ", e.Server))
 		return timelineRow{Mark: mark, Title: title + who, Text: by, Reply: e.Text}
 	}
@@ -95,15 +96,15 @@ func stepForEvent(msg *api.Message, e *api.Event, deferrals map[string]int) (ste
 		return timelineRow{Mark: markOK, Title: "Taken over by another member" + who, Text: mail.Prefix("now handled by ", e.Member)}, true
 	}
 
-	step, ok = otherSteps[e.Event]
-	step.Title += who
-	step.Text = e.Describe()
-	return step, ok
+	row, ok = otherRows[e.Event]
+	row.Title += who
+	row.Text = e.Describe()
+	return row, ok
 }
 
-// otherSteps gives the mark and title for the remaining events that appear in
+// otherRows gives the mark and title for the remaining events that appear in
 // the timeline.
-var otherSteps = map[api.EventName]timelineRow{
+var otherRows = map[api.EventName]timelineRow{
 	api.TrackExpand:       {Mark: markNone, Title: "Group expanded"},
 	api.TrackDSN:          {Mark: markOK, Title: "Sender notified"},
 	api.TrackAdmin:        {Mark: markWarn, Title: "Changed by an administrator"},
@@ -115,10 +116,10 @@ var otherSteps = map[api.EventName]timelineRow{
 	api.TrackDeliverStale: {Mark: markWarn, Title: "Delivered to a copy that was no longer active"},
 }
 
-// futureSteps returns what will happen to msg next. A queued message will be
+// futureRows returns what will happen to msg next. A queued message will be
 // retried. A finished one stays in the Safety Net until its hold time expires,
 // and can be resubmitted (delivered again) until then if it reached a mailbox.
-func futureSteps(s snapshot, msg *api.Message, isStored bool) []timelineRow {
+func futureRows(s snapshot, msg *api.Message, isStored bool) []timelineRow {
 	switch {
 	case !isStored:
 		return nil
@@ -139,7 +140,8 @@ func futureSteps(s snapshot, msg *api.Message, isStored bool) []timelineRow {
 	return nil
 }
 
-// forRecipient returns " for ADDRESS" if msg has multiple recipients, and "" otherwise.
+// forRecipient returns " for ADDRESS", or "" if address is empty or msg has
+// only one recipient.
 func forRecipient(msg *api.Message, address string) string {
 	if msg.RecipientsTotal < 2 {
 		return ""

@@ -13,8 +13,8 @@ import (
 
 // This file reports members that are running but not accepting mail. A member
 // accepts mail only while all its readiness checks pass, such as the check for
-// free disk space. We have the full list of checks for the local member, while
-// other members report just one failed check.
+// free disk space. e.Checks lists all of the local member's checks, while other
+// members report just one failed check, as their Refusal.
 //
 // Drained members and witnesses never accept mail. A witness's checks still
 // matter, because it must be able to store new mail on behalf of a member that
@@ -35,8 +35,10 @@ var rejectionReasons = map[api.CheckName]string{
 // evaluateAcceptance reports why members aren't accepting mail. The problem is
 // critical if none of them is.
 func (e *evaluator) evaluateAcceptance() {
-	// Members that are down, unresponsive, drained or not yet voters are in
-	// neither list, and neither is a healthy witness.
+	// accepting holds the names of the members that accept mail, and rejecting
+	// holds the members with a failed check. Members that are down,
+	// unresponsive, drained or not yet voters are in neither list, and neither
+	// is a healthy witness.
 	accepting, rejecting := e.partitionByAcceptance()
 	if !e.hasLeader() {
 		return // evaluateQuorum reports the cause
@@ -60,10 +62,8 @@ func (e *evaluator) evaluateAcceptance() {
 		}
 	}
 	for _, m := range rejecting {
-		// A member is in rejecting because it reported a failed check
-		// (m.Refusal), or because it's the local member and one of e.Checks
-		// failed. The loop above covered the second case, in which m.Refusal
-		// may be nil.
+		// m.Refusal can only be nil for the local member, if it's in rejecting
+		// because of the failed checks that we've just reported.
 		alreadyReported := m.ID == e.Member.ID && slices.ContainsFunc(e.Checks, isFailed)
 		if !alreadyReported {
 			e.reportFailedCheck(m, m.Name, *m.Refusal, accepting)
@@ -110,7 +110,8 @@ func countVotersWithSpace(members []api.MemberInfo) int {
 // state yet.
 func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Check, accepting []string) {
 	// c has no name if the cause isn't a readiness check, such as a mail filter
-	// that's down. The key then uses the start of its reason.
+	// that's down. The key then uses the words of its reason up to the first
+	// number, since numbers change.
 	p := problem{
 		key:  member + ": " + cmp.Or(string(c.Name), stablePrefix(c.Reason)),
 		text: member + ": " + c.Describe(),
@@ -141,8 +142,9 @@ func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Ch
 	}
 
 	// Suggest a fix for the cause. c.Resource is the resource that's running
-	// short, if any. CheckHolders fails when full disks prevent other members
-	// from storing this member's messages.
+	// short, and c.Command is the check's own suggestion. Either may be empty.
+	// CheckHolders fails when full disks prevent other members from storing
+	// this member's messages.
 	anyDiskFull := countVotersWithSpace(e.Members) < e.Boundary.VotersUp
 	causedByOtherDisk := c.Name == api.CheckHolders && anyDiskFull
 	switch {

@@ -49,12 +49,12 @@ func (e *evaluator) evaluateDatabases() {
 	}
 }
 
-// evaluateSwitchover reports a switchover (a planned activation) that is
-// waiting for the users' latest changes to replicate. Deliveries and logins are
-// blocked during the wait. It normally lasts seconds, but can take up to two
-// minutes if the replication service isn't reporting.
+// evaluateSwitchover reports a switchover (a planned activation) that is in its
+// final phase, in which deliveries and logins are blocked until the users'
+// latest changes have replicated. That normally takes seconds, but can take up
+// to two minutes if the replication service isn't reporting.
 func (e *evaluator) evaluateSwitchover(d *api.Database) {
-	deadline := d.Switchover // zero if there's no switchover
+	deadline := d.Switchover // zero outside that phase
 	if deadline <= e.now {
 		return
 	}
@@ -142,6 +142,7 @@ func (e *evaluator) reportStoppedDelivery(d *api.Database, why string) {
 			d.Name, verb, english.WordSeries(places, "and"))
 	}
 
+	// Queued mail bounces after message-expiration-timeout, which defaults to two days.
 	if !e.isQueueSuspended(d) {
 		p.fixes = append(p.fixes,
 			advise("If the outage will last more than a day, suspend the queue", "mailraft queue suspend", "db/"+d.Name).
@@ -203,7 +204,7 @@ func (e *evaluator) evaluateFailoverCost(d *api.Database, c api.DatabaseCopy) {
 		headline: fmt.Sprintf(
 			"A failover of %s to copy %s would resubmit all mail in the Safety Net because the copy's data-through time is unknown.",
 			d.Name, c.Name),
-		// If the copy has shared or synchronously replicated storage, it can be
+		// A copy with shared or synchronously replicated storage can be
 		// declared live, and then needs no data-through time.
 		fixes: adviseDeclaringLive(d, c),
 	})
@@ -234,13 +235,12 @@ func (e *evaluator) reportDeadCopy(d *api.Database, c api.DatabaseCopy) {
 
 // isExplainedByServer reports whether another problem already gives the cause
 // of c's failure, in which case the dead copy needn't be listed separately.
-// This is only possible if the copy's server reports on its own services (see
-// site.go).
+// This is only possible if the database's servers report on their own services,
+// which they do through a member on the same host (see site.go).
 func (e *evaluator) isExplainedByServer(d *api.Database, c api.DatabaseCopy) bool {
 	srv := e.findServer(d, c.Name)
 	switch {
 	case srv == nil:
-		// The server doesn't send reports.
 		return false
 	case cannotStoreMail(c):
 		// The server can detect two causes: failing Dovecot user lookups and an
@@ -267,8 +267,6 @@ func (e *evaluator) evaluateActivation(d *api.Database) {
 		e.warnWithKey(key, key+": "+stuck.Reason)
 	}
 
-	// Automatic activation can be suspended for the whole database or for
-	// individual copies.
 	const allCopies = ""
 	reportSuspension := func(s *api.Stop, copyName string) {
 		resume := mail.ShellCommand("mailraft database resume-activation", d.Name)

@@ -41,7 +41,8 @@ type problem struct {
 	mailAccess api.StatusAnswer // Can users read their mail? Used only for ranking; site.go computes the answer.
 
 	// The databases that this problem prevents from receiving mail, and when
-	// that started. setStoppedDeliveryAnswers uses these to fill in delivery.
+	// that started. If any are listed, setStoppedDeliveryAnswers overwrites
+	// delivery with one answer that covers the databases of all problems.
 	stoppedDatabases []string
 	stoppedSince     mail.Time
 }
@@ -130,8 +131,8 @@ func evaluate(st *api.Status, f facts) {
 		// accepting mail.
 		e.evaluateQuorum()
 		e.evaluateAcceptance()
-		// If most voters haven't responded, they may be working without us, so
-		// narrow "No" to "Not on" the local member.
+		// If most voters haven't responded, they may be working without us. In
+		// the problems found so far, change "No" to "Not on" the local member.
 		e.narrowAnswersIfIsolated()
 	case f.reports[st.Member.ID].RolledBack:
 		// The cluster only looks new because this member has set aside its
@@ -146,8 +147,8 @@ func evaluate(st *api.Status, f facts) {
 		base = e.evaluateSetup()
 	}
 
-	// These checks of individual members and the differences between them use
-	// the members' own reports, which are current even if there's no leader.
+	// These checks use the members' own reports, which are current even if
+	// there's no leader.
 	e.evaluateMembers()
 	e.evaluateMemberReports()
 	e.evaluateSettings()
@@ -221,10 +222,9 @@ func stablePrefix(text string) string {
 const maxActions = 5
 
 // writeResults ranks the problems, worst first, and writes the results to the
-// status, where Reasons lists their texts in that order and Problems has the
-// same texts by key. base holds the answers that apply if there are no
-// problems. After a failover, the headline may start by saying which server the
-// users are on.
+// status. base holds the answers that apply if there are no problems. A problem
+// only replaces an answer with a strictly worse one, so ties go to base and
+// then to the higher-ranked problem.
 func (e *evaluator) writeResults(base api.Answers) {
 	e.setStoppedDeliveryAnswers()
 	slices.SortStableFunc(e.problems, func(a, b problem) int {
@@ -243,6 +243,7 @@ func (e *evaluator) writeResults(base api.Answers) {
 		replaceIfWorse(&st.Answers.Protected, p.protection)
 	}
 	st.Actions = e.chooseActions()
+	// Warnings and the list of mailbox servers don't come from e.problems.
 	st.Warnings = e.collectWarnings()
 	st.Servers = e.listServers()
 	describeServerFindings(st.Servers)
@@ -307,8 +308,7 @@ var severities = []string{api.ValueOK, api.ValueWarn, api.ValueNone, api.ValueNo
 // severityOf returns the index of a's value in severities, or -1 if a is empty.
 func severityOf(a api.StatusAnswer) int { return slices.Index(severities, a.Value) }
 
-// severity returns the severity of p's worst answer, or 0 if p doesn't affect
-// any. Problems are ranked by health first, with severity as the tiebreaker.
+// severity returns the severity of p's worst answer, or 0 if p doesn't affect any.
 func (p *problem) severity() int {
 	return max(0, severityOf(p.acceptance), severityOf(p.delivery), severityOf(p.protection), severityOf(p.mailAccess))
 }

@@ -37,10 +37,8 @@ func adviseListing(state api.State) fix {
 	return advise("List the affected messages", "mailraft message list --state", string(state))
 }
 
-// inspectQueues is the first thing to try when a destination isn't accepting mail.
 var inspectQueues = advise("Check the queue size and last reply", listQueues)
 
-// salvageContent is the fix for missing message content.
 var salvageContent = advise("If an old disk is readable, salvage the content from it", "mailraft salvage DIR")
 
 // evaluateMail reports problems that delay accepted mail or put it at risk. The
@@ -191,7 +189,8 @@ func (e *evaluator) evaluateMemberDelivery() {
 			}
 
 			key := unusableKey(m.Name, u.Queue)
-			// Queue.Database is "" for a destination that isn't a database.
+			// For a destination that isn't a database, Queue.Database is "", so
+			// only the key can match.
 			isDuplicate := func(p problem) bool { return p.key == key || slices.Contains(p.stoppedDatabases, u.Queue.Database()) }
 			if !slices.ContainsFunc(e.problems, isDuplicate) {
 				text := fmt.Sprintf("%s: %s has not accepted mail from this member for %s", m.Name, u.Name, e.formatAge(u.Since))
@@ -241,6 +240,7 @@ func (e *evaluator) deliveredExcept(since mail.Time, databases []string) api.Sta
 	text := fmt.Sprintf("New mail for %s will be queued.", names)
 	if waiting > 0 {
 		text = fmt.Sprintf("%s for %s %s queued.", english.Plural(waiting, "message", ""), names, english.PluralWord(waiting, "is", "are"))
+		// The queue may have been too long to count in full.
 		if e.Queue.Truncated {
 			text = "At least " + text
 		}
@@ -270,9 +270,10 @@ func (e *evaluator) evaluateQueue() {
 	q := &e.Queue
 
 	// Mail that expired during an outage is retried until GraceUntil, so that
-	// it has a fair chance of delivery before it bounces. Only mention this if
-	// the oldest queued message would otherwise expire before then. Oldest is
-	// its acceptance time, or zero if the queue is empty.
+	// it has a fair chance of delivery before it bounces. GraceUntil is zero
+	// once it has passed. Only mention this if the oldest queued message would
+	// otherwise expire before then. Oldest is its acceptance time, or zero if
+	// the queue is empty.
 	until := e.Boundary.GraceUntil
 	needsGrace := q.Oldest != 0 && q.Oldest.Add(e.MessageExpirationTimeout) < until
 	if needsGrace {

@@ -70,7 +70,8 @@ func (e *evaluator) evaluateMemberReports() {
 }
 
 // evaluateMember reports the problems in m, a member's report about itself.
-// info describes the same member according to the replicated state.
+// info describes the same member according to the replicated state, and
+// supplies the host on which to run any suggested commands.
 func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 	host := hostOf(info)
 
@@ -101,10 +102,8 @@ func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 		}
 	}
 
-	// These report a member that is short of resources, and so is delaying
-	// resubmission or deferring some or all new mail. A witness has no SMTP
-	// clients to throttle. If its disk is full, evaluateAcceptance reports
-	// that.
+	// A witness has no SMTP clients to throttle when it's short of resources.
+	// If its disk is full, evaluateAcceptance reports that.
 	if !info.Witness {
 		e.evaluatePressure(m, host)
 		e.evaluateSpace(m, host)
@@ -255,8 +254,9 @@ func (e *evaluator) evaluateCorruption(m *api.MemberStatus, host string) {
 		return
 	}
 
-	// Damaged and Repaired are reset when the member restarts. Content that was
-	// corrupted before then only shows up in Missing.
+	// Damaged and Repaired are reset when the member restarts. Missing counts
+	// all the content that the member needs but doesn't have, so it also covers
+	// corruption found before then.
 	unrepaired = max(unrepaired, m.Refill.Missing)
 	state := "Those found so far have been restored from other members."
 	var protection api.StatusAnswer

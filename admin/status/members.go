@@ -109,15 +109,15 @@ func (e *evaluator) evaluateQuorum() {
 	majority := b.Voters/2 + 1
 	noQuorum := b.VotersUp < majority || !e.hasLeader()
 
-	// A voter that is marked as down but has just responded is clearly running,
-	// so count it as reached.
+	// The replicated state may still say that a voter is down after it has come
+	// back. If it has responded, count it as reached.
 	unreached := slices.DeleteFunc(e.downVoters(), e.hasResponded)
 	reached := b.Voters - len(unreached)
 
-	// A voter with outdated data, such as an old disk image, can't vote until
-	// it has caught up, which requires a leader. An election therefore needs a
-	// majority without counting those voters, so majority+outdated voters must
-	// be running.
+	// A voter whose report says that it has outdated data, such as an old disk
+	// image, counts as reached. However, it can't vote until it has caught up,
+	// which requires a leader. For an election, majority+outdated voters must
+	// therefore be running.
 	outdated := countOutdatedVoters(e.Members, e.reports)
 	tooFewMayVote := reached-outdated < majority
 	electionNeedsUnreached := noQuorum && tooFewMayVote && len(unreached) > 0
@@ -400,12 +400,13 @@ func (e *evaluator) reportVotersDown() {
 		return
 	}
 
-	// If the voters that are down are all known to be running, none has
-	// actually failed.
 	subject := "Member " + names[0] + " is"
 	if len(names) > 1 {
 		subject = "Members " + english.WordSeries(names, "and") + " are"
 	}
+	// A voter that's known to be running hasn't failed, so we don't suggest
+	// replacing it. If that's true of all of them, we don't call them down
+	// either.
 	possiblyFailed := slices.DeleteFunc(slices.Clone(down), e.isKnownRunning)
 	state := " down."
 	if len(possiblyFailed) == 0 {
@@ -424,10 +425,11 @@ func (e *evaluator) reportVotersDown() {
 		risk = "If another member fails, mail will stop until one of them is back."
 	}
 
-	// describeStandIns returns "" or sentences to append, which say where mail
-	// is stored during the outage. If mailbox servers report on their own
-	// services (e.sites), the headline may also have to say which server the
-	// users are on, so keep it short and use the protection answer instead.
+	// describeStandIns returns "" or sentences that say where mail is stored
+	// during the outage. They normally go in the headline. If mailbox servers
+	// report on their own services (e.sites), the headline may also have to say
+	// which server the users are on, so they go in the protection answer
+	// instead.
 	headline := subject + state + " Mail is still flowing, " + toleranceClause + "."
 	protection := fmt.Sprintf("New mail is stored on %s. %s", english.Plural(min(b.VotersUp, b.Holders), "member", ""), risk)
 	if len(e.sites) > 0 {
@@ -447,7 +449,8 @@ func (e *evaluator) reportVotersDown() {
 	}
 
 	// Replacing a member discards its disk, so make that a last resort if some
-	// mail exists only on members that are down.
+	// mail is stranded, meaning that the running members don't have it and
+	// can't fetch it.
 	for _, m := range possiblyFailed {
 		if e.hasStrandedMail() {
 			p.lastResort = append(p.lastResort, e.adviseNewHost("Only if the disk in "+m.Name+" is destroyed, replace the member", m).
@@ -518,7 +521,7 @@ func (e *evaluator) canSuggestRemoval(dead *api.MemberInfo) bool {
 		// The member needs to be replaced instead.
 		return false
 	case e.hasStrandedMail():
-		// Its disk may have the only copy of some mail.
+		// The running members are missing mail that may only be on its disk.
 		return false
 	case e.IsUnsharded():
 		// There's no witness and only one shard, so every member stores all the mail.

@@ -9,9 +9,11 @@ import (
 
 // This file explains what's happening to users after a site's active mailbox
 // server has been rebooted or reverted to a snapshot, and how an administrator
-// can override it. A site is a mailbox database together with its servers. Some
-// of the suggested commands use --force, so that users are moved even if the
-// final sync between the servers fails.
+// can override it. A site is a mailbox database together with its servers.
+// Messages refer to a server by its Name, and commands by Copy, the name of its
+// database copy. Commands that move users off a rebooting or reverted server
+// use --force, so that users are moved even if the final sync between the
+// servers fails.
 //
 // A passive copy's rating says how fit it is to take over. When the active
 // server reboots, the rating determines what happens (see
@@ -26,6 +28,9 @@ import (
 //     and may do so sooner if the active server is broken.
 //   - Unusable: the passive copy is down or may be missing too much mail, so it
 //     isn't activated automatically.
+//
+// A problem's mailAccess is only used to rank it. site.go computes the answer
+// that's shown.
 
 // evaluateRebootWait adds a problem if users are waiting for the active server
 // to reboot because the passive server is impaired. s.rebootDeadline is when
@@ -40,10 +45,9 @@ func (e *evaluator) evaluateRebootWait(s *site) {
 	text := key + "; failing over in " + formatSpan(s.rebootDeadline.Sub(e.now))
 	p := problem{key: key, text: text, critical: true, mailAccess: answerNo(unknownStartTime, sentence(text))}
 
-	// Don't promise or suggest a failover if the passive copy wouldn't be
-	// activated at the deadline anyway, because automatic activation is
-	// suspended or the copy is unusable. A server's copy field describes its
-	// database copy, and Copy is that copy's name.
+	// Don't promise or suggest a failover if none would happen at the deadline,
+	// because the passive copy is unusable, or automatic activation is
+	// suspended for it or the whole database.
 	isSuspended := s.Suspended != nil || passive.copy.Suspended != nil
 	if isSuspended || s.ratings[passive.Copy].Grade() == failover.Unusable {
 		p.text = key
@@ -67,6 +71,8 @@ func (e *evaluator) evaluateRevert(s *site) {
 	key := active.Name + " was reverted to a snapshot and is still active"
 	snapshot := active.revert.SnapshotAt.String()
 	p := problem{key: key, text: key + ", so users are missing mail since " + snapshot, critical: true, mailAccess: e.answerMailAccess(s)}
+	// The passive server may still be impaired, so tell the administrator to
+	// wait until it works.
 	if passive != nil && !passive.revert.IsPending && s.ratings[passive.Copy].Grade() != failover.Unusable {
 		label := "Once " + passive.Name + " is working, move users there"
 		p.fixes = append(p.fixes, advise(label, "mailraft database activate", s.Name, "--copy", passive.Copy, "--force"))

@@ -51,8 +51,9 @@ func (e *evaluator) evaluateReplication(d *api.Database, c api.DatabaseCopy) {
 	}
 
 	// Seeding is the initial sync of a whole copy or of individual mailboxes.
-	// Don't report slow replication if seeding accounts for all the waiting
-	// mailboxes. Seeding.Mailboxes may include failed mailboxes, but Waiting
+	// Waiting counts the mailboxes that await either seeding or an overdue
+	// sync, so don't report slow replication if seeding accounts for all of
+	// them. Seeding.Mailboxes may include failed mailboxes, but Waiting
 	// doesn't, so subtract the failures before comparing.
 	switch {
 	case isExplained:
@@ -112,10 +113,10 @@ func (e *evaluator) reportSeedingMailboxes(d *api.Database, c api.DatabaseCopy) 
 // behind.
 func (e *evaluator) evaluateReplicationSpeed(d *api.Database, c api.DatabaseCopy) {
 	r := c.Replication
-	isCopyBehind := r.Behind.Std() > time.Minute // time since the copy was last known to be in sync
-	// Behind doesn't cover individual mailboxes that lag further than the rest.
-	// NeedsRepair reports whether there are any.
-	isAnythingBehind := isCopyBehind || r.NeedsRepair()
+	// Behind is the time since the copy was last known to be in sync. It
+	// doesn't cover individual mailboxes that lag further than the rest.
+	isCopyBehind := r.Behind.Std() > time.Minute
+	isAnythingBehind := isCopyBehind || r.HasLaggingMailboxes()
 	isSlow := r.Waiting > 0 && isAnythingBehind
 	if !isSlow {
 		return
@@ -157,8 +158,8 @@ func (e *evaluator) reportStaleCopy(d *api.Database, c api.DatabaseCopy) {
 			"mailraft database activate", d.Name, "--copy", c.Name)
 		p.fixes = append([]fix{activate}, adviseDeclaringLive(d, d.ActiveCopy())...)
 	case c.Live:
-		// A live copy doesn't rely on the replication service, so there's no
-		// fix to suggest.
+		// A live copy falls behind while it isn't healthy. It doesn't rely on
+		// the replication service, so there's no fix to suggest.
 	case c.DataThrough != 0:
 		// Replication has reported on this copy before. Don't suggest declaring
 		// it live, which would hide the fact that it's missing mail.

@@ -18,216 +18,17 @@ import (
 // A site (see site.go) has two servers, each running Postfix, HAProxy, Dovecot
 // and a cluster member. Both HAProxies route mail clients to the active
 // server's Dovecot. On each server, mailraft-host monitors these services and
-// reports each fault as a finding.
+// reports each fault as a finding. A server is Silent if we have no recent
+// report from it, for example because its member is down or the cluster has no
+// leader. It then has no findings of its own, though the members still probe
+// its Dovecot (srv.copy).
 //
 // One fault can have many symptoms. When Dovecot stops, for example, the
 // members' probes, both HAProxies, user lookups and replication all fail. To
 // show only the root cause, we suppress a finding while another fault explains
 // it. If it turns out to be a separate problem, it will appear once the other
-// fault is fixed.
-
-// part identifies a server component whose condition, such as "ok" or "not
-// responding", is shown in the status.
-type part int
-
-const (
-	otherPart part = iota
-	postfixPart
-	proxyPart
-	dovecotPart
-	diskPart
-)
-
-// findingInfo describes how to present one kind of finding.
-type findingInfo struct {
-	text      string        // description, shown after the server's name
-	part      part          // the affected component
-	condition api.Condition // the condition to show for that component
-	fixes     []fix         // commands to run on the affected server
-}
-
-func failedCondition(short string) api.Condition {
-	return api.Condition{Value: api.ValueNo, Short: short}
-}
-func warningCondition(short string) api.Condition {
-	return api.Condition{Value: api.ValueWarn, Short: short}
-}
-
-var unknownCondition = api.Condition{Value: api.ValueNone, Short: "unknown"}
-
-// Servers never report these kinds. rootCauses synthesizes them from other data
-// so that they can go through knownFindings like any other finding.
-const (
-	findingDovecotDown api.FindingKind = "dovecot-down"
-	findingUsersFail   api.FindingKind = "users-fail"
-)
-
-const (
-	connectHost    = "mailraft host connect"
-	reloadWatchdog = "systemctl reload mailraft-host" // makes mailraft-host rerun all its checks immediately
-	showWarnings   = "journalctl -n 20 -p warning --facility mail"
-)
-
-var (
-	restartDovecot   = advise("Restart Dovecot", "systemctl restart dovecot")
-	renewCertificate = advise("Renew the certificate, then reload the services", "systemctl reload postfix dovecot mailraft-host")
-	inspectDisk      = advise("Find the affected disk and free up space", "df -h; df -i")
-
-	userDatabaseFixes = []fix{
-		advise("Start the user database, such as MariaDB, and reload Dovecot",
-			"systemctl restart mariadb && doveadm reload"),
-		advise("Check Dovecot's error log", "doveadm log errors"),
-	}
-)
-
-// knownFindings describes every known kind of finding.
-var knownFindings = map[api.FindingKind]findingInfo{
-	api.FindingPostfixDown: {
-		text: "Postfix is not responding", part: postfixPart, condition: failedCondition("not responding"),
-		fixes: []fix{advise("Restart Postfix", "systemctl restart postfix"), advise("If it fails again, see why", showWarnings)},
-	},
-	api.FindingPostfixDefers: {
-		text: "Postfix is not accepting mail", part: postfixPart, condition: failedCondition("refusing mail"),
-		fixes: []fix{advise("Find and fix the failing milter, table, key, SASL socket or disk", showWarnings)},
-	},
-	api.FindingPostfixBypass: {
-		text: "Postfix is bypassing mailraft for mailbox delivery", part: postfixPart, condition: failedCondition("bypassing mailraft"),
-		fixes: []fix{advise("Reconnect Postfix", connectHost).withEffect("Mail clients will be disconnected once.")},
-	},
-	api.FindingPostfixFallback: {
-		text: "Postfix uses this server as its own fallback", part: postfixPart, condition: warningCondition("no fallback"),
-		fixes: []fix{advise("Check myhostname, then fix the transport", connectHost).
-			withEffect("Mail clients will be disconnected once.")},
-	},
-	api.FindingPostfixBacklog: {
-		text: "mailbox deliveries are piling up in Postfix", part: postfixPart, condition: warningCondition("backlogged"),
-		fixes: []fix{advise("Flush the Postfix queue", "postqueue -f"), advise("See why the mail is queued", "postqueue -p")},
-	},
-	api.FindingSpoolUncopied: {
-		text: "the Postfix queue is not being mirrored to the other server", part: postfixPart, condition: warningCondition("not mirrored"),
-		fixes: []fix{advise("See why", "journalctl -n 20 -u mailraft-host"), advise("List the queued mail", "postqueue -p")},
-	},
-	api.FindingSpoolStranded: {
-		text: "mail mirrored from the other server's Postfix queue is waiting for takeover",
-		fixes: []fix{advise("If that server will not be back soon, take over its queue", "mailraft host takeover-queue").
-			withEffect("That server will not send this mail again.")},
-	},
-	api.FindingSpoolCloned: {
-		text: "a clone of the other server may be running, so its Postfix queue was not taken over again",
-		fixes: []fix{advise("Power off any clone first, then send the mirrored mail",
-			"mailraft host takeover-queue --confirm send-stale").
-			withEffect(`Some recipients may get duplicates. See "Stop a clone of a member" in docs/operations/disaster-recovery.md.`)},
-	},
-	api.FindingProxyDown: {
-		text: "HAProxy is not responding", part: proxyPart, condition: failedCondition("not responding"),
-		fixes: []fix{advise("Restart HAProxy", "systemctl restart mailraft-haproxy")},
-	},
-	api.FindingProxyMisleads: {
-		text: "HAProxy is not routing to the active Dovecot", part: proxyPart, condition: failedCondition("misrouting"),
-		fixes: []fix{advise("Reconnect HAProxy", connectHost).withEffect("Mail clients will be disconnected once.")},
-	},
-	api.FindingDovecotSettings: {
-		text: "Dovecot is missing mailraft's settings", part: dovecotPart, condition: failedCondition("settings missing"),
-		fixes: []fix{advise("Restore the settings", connectHost).withEffect("Mail clients will be disconnected once.")},
-	},
-	findingDovecotDown: {
-		text: "Dovecot is not responding", part: dovecotPart, condition: failedCondition("not responding"),
-		fixes: []fix{restartDovecot},
-	},
-	findingUsersFail: {
-		text: "Dovecot cannot serve any users", part: dovecotPart, condition: failedCondition("cannot serve users"),
-		fixes: userDatabaseFixes,
-	},
-	api.FindingUserList: {
-		text: "Dovecot cannot list its users", part: dovecotPart, condition: failedCondition("cannot list users"),
-		fixes: userDatabaseFixes,
-	},
-	api.FindingLookupSlow: {
-		text: "Dovecot user lookups are too slow", part: dovecotPart, condition: warningCondition("slow"),
-		fixes: []fix{advise("Check for a brute-force attack or a hung user database", "journalctl -n 50 -u dovecot")},
-	},
-	api.FindingDovecotPort: {
-		text: "Dovecot is not sending a greeting", part: dovecotPart, condition: failedCondition("no greeting"),
-		fixes: []fix{restartDovecot, advise("If that does not help, check the log", "doveadm log errors")},
-	},
-	api.FindingUserReplication: {
-		text: "MariaDB is not replicating, so users and passwords may be stale",
-		fixes: []fix{
-			advise("See why", `mariadb -e 'show all slaves status\G'`),
-			advise("Fix the cause, then restart replication", "mariadb -e 'stop all slaves; start all slaves'"),
-		},
-	},
-	api.FindingSelfTest: {
-		text: "the Dovecot self-test failed", part: dovecotPart, condition: warningCondition("self-test failed"),
-		fixes: []fix{
-			advise("Fix the cause, then rerun the self-test", reloadWatchdog),
-			advise("Or regenerate mailraft's Dovecot configuration, which also reruns the self-test", "mailraft dovecot setup"),
-		},
-	},
-	api.FindingIMAPBroken: {
-		text: "the IMAP self-test failed", part: dovecotPart, condition: failedCondition("cannot start IMAP"),
-		fixes: []fix{advise("Fix the configuration or install the missing plugin, then test again",
-			"systemctl reload dovecot mailraft-host")},
-	},
-	api.FindingCertificateExpired:  {text: "a certificate is not valid", fixes: []fix{renewCertificate}},
-	api.FindingCertificateExpiring: {text: "a certificate expires soon", fixes: []fix{renewCertificate}},
-	api.FindingFirewallRestored: {
-		text: "mailraft's nftables table was missing",
-		fixes: []fix{advise("If this happens again, check when the table disappeared", "journalctl -u mailraft-host -g firewall").
-			withEffect("This warning will clear automatically.")},
-	},
-	api.FindingFirewallMissing: {
-		text:  "mailraft's nftables table is missing; internal ports are exposed",
-		fixes: []fix{advise("Regenerate and load the table", "mailraft host firewall")},
-	},
-	api.FindingDiskLow: {
-		text: "the Dovecot mail disk is nearly full", part: diskPart, condition: warningCondition("nearly full"),
-		fixes: []fix{inspectDisk},
-	},
-	api.FindingDiskUnusable: {
-		text: "cannot write to the Dovecot mail disk", part: diskPart, condition: failedCondition("cannot write"),
-		fixes: []fix{inspectDisk, advise("If it has free space, check for disk errors", "journalctl -k -p warning")},
-	},
-	api.FindingDiskMissing: {
-		text: "a Dovecot mail disk is missing", part: diskPart, condition: failedCondition("missing"),
-		fixes: []fix{
-			advise("Mount the disk", "mount -a && systemctl restart dovecot").
-				withEffect("Mail delivered to this server in the meantime will be resubmitted."),
-			advise("Only if the disk is permanently gone, make mailraft forget it", "rm $(doveconf -h state_dir)/mailraft/disks.json"),
-		},
-	},
-	api.FindingStateDisk: {text: "the replication state cannot be saved", fixes: []fix{inspectDisk}},
-	api.FindingPermissions: {
-		text:  "Dovecot's files have unsafe permissions",
-		fixes: []fix{advise("Show the command that fixes them", "mailraft dovecot setup --dry-run")},
-	},
-	api.FindingOutdated: {
-		text:  "files or running programs are out of date",
-		fixes: []fix{advise("Update them", "mailraft host reconfigure").withEffect("Mail clients may be disconnected once.")},
-	},
-	api.FindingFilesDiffer: {
-		text: "configuration files differ from the other server's",
-		fixes: []fix{advise("List the files", "mailraft host compare").
-			withEffect(`Then run "mailraft host pull-config" on whichever server is out of date.`)},
-	},
-	api.FindingFilesUncompared: {
-		text:  "configuration files cannot be compared with the other server's",
-		fixes: []fix{advise("See why", "mailraft host compare")},
-	},
-	api.FindingUncompared: {
-		text:  "settings and users cannot be compared with the other server's",
-		fixes: []fix{advise("See why", "mailraft host compare")},
-	},
-}
-
-// lookupFinding describes a kind of finding. It falls back to a generic
-// description, because a newer mailraft-host may report unknown kinds.
-func lookupFinding(kind api.FindingKind) findingInfo {
-	if f, isKnown := knownFindings[kind]; isKnown {
-		return f
-	}
-	return findingInfo{text: string(kind), fixes: []fix{advise("Check the service's log", "journalctl -u mailraft-host")}}
-}
+// fault is fixed. srv.causes holds the findings that we show, whereas srv.Has
+// also searches the suppressed ones.
 
 // evaluateSites adds the problems of every site's servers. It must run before
 // the mail flow problems are added, so that causes are listed ahead of their
@@ -256,8 +57,8 @@ func (e *evaluator) evaluateSilence(s *site, srv *server) {
 	switch {
 	case !srv.Silent:
 	case srv.isMemberDown:
-		// mailraft-host reports through the cluster member on its own server.
-		// That member is down, which is a separate problem.
+		// mailraft-host reports through the member on its own server, and that
+		// member's failure is a separate problem.
 	case srv.Reported == 0 && e.now.Sub(s.Since) <= failover.MaxServerSilence:
 		// "host connect" has only just activated the database (at s.Since), and
 		// mailraft-host is still running its first checks.
@@ -274,8 +75,9 @@ func (e *evaluator) evaluateSilence(s *site, srv *server) {
 }
 
 // evaluateSyncSilence adds a problem if the replication service has stopped
-// reporting (it last did at s.Reported). Otherwise nothing would show up until
-// hours later, when the passive server was already far behind.
+// reporting. Otherwise nothing would show up until hours later, when the
+// passive server was already far behind. The service's reports are separate
+// from each server's, and s.Reported is the time of the last one.
 func (e *evaluator) evaluateSyncSilence(s *site) {
 	if !s.isSyncSilent || e.serverFaultStopsReplication(s.Database) {
 		return
@@ -351,9 +153,9 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 		return s.find(func(other *server) bool { return other.Silent }) != nil
 
 	case api.FindingFilesDiffer, api.FindingFilesUncompared:
-		// Both servers report this finding, so show it only for the first. Hide
-		// it while they can't reach each other, since it can't be fixed until
-		// then.
+		// Both servers report this finding, so show it only for the first,
+		// which is the one that s.find returns. Hide it while they can't reach
+		// each other, since it can't be fixed until then.
 		isUnreachable := func(other *server) bool { return other.Silent || other.Has(api.FindingUncompared) }
 		return s.find(isUnreachable) != nil || s.find(func(other *server) bool { return other.Has(kind) }) != srv
 
@@ -368,16 +170,13 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 }
 
 // stopsReplication reports whether the server has a known fault that prevents
-// mailbox replication. cannotServeUsers means that its Dovecot is dead, or
-// failed for every user that mailraft-host tested.
+// mailbox replication.
 func (srv *server) stopsReplication() bool {
 	usersUnavailable := srv.cannotServeUsers() || srv.Has(api.FindingUserList, api.FindingLookupSlow)
 	serviceStopped := srv.Silent && srv.Reported != 0 && !srv.isMemberDown
 	return usersUnavailable || serviceStopped || srv.Has(api.FindingDovecotSettings, api.FindingDiskUnusable, api.FindingDiskMissing)
 }
 
-// serverFaultStopsReplication reports whether any of d's servers has a known
-// fault that prevents replication.
 func (e *evaluator) serverFaultStopsReplication(d *api.Database) bool {
 	return slices.ContainsFunc(d.Copies, func(c api.DatabaseCopy) bool {
 		srv := e.findServer(d, c.Name)
@@ -490,8 +289,8 @@ func (e *evaluator) addUserImpact(p *problem, s *site) {
 
 // evaluateDifferences adds a problem if the servers' settings or users differ,
 // which would change the service that users get after a failover. It's
-// suppressed while either server is missing mailraft's settings, since that
-// would explain the difference.
+// suppressed while either server's Postfix or Dovecot is missing mailraft's
+// settings, since that would explain the difference.
 func (e *evaluator) evaluateDifferences(s *site) {
 	c := s.latestComparison()
 	missingSettings := func(srv *server) bool { return srv.Has(api.FindingPostfixBypass, api.FindingDovecotSettings) }
@@ -544,8 +343,9 @@ func (e *evaluator) evaluateFailoverReadiness(failover api.StatusAnswer) {
 // adviseForFailover suggests how to investigate failover obstacles that aren't
 // reported as problems in their own right.
 func (e *evaluator) adviseForFailover() (fixes []fix) {
-	// The cluster can't spare the active server's member. That can be because
-	// another member is drained, and so doesn't deliver mail.
+	// Losing the active server also takes down its member, so a failover only
+	// works if the cluster can spare one. It may be unable to because another
+	// member is drained, and so doesn't deliver mail.
 	if e.Boundary.Tolerance == 0 {
 		fixes = append(fixes, advise("Check for drained members", "mailraft boundary members"))
 	}
@@ -558,7 +358,6 @@ func (e *evaluator) adviseForFailover() (fixes []fix) {
 // setConditions sets the condition of each of the server's components, based on
 // its findings. srv.causes must already be set.
 func (srv *server) setConditions() {
-	// Start with the condition that applies in the absence of findings.
 	initial := api.Condition{Value: api.ValueOK, Short: "ok"}
 	switch {
 	case srv.isHostDown():
@@ -571,8 +370,7 @@ func (srv *server) setConditions() {
 	if !srv.Silent && !srv.HasPostfix {
 		srv.Postfix = api.Condition{Value: api.ValueNone, Short: "not used"}
 	}
-	// A server that's silent or down has no DiskTotal, so the disk only stays
-	// "ok" if its size has been reported.
+	// DiskTotal, the disk's size, is zero if the server is silent or didn't report one.
 	if srv.DiskTotal == 0 {
 		srv.Disk = unknownCondition
 	} else {

@@ -31,8 +31,8 @@ import (
 const maxSyncSilence = 10 * time.Minute
 
 // site is a mailbox database together with its servers. In the embedded
-// Database, Since is the time of the last activation, and Suspended is set if
-// automatic activation is suspended.
+// Database, Active names the active copy, and Since is the time of the last
+// activation.
 type site struct {
 	*api.Database
 	siteRecords
@@ -41,11 +41,15 @@ type site struct {
 }
 
 // server combines a server's own report with what the cluster knows about it.
+//
+// If Silent is set, we have no usable report. The server then has no findings
+// and Users isn't UsersFailed, so it would look healthy to code that didn't
+// check Silent.
 type server struct {
 	*api.Server // the latest report, plus the fields shown in the status
 
 	copy api.DatabaseCopy // the members' view of this server's Dovecot
-	host string           // where to run suggested commands: the member's host, or else the host in the copy's address
+	host string           // where to run suggested commands
 	// revert describes the last time the server was reverted to a snapshot.
 	// It's pending until the copy has been resynced or activated again.
 	revert       tables.Revert
@@ -84,9 +88,10 @@ func loadSiteRecords(v *tables.View) map[string]siteRecords {
 		}
 
 		r.rebootDeadline = failover.RebootDeadline(v.Tables, d, now)
-		// A reboot has moved users away from their usual copy, called the
-		// designated copy. The explanation calls that copy's server by its
-		// member's name, or "copy NAME" if the member is unknown.
+		// A failback is pending: a reboot or revert has moved users away from
+		// their usual (designated) copy, and they haven't moved back yet. The
+		// explanation refers to that copy's server by its member's name, if
+		// known.
 		if d.Failback != nil {
 			server := failover.ServerLabelForCopy(d.Designated())
 			if m := v.Settings().Member(v.ServerOf(d.Name, d.Designated()).Member); m != nil {
@@ -158,9 +163,9 @@ func (e *evaluator) newServer(d *api.Database, c api.DatabaseCopy, r tables.Serv
 		srv.ServerReport = r.Report
 	}
 
-	// Behind is how far the server's mailboxes lag. Leave it nil for the active
-	// server, and for a passive server that hasn't finished its initial sync
-	// (is unseeded).
+	// Behind is how far the server's mailboxes lag. It stays nil for the active
+	// server, which has no Replication, and for a passive server that hasn't
+	// finished its initial sync (is unseeded).
 	if replication := c.Replication; replication != nil && !replication.Unseeded {
 		srv.Behind = &replication.Behind
 	}
@@ -231,8 +236,8 @@ func (e *evaluator) answerForSites(a *api.Answers) {
 }
 
 // answerMailAccess answers the question of whether a site's users can read
-// their mail, and on which server. The first argument to answerPartly completes
-// the short answer "Yes, but ...".
+// their mail, and on which server. answerDegraded gives the short answer "Yes,
+// but", and answerPartly appends its first argument to that.
 func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 	active := s.find((*server).isActive)
 	if active == nil {
@@ -243,7 +248,9 @@ func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 	proxies := s.listNames((*server).proxyMayWork) // servers that can route clients to the active Dovecot
 	through := english.WordSeries(proxies, "and")
 
-	// Order matters, because only the first matching condition is reported.
+	// Only the first matching condition is reported. A silent server has no
+	// findings, but other sources may still reveal a fault, so those cases come
+	// before active.Silent.
 	switch {
 	case !e.hasLeader():
 		return answerUnknown("Without a quorum, the servers cannot report. Users were last " + on + ".")
@@ -306,7 +313,7 @@ func (e *evaluator) answerFailover(s *site) api.StatusAnswer {
 		return answerNo(unknownStartTime, rating.Describe(passive.Name))
 	case s.Suspended != nil || passive.copy.Suspended != nil:
 		return answerNo(unknownStartTime, "Automatic activation is suspended.")
-	case e.Boundary.Tolerance == 0: // the active server also runs a member, and the cluster can't spare one
+	case e.Boundary.Tolerance == 0: // no more members can fail, and the active server's member would fail with it
 		return answerNo(unknownStartTime,
 			"Mail would stop if a whole server failed, because the cluster cannot tolerate losing another member.")
 	case passive.Silent:

@@ -13,9 +13,11 @@ import (
 )
 
 // As a member's disk fills up, it first defers mail from the SMTP clients that
-// are using the most space, so that one flood can't block everyone else (see
-// mail.Space). This file tells the administrator whose mail is being deferred
-// and how to free up space.
+// are using the most space, so that one flood can't block everyone else. Once
+// space is low, an authenticated user or untrusted client is deferred if it has
+// stored more than the free space still available to it (see
+// mail.Space.ShouldDefer). This file tells the administrator whose mail is
+// being deferred and how to free up space.
 
 // diskSpace returns the disk space that a member reported, with Free set to
 // api.DiskUnknown if there's no measurement.
@@ -32,9 +34,9 @@ func diskSpace(m *api.MemberStatus) mail.Space {
 	return mail.Space{Free: api.DiskUnknown}
 }
 
-// loadLargestClients returns the SMTP clients and the size of their stored
-// mail, largest first. The list can be long, so it returns nil unless some
-// member is low on space.
+// loadLargestClients returns the value for evaluator.largestClients: the SMTP
+// clients and the size of their stored mail, largest first. The list can be
+// long, so it returns nil unless some member is low on space.
 func loadLargestClients(v *tables.View, reports api.Reports) []tables.Stored {
 	for _, report := range reports.ByMember {
 		if diskSpace(&report.MemberStatus).IsLow() {
@@ -53,9 +55,10 @@ func (e *evaluator) evaluateSpace(m *api.MemberStatus, host string) {
 	isAccepted := func(s tables.Stored) bool { return !space.ShouldDefer(s.Client, s.Bytes) }
 	deferred := slices.DeleteFunc(slices.Clone(e.largestClients), isAccepted)
 
-	// With even less space, the member also defers untrusted clients that
-	// haven't stored anything yet. A client is untrusted unless it has
-	// authenticated, or its network is allowed to relay or exempt from limits.
+	// Part of the free space is reserved for users. When only that is left, the
+	// member defers even untrusted clients that haven't stored anything yet. A
+	// client is untrusted unless it has authenticated, or its network is
+	// allowed to relay or exempt from limits.
 	const nothingStored = 0
 	defersAllUntrusted := space.ShouldDefer(mail.Client{Kind: mail.UntrustedClient}, nothingStored)
 	isDeferring := len(deferred) > 0 || defersAllUntrusted
@@ -134,7 +137,7 @@ func (e *evaluator) adviseFullDisk(host string) []fix {
 
 	// A database's mail is retained past the hold time during and after an outage.
 	var retained []api.OutageRetention
-	if e.Status != nil { // nil when the Members function evaluates one member's report on its own
+	if e.Status != nil { // SafetyNet is in the embedded Status, which is nil when Members evaluates one report on its own
 		retained = e.SafetyNet.Retained
 	}
 	for _, kept := range retained {

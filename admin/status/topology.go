@@ -18,7 +18,9 @@ import (
 // delivered or would survive a disk failure.
 //
 //   - A shard is a group of members that store the same messages. A large
-//     cluster splits its mail across multiple shards.
+//     cluster splits its mail across multiple shards. A shard's Members
+//     excludes retired (removed or replaced) members, and Running also excludes
+//     those that are down.
 //   - A witness is a member that votes but doesn't belong to a shard.
 //   - A stand-in stores new mail for a shard that has too few members running.
 //     It's either the witness or a member of another shard.
@@ -28,7 +30,7 @@ import (
 // evaluateShards adds problems for shards whose mail is unavailable or on only
 // one disk.
 func (e *evaluator) evaluateShards() {
-	if e.IsUnsharded() { // every member stores all mail, so the quorum check is sufficient
+	if e.IsUnsharded() { // one shard and no witness, so every voter stores all mail and the quorum check is sufficient
 		return
 	}
 
@@ -80,7 +82,6 @@ func (e *evaluator) reportShardDown(s api.Shard) {
 	for _, m := range s.Members {
 		p.fixes = append(p.fixes, e.adviseRestart(m))
 	}
-	// A shard is empty if all its members have been retired (removed or replaced).
 	if len(s.Members) == 0 {
 		p.fixes = []fix{adviseAddingToShard("Rejoin its members with their old content directories", s.Number)}
 	}
@@ -141,7 +142,7 @@ func (e *evaluator) evaluateStranded() {
 			continue
 		}
 
-		messages := english.Plural(int(report.Refill.Unavailable), "message", "")
+		messages := english.Plural(int(report.Refill.Unavailable), "message", "" /* plural */)
 		cause := fmt.Sprintf("%s is missing %s and cannot find a copy on any running member.", report.Name, messages)
 		p := problem{
 			critical:   true,

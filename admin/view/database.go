@@ -57,6 +57,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		doc.Designated = d.Failback.Copy
 	}
 
+	// A health record only applies while the copy has the address that was probed.
 	records := v.Health(d.Name)
 	for _, c := range d.Copies {
 		described := api.DatabaseCopy{Copy: c, Unreplicated: d.ReplicationOf(c.Name).Unreplicated}
@@ -113,8 +114,9 @@ func explainSlowFailover(v *tables.View, d tables.Database) string {
 
 const (
 	// A copy is stale once it has used up 1/staleDivisor of the lag that a
-	// failover can recover from. That lag is 47 hours with the default
-	// parameters, so a copy is stale when it's about six hours behind.
+	// failover can recover from, which is the hold time minus a safety margin.
+	// With the default parameters, that makes it stale when it's about six
+	// hours behind.
 	staleDivisor = 8
 	// minLiveStaleLag is the lowest staleness threshold for a live
 	// (continuously replicated) copy. A live copy counts as in sync whenever
@@ -128,7 +130,7 @@ const (
 //
 //   - Behind, the time since the copy was last known to be in sync.
 //   - LossFrom, the time when the Safety Net will start deleting mail that a
-//     failover to c would need.
+//     failover to c would need. It's zero if the data-through time is unknown.
 //   - Stale, which is set when the copy is far enough behind that an
 //     administrator needs to act. See staleDivisor.
 func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.Replication {
@@ -141,9 +143,9 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	since := now                    // when the copy started falling behind
 	staleLag := hold / staleDivisor // lag beyond which it's stale
 	// missing.Through is the copy's data-through time, ignoring exceptions, or
-	// zero if it's unknown. A failover would resubmit mail from missing.At,
-	// which is earlier by a safety margin. BeyondSafetyNet means that some of
-	// that mail has already expired.
+	// zero if it's unknown. If it's known, a failover would resubmit mail from
+	// missing.At, which is earlier by a safety margin, and BeyondSafetyNet
+	// means that some of that mail has already expired.
 	missing := failover.ResubmitStartFor(v.Tables, d, c.Name, 0 /* use the recorded time */, now)
 	if missing.Through != 0 {
 		since = missing.Through
@@ -174,9 +176,9 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	r.MayBeEmpty = failover.MayBeEmpty(v.Tables, d, c)
 	r.Exceptions, r.Seeding = record.Exceptions, record.Seeding
 	// Compute the equivalent of LossFrom for the exceptions, ignoring disabled
-	// accounts. NeedsRepair means that at least one exception is enabled, and
+	// accounts. HasLaggingMailboxes means that at least one exception is enabled, and
 	// Named[0] is the enabled one that's furthest behind.
-	if r.NeedsRepair() && len(r.Exceptions.Named) > 0 && r.Exceptions.Named[0].Through != 0 {
+	if r.HasLaggingMailboxes() && len(r.Exceptions.Named) > 0 && r.Exceptions.Named[0].Through != 0 {
 		start := failover.ResubmitStartFor(v.Tables, d, c.Name, r.Exceptions.Named[0].Through, now).At
 		r.ExceptionsLossFrom = max(start, v.Settings().Boundary.Created).Add(hold)
 	}
@@ -184,9 +186,9 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	behind := now.Sub(since)
 	r.Behind = mail.Duration(behind.Milliseconds())
 
-	// A large initial sync (seeding) can outlast the staleness limit, so exempt
-	// a copy that's still seeding. We require a recent report as evidence of
-	// progress.
+	// An Unseeded copy still needs its initial sync, which can outlast the
+	// staleness limit. Exempt it as long as recent reports show that sync to be
+	// underway.
 	isAdvancing := r.Unseeded && r.Seeding.Remaining > 0 && now.Sub(record.ReportedAt) < time.Minute
 	r.Stale = behind > staleLag && !isAdvancing
 	return r

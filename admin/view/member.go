@@ -33,18 +33,12 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	b, _ := v.Boundary()
 	now := v.Tables.Applied().Time.Add(self.StateAge.Std()) // the state's clock stops when there's no leader, so add the state's age
 	list := []api.MemberInfo{}
-
-	// When a member's disk is lost, so is the delivered mail that it kept in
-	// its Safety Net. Report this gap on the member that replaced it.
-	gaps := map[mail.MemberID]*api.Gap{}
-	for f := range v.RecentlyLostMembers() {
-		gap := describeGap(f)
-		gaps[f.Successor] = &gap
-	}
+	gaps := gapsBySuccessor(v)
 
 	for m := range v.Members() {
-		// unreachableFor is zero if m is connected, and acceptsMail is false if
-		// m didn't send a report.
+		// unreachableFor is the time since m was last heard from, or zero if
+		// it's connected. Ignore it if m has sent a report saying that it's
+		// accepting mail, which shows that it's working.
 		unreachableFor := unreachable[m.ID]
 		acceptsMail := reports.ByMember[m.ID].AcceptsMail()
 		if unreachableFor.Std() < downThreshold || acceptsMail {
@@ -78,6 +72,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			Gap:               gaps[m.ID],
 		}
 
+		// m.Since is when m.Up last changed, which lags behind an outage.
 		if unreachableFor != 0 {
 			info.Since = now.Add(-unreachableFor.Std())
 		}
@@ -89,7 +84,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 		}
 
 		// LastContact is when we last heard from m ourselves, so it doesn't use
-		// the leader's view.
+		// the leader's view. It's now if we're connected to m.
 		if m.RetiredAt == 0 {
 			info.LastContact = now.Add(-self.Unreachable[m.ID].Std())
 		}
@@ -117,6 +112,18 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 
 	slices.SortFunc(list, func(a, b api.MemberInfo) int { return cmp.Compare(a.Name, b.Name) })
 	return list
+}
+
+// gapsBySuccessor returns the gaps that lost disks have left in the Safety Net,
+// keyed by the member that replaced the lost one. A gap is reported until its
+// mail would have expired anyway.
+func gapsBySuccessor(v *tables.View) map[mail.MemberID]*api.Gap {
+	gaps := map[mail.MemberID]*api.Gap{}
+	for f := range v.RecentlyLostMembers() {
+		gap := describeGap(f)
+		gaps[f.Successor] = &gap
+	}
+	return gaps
 }
 
 // reachability combines all the reports to determine whether any member can
@@ -175,6 +182,8 @@ func LostDiskGaps(v *tables.View) (list []api.Gap) {
 	return list
 }
 
+// describeGap returns the gap left by f, which lasts from when it joined the
+// cluster until it left.
 func describeGap(f tables.FormerMember) api.Gap {
 	return api.Gap{Member: f.Name, ID: f.ID, Since: f.Joined, Until: f.At}
 }

@@ -83,7 +83,8 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		Request:         RequestID(m.Request),
 		Parent:          m.Parent,
 		FewHolders:      m.Risks.FewHolders,
-		// The shadow server acknowledges a message when it learns that it's finished.
+		// The shadow server acknowledges a message when it learns that it's
+		// finished, and keeps it in its own Safety Net from then on.
 		Acknowledged: m.Status == tables.StatusAcknowledged,
 	}
 
@@ -114,6 +115,8 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 }
 
 // Detail returns m's recipients, history and other details that Message omits.
+// Envelope lists the addresses that the sender gave, and Recipients those that
+// we deliver to after resolving aliases and groups.
 func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 	detail := &api.MessageDetail{
 		Content:     m.Content.ID,
@@ -181,16 +184,17 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 func expiryOf(v *tables.View, m *tables.Message) mail.Time {
 	switch {
 	case !m.Active():
-		// If the shadow server never acknowledged m, it keeps m after the
-		// primary server's hold time ends (StatusShadowOnly). Its own hold time
-		// runs from ShadowHoldStart, which is otherwise zero.
+		// The primary server's hold time runs from Finished. If it ends before
+		// the shadow server has acknowledged m, only the shadow server keeps m
+		// (StatusShadowOnly), for a second hold time that runs from
+		// ShadowHoldStart. That field is otherwise zero.
 		return max(m.Finished, m.ShadowHoldStart).Add(v.Params().SafetyNetHoldTime)
 	case m.Suspension != nil:
 		return 0
 	}
-	// Resuming a suspended queue postpones the bounces in that queue. m may be
-	// in several queues and we want the earliest time, so pass EveryQueue.
-	// BounceTime then ignores queues that were resumed individually.
+	// Mail gets a grace period before bouncing when its queue is resumed. With
+	// EveryQueue, BounceTime only counts a grace period that applies to all
+	// queues, so the result is never too late for any of m's recipients.
 	return v.Settings().BounceTime(m, mail.EveryQueue)
 }
 

@@ -15,8 +15,9 @@ import (
 //
 // A resubmit request searches the Safety Net for delivered mail and delivers it
 // again. Each message there is kept by two members: the primary server that
-// delivered it, and a shadow server. If the primary can't resubmit a message, a
-// child request called a shadow request gets it from the shadow server.
+// delivered it, and a shadow server. If the primary can't resubmit a message,
+// the shadow server does, and it's counted in a child request called a shadow
+// request. A parent's Counts exclude those of its children.
 func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Request {
 	doc := api.Request{
 		ID:            r.Name(),
@@ -26,12 +27,14 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 		ResubmitTo:    r.ResubmitTo,
 		CorrelationID: r.Correlation,
 		Activation:    r.Activation,
-		Again:         r.AllowDuplicates,
-		Rate:          r.Rate,
-		Reason:        r.Reason,
-		By:            r.By,
-		Created:       r.Created,
-		Ended:         r.Ended,
+		// Again means that mail is sent even if the mailbox already has it.
+		Again:   r.AllowDuplicates,
+		Rate:    r.Rate,
+		Reason:  r.Reason,
+		By:      r.By,
+		Created: r.Created,
+		Ended:   r.Ended,
+		// BackPressure means that overload suspended the request.
 		BackPressure:  r.ByBackPressure,
 		StateReason:   r.StateReason,
 		StateBy:       r.StateBy,
@@ -141,6 +144,8 @@ func requestFilter(r tables.Request) api.RequestFilter {
 }
 
 func requestCounts(r tables.Request, n Names) api.RequestCounts {
+	// Delivered includes Duplicates, which the mailbox already had, and
+	// Missing, which a search showed that it lacked.
 	total := api.RequestTotal{
 		Matched:    r.Counts.Matched,
 		Messages:   r.Counts.Messages,
@@ -199,7 +204,7 @@ func requestProgress(v *tables.View, r tables.Request) float64 {
 
 	root := r
 	if r.Parent != 0 {
-		root, _ = v.Request(r.Parent) // a shadow request relies on its parent's scan
+		root, _ = v.Request(r.Parent) // only the parent scans
 	}
 	share := scanProgress(v, root)
 

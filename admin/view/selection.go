@@ -138,7 +138,8 @@ func (s *Selection) Messages() iter.Seq[*tables.Message] {
 }
 
 // candidates returns a superset of the matching messages, using the smallest
-// suitable index.
+// suitable index. An ID consists of a creation time, a log index and a counter,
+// and sorts in that order, so a scan by ID can skip messages that are too old.
 func (s *Selection) candidates() iter.Seq[*tables.Message] {
 	switch {
 	case len(s.IDs) > 0:
@@ -151,17 +152,17 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 		}
 	case s.MessageID != "":
 		return s.view.ByMessageID(s.MessageID)
-	// The filter's states, or the default, rule out finished messages.
+	// The filter's states, or the default if it has none, rule out finished messages.
 	case s.ActiveOnly():
 		return activeByID(s.view)
-	case s.Request != 0: // only scan messages created during the request's lifetime
+	// Only scan messages created during the request's lifetime. CompletedAt is
+	// zero if it may still create more.
+	case s.Request != 0:
 		r, _ := s.view.Request(s.Request)
 		first := mail.NewID(max(r.Created, s.Newer.Resolve(s.now)), 0 /* index */, 0 /* n */)
 		return stopAfter(s.view.Messages(first), r.CompletedAt())
 	default:
-		// An ID consists of a creation time, a log index and a counter, and
-		// sorts in that order. We can therefore start at the lowest possible ID
-		// for s.Newer, the earliest acceptance time wanted. We can't stop at
+		// Start at the earliest acceptance time wanted. We can't stop at
 		// s.Older in the same way, because a message to a large group is split
 		// into parts that get their IDs after it was accepted.
 		return s.view.Messages(mail.NewID(s.Newer.Resolve(s.now), 0 /* index */, 0 /* n */))
@@ -225,7 +226,8 @@ func (s *Selection) Match(m *tables.Message) bool {
 	address := strings.TrimPrefix(m.Trace.ClientAddress(), "IPv6:")
 	switch {
 	// matchTexts checks the sender, user, subject and other text conditions
-	// that apply to the whole message.
+	// that apply to the whole message. addressesOf lists its sender and
+	// recipients.
 	case !s.matchTexts(m, s.addressesOf),
 		s.Client != "" && s.Client != m.Trace.Client.Name && !strings.EqualFold(s.Client, address),
 		s.MessageID != "" && !hasMessageID(m, s.MessageID),
@@ -284,10 +286,10 @@ func (s *Selection) hasRecipientFilter() bool {
 func (s *Selection) matchAnyRecipient(m *tables.Message) bool {
 	isSelected := func(r tables.Recipient) bool { return s.MatchRecipient(&r) }
 	// When tracking, try the envelope addresses too. If two of them resolve to
-	// the same mailbox, only one has an entry in m.Recipients. An envelope
-	// address has no database or reply, so it fails any condition on those.
-	// Test s.recipient first, because isSelected would also accept a
-	// subaddress.
+	// the same mailbox, only one has an entry in m.Recipients. We don't know
+	// where such an address was delivered, so it mustn't match as a subaddress
+	// (hence the extra test of s.recipient), and it fails any condition on the
+	// database or reply.
 	matchAddr := func(address string) bool {
 		return s.isTracking && (s.recipient == nil || s.recipient.MatchString(address)) && isSelected(tables.Recipient{Address: address})
 	}
@@ -312,7 +314,8 @@ func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
 
 // matchQuarantine reports whether a mail filter quarantined m for a reason that
 // matches s.reason, and some recipient meets the remaining conditions. A
-// quarantine applies to all of a message's recipients.
+// quarantine applies to all of a message's recipients. Its reason is matched as
+// it's displayed, with a "quarantine: " prefix.
 func (s *Selection) matchQuarantine(m *tables.Message) bool {
 	if s.reason == nil || m.Quarantine() == "" || !s.reason.MatchString("quarantine: "+m.Quarantine()) {
 		return false

@@ -16,18 +16,20 @@ import (
 // (emptying while they run, typically for maintenance) and to retired members,
 // which have been removed or replaced.
 //
-// The leader reassigns their messages by making repeated passes over all
-// messages (see fsm/queue/drain.go). A pass consists of many Takeover entries,
-// the same command that's used after a failure. Each covers one batch, and the
-// pass may span several rounds of the control loop. If the leader is draining
-// or retired itself, it also gives up leadership.
+// Their messages are reassigned in passes. A pass is a series of Takeover
+// entries, each covering one batch of messages, and may span several rounds of
+// the control loop. The leader only sets the pace. The state machine
+// (fsm/queue/drain.go) does the work and records the progress in the member's
+// row. Once a pass leaves nothing to move, it sets DrainedAt or, for a retired
+// member, resets Phase to PhaseDone. A maintenance drain leaves delivered mail
+// in place, so it also waits until another member has that content.
 
 const (
 	passRows        = 500             // messages examined per log entry
 	minPassInterval = 2 * time.Second // minimum time between passes
 )
 
-// pass tracks the current or most recent pass over all messages for one member.
+// pass holds the timing of a member's current or most recent pass.
 type pass struct {
 	workTime    time.Duration // time spent working, excluding the gaps between rounds
 	lastEntryAt time.Duration // boot time when the latest entry finished; 0 if none in this term
@@ -74,6 +76,8 @@ func (d *duties) declareRetiredDown(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		// The command is rejected if our term has ended, in which case the next
+		// leader will do this.
 		if result.Rejected == nil {
 			d.log.Info("former member is down, taking over its messages", "member", m.Name, "id", m.ID)
 		}
@@ -81,15 +85,14 @@ func (d *duties) declareRetiredDown(ctx context.Context) error {
 	return nil
 }
 
-// emptyMembers moves messages off draining and retired members. Each call
-// continues a pass over all messages, and passes are repeated until one finds
-// nothing to move.
+// emptyMembers starts or continues a pass for each member that's still
+// draining, or is retired and still has mail.
 //
-// When a member goes down, a takeover first reassigns its undelivered messages,
-// and emptyMembers waits for that. Its Phase then returns to PhaseDone, so a
-// drain can continue. A retired member enters PhaseHolders instead, and stays
-// there until our passes have replaced it in the Safety Net, the store of
-// delivered mail.
+// If a member is down, its undelivered messages are more urgent, so we wait for
+// takeOver to reassign them. The member's Phase tracks that work. Afterward
+// it's PhaseDone, and any drain can continue, or PhaseHolders if the member is
+// retired. PhaseHolders means that our passes must now reassign its delivered
+// mail (the Safety Net).
 func (d *duties) emptyMembers(ctx context.Context) error {
 	for _, m := range d.members() {
 		// Draining stays set after a drain finishes.
@@ -102,7 +105,7 @@ func (d *duties) emptyMembers(ctx context.Context) error {
 
 		now := d.node.SinceBoot()
 		p := d.passes[m.ID]
-		if m.DrainCursor == nil { // the state machine clears the cursor at the end of each pass
+		if m.DrainCursor == nil { // no pass is in progress
 			// Remaining counts the messages that the last pass couldn't move.
 			// Don't retry them right away.
 			if m.Remaining > 0 && p.isTooSoon(now) {
@@ -114,8 +117,8 @@ func (d *duties) emptyMembers(ctx context.Context) error {
 		}
 
 		// Propose batches until the pass ends or this round's time is up.
-		// LastWorkIndex then gives the index of the latest entry, ignoring
-		// routine ones such as clock ticks.
+		// LastWorkIndex is the index of the latest entry, ignoring routine ones
+		// such as clock ticks.
 		err := d.proposeWithinBudget(ctx, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: passRows})
 		p.lastEntryAt, p.index = d.node.SinceBoot(), d.state.LastWorkIndex()
 		p.workTime += p.lastEntryAt - now

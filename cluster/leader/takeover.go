@@ -24,28 +24,27 @@ import (
 // this size.
 const takeoverRows = 250
 
-// declareDown proposes MemberDown for each member that has gone too long
-// without a lease. We block new leases for the member until we know the
-// outcome, since it mustn't hold one when the entry is committed. After that
-// the block isn't needed, because a member that is down is denied leases
-// anyway.
+// declareDown proposes MemberDown for each member that's up but has gone too
+// long without a lease. The member mustn't hold a lease when the entry is
+// committed, so we block new ones until we know the outcome. After that the
+// block isn't needed, because a member that is down is denied leases anyway.
+// The block ends with our term, so the entry names the term and is rejected in
+// any other.
 //
 // If a proposal's outcome is unknown, it could still be committed later. The
 // block then stays in place, and the member is added to d.maybeDeclaredDown so
-// that the next round proposes the entry again.
+// that the next round proposes the entry again. Declaring a member down twice
+// is harmless.
 func (d *duties) declareDown(ctx context.Context) error {
 	v := d.state.View()
 	span := v.Params().ShadowResubmitTimeSpan // how long a member can go without a lease
 	v.Close()
 
 	for _, id := range append(slices.Clone(d.maybeDeclaredDown), d.node.Overdue(span)...) {
-		// BlockLeases always sets the block, and reports whether the member's
-		// leases have all expired. If they haven't, undo the block and try
-		// again in a later round.
-		//
-		// This never unblocks a member in maybeDeclaredDown. Its leases have
-		// already expired, so BlockLeases only returns false if we're no longer
-		// the leader, and then AllowLeases does nothing.
+		// BlockLeases sets the block even if a lease is still valid, so undo it
+		// and try again in a later round. That can't unblock a member in
+		// maybeDeclaredDown. Its leases have expired, so it only gets here if
+		// we're no longer the leader, and then AllowLeases does nothing.
 		if !d.node.BlockLeases(id) {
 			d.node.AllowLeases(id)
 			continue
@@ -76,14 +75,15 @@ func (d *duties) declareDown(ctx context.Context) error {
 }
 
 // takeOver reassigns the undelivered messages of members that are down,
-// including any takeovers that an earlier leader left unfinished.
+// including any takeovers that an earlier leader left unfinished. It runs until
+// they're done, regardless of roundBudget.
 //
-// It covers the first two phases of a takeover, for which Phase.MovesActive is
-// true. PhasePrimaries finds a new owner for the messages that the member was
-// due to deliver. PhaseShadows finds a new shadow server (the standby that
-// delivers a message if its owner fails) where the member had that role. The
-// final phase, PhaseHolders, moves delivered mail off retired (removed or
-// replaced) members and is handled by emptyMembers.
+// Phase.MovesActive is true in the first two phases of a takeover.
+// PhasePrimaries finds a new owner for the messages that the member was due to
+// deliver. PhaseShadows finds a new shadow server (the standby that delivers a
+// message if its owner fails) where the member had that role. If the member has
+// been removed or replaced, emptyMembers then moves its delivered mail in a
+// final phase, PhaseHolders.
 func (d *duties) takeOver(ctx context.Context) error {
 	for _, m := range d.members() {
 		if m.Up || !m.Phase.MovesActive() {
@@ -99,8 +99,9 @@ func (d *duties) takeOver(ctx context.Context) error {
 }
 
 // readmit proposes MemberUp for each down member that is ready to return. Its
-// takeover must be complete, it must have caught up with the log, and it must
-// have sent a recent heartbeat since being declared down.
+// takeover must be complete, it must have caught up with the log and be
+// applying entries fast enough to get a lease, and it must have sent a recent
+// heartbeat since being declared down.
 func (d *duties) readmit(ctx context.Context) error {
 	now := d.node.SinceBoot()
 	for _, m := range d.members() {

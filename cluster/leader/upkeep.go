@@ -16,28 +16,32 @@ import (
 // This file contains the leader's routine maintenance tasks. The state machine
 // has no clock and never acts on its own, so the leader proposes an entry
 // whenever work is due. Each entry handles a limited number of messages,
-// because new mail is held up while it's applied. proposeWithinBudget repeats a
-// command until its work is done or roundBudget, one second, has passed.
+// because new mail is held up while it's applied. Each call to
+// proposeWithinBudget repeats a command until its work is done or roundBudget,
+// one second, has passed.
 
 const (
-	tickInterval              = time.Second
-	idleTickInterval          = 20 * time.Second       // longer while idle, since every entry costs a disk sync
-	idleAfter                 = 15 * time.Second       // time without work before the cluster counts as idle
-	slowTick                  = 500 * time.Millisecond // a slower tick may indicate a slow disk
-	expireRows                = 150                    // messages per entry; each deletes about eight keys
-	protectRows               = 250                    // messages per entry
-	protectShare              = 5                      // protect may use 1/protectShare of the time
-	riskCheckRows             = 1000                   // messages read per call to scanForRisk
+	tickInterval     = time.Second
+	idleTickInterval = 20 * time.Second       // longer while idle, since every entry costs a disk sync
+	idleAfter        = 15 * time.Second       // time without work before the cluster counts as idle
+	slowTick         = 500 * time.Millisecond // a slower tick may indicate a slow disk
+	expireRows       = 150                    // messages per entry; each deletes about eight keys
+	protectRows      = 250                    // messages per entry
+	protectShare     = 5                      // protect may use 1/protectShare of the time
+	riskCheckRows    = 1000                   // messages read per call to scanForRisk
+	// groupsPerRound is the most messages that one call to expandGroups works on.
 	groupsPerRound            = 100
 	unshadowedProtectInterval = 10 * tickInterval // used when shadow redundancy is disabled
 )
 
 // tick proposes a Tick entry, if one is due, to advance the state machine's
-// time. Ticks are less frequent while the cluster is idle, meaning that no mail
-// is queued and nothing has happened for idleAfter.
+// time. Ticks are less frequent once the cluster is idle, meaning that for
+// idleAfter it has had no queued mail and only routine log entries, such as
+// ticks and health reports. LastWorkIndex is the last entry that wasn't
+// routine.
 //
-// A tick also copies members' progress from their heartbeats into the state, if
-// any of these numbers has increased:
+// A tick also copies members' progress from their heartbeats into the state,
+// where these numbers only ever increase:
 //
 //   - Complete and CompleteActive, the log indexes up to which the member has
 //     the content of all its messages, and of the undelivered ones. A member
@@ -60,10 +64,9 @@ func (d *duties) tick(ctx context.Context) error {
 	v.Close()
 	tick := command.Tick{Clocks: d.clockStatus()}
 	// Retries are driven by the log's time, so they need frequent ticks. So
-	// does a forward jump in the members' clocks. A tick that reports the jump
-	// sets FollowJumpAt, which is otherwise zero, and the log's time must reach
-	// that point before it catches up with the clocks. The delay leaves time to
-	// correct a mistake.
+	// does a forward jump in the members' clocks, which the log's time only
+	// follows after a delay that ends at FollowJumpAt (zero if no jump is
+	// pending). The delay leaves time to correct a mistake.
 	isBusy := hasMail || tick.Clocks.AreAhead() || settings.Boundary.FollowJumpAt != 0
 
 	beats := d.node.Heartbeats()
@@ -72,9 +75,8 @@ func (d *duties) tick(ctx context.Context) error {
 		hasMoreContent := beat.Complete > recorded.Complete || beat.CompleteActive > recorded.CompleteActive
 		hasRestarted := beat.Starts > recorded.Starts
 		// Ticks themselves increase the indexes that members report. Only count
-		// a member as catching up if it's behind lastWorkIndex, the last entry
-		// that an idle cluster wouldn't have produced. Otherwise we'd never go
-		// idle.
+		// a member as catching up if it's behind lastWorkIndex, or we'd never
+		// go idle.
 		isCatchingUp := hasMoreContent && recorded.Complete < lastWorkIndex
 		isBusy = isBusy || hasRestarted || isCatchingUp
 		if hasMoreContent || hasRestarted || beat.Commit > recorded.Commit {
@@ -124,18 +126,17 @@ func (d *duties) clockStatus() command.Clocks {
 // protect restores the redundancy of undelivered messages. Each one needs a
 // running primary server to deliver it, a shadow server to take over if the
 // primary fails, and enough holders (members that store its content). The
-// Protect command assigns missing primary and shadow servers. It doesn't copy
-// content, which members fetch on their own, but records when a message has
-// enough holders again. Messages that it can't fix yet are retried on a later
-// call.
+// Protect command assigns missing primary and shadow servers, and records when
+// a message has enough holders again. Members fetch the content on their own.
 //
-// Those retries can be futile and cover a large backlog, for example while one
-// of the two members that store the mail is down. protect therefore waits
-// between runs, so that members spend at most a fifth of their time applying
-// its entries.
+// Messages that can't be fixed yet are retried on every run, and there may be
+// many, for example while one of the two members that store the mail is down.
+// protect therefore waits between runs, so that members spend at most a fifth
+// of their time applying its entries.
 //
 // A single-member cluster can never find a shadow server, so in that case
-// protect only proposes an entry if a message is missing something else.
+// protect only proposes an entry if scanForRisk finds a message that's missing
+// something else.
 func (d *duties) protect(ctx context.Context) error {
 	now := d.node.SinceBoot()
 	v := d.state.View()
@@ -144,7 +145,7 @@ func (d *duties) protect(ctx context.Context) error {
 	mayHelp := isDue && (!isAlone || d.scanForRisk(v))
 	interval := tickInterval
 	if !v.Params().ShadowRedundancyEnabled {
-		interval = unshadowedProtectInterval // without shadows, only a missing primary needs fixing
+		interval = unshadowedProtectInterval // no shadow servers to assign
 	}
 	v.Close()
 
@@ -163,10 +164,9 @@ func (d *duties) protect(ctx context.Context) error {
 }
 
 // scanForRisk examines the next batch of messages that need the Protect
-// command, and reports whether any has Risks set, meaning that it has no
-// running primary server or too few holders. Each call resumes with the message
-// that the previous one stopped at, so a long queue takes several calls to
-// scan.
+// command, and reports whether any has no running primary server or too few
+// holders (its Risks). The next call starts at the message where this one
+// stopped, so it keeps returning true until that message is fixed.
 func (d *duties) scanForRisk(v *tables.View) bool {
 	rows := 0
 	for m := range v.Unprotected(d.nextRiskCheck) {
@@ -197,7 +197,7 @@ func (d *duties) expandGroups(ctx context.Context) error {
 
 	end := d.node.SinceBoot() + roundBudget
 	afterCursor := func(id mail.ID) bool { return bytes.Compare(id[:], d.lastExpanded[:]) > 0 }
-	next := max(0, slices.IndexFunc(ids, afterCursor)) // wrap around after the last message
+	next := max(0, slices.IndexFunc(ids, afterCursor)) // ids is sorted; wrap around after the last one
 	for _, id := range slices.Concat(ids[next:], ids[:next]) {
 		if err := d.proposeWithinBudget(ctx, command.KindExpand, command.Expand{ID: id}); err != nil {
 			return err

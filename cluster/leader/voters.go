@@ -27,7 +27,8 @@ import (
 //     so the member's messages are being moved to others.
 //   - DrainedAt: the messages have been moved, so it can be dropped from Raft.
 //   - RetiredAt: it's no longer a member. A forced removal goes straight to
-//     this step.
+//     this step, as does a leaving member that goes down, once the others have
+//     its mail. In those cases, it's dropped from Raft afterward.
 
 const (
 	rejectedChangeDelay = 30 * time.Second // after the state machine rejects a membership change
@@ -110,14 +111,14 @@ func (d *duties) reconcileMember(
 	ctx context.Context, b tables.Boundary, m tables.Member, s raft.Server, configured bool,
 ) (changed bool, err error) {
 	hasLeftRaft := !configured && m.DrainedAt != 0
-	isTakenOver := !m.Up && m.Phase == tables.PhaseDone // others now deliver its messages, but its disk may come back
+	isTakenOver := !m.Up && m.Phase == tables.PhaseDone // Phase tracks the takeover of a down member's messages
 	switch {
 	// Finish the removal. With SkipDrain, MemberRemove sets RetiredAt instead
-	// of starting a drain. A member that's down doesn't need to complete its
-	// drain, as long as the others have its mail.
+	// of starting a drain.
 	case m.Leaving && (hasLeftRaft || isTakenOver && d.canLeave(m)):
 		err = d.proposeChange(ctx, command.KindMemberRemove, command.MemberRemove{Member: m.ID, SkipDrain: true})
-	// reconcileVoters drops it from Raft once that's safe.
+	// It's waiting for reconcileVoters to drop it from Raft, or has been
+	// dropped, so don't add or promote it.
 	case mustLeave(m):
 		return false, nil
 	case !configured:
@@ -156,10 +157,10 @@ func (d *duties) proposeChange(ctx context.Context, k command.Kind, body any) er
 }
 
 // canPromote reports whether a non-voter has caught up enough to become a
-// voter. It needs the state and the content of all undelivered mail, up to the
-// log index at which this term first considered it. That target is fixed, so
-// that new mail can't keep it out of reach. Delivered mail can be copied after
-// it becomes a voter.
+// voter. It must have the content of all undelivered mail, up to a target log
+// index. The target is set when this leader first considers the member, and
+// stays fixed for the term so that new mail can't keep it out of reach.
+// Delivered mail can be copied after the promotion.
 func (d *duties) canPromote(id mail.MemberID) bool {
 	beat, hasReported := d.node.Heartbeats()[id]
 	if !hasReported {
@@ -179,11 +180,11 @@ func (d *duties) canPromote(id mail.MemberID) bool {
 //
 // A non-voter can always leave, because it doesn't count toward the members
 // that must store a message. So can a retired member, since it's already locked
-// out and waiting wouldn't help. Any other voter may be storing mail for shards
-// other than its own, because members stand in when a shard is short of
-// holders. We therefore require enough of the remaining voters in every shard
-// to have that shard's content, up to the log index at which this term first
-// saw the departure.
+// out and waiting wouldn't help. Any other voter must wait until enough of the
+// remaining voters have their shard's content, up to the log index at which
+// this term first saw the departure. That applies to every shard, not just its
+// own, because a voter may also store mail for any shard that's short of
+// members.
 func (d *duties) canLeave(leaving tables.Member) bool {
 	v := d.state.View()
 	defer v.Close()
@@ -208,12 +209,12 @@ func (d *duties) canLeave(leaving tables.Member) bool {
 // before it's accepted. If a shard is left with fewer voters than that, an
 // administrator has confirmed the removal, and we require all of them.
 //
-// If every remaining voter in the leaving member's shard is draining, the shard
-// itself is being removed. In that case we require instead that every member of
-// the shard has been emptied, even of delivered mail (IsFullyDrained), and they
-// all leave together. That includes the leaving member, which may have gone
-// down before it was emptied, and any retired member whose messages nobody has
-// taken over.
+// If the leaving member's shard has no voters left that aren't draining, the
+// shard itself is being removed, and its mail has to move to other shards. For
+// that shard, we require instead that every member has been emptied, even of
+// delivered mail (IsFullyDrained). That includes the leaving member, which may
+// have gone down before it was emptied, and any retired ones that are still
+// listed.
 func isMailSafe(s *tables.Settings, leaving *tables.Member, beats cluster.Heartbeats, index uint64) bool {
 	isComplete := func(m tables.Member) bool {
 		beat, hasReported := beats[m.ID]

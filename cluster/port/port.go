@@ -88,7 +88,7 @@ type Port struct {
 	quit            chan struct{}
 
 	mu     sync.Mutex
-	queues map[string]*queue // listeners by protocol
+	queues map[string]*queue // the net.Listener for each protocol
 	conns  map[*Conn]struct{}
 	closed bool
 }
@@ -191,18 +191,19 @@ func (p *Port) Drop(match func(pki.Identity) bool) {
 func (p *Port) Recheck() {
 	creds, now := p.cfg.Credentials(), p.cfg.Now()
 	p.closeConns(func(c *Conn) bool {
-		// The second test is only a precaution, since every other protocol
-		// requires a certificate.
 		if c.proto == Join || len(c.peerChain) == 0 {
 			return false
 		}
+		// The peer may be a client or a server, and the handshake has already
+		// checked the key usage.
 		_, err := verifyChain(c.peerChain, creds.CA, now, x509.ExtKeyUsageAny)
 		return err != nil
 	})
 }
 
-// closeConns aborts the connections for which match returns true. It unlocks
-// p.mu first, because abort needs the lock to unregister each one.
+// closeConns closes the connections for which match returns true. It uses
+// abort, which skips the TLS close alert and so can't block on a peer. abort
+// locks p.mu to unregister the connection, so we must unlock it first.
 func (p *Port) closeConns(match func(*Conn) bool) {
 	p.mu.Lock()
 	var out []*Conn
@@ -217,13 +218,14 @@ func (p *Port) closeConns(match func(*Conn) bool) {
 	}
 }
 
-// addConn registers c, enforcing the limits on Join and API client connections.
-// It must be called before Config.Allow, or a Drop between the two calls would
-// miss the connection. If it fails, the caller must close c, which releases any
-// Join slot.
+// addConn registers an incoming or outgoing connection, enforcing the limits on
+// Join and API client connections. It must be called before Config.Allow, or a
+// Drop between the two calls would miss the connection. If it fails, the caller
+// must close c, which releases any Join slot.
 func (p *Port) addConn(c *Conn) error {
 	// Joining hosts are anonymous, so none counts as a known client. If we run
-	// out of slots, an idle connection is aborted to admit the new one.
+	// out of slots, a connection that's blocked in Read is aborted to admit
+	// this one.
 	if c.proto == Join {
 		c.joinSlot = p.joinSlots.Acquire(false /* known */, c.abort)
 		if c.joinSlot == nil {

@@ -29,11 +29,13 @@ import (
 
 // missingContent is content that this member should have but doesn't.
 type missingContent struct {
-	content      mail.Content
-	message      mail.ID   // oldest message that uses the content; zero if unknown
-	active       bool      // needed by an undelivered message; the scan may set it later, under Repairer.mu
+	content mail.Content
+	message mail.ID // oldest message that uses the content; zero if unknown
+	// active is set if an undelivered message needs the content. The scan may
+	// set it later, under Repairer.mu, and move the item to activeQueue.
+	active       bool
 	corrupt      bool      // we had the content, but it was corrupt
-	isMarkedLost bool      // marked as lost, so it isn't retried and Repairer.Complete ignores it
+	isMarkedLost bool      // set by enqueueLost; a failed fetch isn't retried, and Repairer.Complete ignores the item
 	holderCount  int       // members listed as having it; the scan sorts finishedQueue by fewest first
 	delayStart   time.Time // start of the delay before the next attempt; zero for no delay
 	tries        int       // failed attempts; if nonzero, the item is counted in Repairer.unavailable
@@ -136,7 +138,7 @@ func (r *Repairer) awaitNext() *missingContent {
 	r.pollerLock <- struct{}{}
 	defer func() { <-r.pollerLock }()
 	for ; r.ctx.Err() == nil; await.Sleep(r.ctx, pollInterval) {
-		if !r.hasAppliedOwnJoin() { // our state is too old to say who the other members are
+		if !r.hasAppliedOwnJoin() { // a new member's state is still too old to say who the others are
 			continue
 		}
 		if item := r.dequeue(); item != nil {
@@ -180,10 +182,9 @@ func (r *Repairer) fetchOne(item *missingContent) {
 		r.Logger.Info("repaired corrupt content", "content", id.String(), "bytes", item.content.Size)
 	}
 
-	// Forget the item if we have the content or no longer need it. Also forget
-	// it if it's marked as lost. We still try to fetch such content whenever
-	// another member reports having found it, but enqueueLost queues a new item
-	// for that.
+	// Forget the item if we have the content, no longer need it, or it's marked
+	// as lost. If another member later finds lost content, enqueueLost will
+	// queue a new item for it.
 	if err == nil || !wanted || item.isMarkedLost {
 		delete(r.missing, id)
 		if item.tries > 0 {

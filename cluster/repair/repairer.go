@@ -76,9 +76,9 @@ type Config struct {
 
 	// HasKnownCorruption indicates that the log or state is corrupt and the
 	// member couldn't repair it at startup. Reading the corrupt data would stop
-	// the process, so the Repairer doesn't scan older delivered mail, scrub the
-	// log and state, or mark messages as lost. It only sweeps when space is
-	// low.
+	// the process, so the Repairer only scans new and undelivered messages, and
+	// only sweeps when space is low. It doesn't scrub the log and state, or
+	// mark messages as lost.
 	HasKnownCorruption bool
 }
 
@@ -89,7 +89,8 @@ type State interface {
 	FreedCount() int64 // running count of content items whose last message has been removed
 }
 
-// LocalRows stores rows that are local to this member, alongside the replicated state.
+// LocalRows stores rows that aren't replicated, such as the scrub's position.
+// They share a database with the replicated state, so Sync flushes both.
 type LocalRows interface {
 	LocalRow(name string) ([]byte, bool)
 	SetLocalRow(name string, value []byte)
@@ -130,8 +131,8 @@ type Repairer struct {
 	completeTo          atomic.Uint64 // log index up to which no content is missing
 	activeCompleteTo    atomic.Uint64 // the same, counting only active (undelivered) messages
 	rescan              atomic.Bool   // tells the scan to recheck all messages
-	startIndex          uint64        // applied log index at startup
-	hasReportedVanished atomic.Bool   // content that we had before startup was found missing, and a scrub requested
+	startIndex          uint64        // applied log index at startup, to recognize content that we should already have
+	hasReportedVanished atomic.Bool   // such content was found missing; only the first case triggers a scrub
 	checked             atomic.Int64
 	limiter             rateLimiter   // enforces FetchRate
 	pollerLock          chan struct{} // held by the one idle fetcher that polls the queues, so the rest can sleep
@@ -209,8 +210,8 @@ func (r *Repairer) Rescan() { r.rescan.Store(true) }
 // wrap a *content.Damage, or if that corruption has already been handled.
 func (r *Repairer) HandleCorruption(err error) {
 	d := new(content.Damage)
-	// Invalidate returns true only if this corruption is new and leaves us
-	// without a copy.
+	// Invalidate makes the store treat the corrupt data as missing. It returns
+	// false if it already did, or if the store has another, newer copy.
 	if !errors.As(err, &d) || !r.Content.Invalidate(d) {
 		return
 	}

@@ -13,7 +13,8 @@ import (
 )
 
 // The scan compares the messages in the replicated state with the content on
-// disk, and queues anything that's missing to be fetched.
+// disk. It adds anything that's missing to r.missing and a fetch queue, and
+// fetch.go takes it from there.
 //
 // It also computes the log index up to which nothing is missing, using the fact
 // that a message's ID contains the index at which it was accepted. For example,
@@ -39,7 +40,7 @@ type scan struct {
 	next         mail.ID    // where scanNew resumes
 	seenIndex    uint64     // applied log index when scanNew last caught up
 	backlogEnd   mail.ID    // messages with lower IDs are still unchecked; zero when done
-	active       activeScan // checks undelivered messages ahead of the backlog
+	active       activeScan // a first pass over just the undelivered messages; see scan_active.go
 	isPrechecked bool       // precheckBacklog has run
 	corruptions  int64      // the content store's corruption count when we last looked
 }
@@ -72,7 +73,7 @@ func (r *Repairer) resetBacklog() {
 
 // precheckBacklog clears the backlog if a quick check shows that no content is
 // missing. Otherwise it starts a survey, and scanBacklog has to check each
-// message.
+// message. It queues no fetches, so it can run while the queues are full.
 func (r *Repairer) precheckBacklog() {
 	v := r.State.View()
 	defer v.Close()
@@ -90,6 +91,8 @@ func (r *Repairer) precheckBacklog() {
 func (r *Repairer) hasAllContent(v *tables.View) bool {
 	contents := r.Content.Lookup()
 	throttle := newThrottle(r.ctx)
+	// r.checked is only a statistic. The throttle sleeps now and then, to limit
+	// our CPU use.
 	for c := range v.Contents(mail.ContentID{}) {
 		r.checked.Add(1)
 		if _, ok := contents.Stat(c.ID); !ok || r.ctx.Err() != nil {
@@ -110,7 +113,7 @@ func (r *Repairer) runScan() {
 
 	r.resetBacklog()
 	for await.Sleep(r.ctx, scanInterval) {
-		changed := r.Changed()
+		stateChanged := r.Changed()
 		for r.scanSome() && r.ctx.Err() == nil {
 			r.updateComplete()
 		}
@@ -119,7 +122,7 @@ func (r *Repairer) runScan() {
 		// If nothing is missing, scan less often until the state changes.
 		if r.completeTo.Load() == r.scan.seenIndex {
 			select {
-			case <-changed:
+			case <-stateChanged:
 			case <-time.After(idleDelay):
 			case <-r.ctx.Done():
 			}
@@ -159,9 +162,9 @@ func (r *Repairer) scanSome() (more bool) {
 		return true
 	}
 
-	hasSpace := !r.hasTooManyFetches(maxQueued)
+	queuesHaveRoom := !r.hasTooManyFetches(maxQueued)
 	switch {
-	case hasSpace && !r.scan.active.done:
+	case queuesHaveRoom && !r.scan.active.done:
 		r.scanActive()
 		return true
 	case r.HasKnownCorruption:
@@ -170,7 +173,7 @@ func (r *Repairer) scanSome() (more bool) {
 		r.updateComplete() // publish activeCompleteTo now, since the precheck can be slow
 		r.precheckBacklog()
 	}
-	return hasSpace && r.scanBacklog()
+	return queuesHaveRoom && r.scanBacklog()
 }
 
 // scanNew checks a batch of messages accepted since the previous call, and
@@ -178,25 +181,25 @@ func (r *Repairer) scanSome() (more bool) {
 func (r *Repairer) scanNew() (more bool) {
 	v := r.State.View()
 	defer v.Close()
-	at := v.Applied().Index
-	if at == r.scan.seenIndex {
+	appliedIndex := v.Applied().Index
+	if appliedIndex == r.scan.seenIndex {
 		return false
 	}
 
 	n := 0
 	contents := r.Content.Lookup()
-	for id, c := range v.Placements(r.scan.next) {
+	for id, placement := range v.Placements(r.scan.next) {
 		if n++; n > scanBatchSize {
 			return true
 		}
 		r.scan.next = nextID(id)
-		if item := r.missingContentOf(v, contents, id, c); item != nil {
+		if item := r.missingContentOf(v, contents, id, placement); item != nil {
 			item.delayStart = time.Now() // delay the fetch in case the upload is still in progress
 			r.addMissing([]*missingContent{item})
 		}
 	}
 
-	r.scan.seenIndex = at
+	r.scan.seenIndex = appliedIndex
 	return false
 }
 
@@ -213,7 +216,7 @@ func (r *Repairer) scanBacklog() (more bool) {
 	n := 0
 	contents := r.Content.Lookup()
 	throttle := newThrottle(r.ctx)
-	for id, c := range v.PlacementsBack(mail.ID{}, r.scan.backlogEnd) {
+	for id, placement := range v.PlacementsBack(mail.ID{}, r.scan.backlogEnd) {
 		n++
 		if n > scanBatchSize || len(found) >= maxQueued {
 			r.addMissing(found)
@@ -221,7 +224,7 @@ func (r *Repairer) scanBacklog() (more bool) {
 		}
 		throttle.yield()
 		r.scan.backlogEnd = id
-		if item := r.missingContentOf(v, contents, id, c); item != nil {
+		if item := r.missingContentOf(v, contents, id, placement); item != nil {
 			found = append(found, item)
 		}
 	}
@@ -233,14 +236,13 @@ func (r *Repairer) scanBacklog() (more bool) {
 
 // missingContentOf returns an item to fetch if this member should have message
 // id's content but doesn't, and nil otherwise. contents is the content store
-// with a short-lived cache. c describes the content and who should store it,
-// and c.ID is the content's ID. Messages marked as lost are left to checkLost.
-func (r *Repairer) missingContentOf(v *tables.View, contents *content.Lookup, id mail.ID, c tables.Placement) *missingContent {
+// with a short-lived cache. Messages marked as lost are left to checkLost.
+func (r *Repairer) missingContentOf(v *tables.View, contents *content.Lookup, id mail.ID, placement tables.Placement) *missingContent {
 	r.checked.Add(1)
-	if !r.mustStore(c) {
+	if !r.mustStore(placement) {
 		return nil
 	}
-	if _, ok := contents.Stat(c.ID); ok {
+	if _, ok := contents.Stat(placement.ID); ok {
 		return nil
 	}
 	m, ok := v.Message(id)
@@ -256,7 +258,7 @@ func (r *Repairer) missingContentOf(v *tables.View, contents *content.Lookup, id
 	if wasStored && !r.hasReportedVanished.Swap(true) {
 		r.scrub.recordCorruption(fmt.Errorf("previously stored content of %s is missing", id))
 	}
-	return &missingContent{content: c.Content, message: id, active: m.Active(), holderCount: len(m.Holders)}
+	return &missingContent{content: placement.Content, message: id, active: m.Active(), holderCount: len(m.Holders)}
 }
 
 // addMissing queues the items in found, merging any that are already known. It

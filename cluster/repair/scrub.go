@@ -38,7 +38,9 @@ import (
 // doesn't block the pass. It's reported as "unchecked", and retried until the
 // check succeeds.
 type scrub struct {
-	r              *Repairer
+	r *Repairer
+	// limiter paces routine passes. It mustn't be used if ScrubRate is zero, in
+	// which case every pass is urgent.
 	limiter        rateLimiter
 	urgentLimiter  rateLimiter
 	unchargedBytes int64         // bytes read but not yet charged to a limiter; owned by run
@@ -59,9 +61,9 @@ type scrub struct {
 type ScrubProgress struct {
 	Pass           int64     // number of the current or most recent pass
 	Bytes          int64     // bytes read in this pass
-	TotalBytes     int64     // estimated size of the current pass
+	TotalBytes     int64     // estimated size of the current pass; zero between passes
 	Finished       mail.Time // when the last pass finished; zero while one is running
-	Damaged        int64     // corrupt content items found since startup
+	Damaged        int64     // corrupt content items that the scrub has found since startup
 	LastDamage     string    // most recent corruption error, whether or not the scrub found it
 	LastDamageTime mail.Time
 	Urgent         bool   // corruption was found, and not all content has been checked since
@@ -77,7 +79,7 @@ func (r *Repairer) ScrubProgress() ScrubProgress { return r.scrub.progress() }
 // isn't replicated.
 type savedScrub struct {
 	Pass    int64     `json:"pass"`
-	Segment uint32    `json:"segment"` // next segment to read
+	Segment uint32    `json:"segment"` // the next segment to read is the first with this number or higher
 	Last    uint32    `json:"last"`    // newest segment when the pass started; later ones wait for the next pass
 	Bytes   int64     `json:"bytes"`
 	DoneAt  mail.Time `json:"done"` // wall clock time when the last pass finished; zero while one is running
@@ -164,7 +166,7 @@ func (s *scrub) requestUrgentPass() {
 
 	select {
 	case s.wake <- struct{}{}:
-	default: // a wakeup is already pending
+	default:
 	}
 }
 
@@ -251,15 +253,15 @@ func (s *scrub) runPass() {
 }
 
 // readSegment verifies the first segment numbered from or higher, and updates
-// s.unchecked with the outcome. It returns the segment number to continue from,
-// or 0 if there is no such segment.
+// s.unchecked with the outcome. It returns that segment's number plus one, or 0
+// if there is no such segment.
 func (s *scrub) readSegment(from uint32) (next uint32) {
 	next, err := s.r.Content.VerifySegment(from, s.limitRead, s.handleCorruptContent)
 	if s.r.ctx.Err() != nil {
 		return next
 	}
-	// number is the segment that was actually read. It's meaningless if next is
-	// 0, but then err is nil and nothing is recorded for it.
+	// If next is 0, number is meaningless, but then err is nil and nothing is
+	// recorded for it.
 	number := next - 1
 
 	s.mu.Lock()
@@ -280,6 +282,8 @@ func (s *scrub) readSegment(from uint32) (next uint32) {
 	return next
 }
 
+// retryUnchecked runs between passes. An urgent pass that left segments
+// unchecked ends here, once they've all been read.
 func (s *scrub) retryUnchecked() {
 	for _, number := range s.listUnchecked() {
 		s.readSegment(number)

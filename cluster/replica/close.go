@@ -216,18 +216,23 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 				return holders, nil
 			}
 		case v.confirmed+v.mayConfirm < need, // too few voters are left for a majority
-			hasMajority && v.mayConfirm+v.unansweredPeers == 0: // the holders aren't Acceptable, and nobody else can confirm
+			// The holders aren't Acceptable, and not even a non-voter can still
+			// confirm.
+			hasMajority && v.mayConfirm+v.unansweredPeers == 0:
 			return u.Holders(), u.noMajority(errTooManyRejections)
-		case v.rejected > 0 && v.confirmed+v.mayConfirm-v.down < need: // a rejection has left us depending on peers that are down
+		// We normally wait for peers that are down until ctx is done. But if a
+		// voter has rejected the upload, and the rest can't make a majority
+		// without the ones that are down, fail now.
+		case v.rejected > 0 && v.confirmed+v.mayConfirm-v.down < need:
 			return u.Holders(), u.noMajority(errTooManyRejections)
 		case v.confirmed+v.expected < need, // the responses we expect won't make a majority
 			hasMajority && v.expected == 0: // the holders aren't Acceptable, and we expect no more voters to respond
 			retry.start(ctx, u)
 		}
 
-		// Poll if we're waiting for better holders, or if retry.start has been
-		// called, which sets retry.u. Calling it again skips the resends that
-		// are already running.
+		// Poll if we're waiting for better holders, or if resending has begun
+		// (retry.u is set). It's safe to call retry.start on every pass, since
+		// it skips the resends that are already running.
 		if v.syncedLocally && (hasMajority || retry.u != nil) {
 			recheck = time.After(recheckInterval)
 		}
@@ -275,8 +280,9 @@ func (u *Upload) updateVoters(peers []Peer) {
 // tally summarizes an upload's progress. Every count except unansweredPeers
 // covers only voters.
 type tally struct {
-	// voters and confirmed include this member. voters is the count for the
-	// whole cluster, not just our shard.
+	// voters and confirmed include this member. voters covers the whole
+	// cluster, and is only passed to MinHolders, which ignores it outside of
+	// tests.
 	voters        int
 	confirmed     int
 	expected      int // streaming, and not overdue (silent for StragglerWait after the local sync)

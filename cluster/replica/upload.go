@@ -55,7 +55,9 @@ type target struct {
 	link *peerLink
 	sess *session // connection that carries this upload; nil before the first frame, or if the peer wasn't connected
 	// wake is signaled when the target's state or queue changes. It's the same
-	// as upload.wake, except in a target created by Upload.resend.
+	// as upload.wake, except when Upload.resend replaces a dropped target with
+	// a new one that it waits on separately. connectionLost and recordResponse
+	// therefore signal both.
 	wake chan struct{}
 
 	hasFrame          bool        // the frame that Upload.offerToPeers is currently sending has been queued for this peer
@@ -121,10 +123,9 @@ func (r *Replica) createLocal(id mail.ContentID) (Sink, error) {
 	return sink, nil
 }
 
-// addTargets creates a target for each peer. Those in the shard start out as
+// addTargets creates a target for each peer. Those in our shard start out as
 // streaming, the zero state, and the rest as spare. A spare's err is a
-// placeholder, whether or not the peer is connected. It's only reported if the
-// upload fails without using that peer.
+// placeholder that's only reported if the upload fails without using that peer.
 func (u *Upload) addTargets(peers []Peer) {
 	all := make([]target, len(peers))
 	for i, p := range peers {
@@ -189,6 +190,7 @@ func (u *Upload) Abort() {
 		return
 	}
 	u.finished = true
+	// If Write failed, it has already discarded the content.
 	if u.err == nil {
 		u.discard()
 	}
@@ -223,14 +225,16 @@ func (u *Upload) sendBuffer(ctx context.Context) error {
 		u.joinSessions()
 		u.broadcastControl(frame{kind: kindBegin, id: u.id})
 	}
+	// Put the frame's header in front of the data.
 	b.seal(frame{kind: kindData, id: u.id})
 	return u.offerToPeers(ctx, b)
 }
 
-// joinSessions binds each peer in the shard, and any required stand-ins, to its
-// current session (the connection shared by all uploads to that peer). Peers
-// that aren't connected are dropped. A target can't move to a later session,
-// because the peer discards incomplete uploads when a connection closes.
+// joinSessions binds each peer in the shard to its current session (the
+// connection shared by all uploads to that peer), and drops those that aren't
+// connected. It then does the same for any spares that are needed as stand-ins.
+// A target can't move to a later session, because the peer discards incomplete
+// uploads when a connection closes.
 func (u *Upload) joinSessions() {
 	for _, t := range u.targets {
 		if t.peer.Rank == OwnShard {
@@ -248,6 +252,9 @@ func (u *Upload) joinSessions() {
 	}
 }
 
+// joinSession registers t with the peer's current session, to receive its
+// response. It drops the peer if there's no session, or if the session has
+// ended or is carrying too many uploads.
 func (u *Upload) joinSession(t *target) {
 	t.sess = t.link.currentSession()
 	if t.sess == nil || !t.sess.join(t) {

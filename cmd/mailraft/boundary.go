@@ -12,10 +12,12 @@ import (
 )
 
 // boundaryCommand returns the "boundary" commands, which manage the cluster
-// itself: its members, its certificates and remote CLI access. "Boundary" is
-// the Exchange Server term for the cluster. In the help text, nowFlag's
-// argument follows "do not wait for", and confirmFlag's arguments fill in "NAME
-// of the ..., to accept that ...".
+// itself: its members, its certificates and remote CLI access.
+//
+// In the help text, nowFlag's argument follows "do not wait for", and
+// confirmFlag's arguments fill in "NAME of the ..., to accept that ...". A word
+// in backquotes is the placeholder for a flag's value. Commands wrapped in hide
+// only appear in the manual page.
 func boundaryCommand() *cli.Command {
 	return newGroup("boundary", "manage cluster membership and remote access",
 		newQuery("members", "list cluster members", noArguments, listMembers),
@@ -29,8 +31,8 @@ func boundaryCommand() *cli.Command {
 				return s.sendChange(apiPath("tokens", s.argument, "revoke"), nil, &api.ChangeRequest{})
 			}),
 		boundaryJoinCommand(),
-		// memberChangeCommand copies the flags into an api.MemberRequest, which
-		// documents their effects.
+		// Each of these takes a member's NAME, and copies its flags into an
+		// api.MemberRequest, which documents their effects.
 		memberChangeCommand(ops.Drain, "stop accepting mail on a member and hand over its messages to the other members",
 			nowFlag("two other members to be ready to accept mail")),
 		memberChangeCommand(ops.Undrain, "return a drained member to service and cancel any pending removal"),
@@ -39,6 +41,8 @@ func boundaryCommand() *cli.Command {
 			boolFlag("compromised", "like --now, but also revoke all tokens and all clients with the client role; rotate the CA afterward"),
 			boolFlag("dead", "remove the member only if it is down"),
 			confirmFlag("member", "message content stored only on this member will be lost, or mail will be left on a single disk")),
+		// NAME is the member that moved. "This member" is the one that receives
+		// the request.
 		memberChangeCommand(ops.Set, "give this member the new address of a member it cannot reach",
 			requiredFlag("address", "the other member's new cluster address, as `HOST:PORT`")),
 		hide(newQuery("former", "list removed and replaced members", noArguments, listFormerMembers)),
@@ -105,8 +109,8 @@ func createToken(s *session) error {
 
 // printToken prints a new token and the command to redeem it. replaced names
 // the member that is rejoining with an empty disk, or is empty for a new host.
-// A dry run creates no token, so we print the messages whose content exists
-// only on the replaced member instead.
+// A dry run creates no token, so it instead lists token.Unstored, the messages
+// whose content only the replaced member has.
 func printToken(w screen, token api.Token, replaced string) {
 	if token.Token == "" {
 		w.println("dry run: no token created")
@@ -190,10 +194,11 @@ func memberHeader(st *api.Status) string {
 	return "member\tstate\trole\tshard\tsite\tsmtp\tbehind\tsince"
 }
 
-// memberRow returns the columns shared by "status" and "boundary members". The
-// "behind" column counts the committed Raft log entries that m had yet to apply
-// as of its last report to the leader. In st, Member is the member that
-// responded to our request.
+// memberRow returns the columns shared by "status" and "boundary members".
+// st.Member is the member that responded to our request. The "behind" column
+// compares its Raft commit index with the last entry that m had applied,
+// according to the leader. m.Progress is nil if the leader didn't respond or
+// has no report from m.
 func memberRow(now mail.Time, st *api.Status, m api.MemberInfo) cells {
 	behind := "-"
 	if commit := st.Member.CommitIndex; m.Progress != nil {

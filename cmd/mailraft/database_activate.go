@@ -9,9 +9,13 @@ import (
 
 // activateCopy implements "database activate", a manual switchover or failover.
 // It makes another copy of a mailbox database the active one, which receives
-// its mail. The cluster then resubmits any delivered mail that the new active
-// copy may be missing. With --away-from or --back-to, the command moves all of
-// a server's databases instead, for example for maintenance.
+// its mail. The cluster then creates a resubmit request, which redelivers any
+// mail that the new active copy may be missing. --data-through gives the time
+// up to which that copy has all mail, and --force switches even if the latest
+// changes can't be replicated first.
+//
+// With --away-from or --back-to, the command moves all of a server's databases
+// instead, for example for maintenance.
 func activateCopy(s *session) error {
 	away, back := s.String("away-from"), s.String("back-to")
 	switch {
@@ -36,13 +40,14 @@ func activateCopy(s *session) error {
 		return err
 	}
 	s.printWarnings(a.Warnings...)
-	// a.Request is the ID of the resubmit request that the activation created.
+	// a.Request is the resubmit request's ID.
 	return printDocument(s, a, a.Request, func(w screen) { printActivation(w, &a) })
 }
 
-// changeMailboxServer applies op to all databases on the mailbox server host.
-// ops.Vacate moves them off the server and suspends automatic activation there,
-// ops.Return moves them back, and ops.Resume only resumes automatic activation.
+// changeMailboxServer applies op to all databases on the mailbox server host,
+// and prints the result. ops.Vacate moves them off the server and suspends
+// automatic activation there. ops.Resume lifts that suspension, and ops.Return
+// also moves them back.
 //
 // It returns an error if any database was skipped, so that a script won't shut
 // down a server that's still in use.
@@ -69,9 +74,10 @@ func changeMailboxServer(s *session, host string, op ops.Op) error {
 // numbered in increasing order.
 func printActivation(w screen, a *api.Activation) {
 	switch {
-	// Users were moved to this copy so that their usual server could reboot,
-	// and were due to move back afterward. Activating it makes it the
-	// designated copy, so they stay here instead. Nothing is resubmitted.
+	// While a server reboots, its users are moved to another copy, and they
+	// later return to their usual (designated) one. Activating the copy that
+	// they're on in the meantime only makes it the designated copy, so that
+	// they stay there. Nothing is resubmitted.
 	case a.IsDesignation && a.DryRun:
 		w.printf("dry run: copy %s of %s is already active and would become the designated copy\n", a.Copy, a.Database)
 		return

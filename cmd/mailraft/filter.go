@@ -21,9 +21,9 @@ func filterFlags(own ...cli.Flag) []cli.Flag {
 	return slices.Concat(own, newFilterFlags(api.FilterNames, api.States()))
 }
 
-// newFilterFlags returns a flag for each of the named API filters. If they
-// include "state" or "kind", choices lists that filter's valid values for the
-// help text.
+// newFilterFlags returns a flag for each of the named API filters, in the help
+// text's "Filters" category (flagsFilter). If they include "state" or "kind",
+// choices lists that filter's valid values.
 func newFilterFlags[T ~string](filters []string, choices []T) (flags []cli.Flag) {
 	for _, filter := range filters {
 		name, usage := flagName(filter), api.FilterHelp[filter]
@@ -93,8 +93,9 @@ func (s *session) readFilterFlags(filters ...string) (url.Values, error) {
 
 // readSelection returns the query parameters that select what a command acts
 // on, and checks that they're valid. They come from the [filterFlags] and the
-// positional arguments. argFilter says what those arguments are: "id" for
-// message IDs, or "queue" for queue names.
+// positional arguments, where "-" reads more arguments from standard input.
+// argFilter says what those arguments are: "id" for message IDs, or "queue" for
+// queue names. The selection may be empty; see hasSelection.
 func (s *session) readSelection(argFilter string) (url.Values, error) {
 	q, err := s.readFilterFlags(api.FilterNames...)
 	if err != nil {
@@ -107,8 +108,8 @@ func (s *session) readSelection(argFilter string) (url.Values, error) {
 	if len(names) > 0 {
 		q[argFilter] = append(q[argFilter], names...)
 	}
-	// The error starts with the invalid flag's name, so prefixing "--" gives a
-	// message such as "--sender is empty".
+	// The parser starts its error with flagName of the invalid filter, so
+	// prefixing "--" gives a message such as "--sender is empty".
 	if _, err := api.ParseLabeledFilter(q, flagName); err != nil {
 		return nil, usageError("--%w", err)
 	}

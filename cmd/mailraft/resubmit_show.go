@@ -14,10 +14,16 @@ import (
 // Net, the cluster's store of recently delivered messages. It shows their
 // progress, what they skipped and why, and the plan from a dry run.
 //
+// A request matches past deliveries, each of one message to one recipient. It
+// either skips a delivery (LeftOut) or sends it in a new message, after which
+// it's delivered or fails. All counts but Messages and Bytes are therefore per
+// recipient.
+//
 // A message is normally resubmitted by its primary server, the member that
 // delivered it. A second member, its shadow server, also keeps it. If the
 // primary server isn't responding, the request gets a child request, called a
 // shadow request, in which the shadow servers resubmit those messages instead.
+// A request's Total includes its shadow requests, but its RequestCounts don't.
 
 func showRequest(s *session) error {
 	if s.Bool("watch") {
@@ -37,7 +43,8 @@ func getRequest(s *session, id string) (api.OneRequest, error) {
 const watchInterval = time.Second
 
 // watchRequest shows a request's progress until it ends, then prints it in
-// full. It returns an error unless the request completed.
+// full. Unless the request completed without gaps or failures, the command
+// exits with a failure code.
 func watchRequest(s *session, id string) error {
 	request, err := followRequest(s, id)
 	if err != nil && s.ctx.Err() != nil {
@@ -105,8 +112,8 @@ func progressBar(fraction float64) string {
 	return "[" + strings.Repeat("=", n) + strings.Repeat(" ", barWidth-n) + "]"
 }
 
-// progressText summarizes the progress of a request in one line. It uses
-// request.Total, which includes the shadow requests.
+// progressText summarizes the progress of a request in one line. The counts
+// from request.Total include its shadow requests.
 func progressText(request *api.OneRequest) string {
 	if request.NoMatch {
 		// This says "nothing matched".
@@ -158,33 +165,33 @@ func duplicateCheckText(request *api.OneRequest) string {
 }
 
 // printRequest prints a request's settings, its counts, and a table of any
-// shadow requests. Settings with empty values are omitted.
+// shadow requests. Settings with empty or zero values are omitted.
 func printRequest(w screen, request *api.OneRequest) {
 	t := newTable(w, "" /* no header */)
-	line, linef := t.addField, t.addFieldf
-	line("Request", request.ID)
-	line("State", stateText(&request.Request))
-	line("Selection", filterText(request.RequestFilter))
+	field, fieldf := t.addField, t.addFieldf
+	field("Request", request.ID)
+	field("State", stateText(&request.Request))
+	field("Selection", filterText(request.RequestFilter))
 	if request.Returned {
-		line("Bounced", intervalText(request.RequestFilter))
+		field("Bounced", intervalText(request.RequestFilter))
 	} else {
-		line("Delivered", intervalText(request.RequestFilter))
+		field("Delivered", intervalText(request.RequestFilter))
 	}
-	line("Sent to", request.ResubmitTo)
-	line("Created by", originText(&request.Request))
+	field("Sent to", request.ResubmitTo)
+	field("Created by", originText(&request.Request))
 	// request.Time is the cluster's time as of the response.
-	linef("Created", "%s, %s ago", formatTime(request.Created), formatAge(request.Time, request.Created))
-	line("Ended", request.Ended)
-	line("Correlation ID", request.CorrelationID)
+	fieldf("Created", "%s, %s ago", formatTime(request.Created), formatAge(request.Time, request.Created))
+	field("Ended", request.Ended)
+	field("Correlation ID", request.CorrelationID)
 	if request.Again {
-		line("Duplicates", "mail is stored even if it is already in the mailbox")
+		field("Duplicates", "mail is stored even if it is already in the mailbox")
 	}
 	if request.Rate > 0 {
-		linef("Rate", "at most %d/s", request.Rate)
+		fieldf("Rate", "at most %d/s", request.Rate)
 	}
 	// The shadow servers resubmit these members' mail instead.
-	line("Not waiting for", strings.Join(request.Unresponsive, " "))
-	line("Progress", progressText(request))
+	field("Not waiting for", strings.Join(request.Unresponsive, " "))
+	field("Progress", progressText(request))
 	t.Flush()
 
 	w.println()
@@ -202,7 +209,9 @@ func printRequest(w screen, request *api.OneRequest) {
 	t.Flush()
 }
 
-// stateText returns a request's state, along with who set it and why.
+// stateText returns a request's state, along with who set it and why. "Back
+// pressure" means that the request was suspended automatically because a member
+// is short of resources.
 func stateText(request *api.Request) string {
 	by := request.StateBy
 	if request.BackPressure {
@@ -272,7 +281,8 @@ var skipReasonTexts = map[api.LeftOutReason]string{
 
 // gapText describes a gap: a period for which mail is missing from the Safety
 // Net, and so can't be resubmitted. If g.Member is set, that member lost the
-// mail it was keeping as primary server (its Primary Safety Net).
+// mail it was keeping as primary server (its Primary Safety Net). g.Count is
+// zero if the number of deliveries is unknown.
 func gapText(g api.RequestGap) string {
 	text := fmt.Sprintf("from %s to %s", formatTime(g.Start), formatTime(g.End)) + mail.Prefix(", Primary Safety Net on ", g.Member)
 	if g.Count > 0 {
@@ -290,7 +300,8 @@ func printPlan(w screen, p *api.Plan) {
 	w.println("dry run: nothing was sent")
 }
 
-// printEstimate prints how much mail p would resubmit and how long that would take.
+// printEstimate prints how much mail p would resubmit and how long that would
+// take. It's also used for database activations.
 func printEstimate(w screen, p *api.Plan) {
 	printCounts(w, &p.RequestCounts)
 	if len(p.Waiting) > 0 {

@@ -48,7 +48,8 @@ func (s *session) fetchStatus(ctx context.Context) (status api.Status, err error
 }
 
 // showHealth returns the implementation of a command that prints the status
-// with printText and reports the cluster's health in its exit code.
+// with printText and reports the cluster's health in its exit code. It prints
+// an error message only if it can't fetch or print the status.
 func showHealth(printText func(screen, api.Status)) func(*session) error {
 	return func(s *session) error {
 		st, err := s.fetchStatus(s.ctx)
@@ -112,7 +113,8 @@ func printStatus(w screen, st api.Status) {
 
 	printDatabases(w, st)
 	// NextFormatAt is set once every member supports a newer data format. It's
-	// the deadline for going back to the previous version.
+	// when the cluster will switch to that format, after which members can't be
+	// downgraded.
 	if at := st.Boundary.NextFormatAt; at > now {
 		w.printf("Upgrade can be rolled back until %s; to use the new format now: mailraft boundary finish-upgrade\n", formatTime(at))
 	} else if at != 0 {
@@ -148,7 +150,8 @@ func printStatus(w screen, st api.Status) {
 }
 
 // printServers prints a table of the mail servers in an installation behind
-// Postfix. It prints nothing for other clusters.
+// Postfix, with a short description of each component's health, such as
+// "works". It prints nothing for other clusters.
 func printServers(w screen, st api.Status) {
 	if len(st.Servers) == 0 {
 		return
@@ -158,8 +161,8 @@ func printServers(w screen, st api.Status) {
 	for _, s := range st.Servers {
 		postfix, disk := s.Postfix.Short, s.Disk.Short
 		if s.Queued > 0 {
-			// Postfix's queue is mirrored to the other server. Show how much of
-			// it hasn't been.
+			// Postfix's queue is mirrored to the other server. DescribeMirror
+			// says how many messages aren't there yet.
 			postfix += ", " + formatCount(s.Queued) + " queued, " + s.DescribeMirror()
 		}
 		if s.DiskTotal > 0 {
@@ -208,6 +211,7 @@ func printDatabases(w screen, st api.Status) {
 			w.printf("        %s: no fast failover because %s\n", d.Name, d.SlowFailover)
 		}
 		for _, c := range d.Copies {
+			// Some mailboxes exist only on this copy.
 			if c.Unreplicated != nil {
 				w.printf("        %s: %s\n", d.Name, api.DescribeUnreplicated(c.Unreplicated))
 			}
@@ -274,8 +278,8 @@ func printCheck(w screen, st api.Status) {
 }
 
 // reportCheckFailure prints an UNKNOWN result and returns the matching exit
-// code. It replaces the usual error message when "check" fails. w should be
-// standard output, which is all that Nagios reads.
+// code. When "check" fails, main.go calls it instead of printing the usual
+// error message. w should be standard output, which is all that Nagios reads.
 func reportCheckFailure(w io.Writer, reason string) int {
 	reason = strings.ReplaceAll(strings.TrimPrefix(reason, "unknown: "), "\n", "; ")
 	fmt.Fprintln(mail.EscapingWriter{Writer: w}, "MAILRAFT UNKNOWN - "+formatForPlugin(reason))
@@ -299,9 +303,9 @@ func performanceData(st api.Status) string {
 		return fmt.Sprint(n) + unit
 	}
 
-	oldest := 0
+	oldestSeconds := 0
 	if st.Queue.Oldest != 0 {
-		oldest = int(st.Time.Sub(st.Queue.Oldest).Seconds())
+		oldestSeconds = int(st.Time.Sub(st.Queue.Oldest).Seconds())
 	}
 	deadCopies := 0
 	for _, d := range st.Databases {
@@ -309,7 +313,7 @@ func performanceData(st api.Status) string {
 	}
 
 	return fmt.Sprintf("voters_up=%d messages=%s deferred=%s oldest=%s disk_free=%dB pressure=%d copies_dead=%s requests=%s",
-		st.Boundary.VotersUp, valueIfKnown(st.Queue.Messages, ""), valueIfKnown(st.Queue.Deferred, ""), valueIfKnown(oldest, "s"),
+		st.Boundary.VotersUp, valueIfKnown(st.Queue.Messages, ""), valueIfKnown(st.Queue.Deferred, ""), valueIfKnown(oldestSeconds, "s"),
 		st.Member.DiskFree, st.Member.Pressure.Number(), valueIfKnown(deadCopies, ""), valueIfKnown(st.Requests.Open, ""))
 }
 

@@ -60,9 +60,9 @@ func randomRecipient(domain string) string {
 
 func randomName() string { return "no-such-user-" + strings.ToLower(rand.Text()[:12]) }
 
-// filterShareable decides which recent callout results to share with the other
-// members by storing them in the replicated state. It returns those that can be
-// shared now and those that need to be checked again later, and drops the rest.
+// filterShareable decides which recent callout results to store in the
+// replicated state. It returns those that are ready now and those that the
+// caller should pass in again later, and drops the rest.
 //
 // If a server accepts every address in a domain, untrusted clients could fill
 // the replicated state with made-up recipients. Before sharing a new recipient,
@@ -73,29 +73,27 @@ func randomName() string { return "no-such-user-" + strings.ToLower(rand.Text()[
 //     made-up detail (the part after "+") for the same user. All of anna's
 //     subaddresses share one record, so storing any one of them vouches for the
 //     rest.
-//
-// After an inconclusive result, the server isn't queried again during this
-// call.
 func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Verification) {
 	ctx, cancel := context.WithTimeout(v.ctx, checkTimeout)
 	defer cancel()
 
 	domainResults := map[string]result{} // result for a made-up recipient, by server and domain
-	skipServer := map[string]bool{}      // servers that gave an inconclusive result
+	skipServer := map[string]bool{}      // servers that gave an inconclusive result, so we don't query them again
 	for _, c := range candidates {
 		a, err := mail.ParseAddress(c.Address)
 		if err != nil {
 			continue
 		}
+		// Find the recipient's server and its record in the replicated state.
 		r, ok := v.lookup(a)
 		if !ok {
 			continue // needs no verification, for example because it's now listed in the directory
 		}
 
 		if c.Rejection != "" || r.wasAccepted() {
-			// The made-up queries are only needed before adding a record to the
-			// state. A recipient that was accepted before already has one, and
-			// a rejection only updates an existing record.
+			// Only a result that would add a record to the state needs testing.
+			// A rejection never adds one, and a recipient that wasAccepted
+			// already has one.
 			ready = append(ready, c)
 			continue
 		}
@@ -108,9 +106,6 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 		if _, checked := domainResults[key]; !checked {
 			domainResults[key] = v.checkDomain(ctx, &r, a.Domain)
 		}
-		// The candidate is shared if the last made-up query has the required
-		// result: a made-up user must be rejected and then, for a subaddress, a
-		// made-up detail must be accepted.
 		probeResult := domainResults[key]
 		required := missing
 		if madeUp, ok := directory.ReplaceDetail(a, randomName()); ok && probeResult == missing {
@@ -123,8 +118,9 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 			required = exists
 		}
 
-		// If neither case matches, the server failed the test and the candidate
-		// is dropped.
+		// Share the candidate if the last made-up query had the required
+		// result. The opposite result means that the server failed the test, so
+		// the candidate is dropped.
 		switch probeResult {
 		case required:
 			ready = append(ready, c)
@@ -149,8 +145,7 @@ func (v *Verifier) checkDomain(ctx context.Context, r *Recipient, domain string)
 	case exists:
 		v.ensureServer(r).setAnomaly(key, exists)
 	case missing:
-		// exists selects the anomaly to clear: "accepts every address".
-		v.ensureServer(r).clearAnomaly(key, exists)
+		v.ensureServer(r).clearAnomaly(key, exists /* res */)
 	}
 	return res
 }

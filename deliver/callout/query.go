@@ -14,8 +14,10 @@ import (
 // result.
 //
 // There are two levels of caching. Each member caches its own queries, and the
-// replicated state records the recipients that a server has accepted. A query's
-// Record is a copy of that record from before the query started.
+// replicated state records the recipients that a server has accepted. A query
+// embeds a Recipient, which holds the Address to check, the Server to ask, and
+// a copy of the replicated Record from before the query started. wasAccepted
+// consults that Record.
 
 // query is a pending or completed check of one recipient. Concurrent requests
 // for the same recipient share a query.
@@ -26,8 +28,10 @@ type query struct {
 	result     result     // inconclusive if reply is a rejection that couldn't be confirmed
 	reply      mail.Reply // zero if the server didn't reply to RCPT
 	finishedAt time.Time
-	// rejectionConfirmed is set if the server permanently rejected the recipient
-	// twice, for any reason, and accepted a control recipient in between.
+	// rejectionConfirmed is set if the server permanently rejected the
+	// recipient twice and accepted a control recipient in between. The result
+	// may still be inconclusive, since the rejection could be about something
+	// else, such as a full mailbox.
 	rejectionConfirmed bool
 	wasSlow            bool // took longer than clientTimeout, so any waiting SMTP client was deferred
 }
@@ -153,6 +157,7 @@ func newInconclusiveQuery(r Recipient) *query {
 // LastReply returns the most recent reply that this member received for a, and
 // when it arrived. The time is zero if no completed query is cached.
 func (v *Verifier) LastReply(a mail.Address) (text string, at mail.Time) {
+	// Queries are cached under the address sent to the server, which may differ from a.
 	r, _ := v.lookup(a)
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -222,9 +227,9 @@ func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
 	s.recordHealth(q, err)
 
 	// A server that rejects the controls too probably has its user database
-	// down, so record an anomaly for the domain until it accepts a recipient
-	// again. The exception is a server that rejects all callouts but still
-	// accepts real mail.
+	// down, so record an anomaly for the domain. setAccepted clears it once the
+	// server accepts a recipient there. The exception is a next hop that
+	// rejects all callouts but still accepts real mail.
 	switch domain := domainOf(q.Address); {
 	case res == exists:
 		s.setAccepted(q.Address)

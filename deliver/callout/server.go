@@ -37,12 +37,12 @@ type server struct {
 	// The remaining fields are guarded by Verifier.mu.
 	active            []mail.Client       // the client behind each running query
 	slotFreed         chan struct{}       // closed and replaced whenever a query finishes
-	failedAt          time.Time           // last failure; zero if the server has replied since
+	failedAt          time.Time           // when a query last got no reply to RCPT; zero if the server has replied since
 	inconclusiveSince time.Time           // start of the current run of inconclusive results, or zero
 	lastInconclusive  time.Time           // latest result in that run
 	problem           string              // reason for the latest inconclusive result
 	anomalies         map[string]anomaly  // by domain
-	accepted          map[string]accepted // most recently accepted recipient, by domain
+	accepted          map[string]accepted // most recently accepted recipient, by domain; used as a control
 }
 
 // accepted records when a server accepted a recipient.
@@ -56,7 +56,7 @@ type accepted struct {
 // missing, if it rejects known ones.
 type anomaly struct {
 	res  result
-	seen time.Time // last occurrence; the anomaly expires after existsTTL, like a cached acceptance
+	seen time.Time // last occurrence; the anomaly expires after existsTTL (an hour)
 }
 
 // ensureServer returns the state for r's server, creating it if necessary. v.mu
@@ -106,9 +106,10 @@ func (s *server) releaseSlot(client mail.Client) {
 	s.slotFreed = make(chan struct{})
 }
 
-// recordHealth updates the server's health after q completes, and saves the reason
-// for an inconclusive result for Problems. err is the error from
+// recordHealth updates the server's health after q completes, and saves the
+// reason for an inconclusive result for Problems. err is the error from
 // Config.SendRcpt, which means that the server didn't reply to RCPT at all.
+// Verifier.mu must be held.
 func (s *server) recordHealth(q *query, err error) {
 	s.failedAt = time.Time{}
 	if err != nil {
@@ -131,8 +132,8 @@ func (s *server) recordHealth(q *query, err error) {
 
 	s.problem = fmt.Sprintf("it replied %d %s to RCPT", q.reply.Code, q.reply.Enhanced) // omit the text, which may contain addresses
 	if interpret(q.reply) == missing {
-		// The reply said that the recipient doesn't exist, but we only trust
-		// that if the server accepts some other recipient.
+		// On its face, the reply says that the recipient doesn't exist, so it's
+		// only inconclusive because we couldn't confirm it.
 		s.problem += " and has not accepted any other recipient, even postmaster"
 	}
 	if err != nil {
@@ -169,9 +170,10 @@ func (s *server) setAccepted(address string) {
 // null reverse-path. They would otherwise be mistaken for servers whose user
 // database is down.
 //
-// The evidence is that s has accepted a recipient in the same domain since it
-// first rejected the message that prompted q. Servers that are required to
-// support callouts never qualify. Verifier.mu must be held.
+// Servers that are required to support callouts (q.MustVerify) never qualify.
+// For any other server, q was prompted by a rejected delivery, and the evidence
+// is that s has accepted a recipient in the same domain since it first rejected
+// that message. Verifier.mu must be held.
 func (s *server) rejectsOnlyCallouts(q *query) bool {
 	return !q.MustVerify && s.accepted[domainOf(q.Address)].at.After(q.firstRejection)
 }
@@ -190,12 +192,14 @@ func (s *server) clearAnomaly(domain string, res result) {
 	}
 }
 
-// is reports whether the anomaly has the result res and hasn't expired.
+// is reports whether the anomaly has the result res and hasn't expired. It's
+// false for the zero anomaly.
 func (a anomaly) is(res result) bool { return a.res == res && time.Since(a.seen) < existsTTL }
 
 // Problems returns a message for administrators about each server that accepts
 // every address in a domain, rejects previously accepted recipients, or keeps
-// giving inconclusive replies.
+// giving inconclusive replies. A problem is dropped once it hasn't been seen
+// for existsTTL.
 func (v *Verifier) Problems() (list []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

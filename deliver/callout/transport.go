@@ -33,8 +33,8 @@ type ProbingTransport interface {
 // for much longer.
 const minRejectionPeriod = time.Hour
 
-// Deliver implements deliver.Transport. Replies to test messages are passed on
-// unchanged.
+// Deliver implements deliver.Transport. Replies to our own test messages, which
+// check whether a server can store mail, are passed on unchanged.
 func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	results := t.ProbingTransport.Deliver(ctx, a)
 	if a.IsTest || a.Destination.IsMX() {
@@ -70,7 +70,8 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 }
 
 // newRecipient returns a Recipient for a.Recipients[i], without looking up its
-// record in the replicated state.
+// record in the replicated state. The destination has a Database if it's one of
+// our own mailbox servers, which must support callouts.
 func newRecipient(a *deliver.Attempt, i int) Recipient {
 	to := a.Destination
 	return Recipient{
@@ -85,7 +86,8 @@ func newRecipient(a *deliver.Attempt, i int) Recipient {
 // firstRejectionTime returns when the server started rejecting the message,
 // given the Doubt saved by the previous attempt. If that has no start time, the
 // current rejection counts as the first. Mail that the server has accepted
-// since then is evidence that its user database works.
+// since then is evidence that its user database works (see
+// rejectsOnlyCallouts).
 func firstRejectionTime(previous mail.Doubt) time.Time {
 	if previous.Since.IsZero() {
 		return time.Now()
@@ -100,6 +102,8 @@ func firstRejectionTime(previous mail.Doubt) time.Time {
 func (t Transport) recheck(ctx context.Context, r Recipient) *query {
 	if a, err := mail.ParseAddress(r.Address); err == nil {
 		if known, ok := t.Verifier.lookup(a); ok {
+			// Query the server that rejected the message, even if the directory
+			// now routes the address elsewhere.
 			known.Server = r.Server
 			known.Destination = r.Destination
 			known.firstRejection = r.firstRejection
@@ -116,26 +120,30 @@ func (t Transport) recheck(ctx context.Context, r Recipient) *query {
 //
 // The message bounces in three cases:
 //
-//  1. q confirms the rejection, and the replicated state has no record of the
-//     recipient existing.
+//  1. The result is missing, meaning that q has confirmed the rejection, and
+//     the replicated state has no record of the server accepting the recipient
+//     (wasAccepted).
 //  2. The server rejects the message but accepts its recipient in a callout,
 //     for the second time in a row.
-//  3. The server isn't required to support callouts (MustVerify is only set for
-//     our own mailbox databases and for domains with recipient verification
-//     enabled), q is inconclusive, there's no sign that its user database is
-//     down, and it has been rejecting the message for minRejectionPeriod.
+//  3. The server may not support callouts at all, q is inconclusive, there's no
+//     sign that its user database is down, and it has been rejecting the
+//     message for minRejectionPeriod. This never applies to our own mailbox
+//     databases, or to domains with recipient verification enabled
+//     (MustVerify).
 func (t Transport) evaluateRejection(ctx context.Context, q *query, previous mail.Doubt) mail.Doubt {
 	first := firstRejectionTime(previous) // not q.firstRejection, since messages can share a query
 	switch res := q.wait(ctx); {
 	case res == missing && !q.wasAccepted():
-		// This also covers deleted users eventually, because the state machine
-		// drops a recipient's record after an hour of rejections.
+		// A deleted user still has a record at first, but the state machine
+		// drops it after an hour of rejections, and the message then bounces
+		// here.
 		return mail.Doubt{}
 	case res == exists && previous.RecipientExists:
 		return mail.Doubt{} // rejected twice, so the user database isn't the cause
 	case res == exists:
 		// Either the user database has only just recovered, or the server is
 		// rejecting the message for another reason. The next attempt will tell.
+		// Leaving Since unset restarts minRejectionPeriod.
 		return mail.Doubt{RecipientExists: true}
 	case res == inconclusive && !q.MustVerify && !t.Verifier.rejectsKnownUsers(&q.Recipient) && time.Since(first) >= minRejectionPeriod:
 		return mail.Doubt{}

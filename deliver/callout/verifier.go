@@ -65,16 +65,16 @@ type Recipient struct {
 	Record      directory.Recipient // the recipient's record in the replicated state
 	// MustVerify is set if mail is deferred until the server gives a conclusive
 	// reply. That's the case for our own mailbox databases, and for "verified
-	// domains", which have recipient verification enabled. Other next hops are
-	// only queried after they reject a delivery, and may not support callouts
-	// at all.
+	// domains", which have recipient verification enabled. It's only false when
+	// [Transport] double-checks a rejection by any other next hop, which may
+	// not support callouts at all.
 	MustVerify bool
 
-	firstRejection time.Time // when the message that prompted the query was first rejected, if any
+	firstRejection time.Time // set by Transport: when the server first rejected the message being delivered
 }
 
-// wasAccepted reports whether the replicated state records that the server has
-// accepted r.
+// wasAccepted reports whether r is known: the replicated state has a time since
+// which its server has accepted it.
 func (r *Recipient) wasAccepted() bool { return r.Record.Since != 0 }
 
 // Verification is a callout result to be shared with all members.
@@ -92,9 +92,10 @@ const (
 	missingTTL      = 5 * time.Minute  // cache TTL for rejected recipients
 	inconclusiveTTL = 30 * time.Second // cache TTL for inconclusive replies
 
-	shareInterval        = 5 * time.Second // at most one log entry per interval
-	maxShareBatch        = 500             // verifications per log entry
-	reshareInterval      = 24 * time.Hour  // share an acceptance again after this long, so it doesn't expire
+	shareInterval   = 5 * time.Second // at most one log entry per interval
+	maxShareBatch   = 500             // verifications per log entry
+	reshareInterval = 24 * time.Hour  // share an acceptance again after this long, so it doesn't expire
+	// maxControlRecipients is the n passed to Config.ControlRecipients.
 	maxControlRecipients = 4
 )
 
@@ -105,8 +106,8 @@ type Verifier struct {
 	ctx context.Context // canceled when the member stops
 
 	mu       sync.Mutex
-	queries  map[string]*query       // latest query, by address as sent to the server
-	servers  map[string]*server      // by server address
+	queries  map[string]*query       // cache of the latest query (query.go), by address as sent to the server
+	servers  map[string]*server      // each server's health and limit on concurrent queries (server.go), by server address
 	unshared map[string]Verification // waiting to be shared, by directory.RecipientKey
 }
 
@@ -123,29 +124,27 @@ func New(ctx context.Context, c Config) *Verifier {
 }
 
 // Verify decides whether to accept mail for a at RCPT. It returns nil to accept
-// it, and a *mail.Reply otherwise. It blocks for at most clientTimeout. client
-// identifies the SMTP client, so that no one client can use up the server's
-// limit on concurrent queries.
+// it, and a *mail.Reply otherwise. It blocks for at most clientTimeout. Any
+// query is charged to client.
 //
-// Known recipients, which the replicated state records as accepted, are
-// accepted immediately, even while their server is down. The exception is when
-// the server last rejected this recipient, or all recipients in its domain.
-// Verify then checks first, but another rejection only causes a temporary
-// failure, because the user database may be at fault.
+// Known recipients are accepted immediately, even while their server is down.
+// The exception is when the server last rejected this recipient, or all
+// recipients in its domain. Verify then checks first, but another rejection
+// only causes a temporary failure, because the user database may be at fault.
 func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Client) error {
 	r, ok := v.lookup(a)
 	if !ok {
 		return nil
 	}
 
-	// A cached result is only reused if it's younger than maxAge. We use a
-	// shorter limit for a known recipient if the server has been rejecting it
-	// or its domain.
+	// A cached result is reused until it's older than its own TTL or maxAge. We
+	// lower maxAge for a known recipient that's in doubt, so that an old
+	// acceptance doesn't hide the rejections.
 	maxAge := existsTTL
 	if r.wasAccepted() {
 		if r.Record.RejectedSince == 0 && !v.rejectsKnownUsers(&r) {
-			// Refresh a stale result in the background, without waiting for a
-			// query slot.
+			// Refresh a stale result in the background, unless the server is at
+			// its limit on concurrent queries.
 			v.tryStartQuery(client, r, existsTTL)
 			return nil
 		}
@@ -167,16 +166,15 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 		return reply.NoMailbox.Reply()
 	}
 
-	// We don't know whether the recipient exists, so the failure is normally
-	// temporary. The only permanent rejection that we pass on is a confirmed
-	// "mailbox full" for a new recipient. Others may be aimed at the callout
-	// itself, because of its null reverse-path or our IP address. Even a
-	// confirmed one may be, since the control recipient could have been
-	// postmaster, which is exempt from most rules.
+	// We don't know whether the recipient exists, so we normally defer the
+	// mail. We quote the server's reply unless it's an acceptance or a "no such
+	// user", which can only be here because it came too late or couldn't be
+	// confirmed.
 	//
-	// We only quote a reply that says nothing about whether the recipient
-	// exists. One that does say either arrived just after the timeout, or is a
-	// rejection that couldn't be confirmed.
+	// The only permanent rejection that we pass on is a confirmed "mailbox
+	// full" for a new recipient. Others may be aimed at the callout's null
+	// reverse-path or our IP address. Confirmation doesn't rule that out, since
+	// the control could have been postmaster, which is exempt from most rules.
 	const mailboxFull = "5.2.2"
 	hasReply := q.isDone() && q.reply.Code != 0
 	switch {
@@ -306,7 +304,7 @@ func (v *Verifier) recheckRejected() {
 	}
 	v.mu.Unlock()
 
-	ctx, cancel := context.WithTimeout(v.ctx, clientTimeout) // queries that don't get a slot are retried next time
+	ctx, cancel := context.WithTimeout(v.ctx, clientTimeout) // limits the wait to start queries; the rest are retried next time
 	defer cancel()
 	for _, address := range due {
 		a, err := mail.ParseAddress(address)

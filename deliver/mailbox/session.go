@@ -147,8 +147,8 @@ func (s *session) LMTPData(r io.Reader, status smtp.StatusCollector) error {
 	defer content.Close()
 
 	// The stamp is the header that members add with the message's queue ID. If
-	// stamp.Repeated is set, the store searches the mailbox for that ID and
-	// skips the message if it's already there.
+	// it has an ID and Repeated is set, the store searches the mailbox for that
+	// ID and skips the message if it's already there.
 	//
 	// Any message may have been sent before, so we normally set Repeated
 	// ourselves. The exception is a resubmission (mail redelivered after a
@@ -178,8 +178,8 @@ func (s *session) receive(r io.Reader) (*os.File, int64, error) {
 	os.Remove(f.Name())
 	// Wrapping r hides any WriteTo method, so that the copy only calls Read.
 	size, err := io.Copy(f, struct{ io.Reader }{r})
-	// go-smtp can mistake a disconnect for the end of the message, so check
-	// whether our conn wrapper saw a read fail.
+	// go-smtp treats a disconnect during the last BDAT chunk as the end of the
+	// message, so check whether our conn wrapper saw a read fail.
 	c, ok := s.conn.Conn().(*conn)
 	if err == nil && ok && c.readFailed.Load() {
 		err = errDisconnected
@@ -223,7 +223,8 @@ func (s *session) deliverTo(to recipient, stamp mail.Stamp, reversePath string, 
 
 	log := s.server.opts.Logger.With("to", to.addr.String(), "from", reversePath)
 	if err != nil {
-		// The ignored result says whether other mailboxes are affected too.
+		// Reply maps a file system error to a temporary failure. The ignored
+		// result says whether other mailboxes are affected too.
 		reply, _ := s.server.store.Reply(err)
 		log.Warn("message deferred", "reply", reply.String())
 		return newReply(reply.Code, reply.Enhanced, "%s", reply.Text)

@@ -9,7 +9,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"mailraft/deliver"
@@ -25,11 +24,14 @@ import (
 //     retry on a new connection.
 //   - If the reply to the final dot is missing or ambiguous, the recipients are
 //     marked Uncertain (possibly delivered) and retried later.
-//   - If the replies get out of sync with our commands, we disregard every
-//     rejection in the transaction.
+//   - If a reply is unsolicited, or is neither the expected one nor a
+//     rejection, the replies are out of sync with our commands (isOutOfSync).
+//     We then disregard every rejection in the transaction.
 //   - If the server hangs up or sends the wrong number of replies when given
 //     several recipients, we send it fewer in future transactions (see
-//     limits.go). Otherwise every retry would fail the same way.
+//     limits.go). Otherwise every retry would fail the same way. A 421 reply
+//     (isClosing) or a timeout counts as hanging up, and the OnHangup methods
+//     ignore all other replies.
 
 // delivery holds the state of one delivery attempt. An attempt is usually a
 // single transaction, but can span several transactions or sessions if the
@@ -67,13 +69,19 @@ type delivery struct {
 
 // transact runs one transaction for the pending recipients and reports whether
 // the session can be reused. If it can and d.hasMoreRecipients is set,
-// Transport.useSession runs another. transact returns errNeedNewConnection if
-// any recipients need to be retried on a new connection.
+// Transport.useSession runs another.
+//
+// transact returns errNeedNewConnection if any recipients need to be retried on
+// a new connection. Those retries are only limited by the attempt's deadline,
+// so each must make progress: it follows a reused session or failed pipelining,
+// or some recipient has been given a result.
 func (d *delivery) transact() (reusable bool, err error) {
 	d.hasMoreRecipients = false
 	d.sentIndexes, d.acceptedIndexes = nil, nil
 	d.sessionReused = d.transactions > 0
 	d.transactions++
+	// These depend on what the server supports, and the server can change
+	// between transactions.
 	d.convertDomainsToASCII()
 	d.useNullSenderIfNeeded()
 	if r := d.checkSupported(); r != nil {
@@ -85,13 +93,14 @@ func (d *delivery) transact() (reusable bool, err error) {
 		return true, nil
 	}
 	commands := d.newCommands(chosen)
-	// tryPipelining also returns true if it decided not to pipeline.
+	// With pipelining, this sends all the commands and reads their replies, and
+	// runCommand below just returns each stored result. Without it, this does
+	// nothing. It returns false if pipelining was tried and failed.
 	if !d.tryPipelining(commands) {
 		return false, errNeedNewConnection
 	}
 
-	// If the commands were pipelined, their replies have already been read, and
-	// runCommand just returns them.
+	// A reused session starts with RSET.
 	if d.sessionReused && d.runCommand(commands.reset) != nil {
 		return false, errNeedNewConnection
 	}
@@ -173,9 +182,9 @@ func (d *delivery) chooseRecipients() (chosen []int) {
 	// Start from a different recipient on each attempt, using the first one's
 	// attempt count as the offset. Otherwise one that always breaks the
 	// connection would block everyone after it.
-	first := d.attempt.Recipients[0].Attempts
+	offset := d.attempt.Recipients[0].Attempts
 	for n := range d.recipientAddrs {
-		i := (first + n) % len(d.recipientAddrs)
+		i := (offset + n) % len(d.recipientAddrs)
 		to := d.recipientAddrs[i]
 		if to == "" || d.results[i].Reply.Code != 0 || isChosen[to] {
 			continue
@@ -208,7 +217,7 @@ func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 			continue
 		}
 		if isFull {
-			continue // this rejection may also be due to the limit
+			continue // only when pipelining; this rejection may also be due to the limit
 		}
 
 		r, ok := serverReply(err)
@@ -326,6 +335,7 @@ func (d *delivery) finishSMTP() (reusable bool) {
 		// The server would defer any remaining recipients too, so don't try them.
 		d.failPending(rejection, d.isMailboxServer() && isClosing(rejection))
 	}
+	// All the accepted recipients have the same reply, so check any of them.
 	first := d.results[d.acceptedIndexes[0]]
 	return !first.Reply.Temporary() // after a 4xx, the server may not take more mail on this connection
 }
@@ -337,7 +347,7 @@ func (d *delivery) finishSMTP() (reusable bool) {
 func (d *delivery) finishLMTP() (reusable bool) {
 	dot := finalDot()
 	connErr := d.conn.send(dot) // once set, we stop reading replies
-	replies := 0
+	replyCount := 0
 	var rejected, ambiguous bool
 
 	reusable = true
@@ -348,12 +358,12 @@ func (d *delivery) finishLMTP() (reusable bool) {
 			switch _, replied := serverReply(err); {
 			case err == nil:
 				result = d.acceptedResult(i, r)
-				replies++
+				replyCount++
 			case replied:
 				result = d.resultAfterDot(err)
 				rejected = true
 				ambiguous = ambiguous || result.Uncertain
-				replies++
+				replyCount++
 			default:
 				connErr = err
 			}
@@ -363,9 +373,9 @@ func (d *delivery) finishLMTP() (reusable bool) {
 	}
 
 	switch {
-	// Every recipient got a reply, so no limit is needed here.
+	// Every recipient got a reply.
 	case connErr == nil:
-	case replies > 0:
+	case replyCount > 0:
 		d.limitToOneRecipient() // a server that sends too few replies will do it again
 	default:
 		d.halveRecipientLimitOnHangup(connErr)
@@ -437,163 +447,4 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 		}
 	}
 	return true
-}
-
-// setResult sets the result for recipient i and any others with the same
-// address. If it names a server, the session's TLS details are added.
-func (d *delivery) setResult(i int, result deliver.RecipientResult) {
-	if result.Remote != "" {
-		result.TLS, result.Encrypted = d.tlsDescription, d.encrypted
-	}
-	for j, to := range d.recipientAddrs {
-		if j == i || to == d.recipientAddrs[i] {
-			d.results[j] = result
-		}
-	}
-}
-
-// failPending sets the reply r for every recipient that doesn't have one yet.
-// down means that the server is unusable for all mail, not just this message.
-func (d *delivery) failPending(r mail.Reply, down bool) {
-	d.hasMoreRecipients = false
-	result := deliver.RecipientResult{Reply: r, Down: down}
-	if d.session != nil {
-		result.Remote, result.TLS, result.Encrypted = d.serverName, d.tlsDescription, d.encrypted
-	}
-	for i := range d.results {
-		if d.results[i].Reply.Code == 0 {
-			d.results[i] = result
-		}
-	}
-}
-
-// failUnreachable defers the pending recipients after we failed to open a
-// session. The results are marked Busy if the server is up but temporarily
-// turning connections away.
-func (d *delivery) failUnreachable(to target, err error) {
-	d.session = nil
-	if greeting, ok := errors.AsType[setupError](err); ok {
-		d.peer = greeting.peer
-	}
-	if ownReply, ok := errors.AsType[*mail.Reply](err); ok {
-		d.failPending(*ownReply, true /* down */)
-		return
-	}
-	// Defer even after a 5xx greeting, which concerns the server or us rather
-	// than this message.
-	d.failPending(*mail.Replyf(451, "4.4.1", "cannot connect to %s: %v", to.addr, err), true /* down */)
-
-	// We open several connections to a mailbox database, and a proxy in front
-	// of it may close the excess ones without replying. Treat that as busy too.
-	r, _ := serverReply(err)
-	hasHungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
-	isBusy := r.Temporary() || (hasHungUp && d.isMailboxServer())
-	for i := range d.results {
-		d.results[i].Busy = d.results[i].Down && isBusy
-	}
-}
-
-// failTransaction fails the pending recipients after an error from MAIL, RCPT
-// or DATA. It reports whether the session can be reused.
-func (d *delivery) failTransaction(err error) (reusable bool) {
-	r, ok := serverReply(err)
-	switch {
-	case !ok:
-		d.failPending(*mail.Replyf(451, "4.4.2", "connection to %s lost: %v", d.serverName, err), d.isMailboxServer())
-		return false
-	case isOutOfSync(err):
-		d.failPending(*mail.Replyf(451, "4.5.0", "unexpected reply: %s", r.String()), false /* down */)
-		return false
-	case requiresAuthOrTLS(r):
-		const text = "%s requires authentication or TLS; update the settings for its address: %s"
-		d.failPending(*mail.Replyf(451, "4.7.0", text, d.serverName, r.String()), true /* down */)
-		return false
-	}
-	r = softenRejection(r, d.target)
-	aboutServer := isClosing(r) || strings.HasPrefix(r.Enhanced, "4.3.") // mail system status (RFC 3463)
-	d.failPending(r, d.isMailboxServer() && aboutServer)
-	return !r.Temporary() // after a 4xx, the server may not take more mail on this connection
-}
-
-// isMailboxServer reports whether the destination is one of our mailbox
-// servers. Only those are marked Down (unusable for all mail) after a failed
-// transaction. Other mail systems may reply 421 or hang up on one sender while
-// still accepting mail from others.
-func (d *delivery) isMailboxServer() bool { return d.attempt.Destination.Database != "" }
-
-func (d *delivery) failUnreadable(err error) {
-	d.failPending(*mail.Replyf(451, "4.3.0", "cannot read the stored content: %v", err), false /* down */)
-}
-
-// failInterrupted fails the accepted recipients when we couldn't send the whole
-// message. Any that didn't fit in this transaction stay pending. interrupted
-// means that the server sent data or hung up while we were sending. If it sent
-// a rejection, we use that. Anything else is a temporary failure, since the
-// server can't have accepted the message without the final dot.
-func (d *delivery) failInterrupted(interrupted bool, err error) {
-	var r mail.Reply
-	ok := false
-	if interrupted {
-		r, ok = d.conn.readEarlyReply()
-		r = softenRejection(r, d.target)
-		err = cmp.Or(err, errEarlyReply)
-	}
-	if !ok {
-		r = *mail.Replyf(451, "4.4.2", "connection to %s lost while sending the message: %v", d.serverName, err)
-	}
-	if interrupted && (!ok || isClosing(r)) {
-		d.halveRecipientLimitOnHangup(cmp.Or(d.conn.watchErr, err))
-	}
-	d.hasMoreRecipients = false
-	for _, i := range d.acceptedIndexes {
-		d.setResult(i, deliver.RecipientResult{Reply: r, Remote: d.serverName, Down: d.isMailboxServer() && isClosing(r)})
-	}
-}
-
-// acceptedResult returns the result for recipient i, given a successful reply
-// to the final dot.
-func (d *delivery) acceptedResult(i int, r mail.Reply) deliver.RecipientResult {
-	return deliver.RecipientResult{
-		Reply:          r,
-		Remote:         d.serverName,
-		Duplicate:      d.target.lmtp && strings.HasSuffix(r.Text, deliver.DuplicateText),
-		NotifiesSender: d.notifiesSender(i),
-	}
-}
-
-// rejectedResult returns the result for a recipient that the server rejected
-// with r. softenRejection makes some permanent rejections temporary, such as a
-// full disk on a configured server (but not on an MX host).
-func (d *delivery) rejectedResult(r mail.Reply) deliver.RecipientResult {
-	r = softenRejection(r, d.target)
-
-	// ToNoticeHop means that this is one of our own DSNs, going to the server
-	// set in notice-next-hop. A DSN that bounces is silently dropped, and a
-	// server that rejects one for policy reasons (X.7.X, RFC 3463) before
-	// seeing the content is probably rejecting them all. Defer it instead, so
-	// that the problem shows up in the status.
-	if d.attempt.ToNoticeHop && strings.HasPrefix(r.Enhanced, "5.7.") {
-		r = *mail.Replyf(451, "4.7.1", "%s", r.String())
-	}
-	return deliver.RecipientResult{Reply: r, Remote: d.serverName}
-}
-
-// resultAfterDot returns the result when the reply to the final dot is missing
-// or isn't 250. Any other 2xx reply still counts as a success.
-func (d *delivery) resultAfterDot(err error) deliver.RecipientResult {
-	r, ok := serverReply(err)
-	switch {
-	case !ok:
-		return d.uncertainResult("no reply")
-	case isOutOfSync(err) && r.Code/100 != 2:
-		return d.uncertainResult("ambiguous reply")
-	}
-	return deliver.RecipientResult{Reply: softenRejection(r, d.target), Remote: d.serverName, Down: d.isMailboxServer() && isClosing(r)}
-}
-
-// uncertainResult returns the result for when we can't tell whether the server
-// accepted the message. It will be retried and may arrive twice.
-func (d *delivery) uncertainResult(problem string) deliver.RecipientResult {
-	r := mail.Replyf(451, "4.4.2", "%s from %s after the end of the message, so the recipient may already have it", problem, d.serverName)
-	return deliver.RecipientResult{Reply: *r, Remote: d.serverName, Uncertain: true}
 }

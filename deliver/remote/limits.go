@@ -13,7 +13,10 @@ import (
 // recipientLimits tracks temporary limits on recipients per transaction, for
 // servers that hang up or otherwise fail when given too many. Without a lower
 // limit, every retry would fail the same way until the message expired. It's
-// safe for concurrent use.
+// shared by all deliveries, and is safe for concurrent use.
+//
+// A transaction uses the lowest of this limit, the configured one, and
+// delivery.maxRecipients, which lasts for only one delivery.
 type recipientLimits struct {
 	mu     sync.Mutex
 	byAddr map[string]recipientLimit // by server address
@@ -63,23 +66,23 @@ func (l *recipientLimits) set(addr string, recipients int, ttl time.Duration) {
 }
 
 // transactWithFallback runs one transaction and reports whether the session can
-// be reused. If it sent more than safeRecipients RCPT commands, it distrusts
-// the rejections, both 4xx and 5xx. They may only mean "too many recipients",
-// which a server can signal with any code and text, even as late as DATA or the
-// final dot.
+// be reused. If it sent more than safeRecipients RCPT commands (d.sentIndexes),
+// it distrusts the rejections, both 4xx and 5xx. They may only mean "too many
+// recipients", which a server can signal with any code and text, even as late
+// as DATA or the final dot.
 //
 // The rejected recipients are made pending again, and errNeedNewConnection is
-// returned so that they're retried right away in smaller transactions. Unlike
-// the limits in recipientLimits, the smaller size only applies to this
-// delivery. Rejections about the address itself stand, and so do Uncertain
-// results, where the message may have been delivered.
+// returned so that they're retried right away in smaller transactions. The
+// smaller size only applies to this delivery. Rejections about the address
+// itself stand, and so do Uncertain results, where the message may have been
+// delivered.
 func (d *delivery) transactWithFallback() (reusable bool, err error) {
 	reusable, err = d.transact()
 	if len(d.sentIndexes) <= safeRecipients {
 		return reusable, err
 	}
 	for _, i := range d.sentIndexes {
-		if a := d.results[i]; !isRejection(a.Reply) || isAboutAddress(a.Reply) || a.Uncertain {
+		if res := d.results[i]; !isRejection(res.Reply) || isAboutAddress(res.Reply) || res.Uncertain {
 			continue
 		}
 		d.setResult(i, deliver.RecipientResult{} /* pending */)
@@ -91,9 +94,11 @@ func (d *delivery) transactWithFallback() (reusable bool, err error) {
 	return reusable, err
 }
 
-// lowerRecipientLimitOnHangup limits this server to the given number of recipients for
-// ttl if err is a 421 reply or a connection failure, including a timeout. It
-// does nothing if recipients is zero or we closed the connection ourselves.
+// lowerRecipientLimitOnHangup limits this server to the given number of
+// recipients for ttl if err, which must not be nil, is a 421 reply or a
+// connection failure, including a timeout. It does nothing if we closed the
+// connection ourselves, or if recipients is zero, as it is when a transaction
+// with one recipient fails.
 func (d *delivery) lowerRecipientLimitOnHangup(err error, recipients int, ttl time.Duration) {
 	r, replied := serverReply(err)
 	closedByServer := (!replied || isClosing(r)) && !errors.Is(err, net.ErrClosed)
@@ -110,7 +115,8 @@ func (d *delivery) halveRecipientLimitOnHangup(err error) {
 
 // limitToOneRecipient works around an LMTP server that sends the wrong number
 // of replies. With one recipient per transaction and no pipelining, the reply
-// is unambiguous.
+// is unambiguous. Both restrictions apply to all deliveries to the server, and
+// expire separately.
 func (d *delivery) limitToOneRecipient() {
 	d.limits.set(d.target.addr, 1, rcptLimitTTL)
 	d.suspendPipelining()

@@ -30,8 +30,9 @@ import (
 // Limits per delivery attempt.
 const (
 	maxAddressesTried = 6 // each address can take minutes to fail
-	// maxSessionsTried limits delivery.serversReached, the number of servers
-	// that greet us and then defer. It's like Postfix's smtp_mx_session_limit.
+	// maxSessionsTried limits the number of servers that greet us and then
+	// defer, which deliverTo counts in delivery.serversReached. It's like
+	// Postfix's smtp_mx_session_limit.
 	maxSessionsTried = 2
 )
 
@@ -39,6 +40,8 @@ const (
 func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 	targets, err := t.resolve(ctx, domain)
 	if err != nil {
+		// A temporary lookup failure affects all mail for the domain, so it
+		// counts as Down.
 		r, ok := errors.AsType[*mail.Reply](err)
 		if !ok {
 			r = mail.Replyf(451, "4.4.3", "%v", err)
@@ -56,13 +59,15 @@ func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 }
 
 // deliverToOtherAddresses tries a next hop's remaining addresses if the first
-// server, whose IP address is d.peer, deferred any recipients. It does nothing
-// if we couldn't connect at all (d.peer is unset), since the dialer will have
-// tried every address.
+// server, whose IP address is d.peer, deferred any recipients. Setting a
+// target's ip makes it dial that address. Nothing is tried if we couldn't
+// connect at all (d.peer is unset), since the dialer will have tried every
+// address.
 func (t *Transport) deliverToOtherAddresses(ctx context.Context, d *delivery, to target) {
 	if t.LookupIP == nil || !d.peer.IsValid() || !d.mayTryAnother(ctx) {
 		return
 	}
+	// The resolver's names for tcp, tcp4 and tcp6 are ip, ip4 and ip6.
 	addrs, _ := t.LookupIP(ctx, strings.Replace(to.dialNetwork(), "tcp", "ip", 1), to.host) // on error, keep the results we have
 	var others []target
 	for _, a := range addrs {
@@ -74,9 +79,9 @@ func (t *Transport) deliverToOtherAddresses(ctx context.Context, d *delivery, to
 }
 
 // tryInTurn calls try for each target until no recipients are retryable or we
-// reach a limit. Deferred recipients are made pending again before each call.
-// Afterward, each keeps the higher ranked of its old and new results (see
-// rankResult).
+// reach a limit. Deferred recipients are made pending again before each call,
+// which only delivers to pending ones. Afterward, each keeps the higher ranked
+// of its old and new results (see rankResult).
 //
 // The exception is when d.vetoed is set, meaning that this member may no longer
 // deliver the message. Pending results must then stay empty, which stands for
@@ -119,7 +124,8 @@ func isRetryable(a deliver.RecipientResult) bool {
 
 // rankResult ranks the results that different servers gave for a recipient. We
 // keep the highest, so that one unreachable server doesn't make the whole
-// destination look down.
+// destination look down. A server that turned us away as busy ranks above one
+// that's down, and a pending result ranks lowest.
 func rankResult(a deliver.RecipientResult) int {
 	switch {
 	case a.Reply.Code != 0 && !a.Down: // a server replied about this message
@@ -145,6 +151,8 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 		return nil, err
 	}
 
+	// An administrator can configure TLS and other settings for "mx:DOMAIN", as
+	// for a next hop.
 	hop := directory.NextHop{Address: directory.MX + ":" + domain}
 	if t.Hop != nil {
 		hop = t.Hop(hop.Address)

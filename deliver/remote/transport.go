@@ -47,8 +47,9 @@ type Transport struct {
 	// are available.
 	Credential func(name, addr string) (Credential, error)
 
-	mu     sync.Mutex
-	idle   map[target][]*session // most recently used last
+	mu   sync.Mutex
+	idle map[target][]*session // most recently used last
+	// closed stops sessions from being returned to the pool.
 	closed bool
 	// hosts holds a connection limit and a circuit breaker for each MX host.
 	hosts  hostTable
@@ -74,7 +75,8 @@ func (c Credential) String() string { return "credential for " + c.User }
 func (c Credential) GoString() string { return c.String() }
 
 // Deliver implements deliver.Transport. It returns one result per recipient, in
-// order, and gives up after an hour.
+// order, and gives up after an hour. a.Destination.Addr is either a URL, such
+// as lmtp://host:port, or mx:domain to use the domain's MX records.
 func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	ctx, cancel := context.WithTimeout(ctx, deliveryTimeout)
 	defer cancel()
@@ -109,8 +111,9 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 
 	t.deliverTo(ctx, d, to)
 	// Health checks (Transport.Probe) keep their own sessions in the pool,
-	// which could go on working and hide a problem. If the server looks
-	// unhealthy, make the next check open a new connection.
+	// which could go on working and hide a problem. If the server failed in a
+	// way that could affect other mail, make the next check open a new
+	// connection.
 	if slices.ContainsFunc(d.results, func(a deliver.RecipientResult) bool { return a.Down || a.Uncertain || a.BlamesServer() }) {
 		t.expireProbeSessions(to)
 	}
@@ -136,7 +139,8 @@ var errNeedNewConnection = errors.New("the connection cannot be used for another
 // one, and opens new ones as needed for the remaining recipients.
 func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 	defer func() {
-		// The count limits how many of a destination's servers we try (see mx.go).
+		// serversReached limits how many of a destination's servers we try (see
+		// mx.go). d.session is nil if we couldn't open a session with this one.
 		if d.session != nil {
 			d.serversReached++
 		}
@@ -167,13 +171,16 @@ func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 }
 
 // useSession runs transactions on s until every recipient has a result, then
-// returns s to the pool or closes it. It returns errNeedNewConnection if some
-// recipients need a new connection, for example because transactWithFallback
-// wants to retry them in smaller transactions.
+// returns s to the pool or closes it. Delivery failures are recorded in
+// d.results, so the only error that callers act on is errNeedNewConnection.
 func (t *Transport) useSession(ctx context.Context, d *delivery, s *session) error {
 	stop := s.closeOnCancel(ctx)
 	defer stop()
 	d.session, d.peer = s, peerOf(s.conn)
+	// Each call runs one transaction, and sets d.hasMoreRecipients if some
+	// recipients didn't fit. If the server rejects recipients in a large
+	// transaction, the fallback is to retry them in smaller ones on a new
+	// connection.
 	reusable, err := d.transactWithFallback()
 	for reusable && d.hasMoreRecipients {
 		if t.atMessageLimit(s) {

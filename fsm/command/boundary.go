@@ -52,9 +52,10 @@ const (
 	ClocksSteady                  // not far ahead
 	ClocksJumped                  // far ahead
 	ClocksConfirmed               // far ahead, but confirmed as correct by an administrator
-	// ClocksStartedAhead means that the clocks were already more than a day
-	// ahead when the members started, so the hosts may have booted with the
-	// wrong time.
+	// ClocksStartedAhead is like ClocksJumped, but the clocks were already more
+	// than a day ahead when the members started. The hosts may have booted with
+	// the wrong time, so expiry is also postponed once the log's time follows
+	// them.
 	ClocksStartedAhead
 )
 
@@ -82,11 +83,12 @@ type Configure struct {
 }
 
 // UseFormat completes a rolling upgrade by allowing log entries in a newer
-// format, which every member must support. It cancels any change scheduled by
-// an earlier UseFormat.
+// format, which every member must support. The leader first schedules the
+// change by setting At, and proposes the command again without At when that
+// time comes. Each UseFormat cancels any earlier schedule.
 type UseFormat struct {
 	Format uint64    `cbor:"1,keyasint"`
-	At     mail.Time `cbor:"2,keyasint,omitempty"` // if set, only schedule the change for this time
+	At     mail.Time `cbor:"2,keyasint,omitempty"` // if set, only schedule the change
 }
 
 // Rollback reports that disks were reverted to an older state, such as a VM
@@ -106,7 +108,8 @@ type Rollback struct {
 	RevertID uint64        `cbor:"5,keyasint,omitempty"` // shared by all reports of the same revert
 }
 
-// MailCounts records how much mail a member handled, minute by minute.
+// MailCounts records how much mail a member handled, minute by minute, so that
+// any member can show rates for the whole cluster.
 type MailCounts struct {
 	Counts []tables.MailCount `cbor:"1,keyasint"` // at most MaxMailCounts
 }
@@ -126,17 +129,19 @@ type Mark struct{}
 // survivor's log, after a Raft configuration entry that makes it the only
 // voter.
 type Recover struct {
-	Generation   uint64        `cbor:"1,keyasint"` // the new generation number; each recovery increments it
-	Survivor     mail.MemberID `cbor:"2,keyasint"`
-	CertainIndex uint64        `cbor:"3,keyasint"` // last index known to be committed; later entries are kept too
-	By           string        `cbor:"4,keyasint,omitempty"`
-	Reason       string        `cbor:"5,keyasint,omitempty"`
-	Nonce        uint64        `cbor:"6,keyasint,omitempty"`
+	Generation uint64        `cbor:"1,keyasint"` // the new generation number; each recovery increments it
+	Survivor   mail.MemberID `cbor:"2,keyasint"`
+	// CertainIndex is the last index known to be committed. It's only for the
+	// record, since later entries are kept too.
+	CertainIndex uint64 `cbor:"3,keyasint"`
+	By           string `cbor:"4,keyasint,omitempty"`
+	Reason       string `cbor:"5,keyasint,omitempty"`
+	Nonce        uint64 `cbor:"6,keyasint,omitempty"`
 	// Config is the encoded raft.Configuration from before the recovery. The
 	// survivor uses it to find the old voters, who may still have a quorum.
 	Config []byte `cbor:"7,keyasint,omitempty"`
-	// LastIndex is the last log index before the recovery. The next entry
-	// begins a new Raft term.
+	// LastIndex is the last log index before the recovery. The configuration
+	// entry follows it, and begins a new Raft term identified by Nonce.
 	LastIndex uint64 `cbor:"8,keyasint,omitempty"`
 }
 

@@ -21,15 +21,19 @@ type DatabaseChange struct {
 	//     changes a database's settings.
 	//   - remove: delete the database.
 	//   - report: record the results of a replication run.
-	//   - catch-up, switchover: have the replication service clear its backlog,
-	//     and then do the final sync, before a planned activation.
+	//   - catch-up: start the first phase of a switchover, in which replication
+	//     clears its backlog while users carry on. Copies is unused.
+	//   - switchover: start the second phase, in which users are locked out for
+	//     a final sync. Copies is unused, since a separate Activate names the
+	//     new active copy.
 	//   - shutdown, boot: record that the server of the one listed copy is
 	//     going down or is back.
-	//   - suspend-activation, resume-activation: exclude copies from automatic
-	//     failover, or allow it again.
+	//   - suspend-activation, resume-activation: exclude the listed copies from
+	//     automatic failover, or allow it again. An empty list means the whole
+	//     database.
 	Op     ops.Op        `cbor:"1,keyasint"`
 	Name   string        `cbor:"2,keyasint"`
-	Copies []tables.Copy `cbor:"3,keyasint,omitempty"` // suspend-activation, resume-activation: empty means the whole database
+	Copies []tables.Copy `cbor:"3,keyasint,omitempty"`
 	By     string        `cbor:"4,keyasint,omitempty"` // suspend-activation stores By and Reason
 	Reason string        `cbor:"5,keyasint,omitempty"`
 
@@ -40,9 +44,9 @@ type DatabaseChange struct {
 	TestMailbox  *string  `cbor:"11,keyasint,omitempty"`
 	RemoveCopies []string `cbor:"12,keyasint,omitempty"`
 
-	// Vacate is set for suspend-activation if the server is being emptied for
-	// maintenance. Ending the maintenance only lifts suspensions with this
-	// mark.
+	// Vacate marks a suspend-activation as part of the server's maintenance.
+	// Ending the maintenance lifts such suspensions, but not those that an
+	// administrator set manually.
 	Vacate bool `cbor:"16,keyasint,omitempty"`
 
 	// Fields for ops.Report, which describes a mailbox replication run. Copies
@@ -56,7 +60,8 @@ type DatabaseChange struct {
 	// progress of its initial sync.
 	Run tables.RunState `cbor:"20,keyasint,omitempty"`
 	// Quarantine describes mail that replication has set aside because it can't
-	// tell whether the mail was lost or deleted.
+	// tell whether the mail was lost or deleted. Nil normally clears the stored
+	// value (see recordQuarantine in package failover).
 	Quarantine *tables.Quarantine `cbor:"25,keyasint,omitempty"`
 	// Unreplicated describes mailboxes that exist on only one copy. A copy that
 	// isn't listed keeps its previous value.
@@ -72,8 +77,8 @@ type DatabaseChange struct {
 	// only set if the run was made for a switchover.
 	Compared *tables.Compared `cbor:"27,keyasint,omitempty"`
 
-	// Wait is how long ops.CatchUp or ops.Switchover waits for replication.
-	// Zero cancels the planned activation, and Reason says why.
+	// Wait is the time limit for the phase that ops.CatchUp or ops.Switchover
+	// starts. Zero cancels the phase instead, and Reason says why.
 	Wait mail.Duration `cbor:"21,keyasint,omitempty"`
 }
 
@@ -81,9 +86,11 @@ type DatabaseChange struct {
 // activation number. The same entry creates a resubmit request for any
 // delivered mail that the copy may be missing.
 type Activate struct {
-	Database    string    `cbor:"1,keyasint"`
-	Copy        string    `cbor:"2,keyasint"`
-	DataThrough mail.Time `cbor:"3,keyasint,omitempty"` // the copy is in sync as of this time; zero uses the recorded time
+	Database string `cbor:"1,keyasint"`
+	Copy     string `cbor:"2,keyasint"`
+	// DataThrough is the time up to which Copy has all delivered mail. Zero
+	// uses the time that's stored for it.
+	DataThrough mail.Time `cbor:"3,keyasint,omitempty"`
 	// From and Activation are the active copy and activation number that the
 	// proposer saw. The command is rejected if either has changed.
 	From       string `cbor:"4,keyasint"`
@@ -92,18 +99,20 @@ type Activate struct {
 	Term       uint64 `cbor:"7,keyasint,omitempty"` // with Auto, that leader's term
 	Reason     string `cbor:"8,keyasint,omitempty"`
 	By         string `cbor:"9,keyasint,omitempty"`
-	// Vacate means that From's server is being emptied for maintenance. The
-	// database records that, so that it can be moved back afterward.
+	// Vacate means that users are being moved off From's server for
+	// maintenance. The database records that, so that it can be moved back
+	// afterward.
 	Vacate bool `cbor:"10,keyasint,omitempty"`
 
-	// IsHandover means that From's server is only rebooting. The activation is
-	// temporary, and the database returns to its usual copy afterward.
+	// IsHandover means that users are being moved off From's server because
+	// it's about to reboot. The activation is temporary, and schedules a switch
+	// back (a failback).
 	IsHandover bool `cbor:"11,keyasint,omitempty"`
 }
 
-// Health records which database copies a majority of members consider healthy.
-// The leader proposes it whenever a copy's health changes, and at least once a
-// minute for each healthy copy.
+// Health records whether a majority of members consider the listed database
+// copies healthy. Other copies are unaffected. The leader proposes it whenever
+// a copy's health changes, and at least once a minute for each healthy copy.
 type Health struct {
 	Term   uint64       `cbor:"1,keyasint"` // term of the leader that tallied the results
 	Copies []CopyHealth `cbor:"2,keyasint,omitempty"`

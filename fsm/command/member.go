@@ -15,7 +15,8 @@ import (
 type TokenAdd struct {
 	Hash [32]byte    `cbor:"1,keyasint"`
 	Role tables.Role `cbor:"2,keyasint"`
-	// The token expires at Until, and can be used by up to Uses hosts.
+	// The token expires at Until, and can be used by up to Uses hosts. Zero
+	// Uses means one.
 	Until mail.Time `cbor:"3,keyasint"`
 	Uses  int       `cbor:"4,keyasint"`
 	// Replace names a member that lost its disk and is rejoining.
@@ -64,7 +65,9 @@ type MemberSet struct {
 	Settings *tables.MemberSettings `cbor:"5,keyasint,omitempty"` // reported by the member; nil keeps the current settings
 }
 
-// Drain starts or stops draining a member.
+// Drain starts or stops draining a member. The mail is moved by later commands:
+// the member proposes HandOver for the active messages that it owns, and the
+// leader proposes Takeover for the rest.
 type Drain struct {
 	Member  mail.MemberID `cbor:"1,keyasint"`
 	Undrain bool          `cbor:"2,keyasint,omitempty"` // stop draining and return the member to service
@@ -90,14 +93,15 @@ type HandOver struct {
 	// To lists the members that may receive the messages. Empty means any
 	// member, which is only allowed during a drain.
 	To []mail.MemberID `cbor:"4,keyasint,omitempty"`
-	// Queue is set if the reason for the handover is that the owner can't reach
-	// that queue's destination. The new owner then immediately retries only the
-	// recipients in that queue.
+	// Queue is set if the owner is handing over because it can't reach that
+	// queue's destination. The new owner immediately retries the recipients in
+	// that queue, or all pending recipients if Queue is empty.
 	Queue mail.QueueKey `cbor:"5,keyasint,omitempty"`
 }
 
-// MemberRemove removes a member from the cluster, draining it first unless
-// SkipDrain is set.
+// MemberRemove removes a member from the cluster. Without SkipDrain, it only
+// starts a drain, and the leader repeats the command with SkipDrain once that's
+// complete.
 type MemberRemove struct {
 	Member    mail.MemberID `cbor:"1,keyasint"`
 	SkipDrain bool          `cbor:"2,keyasint,omitempty"`

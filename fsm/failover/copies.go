@@ -12,16 +12,17 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file validates and applies an administrator's changes to a database's
-// copies.
+// This file validates an administrator's changes to a database's copies, and
+// applies them to a databaseEdit, which embeds the Database and collects
+// warnings. A non-nil *mail.Reply rejects the change.
 //
 // The delicate part is Copy.DataThrough, the time up to which a copy has all
 // mail, or zero if unknown. A failover only resubmits newer mail, so a time
 // that's too late would lose messages. We therefore cap any time that the
-// administrator supplies at what the copy could actually have received. See the
-// invariant on tables.Copy.DataThrough.
+// administrator supplies at what the copy could actually have received.
 
-// addCopy adds c to the database. A database's first copy becomes active immediately.
+// addCopy adds c to the database. A database's first copy becomes active
+// immediately, which counts as its first activation.
 func addCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 	c.Suspended = nil // only setSuspended may set this
 	if r := checkCopy(t, &e.Database, c); r != nil {
@@ -62,12 +63,12 @@ func setCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 		}
 		limitToSources(t, e, &c, previous)
 
-		// Exceptions are mailboxes that are behind the rest, and the
-		// administrator's time may not hold for them. A recorded DataThrough
-		// holds even for those, so allow it to move back but not forward. That
-		// makes it safe to drop the exceptions, and the next replication report
-		// will list any that remain. If the address changed,
-		// updateReplicationRecords discards the whole record instead.
+		// Exceptions are mailboxes that are behind the rest. DataThrough must
+		// hold for them too. The previous value did, but the administrator's
+		// may not, so only let the time move back. Since it then covers every
+		// mailbox, we can drop the exceptions, and the next replication report
+		// will list any that remain. If the address changed, they're discarded
+		// anyway before the database is saved (see updateReplicationRecords).
 		if r := e.ReplicationOf(c.Name); r.Exceptions != nil && c.Addr == old.Addr {
 			c.DataThrough, r.Exceptions = min(c.DataThrough, previous), nil
 		}
@@ -114,8 +115,9 @@ func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, previous mail
 		if source.Name == c.Name || source.Name == e.Active {
 			continue
 		}
-		// With a zero time, Through is source.DataThrough or, if the source is
-		// live, any later time implied by its health checks.
+		// Find the source's data-through time, as a failover to it would.
+		// That's source.DataThrough or, if the source is live, any later time
+		// implied by its health checks.
 		through := computeStart(t.Tables, e.Database, source.Name, 0 /* through */, t.Now()).Through
 		// Zero normally means that we know nothing about the source. If it has
 		// exceptions, though, we know that some of its mailboxes are behind, so
@@ -132,12 +134,11 @@ func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, previous mail
 }
 
 // limitToActiveCopy caps c.DataThrough at the time up to which the active copy
-// has all mail. That's normally the current time, but it's earlier if the
-// active copy is still missing mail, for example during the resubmission after
-// a failover. No replica can have that mail either, so we lower the time and
-// add a warning.
+// has all mail, since no replica can have more. That's normally the current
+// time. If it's earlier, for example during the resubmission after a failover,
+// lowering c.DataThrough also adds a warning.
 func limitToActiveCopy(t *tables.Tx, e *databaseEdit, c *tables.Copy) {
-	c.DataThrough = min(c.DataThrough, t.Now()) // the reporter's clock may be ahead of ours
+	c.DataThrough = min(c.DataThrough, t.Now()) // the time may come from a clock that's ahead of ours
 	if to := activeCompleteThrough(t, e.Database); to < c.DataThrough {
 		c.DataThrough = to
 		e.warnf("copy %s of %s is only considered in sync as of %s because the active copy %s has not received newer mail yet",
@@ -146,7 +147,8 @@ func limitToActiveCopy(t *tables.Tx, e *databaseEdit, c *tables.Copy) {
 }
 
 // setSuspended suspends automatic activation of the given copies, or of the
-// whole database if the list is empty. A nil stop lifts the suspension.
+// whole database if the list is empty. Only the copies' names are used. stop
+// records who suspended them and why, and nil lifts the suspension.
 func (e *databaseEdit) setSuspended(copies []tables.Copy, stop *tables.Stop) *mail.Reply {
 	if len(copies) == 0 {
 		e.Suspended = stop
@@ -165,9 +167,9 @@ func unknownCopy(d *tables.Database, name string) *mail.Reply {
 	return mail.Replyf(550, "5.1.0", "database %s has no copy %q", d.Name, name)
 }
 
-// checkDistinct rejects a database in which two copies share an address.
+// checkDistinctAddresses rejects a database in which two copies share an address.
 // Failing over between them wouldn't help, and would hide the outage.
-func checkDistinct(d *tables.Database) *mail.Reply {
+func checkDistinctAddresses(d *tables.Database) *mail.Reply {
 	for i, c := range d.Copies {
 		for _, other := range d.Copies[:i] {
 			if c.Addr == other.Addr {

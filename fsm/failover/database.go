@@ -42,9 +42,9 @@ func ChangeDatabase(t *tables.Tx, c command.DatabaseChange) command.Result {
 	if r := applyOperation(t, e, c); r != nil {
 		return command.Result{Rejected: r}
 	}
-	// Without a second copy, no replication report would ever clear the
-	// warnings about quarantined mail and about mailboxes that exist only on
-	// the active copy.
+	// Quarantined mail and mailboxes that exist only on the active copy
+	// (Unreplicated) are warnings that come from replication reports. Without a
+	// second copy, no report would ever clear them.
 	if len(e.Copies) < 2 {
 		e.Quarantine, e.ReplicationOf(e.Active).Unreplicated = nil, nil
 	}
@@ -62,9 +62,10 @@ func ChangeDatabase(t *tables.Tx, c command.DatabaseChange) command.Result {
 	pruneServers(t, e.Database)
 	for _, name := range c.RemoveCopies {
 		t.PutCompared(e.Name, name, nil)
-		// HealthyDigest is nonzero if the replication record refers to a stored
-		// set of healthy mailboxes. That can still be so if this command added
-		// the copy back at the same address, which preserves its record.
+		// A copy's set of healthy mailboxes has its own row, which its
+		// replication record refers to by HealthyDigest. Keep the row if the
+		// record survived, as it does when this command added the copy back at
+		// the same address.
 		if e.ReplicationOf(name).HealthyDigest == 0 {
 			t.PutHealthyMailboxes(e.Name, name, nil)
 		}
@@ -127,9 +128,10 @@ func applyOperation(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 	case ops.Shutdown, ops.Boot:
 		return recordReboot(t, e, c)
 	case ops.SuspendActivation:
-		// Exclude these copies from automatic failover. Vacated marks the
-		// suspension as part of their server's maintenance, so that ending the
-		// maintenance doesn't lift one that was set manually.
+		// Exclude c.Copies from automatic failover, or the whole database if
+		// none are listed. Vacated marks the suspension as part of a server's
+		// maintenance, so that ending the maintenance doesn't lift one that was
+		// set manually.
 		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Sanitize(c.Reason), Vacated: c.Vacate}
 		return e.setSuspended(c.Copies, stop)
 	case ops.ResumeActivation:
@@ -140,7 +142,8 @@ func applyOperation(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 }
 
 // putDatabase applies ops.Put, which updates a database's settings and removes,
-// adds or replaces copies.
+// adds or replaces copies. If the database has no copies yet, the first one
+// added becomes active, with the next activation number.
 func putDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
 	// A nil setting in c leaves the current value unchanged.
 	e.Verify = *cmp.Or(c.Verify, &e.Verify)
@@ -164,7 +167,7 @@ func putDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.
 		}
 		e.warnings = append(e.warnings, safetynet.HoldWarnings(t.Params(), e.Name, n)...)
 	}
-	return checkDistinct(&e.Database)
+	return checkDistinctAddresses(&e.Database)
 }
 
 // removeDatabase deletes a database and its related rows. It fails if the
@@ -185,9 +188,11 @@ func removeDatabase(t *tables.Tx, d tables.Database) command.Result {
 	}
 	t.DeleteDatabase(d)
 	// Don't let a future database with the same name inherit suspended queues.
+	// There's one queue for new mail and one for resubmitted mail.
 	for _, queue := range mail.DatabaseQueues(d.Name) {
 		t.DeleteSuspension(queue)
 	}
+	// Putting nil deletes a row.
 	t.PutHealth(d.Name, nil)
 	t.PutServers(d.Name, nil)
 	for _, c := range d.Copies {

@@ -12,11 +12,14 @@ import (
 // underneath the mount point, and remounting the disk hides them. If there's a
 // failover in the meantime, it resubmits that mail. This file resubmits it when
 // the disk comes back and there hasn't been a failover.
+//
+// A disk also counts as missing if most of its mailboxes vanish, for example
+// because an empty disk was mounted in its place.
 
-// trackDisk follows the state of a server's mail disks, given its previous
-// record and a new report. The server must hold d's active copy. It returns the
-// new value for ServerRecord.DiskMissingSince: the last time the disk was known
-// to be present if it's missing now, and zero otherwise.
+// trackDisk follows the mail disks of the server that holds d's active copy,
+// given that server's previous record and its new report. It returns the new
+// value for ServerRecord.DiskMissingSince: the last time the disk was known to
+// be present if it's missing now, and zero otherwise.
 //
 // When a disk comes back or the server has rebooted, trackDisk creates a
 // resubmit request for the deliveries that may be hidden.
@@ -30,14 +33,13 @@ func trackDisk(t *tables.Tx, d tables.Database, last tables.ServerRecord, report
 
 	since := last.DiskMissingSince
 	if isMissing || hasBooted {
-		// The disk was last seen at the time of the previous report, unless it
-		// was already missing then. A disk also counts as missing if it has
-		// lost most of its mailboxes. LostSince, if set, is when they were last
-		// intact, which may be earlier.
+		// Unless the disk was already missing, it was last seen at the previous
+		// report. If there wasn't one, start from now.
 		since = cmp.Or(since, last.ReportedAt, t.Now())
+		// If mailboxes vanished, the report may say that they were last intact
+		// at an earlier time.
 		since = min(since, cmp.Or(report.LostSince, since))
 	}
-	// There's nothing to resubmit if the disk is still missing, or never was.
 	if isMissing || since == 0 {
 		return since
 	}

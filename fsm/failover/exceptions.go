@@ -33,12 +33,11 @@ func applyExceptions(
 ) {
 	replication := edit.ReplicationOf(target.Name)
 
-	// Treat the healthy mailboxes as a separate copy. Their previous time
-	// carries over as long as the set hasn't changed. Otherwise they start from
-	// the whole copy's time. applyReportedTime then sets healthy.DataThrough,
-	// normally to runStart. It may choose an earlier time, and add a warning to
-	// edit, if source wasn't active for the whole run or is itself missing
-	// mail.
+	// Treat the healthy mailboxes as a separate copy. They keep their previous
+	// time if the set hasn't changed, and otherwise start from the whole
+	// copy's. applyReportedTime sets healthy.DataThrough to runStart, or to an
+	// earlier time if source wasn't active for the whole run or is itself
+	// missing mail. Its only other effect is to add warnings to edit.
 	healthy := *target
 	if replication.Exceptions != nil && replication.HealthyDigest == c.HealthyDigest {
 		healthy.DataThrough = replication.HealthyThrough
@@ -72,9 +71,9 @@ func applyExceptions(
 	replication.Exceptions, replication.HealthyThrough = &exceptions, healthy.DataThrough
 
 	// Store the set of healthy mailboxes if it has changed. The set is large,
-	// so the proposer only sends its digest if it believes we already have it.
-	// If it was wrong, we store an empty set, and the next report will supply
-	// the real one.
+	// so the API handler leaves c.Healthy empty if it finds the same digest
+	// already stored. If that has changed since, we store the empty set, which
+	// exempts nobody, and the next report supplies the real one.
 	if replication.HealthyDigest != c.HealthyDigest {
 		replication.HealthyDigest = c.Healthy.Digest()
 		t.PutHealthyMailboxes(edit.Name, target.Name, c.Healthy)
@@ -98,7 +97,8 @@ func ResubmitStartFor(t tables.Tables, d tables.Database, name string, through, 
 
 	// Compute two start times: all covers every mailbox, and s, which becomes
 	// the result, only covers the healthy ones. In each, Through is the
-	// data-through time and At is where resubmission starts.
+	// data-through time and At is where resubmission starts. The request itself
+	// starts at s.Earliest, which so far equals s.At.
 	all := computeStart(t, d, name, 0 /* through */, now)
 	if through == 0 {
 		through = max(replication.HealthyThrough, all.Through)
@@ -119,12 +119,11 @@ func ResubmitStartFor(t tables.Tables, d tables.Database, name string, through, 
 		return s
 	}
 
-	// Start the request early enough for the exceptions (s.Earliest), and
-	// exempt the healthy mailboxes from mail before s.At. Each named exception
-	// with a known time is exempt from mail before its own start time, which
-	// replaces its Through. Naming is the server's rule for turning an address
-	// into a mailbox name. An address whose mailbox is neither healthy nor
-	// named is "unlisted", and skips nothing.
+	// Start the request early enough for the exceptions, and exempt the healthy
+	// mailboxes from mail before s.At. Each named exception with a known time
+	// is exempt from mail before its own start time, which replaces its
+	// Through. Any other address is "unlisted", and skips nothing. Naming is
+	// the server's rule for turning an address into a mailbox name.
 	s.Earliest = all.At
 	s.Exemption = &tables.Exemption{Copy: name, Digest: replication.HealthyDigest, Before: s.At, Naming: replication.Exceptions.Naming}
 	for _, m := range replication.Exceptions.Named {

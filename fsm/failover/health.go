@@ -10,14 +10,16 @@ import (
 )
 
 // Members probe every database copy, and the leader proposes the majority's
-// verdict. We keep the verdicts in the replicated state for two reasons:
+// verdict whenever it changes, and at least once a minute for a healthy copy.
+// We keep the verdicts in the replicated state for two reasons:
 //
 //   - A failover is checked against them. It normally has to go from an
 //     unhealthy copy to a healthy one.
-//   - A live (continuously replicated) copy is considered in sync as of its
-//     last successful health check. That time is stored in
-//     CopyRecord.DataThrough. A failover only resubmits mail delivered after
-//     that time, so recording too late a time would lose mail.
+//   - A live copy, one that an administrator has declared to be continuously
+//     replicated, is considered in sync as of its last successful health check.
+//     That time is stored in CopyRecord.DataThrough. A failover only resubmits
+//     mail delivered after that time, so recording too late a time would lose
+//     mail.
 
 // RecordHealth stores the members' verdicts on database copies, and returns the
 // number stored in the result's Count. It skips copies that have been removed
@@ -70,9 +72,9 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 	}
 
 	// Unwritable means that the copy responds, but failed to store a test
-	// message. It must then store one successfully before it's considered
-	// healthy again, so NeedsTest stays set even if the next verdict has
-	// another cause.
+	// message. NeedsTest tells the members not to consider it healthy until it
+	// has stored one, so it stays set even if the copy next fails for another
+	// reason.
 	r.Unwritable = result.Unwritable
 	r.NeedsTest = !result.Healthy && (r.NeedsTest || result.Unwritable)
 	r.Text = tables.Sanitize(result.Text)
@@ -81,8 +83,8 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 		r.LastHealthy = t.Now()
 	}
 
-	// Advance the data-through time. We record it for every copy, but it's only
-	// used for live ones.
+	// Recompute the data-through time, which may move it backward. We record it
+	// for every copy, but it's only used for live ones.
 	if result.Healthy && activeFeedsLiveCopies(d) {
 		r.DataThrough = activeCompleteThrough(t, d) // now, unless the active copy is itself missing mail
 		// Nothing is replicated while the active copy is down, so the others
@@ -105,10 +107,9 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 }
 
 // activeFeedsLiveCopies reports whether mail delivered to the active copy also
-// reaches the database's live copies. We assume that it does if the active copy
-// is itself live, or is the first one that the database has had. If a copy that
-// isn't live is activated later, such as a nightly backup, the live copies
-// don't get its mail.
+// reaches the database's live copies. We assume that they replicate from the
+// database's original active copy and from each other. If a copy that isn't
+// live is activated later, such as a nightly backup, they don't get its mail.
 func activeFeedsLiveCopies(d tables.Database) bool {
 	isFirstActivation := d.Request == 0 // every later activation creates a resubmit request
 	return isFirstActivation || d.ActiveCopy().Live

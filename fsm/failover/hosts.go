@@ -10,8 +10,9 @@ import (
 
 // When the active copy's entire host dies, we can fail over sooner, after
 // host-failover-after instead of failover-after. This file implements the two
-// preconditions that depend on replicated state: a member must run on that
-// host, and another copy must be in sync.
+// preconditions that depend on replicated state. A member must run on that
+// host, so that its silence confirms the host's death, and another copy must be
+// in sync.
 
 const (
 	// maxSyncGap is the longest gap between successful replication reports at
@@ -26,10 +27,11 @@ const (
 )
 
 // FindHostMember returns the member that runs on the same host as c, or nil if
-// none is known. A member matches if it's named in the reports that c's mailbox
-// server sends about itself, or if its address has the same host as c's.
-// Retired members never match, and neither does a copy with a loopback address,
-// which doesn't identify a host.
+// none is known. That's either the member named in the reports from c's mailbox
+// server, or one whose address has the same host as c.Addr
+// (SCHEME://HOST:PORT). Retired members never match. The result is always nil
+// if c.Addr lacks a host or port, or is a loopback address, which doesn't
+// identify a host.
 func FindHostMember(t tables.Tables, d tables.Database, c tables.Copy) *tables.Member {
 	_, addr, _ := strings.Cut(c.Addr, "://")
 	host := trimPort(addr)
@@ -71,17 +73,17 @@ func WasInSync(d tables.Database, c tables.Copy, until mail.Time) bool {
 	switch {
 	case c.Name == d.Active, c.Lag != 0:
 		return false
-	// A live copy is replicated continuously. We assume that its source is the
-	// database's first active copy or another live one. If any other copy is
-	// active, such as a nightly backup, the live copies don't get its mail.
+	// A live copy is replicated continuously, so it's in sync as long as its
+	// source is the active copy. It isn't if, say, a nightly backup has been
+	// activated.
 	case c.Live:
 		return activeFeedsLiveCopies(d)
 	case r.IsBroken():
-		// The latest run failed, which only matters if it happened before
-		// until. The report's timestamp can't tell us. If the leader died with
-		// the host, the new leader's clock resumes from the last log entry, so
-		// a later report can appear to be earlier. Instead, require a success
-		// so close to until that there was no time for another run in between.
+		// The latest run failed as a whole, which only matters if it happened
+		// before until. Its timestamp may be too early to tell, because a
+		// leader elected after the host died resumes the clock from the last
+		// log entry. Instead, require a success so close to until that no run
+		// could have failed in between.
 		return until.Sub(lastSync) <= maxSyncGapIfBroken
 	}
 	return until.Sub(lastSync) <= maxSyncGap

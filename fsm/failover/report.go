@@ -38,10 +38,11 @@ import (
 // last successful health check. See health.go.
 
 // reportCopies applies ops.Report, which describes a replication run to one or
-// more copies. c.From names the source, which defaults to the active copy.
-// c.Copies lists the targets, each with the run's start time in its DataThrough
-// field. c.Run holds the service's other findings, such as damage or the
-// progress of seeding.
+// more copies, to the database being edited in e. c.From names the source,
+// which defaults to the active copy. c.Copies lists the targets, each with the
+// run's start time in its DataThrough field. c.Run holds the service's other
+// findings, such as damage. A report with an empty c.Run is treated as manual,
+// meaning sent by an administrator.
 //
 // A report about the active copy is ignored with a warning, because the
 // replication service doesn't know what mail is still waiting to be resubmitted
@@ -56,9 +57,9 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		return mail.Replyf(501, "5.5.4", "report: specify a copy of %s", e.Name)
 	case source == nil:
 		return unknownCopy(&e.Database, c.From)
-	// A report with exceptions lists the healthy mailboxes. A report on a
-	// switchover's final sync lists those found to be identical (c.Compared).
-	// Either list can only describe one copy.
+	// These two kinds of report carry a list of mailboxes that can only
+	// describe one copy: the healthy ones (c.Healthy), or those that a
+	// switchover's final sync found to be identical (c.Compared).
 	case c.Exceptions != nil && len(c.Copies) > 1:
 		return mail.Replyf(501, "5.5.4", "report: specify only one copy of %s when reporting exceptions", e.Name)
 	case c.Run.Switchover != 0 && len(c.Copies) > 1:
@@ -103,10 +104,10 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 			previous := target.DataThrough
 			applyReportedTime(t, e, target, *source, entry.DataThrough)
 
-			// A report with no run state comes from an administrator, who may
-			// have supplied a time that only holds for the healthy mailboxes.
-			// Don't advance the time on the first such report. Clearing the
-			// exceptions lets a repeated one through.
+			// A time without exceptions holds for every mailbox, so the stored
+			// exceptions are cleared. But an administrator may have supplied a
+			// time that only holds for the healthy mailboxes, so make them send
+			// the report twice before it advances the time.
 			isManual := c.Run == tables.RunState{}
 			if isManual && r.Exceptions != nil && target.DataThrough > previous {
 				target.DataThrough = previous
@@ -123,7 +124,8 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 	}
 
 	// Record the mailboxes that exist on only one copy, or clear the list if
-	// there are none. An entry for an unknown copy has no effect.
+	// there are none. An entry for an unknown copy has no effect, because
+	// ReplicationOf returns a throwaway record.
 	for _, u := range c.Unreplicated {
 		r := e.ReplicationOf(u.Copy)
 		if r.Unreplicated = nil; u.Count > 0 {
@@ -192,18 +194,17 @@ func inheritedThrough(t *tables.Tx, d tables.Database, target, source tables.Cop
 // for each copy.
 const MaxFailedMailboxes = 10
 
-// recordReport updates a copy's replication record with the report's arrival
-// time, its run state, and the number of failed mailboxes (Failures) along with
-// the first few of them (Failed).
+// recordReport copies the report's arrival time, run state and failed mailboxes
+// to the target's replication record. It rebuilds d.Replication, so earlier
+// results of d.ReplicationOf no longer point into d.
 func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source string, c command.DatabaseChange) {
 	updateReplicationRecords(t, d) // without a record, ReplicationOf would return a pointer that isn't part of d
 	r := d.ReplicationOf(reported.Name)
 	r.ReportedAt, r.Switchover, r.Waiting = t.Now(), c.Run.Switchover, c.Run.Waiting
 	r.CatchUp, r.Seeding = c.Run.CatchUp, c.Run.Seeding
 	r.StaleSubscriptions = c.Run.StaleSubscriptions
-	// Switchover and CatchUp are the deadlines of the switchover phases that
-	// the service says it has finished, or zero. Switchover is only set if this
-	// run was the final sync.
+	// Switchover is only set, to the switchover's deadline, if this run was its
+	// final sync.
 	if r.Switchover != 0 {
 		t.PutCompared(d.Name, reported.Name, c.Compared)
 	}
@@ -225,7 +226,7 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 		r.Failed = append(r.Failed, tables.FailedMailbox{Mailbox: tables.Sanitize(f.Mailbox), Error: tables.Sanitize(f.Error)})
 	}
 
-	// A run counts as a success unless it failed entirely.
+	// IsBroken means that the run failed entirely, not just for some mailboxes.
 	if !r.IsBroken() {
 		r.LastSuccess = t.Now()
 	}
@@ -276,8 +277,8 @@ func updateReplicationRecords(t *tables.Tx, d *tables.Database) {
 		}
 		if n := len(r.Progress); n == 0 || r.Progress[n-1].DataThrough != c.DataThrough {
 			// Make room for the new entry by dropping the oldest one if the
-			// history is full. If the latest entry was only a small step,
-			// replace that one instead.
+			// history is full. If the latest entry was only a small step, drop
+			// that one instead, whether or not the history is full.
 			kept := slices.Clone(r.Progress[max(n+1-maxProgressEntries, 0):])
 			if n := len(kept); n >= 2 && isSmallStep(kept[n-2], kept[n-1]) {
 				kept = slices.Clone(r.Progress[:len(r.Progress)-1])

@@ -20,11 +20,11 @@ import (
 // A pending revert triggers a failover if the copy is active, and makes
 // RateCopy rate it as Impaired, a worse choice for a failover, if it's passive.
 
-// RecordRevert handles the form of the Rollback command in which one member
-// reports that its disk was reverted to a snapshot taken at c.From. It marks
-// the revert as pending for the copies on that member's host, and caps their
-// data-through times at c.From. The result's Count is the number of databases
-// affected. Repeating a report has no effect.
+// RecordRevert records a report that c.Member's disk was reverted to a snapshot
+// taken at c.From. It marks the revert as pending for the copies on that
+// member's host, and caps their data-through times at c.From. The result's
+// Count is the number of databases affected. Repeating a report (with the same
+// c.RevertID) has no effect.
 func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 	for _, d := range slices.Collect(t.Databases()) {
 		records := t.Servers(d.Name)
@@ -49,10 +49,10 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 		}
 
 		// Cap the reverted copy's time. If it's the active copy, replication
-		// may already have run from it, so we can't trust the passive copies'
-		// times either. A copy's DataThrough is that of the mailbox that's
-		// furthest behind. Clearing Exceptions keeps the other mailboxes from
-		// using their own, later times.
+		// may already have run from it, so cap the passive copies' times too.
+		// DataThrough is only the time of the mailbox that's furthest behind.
+		// Exceptions gives the other mailboxes later times, which would escape
+		// the cap, so clear it.
 		isAffected := func(name string) bool { return name == r.Copy || r.Copy == d.Active }
 		for k := range d.Copies {
 			if x := &d.Copies[k]; isAffected(x.Name) {
@@ -124,6 +124,8 @@ func clearRevertIfResynced(t *tables.Tx, d tables.Database, reported tables.Copy
 	}
 }
 
+// clearRevert ends the copy's pending revert, if it has one. The revert's ID is
+// kept, so that RecordRevert can still ignore a repeated report.
 func clearRevert(t *tables.Tx, d tables.Database, reverted tables.Copy) {
 	if records, r := ensureServerRecord(t, d, reverted); r.Revert.IsPending {
 		r.Revert.IsPending = false

@@ -29,8 +29,8 @@ import (
 // admitDSN.
 
 // Accept turns a submission into a queued message and returns its queue ID, or
-// rejects it with an SMTP reply. It's idempotent: createMessage and
-// rejectSubmission both store the result under the content ID, so a retried
+// rejects it with an SMTP reply. It's idempotent: t.Create (in createMessage)
+// and rejectSubmission both store the result under the content ID, so a retried
 // command gets the original result and doesn't create a second message.
 func Accept(t *tables.Tx, c command.Accept) command.Result {
 	s := c.Submission
@@ -64,12 +64,13 @@ func Accept(t *tables.Tx, c command.Accept) command.Result {
 // admission holds what admitSubmission decided, for use by createMessage.
 type admission struct {
 	shadow mail.MemberID // zero if there's no shadow server yet
-	risks  tables.Risks  // missing redundancy that the parameters allow; Protect restores it later
+	risks  tables.Risks  // missing redundancy that the parameters allow; a later Protect command restores it
 }
 
 // admitSubmission checks whether s can become a message, without modifying the
 // state. If not, it returns the reply for the client. maySubmit reports whether
-// a member is eligible to be the primary server. See "Storing content before
+// a member is eligible to be the primary server, which varies because a
+// draining member may submit DSNs but not new mail. See "Storing content before
 // acceptance" in fsm/DESIGN.md for the rules.
 func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member) bool) (a admission, rejection *mail.Reply) {
 	if rejection = cmp.Or(CheckRecipientCount(s), checkPrimary(t, s, maySubmit)); rejection != nil {
@@ -97,9 +98,6 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 		return a, nil
 	}
 
-	// A shadow server is required, but no holder in service qualifies. Fall
-	// back to one that an administrator is draining, or has drained, for
-	// maintenance or removal.
 	if a.shadow = chooseFallbackShadow(t, s); a.shadow == 0 {
 		return a, reply.NoShadow.Reply()
 	}
@@ -145,10 +143,10 @@ func checkPrimary(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member
 	return nil
 }
 
-// chooseFallbackShadow returns any holder that can be the shadow server, or zero
-// if there isn't one. It's only called after ChooseShadow has found no holder
-// in service, usually because they're down, so the result is a draining or
-// drained member.
+// chooseFallbackShadow is the last resort when a shadow server is required but
+// ChooseShadow found no holder in service. It returns a holder that an
+// administrator is draining, or has drained, for maintenance or removal. It
+// returns zero if none qualifies.
 func chooseFallbackShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
 	settings := t.Settings()
 	for _, m := range settings.Members {
@@ -163,6 +161,7 @@ func chooseFallbackShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
 // returns its queue ID. For a DSN, origin is the message being reported on.
 // Otherwise it's zero.
 func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID) mail.ID {
+	// e embeds the new message, which isn't stored until t.Save.
 	e := t.Create(s.Content)
 	e.Envelope, e.Trace = s.Envelope, s.Trace
 	e.Fields, e.Overlay = s.Fields, s.Overlay
@@ -181,7 +180,8 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	if !origin.IsZero() { // our own DSNs may be relayed to any address, through notice-next-hop if it's set
 		lookup, relay = t.DSNDirectory(), true
 	}
-	// Groups that don't fit in this log entry are expanded later; see expand.go.
+	// One log entry expands at most RecipientsPerRow group members. The
+	// remaining groups are expanded by later entries; see expand.go.
 	resolved, pendingGroups := directory.Resolve(lookup, s.Envelope.Recipients, relay, command.RecipientsPerRow)
 	addRecipients(t, e.Message, resolved)
 	// The sender may have asked for a DSN when a group is expanded (NOTIFY=SUCCESS).
@@ -239,8 +239,9 @@ const maxRecipientEvents = 20
 // envelope, Address is what it resolved to, and Via lists any groups in
 // between.
 func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolved) {
-	// A recipient inherits the DSN parameters of its envelope address.
-	// Positions start at 1, so zero means that there are none.
+	// A recipient inherits the DSN parameters of its envelope address. Its
+	// DSNPosition is their 1-based index in m.Envelope.DSNParams, or zero if
+	// there are none.
 	paramPositions := dsnPositions(m)
 	for _, r := range resolved {
 		rc := tables.Recipient{

@@ -16,29 +16,27 @@ import (
 //   - The member proposes HandOver for the active (unfinished) messages that
 //     it's responsible for delivering, since only it knows which deliveries are
 //     in progress.
-//   - The leader proposes Takeover for everything else. Each Takeover handles
-//     one batch in a pass over the messages. Anything that can't be moved yet
-//     is retried in the next pass.
+//   - The leader proposes Takeover for everything else. Each Takeover calls
+//     drainMessages, which handles one batch in a pass over the messages.
+//     Anything that can't be moved yet is retried in the next pass.
 //
 // The drain is complete when a pass leaves no message depending on the member.
-// The same passes reassign a failed member's finished messages after it's
-// removed, while its Phase is PhaseHolders.
+// The same passes also clean up after a member that was removed without a
+// drain. Once takeover.go has moved its active messages, its Phase becomes
+// PhaseHolders until the passes have moved the rest.
 //
 // A full drain moves every message. A maintenance drain only moves active ones,
 // because moving the Safety Net can take hours in a large cluster. A failover
 // may still need those finished messages while the member is offline, so the
 // drain also waits until a partner has all the content. A partner is another
 // member of the same shard (a group of members that store the same mail) that's
-// up, and neither draining nor removed. If there's no partner, the maintenance
-// drain becomes a full one.
-//
-// As a last resort, Accept can make a drained member the shadow server for a
-// new message. The drain then resumes until that message has been reassigned
-// too.
+// in service: up, and neither draining nor removed. If there's no partner, the
+// maintenance drain becomes a full one.
 //
 // These fields of tables.Member describe the drain:
 //
 //   - Draining: a drain was requested. It stays set once the drain is complete.
+//     By and Reason say who asked and why.
 //   - DrainedAt: when the drain completed, or zero.
 //   - MaintenanceIndex: the log index at which a maintenance drain started, or
 //     zero for a full drain.
@@ -132,11 +130,11 @@ func resetDrain(m *tables.Member) {
 	m.HandOverNumber++
 }
 
-// ReopenDrain resumes a completed drain after the member has become the primary
-// or shadow server for a new message. Otherwise an administrator might think
-// it's safe to shut the member down. That message counts as the one remaining.
-// A drain that's still running needs no change: the new message has the highest
-// ID, so the current pass will reach it.
+// ReopenDrain resumes a completed drain after the member has been assigned a
+// new message, as Accept can do as a last resort. Otherwise an administrator
+// might think it's safe to shut the member down. That message counts as the one
+// remaining. A drain that's still running needs no change: the new message has
+// the highest ID, so the current pass will reach it.
 func ReopenDrain(t *tables.Tx, id mail.MemberID) {
 	if cached := t.Settings().Member(id); cached != nil && cached.DrainedAt != 0 {
 		m := *cached
@@ -146,9 +144,11 @@ func ReopenDrain(t *tables.Tx, id mail.MemberID) {
 }
 
 // HandOver moves active messages from their running primary server to one of
-// the members in c.To, or to any member if c.To is empty. The new primary
-// server must be in service and normally needs the content (see choosePrimary).
-// If no member qualifies, the current one keeps the message and delivers it.
+// the members in c.To, or to any member if c.To is empty. A member proposes it
+// when it's draining, is in a restart loop, or can't reach the destination
+// c.Queue. The new primary server must be in service and normally needs the
+// content (see choosePrimary). If no member qualifies, the current one keeps
+// the message and delivers it.
 //
 // If the member never learns the result, it must not deliver the messages,
 // because they may now belong to someone else. HandOverNumber lets it recover.
@@ -186,10 +186,11 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Result {
 	})
 }
 
-// drainMessages processes the next batch of a drain pass, examining up to rows
-// messages in ID order and reassigning those that belong to m. The result's
-// Count is the number moved off m, and More is set until the pass is over. The
-// caller must save m.
+// drainMessages processes the next batch of a drain pass, examining messages in
+// ID order and reassigning those that belong to m. To keep each log entry fast,
+// it stops after rows messages, or earlier if they have many recipients
+// (BudgetExhausted). The result's Count is the number moved off m, and More is
+// set until the pass is over. The caller must save m.
 func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 	// Without a partner, restart a maintenance drain as a full drain. Unlike
 	// resetDrain, this doesn't invalidate a HandOver in flight.
@@ -255,6 +256,8 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 func activeMessages(t *tables.Tx, member mail.MemberID, after mail.ID, rows int) iter.Seq[*tables.Message] {
 	var ids []mail.ID
 	for _, table := range []byte{tables.TabOwner, tables.TabShadow} {
+		// Read the keys that start with member, resuming after the one for the
+		// given message.
 		keys, _ := t.NextKeys(tables.Tab(table).Member(member), tables.Tab(table).Member(member).ID(after), rows)
 		for _, k := range keys {
 			ids = append(ids, tables.LastID(k))
@@ -321,8 +324,9 @@ func endPass(t *tables.Tx, m *tables.Member) {
 }
 
 // replaceMember replaces m as msg's primary or shadow server, if that's
-// currently possible. It doesn't replace a running primary server of an active
-// message, which has to propose HandOver itself.
+// currently possible, and otherwise leaves msg for a later pass. It doesn't
+// replace a running primary server of an active message, which has to propose
+// HandOver itself.
 func replaceMember(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	if !msg.Active() {
 		replaceHolder(t, msg, m)

@@ -8,9 +8,9 @@ import (
 // A finished message is kept in the Safety Net so that it can be resubmitted if
 // a mailbox server loses it. Up to two members are responsible for it: the
 // primary server keeps it in its Primary Safety Net, and the shadow server in
-// its Shadow Safety Net. In this file, "holder" means one of those two,
-// although other members may have the content as well. We replace a holder
-// that's draining or has been removed (retired), keeping two holders wherever
+// its Shadow Safety Net. In this file, "holder" means one of those two, whereas
+// msg.Holders lists members that have the content. We replace a holder that's
+// draining or has been removed (retired), keeping two holders wherever
 // possible.
 //
 // Holders normally belong to the message's shard, a group of members that store
@@ -19,7 +19,8 @@ import (
 // stand-in, but never delivers mail.
 //
 // A finished message's status tracks whether the shadow server has
-// acknowledged, with the Discard command, that delivery is complete:
+// acknowledged, with the Discard command, that delivery is complete. A
+// replacement shadow server inherits the status.
 //
 //   - StatusFinished: it hasn't yet, or there's no shadow server.
 //   - StatusAcknowledged: it has.
@@ -27,10 +28,12 @@ import (
 //     the Primary Safety Net.
 
 // replaceHolder replaces the member leaving as a holder of the finished message
-// msg, choosing a member that has the content. If none qualifies yet but one
-// might later, nothing changes, and the next pass over the messages tries again
-// (see drain.go). If there can never be a replacement, the other holder may be
-// left to keep the message alone; see shouldBeSoleHolder.
+// msg. The new holder normally has to be in service and have the content, which
+// rules out members of other shards unless they're in msg.Holders. If none
+// qualifies yet but one might later, nothing changes, and the next pass over
+// the messages tries again (see drain.go). If there can never be a replacement,
+// the other holder may be left to keep the message alone; see
+// shouldBeSoleHolder.
 func replaceHolder(t *tables.Tx, msg *tables.Message, leaving *tables.Member) {
 	// If the message is only in the Shadow Safety Net, the shadow server is the
 	// one to resubmit it. It must therefore keep a shadow server, but its
@@ -39,14 +42,11 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, leaving *tables.Member) {
 	isLost := t.IsContentMissing(msg) // if the content is lost, any member will do
 	hasContent := func(holder tables.Member) bool { return isLost || holder.HasContent(msg) }
 
-	// Replace the shadow server. If it's running and has yet to send its
-	// Discard, leave it for a later pass, so that its replacement doesn't have
-	// to.
-	//
-	// chooseMember returns a member that's in service (so never leaving) and
-	// isn't the other holder, or zero if none qualifies. It uses the content ID
-	// only to break ties. It's hasContent that favors the shard, since a member
-	// outside it only has the content if it's listed in msg.Holders.
+	// Replace the shadow server, unless it's running and has yet to send its
+	// Discard, in which case a later pass replaces it, so that its replacement
+	// doesn't have to send one. chooseMember returns a qualifying member other
+	// than the holder that we pass it, or zero if there's none. It only uses
+	// the content ID to break ties.
 	awaitsDiscard := leaving.Up && msg.Status == tables.StatusFinished
 	if msg.Shadow == leaving.ID && !awaitsDiscard {
 		switch shadow := chooseMember(t, msg.Primary, msg.Content.ID, hasContent); {
@@ -61,10 +61,10 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, leaving *tables.Member) {
 		return
 	}
 
-	// Replace the primary server. If there's no prospect of a third member,
-	// promote the shadow server, unless the message is only in the Shadow
-	// Safety Net and so has to keep it. Witnesses are excluded in both cases
-	// because they can't resubmit mail.
+	// Replace the primary server. A witness won't do, because it can't resubmit
+	// mail. If there's no prospect of a replacement, promote the shadow server,
+	// unless the message is only in the Shadow Safety Net and so has to keep
+	// it.
 	primary := chooseMember(t, msg.Shadow, msg.Content.ID, func(holder tables.Member) bool {
 		return !holder.Witness && (isShadowOnly || hasContent(holder))
 	})

@@ -38,15 +38,14 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Result {
 	}
 
 	return editMessages(t, c.IDs, func(e *tables.Edit) bool {
-		// No current member has the content, so only the awaited members stay
-		// in Holders. If a current member does turn out to have it, that member
-		// will add itself again with FoundOn.
-		//
-		// Until the message is marked, awaited also includes former members
-		// that aren't in Holders, but were in the shard (group of members) that
-		// stored the message.
+		// No current member has the content, so Holders becomes the awaited
+		// members that may have it. The first time, those include the members
+		// of the message's shard (the group that stores the same mail), even if
+		// they weren't in Holders. After that, only Holders counts. If a
+		// current member does turn out to have the content, it will add itself
+		// again with FoundOn.
 		awaited := t.AwaitedMembers(e.Message)
-		if e.ContentLost && slices.Equal(e.Holders, awaited) { // nothing changed, so return false to skip the save
+		if e.ContentLost && slices.Equal(e.Holders, awaited) { // already recorded, so there's nothing to save
 			return false
 		}
 		e.ContentLost, e.Holders = true, awaited
@@ -59,9 +58,10 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Result {
 	})
 }
 
-// recordContentFound adds c.FoundOn to the holders of the listed messages,
-// whose content was lost or only on unreachable members. A later Protect
-// command will assign a primary server to any that need one.
+// recordContentFound adds c.FoundOn to the holders of the listed messages. That
+// member has either found the lost content on its disk, or been given content
+// that belongs to another shard. If a message needs a primary server, a later
+// Protect command will assign one (see protect.go).
 func recordContentFound(t *tables.Tx, c command.ContentLost) command.Result {
 	if m, ok := t.Member(c.FoundOn); !ok || m.RetiredAt != 0 {
 		return command.MemberNotFound(c.FoundOn)

@@ -56,8 +56,9 @@ func Report(t *tables.Tx, c command.Report) command.Result {
 	return result
 }
 
-// unrecordedFailureDelay is how long to wait before retrying a recipient whose
-// failure couldn't be recorded.
+// unrecordedFailureDelay is how long to wait before retrying a recipient that
+// has failed or been bounced by an administrator, but whose failure couldn't be
+// recorded.
 const unrecordedFailureDelay = 10 * time.Second
 
 // applyReport applies one report to e, which the caller must save. by is the
@@ -131,7 +132,9 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		createDSN(t, e.Message, *r.Bounce, dsn)
 	}
 
-	if isOwner && len(r.Notified) > 0 { // the attempt dealt with DSNs for successes, delays or group expansions
+	// Notified lists the pending DSNs that the attempt dealt with. They
+	// announce successes, delays or group expansions.
+	if isOwner && len(r.Notified) > 0 {
 		if dsnRejection := applyPendingDSN(t, e.Message, r); rejection == nil {
 			rejection = dsnRejection
 		}
@@ -246,16 +249,18 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		m.RecordEvent(ev)
 		if r.State == tables.Pending {
 			r.NextAttempt = t.Now()
-			// The old copy accepted the message (DeliveredBefore) and may have
-			// replicated it, so a retry could be a duplicate (InDoubt).
+			// The old copy may have replicated the message, so the retry could
+			// be a duplicate (InDoubt). It also mustn't trigger a second
+			// vacation reply (DeliveredBefore).
 			r.InDoubt, r.DeliveredBefore = true, true
 		}
 		return
 	}
 
-	// We had recorded this delivery as failed, either as a resubmission
-	// (Undelivered) or with a bounce (IsReturned), so a resubmit request may be
-	// waiting to send it again.
+	// We had recorded this delivery as a failed resubmission (Undelivered) or
+	// bounced it (IsReturned), so a resubmit request may be waiting to send it
+	// again. Cancel that before finishRecipient changes r.Done, which is needed
+	// to find the wait.
 	if r.State == tables.Undelivered || r.IsReturned() {
 		cancelResubmitWaits(t, m, o.Recipient)
 	}
@@ -276,16 +281,15 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		// Record whether the mailbox already had the message (Duplicate) or was
 		// searched and didn't (Missing).
 		r.Duplicate, r.Missing = o.Duplicate, o.ConfirmedMissing
-		// If this resubmission had been recorded as failed, r no longer counts
-		// as missing mail, and needn't be kept past its hold time.
+		// Undo any earlier failure's marks, which say that the user may be
+		// missing the message and keep it in the Safety Net past its hold time.
 		markRestored(r)
 
-		// A delivery normally stays in the Safety Net for safety-net-hold-time,
-		// and so does each resubmission of it. If that applied even when the
-		// mailbox already had the message, repeated requests could keep it
+		// Each delivery, even a resubmission, normally stays in the Safety Net
+		// for the hold time. Repeated requests could then keep a message
 		// forever, and bring it back after the user deleted it. A duplicate
-		// therefore leaves the Safety Net immediately if the original message
-		// (m.Origin) is older than the hold time.
+		// therefore leaves immediately if the original message, whose ID
+		// includes its creation time, is older than the hold time.
 		//
 		// If InDoubt is set, the duplicate may be the result of one of our own
 		// earlier attempts, so we treat it as a real delivery.

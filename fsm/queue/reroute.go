@@ -17,9 +17,9 @@ import (
 // marked Unrouted and waits.
 //
 // A recipient can be rerouted during an attempt, so each outcome identifies the
-// queue where the attempt started. A success still counts, and is recorded
-// against the database that received the message. A failure is ignored, because
-// the new destination may accept the message.
+// queue where the attempt started. Report still counts a success, and records
+// it against the database that received the message. It ignores a failure if
+// the recipient hasMoved, because the new destination may accept the message.
 //
 // Groups aren't expanded again. Resubmitted messages are never rerouted,
 // because their purpose is to restore mail to one particular database.
@@ -65,8 +65,10 @@ func rerouteRecipient(t *tables.Tx, m *tables.Message, i int) bool {
 // which includes gaining or losing one.
 func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, moved bool) {
 	to = m.Recipients[i]
-	// A nonzero Request means that m is a resubmission. A recipient that an
-	// administrator has bounced stays Pending until the bounce is sent.
+	// StatusQueued includes suspended messages, but not those whose groups are
+	// still being expanded. A nonzero Request means that m is a resubmission. A
+	// recipient that an administrator has bounced stays Pending until the
+	// bounce is sent.
 	isQueued := m.Status == tables.StatusQueued && m.Request == 0
 	isPending := to.State == tables.Pending && !to.BouncedByOperator
 	// An Unrouted recipient keeps its last Database or NextHop, so
@@ -117,8 +119,9 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 		return to, true
 	}
 
-	// The mailbox has a new address. Carry over any subaddress detail, such as
-	// "+shop", if it's still valid there.
+	// The mailbox has a new address. Keep the envelope's address in Original,
+	// and carry over any subaddress detail, such as "+shop", that's still
+	// valid.
 	if renamed {
 		if to.Original == "" {
 			to.Original = to.Address
@@ -135,13 +138,13 @@ func isSameAddress(a, b string) bool {
 }
 
 // isRedirectedToDatabase reports whether an administrator chose recipient i's
-// database with a redirect. A redirect replaces a recipient with a new one,
-// which keeps the same address if the target is a database. A redirect to
-// another address doesn't count, since the directory still determines that
-// address's destination.
+// database with a redirect. A redirect adds a new recipient to m and keeps the
+// replaced one. We compare their addresses, which are the same if the target
+// was a database. A redirect to another address doesn't count, since the
+// directory still determines that address's destination.
 func isRedirectedToDatabase(m *tables.Message, i int) bool {
-	for _, replaced := range replacedRecipients(m, i) {
-		if m.Recipients[replaced].Address == m.Recipients[i].Address {
+	for _, oldIndex := range replacedRecipients(m, i) {
+		if m.Recipients[oldIndex].Address == m.Recipients[i].Address {
 			return true
 		}
 	}

@@ -50,8 +50,8 @@ func recordUnrestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
 	rc.Unrestored = true
 	// An administrator may have dismissed the warning about this request's
 	// missing mail. That doesn't cover a new failure, so bring the warning
-	// back. If r is a child request, which counts the mail sent on behalf of an
-	// unavailable member, the flag is on its parent.
+	// back. A request with a Parent only keeps counts for it, so the flag is on
+	// the parent.
 	if root := t.EditRequest(cmp.Or(r.Parent, r.ID)); root != nil {
 		root.Dismissed = false
 	}
@@ -74,6 +74,8 @@ func clearEarlierFailures(t *tables.Tx, m *tables.Message, recipients []int) {
 	for _, i := range recipients {
 		reached[directory.AddressKey(m.Recipients[i].Address)] = true
 	}
+	// Retained isn't enough on its own, because without RetainedFor it's due to
+	// an outage rather than a failure.
 	isNowRestored := func(earlier tables.Recipient) bool {
 		return (earlier.Unrestored || earlier.RetainedFor != 0) && reached[directory.AddressKey(earlier.Address)]
 	}
@@ -99,18 +101,22 @@ func clearEarlierFailures(t *tables.Tx, m *tables.Message, recipients []int) {
 func markRestored(rc *tables.Recipient) { rc.Unrestored, rc.Retained, rc.RetainedFor = false, false, 0 }
 
 // cancelResubmitWaits is called when a failed delivery to m.Recipients[i] turns
-// out to have succeeded. Requests can resend bounced mail and failed
-// resubmissions, so an open request may be waiting for a member that can resend
-// this one. Each waiting delivery has its own key, and r.Waiting counts them by
-// member. We delete the key and reduce the count.
+// out to have succeeded. An open request may be waiting for a member to come
+// back so that it can resend the failed delivery, which is no longer necessary.
 //
-// Call it before updating the recipient's Done time, which is part of the key.
+// Each entry in a request's Waiting list counts the deliveries that are waiting
+// for one member, and each of those deliveries has its own key. We don't know
+// which member this one is waiting for, so we try them all. Call
+// cancelResubmitWaits before updating the recipient's Done time, which is part
+// of the key.
 func cancelResubmitWaits(t *tables.Tx, m *tables.Message, i int) {
 	for _, id := range slices.Collect(t.OpenRequestIDs()) {
 		r := t.EditRequest(id)
 		if r == nil {
 			continue
 		}
+		// ReduceWaiting removes an entry when its count reaches zero, so
+		// iterate over a copy.
 		for _, w := range slices.Clone(r.Waiting) {
 			k := tables.WaitingKey(r.ID, w).Bytes(m.DeliverySuffix(i))
 			if t.Has(k) {

@@ -14,17 +14,18 @@ import (
 //     deliver for a few seconds. Once the last lease has expired, the member
 //     can't deliver anything, and the leader proposes MemberDown.
 //  2. The leader repeats Takeover until it has replaced the member as the
-//     primary or shadow server of each active (unfinished) message. A message
-//     keeps its primary server if no running member has its content. Each
-//     command handles one batch and stores its progress in the member's row, so
-//     a new leader can continue.
-//  3. MemberUp is rejected until then, so a returning member learns which
-//     messages it has lost before it delivers anything.
+//     primary server (PhasePrimaries) and then as the shadow server
+//     (PhaseShadows) of each active message. A message keeps its primary server
+//     if no running member has its content. Each command handles one batch and
+//     stores its progress in the member's row, so a new leader can continue.
+//  3. MemberUp is rejected until then (PhaseDone), so a returning member learns
+//     which messages it has lost before it delivers anything.
 //
-// Finished messages stay with the member unless it's removed (retired) or given
-// a full drain. In those cases Takeover moves them too; see drain.go, which
-// also explains when a maintenance drain becomes a full one. For a retired
-// member, that's the final phase of the takeover, PhaseHolders.
+// Finished messages stay with the member unless it's removed (retired) or fully
+// drained; see drain.go. A retired member's takeover has a third phase,
+// PhaseHolders, which repeats the drain's scan until no message depends on the
+// member. Removing a member that's already down restarts its takeover, so that
+// it reaches that phase.
 
 // MemberDown marks a member as down and starts the takeover of its messages.
 // It's rejected unless it was decided in the entry's own Raft term, because
@@ -95,10 +96,9 @@ func Takeover(t *tables.Tx, c command.MemberChange) (result command.Result) {
 }
 
 // reassignMessages processes the next batch of a failed member's active
-// messages. It replaces m as the primary server in PhasePrimaries, and as the
-// shadow server in PhaseShadows. The result's More field only covers these two
-// urgent phases, because the leader runs PhaseHolders separately, at the slower
-// pace of a drain. The caller must save m.
+// messages, in PhasePrimaries or PhaseShadows. The result's More field only
+// covers these two urgent phases, because the leader runs PhaseHolders at the
+// slower pace of a drain. The caller must save m.
 func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 	// TabOwner indexes active messages by primary server, and TabShadow by
 	// shadow server.
@@ -126,6 +126,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 		if movesPrimaries {
 			replacePrimary(t, edit.Message, m.ID)
 		} else {
+			// This never picks m again, because m is down.
 			replaceShadow(t, edit.Message)
 		}
 		if movesPrimaries && edit.Primary != m.ID {
@@ -175,8 +176,9 @@ func setPrimary(t *tables.Tx, m *tables.Message, next mail.MemberID, queue mail.
 
 // choosePrimary returns a member to replace from as an active message's primary
 // server, or zero if there isn't one. If allowed isn't empty, only those
-// members are considered. Witnesses, which are members that only vote and store
-// backup content, are never chosen because they can't deliver mail.
+// members are considered. HandOver uses that to let a running primary server
+// name its successors. Witnesses are never chosen, because they can't deliver
+// mail.
 func choosePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed []mail.MemberID) mail.MemberID {
 	// The new primary server normally needs the content. If the content has
 	// been lost, though, no member would qualify, and a draining or removed
@@ -231,6 +233,8 @@ func DeleteIfRetired(t *tables.Tx, m tables.Member) {
 		return
 	}
 
+	// Once a retired member is down, it only reaches PhaseDone through
+	// PhaseHolders, which ends when no message depends on it.
 	isTakenOver := !m.Up && m.Phase == tables.PhaseDone
 	if m.RetiredAt != 0 && isTakenOver {
 		t.DeleteMember(m.ID)

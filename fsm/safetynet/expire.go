@@ -26,9 +26,10 @@ import (
 //  3. A message is kept longer if its shadow server hasn't acknowledged the
 //     delivery. See expireMessage.
 //  4. A single delivery is retained past its hold time if a failover couldn't
-//     redeliver it (unrestored.go) or its database has had an outage
-//     (outage.go). It moves to the TabRetained index so that it doesn't hold up
-//     the expiry of other mail.
+//     redeliver it (unrestored.go). It's also retained if its database is or
+//     was recently down or suspended, and so might be restored from a backup
+//     (an outage; see outage.go). It moves to the TabRetained index so that it
+//     doesn't hold up the expiry of other mail.
 
 // Expire applies a KindExpire command. It processes up to c.Rows messages that
 // have reached their hold time, oldest first, and removes those that are no
@@ -90,13 +91,13 @@ func expiredMessages(t *tables.Tx, limit int) (due []mail.ID) {
 // releasedMessages returns up to limit IDs of messages with a delivery that was
 // retained past its hold time but no longer needs to be.
 //
-// Retained deliveries are grouped by database and by reason. An outage (Request
-// is zero) temporarily moves the database's expiry cutoff back, so we release
-// only the deliveries older than the adjusted cutoff. If the reason is an
-// activation's request that failed to restore them, we release the whole group
-// once the request no longer has any unrestored mail on record, an
-// administrator dismisses the warning, or the request has ended and
-// [RetainedUntil] has passed.
+// TabRetained groups deliveries by database and reason, and sorts each group by
+// delivery time. A group that's retained for an outage (Request is zero) is
+// released gradually, up to the cutoff that the outage allows. One that an
+// activation's request failed to restore is released all at once, when
+// retainingActivations stops listing that request. That happens once the
+// request has no unrestored mail on record, an administrator dismisses the
+// warning, or the request has ended and [RetainedUntil] has passed.
 func releasedMessages(t tables.Tables, now mail.Time, limit int) (ids []mail.ID) {
 	for _, group := range t.Retainers() {
 		end := group.Prefix().End()
@@ -164,10 +165,11 @@ func expireMessage(t *tables.Tx, msg *tables.Edit, openRequests []tables.Request
 	p := t.Params()
 	cutoff := t.Ago(p.SafetyNetHoldTime)
 	for i := range msg.Recipients {
-		// Decide afresh whether each expired delivery is retained or leaves the
-		// Safety Net. There's one exception: once only the shadow server has
-		// the message (StatusShadowOnly), its deliveries stay until the whole
-		// message is deleted.
+		// Decide afresh whether each delivery is retained, since an earlier
+		// reason may no longer apply. An expired one that isn't retained leaves
+		// the Safety Net, unless only the shadow server has the message
+		// (StatusShadowOnly). Its deliveries then stay until the whole message
+		// is deleted.
 		r := &msg.Recipients[i]
 		r.Retained, r.RetainedFor = false, 0
 		if !r.InSafetyNet() || r.Done >= cutoff {
@@ -194,10 +196,10 @@ func expireMessage(t *tables.Tx, msg *tables.Edit, openRequests []tables.Request
 	case msg.Shadow != 0 && msg.Status == tables.StatusFinished:
 		// The message has expired on its primary server, but the shadow server
 		// never acknowledged the delivery, or the status would be
-		// StatusAcknowledged. Unaware of the delivery, the shadow server
-		// considers the message queued until message-expiration-timeout passes.
-		// Only then does it start its own hold time, which covers all the
-		// deliveries again.
+		// StatusAcknowledged. A shadow server that's unaware of the delivery
+		// considers the message queued until message-expiration-timeout passes,
+		// and only then starts its own hold time. So keep the message until
+		// that ends, and put all of its deliveries back in the Safety Net.
 		msg.RecordEventBy(msg.Primary, t.Now(), tables.EventExpire, "")
 		msg.Status = tables.StatusShadowOnly
 		msg.ShadowHoldStart = msg.Finished.Add(p.MessageExpirationTimeout)

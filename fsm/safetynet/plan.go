@@ -63,8 +63,8 @@ func PlanActivation(t tables.Tables, r tables.Request, now mail.Time, stop func(
 }
 
 // planRequest performs a dry run of a request that has been validated but not
-// stored. r.Gaps already covers expired and purged mail. The decider points to
-// r, so p.add accumulates the counts there.
+// stored. r.Gaps already covers expired and purged mail. The decider's request
+// field points to our copy of r, where p.add accumulates the counts.
 func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() bool) (Plan, *mail.Reply) {
 	d, rejection := newDecider(t, &r, now)
 	if rejection != nil {
@@ -102,8 +102,10 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 const planBatchSize = 500
 
 // add counts the choice made for one message, just as Advance would when
-// carrying it out. It also records the recipients in d.planned so that later
-// choices don't count them again.
+// carrying it out. c.matchedIndexes are the old deliveries that match the
+// request, and c.recipients and c.groups are the addressees of the new message
+// that would repeat them. add also records the recipients in d.planned, so that
+// the decider doesn't choose them again.
 func (p *Plan) add(d *decider, c choice) {
 	r := d.request
 	switch {
@@ -120,8 +122,7 @@ func (p *Plan) add(d *decider, c choice) {
 		r = p.shadowRequestFor(r, c)
 	}
 
-	// Count the old deliveries that matched or were skipped, then the new
-	// message that would repeat them.
+	// Count the old deliveries, then the new message.
 	countChoice(r, c)
 	countPlannedMessage(r, c, len(c.recipients))
 	if c.mayRecur() {
@@ -130,8 +131,10 @@ func (p *Plan) add(d *decider, c choice) {
 
 	// c.groups lists the mailing lists that are too large to expand in one log
 	// entry. Advance leaves them for later entries, but a dry run must expand
-	// them here. d serves as the directory. Recipients are selected by the root
-	// request (d.request), but counted in r, which may be its shadow request.
+	// them here. Each pass yields one message's worth of members, omitting
+	// those that an earlier resubmission or this dry run has covered. The
+	// filter comes from d.request, because r may be a shadow request, which
+	// only keeps counts.
 	for groups := c.groups; len(groups) > 0; {
 		var next []directory.Resolved
 		wasSent := func(addressKey string) bool { return d.hasPriorSendKey(&c, addressKey) }
@@ -146,9 +149,10 @@ func (p *Plan) add(d *decider, c choice) {
 		d.planned.add(c.origin, recipients)
 	}
 
-	// If c's recipients came from resolving the original envelope addresses
-	// (c.envelope) in the current directory, record those addresses. A request
-	// resolves each one only once, however many deliveries it produced.
+	// A shadow server can be configured to send to whatever the original
+	// envelope addresses (c.envelope) resolve to now, such as a group's current
+	// members. Record those addresses, because a request resolves each one only
+	// once, however many deliveries it produced.
 	if c.resolvedAgain && c.sends() {
 		d.planned.envelopes[c.origin] = append(d.planned.envelopes[c.origin], c.envelope...)
 	}
@@ -179,11 +183,11 @@ func (p *Plan) shadowRequestFor(r *tables.Request, c choice) *tables.Request {
 
 // mayRecur reports whether the dry run could encounter the same original
 // message (c.origin) again, through another of its deliveries or an earlier
-// resubmission of it (c.sent.wasResubmitted). Most mail has a single delivery
+// resubmission of it (c.prior.wasResubmitted). Most mail has a single delivery
 // and can't recur, so we save memory by not tracking it.
 func (c *choice) mayRecur() bool {
 	isOnlyDelivery := c.origin == c.message.ID && len(c.message.Recipients) == 1
-	return !isOnlyDelivery || c.resolvedAgain || c.sent.wasResubmitted
+	return !isOnlyDelivery || c.resolvedAgain || c.prior.wasResubmitted
 }
 
 // plannedSends records what a dry run would have sent, so that it doesn't count
@@ -205,7 +209,7 @@ func (s *plannedSends) add(origin mail.ID, recipients []tables.Recipient) {
 }
 
 // has reports whether the message origin would already have been sent to
-// addressKey. It returns false if s is nil.
+// addressKey. It returns false if s is nil, as it is in a real request.
 func (s *plannedSends) has(origin mail.ID, addressKey string) bool {
 	if s == nil {
 		return false

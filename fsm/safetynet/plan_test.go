@@ -17,7 +17,7 @@ func TestPlanTracksOnlyPossibleDuplicates(t *testing.T) {
 		"one delivery":     {choice: choice{origin: id}, recipients: 1},
 		"two deliveries":   {choice: choice{origin: id}, recipients: 2, remembered: 1},
 		"a resubmission":   {choice: choice{origin: other}, recipients: 1, remembered: 1},
-		"resubmitted once": {choice: choice{origin: id, sent: priorSends{wasResubmitted: true}}, recipients: 1, remembered: 1},
+		"resubmitted once": {choice: choice{origin: id, prior: priorSends{wasResubmitted: true}}, recipients: 1, remembered: 1},
 	} {
 		d := &decider{request: &tables.Request{}, planned: &plannedSends{recipients: map[uint64]struct{}{}}}
 		c.choice.message = &tables.Message{ID: id, Recipients: make([]tables.Recipient, c.recipients)}

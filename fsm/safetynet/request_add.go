@@ -20,9 +20,10 @@ import (
 //
 //  1. Some mail in the requested interval may have expired or been purged. Each
 //     such period is a gap (computeGaps).
-//  2. A member may have been removed without handing over its Primary Safety
-//     Net (lostParts). Shadow servers will send that mail instead, and it's
-//     counted in a child request called a shadow request.
+//  2. A member may have been removed without being fully drained first, which
+//     loses its Primary Safety Net (lostParts). Shadow servers will send that
+//     mail instead, and it's counted in a child request called a shadow
+//     request.
 
 // RequestAdd applies a command.RequestAdd. The result's Text is the request's
 // ID, and its Count of changed objects is 1. If a recent request has the same
@@ -154,6 +155,8 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		}
 	}
 
+	// c.Bounced isn't a sufficient filter by itself. SelectsByID covers both
+	// queue IDs and the Message-ID.
 	hasFilter := c.Database != "" || len(c.Recipients) > 0 || c.Sender != "" || r.SelectsByID() || c.Unrestored != 0
 	hasNegativeValue := c.Rate < 0 || c.Start < 0 || c.End < 0
 	switch {
@@ -189,9 +192,10 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		r.Unresponsive = []mail.MemberID{m.ID}
 	}
 
-	// r.UnrestoredRequest is the ID of an activation's request, and r selects
-	// the mail that it failed to restore. That mail is retained past the hold
-	// time, so there are no gaps to compute.
+	// r selects the mail that an activation's request (r.UnrestoredRequest)
+	// failed to restore, so narrow its interval to the period that can contain
+	// such mail. That mail is retained past the hold time, so there are no gaps
+	// to compute.
 	if r.UnrestoredRequest != 0 {
 		rejection = limitToUnrestored(t, &r)
 		return r, rejection
@@ -302,10 +306,10 @@ type lostPart struct {
 	start, end mail.Time
 }
 
-// lostParts returns a lostPart for each former member that was removed without
-// handing over its Primary Safety Net. Each covers the overlap between r's
-// interval and that member's time in the cluster. Parts that end by heldSince,
-// which is as far back as the Safety Net reaches for r, are omitted.
+// lostParts returns a lostPart for each former member whose Primary Safety Net
+// was lost. Each covers the overlap between r's interval and that member's time
+// in the cluster. It omits parts whose mail has expired anyway, meaning that
+// they end by heldSince.
 func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPart) {
 	heldSince := HeldSinceFor(t, r.Database, r.Recipients, now)
 	for f := range t.FormerMembers() {
@@ -319,9 +323,9 @@ func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPa
 }
 
 // computeGaps returns the parts of r's interval for which mail has expired or
-// been purged. Mail delivered before heldSince may have expired. A request with
-// no start time only covers unexpired mail, so expiry doesn't cause a gap in
-// it.
+// been purged. heldSince is as far back as the Safety Net reaches for r's
+// database or recipients. A request with no start time only covers unexpired
+// mail, so expiry doesn't cause a gap in it.
 func computeGaps(t tables.Tables, r tables.Request, now mail.Time) (gaps []tables.RequestGap) {
 	heldSince := HeldSinceFor(t, r.Database, r.Recipients, now)
 	start := max(r.Start, t.Settings().Boundary.Created)

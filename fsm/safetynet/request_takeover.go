@@ -59,19 +59,19 @@ func AddActivationRequest(t *tables.Tx, r tables.Request) tables.Request {
 	for _, old := range unsentRequests(t.Tables, r.Database) {
 		e := t.EditRequest(old.ID)
 		endRequest(t, e, tables.RequestCancelled, reason, "" /* by */)
-		e.UnsentFrom = 0 // endRequest records unsent mail here, but r is now responsible for it
+		e.UnsentFrom = 0 // endRequest marks old's unsent mail as unrestored, but r will send it
 	}
 	// Mail that's still queued may have built up a long retry delay while the
 	// previous copy was unreachable. Setting RetryCursor to the start of
 	// TabDue, the index of pending delivery attempts, makes Advance retry that
-	// mail first.
+	// mail before it starts the scan.
 	r.RetryCursor = tables.Tab(tables.TabDue)
 	return addRequest(t, r)
 }
 
-// AddDatabaseRequest computes r's gaps and stores it. It's for requests that
-// mailraft creates to redeliver an interval to a database's current active
-// copy, and doesn't validate r.
+// AddDatabaseRequest computes r's gaps and stores it, without validating it or
+// taking over other requests. It's for redelivering an interval to a database's
+// current active copy, for example after its disk went missing.
 func AddDatabaseRequest(t *tables.Tx, r tables.Request) {
 	r.Gaps = computeGaps(t.Tables, r, t.Now())
 	addRequest(t, r)
@@ -91,11 +91,12 @@ func takeOverUnsent(t tables.Tables, next, old *tables.Request, unsentFrom, now 
 		slices.SortFunc(next.Gaps, func(a, b tables.RequestGap) int { return cmp.Compare(a.Start, b.Start) })
 	}
 
-	// Position is the delivery time that old's scan has reached. Unsent mail
-	// before that point is only pinned if it's waiting for a member, so mail in
-	// a known gap can expire. If old was also created before HeldSince, the
-	// time that the Safety Net reaches back to, such mail may have expired, so
-	// compute the gaps as we would for any request.
+	// Position is the delivery time that old's scan has reached. Mail that the
+	// scan has passed is only pinned if it's waiting for a member, so mail in a
+	// known gap can expire. If the scan has passed any unsent mail, and old was
+	// created before the time that the Safety Net reaches back to (HeldSince),
+	// that mail may have expired. We then compute the gaps as we would for any
+	// request.
 	hasPassedUnsentMail := unsentFrom < old.Position()
 	if hasPassedUnsentMail && old.Created < HeldSince(t, old.Database, now) {
 		for _, g := range computeGaps(t, tables.Request{Database: old.Database, Start: unsentFrom, End: old.End}, now) {
@@ -183,10 +184,10 @@ func unsentRequests(t tables.Tables, database string) (rs []unsentRequest) {
 // earliestUnsent returns the time of the earliest delivery that r hasn't sent
 // or couldn't send. ok is false if r has sent everything.
 func earliestUnsent(t tables.Tables, r *tables.Request) (first mail.Time, ok bool) {
-	// The numbered comments refer to the three kinds of unsent delivery at the
-	// top of this file. MayStillSend covers both 1 and 2, so only 3 needs to
-	// set ok again.
-	first, ok = r.Position(), MayStillSend(r) // 1. Deliveries that the scan hasn't reached.
+	// Check the three kinds of unsent delivery listed at the top of this file.
+	// MayStillSend covers both 1 and 2, so only 3 needs to set ok again.
+	//  1. Deliveries that the scan hasn't reached.
+	first, ok = r.Position(), MayStillSend(r)
 
 	//  2. Waiting deliveries. They're grouped by the member they're waiting for
 	//     and sorted by time, so we only need the first of each group.

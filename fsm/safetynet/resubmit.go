@@ -34,7 +34,8 @@ import (
 //  4. A delivery that only an unavailable member can send waits for that member
 //     while the scan continues (resubmit_waiting.go).
 //  5. The request ends when the scan is finished, nothing is waiting, and every
-//     new message has been delivered or has failed (request_state.go).
+//     new message has been delivered or has failed. UpdateState
+//     (request_state.go) checks for this at the end of each log entry.
 
 // Advance applies a command.Advance, which processes the next batch of a
 // resubmit request, examining up to c.Rows deliveries. The result's Count is
@@ -52,7 +53,8 @@ func Advance(t *tables.Tx, c command.Advance) command.Result {
 	rows := tables.LimitRows(c.Rows)
 
 	// An activation's request starts by retrying the database's queued mail,
-	// which hasn't reached any copy yet. RetryCursor is set until that's done.
+	// which hasn't reached any copy yet. RetryCursor starts at the beginning of
+	// TabDue, and is nil once that's done.
 	if r.RetryCursor != nil {
 		retryQueuedMail(t, r, rows)
 		return command.Result{More: CanAdvance(t.Tables, r.Request, t.Now())}
@@ -100,7 +102,6 @@ func CanAdvance(t tables.Tables, r *tables.Request, now mail.Time) bool {
 		return true
 	}
 
-	// Only waiting deliveries remain.
 	_, ok := nextFinishedWait(t, r, now)
 	return ok
 }
@@ -152,9 +153,8 @@ func deferredMail(t *tables.Tx, database string, cursor tables.Key, limit int) (
 	return ids, nil
 }
 
-// resumeWaiting removes up to rows deliveries from w, a group of deliveries
-// whose wait for a member is over, and reevaluates them. Each may be sent, wait
-// again, or become a gap.
+// resumeWaiting reevaluates up to rows of the deliveries counted by w, whose
+// wait for a member is over. Each may be sent, wait again, or become a gap.
 func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.RequestWait, rows int) {
 	if d.resolveAgain {
 		rows = min(rows, maxWaitingToResolve)
@@ -169,8 +169,8 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 	r.ReduceWaiting(w, len(keys))
 
 	// A running member has until fetchDeadline to get the missing content from
-	// another member. While awaitFetch is true, as it is by default, deliveries
-	// without content go back to waiting. Otherwise they can become a gap.
+	// another member. Until then, awaitFetch stays true, which sends deliveries
+	// without content back to waiting. Afterward, they can become a gap.
 	s := t.Settings()
 	member := s.Member(w.Member)
 	isRunning := member != nil && member.Up
@@ -252,9 +252,10 @@ func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.Req
 	return addShadowRequest(t, r, wholeInterval)
 }
 
-// createResubmission queues a new message that redelivers c's selected
-// deliveries. It shares the original's stored content, and copies only the
-// fields needed to deliver it and to resubmit it again later.
+// createResubmission queues a new message for c.recipients and c.groups, with
+// the addresses in c.envelope as its envelope recipients. It shares the
+// original's stored content, and copies only the fields needed to deliver it
+// and to resubmit it again later.
 func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	old := c.message
 	e := t.CreateFrom(old)
@@ -268,13 +269,13 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	e.Request, e.Origin = r.ID, c.origin
 	e.Recategorized = c.resolvedAgain
 	e.Recipients = c.recipients
-	// old.ContentLost may be true even though we have the content, because it
-	// stays set after a member finds the content again.
+	// ContentLost stays set after a member finds the content again. It then
+	// means that only the Holders can be assumed to have it, rather than the
+	// whole shard, which is equally true of the new message.
 	e.Shard, e.ContentLost = old.Shard, old.ContentLost
 
-	// Assign the primary server, the shadow server and the holders. The holders
-	// are the current members that have the content, which may include some
-	// that fetched it after old was accepted. If the primary server had
+	// Assign the primary server, the shadow server and the holders, which are
+	// the current members that have the content. If the primary server had
 	// finished draining, it now has mail again, so its drain has to resume.
 	e.Primary = c.source.member
 	queue.ReopenDrain(t, e.Primary)
@@ -294,8 +295,9 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	// now. Later log entries expand them.
 	if len(c.groups) > 0 {
 		queue.BeginExpansion(t, e.Message, c.groups)
-		// Make the expansion skip recipients covered by an earlier resubmission.
-		for k := range c.sent.recipients {
+		// The expansion skips the addresses that are marked as reached, so mark
+		// those that an earlier resubmission covers.
+		for k := range c.prior.recipients {
 			t.MarkReached(e.ID, k)
 		}
 	}

@@ -18,12 +18,14 @@ import (
 //  1. Picks out the deliveries that match the request, except those that are
 //     exempt because the activated database copy is known to have them.
 //  2. Chooses the source, the member that will send the message. This is
-//     normally the primary server, which delivered it and has it in its Primary
-//     Safety Net. If that member is unavailable, the shadow server or another
-//     member sends it from a Shadow Safety Net. The source must have the
-//     content. If no member qualifies, the deliveries either wait or are lost.
-//  3. Skips the matched deliveries that shouldn't or can't be repeated. The
-//     rest are selected.
+//     normally the primary server. If that's unavailable, the shadow server or
+//     another member sends it from a Shadow Safety Net. The source must be
+//     running and have the content. If no member qualifies, the deliveries
+//     either wait or are lost.
+//  3. Skips the matched deliveries that shouldn't or can't be repeated, such as
+//     those to a removed mailbox or those that a prior send covers: this
+//     request has already sent the message to that mailbox, or another is still
+//     sending it (resubmit_sent.go). The rest are selected.
 //
 // A decider never modifies the state. Advance carries out its choices and a
 // Plan only counts them, so dry runs agree with real requests.
@@ -32,10 +34,12 @@ type decider struct {
 	request          *tables.Request
 	now              mail.Time
 	resubmitTo       directory.Resolved // mailbox that replaces all recipients (request.ResubmitTo), or zero
-	healthyMailboxes tables.NameSet     // mailboxes that replication has kept in sync; see resubmit_exemption.go
-	compared         tables.Compared    // mailboxes found to be identical on both copies before a planned activation
-	unresponsive     []mail.MemberID    // members not responding to the leader, even if still marked Up; empty in a dry run
-	unrestored       *activation        // if non-nil, only select mail that this activation failed to restore
+	healthyMailboxes tables.NameSet     // mailboxes that replication has kept in sync; used by isExempt
+	// compared lists the mailboxes found to be identical on both copies before
+	// a planned activation. It's used by isExempt.
+	compared     tables.Compared
+	unresponsive []mail.MemberID // members not responding to the leader, even if still marked Up; empty in a dry run
+	unrestoredBy *activation     // if non-nil, only select mail that this activation failed to restore
 
 	// resolveAgain makes a Shadow Safety Net send a message to whatever its
 	// original envelope resolves to now, rather than to its previous
@@ -49,8 +53,8 @@ type decider struct {
 	// resumeWaiting clears it after a timeout.
 	awaitFetch bool
 
-	resubmitted resubmittedIDs // cache of which messages have been resubmitted before
-	planned     *plannedSends  // nil unless this is a dry run
+	resubmitted resubmittedIDs // cache for loadPriorSends
+	planned     *plannedSends  // what a dry run would have sent so far; nil in a real request
 }
 
 // newDecider returns a decider for r. It returns a rejection if r.ResubmitTo no
@@ -78,7 +82,7 @@ func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, 
 		if !ok {
 			return d, mail.Replyf(550, "5.1.0", "request %d has expired; select its mail with --recipient", r.UnrestoredRequest)
 		}
-		d.unrestored = loadActivation(t, root, now)
+		d.unrestoredBy = loadActivation(t, root, now)
 	}
 	if r.ResubmitTo != "" {
 		d.resubmitTo, rejection = resolveResubmitTo(t, r.ResubmitTo)
@@ -95,7 +99,7 @@ type choice struct {
 	matchedIndexes  []int // indexes of the recipients that match the request
 	selectedIndexes []int // subset of matchedIndexes that isn't skipped
 	source          source
-	sent            priorSends // mailboxes and envelope addresses that earlier resubmissions already cover
+	prior           priorSends // mailboxes and envelope addresses that earlier resubmissions already cover
 
 	// The message to create. There is none if recipients and groups are both empty.
 	recipients    []tables.Recipient
@@ -149,7 +153,7 @@ func (d *decider) decide(m *tables.Message, indexes []int) choice {
 		if !matches(d.Tables, d.request, m, i) || d.isExempt(&m.Recipients[i]) {
 			continue
 		}
-		if d.unrestored == nil || d.unrestored.isMissing(m, i) {
+		if d.unrestoredBy == nil || d.unrestoredBy.isMissing(m, i) {
 			c.matchedIndexes = append(c.matchedIndexes, i)
 		}
 	}
@@ -160,7 +164,7 @@ func (d *decider) decide(m *tables.Message, indexes []int) choice {
 	// Choose the sending member first, because the recipients can depend on
 	// whether it's standing in for the primary server.
 	c.source = d.chooseSource(m)
-	c.sent = d.loadPriorSends(c.origin)
+	c.prior = d.loadPriorSends(c.origin)
 	switch {
 	case d.request.ResubmitTo != "":
 		d.selectResubmitTo(&c)
@@ -190,9 +194,11 @@ func (d *decider) decide(m *tables.Message, indexes []int) choice {
 type source struct {
 	state  sourceState
 	member mail.MemberID // the new message's primary server, or the member to wait for
-	// onBehalfOf is the member that should have sent the message from its Primary
-	// Safety Net but can't. It's set if a Shadow Safety Net is used instead, or
-	// if the content is lost.
+	// onBehalfOf is the member that should have sent the message from its
+	// Primary Safety Net but can't. It's set if a Shadow Safety Net is used
+	// instead, or if the content is lost. It stays zero if another member
+	// merely sends the message because the primary server is draining or lacks
+	// the content.
 	onBehalfOf mail.MemberID
 }
 
@@ -229,9 +235,9 @@ func (d *decider) chooseSource(m *tables.Message) source {
 		// The administrator chose not to wait for the primary server.
 		return d.shadowSource(m)
 	case primary.Draining:
-		// The primary server is being taken out of service, and may be down for
-		// maintenance. That isn't a failure, so don't wait for it. selectSender
-		// only picks a draining member as a last resort.
+		// A draining member may be down for maintenance. That isn't a failure,
+		// so don't wait for it or treat this as a send from the Shadow Safety
+		// Net. Continue below, where selectSender will prefer another member.
 	case !primary.Up && d.now < primary.Since.Add(s.Params.UnresponsivePrimaryTimeout):
 		// It only recently went down and may come back.
 		return source{state: waitsForPrimary, member: primary.ID}
@@ -257,9 +263,10 @@ func (d *decider) shadowSource(m *tables.Message) source {
 }
 
 // selectSender returns a running (Up) member that has m's content, or zero if
-// there is none. It tries the preferred members first, in order. A member is
-// only used as a last resort if it's draining, isn't responding to the leader,
-// or was named as unresponsive by the administrator who made the request.
+// there is none. It tries the preferred members in order, then picks any other,
+// spreading the load by content ID. Even a preferred member is only used as a
+// last resort if it's draining (which makes CanDeliver and InService false),
+// isn't responding to the leader, or was named as unresponsive in the request.
 func (d *decider) selectSender(m *tables.Message, preferred ...mail.MemberID) mail.MemberID {
 	s := d.Settings()
 	isUnresponsive := func(mb *tables.Member) bool {
@@ -352,7 +359,7 @@ func (d *decider) likelyContentProvider(m *tables.Message) mail.MemberID {
 // to another database, unless the request targets specific mailboxes regardless
 // of database.
 func (d *decider) selectSameRecipients(c *choice) {
-	followsMailbox := (len(d.request.Recipients) > 0 || d.unrestored != nil) && d.request.Database == ""
+	followsMailbox := (len(d.request.Recipients) > 0 || d.unrestoredBy != nil) && d.request.Database == ""
 
 	for _, i := range c.matchedIndexes {
 		rc := &c.message.Recipients[i]
@@ -375,9 +382,9 @@ func (d *decider) selectSameRecipients(c *choice) {
 		// Either an earlier resubmission covers this mailbox, or this request
 		// has already resolved its envelope address again in
 		// selectFromEnvelope.
-		case d.hasPriorSend(c, rc.Address) || c.sent.hasHandledEnvelopeOf(rc):
+		case d.hasPriorSend(c, rc.Address) || c.prior.hasHandledEnvelopeOf(rc):
 			c.alreadySent++
-			if c.sent.recipients[directory.AddressKey(rc.Address)] == pendingInOtherRequest {
+			if c.prior.recipients[directory.AddressKey(rc.Address)] == pendingInOtherRequest {
 				c.underway++
 			}
 		default:
@@ -401,7 +408,7 @@ func (d *decider) selectResubmitTo(c *choice) {
 	to := d.resubmitTo
 	if d.hasPriorSend(c, to.Address) {
 		c.alreadySent = len(c.matchedIndexes)
-		if c.sent.recipients[directory.AddressKey(to.Address)] == pendingInOtherRequest {
+		if c.prior.recipients[directory.AddressKey(to.Address)] == pendingInOtherRequest {
 			c.underway = c.alreadySent
 		}
 		return
@@ -418,13 +425,13 @@ func (d *decider) selectFromEnvelope(c *choice) {
 	// Count the deliveries that another request is still sending. They may yet
 	// fail, so clearUnsent mustn't take this request as proof that they arrived.
 	remaining := slices.DeleteFunc(slices.Clone(c.matchedIndexes), func(i int) bool {
-		return c.sent.recipients[directory.AddressKey(c.message.Recipients[i].Address)] == pendingInOtherRequest
+		return c.prior.recipients[directory.AddressKey(c.message.Recipients[i].Address)] == pendingInOtherRequest
 	})
 	c.underway = len(c.matchedIndexes) - len(remaining)
 	c.alreadySent = c.underway
 
 	envelope := slices.DeleteFunc(d.originalEnvelope(c), func(address string) bool {
-		return slices.Contains(c.sent.envelope, address)
+		return slices.Contains(c.prior.envelope, address)
 	})
 	if len(envelope) == 0 {
 		c.alreadySent = len(c.matchedIndexes)
@@ -437,9 +444,9 @@ func (d *decider) selectFromEnvelope(c *choice) {
 	found, c.groups = directory.Resolve(d, envelope, relay, command.RecipientsPerRow)
 	d.resolvedCount += len(found)
 
-	// The new recipients don't correspond one-to-one to the old deliveries, so
-	// they only count as already replicated to the activated copy if all of
-	// those deliveries were.
+	// IsReplicated suppresses the warning if a resubmission fails. The new
+	// recipients don't correspond one-to-one to the old deliveries, so only set
+	// it if the activated copy has all of those.
 	mayBeMissing := slices.ContainsFunc(c.matchedIndexes, func(i int) bool { return !d.isReplicated(&c.message.Recipients[i]) })
 	for _, x := range found {
 		if x.Kind == directory.ToRelay {
@@ -453,6 +460,9 @@ func (d *decider) selectFromEnvelope(c *choice) {
 			c.addRecipient(rc, d.now)
 		}
 	}
+	// Replace the envelope that addRecipient built. It must list every address
+	// that we resolved, even those that produced no recipients, since that's
+	// how the request knows not to resolve them again.
 	c.envelope = envelope
 }
 

@@ -47,9 +47,9 @@ func (d *decider) isExempt(rc *tables.Recipient) bool { return d.isCovered(d.req
 // isReplicated reports whether a delivery is known to have reached the
 // activated copy. Unlike isExempt, it decides whether a failure deserves a
 // warning, not whether to send the message. It uses Request.Copied, which has
-// one time for all mailboxes (Before) and optional per-mailbox times (Healthy).
-// These have no safety margin, so a delivery may be replicated and still be
-// resubmitted as a precaution.
+// one time for all mailboxes (Before) and, optionally, a second Exemption with
+// later times for some of them (Healthy). These times have no safety margin, so
+// a delivery may be replicated and still be resubmitted as a precaution.
 //
 // It's also true if rc is Undelivered, meaning that an earlier request failed
 // to resubmit it and has already reported that. It's always false unless the
@@ -87,13 +87,14 @@ func (d *decider) hasDelivery(exemption *tables.Exemption, address mail.Address,
 	switch {
 	// Just before a planned activation, replication lists the mailboxes that
 	// are identical on both copies (d.compared). Covers reports whether this
-	// one was compared after the delivery. ComparedBefore is zero for any other
-	// activation.
+	// one was compared after the delivery. That only helps if the old active
+	// copy had the message, which is known for deliveries before
+	// ComparedBefore. It's zero for any other activation.
 	case at < exemption.ComparedBefore && d.compared.Covers(address, at):
 		return true
 	case exemption.Naming.IsUnknown: // we can't map addresses to the report's mailbox names
 		return false
-	case at >= exemption.Before: // even a healthy mailbox may be missing this delivery
+	case at >= exemption.Before: // too recent for a healthy mailbox, let alone an exception
 		return false
 	}
 

@@ -10,10 +10,14 @@ import (
 )
 
 // A resubmit request scans an index to find the deliveries that it should
-// repeat. A delivery is the arrival of one message in one mailbox. The scan
-// normally walks the Safety Net index one mailbox database at a time, in order
-// of delivery time. A request for a Message-ID uses the Message-ID index
-// instead, and a request for queue IDs walks its own list.
+// repeat. The scan normally walks the Safety Net index one mailbox database at
+// a time. Each delivery has one key there:
+//
+//	table prefix, database name, delivery time, queue ID, recipient index
+//
+// The queue ID is mailraft's own ID for the message (mail.ID). A request for
+// queue IDs walks its own list instead, and a request for a Message-ID header
+// uses the Message-ID index.
 //
 // Each log entry scans one small batch. Request.Cursor holds the last key
 // scanned, and is updated by the same entry that creates the new messages, so a
@@ -36,10 +40,10 @@ func appendDelivery(found []foundMessage, d tables.Delivery) []foundMessage {
 	return append(found, foundMessage{id: d.ID, recipientIndexes: []int{d.Recipient}})
 }
 
-// nextDeliveries scans up to limit more deliveries and advances r.Cursor. It
-// only exceeds limit to finish the last message's deliveries. It sets r.Scanned
-// on reaching the end. The results haven't been checked against r's filter, so
-// the caller must test each one with matches.
+// nextDeliveries scans up to limit more deliveries and advances r.Cursor. limit
+// must be positive, and is only exceeded to finish the last message's
+// deliveries. It sets r.Scanned on reaching the end. The results haven't been
+// checked against r's filter, so the caller must test each one with matches.
 func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessage {
 	switch {
 	case len(r.IDs) > 0:
@@ -72,7 +76,7 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 		}
 
 		start = databasePrefix.End()
-		r.Cursor = start // not an actual key, so resuming after it skips nothing
+		r.Cursor = start // just past this database's keys and not a key itself, so resuming after it skips nothing
 		databasePrefix = nextDatabasePrefix(t, r, start)
 		limit-- // even an empty database costs a lookup
 	}
@@ -82,7 +86,8 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 }
 
 // scanIndex returns the prefix of the index that r scans. Bounced (returned)
-// mail has a separate index so that it's never mistaken for delivered mail.
+// mail has a separate index with the same key layout, so that it's never
+// mistaken for delivered mail.
 func scanIndex(r *tables.Request) tables.Key {
 	if r.Returned {
 		return tables.Tab(tables.TabReturned)
@@ -184,7 +189,8 @@ func isAheadOfScan(r *tables.Request, m *tables.Message, i int) bool {
 		return true
 	}
 
-	// Build the value that the cursor would have at this delivery.
+	// Build the value that the cursor would have at this delivery, which
+	// depends on the kind of scan.
 	k := scanIndex(r).Bytes(m.DeliverySuffix(i))
 	switch {
 	case len(r.IDs) > 0:

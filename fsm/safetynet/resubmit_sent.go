@@ -75,7 +75,8 @@ func (d *decider) loadPriorSends(origin mail.ID) (s priorSends) {
 	skipsPending := !d.request.AllowDuplicates || d.request.OwnMail
 	s.recipients = map[string]sendState{}
 	for m := range d.Resubmissions(origin) {
-		// A request also owns the messages of its shadow requests.
+		// HasCreated includes messages that are counted under this request's
+		// shadow requests.
 		own := d.request.HasCreated(m)
 		if own && m.Recategorized { // m's recipients came from resolving the envelope again
 			s.envelope = append(s.envelope, m.Envelope.Recipients...)
@@ -95,9 +96,9 @@ func (d *decider) loadPriorSends(origin mail.ID) (s priorSends) {
 }
 
 // hasPriorSend reports whether address should be skipped under rule 1 or 2.
-// c.sent holds the result of loadPriorSends.
+// c.prior holds the result of loadPriorSends.
 func (d *decider) hasPriorSend(c *choice, address string) bool {
-	if len(c.sent.recipients) == 0 && d.planned == nil {
+	if len(c.prior.recipients) == 0 && d.planned == nil {
 		return false // common case; avoids the expensive AddressKey
 	}
 	return d.hasPriorSendKey(c, directory.AddressKey(address))
@@ -106,15 +107,16 @@ func (d *decider) hasPriorSend(c *choice, address string) bool {
 // hasPriorSendKey is like hasPriorSend, but takes the result of
 // directory.AddressKey. It's safe to call with a nil d.planned.
 func (d *decider) hasPriorSendKey(c *choice, addressKey string) bool {
-	return c.sent.recipients[addressKey] != 0 || d.planned.has(c.origin, addressKey)
+	return c.prior.recipients[addressKey] != 0 || d.planned.has(c.origin, addressKey)
 }
 
 // resubmittedIDs is a cache for checking whether a message has been resubmitted
 // before. It lasts no longer than one log entry or dry run. The scan visits
-// messages mostly in ID order, and few have been resubmitted. A single index
-// seek finds the next one that has, and so rules out every ID before it. For
-// example, if a query for message 10 finds that the next resubmitted one is 50,
-// queries for 11 to 49 need no seek.
+// messages mostly in ID order, and few have been resubmitted, so one index seek
+// rules out many IDs. For example, if a query for message 10 finds that the
+// next resubmitted one is 50, queries for 11 to 49 need no seek. Only IDs after
+// the last query are ruled out, so it's safe to resubmit a message after
+// querying it.
 type resubmittedIDs struct {
 	last mail.ID // most recently queried ID
 	next mail.ID // first resubmitted ID at or after last, as of the latest seek

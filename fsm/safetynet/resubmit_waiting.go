@@ -10,8 +10,9 @@ import (
 // A resubmit request can't send a message while its primary server is down, or
 // while no running member has its content. To avoid holding up other mail,
 // those deliveries are set aside in the TabWaiting index and grouped by member
-// into waits (tables.RequestWait). When a wait is over, the request reevaluates
-// its deliveries.
+// into waits (tables.RequestWait). When a wait is over, resumeWaiting
+// (resubmit.go) removes its deliveries and decides again whether each one is
+// sent, waits or becomes a gap.
 //
 //  1. A wait for the primary server is over when that member is up, is draining
 //     (being taken out of service), or has been down for
@@ -29,6 +30,8 @@ import (
 //     We wait until another member has the content, the content is marked as
 //     lost, or an administrator abandons the member.
 
+// nextFinishedWait returns the first of r's waits that is over. ok is false if
+// there is none.
 func nextFinishedWait(t tables.Tables, r *tables.Request, now mail.Time) (w tables.RequestWait, ok bool) {
 	for _, w := range r.Waiting {
 		if isWaitOver(t, r, w, now) {
@@ -52,7 +55,7 @@ func isWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait, now ma
 		return true
 	case m.Up:
 		return true
-	case m.Draining: // down for maintenance
+	case m.Draining: // down, and being taken out of service
 		return true
 	default:
 		// m.Since is when the member went down.
@@ -61,11 +64,8 @@ func isWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait, now ma
 }
 
 // isContentWaitOver reports whether a wait for missing content is over.
-// w.Member is the member that was most likely to provide the content.
-//
-// It only checks the wait's first message, so the others wait as long as that
-// one does. When the wait is over, resumeWaiting decides for each message
-// whether it's sent, waits again or becomes a gap.
+// w.Member is the member that was most likely to provide the content. It only
+// checks the wait's first message, so the others wait as long as that one does.
 func isContentWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait, now mail.Time) bool {
 	firstMessage, ok := firstWaiting(t, r, w)
 	if !ok {
@@ -93,8 +93,9 @@ func isContentWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait,
 }
 
 // fetchDeadline returns the time by which the running member m must fetch the
-// content that w is waiting for. The timeout starts when the wait began or when
-// m came up, whichever is later.
+// content that w is waiting for. The timeout starts when the wait was created
+// or when m came up, whichever is later. Adding deliveries to the wait doesn't
+// restart it.
 func fetchDeadline(s *tables.Settings, w tables.RequestWait, m *tables.Member) mail.Time {
 	return max(w.Since, m.Since).Add(s.Params.UnresponsivePrimaryTimeout)
 }
@@ -140,8 +141,9 @@ func addWaiting(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	}
 }
 
-// countWaiting adds c's selected deliveries to the appropriate wait in
-// r.Waiting, creating it if necessary, and returns that wait.
+// countWaiting adds the number of c's selected deliveries to the appropriate
+// wait in r.Waiting, creating it if necessary, and returns that wait. It
+// doesn't touch the index, so a dry run can use it too.
 func countWaiting(r *tables.Request, c choice, now mail.Time) tables.RequestWait {
 	contentMissing := c.source.state == waitsForContent
 	i := slices.IndexFunc(r.Waiting, func(w tables.RequestWait) bool {

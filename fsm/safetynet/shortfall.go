@@ -21,8 +21,10 @@ const (
 // Shortfall describes the mail that users may be missing after a database copy
 // was activated, because the activation's resubmit request couldn't restore it.
 // Senders don't get a bounce for this mail, so the status has to alert the
-// administrator. Mail that the copy was known to have (tables.Copied) is
-// excluded.
+// administrator.
+//
+// As a precaution, the request also resends some mail that the copy is known to
+// have, which its Copied field describes. That mail never counts as missing.
 type Shortfall struct {
 	Failed int // resubmissions that failed, and that no later request has delivered
 	Unsent int // deliveries that a stalled or ended request hasn't resubmitted
@@ -55,11 +57,11 @@ func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Sh
 	isOverdue := now.Sub(root.Created) >= overdueAfter
 	mailboxes := map[string]bool{}
 	for _, r := range withChildren(t, root) {
-		// Unrestored and Awaited count the failed and the pending
-		// resubmissions, leaving out mail that the copy was known to have.
+		// Unrestored counts the failed resubmissions, and Awaited the pending
+		// ones. Both leave out mail that the copy is known to have.
 		s.Failed += r.Counts.Unrestored
-		// Every mailbox on the copy already had the mail delivered before
-		// Copied.Before, so gaps in that period are harmless.
+		// Drop the parts of the gaps before Copied.Before, since every mailbox
+		// on the copy has the mail delivered until then.
 		s.Gaps = append(s.Gaps, subtractInterval(r.Gaps, 0, root.Copied.Before)...)
 		s.Aliases = append(s.Aliases, r.Aliases...)
 		if isOverdue {
@@ -72,9 +74,9 @@ func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Sh
 
 	// Only root can have unsent mail, since its shadow requests just keep
 	// counts. UnsentFrom, the time of the earliest unsent delivery, is normally
-	// set when a request ends. If root is still open with mail left to send,
-	// and is overdue or suspended, set it in our copy as if the request had
-	// just ended.
+	// set when a request ends. If root has stalled, meaning that it's overdue
+	// or suspended with mail left to send, set the field in our copy as if it
+	// had just ended.
 	if MayStillSend(&root) && (isOverdue || root.State == tables.RequestSuspended) {
 		root.UnsentFrom, _ = earliestUnsent(t, &root)
 	}
@@ -92,6 +94,8 @@ func (s *Shortfall) addFailed(t tables.Tables, request uint64, mailboxes map[str
 	rows := 0
 	for m := range t.Unrestored(request) {
 		for _, rc := range m.Recipients {
+			// A failed resubmission stays in the Safety Net so that it can be
+			// sent again.
 			if rc.Unrestored && rc.InSafetyNet() {
 				mailboxes[rc.Address], s.Reply = true, rc.Reply
 			}
@@ -102,10 +106,9 @@ func (s *Shortfall) addFailed(t tables.Tables, request uint64, mailboxes map[str
 	}
 }
 
-// addUnsent counts the deliveries that the activation's request left unsent,
-// and adds their recipients to mailboxes. The activation a wraps that request.
-// Its isMissing method rules out mail that the copy is known to have, or that
-// has since been resubmitted.
+// addUnsent counts the deliveries that a.request left unsent, and adds their
+// recipients to mailboxes. It leaves out mail that the copy is known to have or
+// that has since been resubmitted, which a.isMissing checks.
 func (s *Shortfall) addUnsent(a *activation, mailboxes map[string]bool) {
 	// Repeat the request's scan on a copy of it, from its first unsent
 	// delivery. Skip the period for which every mailbox is known to have its

@@ -16,12 +16,13 @@ import (
 // resubmit request:
 //
 //   - resubmitted the message, but the delivery failed (Recipient.Unrestored),
-//   - ended with mail still unsent, starting at Request.UnsentFrom, or
+//   - ended with mail still unsent, starting at Request.UnsentFrom, for example
+//     because it was canceled or no member had the content, or
 //   - skipped the recipient because its address has become an alias, which may
 //     lead to someone else.
 //
-// The status warning, the retention of that mail and "resubmit add
-// --unrestored" all use the same check, so they can't disagree.
+// The status warning about missing mail, the retention of that mail and
+// "resubmit add --unrestored" all use isMissing, so they can't disagree.
 
 // maxUnrestoredRetention limits how long unrestored mail is kept after its
 // request has ended.
@@ -87,9 +88,9 @@ func (a *activation) isMissing(m *tables.Message, i int) bool {
 	return isUnsent && tables.SameName(database, rc.Database) && !a.wasResubmitted(m, rc)
 }
 
-// wasResubmitted reports whether any request has redelivered m to rc since the
-// activation. The activation's own attempts count even if they failed, because
-// Recipient.Unrestored tracks those failures.
+// wasResubmitted reports whether any request has redelivered m to rc during
+// this activation or a later one. The activation's own attempts count even if
+// they failed, because Recipient.Unrestored tracks those failures.
 func (a *activation) wasResubmitted(m *tables.Message, rc *tables.Recipient) bool {
 	if origin := tables.OriginOf(m); origin != a.cachedOrigin {
 		a.cachedOrigin, a.redelivered = origin, map[string]bool{}
@@ -166,10 +167,11 @@ func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 }
 
 // clearUnsent is called when r completes successfully. If r covered all the
-// mail that an earlier activation left unsent, it clears that activation's
-// UnsentFrom, so those deliveries no longer need to be checked individually.
-// For the current activation, it also clears the database's MissingFrom, so
-// that replicas of the active copy can again be considered fully in sync.
+// mail that an earlier activation's request left unsent, it clears that
+// request's UnsentFrom, so those deliveries no longer need to be checked
+// individually. If that's still the database's current activation, it also
+// clears Database.MissingFrom, so that replicas of the active copy can again be
+// considered in sync past that time.
 func clearUnsent(t *tables.Tx, r *tables.Request) {
 	// r proves nothing if it's a shadow request, which only keeps counts, or if
 	// it may have left out some mail. It may have had a filter or an exemption,
@@ -189,8 +191,8 @@ func clearUnsent(t *tables.Tx, r *tables.Request) {
 		if r.UnrestoredRequest != 0 && r.Created <= old.Ended {
 			continue
 		}
-		// If old is still open or left nothing unsent, both times are already
-		// zero, so clearing them is harmless.
+		// If old is still open or left nothing unsent, UnsentFrom and
+		// MissingFrom are already zero, so clearing them is harmless.
 		if selectsOld && r.ID > old.ID && r.Start <= old.UnsentFrom && r.End >= old.End {
 			t.EditRequest(old.ID).UnsentFrom = 0
 			if d, _ := t.Database(old.Database); d.Request == old.ID {

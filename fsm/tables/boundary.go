@@ -56,17 +56,17 @@ type Boundary struct {
 	// expiring everything at once.
 
 	// QuorumLost and QuorumReturned are the start and end of a recent cluster
-	// outage, meaning a gap of more than ten minutes between log entries. No
-	// delivered mail expires while they're set, in case a pending failover
-	// needs it. They're cleared once the mailbox databases are healthy again,
-	// or one hold time after QuorumReturned at the latest.
+	// outage, meaning a gap of more than ten minutes between log entries. (Even
+	// an idle cluster logs regular ticks.) No delivered mail expires while
+	// they're set, in case a pending failover needs it. They're cleared once
+	// the mailbox databases are healthy again, or one hold time after
+	// QuorumReturned at the latest.
 	QuorumReturned mail.Time `cbor:"22,keyasint,omitempty"`
 	QuorumLost     mail.Time `cbor:"23,keyasint,omitempty"`
-	// GraceFrom and GraceUntil are the grace period that follows an outage,
-	// starting when the outage ends. Mail accepted before GraceFrom couldn't be
-	// retried during the outage, so it won't bounce until GraceUntil. The
-	// period lasts an hour, or message-expiration-timeout if the clocks were
-	// far ahead at startup and log time jumped to match (see ClockStep).
+	// GraceFrom and GraceUntil are the grace period that starts when an outage
+	// ends. Mail accepted before GraceFrom couldn't be retried during the
+	// outage, so it won't bounce until GraceUntil. The period lasts an hour, or
+	// message-expiration-timeout after a ClockStep.
 	GraceFrom  mail.Time `cbor:"40,keyasint,omitempty"`
 	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
 	// FollowJumpAt is set when the members' clocks jump far ahead of log time.
@@ -80,8 +80,9 @@ type Boundary struct {
 	// passed. It's the log time at which that was detected, and is cleared once
 	// log time catches up or the clocks are corrected.
 	StartedAheadAt mail.Time `cbor:"43,keyasint,omitempty"`
-	// ClockStep is the last jump in log time that happened while StartedAheadAt
-	// was set, or zero if there hasn't been one.
+	// ClockStep is the last time that log time jumped to match clocks that were
+	// far ahead at startup, or zero if it never has. Expiry is paused for a
+	// while afterward (see grace.go).
 	ClockStep ClockStep `cbor:"44,keyasint,omitzero"`
 	// ResumedQueues lists the suspended queues that were recently resumed.
 	// Their mail gets a grace period too.
@@ -144,7 +145,7 @@ func (b *Boundary) UsesFormat(format uint64) bool { return format <= max(b.Forma
 
 // PreviousSpanTTL is how long, in log time, LongestSpan takes the old value
 // into account after shadow-resubmit-time-span changes. That's enough however
-// long the span was, because no lease lasts more than 10 seconds
+// long the span was, because leases are also capped at 10 seconds
 // (cluster.MaxLease).
 const PreviousSpanTTL = 30 * time.Second
 
@@ -181,16 +182,19 @@ type Recovery struct {
 }
 
 // Rollback describes a period from which mail may be missing because a majority
-// of the members was rolled back to older disks.
+// of the members was rolled back to older disks. The cluster's status warns
+// about it until an administrator confirms the loss, and it then records who
+// did so and why.
 type Rollback struct {
 	From      mail.Time `cbor:"1,keyasint" json:"from"`
 	Until     mail.Time `cbor:"2,keyasint" json:"until"`
-	Confirmed mail.Time `cbor:"3,keyasint,omitempty" json:"confirmed,omitzero"` // when an administrator confirmed the rollback, if one has
+	Confirmed mail.Time `cbor:"3,keyasint,omitempty" json:"confirmed,omitzero"` // when an administrator confirmed the loss, if one has
 	By        string    `cbor:"4,keyasint,omitempty" json:"by,omitempty"`
 	Reason    string    `cbor:"5,keyasint,omitempty" json:"reason,omitempty"`
 }
 
-// Restored describes the backup that the cluster was restored from.
+// Restored describes the backup that the cluster was restored from, and who
+// restored it and why.
 type Restored struct {
 	PreviousID string    `cbor:"1,keyasint" json:"previous_id"`                // ID of the cluster that was backed up
 	Index      uint64    `cbor:"2,keyasint" json:"index"`                      // last log index in the backup

@@ -27,8 +27,8 @@ type BoundaryEvent struct {
 	Object ops.Object        `cbor:"2,keyasint,omitempty"` // object type, such as "member"
 	Name   string            `cbor:"3,keyasint,omitempty"` // object name
 	Action ops.Op            `cbor:"4,keyasint,omitempty"` // the administrator's operation
-	From   string            `cbor:"5,keyasint,omitempty"` // old value
-	To     string            `cbor:"6,keyasint,omitempty"` // new value
+	From   string            `cbor:"5,keyasint,omitempty"` // old value, if any
+	To     string            `cbor:"6,keyasint,omitempty"` // new value, or a description that depends on Kind
 	// Count is a number whose meaning depends on Kind:
 	//
 	//   - BoundaryTakeover: how many messages were reassigned
@@ -102,7 +102,7 @@ type BoundaryEvents struct {
 	By      string          `cbor:"2,keyasint,omitempty"`
 	Reason  string          `cbor:"3,keyasint,omitempty"`
 	Events  []BoundaryEvent `cbor:"4,keyasint,omitempty"`
-	Omitted int             `cbor:"5,keyasint,omitempty"` // number of changed objects left out of Events
+	Omitted int             `cbor:"5,keyasint,omitempty"` // changes left out of Events to limit the entry's size
 	// Nonce is a random ID for the administrator's command, so that a retried
 	// entry is only recorded once. It's zero if the entry didn't come from an
 	// administrator.
@@ -127,7 +127,8 @@ func (t Tables) BoundaryEvents(after uint64) iter.Seq[BoundaryEvents] {
 	})
 }
 
-// HasExpiredEvents reports whether any events are older than before.
+// HasExpiredEvents reports whether any events are older than before. Rows are
+// in time order, so it only reads the first.
 func (t Tables) HasExpiredEvents(before mail.Time) bool {
 	for e := range Rows[BoundaryEvents](t, Tab(tabEvents)) {
 		return e.At < before
@@ -165,7 +166,7 @@ func (t *Tx) PutBoundaryEvents(e BoundaryEvents) {
 	oldest, _ := t.NextKeys(Tab(tabFrequent).U64(number-MaxFrequentEvents), nil /* after */, 1 /* rows */)
 	for _, k := range oldest {
 		t.Delete(k)
-		t.Delete(Tab(tabEvents).U64(LastU64(k))) // may already have expired
+		t.Delete(Tab(tabEvents).U64(LastU64(k))) // the row may already have expired
 	}
 }
 

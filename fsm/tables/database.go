@@ -17,7 +17,7 @@ import (
 // active copy.
 type Database struct {
 	Name   string `cbor:"1,keyasint"`
-	Active string `cbor:"2,keyasint,omitempty"` // name of the active copy
+	Active string `cbor:"2,keyasint,omitempty"` // name of the active copy; empty until the first copy is added
 	// Activation numbers the current activation, starting at 1. A delivery
 	// reported with any other number doesn't count, because the active copy may
 	// not have that message.
@@ -50,10 +50,11 @@ type Database struct {
 
 	Replication []Replication `cbor:"13,keyasint,omitempty"` // what the replication service reported, one record per copy
 
-	// Previous is the copy that was active before the current one. Vacated
-	// lists the copies that the database was moved off for server maintenance
-	// and hasn't returned to. When an administrator returns a server to
-	// service, these fields identify the databases to move back to it.
+	// Previous is the copy that was active before the current one, for whatever
+	// reason. Vacated goes further back, but only lists copies that the
+	// database was moved off for server maintenance and hasn't returned to.
+	// When an administrator returns a server to service, the database moves
+	// back if either field names that server's copy and the copy is usable.
 	Previous string   `cbor:"14,keyasint,omitempty"`
 	Vacated  []string `cbor:"15,keyasint,omitempty"`
 
@@ -120,7 +121,8 @@ func (d *Database) PendingSwitchover(now mail.Time) mail.Time {
 
 // Copy is one copy of a mailbox database. Its lag is a deliberate replication
 // delay, and its slack is a safety margin. Activating the copy resubmits all
-// mail delivered since its data-through time, minus the lag and slack.
+// mail delivered since its data-through time, minus the lag and slack. Its site
+// is only a label for administrators.
 type Copy struct {
 	Name       string        `cbor:"1,keyasint" json:"name"`
 	Addr       string        `cbor:"2,keyasint" json:"address"` // starts with lmtp://, lmtps://, smtp:// or maildir:

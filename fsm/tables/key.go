@@ -9,31 +9,30 @@ import (
 )
 
 // Table IDs. The state is a single sorted key-value store, in which each table
-// is a range of keys. An index is a table whose keys have no values. These
-// letters are stored on disk, so they must never change.
+// is a range of keys. A key consists of 'r' (for replicated), the table's
+// letter, and then the table's components. Their order determines what a single
+// scan can find. Times and IDs are big-endian, so they sort chronologically. A
+// new table can take any unused letter, but existing ones are stored on disk
+// and must never change.
 //
-// A replicated row's key consists of 'r', the table's letter, and then the
-// table's components. Their order determines what a single scan can find. Times
-// and IDs are big-endian, so they sort chronologically.
+// Each comment below has the form "components: contents", omitting the contents
+// if they're obvious. It starts with "index:" if the keys have no values. For
+// example, TabOwner has an empty row for each active message, whose key is
+// "ro", its primary server's member ID and its message ID.
 //
-// Each comment below lists the components, followed by a colon and the table's
-// contents if they aren't obvious. Indexes are marked "index:". For example, a
-// TabOwner key is "ro", a primary server's member ID and a message ID, and
-// there's one for each active message.
-//
-// In the comments, "id" is a message ID, a "request" is a resubmit request, and
-// a "destination" is the mail.QueueKey of a mailbox database or next hop.
-// Expansion splits mail for a large group (mailing list) into smaller messages,
-// called pieces. Mail is "unrestored" if an activation's request failed to
-// redeliver it.
+// In the comments, "id" is a message ID, "recipient" is an index into its
+// recipients, a "request" is a resubmit request, and a "destination" is the
+// mail.QueueKey of a mailbox database or next hop. Expansion splits mail for a
+// large group (mailing list) into smaller messages, called pieces. Mail is
+// "unrestored" if an activation's request failed to redeliver it.
 //
 // If the cluster is recovered without one of its disks, that disk's log
 // diverges from the cluster's, and salvage retrieves its undelivered mail. A
 // "diverged term" is a Raft term in such a log, identified by its first log
 // index and a random nonce.
 const (
-	tabApplied    = 'a' // single row
-	tabBoundary   = 'b' // single row
+	tabApplied    = 'a' // single row: the last log entry applied
+	tabBoundary   = 'b' // single row: cluster-wide state
 	tabContent    = 'c' // content ID: the content's description and the number of messages that use it
 	tabDiscard    = 'd' // index: shadow server, id: finished messages that the shadow server hasn't discarded yet
 	TabExpiry     = 'e' // index: time, id: when a hold time started for the message or one of its deliveries
@@ -42,13 +41,13 @@ const (
 	tabLost       = 'h' // index: id: messages whose content was declared lost
 	TabMessageID  = 'i' // index: Message-ID hash, id
 	tabSuspension = 'j' // destination: suspended queues
-	tabToken      = 'k' // hash of the token's secret
+	tabToken      = 'k' // hash of the secret: join tokens
 	tabChild      = 'l' // index: parent, id: pieces created by expanding the parent
 	TabMessage    = 'm' // id
 	TabSafetyNet  = 'n' // index: database, delivery time, id, recipient: deliveries that can be resubmitted
 	TabOwner      = 'o' // index: primary server, id: active messages
 	tabParam      = 'p' // parameter name
-	TabDue        = 'q' // index: primary server, destination, next attempt, id
+	TabDue        = 'q' // index: primary server, destination, next attempt, id: the delivery queues
 	tabSubmission = 's' // content ID: the result of a submission that was rejected or whose message is gone
 	TabSubmitted  = 't' // index: time, content ID: tabSubmission by age
 	TabShadow     = 'u' // index: shadow server, id: active messages
@@ -70,8 +69,9 @@ const (
 	TabWaiting    = 'S'
 	TabReturned   = 'N' // index: like TabSafetyNet, for bounced mail
 	tabUnrestored = 'I' // index: request, id: resubmissions of unrestored mail that are still in the Safety Net
-	// TabRetained indexes deliveries kept past their hold time, by failed
-	// request (0 for an outage), database, delivery time and id.
+	// TabRetained indexes deliveries kept past their hold time, by the request
+	// that failed to redeliver them (0 if they're kept because of an outage),
+	// database, delivery time and id.
 	TabRetained   = 'O'
 	tabIncomplete = 'L' // index: Request.Parent (ID if it has none), Request.ID: requests that left mail unrestored
 	tabRemoved    = 'D' // lowercase name: a removed database's last activation number
@@ -97,7 +97,8 @@ var (
 	BoundaryKey = Tab(tabBoundary)
 )
 
-// All keys of replicated rows are in [ReplicatedLow, ReplicatedHigh).
+// All keys of replicated rows are in [ReplicatedLow, ReplicatedHigh). Package
+// fsm keeps each member's local rows outside this range.
 var (
 	ReplicatedLow  = []byte("r")
 	ReplicatedHigh = []byte("s")

@@ -59,26 +59,29 @@ type Message struct {
 	// HasHiddenAttempts is set if Events was trimmed and lost the evidence of a
 	// possible earlier delivery attempt. See hidesAttempt.
 	HasHiddenAttempts bool `cbor:"40,keyasint,omitempty"`
-	// GraceUntil is set when the message is resumed. It won't expire before then.
+	// GraceUntil is set when a suspended message is resumed. It won't expire
+	// before then.
 	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
 
 	// Safety Net.
 	Finished mail.Time `cbor:"10,keyasint,omitempty"` // when the last recipient finished; zero while active
-	// ShadowHoldStart is when the shadow server's hold time starts. It's used
-	// in StatusShadowOnly, which means that the primary server's hold time
-	// ended before the shadow server acknowledged that the message was
-	// finished.
+	// ShadowHoldStart is when the shadow server's hold time starts in
+	// StatusShadowOnly, which means that the primary server's hold time ended
+	// before the shadow server acknowledged that the message was finished. A
+	// shadow server that's unaware of this considers the message queued until
+	// it expires, so the value is Finished plus message-expiration-timeout.
 	ShadowHoldStart  mail.Time `cbor:"20,keyasint,omitempty"`
 	PinnedForRequest uint64    `cbor:"24,keyasint,omitempty"` // one of the requests keeping it past its hold time
 	// LostPrimary is a former primary server that was removed without handing the
 	// message over. Resubmissions are reported as made on its behalf.
 	LostPrimary mail.MemberID `cbor:"23,keyasint,omitempty"`
 
-	// Expansion, which splits mail for large groups into smaller messages
-	// called pieces.
+	// Expansion splits mail for large groups into smaller messages called
+	// pieces. Editing a group creates a new version, so the message pins the
+	// versions that it's using.
 	Parent        mail.ID              `cbor:"15,keyasint,omitzero"`  // for a piece, the message it was expanded from
-	PendingGroups []directory.GroupRef `cbor:"16,keyasint,omitempty"` // large groups still to be expanded
-	PinnedGroups  []directory.GroupRef `cbor:"21,keyasint,omitempty"` // group versions kept from deletion during the expansion
+	PendingGroups []directory.GroupRef `cbor:"16,keyasint,omitempty"` // progress through the groups; empty once all are expanded
+	PinnedGroups  []directory.GroupRef `cbor:"21,keyasint,omitempty"` // pinned versions; only Address and Version are set
 	// Abort is set if the pieces of a message in StatusExpanding should be
 	// bounced or deleted instead of delivered.
 	Abort *Abort `cbor:"19,keyasint,omitempty"`

@@ -23,7 +23,7 @@ func (m *Message) Indexes() []Key {
 		if m.Shadow != 0 {
 			keys = append(keys, Tab(TabShadow).Member(m.Shadow).ID(m.ID))
 		}
-		if m.Shadow == 0 || m.Risks != (Risks{}) { // redundancy needs repair
+		if m.Shadow == 0 || m.Risks != (Risks{}) { // no shadow server, too few holders, or no running member can take over
 			keys = append(keys, Tab(TabAtRisk).ID(m.ID))
 		}
 		if m.NeedsExpansion() { // large groups are being split into child messages, called pieces
@@ -35,7 +35,7 @@ func (m *Message) Indexes() []Key {
 		}
 		keys = append(keys, m.dueKeys()...)
 	} else {
-		if m.Shadow != 0 && m.Status == StatusFinished { // the shadow server doesn't know yet that it's finished
+		if m.Shadow != 0 && m.Status == StatusFinished { // the shadow server has yet to be told that it's finished
 			keys = append(keys, Tab(tabDiscard).Member(m.Shadow).ID(m.ID))
 		}
 		// A finished message expires one hold time after it finished, unless a
@@ -58,8 +58,8 @@ func (m *Message) Indexes() []Key {
 	if m.Fields.MessageID != "" {
 		keys = append(keys, MessageIDPrefix(m.Fields.MessageID).ID(m.ID))
 	}
-	// Make any pending DSN due at once (time 0), unless the message is poison
-	// (suspended for repeatedly causing crashes).
+	// Make any pending delivery status notification (DSN) due at once (time 0),
+	// unless the message is poison (suspended for repeatedly causing crashes).
 	if m.NeedsDSN() && !m.IsSuspended(AsPoison) {
 		keys = append(keys, Tab(TabDue).Member(m.Primary).Queue(mail.DSNQueue).Time(0).ID(m.ID))
 	}
@@ -67,7 +67,7 @@ func (m *Message) Indexes() []Key {
 		keys = append(keys, Tab(TabOrigin).ID(m.Origin).ID(m.ID))
 	}
 
-	var lastExpiry mail.Time // recipients delivered together share one expiry key
+	var lastExpiry mail.Time // only avoids building duplicate keys, which are removed below anyway
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		// Mail for a mailbox that was returned to its sender can be resubmitted
@@ -84,11 +84,12 @@ func (m *Message) Indexes() []Key {
 			// List the delivery in TabSafetyNet, where resubmit requests find it.
 			keys = append(keys, m.DeliveryKey(i))
 			// A delivery normally leaves the Safety Net one hold time after
-			// r.Done, which can be before the whole message expires. Nothing
-			// expires while the message is pinned, so it then gets no key. A
-			// retained delivery is already past its hold time, so it goes in
-			// TabRetained under the reason for keeping it. In StatusShadowOnly,
-			// all deliveries expire with the message.
+			// r.Done, which can be before the whole message expires. It gets no
+			// expiry key while the message is pinned, or in StatusShadowOnly,
+			// where all deliveries expire with the message. A retained delivery
+			// is already past its hold time, so it goes in TabRetained instead.
+			// RetainedFor is the request that failed to redeliver it, or zero
+			// for an outage.
 			switch {
 			case m.PinnedForRequest != 0:
 			case r.Retained:
@@ -106,12 +107,13 @@ func (m *Message) Indexes() []Key {
 
 // dueKeys returns the index keys that schedule the message's pending
 // recipients. Each destination normally gets a TabDue key with the time of its
-// earliest next attempt. If delivery can't be attempted, the destination gets a
-// tabParked key instead. That happens while groups are still being expanded,
-// the message is suspended, or the primary server is missing the content.
+// earliest next attempt.
 //
-// A recipient bounced by an administrator only needs a DSN, so it's parked only
-// if the message is poison.
+// Delivery can't be attempted while groups are still being expanded, the
+// message is suspended, or its content was lost and the primary server hasn't
+// got it back. The destination then gets a tabParked key, which schedules
+// nothing but shows that its queue isn't empty. A recipient bounced by an
+// administrator only needs a DSN, so it's parked only if the message is poison.
 func (m *Message) dueKeys() []Key {
 	parked := m.Status != StatusQueued || m.Suspension != nil || m.ownerMissingContent()
 	next := map[mail.QueueKey]mail.Time{}

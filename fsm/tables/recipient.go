@@ -41,7 +41,9 @@ type Recipient struct {
 	// Resubmitted is set in a resubmission, which is queued separately and
 	// yields to new mail.
 	Resubmitted bool `cbor:"15,keyasint,omitempty"`
-	Duplicate   bool `cbor:"16,keyasint,omitempty"` // resubmitted, but already in the mailbox
+	// Duplicate is set in a resubmission if the message was already in the
+	// mailbox. State is then Delivered.
+	Duplicate bool `cbor:"16,keyasint,omitempty"`
 
 	// DSNPosition is the 1-based index of the recipient's DSN parameters in
 	// Envelope.DSNParams, or zero if it has none.
@@ -54,22 +56,28 @@ type Recipient struct {
 	BouncedByOperator bool `cbor:"20,keyasint,omitempty"`
 	// RedirectedTo is the 1-based index of the recipient that replaces a
 	// Redirected one. It's zero if the new address was already a recipient.
-	RedirectedTo   int  `cbor:"21,keyasint,omitempty"`
-	HasDomainRoute bool `cbor:"22,keyasint,omitempty"` // NextHop comes from the domain's own route, not the default route
+	RedirectedTo int `cbor:"21,keyasint,omitempty"`
+	// HasDomainRoute is set if NextHop is the domain's own route, in which case
+	// rerouting must not fall back to the default route.
+	HasDomainRoute bool `cbor:"22,keyasint,omitempty"`
 	// Unrouted is set while the directory has no destination for a pending
 	// recipient. Database or NextHop keeps the last known destination.
 	Unrouted bool `cbor:"23,keyasint,omitempty"`
 
-	// Missing is set in a resubmission if the mailbox was searched and didn't
-	// have the message.
+	// Missing is set when a resubmission is delivered, if a search just
+	// beforehand confirmed that the mailbox didn't have the message. It's only
+	// used for the request's counts. If neither Missing nor Duplicate is set,
+	// we don't know whether the mailbox had it.
 	Missing bool `cbor:"24,keyasint,omitempty"`
 
-	// InDoubt is set if the recipient may already have the message. Either an
-	// attempt sent the whole message and its result is unknown, or the message
-	// went to a database copy that's no longer active.
+	// InDoubt is set if the recipient may already have the message, so a retry
+	// searches the mailbox first if it can. Either an attempt sent the whole
+	// message and its result is unknown, or the message went to a database copy
+	// that's no longer active.
 	InDoubt bool `cbor:"25,keyasint,omitempty"`
 	// DeliveredBefore is set if some copy of the database is known to have
-	// accepted the message for this mailbox.
+	// accepted the message for this mailbox. Delivery then adds header fields
+	// that suppress a second vacation reply or redirect.
 	DeliveredBefore bool `cbor:"26,keyasint,omitempty"`
 
 	// RejectionDoubt explains why the rejection in Reply isn't considered final
@@ -94,7 +102,7 @@ type Recipient struct {
 	// no warning. It's also set to avoid a second warning, when retrying a
 	// failed resubmission that an earlier request has reported.
 	IsReplicated bool `cbor:"30,keyasint,omitempty"`
-	// Unrestored is set if a resubmission after an activation failed and
+	// Unrestored is set in a resubmission after an activation if it failed and
 	// IsReplicated is false, so the user may be missing the message. It's
 	// cleared when a later resubmission succeeds.
 	Unrestored bool `cbor:"31,keyasint,omitempty"`
@@ -228,8 +236,8 @@ func (m *Message) Unrouted() bool {
 	return slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.Destination() == mail.UnroutedQueue })
 }
 
-// SetDestination sets r.Database and r.NextHop from queue. It does nothing if
-// queue has neither a database nor a next hop.
+// SetDestination sets r.Database and r.NextHop from queue. It does nothing for
+// a special queue such as mail.FailQueue, which has neither.
 func (r *Recipient) SetDestination(queue mail.QueueKey) {
 	if queue.Kind() != "" {
 		r.Database, r.NextHop = queue.Database(), queue.NextHop()

@@ -7,9 +7,10 @@ import (
 )
 
 // Replication records what the replication service has reported about one
-// database copy at its current address. The service sends a report after each
-// run, in which it syncs mailboxes from a source copy to this one. The record
-// lets administrators see whether replication is working.
+// database copy at its current address. It's reset if the address changes. The
+// service sends a report after each run, in which it syncs mailboxes from a
+// source copy to this one. The record lets administrators see whether
+// replication is working.
 //
 // It also keeps recent values of Copy.DataThrough, the time up to which the
 // copy has all mail. We need those when another copy is replicated from this
@@ -35,8 +36,9 @@ type Replication struct {
 	// the final sync, or is zero. A switchover is identified by its deadline,
 	// Database.SwitchoverDeadline.
 	Switchover mail.Time `cbor:"9,keyasint,omitempty"`
-	// CatchUp equals Database.CatchUpDeadline once the service has cleared its
-	// backlog, which is the first phase of a switchover.
+	// CatchUp equals Database.CatchUpDeadline if the last report said that the
+	// service has cleared its backlog, which is the first phase of a
+	// switchover.
 	CatchUp mail.Time `cbor:"19,keyasint,omitempty"`
 	// Waiting is the number of mailboxes waiting to be synced. Like the next
 	// two fields, it's copied from the last report's RunState.
@@ -119,8 +121,8 @@ type RunState struct {
 	// Whether the service takes part in switchovers by running a final sync. If
 	// so, a switchover waits for it.
 	Prepares bool `cbor:"3,keyasint,omitempty" json:"prepares,omitempty"`
-	// Deadline of the switchover that this run is for. The run must have
-	// started after users were disconnected for that switchover.
+	// If this run is a switchover's final sync, that switchover's deadline. The
+	// run must have started after users were disconnected for it.
 	Switchover mail.Time `cbor:"4,keyasint,omitempty" json:"switchover,omitzero"`
 	// Number of mailboxes that haven't failed, but are waiting for their
 	// initial sync or have been waiting for more than a minute.
@@ -160,7 +162,7 @@ type FailedMailbox struct {
 
 // Quarantine describes the mail that the replication service has set aside
 // because it can't tell whether it was lost or deleted. The affected mailboxes
-// are still replicated.
+// are still replicated. It covers a whole database rather than one copy.
 type Quarantine struct {
 	// Number of mailboxes with quarantined mail.
 	Count int `cbor:"1,keyasint,omitempty" json:"count"`

@@ -7,10 +7,14 @@ import (
 )
 
 // This file maintains a resubmit request's counts, which show its progress and
-// determine when it's complete. Commands don't update them when they change one
-// of the request's messages. Instead, Save compares the message's contribution
-// before and after each change, so the counts are correct whichever command
-// made it. Deleting a message's row with Drop doesn't change them.
+// determine when it's complete. Each resubmission counts toward only the
+// request in its Request field, so a parent's counts exclude those of its
+// shadow requests.
+//
+// Commands don't update the counts when they change a message. Instead, Save
+// compares the message's contribution before and after each change, so the
+// counts are correct whichever command made it. Deleting a message's row with
+// Drop doesn't change them.
 
 // outcomes is one resubmission's contribution to its request's counts.
 type outcomes struct {
@@ -18,9 +22,8 @@ type outcomes struct {
 	bytes               int64
 	server              mail.MemberID // primary server
 
-	// These count recipients; see RequestCounts. Of those delivered, duplicates
-	// already had the message, and missing are known to have lacked it. Of
-	// those that failed, unrestored may still lack it.
+	// The remaining fields count recipients, like those of RequestCounts. Each
+	// one that was sent is delivered, failed or still pending.
 	sent, delivered, duplicates, missing, failed, deferred, unrestored, awaited int
 }
 
@@ -35,8 +38,8 @@ func (m *Message) outcomes() (o outcomes) {
 		o.expanding = 1
 	}
 	// A resubmission may have no recipients of its own, only large groups that
-	// remain to be expanded. In that case, just the pieces that it's expanded
-	// into count as messages.
+	// remain to be expanded. It then doesn't count as a message, but the
+	// messages that the expansion creates do.
 	if len(m.Recipients) > 0 {
 		o.messages = 1
 		o.bytes = m.Content.Size
@@ -49,8 +52,9 @@ func (m *Message) outcomes() (o outcomes) {
 			if rc.Attempts > 0 {
 				o.deferred++
 			}
-			// Unless the message is known to have replicated to the active
-			// copy, the user may be waiting for it.
+			// The recipient is awaited unless the active copy is known to have
+			// the message already. The status warns about such mail if it's
+			// overdue.
 			if !rc.IsReplicated {
 				o.awaited++
 			}
@@ -59,6 +63,8 @@ func (m *Message) outcomes() (o outcomes) {
 			if rc.Duplicate {
 				o.duplicates++
 			}
+			// Missing means that a search before the delivery found that the
+			// mailbox lacked the message.
 			if rc.Missing {
 				o.missing++
 			}
@@ -80,6 +86,7 @@ func (t *Tx) countOutcomes(m *Message, before outcomes) {
 		return
 	}
 	r := t.EditRequest(m.Request)
+	// A message can outlive its request, which is deleted some time after it ends.
 	if r == nil {
 		return
 	}
@@ -96,9 +103,9 @@ func (t *Tx) countOutcomes(m *Message, before outcomes) {
 	c.Awaited += now.awaited - before.awaited
 	c.Deferred += now.deferred - before.deferred
 
-	// r.ServedBy counts recipients by the member that sends to them. After a
-	// takeover, move the pending ones to the new primary server. For a new
-	// message, before is zero and nothing moves.
+	// r.ServedBy counts recipients by the member that sends to them. If the
+	// message has a new primary server, move its pending recipients to that
+	// member. For a new message, before is zero and nothing moves.
 	if now.server != before.server {
 		pending := before.sent - before.delivered - before.failed
 		r.AddServed(before.server, -pending)

@@ -38,8 +38,10 @@ const (
 // GroupRefs until all of its groups have been expanded.
 //
 // Finished groups come first in the list, and are kept so that they aren't
-// expanded again. The rest is a stack: the last element is expanded next, and a
-// nested group follows its parent.
+// expanded again. The rest is a stack, whose last element is expanded next. It
+// starts with one entry for each envelope recipient that's a group, in reverse
+// order. A nested group is pushed on top of its parent and has the same
+// Original.
 type GroupRef struct {
 	Address  string `cbor:"1,keyasint"`           // the group's normalized address; see Key
 	Version  uint64 `cbor:"2,keyasint,omitempty"` // version being expanded; 0 once finished
@@ -86,8 +88,9 @@ func newExpansion(l Lookup, seen func(string) bool) *expansion {
 	return &expansion{lookup: l, addedEarlier: seen, addedNow: map[string]bool{}}
 }
 
-// run processes up to limit group members. It returns the new recipients and
-// the state for the next step, which is nil if expansion is complete.
+// run processes up to limit group members. It returns this step's recipients,
+// including any that Resolve added beforehand, and the state for the next step,
+// which is nil if expansion is complete.
 func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
 	if len(groups) == 0 { // most messages aren't addressed to any group
 		return x.resolved, nil
@@ -117,6 +120,7 @@ func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
 		return x.resolved, nil
 	}
 	remaining := append(x.done, x.stack...)
+	// During a step, only x.reached is kept up to date. Save it for the next one.
 	for i := range remaining {
 		remaining[i].Reached = x.reached[remaining[i].Original]
 	}
@@ -174,7 +178,7 @@ func (x *expansion) expandTop(limit int) int {
 
 // addMember resolves one member of parent and adds it to the recipients. If the
 // member is a nested group that needs expanding, addMember pushes it onto the
-// stack instead and returns true.
+// stack instead and returns true. That invalidates any pointers into x.stack.
 func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	original := parent.Original
 
@@ -210,7 +214,8 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	case g != nil:
 		r = Resolved{Address: g.Key(), Kind: Failed,
 			Reply: mail.Replyf(550, "5.2.4", "Recipients expand to more than %d groups", maxGroups)}
-	// Pass on the group's detail, so that list+news@ reaches anna+news@.
+	// Pass on the group's detail, so that list+news@ reaches anna+news@, unless
+	// that address is invalid or has a mailbox entry of its own.
 	case r.Kind == ToMailbox && r.Detail == "":
 		r.Detail = UsableDetail(x.lookup, r.Address, parent.Detail)
 	}
@@ -233,9 +238,9 @@ func (x *expansion) recordRepeatedGroup(original, owner string) {
 	}
 }
 
-// pop removes the group on top of the stack. If it's the outermost group of an
-// envelope recipient that has yielded no recipients at all, pop adds a failed
-// recipient so that the sender gets a bounce.
+// pop removes the group on top of the stack. If that finishes an original that
+// has yielded no recipients at all, pop adds a failed recipient so that the
+// sender gets a bounce.
 func (x *expansion) pop() {
 	i := len(x.stack) - 1
 	ref := x.stack[i]

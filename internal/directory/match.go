@@ -10,7 +10,10 @@ import (
 )
 
 // This file matches an address against the directory and works out where its
-// mail goes. If several entries match, they take precedence in this order:
+// mail goes. An accepted domain's mail goes to a mailbox database, and a relay
+// domain's goes to a next hop. The default route is an optional Domain entry
+// that covers all unlisted domains. If several entries match an address, they
+// take precedence in this order:
 //
 //  1. The mailbox, alias or group with that exact address. A group may share
 //     its address with a mailbox only if it includes itself as a member, which
@@ -51,8 +54,6 @@ func (m match) isListed() bool { return m.mailbox != nil || m.group != nil }
 func findMatch(l Lookup, a mail.Address) match {
 	m := findListed(l, a)
 	for range maxAliasDomains {
-		// Only an accepted domain, or a relay domain with a recipient list
-		// (HasList), can have a wildcard group.
 		if m.isListed() || !m.domain.CanListAddresses() {
 			break
 		}
@@ -81,10 +82,9 @@ func findListed(l Lookup, a mail.Address) match {
 	m := match{address: a}
 	m.domain, m.hasDomain = lookupDomain(l, a)
 	if !m.hasDomain {
-		// A default route of kind Accepted points to a database, and acts as
-		// the entry for every unlisted domain. If there's no default route,
-		// Kind is zero. One that points to a next hop is handled later, by
-		// match.destination.
+		// A default route of kind Accepted acts as the entry for every unlisted
+		// domain. One of kind Relay is handled later, by match.destination. If
+		// there's no default route, Kind is zero.
 		if route, _ := l.Domain(DefaultRoute); route.Kind == Accepted {
 			route.Name = a.Domain
 			m.domain, m.hasDomain = route, true
@@ -105,9 +105,10 @@ func findListed(l Lookup, a mail.Address) match {
 	return m
 }
 
-// lookupEntries returns the mailbox and group for the exact address a. Either
-// or both may be nil. The literal address *@DOMAIN doesn't match that domain's
-// wildcard group.
+// lookupEntries returns the mailbox whose primary address or alias is exactly
+// a. It also returns the group at that mailbox's primary address, or at a if
+// there's no such mailbox. Either or both may be nil. The literal address
+// *@DOMAIN doesn't match that domain's wildcard group.
 func lookupEntries(l Lookup, a mail.Address) (mailbox *Mailbox, group *Group) {
 	key := Key(a)
 	if m, ok := l.Mailbox(key); ok {
@@ -144,8 +145,9 @@ func (m match) destination(l Lookup) Resolved {
 	}
 
 	// The address is unlisted, but goes to the domain's database anyway.
-	// Mailbox servers expect a lowercase username. Preserve the case of the
-	// detail, which may be a token or a folder name.
+	// Mailbox servers expect a lowercase username. Unlike for a listed mailbox,
+	// the detail stays in the address. Preserve its case, since it may be a
+	// token or a folder name.
 	user, detail := d.cutDetail(a)
 	a = mail.Address{Local: localKey(user.Local) + detail, Domain: d.Key()}
 	return Resolved{Address: a.String(), Kind: ToMailbox, Database: d.Database}

@@ -13,7 +13,8 @@ import (
 // since anyone can make up an unlimited number of invalid addresses.
 type Recipient struct {
 	Address string `cbor:"1,keyasint" json:"address"` // as sent to the server
-	// Since is when the server first accepted the recipient, or zero if it never has.
+	// Since is when the server first accepted the recipient. It's zero if
+	// nothing is cached or the entry was flushed.
 	Since mail.Time `cbor:"2,keyasint,omitempty" json:"since,omitzero"`
 	// Accepted is when the server last accepted the recipient, to within a day.
 	Accepted mail.Time `cbor:"3,keyasint,omitempty" json:"accepted,omitzero"`
@@ -22,9 +23,9 @@ type Recipient struct {
 	RejectedSince mail.Time `cbor:"4,keyasint,omitempty" json:"refused,omitzero"`
 	LastRejected  mail.Time `cbor:"5,keyasint,omitempty" json:"repeated,omitzero"` // time of the latest rejection in that run
 	Reply         string    `cbor:"6,keyasint,omitempty" json:"reply,omitempty"`   // text of the latest rejection
-	// Forgotten is when an administrator last flushed this recipient from the
-	// cache. Members also keep results in memory, and discard them when this
-	// time changes.
+	// Forgotten is when an administrator last flushed this recipient, which
+	// clears all the other fields except Address. Members also keep results in
+	// memory, and discard them when this time changes.
 	Forgotten mail.Time `cbor:"7,keyasint,omitempty" json:"forgotten,omitzero"`
 }
 
@@ -41,7 +42,7 @@ func RecipientKey(a mail.Address) string {
 // ReplaceDetail replaces a's detail, the text after "+" in its local part, with
 // the given one. If a has no "+" suffix, it returns a unchanged and false.
 func ReplaceDetail(a mail.Address, detail string) (mail.Address, bool) {
-	user, old := Domain{}.cutDetail(a) // the zero Domain only splits at "+"; other delimiters aren't recognized here
+	user, old := Domain{}.cutDetail(a) // the zero Domain splits only at "+"; old includes the "+"
 	if old != "" {
 		a.Local = user.Local + "+" + detail
 	}

@@ -18,7 +18,8 @@ import (
 //  2. In a relay domain, mail goes to the domain's next hop. If the directory
 //     lists the domain's recipients (Domain.HasList), they're matched first, as
 //     for an accepted domain.
-//  3. Any other domain uses the default route ("*"), if there is one.
+//  3. Any other domain uses the default route ("*"), if there is one. It can
+//     lead to either a next hop or a database.
 
 // Lookup provides read access to the directory as of a single log index. Its
 // methods take normalized keys (see [Key] and [DomainKey]) and return false if
@@ -215,17 +216,19 @@ func lookupDomain(l Lookup, a mail.Address) (Domain, bool) {
 }
 
 // Relocate returns the current destination for a recipient that was resolved
-// earlier, so that queued mail can follow a change to the directory. It returns
-// false if the address no longer has a destination, or is now a group that
-// doesn't include itself.
+// earlier, so that queued mail can follow a change to the directory. An address
+// in a relay domain always goes to that domain's next hop. For any other,
+// Relocate returns false if the address no longer has a destination, or is now
+// a group that doesn't include itself.
 //
 // domainWasListed specifies whether the recipient's domain was in the directory
 // when it was first resolved. If so, Relocate won't relay the recipient through
 // the default route, because removing a domain by mistake must not send its
 // mail out of the cluster.
 //
-// Unlike Resolve, Relocate doesn't expand groups or follow alias domains and
-// catch-alls. For example:
+// Unlike Resolve, Relocate doesn't expand groups, and it uses findListed rather
+// than findMatch, so it doesn't follow alias domains or catch-alls. For
+// example:
 //
 //   - If Alice forwards her mail to Bob and keeps a copy, using a group that
 //     includes her own address, Relocate returns just her mailbox. Expanding
@@ -240,9 +243,8 @@ func Relocate(l Lookup, address string, domainWasListed bool) (r Resolved, ok bo
 
 	m := findListed(l, a)
 	switch {
-	// hasDomain is true if the domain is listed, or if the default route points
-	// to one of our databases. Otherwise m.domain is zero, and m.destination
-	// would relay the mail through the default route, if there is one.
+	// Without hasDomain, the domain is unlisted and no default route leads to a
+	// database, so m.destination could only relay the mail or fail it.
 	case domainWasListed && !m.hasDomain:
 		return r, false
 	case m.domain.Kind == Relay: // we've accepted the mail, so relay it even if the address is now unlisted
@@ -251,6 +253,8 @@ func Relocate(l Lookup, address string, domainWasListed bool) (r Resolved, ok bo
 		return r, false
 	}
 
+	// destination ignores m.group, so a group that includes itself yields only
+	// its own address's destination.
 	r = m.destination(l)
 	return r, r.Kind != Failed
 }
@@ -258,6 +262,7 @@ func Relocate(l Lookup, address string, domainWasListed bool) (r Resolved, ok bo
 // MailboxDatabase returns the database that holds the mailbox for address, or
 // false if the address isn't a mailbox.
 func MailboxDatabase(l Lookup, address string) (database string, ok bool) {
+	// Either value would do, since it only affects relayed addresses.
 	const domainWasListed = true
 	r, ok := Relocate(l, address, domainWasListed)
 	return r.Database, ok && r.Kind == ToMailbox

@@ -9,7 +9,8 @@ import (
 
 // A subaddress (RFC 5233) is an address such as anna+shop@example.org, whose
 // mail goes to the base address anna@example.org. The "+shop" suffix is called
-// the detail, and each domain can choose which delimiter characters start it.
+// the detail. Domain.Delimiters lists the characters that can start it, and
+// means "+" if empty.
 const (
 	// ValidDelimiters are the characters allowed in Domain.Delimiters.
 	ValidDelimiters = "+-_.="
@@ -43,7 +44,7 @@ func BaseAddress(l Lookup, address, deliveredTo string) string {
 	// is only set if the detail had to be removed to find that mailbox or
 	// group.
 	m := findMatch(l, a)
-	user, detail := m.domain.cutDetail(a)
+	base, detail := m.domain.cutDetail(a)
 	switch {
 	// If the directory can't hold mailboxes for the domain, as with someone
 	// else's, we don't know that the delimiter starts a detail.
@@ -51,13 +52,13 @@ func BaseAddress(l Lookup, address, deliveredTo string) string {
 		return ""
 	case m.isListed() && m.detail == "": // anna+shop@ has its own mailbox, alias or group entry
 		return ""
-	// Routing the address today (m.destination) leads to a different mailbox
-	// than the one that got the mail, so it must have had an entry of its own
-	// that has since been removed. We only check this if the directory lists
-	// all of the domain's addresses, and not for a group, which has no single
-	// mailbox to compare.
+	// If the directory lists all of the domain's addresses, check that the
+	// address still resolves to deliveredTo. If it doesn't, it may have had an
+	// entry of its own that has since been removed. An address that's now
+	// rejected resolves to itself, and a group has no single mailbox to
+	// compare.
 	case m.group == nil && m.domain.RejectsUnlisted() && AddressKey(m.destination(l).Address) != AddressKey(deliveredTo):
 		return ""
 	}
-	return Key(user)
+	return Key(base)
 }

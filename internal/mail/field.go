@@ -72,7 +72,7 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 	}
 
 	// We're at the start of a line. If p doesn't hold enough of it to classify,
-	// buffer what we have in lineStart.
+	// all of p fits in lineStart, so buffer it there.
 	if len(s.lineStart) == 0 && (endsLine(line) || canClassify(line)) {
 		kind, part = s.beginOrHoldLine(line)
 		return kind, part, p[len(line):]
@@ -111,7 +111,9 @@ func (s *FieldScanner) beginOrHoldLine(line []byte) (FieldPart, []byte) {
 // body text otherwise.
 //
 // p is the input to Next, and line is p up to and including its first newline,
-// if any. Unless more input is needed, p is returned unconsumed.
+// if any. Unless more input is needed, we only peek at the next line: p is
+// returned unconsumed, and if it's a field, the next call resumes from
+// s.lineStart.
 func (s *FieldScanner) flushFromLine(line, p []byte) (kind FieldPart, part, rest []byte) {
 	next := slices.Concat(s.lineStart, line[:min(len(line), maxLineStart-len(s.lineStart))])
 	switch {
@@ -131,7 +133,8 @@ func beginsWithFrom(line []byte) bool {
 }
 
 // End returns any chunk that's still buffered, or PartNone. Call it at the end
-// of the message.
+// of the message. flushFromLine also uses it to release the buffered text as
+// the start of the body.
 func (s *FieldScanner) End() (kind FieldPart, part []byte) {
 	if s.fromLine != nil { // no field follows, so it's body text
 		part = slices.Concat(s.fromLine, s.lineStart)

@@ -205,7 +205,7 @@ var topologyControls = []control{
 		[]string{"TestStandInReplacesAPeerWhoseDiskHangs"}, "a shard of two refuses all mail while one of its disks hangs"},
 
 	// The simulation must notice a missing rule by looking at the content on the disks.
-	{build.Edit{File: "cluster/repair/scan.go", Old: "if !r.mustStore(c) {", New: "if false {"},
+	{build.Edit{File: "cluster/repair/scan.go", Old: "if !r.mustStore(placement) {", New: "if false {"},
 		[]string{"TestSeeds"}, "each member fetches all mail"},
 	{build.Edit{File: "cluster/replica/standin.go", Old: "if u.r.NeedsNoStandIn(participants) {", New: "if false {"},
 		[]string{"TestSeeds"}, "a stand-in stores mail although all members of the shard are well"},

@@ -275,7 +275,7 @@ func (b *boundary) awaitReport(database, name string) {
 	b.t.Helper()
 	now := mail.At(time.Now())
 	b.eventually("copy "+name+" is complete", func() error {
-		if c := b.readCopy(database, name); c.DataThrough < now || c.Replication.NeedsRepair() {
+		if c := b.readCopy(database, name); c.DataThrough < now || c.Replication.HasLaggingMailboxes() {
 			return fmt.Errorf("%w: %+v", errNotYet, c.Replication)
 		}
 		return nil

@@ -278,7 +278,7 @@ func (m *mailboxes) awaitInSync(name string) {
 	now := mail.At(time.Now())
 	m.awaitDatabase("copy "+name+" is complete", func(db api.Database) bool {
 		return slices.ContainsFunc(db.Copies, func(c api.DatabaseCopy) bool {
-			return c.Name == name && c.DataThrough > now && (!c.Replication.NeedsRepair() || m.hasOnlyKnownFailure(c))
+			return c.Name == name && c.DataThrough > now && (!c.Replication.HasLaggingMailboxes() || m.hasOnlyKnownFailure(c))
 		})
 	})
 }

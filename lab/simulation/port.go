@@ -143,7 +143,7 @@ func (c *clusterPort) start(id *datadir.Identity) (err error) {
 		Log:       p.log,
 		Isolate:   func() { w.net.breakConns(m.i, -1) },
 		Fatal:     p.fatal,
-		ReportPossibleLoss: func(context.Context, mail.Time) error {
+		ReportMajorityRollback: func(context.Context, mail.Time) error {
 			w.violate("%s reports possible mail loss, but no majority was rolled back", m.name)
 			return nil
 		},

@@ -79,7 +79,7 @@ type transaction struct {
 	log     string // file for a failed command's output, which may quote secrets
 
 	// undo has a function for each file written so far, which restores the old
-	// version or removes a new file.
+	// version or removes a new file. New directories are left in place.
 	undo     []func() error
 	reloaded []string // services that may have loaded the new files
 }
@@ -93,10 +93,11 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 			return fmt.Errorf("%s is not included in the comparison on this server", f.Path)
 		}
 
-		// The usage determines whether we build a Postfix index. Tables are
-		// included by their exact path, so there's no need to match patterns.
-		// If this server doesn't list the file as an indexed table, go by the
-		// exporting server, because our main.cf may not have been updated yet.
+		// usage only determines whether and how we build a Postfix index.
+		// Tables are included by their exact path, so there's no need to match
+		// patterns. If this server doesn't list the file as an indexed table,
+		// go by the exporting server, because our main.cf may not have been
+		// updated yet.
 		usage := scope.Included[f.Path]
 		if _, isIndexed := mapIndexSuffixes[usage.MapType]; !isIndexed {
 			usage = f.Usage
@@ -109,7 +110,7 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 		}
 	}
 
-	// Scripts can include each other, so they must all be in place first.
+	// Compile Sieve scripts last, because they can include each other.
 	for _, f := range incoming {
 		if err := tx.compileSieve(ctx, f); err != nil {
 			return fmt.Errorf("compile %s: %w", f.Path, err)
@@ -187,9 +188,9 @@ func (tx *transaction) compileSieve(ctx context.Context, f File) error {
 	return tx.installCompiled(f, output, stem+".svbin")
 }
 
-// installCompiled moves the file at output, which was compiled from source, to
-// target. As with postmap, an existing target keeps its permissions, and a new
-// one inherits the source's.
+// installCompiled installs the file at output, which was compiled from source,
+// as target, and removes output. As with postmap, an existing target keeps its
+// permissions, and a new one inherits the source's.
 func (tx *transaction) installCompiled(source File, output, target string) error {
 	defer os.Remove(output)
 	data, err := os.ReadFile(output)
@@ -197,7 +198,7 @@ func (tx *transaction) installCompiled(source File, output, target string) error
 		return err
 	}
 
-	old, _ := read(target) // replace reports any error
+	old, _ := read(target) // old.Access is nil for a new target; replace reports other errors
 	return tx.replace(File{Path: target, Data: data, Access: cmp.Or(old.Access, source.Access), Parents: source.Parents})
 }
 

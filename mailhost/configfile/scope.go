@@ -35,13 +35,13 @@ type Usage struct {
 	Service   string // systemd unit that reads the file; empty if unknown, or if several do
 	MapType   string // Postfix table type, such as "hash"
 	IsAliases bool   // the table is in aliases(5) format
-	IsSecret  bool   // holds passwords or a DKIM key
+	IsSecret  bool   // holds passwords or a DKIM key; passed on to Entry.IsSecret
 }
 
 // ignoredPath matches paths that normally aren't compared, even if the admin
-// adds them to PathsFile. The exception is a file that the mail software's
-// configuration names as a table, password file or key, such as a password file
-// called passwd.db.
+// adds them to PathsFile. The exception is a table, password file or key that
+// the mail software's configuration names by its exact path, such as a password
+// file called passwd.db.
 var ignoredPath = regexp.MustCompile(strings.Join([]string{
 	// Compiled files and live databases, such as virtual.db or bayes.sqlite-wal.
 	`\.(db|lmdb|cdb|svbin|sqlite3?)(-\w+)?$`,
@@ -146,6 +146,8 @@ func readScope(ctx context.Context) (Scope, error) {
 		"/home/user-data/mail/dkim": {},
 	}}
 
+	// postconf prints main.cf, or with -P the overrides in master.cf, and -x
+	// expands variables. The commands can run in any order.
 	parsers := map[string]func(string){"postconf -x": s.addPostfix, "postconf -Px": s.addPostfix, "doveconf -n": s.addDovecot}
 	for command, add := range parsers {
 		words := strings.Fields(command)
@@ -169,14 +171,14 @@ func readScope(ctx context.Context) (Scope, error) {
 func (s *Scope) add(pattern string, usage Usage) {
 	pattern = path.Clean(pattern)
 	old, isKnown := s.Included[pattern]
-	// If several services read the file, leave Service empty, so that Install
-	// will reload every installed service in validators.
+	// If several services read the file, leave Service empty. Install then
+	// reloads every installed service that might need it.
 	if isKnown && old.Service != usage.Service {
 		usage.Service = ""
 	}
-	// Don't let a table type that Postfix reads as text, such as "texthash",
-	// replace one with a compiled index, such as "hash", or we'd stop
-	// rebuilding the index when the file is installed.
+	// mapIndexSuffixes lists the table types with a compiled index, such as
+	// "hash". Don't let another type, such as "texthash", replace one of them,
+	// or we'd stop rebuilding the index when the file is installed.
 	if _, isIndexed := mapIndexSuffixes[usage.MapType]; !isIndexed && old.MapType != "" {
 		usage.MapType = old.MapType
 	}
@@ -220,7 +222,7 @@ func (s *Scope) addPostfix(settings string) {
 				usage.IsAliases = true
 			case "smtp_sasl_password_maps", "lmtp_sasl_password_maps":
 				usage.IsSecret = true
-			case "tls_server_sni_maps": // lists this host's certificates
+			case "tls_server_sni_maps": // lists this host's certificates; the exclusion overrides the add below
 				s.Excluded = append(s.Excluded, name)
 			}
 			s.add(name, usage)
@@ -289,8 +291,8 @@ func (s *Scope) addOpenDKIM() {
 			continue
 		}
 
-		// Unlike ReadFile, read fails for a symlink or a very large file, in
-		// which case no keys are added.
+		// Unlike ReadFile, read fails for a symlink or a very large file. The
+		// table is then empty, and no keys are added.
 		table, _ := read(name)
 		for _, row := range keyTableRow.FindAllStringSubmatch(string(table.Data), -1) {
 			s.add(strings.ReplaceAll(row[1], "%", "*"), Usage{Service: "opendkim", IsSecret: true}) // % is the sender's domain
@@ -327,7 +329,7 @@ func (s *Scope) addPathsFile() error {
 		return nil
 	}
 
-	// After any other read error, err is returned below the loop.
+	// Any other read error is returned after the loop.
 	for i, line := range strings.Split(string(text), "\n") {
 		line = strings.TrimSpace(line)
 		pattern, isExcluded := strings.CutPrefix(line, "!")

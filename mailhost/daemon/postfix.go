@@ -18,10 +18,12 @@ import (
 )
 
 // This file gets mail moving again after a cluster outage. Postfix delivers
-// mailbox mail through the cluster member on either of the two servers. When
-// neither responds, it keeps deferring that mail for minutes after they're
-// back, even new mail. So we poll both members, and trigger retries when one
-// becomes ready.
+// mailbox mail through the local cluster member or, failing that, the one on
+// the other server (the peer). When neither responds, Postfix marks that route
+// as dead, and keeps deferring even new mail for minutes after they're back. So
+// we poll both members, and when one becomes ready, we have Postfix retry the
+// deferred mailbox deliveries. That also revives the route. We don't flush the
+// whole queue, because that would retry all outgoing mail too.
 
 const (
 	// readinessInterval is how often we poll the members, and each poll's timeout.
@@ -38,8 +40,10 @@ const (
 	noneReady = -1 // returned by findReadyMember in place of an index
 )
 
-// retryPostfixAfterOutages makes Postfix retry deferred mailbox deliveries after each
-// outage. It runs until ctx is done.
+// retryPostfixAfterOutages makes Postfix retry deferred mailbox deliveries
+// after each outage, until ctx is done. It returns immediately unless saved,
+// this server's configuration, shows that it has a peer and that its Postfix
+// delivers through the members.
 func retryPostfixAfterOutages(ctx context.Context, log hclog.Logger, saved hostconfig.Host) {
 	if !saved.HasPostfixPair() {
 		return
@@ -61,10 +65,10 @@ func retryPostfixAfterOutages(ctx context.Context, log hclog.Logger, saved hostc
 			continue
 		}
 
-		// RetryMailboxMail recognizes mailbox deliveries by their recipient's
-		// username, or by a deferral reason that names the peer, which is the
-		// last host that Postfix tries. So it's still useful if the listing
-		// fails. One listing per window is enough.
+		// RetryMailboxMail looks for recipients that are in users, or whose
+		// deferral reason names the peer, which is the last host that Postfix
+		// tries. The second test still works if we can't list the users. One
+		// listing per window is enough.
 		if users == nil {
 			listing, cancel := context.WithTimeout(ctx, listingTimeout)
 			users, _ = doveadm.Server{}.ListUsers(listing) // the watchdog reports this error

@@ -1,8 +1,9 @@
 // Package daemon implements mailraft-host, the service that runs on both
 // mailbox servers in a pair. It serves the SSH link between them and supervises
 // mailbox replication. Once "mailraft host connect" has been run, it also runs
-// the watchdog (this server's health checks) and the Postfix queue mirror,
-// shares fail2ban bans, and asks for its users back after a reboot.
+// the watchdog (this server's health checks) and the queue mirror (which copies
+// Postfix's queue to the other server), shares fail2ban bans, and asks for its
+// users back after a reboot.
 //
 // Start reading at [Serve]. [ReconcileQueue] and [HandOver] are run separately,
 // at boot and at shutdown. DESIGN.md explains how outages are kept short.
@@ -101,8 +102,9 @@ func Serve(ctx context.Context, o Options) error {
 }
 
 // startHostServices starts the background tasks that require "host connect",
-// and registers their RPCs with methods. It returns the watchdog, which the
-// caller must run.
+// and adds their RPCs to methods for the other server to call. The tasks stop
+// when ctx is done, but nothing waits for them. It returns the watchdog, which
+// the caller must run.
 func (o Options) startHostServices(ctx context.Context, hostConfig hostconfig.Host, methods *rpc.Server) *watchdog.Watchdog {
 	// The drift server compares the two servers' configurations.
 	driftServer := drift.NewServer(hostconfig.ReadLink, system.Path(hostconfig.AcceptedFile))
@@ -127,8 +129,8 @@ func (o Options) startHostServices(ctx context.Context, hostConfig hostconfig.Ho
 
 	return &watchdog.Watchdog{
 		Interval: o.CheckInterval,
-		// These are the main.cf parameters that "host connect" redirected to
-		// the members, with their original values.
+		// These are the values of main.cf's parameters from before "host
+		// connect" changed them to route mail through the cluster.
 		PostfixOriginals: hostConfig.PostfixOriginals,
 		Logger:           o.Logger,
 		StateDir:         hostconfig.StateDir,
@@ -145,8 +147,10 @@ func (o Options) startHostServices(ctx context.Context, hostConfig hostconfig.Ho
 	}
 }
 
-// runSelfTest runs the self-test, treating a skipped test as a success. If it
-// was skipped because Dovecot is stopped, the watchdog reports that separately.
+// runSelfTest checks that the mechanisms behind a failover work on the local
+// Dovecot, using its default configuration file. A skipped test counts as a
+// success. If it was skipped because Dovecot is stopped, the watchdog reports
+// that separately.
 func runSelfTest(ctx context.Context) error {
 	if err := selftest.Run(ctx, doveadm.Server{}); !errors.Is(err, selftest.ErrSkipped) {
 		return err
@@ -210,7 +214,8 @@ func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
 	}
 
 	// db.Switchover is the deadline of a switchover in progress, or zero.
-	// db.Since is when the active server last changed.
+	// db.Since is when the active server last changed, by the cluster's clock,
+	// which may be ahead of ours.
 	db, own := place.Database, place.Servers.Self()
 	site := watchdog.Site{Database: db.Name, Copy: own.Copy, OwnAddr: own.Addr}
 	switching := db.Switchover != 0 || time.Since(db.Since.Std()).Abs() < settleTime

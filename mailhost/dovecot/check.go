@@ -26,8 +26,9 @@ import (
 // the configuration.
 
 // CheckSetup returns an error if Dovecot is missing any settings that "mailraft
-// host connect" would apply now. It compares parsed settings rather than text,
-// because comments and formatting vary between mailraft versions.
+// host connect" would apply now, or if that command has never been run. It
+// compares parsed settings rather than text, because comments and formatting
+// vary between mailraft versions.
 func CheckSetup(ctx context.Context, server doveadm.Server) error {
 	s, err := NewSetup(ctx, server)
 	if err != nil {
@@ -42,10 +43,9 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 	if err != nil {
 		return err
 	}
-	// "mailraft host connect" handed the IMAP, POP3 and ManageSieve ports to
-	// HAProxy, and recorded them in s.Moved. ports comes from the site's
-	// settings alone, without ours, so it differs only if the site has changed
-	// them. The firewall rules would then be out of date.
+	// s.Moved lists the IMAP, POP3 and ManageSieve ports as the site had
+	// configured them when HAProxy took them over. If the site has changed them
+	// since, the firewall rules are out of date.
 	if !reflect.DeepEqual(ports, s.Moved) {
 		return errors.New("the mail client ports have changed")
 	}
@@ -169,9 +169,10 @@ func redactConfigError(err error) error {
 	return err
 }
 
-// DigestConfig returns a hash of Dovecot's effective settings and of the
-// metadata of every file under its configuration directory. Callers can skip
-// CheckSetup while the hash is unchanged.
+// DigestConfig returns a hash of Dovecot's effective settings, including
+// passwords (doveconf -P), and of the metadata of every file under its
+// configuration directory. Callers can skip CheckSetup while the hash is
+// unchanged.
 func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 	_, config, err := detectInstallation(ctx, s)
 	if err != nil {
@@ -196,7 +197,9 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 		case info.IsDir():
 			// Ignore a directory's mtime, which our temporary files change.
 		case strings.HasPrefix(name, "mailraft/"):
-			fmt.Fprintln(digest, info.Size()) // our own file; ignore its mtime, which even a rolled-back plan changes
+			// The file is one of ours. Ignore its mtime, which even a
+			// rolled-back plan changes.
+			fmt.Fprintln(digest, info.Size())
 		default:
 			fmt.Fprintln(digest, info.Size(), info.ModTime().UnixNano())
 		}
@@ -206,7 +209,7 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 }
 
 // ReadLMTPPorts returns Dovecot's LMTP ports, or nil if its configuration can't
-// be read.
+// be read. Unlike [Setup.ListLMTPPorts], it doesn't need a complete Setup.
 func ReadLMTPPorts(ctx context.Context, s doveadm.Server) []string {
 	args := []string{"-n"}
 	if s.Config != "" {

@@ -14,12 +14,15 @@ import (
 	"mailraft/mailhost/hook"
 )
 
-// This file installs the hook and writes the settings file that it reads.
+// This file installs the hook and writes the settings file that it reads. Among
+// other things, the hook turns logins away during a switchover and prevents
+// IMAP UIDs from being reused after a failover. The methods here only fill in
+// fields, from which Setup.Plan later produces the files.
 //
-// Nobody can log in if the hook is missing or doesn't match that file. Dovecot
-// therefore runs a copy that we keep next to our configuration, rather than the
-// packaged binary. Reconfiguring replaces the copy atomically, and removing the
-// package leaves it in place.
+// Nobody can log in if the hook is missing or doesn't match its settings file.
+// Dovecot therefore runs a copy that we keep next to our configuration, rather
+// than the packaged binary. Reconfiguring replaces the copy atomically, and
+// removing the package leaves it in place.
 
 // Hook returns the path of the copy of the hook that Dovecot runs. Anyone can
 // execute the file, but only root can read it. That stops users from attaching
@@ -44,9 +47,11 @@ func (a *configAdditions) addHook(ctx context.Context) error {
 	s := &a.hookSettings
 	s.BaseDir, err = a.Server().ReadSetting(ctx, "base_dir")
 	// The hook normally runs as root. Otherwise it runs either as one fixed
-	// account (ScriptUser) or as the owner of each mailbox (RunsAsMailUser). If
-	// the hook runs as root but the site's own post-login scripts don't, we
-	// record their USER:GROUP, and the self-test tries the hook as that user.
+	// account (ScriptUser) or as the owner of each mailbox (RunsAsMailUser).
+	//
+	// If the site's own post-login scripts drop root privileges, they run the
+	// hook a second time, as SiteScriptOwner (USER:GROUP). We record those
+	// accounts so that package selftest can check that they're able to run it.
 	for _, l := range a.Logins {
 		s.IsLoginUnprivileged = s.IsLoginUnprivileged || l.ScriptUser != "" || l.RunsAsMailUser
 		s.LoginUser = cmp.Or(s.LoginUser, l.ScriptUser)
@@ -62,10 +67,10 @@ func (a *configAdditions) addHook(ctx context.Context) error {
 }
 
 // addUserdbSocket adds a socket on which a hook that isn't root can query the
-// userdb. The socket belongs to the mail_uid account, a.MailUser. Dovecot needs
-// the owner as a name, so a numeric mail_uid is resolved first. If mail_uid is
-// unset, or is a number with no account, the hook uses Dovecot's default socket
-// instead.
+// userdb. The templates create the socket if a.MailUser, its owner, is set.
+// That's the mail_uid account, which Dovecot needs as a name rather than a
+// number. If mail_uid is unset, or is a number with no account, the hook uses
+// Dovecot's default socket instead.
 func (a *configAdditions) addUserdbSocket() {
 	a.MailUser = a.site.getFor("imap", "mail_uid")
 	if _, err := strconv.Atoi(a.MailUser); err == nil {
@@ -99,7 +104,7 @@ func (a *configAdditions) wrapSendmail(ctx context.Context) {
 	// The hook inherits LMTP's limit on address space (vsz_limit), and the Go
 	// runtime reserves about 1 GB at startup, so raise the limit if it's too
 	// low. When a service has no limit of its own, doveconf prints the largest
-	// uint64, and default_vsz_limit applies.
+	// uint64. We trim that to "", so that default_vsz_limit applies.
 	const neededBytes, unlimited, unset = 2 << 30, 0, "18446744073709551615 B"
 	serviceLimit := strings.TrimPrefix(a.site.getFor("" /* protocol */, "service lmtp/vsz_limit"), unset)
 	limit := parseSize(cmp.Or(serviceLimit, a.site.getFor("", "default_vsz_limit")))

@@ -55,7 +55,7 @@ func (a *configAdditions) exemptFromImapsieve() error {
 // setting with which we disable all scripts for Expunged.
 type nestedScript struct {
 	Name string
-	From string // pattern of its imapsieve_from filter, or empty
+	From string // source folder pattern of its imapsieve_from section, which our override repeats; or empty
 }
 
 // overrideNestedScripts fills in a.NestedScripts with the nested scripts that
@@ -63,17 +63,17 @@ type nestedScript struct {
 // name. It returns an error for scripts in a conditional section, such as
 // "remote 10.0.0.0/8" or "protocol !pop3".
 func (a *configAdditions) overrideNestedScripts() error {
-	var found preflightErrors
+	var errs preflightErrors
 	for _, s := range a.site {
-		// enclosingName returns the name of the section of a given kind around
-		// the setting, or "". A mailbox section names its folder without the
-		// namespace prefix, so we match it against mail.ExpungedFolder rather
-		// than a.Expunged.
+		// A mailbox section names its folder without the namespace prefix, so
+		// we match it against the bare name, mail.ExpungedFolder, rather than
+		// a.Expunged.
 		script := nestedScript{Name: s.enclosingName("sieve_script"), From: s.enclosingName("imapsieve_from")}
 		folder := cmp.Or(s.enclosingName("mailbox"), "*")
 		// We recognize an imapsieve script by its cause setting, which lists
 		// the IMAP events that trigger it. doveconf may print that list as a
-		// section, with a setting named "copy" inside.
+		// section, with a setting named "copy" inside. Either way, the setting
+		// is in a sieve_script section, so s.sections isn't empty below.
 		isCauseSetting := strings.HasSuffix(s.name, "cause") || strings.EqualFold(s.name, "copy")
 		if script.Name == "" || !isCauseSetting || !mayMatchFolder(folder, mail.ExpungedFolder) {
 			continue
@@ -81,7 +81,7 @@ func (a *configAdditions) overrideNestedScripts() error {
 
 		switch {
 		case conditionalSection.MatchString(s.sections[0]):
-			found.add(conditionalRuleFormat, s.sections[0])
+			errs.add(conditionalRuleFormat, s.sections[0])
 		case s.enclosingName("namespace") == "" && s.enclosingName("mailbox") == "":
 			// The script isn't nested, so disabling all scripts for Expunged
 			// already covers it.
@@ -89,7 +89,7 @@ func (a *configAdditions) overrideNestedScripts() error {
 			a.NestedScripts = append(a.NestedScripts, script)
 		}
 	}
-	return found.join()
+	return errs.join()
 }
 
 const conditionalRuleFormat = `the imapsieve rules in "%s" could keep users from moving mail; move them to "protocol imap"`
@@ -100,12 +100,12 @@ const conditionalRuleFormat = `the imapsieve rules in "%s" could keep users from
 // could still break MOVE, and those for Expunged itself, which would stop
 // working.
 func (a *configAdditions) addSkipRules() error {
-	var found preflightErrors
+	var errs preflightErrors
 	for _, s := range a.site {
-		// Dovecot 2.3 keeps these settings in a plugin section, so s.sections,
-		// which lists the outermost section first, isn't empty.
+		// Dovecot 2.3 keeps these settings in a plugin section, so s.sections
+		// isn't empty. Its first element is the outermost section.
 		if strings.HasPrefix(s.name, "imapsieve_mailbox") && conditionalSection.MatchString(s.sections[0]) {
-			found.add(conditionalRuleFormat, s.sections[0])
+			errs.add(conditionalRuleFormat, s.sections[0])
 		}
 	}
 
@@ -120,7 +120,7 @@ func (a *configAdditions) addSkipRules() error {
 		runsOnCopy := get("causes") == "" || strings.Contains(strings.ToUpper(get("causes")), "COPY")
 		switch {
 		case get("name") == a.Expunged: // the full name, with any namespace prefix
-			found.add("imapsieve cannot run scripts in %s, where mailraft keeps deleted mail; "+
+			errs.add("imapsieve cannot run scripts in %s, where mailraft keeps deleted mail; "+
 				"remove the %s_* settings and renumber the rules that follow", a.Expunged, rulePrefix(number))
 		case runsOnCopy && mayMatchFolder(get("name"), a.Expunged):
 			sources = append(sources, cmp.Or(get("from"), "*"))
@@ -130,7 +130,7 @@ func (a *configAdditions) addSkipRules() error {
 		sources = append(sources, "*")
 	}
 	if len(sources) == 0 {
-		return found.join()
+		return errs.join()
 	}
 
 	slices.Sort(sources)
@@ -146,11 +146,12 @@ func (a *configAdditions) addSkipRules() error {
 
 	a.addNote(`Dovecot will log a harmless error that mentions "mailraft-skips-expunged" when a user moves mail out of %s. `+
 		`See "Spam training" in docs/install/plugins.md.`, strings.Join(sources, ", "))
-	return found.join()
+	return errs.join()
 }
 
 // allowsUserScripts reports whether users can attach a script of their own to
-// all folders (RFC 6785, section 2.3.1).
+// all folders (RFC 6785, section 2.3.1). Such a script can run on any copy,
+// whatever its source folder.
 func (a *configAdditions) allowsUserScripts() bool {
 	return a.site.getPluginSetting("imap", "imapsieve_url") != "" && a.site.getFor("imap", "imap_metadata") == "yes"
 }

@@ -23,8 +23,8 @@ const (
 )
 
 // Layout describes how a Dovecot server organizes its mailboxes, as read from
-// its configuration by ReadLayout. Both servers in a pair must have the same
-// layout.
+// its configuration by ReadLayout. Replication uses one Layout for both servers
+// in a pair, so they must organize their mailboxes the same way.
 type Layout struct {
 	Version  string // "2.3" or "2.4"
 	Config   string // absolute path of the main configuration file
@@ -67,7 +67,8 @@ type namespace struct {
 }
 
 // showsInboxFolders reports whether n exposes the same folders as the INBOX
-// namespace, whether or not it's declared as an alias with alias_for.
+// namespace, because it has no mail location of its own. That doesn't depend on
+// whether it's declared as an alias with alias_for (hasAliasFor).
 func (n namespace) showsInboxFolders() bool { return n.kind == personal && !n.hasOwnLocation }
 
 // namespaceKind says whose folders a namespace holds: the user's own
@@ -133,8 +134,9 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	inboxLocation := cmp.Or(namespaceLocation(all, l.inboxSection), all.getFor("imap", "mail_location"), all.getFor("imap", "mail_driver"))
 	l.Format, _, _ = strings.Cut(inboxLocation, ":")
 
-	// Classify the other namespaces. Each view of the user's folders is another
-	// way to reach Expunged, so setup has to block access to it in all of them.
+	// Classify each namespace for which doveconf prints a prefix, even an empty
+	// one. Every view of the user's folders is another way to reach Expunged,
+	// so setup has to block access to it in all of them.
 	l.userFolderNamespaces = []namespace{{section: l.inboxSection, prefix: l.Prefix}}
 	for _, p := range all.find("namespace*/prefix") {
 		n := readNamespace(all, p, inboxLocation)
@@ -154,9 +156,10 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	return l, all, nil
 }
 
-// allowsDirtySyncs reports whether s enables a very_dirty_syncs option, which
-// makes Dovecot trust its index. Only the suffix is matched because Dovecot 2.4
-// prints the start of the name as a section.
+// allowsDirtySyncs reports whether s enables an option such as
+// maildir_very_dirty_syncs, which makes Dovecot trust its index. Only the
+// suffix is matched, because Dovecot 2.4 may print the start of the name, such
+// as "maildir", as a section.
 func allowsDirtySyncs(s setting) bool {
 	return strings.HasSuffix(s.name, "very_dirty_syncs") && s.value == "yes"
 }

@@ -78,9 +78,10 @@ type lock struct {
 	ACL string // new acl setting for Dovecot 2.3, or empty to keep the site's
 
 	Namespaces []lockedNamespace // Dovecot 2.4 only
-	// IgnoresOwnACL makes Dovecot 2.4 ignore the site's ACL settings. It's set
-	// if the site has such settings but doesn't load the acl plugin for this
-	// protocol, since they must not take effect when we load it.
+	// IgnoresOwnACL makes Dovecot 2.4 ignore the site's own ACL settings, but
+	// not ours. It's set if the site has such settings but doesn't load the acl
+	// plugin for this protocol, since they must not take effect when we load
+	// it.
 	IgnoresOwnACL bool
 }
 
@@ -91,9 +92,10 @@ type lockedNamespace struct {
 }
 
 // addLock locks users out of Expunged, and makes Dovecot run the hook at login
-// to create that folder. If the site's settings make either step impossible, it
-// returns an error for a pair, because replication depends on the lock. For a
-// single server, it skips both steps, sets a.LockMissing and warns the admin.
+// to create that folder, by adding an entry to a.Logins for each of the imap
+// and pop3 services in use. If the site's settings make either step impossible,
+// it returns an error for a pair, because replication depends on the lock. For
+// a single server, it skips both steps, sets a.LockMissing and warns the admin.
 func (a *configAdditions) addLock(ctx context.Context) error {
 	// a.ExpungeConfigs has an entry for each protocol that can
 	// delete mail, saying where that mail goes. Expunged needs no lock if they
@@ -113,9 +115,8 @@ func (a *configAdditions) addLock(ctx context.Context) error {
 		return prefixErrors("replication requires blocking user access to folder "+a.Expunged+", but", err)
 	}
 	if a.LockMissing = err != nil; a.LockMissing {
-		// Discard the lock and the login hooks (a.Logins), and remove any rules
-		// left by an earlier setup. The text of err normally ends with advice,
-		// which the note's "Then" follows on from.
+		// Discard the lock and the login hooks, and remove any rules left by an
+		// earlier setup. err normally includes advice on fixing the problem.
 		a.lockAdditions, a.Logins = lockAdditions{aclFiles: a.aclFilesWithoutRules()}, nil
 		a.addNote("Users can see and modify folder %s because %v. Then rerun this command.", a.Expunged, err)
 	}
@@ -195,6 +196,8 @@ func (a *configAdditions) checkUserFields(ctx context.Context) error {
 	}
 
 	var found preflightErrors
+	// unreportedFields adds to reported, so that each field is only reported
+	// for the first user who has it.
 	reported := map[string]bool{}
 	hookKnowsUID := a.site.getFor("" /* protocol */, "mail_uid") != ""
 	users, _ := a.Server().ListUsers(ctx) // a single server doesn't have to list its users
@@ -249,9 +252,9 @@ func (a *configAdditions) lockWithSettings24() error {
 	hasRules := slices.ContainsFunc(a.site, setting.isACLRule)
 	hasDriver := slices.ContainsFunc(a.site, func(s setting) bool { return s.name == "acl_driver" && s.value != "" })
 	// If the site has ACL rules but doesn't load the plugin for IMAP, loading
-	// it would activate them. In other protocols we prevent that by telling
-	// Dovecot to ignore ACLs (see lock.IgnoresOwnACL), but in IMAP that would
-	// make LIST show Expunged.
+	// it would activate them. In other protocols, lock.IgnoresOwnACL prevents
+	// that. IMAP can't ignore ACLs in the locked namespaces, or LIST would show
+	// Expunged.
 	if hasRules && !a.site.listContains("imap", "mail_plugins", "acl") {
 		return errors.New("your ACL rules aren't enabled for IMAP; load the acl plugin for imap, or remove the rules")
 	}
@@ -309,6 +312,8 @@ func (a *configAdditions) lockWithFiles23() error {
 	}
 	a.OpenNames = a.sharedAndPublicPatterns()
 
+	// The "acl" template reads a.LockedNames, and "acl-open" reads a.OpenNames.
+	// ourPath and openPath are in a.Dir, the directory for our own files.
 	lockRules := a.render("acl")
 	ourPath, openPath := filepath.Join(a.Dir, "acl"), filepath.Join(a.Dir, "acl-open")
 	textByPath := map[string]string{}
@@ -360,7 +365,7 @@ func (a *configAdditions) lockWithFiles23() error {
 // namespace, including those defined in a section such as "protocol imap". The
 // pattern is the prefix up to its first variable or final separator, followed
 // by "*". For example, "shared/%%u/" yields "shared/*", and "Public/" yields
-// "Public*".
+// "Public*", which also matches the root folder, "Public".
 func (s *Setup) sharedAndPublicPatterns() (patterns []string) {
 	isSharedOrPublic := map[string]bool{}
 	for _, kind := range slices.Concat(s.site.find("namespace*/type"), s.site.find("*/namespace*/type")) {
@@ -411,7 +416,8 @@ var ourRules = regexp.MustCompile(`(?ms)^# BEGIN mailraft rules.*?^# END mailraf
 const createdMarker = "# Created by mailraft. You can add your own rules.\n"
 
 // aclFilesWithoutRules returns the changes that remove our rules from the
-// site's global ACL files.
+// site's global ACL files. Dovecot 2.3 names such a file in the acl setting,
+// and 2.4 in acl_global_path.
 func (s *Setup) aclFilesWithoutRules() (files []File) {
 	for _, protocol := range userProtocols {
 		path := cmp.Or(s.globalACLFor(protocol).path, s.site.getFor(protocol, "acl_global_path"))

@@ -48,8 +48,9 @@ type login struct {
 	Command, ExtraGroups    string
 	ScriptUser, ScriptGroup string // empty for root
 	RunsAsMailUser          bool   // runs as each mailbox's owner, using "script-login -d"
-	// SiteScriptOwner is the USER:GROUP of the site's scripts, if the hook runs
-	// as root and they don't. The self-test runs the hook as that user.
+	// SiteScriptOwner is the USER:GROUP of the site's scripts, if our service
+	// runs as root and they don't. The hook's second run inherits that account,
+	// so package selftest checks that the account is able to run it.
 	SiteScriptOwner string
 }
 
@@ -70,15 +71,16 @@ func (a *configAdditions) addLogin(ctx context.Context, service string) (errs er
 	get := func(name string) string { return a.siteServices.getFor("" /* protocol */, "service "+service+"/"+name) }
 	l := login{Service: service, User: get("user"), Command: "script-login " + a.Hook() + " " + hook.OpLogin}
 
-	// In a setting such as "executable = imap imap-postlogin", the argument is
-	// the socket of the site's post-login service.
+	// In a setting such as "executable = imap -D imap-postlogin", the last word
+	// is the socket of the site's post-login service. Remove it, but keep the
+	// options.
 	l.Executable = cmp.Or(a.site.getFor("", "service "+service+"/executable"), service)
 	if _, socket, hasPostLogin := strings.Cut(programOptions.ReplaceAllString(l.Executable, ""), " "); hasPostLogin {
 		l.Executable = strings.TrimSuffix(l.Executable, " "+socket)
 		errs = a.chainSiteScripts(ctx, &l, socket)
 	} else if l.User != "" {
-		// Run as the service's own account, so that it can't become root by
-		// connecting to our post-login service.
+		// The site has no scripts. Run as the service's own account, so that it
+		// can't become root by connecting to our post-login service.
 		l.ScriptUser, l.ScriptGroup = l.User, get("group")
 	}
 
@@ -128,8 +130,8 @@ func (a *configAdditions) chainSiteScripts(ctx context.Context, l *login, socket
 	}
 
 	// The site's commands are the arguments to script-login, apart from its -d
-	// option, which is handled below. A relative path is relative to
-	// libexec_dir.
+	// option, which only the RunsAsMailUser case below restores. A relative
+	// path is relative to libexec_dir.
 	scripts := slices.DeleteFunc(slices.Clone(words[1:]), func(word string) bool { return word == "-d" })
 	if len(scripts) > 0 && !filepath.IsAbs(scripts[0]) {
 		scripts[0] = filepath.Join(read("libexec_dir"), scripts[0])

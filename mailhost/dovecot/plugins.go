@@ -38,6 +38,8 @@ type pluginAdditions struct {
 
 // quotaRule names the settings, such as "quota_rule2", that exempt Expunged and
 // RemovedFolder from a quota root. ForExpunged has quotaRuleRepeats names.
+// ForRemoved is the next free name, which the template only uses for doveadm in
+// a pair.
 type quotaRule struct {
 	ForExpunged []string
 	ForRemoved  string
@@ -71,7 +73,8 @@ func (a *configAdditions) exemptFromAntispam() {
 }
 
 // exemptFromIndexing keeps RemovedFolder out of the search index. The indexer
-// doesn't know that namespace, and would log errors.
+// doesn't know that namespace, and would log errors. The template only uses
+// IndexExclusion if it defines the namespace.
 func (a *configAdditions) exemptFromIndexing() {
 	if a.site.getFor("doveadm", "plugin/fts_autoindex") != "" {
 		a.IndexExclusion = a.site.findUnusedNames("doveadm", "fts_autoindex_exclude", 1 /* count */)[0]
@@ -90,7 +93,7 @@ var quotaRootName = regexp.MustCompile(`^quota\d?$`)
 // exemptFromQuota keeps deleted mail from counting against the quota. It returns
 // an error for a backend that can't exempt folders.
 func (a *configAdditions) exemptFromQuota() error {
-	var found preflightErrors
+	var problems preflightErrors
 	var roots []string
 	if a.Version == "2.3" && a.site.loadsPlugin("quota") {
 		roots = append(roots, "quota") // even if it isn't in the configuration, since the userdb may define it
@@ -105,9 +108,9 @@ func (a *configAdditions) exemptFromQuota() error {
 		if !slices.Contains(roots, s.name) {
 			roots = append(roots, s.name)
 		}
-		if rest, isDirsize := strings.CutPrefix(s.value, "dirsize"); isDirsize && a.site.loadsPlugin("quota") {
-			found.add("the dirsize quota backend would count deleted mail, so users could not free any space; "+
-				`set "%s = count%s" and "quota_vsizes = yes"`, s.name, rest)
+		if backendArgs, isDirsize := strings.CutPrefix(s.value, "dirsize"); isDirsize && a.site.loadsPlugin("quota") {
+			problems.add("the dirsize quota backend would count deleted mail, so users could not free any space; "+
+				`set "%s = count%s" and "quota_vsizes = yes"`, s.name, backendArgs)
 		}
 	}
 
@@ -116,7 +119,7 @@ func (a *configAdditions) exemptFromQuota() error {
 		a.QuotaRules = append(a.QuotaRules, quotaRule{ForExpunged: slots[:quotaRuleRepeats], ForRemoved: slots[quotaRuleRepeats]})
 		a.warnAboutSkippedLimits(root, slots[0])
 	}
-	return found.join()
+	return problems.join()
 }
 
 // warnAboutSkippedLimits warns about the site's quota limits (rules that start
@@ -225,20 +228,20 @@ var pluginField = regexp.MustCompile(`(?m)^(imapsieve_mailbox\d+_name|antispam_t
 // we're only checking or regenerating an existing setup (a.skipUserdb).
 func (a *configAdditions) checkPluginFields(ctx context.Context) error {
 	hasFolderKeyRisk := a.isPair() && a.site.loadsPlugin("mail_crypt")
-	hasTraining := a.site.loadsPlugin("imap_sieve") || a.site.loadsPlugin("antispam")
-	if a.skipUserdb || !(hasTraining || hasFolderKeyRisk) {
+	mayTrainSpamFilter := a.site.loadsPlugin("imap_sieve") || a.site.loadsPlugin("antispam")
+	if a.skipUserdb || !(mayTrainSpamFilter || hasFolderKeyRisk) {
 		return nil
 	}
 
-	var found preflightErrors
+	var problems preflightErrors
 	reported := map[string]bool{}
 	users, _ := a.Server().ListUsers(ctx) // may fail on a single server, whose userdb needn't support listing
 	for _, user := range SampleUsers(users) {
 		fields, _ := a.Server().Execute(ctx, doveadm.LookupCommand(user)) // a disabled account has no fields
 		for _, field := range unreportedFields(pluginField, fields, reported) {
-			found.add("the userdb sets %s for %s, but mailraft needs the same value for all users; "+
+			problems.add("the userdb sets %s for %s, but mailraft needs the same value for all users; "+
 				"move it to Dovecot's configuration", field, user)
 		}
 	}
-	return found.join()
+	return problems.join()
 }

@@ -118,8 +118,9 @@ func (a *configAdditions) checkPrefixes() error {
 	}
 
 	for _, n := range a.otherNamespaces {
-		// An alias shows the INBOX namespace's folders under another prefix,
-		// and should be declared with alias_for.
+		// A personal namespace with no location of its own shows the INBOX
+		// namespace's folders under another prefix, and should be declared with
+		// alias_for.
 		isUndeclaredAlias := n.showsInboxFolders() && !n.hasAliasFor
 		switch {
 		case n.prefix == "":
@@ -178,8 +179,9 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 		}
 	}
 
-	// Dovecot must recognize all of Postfix's delimiters, such as the "+" in
-	// anna+lists@example.org. Trim returns "" only if it does.
+	// Dovecot's delimiters (s.Naming.Delimiters) must include all of Postfix's,
+	// such as the "+" in anna+lists@example.org. Trim returns "" only if they
+	// do.
 	if strings.Trim(delimiters, s.Naming.Delimiters) != "" {
 		found.add("mail to addresses with an extension would bounce; configure Dovecot to match Postfix: recipient_delimiter = %s",
 			delimiters)
@@ -225,6 +227,7 @@ var asLMTP = map[string]string{"2.3": "service=lmtp", "2.4": "protocol=lmtp"}
 // select a different mailbox, or none at all. Cluster members always deliver to
 // the lowercase form of an address.
 func (s *Setup) CheckLowerCase(ctx context.Context, users []string) error {
+	// There's nothing to check if LMTP already lowercases every username.
 	if s.Naming.IsLowerCase {
 		return nil
 	}

@@ -12,9 +12,10 @@ import (
 
 // Mail clients must only ever reach the active server of a pair, so HAProxy
 // takes over the mail client ports (IMAP, POP3 and ManageSieve) on both
-// servers. This file moves Dovecot's listeners to other ports and enables the
-// PROXY protocol there, so that Dovecot's connection limits and TLS rules still
-// see the real client address.
+// servers. This file finds Dovecot's listeners and prepares the values for a
+// template that moves them to other ports. It enables the PROXY protocol there,
+// so that Dovecot's connection limits and TLS rules still see the real client
+// address.
 
 // Offsets from a mail client port to the ports that Dovecot listens on instead.
 // For example, port 143 is replaced by 10143 and 20143.
@@ -73,12 +74,13 @@ func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error)
 	if len(ports) == 0 {
 		return nil, errors.New(`"doveconf service" shows no IMAP or POP3 port`)
 	}
+	// err is still the result of reading the listen setting.
 	return ports, err
 }
 
 // SiteListenNetworks returns the addresses on which the site's own LMTP or
-// doveadm listeners use port. Hostnames are resolved, and wildcards are
-// returned in CIDR notation.
+// doveadm listeners use port, so that our firewall rules can leave them open.
+// Hostnames are resolved, and wildcards are returned in CIDR notation.
 func (s *Setup) SiteListenNetworks(ctx context.Context, port int) (networks []string, err error) {
 	listeners := s.siteServices.find("service doveadm/inet_listener*/port")
 	if s.site.serves("lmtp") {
@@ -151,9 +153,9 @@ func (a *configAdditions) addProxy() {
 	}
 
 	// Behind a proxy, Dovecot 2.3 can't tell that webmail is local and would
-	// require TLS, so we exempt clients at the addresses in a.Proxies. Listing
-	// them in login_trusted_networks would work too, but it would let any local
-	// user spoof their address and inject login fields.
+	// require TLS, so our template allows cleartext logins from a.Proxies.
+	// Listing those addresses in login_trusted_networks would work too, but it
+	// would let any local user spoof their address and inject login fields.
 	for _, protocol := range []string{"imap", "pop3", "sieve"} {
 		if a.site.serves(protocol) {
 			a.LocalLogins = append(a.LocalLogins, localLogin{Protocol: protocol, RequiresTLS: a.site.getFor(protocol, "ssl") == "required"})
@@ -162,6 +164,6 @@ func (a *configAdditions) addProxy() {
 
 	// Dovecot 2.4 treats every proxied connection as secure unless TLS is
 	// required. If the site forbids cleartext logins, we have to set "ssl =
-	// required" to keep it that way.
+	// required" to keep it that way. RequiresTLS is ignored for 2.3.
 	a.RequiresTLS = a.site.getFor("" /* protocol */, "ssl") != "no" && a.site.getFor("", "auth_allow_cleartext") != "yes"
 }

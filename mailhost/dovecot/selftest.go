@@ -148,14 +148,14 @@ var (
 
 // Confine returns userdb fields that sandbox the test user for protocol. It
 // starts from the site's settings and from userFields, which is what "doveadm
-// user" reports for the real user on whom the test user is modeled. It moves
-// all storage paths under root and replaces each of the site's Sieve scripts
-// with the one at stubScript. For example, "maildir:/srv/mail" becomes
-// "maildir:ROOT/srv/mail". userFields must include "home", so that paths
-// relative to "~" end up under root too.
+// user" reports for the real user on whom the test user is modeled. userFields
+// must include "home", so that paths relative to "~" end up under root too.
 //
-// It also returns the new locations of the absolute paths, so that the caller
-// can create their parent directories.
+// Confine moves all storage paths under root, so "maildir:/srv/mail" becomes
+// "maildir:ROOT/srv/mail". It replaces each of the site's Sieve scripts with
+// the one at stubScript, but keeps ours, which is part of the setup being
+// tested. It also returns the new locations of the absolute paths, so that the
+// caller can create their parent directories.
 func (s *SelfTestConfig) Confine(
 	protocol string, userFields map[string]string, root, stubScript string,
 ) (fields map[string]string, paths []string) {
@@ -163,8 +163,9 @@ func (s *SelfTestConfig) Confine(
 	values := s.allSettings.flatten(protocol)
 	maps.Copy(values, userFields)
 
-	// Override every setting that points outside root. The suffixes 23 and 24
-	// below refer to Dovecot 2.3 and 2.4.
+	// Override every setting that points outside root. A site setting that's
+	// left out of fields still applies, but a field of the real user doesn't.
+	// The suffixes 23 and 24 below refer to Dovecot 2.3 and 2.4.
 	for name, value := range values {
 		script, isScript24 := strings.CutPrefix(name, "sieve_script/")
 		script, _, _ = strings.Cut(script, "/")

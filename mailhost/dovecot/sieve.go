@@ -26,7 +26,8 @@ import (
 // Sieve reaches the hook through a socket, because a program started by Sieve
 // would run as the recipient and inherit LMTP's file descriptors. All scripts
 // share one socket directory, which the site may have opened to its users, so
-// the hook rejects callers that don't present Options.SieveKey.
+// the hook rejects callers that don't present Options.SieveKey, a random secret
+// that the first setup generates for our script.
 
 // Sieve extensions provided by the sieve_extprograms plugin.
 const (
@@ -127,12 +128,12 @@ func (a *configAdditions) addSocketGroup(ctx context.Context) (err error) {
 const executeDirSetting, pipeDirSetting = "sieve_execute_socket_dir", "sieve_pipe_socket_dir"
 
 // defaultSocketDir names a subdirectory of base_dir that is literally called
-// "empty". It's the only one that Dovecot 2.3 creates automatically and that
-// mail users can access.
+// "empty". We use it because mail users can't access any of the other
+// directories that Dovecot 2.3 creates automatically.
 const defaultSocketDir = "empty"
 
 // siteSocketDir returns the site's value for a socket directory setting, or
-// defaultSocketDir.
+// defaultSocketDir if it has none.
 func (s *Setup) siteSocketDir(setting string) string {
 	return cmp.Or(s.site.getPluginSetting("lmtp", setting), defaultSocketDir)
 }
@@ -178,8 +179,9 @@ func (s *Setup) pipeSocketDir() string {
 	return ""
 }
 
-// ListSocketDirs returns the directories in which the hook needs a socket. It's
-// called by the configuration templates.
+// ListSocketDirs returns the directories in which the hook needs a socket:
+// ExecuteDir, and PipeDir if it's set and different. It's called by the
+// configuration templates.
 func (a *configAdditions) ListSocketDirs() []string {
 	return slices.Compact([]string{a.ExecuteDir, cmp.Or(a.PipeDir, a.ExecuteDir)})
 }
@@ -189,6 +191,7 @@ func (a *configAdditions) ListSocketDirs() []string {
 func (a *configAdditions) checkSieve() error {
 	var found preflightErrors
 	for _, dir := range slices.Compact([]string{a.siteSocketDir(executeDirSetting), a.pipeSocketDir()}) {
+		// Dovecot expands %variables and ~ for each user.
 		if strings.ContainsAny(dir, "%~") {
 			found.add("mailraft cannot add its socket to the per-user directory %s; set %s and %s to fixed directories",
 				dir, executeDirSetting, pipeDirSetting)
@@ -196,8 +199,9 @@ func (a *configAdditions) checkSieve() error {
 	}
 
 	// Look for sieve_before settings whose plugin section is nested in another
-	// section, which Dovecot calls a filter. We can only handle a filter for a
-	// single protocol, such as "protocol lmtp".
+	// section, which Dovecot calls a filter. A filter for a single protocol is
+	// fine: renumberScripts handles "protocol lmtp", and the others don't apply
+	// to LMTP.
 	for _, s := range a.site {
 		if !strings.HasPrefix(s.name, "sieve_before") || len(s.sections) < 2 {
 			continue

@@ -20,7 +20,10 @@ import (
 // reboot into an outage.
 
 // FileDifference is a file that differs between the servers. Name is its path.
-// Own and Other describe it on this server and the peer, for display.
+// OwnState and OtherState classify it on this server and the peer, for example
+// as missing, edited or a package default. Own and Other describe those states
+// for display, except that Other is "different contents" if the states are
+// equal.
 type FileDifference struct {
 	Difference
 	OwnState, OtherState configfile.State
@@ -81,16 +84,16 @@ func (s *Server) CompareFiles(ctx context.Context, peer Peer) ([]FileDifference,
 	return diffFiles(own, other, peer.IsFirst), nil
 }
 
-// diffFiles returns the files whose contents differ, sorted by path. That
-// includes files that only one server has, for which Entry returns a zero
-// Digest on the other.
+// diffFiles returns the files whose contents differ, sorted by path. A file
+// that's missing, out of scope or not a regular file has a zero Digest, so the
+// result includes files that only one server has.
 //
 // A file is only compared if it's Custom (created or edited by the site) on at
 // least one server. Either server can exclude it, through a built-in rule, such
 // as for backups and host-specific files, or a pattern in configfile.PathsFile.
 //
-// isOtherFirst must be true on exactly one server, so that both compute the
-// same ID for a difference.
+// isOtherFirst is [Peer.IsFirst], which lets both servers compute the same ID
+// for a difference.
 func diffFiles(own, other FileInventory, isOtherFirst bool) (differences []FileDifference) {
 	accepted := makeSet(slices.Concat(own.Accepted, other.Accepted))
 	names := slices.AppendSeq(slices.Collect(maps.Keys(own.Files.Entries)), maps.Keys(other.Files.Entries))
@@ -118,10 +121,13 @@ func diffFiles(own, other FileInventory, isOtherFirst bool) (differences []FileD
 	return differences
 }
 
-// PullFiles installs the peer's version of the chosen files, and returns the
-// subdirectory of backupDir that holds the replaced ones; see
-// configfile.Scope.Install. It changes nothing if one of them was edited on
-// either server since CompareFiles.
+// PullFiles installs the peer's version of the chosen files and reloads the
+// affected services. It returns the subdirectory of backupDir that holds the
+// replaced files.
+//
+// It never deletes a file. It fails without changing anything if a chosen file
+// has been edited on either server since CompareFiles, or if the peer's version
+// is neither Custom nor a PackageDefault.
 func (s *Server) PullFiles(ctx context.Context, peer Peer, chosen []FileDifference, backupDir string) (backup string, err error) {
 	own, err := s.scanFiles(ctx)
 	if err != nil {

@@ -38,23 +38,26 @@ func chooseSample(own, other *Inventory, found []Difference) (users []string) {
 		differs[d.Name] = true
 	}
 
-	isStoredOnPeer, isChosen := makeSet(other.Stored), map[[2]string]bool{}
+	isStoredOnPeer, hasSampleFor := makeSet(other.Stored), map[[2]string]bool{}
 	for _, user := range slices.Sorted(slices.Values(own.Stored)) {
+		// An inventory has items named "user NAME" and "quota for NAME". The
+		// two servers' quota fields can be unequal without counting as a
+		// difference, for example if they're in another order, so we group
+		// users by both.
 		quotaItemName := "quota for " + user
 		fields := [2]string{own.Items[quotaItemName].Value, other.Items[quotaItemName].Value}
-		// An inventory has items named "user NAME" and "quota for NAME".
-		// isPresent is false for a user who is missing or disabled.
 		isEnabledOnBoth := isPresent(own.Items["user "+user]) && isPresent(other.Items["user "+user])
-		if isEnabledOnBoth && isStoredOnPeer[user] && !differs[quotaItemName] && !isChosen[fields] {
-			users, isChosen[fields] = append(users, user), true
+		if isEnabledOnBoth && isStoredOnPeer[user] && !differs[quotaItemName] && !hasSampleFor[fields] {
+			users, hasSampleFor[fields] = append(users, user), true
 		}
 	}
 	return users[:min(len(users), maxSample)]
 }
 
 // compareLimits returns the differences in the quotas that the two servers
-// enforce for users. It replaces the items in its copies of own and other with
-// those quotas, so that diffInventories can compare them.
+// enforce for users. own and other are passed by value because it replaces
+// their items with those quotas. diffInventories needs their other fields, such
+// as the list of accepted differences.
 func (s *Server) compareLimits(ctx context.Context, peer Peer, own, other Inventory, users []string) ([]Difference, error) {
 	if len(users) == 0 {
 		return nil, nil
@@ -86,7 +89,6 @@ func readLocalLimits(ctx context.Context, users []string) (map[string]Item, erro
 	items := map[string]Item{}
 	for _, user := range users {
 		if limit, err := readLimit(ctx, l, user); err == nil {
-			// The limit isn't secret, so Shown needs no redaction.
 			items["enforced quota for "+user] = Item{Kind: crossVersionItem, Value: limit, Shown: limit}
 		}
 	}

@@ -44,22 +44,22 @@ const (
 // for UIDs that the other server assigned but didn't replicate. It returns an
 // error if the folder has run out of UIDs.
 //
-// first is the server's first block in this activation. The target block is at
-// least first and has the same parity. For example, if first is 4, a folder
-// that's still in block 0 moves to block 4, and one that's already in block 4
-// moves to block 6.
-func planBump(f mailbox.Folder, first uint64) (mailbox.Change, error) {
-	target := max(uint64(f.UIDNext+blockSize/2)/blockSize+1, first)
+// firstBlock is the server's block for this activation. The target block is at
+// least firstBlock and has the same parity. For example, if firstBlock is 4, a
+// folder that's still in block 0 moves to block 4, and one that's already in
+// block 4 moves to block 6.
+func planBump(f mailbox.Folder, firstBlock uint64) (mailbox.Change, error) {
+	target := max(uint64(f.UIDNext+blockSize/2)/blockSize+1, firstBlock)
 	// If that block belongs to the other server, take the next one.
-	target += (target + first) % 2
+	target += (target + firstBlock) % 2
 	if target >= maxBlocks {
 		return mailbox.Change{}, fmt.Errorf("folder %s has run out of UIDs", f.Name)
 	}
 
 	// Mod-sequences are wider than UIDs, so they aren't divided into blocks.
-	// Add 2^32, and go at least as far as first*2^32, a minimum that rises with
-	// each activation.
-	modSeq := max(f.HighestModSeq+1<<32, mailbox.Number(first<<32))
+	// Add 2^32, and go at least as far as firstBlock*2^32, a minimum that rises
+	// with each activation.
+	modSeq := max(f.HighestModSeq+1<<32, mailbox.Number(firstBlock<<32))
 	return mailbox.Change{MinUIDNext: mailbox.Number(target * blockSize), MinHighestModSeq: modSeq}, nil
 }
 
@@ -92,8 +92,9 @@ func (a *account) bumpUIDs(ctx context.Context, block uint64, p purpose) error {
 		return err
 	}
 
-	// The site's welcome script only runs if INBOX doesn't exist yet, and it
-	// may deliver mail, so it has to come before the lock and the bump.
+	// The site's welcome script, which Dovecot runs when it creates INBOX, must
+	// come first. The bump could create INBOX without running it, and the
+	// script may deliver mail, which needs the lock.
 	a.runWelcomeScript(ctx)
 
 	var lock *os.File
@@ -113,11 +114,13 @@ func (a *account) bumpUIDs(ctx context.Context, block uint64, p purpose) error {
 }
 
 // lockAndBump acquires the home directory lock and a slot, and then bumps all
-// folders. The lock serializes bumps of this mailbox. Slots limit how many
-// bumps run at once on the whole server (slot.go).
+// folders. The lock serializes bumps of this mailbox, and the caller releases
+// it by closing the file. Slots limit how many bumps run at once on the whole
+// server (slot.go). If none is free, a delivery bumps INBOX before waiting,
+// because its message will be stored even if the wait times out.
 //
-// It never waits for one while holding the other. Users can hold their own home
-// directory lock indefinitely, and that must not tie up a slot. Conversely, a
+// We never wait for the lock or a slot while holding the other. Users can hold
+// their own lock indefinitely, and that must not tie up a slot. Conversely, a
 // delivery needs the lock to bump INBOX while a login by the same user may be
 // waiting for a slot.
 func (a *account) lockAndBump(ctx context.Context, lock *os.File, block uint64, p purpose) error {
@@ -192,8 +195,9 @@ func (a *account) bumpLocked(ctx context.Context, block uint64, scope bumpScope)
 	}
 
 	// An incomplete bump stays in the Begun state, with the GUIDs of the
-	// finished folders in m.BumpedFolders. A mailbox with no folders isn't Done
-	// either, since it may still receive some from the other server.
+	// finished folders in m.BumpedFolders. A mailbox with no folders may still
+	// receive some from the other server, so it's marked Empty. Only Done
+	// satisfies IsBumpedTo, so the next use tries again in both cases.
 	switch {
 	case err != nil || scope == onlyInbox:
 	case len(m.BumpedFolders) == 0:

@@ -15,16 +15,20 @@ import (
 type Placement struct {
 	Database api.Database
 	// Servers lists the hosts that have a copy of Database and run a member.
+	// This host comes first if it's one of them.
 	Servers Servers
-	// HasOwnCopy is set if this host has a copy. Only then is Servers.Self(),
-	// the first entry, really this host.
+	// HasOwnCopy is set if this host has a copy. Only then is Servers.Self()
+	// really this host.
 	HasOwnCopy bool
 }
 
 // FindPlacement returns the placement for the first database that has a copy on
 // the named member's host. If there is none, as on a witness, it returns the
-// last database with HasOwnCopy unset. Copies are matched to members by IP
-// address, which may require DNS lookups.
+// last database with HasOwnCopy unset, or the zero value if there are no
+// databases.
+//
+// Copies are matched to members by IP address. A copy's host name is looked up
+// in DNS, but a member's address must already be numeric.
 func FindPlacement(ctx context.Context, status api.Status, member string) (p Placement) {
 	for _, db := range status.Databases {
 		p = Placement{Database: db}
@@ -37,6 +41,7 @@ func FindPlacement(ctx context.Context, status api.Status, member string) (p Pla
 			addrs, _ := net.DefaultResolver.LookupHost(ctx, u.Hostname()) // an unresolvable copy matches no member
 			for _, m := range status.Members {
 				switch addr, _, _ := net.SplitHostPort(m.Address); {
+				// Skip members that aren't on this copy's host.
 				case !slices.Contains(addrs, addr):
 				case m.Name == member:
 					p.Servers, p.HasOwnCopy = slices.Insert(p.Servers, 0, Server{Copy: c.Name, Addr: addr}), true

@@ -44,9 +44,9 @@ func (h *host) hasClonedMember(invited invitation, ownAddr string) bool {
 		// The member was set up for the server that printed the token.
 		return true
 	default:
-		// A cloned member can't listen on another host's address, so one that
-		// responds is ours and just uses another local address. Treat an error
-		// as a sign of a clone.
+		// The address is either another of this host's own, or a third host's.
+		// A cloned member can't listen on another host's address, so the local
+		// member is ours if it responds, and presumably a clone if it doesn't.
 		return h.refreshStatus() != nil
 	}
 }
@@ -68,11 +68,10 @@ func (h *host) clonedMemberError() error {
 	}
 	dirs = slices.DeleteFunc(dirs, isMissing)
 
-	// Put two files back afterward. The cloned Dovecot still listens on ports
-	// that only the firewall protects, such as LMTP, so the firewall has to
-	// stay in place until the join replaces its rules. PathsFile lists the
-	// extra configuration files that the two servers compare, and must be the
-	// same on both.
+	// Two files must be copied back to /etc/mailraft. FirewallFile protects
+	// ports that the cloned Dovecot still listens on, such as LMTP, until the
+	// join replaces its rules. PathsFile lists the extra configuration files
+	// that the two servers compare, and must be the same on both.
 	var restore string
 	for _, file := range slices.DeleteFunc([]string{hostconfig.FirewallFile, configfile.PathsFile}, isMissing) {
 		restore += fmt.Sprintf("\n  cp -p /etc/mailraft.cloned/%s /etc/mailraft/", filepath.Base(file))
@@ -93,7 +92,8 @@ func isMissing(path string) bool {
 // checkClonedMailboxes returns an error if this host is replacing a lost
 // server, was cloned from the surviving one, and still has the survivor's mail.
 // The cloned mailboxes include the marker files that say they've been in use,
-// so replication would merge their stale contents into the live ones.
+// so replication would merge their stale contents into the live ones. In a new
+// pair, a clone may keep its mail, which the initial sync brings up to date.
 func (h *host) checkClonedMailboxes(invited invitation, ownAddr string) error {
 	// If the admin has already followed the advice in clonedMemberError, the
 	// renamed data directory is the only sign of a clone.
@@ -134,8 +134,9 @@ if "postqueue -p" shows mail that only this server has, add --confirm %s instead
 		english.Plural(queue.Messages, "message", ""), strings.Join(append(slices.Clone(h.Confirmations), confirmOwnQueue), ","))
 }
 
-// checkHostname returns an error if a new member would share its short or fully
-// qualified name with an existing one.
+// checkHostname returns an error if this host's short name is already a
+// member's name, or its fully qualified name is that of the server that printed
+// the token.
 func (h *host) checkHostname(invited invitation) error {
 	hostname, _ := os.Hostname() // creating the member will report any error
 	name, _, _ := strings.Cut(hostname, ".")

@@ -23,9 +23,12 @@ import (
 // connect implements "mailraft host connect", which routes deliveries and mail
 // clients to whichever server's Dovecot is active. Afterwards, Postfix delivers
 // through the members, HAProxy owns the IMAP, POP3 and ManageSieve ports, and
-// the mailraft-host service replicates mailboxes and monitors everything. It
-// runs every check it can before changing anything, and can be rerun to repair
-// the configuration.
+// the mailraft-host service replicates mailboxes and monitors everything.
+// connect runs every check it can before changing anything, and can be rerun to
+// repair the configuration.
+//
+// In a new cluster, "host join" calls connect on the second server, and the
+// admin then runs it on the first.
 func (h *host) connect() error {
 	// resolvePair must come first, because the other checks use the database
 	// and servers that it sets.
@@ -65,15 +68,12 @@ func (h *host) configureServer(steps ...func() error) error {
 		}
 	}
 
-	// recordRoutes normally comes first, because connectMember uses the Postfix
-	// parameters that it saves. However, it fails unless Dovecot is listening
-	// for LMTP, which may not be the case if Dovecot's configuration has lost
-	// our settings since an earlier run. moveClientPorts rewrites all of those
-	// settings, so it then has to run sooner, and connectMember uses the
-	// parameters that the earlier run saved.
-	//
-	// h.dovecot.Moved still tells us that there was an earlier run, because
-	// it's saved in a file of our own.
+	// recordRoutes finds the Postfix parameters that deliver to Dovecot, and
+	// stores them in h.saved.PostfixOriginals for connectMember. It fails
+	// unless Dovecot is listening for LMTP. If Dovecot has lost our settings
+	// since an earlier run, moveClientPorts has to restore them first, and
+	// connectMember uses the parameters from that run. h.dovecot.Moved survives
+	// such a loss, because it's saved in a file of our own.
 	wasConnected := len(h.dovecot.Moved) > 0
 	if wasConnected && h.checkLMTPListening() != nil {
 		steps = append(steps, h.connectMember, h.moveClientPorts, h.recordRoutes, h.save)
@@ -84,9 +84,9 @@ func (h *host) configureServer(steps ...func() error) error {
 	return h.withHostServiceStopped(append(steps, h.writeActiveURL, h.connectPostfix, h.finishPairing)...)
 }
 
-// writeActiveURL saves the URL that "host is-active" queries for this server's
-// database copy. It does nothing until moveClientPorts has written HAProxy's
-// configuration, which is what IsConnected checks for.
+// writeActiveURL saves the URL that "host is-active" queries to tell cron jobs
+// whether this server is the active one. It does nothing until moveClientPorts
+// has written HAProxy's configuration, which is what IsConnected checks for.
 func (h *host) writeActiveURL() error {
 	if h.IsDryRun || !hostconfig.IsConnected() {
 		return nil
@@ -276,15 +276,15 @@ func (h *host) connectMember() error {
 		return slices.Compact(slices.Sorted(slices.Values(slices.Concat(list, h.trustedAddrs()))))
 	}
 
-	// Serve health checks on all addresses. Relaying is only needed if
-	// recordRoutes has found Postfix settings for us to redirect.
+	// Serve health checks on all addresses. Relaying is only needed if Postfix
+	// will deliver through the member.
 	err := h.memberConfig.Set("http.listen", ":"+h.HTTPPort)
 	if len(h.saved.PostfixOriginals) > 0 {
 		err = errors.Join(err, h.memberConfig.SetList("smtp.relay-networks", addTrusted(smtp.RelayNetworks)),
 			h.memberConfig.SetList("smtp.limits.exempt-networks", addTrusted(smtp.Limits.ExemptNetworks)))
 	}
-	if _, invalidErr := h.memberConfig.Complete(); err != nil || invalidErr != nil {
-		return ConfigError{cmp.Or(err, invalidErr)}
+	if _, validationErr := h.memberConfig.Complete(); err != nil || validationErr != nil {
+		return ConfigError{cmp.Or(err, validationErr)}
 	}
 
 	printDiff(h.Out, config.DefaultPath, old, h.memberConfig.Text())

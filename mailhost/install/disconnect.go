@@ -27,14 +27,16 @@ import (
 // that either of them accepted.
 func (h *host) disconnect() error {
 	h.loadPlacement()
-	// h.Servers now lists the servers that still have a copy of the database.
-	// It starts with this host if HasOwnCopy is set. Once the passive server
-	// has disconnected, only the active one is listed.
+	// h.Servers now lists the servers that still have a copy of the database,
+	// starting with this host if HasOwnCopy is set. A host without a copy is
+	// treated as passive, since an earlier run may have removed its copy and
+	// then failed.
 	isActive := h.HasOwnCopy && h.Database.Active == h.Servers.Self().Copy
 
-	// By default, assume this is the passive server, which must hand over all
-	// its mail. The active server only has to wait for the members to deliver
-	// theirs.
+	// The passive server, which is the default case, must hand over all its
+	// mail. The active server only has to wait for the members to deliver
+	// theirs. disconnectPostfix makes Postfix deliver straight to Dovecot
+	// again, so it stops adding to the queues that awaitDelivery waits for.
 	steps := []func() error{h.drainPostfix, h.removeCopy, h.disableServiceAndMirror, h.disconnectPostfix, h.awaitDelivery}
 	switch {
 	// With --confirm MEMBER, skip all the waiting. Treat the server as active
@@ -117,10 +119,11 @@ func (h *host) warnAboutMariaDB() {
 	}
 }
 
-// disableServiceAndMirror stops and disables mailraft-host, our monitoring and
-// replication service. If it kept running, it would report the remaining steps
-// as failures and reload the firewall. disableServiceAndMirror also deletes the queue
-// mirror, each server's copy of the other's Postfix queue.
+// disableServiceAndMirror stops and disables mailraft-host, which would
+// otherwise report the remaining steps as failures and reload the firewall. It
+// then deletes the queue mirror, each server's copy of the other's Postfix
+// queue, on both servers. That fails if the mirror may hold the last copy of a
+// message.
 func (h *host) disableServiceAndMirror() error {
 	if err := h.runSystemctl("disable", "--now", hostconfig.Service); err != nil {
 		return err
@@ -163,7 +166,7 @@ func (h *host) drainPostfix() error {
 				return false, err
 			}
 			_ = h.runProgram("postfix", "stop") // systemctl may return before all instances exit
-			queued, _, err = drain.Flush(h.ctx) // a message may have just arrived
+			queued, _, err = drain.Flush(h.ctx) // a message may have just arrived; Flush counts it even with Postfix stopped
 		}
 
 		// If mail is left, Postfix has to be running to deliver it.
@@ -184,7 +187,7 @@ func (h *host) removeCopy() error {
 
 	// DataThrough is the time up to which a copy has all the mail, so a value
 	// after start means that a round has completed since. Also wait until no
-	// mailbox has failed or fallen behind. NeedsRepair ignores the mailboxes of
+	// mailbox has failed or fallen behind. HasLaggingMailboxes ignores the mailboxes of
 	// disabled accounts, which are checked below.
 	start, own := time.Now(), h.Servers.Self().Copy
 	err := h.awaitStatus(`the servers are in sync; see "mailraft status"`, func() bool {
@@ -193,7 +196,7 @@ func (h *host) removeCopy() error {
 			if c.Name != own || c.Replication == nil {
 				return false
 			}
-			isIntact := c.Replication.Failures == 0 && !c.Replication.NeedsRepair()
+			isIntact := c.Replication.Failures == 0 && !c.Replication.HasLaggingMailboxes()
 			return isIntact && c.DataThrough.Std().After(start)
 		})
 	})

@@ -26,16 +26,20 @@ import (
 
 // This file generates the nftables rules that protect the internal ports, such
 // as LMTP, the member's SMTP port and Dovecot's moved ports. These services
-// trust their clients, and their clients trust whatever is listening. The rules
-// therefore block both untrusted hosts and local users, such as a compromised
-// webmail account.
+// trust their clients, and their clients trust whatever is listening. The
+// rules, in files/firewall.nft, therefore restrict both hosts and local users,
+// such as a compromised webmail account:
+//
+//   - Only the two servers may connect to an internal port, except on addresses
+//     where the admin's own Dovecot settings listen. Each server also filters
+//     its local users' connections to the other, which sees only an IP address.
+//   - Only a port's owner may listen on it.
+//   - The member's HTTP port isn't an internal port. It's also open to all
+//     local users, the witness and any monitoring hosts.
 //
 // When HAProxy takes over a port such as 993, Dovecot listens on a "moved" port
 // (10993) for HAProxy and, for IMAP only, on a "direct" port (20993) for the
 // members.
-//
-// Each server filters its own users' connections to the other server too,
-// because the other server sees only an IP address.
 
 const (
 	rootUID      = 0
@@ -123,7 +127,8 @@ func (h *host) configureFirewall() error {
 	if len(h.Allow) > 0 {
 		h.saved.AllowedMonitors = h.Allow
 	}
-	// Update h.saved.HasFilter and h.saved.FilterUsers for collectInternalPorts.
+	// Detect any content filter, such as spampd, between Postfix and the
+	// member. collectInternalPorts reads the result from h.saved.
 	h.recordFilterUsers()
 	h.Firewall = firewall{Monitors: h.saved.AllowedMonitors}
 	if err := runSteps(h.resolveHosts, h.collectInternalPorts, h.applyRules); err != nil {
@@ -205,8 +210,7 @@ func (h *host) collectInternalPorts() error {
 	}
 	if h.isBehindPostfix() {
 		number, _ := strconv.Atoi(h.SMTPPort) // the member's port, which it has already validated
-		// If a content filter such as spampd sits between Postfix and the
-		// member, it needs to connect too.
+		// A content filter between Postfix and the member needs to connect too.
 		senders := []int{users.postfix}
 		if h.saved.HasFilter {
 			senders = append(senders, h.saved.FilterUsers...)
@@ -239,7 +243,7 @@ func (h *host) collectInternalPorts() error {
 // a mail path that worked before, it restores the previous rules.
 func (h *host) applyRules() error {
 	old, _ := system.ReadFile(hostconfig.FirewallFile) // doesn't exist on the first run
-	// The new file is only installed if "nft --check" accepts it.
+	// Render the template, and install the result if "nft --check" accepts it.
 	if err := h.writeCheckedTemplate(hostconfig.FirewallFile, "nft", "--check", "-f"); err != nil || h.IsDryRun {
 		return err
 	}
@@ -275,6 +279,8 @@ type mailPath struct {
 // listMailPaths returns a mailPath for each permitted client of each port that
 // carries mail.
 func (h *host) listMailPaths() (paths []mailPath) {
+	// Connect to this host's address in the cluster. Behind NAT, no local
+	// interface has that address, so use loopback instead.
 	addr := cmp.Or(cmp.Or(h.Firewall.OwnAddresses...), "127.0.0.1")
 	for _, p := range h.Firewall.Inner {
 		for _, uid := range p.Clients {

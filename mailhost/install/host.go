@@ -97,7 +97,9 @@ func ConfigureFirewall(ctx context.Context, o Options) error {
 // active Dovecot. This restarts Dovecot, Postfix and the local member.
 func Connect(ctx context.Context, o Options) error {
 	// After a Dovecot upgrade, our old settings may stop it from loading its
-	// configuration. If so, take them out until connect regenerates them.
+	// configuration. If so, take them out until connect regenerates them. The
+	// zero doveadm.Server is the local Dovecot with its default configuration
+	// file.
 	if !o.IsDryRun {
 		if err := dovecot.ExcludeOldSettings(ctx, doveadm.Server{}); err != nil {
 			return err
@@ -121,7 +123,9 @@ func Disconnect(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	_ = h.refreshStatus() // the member may be down; h.disconnect checks the confirmed name
+	// Don't use runOnHost, which requires a running member. h.disconnect checks
+	// the confirmed name.
+	_ = h.refreshStatus() // h.status stays empty on failure
 	return runSteps(h.loadDovecot, h.disconnect)
 }
 
@@ -151,8 +155,8 @@ type host struct {
 
 	hostconfig.Placement // Database, Servers and HasOwnCopy; set by loadPlacement
 
-	// MovedBy is added to a mail client port, such as 993, to get the port that
-	// Dovecot listens on behind HAProxy, such as 10993.
+	// MovedBy is always dovecot.MovedPortOffset, which HAProxy's template adds
+	// to a mail client port (993) to get Dovecot's own port (10993).
 	MovedBy int
 }
 
@@ -183,6 +187,7 @@ func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
 // newHost returns a host with mailraft's own configuration loaded. It doesn't
 // contact the member or Dovecot.
 func newHost(ctx context.Context, o Options) (h *host, err error) {
+	// The package installs all our systemd units, so it's enough to look for one.
 	if system.Geteuid() != 0 || !program.HasUnit(firewallService) {
 		return nil, errors.New("this command requires root, systemd and the mailraft package")
 	}
@@ -242,8 +247,8 @@ func (h *host) isBehindPostfix() bool { return h.SMTPPort != "25" }
 
 // loadPlacement searches h.status for the mailbox database that has a copy on
 // this host, and sets h.Database, h.Servers and h.HasOwnCopy. If there is none,
-// as on the witness, HasOwnCopy is false and the other two describe the last
-// entry in h.status.Databases, if any.
+// as on the witness, HasOwnCopy is false and the other two describe the
+// cluster's last database, if any.
 func (h *host) loadPlacement() {
 	h.Placement = hostconfig.FindPlacement(h.ctx, h.status, h.memberConfig.Values.Name)
 }
@@ -298,7 +303,7 @@ func (h *host) save() error {
 	if h.IsDryRun {
 		return nil
 	}
-	text, _ := json.Marshal(h.saved) // can't fail for these types
+	text, _ := json.Marshal(h.saved)
 	return files.WriteFile(system.Path(hostconfig.HostFile), text)
 }
 
@@ -320,7 +325,6 @@ func (h *host) runProgram(args ...string) error {
 func (h *host) printf(format string, args ...any) { fmt.Fprintf(h.Screen, format, args...) }
 func (h *host) println(args ...any)               { fmt.Fprintln(h.Screen, args...) }
 
-// runSteps runs steps in order, stopping at the first error.
 func runSteps(steps ...func() error) error {
 	for _, step := range steps {
 		if err := step(); err != nil {

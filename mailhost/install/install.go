@@ -80,8 +80,8 @@ func Init(ctx context.Context, o Options, second string) error {
 	}
 
 	// Keep the secret from an earlier run, because the second server may
-	// already have it. The exception is if the site has its own
-	// doveadm_password, which always serves as the secret.
+	// already have it. The exception is if the admin has set Dovecot's
+	// doveadm_password (HasSiteSecret), which always serves as the secret.
 	pairing := h.newPairing()
 	if earlier := h.saved.Pairing; earlier != nil && !h.dovecot.HasSiteSecret {
 		pairing.Secret = earlier.Secret
@@ -93,9 +93,9 @@ func Init(ctx context.Context, o Options, second string) error {
 	h.saved.Servers = hostconfig.Servers{{Copy: firstCopy, Addr: own}, {Copy: secondCopy, Addr: second}}
 	h.chooseSMTPPort()
 
-	parameters, readErr := h.initialParameters()
+	parameters, postfixErr := h.initialParameters()
 	if err := reportPreflight(
-		h.checkServer(), readErr, checkNetwork(pairing.Confirmations, own, second), h.checkMemberPorts(),
+		h.checkServer(), postfixErr, checkNetwork(pairing.Confirmations, own, second), h.checkMemberPorts(),
 	); err != nil {
 		return err
 	}
@@ -129,10 +129,10 @@ func (h *host) initialParameters() ([]string, error) {
 	return append(parameters, "message-expiration-timeout="+mail.FormatDuration(lifetime)), err
 }
 
-// newPairing returns a pairing with this server's current role and Dovecot
-// options. It includes the risks that the admin has accepted with --confirm, so
-// that they apply to both servers. It generates a new secret unless the site
-// has its own doveadm_password.
+// newPairing returns a pairing for this server, based on its current Dovecot
+// options and whether it's already the driver. It includes the risks that the
+// admin has accepted with --confirm, so that they apply to both servers. It
+// generates a new secret unless the admin has set doveadm_password.
 func (h *host) newPairing() *hostconfig.Pairing {
 	pairing := &hostconfig.Pairing{
 		Secret:          rand.Text(),
@@ -176,10 +176,10 @@ func (h *host) printInvitations() error {
 		return err
 	}
 
-	second := h.newServerInvitation(forServer.Token, forServer.Address)
+	serverInvitation := h.newServerInvitation(forServer.Token, forServer.Address)
 	// The second server compares this with its own count, to detect that Init
 	// was run on the wrong server.
-	second.InboxMessages = h.countMessages()
+	serverInvitation.InboxMessages = h.countMessages()
 
 	h.printf(`All checks passed and the cluster has been created. Postfix and Dovecot haven't been changed yet.
 
@@ -192,7 +192,7 @@ func (h *host) printInvitations() error {
 %s
 
 3. On this server, run "mailraft host connect".
-`, h.newInvitation(forWitness.Token, forWitness.Address), h.saved.Servers.Peer().Addr, second)
+`, h.newInvitation(forWitness.Token, forWitness.Address), h.saved.Servers.Peer().Addr, serverInvitation)
 	return nil
 }
 
@@ -244,9 +244,8 @@ func Join(ctx context.Context, o Options) error {
 // joinAsWitness finishes [Join] on the witness. own is this host's IP address,
 // and failures holds the preflight errors found so far.
 func (h *host) joinAsWitness(invited invitation, own string, failures error) error {
-	// The witness must not be the host that was chosen as the second server. An
-	// invitation lists that server first, and Self simply returns the first
-	// entry, so here it doesn't mean this host.
+	// The witness must not be the host that was chosen as the second server.
+	// Both kinds of invitation list that server as Self.
 	if own == invited.Servers.Self().Addr {
 		return fmt.Errorf(`this token is for the witness, but "mailraft host init" specified %s as the second server; `+
 			"paste the other token, or rerun that command with the correct address", own)
@@ -280,11 +279,12 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 	h.saved.Pairing, h.saved.Database, h.saved.Servers = &invited.Pairing, invited.Database, invited.Servers
 	h.SMTPPort = invited.SMTPPort
 
-	// Disconnect will need Postfix's original settings, and connectPostfix
-	// needs to know whether Postfix added an X-Original-To header. A
-	// replacement may have been given the surviving server's Postfix
-	// configuration, which already points to mailraft, so take both from the
-	// invitation. On a rerun, keep what we saved.
+	// A replacement may have been given the surviving server's Postfix
+	// configuration, which already points to mailraft. The invitation therefore
+	// carries that server's original settings, for Disconnect to restore, and
+	// whether they added an X-Original-To header. These are empty in a new
+	// installation, where connecting reads them from Postfix. On a rerun, keep
+	// what we saved.
 	if len(h.saved.PostfixOriginals) == 0 {
 		h.saved.PostfixOriginals, h.saved.AddsOriginalTo = invited.PostfixOriginals, invited.AddsOriginalTo
 	}
@@ -356,8 +356,9 @@ func (h *host) detectFQDN() (name string, isFromPostfix bool) {
 	return strings.TrimSpace(name), true
 }
 
-// pairDovecot applies our settings and the secret to Dovecot, and saves whether
-// this server is the driver.
+// pairDovecot applies our settings and the secret to Dovecot. It also saves the
+// replication settings on the driver, and removes them on the other server,
+// where o.Sync is nil.
 //
 // h.dovecot is only a snapshot of Dovecot's configuration, so it's read twice:
 // first so that we start from the current settings, and again so that later
@@ -384,7 +385,7 @@ func (h *host) setupOptions() SetupOptions {
 	o.Secret, o.Confirmations = pairing.Secret, slices.Concat(pairing.Confirmations, h.Confirmations)
 	o.Edit = func(d *dovecot.Options) {
 		d.LMTPPort, d.DoveadmPort, d.KeepDeletedDays = pairing.LMTPPort, pairing.DoveadmPort, pairing.KeepDeletedDays
-		if d.Listen != "" { // our Dovecot listeners' address may have been copied from the other server
+		if d.Listen != "" { // an explicit listen address may have been copied from the other server
 			d.Listen = own.Addr
 		}
 	}

@@ -106,34 +106,35 @@ func (h *host) checkDovecot() error {
 }
 
 // checkMember returns an error unless this host is already a member of the
-// inviting cluster or can become one. A stopped member that's configured for
-// ownAddr passes, since we can't ask which cluster it belongs to. invited is
-// the decoded join token, and ownAddr is this host's IP address.
+// inviting cluster or can become one. invited is the decoded join token, and
+// ownAddr is this host's IP address.
 func (h *host) checkMember(invited invitation, ownAddr string) error {
 	// A host that was cloned from another one still has that host's member, and
 	// may have its hostname too.
 	if h.hasClonedMember(invited, ownAddr) {
 		return errors.Join(h.checkHostname(invited), h.clonedMemberError())
 	}
-	isMember := h.refreshStatus() == nil
+	memberResponds := h.refreshStatus() == nil
 
 	// A member that was just started by an interrupted run doesn't know its
 	// cluster ID until it hears from the leader. Wait for that. Otherwise we'd
 	// report it as belonging to another cluster, and the fix for that deletes
 	// its data.
 	knowsBoundary := func() bool { return h.status.Boundary.ID != "" }
-	if isMember && !knowsBoundary() {
+	if memberResponds && !knowsBoundary() {
 		if err := h.awaitStatus("the other members have contacted this host", knowsBoundary); err != nil {
 			return err
 		}
 	}
 
 	switch {
-	case isMember && h.status.Boundary.ID != invited.BoundaryID:
+	case memberResponds && h.status.Boundary.ID != invited.BoundaryID:
 		return errors.New("this host and the token belong to different clusters; check both, or " + startOverHint)
-	case isMember:
+	case memberResponds:
 		return nil
-	// No member has been created yet, and a new one will be named after the host.
+	// No member has been created yet, and a new one will be named after the
+	// host. A member that's configured but stopped matches no case and passes,
+	// since we can't ask which cluster it belongs to.
 	case h.memberConfig.Values.Name == "":
 		return h.checkHostname(invited)
 	}
@@ -143,8 +144,8 @@ func (h *host) checkMember(invited invitation, ownAddr string) error {
 // checkTokenCurrent returns an error if the secret of the inviting server,
 // invited.Servers.Peer(), has changed since it printed the token.
 func (h *host) checkTokenCurrent(invited invitation) error {
-	// Try the secret on the SSH link, which listens one above the port that we
-	// pass. Only a rejected secret counts as a failure, because in a new
+	// Try the secret on the SSH link, whose port Dial derives from the doveadm
+	// port. Only a rejected secret counts as a failure, because in a new
 	// installation the first server doesn't listen until "host connect".
 	link := sshlink.Config{Port: sshlink.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
 	c, err := link.Dial(h.ctx, invited.Servers.Peer().Addr)
@@ -181,7 +182,8 @@ func (h *host) checkInitRanOnRightServer(invited invitation) error {
 }
 
 // countMessages returns the total number of messages in all inboxes that
-// Dovecot can read. doveadm prints "messages=N" for each user.
+// Dovecot can read, ignoring errors from the rest. doveadm prints "messages=N"
+// for each user.
 func (h *host) countMessages() (sum int) {
 	out, _ := doveadm.Server{}.Doveadm(h.ctx, "-f", "flow", "mailbox", "status", "-A", "messages", "INBOX")
 	for _, field := range strings.Fields(string(out)) {
@@ -222,9 +224,10 @@ func (h *host) checkReachable(addr string) error {
 // routed on the Internet either (RFC 6890).
 var unroutedNetworks = []string{"100.64.0.0/10", "192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32"}
 
-// checkNetwork returns an error if any of addrs is public, because some traffic
-// between the hosts isn't encrypted. confirmed holds the --confirm values, and
-// confirmPlainText overrides the check.
+// checkNetwork returns an error if any of addrs is a public IP address, because
+// some traffic between the hosts isn't encrypted. Hostnames aren't checked.
+// confirmed holds the --confirm values, and confirmPlainText overrides the
+// check.
 func checkNetwork(confirmed []string, addrs ...string) error {
 	isPublic := func(text string) bool {
 		addr, err := netip.ParseAddr(text)

@@ -45,9 +45,9 @@ func Reconfigure(ctx context.Context, server doveadm.Server, screen io.Writer) e
 	}
 	dovecotErr := updateDovecot(ctx, screen, setup)
 
-	// Without our firewall rules, only "dovecot setup" has been run on this
-	// host, so there's nothing more to update. The same goes if server.Config
-	// names a Dovecot instance other than the default one.
+	// Our firewall rules are missing if only "dovecot setup" has been run on
+	// this host, in which case there's nothing more to update. The same goes if
+	// server.Config names a Dovecot instance other than the default one.
 	if _, err := system.Stat(hostconfig.FirewallFile); err != nil || server.Config != "" {
 		return dovecotErr
 	}
@@ -69,7 +69,7 @@ func loadHostOffline(ctx context.Context, setup *dovecot.Setup) (*host, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(h.saved.MailHosts) == 0 { // without the two servers' addresses, the new rules would block the other server
+	if len(h.saved.MailHosts) == 0 { // the new firewall rules would block the other server
 		return nil, fmt.Errorf(`server addresses are missing from %s; run "mailraft host connect"`, hostconfig.HostFile)
 	}
 
@@ -108,6 +108,8 @@ func updateDovecot(ctx context.Context, screen io.Writer, setup *dovecot.Setup) 
 	return nil
 }
 
+// updateFirewall regenerates and loads the firewall rules if they're outdated.
+// applyRules restores the old rules if the new ones don't work.
 func (h *host) updateFirewall() error {
 	if !h.isFileOutdated(hostconfig.FirewallFile) {
 		return nil
@@ -174,7 +176,7 @@ func (h *host) isKnownActive(s hostconfig.Server) bool {
 }
 
 // restartOldPrograms restarts the units whose executables have been replaced,
-// without waiting for them.
+// including Dovecot, without waiting for them.
 func (h *host) restartOldPrograms() (err error) {
 	for _, unit := range ListOldPrograms(h.ctx) {
 		switch unit {
@@ -201,7 +203,8 @@ func ListOldPrograms(ctx context.Context) []string {
 }
 
 // ListOldFiles returns the base names of the files that [Reconfigure] would
-// rewrite or reload.
+// rewrite or reload. Unlike Reconfigure, it fails on a host where only "dovecot
+// setup" has been run.
 func ListOldFiles(ctx context.Context) (names []string, err error) {
 	setup, err := dovecot.NewSetup(ctx, doveadm.Server{})
 	if err != nil {
@@ -240,9 +243,9 @@ func (h *host) isFileOutdated(path string) bool {
 var proxyDescription = regexp.MustCompile(`(?m)^description: (\S+)`)
 
 // proxyRunsOldConfig reports whether HAProxy is running with a configuration
-// other than the one this version would generate. We can tell because render
-// embeds a checksum in the configuration as its description, which HAProxy
-// reports back.
+// other than the one this version would generate. render embeds a checksum in
+// the configuration as its description, which HAProxy reports back. If HAProxy
+// is running but doesn't answer, we assume that its configuration is old.
 func (h *host) proxyRunsOldConfig() bool {
 	info, err := watchdog.QueryProxy(h.ctx, system.Path(hostconfig.ProxySocket), "show info")
 	if errors.Is(err, os.ErrNotExist) { // systemd removes the socket when HAProxy stops

@@ -35,7 +35,7 @@ func (h *host) replace(addr string) error {
 		return errors.New(`this server is not connected; ` +
 			`run this command on the surviving server and "mailraft host join" on the new server`)
 	}
-	own, err := localAddrFor(addr)
+	ownAddr, err := localAddrFor(addr)
 	if err != nil {
 		return err
 	}
@@ -46,7 +46,7 @@ func (h *host) replace(addr string) error {
 	}
 	h.useSavedPair()
 	// checkServer checks this server's Postfix, Dovecot and firewall.
-	if err := reportPreflight(h.checkLost(lost, addr), h.checkNewAddress(own, addr), h.checkServer()); err != nil {
+	if err := reportPreflight(h.checkLost(lost, addr), h.checkNewAddress(ownAddr, addr), h.checkServer()); err != nil {
 		return err
 	}
 	if h.IsDryRun {
@@ -98,10 +98,11 @@ On the new server, run "mailraft host join" and paste this token. It grants root
 	return nil
 }
 
-// awaitOtherServer returns the other server's member once it's known to be
-// reachable (ReachHeard) or has been marked as down. An interrupted run may
+// awaitOtherServer returns the other server's member once some member has heard
+// from it (ReachHeard) or it has been marked as down. An interrupted run may
 // have just restarted our member, which considers a dead peer to be running for
-// the first few seconds.
+// the first few seconds. An error from otherServer also ends the wait, and is
+// returned.
 func (h *host) awaitOtherServer() (api.MemberInfo, error) {
 	isKnown := func() bool {
 		other, err := h.otherServer()
@@ -133,24 +134,24 @@ func (h *host) otherServer() (api.MemberInfo, error) {
 // has the only copy of some mail. lost is that server's member, and addr is the
 // new server's address.
 func (h *host) checkLost(lost api.MemberInfo, addr string) error {
-	own, other := h.Servers.Self(), h.Database.LookupCopy(h.Servers.Peer().Copy)
+	self, lostCopy := h.Servers.Self(), h.Database.LookupCopy(h.Servers.Peer().Copy)
 
 	// A running member is fine if it's the replacement itself, which we
 	// recognize by its address and by its copy being unseeded (still waiting
 	// for its initial sync). The admin reruns this command when the new server
 	// has joined but a later step failed.
-	isUnseeded := other.Replication != nil && other.Replication.Unseeded
+	isUnseeded := lostCopy.Replication != nil && lostCopy.Replication.Unseeded
 	hasJoined := hostOf(lost.Address) == addr && isUnseeded
 
 	var runningErr, activeErr error
 	if lost.IsRunning() && !hasJoined {
 		runningErr = fmt.Errorf("%s is still running; move its users to this server and shut it down before replacing it", lost.Name)
 	}
-	if h.Database.Active != own.Copy {
+	if h.Database.Active != self.Copy {
 		activeErr = fmt.Errorf("the other server is still active; check \"mailraft status\" for the reason, then run: %s",
-			mail.ShellCommand("mailraft database activate", h.Database.Name, "--copy", own.Copy))
+			mail.ShellCommand("mailraft database activate", h.Database.Name, "--copy", self.Copy))
 	}
-	return errors.Join(runningErr, activeErr, checkUnreplicated(other.Unreplicated, h.Confirmations))
+	return errors.Join(runningErr, activeErr, checkUnreplicated(lostCopy.Unreplicated, h.Confirmations))
 }
 
 // confirmLastCopy is the --confirm value that abandons mailboxes found only on
@@ -169,14 +170,14 @@ func checkUnreplicated(u *api.Unreplicated, confirmed []string) error {
 		api.DescribeUnreplicated(u), strings.Join(append(slices.Clone(confirmed), confirmLastCopy), ","))
 }
 
-// checkNewAddress checks the new server's address, which we reach from the
-// local address own.
-func (h *host) checkNewAddress(own, addr string) error {
+// checkNewAddress checks the new server's address, addr, which we reach from
+// the local address ownAddr.
+func (h *host) checkNewAddress(ownAddr, addr string) error {
 	isWitness := func(m api.MemberInfo) bool { return m.Witness && hostOf(m.Address) == addr }
 	switch {
-	case own != h.Servers.Self().Addr:
+	case ownAddr != h.Servers.Self().Addr:
 		return fmt.Errorf("this server reaches %s from %s, but the other hosts know it as %s; "+
-			"specify the new server's address on the cluster network", addr, own, h.Servers.Self().Addr)
+			"specify the new server's address on the cluster network", addr, ownAddr, h.Servers.Self().Addr)
 	case slices.ContainsFunc(h.status.Members, isWitness):
 		return fmt.Errorf("%s is the witness; specify the new server's address", addr)
 	// Skip the check for a public address if the pair already uses this one.
@@ -186,11 +187,13 @@ func (h *host) checkNewAddress(own, addr string) error {
 	return checkNetwork(h.Confirmations, addr)
 }
 
-// decommission revokes unused member tokens and the lost server's replication
-// certificate, and returns a token for the member that will replace it. If lost
-// is running, then this is a rerun and lost is really the replacement, which
-// has already joined. It needs no token, so decommission does nothing and
-// returns "".
+// decommission revokes the lost server's replication certificate and any unused
+// member tokens, which an earlier run may have left lying around. It returns a
+// token for the member that will replace lost.
+//
+// If lost is running, then this is a rerun and lost is really the replacement,
+// which has already joined (see checkLost). It needs no token, so decommission
+// does nothing and returns "".
 func (h *host) decommission(lost api.MemberInfo) (string, error) {
 	if lost.IsRunning() {
 		return "", nil
@@ -229,23 +232,23 @@ func (h *host) adoptPeerAddress(lost api.MemberInfo, addr string) error {
 		return err
 	}
 
-	// Remember the old addresses, so that connectMember stops trusting them.
-	// Servers[1] is the other server.
+	// Remember the old addresses, so that configureServer removes them from the
+	// member's trusted networks. Servers[1] is the other server.
 	h.formerAddrs = []string{h.Servers.Peer().Addr, hostOf(lost.Address)}
 	h.Servers[1].Addr = addr
 	h.saved.Servers = h.Servers
 
 	// Change the copy's LMTP and IMAP addresses. Its other settings, in the
 	// embedded api.Copy, stay the same.
-	other := h.Servers.Peer()
-	old := h.Database.LookupCopy(other.Copy)
-	moved := old.Copy
-	moved.Name, moved.Addr = other.Copy, h.lmtpURL(other)
-	if imap, err := url.Parse(old.IMAP); err == nil && imap.Host != "" {
+	peer := h.Servers.Peer()
+	oldCopy := h.Database.LookupCopy(peer.Copy)
+	moved := oldCopy.Copy
+	moved.Name, moved.Addr = peer.Copy, h.lmtpURL(peer)
+	if imap, err := url.Parse(oldCopy.IMAP); err == nil && imap.Host != "" {
 		moved.IMAP = imap.Scheme + "://" + net.JoinHostPort(addr, imap.Port())
 	}
 	// Next-hop settings are keyed by address, so copy them to the new one.
-	if err := h.copyNextHopSettings(old.Addr, moved.Addr); err != nil {
+	if err := h.copyNextHopSettings(oldCopy.Addr, moved.Addr); err != nil {
 		return err
 	}
 	if err := h.changeDatabase(ops.CopySet, moved); err != nil {
@@ -258,8 +261,8 @@ func (h *host) adoptPeerAddress(lost api.MemberInfo, addr string) error {
 	}
 
 	// The old member remains in the cluster until the new one joins, but its
-	// address must lose access now. Override it in our copy of the status, from
-	// which the firewall rules are generated.
+	// address must lose access now. Override it in h.status, which is where
+	// lost came from, and from which the firewall rules are generated.
 	i := slices.IndexFunc(h.status.Members, func(m api.MemberInfo) bool { return m.ID == lost.ID })
 	h.status.Members[i].Address = net.JoinHostPort(addr, defaultClusterPort)
 
@@ -276,10 +279,10 @@ func (h *host) adoptPeerAddress(lost api.MemberInfo, addr string) error {
 
 	// A switchover may have suspended activation of the old copy. The
 	// suspension is no longer needed once the new copy is marked as empty.
-	if err := h.markCopyEmpty(other); err != nil || old.Suspended == nil {
+	if err := h.markCopyEmpty(peer); err != nil || oldCopy.Suspended == nil {
 		return err
 	}
-	return h.changeDatabase(ops.ResumeActivation, api.Copy{Name: other.Copy})
+	return h.changeDatabase(ops.ResumeActivation, api.Copy{Name: peer.Copy})
 }
 
 // isReplacing reports whether this command is replacing the other server, in

@@ -29,7 +29,8 @@ import (
 
 // This file implements "mailraft dovecot setup". It saves the admin from
 // editing Dovecot's configuration manually, and from working out the order in
-// which to set up a pair's secret, ports and service.
+// which to set up a pair's secret, ports and service. The "mailraft host"
+// commands also call SetupOptions.plan and SetupOptions.apply.
 //
 // For a pair, the command is run on one server with --doveadm-port, which
 // generates and prints the secret. It's then run on the other server with
@@ -59,10 +60,12 @@ const (
 
 // SetupOptions holds the command-line options and I/O for [SetUpDovecot].
 type SetupOptions struct {
-	Dovecot       doveadm.Server
-	Sync          *hostconfig.Sync // replication settings (--peer), which make this server the driver; nil keeps its role
-	Confirmations []string         // confirmExpunged, confirmPublic, or both
-	Secret        string           // the pair's secret; if empty, it's kept, generated or prompted for
+	Dovecot doveadm.Server
+	// Sync holds the replication settings (--peer), which make this server the
+	// driver. Nil keeps any saved ones, unless the server is leaving its pair.
+	Sync          *hostconfig.Sync
+	Confirmations []string // confirmExpunged, confirmPublic, or both
+	Secret        string   // the pair's secret, which only the host commands supply; see chooseSecret
 	IsDryRun      bool
 	Out           io.Writer
 
@@ -70,8 +73,9 @@ type SetupOptions struct {
 	Edit func(*dovecot.Options)
 	// ReadSecret prompts for a line of input without echoing it.
 	ReadSecret func(prompt string) (string, error)
-	// ReadToken returns a token with the mailbox role. It's called only if Sync
-	// is set and the replication service has no certificate yet.
+	// ReadToken returns the token from "mailraft boundary token --role
+	// mailbox", which we exchange for the replication service's certificate.
+	// It's called only if Sync is set and there's no certificate yet.
 	ReadToken func() (string, error)
 }
 
@@ -98,6 +102,8 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 		return err
 	}
 
+	// Config is only set if the admin named a Dovecot configuration file. The
+	// systemd unit can't be used in that case.
 	isPaired, isDefaultInstance := setup.DoveadmPort != 0, o.Dovecot.Config == ""
 	switch hasUnit := isDefaultInstance && program.HasUnit(hostconfig.Service); {
 	case isPaired && hasUnit:
@@ -127,10 +133,10 @@ func controlService(ctx context.Context, verb string) error {
 	return err
 }
 
-// apply adds our settings to Dovecot, reloads it and runs the self-test, which
-// checks that a message delivered twice is stored only once. On the driver, it
-// also obtains the replication service's certificate. If the reload or the
-// self-test fails, the settings are rolled back.
+// apply adds our settings to Dovecot, reloads it and runs the self-test. If
+// o.Sync is set, it also obtains the replication service's certificate and
+// saves its settings. A failure from the reload onward rolls back Dovecot's
+// files, and is then returned.
 func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 	plan, err := o.plan(ctx, setup)
 	if err != nil {
@@ -170,10 +176,11 @@ func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 }
 
 // plan copies the admin's choices from o into setup and returns the changes to
-// Dovecot's files, or an error listing all failed checks. It doesn't write
-// anything.
+// Dovecot's files. It doesn't write anything. If the server's configuration
+// fails any checks, it returns a ConfigError that lists them all.
 func (o SetupOptions) plan(ctx context.Context, setup *dovecot.Setup) (*dovecot.Plan, error) {
 	o.Edit(&setup.Options)
+	// SkipsPublic is saved with the options, so the admin only has to confirm once.
 	setup.SkipsPublic = setup.SkipsPublic || slices.Contains(o.Confirmations, confirmPublic)
 	if o.Sync != nil {
 		// With --peer, --doveadm-port defaults to the port that the other server uses.
@@ -226,11 +233,11 @@ func (o SetupOptions) checkSendmail(ctx context.Context, setup *dovecot.Setup) e
 
 // checkFolders returns an error if the server has public folders or an existing
 // Expunged folder, unless the admin has accepted that with --confirm. plan is
-// nil if earlier checks failed.
+// nil if setup.Plan failed.
 func (o SetupOptions) checkFolders(ctx context.Context, setup *dovecot.Setup, plan *dovecot.Plan) (failures error) {
 	if err := setup.CheckPublicFolders(); err != nil {
 		failures = fmt.Errorf("%w; to continue anyway, add --confirm %s", err, o.confirmWith(confirmPublic))
-		o.Confirmations = append(slices.Clone(o.Confirmations), confirmPublic) // so that the next error suggests both values
+		o.Confirmations = append(slices.Clone(o.Confirmations), confirmPublic) // only affects the next error's suggestion, as o is a copy
 	}
 
 	if plan == nil || slices.Contains(o.Confirmations, confirmExpunged) {
@@ -309,8 +316,8 @@ func reloadDovecot(ctx context.Context, w io.Writer, setup *dovecot.Setup) error
 	return nil
 }
 
-// runSelfTest returns an error if failover wouldn't work with the new settings.
-// If the self-test has to be skipped, it only prints a note.
+// runSelfTest checks that a message delivered twice is stored only once, which
+// failover relies on. If the test has to be skipped, it only prints a note.
 func runSelfTest(ctx context.Context, w io.Writer, setup *dovecot.Setup) error {
 	err := selftest.Run(ctx, setup.Server())
 	switch {
@@ -369,9 +376,10 @@ func (o SetupOptions) enrollReplicationClient(ctx context.Context) error {
 	return nil
 }
 
-// logInToPeer checks secret against peer, the other server's doveadm address.
-// It retries refused connections for a few seconds, in case the service there
-// has only just started.
+// logInToPeer checks secret by connecting to the other server's SSH link. peer
+// is that server's doveadm address, from which Dial derives the link's port. It
+// retries refused connections for a few seconds, in case the service there has
+// only just started.
 func logInToPeer(ctx context.Context, peer, secret string) error {
 	const attempts = 5
 	for attempt := 1; ; attempt++ {

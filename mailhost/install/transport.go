@@ -30,11 +30,12 @@ import (
 // every route at our own transport, which delivers to the local member or else
 // to the other server's.
 //
-// h.saved.PostfixOriginals holds the original values of the main.cf parameters
-// that we change. They come from recordRoutes, or from the other server in the
-// token for "host join". If it's empty, we leave Postfix alone. That's an error
-// if Postfix receives the mail from the Internet (isBehindPostfix), but not if
-// the member listens on port 25 itself.
+// h.saved.PostfixOriginals maps the main.cf parameters that we change to their
+// original values, with "" for one that wasn't set. They come from
+// recordRoutes, or from the other server in the token for "host join". If the
+// map is empty, we leave Postfix alone. That's an error if Postfix receives the
+// mail from the Internet (isBehindPostfix), but not if the member listens on
+// port 25 itself.
 //
 // Some sites have a content filter, such as spampd, between Postfix and
 // Dovecot. It stays in the path, so the admin has to point it at the member
@@ -154,11 +155,9 @@ func (h *host) connectPostfix() error {
 	// Use the saved answer, since a rerun can't detect it.
 	routes.AddsOriginalTo = h.saved.AddsOriginalTo
 	// Dovecot only adds a Delivered-To header if it gets one recipient at a
-	// time, so a site that relies on the header needs its messages split by
-	// recipient. The saved originals record that need by including Postfix's
-	// recipient limit. The members normally do the splitting. If the site has a
-	// content filter or uses X-Original-To, the plan below makes Postfix do it
-	// instead.
+	// time. If the site relies on that header, the members normally split each
+	// message by recipient. With a content filter or X-Original-To, the plan
+	// below makes Postfix do it instead.
 	if routes.MembersSplitRecipients(h.saved.PostfixOriginals) {
 		if err := h.deliverOneRecipientAtATime(); err != nil {
 			return err
@@ -169,6 +168,7 @@ func (h *host) connectPostfix() error {
 	// its configuration only gives a port.
 	listenHost, _, _ := net.SplitHostPort(h.memberConfig.Values.SMTP.Listen)
 	members := []string{net.JoinHostPort(cmp.Or(listenHost, "127.0.0.1"), h.SMTPPort), net.JoinHostPort(h.Servers.Peer().Addr, h.SMTPPort)}
+	// plan holds the new value of each main.cf parameter.
 	plan := routes.Plan(h.saved.PostfixOriginals, postfix.Transport(members))
 	fmt.Fprintf(h.Out, "\nPostfix: add the mailraft and %s services to master.cf, and set in main.cf:\n", postfix.BounceService)
 	for _, name := range slices.Sorted(maps.Keys(plan)) {
@@ -204,8 +204,10 @@ func (h *host) connectPostfix() error {
 }
 
 // recordFilterUsers determines which system users run the content filter
-// between Postfix and the member, if there is one. The result goes in h.saved,
-// so that the firewall still allows the filter when it's temporarily stopped.
+// between Postfix and the member, if there is one. It stores them in
+// h.saved.FilterUsers, so that the firewall still allows the filter when it's
+// temporarily stopped. The firewall ignores that list unless h.saved.HasFilter
+// is set.
 func (h *host) recordFilterUsers() {
 	// DetectFilter returns "" if there's no filter, which makes SplitHostPort fail.
 	_, port, err := net.SplitHostPort(postfix.DetectFilter(h.ctx, h.dovecot.ListLMTPPorts()))

@@ -58,8 +58,8 @@ func ListPublicListeners(ctx context.Context) (listeners []Listener, err error) 
 			continue
 		}
 
-		// A service's "-o" options in master.cf (overrides) take precedence
-		// over main.cf.
+		// A service's "-o" options in master.cf take precedence over main.cf.
+		// "postconf -Px" lists them as SERVICE/TYPE/PARAMETER.
 		get := func(parameter string) string {
 			if value, isSet := overrides[name+"/inet/"+parameter]; isSet {
 				return value
@@ -73,7 +73,7 @@ func ListPublicListeners(ctx context.Context) (listeners []Listener, err error) 
 			// It's safe to overestimate GreetDelay, so use the default if the
 			// setting is shorter or invalid. It must not be 0, which callers
 			// take to mean smtpd.
-			wait, _ := parseTime(get("postscreen_greet_wait"), time.Second)
+			wait, _ := parseTime(get("postscreen_greet_wait"), time.Second /* defaultUnit */)
 			l.GreetDelay = max(wait, defaultGreetWait)
 		}
 
@@ -136,9 +136,9 @@ func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []
 	}
 
 	for _, name := range append(slices.Clone(siteTransportParameters), ourTransportParameter) {
-		// Each transport that we set must still start with "mailraft:", whether
-		// it's in one of Postfix's parameters, such as virtual_transport, or in
-		// our own mailraft_transport.
+		// Each transport parameter that we set must still start with
+		// "mailraft:". It's either one of Postfix's, such as virtual_transport,
+		// or our own mailraft_transport, which translated table entries use.
 		if _, isConnected := connected[name]; isConnected && !strings.HasPrefix(all[name], Transport(nil)) {
 			return fmt.Errorf("%s is %q", name, all[name])
 		}
@@ -187,10 +187,11 @@ func (r Routes) checkBypass() error {
 		}
 	}
 
-	// Lookup tables keep their entries for Dovecot (r.tableRoutes), and main.cf
-	// translates the results to our transport (see tables.go). If planning that
-	// translation again would change main.cf, some entry isn't being
-	// translated.
+	// Lookup tables keep their entries for Dovecot (r.tableRoutes), which we
+	// translate to our transport. That takes two main.cf settings: a translator
+	// in the list of tables, such as transport_maps, and an entry in
+	// translationsParameter. If planning the translation again would change
+	// either, some route isn't being translated.
 	plan := r.planTranslations()
 	for _, param := range tableParameters {
 		isTranslated := plan[param] == r.mainCF[param] && plan[translationsParameter] == r.mainCF[translationsParameter]

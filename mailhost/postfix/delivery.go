@@ -33,7 +33,8 @@ const (
 	recipientLimitParameter = "mailraft" + limitSuffix
 
 	// memberMaxRecipients is the most recipients per message that a member
-	// accepts by default. Postfix would otherwise send only 50 at a time.
+	// accepts by default. Plan uses it as the recipient limit if the members do
+	// the splitting, since Postfix would otherwise send only 50 at a time.
 	memberMaxRecipients = "1000"
 )
 
@@ -72,24 +73,26 @@ func (s *detector) recordAddedHeaders(ctx context.Context, transport string) {
 	// flag.
 	dovecotAddsDeliveredTo := command == "lmtp" && s.all[name+limitSuffix] == "1"
 	if strings.ContainsAny(flags, "DO") || dovecotAddsDeliveredTo {
-		// Originals maps each parameter that Plan must set to the value that
-		// Disconnect restores. The empty value removes it again.
+		// Have Plan set our transport's recipient limit, to memberMaxRecipients
+		// if the members do the splitting and to 1 otherwise. The empty value
+		// makes Disconnect remove it again.
 		s.Originals[recipientLimitParameter] = ""
 	}
 }
 
-// MembersSplitRecipients reports whether the members, rather than Postfix, must split
-// messages so that Dovecot gets one recipient per transaction. originals is as
-// for [Routes.Plan], and only includes recipientLimitParameter if messages need to be
-// split at all.
+// MembersSplitRecipients reports whether the members, rather than Postfix, must
+// split messages so that Dovecot gets one recipient per transaction. Messages
+// only need splitting if originals has recipientLimitParameter. originals
+// should include those saved by earlier runs, because r.Originals omits routes
+// that already use our transport.
 //
 // Postfix has to do the splitting if X-Original-To is needed. The members can't
 // derive that header from SMTP's ORCPT parameter, which any sender can set.
 // Postfix also splits messages for a filtering proxy (r.Filter), which may
 // treat each recipient differently.
 func (r Routes) MembersSplitRecipients(originals Settings) bool {
-	_, needsLimit := originals[recipientLimitParameter]
-	return needsLimit && !r.AddsOriginalTo && r.Filter == ""
+	_, needsSplitting := originals[recipientLimitParameter]
+	return needsSplitting && !r.AddsOriginalTo && r.Filter == ""
 }
 
 const day = 24 * time.Hour

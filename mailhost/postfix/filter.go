@@ -14,28 +14,32 @@ import (
 // It relays each command as is, and we keep it in the path. Dovecot speaks LMTP
 // but the members speak SMTP, so this takes two changes: we switch Postfix from
 // LMTP to SMTP, and the admin points the filter at the member instead of
-// Dovecot. Between those two steps, Dovecot rejects the SMTP commands, but
-// soft_bounce on our transport keeps the mail queued.
+// Dovecot. Between those two steps, Dovecot rejects the SMTP commands. The mail
+// stays queued, because our transport sets soft_bounce, which makes Postfix
+// treat rejections as temporary.
 
-// filterTimeout is short because mailraft-host probes the filter every minute.
+// filterTimeout is short because the mailraft-host daemon probes the filter
+// every minute.
 const filterTimeout = 5 * time.Second
 
 // DetectFilter returns the host:port of the filtering proxy that
 // virtual_transport points to, or "" if there is none. lmtpPorts are Dovecot's
 // local LMTP ports.
 func DetectFilter(ctx context.Context, lmtpPorts []string) string {
-	all, _ := readPostconf(ctx, "-x") // "postconf -x" expands variables; DetectRoutes reports any error
+	all, _ := readPostconf(ctx, "-x") // DetectRoutes reports any error
 	return all.detectFilter(ctx, lmtpPorts)
 }
 
 func (all Settings) detectFilter(ctx context.Context, lmtpPorts []string) string {
 	transport := all["virtual_transport"]
 	host, port := localNextHop(transport)
-	// A filter listens on this host, and host is empty for any other
-	// destination. Before we reconfigure Postfix, the filter shows up as an
-	// LMTP destination other than Dovecot. Afterwards, it's the only server in
-	// our transport, as in "mailraft:[127.0.0.1]:10025". Without a filter, our
-	// transport lists two members, separated by a comma.
+	// A filter must be on this host. For any other destination, host is empty.
+	//
+	// Before we reconfigure Postfix, the filter is a destination other than
+	// Dovecot that Postfix reaches with its LMTP client (lmtpAgent). Afterward,
+	// it's the only server in our transport, as in
+	// "mailraft:[127.0.0.1]:10025". Without a filter, our transport always
+	// lists both members, separated by a comma.
 	isOursWithOneServer := strings.HasPrefix(transport, Transport(nil)) && !strings.Contains(transport, ",")
 	isOtherLMTP := all.classifyTransport(ctx, transport) == lmtpAgent && !isLocalDovecot(transport, lmtpPorts)
 	isFilter := isOursWithOneServer || isOtherLMTP

@@ -106,11 +106,11 @@ func SwallowsMail(ctx context.Context, sendmail string) bool {
 
 // Routes describes the ways in which Postfix delivers to Dovecot's mailboxes.
 type Routes struct {
-	// Originals maps the main.cf parameters that must be changed to the values
-	// to restore on uninstall, with "" for a parameter that wasn't set. It
-	// omits tableParameters, such as transport_maps. There we only put a
-	// "translator" in front of each lookup table, which maps routes to Dovecot
-	// to our transport, and Disconnect removes those again (see tables.go).
+	// Originals maps the main.cf parameters that Plan must set to the values to
+	// restore on uninstall, with "" for a parameter that wasn't set. Besides
+	// routes, it has any supporting parameters that they need, such as a
+	// recipient limit. It omits the lists of lookup tables (tableParameters),
+	// since Disconnect can restore those by removing our translators.
 	Originals Settings
 	Filter    string // host:port of a filtering proxy, such as spampd, between Postfix and Dovecot; empty if none
 	// SampleRecipients are recipient addresses in the form that Postfix will pass on.
@@ -148,7 +148,9 @@ type detector struct {
 }
 
 // DetectRoutes returns the routes by which Postfix delivers to the given
-// Dovecot users. lmtpPorts are Dovecot's local LMTP ports.
+// Dovecot users. lmtpPorts are Dovecot's local LMTP ports. Parameters that
+// already select our transport aren't included, so the caller must save
+// Originals between runs.
 //
 // The error lists every route that mailraft can't replace, such as one that
 // does more than store mail. The remaining routes are still returned.
@@ -248,7 +250,9 @@ func (s *detector) reject(format string, args ...any) {
 	s.errs = append(s.errs, fmt.Errorf(format, args...))
 }
 
-// classifyTransport returns the kind of agent behind a "service:nexthop" value.
+// classifyTransport returns the kind of agent behind a "service:nexthop" value,
+// judging by the service's command in master.cf. Our own transport is an
+// otherAgent.
 func (all Settings) classifyTransport(ctx context.Context, transport string) agent {
 	name, _, _ := strings.Cut(transport, ":")
 	// An unknown service is classified as otherAgent. Use a placeholder for an
@@ -348,15 +352,16 @@ func (r Routes) Plan(originals Settings, transport string) Settings {
 		baseName, isForProbes := strings.CutPrefix(name, verifyPrefix)
 		switch {
 		case name == translationsParameter:
-			// This key is present if a lookup table has routes to Dovecot. Put
-			// translators in front of those tables, and set the mapping that
-			// they use (see tables.go).
+			// addTableRoute adds this key if a lookup table has routes to
+			// Dovecot. Put translators in front of those tables, and set the
+			// mapping that they use (see tables.go).
 			maps.Copy(plan, r.planTranslations())
 		case name == recipientLimitParameter && r.MembersSplitRecipients(originals):
-			// This key is present if Dovecot needs one recipient per
-			// transaction (see delivery.go). The members split the messages,
-			// unless there's a filter or X-Original-To is needed. Then Postfix
-			// has to, which is the next case.
+			// recordAddedHeaders adds this key if preserving a header, such as
+			// Delivered-To, requires that Dovecot get one recipient per
+			// transaction. If the members split up the recipients, Postfix can
+			// send as many as a member accepts. Otherwise, in the next case, it
+			// must send one at a time.
 			plan[name] = memberMaxRecipients
 		case name == recipientLimitParameter:
 			plan[name] = "1"
@@ -368,6 +373,7 @@ func (r Routes) Plan(originals Settings, transport string) Settings {
 		case isForProbes:
 			plan[name] = originals.resolve(baseName)
 		case name == "virtual_transport" && r.Filter != "":
+			// Keep sending to the filter, which will relay to the member.
 			plan[name] = Transport([]string{r.Filter})
 		default:
 			plan[name] = transport

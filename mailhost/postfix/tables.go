@@ -84,9 +84,10 @@ func splitTables(list string) (tables []string) {
 	return tables
 }
 
-// inspectTables looks up every Dovecot user and user domain in the tables
-// listed in param, which is one of tableParameters. It records the results that
-// point to Dovecot in s.tableRoutes.
+// inspectTables looks up every Dovecot user, and every user's domain, in the
+// tables listed in param, which is one of tableParameters. It records the
+// results that point to Dovecot in s.tableRoutes. Problems go to s.reject,
+// which collects errors without stopping the detection.
 func (s *detector) inspectTables(ctx context.Context, param string) {
 	keys := slices.Clone(s.users)
 	for _, name := range s.users {
@@ -117,31 +118,34 @@ func (s *detector) inspectTables(ctx context.Context, param string) {
 	}
 }
 
-// addTableRoute records a transport found in one of param's tables, if it
-// delivers to Dovecot. If it reaches the mailboxes in a way that we can't
-// replace, it records an error. description identifies the table entry in that
-// error.
+// addTableRoute adds a transport found in one of param's tables to
+// s.tableRoutes, if it delivers to Dovecot. If it reaches the mailboxes in a
+// way that we can't replace, it records an error. description identifies the
+// table entry in that error.
 func (s *detector) addTableRoute(ctx context.Context, param, description, transport string) {
-	switch a := s.all.classifyTransport(ctx, transport); {
+	switch kind := s.all.classifyTransport(ctx, transport); {
 	// The transport doesn't deliver to the mailboxes.
-	case a == otherAgent:
+	case kind == otherAgent:
 		return
-	// A spam filter or other program runs dovecot-lda, or LMTP goes somewhere else.
-	case a == wrappedAgent, a == lmtpAgent && !isLocalDovecot(transport, s.lmtpPorts):
+	// The transport runs dovecot-lda through another program, such as a spam
+	// filter (wrappedAgent), or uses LMTP to reach something other than our
+	// Dovecot.
+	case kind == wrappedAgent, kind == lmtpAgent && !isLocalDovecot(transport, s.lmtpPorts):
 		s.reject("%s, which does not deliver directly to the local Dovecot; "+
 			"remove such entries and run filters as milters or content filters",
 			description)
 		return
-	case a == directAgent:
+	case kind == directAgent:
 		// The transport runs dovecot-lda or virtual(8). Dovecot's LMTP, which
 		// we'll use instead, looks up users differently, so pick an address to
 		// test it with. transport_maps serves virtual users, and
 		// mailbox_transport_maps serves system users.
 		s.addSampleRecipient(param == "transport_maps" /* isVirtual */)
-	case a == lmtpAgent:
-		// Keep address verification probes going straight to Dovecot. The
-		// members accept any address, so Postfix would otherwise accept mail
-		// for unknown users.
+	case kind == lmtpAgent:
+		// Have Plan give address verification probes the tables without
+		// translators, so that they still go straight to Dovecot. The members
+		// accept any address, so Postfix would otherwise accept mail for
+		// unknown users.
 		s.preserveVerification(param)
 	}
 
@@ -149,14 +153,15 @@ func (s *detector) addTableRoute(ctx context.Context, param, description, transp
 	// can preserve those headers.
 	s.recordAddedHeaders(ctx, transport)
 	s.tableRoutes[param] = append(s.tableRoutes[param], transport)
-	// Listing our parameters in Originals tells Plan to set them. The empty
+	// Listing our parameters in Originals tells Plan to set them: the first to
+	// our transport, and the second by calling planTranslations. The empty
 	// values make Disconnect remove them again.
 	s.Originals[ourTransportParameter], s.Originals[translationsParameter] = "", ""
 }
 
 // planTranslations returns the main.cf settings that translate every route in
-// r.tableRoutes to our transport. It keeps the translations that earlier runs
-// added.
+// r.tableRoutes to our transport: the lists of tables with translators added,
+// and translationsParameter. It keeps the translations that earlier runs added.
 func (r Routes) planTranslations() Settings {
 	plan := Settings{translationsParameter: r.mainCF[translationsParameter]}
 	for _, param := range tableParameters {

@@ -11,8 +11,8 @@ import (
 )
 
 // The sender uploads queue files in batches, so that a burst of mail doesn't
-// need an RPC for every message. A batch is sent as soon as it reaches either
-// of these limits.
+// need an RPC for every message. A round (see sender.go) sends its batch as
+// soon as it reaches either of these limits.
 const (
 	maxBatchBytes = 8 << 20
 	maxBatchFiles = 200
@@ -30,24 +30,26 @@ func (b *batch) isFull() bool { return len(b.copies) >= maxBatchFiles || b.bytes
 // addIfOutdated adds f, whose queue ID is name, to b if its copy is missing or
 // outdated and the receiver's disk quota allows.
 //
-// It updates f.copyVersion right away, as if the receiver had already stored
-// the copy. That's safe because a failed Put makes the sender disconnect, which
-// resets copyVersion for every file.
+// It compares two Versions, each a hash and size. f.diskVersion is the message
+// as we last read it, and is reset to zero whenever the queue file changes.
+// f.copyVersion is the receiver's copy.
+//
+// f.copyVersion and s.availableQuota are updated right away, as if the receiver
+// had already stored the copy. That's safe because a failed Put makes the
+// sender disconnect, and the next session gets both from the receiver.
 func (s *sender) addIfOutdated(b *batch, sp *spool, name string, f *queueFile) {
-	// f.diskVersion is the message as we last read it, and is reset to zero
-	// whenever the file changes. f.queue is empty if the file has left the
-	// queues. Files in maildrop aren't mirrored, because Postfix hasn't checked
-	// them yet.
+	// f.queue is empty if the file has left the queues. Files in maildrop
+	// aren't mirrored, because Postfix hasn't checked them yet.
 	isUpToDate := f.hasCopy() && f.diskVersion == f.copyVersion
 	isInQueue := f.queue != maildrop && f.queue != ""
 	if isUpToDate || !isInQueue {
 		return
 	}
 
-	// Check the quota using the queue file's size first, so that we don't
-	// reread a flood of mail in every round only to find that it doesn't fit.
-	// That leaves out the message's bounce and trace logs, so we check again
-	// after reading them.
+	// Check the quota before reading, so that we don't reread a flood of mail
+	// in every round only to find that it doesn't fit. Until diskVersion is
+	// set, hasSpaceFor goes by the queue file's size. That leaves out the
+	// bounce and trace logs, so we check again below.
 	if !s.hasSpaceFor(f) {
 		return
 	}
@@ -70,8 +72,9 @@ func (s *sender) addIfOutdated(b *batch, sp *spool, name string, f *queueFile) {
 }
 
 // hasSpaceFor reports whether the receiver's quota has room for the bytes by
-// which the new copy of f exceeds any old one. If not, it sets s.outOfSpace so
-// that the status can report why mail isn't being mirrored.
+// which the new copy of f exceeds any old one. If not, it sets s.outOfSpace for
+// the rest of the round, so that the status can report why mail isn't being
+// mirrored.
 func (s *sender) hasSpaceFor(f *queueFile) bool {
 	fits := fitsQuota(f.quotaGrowth(), s.availableQuota)
 	if !fits {

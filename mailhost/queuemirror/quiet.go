@@ -74,9 +74,11 @@ func (q quietDirs) beginRound(sp *spool) {
 
 // skipsFiles reports whether this round can skip checking the files in dir.
 // Files in a quiet directory are only checked in rounds 1, 6, 11 and so on
-// after its listing. Round 1 is needed because a round checks the files before
-// it lists the directory. If a file moved in between, the recorded ctime
-// already includes that change.
+// after its listing.
+//
+// Round 1 is needed because each round checks the files first and records the
+// ctime afterward. If Postfix moved a file out between those two steps, the
+// check missed the move, and the directory won't look changed either.
 func (q quietDirs) skipsFiles(dir string) bool {
 	d := q[dir]
 	return d != nil && d.rounds%fullCheckRounds != 1

@@ -86,8 +86,8 @@ type queueFile struct {
 	queue string
 	dir   string // the queue directory or one of its hashed subdirectories, such as "deferred/3"
 
-	diskVersion Version // as last read from disk; zero if it must be reread
-	copyVersion Version // as stored on the receiver; zero if there's no copy
+	diskVersion Version // hash and size of the message as last read; zero if it must be reread
+	copyVersion Version // hash and size of the receiver's copy; zero if there's no copy
 }
 
 func (f *queueFile) hasCopy() bool { return f.copyVersion != Version{} }
@@ -104,10 +104,12 @@ func (f *queueFile) quotaGrowth() int64 {
 }
 
 // An orphan is a copy with no matching queue file. Either the file is gone, or
-// we haven't managed to open it since connecting.
+// we haven't managed to open it since connecting. In the second case, we have
+// no descriptor to prove that it's gone, and a listing can miss a file that
+// Postfix is moving, so we wait missesUntilGone rounds for it to turn up.
 type orphan struct {
 	copyVersion Version
-	roundsLeft  int // rounds to wait for the file to turn up; at 0, it counts as finished and the copy is dropped
+	roundsLeft  int // rounds left to wait; at 0, the file counts as finished and the copy is dropped
 }
 
 func newSender(m *Mirror) *sender {
@@ -287,7 +289,7 @@ func (s *sender) openNew(sp *spool) error {
 }
 
 // openListed starts tracking a file found in a listing, unless it's already
-// tracked, incomplete, or over the maxFiles limit.
+// tracked, Postfix is still writing it, or we're at the maxFiles limit.
 func (s *sender) openListed(sp *spool, file string) error {
 	name := path.Base(file)
 	if f := s.files[name]; f != nil {
@@ -353,9 +355,9 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 			return err
 		}
 		if len(welcome.Takeovers) == 0 {
-			// welcome.Mark identifies the last Put that the receiver stored.
-			// Continue from there, and trim old sessions from the spool's
-			// history (see history.go).
+			// welcome.Mark identifies the last Put that the receiver stored,
+			// which checkSpool expects to find in the spool's history. Trim old
+			// sessions from that history, but keep the mark's (see history.go).
 			s.mark, s.priorHistory = welcome.Mark, greeting.History.trimAround(welcome.Mark)
 			s.applyWelcome(welcome)
 			// welcome.Origin identifies the other server's spool, if it could be read.
@@ -392,8 +394,6 @@ func (s *sender) applyWelcome(welcome Welcome) {
 		if f := s.files[name]; f != nil {
 			f.copyVersion = copied
 		} else {
-			// The file is probably finished, but a listing can miss one that
-			// Postfix is moving, so give it a few rounds to turn up.
 			s.orphans[name] = orphan{copyVersion: copied, roundsLeft: missesUntilGone}
 		}
 	}
@@ -424,9 +424,9 @@ func (s *sender) updateCopies(ctx context.Context, sp *spool, start time.Time) e
 		}
 	}
 
-	// addIfOutdated skips files that are up to date, are still in maildrop or
-	// don't fit in the quota. It sets copyVersion right away, so no file is
-	// added twice. Sending a batch empties it.
+	// addIfOutdated skips files that are up to date, are in maildrop or don't
+	// fit in the quota. It sets copyVersion right away, so no file is added
+	// twice. Sending a batch empties it.
 	var changed batch
 	for name, f := range s.files {
 		if f.hasCopy() {
@@ -467,10 +467,11 @@ func (s *sender) sendAfterSuccessors(ctx context.Context, sp *spool, changed *ba
 }
 
 // awaitPickup waits up to a second for Postfix to pick up new files from
-// maildrop, where we can't mirror them. A filter that reinjects mail with
-// sendmail leaves its successors there. Running out of time isn't an error.
-// Files first seen at least unmirroredThreshold ago are ignored, so that one
-// that's stuck doesn't keep delaying rounds.
+// maildrop. We don't mirror files there, since Postfix hasn't checked them yet,
+// but a filter that reinjects mail with sendmail leaves its successors there.
+// If time runs out, it returns nil, and that mail has no copy until it's picked
+// up. Files first seen at least unmirroredThreshold ago are ignored, so that
+// one that's stuck doesn't keep delaying rounds.
 func (s *sender) awaitPickup(ctx context.Context, sp *spool) error {
 	if err := s.openNew(sp); err != nil {
 		return err
@@ -554,7 +555,8 @@ func (s *sender) checkSpool(sp *spool) error {
 
 // finishRound tells the receiver to drop the copies of the finished files. It
 // reports the round as complete if all remaining copies are of mail that's
-// still queued, even if some files have no copy yet.
+// still queued, even if some files have no copy yet. The receiver then records
+// the set as up to date as of start, which it works out from RoundEnd.Took.
 func (s *sender) finishRound(ctx context.Context, sp *spool, finished []string, start time.Time) error {
 	if err := s.checkSpool(sp); err != nil {
 		return err

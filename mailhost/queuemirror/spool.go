@@ -64,8 +64,9 @@ var (
 	// so that a walk follows a moving file instead of missing it.
 	queues = []string{maildrop, incoming, "active", deferred, hold}
 	// logDirs lists the directories where Postfix keeps a log for each message,
-	// named after its queue ID. The logs record the DSNs (bounces and delivery
-	// reports) that Postfix still has to send for finished recipients.
+	// named after its queue ID. Once a recipient is finished (delivered or
+	// failed), only these logs record the DSN (bounce or delivery report) that
+	// Postfix may still have to send.
 	logDirs = []string{"bounce", "trace"}
 
 	// isValidID reports whether a string is a well-formed queue ID, such as
@@ -128,6 +129,7 @@ type Identity struct {
 // fileState holds the inode metadata of a queue file.
 type fileState struct {
 	Identity
+	// changed is the inode's ctime.
 	changed time.Time
 	mode    uint16
 	uid     int
@@ -136,9 +138,10 @@ type fileState struct {
 func (s fileState) isRegular() bool  { return s.mode&unix.S_IFMT == unix.S_IFREG }
 func (s fileState) isComplete() bool { return s.isRegular() && s.mode&modeReady == modeReady }
 
-// A spool is this server's open queue directory. Changes go through the
-// embedded disk, whose runStep method lets tests simulate a crash before each
-// one.
+// A spool is this server's open queue directory. Paths are relative to it.
+// Changes go through the embedded disk, whose runStep method lets tests
+// simulate a crash before each one. Creating or renaming a file isn't durable
+// until its directory is synced.
 type spool struct {
 	disk
 	id string // random; stored in idFile
@@ -208,7 +211,8 @@ func (sp *spool) prepare() error {
 // valid queue ID. It doesn't follow symlinks.
 //
 // quiet is the sender's cache of hashed subdirectories that haven't changed.
-// walk skips those and updates the cache. Pass nil to list everything.
+// walk skips those and updates the cache. A nil cache records nothing, so
+// everything is listed.
 func (sp *spool) walk(dirs []string, quiet quietDirs, visit func(file string) error) error {
 	for _, dir := range dirs {
 		names, err := sp.list(dir)
@@ -309,9 +313,9 @@ func (sp *spool) readContent(f *os.File, state fileState) ([]byte, error) {
 	return content, err
 }
 
-// readMessage reads a queue file and then its logs. Postfix writes to the log
-// before marking a recipient as finished, so this order can't miss a pending
-// DSN.
+// readMessage reads qf, an open queue file with the queue ID name, and then its
+// logs. Postfix writes to the log before marking a recipient as finished, so
+// this order can't miss a pending DSN.
 func (sp *spool) readMessage(name string, qf *queueFile) (message, error) {
 	content, err := sp.readContent(qf.file, qf.state)
 	if err != nil {
@@ -335,10 +339,10 @@ func (sp *spool) readMessage(name string, qf *queueFile) (message, error) {
 // stage durably writes a message that we've taken over to stageDir, where
 // Postfix can't see it. staged is the filename to use there.
 //
-// It returns the queue ID that the message should get when [spool.release]
-// hands it to Postfix. Like Postfix's own IDs, this consists of the current
-// microsecond and the file's inode number, in hex. The inode number makes it
-// unique.
+// It returns a new queue ID, which the caller saves as the NewID of the note
+// that it passes to [spool.release]. Like Postfix's own IDs, it consists of the
+// current microsecond and the file's inode number, in hex. The inode number
+// makes it unique.
 func (sp *spool) stage(staged string, msg message) (string, error) {
 	staged = path.Join(stageDir, staged)
 	mode := fs.FileMode(modeReady)
@@ -395,9 +399,10 @@ func (sp *spool) release(staged string, msg message) error {
 	return sp.rename(staged, path.Join(incoming, msg.NewID))
 }
 
-// moveAside moves the messages that the other server has taken over from the
-// Postfix queue to a subdirectory of asideDir named after their set (t.Name),
-// and returns how many it moved.
+// moveAside moves the messages that the other server has taken over out of the
+// Postfix queue, and returns how many it moved. They go to a subdirectory of
+// asideDir named after their set. That name, t.Name, comes from the other
+// server, so only its last element is used.
 func (sp *spool) moveAside(t Takeover) (int, error) {
 	aside := path.Join(asideDir, path.Base(t.Name))
 	if err := sp.makeDirs(aside); err != nil {

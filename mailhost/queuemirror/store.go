@@ -22,16 +22,15 @@ import (
 // each round, it then calls Put for any new or changed files, followed by
 // EndRound.
 //
-// Each set is a directory named after its spool ID, which moves from copiesDir
-// through takingDir to takenDir during a takeover. When it leaves copiesDir, a
-// dot and a random suffix are added to its name. Each copy is a file named
-// after its queue ID, containing a digest followed by the encoded message.
+// Each set is a directory in copiesDir, named SPOOL after its spool ID. It's
+// renamed to SPOOL.SUFFIX, with a random suffix, when it's detached or taken
+// over. A detached set stays in copiesDir, whereas a takeover moves the set
+// through takingDir to takenDir. Each copy is a file named after its queue ID,
+// containing a digest followed by the encoded message.
 //
-// Every Put carries a unique ID called a mark, made of the session and a serial
-// number, which both sides store. A greeting carries an Origin, which is the
-// spool's ID and its history of marks. If that history lacks the set's mark,
-// the spool has been rolled back, for example to a snapshot, and may be missing
-// mail (see history.go).
+// Every Put carries a Mark, which both sides store. A Greeting carries the
+// spool's history of marks. If that lacks the set's mark, the spool has been
+// rolled back and may be missing mail, so we detach the set (see history.go).
 
 const (
 	copiesDir = "copies" // the other server is still responsible for the mail
@@ -49,7 +48,7 @@ var errSessionEnded = errors.New("the other server restarted or took over the qu
 // A Greeting is the sender's request to start a session.
 type Greeting struct {
 	Origin
-	MovedAside []string // names of the takeovers that the sender has processed
+	MovedAside []string // the Name of each Takeover that the sender has processed
 }
 
 // A Welcome is the response to a [Greeting]. No session is started if the
@@ -72,14 +71,16 @@ type Version struct {
 }
 
 // A Takeover lists messages from the sender's spool that are now durably in the
-// receiver's Postfix queue. Messages is keyed by the original queue ID. Postfix
-// reuses those IDs, so the Identity tells which file is meant.
+// receiver's Postfix queue. Name is the set's name in takenDir, and Messages is
+// keyed by the original queue ID. Postfix reuses those IDs, so the Identity (a
+// size and birth time) tells which file is meant.
 type Takeover struct {
 	Name     string
 	Messages map[string]Identity
 }
 
-// A PutRequest carries a batch of encoded messages, keyed by queue ID.
+// A PutRequest carries a batch of encoded messages, keyed by queue ID. Its Mark
+// consists of the Session and a serial number.
 type PutRequest struct {
 	Mark
 	Copies map[string][]byte
@@ -157,13 +158,14 @@ func (r *receiver) Greet(g Greeting, w *Welcome) error {
 
 	return r.mirror.withStore(func(st store) (err error) {
 		// End the previous session. If the greeting shows that the sender's
-		// spool was replaced or rolled back, take over the old set unless it's
-		// stale.
+		// spool was replaced or rolled back, take over the old set. A stale one
+		// is left for an admin to decide on.
 		st.session, st.peerSpool = "", g.Spool
 		if err := st.takeReplaced(g); err != nil {
 			return err
 		}
-		// This also deletes the notes for the takeovers in g.MovedAside.
+		// listTakeovers first finishes any takeover of this spool that's in
+		// progress. It also deletes the notes for those in g.MovedAside.
 		if w.Takeovers, err = st.listTakeovers(r.ctx, g); err != nil || len(w.Takeovers) > 0 {
 			return err
 		}
@@ -302,11 +304,10 @@ func (r *receiver) EndRound(end RoundEnd, available *int64) error {
 			}
 		}
 
-		// There normally can't be a takeover of this spool during a session.
-		// But if the spool was rolled back earlier, its old set was kept apart
-		// from this session's and left for an admin, who may have just taken it
-		// over. The spool may still have some of that mail, so end the session.
-		// The sender will greet us again and be told which files to move aside.
+		// If this spool was rolled back earlier, an admin may have taken over
+		// its detached set during the session. The spool may still have some of
+		// that mail, so end the session. The sender will greet us again and be
+		// told which files to move aside.
 		if taken, err := st.listSetsOf(takenDir, st.peerSpool); err != nil || len(taken) > 0 {
 			return errors.Join(errSessionEnded, err)
 		}
@@ -345,8 +346,8 @@ func (m *Mirror) deleteCopiesOfPeer(peer Origin) error {
 	return m.withStore(func(st store) error {
 		st.session, st.peerSpool = "", peer.Spool
 
-		// A spool that was rolled back may be missing some of the mail. In that
-		// case, rename its set first, so that it survives the removal below.
+		// If the spool was rolled back, it may be missing some of the mail, so
+		// detach its set to save it from the removal below.
 		if err := st.detachIfRolledBack(peer); err != nil {
 			return err
 		}

@@ -19,7 +19,9 @@ import (
 )
 
 // This file decides when to take over the other server's mail, and moves it
-// into our Postfix queue.
+// into our Postfix queue. It works on a store, which gives exclusive access to
+// the sets for the duration of a withStore call. A store embeds the Mirror, so
+// fields such as st.memberUpSince persist between calls.
 //
 // A current set is taken over when its server comes back without that spool
 // (takeReplaced), when the server has been dead for Mirror.LostAfter (watch),
@@ -39,8 +41,7 @@ const (
 	// staleAfter is how long after its last round a set stays current, unless
 	// its server is confirmed dead in that time. A stale set may hold mail that
 	// has since been sent or deleted.
-	staleAfter = time.Minute
-	// defaultLostAfter is the default for Mirror.LostAfter.
+	staleAfter       = time.Minute
 	defaultLostAfter = time.Hour
 	// maxUnwatched is how long we can stop watching a dead server, for example
 	// during a reboot. After a longer gap, we assume that it may have run in
@@ -48,7 +49,7 @@ const (
 	maxUnwatched = 15 * time.Minute
 
 	// How long we keep files that were moved aside, and notes that the other
-	// server hasn't collected.
+	// server hasn't come back to process.
 	asideTTL = 7 * 24 * time.Hour
 	noteTTL  = 90 * 24 * time.Hour // a server that returns after this will send duplicates
 )
@@ -71,10 +72,13 @@ func (e StaleError) Error() string {
 // A set describes one directory in copiesDir. Its name is the spool ID,
 // followed by a dot and a suffix if the set is detached.
 type set struct {
-	name         string
-	messages     int
-	upToDateAt   time.Time // when it last matched its spool
-	isServerDead bool      // server confirmed dead within staleAfter of upToDateAt, and watched ever since
+	name       string
+	messages   int
+	upToDateAt time.Time // when it last matched its spool
+	// isServerDead is set if the server was confirmed dead within staleAfter of
+	// upToDateAt, and has been watched ever since. It's cleared when the server
+	// is seen running again (see clearServerDead).
+	isServerDead bool
 }
 
 func (s set) dir() string        { return path.Join(copiesDir, s.name) }
@@ -125,7 +129,8 @@ func (st store) listSets() (sets []set, err error) {
 }
 
 // maintain checks whether any set needs to be taken over, finishes pending
-// takeovers, updates the status and deletes expired files.
+// takeovers, updates the status and deletes expired files. It runs every few
+// seconds.
 func (m *Mirror) maintain(ctx context.Context) error {
 	return m.withStore(func(st store) error {
 		sets, err := st.listSets()
@@ -136,7 +141,7 @@ func (m *Mirror) maintain(ctx context.Context) error {
 		var stranded int
 		for _, s := range sets {
 			if s.isServerDead {
-				err = errors.Join(err, st.recordWatched(s))
+				err = errors.Join(err, st.renewServerDead(s))
 			}
 			isStranded, opErr := st.watch(ctx, s)
 			if isStranded {
@@ -181,18 +186,16 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 		return true, nil
 	}
 
-	// If the member is running again, the set isn't stranded. Postfix is
-	// probably sending mail too, so we must clear the record of the server's
-	// death, which makes the set stale. But give the server a minute to greet
-	// us first. If it has a new spool, we want to take over the set without
-	// needing confirmation.
+	// If the member is running again, Postfix is probably sending mail too, so
+	// we must clear the record of the server's death, which makes the set
+	// stale. But give the server a minute to greet us first, so that if it has
+	// a new spool, we can still take over the set without confirmation.
 	//
 	// We ask about the member that the server had at s.upToDateAt, so that a
 	// replacement isn't mistaken for it. MemberUnknown, as when the cluster has
 	// no quorum, counts as neither running nor dead.
 	member := st.PeerMemberState(ctx, s.upToDateAt)
 	if member == MemberUp {
-		// The map belongs to the Mirror, which st embeds, so it persists between calls.
 		if st.memberUpSince == nil {
 			st.memberUpSince = map[string]time.Time{}
 		}
@@ -220,7 +223,7 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 		return false, nil
 	case isDead && isNewlySilent:
 		// Record the death, so that the set stays current while we wait.
-		return true, errors.Join(st.replace(path.Join(s.dir(), serverDeadFile), nil), st.recordWatched(s), st.sync(s.dir()))
+		return true, errors.Join(st.replace(path.Join(s.dir(), serverDeadFile), nil), st.renewServerDead(s), st.sync(s.dir()))
 	case isDead:
 		return false, st.takeSet(s, "the other server is still down")
 	}
@@ -229,10 +232,10 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	return s.isServerDead || s.age() > staleAfter, nil
 }
 
-// recordWatched records that we're still watching a dead server, so that the
+// renewServerDead records that we're still watching a dead server, so that the
 // record of its death doesn't lapse after maxUnwatched. There's no need to
 // sync, since at worst a lost update makes the takeover require confirmation.
-func (st store) recordWatched(s set) error {
+func (st store) renewServerDead(s set) error {
 	now := time.Now()
 	return st.Chtimes(path.Join(s.dir(), serverDeadFile), now, now)
 }
@@ -262,8 +265,9 @@ func (st store) takeReplaced(g Greeting) error {
 }
 
 // takeSet atomically makes this server responsible for a set by moving it to
-// takingDir, where the sender can't modify it. enqueueAll completes the
-// takeover.
+// takingDir, where the sender can't modify it. The new name has a random
+// suffix, since the same spool may be taken over again. enqueueAll completes
+// the takeover.
 func (st store) takeSet(s set, reason string) error {
 	if s.messages == 0 {
 		return st.remove(s.dir())
@@ -287,8 +291,8 @@ func (st store) enqueueAll(ctx context.Context) (remaining int, err error) {
 	return remaining, err
 }
 
-// enqueueSet moves a set's messages into the Postfix queue. Only then does it
-// move the set to takenDir, which makes its notes visible to the other server.
+// enqueueSet moves a set's messages into the Postfix queue, and only then moves
+// the set to takenDir, which makes its notes visible to the other server.
 func (st store) enqueueSet(ctx context.Context, set string) error {
 	sp, err := st.openSpool(ctx)
 	if err != nil {
@@ -330,12 +334,14 @@ func (st store) enqueueSet(ctx context.Context, set string) error {
 // then releases the staged file to Postfix.
 //
 // This order allows crash recovery. If we find a copy, Postfix never had the
-// message. If we find a note, the message is either staged or already released.
+// message. If we find a note, the message is either staged or already released,
+// and releasing it again does nothing.
 func (st store) enqueueMessage(sp *spool, set, name string) error {
 	file, staged := path.Join(takingDir, set, name), set+"."+name
 	msg, err := st.readCopy(file)
 	if errors.Is(err, errCorrupt) { // leave no note, so the other server keeps its file
 		st.Logger.Error("cannot take over message, mirrored file is corrupt", "id", name)
+		// The new name isn't a valid queue ID, so listCopies will ignore it.
 		return st.rename(file, file+".damaged")
 	}
 	if err != nil {
@@ -380,9 +386,9 @@ func (st store) readCopy(name string) (msg message, err error) {
 	return msg, nil
 }
 
-// listTakeovers returns the takeovers that the greeting server has yet to
-// process, and deletes the notes for those it has confirmed. It first finishes
-// any takeover of that spool that's still in progress.
+// listTakeovers returns the takeovers that the sender of g has yet to process,
+// and deletes the notes for those it has processed, which g.MovedAside names.
+// It first finishes any takeover of that spool that's still in progress.
 func (st store) listTakeovers(ctx context.Context, g Greeting) (takeovers []Takeover, err error) {
 	taking, err := st.listSetsOf(takingDir, g.Spool)
 	if err == nil && len(taking) > 0 {
@@ -524,7 +530,9 @@ func (m *Mirror) Retire(ctx context.Context) error {
 			return err
 		}
 
-		// Any set that remains may hold the last copies of its mail.
+		// deleteCopiesOfPeer only deletes the set that matches the other
+		// server's spool. Any set that remains may hold the last copies of its
+		// mail.
 		sets, err := st.listSets()
 		if err != nil {
 			return err

@@ -25,7 +25,7 @@ type mailAccess struct {
 	active, passive Side
 	meter           *Meter
 
-	isLarge          bool // has more than largeMailbox messages, according to the latest folder counters
+	isLarge          bool // set by updateIsLarge if either server has more than largeMailbox messages
 	holdsListingSlot bool // holds one of the slots that limit concurrent listings of large mailboxes (large.go)
 }
 
@@ -79,13 +79,13 @@ func (a *mailAccess) searchOwn(ctx context.Context, sides []Side, fields string,
 		return nil, err
 	}
 
+	// The patterns don't overlap, so the results can simply be appended.
 	var own copies
 	for _, pattern := range a.FolderPatterns {
 		matches, err := a.fetch(ctx, sides, fields, narrow(mailbox.InFolders(pattern)))
 		if err != nil {
 			return nil, err
 		}
-		// join only appends. It doesn't sort or remove duplicates.
 		own = own.join(matches)
 	}
 	return own, nil
@@ -111,7 +111,8 @@ func (a *mailAccess) fetch(ctx context.Context, sides []Side, fields string, q m
 		}
 		for i := range rows {
 			m := &rows[i]
-			// Only the topmost stamp was added by our delivery.
+			// Only the topmost stamp was added by our delivery. If it has no
+			// valid queue ID, m.stamp stays zero, as if there were none.
 			if topmost, _, _ := strings.Cut(m.Stamps, "\n"); topmost != "" {
 				m.stamp, _ = mail.ParseStamp(topmost)
 			}
@@ -123,8 +124,8 @@ func (a *mailAccess) fetch(ctx context.Context, sides []Side, fields string, q m
 	return messages, nil
 }
 
-// fetchOwnAndRemoved lists the messages in RemovedFolder, followed by those in
-// the user's own folders.
+// fetchOwnAndRemoved returns the messages in RemovedFolder, which may not
+// exist, followed by those in the user's own folders.
 func (a *mailAccess) fetchOwnAndRemoved(ctx context.Context, sides []Side, fields string) (copies, error) {
 	all, err := a.fetchOwnFolders(ctx, sides, fields)
 	removed, removedErr := a.fetchFolders(ctx, sides, fields, removedFolderPattern)
@@ -240,9 +241,9 @@ func (a *mailAccess) runSync(ctx context.Context, from Side, opts mailbox.SyncOp
 
 	// Unless the caller expects a quick sync, extend doveadm's idle timeout. It
 	// would otherwise abort the sync while the other server is busy copying a
-	// large folder locally. The grace period grows with the number of messages.
-	// The timeout still expires before the caller would cancel the job as
-	// stalled.
+	// large folder locally. The caller cancels a job that makes no progress for
+	// StallTimeout plus a grace period, which grows with the number of
+	// messages, so stay below that.
 	if !opts.IsShort {
 		opts.IdleTimeout = StallTimeout*2/3 + a.meter.gracePeriod()
 	}

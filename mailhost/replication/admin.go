@@ -19,6 +19,10 @@ import (
 //   - In a suspended mailbox, which is too damaged to replicate (sync.go), the
 //     passive server may have messages that the active one doesn't.
 //
+// Recovering the mail or accepting its loss ends a suspension with a reseed,
+// which archives the passive mailbox. The hidden folders aren't archived, so
+// the mail in them can still be recovered.
+//
 // A request is carried out by the mailbox's next job, so that only one process
 // ever modifies mailboxes.
 
@@ -75,12 +79,11 @@ func (j *job) handleAdminRequest(ctx context.Context) (err error) {
 	}
 	action := j.AdminRequest.Action
 
-	// Ending a suspension archives the passive mailbox, so the cluster must
-	// first be told not to rely on it. That takes two jobs. In the first,
-	// scheduleReseed marks the passive mailbox as missing some mail
-	// (RolledBack), and returns an error that leaves the request pending. The
-	// scheduler reports that to the cluster, then starts a second job with
-	// MayReseed set, in which needsReseed is true.
+	// Before a reseed, the cluster must be told not to rely on the passive
+	// mailbox, so ending a suspension takes two jobs. The first marks the
+	// passive mailbox as missing some mail (RolledBack), and returns an error
+	// without replying. The scheduler reports the damage, then passes the
+	// request to a second job, with MayReseed set.
 	isDecision := action == RecoverMissing || action == AcceptLoss
 	endsSuspension := j.checkpoint.isSuspended() && isDecision
 	isDamageReported := j.checkpoint.needsReseed() && j.MayReseed
@@ -119,7 +122,8 @@ func (j *job) failAnyAdminRequest(ctx context.Context, err error) error {
 }
 
 // replyToAdmin completes the pending admin request, if any, reporting err as
-// its failure. It returns err.
+// its failure. It returns err. It doesn't clear j.AdminRequest, so a second
+// call would reply again.
 func (j *job) replyToAdmin(ctx context.Context, result Answer, err error) error {
 	if j.AdminRequest == nil || ctx.Err() != nil { // if the job was canceled, leave the request for the next one
 		return err
@@ -177,11 +181,10 @@ func (j *job) acceptLoss(ctx context.Context) (int, error) {
 // everything again. It also cancels any pending merge and resets the counts,
 // such as checkpoint.Reseeds, that lead to a suspension.
 //
-// Call it immediately after the last search for missing mail. If a message left
-// the active server in between, we couldn't tell whether it was deleted or
-// lost, because the checkpoint predates the damage. folders is the status that
-// the search returned. Any folder from the last push that the active server no
-// longer has is remembered as deleted.
+// Call it immediately after findMissing or copyMissing, with the folder status
+// that they returned. If a message left the active server in between, we
+// couldn't tell whether it was deleted or lost, because the checkpoint predates
+// the damage.
 func (j *job) endSuspension(ctx context.Context, folders statusBySide) error {
 	j.checkpoint.recordDecision()
 	return j.archivePassive(ctx, folders[j.active])

@@ -17,11 +17,12 @@ import (
 //
 // A checkpoint never claims more than has actually happened. It's saved after a
 // push has been verified, and before a marker or mailbox is removed. The
-// service can therefore be killed at any time, and a missing checkpoint only
-// makes it more conservative.
+// process can therefore be killed at any time, and a missing checkpoint only
+// makes replication more conservative.
 //
 // Two-element arrays are indexed by Side. Only the methods in record.go and
-// state.go may modify the fields.
+// state.go may modify the fields. The JSON names are the file format, so don't
+// change them to match the Go names.
 type checkpoint struct {
 	// Whether the mailbox is suspended, damaged, or due for a merge (see state.go).
 	mailboxState
@@ -35,13 +36,13 @@ type checkpoint struct {
 	// passive server's from after it. Both are nil if there hasn't been a push,
 	// or if the passive mailbox has since been archived.
 	Folders statusBySide `json:"Folders"`
-	// ExpungedStatus and RemovedStatus are snapshots of the counters of each
-	// server's two tombstone folders, Expunged and RemovedFolder. Only a
-	// tombstone added after the snapshot proves a deletion, because an older
-	// one may have been left by a move.
+	// ExpungedStatus and RemovedStatus hold the counters of each server's two
+	// tombstone folders, Expunged and RemovedFolder. Only a tombstone added
+	// since then proves a deletion, because an older one may have been left by
+	// a move.
 	ExpungedStatus [2]folder `json:"Deleted"`
 	RemovedStatus  [2]folder `json:"Removed"`
-	Subscribed     string    `json:"Subscribed"` // the user's folder subscriptions before the push
+	Subscribed     string    `json:"Subscribed"` // folder subscriptions before the push, for detecting changes
 	// FormerFolders lists folders that no longer exist on either server,
 	// oldest first, so that we can recognize them if a restored backup brings
 	// them back. Only Name, GUID and the last UIDNext are set.
@@ -60,19 +61,21 @@ type checkpoint struct {
 	Indexed doveadm.Fingerprint `json:"Indexed"`
 	// Locations holds the mailbox's directories, from which the fingerprints are taken.
 	Locations [2]doveadm.Location `json:"Locations"`
-	MovedAt   time.Time           `json:"MovedAt"` // when we last found that the username resolves to a different mailbox
+	// MovedAt is when we last found the username pointing to a different
+	// mailbox, as when an alias is reassigned.
+	MovedAt time.Time `json:"MovedAt"`
 
 	// UnfinishedPush is nonzero if a push may have removed a moved message from its
 	// old folder without adding it to the new one (see unfinished.go).
 	UnfinishedPush unfinishedPush `json:"Unfinished"`
-	Merging        mergeAttempts  `json:"Merging"` // merge attempts since the last verified push
+	MergeAttempts  mergeAttempts  `json:"Merging"` // since the last verified push; see merge_guard.go
 
 	HasStaleSubscriptions bool `json:"HasStaleSubscriptions"` // the last push couldn't replicate the folder subscriptions
 
-	// UID bump tracking (see marker.go). FirstActivation is the activation in
-	// which the service first saw the mailbox. A delivery in that activation
-	// doesn't imply a bump, because it may have arrived before the server was
-	// set up to bump UIDs.
+	// UID bump tracking (see marker.go). FirstActivation is the activation of
+	// the mailbox's first job. A delivery in that activation doesn't imply a
+	// bump, because it may have arrived before the server was set up to bump
+	// UIDs.
 	FirstActivation uint64 `json:"FirstActivation"`
 	BumpedIn        uint64 `json:"Claimed"`     // latest activation in which the active server bumped the UIDs
 	IsBumpMissing   bool   `json:"IsUnclaimed"` // the mailbox was used on the active server without a UID bump
@@ -104,16 +107,16 @@ type checkpoint struct {
 	Untidied number `json:"Untidied"`
 	Unpurged number `json:"Unpurged"` // bytes deleted on the passive server since "doveadm purge" last reclaimed space
 
-	// RemovedWhileActive is the status of the passive server's RemovedFolder at
-	// the first job of activation RecordedIn. It separates two kinds of
-	// tombstone. Earlier ones are treated as an administrator's deletions
-	// ("doveadm expunge") from when that server was active. Later ones come
-	// from our syncs.
+	// RemovedWhileActive holds the counters of the passive server's
+	// RemovedFolder as of the first job in an activation, and RecordedIn is
+	// that activation's number. Earlier tombstones are treated as an
+	// administrator's deletions ("doveadm expunge") from when that server was
+	// active. Later ones come from our syncs.
 	RemovedWhileActive folder `json:"RemovedWhileActive"`
 	RecordedIn         uint64 `json:"NotedIn"`
 
 	// Initial sync (see initialsync.go).
-	SeedSize   int64 `json:"SeedSize"`   // size of the active mailbox at its initial sync, in bytes
+	SeedSize   int64 `json:"SeedSize"`   // bytes in the active mailbox at its initial sync, for reporting progress
 	IsAdopted  bool  `json:"IsAdopted"`  // any replica that predates mailraft has been brought up to date, or there was none
 	IsAdopting bool  `json:"IsAdopting"` // the sync that updates such a replica has started, and may have copied Expunged
 

@@ -21,10 +21,11 @@ import (
 // start of a block, skipping at least half a block (see marker.go).
 const uidBlock = 1 << 16
 
-// countGainedSince returns the number of messages added to f since the snapshot
-// prev. For a new folder, prev is the zero value, and we count from the first
-// UID, which is 1. If there has been a UID bump, only the messages added after
-// the bump are counted.
+// countGainedSince returns the number of messages added to f since its counters
+// were prev. For a new folder, prev is the zero value, and we count from the
+// first UID, which is 1. If there has been a UID bump, only the messages added
+// after the bump are counted. The result is negative if UIDNext has gone
+// backward (see isBehind).
 func (f folder) countGainedSince(prev folder) number {
 	gained := max(f.UIDNext, 1) - max(prev.UIDNext, 1)
 	if gained >= uidBlock/2 { // only a bump skips this many UIDs, and it lands on the start of a block
@@ -34,7 +35,7 @@ func (f folder) countGainedSince(prev folder) number {
 }
 
 // countDepartedSince returns the number of messages that were moved, deleted or
-// lost from f since the snapshot prev. For a deleted folder, f is the zero
+// lost from f since its counters were prev. For a deleted folder, f is the zero
 // value.
 func (f folder) countDepartedSince(prev folder) number {
 	if f.GUID == "" {
@@ -80,19 +81,18 @@ func (now status) mayHaveDepartures(prev status) bool {
 // mayHaveLostMail reports whether mail may have been lost, as opposed to moved
 // or deleted, since prev. It returns false only if departures and new
 // tombstones match exactly, since surplus tombstones could hide a loss. now and
-// prev describe the active server, and passive is the passive server's current
-// status.
+// prev describe the active server. passive is the passive server's current
+// status, which can show that a deleted folder had mail.
 func (now status) mayHaveLostMail(prev, passive status) bool {
-	present, copied := now.byGUID(), passive.byGUID()
+	present, onPassive := now.byGUID(), passive.byGUID()
 	hasNewTombstones := now.expunged() != prev.expunged()
 	for _, old := range prev {
 		// If a folder was deleted, we can't tell how many messages it gained
-		// after prev. Their tombstones could make up for a loss in another
-		// folder and hide it. So ignore a deleted folder only if there are no
-		// new tombstones and it has no mail to lose: it was empty in prev, and
-		// is empty on the passive server.
+		// after prev, and their tombstones could hide a loss in another folder.
+		// So ignore it only if there are no new tombstones and no sign that it
+		// had mail.
 		_, exists := present[old.GUID]
-		hadMail := old.Messages > 0 || copied[old.GUID].Messages > 0
+		hadMail := old.Messages > 0 || onPassive[old.GUID].Messages > 0
 		if !exists && (hasNewTombstones || hadMail) {
 			return true
 		}
@@ -173,9 +173,10 @@ func (j *job) readFolders(ctx context.Context) (all statusBySide, err error) {
 // read both sets, because j.FolderPatterns may be "*", which makes doveadm
 // ignore other patterns.
 //
-// The hidden folders must be read first. Otherwise,
-// checkpoint.recordHiddenStatus could see a tombstone without the matching
-// departure, and wouldn't count it as evidence of a deletion.
+// The order matters, because checkpoint.recordHiddenStatus disregards new
+// tombstones in RemovedFolder if the user's folders are unchanged. If we read
+// the user's folders first, we'd miss a deletion between the two reads, and its
+// tombstone would be disregarded.
 func (j *job) readAllFolders(ctx context.Context) (own statusBySide, err error) {
 	for _, s := range BothSides {
 		if j.hiddenStatus[s], err = j.readStatus(ctx, s, dovecot.RemovedPrefix+"*"); err != nil {
@@ -186,42 +187,41 @@ func (j *job) readAllFolders(ctx context.Context) (own statusBySide, err error) 
 }
 
 // fetchLatest lists the newest messages, from both servers, in each folder that
-// has changed on the active server since the checkpoint. f is the current
-// status. The listing has the new messages and a few before them.
+// has changed on the active server since the checkpoint. The caller passes them
+// to hasUIDConflict, to catch a restored backup that the counters don't reveal.
 //
 // If any new message may be a repeat delivery, fetchLatest returns all messages
 // received within duplicateLookBack instead, because the earlier delivery could
 // be in any folder.
-func (j *job) fetchLatest(ctx context.Context, f statusBySide) (latest copies, err error) {
-	// Also list this many UIDs from before the checkpoint. If the active server
-	// was restored from a backup and has reused them for new mail, hasUIDConflict
-	// will find different messages under the same UID. With a smaller window,
-	// we'd miss more of these conflicts and push as if the active server had
-	// lost nothing.
+func (j *job) fetchLatest(ctx context.Context, current statusBySide) (latest copies, err error) {
+	// Also list this many UIDs from before the checkpoint. A restored server
+	// may have reused them for new mail, so that the servers have different
+	// messages under the same UID. With a smaller window, we'd miss more of
+	// these conflicts and push as if the active server had lost nothing.
 	const oldUIDs = 100
 
-	for _, name := range f[j.active].names() {
-		now, old := f[j.active][name], j.checkpoint.Folders[j.active][name]
+	for _, name := range current[j.active].names() {
+		now, old := current[j.active][name], j.checkpoint.Folders[j.active][name]
 		if now == old {
 			continue
 		}
 
 		sides := []Side{j.active}
-		if _, exists := f[j.passive][name]; exists { // fetching a missing folder might create it, with a different GUID
+		if _, exists := current[j.passive][name]; exists { // fetching a missing folder might create it, with a different GUID
 			sides = BothSides
 		}
 
 		uids := fmt.Sprintf("%d:*", max(old.UIDNext-oldUIDs, 1))
-		some, err := j.fetch(ctx, sides, messageFields, mailbox.InFolders(name).WithUIDs(uids))
+		listed, err := j.fetch(ctx, sides, messageFields, mailbox.InFolders(name).WithUIDs(uids))
 		if err != nil {
 			return nil, err
 		}
 		// Repeated marks a message that the mailbox may already have received,
 		// for example before a failover.
-		if some.has(func(m message) bool { return m.stamp.Repeated && m.UID >= old.UIDNext }) {
+		if listed.has(func(m message) bool { return m.stamp.Repeated && m.UID >= old.UIDNext }) {
 			return j.fetchRecent(ctx, BothSides, duplicateLookBack)
 		}
-		latest = append(latest, some...)
+		latest = append(latest, listed...)
 	}
 	return latest, nil
 }

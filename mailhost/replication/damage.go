@@ -9,13 +9,15 @@ import (
 
 // This file detects damaged mailboxes, meaning ones that have lost mail or been
 // rolled back. It converts both servers' message listings into input for
-// package loss, which distinguishes lost mail from deleted mail.
+// package loss, which distinguishes lost mail from deleted mail. A real move or
+// deletion normally creates a new copy, either in another folder or as a
+// tombstone, so a message that disappears without one is presumed lost (see
+// isLossExpected for the exceptions).
 //
-// A message has the same GUID on both servers. A replicated copy also has the
-// same key (folder, UID and GUID), so a key that's listed twice is on both
-// servers. A UID is specific to a folder, and UIDs are assigned in ascending
-// order, so a folder's UIDNext in the checkpoint separates old messages from
-// new ones.
+// A copy's key consists of its folder's GUID, its UID and the message's GUID.
+// Replication preserves all three, so a key that's listed twice is on both
+// servers. Each folder assigns UIDs in ascending order, so its UIDNext in the
+// checkpoint separates old copies from new ones.
 
 // findings is the result of comparing a mailbox with its checkpoint.
 type findings struct {
@@ -46,6 +48,8 @@ func (c *checkpoint) evaluate(now statusBySide, all copies, active Side) (f find
 		IsActiveAccountedFor: c.tombstonesAddUp(now[active], all, active),
 		Entries:              c.lossEntries(now[passive], all, passive),
 	}
+	// Classify can detect a rollback of the passive server that its counters
+	// don't show, because a deleted folder has reappeared there.
 	verdicts, isPassiveRolledBack := mailbox.Classify()
 	f.isRolledBack[active], f.isRolledBack[passive] = mailbox.IsActiveBehind, isPassiveRolledBack
 
@@ -75,9 +79,11 @@ func (c *checkpoint) evaluate(now statusBySide, all copies, active Side) (f find
 // now is the passive server's status.
 func (c *checkpoint) lossEntries(now status, all copies, passive Side) []loss.Entry {
 	stored := make(map[copyKey][2]bool, len(all)/2) // which servers have each copy
-	// repeatedIn holds the latest activation in which each message was
-	// resubmitted, or delivered again, to the active server. Deliveries that
-	// we've since flagged with mail.DuplicateKeyword and deleted don't count.
+	// A message that was resubmitted (delivered again after a failover) has a
+	// new GUID, so we match it to its original by the queue ID in its stamp.
+	// repeatedIn holds the latest activation in which each ID was resubmitted
+	// to the active server. Deliveries that we've since deleted as duplicates
+	// don't count.
 	repeatedIn := map[mail.ID]uint64{}
 	for _, m := range all {
 		servers := stored[m.key()]
@@ -113,16 +119,17 @@ func (c *checkpoint) lossEntries(now status, all copies, passive Side) []loss.En
 }
 
 // tombstonesAddUp reports whether side s has gained at least as many tombstones
-// as messages have left its folders since the checkpoint.
+// as messages have left its folders since the checkpoint. If so, its counters
+// show no sign of a loss. now is that side's status.
 func (c *checkpoint) tombstonesAddUp(now status, all copies, s Side) bool {
 	if was := c.Folders[s].expunged(); was.GUID != "" && was.GUID != now.expunged().GUID {
 		return false // Expunged was replaced, so its counters aren't comparable
 	}
 
-	// countUnexplainedDepartures counts the messages that left without a
-	// tombstone in Expunged. Each needs a new one in RemovedFolder. Skip the
-	// duplicates that we removed, which have a tombstone in both and would be
-	// counted twice.
+	// Each message that left without a tombstone in Expunged needs a new one in
+	// RemovedFolder. Skip the duplicates that we removed, or they'd be counted
+	// twice: we move them to Expunged with doveadm, which also leaves a
+	// tombstone in RemovedFolder.
 	removed := all.filter(func(m message) bool {
 		isJustRemoved := m.isRemoved && !m.wasAlreadyIn(c.RemovedStatus[s])
 		return m.side == s && isJustRemoved && !m.hasFlag(mail.DuplicateKeyword)
@@ -178,8 +185,9 @@ func (c *checkpoint) hasGapFunc(now status, all copies, passive Side) func(messa
 	blockOf := func(m message) copyKey { return copyKey{folderGUID: m.FolderGUID, uid: m.UID / uidBlock} }
 	byGUID, recorded := now.byGUID(), c.Folders[passive].byGUID()
 
-	// Collect the UIDs in use on the passive server, and the highest UID in
-	// each block that both servers have.
+	// isUsed holds the folders and UIDs in use on the passive server.
+	// lastCommon holds the highest UID that both servers have in each block of
+	// a folder.
 	isUsed, isListed, lastCommon := map[copyKey]bool{}, map[copyKey]bool{}, map[copyKey]number{}
 	for _, m := range all {
 		if m.side == passive {
@@ -192,7 +200,7 @@ func (c *checkpoint) hasGapFunc(now status, all copies, passive Side) func(messa
 	}
 
 	return func(m message) bool {
-		if m.UID < lastCommon[blockOf(m)] { // both servers have a later message in the same block
+		if m.UID < lastCommon[blockOf(m)] {
 			return true
 		}
 

@@ -12,17 +12,22 @@ import (
 	"mailraft/mailhost/replication/duplicate"
 )
 
-// A failover can cause a message to be delivered twice. This file finds such
-// duplicates by the queue ID in their stamps, and package duplicate decides
-// which delivery to remove. That one is tagged with mail.DuplicateKeyword and
-// moved to Expunged.
+// A failover can cause a message to be delivered twice. Both deliveries have
+// the same queue ID in their stamps, but different activations. This file finds
+// them, and package duplicate decides which one to remove, using the tombstones
+// to work out what the user has moved or deleted.
+//
+// We remove a copy by moving it to Expunged. It's first tagged with
+// mail.DuplicateKeyword, so that its tombstone won't be mistaken for a deletion
+// by the user.
 
-// step is one deduplication action: a duplicate.Step with its entries resolved
-// to messages. A delivery can have copies in several folders and on both
-// servers. loser holds the copies to remove, and keeper those of the delivery
-// that stays, which is empty if the user deleted it. Applying the step adds
-// loser's flags to keeper, moves keeper to folder if that is set (to preserve
-// where the loser was filed), and removes loser.
+// step is a duplicate.Step expressed in messages. loser holds the copies to
+// remove, which are always visible ones (see isVisible). keeper holds the
+// corresponding copies of the delivery that stays, and is empty if the user
+// deleted it.
+//
+// Applying the step adds loser's flags to keeper, moves keeper to folder if
+// that is set (to preserve where the loser was filed), and removes loser.
 type step struct {
 	loser, keeper copies
 	folder        string
@@ -60,9 +65,9 @@ func (m message) duplicateEntry() duplicate.Entry {
 // It doesn't exclude copies in RemovedFolder.
 func (m message) isVisible() bool { return m.duplicateEntry().IsVisible() }
 
-// deduplicate removes duplicates among the user's messages that are at most
-// maxAge old, on the servers listed in sides. It returns an up-to-date listing
-// of those messages, including the tombstones in Expunged.
+// deduplicate removes duplicates among the user's messages received within
+// maxAge, on the servers listed in sides. It returns an up-to-date listing of
+// those messages, including the tombstones in Expunged.
 //
 // A message can need several steps, each of which changes the mailbox. Every
 // pass therefore starts with a new listing and applies one step per message.
@@ -124,7 +129,6 @@ func (a *mailAccess) confirmSteps(ctx context.Context, batch []copies) (steps []
 		content
 	}
 
-	// Fetch the contents. Each query covers one folder on one server.
 	contentsBySide := [2]map[copyKey]content{{}, {}}
 	for _, q := range buildQueries(slices.Concat(batch...)) {
 		rows, err := mailbox.Fetch[row](ctx, a.clientOn(q.side), "mailbox-guid uid hdr.from hdr.subject body", q.Query, mailbox.LongListing)

@@ -8,16 +8,18 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// Dovecot reports a disabled account as an unknown user, so every job for one
-// fails. Jobs also fail for a system account whose mailbox Dovecot can't read.
-// This file distinguishes those expected failures from ones that need fixing.
+// Some jobs fail only because nobody can use the mailbox. Dovecot reports a
+// disabled account as an unknown user, and its user list can include Unix
+// system accounts whose mailboxes it can't read. This file distinguishes those
+// failures from ones that would cost a user mail after a failover.
 //
-// A server "denies" a user if looking up the name returns ExitUnknownUser. We
-// can't tell from that whether the account is disabled, was removed or never
-// existed. A user database outage has a different exit code and doesn't count.
+// A server "denies" a user if looking up the name returns ExitUnknownUser,
+// whether the account is disabled, was removed or never existed. A user
+// database outage has a different exit code and doesn't count.
 
-// These errors wrap a job's error when nobody can be using the mailbox, so that
-// the job ends in state Denied or Unusable instead of Failed.
+// These errors end a job in state Denied or Unusable, respectively, instead of
+// Failed. The scheduler doesn't count Denied as a failure. It only excuses
+// Unusable if the user is also missing from Dovecot's user list.
 var (
 	// errDeniedOnBoth means that both servers deny the user.
 	errDeniedOnBoth = errors.New("user is unknown or disabled on both servers")
@@ -27,15 +29,15 @@ var (
 	errUnusable = errors.New("the active server rejects the user or cannot read the mailbox")
 )
 
-// explainAccountError checks whether a job's error is due to the user's
-// account. If nobody can use the mailbox on the active server, it wraps err in
-// errDeniedOnBoth or errUnusable. If the user has to be created on one of the
-// servers, it adds that advice. Otherwise, it returns err unchanged.
-//
-// If the user can use the mailbox on the active server, the failure always
-// needs fixing, because they would be missing mail after a failover.
+// explainAccountError checks whether a job's error, which may be nil, is due to
+// the user's account. If nobody can use the mailbox on the active server, it
+// wraps err in errDeniedOnBoth or errUnusable. If the user has to be created on
+// one of the servers, it adds that advice. Otherwise, it returns err unchanged.
 func (j *job) explainAccountError(ctx context.Context, err error) error {
-	// PushActivation is zero until the first verified push.
+	// A system account's jobs fail with errors other than ExitUnknownUser, so
+	// also investigate any failure before the first verified push. A mailbox
+	// that has been pushed was once readable, so it's a real failure if it no
+	// longer is.
 	isNeverSynced := j.checkpoint.PushActivation == 0
 	hasInitialSyncFailed := err != nil && isNeverSynced
 	mayBeAccountProblem := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) || hasInitialSyncFailed
@@ -51,9 +53,8 @@ func (j *job) explainAccountError(ctx context.Context, err error) error {
 	case isDeniedByActive && isDeniedByPassive:
 		return fmt.Errorf("%w: %w", errDeniedOnBoth, err)
 	case isDeniedByActive && j.checkpoint.IsOnlyOn[j.passive]:
-		// An earlier job, run while the now passive server was active, recorded
-		// that only that server has the mail. A failover has since cut the user
-		// off from it, and that needs fixing.
+		// Only the server that's now passive has the mail (see
+		// recordUnreplicated), so a failover has cut the user off from it.
 		return fmt.Errorf("user is unknown on the active server but has mail on the passive server; create the user on both: %w", err)
 	case isDeniedByActive:
 		return fmt.Errorf("%w: %w", errUnusable, err)

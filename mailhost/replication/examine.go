@@ -11,26 +11,30 @@ import (
 // This file lists every message on both servers and checks for lost mail (see
 // checkpoint.evaluate). It's the slow path, for when the folders' counters,
 // such as UIDNext, aren't conclusive.
+//
+// Listings come from Dovecot's indexes, which can include messages whose files
+// are gone. A scan makes Dovecot check the files and repair its indexes. Each
+// mailbox is scanned about once a day, and whenever we suspect that files are
+// missing.
 
-// Values for examine's opensAll parameter.
+// Values for examine's shouldScan parameter.
 const openingFiles, trustingIndex = true, false
 
 // examine lists all messages on both servers and compares them with the
-// checkpoint. initial is the folder status that the caller has just read.
-// examine reads the status again after each listing, since the mailbox may be
-// in use. If opensAll is set, it first scans the mailbox, which means having
-// Dovecot check that every message's file exists. That counts as the mailbox's
-// daily scan.
-func (j *job) examine(ctx context.Context, initial statusBySide, opensAll bool) (found findings, err error) {
+// checkpoint, after a scan if shouldScan is set. It returns the mail that each
+// server has lost, the new mail that only the passive one has, and whether
+// either was rolled back. initial is the folder status that the caller has just
+// read.
+func (j *job) examine(ctx context.Context, initial statusBySide, shouldScan bool) (found findings, err error) {
 	// If the passive mailbox is empty and the checkpoint has no record of a
 	// push to it, this is an initial sync. It can't destroy anything, so
-	// there's nothing to check, and we count the daily scan as done.
+	// there's nothing to check, and we count the scan as done.
 	if initial[j.passive].countMessages() == 0 && j.checkpoint.Folders[j.passive] == nil {
 		j.checkpoint.recordScan(j.Began)
 		return found, nil
 	}
-	if opensAll {
-		if err := j.openAllMessages(ctx); err != nil {
+	if shouldScan {
+		if err := j.scanMailbox(ctx); err != nil {
 			return found, err
 		}
 	}
@@ -49,6 +53,8 @@ func (j *job) examine(ctx context.Context, initial statusBySide, opensAll bool) 
 		if all, err = j.fetchOwnAndRemoved(ctx, BothSides, fields); err != nil {
 			return found, err
 		}
+		// The mailbox may be in use, so read the status after the listing. Its
+		// counters must cover every listed message.
 		if latest, err = j.readFolders(ctx); err != nil {
 			return found, err
 		}
@@ -57,10 +63,10 @@ func (j *job) examine(ctx context.Context, initial statusBySide, opensAll bool) 
 		}
 	}
 
-	// Some of the passive server's mail seems to be missing from the active
-	// one, which either lost it (lost[j.active]) or never had it (passiveOnly).
-	// But a listing misses a message if the user moves it to a folder that has
-	// already been listed, so look again.
+	// The active server seems to have lost mail, or never had some of the
+	// passive server's. But users are working on it, and a listing misses a
+	// message that they move to a folder that has already been listed, so look
+	// again.
 	if len(found.lost[j.active])+len(found.passiveOnly) > 0 {
 		if all, latest, err = j.listActiveAgain(ctx, all, latest); err != nil {
 			return found, err
@@ -106,11 +112,11 @@ func (j *job) listActiveAgain(ctx context.Context, all copies, before statusBySi
 	return append(all.without(isListedAgain), again...), after, nil
 }
 
-// openAllMessages makes both servers check for missing message files. Dovecot
-// then repairs its indexes, so any loss shows up in the counters.
-func (j *job) openAllMessages(ctx context.Context) (err error) {
+// scanMailbox scans the mailbox on both servers, so that any missing files show
+// up in the counters. If it succeeds, it counts as the daily scan.
+func (j *job) scanMailbox(ctx context.Context) (err error) {
 	for _, s := range BothSides {
-		err = errors.Join(err, j.openMessages(ctx, s))
+		err = errors.Join(err, j.scanMailboxOn(ctx, s))
 	}
 
 	if err == nil {
@@ -119,9 +125,9 @@ func (j *job) openAllMessages(ctx context.Context) (err error) {
 	return err
 }
 
-// openMessages makes side s check that the file exists for each message in the
+// scanMailboxOn makes side s check that the file exists for each message in the
 // user's own folders.
-func (a *mailAccess) openMessages(ctx context.Context, s Side) (err error) {
+func (a *mailAccess) scanMailboxOn(ctx context.Context, s Side) (err error) {
 	if a.Format == "maildir" { // for Maildir, rereading the directories is enough
 		return a.clientOn(s).Rescan(ctx)
 	}

@@ -9,19 +9,20 @@ import (
 
 // The scheduler skips a mailbox while its fingerprints match the checkpoint.
 // Otherwise it starts a job, and passes the fingerprints that it saw as
-// j.Fingerprints. The job can't simply record those, because our own commands
-// change them too: a push writes the passive server's indexes, and with Maildir
-// even a read can. Each job therefore retakes them when it finishes.
+// j.Fingerprints. The job clears the checkpoint's fingerprints when it starts
+// to sync, and takes new ones when it finishes. It can't reuse the scheduler's,
+// because our own commands change them: a push writes the passive server's
+// indexes, and with Maildir even a read can.
 //
 // To avoid missing a concurrent change, we record a fingerprint only if the
-// server's folder counters (such as UIDNext and HighestModSeq), read
-// afterwards, match the checkpoint. Any change by the user then either shows up
-// in those counters or changes the next fingerprint.
+// server's folder counters, read afterwards, match the checkpoint. Any change
+// by the user then either shows up in those counters or changes the next
+// fingerprint.
 //
-// A fingerprint has two parts. The index part changes with Dovecot's index
-// files. A delivery doesn't always update the index, so the delivery part
-// changes when one starts, and again once enough time has passed for it to
-// finish.
+// A fingerprint's bits are divided into two parts. The index part changes with
+// Dovecot's index files. A delivery doesn't always update the index, so the
+// delivery part changes when one starts, and again once enough time has passed
+// for it to finish.
 
 // Fingerprints holds a mailbox's fingerprint on each server, indexed by [Side].
 type Fingerprints [2]doveadm.Fingerprint
@@ -83,25 +84,25 @@ func (j *job) confirmFingerprints(ctx context.Context, known Fingerprints) Finge
 	return now
 }
 
-// confirmUnchanged is a shortcut for when no index has changed, although a
-// delivery may have started or finished on the active server. recorded holds
-// the checkpoint's fingerprints from before this job. If the job has no other
-// work and the active server's counters are unchanged too, confirmUnchanged
-// updates the checkpoint and returns true, and the job is done.
+// confirmUnchanged reports whether the job can finish without syncing, and if
+// so records that the mailbox was in sync when the job began. It's a shortcut
+// for when the fingerprints have changed at most in the active server's
+// delivery part, and the counters show that nothing was stored. recorded holds
+// the checkpoint's fingerprints from before this job cleared them.
 func (j *job) confirmUnchanged(ctx context.Context, recorded Fingerprints) bool {
 	sameIndexes := j.Fingerprints[j.active].IndexPart() == recorded[j.active].IndexPart() &&
 		j.Fingerprints[j.passive] == recorded[j.passive]
-	// MustLocate asks for the mailbox's paths to be looked up again, and the
-	// scan is a daily check for missing message files.
+	// The other work is looking up the mailbox's paths again, an admin's
+	// request, a problem that a plain push can't fix, or the daily scan for
+	// missing message files.
 	hasOtherWork := j.MustLocate || j.AdminRequest != nil || j.checkpoint.needsRepair() || j.isScanDue()
 	if !recorded.IsKnown() || !sameIndexes || hasOtherWork {
 		return false
 	}
 
-	// Zero matches no fingerprint, so this forces confirmFingerprints to read
-	// the active server's counters. We're about to record that the passive
-	// mailbox is in sync, and a switchover (a planned change of active server)
-	// relies on Dovecot confirming that nothing was delivered.
+	// Force confirmFingerprints to read the active server's counters. A
+	// switchover (a planned change of active server) trusts what we record
+	// here, so Dovecot itself must confirm that nothing was delivered.
 	recorded[j.active] = 0
 	confirmed := j.confirmFingerprints(ctx, recorded)
 	if confirmed.IsKnown() {

@@ -11,10 +11,12 @@ import (
 
 // An initial sync is a push to a passive mailbox that has no status in the
 // checkpoint, because it's new or was archived. That mailbox isn't necessarily
-// empty. It may be a replica made by rsync or Dovecot's replicator, or a
-// partial copy from an interrupted sync. This file prepares it for the push.
-// Destructive steps first call confirmRolesUnchanged, which fails if that server has
-// since become active.
+// empty, so this file prepares it for the push. adoptReplica handles a replica
+// made by rsync or Dovecot's replicator, and resumeInitialSync a partial copy
+// from an interrupted sync.
+//
+// Before anything destructive, we call confirmRolesUnchanged, which fails if
+// the passive server has since become active.
 
 // An initial sync counts as large if it has to copy more than this many bytes
 // or messages.
@@ -55,8 +57,9 @@ func (j *job) measureInitialSync(ctx context.Context, f statusBySide) error {
 //
 // Mail deleted since that copy was made may have no tombstone, so the checks
 // for lost mail (see sync.go) would raise a false alarm. Dovecot's indexes
-// still record those deletions, so we catch up with one sync that skips the
-// checks. That sync keeps any mail that only the replica ever had.
+// still record those deletions, so we catch up with a plain one-way sync that
+// skips the checks. That sync only removes mail that the active server once
+// had, so any other mail in the replica is kept.
 func (j *job) adoptReplica(ctx context.Context, f statusBySide) (statusBySide, error) {
 	// Skipping the checks could hide a real loss, so it's allowed only once,
 	// before they first run for this mailbox. It also has to be in activation
@@ -79,11 +82,13 @@ func (j *job) adoptReplica(ctx context.Context, f statusBySide) (statusBySide, e
 }
 
 // isReplica reports whether the passive mailbox is a copy that predates
-// mailraft's setup and that nobody has used. A missing checkpoint doesn't prove
-// its age, since the checkpoint may have been lost. We check for Expunged
-// instead: a copy that has it was made after deletions started leaving
-// tombstones, and doesn't need adopting. The exception is if our own
-// interrupted adoption has copied that folder (IsAdopting).
+// mailraft's setup and that nobody has used.
+//
+// A copy has the same INBOX GUID as its original, and predates the setup if it
+// has no Expunged folder, where deletions have left tombstones ever since. (A
+// missing checkpoint isn't proof, since it may have been lost.) Our own
+// interrupted adoption may have copied that folder, in which case IsAdopting is
+// set.
 func (j *job) isReplica(ctx context.Context, f statusBySide) (bool, error) {
 	isCopy := f[j.passive].countMessages() > 0 && f[j.passive]["INBOX"].GUID == f[j.active]["INBOX"].GUID
 	predatesSetup := j.checkpoint.IsAdopting || f[j.passive].expunged().GUID == ""
@@ -91,7 +96,8 @@ func (j *job) isReplica(ctx context.Context, f statusBySide) (bool, error) {
 		return false, nil
 	}
 
-	// Any login or delivery would have left a marker.
+	// Any login or delivery would have left a marker. The caller is about to
+	// skip the checks for lost mail, so confirm the roles too.
 	m, err := j.readMarker(ctx, j.passive)
 	return !m.exists, errors.Join(err, j.confirmRolesUnchanged(ctx))
 }
@@ -109,9 +115,11 @@ func (j *job) updateReplica(ctx context.Context, f statusBySide) (statusBySide, 
 	// Remove passive folders that the user has since deleted and recreated,
 	// which gave them a new GUID and a higher UIDVALIDITY on the active server.
 	// The sync would otherwise mix the two and give the new folder the old
-	// UIDVALIDITY. deleteStaleFolders removes folders whose GUID the active
-	// server lacks, so pass it a copy of f whose passive side lists only the
-	// recreated ones.
+	// UIDVALIDITY.
+	//
+	// deleteStaleFolders removes every passive folder whose GUID the active
+	// server lacks, so show it only the recreated ones. f is an array and we
+	// clone the map, so f doesn't change.
 	recreated := f
 	recreated[j.passive] = maps.Clone(f[j.passive])
 	maps.DeleteFunc(recreated[j.passive], func(name string, old folder) bool { return f[j.active][name].UIDValidity <= old.UIDValidity })
@@ -131,19 +139,20 @@ func (j *job) updateReplica(ctx context.Context, f statusBySide) (statusBySide, 
 // comparing the mailboxes, which lists those folders' uncopied messages as
 // lost. They're removed from it, so that the whole mailbox isn't reseeded.
 //
-// doveadm stores all copies of a message at the same time, so an interrupted
-// sync can leave gaps in a folder's UIDs. So can an rsync of a mailbox that's
-// in use. A push can't fill a gap, because a folder never assigns a UID below
-// its UIDNext, so the folder has to start over. Its mail is moved to
-// RemovedFolder, where the next push can reuse it without transferring it
-// again.
+// If a folder has several copies of a message, doveadm stores them all at once
+// rather than in UID order, so an interrupted sync can leave gaps in a folder's
+// UIDs. So can an rsync of a mailbox that's in use. A push can't fill a gap,
+// because a folder never assigns a UID below its UIDNext, so the folder has to
+// start over. Its mail is moved to RemovedFolder, where the next push can reuse
+// it without transferring it again.
 func (j *job) resumeInitialSync(ctx context.Context, f statusBySide, found *findings) (statusBySide, error) {
-	// If the passive mailbox may have mail or changes that the active one
-	// doesn't, a reset could lose them. Leave it to applyRules, which decides
-	// whether to merge, reseed or suspend. Also leave a mailbox that's already
-	// suspended or waiting for a reseed, which is any phase but replicating.
-	hasOwnMail := found.isDamaged(j.active) || len(found.passiveOnly) > 0 || j.checkpoint.NeedsMerge
-	if hasOwnMail || !j.isInitialSync() || j.checkpoint.Phase != replicating {
+	// A reset could lose mail or changes that only the passive mailbox has,
+	// including any that the active server has lost. Leave such a mailbox to
+	// applyRules, which decides whether to merge, reseed or suspend. Also leave
+	// one that's already suspended or waiting for a reseed, which is any phase
+	// but replicating.
+	mayHaveOnlyCopy := found.isDamaged(j.active) || len(found.passiveOnly) > 0 || j.checkpoint.NeedsMerge
+	if mayHaveOnlyCopy || !j.isInitialSync() || j.checkpoint.Phase != replicating {
 		return f, nil
 	}
 
@@ -165,8 +174,9 @@ func (j *job) resumeInitialSync(ctx context.Context, f statusBySide, found *find
 	return j.readAllFolders(ctx)
 }
 
-// findGappedFolders returns the passive folders that have skipped a message's
-// UID, or whose UIDNext is ahead of the active folder's.
+// findGappedFolders returns the passive folders that a push can't complete.
+// Either they've skipped a message's UID, or their UIDNext is ahead of the
+// active folder's, so that they'll skip the next one.
 func (j *job) findGappedFolders(ctx context.Context, f statusBySide) (gapped []folder, err error) {
 	sources := f[j.active].byGUID()
 	for _, name := range f[j.passive].names() {
@@ -203,7 +213,7 @@ func (j *job) findGappedFolders(ctx context.Context, f statusBySide) (gapped []f
 // scratch.
 func (j *job) restartGappedFolder(ctx context.Context, f folder) error {
 	stored, storedErr := j.fetchFolders(ctx, []Side{j.passive}, indexedFields, f.Name)
-	removed, removedErr := j.fetchFolders(ctx, []Side{j.passive}, indexedFields, removedFolderPattern)
+	oldTombstones, removedErr := j.fetchFolders(ctx, []Side{j.passive}, indexedFields, removedFolderPattern)
 	if err := errors.Join(storedErr, removedErr, j.confirmRolesUnchanged(ctx)); err != nil {
 		return err
 	}
@@ -216,7 +226,7 @@ func (j *job) restartGappedFolder(ctx context.Context, f folder) error {
 	for _, m := range stored {
 		isStoredGUID[m.GUID] = true
 	}
-	if err := j.destroy(ctx, removed.filter(func(m message) bool { return isStoredGUID[m.GUID] })); err != nil {
+	if err := j.destroy(ctx, oldTombstones.filter(func(m message) bool { return isStoredGUID[m.GUID] })); err != nil {
 		return err
 	}
 	for _, q := range buildQueries(stored) {

@@ -25,8 +25,8 @@ type job struct {
 
 func (m *Mailbox) newJob(r Request) *job {
 	a := mailAccess{Site: m.site, user: m.user, activation: r.Activation, active: r.Active, passive: r.Active.Other(), meter: r.Meter}
-	// Only a few large mailboxes may be listed at once, so estimate the size
-	// from the checkpoint.
+	// Listing a large mailbox's messages takes a lot of memory, so only a few
+	// jobs may do it at once (large.go). Estimate the size from the checkpoint.
 	a.updateIsLarge(m.checkpoint.Folders)
 
 	return &job{mailAccess: a, Request: r, checkpoint: &m.checkpoint}
@@ -34,13 +34,17 @@ func (m *Mailbox) newJob(r Request) *job {
 
 // run checks that the mailbox's disks are mounted, applies the sync rules, and
 // updates the checkpoint and result based on the outcome.
+//
+// Some failures are expected. Dovecot denies a disabled account just as it does
+// a removed one, by reporting an unknown user, so every job for either fails.
+// explainAccountError recognizes that, and wraps the error in errDeniedOnBoth
+// if both servers deny the user.
 func (j *job) run(ctx context.Context) error {
 	// Keep what the scheduler has learned since the last job: how recently the
 	// mailbox was in sync, and where the peer says it's stored.
 	j.checkpoint.recordObservations(j.Through, j.PeerLocation)
 
-	// explainAccountError adds the cause if it's a problem with the user's
-	// account. An admin who is waiting for this job gets the error too.
+	// If an administrator is waiting for this job, send them the error too.
 	if err := j.checkMounts(ctx); err != nil {
 		return j.failAnyAdminRequest(ctx, j.explainAccountError(ctx, err))
 	}
@@ -51,9 +55,10 @@ func (j *job) run(ctx context.Context) error {
 	}
 
 	// If the scheduler saw that the passive mailbox's files are gone, record
-	// that damage up front. The job may fail before it can compare anything,
-	// for example on an empty disk. checkpoint.Passive is the server that the
-	// recorded damage applies to, which may no longer be the passive one.
+	// that it has lost all its mail (Emptied). Do that now, because on an empty
+	// disk the job may fail before it can compare anything. checkpoint.Passive
+	// is the server that the recorded damage applies to, which may no longer be
+	// the passive one.
 	isDamageRecorded := j.checkpoint.Passive == j.passive && j.checkpoint.Damage == Emptied
 	if j.HasPassiveVanished && !isDamageRecorded {
 		j.checkpoint.markDamage(j.passive, Emptied)
@@ -62,17 +67,16 @@ func (j *job) run(ctx context.Context) error {
 		}
 	}
 
-	// If the latest fingerprints (j.Fingerprints) are unchanged, this job is
-	// only a routine check. Test that now, because synchronize starts by
-	// clearing the recorded ones.
+	// If the fingerprints are unchanged, this job is only a routine check. Test
+	// that now, because synchronize starts by clearing the recorded ones.
 	isRoutineCheck := j.matchesRecordedFingerprints()
 	err := j.explainAccountError(ctx, j.synchronize(ctx))
 
 	// If a routine check failed, put the fingerprints back, because the files
-	// haven't changed since they were last in sync. Dovecot treats a disabled
-	// account as an unknown user, so its jobs always fail and the fingerprints
-	// are our only evidence for its mailbox. Don't do this if the mailbox has a
-	// known problem, such as having been used without a UID bump.
+	// haven't changed since they were last in sync. For a disabled account,
+	// that's the only way to know that the two servers still match. Leave them
+	// cleared if the mailbox has a known problem, so that the scheduler doesn't
+	// skip it.
 	isIntact := j.checkpoint.Damage == Undamaged && !j.checkpoint.isSuspended() && !j.checkpoint.IsBumpMissing
 	hasCheckFailed := isRoutineCheck && err != nil
 	if hasCheckFailed && isIntact {
@@ -85,13 +89,14 @@ func (j *job) run(ctx context.Context) error {
 	if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
 		j.result.IsLocated = true
 	}
-	// IsPathVerified means that no mail can arrive at a path that the scheduler
-	// isn't watching. That holds if both servers deny the user, meaning that
-	// neither knows the name.
+	// If both servers deny the user, no mail can be arriving at a path that the
+	// scheduler isn't watching, which is all that IsPathVerified promises.
 	if errors.Is(err, errDeniedOnBoth) {
 		j.result.IsPathVerified = true
 	}
 
+	// Whether or not the job succeeded, record what it showed. In particular,
+	// errDeniedOnBoth may mean that the user was removed.
 	if recordErr := errors.Join(j.recordUnreplicated(), j.archiveIfUserRemoved(ctx, err)); recordErr != nil {
 		return recordErr
 	}
@@ -102,7 +107,8 @@ func (j *job) matchesRecordedFingerprints() bool {
 	return j.Fingerprints.IsKnown() && j.Fingerprints == j.checkpoint.Fingerprints
 }
 
-// recordUnreplicated records that only the active server has the mail, if no
+// recordUnreplicated records that only the active server has the mail, so that
+// an administrator is warned before removing that server. That's the case if no
 // push has ever been verified or the passive server has lost everything. If
 // IsOnlyOn is already set for either side, it's left alone: after a failover,
 // the mail is still only on the server that used to be active. Only a verified

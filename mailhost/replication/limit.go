@@ -27,8 +27,8 @@ const retention = 7 * 24 * time.Hour
 const acceptedRetention = 30 * 24 * time.Hour
 
 // trimExpunged trims the active server's Expunged to the quota if it has grown
-// since the last push. It takes the current folder status and returns the new
-// one.
+// since the last push, or if there hasn't been one. It takes the current folder
+// status and returns the new one.
 func (j *job) trimExpunged(ctx context.Context, f statusBySide) (statusBySide, error) {
 	current := f[j.active].expunged()
 	if current.Messages == 0 || current.UIDNext == j.checkpoint.Folders[j.active].expunged().UIDNext {
@@ -58,22 +58,22 @@ func (j *job) trimExpunged(ctx context.Context, f statusBySide) (statusBySide, e
 // UID.
 //
 // A tombstone is needed if it was added since the last push and the passive
-// server still has the message outside Expunged. Only the latest one for each
-// message is picked, so together they can't take more space than the passive
-// mailbox does.
+// server still has the message outside Expunged, even if only in RemovedFolder.
+// Only the latest one for each message is picked, so together they can't take
+// more space than the passive mailbox does.
 func (j *job) findDeletionEvidence(ctx context.Context) (map[string]number, error) {
 	deleted, err := j.fetchFolders(ctx, []Side{j.active}, indexedFields, j.Expunged)
 	onPassive, passiveErr := j.fetchOwnAndRemoved(ctx, []Side{j.passive}, indexedFields)
 
-	isOnPassive, evidence := map[string]bool{}, map[string]number{}
+	isOutsideExpunged, evidence := map[string]bool{}, map[string]number{}
 	for _, m := range onPassive {
-		isOnPassive[m.GUID] = isOnPassive[m.GUID] || !m.isExpunged
+		isOutsideExpunged[m.GUID] = isOutsideExpunged[m.GUID] || !m.isExpunged
 	}
-	// ExpungedStatus marks where the old tombstones end, and wasAlreadyIn
-	// compares m's UID with that mark. It can lag behind checkpoint.Folders, to
-	// allow for a deletion that was in progress during the last push.
+	// ExpungedStatus holds Expunged's counters at the last push, or at an
+	// earlier one if a deletion may have been in progress. wasAlreadyIn
+	// compares m's UID with its UIDNext.
 	for _, m := range deleted {
-		if isOnPassive[m.GUID] && !m.wasAlreadyIn(j.checkpoint.ExpungedStatus[j.active]) {
+		if isOutsideExpunged[m.GUID] && !m.wasAlreadyIn(j.checkpoint.ExpungedStatus[j.active]) {
 			evidence[m.GUID] = max(evidence[m.GUID], m.UID)
 		}
 	}
@@ -128,8 +128,9 @@ func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 	isArchiveExpired := j.checkpoint.Reseeds > 0 && time.Since(j.checkpoint.ReseededAt) > retention
 	for _, s := range BothSides {
 		var err error
-		// Skip empty folders. hiddenStatus was read earlier in this job, and
-		// AcceptedLosses counts the kept messages whose loss was accepted.
+		// hiddenStatus holds the hidden folders' counters from earlier in this
+		// job. AcceptedLosses counts the messages whose loss was accepted,
+		// which are kept in folders whose names start with acceptedPrefix.
 		if j.hiddenStatus[s][dovecot.RemovedFolder].Messages > 0 {
 			err = j.destroyOlder(ctx, s, removedFolderPattern, retention)
 		}

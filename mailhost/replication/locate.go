@@ -11,17 +11,17 @@ import (
 )
 
 // The scheduler watches each mailbox's files for changes, so the checkpoint
-// records their paths on both servers. This file keeps those paths current,
-// since the user database can change them at any time, and checks that their
-// disks are mounted.
+// records three directories on each server: the user's Home, and INBOX's Index
+// and Mail. This file keeps those paths current, since the user database can
+// change them at any time, and checks that their disks are mounted.
 
 // locate looks up the mailbox's paths on both servers and records them in the
-// checkpoint. It sets IsLocated in the result so that the scheduler knows when
-// to ask for the next lookup.
+// checkpoint, without saving it. It sets IsLocated in the result so that the
+// scheduler knows when to ask for the next lookup.
 func (j *job) locate(ctx context.Context) error {
 	for _, s := range BothSides {
-		// Start with the recorded home, so that comparing loc with the
-		// checkpoint below only detects changes to the other two paths.
+		// Home takes a separate lookup, LookupStorage, so keep the recorded one
+		// unless we need that lookup below.
 		loc := doveadm.Location{Home: j.checkpoint.Locations[s].Home}
 		// Ignore errors from these lookups. An in-memory index has no path, and
 		// the next command will report any other problem. Leaving Index empty
@@ -50,15 +50,15 @@ func (j *job) locate(ctx context.Context) error {
 	}
 
 	j.result.IsLocated = true
-	return j.checkMounts(ctx) // the paths we just found may be on a disk that the job's first check didn't cover
+	return j.checkMounts(ctx) // job.run only checked the paths that were known before
 }
 
-// verifyActivePath compares path, where the username currently resolves on the
-// active server, with the checkpoint. If they differ, the scheduler may have
-// been watching the wrong files since the last such check (j.PathVerifiedAt).
-// We then record the move, and the mailbox no longer counts as in sync past
-// that check. Either way, IsPathVerified tells the scheduler that the check was
-// made. The caller must record the new path in the checkpoint.
+// verifyActivePath checks that path, the user's current Mail directory on the
+// active server, is the one in the checkpoint. If not, the scheduler may have
+// been watching the wrong files, so the mailbox only counts as in sync up to
+// the previous check, j.PathVerifiedAt. Either way, IsPathVerified tells the
+// scheduler that the check was made. The caller must record the new path in the
+// checkpoint.
 func (j *job) verifyActivePath(path string) {
 	if old := j.checkpoint.Locations[j.active].Mail; old != "" && old != path {
 		j.checkpoint.recordRelocation(j.PathVerifiedAt, time.Now())
@@ -67,8 +67,9 @@ func (j *job) verifyActivePath(path string) {
 }
 
 // MissingDiskHint is the advice appended to errors about an unmounted disk. It
-// points to the docs because the advice must also suit a pair of servers
-// without watchdogs, where the cluster doesn't resubmit mail automatically.
+// points to the docs because the right steps depend on the installation. On a
+// pair of servers without watchdogs, the cluster doesn't resubmit mail
+// automatically.
 const MissingDiskHint = `see "The mail disk is missing" in docs/operations/failover.md`
 
 // checkMounts returns an error if the mailbox is under any of j.Unmounted, each

@@ -21,15 +21,15 @@ import (
 // directory, which also tells the replication service that the mailbox has been
 // used on that server.
 //
-// The service tells each server in advance which block of UIDs to use next. The
-// hook therefore doesn't need to contact the other server or the cluster, and a
-// failover requires no per-mailbox work.
+// UIDs are divided into numbered blocks of 65,536, and a bump moves a folder to
+// the start of a higher block. The service tells each server in advance which
+// blocks it may use. The hook therefore doesn't need to contact the other
+// server or the cluster, and a failover requires no per-mailbox work.
 
 // FirstBlock returns the number of the lowest UID block that side s may use in
-// an activation. Only one of the two servers runs the scheduler, and s is
-// always from its point of view. That server uses the even blocks and its peer
-// the odd ones, so they never collide. Later activations start at higher
-// blocks.
+// an activation. Local (0) always means the server that runs the scheduler. It
+// uses the even blocks and Peer (1) the odd ones, so they never collide. Later
+// activations start at higher blocks.
 func FirstBlock(activation uint64, s Side) uint64 { return 2*activation + uint64(s) }
 
 // bumpExemption returns a token that lets side s skip the UID bump for this
@@ -42,6 +42,7 @@ func FirstBlock(activation uint64, s Side) uint64 { return 2*activation + uint64
 func (c *checkpoint) bumpExemption(user string, s Side) mailbox.Exemption {
 	own, other := c.Folders[s], c.Folders[s.Other()]
 	// After damage, both servers may have lost UIDs that a client has seen.
+	// needsRepair also covers a suspension or a pending merge.
 	wasDamaged := c.needsRepair() || c.Reseeds > 0
 	if len(own) == 0 || !own.equalIgnoringModSeq(other) || wasDamaged {
 		return ""
@@ -80,8 +81,9 @@ func (a *mailAccess) readMarker(ctx context.Context, s Side) (marker, error) {
 // removes the marker there, so that any further use can be detected by the new
 // marker that it creates.
 //
-// It first confirms that the server is still passive. It also saves the
-// checkpoint, which will then be the only record that the mailbox was used.
+// It first confirms that the server is still passive, and saves the checkpoint.
+// Once the marker is gone, only the checkpoint's NeedsMerge records that the
+// mailbox was used.
 func (j *job) disconnectAndUnmarkPassive(ctx context.Context) error {
 	if err := errors.Join(j.confirmRolesUnchanged(ctx), j.save()); err != nil {
 		return err
@@ -94,10 +96,10 @@ func (j *job) disconnectAndUnmarkPassive(ctx context.Context) error {
 // was comparing the two servers. before is the passive status that the job
 // compared.
 //
-// The caller has since called disconnectAndUnmarkPassive, which removed any
-// marker left by that use, so the bumped UIDs would look like damage. If the
-// status has changed, detectLateUse therefore records that a merge is needed
-// and returns an error to force another attempt.
+// Call it after disconnectAndUnmarkPassive, which removes any marker left by
+// that use. With no marker to explain them, the bumped UIDs would later be
+// mistaken for damage. If the status has changed, detectLateUse therefore
+// records that a merge is needed and returns an error to force another attempt.
 func (j *job) detectLateUse(ctx context.Context, before status) error {
 	// If we already knew that the mailbox was used, the caller is about to
 	// merge it anyway.
@@ -109,20 +111,20 @@ func (j *job) detectLateUse(ctx context.Context, before status) error {
 		return err
 	}
 
-	j.checkpoint.setNeedsMerge(true)
+	j.checkpoint.setNeedsMerge(true /* isDue */)
 	return errors.Join(errors.New("the passive mailbox was used during the comparison"), j.save())
 }
 
 // maxStrayUses limits consecutive merges caused by logins or deliveries on the
-// passive server. Beyond it, the mailbox is suspended. Each use bumps the UIDs
-// there, and the merge passes the bump on to the active server. A monitoring
-// program that logs in every minute would exhaust the UIDs within a week.
+// passive server. Beyond it, the mailbox is suspended (sync.go). Each use bumps
+// the UIDs there, and the merge passes the bump on to the active server. A
+// monitoring program that logs in every minute would exhaust the UIDs within a
+// week.
 const maxStrayUses = 10
 
-// updateBumpState reads the active server's marker and records in the checkpoint
-// whether the UIDs were bumped. isUsed means that the mailbox is known to have
-// been used in this activation, so the lack of a marker counts as a missing
-// bump.
+// updateBumpState reads the active server's marker and updates the checkpoint's
+// IsBumpMissing. isUsed means that the mailbox is known to have been used in
+// this activation, so the lack of a readable marker counts as a missing bump.
 func (j *job) updateBumpState(ctx context.Context, isUsed bool) error {
 	m, err := j.readMarker(ctx, j.active)
 	j.checkpoint.recordBumpState(j.active, m, isUsed)

@@ -15,7 +15,7 @@ import (
 // unreadable, or if beginMergeAttempt has already found that attempts keep
 // adding copies. f is the current folder status.
 func (j *job) checkMergeSafe(ctx context.Context, f statusBySide) error {
-	if j.checkpoint.Merging.isMultiplying() {
+	if j.checkpoint.MergeAttempts.isMultiplying() {
 		return j.suspend(multiplyingReason)
 	}
 
@@ -38,13 +38,13 @@ func (j *job) checkMergeSafe(ctx context.Context, f statusBySide) error {
 	return nil
 }
 
-// beginMergeAttempt updates j.checkpoint.Merging for a new attempt, given the
-// messages on both servers. It suspends the mailbox if earlier attempts have
-// kept adding copies. We count the copies before each attempt rather than
+// beginMergeAttempt updates j.checkpoint.MergeAttempts for a new attempt, given
+// the messages on both servers. It suspends the mailbox if earlier attempts
+// have kept adding copies. We count the copies before each attempt rather than
 // after, so that we also see the effect of an attempt that was killed.
 func (j *job) beginMergeAttempt(all copies) error {
 	j.checkpoint.recordMergeAttempt(countExtraCopies(all))
-	if j.checkpoint.Merging.isMultiplying() {
+	if j.checkpoint.MergeAttempts.isMultiplying() {
 		return j.suspend(multiplyingReason)
 	}
 	return j.save()

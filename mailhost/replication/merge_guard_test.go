@@ -32,7 +32,7 @@ func TestOnlyRepeatedDuplicationSuspendsAMerge(t *testing.T) {
 		for _, all := range tt.attempts {
 			c.recordMergeAttempt(countExtraCopies(all))
 		}
-		if got := c.Merging.isMultiplying(); got != tt.want {
+		if got := c.MergeAttempts.isMultiplying(); got != tt.want {
 			t.Errorf("%s: isMultiplying = %t, want %t", tt.name, got, tt.want)
 		}
 	}

@@ -15,11 +15,11 @@ import (
 // long errors are truncated when they're reported to the cluster.
 const cronHint = `guard cron jobs with "host is-active"`
 
-// warnOnPassiveWrite logs a warning if the number of live messages (those
-// outside Expunged) in the passive mailbox has changed since the last push.
-// current is the passive mailbox's status. It doesn't warn if the change could
-// have another cause: a new activation since that push, a failed attempt in
-// this job, a pending repair, or an unfinished push to that server.
+// warnOnPassiveWrite logs a warning if the number of live messages in the
+// passive mailbox has changed since the last push. current is that mailbox's
+// status. It doesn't warn if the change could have another cause: a new
+// activation, a failed attempt in this job, an unfinished push, or a problem
+// that an earlier job found, such as damage or the need for a merge.
 func (j *job) warnOnPassiveWrite(current status) {
 	atLastPush := j.checkpoint.Folders[j.passive]
 	if atLastPush == nil || j.checkpoint.PushActivation != j.activation {
@@ -33,13 +33,14 @@ func (j *job) warnOnPassiveWrite(current status) {
 	}
 }
 
-// wasExpungedOnPassive is called when the passive mailbox has become empty, and
-// reports whether "doveadm expunge" explains that. The command leaves a
-// tombstone in RemovedFolder for each message, whereas a lost disk leaves none.
+// wasExpungedOnPassive reports whether "doveadm expunge" explains why the
+// passive mailbox is empty. The command leaves a tombstone in RemovedFolder for
+// each message, whereas a lost disk leaves none. Call it only if the mailbox
+// had messages at the last push.
 func (j *job) wasExpungedOnPassive() bool {
-	// hiddenStatus has RemovedFolder's current counters, and RemovedStatus has
-	// those from the last push. There must be a new tombstone for every message
-	// that the mailbox had then, including those in Expunged.
+	// Count the new tombstones by how far RemovedFolder's UIDNext has advanced
+	// since the last push. There must be one for every message that the mailbox
+	// had then, including those in Expunged.
 	newTombstones := j.hiddenStatus[j.passive][dovecot.RemovedFolder].countGainedSince(j.checkpoint.RemovedStatus[j.passive])
 	return newTombstones >= j.checkpoint.Folders[j.passive].countMessages()
 }

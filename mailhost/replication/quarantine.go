@@ -21,7 +21,7 @@ import (
 // the user has renamed the folder.
 
 const (
-	quarantinePrefix = dovecot.RemovedPrefix + "quarantine-" // awaiting review; never expired or trimmed
+	quarantinePrefix = dovecot.RemovedPrefix + "quarantine-" // awaiting review; never expired or trimmed to the quota
 	acceptedPrefix   = dovecot.RemovedPrefix + "accepted-"   // loss accepted by an admin; expires after acceptedRetention
 
 	// unknownOrigin replaces the GUID in a quarantine folder's name if the
@@ -42,8 +42,8 @@ func (j *job) isMassLoss(newlyLost int) bool {
 	// quarantined, so add them back.
 	originalCount := int(j.checkpoint.Folders[j.active].countLive()) + j.checkpoint.Quarantined
 	missing := j.checkpoint.Quarantined + newlyLost
-	isMost := missing > smallLoss && missing > originalCount/2
-	return missing > maxQuarantine || isMost
+	isMostOfMailbox := missing > smallLoss && missing > originalCount/2
+	return missing > maxQuarantine || isMostOfMailbox
 }
 
 // quarantine moves messages into quarantine, where the next push can't remove
@@ -137,9 +137,10 @@ func (a *mailAccess) fetchQuarantined(ctx context.Context, prefix string) (copie
 	return a.fetchFolders(ctx, BothSides, messageFields, prefix+"*")
 }
 
-// restoreQuarantined returns mail to the user from the hidden folders whose
-// names start with prefix, and reports how many messages it restored. It's safe
-// to retry, because it skips messages that the user already has.
+// restoreQuarantined returns mail to the user's folders on the active server,
+// and reports how many messages it restored. prefix, either quarantinePrefix or
+// acceptedPrefix, selects the hidden folders to empty. It's safe to retry,
+// because it skips messages that the user already has.
 func (j *job) restoreQuarantined(ctx context.Context, prefix string) (count int, err error) {
 	quarantined, err := j.fetchQuarantined(ctx, prefix)
 	if err != nil || len(quarantined) == 0 {
@@ -200,24 +201,26 @@ func excludePresent(candidates, present copies, targetFolder func(message) strin
 
 // excludeExpectedLosses filters lost, dropping messages from folders where mail
 // can legitimately disappear without a tombstone. lost holds the passive
-// server's copies of the messages that the active server is missing, and f is
+// server's copies of the messages that the active server is missing, and now is
 // the current status of both servers.
-func (j *job) excludeExpectedLosses(ctx context.Context, f statusBySide, lost copies) copies {
+//
+// A failed sync may already have moved some of those copies to the passive
+// server's RemovedFolder, which doesn't record where they came from. We drop
+// all the lost messages in RemovedFolder if at least that many have left such
+// folders on the passive server since the last push. Otherwise we keep them
+// all.
+func (j *job) excludeExpectedLosses(ctx context.Context, now statusBySide, lost copies) copies {
 	if len(lost) == 0 {
 		return nil
 	}
 
 	purgedFolders := j.ListPurgedFolders()
 	atLastPush := j.checkpoint.Folders[j.passive].byGUID()
-	// A sync moves the messages that it removes to RemovedFolder. A failed one
-	// may already have done so with passive copies from such folders, in which
-	// case lost lists them there. Count how many messages have been moved,
-	// deleted or lost from those passive folders since the last push.
 	expectedInRemoved := 0
-	for _, name := range f[j.active].names() {
-		guid := f[j.active][name].GUID
+	for _, name := range now[j.active].names() {
+		guid := now[j.active][name].GUID
 		isInFolder := func(m message) bool { return m.FolderGUID == guid }
-		departed := f[j.passive].byGUID()[guid].countDepartedSince(atLastPush[guid])
+		departed := now[j.passive].byGUID()[guid].countDepartedSince(atLastPush[guid])
 
 		isAffected := departed > 0 || lost.has(isInFolder)
 		if isAffected && j.isLossExpected(ctx, name, purgedFolders) {
@@ -226,9 +229,6 @@ func (j *job) excludeExpectedLosses(ctx context.Context, f statusBySide, lost co
 		}
 	}
 
-	// RemovedFolder doesn't record where a message came from. We can only
-	// attribute the lost messages in it to such folders if at least that many
-	// have left them.
 	isRemoved := func(m message) bool { return m.isRemoved }
 	if len(lost.filter(isRemoved)) <= expectedInRemoved {
 		return lost.without(isRemoved)

@@ -18,10 +18,11 @@ import (
 // and we must keep those. Only renumbering leaves a tombstone in RemovedFolder,
 // so we remove one copy for each new tombstone that has no other explanation.
 
-// removeReappeared moves duplicates caused by renumbering to the active
-// server's Expunged folder. before lists the copies in the user's own folders
-// on both servers before the sync, and removedBefore is the status of the
-// active server's RemovedFolder at that time.
+// removeReappeared runs after a merge's two-way sync, and moves the active
+// server's duplicates from renumbering to its Expunged folder. before lists the
+// copies in the user's own folders on both servers before the sync, and
+// removedBefore is the status of the active server's RemovedFolder at that
+// time.
 func (j *job) removeReappeared(ctx context.Context, before copies, removedBefore folder) error {
 	active := []Side{j.active}
 	tombstones, err := j.fetchFolders(ctx, active, indexedFields, removedFolderPattern)
@@ -58,7 +59,8 @@ func findReappeared(before, after, tombstones copies) (steps []step) {
 	}
 
 	// isNew starts as the set of all copies in after, and ends up with only
-	// those that the sync added.
+	// those that the sync added. A key includes the UID, so a renumbered copy
+	// counts as new.
 	isNew := map[copyKey]bool{}
 	for _, m := range after {
 		isNew[m.key()] = true

@@ -13,10 +13,11 @@ import (
 
 // This file contains all updates to a checkpoint, apart from the state machine
 // in state.go. These methods only change the checkpoint in memory. The caller
-// must save it before doing anything that relies on the change.
+// must save it before doing anything that relies on the change. Each field is
+// documented in checkpoint.go.
 //
-// Three of the checkpoint's fields are baselines that later jobs compare the
-// mailbox with. Each is indexed by Side:
+// Three of the fields are baselines that later jobs compare the mailbox with.
+// Each is indexed by Side:
 //
 //   - Folders is the status of the user's folders, including Expunged.
 //   - ExpungedStatus is the status of Expunged. Only tombstones added after
@@ -38,7 +39,9 @@ type verifiedPush struct {
 	overlappedMove bool // mail may have left a folder on the active server during the sync
 }
 
-// recordPush advances the checkpoint to p, and clears any damage or pending merge.
+// recordPush advances the checkpoint to p, and clears any damage or pending
+// merge. It leaves the fingerprints to the caller, which sets them only if no
+// further job is needed.
 func (c *checkpoint) recordPush(p verifiedPush) {
 	// c.Untidied counts the passive server's new tombstones, so that the
 	// redundant ones can be destroyed once enough have accumulated (see
@@ -50,13 +53,12 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 	c.Untidied += max(expungedGain, removedGain, 0)
 
 	for _, s := range BothSides {
-		// Expunged may have gained more tombstones than messages have left the
-		// user's folders, which makes countUnexplainedDepartures negative. Dovecot writes
-		// the tombstone before it removes the message, so the unmatched one may
-		// belong to a deletion that only the next sync will see. Don't advance
-		// the active server's baseline past it, or that deletion would look
-		// like lost mail. Skip this for an initial sync, where there's no
-		// baseline and every old tombstone would look unmatched.
+		// Dovecot writes a tombstone before it removes the message. If Expunged
+		// has gained more tombstones than messages have left the user's folders
+		// (a negative count below), the extra one may belong to a deletion that
+		// only the next sync will see. Don't advance the active server's
+		// baseline past it, or that deletion would look like lost mail. An
+		// initial sync has no baseline to compare with.
 		hasUnmatchedTombstone := c.Folders[s] != nil && p.folders[s].countUnexplainedDepartures(c.Folders[s]) < 0
 		if s == passive || !hasUnmatchedTombstone {
 			c.ExpungedStatus[s] = p.folders[s].expunged()
@@ -72,7 +74,7 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 	if !p.overlappedMove {
 		c.UnfinishedPush = unfinishedPush{}
 	}
-	c.Merging = mergeAttempts{}
+	c.MergeAttempts = mergeAttempts{}
 	c.clearDamageAndMerge()
 }
 
@@ -84,11 +86,11 @@ func (c *checkpoint) setStaleSubscriptions(isStale bool) { c.HasStaleSubscriptio
 // repeated copies of messages within folders. If it keeps growing from one
 // attempt to the next, failed merges are duplicating mail (see merge_guard.go).
 func (c *checkpoint) recordMergeAttempt(extraCopies int) {
-	if c.Merging.Count > 0 && extraCopies > c.Merging.ExtraCopies {
-		c.Merging.Increases++
+	if c.MergeAttempts.Count > 0 && extraCopies > c.MergeAttempts.ExtraCopies {
+		c.MergeAttempts.Increases++
 	}
-	c.Merging.Count++
-	c.Merging.ExtraCopies = extraCopies
+	c.MergeAttempts.Count++
+	c.MergeAttempts.ExtraCopies = extraCopies
 }
 
 // recordUnchanged records that neither server has changed since the last push.
@@ -122,7 +124,7 @@ const maxDeletedFolders = 100
 // folder still exists if it's in either element of current, so their order
 // doesn't matter. Call it before overwriting c.Folders.
 func (c *checkpoint) recordDeletedFolders(current statusBySide) {
-	// Add every folder from the last push.
+	// Add every folder from the last push, with the higher of its two UIDNext values.
 	present := current.uidNextByGUID()
 	old := [2]map[string]folder{c.Folders[Local].byGUID(), c.Folders[Peer].byGUID()}
 	for guid, next := range c.Folders.uidNextByGUID() {
@@ -145,9 +147,10 @@ func (c *checkpoint) dropFolder(s Side, guid string) {
 
 func (c *checkpoint) forceFullComparison() { c.SyncState = "" }
 
-// recordPushRunning records that a push to the given server is in progress,
-// along with the status of that server's tombstone folders before the push. If
-// an earlier push to that server is unfinished, the earlier status is kept.
+// recordPushRunning records that a push to the given server is still running as
+// of now. It also notes the last recorded status of that server's tombstone
+// folders, so that we can find what the push removed if it's interrupted. If an
+// earlier push to that server is unfinished, the earlier status is kept.
 func (c *checkpoint) recordPushRunning(to Side, now time.Time) {
 	if !c.UnfinishedPush.isTo(to) {
 		c.UnfinishedPush = unfinishedPush{To: to, Expunged: c.Folders[to].expunged(), Removed: c.RemovedStatus[to]}
@@ -155,10 +158,10 @@ func (c *checkpoint) recordPushRunning(to Side, now time.Time) {
 	c.UnfinishedPush.SeenAt = now
 }
 
-// recordHiddenStatus records the counters of the hidden folders: RemovedFolder,
-// and the folders for quarantined mail and for mail whose loss an admin has
-// accepted. userFolders must have been read after hidden, or we could see a
-// deletion's tombstone without its change to the user's folders, and ignore it.
+// recordHiddenStatus updates RemovedStatus, and counts the messages on both
+// servers that are quarantined or whose loss an admin has accepted. userFolders
+// must have been read after hidden, or we could see a deletion's tombstone
+// without its change to the user's folders, and ignore it.
 func (c *checkpoint) recordHiddenStatus(hidden, userFolders statusBySide, passive Side) {
 	c.Quarantined, c.AcceptedLosses = hidden.countQuarantined(quarantinePrefix), hidden.countQuarantined(acceptedPrefix)
 
@@ -178,9 +181,9 @@ func (c *checkpoint) recordHiddenStatus(hidden, userFolders statusBySide, passiv
 
 // recordActivation is called by the first job in each activation, and sets
 // c.RecordedIn so that later jobs skip it. removed is the status of the passive
-// server's RemovedFolder at that point. No sync in this activation has added to
-// it yet, so we attribute its tombstones to "doveadm expunge" commands run
-// while that server was active.
+// server's RemovedFolder before any sync in this activation has added to it.
+// Its tombstones therefore count as an admin's deletions from when that server
+// was active, which a merge may replicate.
 func (c *checkpoint) recordActivation(activation uint64, removed folder) {
 	c.RemovedWhileActive, c.RecordedIn = removed, activation
 	c.FirstActivation = cmp.Or(c.FirstActivation, activation)
@@ -188,8 +191,8 @@ func (c *checkpoint) recordActivation(activation uint64, removed folder) {
 
 // recordObservations stores what the scheduler has learned since the last job.
 // through is the latest time at which it knew the mailbox to be in sync, from
-// seeing unchanged fingerprints. onPeer is the mailbox location that the peer
-// has on record, which we only need if the checkpoint has none.
+// seeing unchanged fingerprints. onPeer holds the mailbox's directories on the
+// peer, if known, and is only used if the checkpoint has none.
 func (c *checkpoint) recordObservations(through time.Time, onPeer doveadm.Location) {
 	c.Through = through
 	if c.Locations[Peer].Mail == "" {
@@ -201,10 +204,13 @@ func (c *checkpoint) recordObservations(through time.Time, onPeer doveadm.Locati
 
 func (c *checkpoint) setFingerprints(f Fingerprints) { c.Fingerprints = f }
 
-// recordIndexed records that the active server had indexed every delivery when
-// its fingerprint was f.
+// recordIndexed records that we made Dovecot index all delivered mail on the
+// active server, whose fingerprint was f. Later jobs compare with f to detect
+// new deliveries (see unindexed.go).
 func (c *checkpoint) recordIndexed(f doveadm.Fingerprint) { c.Indexed = f }
 
+// setLocation records where server s stores the mailbox. Fingerprints are taken
+// from l, while files lets us find the mailbox after its user has been removed.
 func (c *checkpoint) setLocation(s Side, l doveadm.Location, files userfiles.Storage) {
 	c.Locations[s], c.Storage[s] = l, files
 }
@@ -235,7 +241,7 @@ func (c *checkpoint) addQuarantined(messages int) { c.Quarantined += messages }
 func (c *checkpoint) recordDecision() {
 	c.setNeedsMerge(false)
 	c.StrayUses, c.Reseeds = 0, 0
-	c.Merging = mergeAttempts{}
+	c.MergeAttempts = mergeAttempts{}
 }
 
 // recordStrayUse records a stray use, meaning a login or delivery on the
@@ -253,7 +259,8 @@ func (c *checkpoint) recordStrayUse(activation uint64, now time.Time) int {
 // recordBumpState records whether the active server has bumped the mailbox's
 // UIDs in the activation of the last push, according to its marker m. isUsed
 // means that the mailbox was used in that activation, so a bump is expected
-// even if there's no marker for it.
+// even if there's no marker for it. Jobs report an error while an expected bump
+// is missing (see checkUIDBump).
 func (c *checkpoint) recordBumpState(active Side, m marker, isUsed bool) {
 	// A bump moves the UIDs into a numbered range, called a block. Later
 	// activations use higher blocks, so a lower one means that the marker is
@@ -294,9 +301,9 @@ func (c *checkpoint) recordUserRemoval() {
 func (c *checkpoint) recordNewOwner() { c.Removal, c.IsRemoved = nil, false }
 
 // Housekeeping. A scan checks that every message file exists. Trimming cuts
-// RemovedFolder down to the user's quota, tidying destroys redundant
-// tombstones, and a purge reclaims the disk space of destroyed mail in an
-// mdbox.
+// RemovedFolder down to the user's quota, and is due again when that folder's
+// UIDNext changes. Tidying destroys redundant tombstones, and a purge reclaims
+// the disk space of destroyed mail in an mdbox.
 
 func (c *checkpoint) recordScan(at time.Time)  { c.ScannedAt = at }
 func (c *checkpoint) recordTrim(s Side)        { c.TrimmedUIDNext[s] = c.RemovedStatus[s].UIDNext }

@@ -9,14 +9,15 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// This file implements recovery, which copies mail that exists only on the
-// passive side of a suspended mailbox to the active server. That changes what
-// the user sees, so it only happens at an admin's request.
+// This file implements recovery, which restores mail to the active server:
+// either quarantined mail, or mail that exists only on the passive side of a
+// suspended mailbox. That changes what the user sees, so it only happens at an
+// admin's request.
 
 // copyMissing copies mail that exists only on the passive server to the active
-// one, repeating until none is left. Each message goes to its original folder,
-// or to INBOX if that's unknown. It returns the number of messages copied and
-// the resulting folder status of both servers.
+// one, and compares the servers again until none is left. Each message goes to
+// its original folder, or to INBOX if that's unknown. It returns the number of
+// messages copied and the resulting folder status of both servers.
 func (j *job) copyMissing(ctx context.Context) (count int, folders statusBySide, err error) {
 	for range syncAttempts {
 		var missing copies
@@ -74,9 +75,9 @@ func (j *job) restoreMail(ctx context.Context, messages copies, targetFolder fun
 			return err
 		}
 
-		// The new UIDs must be higher than any that the other server has used.
-		// The bump ensures that, because each activation has a higher range of
-		// UIDs than the ones before it.
+		// The new UIDs must be higher than any that the other server has used,
+		// and each activation has a higher range of UIDs than the ones before
+		// it. BumpUIDs moves to that range, unless it has already been done.
 		if err := j.clientOn(j.active).BumpUIDs(ctx); err != nil {
 			return err
 		}
@@ -100,8 +101,9 @@ func (j *job) restoreMail(ctx context.Context, messages copies, targetFolder fun
 const stagingPrefix = "Recovered-"
 
 // excludeStaged filters out the copies that a failed recovery left in staging
-// folders, whose names start with prefix. It keeps such a copy if missing has
-// no other copy of that message.
+// folders, whose names start with prefix, so that they aren't restored along
+// with their originals. It keeps such a copy if missing has no other copy of
+// that message.
 func excludeStaged(missing copies, prefix string) copies {
 	isStaged := func(m message) bool { return strings.HasPrefix(m.Folder, prefix) }
 	hasOriginal := map[string]bool{} // by GUID
@@ -112,10 +114,12 @@ func excludeStaged(missing copies, prefix string) copies {
 }
 
 // copyToActive copies messages from the passive server to the target folder on
-// the active one. doveadm can only sync whole folders, so they go through a
-// temporary staging folder. It's only deleted on the active server. When a
-// suspension ends, the passive server's staging folder is archived with the
-// rest of its mailbox.
+// the active one. doveadm can only sync whole folders, so we collect the
+// messages in a staging folder and sync that from the passive server.
+//
+// We don't delete the passive server's staging folder. If the mailbox is
+// suspended, it's archived with the rest of the passive mailbox when the
+// suspension ends.
 func (j *job) copyToActive(ctx context.Context, messages copies, target string) error {
 	staging := j.Prefix + stagingPrefix + rand.Text()[:8]
 
@@ -126,8 +130,8 @@ func (j *job) copyToActive(ctx context.Context, messages copies, target string) 
 		return err
 	}
 
-	// On the active server, move its contents to the target and delete it. The
-	// user didn't make this move, so it leaves no tombstones.
+	// On the active server, move the staged messages to the target. The user
+	// didn't make this move, so it leaves no tombstones.
 	if err := j.transfer(ctx, byMoveWithoutTombstones, target, query{Query: mailbox.InFolders(staging).All(), side: j.active}); err != nil {
 		return err
 	}

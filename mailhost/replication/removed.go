@@ -28,9 +28,10 @@ import (
 //     suggest a lost disk.
 //  4. No username that's still in use resolves to the passive mailbox.
 //
-// We can't query Dovecot about an unknown user, so the checkpoint's Storage
-// field holds the mailbox's directories and the system user that's allowed to
-// move them.
+// Dovecot can't tell us where an unknown user's mail is, so earlier jobs record
+// the mailbox's directories, and the system user that owns them, in the
+// checkpoint's Storage field. They only do so if fingerprints are in use, so
+// removals go undetected otherwise.
 
 const (
 	removedUserRetention = 30 * 24 * time.Hour
@@ -57,16 +58,16 @@ type removal struct {
 	DetectedAt int64 `json:"Stamp"`
 }
 
-// archiveIfUserRemoved archives the passive mailbox if the user has been removed,
-// according to the conditions at the top of this file. It runs at the end of a
-// job, and jobErr is that job's error.
+// archiveIfUserRemoved archives the passive mailbox if the user has been
+// removed, according to the conditions at the top of this file. It runs at the
+// end of a job, and jobErr is that job's error. It only returns errors of its
+// own, never jobErr.
 func (j *job) archiveIfUserRemoved(ctx context.Context, jobErr error) error {
-	// Dovecot denies unknown and disabled users with the same error.
 	isUnknownOnBoth := errors.Is(jobErr, errDeniedOnBoth)
 
-	// IsRemoved means that we archived this mailbox earlier. The servers no
-	// longer both report the user as unknown, so the name has been reused.
-	// Archiving already reset the checkpoint for the new owner.
+	// We archived this mailbox earlier, but the servers no longer both report
+	// the user as unknown, so the name has been reused. Archiving already reset
+	// the checkpoint, so recordNewOwner only has to clear IsRemoved.
 	if j.checkpoint.IsRemoved && !isUnknownOnBoth {
 		j.checkpoint.recordNewOwner()
 		return j.save()
@@ -77,8 +78,9 @@ func (j *job) archiveIfUserRemoved(ctx context.Context, jobErr error) error {
 		// The mailbox works, so any lost files are back.
 		return j.saveMassLossAt(time.Time{})
 	case j.IsMissingMostMailboxes && j.checkpoint.MassLossAt.IsZero():
-		// A disk may be missing. Note the time in the checkpoint, which stops
-		// us from treating the user as removed until the files have reappeared.
+		// The scheduler has found most of the active server's mailboxes
+		// missing, so it may have lost a disk. Setting MassLossAt rules out a
+		// removal until this mailbox's files have reappeared (condition 3).
 		return j.saveMassLossAt(time.Now())
 	case !isUnknownOnBoth || !j.mayBeRemoved():
 		return nil
@@ -95,8 +97,7 @@ func (j *job) archiveIfUserRemoved(ctx context.Context, jobErr error) error {
 		// and the account is disabled rather than removed.
 		return errors.Join(j.saveMassLossAt(time.Time{}), j.checkDisabledAccountFiles(ctx))
 	case !j.checkpoint.MassLossAt.IsZero() || j.IsUsedByOtherAccount():
-		// Either the mail disappeared along with most other mailboxes, or
-		// another username still needs the passive files.
+		// Condition 3 or 4 doesn't hold, so keep the passive mailbox.
 		return nil
 	}
 	return j.beginUserRemoval(ctx)
@@ -136,7 +137,6 @@ func (j *job) saveMassLossAt(at time.Time) error {
 // mayBeRemoved reports whether missing files on the active server could be
 // taken as proof that the user was removed.
 func (j *job) mayBeRemoved() bool {
-	// Owner is empty until we've looked up the mailbox's directories.
 	isLocated := j.checkpoint.Storage[Local].Owner != "" && j.checkpoint.Storage[Peer].Owner != ""
 	if !j.UsesFingerprints || !isLocated {
 		return false
@@ -246,7 +246,8 @@ func (s *Site) updateRemoved(change func([]removal) []removal) error {
 }
 
 // DeleteRemoved deletes removed users' archived mailboxes once their DeleteAt
-// time has passed. Failures are logged, and are retried on the next call.
+// time has passed. The scheduler calls it periodically. Failures are logged,
+// and are retried on the next call.
 func (s *Site) DeleteRemoved(ctx context.Context) {
 	for _, r := range statedir.Load[[]removal](s.Files, RemovedUsersFile) {
 		if time.Now().Before(r.DeleteAt) {

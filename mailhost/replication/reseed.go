@@ -13,13 +13,14 @@ import (
 //  1. A job detects the damage and records it in the checkpoint
 //     (scheduleReseed).
 //  2. The scheduler reports it, and the cluster stops relying on this mailbox.
-//  3. A later job moves the whole passive mailbox to an archive directory,
-//     where it's kept for a week (archivePassive).
+//  3. The scheduler starts a job with MayReseed set, which moves the whole
+//     passive mailbox to an archive directory, where it's kept for a week
+//     (archivePassive).
 //  4. The next push copies everything from the active server.
 //
-// Step 3 would discard any mail that exists only on the passive server. If
-// there is such mail, we suspend replication and wait for an admin, who can
-// have it copied to the active server first (see recover.go).
+// Step 3 would discard any mail that exists only on the passive server. The
+// rules in sync.go check for that first, and suspend replication if there is
+// any. An admin can then have it copied to the active server (see recover.go).
 
 // errReseedPending means that the passive mailbox needs a reseed, which can't
 // start until the damage has been reported to the cluster.
@@ -54,8 +55,9 @@ func (j *job) scheduleReseedOrSuspend(d Damage) error {
 	}
 
 	j.checkpoint.markDamage(j.passive, d)
-	// Record the reason for the suspension, so that later jobs stop before they
-	// can reseed individual folders and use even more space.
+	// IsOverReseedLimit makes later jobs stop before they can use any more
+	// space. The error mentions cron because the usual cause of repeated damage
+	// is a cron job that runs doveadm on both servers.
 	j.checkpoint.markOverReseedLimit()
 	return j.suspendWithCronHint(reseedLimitReason)
 }
@@ -83,10 +85,9 @@ func (j *job) archivePassive(ctx context.Context, activeStatus status) error {
 	if err := j.disconnectAndUnmarkPassive(ctx); err != nil {
 		return err
 	}
-	// A push from before the last failover may have removed a moved message
-	// from its old folder on the now active server, without adding it to the
-	// new one. A merge would normally repair that, but an archived mailbox is
-	// never merged.
+	// The active server may itself be missing mail, if it received only half of
+	// a move while it was passive (see unfinished.go). A merge would normally
+	// repair that, but an archived mailbox is never merged.
 	if err := j.undoUnfinishedPush(ctx); err != nil {
 		return err
 	}

@@ -37,9 +37,9 @@ const sparePrefix = "Mailraft-spare-"
 // source's. If there are any, it returns errDiffers, so that the job pushes
 // again. f holds each server's folders after a push.
 //
-// It does nothing if the passive mailbox has been used, and it skips the
-// Expunged folder, which can only be reseeded with the whole mailbox.
-// verifyPush goes on to compare the folders in both cases.
+// It does nothing if the passive mailbox has been used, and it skips Expunged
+// (see reseedFolder). The caller, verifyPush, goes on to compare the folders in
+// both cases.
 func (j *job) reseedOvertaking(ctx context.Context, f statusBySide) error {
 	sources := f[j.active].byGUID()
 	var overtaking []folder
@@ -68,13 +68,12 @@ func (j *job) reseedOvertaking(ctx context.Context, f statusBySide) error {
 
 // reseedDiverged reseeds diverged, the passive folders whose messages still
 // differ after a push. The caller returns errDiffers either way, so that
-// they're pushed again. If the job keeps failing with that error,
-// syncWithRetries schedules a reseed of the whole mailbox.
+// they're pushed again. If the job keeps failing with that error, it schedules
+// a reseed of the whole mailbox.
 //
 // It does nothing on the job's first attempt, because only a retry is sure to
 // have checked every message for damage and done a full push. It also does
-// nothing if Expunged is one of the folders, since that requires reseeding the
-// whole mailbox.
+// nothing if Expunged is one of the folders (see reseedFolder).
 func (j *job) reseedDiverged(ctx context.Context, diverged status) error {
 	if !j.isRetry || len(diverged) == 0 || diverged.expunged().GUID != "" {
 		return nil
@@ -94,10 +93,9 @@ func (j *job) reseedDiverged(ctx context.Context, diverged status) error {
 }
 
 // isPassiveUsed reports whether the passive mailbox may contain a user's
-// changes. If so, reseeding could discard them, so we leave the mailbox for
-// applyRules to merge on a later attempt. A login or delivery leaves a marker
-// file, and the checkpoint's NeedsMerge preserves that fact after we've removed
-// the marker.
+// changes. If so, reseeding could discard them, so we leave the mailbox for a
+// later attempt to merge. A login or delivery leaves a marker file, and the
+// checkpoint's NeedsMerge preserves that fact after we've removed the marker.
 func (j *job) isPassiveUsed(ctx context.Context) (bool, error) {
 	if j.checkpoint.NeedsMerge {
 		return true, nil
@@ -106,11 +104,13 @@ func (j *job) isPassiveUsed(ctx context.Context) (bool, error) {
 	return m.exists, err
 }
 
-// reseedFolder copies the mail in passive folder f to a spare folder, even if
-// that exceeds the user's quota, then deletes f. f must not be Expunged, or the
-// spare folder would expose deleted mail. Before copying and again before
-// deleting, it calls confirmRolesUnchanged, which fails if there has been an
-// activation since the job started.
+// reseedFolder copies the mail in passive folder f to a new spare folder, even
+// if that exceeds the user's quota, then deletes f. Before each change,
+// confirmRolesUnchanged checks that there has been no activation since the job
+// started.
+//
+// f must not be Expunged, or the spare folder would expose deleted mail. That
+// folder can only be reseeded with the whole mailbox.
 func (j *job) reseedFolder(ctx context.Context, f folder) error {
 	if err := j.confirmRolesUnchanged(ctx); err != nil {
 		return err
@@ -121,6 +121,7 @@ func (j *job) reseedFolder(ctx context.Context, f folder) error {
 	j.Logger.Info("reseeding folder on the passive server", "mailbox", j.user, "folder", f.Name)
 
 	// j.Prefix is the INBOX namespace's prefix, usually "" or "INBOX.".
+	// transfer creates the folder.
 	spare := j.Prefix + sparePrefix + rand.Text()[:8]
 	all := query{Query: mailbox.InFolder(f.Name, f.GUID).All(), side: j.passive}
 	if err := j.transfer(ctx, byCopyAboveQuota, spare, all); err != nil {
@@ -184,8 +185,8 @@ func (a *mailAccess) checkInheritedACL(ctx context.Context, name string) error {
 func mayInheritFrom(name, parent string) bool {
 	rest, hasPrefix := strings.CutPrefix(name, parent)
 	next, _ := utf8.DecodeRuneInString(rest)
-	isSibling := unicode.IsLetter(next) || unicode.IsDigit(next) || next == ' '
-	return parent == "INBOX" || hasPrefix && !isSibling
+	continuesName := unicode.IsLetter(next) || unicode.IsDigit(next) || next == ' '
+	return parent == "INBOX" || hasPrefix && !continuesName
 }
 
 // resetPassiveFolder deletes a passive folder in such a way that the next push
@@ -201,9 +202,9 @@ func (a *mailAccess) resetPassiveFolder(ctx context.Context, name string) error 
 		return a.clientOn(a.passive).Delete(ctx, name)
 	}
 
-	// A Maildir's inbox can't be deleted, so empty it and discard its UIDs.
-	// Emptying a large inbox takes a while, so confirm in between that this
-	// server is still the passive one.
+	// Unlike the inbox of an sdbox or mdbox, a Maildir's can't be deleted, so
+	// empty it and discard its UIDs. Emptying a large inbox takes a while, so
+	// confirm in between that this server is still the passive one.
 	err := a.clientOn(a.passive).Expunge(ctx, mailbox.InFolders(name).All())
 	if err := errors.Join(err, a.confirmRolesUnchanged(ctx)); err != nil {
 		return err
@@ -213,10 +214,13 @@ func (a *mailAccess) resetPassiveFolder(ctx context.Context, name string) error 
 
 func (a *mailAccess) isSpare(name string) bool { return strings.HasPrefix(name, a.Prefix+sparePrefix) }
 
-// deleteSpareFolders deletes the spare folders after a verified push, which moves
-// their mail to RemovedFolder. It also removes them from f, the status after
-// that push. A spare folder that exists on both servers is kept, because a
-// failover has made it one of the user's folders.
+// deleteSpareFolders deletes the spare folders after a verified push, which
+// moves their mail to RemovedFolder. It also removes them from f, the status
+// after that push.
+//
+// A spare folder that exists on both servers is kept. That happens if a
+// failover interrupted the reseed, after which the user could see the folder
+// and it was replicated like any other.
 func (j *job) deleteSpareFolders(ctx context.Context, f statusBySide) error {
 	sources := f[j.active].byGUID()
 	for _, name := range f[j.passive].names() {

@@ -18,8 +18,9 @@ import (
 //     anyway, Dovecot would link those entries to the new copies and show every
 //     message twice. tryDropLostEntries removes the entries.
 
-// reviveUnlistedFolders restores the folders that the active server still
-// stores mail in but no longer lists.
+// reviveUnlistedFolders revives the folders that the active server still stores
+// mail in but no longer lists. It's called before an admin's request to recover
+// a suspended mailbox's mail or accept its loss.
 func (j *job) reviveUnlistedFolders(ctx context.Context) (err error) {
 	var listed statusBySide
 	for range syncAttempts { // Dovecot fails once when it has to repair an index
@@ -62,12 +63,13 @@ func (j *job) reviveFolder(ctx context.Context, folder string) {
 }
 
 // tryDropLostEntries has the active server open every message, which removes
-// the index entries for lost mail. It reports whether that succeeded. A single
-// unreadable file mustn't block a recovery, so callers carry on after a
-// failure, at the risk of creating duplicates.
+// the index entries for lost mail. It reports whether that succeeded, and thus
+// whether the indexes can be trusted. A single unreadable file mustn't block a
+// recovery, so callers carry on after a failure, at the risk of creating
+// duplicates.
 func (j *job) tryDropLostEntries(ctx context.Context) bool {
 	for range syncAttempts { // Dovecot fails once when it has to repair an index
-		if j.openMessages(ctx, j.active) == nil {
+		if j.scanMailboxOn(ctx, j.active) == nil {
 			return true
 		}
 	}

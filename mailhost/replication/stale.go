@@ -13,15 +13,17 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// This file applies changes to the passive server that "doveadm sync" can't
-// replicate: a folder that was deleted and recreated, a folder that was moved
-// beneath its own former name, or a deletion that's no longer in Dovecot's
-// index log.
+// This file handles changes that "doveadm sync" can't replicate: a folder that
+// was deleted and recreated, a folder that was moved beneath its own former
+// name, or a deletion that's no longer in Dovecot's index log.
+// deleteStaleFolders and removeStaleMessages prepare the passive server for a
+// push. renewReplacedFolderIDs runs after a push, and fixFolderNames after one
+// that left the servers different.
 //
 // A passive folder's source is the active folder with the same GUID. A folder
 // keeps its GUID when it's renamed, but gets a new one if it's recreated.
-// Before a destructive change, confirmRolesUnchanged checks with the cluster that the
-// passive server hasn't become active in the meantime.
+// Before a destructive change, confirmRolesUnchanged checks with the cluster
+// that the passive server hasn't become active in the meantime.
 
 // deleteStaleFolders deletes passive folders that no longer exist on the active
 // server, which moves their mail to RemovedFolder. This includes folders that
@@ -116,7 +118,8 @@ func (j *job) fixFolderName(ctx context.Context, passive status, source folder) 
 	// The leftover directory can't be deleted while it has subfolders, so move
 	// them to temporary names at the top of the user's namespace (j.Prefix,
 	// usually "" or "INBOX."). fixFolderNames will rename them back later. The
-	// call to rename has just confirmed the roles.
+	// hierarchy separator may be "/" or ".". The call to rename has just
+	// confirmed the roles.
 	isBelow := func(name string) bool {
 		return strings.HasPrefix(name, source.Name+"/") || strings.HasPrefix(name, source.Name+".")
 	}
@@ -157,8 +160,9 @@ func (j *job) removeStaleMessages(ctx context.Context, passive status) error {
 		copied := passive[name]
 		source, exists := current[copied.GUID]
 		// Listing a folder is expensive, so skip it unless messages have left
-		// the source since it was copied. Departures are counted even if as
-		// many new messages have arrived.
+		// the source since it was copied. The passive folder's counters serve
+		// as an earlier snapshot of the source's. They reveal departures even
+		// if as many new messages have arrived, because those advance UIDNext.
 		hasDepartures := exists && source.countDepartedSince(copied) != 0
 		if !hasDepartures || copied.Messages == 0 {
 			continue
@@ -247,6 +251,8 @@ func (j *job) renewReplacedFolderIDs(ctx context.Context, before status, after s
 		isCreated := !isGUIDOld && name != "INBOX"
 		hasOldMail := isCreated && copied[f.GUID].UIDNext > f.UIDNext
 		if hasOldValidity || hasOldMail {
+			// UIDVALIDITY must increase (RFC 9051 §2.3.1.1), and is
+			// conventionally a timestamp.
 			validity := max(f.UIDValidity+1, number(time.Now().Unix()))
 			updateErr := j.clientOn(j.active).Update(ctx, f.Name, mailbox.Change{GUID: newGUID(), UIDValidity: validity})
 			err = errors.Join(err, updateErr, fmt.Errorf("folder %s was replaced during sync", f.Name))

@@ -4,14 +4,19 @@ package replication
 // DESIGN.md. Other files may read the state, but must change it through these
 // methods and save the checkpoint before acting on the change.
 //
-// There are two typical paths away from normal operation and back:
+// The phase combines two facts: whether the mailbox is suspended, and whether a
+// reseed is scheduled. Neither is true in replicating, and both are in
+// resuming. Lifting a suspension therefore doesn't cancel a scheduled reseed,
+// and archiving the passive mailbox doesn't lift a suspension. Only a
+// comparison does that, in which a job checks all messages on both servers and
+// finds that syncing is safe. There are two typical paths away from normal
+// operation and back:
 //
-//   - If the passive mailbox is damaged: replicating, reseedPending, and then
+//   - If the passive mailbox is damaged: replicating, reseedPending, and
 //     replicating again once that mailbox has been archived.
 //   - If syncing could destroy mail: replicating, suspended, resuming when an
-//     admin makes a decision, and suspended again once the passive mailbox has
-//     been archived. Archiving doesn't lift the suspension itself. That's left
-//     to the next comparison, which finds that syncing is safe.
+//     admin makes a decision, suspended once the passive mailbox has been
+//     archived, and replicating after the next comparison.
 
 // phase is a state in a mailbox's replication state machine.
 type phase string
@@ -33,9 +38,11 @@ type mailboxState struct {
 	Phase      phase `json:"Phase"`
 	NeedsMerge bool  `json:"NeedsMerge"` // the passive mailbox was used, and its changes haven't been merged yet
 
-	Passive           Side   `json:"Passive"` // the server that Damage and any scheduled reseed apply to
-	Damage            Damage `json:"Damage"`
-	IsOverReseedLimit bool   `json:"IsOverLimit"` // suspended for reaching maxReseeds
+	Passive Side   `json:"Passive"` // the server that Damage and any scheduled reseed apply to
+	Damage  Damage `json:"Damage"`
+	// IsOverReseedLimit is set if the mailbox was suspended after maxReseeds
+	// reseeds. Jobs then stop early, so that they don't use more disk space.
+	IsOverReseedLimit bool `json:"IsOverLimit"`
 
 	// IsEmptied is Damage's counterpart for the active server. It records, by
 	// Side, that the server was active in the last comparison and had lost all
@@ -86,7 +93,9 @@ var transitions = map[event]map[phase]phase{
 	passiveReplaced: {reseedPending: replicating, resuming: suspended},
 }
 
-// applyEvent applies e. All phase changes must go through it.
+// applyEvent applies e. All phase changes must go through it. A scheduled
+// reseed and IsOverReseedLimit concern one particular passive mailbox, so
+// passiveReplaced clears both.
 func (s *mailboxState) applyEvent(e event) {
 	if next, exists := transitions[e][s.Phase]; exists {
 		s.Phase = next

@@ -17,8 +17,9 @@ type Summary struct {
 	Through        time.Time // the passive mailbox is in sync as of this time; zero if unknown
 	// Fingerprints is zero unless the last job left the two mailboxes
 	// identical. They remain identical for as long as both servers have these
-	// fingerprints, regardless of which one is active, unless
-	// Fingerprints.IsDelivering is true.
+	// fingerprints, whichever is active. The exception is when
+	// Fingerprints.IsDelivering is true, because a delivery in progress could
+	// store a message without changing them.
 	Fingerprints Fingerprints
 	// Locations holds the mailbox's directories on each server.
 	Locations [2]doveadm.Location
@@ -33,10 +34,11 @@ type Summary struct {
 
 	HasStaleSubscriptions bool // the passive server's folder subscriptions are out of date
 
-	// MassLossAt is when a job failed while the active server was missing most
-	// of its mailboxes, which the scheduler takes as confirmation that this one
-	// was lost, unless it's suspended. It's reset to zero once this mailbox's
-	// files are back.
+	// MassLossAt is when this mailbox's job first failed while the active
+	// server was missing most of its mailboxes, as after losing a disk. It's
+	// reset to zero once this mailbox's files are back. The scheduler takes it
+	// as confirmation that a missing mailbox was lost, unless a suspension
+	// could explain the failure.
 	MassLossAt     time.Time
 	IsBeingRemoved bool // the user was removed, but the passive mailbox hasn't been archived yet
 	IsRemoved      bool // the user was removed and the mailbox archived; neither server has known the user since
@@ -49,10 +51,10 @@ type CopySummary struct {
 	Messages     int  // message count at that push, including deleted mail
 	LiveMessages int  // message count at that push, excluding deleted mail
 
-	// Exemption lets this server skip its UID bump when it becomes active, and
-	// continue the other server's UID sequence instead. It's valid only while
-	// both servers still have Summary.Fingerprints, and is empty if skipping
-	// the bump would be unsafe.
+	// Exemption is a token that lets this server skip its UID bump after a
+	// planned switchover, and continue the other server's UID sequence instead.
+	// It's valid only while both servers still have Summary.Fingerprints, and
+	// is empty if skipping the bump would be unsafe.
 	Exemption mailbox.Exemption
 
 	Damage     Damage // how much mail (none, some or all) this server was found to be missing while passive

@@ -60,17 +60,17 @@ const (
 // deduplication are never returned, because later merges need them as evidence.
 func findSuperseded(all copies) copies {
 	isTombstone := func(m message) bool { return m.isExpunged && !m.hasFlag(mail.DuplicateKeyword) }
-	isVisible, lastTombstone := map[string]bool{}, map[string]number{} // by GUID
+	hasLiveCopy, lastTombstone := map[string]bool{}, map[string]number{} // by GUID
 	for _, m := range all {
 		if m.isLive() {
-			isVisible[m.GUID] = true
+			hasLiveCopy[m.GUID] = true
 		}
 		if isTombstone(m) {
 			lastTombstone[m.GUID] = max(lastTombstone[m.GUID], m.UID)
 		}
 	}
 
-	hasOtherCopy := func(m message) bool { return isVisible[m.GUID] || m.UID < lastTombstone[m.GUID] }
+	hasOtherCopy := func(m message) bool { return hasLiveCopy[m.GUID] || m.UID < lastTombstone[m.GUID] }
 	return all.filter(isTombstone).filter(hasOtherCopy)
 }
 
@@ -104,16 +104,15 @@ func (j *job) dropMoveTombstones(ctx context.Context, now status) error {
 }
 
 // dropExpiredTombstones destroys passive tombstones that are no longer in the
-// active server's Expunged folder, and updates f, the status of both servers.
-// If we left this to doveadm, it would keep them for another week in
+// active server's Expunged folder, and updates the passive server's entry in
+// statuses. If we left this to doveadm, it would keep them for another week in
 // RemovedFolder, where they'd look like mail that the active server has lost.
-func (j *job) dropExpiredTombstones(ctx context.Context, f statusBySide) error {
-	onActive, onPassive := f[j.active].expunged(), f[j.passive].expunged()
-	// The passive folder is a replica, so it can serve as an earlier snapshot
-	// of the active one. If no tombstones have left the active folder since
-	// that snapshot, none can have expired. If a merge is due, both folders may
-	// have changed, so the counters prove nothing and we have to list the
-	// messages.
+func (j *job) dropExpiredTombstones(ctx context.Context, statuses statusBySide) error {
+	onActive, onPassive := statuses[j.active].expunged(), statuses[j.passive].expunged()
+	// Avoid listing the messages if the counters show that no tombstone has
+	// left the active folder. The passive folder is a replica, so it can serve
+	// as an earlier snapshot to compare with. That doesn't work if a merge is
+	// due, since both folders may have changed.
 	hasShrunk := onActive.countDepartedSince(onPassive) > 0 || j.checkpoint.NeedsMerge
 	hasCopies := onPassive.Messages != 0 && onActive.GUID == onPassive.GUID
 	if !hasCopies || !hasShrunk {
@@ -137,13 +136,12 @@ func (j *job) dropExpiredTombstones(ctx context.Context, f statusBySide) error {
 		return !j.checkpoint.NeedsMerge || m.wasAlreadyIn(j.checkpoint.Folders[j.passive].expunged())
 	}
 	expired := both.filter(func(m message) bool { return !isOnActive[m.key()] && wasCopied(m) })
-	return j.destroyTombstones(ctx, j.passive, f[j.passive], expired)
+	return j.destroyTombstones(ctx, j.passive, statuses[j.passive], expired)
 }
 
 // tidy destroys redundant tombstones on both servers and reclaims their space.
-// Call it after recording a push. It waits until enough tombstones have
-// accumulated for isTidyingDue, but force raises their count so that it's due
-// at once.
+// Call it after recording a push. Unless force is set, it waits until enough
+// tombstones have accumulated (see isTidyingDue).
 func (j *job) tidy(ctx context.Context, force bool) error {
 	// The passive server keeps tombstones in both RemovedFolder and Expunged.
 	hasTombstones := j.checkpoint.RemovedStatus[j.passive].Messages+j.checkpoint.Folders[j.passive].expunged().Messages > 0
@@ -151,10 +149,9 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 		j.checkpoint.forceTidy(j.passive)
 	}
 
-	// If checkpoint.UnfinishedPush is set for the passive server, a push may
-	// have removed a moved message from its old folder without adding it to the
-	// new one, so wait for the next push. Until then, a tombstone may be needed
-	// to restore the message.
+	// An unfinished push may have removed a moved message from its old folder
+	// without adding it to the new one. A tombstone may be needed to restore
+	// the message, so wait for the next push.
 	hasPartialMove := j.checkpoint.UnfinishedPush.isTo(j.passive)
 	if j.isTidyingDue() && !hasPartialMove {
 		if err := j.dropOldTombstones(ctx); err != nil {
@@ -162,10 +159,11 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 		}
 	}
 
-	// An mdbox only frees space when it's purged. Besides purging at the
-	// threshold, we purge any smaller amount in the job that does the daily
-	// scan of all message files. A failed purge doesn't affect the mail, and
-	// the next push will retry it.
+	// An mdbox only frees space when it's purged. Unpurged is the number of
+	// bytes destroyed since the last purge. We purge when it reaches the
+	// threshold, and regardless of the threshold if this job did the daily scan
+	// of all message files, which sets ScannedAt to j.Began. A failed purge
+	// doesn't affect the mail, and the next push will retry it.
 	threshold := minPurge + j.checkpoint.Folders[j.passive].countMessages()*purgePerMessage
 	isDailyPurge := j.checkpoint.Unpurged > 0 && j.checkpoint.ScannedAt.Equal(j.Began)
 	isWorthwhile := j.checkpoint.Unpurged >= threshold || isDailyPurge
@@ -183,8 +181,9 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 // isTidyingDue reports whether the passive server has accumulated enough
 // tombstones to justify listing all of its messages.
 func (j *job) isTidyingDue() bool {
-	// Untidied counts the tombstones there that dropOldTombstones hasn't seen
-	// yet or had to put off destroying.
+	// Each push adds the passive server's new tombstones to Untidied, and
+	// dropOldTombstones resets it to the number that it had to put off
+	// destroying.
 	return j.checkpoint.Untidied*listedPerTombstone > j.checkpoint.Folders[j.passive].countMessages()
 }
 
@@ -205,8 +204,7 @@ func (j *job) dropOldTombstones(ctx context.Context) error {
 
 	// The user may be changing the mailbox, so a tombstone has to be superseded
 	// on both servers. A replicated tombstone has the same key (folder GUID,
-	// UID and message GUID) on both, so the active server's counters also apply
-	// to the passive copy.
+	// UID and message GUID) on both.
 	superseded := [2]copies{}
 	superseded[j.active], superseded[j.passive] = findSuperseded(onActive), findSuperseded(onPassive)
 	serverCount := map[copyKey]int{}
@@ -215,7 +213,9 @@ func (j *job) dropOldTombstones(ctx context.Context) error {
 	}
 	// Keep any tombstone that was added after the ExpungedStatus snapshot. It
 	// may belong to a deletion that was still in progress during the push,
-	// which the next job would then mistake for lost mail.
+	// which the next job would then mistake for lost mail. wasAlreadyIn goes by
+	// folder GUID and UID, so the active server's snapshot also works for the
+	// passive copy.
 	isRedundant := func(m message) bool {
 		return serverCount[m.key()] == 2 && m.wasAlreadyIn(j.checkpoint.ExpungedStatus[j.active])
 	}

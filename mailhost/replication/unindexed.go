@@ -16,7 +16,10 @@ import (
 // neither on the new active server nor delivered again.
 //
 // "doveadm fetch" does wait for the lock, so we use it to open each folder
-// first.
+// first. Fingerprints tell us when that's needed, because Dovecot runs our hook
+// before every delivery, and the hook touches a file that they cover. A
+// fingerprint's DeliveryPart therefore changes even for an unindexed delivery,
+// and IsDelivering means that one may still be in progress.
 
 // indexDeliveries has the active server index any mail that may have been
 // delivered without updating the index. recorded is that server's fingerprint
@@ -24,22 +27,18 @@ import (
 //
 // It reports whether this call established that all deliveries are indexed. If
 // so, and the job succeeds, a switchover needn't redeliver this mailbox's
-// earlier mail. It returns false if it skips the work, as it does for an
-// unchanged mailbox, or can't finish it. That isn't a failure: the job
-// continues, and the scheduler still relies on the last job for which the
-// result was true.
+// earlier mail. It returns false if it skips the work or can't finish it. The
+// job then continues, but a switchover can only leave out the mail that an
+// earlier job vouched for.
 func (j *job) indexDeliveries(ctx context.Context, recorded doveadm.Fingerprint) (isCertain bool) {
 	// Opening every folder is our most expensive query, so only do it if the
-	// mailbox has changed, and either there's a sign of a delivery or a
-	// switchover is under way.
+	// mailbox has changed, and either there may have been a delivery or a
+	// switchover needs a true result.
 	//
 	// current is the fingerprint that the scheduler took for this job, and
-	// Indexed is the one from the last time we opened every folder. Their
-	// DeliveryParts differ if a delivery has started in between, even an
-	// unindexed one. IsDelivering means that a delivery may still be in
-	// progress. If either fingerprint is unknown (zero), assume that there was
-	// a delivery. Mail from before the scheduler's first round, for example,
-	// leaves no marker.
+	// Indexed is the one from the last time we opened every folder. If either
+	// is unknown (zero), assume that there was a delivery, since mail that
+	// predates our hook leaves no trace in DeliveryPart.
 	current := j.Fingerprints[j.active]
 	hasChanged := current == 0 || current != recorded || current.IsDelivering()
 	isUnknown := current == 0 || j.checkpoint.Indexed == 0

@@ -15,8 +15,11 @@ import (
 // verifyPush checks the outcome of a push. before is both servers' folder
 // status before the push, and it returns their status after it. It compares all
 // messages if the folder counters differ or isComparisonDue is set, as it is
-// for a full (non-incremental) push. If it returns an error, the push must not
-// be recorded, and syncWithRetries normally tries again with a full comparison.
+// for a full (non-incremental) push.
+//
+// If it returns an error, the push must not be recorded. syncWithRetries then
+// normally tries again, this time checking every message for damage first. If
+// the attempts keep failing with errDiffers, it schedules a reseed.
 func (j *job) verifyPush(ctx context.Context, before statusBySide, isComparisonDue bool) (after statusBySide, err error) {
 	active, passive := j.active, j.passive
 	if after, err = j.readFolders(ctx); err != nil {
@@ -26,8 +29,8 @@ func (j *job) verifyPush(ctx context.Context, before statusBySide, isComparisonD
 	// Check for three kinds of damage that the sync itself may have done:
 	// confusing a recreated folder with the old one, replicating the loss of a
 	// file, and assigning UIDs on the passive server that the active one hasn't
-	// used yet. The first and third steps also repair the folders, and then
-	// return an error so that we push again.
+	// used yet. renewReplacedFolderIDs and reseedOvertaking repair what they
+	// find, but still return an error so that we push again.
 	if err := j.renewReplacedFolderIDs(ctx, before[active], after); err != nil {
 		return after, err
 	}
@@ -58,13 +61,14 @@ func (j *job) checkNothingVanished(ctx context.Context, before status, after sta
 	}
 
 	// Each message that left the user's folders should have added a tombstone
-	// to Expunged. If none are missing, nothing was lost.
+	// to Expunged. A negative count means surplus tombstones, which aren't a
+	// loss.
 	if after[j.active].countUnexplainedDepartures(before) <= 0 {
 		return nil
 	}
-	// NeedsMerge stays set until the push that follows the merge is recorded.
-	// The merge has therefore just run, and may have spread a loss in either
-	// direction, so fail the push and redo it.
+	// NeedsMerge stays set until the push that follows a merge is recorded, so
+	// this is that push. A merge can spread a loss in either direction, so fail
+	// the push and redo it.
 	if j.checkpoint.NeedsMerge {
 		return errVanished
 	}
@@ -101,11 +105,12 @@ func (j *job) compareMessages(ctx context.Context, before status, after statusBy
 		return err
 	}
 
-	// We only replicate the namespace that contains INBOX. Fetch the first
-	// message in every personal folder, to find out whether the user has mail
-	// in another one. Ignore errors: this query also opens virtual folders and
-	// shared inboxes, and a problem there shouldn't block replication.
-	samples, _ := mailbox.Fetch[message](ctx, j.clientOn(j.active), "mailbox", /* fields */
+	// We only replicate the namespace that contains INBOX. To find out whether
+	// the user has mail in another one, fetch the folder name (doveadm's
+	// "mailbox" field) of the first message in every personal folder. Ignore
+	// errors: this query also opens virtual folders and shared inboxes, and a
+	// problem there shouldn't block replication.
+	firstMessages, _ := mailbox.Fetch[message](ctx, j.clientOn(j.active), "mailbox", // fields
 		mailbox.FirstOfEachFolder(), mailbox.ShortListing)
 
 	now, err := j.readStatus(ctx, j.active, j.FolderPatterns...)
@@ -113,7 +118,7 @@ func (j *job) compareMessages(ctx context.Context, before status, after statusBy
 		return err
 	}
 
-	for _, m := range samples {
+	for _, m := range firstMessages {
 		isOwn := now[m.Folder].GUID != "" || before[m.Folder].GUID != ""
 		if !isOwn && !j.IsForeign(m.Folder) { // not shared or public, so it's the user's mail, but we'd never replicate it
 			return fmt.Errorf("folder %s is outside the INBOX namespace", m.Folder)
@@ -157,19 +162,22 @@ func findDifference(before, now, passive status, all copies, active Side) (diffe
 		}
 	}
 
-	// Compare the messages.
-	stored := [2]map[copyKey]*message{{}, {}}
+	// Index each server's messages, so that we can look up their counterparts.
+	// A folder that's missing from earlier, latest or copied has zero counters
+	// there.
+	bySide := [2]map[copyKey]*message{{}, {}}
 	for i, m := range all {
-		stored[m.side][m.key()] = &all[i]
+		bySide[m.side][m.key()] = &all[i]
 	}
 
 	diverged = status{}
 	for _, m := range all {
-		other, isOnBoth := stored[m.side.Other()][m.key()]
+		other, isOnBoth := bySide[m.side.Other()][m.key()]
 		old, isKnown := earlier[m.FolderGUID]
 
-		// The passive server must have a message that existed before the push,
-		// or whose UID is below the passive folder's UIDNEXT.
+		// The passive server must have a message that existed before the push.
+		// It must also have a newer one whose UID its folder has already
+		// passed, since new mail can't be given a UID below UIDNEXT.
 		shouldBeCopied := m.side == active && m.UID < max(old.UIDNext, copied[m.FolderGUID].UIDNext)
 		isMissing := shouldBeCopied && !isOnBoth
 

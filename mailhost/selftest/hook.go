@@ -17,9 +17,10 @@ import (
 // The delivery test only covers running it as root, and an unprivileged user
 // may be unable to read the hook's settings or look up users.
 func (r *testRun) tryLoginHook(ctx context.Context) error {
-	// The site's own post-login scripts run the hook with OpConfirmLogin, to
-	// check that logins are still allowed. Do the same as each script's owner.
-	// The hook then executes the next program, for which /bin/true stands in.
+	// A post-login script of the site's that drops root privileges runs the
+	// hook again with OpConfirmLogin, to check that logins are still allowed.
+	// Do the same as each such script's USER:GROUP. The hook then executes the
+	// next program, for which /bin/true stands in.
 	for _, owner := range r.HookSettings.ScriptOwners {
 		if out, err := r.runHook(ctx, owner, "" /* home */, hook.OpConfirmLogin, "/bin/true"); err != nil {
 			return loginHookError(owner, out, err)
@@ -29,16 +30,14 @@ func (r *testRun) tryLoginHook(ctx context.Context) error {
 		return nil
 	}
 
-	// The hook also bumps UIDs at login, though only on a pair. On this site it
-	// does so without being root, so try that as the mail's owner. The group is
-	// the userdb's gid for LMTP, or else Dovecot's mail_gid, or else the lmtp
-	// service's group.
+	// On a pair, the hook also bumps UIDs at login. This site has it do so
+	// without being root, so try that as the mail's owner.
 	owner := r.fakeUser.systemUser + ":" + cmp.Or(r.fakeUser.userdbFields["lmtp"]["gid"], r.MailGID, r.serviceGID)
-	// First check that the hook can use the site's userdb, by reading the
-	// marker (the file that records a mailbox's last bump) of the model, who is
-	// a real user. That changes nothing. Then remove the fake user's marker and
-	// bump its mailbox again. Those two steps use the test's userdb (see
-	// runHook).
+	// The hook records a mailbox's last bump in a marker file. Reading the
+	// marker of the model, who is a real user, checks that the hook can use the
+	// site's userdb, without changing a real mailbox. The test delivery has
+	// already bumped the fake user's mailbox, so its marker must be removed
+	// before it can be bumped again.
 	for _, step := range []struct {
 		home string
 		op   mailbox.Operation
@@ -63,9 +62,11 @@ func loginHookError(owner, output string, err error) error {
 }
 
 // runHook runs the hook as owner, given as USER:GROUP, or as root if owner is
-// empty. It returns the combined stdout and stderr. home becomes $HOME. If it's
-// inside the self-test directory, the hook looks users up in the test's userdb.
-// If it's empty, the hook uses the site's.
+// empty. It returns the combined stdout and stderr.
+//
+// home becomes $HOME, which is how the hook recognizes a self-test. If it's
+// inside r.Dir, the hook looks users up in the test's userdb. If it's empty,
+// the hook uses the site's.
 func (r *testRun) runHook(ctx context.Context, owner, home string, op mailbox.Operation, arg string) (string, error) {
 	args := []string{r.Hook(), string(op), arg}
 	if owner != "" {

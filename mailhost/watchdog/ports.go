@@ -55,10 +55,10 @@ var (
 	sessionServer = regexp.MustCompile(`(?m)^\s+server=.* addr=(\S+):\d+`)
 )
 
-// misroutedError means that our HAProxy is running, but the greeting didn't
-// come through it from the active Dovecot. It's reported as
-// FindingProxyMisleads even if it holds errNoProxy, which on its own means
-// FindingProxyDown.
+// misroutedError means that our HAProxy answers on its stats socket, but the
+// greeting didn't come through it from the active Dovecot. It's reported as
+// FindingProxyMisleads even if it holds errNoProxy. A bare errNoProxy means
+// that the stats socket didn't answer either, which is FindingProxyDown.
 type misroutedError struct{ error }
 
 // portCheck holds the state for checkProxy and checkPassiveDovecot.
@@ -77,8 +77,9 @@ func (c *portCheck) checkProxy(ctx context.Context, info runInfo) []api.Finding 
 	all := c.settings.listClientPorts(ctx)
 	var ports []dovecot.UserPort
 	for _, service := range []string{"imap-login", "pop3-login", "managesieve-login"} {
-		// Dovecot logs every probe, so a routine run only probes half of each
-		// service's ports.
+		// Dovecot logs every probe, so routine runs alternate between the two
+		// halves of each service's ports. The run after a finding probes them
+		// all.
 		servicePorts := slices.DeleteFunc(slices.Clone(all), func(p dovecot.UserPort) bool { return p.Service != service })
 		ports = append(ports, portsForThisRun(servicePorts, info)...)
 	}
@@ -137,9 +138,9 @@ func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovec
 		return nil
 	}
 
-	// HAProxy is running, so try bypassing it. If Dovecot responds, or the
-	// other server can't be reached at all, the fault is in the route to
-	// Dovecot. Otherwise it's in Dovecot itself.
+	// HAProxy is running, so try bypassing it. If Dovecot responds, the fault
+	// is in the route to it. The same goes if we can't reach it at all, unless
+	// it's on this server, where there's no network to blame.
 	direct := probeDirectly(ctx, site.ActiveAddr, port)
 	isUnreachable := !direct.isConnected && !errors.Is(direct.err, syscall.ECONNREFUSED)
 	switch {
@@ -160,9 +161,9 @@ func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovec
 // such as a firewall, so those faults are kept and changed to
 // FindingProxyMisleads.
 func (c *portCheck) dropActiveServerFaults(site Site, faults []portFault) (kept []portFault) {
-	// c.failingSince times the failure across runs. The loop sets it again if
-	// Dovecot is still failing. The timer restarts while the active server is
-	// reporting a problem of its own.
+	// The timer in c.failingSince stops unless the loop finds that Dovecot is
+	// still failing. It restarts while the active server is reporting a problem
+	// of its own or isn't reporting at all (IsActiveFaulty).
 	since := c.failingSince
 	c.failingSince = time.Time{}
 	if since.IsZero() || site.IsActiveFaulty {

@@ -56,10 +56,10 @@ func (c *postfixCheck) checkListeners(ctx context.Context, info runInfo) []api.F
 		faults = append(faults, portFault{kind: api.FindingPostfixDown, port: smtpPort, text: text})
 	}
 
-	// Postfix logs every probe, so routine runs alternate between two halves of
-	// the listeners. Those with a GreetDelay (postscreen) are probed on every
-	// run. Their probes take longer to time out, so skipping a run as well
-	// would make a failure too slow to detect.
+	// Postfix logs every probe, so unless the run is thorough, probe only half
+	// of the listeners, alternating between runs. Always probe those with a
+	// GreetDelay (postscreen). They take longer to time out, so skipping a run
+	// as well would make a failure too slow to detect.
 	selected := portsForThisRun(listeners, info)
 	listeners = slices.DeleteFunc(listeners, func(l postfix.Listener) bool { return l.GreetDelay == 0 && !slices.Contains(selected, l) })
 
@@ -90,6 +90,10 @@ func probeRecipient(users []string) string {
 
 // probeListener connects to l and checks its greeting and TLS. On port 25, it
 // also starts a message to recipient, but stops before DATA.
+//
+// The result has a deferralError if Postfix responds but can't accept any mail,
+// for example because a lookup table is down. A rejection by the site's policy,
+// such as for an unknown recipient, isn't an error.
 func probeListener(ctx context.Context, l postfix.Listener, recipient string) probeResult {
 	p := probe{
 		dialect:          smtpDialect,
@@ -104,9 +108,10 @@ func probeListener(ctx context.Context, l postfix.Listener, recipient string) pr
 	}
 	result := p.run(ctx)
 
-	// With smtpd_delay_reject = no, or at a connection limit, the site's policy
-	// can reject us as early as the greeting or the first EHLO. Such a reply
-	// (5xx, 450 or 421 4.7.x) shows that Postfix is healthy.
+	// p.run ignores policy rejections of the message. With smtpd_delay_reject =
+	// no, or at a connection limit, they can also come as early as the greeting
+	// or the first EHLO. Ignore those too, since they show that Postfix is
+	// working.
 	if rejection, isRejected := result.err.(rejectionError); isRejected && policyReply.MatchString(rejection.reply) {
 		result.err = nil
 	}
@@ -158,8 +163,10 @@ func (c *postfixCheck) checkFallback(ctx context.Context, _ runInfo) []api.Findi
 	return nil
 }
 
-// checkBacklog records the queue size for the next report, and returns a
-// finding if too many messages for Dovecot users are overdue.
+// checkBacklog records the queue size for the next report, or zero if it can't
+// be read. It returns a finding if too many messages for Dovecot users are
+// overdue, along with Postfix's reason for deferring one of them, if any has
+// been tried.
 func (c *postfixCheck) checkBacklog(ctx context.Context, info runInfo) []api.Finding {
 	age := backlogIntervals * c.Interval
 	q, err := postfix.ReadQueue(ctx, c.listUsers(ctx, info.isAfterReload), time.Now().Add(-age))
@@ -177,8 +184,8 @@ func (c *postfixCheck) checkBacklog(ctx context.Context, info runInfo) []api.Fin
 }
 
 // listUsers returns the cached list of Dovecot users, refreshing it every
-// listIntervals or if forceRefresh is set, as it is when an admin reloads our
-// service. If the refresh fails, it returns the previous list.
+// listIntervals or if forceRefresh is set. If the refresh fails, it returns the
+// previous list.
 func (c *postfixCheck) listUsers(ctx context.Context, forceRefresh bool) []string {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()

@@ -23,11 +23,12 @@ import (
 //
 // They're called about once per Watchdog.Interval, but only do their expensive
 // work after a change or at longer intervals. In between, they reuse the last
-// result.
+// result, because a run that returns no findings clears the earlier ones.
 
 const (
 	// settingsFile holds the digest of the last Dovecot configuration that
-	// passed verify.
+	// passed verify. A digest is a hash of Dovecot's effective settings and the
+	// metadata of its configuration files.
 	settingsFile = "settings.json"
 
 	// How often the expensive work is repeated, as multiples of
@@ -48,9 +49,9 @@ type settingsCheck struct {
 
 	// checkMu guards the cached result of verify.
 	checkMu   sync.Mutex
-	digest    string // hash of the configuration that failure applies to; "" if nothing is cached
+	digest    string // digest of the configuration that failure applies to; "" if nothing is cached
 	failure   error
-	checkedAt time.Time // when the configuration was last fully checked
+	checkedAt time.Time // when verify last ran dovecot.CheckSetup; only used to retry a failure
 
 	// instanceMu guards the cached result of loadInstance.
 	instanceMu sync.Mutex
@@ -90,6 +91,8 @@ func (c *settingsCheck) verify(ctx context.Context) error {
 		return c.failure
 	}
 
+	// If the file is missing or corrupt, passedDigest stays empty and we just
+	// check again.
 	var passedDigest string
 	if c.loadState(settingsFile, &passedDigest); digest == passedDigest {
 		c.digest, c.failure = digest, nil
@@ -108,8 +111,9 @@ func (c *settingsCheck) verify(ctx context.Context) error {
 	return c.failure
 }
 
-// loadInstance returns the locations of Dovecot's files. The first successful
-// result is cached, because doveconf stops working after a bad edit.
+// loadInstance returns the locations of Dovecot's files, or the zero value if
+// they can't be determined yet. The first successful result is cached, because
+// doveconf stops working after a bad edit.
 func (c *settingsCheck) loadInstance(ctx context.Context) dovecot.Instance {
 	c.instanceMu.Lock()
 	defer c.instanceMu.Unlock()
@@ -132,9 +136,8 @@ func (c *settingsCheck) isDovecotRunning(ctx context.Context) bool {
 
 // checkOutdated reports programs and files that haven't picked up an upgrade.
 // Upgrading mailraft restarts the watchdog, so the files only need to be
-// checked occasionally. They're always checked on a thorough run: the first,
-// one after a reload, or one that follows a finding, which keeps that finding
-// from clearing too early.
+// checked occasionally. They're also checked on every thorough run, which
+// includes any run after a finding, so skipping them never clears one.
 func (w *Watchdog) checkOutdated(ctx context.Context, info runInfo) []api.Finding {
 	old := w.ListOldPrograms(ctx)
 	if info.isThorough() || info.previousRuns%outdatedFilesIntervals == 0 {
@@ -151,8 +154,9 @@ func (w *Watchdog) checkOutdated(ctx context.Context, info runInfo) []api.Findin
 	return newFinding(api.FindingOutdated, "%s", strings.Join(old, ", "))
 }
 
-// selfTestCheck runs the self-test, which tests delivery to a temporary
+// selfTestCheck runs Watchdog.SelfTest, which tests delivery to a temporary
 // mailbox, at startup, whenever Dovecot's configuration changes, and daily.
+// Only run uses its fields, so they need no lock.
 type selfTestCheck struct {
 	*Watchdog
 	settings *settingsCheck

@@ -72,7 +72,7 @@ type userProbe struct {
 	searchErrors            int
 	hasSearchFailed         bool
 
-	learnedAt time.Time
+	lastLearnAttempt time.Time
 	// passdbMisses counts consecutive passdb lookups that didn't succeed, but
 	// that tryPassdb didn't treat as errors.
 	passdbMisses int
@@ -160,20 +160,21 @@ func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 }
 
 func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, error) {
-	var failure error // error for a known user who still exists
+	var knownErr error // error for a known user, other than "unknown user"
 	p.notFound = nil
 	for i, u := range slices.Clone(p.state.Known) {
 		err := p.tryUser(ctx, u.Name)
 		switch {
 		case err == nil:
 			return api.UsersServed, nil
+		// We're out of time. run decides whether that really counts as a failure.
 		case ctx.Err() != nil:
 			p.state.Known = slices.Concat(p.state.Known[i+1:], p.state.Known[:i+1]) // start with a different user next time
 			return api.UsersFailed, err
 		case isUserNotFound(err):
 			p.notFound = append(p.notFound, u.Name)
 		default:
-			failure = err
+			knownErr = err
 		}
 	}
 
@@ -182,9 +183,9 @@ func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, er
 	users, err := p.listUsers(ctx)
 	switch {
 	case err == nil:
-		return p.search(ctx, users, failure != nil)
-	case failure != nil:
-		return api.UsersFailed, failure
+		return p.search(ctx, users, knownErr != nil)
+	case knownErr != nil:
+		return api.UsersFailed, knownErr
 	case len(p.state.Known) > 0:
 		return api.UsersFailed, err
 	}
@@ -242,9 +243,9 @@ func (p *userProbe) search(ctx context.Context, users []string, hasKnownError bo
 }
 
 // forgetDeletedUsers removes the users in p.notFound from the known list. Only
-// call it after a lookup has worked. If none do, the database may just be
-// temporarily empty. It never empties the list, which could otherwise happen if
-// a user in p.notFound then worked during the search.
+// call it after a lookup has worked, since the database may otherwise just be
+// temporarily empty. If every known user is in p.notFound, one of them has
+// since worked during the search, so the list is left alone.
 func (p *userProbe) forgetDeletedUsers() {
 	others := slices.DeleteFunc(slices.Clone(p.state.Known), func(u knownUser) bool { return slices.Contains(p.notFound, u.Name) })
 	if len(others) > 0 {
@@ -255,10 +256,10 @@ func (p *userProbe) forgetDeletedUsers() {
 // learnUsers occasionally tops up the list of known users, so that one broken
 // account doesn't trigger a search.
 func (p *userProbe) learnUsers(ctx context.Context) {
-	if len(p.state.Known) >= maxKnown || time.Since(p.learnedAt) < learnInterval {
+	if len(p.state.Known) >= maxKnown || time.Since(p.lastLearnAttempt) < learnInterval {
 		return
 	}
-	p.learnedAt = time.Now()
+	p.lastLearnAttempt = time.Now()
 
 	users, _ := p.listUsers(ctx) // best effort; we already have one working user
 	// Some listed users may not work, so try up to twice as many as we keep.
@@ -330,7 +331,9 @@ func (p *userProbe) tryPassdb(ctx context.Context, name string) error {
 		return err
 	}
 
-	// Back off after a handful of misses, because Dovecot may log each one.
+	// After a handful of consecutive misses, assume that this passdb doesn't
+	// support lookups, and stop treating its errors as faults until one
+	// succeeds. Pause the lookups too, because Dovecot may log each one.
 	if p.passdbMisses++; p.passdbMisses >= 2*maxKnown {
 		p.state.HasPassdb, p.passdbMisses, p.passdbPausedAt = false, 0, time.Now()
 	}

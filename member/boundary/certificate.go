@@ -22,11 +22,15 @@ import (
 // CA in Boundary.CA, and the progress of a rotation in Boundary.Rotation. A
 // rotation has three steps:
 //
-//   - Trust: the new CA is added as Rotation.CA, while the old one continues to
-//     sign.
-//   - Switch: the two CAs swap places (NewCASigns), and each member gets a
-//     certificate from the new one.
-//   - Finish: the old CA is no longer trusted, and Rotation is reset to nil.
+//   - Trust: an administrator adds the new CA as Rotation.CA. The old one still
+//     signs.
+//   - Switch: once all members trust the new CA, the leader swaps the two
+//     (NewCASigns). Each member then gets a certificate from the new one.
+//   - Finish: once they all have, the administrator drops the old CA, which
+//     resets Rotation to nil.
+//
+// The code here never advances a rotation. It only follows the state, and
+// records how far this member has got.
 
 const (
 	renewInterval      = time.Hour        // minimum time between renewal attempts
@@ -103,8 +107,7 @@ func (auth *Authority) RenewCertificate(now time.Time) error {
 
 // recordCertificate updates the state, if necessary, with this member's
 // certificate serial number, the CA that signed it, and the newest CA that the
-// member trusts. A rotation can't move on to its next step until the state
-// shows that the members have caught up.
+// member trusts. A rotation waits for these records before its next step.
 func (auth *Authority) recordCertificate(ctx context.Context) {
 	issued, err := pki.IdentityOf(auth.Identity.Credentials().Cert.Leaf)
 	settings := auth.State.Settings()
@@ -132,9 +135,9 @@ func (auth *Authority) recordCertificate(ctx context.Context) {
 // signed the certificate, even after a crash.
 func (auth *Authority) followCA(ctx context.Context) error {
 	b, index := auth.boundaryWithIndex()
-	// The CA files on disk are current as of log index CAIndex. A member that's
-	// replaying the log has an older state, and must not take its CAs or its
-	// certificate from that.
+	// This is the same test as statePredatesCAFiles, but for the index at which
+	// we read b. A member that's replaying the log must not take its CAs or its
+	// certificate from a state older than its CA files.
 	if b.CA == nil || index < auth.Identity.CAIndex {
 		return nil
 	}
@@ -168,9 +171,10 @@ func (auth *Authority) followCA(ctx context.Context) error {
 	return nil
 }
 
-// trustCAs replaces this member's set of trusted CAs and, if it changed,
-// revalidates open connections. index is the log index as of which cas was read
-// from the state.
+// trustCAs saves cas as this member's set of trusted CAs, and closes any
+// connections whose peer is no longer trusted. index is the log index at which
+// cas was read from the state, and is saved as CAIndex. If the set hasn't
+// changed, trustCAs does nothing.
 func (auth *Authority) trustCAs(cas [][]byte, index uint64) error {
 	cas = slices.CompactFunc(slices.SortedFunc(slices.Values(cas), bytes.Compare), bytes.Equal)
 	current := slices.SortedFunc(slices.Values(auth.Identity.Credentials().CAs), bytes.Compare)
@@ -197,12 +201,12 @@ func signedBy(leaf *x509.Certificate, caDER []byte) (bool, error) {
 	return bytes.Equal(leaf.AuthorityKeyId, ca.SubjectKeyId), nil
 }
 
-// trustedPins returns the pins (fingerprints) of the newest CA that this member
-// trusts and the CA that signed its certificate.
+// trustedPins returns the pins (public key hashes) of the newest CA that this
+// member trusts and the CA that signed its certificate. The caller must already
+// have saved b.CA with trustCAs.
 //
-// The newest CA is normally b.CA. The exception is a rotation's trust step,
-// when the new CA is still in b.Rotation. It counts once this member has saved
-// it.
+// The newest CA is b.CA, except during a rotation's trust step. It's then the
+// one in b.Rotation, provided that this member has saved it.
 func (auth *Authority) trustedPins(b *tables.Boundary) (newest, signer string) {
 	creds := auth.Identity.Credentials()
 	newest, signer = pki.Pin(b.CA), pki.Pin(creds.IssuerDER)

@@ -14,13 +14,15 @@ import (
 
 // RenewClient issues a replacement for leaf, the certificate that the API
 // client peer connected with. Unlike members, clients don't have the CA's key
-// and can't do this themselves. csr must be for the same key as leaf. Early
-// renewals are rejected, since even a read-only client could otherwise flood
-// the Raft log with them.
+// and can't do this themselves. csr must be for the same key as leaf. Renewals
+// in the first two thirds of leaf's lifetime are rejected, since even a
+// read-only client could otherwise flood the Raft log with them. Each rejection
+// carries an SMTP code, which the admin server converts to an HTTP status.
 //
-// Members only accept client certificates whose serial numbers are in the
-// replicated state, so the new serial is recorded before the certificate is
-// returned.
+// Members only accept a client's certificate if the replicated state lists its
+// serial number, as either Serial or PreviousSerial. We record the new
+// certificate as Serial before returning it, and leaf as PreviousSerial, so
+// that leaf still works if the response is lost.
 func (auth *Authority) RenewClient(
 	ctx context.Context, peer pki.Identity, leaf *x509.Certificate, csr []byte,
 ) (r enroll.Renewal, err error) {
@@ -35,8 +37,8 @@ func (auth *Authority) RenewClient(
 		return r, mail.Replyf(450, "4.3.2", "this member has not caught up yet; try another member")
 	}
 	// Give up before the client, which waits a second longer. Otherwise it
-	// could renew through another member, and our late command would then
-	// overwrite the serial number of the certificate it got there.
+	// could renew leaf through another member, and our late command would then
+	// replace Serial, invalidating the certificate that it got there.
 	ctx, cancel := context.WithTimeout(ctx, ClientRenewTimeout)
 	defer cancel()
 	boundary, _ := auth.boundaryWithIndex()

@@ -22,7 +22,12 @@ import (
 // waiting for its disk should get time to recover, but there's no point in
 // waiting for a host that has lost power. A TCP ping tells the two apart,
 // because a running kernel accepts or refuses connections whatever state its
-// processes are in. See resubmit/DESIGN.md.
+// processes are in. This only works for a copy that shares its host with a
+// member, so hosts are identified by member ID.
+//
+// Every voter pings the hosts. Once the active copy's host has been silent to
+// the leader for host-failover-after, the leader calls ConfirmDead to have the
+// voters vote on it. See resubmit/DESIGN.md.
 
 const (
 	pingInterval     = 500 * time.Millisecond // also the timeout for each ping
@@ -47,9 +52,8 @@ type Detector struct {
 	Caller link.Caller
 	// Manager decides on failovers while this member is the leader.
 	Manager *resubmit.Manager
-	// Pressure returns this member's back pressure, or how close it is to being
-	// overloaded. It's sent with votes because Manager expects it in every
-	// report of probe results.
+	// Pressure returns this member's back pressure, which Manager expects along
+	// with any probe results.
 	Pressure func() resubmit.Pressure
 	// Ping opens and closes a TCP connection to addr, which is either host:port
 	// or a member's contact (ID@ADDRESS).
@@ -133,6 +137,7 @@ func (d *Detector) listHosts() map[mail.MemberID]host {
 	return hosts
 }
 
+// pingAll runs one round: it pings every host and updates d.histories.
 func (d *Detector) pingAll(ctx context.Context, hosts map[mail.MemberID]host) {
 	start, settings := time.Now(), d.State.Settings()
 	ctx, cancel := context.WithTimeout(ctx, pingInterval)
@@ -140,6 +145,7 @@ func (d *Detector) pingAll(ctx context.Context, hosts map[mail.MemberID]host) {
 
 	// responded holds the hosts that accepted or refused a connection on any
 	// port. accepted holds only those that accepted one on the cluster port.
+	// The pings run concurrently, so d.mu also guards these maps.
 	responded, accepted := map[mail.MemberID]bool{d.Self: true}, map[mail.MemberID]bool{}
 	ping := func(id mail.MemberID, addr string) {
 		err := d.Ping(ctx, addr)

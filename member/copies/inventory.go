@@ -18,12 +18,12 @@ import (
 // Inventories looks up which messages a mailbox already has in a given database
 // copy, and checks that such lookups work.
 //
-// After a failover, recent mail is resubmitted to the newly active copy, and
-// inventory.Transport uses these lookups to avoid delivering anything twice. It
-// shares our Reader, so its failures also show up in IMAPFaults.
+// The lookups matter after a failover, when recent mail is resubmitted to the
+// newly active copy and the delivery code (inventory.Transport) must skip
+// what's already there.
 type Inventories struct {
 	State  *fsm.FSM
-	Reader *inventory.Reader // IMAP client
+	Reader *inventory.Reader // IMAP client; shared with the delivery code, whose failures also count in IMAPFaults
 }
 
 // Read returns the inventory of a mailbox in copy c, mapping each message's
@@ -76,8 +76,8 @@ func (in *Inventories) ProbeIMAP(ctx context.Context) {
 // that INBOX is readable. It doesn't on a passive copy, where Dovecot would
 // create a missing INBOX that may not merge with the real one.
 //
-// Either way, the Reader records the outcome, and its Failure method returns an
-// error after three failures in a row.
+// Either way, the Reader records the outcome. Reader.Failure reports an error
+// after three failures in a row, and until the next success.
 func (in *Inventories) testIMAP(ctx context.Context, c imapCopy, mailbox string) error {
 	if !c.isActive {
 		return in.Reader.TestLogin(ctx, c.IMAP, mailbox)
@@ -88,7 +88,9 @@ func (in *Inventories) testIMAP(ctx context.Context, c imapCopy, mailbox string)
 	return err
 }
 
-// IMAPFaults describes each healthy copy that this member is unable to query over IMAP.
+// IMAPFaults describes each healthy copy that this member is unable to query
+// over IMAP. Resubmissions to such a copy wait up to inventory.MaxWait for IMAP
+// to recover, and are then delivered unchecked.
 func (in *Inventories) IMAPFaults() (faults []string) {
 	for _, c := range in.imapCopies() {
 		if err := in.Reader.Failure(c.IMAP); err != nil {
@@ -105,7 +107,7 @@ type imapCopy struct {
 	tables.Copy
 	database  string
 	isActive  bool
-	mailboxes []string // candidates for a test login; if there are none, the copy isn't tested
+	mailboxes []string // tried in order until one passes; if there are none, the copy isn't tested
 }
 
 // imapCopies returns every healthy copy that has an IMAP address, across all databases.

@@ -34,8 +34,13 @@ type Archive struct {
 }
 
 // OpenArchive locks the data directory dir and applies its entire log in
-// memory, without modifying anything on disk. It can succeed even if the state
-// is corrupt; see [Archive.Damage]. The caller must close the archive.
+// memory, without modifying anything on disk. The caller must close the
+// archive.
+//
+// If the state database has lost commits, OpenArchive salvages what it can and
+// sets [Archive.Damage]. Otherwise it fails on the first log entry or row that
+// it can't read. It also fails if this version of mailraft doesn't support the
+// directory's layout or format.
 func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 	a := &Archive{}
 	defer func() {
@@ -89,7 +94,7 @@ func (a *Archive) openState(dir string) error {
 		return err
 	}
 	a.closers = append(a.closers, func() { _ = db.Close() })
-	damageAtOpen := a.Damage // non-nil if OpenReadOnly called Fatal because commits were lost; the other rows are readable
+	damageAtOpen := a.Damage // non-nil if commits were lost; the remaining rows are readable
 
 	machine := fsm.New(db, recordDamage, hclog.NewNullLogger())
 	if err := checkFormat(machine); err != nil {
@@ -110,12 +115,13 @@ func (a *Archive) openState(dir string) error {
 		}
 	}
 
-	// Apply the rest of the log. Preview does so before it returns.
+	// Apply the rest of the log. Preview does so before it returns, in an
+	// uncommitted batch that release discards.
 	//
-	// a.Damage only keeps the first error, so it can only change here if the
-	// state opened cleanly. In that case, we stop and return the error. If the
-	// state was already damaged, we skip unreadable entries instead, so that
-	// the caller can salvage whatever is left.
+	// a.Damage only keeps the first error. If the state opened cleanly, any
+	// error changes it, which stops the loop and is returned below. If the
+	// state was already damaged, a.Damage always equals damageAtOpen, so
+	// unreadable entries are skipped.
 	var release func()
 	a.State, release = machine.Preview(func(yield func(*raft.Log) bool) {
 		for i := appliedIndex + 1; i <= last && a.Damage == damageAtOpen; i++ {

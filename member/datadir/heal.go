@@ -31,8 +31,10 @@ import (
 type Healing struct {
 	At     mail.Time `json:"at"`
 	Damage string    `json:"damage"`
-	// StartNumber identifies the process that healed, by the number of times the
-	// member had started (Identity.Starts).
+	// StartNumber identifies the process that healed, by the number of times
+	// the member had started (Identity.Starts). That process can vote again as
+	// soon as it has applied Index. A later one needs more checks, since it
+	// could be running on an old disk image.
 	StartNumber uint64 `json:"start"`
 	Term        uint64 `json:"term"`  // highest term known to the other voters; older leaders must not be followed
 	Index       uint64 `json:"index"` // leader's last log index, which covers everything the member lost
@@ -40,8 +42,8 @@ type Healing struct {
 
 const (
 	// DirDamaged holds the corrupt log and state, plus hard links to the
-	// content files that existed at the time. "mailraft salvage" can read it
-	// like a data directory.
+	// content files that existed at the time. "mailraft salvage" can recover
+	// mail from it, as from a data directory.
 	DirDamaged = "damaged"
 	dirMoving  = "damaged.new"     // renamed to DirDamaged once it has the log, state and content
 	dirLinking = "damaged.content" // staging area for the hard links, filled before anything is moved
@@ -139,6 +141,7 @@ func (id *Identity) RecentlyRestartedToHeal() bool {
 // [Identity.FinishHealing] will complete the move.
 func (id *Identity) Heal(c *config.Config, fs vfs.FS, h Healing) error {
 	h.At, h.StartNumber = cluster.WallNow(), id.Starts
+	// The checksum lets LastHealing detect a corrupt record.
 	text, err := marshalChecked(h)
 	if err != nil {
 		return err

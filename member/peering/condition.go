@@ -22,22 +22,26 @@ import (
 
 // A member can't tell on its own that its disk was restored from an old image,
 // or that the cluster has continued without it. To find out, it runs a survey,
-// in which it exchanges greetings with every other voter (see greeter.go). This
-// file runs the surveys and derives the member's condition from the results. It
-// uses these terms:
+// in which it exchanges greetings with every other voter (see greeter.go).
+// Whichever side starts it, a handshake normally ends in recordPeer, which
+// stores the other member's greeting and both verdicts as a peer. This file
+// runs the surveys and derives the member's condition from the peers. It uses
+// these terms:
 //
-//   - A member is rolled back if it has lost log entries, usually because its
-//     disk was restored from an old image. Otherwise it's intact.
+//   - A member is rolled back if it has lost log entries. Otherwise it's
+//     intact.
 //   - A clone is a second process running on a copy of a member's disk.
 //   - A lease is the leader's permission to accept and deliver mail for a few
 //     seconds. Holding one proves that a member is part of a working majority.
-//   - A recovery restarts the cluster from one survivor after the majority is
-//     lost. It starts a new generation.
 //   - A denial is one member's statement that another doesn't belong to its
 //     cluster. In a peer, theirDenial is aimed at us and ourDenial at the peer.
-//   - A rival is a peer that says the cluster was recovered without this
-//     member, and that holds a lease in a cluster with several voters. A lone
-//     voter's lease doesn't count, since it's a majority by itself.
+//     The two members are mutually accepted if both are empty.
+//   - A recovery restarts the cluster from one survivor after the majority is
+//     lost, and starts a new generation. A peer says that the cluster was
+//     recovered without us by denying us from a later generation.
+//   - A rival is a peer that says so, and that also holds a lease in a cluster
+//     with several voters. A lone voter's lease doesn't count, since it's a
+//     majority by itself.
 
 // condition describes whether this member's participation in the cluster is
 // restricted, and why. It's persisted in the data directory so that a restart
@@ -121,9 +125,10 @@ func decideCondition(self localMember, peers map[mail.MemberID]peer) condition {
 	}
 
 	// Check whether the cluster was recovered without this member, in which
-	// case the old members must not form a second cluster. If our own majority
-	// is working, though, the peer could just be a copy used in a recovery
-	// drill, so we require confirmation from two rivals.
+	// case the old members must not form a second cluster. Any peer's word is
+	// enough, unless our own majority is working. The peer could then just be a
+	// copy used in a recovery drill, so we require two rivals. In any iteration
+	// order, the loop returns when it reaches the second one.
 	majorityWorks := self.hadLeaseRecently || slices.ContainsFunc(self.voters, func(id mail.MemberID) bool {
 		p := peers[id]
 		inSameCluster := p.Generation == self.generation && p.mutuallyAccepted()
@@ -201,6 +206,8 @@ func (p peer) isRecent() bool { return time.Since(p.greetedAt) < greetingTTL }
 // enterCondition switches to next and persists it. It then disconnects from all
 // members, or exits if the data directory is unusable. g.mu must be held.
 func (g *Greeter) enterCondition(next condition) {
+	// A waiting or unusable member won't deliver its mail, so tell the
+	// administrator how much there may be to salvage.
 	if next.kind != rolledBack {
 		next.reason += "; this data directory has " + g.describeUndelivered()
 	}
@@ -219,13 +226,14 @@ func (g *Greeter) enterCondition(next condition) {
 	case rolledBack:
 		g.wasRolledBack = true
 		g.Logger.Warn("this member will not vote until it has caught up", "reason", next.reason)
+		// Run commits the saved report once there's a leader.
 		err = errors.Join(g.saveRevertReport(), g.Identity.SetMark(datadir.MarkRolledBack, next.reason))
 	}
 
 	if err != nil {
 		g.Fatal(err) // without the mark, we would vote after a restart
 	}
-	go g.Isolate() // also forces a leader to step down
+	go g.Isolate() // closes all connections to members, which also forces a leader to step down
 }
 
 // maxUndelivered bounds the time that describeUndelivered spends counting.
@@ -318,7 +326,7 @@ func (g *Greeter) hasLease() bool {
 // member restarts.
 func (g *Greeter) hadLeaseRecently() bool {
 	if g.hasLease() {
-		return true // Run may not have recorded it yet
+		return true
 	}
 	at := time.Duration(g.lastLeaseSinceStart.Load())
 	return at > 0 && time.Since(g.started)-at < 2*time.Minute
@@ -353,8 +361,8 @@ func (g *Greeter) survey(ctx context.Context) {
 
 	// A member that has healed (discarded a corrupt log and state; see heal.go)
 	// replays the log from the beginning. healing.Index is where the leader's
-	// log ended when the member healed. Until it gets there, its list of voters
-	// may be out of date, so don't let updateVoteRule use their responses to
+	// log ended at the time, or zero if it has never healed. Until it gets
+	// there, its list of voters may be out of date, so their responses mustn't
 	// allow it to vote.
 	if g.condition.kind == rolledBack && applied >= g.healing.Index {
 		g.updateVoteRule(voters, surveyStart, own)
@@ -364,7 +372,8 @@ func (g *Greeter) survey(ctx context.Context) {
 // greetRivals greets the voters listed by each rival. While our own majority is
 // working, decideCondition only believes in a recovery that two rivals confirm.
 // We may have no other way to find the second one, since it joined after the
-// recovery.
+// recovery. Rivals list plain addresses without member IDs, so we dial them
+// with dialAddr.
 func (g *Greeter) greetRivals(ctx context.Context) {
 	generation := g.State.Settings().Boundary.Generation
 	var addrs []string
@@ -433,7 +442,8 @@ func (g *Greeter) startupCheckPassed(voters []mail.MemberID, surveyStart time.Ti
 func overlapsEveryMajority(n, voters int) bool { return n >= voters-voters/2 }
 
 // Abstains reports whether a recent greeting shows that member id isn't voting,
-// because it's rolled back or waiting for an administrator. A rolled-back
+// because it's rolled back or waiting for an administrator. The leader uses
+// this, for example, to avoid handing leadership to that member. A rolled-back
 // member isn't considered to abstain if there are too few intact voters to
 // elect a leader without it.
 func (g *Greeter) Abstains(id mail.MemberID) bool {
@@ -509,7 +519,7 @@ func (g *Greeter) greet(ctx context.Context, dial DialFunc, contact string) {
 // CheckPeerAllowed blocks while it tries a new one.
 func (g *Greeter) CheckPeerAllowed(id mail.MemberID) error {
 	if g.State.Settings().Boundary.Boundary == "" {
-		return nil // we're new and have no cluster state yet, so there's no history to compare
+		return nil // no cluster ID yet, so we're new and have no history to compare
 	}
 	if id == g.Identity.ID {
 		return errors.New("this member reached itself or its own clone at another member's address")

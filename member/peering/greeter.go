@@ -35,9 +35,9 @@ type Config struct {
 	Log       RaftLog
 	Isolate   func()      // closes all connections to other members
 	Fatal     func(error) // terminates the process
-	// ReportPossibleLoss records in the replicated state that mail accepted
+	// ReportMajorityRollback records in the replicated state that mail accepted
 	// after from may have been lost.
-	ReportPossibleLoss func(ctx context.Context, from mail.Time) error
+	ReportMajorityRollback func(ctx context.Context, from mail.Time) error
 	// ReportRevert records in the replicated state that this member's disk was
 	// reverted to a snapshot. It may be nil.
 	ReportRevert func(context.Context, command.Rollback) error
@@ -284,8 +284,9 @@ func (g *Greeter) readLastEntry() (last uint64, l raft.Log) {
 // uses a binary search so that greetings stay fast even with a long backlog of
 // unapplied entries.
 //
-// The list may be incomplete. The peer's evaluatePeer will then miss a fork in
-// an omitted term, but will never wrongly deny this member.
+// The list is incomplete if there are too many terms or an entry can't be read.
+// The peer's evaluatePeer will then miss a fork in an omitted term, but will
+// never wrongly deny this member.
 func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []tables.Term) {
 	const maxTerms = 20 // keeps the greeting within maxMessageSize
 	term, index := p.Last.Term, p.Applied
@@ -335,10 +336,12 @@ func (g *Greeter) evaluatePeer(who pki.Identity, theirs *greeting) (mine verdict
 	row, _ := v.Member(who.Member)
 	mine.ReceiverCommit = row.Commit // highest commit index the peer has reported, so it can detect a rollback
 
-	// fork is the first index at which our history differs from the part of the
-	// log that the peer has applied, or zero. known is false if we haven't
-	// applied enough of the log to compare them. We then leave the comparison
-	// to the peer by setting SenderBehind, since we're the verdict's sender.
+	// A Position, such as theirs.History, holds the index (Applied) and Term of
+	// a member's last applied entry, and the latest term on record in its state
+	// (Last). FindFork returns the first index at which our history differs
+	// from that, or zero. known is false if we haven't applied enough of the
+	// log to compare them. We then leave the comparison to the peer by setting
+	// SenderBehind, since we're the verdict's sender.
 	fork, known := v.FindFork(theirs.History)
 
 	// The peer's unapplied entries could have diverged too. That's harmless in
@@ -348,8 +351,6 @@ func (g *Greeter) evaluatePeer(who pki.Identity, theirs *greeting) (mine verdict
 	for _, t := range theirs.Unapplied {
 		if fork == 0 && t.Term >= v.Applied().Term {
 			// Compare as if the peer had applied just the first entry of t.
-			// Last is the latest term on record, while Applied and Term are the
-			// index and term of the last applied entry.
 			fork, _ = v.FindFork(tables.Position{Last: t, Applied: t.Begin, Term: t.Term})
 		}
 	}
@@ -410,8 +411,9 @@ func (g *Greeter) queryGreeting(addr string, id mail.MemberID) (greeting, error)
 }
 
 // finishHandshake records the result of a handshake, given our verdict on the
-// peer (mine) and its verdict on us (theirVerdict). It returns an error if the
-// two members must not exchange messages.
+// peer (mine) and its verdict on us (theirVerdict). Recording it may change
+// this member's condition, for example to rolled back. It returns an error if
+// the two members must not exchange messages.
 func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdict verdict) error {
 	who := identityOf(c)
 	theirs.sender = who.Member
@@ -444,11 +446,11 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 	mayBeImpostor := !isListed && mayBeForged
 	p.isSuspect = isFormer || mayBeImpostor
 
-	// A member with a lease already knows its leader, so it doesn't need
-	// entries from an unknown member. Close the connection, but don't deny the
-	// peer. A member that has just joined is briefly unknown too, and if a
-	// majority denied it, it would exit and refuse to use its data directory
-	// again.
+	// A member without a lease accepts unknown members, since its leader may
+	// have joined while it was down. One with a lease already knows its leader,
+	// so it closes the connection, but doesn't deny the peer. A member that has
+	// just joined is briefly unknown too, and if a majority denied it, it would
+	// exit and refuse to use its data directory again.
 	isUnknown := !isListed && p.ourDenial == ""
 	if isUnknown && g.hasLease() {
 		return fmt.Errorf("%s is not currently a member of this cluster", who.Name)

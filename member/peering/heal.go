@@ -134,8 +134,8 @@ func AwaitRestart(ctx context.Context, c *config.Config, id *datadir.Identity, d
 	return false
 }
 
-// listAddresses returns the configured and cached addresses of the other
-// members. It doesn't read the state.
+// listAddresses returns the other members' configured addresses, and the cached
+// ones at which they were last reached. It doesn't read the state.
 func listAddresses(c *config.Config, id *datadir.Identity, log hclog.Logger) []string {
 	return slices.AppendSeq(slices.Clone(c.Cluster.Peers), maps.Values(readAddresses(id, log)))
 }
@@ -143,7 +143,7 @@ func listAddresses(c *config.Config, id *datadir.Identity, log hclog.Logger) []s
 // poll summarizes the other members' responses to pollVoters.
 type poll struct {
 	highestTerm greeting // greeting with the highest term, preferring the leader's
-	voters      []string // addresses of all voters, including this member
+	voters      []string // addresses of all voters, including this member, according to highestTerm
 	intact      int      // voters that responded and aren't rolled back
 	withLease   int      // intact voters that hold a lease from the leader, and so are caught up
 }
@@ -151,7 +151,8 @@ type poll struct {
 func (p poll) isMajority(n int) bool { return n > len(p.voters)/2 }
 
 // pollVoters queries the members at addrs, along with any other voters listed
-// by the respondent with the highest term.
+// by the respondent with the highest term. If nobody responds, the poll has a
+// single voter with an empty address, and no majority.
 func pollVoters(id *datadir.Identity, dial DialFunc, addrs []string) poll {
 	greetings := queryAll(id, dial, addrs)
 	p := poll{highestTerm: latestTermGreeting(maps.Values(greetings))}
@@ -178,10 +179,11 @@ func pollVoters(id *datadir.Identity, dial DialFunc, addrs []string) poll {
 	return p
 }
 
-// queryAll queries addrs concurrently and returns the greetings of the other
-// members that respond. It omits those that say this member doesn't belong to
-// their cluster (DenialReason), and those that have stopped participating until
-// an administrator intervenes (WaitReason).
+// queryAll queries addrs concurrently, without opening Raft connections, and
+// returns the greetings of the other members that respond. It omits those that
+// say this member doesn't belong to their cluster (DenialReason), and those
+// that have stopped participating until an administrator intervenes
+// (WaitReason).
 func queryAll(id *datadir.Identity, dial DialFunc, addrs []string) map[mail.MemberID]greeting {
 	ctx, cancel := context.WithTimeout(context.Background(), peerTimeout)
 	defer cancel()

@@ -53,7 +53,7 @@ func (g *Greeter) commitPossibleLoss(ctx context.Context) {
 
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
-	err := g.ReportPossibleLoss(ctx, from)
+	err := g.ReportMajorityRollback(ctx, from)
 	if err == nil {
 		err = g.Identity.ClearMark(datadir.MarkMissingFrom)
 	}

@@ -48,10 +48,12 @@ type voteRule struct {
 const maxCandidacy = 10 * time.Second
 
 // MayVote returns an error if this member must not vote for candidate in term.
+// It implements cluster.Config.MayVote.
+//
 // Besides the rules for a rolled-back member, it blocks all votes until the
-// other voters have been checked at startup. If the member has ever healed, by
-// discarding a corrupt log and state, it also blocks votes up to the term at
-// that time (g.healing.Term). It implements cluster.Config.MayVote.
+// other voters have been checked at startup. If the member has healed
+// (g.healing), by discarding a corrupt log and state, it also blocks votes up
+// to the highest term that the other voters knew of at the time.
 func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -79,11 +81,13 @@ func (r *voteRule) allows(term uint64, candidate raft.ServerAddress) bool {
 	return isStillValid && isNewTerm && slices.Contains(r.candidates, id)
 }
 
-// updateVoteRule resumes normal voting if this rolled-back member has caught
-// up, and updates g.votes, which only matters if it hasn't. It's called after a
-// survey (one round of greetings with all voters), and only counts responses
-// received since surveyStart in which neither side rejected the other. voters
-// includes this member, and own is its greeting. g.mu must be held.
+// updateVoteRule applies both rules to the responses received since surveyStart
+// in which neither side rejected the other. It resumes normal voting if this
+// member has caught up, and updates g.votes, which only matters if it hasn't.
+//
+// It's only called while this member is rolled back, after each survey (one
+// round of greetings with all voters). voters includes this member, and own is
+// its greeting. g.mu must be held.
 func (g *Greeter) updateVoteRule(voters []mail.MemberID, surveyStart time.Time, own greeting) {
 	greetings := []greeting{own}
 	intact := 0
@@ -100,18 +104,18 @@ func (g *Greeter) updateVoteRule(voters []mail.MemberID, surveyStart time.Time, 
 		}
 	}
 
-	// A voter that didn't respond could be leading a later term, elected with a
-	// vote that we've forgotten. We can rule that out if every majority
-	// includes an intact respondent, which would know about that term.
+	// Rule 1. A voter that didn't respond could be leading a later term,
+	// elected with a vote that we've forgotten. We can rule that out if every
+	// majority includes an intact respondent, which would know about that term.
 	allResponded := len(greetings) == len(voters)
 	hasEnoughIntact := overlapsEveryMajority(intact, len(voters))
 	if allResponded || hasEnoughIntact {
 		g.checkCaughtUp(greetings, own)
 	}
 
-	// Voting before we've caught up requires a response from every voter, since
-	// a silent one could have the newest log. The newest log contains every
-	// committed entry that survives on any disk.
+	// Rule 2. This requires a response from every voter, since a silent one
+	// could have the newest log. The newest log contains every committed entry
+	// that survives on any disk.
 	g.votes.candidates = nil
 	canElectWithoutUs := intact > len(voters)/2
 	if canElectWithoutUs || !allResponded {
@@ -163,14 +167,15 @@ func latestTermGreeting(greetings iter.Seq[greeting]) (latest greeting) {
 	return latest
 }
 
-// resumeVotingIfHealed resumes voting once a member that has healed has applied
-// g.healing.Index, where the leader's log ended at the time. g.healing is zero
-// if the member has never healed. g.mu must be held.
+// resumeVotingIfHealed is a shortcut for checkCaughtUp. If this process has
+// healed, it resumes voting once we've applied g.healing.Index, where the
+// leader's log ended at the time. g.mu must be held.
 //
 // There's no need to query the voters or wait for maxCandidacy. Before
 // discarding its log, the member made sure that none of its votes could still
-// be counted (see awaitQuorum). This shortcut only applies to the process that
-// healed, because a later one could be running on an old disk image.
+// be counted (see awaitQuorum). A later process, which has a higher
+// Identity.Starts, can't rely on that, because it could be running on an old
+// disk image.
 func (g *Greeter) resumeVotingIfHealed() {
 	applied, _ := g.State.Applied()
 	hasThisProcessHealed := g.healing.At != 0 && g.healing.StartNumber == g.Identity.Starts
@@ -188,8 +193,8 @@ func (g *Greeter) resumeVoting() {
 		return
 	}
 
-	// Earlier handshakes refer to the old log. Don't let them put us back in
-	// the rolledBack condition.
+	// Earlier handshakes may have found that our log was too short. Don't let
+	// them put us back in the rolledBack condition.
 	g.condition, g.votes = condition{}, voteRule{}
 	for id, p := range g.peers {
 		p.saysWeRolledBack = false

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	maxHandOver   = 250 // messages per HandOver command
+	maxHandOver   = 250 // messages per HandOver command; Batches also limits their recipients
 	drainInterval = 500 * time.Millisecond
 	checkInterval = drainInterval / 5 // minimum time between reads of the state
 	// localDeliveryPeriod is how long a draining member spends delivering
@@ -55,8 +55,8 @@ func (q *Queue) RunHandOvers(lease Lease, d *deliver.Deliverer) {
 		switch self, isCurrent := q.ownRow(lease); {
 		// Without a valid lease (recent contact with a quorum), our state may
 		// be stale and a drain could have started without our knowledge, so
-		// stay paused. There's no need to pause if we haven't already, because
-		// no handover is pending and d checks the lease itself.
+		// stay paused. If we aren't paused, it's safe to carry on with a stale
+		// row, because no handover is pending and d checks the lease itself.
 		case !isCurrent && paused:
 			if !await.Sleep(q.ctx, checkInterval) {
 				return
@@ -84,8 +84,10 @@ func (q *Queue) RunHandOvers(lease Lease, d *deliver.Deliverer) {
 			}
 			continue
 		// We're being drained, or are in a restart loop and other members can
-		// help. Offer them all our messages. If some can't be handed over,
-		// resume deliveries for a while so that those don't get stuck.
+		// help. Offer all our messages to the helpers, or to any member if
+		// there are none. Messages in flight are skipped, so this repeats every
+		// drainInterval. If there are messages that no member can take, resume
+		// deliveries for a while so that they don't get stuck.
 		default:
 			d.Pause(true)
 			paused = true
@@ -94,7 +96,7 @@ func (q *Queue) RunHandOvers(lease Lease, d *deliver.Deliverer) {
 				q.Logger.Debug("cannot hand over messages, will retry", "error", err)
 			} else if unmoved > 0 && q.cancelPendingHandOvers(lease) {
 				paused = false
-				d.Pause(false) // no other member can take the rest, so deliver them here
+				d.Pause(false)
 				if !await.Sleep(q.ctx, localDeliveryPeriod) {
 					return
 				}
@@ -137,9 +139,9 @@ func (q *Queue) activeIDs() (ids []mail.ID) {
 // d must be paused. That keeps new deliveries from starting, but lets running
 // ones continue, so handOver skips the messages that are in flight.
 func (q *Queue) handOver(d *deliver.Deliverer, h command.HandOver) (unmoved int, err error) {
-	// The state machine accepts each handover number only once and rejects
-	// stale ones, so it doesn't matter which lease we pass or whether it's
-	// valid.
+	// The state machine rejects a HandOver unless it has our current
+	// HandOverNumber, and then increments that. Reading a stale row is
+	// therefore harmless, and it doesn't matter which lease we pass.
 	self, _ := q.ownRow(q.Lease)
 	h.Member, h.Number = q.Self, self.HandOverNumber
 	v := q.State.View()

@@ -12,15 +12,19 @@ import (
 // message is proposed. Content bypasses the Raft log, so it needs its own
 // replication rules.
 //
-// A holder is a member that has the content on disk. Only holders that are Raft
-// voters count toward the required number. A shard is a group of members that
-// store the same mail. A message normally needs as many holders as a majority
-// of this member's shard, and at least two. If too few of the shard's members
-// are available, a member from outside it can serve as a stand-in. One holder
-// must also be eligible to be the shadow server, which takes over delivery if
-// this member fails. That means another running member, at a site that the
-// shadow-message-preference parameter allows. The state machine rejects
-// messages that don't meet these rules.
+// A holder is a member that has the content on disk, including this member. A
+// shard is a group of members that store the same mail. There are two rules:
+//   - The holders must include as many Raft voters as make a majority of this
+//     member's shard, and at least two unless the cluster has only one voter.
+//     If too few of the shard's members are available, a member from outside it
+//     can serve as a stand-in.
+//   - One holder must be eligible to be the shadow server, which takes over
+//     delivery if this member fails. That means another running member, at a
+//     site that the shadow-message-preference parameter allows.
+//
+// If shadow redundancy is enabled, we try to follow these rules. If
+// RejectMessageOnShadowFailure is also set, Params.RequiresShadow is true, and
+// the state machine rejects messages that break them.
 //
 // The methods are callbacks for package replica. MinCount and MeetsShadowRule
 // decide whether an upload succeeds, NeedsNoStandIn whether to recruit a
@@ -93,36 +97,33 @@ func (h *Holders) MinCount(int) int {
 	return s.HoldersNeeded(shardOf(s, h.self))
 }
 
-// MeetsShadowRule reports whether holders meets the state machine's shadow
-// requirement: either one of them can be the shadow server, or the parameters
-// don't require one. The caller must separately check the count against
-// [Holders.MinCount].
+// MeetsShadowRule reports whether one of holders can be the shadow server, or
+// the parameters don't require one. If no member at all can be, it returns true
+// and leaves the rejection to the state machine. The caller must separately
+// check the count against [Holders.MinCount].
 func (h *Holders) MeetsShadowRule(holders []mail.MemberID) bool {
 	s := h.state.Settings()
 	if !s.Params.RequiresShadow() {
 		return true
 	}
 	anyMember := func(*tables.Member) bool { return true }
-	return h.hasShadow(s, holders, anyMember)
+	return h.hasShadowIfAny(s, holders, anyMember)
 }
 
 // NeedsNoStandIn reports whether holders is sufficient without recruiting a
 // stand-in. It's always true if shadow redundancy is disabled.
 //
-// If it's enabled, the parameters may still allow mail without a shadow server,
-// but we try to find one anyway. NeedsNoStandIn is therefore stricter than
-// MinCount and MeetsShadowRule. It always requires the shard's full number of
-// holders. It also requires an in-service shadow server, because a draining
-// member is being emptied of mail, and would never finish if it kept getting
-// more.
+// Otherwise it's stricter than MinCount and MeetsShadowRule, because it applies
+// both rules even if the parameters don't require them. It also wants a shadow
+// server that's in service (up and not draining), since a draining member would
+// never be emptied if it kept getting more mail. If no member in service is
+// eligible, MeetsShadowRule may still require a draining one.
 func (h *Holders) NeedsNoStandIn(holders []mail.MemberID) bool {
 	s := h.state.Settings()
 	if !s.Params.ShadowRedundancyEnabled {
 		return true
 	}
-	// If no in-service member can be the shadow server, hasShadow is trivially
-	// true, but MeetsShadowRule may still require a draining one.
-	return hasEnoughHolders(s, h.self, holders) && h.MeetsShadowRule(holders) && h.hasShadow(s, holders, (*tables.Member).InService)
+	return hasEnoughHolders(s, h.self, holders) && h.MeetsShadowRule(holders) && h.hasShadowIfAny(s, holders, (*tables.Member).InService)
 }
 
 // Preferred reports whether holders is ideal: no stand-in is needed, and the
@@ -135,7 +136,7 @@ func (h *Holders) Preferred(holders []mail.MemberID) bool {
 	}
 	shard := shardOf(s, h.self)
 	atOtherSite := func(m *tables.Member) bool { return m.InService() && m.InShard(shard) && !s.SameSite(m, h.self) }
-	return h.NeedsNoStandIn(holders) && h.hasShadow(s, holders, atOtherSite)
+	return h.NeedsNoStandIn(holders) && h.hasShadowIfAny(s, holders, atOtherSite)
 }
 
 // hasEnoughHolders reports whether holders has the number of voters that
@@ -144,10 +145,10 @@ func hasEnoughHolders(s *tables.Settings, member mail.MemberID, holders []mail.M
 	return s.HasEnoughHolders(shardOf(s, member), func(id mail.MemberID) bool { return slices.Contains(holders, id) })
 }
 
-// hasShadow reports whether holders includes a member that satisfies qualifies
-// and can shadow this member's messages. It also returns true if the cluster
-// has no such member, since there would be no point in waiting for one.
-func (h *Holders) hasShadow(s *tables.Settings, holders []mail.MemberID, qualifies func(*tables.Member) bool) bool {
+// hasShadowIfAny reports whether holders includes a member that satisfies
+// qualifies and can shadow this member's messages. It also returns true if the
+// cluster has no such member, since there would be no point in waiting for one.
+func (h *Holders) hasShadowIfAny(s *tables.Settings, holders []mail.MemberID, qualifies func(*tables.Member) bool) bool {
 	exists := false
 	for i := range s.Members {
 		mb := &s.Members[i]

@@ -46,8 +46,8 @@ func (d Directory) Verify(ctx context.Context, a mail.Address, relay bool, clien
 //
 // r.Destination names where a's mail goes, and r.Server is the address to
 // query. For a relayed recipient, both are the next hop. For a mailbox, they're
-// the database, such as "DB1", and the server that currently has its active
-// copy, such as "lmtp://192.0.2.11:24".
+// the database, such as "DB1", and the server of its active copy if it has one,
+// such as "lmtp://192.0.2.11:24".
 func (q *Queue) LookupRecipient(a mail.Address) (r callout.Recipient, ok bool) {
 	v := q.State.View()
 	defer v.Close()
@@ -74,9 +74,9 @@ func lookupRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bo
 }
 
 // FindOtherRecipients returns up to n other recipients on the server that
-// rejected r. The caller queries them as controls: if the server rejects them
-// too, it has probably lost its user database, and its rejection of r can't be
-// trusted.
+// rejected r. The caller queries them as controls, and only trusts the
+// rejection if the server accepts a control. A server that rejects them all has
+// probably lost its user database.
 //
 // The recipients come from the first of these sources that yields any. The
 // first three are in the replicated cache of callout results.
@@ -85,8 +85,8 @@ func lookupRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bo
 //  2. Such recipients in other domains, since many domains have only one user.
 //  3. Formerly valid recipients that the server now rejects, which stay in the
 //     cache for an hour. This source is only used if r has never been accepted.
-//  4. The recipients of the latest deliveries to r's database. Unlike the
-//     others, these may be listed in the directory.
+//  4. For a mailbox, the recipients of the latest deliveries to its database.
+//     Unlike the others, these may be listed in the directory.
 func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Address) {
 	a, err := mail.ParseAddress(r.Address)
 	if err != nil {
@@ -124,9 +124,9 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 	// rejected ones (source 3). The latter keep a server that has lost its
 	// users from bouncing mail for new recipients.
 	//
-	// Skip source 3 if r was ever accepted. r's rejection is only recorded if
-	// the server accepts a control, so deleted users that served as each
-	// other's controls would stay in the cache forever.
+	// Skip source 3 if r was ever accepted. A deleted user only leaves the
+	// cache after trusted rejections, so two of them would stay there forever
+	// if each were the other's control.
 	for _, wantRejected := range []bool{false, true} {
 		if len(list) > 0 || wantRejected && r.Record.Since != 0 {
 			break

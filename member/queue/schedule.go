@@ -24,17 +24,19 @@ import (
 // again from the Safety Net, for example after a failover.
 //
 // The cost of a query (a call to Due) must not grow with the amount of mail
-// that can't be delivered yet. A Schedule therefore keeps a backlog for each
-// queue, which remembers the scan position and holds messages for busy
-// mailboxes on wait lists (see backlog.go). It also puts destinations to sleep
-// while there is nothing to do for them.
+// that can't be delivered yet. We therefore scan each queue only once, in order
+// of due time, and keep the scanned entries on wait lists, by mailbox, until
+// they leave the queue. A backlog (see backlog.go) holds those lists and
+// scanFrom, the due time at which the scan resumes, which is the constant never
+// if nothing is left to scan. Destinations also sleep while there is nothing to
+// do for them.
 type Schedule struct {
 	self        mail.MemberID
 	state       State
 	resumeAfter mail.QueueKey   // where the previous call to Due hit its job limit, if it did
 	reroute     func([]mail.ID) // see NewSchedule
 
-	backlogs map[mail.QueueKey]*backlog // one per destination with mail; nil until the first query
+	backlogs map[mail.QueueKey]*backlog // one per destination with mail, including all awake ones; nil until the first query
 	awake    map[mail.QueueKey]bool     // destinations that may have due mail and be able to take it; Due skips the rest
 	wakeAt   mail.Time                  // earliest time that mail becomes due at a sleeping destination
 
@@ -102,6 +104,8 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 	s.resumeAfter = ""
 	for _, key := range keys {
 		to, ok := ResolveDestination(v, key)
+		// A suspended or unresolvable destination stays awake, so every query
+		// checks it again.
 		if ok && s.awake[key] && !settings.IsSuspended(key) {
 			s.visit(&q, to)
 		}
@@ -123,10 +127,10 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 }
 
 // addScheduled wakes the destinations that have newly scheduled attempts, and
-// moves each backlog's scan position (scanFrom, a due time) back to the
-// earliest one. If scheduled is nil, the changes are unknown, as they are after
-// a snapshot is installed. In that case, or on the first call, addScheduled
-// discards all backlogs and rescans every destination.
+// moves each backlog's scanFrom back to the earliest one. If scheduled is nil,
+// the changes are unknown, as they are after a snapshot is installed. In that
+// case, or on the first call, addScheduled discards all backlogs and rescans
+// every destination.
 func (s *Schedule) addScheduled(v *tables.View, scheduled map[mail.QueueKey]mail.Time) {
 	if scheduled == nil || s.backlogs == nil {
 		s.backlogs, s.awake = map[mail.QueueKey]*backlog{}, map[mail.QueueKey]bool{}
@@ -178,7 +182,8 @@ func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 	if b.mayBeDue(q.now) {
 		slots := q.Capacity(to)
 		destinationParked = slots == deliver.Parked
-		// Parked is negative, so a parked destination gets no jobs.
+		// Parked is negative, so a parked destination gets no jobs. collectJobs
+		// still prunes its wait lists.
 		q.collectJobs(b, to, min(len(q.jobs)+slots, q.Jobs))
 	}
 
@@ -194,7 +199,8 @@ func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 }
 
 // rotateDestinations rotates the sorted keys so that they start after last. The
-// first resubmit queue and all the keys after it remain at the end.
+// resubmit queues remain at the end, along with mail.UnroutedQueue, the only
+// key that sorts after them.
 func rotateDestinations(keys []mail.QueueKey, last mail.QueueKey) []mail.QueueKey {
 	end := len(keys)
 	if i := slices.IndexFunc(keys, func(k mail.QueueKey) bool { return k.Kind() == mail.QueueResubmit }); i >= 0 {
@@ -235,6 +241,7 @@ func ResolveDestination(v *tables.View, key mail.QueueKey) (deliver.Destination,
 	to.Activation = d.Activation
 	to.Addr = d.ActiveCopy().Addr
 	to.IMAP = d.ActiveCopy().IMAP
+	// The deliverer throttles resubmissions to a copy that has just replaced another.
 	if d.Previous != "" {
 		to.TookOverAt = d.ActivatedAt
 	}
@@ -264,9 +271,8 @@ type dueQuery struct {
 //
 // It returns the wait list that the message should join. If all the mailboxes
 // are busy, chooseWaitList picks the list. Otherwise it's noMailbox, a list
-// that every query checks. Even a message with a job stays there until its
-// entry leaves the replicated queue, since the deliverer might not start the
-// job.
+// that every query checks. Even a message with a job joins a list, since the
+// deliverer might not start the job.
 func (q *dueQuery) tryAddJob(b *backlog, id mail.ID, to deliver.Destination) (waitsFor string) {
 	if q.msg == nil || q.msg.ID != id {
 		m, ok := q.v.Message(id)

@@ -33,9 +33,10 @@ import (
 // fsm/DESIGN.md.
 const acceptWindow = 10 * time.Minute
 
-// withdrawTimeout is how long withdrawLater keeps trying. By then the
-// submission's acceptWindow has passed, even if state machine time is running
-// at half speed. See cluster/DESIGN.md.
+// withdrawTimeout is how long withdrawLater waits for a quorum. After that, the
+// Accept command is no longer valid anyway. We allow twice acceptWindow,
+// because state machine time runs at half speed while it's ahead of the
+// members' clocks (see cluster/DESIGN.md).
 const withdrawTimeout = 2*acceptWindow + time.Minute
 
 // Begin starts receiving a message from client. It implements smtpd.Queue.
@@ -107,13 +108,14 @@ type upload struct {
 	size    int64 // bytes of content written so far
 
 	// Until it's committed or aborted, the upload counts toward client's share
-	// of the disk (see space.go). client is zero for DSNs and salvaged mail,
-	// which are exempt.
+	// of the disk. Charge adds to that share, and setArrivingBytes(0) releases
+	// it (see space.go). DSNs and salvaged mail are counted under the zero
+	// client, which has no limit.
 	client mail.Client
-	// received is the number of bytes passed to Charge, both by Write and by
-	// the SMTP server as it spools the message for mail filters. charged is how
-	// many of them count toward the share so far. Charge updates it in steps,
-	// and setArrivingBytes(0) releases it.
+	// received is the number of bytes passed to Charge. It can exceed size,
+	// because the SMTP server also charges for the copy that it spools for mail
+	// filters. charged is how many of them have been added to the client's
+	// share, which happens in steps of chargeStep.
 	received, charged int64
 }
 
@@ -122,14 +124,13 @@ type upload struct {
 func (u *upload) Submission() mail.ContentID { return u.id }
 
 func (u *upload) Write(p []byte) (int, error) {
-	// Stop if the client has exceeded its share of the disk.
 	if err := u.Charge(len(p)); err != nil {
 		return 0, err
 	}
 	n, err := u.content.Write(p)
 	u.size += int64(n)
 	if err = u.q.uploadError(err); err != nil {
-		u.q.recordOutcome(err) // this message won't reach Commit, so count it here
+		u.q.recordOutcome(err) // this message won't reach Commit, so add it to the statistics here
 	}
 	return n, err
 }
@@ -178,7 +179,8 @@ func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID,
 	accept.Submission.Holders = holders
 	result, err := u.q.Proposer.Propose(ctx, command.KindAccept, accept)
 	if noQuorum, ok := errors.AsType[*cluster.NoQuorumError](err); ok {
-		// Unknown means that the command may still be committed.
+		// Unknown means that the command may still be committed. Otherwise, it
+		// never will be, and there's nothing to withdraw.
 		if noQuorum.Unknown {
 			u.q.withdrawLater(u.id)
 		}
@@ -226,7 +228,8 @@ func (q *Queue) withdrawLater(id mail.ContentID) {
 		ctx, cancel := context.WithTimeout(q.ctx, withdrawTimeout)
 		defer cancel()
 		result, err := q.Proposer.Propose(ctx, command.KindWithdraw, command.Withdraw{Content: id})
-		// A queue ID in the result means that the Accept command got there first.
+		// Propose retries until it succeeds or ctx is done. A queue ID in the
+		// result means that the Accept command got there first.
 		if err == nil && !result.ID.IsZero() {
 			q.lateWithdrawals.Add(1)
 			q.Logger.Warn("message accepted after the client was told to retry; it may be delivered twice",

@@ -91,10 +91,9 @@ func RecoverOpened(dir *datadir.Offline, req RecoverRequest) (Recovery, error) {
 	if err != nil {
 		return p.report, err
 	}
-	// Append the entries directly to the log, bypassing Raft, and then have
-	// FinishRecovery apply the whole log. Extend gives them a new term and puts
-	// them at the end of the log. It needs the last applied entry's index and
-	// term because the log may no longer contain that entry.
+	// Extend appends the entries in a new term, bypassing Raft. It needs the
+	// last applied entry's index and term because the log may no longer contain
+	// that entry. FinishRecovery then applies the whole log.
 	if err := dir.Log.Extend(p.report.AppliedIndex, p.report.appliedTerm, logs); err != nil {
 		return p.report, err
 	}
@@ -124,8 +123,9 @@ type recoveryPlan struct {
 }
 
 // planRecovery applies the entire log in memory and builds the report, without
-// writing anything. It leaves most of the report to fillReport (report.go),
-// which also calls checkRecoverable and lostMembers.
+// writing anything. Entries that aren't known to be committed are applied too,
+// since the lost members may have committed them. fillReport (report.go)
+// completes the report, using checkRecoverable and lostMembers.
 func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	v := dir.FSM.View()
 	applied := v.Applied()
@@ -138,7 +138,8 @@ func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 
 	// A member that discarded its corrupt log and state (healing) is missing
 	// entries until it catches up to healing.Index. Recovering from that old
-	// state would delete the content of all newer messages.
+	// state would delete the content of all newer messages. LastHealing only
+	// fails on a corrupt record, which opening the directory has ruled out.
 	if healing, _ := dir.Identity.LastHealing(); last < healing.Index {
 		return nil, fmt.Errorf("this member has not caught up since its state was corrupted: recover on another member, "+
 			"or create a new cluster and run: %s",
@@ -184,10 +185,11 @@ func termOf(log *raftlog.Store, index uint64, applied tables.Applied) (uint64, e
 // makes no sense without the second. Their Index and Term are left for
 // Log.Extend to set.
 func (p *recoveryPlan) newEntries(req RecoverRequest) ([]*raft.Log, error) {
-	// CertainIndex is the last entry known to be committed. LastIndex and
-	// Config record the end of the log and the Raft configuration before the
-	// recovery. Nonce distinguishes our new term from a term with the same
-	// number in the abandoned cluster.
+	// CertainIndex is the last entry known to be committed, and LastIndex is
+	// the end of the log before the recovery. Config is the old Raft
+	// configuration, which this member later uses to find the old voters in
+	// case they still have a quorum. Nonce distinguishes our new term from a
+	// term with the same number in the abandoned cluster.
 	cmd := command.Recover{
 		Generation:   p.report.Generation + 1,
 		Survivor:     p.self.ID,
@@ -198,7 +200,7 @@ func (p *recoveryPlan) newEntries(req RecoverRequest) ([]*raft.Log, error) {
 		Config:       p.report.config,
 		LastIndex:    p.report.LastIndex,
 	}
-	log := newSoleMemberLog(p.self, p.report.LastTime)
+	log := newSoleMemberLog(p.self, p.report.LastTime /* at */)
 	err := log.addCommand(command.KindRecover, cmd)
 	return log.logs, err
 }
@@ -282,6 +284,7 @@ func (p *recoveryPlan) lostMembers(self mail.MemberID, b tables.Boundary) (lost 
 			CompleteIndex: other.Complete,
 		}
 
+		// Count the messages that the member had yet to deliver.
 		for m := range p.state.Active(other.ID) {
 			member.Active++
 			member.ActiveBytes += m.Content.Size

@@ -75,6 +75,7 @@ func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 		return nil, err
 	}
 	sv := &Salvage{archive: a, lastEntry: a.State.Applied()}
+	// The row is left zero if the directory never belonged to a cluster.
 	sv.boundary, _ = a.State.Boundary()
 	sv.terms = slices.Collect(a.State.Terms())
 	for m := range a.State.AllActive() {
@@ -86,7 +87,6 @@ func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 	return sv, nil
 }
 
-// Close closes and unlocks the directory.
 func (sv *Salvage) Close() { sv.archive.Close() }
 
 // Damage returns an error if corruption may have left the list of undelivered
@@ -118,8 +118,9 @@ func isUndelivered(m *tables.Message) bool {
 }
 
 // pendingRecipients returns the indexes of m's pending recipients. It returns
-// nil if m is still being expanded, in which case nothing has been delivered
-// and the original envelope applies.
+// nil if m is still being expanded. Nothing has been delivered in that case,
+// and both the cluster and newEnvelope take an empty list to mean all of the
+// envelope's recipients.
 func pendingRecipients(m *tables.Message) (list []int) {
 	for i := range m.Recipients {
 		if m.Recipients[i].State == tables.Pending && m.Status != tables.StatusExpanding {
@@ -157,11 +158,12 @@ func (sv *Salvage) Offer(ctx context.Context, c *api.Client, change api.ChangeRe
 			Stranded: tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)},
 			Root:     m.ID.Index(),
 		}
-		// Some messages are created from a source message: pieces of a group
-		// expansion (Parent), and bounces and redeliveries (Origin). Root is
-		// the lowest log index among m and its sources. If that entry dates
-		// from before the logs diverged, the cluster already has the original
-		// message, and so doesn't ask for m.
+		// A queue ID includes the index of the log entry that created the
+		// message. Root is the lowest such index among m and any message that
+		// it was created from: its Parent if it's a piece, or its Origin if
+		// it's a bounce or redelivery. If that entry dates from before the logs
+		// diverged, the cluster has the original message and is still
+		// responsible for it, so it doesn't ask for m.
 		for _, source := range []mail.ID{m.Parent, m.Origin} {
 			if !source.IsZero() {
 				e.Root = min(e.Root, source.Index())

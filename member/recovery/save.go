@@ -35,19 +35,18 @@ type Saver struct {
 
 // Save writes a backup to out, consisting of a snapshot of this member's state
 // and the content of its messages. The cluster keeps accepting and delivering
-// mail in the meantime. Content that isn't stored locally is fetched from
-// another member, or recorded as absent if that fails.
+// mail in the meantime.
+//
+// Local content is pinned (protected from deletion) until Save returns. Other
+// content is first fetched from another member to this disk. If that fails, the
+// backup still succeeds, and records the content as expired if its messages
+// have expired since the snapshot, or as absent if they still need it.
 //
 // If the mail is split among several shards (groups of members), the backup
 // excludes the content of the Safety Net, the store of mail that has already
 // been delivered. That's because a restore starts with a single member, whose
 // disk wouldn't have space for every shard's mail. The snapshot still has those
 // messages' rows, which a restore drops.
-//
-// Local content is pinned (protected from deletion) until Save returns, even if
-// its messages expire. Remote content isn't, so it may expire before we fetch
-// it. In that case it's omitted and counted as expired, since its messages have
-// expired too.
 func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	// unpin also closes the view.
 	v, unpin := s.Repair.Pin()
@@ -72,8 +71,9 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 
 	// Select the messages and content up front, because the header needs the
 	// totals. By default that's everything, since a zero ID starts from the
-	// first row. Both iterators can be reused. placements is only filled in if
-	// there are several shards.
+	// first row. Both iterators can be reused. If there are several shards,
+	// much of the content is remote, so placements records which members should
+	// have it.
 	messages, contents := v.Messages(mail.ID{}), v.Contents(mail.ContentID{})
 	placements := map[mail.ContentID]tables.Placement{}
 	if header.WithoutSafetyNet {
@@ -141,11 +141,12 @@ func (s *Saver) isReachable(p tables.Placement) bool {
 
 // maxReadAttempts allows for one retry. If the local copy is corrupt,
 // Repair.HandleCorruption discards it, so the retry fetches the content from
-// another member.
+// another member. The backup marks a partly written attempt as incomplete.
 const maxReadAttempts = 2
 
 // saveContent writes c to the backup, or records it as absent or expired. It
-// only returns an error if the backup can't be written.
+// only returns an error if the backup can't be written, which w reports through
+// w.Err.
 func (s *Saver) saveContent(ctx context.Context, w *backup.Writer, c mail.Content) error {
 	for range maxReadAttempts {
 		r, err := s.openForBackup(ctx, c)
@@ -177,7 +178,7 @@ func (s *Saver) saveContent(ctx context.Context, w *backup.Writer, c mail.Conten
 	return w.Err()
 }
 
-// fetchTimeout limits the time to fetch one blob from another member.
+// fetchTimeout limits the time to fetch one message's content from another member.
 const fetchTimeout = time.Minute
 
 // openForBackup opens c, first fetching it from another member if necessary.
@@ -240,7 +241,8 @@ func countMessages(v *tables.View, messages iter.Seq[*tables.Message]) backup.Co
 }
 
 // countRecipient adds r and its message's size to d's statistics, if r is
-// awaiting delivery or its delivery is still in the Safety Net.
+// awaiting delivery or its delivery is still in the Safety Net. d.Oldest and
+// d.Newest are delivery times.
 func countRecipient(d *backup.Database, r *tables.Recipient, size int64) {
 	switch {
 	case r.State == tables.Pending:

@@ -20,6 +20,10 @@ import (
 //
 // Message IDs sort by time, so they serve as cursors. mail.NewID(t, 0, 0) is
 // the lowest possible ID at time t, and is the zero ID if t is zero.
+//
+// A search reads several sources, each from newest to oldest. If one stops
+// early, the page ends at that point (completeFrom), and older matches from the
+// other sources are left for the next page.
 
 // Page is one page of search results.
 type Page struct {
@@ -47,9 +51,9 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 
 	v := t.State.View()
 	defer v.Close()
-	// Write the rejection records that have changed in memory, so that the
-	// search can find them. If this fails, flushPeriodically will log the
-	// error.
+	// Records of rejected mail are updated in memory. Write out the modified
+	// ones so that the search can find them. If this fails, flushPeriodically
+	// will log the error.
 	_ = t.writeRejections(dirtyRecords)
 	selection, err := view.NewTrackingSelection(v, q)
 	if err != nil {
@@ -59,6 +63,8 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	p := v.Params()
 	s := searcher{tracker: t, view: v, query: q, selection: selection, tracksSubjects: p.TrackingSubjects}
 	now := v.Applied().Time
+	// The filter asks for messages that are newer than q.Newer, older than
+	// q.Older and below the cursor, q.Before. Each is zero if unset.
 	s.since = q.Newer.Resolve(now)
 	if len(q.IDs) > 0 {
 		s.onlyID = q.IDs[0]
@@ -108,7 +114,7 @@ type searcher struct {
 	tracksSubjects bool
 
 	found        []*tables.Message
-	completeFrom mail.Time // results before this time may be incomplete, because a source stopped early; zero if none did
+	completeFrom mail.Time // results before this time may be incomplete; zero if no source stopped early
 }
 
 // beginSource starts the clock for reading one source. The caller passes each
@@ -120,8 +126,7 @@ type searcher struct {
 // cursor (before), so that every page makes progress.
 func (s *searcher) beginSource(before mail.ID) (mayRead func(mail.ID) bool) {
 	start, foundEarlier := time.Now(), len(s.found)
-	// lastRead is the time of the previous ID. It stays zero until we're below
-	// the cursor, so we can't stop before then.
+	// lastRead is the time of the previous ID, or zero until we're below the cursor.
 	var lastRead mail.Time
 	return func(id mail.ID) bool {
 		isDone := len(s.found)-foundEarlier > s.query.Limit || time.Since(start) >= s.tracker.sourceBudget
@@ -211,7 +216,8 @@ func (s *searcher) matches(m *tables.Message) bool {
 }
 
 // finishPage merges and deduplicates the matches from all sources, and trims
-// them to one page.
+// them to one page. Resubmissions that repeat their original are dropped after
+// Next has been chosen, so the page may be short.
 func (s *searcher) finishPage() (p Page) {
 	found := slices.DeleteFunc(s.found, func(m *tables.Message) bool { return m.ID.Time() < s.completeFrom })
 	slices.SortFunc(found, func(a, b *tables.Message) int { return b.ID.Compare(a.ID) })

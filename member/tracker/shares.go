@@ -19,8 +19,9 @@ import (
 const quotaDivisor = 30
 
 // dailyQuotas tracks the record space used by each untrusted network (an IPv4
-// /24 or IPv6 /48) on one day. Older messages are charged to this day too. It
-// isn't persisted, so a restart resets all quotas.
+// /24 or IPv6 /48) on one day. Messages accepted on earlier days are charged to
+// this day too. The first untrusted message of a later day resets all quotas,
+// as does a restart.
 type dailyQuotas struct {
 	day  mail.Time
 	size int64 // quota per network, in bytes
@@ -71,9 +72,10 @@ func (t *Tracker) mayRecord(id mail.ID, client mail.Client, bytes int, isNew boo
 	}
 
 	if day := id.Time().Truncate(params.Day); day > t.quotas.day {
-		// t.MaxSize returns the store's size limit for a given current size.
-		// The limit shrinks as the disk fills up, but the quota shouldn't, so
-		// pass a huge size to get the highest limit, a fixed share of the disk.
+		// MaxSize takes the store's current size, and lowers the limit when the
+		// disk is nearly full. The quota shouldn't shrink, so pretend that the
+		// store is huge, which yields its normal limit, a fixed share of the
+		// disk.
 		const hugeSize = math.MaxInt64 / 2
 		t.quotas.startDay(day, t.MaxSize(hugeSize)/quotaDivisor)
 	}
@@ -88,7 +90,7 @@ func (t *Tracker) mayRecord(id mail.ID, client mail.Client, bytes int, isNew boo
 	if used.bytes > t.quotas.size {
 		// Over quota, only update the messages that already have a record, so
 		// that those show their final outcome. New messages are added in order
-		// of acceptance, so that means those up to lastRecorded.
+		// of acceptance, so those are the ones accepted up to lastRecorded.
 		return !isNew && id.Time() <= used.lastRecorded
 	}
 

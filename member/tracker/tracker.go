@@ -183,9 +183,9 @@ func (t *Tracker) Close() error {
 	return errors.Join(t.writeRejections(dirtyRecords), t.Store.Close())
 }
 
-// flush writes pending records to disk. Its argument says which of the
-// rejection records in memory to write: dirtyRecords (only the modified ones)
-// or allRecords.
+// flush writes pending records to disk. Of the rejection records in memory, it
+// writes only the modified ones unless all is set. Callers pass the constant
+// dirtyRecords (false) or allRecords (true).
 func (t *Tracker) flush(all bool) error {
 	return errors.Join(t.writeRejections(all), t.Store.Flush())
 }
@@ -223,7 +223,7 @@ func (t *Tracker) trim() error {
 	now, keep := v.Applied().Time, v.Params().TrackingHoldTime
 	step := v.Settings().Boundary.ClockStep
 	v.Close()
-	if keep == 0 { // tracking is disabled, so delete today's records too
+	if keep == 0 { // tracking is disabled; Trim drops whole days, so pass tomorrow to include today
 		t.rejected.discardAll()
 		return errors.Join(t.resetPosition(), t.Store.Trim(now.Add(params.Day), 0 /* maxSize */))
 	}
@@ -254,9 +254,10 @@ func (t *Tracker) resetPosition() error {
 
 // detectGap opens or extends the gap if messages may have expired since we last
 // read the state, because this member is new or was down or partitioned for a
-// long time. Follow must call it every time, not just at startup, because a
-// restarted member's state is still old at first and only jumps ahead when it
-// catches up.
+// long time. The gap is stored along with the next position.
+//
+// Follow must call it every time, because a restarted member's state is old at
+// first and only jumps ahead when it catches up.
 func (t *Tracker) detectGap(now mail.Time, p params.Params) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -300,8 +301,11 @@ func (t *Tracker) Follow(ctx context.Context) error {
 
 	// Update the existing records first, then add the new messages.
 	// FinishedBetween lists the messages with a recent outcome, even if other
-	// recipients are pending. The writer stores pos with each full batch, and
-	// keeps its first error in w.err.
+	// recipients are pending.
+	//
+	// The writer stores the pos we pass it whenever a batch fills up, so
+	// pos.RecordedUntil must not advance until the end. It keeps its first
+	// error in w.err.
 	w := writer{tracker: t, view: v, ctx: ctx, shard: shard, subjects: p.TrackingSubjects, batchStart: time.Now()}
 	for id := range v.FinishedBetween(pos.RecordedUntil, now) {
 		if id.Compare(pos.LastMessage) > 0 {
@@ -309,12 +313,12 @@ func (t *Tracker) Follow(ctx context.Context) error {
 		}
 		w.addOnce(id, pos)
 	}
-	// FinishedBetween reads the expiry index, so it can miss messages that are
-	// being kept beyond the Safety Net hold time, for a resubmit request
-	// (TabPinned) or after a failed resubmission or a database outage
-	// (TabRetained). addDelivered finds those that were delivered to a mailbox.
-	// addAged finds those that were relayed or failed, by checking which
-	// messages have left t.aged.
+	// FinishedBetween can miss messages that are being kept beyond the Safety
+	// Net hold time, for a resubmit request (TabPinned) or after a failed
+	// resubmission or a database outage (TabRetained). If there are any,
+	// addDelivered finds those that were delivered to a mailbox, and addAged
+	// those that were relayed or failed. Otherwise we don't need t.aged, and
+	// let it become nil.
 	var aged map[mail.ID]bool
 	if v.Any(tables.Tab(tables.TabPinned)) || v.Any(tables.Tab(tables.TabRetained)) {
 		w.addDelivered(pos, now)

@@ -12,9 +12,12 @@ import (
 
 // writer brings the tracking records up to date with one view of the replicated
 // state, on behalf of Tracker.Follow. Its add methods find messages that are
-// new or have new outcomes, and it writes their records in batches. Each batch
-// is stored with a position, the checkpoint to resume from after a crash.
-// Follow only advances the position's RecordedUntil for the final write.
+// new or have new outcomes, and it writes their records in batches.
+//
+// Each batch is stored with a position, the checkpoint to resume from after a
+// crash. Messages up to the position's LastMessage have been recorded, as have
+// outcomes up to the time RecordedUntil. Follow only advances RecordedUntil for
+// the final write.
 //
 // Delivered mail stays in the state, in the Safety Net, for a hold time so that
 // it can be resubmitted (delivered again). Follow finds most outcomes through
@@ -40,7 +43,8 @@ const (
 )
 
 // addNew adds the messages created after pos.LastMessage and returns the
-// updated position.
+// updated position. IDs are assigned in log order, so none can appear behind it
+// later.
 func (w *writer) addNew(pos position) position {
 	messages := tables.Tab(tables.TabMessage)
 	for key, row := range w.view.Scan(messages.ID(pos.LastMessage), messages.End()) {
@@ -77,12 +81,14 @@ func (w *writer) addOnce(id mail.ID, pos position) {
 	}
 }
 
-// add appends a message's record to the batch, unless the message belongs to
-// another shard or the network that sent it has used up its daily quota of
-// tracking data (see mayRecord). row is the message as encoded in the state,
-// and isNew is false if we're updating an existing record. If the batch is now
-// full, add writes it along with pos. It returns the decoded row even if the
-// message was skipped. The result is only valid if w.err is nil.
+// add appends a message's record to the batch, and writes the batch along with
+// pos if it's full. row is the message as encoded in the state. It skips
+// messages in other shards, and those from a network that has used up its daily
+// quota of tracking data. isNew is false for an update, which isn't charged to
+// the quota.
+//
+// add returns the decoded row even if the message was skipped. The result is
+// only valid if w.err is nil.
 func (w *writer) add(id mail.ID, row []byte, pos position, isNew bool) (body *recordBody) {
 	if w.err != nil {
 		return nil
@@ -109,8 +115,8 @@ func (w *writer) add(id mail.ID, row []byte, pos position, isNew bool) (body *re
 }
 
 // addDelivered adds the messages delivered to a mailbox database from
-// pos.RecordedUntil, the time of the last state we recorded, up to and including now.
-// It reads the Safety Net index, which includes pinned messages.
+// pos.RecordedUntil up to and including now. It reads the Safety Net index,
+// which includes pinned messages.
 func (w *writer) addDelivered(pos position, now mail.Time) {
 	v := w.view
 	for d := range v.Databases() {

@@ -26,11 +26,14 @@ type message struct {
 	size       int64 // bytes received
 	headerSize int   // bytes of the received header held in memory
 
+	// header starts with an empty placeholder for our Received field, which
+	// isn't added until delivery but must stay first.
 	header   header
 	isSigned bool // a filter has added a DKIM or ARC signature
 	body     span
 	// spool holds the body and the excess of any oversized header fields,
-	// spilling to a temporary file if necessary. body is a byte range in it.
+	// spilling to a temporary file if necessary. body and each field's overflow
+	// are byte ranges in it.
 	spool spool
 }
 
@@ -85,9 +88,9 @@ func (s *Session) Write(data []byte) (int, error) {
 }
 
 // addPart appends output from the scanner to the header or body. It drops the
-// fields that the server asked Session.Mail to omit, and the blank line after
-// the header, which CopyMessage restores. It returns a *mail.Reply if the
-// header is too large to hold in memory.
+// fields listed in Sender.Omit, and the blank line after the header, which
+// CopyMessage restores. It returns a *mail.Reply if the header is too large to
+// hold in memory.
 func (m *message) addPart(kind mail.FieldPart, part []byte) error {
 	switch kind {
 	case mail.PartNone, mail.PartOmitted, mail.PartSeparator:
@@ -121,8 +124,7 @@ func (s *Session) End(addedFields []string) (Result, error) {
 		return Result{}, err
 	}
 	for i, text := range addedFields {
-		// Session.Mail starts the header with an empty placeholder for our
-		// Received field, which isn't added until delivery but must stay first.
+		// Keep the placeholder for our Received field first.
 		s.header = slices.Insert(s.header, 1+i, newField([]byte(text)))
 	}
 	err := s.forEachPeer(s.checkMessage)
@@ -144,7 +146,8 @@ func (s *Session) checkMessage(p *peer) error {
 		}
 	}
 
-	// "i" is the milter protocol's name for the message's ID.
+	// Macros are variables for the filter, given as alternating names and
+	// values. "i" is the message's ID.
 	macros := []string{"i", s.id}
 	if err := p.call(cmdEOH, nil, macros); err != nil || p.skipsMessage {
 		return err
@@ -153,6 +156,8 @@ func (s *Session) checkMessage(p *peer) error {
 		return err
 	}
 
+	// Collect the changes, including any replacement body, and only apply them
+	// once the verdict shows that the message is kept.
 	changes := changeList{spool: &s.spool, maxBodySize: s.size + maxBodyGrowth}
 	if err := p.endMessage(macros, changes.add); err != nil || p.discarded {
 		return err
@@ -187,6 +192,7 @@ func (s *Session) sendBody(p *peer) error {
 func (s *Session) CopyMessage(w io.Writer) error {
 	for _, f := range s.header {
 		if s.isSigned {
+			// This also drops the overflow.
 			f = field{text: f.truncated()}
 		}
 		if _, err := w.Write(f.text); err != nil {

@@ -13,13 +13,14 @@ import (
 )
 
 // Session runs one SMTP client's messages through all of a listener's filters.
-// The server calls it at each step of a transaction, and it consults the
-// filters in order, stopping at the first rejection. If a filter fails, its
-// Config.WhenAway setting determines whether the message continues.
+// The server calls Mail, Rcpt, Data, Write and End as a transaction proceeds
+// (the last two are in message.go). The filters are consulted in order,
+// stopping at the first rejection. If a filter fails, its Config.WhenAway
+// setting determines whether the message continues.
 //
-// Mail, Rcpt, Data, Write and End return a nil error if the message can
-// continue, or a *mail.Reply to send to the client. Any other error means that
-// the server is shutting down or couldn't spool the message.
+// Those methods return a nil error if the message can continue, or a
+// *mail.Reply to send to the client. Any other error means that the server is
+// shutting down or couldn't spool the message.
 //
 // A nil Session has no filters. Its methods do nothing, except for Write and
 // CopyMessage, which must not be called. A Session is not safe for concurrent
@@ -49,9 +50,10 @@ func NewSession(ctx context.Context, filters []*Filter, c Client) *Session {
 	return s
 }
 
-// Mail starts a new message, aborting any previous one. It first sends the
-// client's address and greeting to any filters that don't have them yet. A
-// filter may accept the client at that point, and then sees none of its mail.
+// Mail starts a new message, aborting any previous one. It first connects to
+// each filter if necessary, including any that failed on an earlier message,
+// and sends it the client's address and greeting. A filter may accept the
+// client at that point, and then sees none of its mail.
 func (s *Session) Mail(sender Sender) error {
 	if s == nil {
 		return nil
@@ -136,10 +138,12 @@ func (s *Session) Close() {
 	}
 }
 
-// forEachPeer calls fn for each filter, except those that get no more of this
-// message (skipsMessage). It passes each error from fn to handleError, and
-// stops if the result isn't nil. Once a filter's response discards the message
-// (p.discarded), all of the filters skip the rest of it.
+// forEachPeer calls fn for each filter that still needs to see the message, and
+// stops at the first error that remains after handleError.
+//
+// Discarding a message isn't an error, because the client must be told that it
+// was accepted. We note it in the Result, and all of the filters skip the rest
+// of the message.
 func (s *Session) forEachPeer(fn func(*peer) error) error {
 	for _, p := range s.peers {
 		if p.skipsMessage {
@@ -195,10 +199,11 @@ func (s *Session) handleError(p *peer, err error) error {
 	if s.ctx.Err() != nil {
 		return fmt.Errorf("query milter %s: %w", p.filter.Name(), err)
 	}
-	// Don't apply Config.WhenAway if the filter is busy, or a client could
-	// bypass it by exhausting its connections. It's busy if all its connections
-	// are in use (errBusy) while it's up (downtime is zero), or if ours was
-	// given to another session (errRevoked).
+	// Don't apply Config.WhenAway if the filter is merely busy, or a client
+	// could bypass it by exhausting its connections. It's busy if all its
+	// connections are in use (errBusy) while it's up (downtime is zero), or if
+	// ours was given to another session (errRevoked). Either way, we have no
+	// connection to close.
 	worksButBusy := errors.Is(err, errBusy) && p.filter.downtime() == 0
 	if worksButBusy || errors.Is(err, errRevoked) {
 		p.filter.countVerdict("busy")

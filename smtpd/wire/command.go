@@ -18,9 +18,12 @@ import (
 // framed or exceed a limit are rejected here. STARTTLS, AUTH, BDAT and XFORWARD
 // are implemented by this package.
 //
-// sendReply and sendPredefined queue a reply. hangUp queues one and sets
-// c.closeAfterReply. hangUpNow and closeGracefully shut down the connection
-// right away, and return io.EOF.
+// hangUp queues a reply and sets c.closeAfterReply, which ends the session
+// before the next command. sendReply and sendPredefined just queue one, but
+// also set that flag after a 421 reply, after too many error replies
+// (Config.MaxErrors), or if more input follows a rejected DATA command.
+// hangUpNow and closeGracefully shut down the connection right away, and return
+// io.EOF.
 
 // commandRules maps each standard command to the checks that dispatch applies
 // to it:
@@ -81,15 +84,16 @@ func (c *Conn) nextCommand() error {
 // (errDrained) or eviction from a full server (errRevoked). Other read errors,
 // including a command timeout, are returned unchanged.
 func (c *Conn) readCommand() (string, error) {
-	// A command such as RSET that aborted a BDAT message has already been read,
-	// but not yet handled.
+	// If a command such as RSET arrived in place of the next BDAT chunk,
+	// Message has aborted the message and left the command for us.
 	if text := c.pendingCommand; text != "" {
 		c.pendingCommand = ""
 		return text, nil
 	}
 
 	for {
-		// Give up the message buffer, unless it still holds too much unread input.
+		// Release the large buffer used for message content, unless its unread
+		// input won't fit in the small one.
 		c.freeLargeBuffer(false /* discardUnread */)
 		// A server shutdown may interrupt the wait only outside a transaction.
 		waitingFor := phaseIdle
@@ -153,7 +157,8 @@ func (c *Conn) dispatch(text string) error {
 
 	// A client may follow AUTH with its password even if the command was
 	// rejected or mistyped. The password would look like an unknown command, so
-	// we stop logging those for the rest of the session.
+	// we stop logging those for the rest of the session. Clearing text only
+	// affects logging, since none of these commands goes to go-smtp.
 	c.passwordPossible = c.passwordPossible || strings.Contains(strings.ToUpper(text), "AUTH")
 	if c.passwordPossible && (!known || verb == "AUTH") {
 		text = ""
@@ -191,7 +196,8 @@ func (c *Conn) dispatch(text string) error {
 
 	switch verb {
 	case "EHLO", "HELO":
-		// Hang up on a client that pipelines before we've offered it.
+		// Hang up on a client that sends more input before our reply has
+		// offered pipelining.
 		if !c.checkSynchronized() {
 			return nil
 		}
@@ -216,6 +222,8 @@ const maxForwardedIDLen = 64
 // upstream mail server tells us the original client's address (ADDR) and its
 // own queue ID (IDENT). See Postfix's XFORWARD_README. The attributes are only
 // used for message searches, so invalid and unknown ones are ignored.
+// IsForwarded is set regardless, so that MAIL tolerates an invalid sender that
+// the upstream server has already accepted.
 func (c *Conn) recordForwarded(arg string) {
 	c.IsForwarded = true
 	for attribute := range strings.FieldsSeq(arg) {
@@ -244,7 +252,7 @@ func splitVerb(text string) (verb, arg string) {
 func (c *Conn) countNoProgressCommand() bool {
 	c.noProgressCount++
 	if maxCommands := c.cfg.MaxCommands; maxCommands >= 0 && c.noProgressCount > maxCommands {
-		c.sendPredefined(reply.TooManyCommands) // a 421 reply sets c.closeAfterReply
+		c.sendPredefined(reply.TooManyCommands)
 	}
 	return c.closeAfterReply
 }

@@ -41,7 +41,7 @@ type Conn struct {
 	expectProxyHeader bool // a PROXY header is required and hasn't been read yet
 	remote            net.Addr
 	local             net.Addr
-	connectRejection  *mail.Reply // from Config.Identify; if non-nil, sent instead of the greeting
+	connectRejection  *mail.Reply // Config.Identify's refusal of this client, sent instead of the greeting; or nil
 	// onClose is set by the Listener. It stops watching for shutdown and calls
 	// Config.Closed.
 	onClose func()
@@ -72,7 +72,7 @@ type session struct {
 	commandLine      string // full line for verb, as passed to go-smtp; may be logged
 	pendingCommand   string // command that interrupted a BDAT message, to be handled next
 	passwordPossible bool   // the client may have sent AUTH, so unknown commands could be passwords
-	errorCount       int    // rejected commands since the last accepted message
+	errorCount       int    // rejected commands since the last accepted message; see Config.MaxErrors
 	noProgressCount  int    // commands such as NOOP since the last accepted message; see Config.MaxCommands
 
 	libraryInput []byte // data waiting to be read by go-smtp
@@ -102,8 +102,10 @@ func newConn(nc net.Conn, cfg *Config, implicitTLS bool) *Conn {
 		local:       nc.LocalAddr(),
 		phase:       phaseConnecting,
 	}
-	// ProxyFrom reports whether the address belongs to a load balancer.
+	// Config.ProxyFrom reports whether the address belongs to a load balancer.
 	c.expectProxyHeader = cfg.ProxyFrom(c.remote)
+	// Start with the small read buffer. A larger one is only borrowed while
+	// receiving a message.
 	c.smallBuf = make([]byte, maxLine)
 	c.buf = c.smallBuf
 	return c
@@ -130,7 +132,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 // Before that, it completes any pending PROXY header or implicit TLS handshake,
 // and skips any unread part of a rejected BDAT chunk.
 func (c *Conn) prepareInput() error {
-	if c.readErr == net.ErrClosed { // go-smtp keeps reading after Close
+	if c.readErr == net.ErrClosed { // set by Close or a failed PROXY header; go-smtp keeps reading anyway
 		return c.readErr
 	}
 	if err := c.ensureSetup(); err != nil {
@@ -144,7 +146,7 @@ func (c *Conn) prepareInput() error {
 		return c.closeGracefully()
 	}
 	// We're between commands, so a reply such as a timeout isn't for any of them.
-	c.setCommand("", "")
+	c.setCommand("" /* verb */, "" /* text */)
 	if err := c.skipChunk(); err != nil {
 		return err
 	}
@@ -186,8 +188,9 @@ func (c *Conn) SetReadDeadline(time.Time) error { return nil }
 func (c *Conn) SetWriteDeadline(time.Time) error { return nil }
 
 // Close flushes any buffered replies, closes the connection and calls
-// Config.Closed. Further calls do nothing. It isn't safe for concurrent use, so
-// other goroutines must cancel Config.Closing instead.
+// Config.Closed. Further calls do nothing. It isn't safe for concurrent use.
+// Other goroutines can call Revoke, or cancel the Config.Closing context to
+// close every connection.
 func (c *Conn) Close() error {
 	if c.closed {
 		return nil

@@ -22,7 +22,7 @@ import (
 type input struct {
 	buf               []byte  // current buffer: smallBuf or *largeBuf
 	readPos, writePos int     // buf[readPos:writePos] is unread
-	smallBuf          []byte  // for commands
+	smallBuf          []byte  // for commands; maxLine bytes
 	largeBuf          *[]byte // from largeBufferPool, or nil when not in use
 	readErr           error   // sticky network error, returned by all later reads
 }
@@ -40,9 +40,9 @@ func (in *input) useLargeBuffer() {
 	in.readPos, in.buf = 0, *in.largeBuf
 }
 
-// freeLargeBuffer switches back to the small buffer if the unread data fits. If
-// discardUnread is set, it switches regardless, discarding whatever doesn't
-// fit.
+// freeLargeBuffer switches back to the small buffer if the unread data fits
+// with room to read more. If discardUnread is set, it switches regardless,
+// discarding whatever doesn't fit.
 func (in *input) freeLargeBuffer(discardUnread bool) {
 	fits := in.writePos-in.readPos < len(in.smallBuf)
 	if in.largeBuf == nil || !fits && !discardUnread {
@@ -86,7 +86,9 @@ var (
 )
 
 // fill flushes any buffered replies, then reads once from the network into the
-// input buffer. It returns errDrained or errRevoked if the read is interrupted.
+// input buffer, which must not be full of unread data. It returns errDrained or
+// errRevoked if the read is interrupted. Any other error, including a timeout,
+// is saved in c.readErr.
 func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 	if c.readErr != nil {
 		return c.readErr
@@ -120,13 +122,14 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 }
 
 // updateSlot reports what we're waiting for to c.Slot, our place in the
-// connection limiter. The limiter uses that to choose a connection to evict
-// when the server is full. Any wait other than phaseReceiving counts as idle.
+// connection limiter. When the server is full, the limiter may evict a
+// connection that's idle or, with restrictions, one that's receiving, but never
+// one that's being served. Any wait other than phaseReceiving counts as idle.
 func (c *Conn) updateSlot(waitingFor phase) {
 	if waitingFor == phaseReceiving {
 		c.Slot.SetReceiving()
 	} else {
-		c.Slot.SetServing(false)
+		c.Slot.SetServing(false /* isServing */)
 	}
 }
 
@@ -211,7 +214,7 @@ func (c *Conn) readLine(deadline time.Time, waitingFor phase) ([]byte, error) {
 // Only time spent waiting for the client counts, so the client isn't penalized
 // for our slow disks or replication.
 type pace struct {
-	deadline time.Time     // deadline for the whole message
+	deadline time.Time     // for the whole message
 	waited   time.Duration // total time spent waiting for the client
 	bytes    int64         // total bytes received
 }

@@ -16,8 +16,10 @@ import (
 // commands (see Conn.endMessage).
 //
 // go-smtp never sees the content. It receives DATA, which also stands in for
-// the first BDAT, and later just the final dot. It always replies to that dot.
-// After [ErrAborted] the client isn't expecting that reply, so we set
+// the first BDAT, and later just the final dot. Conn.startBDAT has already
+// parsed that first BDAT into Conn.chunkRemaining and Conn.lastChunk, and
+// Message parses the later ones. go-smtp always replies to the dot. After
+// [ErrAborted] the client isn't expecting that reply, so we set
 // Conn.dropLibraryReply to hide it.
 type Message struct {
 	c *Conn
@@ -26,7 +28,7 @@ type Message struct {
 	cleaner Cleaner
 	// maxSize is the size limit in bytes, or 0 for no limit.
 	maxSize int64
-	size    int64 // bytes returned by Next so far
+	size    int64 // bytes returned by Next so far, which cleaning can make larger than the input
 	err     error // sticky error from Next
 	ended   bool  // we've reached the end of the message, or reading failed
 
@@ -40,9 +42,9 @@ type Message struct {
 // Begin returns the message for the current DATA or BDAT command. Call it from
 // go-smtp's Session.Data.
 //
-// The 354 reply that tells the client to send its content is held back until
-// the first call to [Message.Next]. If Session.Data fails before then, its
-// error becomes the reply to DATA.
+// The 354 reply that tells the client to send its content is held in
+// c.pending354 until the first call to [Message.Next]. If Session.Data fails
+// before then, its error becomes the reply to DATA.
 func (c *Conn) Begin() *Message {
 	c.msg = &Message{c: c, pace: c.newPace(), maxSize: c.cfg.MaxSize(), chunked: c.verb == "BDAT", chunkSize: c.chunkRemaining}
 	return c.msg
@@ -74,6 +76,8 @@ func (m *Message) Next() ([]byte, error) {
 			p = m.cleaner.Add(p)
 		}
 
+		// At the end of the message, we may return the last bytes now and
+		// io.EOF on the next call.
 		m.err = err
 		m.size += int64(len(p))
 		switch {
@@ -87,10 +91,11 @@ func (m *Message) Next() ([]byte, error) {
 	return nil, m.err
 }
 
-// flushReplies sends any buffered replies at the end of a message, so the
-// client doesn't have to wait for the commit to see them. It returns the final
-// error for Next: io.EOF on success, or ErrLost if the client has disconnected.
-// In that case the client will resend the message, so we shouldn't accept it.
+// flushReplies is called at the end of a message. It sends any buffered
+// replies, such as those for pipelined chunks, so the client doesn't have to
+// wait for the commit to see them. It returns the final error for Next: io.EOF
+// on success, or ErrLost if the client has disconnected. In that case the
+// client will resend the message, so we shouldn't accept it.
 func (m *Message) flushReplies() error {
 	if m.c.flush(writeTimeout) != nil {
 		return ErrLost
@@ -198,10 +203,9 @@ func (m *Message) awaitChunk() error {
 			c.sendPredefined(reply.ChunkSequence)
 		}
 
-		// Stray commands, including NOOP, count toward Config.MaxCommands. The
-		// result is true if the connection is closing, for example because that
-		// limit or Config.MaxErrors was exceeded. The client's final reply has
-		// then already been queued.
+		// Stray commands, including NOOP, count toward Config.MaxCommands. If
+		// that limit or Config.MaxErrors is exceeded, the connection is
+		// closing, and the client's final reply has already been queued.
 		if c.countNoProgressCommand() {
 			c.dropLibraryReply = true
 			return ErrAborted
@@ -259,7 +263,7 @@ func (c *Conn) endMessage() error {
 	if m.chunked { // prepareInput will discard the rest of the chunk before the next command
 		return nil
 	}
-	for !m.ended { // read errors will recur when we read the next command
+	for !m.ended { // a network error, even a timeout, is sticky, so unread content can't become commands
 		_, _ = m.readRaw()
 	}
 	return nil

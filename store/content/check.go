@@ -16,7 +16,9 @@ import (
 
 // This file implements scrubbing: reading stored blobs to detect corruption
 // while other members still have an intact copy. A running member calls
-// VerifySegment. Check is the offline equivalent for a stopped member.
+// VerifySegment, after RollAndWait has sealed the open segment. Check is the
+// offline equivalent for a stopped member. It needn't roll, because Open loads
+// every existing segment as sealed.
 
 // VerifySegment verifies the blobs in one sealed segment, and calls bad for
 // each corrupt one. It picks the first segment whose number is at least from,
@@ -108,9 +110,11 @@ func (s *Store) Verify(id mail.ContentID) error {
 
 // Check verifies everything stored in dir without modifying it. The store must
 // not be open. Check calls each for every intact blob and bad for any
-// corruption it finds. Torn writes at the end of a segment are ignored, because
-// the next Open discards them. The returned Stats.Contents counts only intact
-// blobs.
+// corruption it finds. It returns an error only if it can't finish checking.
+// The returned Stats.Contents counts only intact blobs.
+//
+// Torn writes at the end of a segment are ignored, because the next Open
+// discards them.
 func Check(fsys vfs.FS, dir string, each func(mail.Content), bad func(error)) (Stats, error) {
 	logger := corruptionLogger{Logger: hclog.NewNullLogger(), bad: bad}
 	s, err := Open(Options{FS: fsys, Dir: dir, ReadOnly: true, Logger: logger})

@@ -39,14 +39,19 @@ type Options struct {
 // only acknowledges a message after the store has synced its blob.
 //
 // Blobs are appended to large files called segments. A single goroutine, the
-// appender, writes to the open segment. A full segment is sealed, meaning that
-// it gets an index file and becomes immutable. Sweep deletes sealed segments
-// that are no longer needed.
+// appender (appender.go), writes to the open segment. A full segment is sealed,
+// meaning that it gets an index file and becomes immutable. A blob starts out
+// in s.uploads, moves to s.openIndex once it has been synced, and ends up in
+// s.sealed.
+//
+// Sweep deletes sealed segments that are no longer needed, and compacts others
+// by copying their remaining blobs to new segments. Those are numbered from the
+// same counter as the appender's, so the open segment isn't always the newest.
 //
 // All methods are safe for concurrent use.
 type Store struct {
 	Options
-	lock    io.Closer     // directory lock
+	lock    io.Closer     // directory lock, taken by loadSegments unless ReadOnly is set
 	queue   queue         // requests for the appender
 	stopped chan struct{} // closed when the appender exits
 
@@ -66,7 +71,8 @@ type Store struct {
 	sealed        segmentTable
 	uploads       map[mail.ContentID]*Writer // blobs that have been created but not yet synced
 	// newestCorrupt holds the position of the newest corrupt instance of each
-	// blob passed to Invalidate. Sweep prunes it.
+	// blob passed to Invalidate. For any other blob it yields the zero
+	// position, which is before every record. Sweep prunes it.
 	newestCorrupt map[mail.ContentID]position
 	wantRoll      bool // set by Invalidate to make the appender start a new segment before the next record
 }
@@ -138,8 +144,8 @@ func (s *Store) fail(err error) {
 	}
 }
 
-// stopUnlessDiskFull stops the store if err is any error other than a full disk. It
-// returns err.
+// stopUnlessDiskFull stops the store if err is any error other than a full
+// disk, which only fails the current operation. It returns err.
 func (s *Store) stopUnlessDiskFull(err error) error {
 	if err != nil && !isDiskFull(err) {
 		s.fail(err)
@@ -212,11 +218,13 @@ func (s *Store) CheckSpace() error {
 // measureFree returns the free disk space in bytes, or FreeUnknown. It returns
 // 0 if the file system is almost out of inodes.
 func (s *Store) measureFree() int64 {
-	const minInodes = 64 // leave some for the state store's files
+	const minInodes = 64 // leave some for the member's other files
 	u, err := s.FS.GetDiskUsage(s.Dir)
 	if err != nil {
 		return FreeUnknown
 	}
+	// vfs.FS doesn't report inodes, so we can only check them on the real file
+	// system (vfs.Default).
 	var disk syscall.Statfs_t
 	hasInodes := s.FS == vfs.Default && syscall.Statfs(s.Dir, &disk) == nil && disk.Files > 0 // Btrfs reports zero inodes
 	if hasInodes && disk.Ffree < minInodes {
@@ -261,10 +269,10 @@ func (s *Store) isRollWanted() bool {
 	return s.wantRoll
 }
 
-// publishContents makes synced blobs visible to lookups. end is the offset up
-// to which the open segment has been synced. The blobs move from s.uploads to
-// s.openIndex under one lock, so a concurrent sweep finds each of them in
-// exactly one of the two.
+// publishContents makes blobs visible to lookups after the appender has synced
+// the open segment up to offset end. synced holds each blob's last record. The
+// blobs move from s.uploads to s.openIndex under one lock, so a concurrent
+// sweep finds each of them in exactly one of the two.
 func (s *Store) publishContents(end int64, synced []appendedRecord) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -350,11 +358,11 @@ func (s *Store) Invalidate(d *Damage) bool {
 	isNew := s.newestCorrupt[d.ID].before(d.instance)
 	if isNew {
 		s.newestCorrupt[d.ID] = d.instance
-		// Lookups now ignore every instance up to the corrupt one, ordered by
-		// segment number and then offset, so the replacement must come after
-		// it. A sweep may have put the corrupt instance in a segment with a
-		// higher number than the open one, so have the appender start a new
-		// segment. If none is open, it will do that anyway.
+		// Lookups now ignore every instance up to the corrupt one, so the
+		// replacement must be stored at a later position. A sweep may have
+		// copied the corrupt instance to a newer segment than the open one, so
+		// have the appender start a new segment. If none is open, it will do
+		// that anyway.
 		s.wantRoll = s.open != segmentID{}
 	}
 	s.mu.Unlock()

@@ -115,7 +115,8 @@ func (sw *sweep) snapshotAndPin() {
 	defer sw.mu.Unlock()
 	sw.snapshot = sw.sealed
 	for _, seg := range sw.snapshot.segments {
-		// After a read error, the index may be missing live blobs, so keep the segment.
+		// If a read failed while its index was being built, the index may be
+		// missing live blobs, so keep the segment.
 		sw.uses[seg.number] = &segmentUse{segment: seg, pinned: seg.readFailed}
 	}
 
@@ -136,10 +137,11 @@ func (sw *sweep) snapshotAndPin() {
 		}
 	}
 
-	// Store.Invalidate remembers the positions of corrupt blobs. Drop those
-	// that are older than every remaining segment. That includes the open
-	// segment, which may be older than all the sealed ones, because compaction
-	// writes and seals new segments while it stays open.
+	// newestCorrupt holds the positions of the instances that Store.Invalidate
+	// has hidden. Drop those that are older than every remaining segment. That
+	// includes the open segment, if there is one. It may be older than all the
+	// sealed ones, because compaction writes and seals new segments while it
+	// stays open.
 	if len(sw.snapshot.segments) > 0 {
 		oldest := sw.snapshot.segments[0].number
 		if sw.open != (segmentID{}) {
@@ -159,10 +161,10 @@ func (sw *sweep) snapshotAndPin() {
 //
 // The threshold can be that low because mail usually expires in segment order,
 // so waiting will free a segment without any copying. Mail that an
-// administrator has purged, however, is scattered among live mail. When disk
-// space is low, we therefore also compact a segment if that frees more than
-// livePercent of a full segment. For a full segment, this raises the threshold
-// from 20% to 80%.
+// administrator has purged, however, is scattered among live mail. With less
+// than LowSpace bytes free, but still enough for the copies, we therefore also
+// compact a segment if that frees more than livePercent of a full segment. For
+// a full segment, this raises the threshold from 20% to 80%.
 func (sw *sweep) setDensityThresholds() {
 	const spareSegments = 4 // headroom so that the copies don't fill the disk
 	free := sw.Stats().Free
@@ -175,6 +177,10 @@ func (sw *sweep) setDensityThresholds() {
 	}
 }
 
+// tallyLive totals the live bytes of each segment in the snapshot. Only a
+// blob's newest valid instance counts. If a live blob has no valid instance at
+// all, the segments that hold its invalid ones are pinned, in case they become
+// readable again.
 func (sw *sweep) tallyLive(live func(mail.Content) bool) error {
 	for _, seg := range sw.snapshot.segments {
 		use := sw.uses[seg.number]
@@ -183,10 +189,8 @@ func (sw *sweep) tallyLive(live func(mail.Content) bool) error {
 				return nil // the blob is entirely in a segment that we're keeping anyway
 			}
 
-			// Normally, only a blob's newest valid instance counts. If this
-			// isn't that instance, skip it, unless the blob has no valid
-			// instance at all. Both lookups search the store as it is now,
-			// rather than the snapshot.
+			// isNewestInstance and find search the store as it is now, rather
+			// than the snapshot.
 			isNewest, err := sw.isNewestInstance(e, seg.number, sw.indexCache)
 			if err != nil {
 				return err
@@ -204,8 +208,6 @@ func (sw *sweep) tallyLive(live func(mail.Content) bool) error {
 			if isNewest {
 				sw.markLive(e, seg.segmentID)
 			} else {
-				// There's no valid instance, so keep this one in case it becomes
-				// readable again.
 				sw.pinSegments(e, seg.segmentID)
 			}
 			return nil
@@ -271,11 +273,12 @@ func (sw *sweep) pinSegments(e entry, last segmentID) {
 }
 
 // markLive counts e as live in every segment that holds part of it. last is the
-// segment with e's last record.
+// segment with e's last record. An extent's length excludes the record header,
+// which is added when counting.
 func (sw *sweep) markLive(e entry, last segmentID) {
 	extents, err := sw.readExtents(last, e)
 	if err != nil {
-		sw.pinSegments(e, last) // we don't know where its chunks are
+		sw.pinSegments(e, last) // the end record is unreadable, so we don't know where the chunks are
 		if d := new(Damage); errors.As(err, &d) {
 			sw.stats.Damaged = append(sw.stats.Damaged, d)
 		}
@@ -350,9 +353,9 @@ func (sw *sweep) removeFiles(seg *segment) error {
 	return nil
 }
 
-// errRebuilt aborts a sweep if an index was rebuilt while it was running.
-// The sweep's totals may be based on the old index, which can list different
-// blobs. The next sweep uses the new index.
+// errRebuilt aborts a sweep if a corrupt segment index was rebuilt (see
+// rebuildIndex) while it was running. The sweep's totals may be based on the
+// old index, which can list different blobs. The next sweep uses the new index.
 var errRebuilt = errors.New("an index was rebuilt during the sweep; will continue in the next sweep")
 
 // removeFromTable removes the segments from the sealed table. If any index has
@@ -391,6 +394,8 @@ func (sw *sweep) compactBatch(uses []*segmentUse) ([]*segmentUse, error) {
 	}
 	rest := uses[count:]
 
+	// A copier writes to a new segment of its own. c.file is nil until it
+	// copies its first blob.
 	c := newCopier(sw.Store)
 	var fullyCopied []*segmentUse
 	for _, use := range uses[:count] {
@@ -431,8 +436,8 @@ func (sw *sweep) compactBatch(uses []*segmentUse) ([]*segmentUse, error) {
 	return rest, sw.removeSegments(fullyCopied)
 }
 
-// sealCopied syncs c's new segment and makes it visible to lookups. The source
-// segments must not be deleted until it succeeds.
+// sealCopied syncs c's new segment, if any, and makes it visible to lookups.
+// The source segments must not be deleted until it succeeds.
 func (sw *sweep) sealCopied(c *copier) error {
 	if err := c.seal(); err != nil {
 		return err

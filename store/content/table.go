@@ -12,7 +12,10 @@ import (
 )
 
 // This file looks up blobs by ID across all segments. The open segment is
-// indexed in memory, and each sealed segment has an index file.
+// indexed in memory. Each sealed segment has an index file, made up of blocks
+// of entries sorted by ID. An entry describes a blob and gives the offset (off)
+// of its last record. Functions that take a blockCache use it to avoid
+// rereading recent blocks.
 //
 // A blob can have several instances, because sweeps (garbage collection) copy
 // blobs out of mostly empty segments, and because corrupt blobs are stored
@@ -41,8 +44,7 @@ func newTable(segments []*segment) segmentTable {
 	for i, seg := range segments {
 		t.ranges[i] = idRange{low: 1, high: 0} // empty range
 		if seg.count > 0 {
-			// The fences are the first IDs of the index's sorted blocks, so
-			// fences[0] is the segment's lowest ID.
+			// fences holds the first ID of each index block.
 			t.ranges[i] = idRange{low: idPrefix(seg.fences[0]), high: idPrefix(seg.maxID)}
 		}
 	}
@@ -91,9 +93,11 @@ func (p position) before(q position) bool {
 type blobView struct {
 	sealed        segmentTable
 	open          segmentID
-	openEntry     entry    // the blob's entry in the open segment
-	inOpenSegment bool     // whether openEntry is set
-	cutoff        position // instances at or before this position are ignored; normally the newest corrupt instance, or zero
+	openEntry     entry // the blob's entry in the open segment
+	inOpenSegment bool  // whether openEntry is set
+	// Lookups ignore instances at or before cutoff. It starts as the newest
+	// corrupt instance, or zero, and findAfterSegment may advance it.
+	cutoff position
 }
 
 func (s *Store) newBlobView(id mail.ContentID) blobView {
@@ -120,7 +124,7 @@ func (v blobView) lookupSegment(number uint32) (segmentID, bool) {
 // ErrNotFound if there is none or it's invalid. After any other error, the blob
 // may or may not exist.
 func (s *Store) find(id mail.ContentID) (entry, segmentID, error) {
-	return s.findAfterSegment(id, 0, nil)
+	return s.findAfterSegment(id, 0 /* number */, nil /* cache */)
 }
 
 // findAfterSegment is like find, but only searches segments numbered higher than
@@ -140,13 +144,14 @@ func (s *Store) findAfterSegment(id mail.ContentID, number uint32, cache blockCa
 		}
 		e, seg, err := s.findSealed(v, id, cache)
 		if err != nil {
-			// rebuildIndex just returns err if it doesn't indicate corruption.
+			// seg's index is unreadable. If it's corrupt, rebuild it and try
+			// again. Otherwise, rebuildIndex returns the same error.
 			if _, err = s.rebuildIndex(seg, err); err == nil {
 				continue
 			}
 		}
-		// If e.segmentsBack > 0, the blob starts in an earlier segment, which a
-		// sweep may have deleted.
+		// A blob that starts in an earlier segment (e.segmentsBack > 0) may
+		// have lost chunks to a sweep.
 		switch {
 		case err != nil:
 			return entry{}, segmentID{}, err
@@ -202,9 +207,10 @@ func (s *Store) hasAllChunks(v blobView, segID segmentID, e entry) bool {
 // errStopIteration stops Contents when yield returns false.
 var errStopIteration = errors.New("iteration stopped")
 
-// Contents is an iterator over all complete blobs, in no particular order.
-// Blobs that are committed or deleted during the iteration may or may not be
-// included. If an index can't be read, Contents logs the error and stops early.
+// Contents is an iterator over all valid, committed blobs, in no particular
+// order. Blobs that are committed or deleted during the iteration may or may
+// not be included. If an index can't be read, Contents logs the error and stops
+// early.
 func (s *Store) Contents(yield func(mail.Content) bool) {
 	s.mu.RLock()
 	open := newSegment(s.open, s.openEnd, slices.Collect(maps.Values(s.openIndex))) // a sorted in-memory index for eachEntry

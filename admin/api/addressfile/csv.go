@@ -12,7 +12,8 @@ import (
 
 // csvColumns maps each column we understand to the lowercase header names that
 // spreadsheets and other mail systems use for it. Other columns aren't
-// imported, but checkRecord may warn about them or reject the row.
+// imported, but checkRecord rejects the row if ignoring one could misroute mail
+// or drop a group's sender restrictions.
 var csvColumns = map[string][]string{
 	"address": {"address", "email", "e-mail", "mail", "email address", "primary smtp address", "primarysmtpaddress"},
 	"aliases": {"aliases", "alias"},
@@ -105,8 +106,9 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 	if len(proxies) == 0 && cells["proxies"] != "" {
 		r.fail("%s has %q instead of its addresses; export them as a space-separated list", address, cells["proxies"])
 	}
-	// Keep going after a failure, to report the row's other problems too. The
-	// main address comes first in addresses, followed by its aliases.
+	// Keep going after a failure, to report the row's other problems too.
+	// parseAddresses strips "SMTP:" prefixes and drops duplicates. The main
+	// address comes first in addresses, followed by its aliases.
 	x := record{
 		addresses: r.parseAddresses(slices.Concat([]string{address}, splitCell(cells["aliases"]), proxies)),
 		targets:   r.parseAddresses(splitCell(cells["members"])),
@@ -114,7 +116,7 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 		others:    map[string][]string{},
 	}
 
-	// Pass the unknown columns to checkRecord, keyed by their names.
+	// Collect the unknown columns by name, for checkRecord.
 	for i, text := range unknownCells {
 		name := fmt.Sprint("column ", i+1)
 		if i < len(header) {
@@ -126,7 +128,7 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 	_, hasAliases := columns["aliases"]
 	_, hasProxies := columns["proxies"]
 	switch {
-	// Skip a row that checkRecord rejects, which includes one with no addresses.
+	// Skip the row if it can't be imported safely, or if x.addresses is empty.
 	case !r.checkRecord(x):
 	case len(x.targets) > 0:
 		// The main address becomes a group, and the aliases forward to it. The

@@ -10,7 +10,9 @@ import (
 )
 
 // This file parses Postfix's recipient and alias tables, so a site can migrate
-// to mailraft using its existing lists.
+// to mailraft using its existing lists. Problems are reported against r.line,
+// so set it before handling each entry. parseAddress reports invalid addresses
+// itself, and adds the default domain to a bare username.
 
 // logicalLine is one entry in a Postfix table, with any continuation lines joined.
 type logicalLine struct {
@@ -117,7 +119,9 @@ func (r *reader) readRecipients(content []byte) {
 //   - A key that's just a domain name declares the domain and is skipped. A
 //     username like john.smith looks the same, but has an address in its value.
 //   - The key @DOMAIN becomes the catch-all group *@DOMAIN.
-//   - The value @DOMAIN means the same user in that domain.
+//   - The value @DOMAIN means the same user in that domain. If the key is also
+//     a domain, the group *@OLD gets the target *@NEW, which makes OLD an alias
+//     domain rather than a catch-all.
 //   - Entries with the same key are merged, because an SQL export has one row
 //     per target.
 func (r *reader) readVirtual(content []byte) {
@@ -173,7 +177,8 @@ func (r *reader) readVirtual(content []byte) {
 }
 
 // readAliases reads an aliases(5) file. An alias becomes a mailbox if its
-// target is itself, a group if it has other targets, or both.
+// target is itself, a group if it has other targets, or both. One with no
+// usable targets adds nothing.
 func (r *reader) readAliases(content []byte) {
 	for _, l := range r.readLines(content) {
 		r.line = l.number

@@ -119,18 +119,19 @@ func ChooseStep(all Entries) Step {
 // Deliveries are ordered by Stamp.Activation, a number that increases with each
 // failover. newer holds the latest delivery that has Stamp.Repeated set,
 // meaning that the mailbox may already have had the message. older holds every
-// delivery from an earlier activation.
+// delivery from an earlier activation. If no delivery has Stamp.Repeated set,
+// older is empty.
 func splitDeliveries(all Entries) (older, newer Entries) {
 	var latest mail.Stamp
-	remains := map[mail.Stamp]bool{}
+	hasRemainingEntry := map[mail.Stamp]bool{}
 	for _, e := range all.without(Entry.IsDeduplicated) {
-		remains[e.Stamp] = true
+		hasRemainingEntry[e.Stamp] = true
 		if e.Stamp.Repeated && e.Stamp.Activation > latest.Activation {
 			latest = e.Stamp
 		}
 	}
 
-	older = all.with(func(e Entry) bool { return remains[e.Stamp] && e.Stamp.Activation < latest.Activation })
+	older = all.with(func(e Entry) bool { return hasRemainingEntry[e.Stamp] && e.Stamp.Activation < latest.Activation })
 	newer = all.with(func(e Entry) bool { return e.Stamp == latest })
 	return older, newer
 }
@@ -141,8 +142,10 @@ func splitDeliveries(all Entries) (older, newer Entries) {
 func chooseAcrossServers(older, newer Entries) Step {
 	losers, keepers := older.with(Entry.IsVisible), newer.with(Entry.IsVisible)
 	// If the user deleted one delivery, remove the other too, unless their last
-	// action was probably to keep it. They normally act on the older delivery
-	// first, so being moved or flagged spares the newer one but not the older.
+	// action was probably to keep it. They normally saw the older delivery
+	// first. Moving or flagging the newer one therefore overrides a deletion of
+	// the older, while deleting the newer one overrides whatever they did to
+	// the older.
 	if len(losers) == 0 {
 		return Step{Losers: propagateDeletion(newer, older).without(Entry.isMovedOrFlagged)}
 	}
@@ -150,14 +153,15 @@ func chooseAcrossServers(older, newer Entries) Step {
 		return Step{Losers: propagateDeletion(older, newer)}
 	}
 
-	// Keep the newer delivery, because it's on the server that took over. Each
-	// step pairs one loser with a keeper.
+	// Both are visible. Keep the newer delivery, because it's on the server
+	// that took over. Each step pairs one loser with a keeper, and a loser with
+	// no counterpart stays.
 	//
-	// Pair up entries in different folders first, and only if no older entry
-	// has been deduplicated yet. A deduplicated entry no longer shows which
-	// folder it was in, so its keeper would seem to be in a folder that only
-	// the newer delivery has.
-	shared := losers.with(keepers.hasFolderOf)
+	// Entries in different folders are paired first, because a deduplicated
+	// entry no longer shows which folder it was in. Its keeper would seem to be
+	// in a folder that only the newer delivery has, so once an older entry has
+	// been deduplicated, we only pair entries that share a folder.
+	inSharedFolder := losers.with(keepers.hasFolderOf)
 	onlyOld := losers.without(keepers.hasFolderOf).pickOne()
 	onlyNew := keepers.without(losers.hasFolderOf).pickOne()
 	areInDifferentFolders := len(onlyOld) > 0 && len(onlyNew) > 0
@@ -184,7 +188,7 @@ func chooseAcrossServers(older, newer Entries) Step {
 			return Step{Losers: onlyOld, Keepers: onlyNew, Folder: oldEntry.Folder}
 		case oldEntry.isInInbox():
 			return Step{Losers: onlyOld, Keepers: onlyNew}
-		case len(shared) > 0:
+		case len(inSharedFolder) > 0:
 			// Both deliveries are also in another folder together, so we take
 			// these two entries to be extra copies that the user made. Keep
 			// them, and pair up the ones in the shared folder below.
@@ -197,8 +201,8 @@ func chooseAcrossServers(older, newer Entries) Step {
 		}
 	}
 
-	shared = shared.pickOne()
-	return Step{Losers: shared, Keepers: keepers.with(shared.hasFolderOf)}
+	inSharedFolder = inSharedFolder.pickOne()
+	return Step{Losers: inSharedFolder, Keepers: keepers.with(inSharedFolder.hasFolderOf)}
 }
 
 // propagateDeletion is called when other, the message's other delivery, has no
@@ -225,9 +229,10 @@ func propagateDeletion(delivery, other Entries) Entries {
 }
 
 // chooseInSameFolder implements rule 2. It looks for a folder in which both
-// deliveries are visible, and returns a step that removes losers from it. Every
-// server that has the loser in that folder must also have the keeper there,
-// because one server may not know about a deletion on the other yet.
+// deliveries are visible, and returns a step that removes losers from it, or
+// the zero Step if there's none. Every server that has the loser in that folder
+// must also have the keeper there, because one server may not know about a
+// deletion on the other yet.
 func chooseInSameFolder(losers, keepers Entries) Step {
 	losers, keepers = losers.with(Entry.IsVisible), keepers.with(Entry.IsVisible)
 	for _, e := range losers {
@@ -248,8 +253,9 @@ func chooseInSameFolder(losers, keepers Entries) Step {
 // saved before the newer one arrived.
 func chooseByTime(older, newer Entries) Step {
 	predatesNewer := func(e Entry) bool {
-		// Dovecot's save date can be later than the actual move but never
-		// earlier, so an early date on either server is enough.
+		// Both servers may have e, under the same UID. Dovecot's save date can
+		// be later than the actual move but never earlier, so an early date on
+		// either is enough.
 		return older.has(func(o Entry) bool {
 			isSameEntry := o.sharesFolder(e) && o.UID == e.UID
 			return isSameEntry && o.Saved < newer[0].Received

@@ -28,7 +28,7 @@ type RemoteBoundary struct {
 	NewClient func(context.Context) (*api.Client, error)
 
 	mu        sync.Mutex
-	client    *api.Client // reset to nil after an error, so the next request tries all members
+	client    *api.Client // closed and reset to nil after an error, so that the next request tries all members
 	createdAt time.Time
 }
 
@@ -77,13 +77,13 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 
 		StaleSubscriptions: r.StaleSubscriptions,
 	}
-	// Compared lists the mailboxes found identical on both servers, so that a
-	// switchover can resubmit less mail. Naming maps addresses to mailbox
-	// names.
+	// Compared lists the mailboxes that were found identical on both servers,
+	// and when, so that a switchover needn't resubmit their older mail. The
+	// cluster needs Naming to work out which mailbox an address belongs to.
 	if len(r.Compared) > 0 {
 		report.Compared = &api.Compared{Mailboxes: r.Compared, Naming: r.Naming}
 	}
-	if report.Prepares { // only report a backlog if this service will keep running to work through it
+	if report.Prepares { // only report the sync backlog if this service will keep running to work through it
 		report.Waiting, report.Seeding = r.Waiting, r.Seeding
 	}
 
@@ -96,8 +96,9 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		addExceptions(&report, r)
 	}
 	report.Quarantine = quarantineReport(r.Quarantined)
-	// If the round failed or we know of no mailboxes, omit the lists so that
-	// the cluster keeps its previous ones.
+	// Unreplicated lists the mailboxes that exist on only one server. If the
+	// round failed or we know of no mailboxes, omit it so that the cluster
+	// keeps its previous lists.
 	if r.Err == nil && r.Mailboxes > 0 {
 		for s, name := range [2]string{local: b.Copy, peer: b.PeerCopy} {
 			users := r.Unreplicated[s]
@@ -109,7 +110,9 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	if r.Err != nil {
 		r.Failed = []Failure{{Mailbox: api.AllMailboxes, Err: r.Err}}
 	}
-	// Limit the request size. This also caps the cluster's count of failures.
+	// Limit the request size by sending at most 1,000 failures, with 300
+	// characters of each error. The cluster counts this list, so its count is
+	// capped too.
 	for _, f := range r.Failed[:min(len(r.Failed), 1000)] {
 		report.Failed = append(report.Failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.300s", f.Err)})
 	}

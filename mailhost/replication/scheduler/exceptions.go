@@ -15,11 +15,16 @@ import (
 // data-through time in our last report. If one broken mailbox could hold that
 // time back, days of mail would be resubmitted for every user. A Result
 // therefore gives a single time for the healthy mailboxes, and lists the rest
-// as exceptions with their own times. A mailbox is an exception if it has
-// failed, is damaged, was never synced or is far behind.
+// as exceptions with their own times. A mailbox is an exception if its last job
+// failed, or if it's damaged, was never synced or is far behind.
 //
-// A disabled account can be an exception too, but doesn't need fixing. It
-// counts as healthy as long as its files haven't changed since its last sync.
+// A disabled account's jobs always fail, so we overlook that failure as long as
+// its fingerprints show that it's still in sync.
+//
+// A username can also move, meaning that it's pointed at a different mailbox,
+// as when an alias is reassigned (see verify.go). While we suspect a move but
+// have yet to check (mayHaveMoved), the mailbox is an exception.
+// checkpoint.MovedAt is when we last confirmed one.
 
 // Exception is a mailbox that isn't covered by a [Result]'s data-through time.
 type Exception struct {
@@ -44,10 +49,10 @@ func (a *account) isUnchanged() bool { return a.matchesCheckpoint() && !a.finger
 // matchesCheckpoint reports whether the latest survey found the fingerprints
 // that were recorded when the mailbox was last in sync. A match proves nothing,
 // so the result is false, if the last job failed for an enabled account, or if
-// the username may now point to other files (see verify.go).
+// the username may have moved.
 func (a *account) matchesCheckpoint() bool {
-	hasFailed := a.err != nil && !a.isDisabled()
-	if hasFailed || a.mayHaveMoved() {
+	hasUnexpectedError := a.err != nil && !a.isDisabled()
+	if hasUnexpectedError || a.mayHaveMoved() {
 		return false
 	}
 	return a.fingerprints.IsKnown() && a.fingerprints == a.checkpoint.Fingerprints
@@ -156,19 +161,14 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 		earliest, latest = earlierOf(earliest, through), laterOf(latest, through)
 	}
 
-	// A disabled account's jobs always fail, so its error counts only if its
-	// fingerprints no longer show it in sync.
 	var healthyTimes []time.Time
 	for _, user := range slices.Sorted(maps.Keys(times)) {
 		a, through := p.accounts[user], times[user]
 		hasFailed := a.err != nil && !a.isUnchanged()
 		// A mailbox may trail the most up-to-date one by slowThreshold, plus
-		// its backoff between jobs.
+		// the time that we deliberately wait between its jobs.
 		isBehind := through.IsZero() || latest.Sub(through) > slowThreshold+a.backoff
 		isException := hasFailed || isBehind || a.mayHaveMoved()
-		// A username can be pointed at a different mailbox, as when an alias is
-		// reassigned (see verify.go). mayHaveMoved means that we have yet to
-		// check, and MovedAt is when we last found that it had happened.
 		hasMoved := a.checkpoint.MovedAt.After(earliest)
 		// Only vouch for a name up to when we last checked which mailbox it
 		// points to, or up to earliest if that's later.
@@ -176,9 +176,10 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 
 		// A name that has moved since earliest may have had mail delivered to a
 		// mailbox that's behind, so a failover must resubmit its mail from
-		// earliest. For a name in neither list, the cluster uses the oldest
-		// time in r, which is earliest. That's why the third case leaves the
-		// name out of r.Healthy.
+		// earliest. The third case arranges that by leaving the name out of
+		// both lists, which makes the cluster use the oldest time in r. That's
+		// always earliest, because every mailbox's time goes into either
+		// r.Through or an exception.
 		switch {
 		case isException && hasMoved:
 			r.Exceptions = append(r.Exceptions, Exception{Mailbox: user, Through: earliest, IsDisabled: a.isDisabled()})

@@ -25,8 +25,9 @@ import (
 // a Raft follower). If the follower misses an activation and comes back while
 // the driver is down, it could become active with an old block. To prevent
 // that, it also polls the cluster member on its own host for the activation
-// number. It learns which database copy to ask about from the driver's
-// Greeting.
+// number. The driver tells it which database copy to ask about in a Greeting
+// RPC, which is saved in peerFile. That can arrive at any time, so each poll
+// rereads the file.
 
 // CopyID identifies a database copy in the cluster.
 type CopyID struct {

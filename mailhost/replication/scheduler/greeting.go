@@ -15,11 +15,15 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// Each server needs to know the other's address, and the purge list (see
-// PurgeList). They exchange this in a greeting, which the driver sends on every
-// new connection, and either server sends when an administrator changes the
-// list. The list is a last-writer-wins register, so a replaced server gets it
-// back from the survivor.
+// Each server needs the other's address, and the list of folders that are
+// purged outside of Dovecot. They exchange both in a greeting, which the driver
+// sends on every new connection, and either server sends when an administrator
+// changes the list. The newer list wins, so a replaced server gets it back from
+// the survivor.
+//
+// The replication service and the administrator's commands, which run in a
+// separate process, both use Control for this. They share the state through
+// files, so the service picks up a new list without being told.
 
 // These files in each server's state directory store a knownPeer and a PurgeList.
 const peerFile, purgeListFile = "peer", "cleaned"
@@ -79,8 +83,8 @@ func (c Control) SetPurgedFolders(ctx context.Context, names []string) error {
 }
 
 // greet sends a Greeting to the other server. Afterwards, both have the newer
-// of their two purge lists. It gives up after restartTimeout, the time that
-// other commands wait for the service to come back.
+// of their two purge lists. It borrows restartTimeout, the time that commands
+// wait for an unreachable service, as its time limit.
 func (c Control) greet(ctx context.Context, other knownPeer) error {
 	ctx, cancel := context.WithTimeout(ctx, restartTimeout)
 	defer cancel()
@@ -137,13 +141,13 @@ func (c Control) ServePeer(ctx context.Context, channel io.ReadWriteCloser, from
 type peerCalls struct {
 	executor
 	control Control
-	// from is the other server's address, without a port.
-	from string
+	from    string
 }
 
-// Greet handles the other server's greeting. If the sender is the driver, Greet
-// saves its address. It then responds with this server's purge list in own, and
-// keeps the newer of the two lists.
+// Greet handles the other server's greeting. It responds with this server's
+// purge list in own, and keeps the newer of the two lists. If the sender is the
+// driver, Greet also saves its address. The driver doesn't need to do the same,
+// since it has the follower's address in its configuration.
 func (p peerCalls) Greet(g Greeting, own *PurgeList) error {
 	dir := p.control.stateDir
 	err := files.MakeDir(string(dir))

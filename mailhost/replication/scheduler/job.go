@@ -37,7 +37,7 @@ type account struct {
 	pathVerifiedAt time.Time // when the name last resolved to checkpoint.Locations on the active server
 	pathDoubtedAt  time.Time // when we last had reason to doubt that, such as a failed lookup
 
-	unchangedInActivation uint64 // last activation in which a round found isUnchanged to be true
+	unchangedInActivation uint64 // last activation in which a round found the mailbox still in sync (isUnchanged)
 
 	// Set by startJob for the current or latest job.
 	isRunning         bool
@@ -57,12 +57,13 @@ type account struct {
 	backoff         time.Duration // delay before the next job, unless a fingerprint change triggers one
 	// comparedAfter is a cluster log time, which we report at the end of a
 	// switchover. A job compared the two servers after that time, and saw all
-	// mail delivered before it. It's zero unless the last job left the mailbox
-	// in sync.
+	// mail delivered before it. A later successful job that may have missed a
+	// delivery leaves it unchanged, and an unsuccessful one resets it to zero.
 	comparedAfter mail.Time
 	failsSlowly   bool // a job took a long time to fail, and none has succeeded since
 
-	// Progress of the initial sync, also set by endJob.
+	// Progress of the initial sync. endJob sets these too, the last two through
+	// recordProgress.
 	needsBulkSync bool  // the initial sync is so large that it runs at bulk priority
 	maxCopied     int64 // furthest point any job has reached, in bytes
 	madeProgress  bool  // the last job got at least 1 MiB past the previous maxCopied
@@ -70,11 +71,11 @@ type account struct {
 
 var errSlow = errors.New("sync is slow or stalled")
 
-// startJob runs a job for a in a new goroutine. Each priority has a fixed
-// number of slots for concurrent jobs, and the job takes one of kind's. When it
-// finishes, the goroutine updates a and sends on p.ended, so that runJobs can
-// free the slot. The send can't block, because the channel has room for every
-// slot.
+// startJob runs a job for a in a new goroutine. Each priority (urgent,
+// background or bulk) has a fixed number of slots for concurrent jobs, and the
+// job takes one of kind's. When it finishes, the goroutine updates a and sends
+// on p.ended, so that runJobs can free the slot. The send can't block, because
+// the channel has room for every slot.
 func (p *Pair) startJob(ctx context.Context, a *account, kind priority, current round) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -122,7 +123,9 @@ func (p *Pair) buildRequest(a *account, kind priority, current round) replicatio
 		PathVerifiedAt:     a.pathVerifiedAt,
 		PeerLocation:       a.checkpoint.Locations[peer],
 		HasPassiveVanished: a.hasVanished(current.passive),
-		MustLocate:         a.mayHaveMoved() || a.err != nil || a.isCheckDue(current.began),
+		// Look up the mailbox's paths again if they're in doubt, after a
+		// failure, and every checkInterval.
+		MustLocate: a.mayHaveMoved() || a.err != nil || a.isCheckDue(current.began),
 
 		Unmounted:              current.unmounted,
 		IsMissingMostMailboxes: current.mostMailboxesMissing,
@@ -158,9 +161,10 @@ func (a *account) endJob(r replication.Result, started round, isInterrupted bool
 		a.comparedAfter = started.logTime
 	}
 
-	// Track the progress of an initial sync. A job that finds the sync to be
-	// large returns Postponed. The mailbox then keeps bulk priority until the
-	// checkpoint records a completed sync to the passive server.
+	// A job that finds an initial sync to be large returns Postponed, if the
+	// request allows it (MayPostpone). The mailbox then keeps bulk priority
+	// until the checkpoint records a verified push to the passive server
+	// (IsRecorded).
 	a.recordProgress()
 	if r.State == replication.Done {
 		a.hadFiles, a.maxCopied = [2]bool{}, 0

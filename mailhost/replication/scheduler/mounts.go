@@ -25,11 +25,12 @@ import (
 // deleting the indexes or moving the mail.
 const minConfirmedLosses = 3
 
-// detectMassLoss checks whether the active server has lost most of its
-// mailboxes, and at least two. If so, it returns their common directory and
-// when they were last known to be intact. Otherwise it returns the zero value.
-// The result can cause a failover, so a mailbox counts as lost only if the
-// passive server still has it. p.mu must be held.
+// detectMassLoss checks whether the active server has lost more than half of
+// its mailboxes, and at least two. If so, it returns their common directory and
+// the last time they were all known to be in sync. Otherwise it returns the
+// zero value. The result can cause a failover, which wouldn't help with a
+// mailbox that's missing from both servers, so that counts as not lost. p.mu
+// must be held.
 func (p *Pair) detectMassLoss(active side) (loss doveadm.MassLoss) {
 	var notLost, lost, confirmed int
 	for _, a := range p.accounts {
@@ -52,9 +53,10 @@ func (p *Pair) detectMassLoss(active side) (loss doveadm.MassLoss) {
 
 		// A job confirms the loss either by finding the mailbox empty or by
 		// failing, as it does if Dovecot isn't allowed to recreate the mailbox.
-		// MassLossAt is set if a job failed while most mailboxes were missing,
-		// and is cleared once the files are back. We ignore it for a suspended
-		// mailbox, whose job may have failed just because of the suspension.
+		// A failed job sets MassLossAt if mostMailboxesMissing (removed.go), a
+		// less strict check than this one, suspects a mass loss. It stays set
+		// until the files are back. A suspended mailbox's job may fail just
+		// because of the suspension, so that confirms nothing.
 		hasFailed := !a.checkpoint.MassLossAt.IsZero() && !a.checkpoint.IsSuspended
 		if isEmptied || hasFailed {
 			confirmed++
@@ -81,9 +83,9 @@ func commonDir(a, b string) string {
 	return a
 }
 
-// blameMassLoss replaces a suspended mailbox's error during a mass loss. The
-// usual error advises the administrator to repair that one mailbox, which would
-// do harm when the real problem is a missing disk.
+// blameMassLoss returns f, with its error replaced if the mailbox is suspended
+// during a mass loss. The usual error advises the administrator to repair that
+// one mailbox, which would do harm when the real problem is a missing disk.
 func blameMassLoss(loss doveadm.MassLoss, f Failure) Failure {
 	if loss.Dir != "" && f.State == replication.Suspended {
 		f.Err = fmt.Errorf("the active server has lost most mailboxes in %s; %s", loss.Dir, replication.MissingDiskHint)

@@ -13,8 +13,10 @@ import (
 
 // This file tracks the progress of running jobs. A sync can take days, so jobs
 // have an idle timeout rather than a deadline. Each account has one meter,
-// which all of its jobs update in turn. The same meters tell administrators how
-// far seeding has got.
+// which all of its jobs update in turn. Starting a job resets the meter's
+// StallDuration and HasTransferred, but its Size and Copied carry over. Those
+// two measure the initial sync in bytes, and tell administrators how far
+// seeding has got. Copied counts all sync traffic, so it can exceed Size.
 
 // rateWindow is the minimum period over which the seeding rate is averaged,
 // once seeding has run that long.
@@ -46,9 +48,10 @@ func replicateUntilStalled(ctx context.Context, r replicator, request replicatio
 }
 
 // failureToReport returns the mailbox's entry for Result.Failed. Its Err is nil
-// if there's nothing to report. A running job is reported as slow if it has
-// stalled for slowThreshold. One that's making progress is only reported as
-// slow during a switchover.
+// if there's nothing to report. This is normally the result of the last job
+// that finished, even while another is running. But a running job is reported
+// as slow if it has stalled for slowThreshold or, during a switchover, has run
+// that long at all.
 func (a *account) failureToReport(isSwitching bool) Failure {
 	lastResult := Failure{Mailbox: a.user, State: a.state, Err: a.err}
 	slow := Failure{Mailbox: a.user, State: replication.Failed, Err: errSlow}
@@ -76,10 +79,9 @@ func (a *account) failureToReport(isSwitching bool) Failure {
 }
 
 // recordProgress records whether the job that just finished got more than 1 MiB
-// further with the initial sync than any earlier job. That distinguishes a sync
-// that will eventually finish from one that keeps failing at the same point.
-// The meter's Copied includes what earlier jobs copied. It counts all sync
-// traffic, so it can exceed Size.
+// further with the initial sync than any earlier job. Seeding keeps waiting for
+// a mailbox whose jobs fail but make progress, unlike one that keeps failing at
+// the same point.
 func (a *account) recordProgress() {
 	copied := min(a.meter.Copied.Load(), a.meter.Size.Load())
 	a.madeProgress = copied > a.maxCopied+1<<20
@@ -87,9 +89,10 @@ func (a *account) recordProgress() {
 }
 
 // measureSeeding returns the progress of seeding. For a new server, it covers
-// every enabled mailbox. Once the server is seeded, it covers only the
-// mailboxes that still need a full copy, such as those of new users. It returns
-// the zero value if there's nothing left to seed. p.mu must be held.
+// every enabled mailbox. Once the server as a whole is seeded (p.seeded), it
+// covers only the mailboxes that still need a full copy, such as those of new
+// users. It returns the zero value if there's nothing left to seed. p.mu must
+// be held.
 func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 	// measured counts the mailboxes whose size is known. isWorking is true if
 	// any unfinished mailbox is being synced or hasn't failed, without which a
@@ -128,6 +131,7 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 	if isWorking {
 		s.Remaining = mail.Duration(p.seedingRate.estimate(s.BytesDone, s.Bytes).Milliseconds())
 	} else {
+		// Start over, so that the idle time doesn't lower the rate.
 		p.seedingRate = seedingRate{}
 	}
 

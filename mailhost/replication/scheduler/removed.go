@@ -33,8 +33,8 @@ func mostMailboxesMissing(all []*account, active side) bool {
 		// A mailbox only counts if it has been synced (Through is set) and had
 		// mail on the active server at its last sync.
 		hadMail := a.checkpoint.Copies[active].Messages > 0 && !a.checkpoint.Through.IsZero()
-		// If a job fails during a mass loss, it records the time in MassLossAt,
-		// which stays set until the mailbox's files are back.
+		// MassLossAt is when the mailbox's job first failed while this function
+		// was returning true. It stays set until the mailbox's files are back.
 		isOldLoss := !a.checkpoint.MassLossAt.IsZero() && time.Since(a.checkpoint.MassLossAt) > massLossTTL
 		switch {
 		case !hadMail || isOldLoss: // the mailbox counts as neither intact nor missing
@@ -50,8 +50,9 @@ func mostMailboxesMissing(all []*account, active side) bool {
 	return missing > max(intact, 1)
 }
 
-// isUsedByOtherAccount reports whether another user's files on side s lie
-// within own's directories. It ignores users that both servers reject (state
+// isUsedByOtherAccount reports whether archiving own's directories on side s
+// would take another user's mail with them, because that user's directories are
+// the same or lie inside them. It ignores users that both servers reject (state
 // Denied), since they can't be using the files. Paths don't reveal that two
 // names share a mailbox through a symbolic link, so it also checks for
 // identical fingerprints.

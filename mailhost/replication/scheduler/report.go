@@ -26,17 +26,21 @@ type Result struct {
 	Naming      mail.Naming       // how addresses map to mailbox names
 	Quarantined []QuarantinedMail // mailboxes with quarantined mail, which can still be healthy
 	// Damage is RolledBack if any mailbox is missing old mail on the passive
-	// server, and Emptied if the whole server should be treated as empty.
+	// server, and Emptied if the whole server should be treated as empty, which
+	// stops the cluster from failing over to it.
 	Damage       replication.Damage
-	Unreplicated [2][]string // mailboxes that exist on only one server, indexed by replication.Side
-	// IsSeeded means that the round listed the users, and that the passive
-	// server has the existing mail of all enabled accounts, although individual
-	// mailboxes may have failed.
+	Unreplicated [2][]string // mailboxes that exist on only one server, indexed by that server's side
+	// IsSeeded means that this round found the passive server to have the
+	// users' existing mail, with few exceptions (see seedStats.seeded). It's
+	// false if the round failed. Pair.seeded remembers the answer between
+	// rounds.
 	IsSeeded bool
-	Seeding  api.Seeding
+	// Seeding is the progress of any initial syncs, or zero if there are none.
+	Seeding api.Seeding
 	// FinalPhaseDeadline and CatchUpDeadline tell the cluster that this round
 	// has ended that phase of a switchover, by repeating the deadline that the
-	// cluster set for it. Otherwise they're zero. Pair.synchronize sets them.
+	// cluster set for it. Otherwise they're zero. Pair.synchronize sets them
+	// and Compared.
 	FinalPhaseDeadline mail.Time
 
 	CatchUpDeadline mail.Time
@@ -100,13 +104,13 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		// A new user on a seeded server gets some time for the first sync
 		// before counting as waiting.
 		isNewUser := p.seeded[passive] && time.Since(a.knownSince) < slowThreshold
-		// A slow job can count as a failure, and does so more readily during a
-		// switchover.
+		// A job that's still running counts as failed if it has stalled or,
+		// during a switchover, is just slow.
 		switch failure := a.failureToReport(roles.isSwitching()); {
 		case failure.Err != nil:
 			r.Failed = append(r.Failed, blameMassLoss(loss, failure))
-		// The mailbox is further behind than a.backoff, the delay between its
-		// jobs, explains.
+		// Allow for a.backoff, the time that we deliberately leave between the
+		// mailbox's jobs.
 		case time.Since(a.checkpoint.Through) > slowThreshold+a.backoff && !isNewUser:
 			r.Waiting++
 		}
@@ -119,21 +123,22 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		switch {
 		case damage == replication.Emptied:
 			stats.emptied++
-		// PushActivation is the activation in which the mailbox was last synced.
+		// PushActivation is the activation of the last sync, or zero if there was none.
 		case a.checkpoint.PushActivation == 0:
 			stats.neverSynced++
 		default: // already seeded
-			// Both servers' counts are from the last sync, so either will do.
+			// The checkpoint's message counts date from the last sync, when
+			// both sides matched, so either side will do.
 			if a.checkpoint.Copies[local].Messages > 0 {
 				stats.withMail++
 			}
 			continue
 		}
 
-		// This mailbox isn't seeded. Keep waiting for it unless its last job
-		// failed without making progress and no retry is running. ReseedPending
-		// isn't a real failure: the job is only waiting for us to report the
-		// damage.
+		// This mailbox isn't seeded. It's pending unless we've given up waiting
+		// for it, because its last job failed without copying more mail and no
+		// retry is running. ReseedPending isn't a real failure: the job is only
+		// waiting for us to report the damage.
 		failed := a.err != nil && a.state != replication.ReseedPending
 		if !failed || a.isRunning || a.madeProgress {
 			stats.pending++
@@ -143,7 +148,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		// prevent a failover for everyone else. Any other failure could be a
 		// problem with the server.
 		if !a.failedOnBadFile {
-			stats.unexplained++
+			stats.unexcused++
 		}
 	}
 
@@ -172,14 +177,15 @@ type seedStats struct {
 	neverSynced int
 	withMail    int // synced at least once, and not empty
 
-	// Among the emptied and never-synced mailboxes (these two can overlap):
-	pending     int // still syncing, or waiting to start
-	unexplained int // not blocked by a bad file in the mailbox
+	// These count the emptied and never-synced mailboxes, and can overlap.
+	pending   int // still syncing or waiting to start; must be zero for seeding to finish
+	unexcused int // not blocked by a bad file in the mailbox; a few are tolerated
 }
 
-// mostlyEmpty reports whether the passive server is missing so many mailboxes
-// that it should be treated as empty. This can happen even after seeding, if
-// most users were missing from the user list at the time.
+// mostlyEmpty reports whether the passive server should be treated as empty,
+// because more mailboxes have lost their mail than still have some, or most
+// were never synced. The latter can happen even after seeding, if most users
+// were missing from the user list at the time.
 func (s seedStats) mostlyEmpty() bool {
 	return s.emptied > s.withMail || s.neverSynced > s.enabled/2
 }
@@ -200,5 +206,5 @@ func (s seedStats) seeded() bool {
 
 	// Tolerate one unseeded mailbox or 1% of the enabled ones, whichever is
 	// greater, not counting those blocked by a bad file.
-	return s.unexplained <= max(1, s.enabled/100)
+	return s.unexcused <= max(1, s.enabled/100)
 }

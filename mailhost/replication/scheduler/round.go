@@ -24,8 +24,9 @@ type round struct {
 	length time.Duration
 
 	// logTime is the time of the cluster's last log entry before the round, so
-	// all earlier deliveries have finished. It's zero if unknown or if neither
-	// server is active.
+	// all earlier deliveries have finished. We report it at the end of a
+	// switchover for mailboxes that this round compared. It's zero if unknown
+	// or if neither server is active.
 	logTime      mail.Time
 	isSwitching  bool // a switchover, in either phase, is waiting for this round
 	isFinalPhase bool // a switchover's final phase: users are locked out until the round ends
@@ -44,11 +45,12 @@ func (r round) waitsForJobs() bool { return r.length == 0 }
 // error only if the whole round failed. Failures of individual mailboxes are
 // recorded in their accounts.
 func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) error {
-	// p.closedRound records that a switchover's final round completed with all
-	// users disconnected. Only the first round after the switchover may use it,
-	// to exempt mailboxes from the UID bump, so take it and clear it. Leave it
-	// in place during the final phase, though, since another round can start
-	// before the cluster has acted on our report.
+	// A switchover's final round leaves a record in p.closedRound if it
+	// completed with all users disconnected. That lets the first round after
+	// the switchover exempt mailboxes from the UID bump. No later round may use
+	// the record, so take it and clear it. Leave it in place during the final
+	// phase, though, since another round can start before the cluster has acted
+	// on our report.
 	lastClosed := p.closedRound
 	if staysClosed := roles.FinalPhaseDeadline != 0 && roles.Activation == lastClosed.activation; !staysClosed {
 		p.closedRound = closedRound{}
@@ -62,17 +64,18 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		current.logTime = roles.LogTime
 	}
 
+	// p.accounts is nil until a round first fills it in.
+	isFirstRound := p.accounts == nil
 	// A newly installed driver doesn't know about disabled accounts, which
 	// Dovecot may not list, so start with the peer's saved list of mailboxes
 	// (its roster).
-	isFirstRound := p.accounts == nil
 	if err == nil && p.usesFingerprints && !p.hasAdoptedRoster {
 		err = p.adoptRoster(ctx)
 	}
 	// If err is set, the round will fail, but its report still needs a list of
-	// users. An active peer may be down, so load the list that we saved on
-	// disk. If the local server is active, we can still ask it, so that new
-	// users are included.
+	// users. An active peer may be down, so use the list that we already have,
+	// loading it from disk if necessary. If the local server is active, we can
+	// still ask it, so that new users are included.
 	if err != nil && current.active == peer {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -91,8 +94,9 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: replication.Emptied})
 	}
 
-	// Find out which mailboxes have changed. Right after a switchover, exempt
-	// the unchanged ones from the UID bump, unless Dovecot's settings make that
+	// Find out which mailboxes have changed. If a switchover has just swapped
+	// the roles and the old server hasn't reopened to users yet, exempt the
+	// unchanged ones from the UID bump, unless Dovecot's settings make that
 	// unsafe.
 	if p.usesFingerprints {
 		if err := p.surveyMailboxes(ctx, all, &current); err != nil {
@@ -123,9 +127,10 @@ func (p *Pair) checkUsers(ctx context.Context, all []*account, current round) {
 	if current.isSwitching {
 		p.checkPassiveUsers(ctx, all, current)
 	}
-	// If the last report had exceptions, a name may now point to one of those
-	// mailboxes. Its fingerprints would still come from the old mailbox, so we
-	// would wrongly report it as in sync (see verify.go).
+	// If the last report listed mailboxes that are behind (exceptions), another
+	// username may since have been pointed at one of them. That name's
+	// fingerprints would still come from its old mailbox, so we would wrongly
+	// report it as in sync (see verify.go).
 	if p.hasExceptions {
 		p.verifyLocations(ctx, all, current)
 	}

@@ -8,13 +8,21 @@ import (
 
 // This file decides which mailboxes get a job in each round, and how many jobs
 // run concurrently.
+//
+// A round starts jobs for current.length, and then drops what's left in its
+// queues. The next round chooses again. If the length is zero
+// (current.waitsForJobs), as in SynchronizeOnce and a switchover's final phase,
+// the round lasts until all its jobs have finished.
+//
+// A mailbox that fails, or has no fingerprints to reveal changes, is polled
+// with jobs. The delay between them, account.backoff, starts at a quarter of a
+// round and roughly doubles each time.
 
 const (
 	// slowThreshold is how long a mailbox can lag, or its job can stall, before
 	// we report it.
 	slowThreshold = time.Minute
-	// maxBackoff caps the delay between jobs for a mailbox that keeps failing
-	// or has no fingerprints.
+	// maxBackoff caps account.backoff.
 	maxBackoff = time.Minute
 	// maxDisabledPerRound limits how many disabled accounts are rechecked per
 	// round, since a site may have thousands.
@@ -58,9 +66,8 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 		// A mailbox is watched if its fingerprints can be relied on to reveal
 		// changes. It then only needs a job for a real change, which is urgent.
 		isWatched := a.err == nil && a.fingerprints.IsKnown()
-		// A new failure is urgent too, unless it needs a full reseed. The
-		// backoff starts at a quarter of a round and roughly doubles with each
-		// failure, so normally only the first two count as new.
+		// A new failure is urgent too, unless it needs a full reseed. Normally,
+		// only the first two failures in a row count as new.
 		isNewFailure := a.err != nil && a.backoff < current.length
 		shouldRetrySoon := isNewFailure && !a.checkpoint.NeedsReseed
 		isUrgent := isWatched || shouldRetrySoon
@@ -76,9 +83,9 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 		case a.isUnchanged():
 			// The mailbox is still in sync. Recording the activation tells
 			// later jobs that they needn't sync just because the activation is
-			// new. The mailbox only needs its hourly check for problems that
-			// fingerprints can't reveal, such as lost message files. Skip that
-			// if the round would have to wait for it (its length is zero).
+			// new. All that's left is the hourly check for problems that
+			// fingerprints can't reveal, such as lost message files. Skip it if
+			// the round would have to wait for it.
 			a.checkpoint.Through, a.unchangedInActivation = current.began, current.activation
 			if a.isCheckDue(current.began) && current.length > 0 && !isHeld {
 				q[background] = append(q[background], a)
@@ -95,9 +102,10 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 				disabled = append(disabled, a)
 			}
 		case (a.failsSlowly || a.needsBulkSync) && current.waitsForJobs():
-			// The mailbox hasn't been synced since a job took a long time to
-			// fail (failsSlowly), or it needs a large initial sync (needsBulkSync). A
-			// switchover reports it as failed rather than waiting for it.
+			// Don't make the round wait for a job that's likely to be slow,
+			// because an earlier one took a long time to fail or a large
+			// initial sync is needed. A switchover reports the mailbox as
+			// failed instead.
 		case a.needsBulkSync:
 			if time.Since(a.endedAt) >= a.backoff {
 				q[bulk] = append(q[bulk], a)
@@ -147,11 +155,10 @@ func (a *account) awaitsDelivery(current round) bool {
 	return a.matchesCheckpoint() && !hasWaited && !current.isSwitching
 }
 
-// runJobs runs the jobs in q until all have finished or current.length has
-// elapsed. Jobs that are still running keep their slots into the next round. A
-// length of zero (current.waitsForJobs), as in a switchover's final phase,
-// means no time limit. Only the goroutine that calls runJobs uses p.slotsInUse,
-// so it needs no lock.
+// runJobs runs the jobs in q until all have finished or the round's time is up.
+// startJob takes a slot in p.slotsInUse, and runJobs frees it when the job
+// ends, possibly in a later round. Only the goroutine that calls runJobs uses
+// the slots, so they need no lock.
 //
 // A failed job is recorded in its account and doesn't affect the others. If the
 // peer stops responding, runJobs stops starting jobs and returns an error.

@@ -20,15 +20,17 @@ const seededFile = "seeded"
 type seededServers [2]bool
 
 // ForgetSeeding makes this host's replication service treat the passive server
-// as new and unseeded. The service must not be running.
+// as new and unseeded. It deletes the record for both servers, but
+// recordSeeding marks the active one as seeded again. The service must not be
+// running.
 func ForgetSeeding(l dovecot.Layout) error { return stateDirFor(l).Remove(seededFile) }
 
 // recordSeeding updates p.seeded from a round's result, and returns the result
 // to report. The passive server counts as seeded from when a round finds that
-// it has the existing mail (r.IsSeeded) until one finds it empty. A round that
-// shows neither, such as a failed one, changes nothing. While the server is
-// unseeded, the result's Damage is set to Emptied, which stops the cluster from
-// failing over to it.
+// it has nearly all of the enabled accounts' mailboxes (r.IsSeeded) until one
+// finds it empty. A round that shows neither, such as a failed one, changes
+// nothing. While the server is unseeded, the result's Damage is set to Emptied,
+// which stops the cluster from failing over to it.
 func (p *Pair) recordSeeding(roles Roles, r Result) Result {
 	active, passive := roles.Source, roles.Source.Other()
 

@@ -69,14 +69,14 @@ type Pair struct {
 	// failingSince is the end of the first failed round after a clean one. It
 	// starts at zero, so failures at startup get no grace period.
 	failingSince  time.Time
-	hasExceptions bool // the last result had exceptions, so checkUsers verifies the mailboxes' paths
+	hasExceptions bool // the last result had exceptions; see checkUsers
 	// seeded records, by side, whether the server has the users' existing mail.
 	seeded               seededServers
 	damage, storedDamage knownDamage // current value, and the one in damageFile
 
 	// Users.
 	storedUsers       []string  // contents of usersFile
-	hasAdoptedRoster  bool      // we have added the mailboxes that the peer has on record
+	hasAdoptedRoster  bool      // accounts includes the mailboxes that the peer has on record (its roster)
 	archivesDeletedAt time.Time // when removed users' expired archives were last deleted
 
 	// mu guards accounts and seedingRate.
@@ -156,9 +156,9 @@ func (p *Pair) Run(ctx context.Context, interval time.Duration) error {
 		return err
 	}
 	// With the default configuration file, doveadm can get its settings from
-	// the running Dovecot, which is faster. Fingerprints are based on Dovecot's
-	// mailbox list index, so they work only if that's enabled.
+	// the running Dovecot, which is faster.
 	both.local.UsesRunningConfig = p.Local.Config == ""
+	// Fingerprints are based on Dovecot's mailbox list index, which is optional.
 	p.usesFingerprints = p.HasListIndex
 
 	for ctx.Err() == nil {
@@ -178,8 +178,10 @@ func (p *Pair) Run(ctx context.Context, interval time.Duration) error {
 	return nil
 }
 
-// runUntilRolesChange runs rounds until the roles change or ctx is done. It
-// then cancels all jobs and waits for them to exit.
+// runUntilRolesChange starts a round every interval until the roles change or
+// ctx is done. It then cancels all jobs and waits for them to exit. The start
+// of a switchover's final phase counts as a change, and its round is repeated
+// until the cluster ends that phase.
 func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval time.Duration) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer p.running.Wait()
@@ -196,9 +198,10 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 	p.catchUpBegan = time.Now()
 	p.resetBackoffs()
 
-	// A switchover needs the passive server to have all mail, so its final
-	// round has a length of zero, which makes it wait for all its jobs. First
-	// sleep to let logins in progress finish.
+	// A switchover needs the passive server to have all mail, so a final round
+	// has a length of zero, which makes it wait for all its jobs. The round
+	// closes the active server, so first give load balancers time to stop
+	// sending users there, and logins in progress time to finish.
 	length := interval
 	if roles.FinalPhaseDeadline != 0 {
 		length = 0
@@ -306,9 +309,9 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 }
 
 // open reads Dovecot's settings, locks the state directory and starts serving
-// admin requests. both is our handle on the two Dovecot servers. The same
-// pointer is stored in p.servers, so the caller can adjust it before the first
-// round. The caller must call release when it's done.
+// admin requests. It returns our handle on the two Dovecot servers, which is
+// also stored in p.servers, so the caller can adjust it before the first round.
+// The caller must call release when it's done.
 func (p *Pair) open(ctx context.Context) (both *dovecots, release func(), err error) {
 	if p.Layout, err = dovecot.ReadLayout(ctx, p.Local); err != nil {
 		return nil, nil, err
@@ -341,8 +344,9 @@ func (p *Pair) open(ctx context.Context) (both *dovecots, release func(), err er
 	if err := statedir.Store(dir, peerFile, other); err != nil {
 		p.Logger.Warn("cannot save peer address", "error", err)
 	}
-	// On each new connection, tell the peer who we are, and agree on the list
-	// of folders that are purged outside Dovecot (see greeting.go).
+	// On each new SSH connection (both.link), tell the peer who we are, and
+	// agree on the list of folders that are purged outside Dovecot (see
+	// greeting.go).
 	both.onConnect = func(ctx context.Context) {
 		if err := control.greet(ctx, other); err != nil {
 			p.Logger.Warn("cannot exchange the list of externally purged folders with the peer", "error", err)
@@ -354,8 +358,8 @@ func (p *Pair) open(ctx context.Context) (both *dovecots, release func(), err er
 }
 
 // attach prepares p for its first round, using the given servers and state
-// files. If the disk fills up, writes are buffered in memory, except for the
-// Durable files, which must not be lost.
+// files. If the disk fills up, writes are buffered in memory. Writes to the
+// Durable files fail instead, because a restart must not lose them.
 func (p *Pair) attach(both servers, disk statedir.Files) {
 	files := &statedir.Buffer{Disk: disk, Durable: []string{damageFile, replication.RemovedUsersFile}}
 	p.servers, p.files = both, files
@@ -374,8 +378,8 @@ func (p *Pair) attach(both servers, disk statedir.Files) {
 	}
 }
 
-// stateDirFor returns the directory that holds the service's state files and
-// the mailboxes' checkpoints.
+// stateDirFor returns the directory for the service's state files and the
+// mailboxes' checkpoints.
 func stateDirFor(l dovecot.Layout) statedir.Dir {
 	return statedir.Dir(filepath.Join(l.StateDir, "mailboxes"))
 }
@@ -398,9 +402,9 @@ func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 		roles.Source = known.Source
 	}
 
-	// Close the active server to users during a switchover's final phase, and
-	// keep it closed briefly after it becomes passive. announceRole sends these
-	// times to the servers in the next round.
+	// Decide how long each server is closed to users: the active one during a
+	// switchover's final phase, and briefly after it becomes passive. This
+	// takes effect when the next round announces it to the servers.
 	wasClosed := time.Now().Before(p.closedUntil[known.Source])
 	p.closedUntil = [2]time.Time{}
 	if wasClosed && roles.Source != known.Source {
@@ -424,16 +428,17 @@ func (r Roles) allowsSameJobs(o Roles) bool {
 // the result, unless it's a recent failure that's still in its grace period. A
 // round of length zero is always reported.
 //
-// Damaged mailboxes aren't reseeded until a later round. This ensures that the
-// cluster learns of the damage before a mailbox is archived, and of an empty
-// server before the long process of seeding it.
+// Damaged mailboxes aren't reseeded until a later round, so that the cluster
+// learns of the damage before a mailbox is archived, and of an empty server
+// before the long process of seeding it.
 func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duration) (r Result, reportErr error) {
 	roundErr := p.runRound(ctx, roles, length)
 	r = p.recordSeeding(roles, p.summarize(roles, roundErr))
 
 	// Echo the deadline to tell the cluster that this phase of the switchover
-	// has ended, whether or not it succeeded. For the final phase, that means
-	// the round ran with users locked out.
+	// is over, whether or not it succeeded. The final phase is over after one
+	// round with users locked out. A catch-up is over when a round fails or no
+	// mailbox is worth waiting for.
 	if !r.needsReseed() { // otherwise leave it to the round that does the reseed
 		r.FinalPhaseDeadline = roles.FinalPhaseDeadline
 		if roles.CatchUpDeadline != 0 && (r.Err != nil || p.hasCaughtUp()) {
@@ -467,8 +472,9 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 // is safe because the cluster just keeps an older data-through time. Damage
 // gets no grace period, since it invalidates that time.
 func (p *Pair) checkGracePeriod(r Result) bool {
-	// Treat exceptions like failures, because they also raise a warning. A new
-	// user's mailbox is an exception until its first job finishes.
+	// Treat exceptions like failures, because they also raise a warning and may
+	// be brief: a new user's mailbox is one until its first job finishes.
+	// Disabled accounts don't count, since they can't be synced.
 	needsRepair := slices.ContainsFunc(r.Exceptions, func(e Exception) bool { return !e.IsDisabled })
 	hasFailed := r.Err != nil || len(r.Failed) > 0 || needsRepair
 	if hasFailed && p.wasClean {

@@ -15,17 +15,18 @@ import (
 type fingerprints = replication.Fingerprints
 
 // surveyMailboxes refreshes the fingerprints of all mailboxes on both servers.
-// It records any signs of a missing disk in current, which makes that round's
-// jobs more cautious.
+// It also records the signs of a missing disk in current, which makes that
+// round's jobs more cautious: each server's unmounted mount points, and whether
+// most mailboxes seem to be gone from the active server.
 func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *round) error {
-	// Ask each server about the directories that jobs have found there. Every
-	// account has a location for each side, even if it's still empty, so both
-	// lists are in the order of all.
+	// A location holds the mailbox's directories on one server, and is empty
+	// until a job has looked them up. We send empty ones too, so both lists are
+	// in the order of all.
 	//
-	// If earlier surveys and jobs have confirmed that the active server lost
-	// most of its mailboxes, Loss tells it so. That server's watchdog then
-	// reports the loss to the cluster, which can cause a failover (see
-	// mounts.go).
+	// Loss is only set once earlier surveys and jobs have confirmed that the
+	// active server lost most of its mailboxes. That takes more evidence than
+	// mostMailboxesMissing, because the server's watchdog reports the loss to
+	// the cluster, which can cause a failover (see mounts.go).
 	var requests [2]doveadm.SurveyRequest
 	p.mu.Lock()
 	requests[current.active].Loss = p.detectMassLoss(current.active)
@@ -48,10 +49,10 @@ func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *rou
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// A successful survey returns one fingerprint per location, so either list
-	// gives the count. hadFiles remembers that the files existed, so that
-	// hasVanished can notice their loss. An unmounted disk gives a zero
-	// fingerprint, but may still hold the files.
+	// Each server returns one fingerprint per location, so both lists are as
+	// long as all. Until the next successful job, hadFiles remembers that the
+	// files existed, so that hasVanished can notice their loss. An unmounted
+	// disk gives a zero fingerprint, but may still hold the files.
 	for i := range seen[peer] {
 		a := all[i]
 		for _, s := range replication.BothSides {

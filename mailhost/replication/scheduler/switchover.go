@@ -33,15 +33,15 @@ const (
 	drainTime = 750 * time.Millisecond
 
 	// backlogThreshold is the longest that a job can take during the catch-up
-	// and still count as quick. A longer job suggests a backlog of mail to
-	// copy, so the catch-up continues.
+	// and still count as quick. A quick job leaves little for the final round
+	// to copy, while a longer one suggests a backlog of mail, so the catch-up
+	// continues.
 	backlogThreshold = 5 * time.Second
 	// interruptedSlowThreshold is how long an interrupted job must have run for
 	// its mailbox to be marked as slow (account.failsSlowly), which makes the
 	// final round skip it. Jobs are interrupted by a shutdown, finalJobTimeout
-	// or a role change, as when a forced switchover cuts the catch-up short. A
-	// job that fails by itself has to exceed the much longer slowThreshold (one
-	// minute).
+	// or a role change. A job that fails by itself has to exceed the much
+	// longer slowThreshold.
 	interruptedSlowThreshold = 2 * backlogThreshold
 	// finalJobTimeout limits each job in the final round, so that a mailbox
 	// that builds up a backlog after the catch-up can't keep everyone locked
@@ -65,21 +65,24 @@ func (p *Pair) hasCaughtUp() bool {
 // needsCatchUp reports whether the catch-up should keep waiting for this
 // mailbox. It returns false if the mailbox is nearly in sync, but also if
 // waiting is unlikely to help.
+//
+// checkpoint.Through is when the mailbox was last in sync. It's advanced by a
+// job, or by a round that finds the mailbox unchanged. startedAt and endedAt
+// refer to the latest job.
 func (a *account) needsCatchUp(catchUpBegan time.Time) bool {
 	switch {
 	case a.isDisabled():
 		return false
 	case a.failsSlowly, a.needsBulkSync, a.isRunning && time.Since(a.startedAt) > slowThreshold:
-		// The mailbox's jobs take a long time to fail (failsSlowly), it's in a
-		// large initial sync (needsBulkSync), or its current job has already
-		// run for over a minute. Don't wait. We report it as failed, and the
-		// cluster decides whether to go ahead with the switchover.
+		// The mailbox's jobs take a long time to fail, it's in a large initial
+		// sync, or its current job has run for over a minute. We report it as
+		// failed, and the cluster decides whether to go ahead with the
+		// switchover.
 		return false
 	case a.err != nil:
 		// The last job failed. Wait for one retry during the catch-up, in case
 		// the administrator has just fixed the problem.
 		return a.endedAt.Before(catchUpBegan)
-	// The mailbox hasn't been in sync since the catch-up started.
 	case a.checkpoint.Through.Before(catchUpBegan):
 		return true
 	case a.isRunning:
@@ -97,7 +100,7 @@ func (a *account) needsCatchUp(catchUpBegan time.Time) bool {
 // server, which would bounce its mail after the switchover, but a job will fail
 // and report it. If the users can't be listed, we carry on and leave it to that
 // server's watchdog (its health monitor) to report.
-func (p *Pair) checkPassiveUsers(ctx context.Context, all []*account, current round) {
+func (p *Pair) checkPassiveUsers(ctx context.Context, accounts []*account, current round) {
 	passiveUsers, err := p.server(current.passive).ListUsers(ctx)
 	if err != nil {
 		return
@@ -106,7 +109,7 @@ func (p *Pair) checkPassiveUsers(ctx context.Context, all []*account, current ro
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, a := range all {
+	for _, a := range accounts {
 		// a.isUnlisted refers to the active server. Setting pathDoubtedAt gets
 		// the mailbox a job even if it looks unchanged.
 		if _, isOnPassive := slices.BinarySearch(passiveUsers, a.user); !isOnPassive && !a.isUnlisted {
@@ -116,9 +119,10 @@ func (p *Pair) checkPassiveUsers(ctx context.Context, all []*account, current ro
 }
 
 // listCompared returns the healthy mailboxes whose two copies a job has had
-// Dovecot compare. Each entry has a time from before the latest such job
-// started, on the cluster's clock (log time). The job saw all mail delivered
-// before then, so that mail needn't be resubmitted.
+// Dovecot compare. That's stronger evidence than an unchanged fingerprint. Each
+// entry has the account's comparedAfter time, which is on the cluster's clock.
+// The job saw all mail delivered before then, so that mail needn't be
+// resubmitted.
 //
 // The list is sorted by name and omits any mailbox that may have lost mail. r
 // is the result of the final round.
@@ -136,9 +140,9 @@ func (p *Pair) listCompared(r Result) (compared []api.ComparedMailbox) {
 	for _, user := range r.Healthy {
 		a := p.accounts[user]
 		// Quarantined messages vanished from the active server without being
-		// deleted. And whatever damaged another mailbox, such as a snapshot
-		// restore, may have affected this one too, unless it has had a job
-		// since that damage was found.
+		// deleted. And if a mailbox was found damaged after this one's last job
+		// started, the cause (such as a snapshot restore) may have affected
+		// both.
 		mayHaveLostMail := a.checkpoint.Quarantined > 0 || a.startedAt.Before(p.damage.FoundAt)
 		if a.comparedAfter != 0 && !mayHaveLostMail {
 			compared = append(compared, api.ComparedMailbox{Mailbox: user, After: a.comparedAfter})

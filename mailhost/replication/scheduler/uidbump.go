@@ -48,10 +48,11 @@ type closedRound struct {
 	closedUntil time.Time
 }
 
-// allowsExemptionsIn checks conditions 1 and 2. It reports whether current belongs to the
-// activation right after c's, with the roles swapped, and began before the old
-// server could reopen. That also covers condition 2, because a round tells both
-// servers their UID blocks before it sets began, and gives up if it can't.
+// allowsExemptionsIn checks conditions 1 and 2. It reports whether current
+// belongs to the activation right after c's, with the roles swapped, and began
+// before the old server could reopen. That also covers condition 2, because a
+// round tells both servers their UID blocks before it sets current.began, and
+// gives up if it can't.
 func (c closedRound) allowsExemptionsIn(current round) bool {
 	return c.activation+1 == current.activation && c.closedSide == current.passive && current.began.Before(c.closedUntil)
 }
@@ -70,9 +71,9 @@ func (g grant) has(activation uint64, exemption mailbox.Exemption) bool {
 	return isFound && g.Activation == activation
 }
 
-// reloadExemptionSettings determines whether Dovecot's settings allow exemptions
-// (condition 5). It rereads them because a site can add a shared namespace at
-// any time.
+// reloadExemptionSettings checks condition 5, and records the result in
+// p.forbidsBumpExemptions. It's called in the final phase of every switchover,
+// because a site can add a shared namespace at any time.
 func (p *Pair) reloadExemptionSettings(ctx context.Context) {
 	l, err := dovecot.ReadLayout(ctx, p.Local)
 
@@ -91,9 +92,10 @@ func (p *Pair) grantExemptions(ctx context.Context, all []*account, current roun
 	p.mu.Lock()
 	for _, a := range all {
 		// Condition 3: the last job succeeded, and the survey shows no change
-		// since. Each server has its own exemption for the mailbox, a digest of
-		// the username and that server's folder counters. It's empty unless
-		// that server had all of the other's UIDs at the last sync.
+		// or delivery since. An exemption is a digest of the username and one
+		// server's folder counters, such as the next UID, so each server has
+		// its own. It's empty unless that server had all of the other's UIDs at
+		// the last sync.
 		exemption := a.checkpoint.Copies[current.active].Exemption
 		isInSync := exemption != "" && a.err == nil && a.isUnchanged()
 		// Condition 4. BumpedIn is the last activation in which the server that
@@ -108,7 +110,9 @@ func (p *Pair) grantExemptions(ctx context.Context, all []*account, current roun
 	p.mu.Unlock()
 	slices.Sort(next.Exemptions)
 
-	// The exemptions only apply to a bump into this activation's block.
+	// The exemptions only apply to a bump into this activation's block. Store
+	// the grant for the next switchover even if we can't send it, since the
+	// mailboxes met the conditions either way.
 	block := replication.FirstBlock(current.activation, current.active)
 	err := p.server(current.active).ExemptFromUIDBump(ctx, block, next.Exemptions)
 	if err := errors.Join(err, statedir.Store(p.files, exemptionsFile, next)); err != nil {

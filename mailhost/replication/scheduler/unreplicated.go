@@ -31,10 +31,13 @@ func (p *Pair) listUnreplicated() (users [2][]string) {
 // isOnlyOn reports whether side s has the only copy of the mailbox, so that
 // removing that server would lose mail. Empty mailboxes and those of removed
 // users don't count.
+//
+// There are two sources of evidence. The survey gives a nonzero fingerprint for
+// each side where it found the files. Jobs set IsOnlyCopy if they've never
+// completed a sync, or the other side has since lost everything.
 func (a *account) isOnlyOn(s side) bool {
-	// Copies[s] summarizes the mailbox on side s. A nonzero fingerprint means
-	// that the survey found the mailbox's files. If a disk isn't mounted,
-	// assume that they're on it.
+	// IsRecorded means that Messages holds the count from a verified sync. If a
+	// disk isn't mounted, assume that the files are on it.
 	isEmpty := a.checkpoint.Copies[s].IsRecorded && a.checkpoint.Copies[s].Messages == 0
 	hasFiles := a.fingerprints[s] != 0 || a.isUnmounted[s]
 
@@ -44,22 +47,19 @@ func (a *account) isOnlyOn(s side) bool {
 	case hasFiles && a.fingerprints[s.Other()] == 0:
 		return true
 	case a.isDisabled() && (a.wasLocated() || a.isUnlisted):
-		// The account can't be synced, so IsOnlyCopy may be set even if it has
-		// no mail. If we know the mailbox's directories (wasLocated), we trust
-		// the survey instead, which didn't find files on s alone. If we don't,
-		// and the account is unlisted, it may never have had a mailbox, as with
-		// a system user.
+		// Jobs always fail for a disabled account, so they may set IsOnlyCopy
+		// even if it has no mail. Ignore it if the survey knew where to look
+		// (wasLocated), or if the account is unlisted and so may never have had
+		// a mailbox, as with a system user.
 		return false
 	}
-	// The survey can't settle it, as for a disabled but listed user whose
-	// directories are unknown, so go by what the jobs recorded.
 	return a.checkpoint.Copies[s].IsOnlyCopy
 }
 
-// adoptRoster adds the mailboxes from the peer's roster, its saved list of
-// surveyed mailboxes. A newly installed driver has no other way to learn about
-// disabled accounts. It must be called before the first survey, which
-// overwrites the roster.
+// adoptRoster adds an account for each mailbox in the peer's roster, the list
+// of users and locations that the peer saved at its last survey. A newly
+// installed driver has no other way to learn about disabled accounts. It must
+// be called before our first survey, which overwrites the roster.
 func (p *Pair) adoptRoster(ctx context.Context) error {
 	survey, err := p.servers.survey(ctx, peer, doveadm.SurveyRequest{WantsRoster: true})
 	if err != nil {

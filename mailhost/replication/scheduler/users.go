@@ -41,21 +41,22 @@ func (p *Pair) refreshAccounts(ctx context.Context, active side) (all []*account
 
 	for user, a := range p.accounts {
 		// A disabled account whose name reappears may be a new user with a
-		// different home directory, while the old files look unchanged. Setting
-		// pathDoubtedAt forces a job to look up its location again.
+		// different home directory. Surveys would still see the old, unchanged
+		// files, so force a job to look up the mailbox's location again.
 		hasReturned := a.isUnlisted && isListed[user]
 		if hasReturned && a.isDisabled() {
 			a.pathDoubtedAt = time.Now()
 		}
 		a.isUnlisted = !isListed[user]
 
-		// Missing files prove nothing until both servers are seeded, since they
-		// may just not have been copied yet.
+		// Only forget accounts while surveys can show that their files are
+		// missing. Until both servers are seeded, the files may just not have
+		// been copied yet.
 		areBothSeeded := p.seeded[local] && p.seeded[peer]
 		canSeeFiles := p.usesFingerprints && areBothSeeded
 		if canSeeFiles && a.isGone() {
 			delete(p.accounts, user)
-			_ = p.site.Forget(user) // a future user with this name must start from scratch
+			_ = p.site.Forget(user) // delete the checkpoint, so that a future user with this name starts from scratch
 		}
 	}
 
@@ -110,17 +111,19 @@ func (a *account) isGone() bool {
 		return true
 	}
 
-	// Both fingerprints are zero, and not because a disk is unmounted.
+	// The last survey found no files on either server, and not because a disk
+	// is unmounted.
 	hasNoFiles := a.wasLocated() && a.fingerprints == fingerprints{} && a.isUnmounted == [2]bool{}
 	// The latest job started with these same fingerprints, so a job has looked
-	// at the mailbox since its files vanished.
+	// at the mailbox since its files vanished. We know that there has been a
+	// job, because isDisabled is based on its result.
 	wasInspected := a.startFingerprints == a.fingerprints
 	return hasNoFiles && wasInspected
 }
 
-// wasLocated reports whether we know where the mailbox's files should be, so
-// that a zero fingerprint really means they're missing. Checking the peer's
-// location is enough, because jobs look up the local one first. It's also the
-// only one that a newly installed driver can get from the peer (see
-// adoptRoster).
+// wasLocated reports whether we know the mailbox's index directory, so that a
+// zero fingerprint really means that its files are missing. It only checks the
+// peer's. Jobs look up the local one first, and a newly installed driver may
+// never learn the local one for a disabled account, which it only knows from
+// the peer's records (see adoptRoster).
 func (a *account) wasLocated() bool { return a.checkpoint.Locations[peer].Index != "" }

@@ -16,9 +16,9 @@ import (
 // files and show no change. We would report "info" as in sync, and a failover
 // wouldn't resubmit its new mail, even though that mail was never replicated.
 //
-// To prevent this, while there are any exceptions, each round looks up the
-// location of some of the names on the active server. A name's data-through
-// time is limited to when its location was last verified.
+// To prevent this, checkUsers calls verifyLocations in each round while there
+// are any exceptions. A name's data-through time is limited to when its
+// location was last verified.
 
 const (
 	// maxLookupsPerRound and lookupTimePerRound limit the lookups in one round.
@@ -37,7 +37,8 @@ func (a *account) mayHaveMoved() bool { return a.pathVerifiedAt.Before(a.pathDou
 // server. A name is verified if it still points to the recorded directory, or
 // if Dovecot doesn't know the user. If it points elsewhere, or the lookup fails
 // or times out, it's doubted, which forces a job. Either result is dated at the
-// start of the round.
+// start of the round, so a doubt has no effect on a name already verified in
+// this round. The caller must not hold p.mu, which guards the accounts.
 func (p *Pair) verifyLocations(ctx context.Context, all []*account, current round) {
 	p.mu.Lock()
 	// Skip a name if a job is already going to look it up (mayHaveMoved), or if
@@ -96,12 +97,11 @@ func (p *Pair) lookupInboxPath(ctx context.Context, s side, user string) (string
 
 // limitToVerified caps through, a's data-through time, at the time a's location
 // was last verified. The cap is never below earliest, the minimum data-through
-// time of all mailboxes, because that time holds no matter which mailbox the
-// name now points to.
+// time of all mailboxes. Every mailbox is in sync up to then, so it doesn't
+// matter which one the name points to.
 func (p *Pair) limitToVerified(a *account, through, earliest time.Time) time.Time {
-	// Fingerprints aren't used by SynchronizeOnce, or if Dovecot's
-	// mailbox_list_index is off. Only jobs advance the time then, and they look
-	// up the name themselves.
+	// Without fingerprints, only jobs advance the time, and they look up the
+	// name themselves.
 	if !p.usesFingerprints {
 		return through
 	}
