@@ -197,5 +197,10 @@ func (a *administrator) killCommand(host, command, input string) {
 		if !strings.HasSuffix(out, "exit 137\n") {
 			a.t.Fatalf("%s has failed after it was killed:\n%s", command, out)
 		}
+
+		// systemd finishes any restart that the command had requested. Until
+		// then, the preflight checks would find the service stopped.
+		const awaitJobs = "while systemctl list-jobs --no-legend | grep -q .; do sleep 0.2; done"
+		debianHosts(a.t, "", "run", host, "--", "timeout", "120", "sh", "-c", awaitJobs)
 	}
 }
