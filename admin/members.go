@@ -265,12 +265,20 @@ func (p *plan) warnTooFewMembers(removed tables.Member) {
 // primary server, which delivers it, and a shadow server, which takes over if
 // the primary fails. If the parameters make the shadow mandatory, at least two
 // members must remain able to store mail. They needn't be in the same shard,
-// since a member can stand in for another shard's. A member that's already out
-// of service passes the check, since stopping it makes nothing worse.
-func (c *call) checkShadowServers(removed tables.Member) error {
-	reports := c.Host.Reports(c.ctx)
+// since a member can stand in for another shard's. A shard with four or more
+// voters needs more than two (see HoldersNeeded), but members that are draining
+// count toward that number, because they still store content.
+//
+// A member that's already out of service passes the check, since stopping it
+// makes nothing worse.
+func (p *plan) checkShadowServers(removed tables.Member) error {
+	if !removed.InService() || !p.view.Settings().Params.RequiresShadow() {
+		return nil
+	}
+
+	reports := p.Host.Reports(p.ctx)
 	leader, _ := reports.Leader()
-	remaining := tables.Count(status.Members(c.view, reports), func(m api.MemberInfo) bool {
+	holders := slices.DeleteFunc(status.Members(p.view, reports), func(m api.MemberInfo) bool {
 		report, responded := reports.ByMember[m.ID]
 		// A member is still listed as up for a while after the leader loses
 		// contact with it, so also check how long the leader says it has been
@@ -278,16 +286,37 @@ func (c *call) checkShadowServers(removed tables.Member) error {
 		// can't rely on a member whose disk was rolled back to older data
 		// either.
 		hasJustFailed := !responded && leader.Unreachable[m.ID] > 0
-		isReliable := m.State == api.MemberUp && !hasJustFailed && !report.RolledBack
-		return m.ID != removed.ID && isReliable && m.CanStore()
+		return m.ID == removed.ID || hasJustFailed || report.RolledBack || !m.CanStore()
 	})
-	needsShadow := c.view.Params().ShadowRedundancyEnabled && c.view.Params().RejectMessageOnShadowFailure
-	if remaining > 1 || !removed.InService() || !needsShadow {
+	inService := tables.Count(holders, func(m api.MemberInfo) bool { return m.State == api.MemberUp })
+
+	var problem string
+	switch needed := maxHoldersNeeded(p.view.Settings(), removed.ID, p.op); {
+	case inService < 2:
+		problem = "the two members required to store a message, so all mail"
+	case len(holders) < needed:
+		problem = fmt.Sprintf("the %d members required to store a message, so new mail", needed)
+	default:
 		return nil
 	}
-	return api.Conflictf("stopping %s would leave fewer than the two members required to store a message, "+
-		"so all mail would be deferred with 451; start another member or free up its disk first, or use: %s",
-		removed.Name, mail.ShellCommand("mailraft boundary drain", removed.Name, "--now"))
+	return api.Conflictf("stopping %s would leave fewer than %s would be deferred with 451; "+
+		"start another member or free up its disk first, or use: %s",
+		removed.Name, problem, mail.ShellCommand("mailraft boundary drain", removed.Name, "--now"))
+}
+
+// maxHoldersNeeded returns the highest HoldersNeeded of any shard after op is
+// applied to a member. A drained member remains a voter, but a removed one
+// doesn't.
+func maxHoldersNeeded(s *tables.Settings, member mail.MemberID, op ops.Op) (n int) {
+	after := tables.Settings{Members: s.Members, Boundary: s.Boundary}
+	if op == ops.Remove {
+		after.Boundary.Voters = slices.DeleteFunc(slices.Clone(s.Boundary.Voters), func(id mail.MemberID) bool { return id == member })
+	}
+
+	for _, shard := range after.Shards() {
+		n = max(n, after.HoldersNeeded(shard))
+	}
+	return n
 }
 
 // transferLeader transfers Raft leadership to the member named in req, or to

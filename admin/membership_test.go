@@ -136,3 +136,37 @@ func TestTheftCanBeReportedAfterRemoval(t *testing.T) {
 		}
 	}
 }
+
+// A shard of four or five voters stores each message on three of them.
+func TestStoppingMemberMustLeaveEnoughHolders(t *testing.T) {
+	for _, tt := range []struct {
+		name, op  string
+		voters    int
+		full      []mail.MemberID
+		draining  []mail.MemberID
+		isRefused bool
+	}{
+		{name: "two of five are full", op: "drain", voters: 5, full: []mail.MemberID{3, 4}, isRefused: true},
+		{name: "one of five is full", op: "drain", voters: 5, full: []mail.MemberID{3}},
+		{name: "draining members can still store mail", op: "drain", voters: 5, draining: []mail.MemberID{3, 4}},
+		{name: "one of four is full", op: "drain", voters: 4, full: []mail.MemberID{3}, isRefused: true},
+		{name: "removal lowers the majority", op: "remove", voters: 4, full: []mail.MemberID{3}},
+		{name: "removal doesn't lower the majority", op: "remove", voters: 5, full: []mail.MemberID{3, 4}, isRefused: true},
+	} {
+		b := admintest.NewTopology(t, slices.Repeat([]int{1}, tt.voters)...)
+		b.Reported = map[mail.MemberID]api.MemberReport{}
+		for _, id := range tt.full {
+			b.Reported[id] = api.MemberReport{Refusal: &api.Check{Name: api.CheckDisk}}
+		}
+		for _, id := range tt.draining {
+			b.Must(command.KindDrain, command.Drain{Member: id})
+		}
+
+		var req api.MemberRequest
+		req.DryRun = true
+		err := newClient(t, b).Post(t.Context(), "/v1/members/m2/"+tt.op, nil, req, new(api.Change))
+		if (err != nil) != tt.isRefused || err != nil && !strings.Contains(err.Error(), "deferred with 451") {
+			t.Errorf("%s: got %v, want refusal: %t", tt.name, err, tt.isRefused)
+		}
+	}
+}
