@@ -287,8 +287,12 @@ func (s *scrub) readSegment(from uint32) (next uint32) {
 func (s *scrub) retryUnchecked() {
 	for _, number := range s.listUnchecked() {
 		s.readSegment(number)
-		s.endUrgentPass()
 	}
+
+	// Retrying a deleted segment reads the next one, so s.unchecked can empty
+	// before the loop ends. Stay urgent until then, because the routine limiter
+	// can't be used if ScrubRate is zero.
+	s.endUrgentPass()
 }
 
 // listUnchecked returns the numbers of the segments that couldn't be checked,

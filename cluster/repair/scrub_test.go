@@ -287,3 +287,28 @@ func TestUncheckedSegmentIsReportedUntilItIsChecked(t *testing.T) {
 		}
 	})
 }
+
+// Retrying a deleted segment reads the next one instead, which may complete the
+// check early. The remaining retries mustn't use the routine limiter, because
+// its rate is zero if routine scrubs are disabled.
+func TestRetryOfDeletedSegmentStaysUrgent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, stop := newDisk(t, 1).open()
+		defer stop()
+		store(t, r.Content, contentID(0))
+		r.Content.RollAndWait()
+
+		s := r.scrub
+		s.isUrgentPass = true
+		s.unchecked = map[uint32]error{0: syscall.EACCES, 1: syscall.EACCES}    // only segment 1 exists
+		s.unchargedBytes = scrubBatchBytes - int64(len(body(contentID(0)))) - 1 // the second read fills the batch
+		s.retryUnchecked()
+
+		if !s.limiter.readyAt.IsZero() {
+			t.Error("an urgent retry used the routine limiter")
+		}
+		if s.isUrgent() {
+			t.Error("the check has not ended")
+		}
+	})
+}
