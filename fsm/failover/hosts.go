@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -29,12 +30,10 @@ const (
 // FindHostMember returns the member that runs on the same host as c, or nil if
 // none is known. That's either the member named in the reports from c's mailbox
 // server, or one whose address has the same host as c.Addr
-// (SCHEME://HOST:PORT). Retired members never match. The result is always nil
-// if c.Addr lacks a host or port, or is a loopback address, which doesn't
-// identify a host.
+// (SCHEME://HOST[:PORT]). Retired members never match. The result is always nil
+// if c.Addr lacks a host, or is a loopback address, which doesn't identify one.
 func FindHostMember(t tables.Tables, d tables.Database, c tables.Copy) *tables.Member {
-	_, addr, _ := strings.Cut(c.Addr, "://")
-	host := trimPort(addr)
+	host := trimPort(HostPort(c))
 	isLoopback := host == "localhost" || host == "[::1]" || strings.HasPrefix(host, "127.")
 	if host == "" || isLoopback {
 		return nil
@@ -48,6 +47,14 @@ func FindHostMember(t tables.Tables, d tables.Database, c tables.Copy) *tables.M
 		}
 	}
 	return nil
+}
+
+// HostPort returns the HOST:PORT of c's mailbox server, using the scheme's
+// default port if c.Addr has none. It returns "" if c.Addr has no host.
+func HostPort(c tables.Copy) string {
+	_, rest, _ := strings.Cut(directory.NextHopKey(c.Addr), "://")
+	hostPort, _, _ := strings.Cut(rest, "/")
+	return hostPort
 }
 
 // trimPort returns the HOST in HOST:PORT, or "" if addr has no port.

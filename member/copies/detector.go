@@ -3,7 +3,6 @@ package copies
 import (
 	"context"
 	"errors"
-	"net/url"
 	"slices"
 	"sync"
 	"syscall"
@@ -113,12 +112,11 @@ func (d *Detector) listHosts() map[mail.MemberID]host {
 	copyAddrs := map[mail.MemberID]string{}
 	for db := range v.Databases() {
 		for _, c := range db.Copies {
-			u, err := url.Parse(c.Addr)
-			if err != nil || len(db.Copies) == 1 {
+			if len(db.Copies) == 1 {
 				continue
 			}
 			if m := failover.FindHostMember(v.Tables, db, c); m != nil {
-				copyAddrs[m.ID] = u.Host
+				copyAddrs[m.ID] = failover.HostPort(c)
 			}
 		}
 	}
