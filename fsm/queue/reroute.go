@@ -139,12 +139,18 @@ func isSameAddress(a, b string) bool {
 
 // isRedirectedToDatabase reports whether an administrator chose recipient i's
 // database with a redirect. A redirect adds a new recipient to m and keeps the
-// replaced one. We compare their addresses, which are the same if the target
-// was a database. A redirect to another address doesn't count, since the
-// directory still determines that address's destination.
+// replaced one. If the target was a database, both are mailboxes with the same
+// address. A redirect to an address doesn't count, since the directory still
+// determines that address's destination.
+//
+// The exception is a mailbox that's redirected to its own address while its
+// route is out of date. We don't record the kind of target, so that looks the
+// same as a redirect to the mailbox's current database.
 func isRedirectedToDatabase(m *tables.Message, i int) bool {
+	to := &m.Recipients[i]
 	for _, oldIndex := range replacedRecipients(m, i) {
-		if m.Recipients[oldIndex].Address == m.Recipients[i].Address {
+		old := &m.Recipients[oldIndex]
+		if old.Database != "" && to.Database != "" && old.Address == to.Address {
 			return true
 		}
 	}
