@@ -113,7 +113,7 @@ func progressBar(fraction float64) string {
 }
 
 // progressText summarizes the progress of a request in one line. The counts
-// from request.Total include its shadow requests.
+// include its shadow requests.
 func progressText(request *api.OneRequest) string {
 	if request.NoMatch {
 		// This says "nothing matched".
@@ -127,8 +127,12 @@ func progressText(request *api.OneRequest) string {
 	if total.Delivered > 0 {
 		text += " (" + duplicateCheckText(request) + ")"
 	}
-	if n := request.CountLeftOut(); n > 0 {
-		text += fmt.Sprintf(", %s skipped", formatCount(n))
+	skipped := request.CountLeftOut()
+	for _, shadow := range request.Shadows {
+		skipped += shadow.CountLeftOut()
+	}
+	if skipped > 0 {
+		text += fmt.Sprintf(", %s skipped", formatCount(skipped))
 	}
 	if total.Failed > 0 {
 		text += fmt.Sprintf(", %s failed", formatCount(total.Failed))

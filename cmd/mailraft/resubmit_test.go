@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"mailraft/admin/api"
 )
 
 // interrupter simulates Ctrl-C as soon as a command prints anything.
@@ -36,5 +38,16 @@ func TestInterruptedWatchSaysHowToCancelTheRequest(t *testing.T) {
 	}
 	if want := "request 1 is still open; to cancel it: mailraft resubmit cancel 1"; !strings.Contains(errs.String(), want) {
 		t.Errorf("got %q, want %q", errs.String(), want)
+	}
+}
+
+func TestProgressCountsDeliveriesSkippedByShadowRequests(t *testing.T) {
+	var request api.OneRequest
+	request.LeftOut = []api.LeftOut{{Reason: api.LeftOutGone, Count: 1}}
+	request.Shadows = make([]api.Request, 1)
+	request.Shadows[0].LeftOut = []api.LeftOut{{Reason: api.LeftOutMoved, Count: 2}, {Reason: api.LeftOutAlready, Count: 4}}
+
+	if got := progressText(&request); !strings.Contains(got, ", 3 skipped") {
+		t.Errorf("got %q, want 3 skipped", got)
 	}
 }
