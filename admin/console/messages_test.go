@@ -48,7 +48,7 @@ func TestTimelineNamesTheMessageAPieceWasSplitFrom(t *testing.T) {
 	msg := api.Message{Parent: testID, Detail: &api.MessageDetail{Helo: "client.test"}}
 	event := api.Event{Event: api.TrackReceive, Text: "split from " + testID.String()}
 
-	step, _ := stepForEvent(&msg, &event, nil)
+	step, _ := rowForEvent(&msg, &event, nil)
 	if want := "Split from message " + testID.String() + ", which was sent to a large group."; step.Text != want {
 		t.Errorf("got %q, want %q", step.Text, want)
 	}
