@@ -139,6 +139,8 @@ func TestRequestErrors(t *testing.T) {
 		{"/v1/requests", nil, map[string]string{"database": "DB1", "start": "soon"}, 400},
 		{"/v1/requests", nil, map[string]any{"database": "DB1", "recipients": []string{}}, 400},
 		{"/v1/requests", nil, map[string]any{"database": "DB1", "ids": []string{}}, 400},
+		{"/v1/requests", nil, map[string]any{"database": "DB1", "recipients": nil}, 400},
+		{"/v1/requests", nil, map[string]any{"database": "DB1", "Recipients": []string{}}, 400},
 		{"/v1/requests", nil, map[string]string{"database": "DB1", "sender": ""}, 400},
 		{"/v1/requests", nil, map[string]string{"database": "DB1", "start": ""}, 400},
 		{"/v1/requests", nil, map[string]string{"database": "DB1", "resubmit_to": ""}, 400},

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"strings"
 	"time"
 
 	"mailraft/fsm/tables"
@@ -256,18 +257,22 @@ type CreateResubmitRequest struct {
 }
 
 // UnmarshalJSON implements json.Unmarshaler. It rejects unknown fields, and
-// selectors such as "recipients" that are present but empty. An empty selector
-// probably comes from an unset variable in a script. Ignoring it could resubmit
-// a whole database's mail, bringing back messages that users have deleted.
+// selectors such as "recipients" that are present but empty or null. Such a
+// selector probably comes from an unset variable in a script. Ignoring it could
+// resubmit a whole database's mail, bringing back messages that users have
+// deleted.
 func (r *CreateResubmitRequest) UnmarshalJSON(data []byte) error {
 	var fields map[string]any
 	if err := json.Unmarshal(data, &fields); err != nil {
 		return err
 	}
 	for _, name := range []string{"ids", "database", "recipients", "sender", "message_id", "start", "end", "resubmit_to", "unrestored"} {
-		list, isList := fields[name].([]any)
-		if fields[name] == "" || isList && len(list) == 0 {
-			return fmt.Errorf("%s is empty; specify a value or omit it", name)
+		for key, value := range fields {
+			list, isList := value.([]any)
+			isEmpty := value == nil || value == "" || isList && len(list) == 0
+			if isEmpty && strings.EqualFold(key, name) { // the decoder below ignores case too
+				return fmt.Errorf("%s is empty; specify a value or omit it", name)
+			}
 		}
 	}
 
