@@ -31,18 +31,26 @@ import (
 // init" saved.
 func (h *host) addDatabase() error {
 	name, own, other := h.saved.Database, h.saved.Servers.Self(), h.saved.Servers.Peer()
-	exists := slices.ContainsFunc(h.status.Databases, func(d api.Database) bool { return d.Name == name })
-	if !exists {
+	var existing api.Database
+	if i := slices.IndexFunc(h.status.Databases, func(d api.Database) bool { return d.Name == name }); i >= 0 {
+		existing = h.status.Databases[i]
+	} else {
 		// The replication slack is a safety margin for mail that may not have
 		// reached a copy before a failover activates it.
 		slack := mail.DurationOf(10 * time.Minute)
 		err := h.changeDatabase(ops.Add,
 			api.Copy{Name: own.Copy, Addr: h.lmtpURL(own), Slack: slack},
 			api.Copy{Name: other.Copy, Addr: h.lmtpURL(other), Slack: slack})
-		if err == nil {
-			err = h.markCopyEmpty(other)
-		}
 		if err != nil {
+			return err
+		}
+	}
+
+	// An earlier run may have created the database but failed to mark the copy.
+	// Marking it counts as a replication report, so we can tell from Reported.
+	// The active copy can't be the target of a report.
+	if existing.Reported == 0 && existing.Active != other.Copy {
+		if err := h.markCopyEmpty(other); err != nil {
 			return err
 		}
 	}
