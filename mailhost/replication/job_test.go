@@ -164,3 +164,24 @@ func TestMovedNameIsInSyncOnlyAsOfItsLastVerification(t *testing.T) {
 		t.Error("the move is not recorded")
 	}
 }
+
+func TestUserStaysRemovedUntilAServerKnowsTheName(t *testing.T) {
+	for name, c := range map[string]struct {
+		lookup [2]error // the local server is active
+		want   bool
+	}{
+		"both deny":                     {lookup: [2]error{denied, denied}, want: true},
+		"the peer is down":              {lookup: [2]error{denied, broken}, want: true},
+		"the user database is down":     {lookup: [2]error{broken, broken}, want: true},
+		"reused while the peer is down": {lookup: [2]error{Peer: broken}},
+		"reused on the passive server":  {lookup: [2]error{Local: denied}},
+	} {
+		servers := scriptedServers(func(s Side, _ doveadm.Command) (string, error) { return "[]", c.lookup[s] })
+		m := newMailbox(t, servers, checkpoint{IsRemoved: true})
+
+		m.Replicate(t.Context(), Request{Activation: 1, Active: Local, Meter: new(Meter)})
+		if m.checkpoint.IsRemoved != c.want {
+			t.Errorf("%s: IsRemoved is %t, want %t", name, m.checkpoint.IsRemoved, c.want)
+		}
+	}
+}

@@ -65,10 +65,13 @@ type removal struct {
 func (j *job) archiveIfUserRemoved(ctx context.Context, jobErr error) error {
 	isUnknownOnBoth := errors.Is(jobErr, errDeniedOnBoth)
 
-	// We archived this mailbox earlier, but the servers no longer both report
-	// the user as unknown, so the name has been reused. Archiving already reset
-	// the checkpoint, so recordNewOwner only has to clear IsRemoved.
+	// If we archived this mailbox earlier and a server knows the user again, the
+	// name has been reused. Archiving already reset the checkpoint, so
+	// recordNewOwner only has to clear IsRemoved.
 	if j.checkpoint.IsRemoved && !isUnknownOnBoth {
+		if jobErr != nil && !j.isKnownOnEitherServer(ctx) {
+			return nil // an unrelated failure, such as an unreachable peer
+		}
 		j.checkpoint.recordNewOwner()
 		return j.save()
 	}
@@ -101,6 +104,12 @@ func (j *job) archiveIfUserRemoved(ctx context.Context, jobErr error) error {
 		return nil
 	}
 	return j.beginUserRemoval(ctx)
+}
+
+// isKnownOnEitherServer reports whether at least one server confirms that the
+// user exists.
+func (j *job) isKnownOnEitherServer(ctx context.Context) bool {
+	return j.clientOn(j.active).CheckUser(ctx) == nil || j.clientOn(j.passive).CheckUser(ctx) == nil
 }
 
 // checkDisabledAccountFiles marks the passive mailbox as damaged if a disabled
