@@ -204,9 +204,14 @@ func (n *Node) finishOpening(l *leadership, index uint64) {
 }
 
 // publishLeadership passes l, which may be nil, to the goroutines started by OnLeader.
+// It does nothing if l is no longer current. The check must be made under n.mu,
+// or a slow finishOpening could overwrite a later term's leadership.
 func (n *Node) publishLeadership(l *leadership) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if n.lead.Load() != l {
+		return
+	}
 	n.publishedLead = l
 	close(n.leadChanged)
 	n.leadChanged = make(chan struct{})
