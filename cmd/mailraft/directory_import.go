@@ -152,6 +152,10 @@ func importAddresses(s *session, name, format string, content []byte, req api.Im
 
 // addLineNumbers rewrites an API error about specific objects so that it points
 // to their lines in file. Other errors, including nil, are returned unchanged.
+//
+// A rewritten error exits with exitFailed, because the file was parsed and only
+// conflicts with the cluster's state. exitConfig is for files that are rejected
+// locally.
 func addLineNumbers(name string, file *addressfile.File, err error) error {
 	var p *api.Problem
 	if !errors.As(err, &p) || len(p.Objects) == 0 {
