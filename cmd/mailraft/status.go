@@ -225,8 +225,12 @@ func printDatabases(w screen, st api.Status) {
 			sent += request.Sent
 			delivered += request.Delivered
 		}
-		w.printf("        %s open: %s sent, %s delivered; see: mailraft resubmit list\n",
-			countItems(r.Open, "resubmit request"), formatCount(sent), formatCount(delivered))
+		scope := ""
+		if len(r.Items) < r.Open { // the status only includes the first few requests
+			scope = fmt.Sprintf(" by the first %d", len(r.Items))
+		}
+		w.printf("        %s open: %s sent, %s delivered%s; see: mailraft resubmit list\n",
+			countItems(r.Open, "resubmit request"), formatCount(sent), formatCount(delivered), scope)
 	}
 
 	for _, kept := range st.SafetyNet.Retained {

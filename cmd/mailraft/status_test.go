@@ -1,0 +1,18 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"mailraft/admin/api"
+)
+
+func TestStatusSaysWhenRequestTotalsArePartial(t *testing.T) {
+	for open, want := range map[int]string{2: "open: 0 sent, 0 delivered;", 3: "open: 0 sent, 0 delivered by the first 2;"} {
+		var out strings.Builder
+		printDatabases(screen{Writer: &out}, api.Status{Requests: api.RequestsInfo{Open: open, Items: make([]api.Request, 2)}})
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("%d open: got %q, want %q", open, out.String(), want)
+		}
+	}
+}
