@@ -123,6 +123,10 @@ func (r *pageRequest) loadRequest() (view, error) {
 	// The embedded RequestTotal holds the request's own counts. Replace them
 	// with Total, which includes its shadow requests.
 	doc.RequestTotal = doc.Total
+	// Total doesn't cover skipped deliveries, so add those separately.
+	for _, shadow := range doc.Shadows {
+		doc.LeftOut = append(doc.LeftOut, shadow.LeftOut...)
+	}
 	v.Data = &requestPage{snapshot: r.snapshot, requestLine: describeRequest(r.snapshot, &doc.Request)}
 	return v, err
 }
