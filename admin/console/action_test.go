@@ -97,3 +97,15 @@ func TestTimesInMemberTextOmitMilliseconds(t *testing.T) {
 		t.Errorf("the result is %q, want %q in it", text, want)
 	}
 }
+
+func TestDrainWarningDoesNotAssumeThatAMemberIsDown(t *testing.T) {
+	member, status := newFakeMember(), newStatus()
+	status.Boundary.Tolerance = 0
+	member.set("GET /v1/status", status)
+	c := enterConsole(t, Config{Clients: []*api.Client{api.NewClient(member.serve(t))}, By: "anna"})
+
+	_, text := c.get(c.base + "/members/m2/drain")
+	if want := "The cluster cannot currently tolerate a failure."; !strings.Contains(text, want) {
+		t.Errorf("the page does not contain %q:\n%s", want, text)
+	}
+}

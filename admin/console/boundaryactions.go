@@ -170,7 +170,7 @@ func (r *pageRequest) planMember() (*action, error) {
 		switch r.Status.Boundary.Tolerance { // number of further failures the cluster can survive
 		case 0:
 			a.Danger = true
-			a.Note = "Another member is already down. If you also stop " + name + ", mail flow may stop until one of them is back up."
+			a.Note = "The cluster cannot currently tolerate a failure. If you stop " + name + ", mail flow may stop."
 		case 1:
 			a.Note = "While " + name + " is stopped, the cluster cannot tolerate another failure."
 		}
