@@ -236,6 +236,7 @@ func (c *testConsole) token() string {
 
 func TestPagesShowTheBoundary(t *testing.T) {
 	c := startConsole(t)
+	suspendAll := "/queues/suspend?key=" + api.AllQueues
 	pages := map[string][]string{
 		"/":                              {"Mail flows.", "Is mail accepted?", "Member m3 stopped responding", "partner.test", "connection refused", "1 can fail", "30 deliveries"},
 		"/queues":                        {"DB1", "452 4.2.2 mailbox full", "Suspend…", "Retry now"},
@@ -249,6 +250,7 @@ func TestPagesShowTheBoundary(t *testing.T) {
 		"/requests/8":                    {"Request 8", "Cancel…"},
 		"/keys":                          {"Find a message"},
 		"/queues/suspend?key=db/DB1":     {"Suspend delivery to DB1", "3 messages are currently queued", "mailraft queue suspend db/DB1"},
+		suspendAll:                       {"all destinations", "3 messages are currently queued"},
 		"/databases/DB1/activate?copy=b": {"12 deliveries since", "mailraft database activate DB1 --copy b"},
 		"/members/m2/drain":              {"is stopped, the cluster cannot tolerate another failure"},
 		"/requests/new":                  {"Enter an address"},

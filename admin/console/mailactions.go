@@ -73,18 +73,27 @@ func (r *pageRequest) planQueue() (*action, error) {
 }
 
 // describeQueueLength returns a sentence, with a leading space, that gives the
-// number of messages in a queue. It returns "" if the lookup fails.
+// number of messages in a queue, or in all of them if key is api.AllQueues. It
+// returns "" if the lookup fails.
 func (r *pageRequest) describeQueueLength(key string) string {
 	list, err := read[api.List[api.Queue]](r, readTimeout, "/v1/queues", nil)
 	if err != nil {
 		return ""
 	}
+
+	n := 0
+	if key == api.AllQueues {
+		n = r.Status.Queue.Messages // a message can be in several queues, so we can't add them up
+	}
 	for _, q := range list.Items {
-		if q.Name == key && q.Messages > 0 {
-			return " " + countOf(q.Messages, "message") + english.PluralWord(q.Messages, " is", " are") + " currently queued."
+		if q.Name == key {
+			n = q.Messages
 		}
 	}
-	return " The queue is currently empty."
+	if n == 0 {
+		return " The queue is currently empty."
+	}
+	return " " + countOf(n, "message") + english.PluralWord(n, " is", " are") + " currently queued."
 }
 
 // completeMessageAction fills in a's command line, API call and the page to
