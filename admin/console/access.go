@@ -165,9 +165,10 @@ func deny(w http.ResponseWriter, code int, format string, args ...any) {
 // started on another site.
 func (a *access) redeemKey(w http.ResponseWriter, key string) {
 	a.mu.Lock()
-	valid := subtle.ConstantTimeCompare([]byte(key), []byte(a.loginKey)) == 1 && len(a.sessions) < maxSessions
+	valid := subtle.ConstantTimeCompare([]byte(key), []byte(a.loginKey)) == 1
+	isFull := len(a.sessions) >= maxSessions
 	session := randomText()
-	if valid {
+	if valid && !isFull {
 		a.loginKey = randomText() // invalidate the key before unlocking, so it can't be used twice
 		a.sessions[hashSession(session)] = true
 	}
@@ -176,6 +177,10 @@ func (a *access) redeemKey(w http.ResponseWriter, key string) {
 	if !valid {
 		deny(w, http.StatusForbidden,
 			"This URL has already been used. Open the latest URL printed by the console; each one works only once.")
+		return
+	}
+	if isFull {
+		deny(w, http.StatusForbidden, "The limit of %d logins has been reached. Restart the console to log in again.", maxSessions)
 		return
 	}
 
