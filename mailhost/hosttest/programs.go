@@ -161,7 +161,8 @@ func (h *Host) Postconf(flag, arg string) string {
 
 	switch {
 	case flag == "-xh" || flag == "-hx":
-		return strings.TrimPrefix(h.findLine("postconf -x", parameter), parameter+" ")
+		rest := strings.TrimPrefix(h.findLine("postconf -x", parameter), parameter)
+		return strings.TrimPrefix(rest, " ") // there's no space if the value is empty
 	case flag == "-e":
 		h.replaceLine("postconf -n", parameter, parameter+" "+value+"\n")
 		h.replaceLine("postconf -x", parameter, parameter+" "+value+"\n")
