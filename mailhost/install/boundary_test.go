@@ -25,7 +25,7 @@ func TestRepeatedAddDatabaseMarksTheNewCopyEmpty(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			server := hosttest.New(t, hosttest.BaseSite)
 			member := server.InstallPackage()
-			member.Start(":25")
+			member.Start("127.0.0.1:25")
 			h := &host{Options: Options{Out: io.Discard, Member: member.Client}, ctx: t.Context(), dovecot: new(dovecot.Setup)}
 			h.status.Databases = c.existing
 			h.saved.Database = "DB1"
