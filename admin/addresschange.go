@@ -17,11 +17,14 @@ import (
 // groups. These changes can't be planned one at a time, because an address can
 // move between objects and groups refer to other addresses. Instead, we collect
 // them in d.addressChanges, check them together (checkAddresses), and then
-// split them into Raft log entries (addAddressSteps).
+// split them into Raft log entries (addAddressSteps). The checks see the
+// domains as they will be after d.domainChanges, which is part of the same
+// plan.
 //
-// Problems are collected too, so planning continues after d.fail, but the plan
-// is rejected before addAddressSteps runs. The same goes for a harmful change
-// reported with d.requireForce, unless the request has --force (d.force).
+// d.fail records an error and lets planning continue, so that all errors are
+// reported together, but the plan is rejected before addAddressSteps runs. The
+// same goes for a harmful change reported with d.requireForce, unless the
+// request has --force (d.force).
 
 // addressChange is a planned addition, update or removal of a mailbox or group.
 // If an update turns out to change nothing, its item's action is ops.None. It's
@@ -31,7 +34,7 @@ type addressChange struct {
 	item     api.ChangeItem
 	key      string   // key of the object's main address
 	before   []string // keys of its addresses before the change
-	after    []string // keys of its addresses after the change
+	after    []string // keys of its addresses after the change; nil for a removal
 	size     int      // how much it counts toward objectsPerEntry
 	appendTo func(*command.Directory)
 }
@@ -54,9 +57,10 @@ func (d *directoryPlan) putMailbox(x api.Mailbox) {
 }
 
 // writeMailbox plans to store next, replacing old if it exists. Both have the
-// same address. It reports whether anything changes. checkChange sets the
-// item's action, and fails the plan if next is invalid, its database doesn't
-// exist, or the request is "add" when it should be "set" or vice versa.
+// same address. It reports whether anything changes, which checkChange decides
+// by comparing the item's From and To. checkChange also fails the plan if next
+// is invalid, its database doesn't exist, or the request is "add" when it
+// should be "set" or vice versa.
 func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mailbox) bool {
 	next.Database = d.canonicalDatabase(next.Database)
 	c := addressChange{
@@ -171,10 +175,11 @@ func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name str
 	}
 }
 
-// checkAddresses validates the mailbox and group changes as a whole, and lists
-// the addresses that will no longer exist in d.removedKeys. It looks for
-// addresses that would belong to two objects, addresses in domains that can't
-// have mailboxes, and removed addresses that are still members of a group.
+// checkAddresses validates the mailbox and group changes as a whole. It looks
+// for addresses that would belong to two objects, addresses in domains that
+// can't have mailboxes, and removed addresses that are still members of a
+// group. It also sets d.removedKeys to the addresses that will no longer exist,
+// for use by addAddressSteps and guardImport.
 func (d *directoryPlan) checkAddresses() {
 	var all command.Directory
 	kept := map[string]bool{}                // address keys that the changed objects will have
@@ -194,11 +199,12 @@ func (d *directoryPlan) checkAddresses() {
 
 	// A mailbox can share its address with a group that forwards its mail.
 	// Removing that group doesn't remove the address as long as the mailbox
-	// stays. This needs a second pass, since the changes can be in any order.
+	// stays. The loop above covers mailboxes that the plan changes. The rest
+	// need a second pass, since the changes can be in any order.
 	for _, c := range d.addressChanges {
 		_, isMailbox := d.existingMailbox(c.key)
-		mailboxStays := isMailbox && !changed[command.ObjectName{Kind: ops.Mailbox, Name: c.key}]
-		if c.item.Kind == ops.Group && mailboxStays {
+		hasUntouchedMailbox := isMailbox && !changed[command.ObjectName{Kind: ops.Mailbox, Name: c.key}]
+		if c.item.Kind == ops.Group && hasUntouchedMailbox {
 			kept[c.key] = true
 		}
 	}
@@ -288,11 +294,10 @@ func (d *directoryPlan) addAddressSteps() {
 		if size > 0 {
 			if len(d.removedKeys) > 0 && !d.force {
 				// Someone could add a removed address to a group after
-				// checkMemberships has run. Every group write takes its version
-				// from one cluster-wide counter, so tell the state machine which
-				// version we expect to be next. It rejects the entry if other
-				// writes have advanced the counter. Our own earlier entries advance
-				// it too, so we count those.
+				// checkMemberships has run. Every group write, including ours,
+				// takes its version from one cluster-wide counter, so the state
+				// machine can detect this. It rejects the entry unless the next
+				// version is GroupsAsOf.
 				entry.GroupsAsOf = nextGroupVersion
 			}
 			nextGroupVersion += uint64(len(entry.Groups))

@@ -108,7 +108,8 @@ func (d *directoryPlan) requireForce(kind ops.Object, name, format string, a ...
 
 // addDomains plans to add or update domains, and to remove any domains listed
 // in remove. finishPlan adds the steps later, so that a domain is created
-// before its mailboxes and removed after them.
+// before its mailboxes and removed after them. It also adds the items for the
+// removals.
 func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName) {
 	for _, x := range domains {
 		x.Database = d.canonicalDatabase(x.Database)
@@ -218,11 +219,11 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 // noDatabase is passed to checkChange for objects that don't refer to a database.
 const noDatabase = ""
 
-// checkChange records any problem with an added or updated object, and returns
-// item with its action set to ops.Add, ops.Set or ops.None. The object counts
-// as unchanged (ops.None) if its descriptions in item.From and item.To are
-// equal. invalid is its validation error, if any. database names the database
-// that it refers to, which must exist, or is noDatabase.
+// checkChange records any problem with an added or updated object. Either way,
+// it returns item with its action set to ops.Add, ops.Set or, if the
+// descriptions in item.From and item.To are equal, ops.None. invalid is the
+// object's validation error, if any. database names the database that it refers
+// to, which must exist, or is noDatabase.
 func (d *directoryPlan) checkChange(item api.ChangeItem, exists bool, invalid error, database string) api.ChangeItem {
 	kind, name := item.Kind, item.Name
 	switch {
@@ -291,9 +292,7 @@ func (d *directoryPlan) finishPlan() error {
 }
 
 // checkDomains requires "force" for a change that would cut off a domain's
-// mail, such as removing a domain that's in use. A domain with the Verify
-// option can be in use without having any mailboxes in the directory, because
-// its recipients are checked with the mailbox server.
+// mail, such as removing a domain that's in use.
 func (d *directoryPlan) checkDomains() {
 	// Combine all the changes into one command, which is only used for this check.
 	all := d.domainChanges
@@ -313,7 +312,9 @@ func (d *directoryPlan) checkDomains() {
 
 // countVerified returns the number of recipients in domain that aren't in the
 // directory but have been accepted by its mailbox server, according to the
-// cluster's cache of that server's replies (KnownRecipients).
+// cluster's cache of that server's replies (KnownRecipients). They keep a
+// domain with the Verify option in use even if the directory lists none of its
+// mailboxes.
 func (d *directoryPlan) countVerified(domain string) (n int) {
 	key := directory.DomainKey(domain)
 	if x, _ := d.view.Domain(key); !x.Verify {

@@ -20,10 +20,10 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file handles requests about cluster membership: listing, draining and
-// removing members, transferring leadership, and creating join tokens. Draining
-// a member hands its messages over to the others so that it can stop without
-// delaying mail.
+// This file handles requests about the members and the cluster as a whole, such
+// as draining or removing a member, creating a join token, and finishing an
+// upgrade. Draining a member hands its messages over to the others so that it
+// can stop without delaying mail.
 //
 // A change that would lose mail, or leave the cluster unable to accept it, is
 // rejected unless the administrator explicitly overrides the check.
@@ -32,9 +32,9 @@ func listMembers(c *call) (iter.Seq[api.MemberInfo], error) {
 	return slices.Values(status.Members(c.view, c.Host.Reports(c.ctx))), nil
 }
 
-// lookupMember returns the member with the given name or member ID, or a 404
-// error. It ignores former members, which remain in v.Members, with RetiredAt
-// set, until their messages have been taken over and Raft has dropped them.
+// lookupMember returns the current member with the given name or member ID, or
+// a 404 error. A removed member is listed in v.FormerMembers for good, but also
+// lingers in v.Members for a while, with RetiredAt set.
 func lookupMember(v *tables.View, name string) (tables.Member, error) {
 	for m := range v.Members() {
 		if m.RetiredAt == 0 && (strings.EqualFold(m.Name, name) || m.ID.String() == name) {
@@ -151,9 +151,11 @@ func setMemberAddress(c *call, req api.MemberRequest) (change api.Change, err er
 	return change, nil
 }
 
-// planRemoval plans the removal of a member. If the member is up, it's drained
-// first unless req.Now or req.Stolen is set. With req.Dead, the administrator
-// expects the member to be down, so the removal fails if it's up.
+// planRemoval plans the removal of a member. A failed member still counts as up
+// until it has gone without a lease (the leader's permission to deliver mail)
+// for shadow-resubmit-time-span. If the member is up, it's drained first unless
+// req.Now or req.Stolen is set. With req.Dead, the administrator expects it to
+// be down, so the removal fails if it's up.
 func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 	p.warnTooFewMembers(m)
 
@@ -188,7 +190,8 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 		return err
 	}
 
-	skipDrain := req.Now || !m.Up // a member that's down can't be drained
+	// A member that's down can't be drained.
+	skipDrain := req.Now || !m.Up
 	remove := command.MemberRemove{Member: m.ID, SkipDrain: skipDrain, Compromised: req.Stolen, By: req.By, Reason: req.Reason}
 	p.addItemAndStep(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
 	return nil
@@ -199,10 +202,12 @@ const lostPerEntry = 1000
 
 // planContentLoss plans to mark the content that only the dead member has as
 // lost, which requires confirmation. The messages themselves are kept, in case
-// the content turns up. Until it's marked, the remaining members keep trying to
-// fetch it and don't count as having all the mail, so no other member can be
-// removed. They only mark it themselves once every other member has replied
-// that it doesn't have it.
+// the content turns up.
+//
+// Without the mark, the remaining members would keep trying to fetch the
+// content, and wouldn't count as having all the mail, which blocks the removal
+// of any other member. They only mark it themselves once every other member has
+// replied that it doesn't have it.
 func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 	onlyOnDead, err := p.Contents.Unstored(p.ctx, dead.ID)
 	if err != nil {
@@ -250,13 +255,13 @@ func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 	return nil
 }
 
-// warnTooFewMembers warns if, without the removed member, the number of members
-// that are up and not draining would be below the min-voters parameter.
-func (p *plan) warnTooFewMembers(removed tables.Member) {
-	n := tables.Count(p.view.Settings().Members, func(m tables.Member) bool { return m.ID != removed.ID && m.InService() })
+// warnTooFewMembers warns if draining or removing a member would leave fewer
+// than min-voters members in service, that is, up and not draining.
+func (p *plan) warnTooFewMembers(leaving tables.Member) {
+	n := tables.Count(p.view.Settings().Members, func(m tables.Member) bool { return m.ID != leaving.ID && m.InService() })
 	if minVoters := p.view.Params().MinVoters; n < minVoters {
 		p.warnf("without %s only %s in service, fewer than min-voters (%d); another failure may stop the cluster",
-			removed.Name, english.Plural(n, "member is", "members are"), minVoters)
+			leaving.Name, english.Plural(n, "member is", "members are"), minVoters)
 	}
 }
 
@@ -271,8 +276,8 @@ func (p *plan) warnTooFewMembers(removed tables.Member) {
 //
 // A member that's already out of service passes the check, since stopping it
 // makes nothing worse.
-func (p *plan) checkShadowServers(removed tables.Member) error {
-	if !removed.InService() || !p.view.Settings().Params.RequiresShadow() {
+func (p *plan) checkShadowServers(leaving tables.Member) error {
+	if !leaving.InService() || !p.view.Settings().Params.RequiresShadow() {
 		return nil
 	}
 
@@ -280,18 +285,16 @@ func (p *plan) checkShadowServers(removed tables.Member) error {
 	leader, _ := reports.Leader()
 	holders := slices.DeleteFunc(status.Members(p.view, reports), func(m api.MemberInfo) bool {
 		report, responded := reports.ByMember[m.ID]
-		// A member is still listed as up for a while after the leader loses
-		// contact with it, so also check how long the leader says it has been
-		// unreachable. That's zero if we have no report from the leader. We
-		// can't rely on a member whose disk was rolled back to older data
-		// either.
+		// Don't count a member that's still listed as up but that neither we
+		// nor the leader can reach, or one whose disk was rolled back to older
+		// data. If there's no report from the leader, Unreachable is empty.
 		hasJustFailed := !responded && leader.Unreachable[m.ID] > 0
-		return m.ID == removed.ID || hasJustFailed || report.RolledBack || !m.CanStore()
+		return m.ID == leaving.ID || hasJustFailed || report.RolledBack || !m.CanStore()
 	})
 	inService := tables.Count(holders, func(m api.MemberInfo) bool { return m.State == api.MemberUp })
 
 	var problem string
-	switch needed := maxHoldersNeeded(p.view.Settings(), removed.ID, p.op); {
+	switch needed := maxHoldersNeeded(p.view.Settings(), leaving.ID, p.op); {
 	case inService < 2:
 		problem = "the two members required to store a message, so all mail"
 	case len(holders) < needed:
@@ -301,7 +304,7 @@ func (p *plan) checkShadowServers(removed tables.Member) error {
 	}
 	return api.Conflictf("stopping %s would leave fewer than %s would be deferred with 451; "+
 		"start another member or free up its disk first, or use: %s",
-		removed.Name, problem, mail.ShellCommand("mailraft boundary drain", removed.Name, "--now"))
+		leaving.Name, problem, mail.ShellCommand("mailraft boundary drain", leaving.Name, "--now"))
 }
 
 // maxHoldersNeeded returns the highest HoldersNeeded of any shard after op is
@@ -342,6 +345,7 @@ func transferLeader(c *call, req api.LeaderRequest) (l api.Leader, err error) {
 		return l, mapQuorumError(err, "leadership transfer timed out")
 	}
 	l.Member = names.Name(id)
+	// If the leader didn't change, there's no event to record.
 	if id == before.Leader {
 		return l, nil
 	}
@@ -483,9 +487,10 @@ func planTimeConfirmation(p *plan, _ api.ChangeRequest) error {
 	return nil
 }
 
-// planUpgradeFinish plans to enable the newer log entry format now instead of
-// at its scheduled time. It fails if any member isn't responding, because the
-// format is only safe to enable once every member reports that it supports it.
+// planUpgradeFinish plans to enable the newer log entry format now, by moving
+// its scheduled time (At) to the present. It fails if any member isn't
+// responding, because the format is only safe to enable once every member
+// reports that it supports it.
 func planUpgradeFinish(p *plan, _ api.ChangeRequest) error {
 	b, _ := p.view.Boundary()
 	if b.NextFormat == 0 {

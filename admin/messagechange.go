@@ -76,7 +76,9 @@ func planMessages(p *plan, req api.MessageRequest) error {
 
 	queues := map[mail.QueueKey]bool{} // queues that hold retried or resumed messages
 	changed := 0
-	batchRecipients := 0 // total for the messages in change.IDs
+	// batchRecipients is the total for the messages in change.IDs. It's limited
+	// because changing a message rewrites its whole recipient list.
+	batchRecipients := 0
 	for m := range selection.Messages() {
 		if changed == limit {
 			break
@@ -86,8 +88,9 @@ func planMessages(p *plan, req api.MessageRequest) error {
 		var redirected []string
 		isPartial := false // set if a redirect covers only some of the recipients
 		if change.Op == ops.Redirect {
-			// ForRecipientsOf drops the filter on the reason if m matched it by
-			// being quarantined, since a quarantine covers all recipients.
+			// If the filter matched the reason why a mail filter suspended m,
+			// ForRecipientsOf stops each recipient from having to match that
+			// reason too.
 			redirected, isPartial = redirectableRecipients(selection.ForRecipientsOf(m), m, to)
 		}
 
@@ -125,7 +128,7 @@ func planMessages(p *plan, req api.MessageRequest) error {
 		}
 
 		if op == ops.Retry || op == ops.Resume {
-			addQueues(queues, m)
+			addPendingQueues(queues, m)
 		}
 	}
 	p.flushBatch(&change, nil)
@@ -148,8 +151,9 @@ func (p *plan) flushBatch(c *command.MessageChange, recipients []string) {
 }
 
 // selectForChange returns the messages selected by req.IDs, the query's filter,
-// or req.All. When redirecting to an address (req.To), All instead means all
-// recipients of the selected messages, so IDs or a filter are still required.
+// or req.All. An unknown ID is an error. When redirecting to an address
+// (req.To), All instead means all recipients of the selected messages, so IDs
+// or a filter are still required.
 func (c *call) selectForChange(req api.MessageRequest) (*view.Selection, error) {
 	filter, err := api.ParseFilter(c.query)
 	if err != nil {
@@ -183,8 +187,7 @@ func (p *plan) skipUnselected(s *view.Selection) {
 	}
 }
 
-// addQueues adds the queues of m's pending recipients to the set.
-func addQueues(queues map[mail.QueueKey]bool, m *tables.Message) {
+func addPendingQueues(queues map[mail.QueueKey]bool, m *tables.Message) {
 	for i := range m.Recipients {
 		if r := &m.Recipients[i]; r.State == tables.Pending {
 			queues[r.Destination()] = true
@@ -192,9 +195,10 @@ func addQueues(queues map[mail.QueueKey]bool, m *tables.Message) {
 	}
 }
 
-// resolveRedirect validates a redirect and returns its destination, normalizing
-// the case of c.Database. For other operations, it returns the zero value, or
-// an error if c specifies a destination.
+// resolveRedirect validates a redirect and returns its destination: either an
+// address, or a database with an empty Address. It normalizes the case of
+// c.Database. For other operations, it returns the zero value, or an error if c
+// specifies a destination.
 func resolveRedirect(v *tables.View, c *command.MessageChange) (to directory.Resolved, err error) {
 	switch {
 	case c.Op != ops.Redirect && c.Database+c.To != "":
@@ -235,8 +239,8 @@ func redirectableRecipients(s *view.Selection, m *tables.Message, to directory.R
 // removing the mail for anna@ shouldn't also remove it for bob@ just because
 // one message is addressed to both.
 //
-// redirected lists the recipients that a redirect would affect, and all is the
-// --all flag.
+// redirected lists the recipients that a redirect would affect. all is the
+// --all flag, and s.Recipient is the --recipient filter.
 func explainTooBroad(s *view.Selection, m *tables.Message, c *command.MessageChange, redirected []string, all bool) string {
 	mergesRecipients := c.To != "" && len(redirected) > 1 // one address would receive several people's mail
 	switch {
@@ -281,6 +285,10 @@ func checkSelection(given, all bool) error {
 // explainNoEffect returns the reason why the change would have no effect on m
 // or can't be applied to it, or "" if it can go ahead. For a redirect,
 // redirected lists the affected recipients.
+//
+// A message in StatusExpanding is addressed to a large group that's still being
+// expanded into its members. It can't be redirected until that finishes, but it
+// can be bounced, which stops the expansion.
 func explainNoEffect(m *tables.Message, c *command.MessageChange, redirected []string) string {
 	// A recipient that an administrator has bounced stays pending until the
 	// bounce is sent.

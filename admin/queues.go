@@ -46,8 +46,9 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 	queues := map[string]api.Queue{}
 	for name, g := range groups {
 		// A database's mail waits in the queue during a switchover (a planned
-		// move to another copy), so show any that's in progress. For other
-		// queues, d is the zero value and has none.
+		// move to another copy), so show its deadline. For other queues, d is
+		// the zero value and has none. d comes from a cache, and must not be
+		// modified.
 		d, _ := c.view.SharedDatabase(mail.QueueKey(name).Database())
 		queues[name] = api.Queue{QueueGroup: g.QueueGroup, Switchover: d.PendingSwitchover(c.now)}
 	}
@@ -180,6 +181,7 @@ func (g *groupCount) add(m *tables.Message, r *tables.Recipient, now mail.Time) 
 		g.NextAttempt = r.NextAttempt
 	}
 	if r.Reply != nil {
+		// Any recipient's reply will do. It needn't be the most recent one.
 		g.LastError = r.Reply.String()
 	}
 }
@@ -188,8 +190,8 @@ func newQueueGroup(name string) api.QueueGroup {
 	return api.QueueGroup{Name: name, Ages: make([]int, len(api.QueueAges)+1)}
 }
 
-// planQueues plans suspending, resuming or retrying entire queues. The request
-// must either name the queues or set All, but not both.
+// planQueues plans suspending, resuming or retrying entire queues, according to
+// p.op. The request must either name the queues or set All, but not both.
 func planQueues(p *plan, req api.QueueRequest) (err error) {
 	op := p.op
 	if err := checkSelection(len(req.Keys) > 0, req.All); err != nil {
@@ -203,8 +205,8 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 	}
 
 	suspended := map[mail.QueueKey]bool{}
-	for sp := range p.view.Suspensions() {
-		suspended[sp.Key] = true
+	for suspension := range p.view.Suspensions() {
+		suspended[suspension.Key] = true
 	}
 	keys := req.Keys
 	switch {
@@ -216,8 +218,9 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 
 	for _, k := range keys {
 		// QueueName expands shorthand such as a database name, and leaves
-		// EveryQueue as it is. We don't call it for a suspended queue, which
-		// must be possible to resume even if its database has been removed.
+		// EveryQueue as it is. It fails for an unknown database, so skip it if
+		// k is already the key of a suspension, which must be possible to lift
+		// after the database is removed.
 		if !suspended[k] {
 			if k, err = view.QueueName(p.view, string(k)); err != nil {
 				return err
@@ -246,14 +249,13 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 // unreachable destination still waits up to a minute for the next probe.
 func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
 	deferred := map[mail.QueueKey][]mail.ID{}
-	for m := range p.view.Members() { // each member has separate queues for the messages it delivers
-		for _, key := range p.view.QueuedDestinations(m.ID) {
-			// Despite its name, Due also yields future attempts, which are the
-			// ones we want. DSNs are always due, so there's nothing to retry in
-			// DSNQueue.
-			for w := range p.view.Due(m.ID, key) {
-				if key != mail.DSNQueue && w.Next > p.now {
-					deferred[key] = append(deferred[key], w.ID)
+	for member := range p.view.Members() { // each member has separate queues for the messages it delivers
+		for _, key := range p.view.QueuedDestinations(member.ID) {
+			// Collect the messages whose next attempt is in the future. DSNs
+			// are always due, so there's nothing to retry in DSNQueue.
+			for entry := range p.view.QueueEntries(member.ID, key) {
+				if key != mail.DSNQueue && entry.Next > p.now {
+					deferred[key] = append(deferred[key], entry.ID)
 				}
 			}
 		}

@@ -36,7 +36,9 @@ type route struct {
 type responseFunc[T any] func(*call) (T, error)
 
 // listRoute returns a route that responds with a list read from the state.
-// Items are streamed, so long lists use little memory.
+// Items are streamed, so long lists use little memory, but the view stays open
+// until the last one has been written. As in showRoute, list may be called
+// twice.
 func listRoute[T any](pattern string, list responseFunc[iter.Seq[T]]) route {
 	handler := func(c *call) error {
 		limit, err := api.ParseLimit(c.query)
@@ -66,13 +68,16 @@ func jsonRoute[T any](pattern string, respond responseFunc[T]) route {
 	return route{pattern: pattern, response: *new(T), handler: handler}
 }
 
-// showRoute returns a route that responds with a single document read from the state.
+// showRoute returns a route that opens a view and responds with a single
+// document read from it. If describe returns "not found", readView catches up
+// with the leader and calls it again.
 func showRoute[T any](pattern string, describe responseFunc[T]) route {
 	return jsonRoute(pattern, func(c *call) (T, error) { return readView(c, describe) })
 }
 
 // actionRoute returns a route that decodes a JSON request body of type T,
-// passes it to execute, and responds with the result.
+// passes it to execute, and responds with the result. c.req holds the fields
+// that all requests share, including the requester's name.
 func actionRoute[T, R any, P requestPointer[T]](pattern string, execute func(c *call, req T) (R, error)) route {
 	rt := jsonRoute(pattern, func(c *call) (resp R, err error) {
 		var req T
@@ -97,13 +102,13 @@ type requestPointer[T any] interface {
 }
 
 // changeRoute returns a route that calls makePlan on an up-to-date view of the
-// state and then commits the plan. allowed lists the valid values of {op} in
-// pattern.
-func changeRoute[T any, P requestPointer[T]](pattern string, makePlan func(p *plan, req T) error, allowed ...ops.Op) route {
+// state and then commits the plan. allowedOps lists the valid values of {op} in
+// pattern, and is omitted if pattern has no {op}.
+func changeRoute[T any, P requestPointer[T]](pattern string, makePlan func(p *plan, req T) error, allowedOps ...ops.Op) route {
 	rt := actionRoute[T, api.Change, P](pattern, func(c *call, req T) (change api.Change, err error) {
 		p := &plan{call: c, op: ops.Op(c.r.PathValue("op"))}
-		if allowed != nil && !slices.Contains(allowed, p.op) {
-			return change, api.NotFoundf("unknown operation %q; want one of %s", p.op, ops.List(allowed))
+		if allowedOps != nil && !slices.Contains(allowedOps, p.op) {
+			return change, api.NotFoundf("unknown operation %q; want one of %s", p.op, ops.List(allowedOps))
 		}
 		if err := c.openCaughtUpView(); err != nil {
 			return change, err
@@ -113,7 +118,7 @@ func changeRoute[T any, P requestPointer[T]](pattern string, makePlan func(p *pl
 		}
 		return p.commit()
 	})
-	rt.ops = allowed
+	rt.ops = allowedOps
 	return rt
 }
 
@@ -121,10 +126,10 @@ func changeRoute[T any, P requestPointer[T]](pattern string, makePlan func(p *pl
 const maxUserName = 100
 
 // setRequester sets req.By, the name that the audit trail records for a change.
-// If the client has a certificate, its name overwrites the one in the request,
-// so that a remote client can't impersonate someone else. A client that acts
-// for several users can append a username with api.HeaderUser, which is
-// informational and grants no rights.
+// A client certificate's name overwrites the one in the request, so that a
+// remote client can't impersonate someone else. Without a certificate, we keep
+// the name that the client gave. A client that acts for several users can
+// append a username with api.HeaderUser, which grants no rights.
 func setRequester(req *api.ChangeRequest, r *http.Request) {
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
 		req.By = tables.ClientPrefix + r.TLS.PeerCertificates[0].Subject.CommonName
@@ -155,11 +160,11 @@ func writeJSON(w http.ResponseWriter, doc any) {
 	_ = mail.NewJSONEncoder(w).Encode(doc)
 }
 
-// writeList streams up to limit items as an api.List, or as one JSON value per
-// line if the client asks for api.TypeLines. limit may be api.NoLimit. The
-// envelope is written manually to avoid holding the whole list in memory. It
-// includes c.unreachableMembers, the members that didn't respond while the
-// items were collected.
+// writeList streams up to limit items, which may be api.NoLimit, as an
+// api.List. It writes the envelope by hand to avoid holding the whole list in
+// memory. If the client asks for api.TypeLines, it writes one item per line
+// with no envelope, so the client isn't told if the list was truncated or some
+// members didn't respond.
 func writeList[T any](c *call, items iter.Seq[T], limit int) {
 	w := c.w
 	asLines := c.r.Header.Get("Accept") == api.TypeLines

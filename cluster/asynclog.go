@@ -14,7 +14,8 @@ import (
 // asyncLog wraps Raft's log and stable stores so that a leader can write
 // commands to disk in parallel with replicating them (section 10.2.1 of
 // Ongaro's dissertation). This takes one sync off the latency of every
-// proposal.
+// proposal. StoreLogs adds the entries to a queue, and they stay there until
+// writeQueue has written them. Reads find them in the queue until then.
 //
 // Raft assumes that an entry is durable once StoreLogs returns, so it may
 // consider the entry committed too early. We hide such a commit from everything
@@ -35,8 +36,8 @@ type asyncLog struct {
 
 	mu      sync.Mutex
 	changed sync.Cond   // signaled when queue, err or stopped changes
-	queue   []*raft.Log // entries waiting to be written, in index order
-	err     error       // first background write error; blocks all further writes
+	queue   []*raft.Log // the end of the log that isn't on disk yet; indexes are consecutive
+	err     error       // first background write error; all later writes return it
 	stopped bool
 }
 
@@ -55,8 +56,9 @@ func newAsyncLog(log raft.LogStore, stable raft.StableStore, isLeader func() boo
 	return a
 }
 
-// writeQueue writes queued entries to disk. It returns after a write error, or
-// once stop has been called and the queue is empty.
+// writeQueue writes queued entries to disk, and runs in a goroutine started by
+// [Start]. It returns after a write error, or once stop has been called and the
+// queue is empty.
 func (a *asyncLog) writeQueue() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -83,7 +85,8 @@ func (a *asyncLog) writeQueue() {
 	}
 }
 
-// stop tells writeQueue to return once the queue is empty.
+// stop tells writeQueue to return once the queue is empty. Raft must be shut
+// down first, because entries queued later might never be written.
 func (a *asyncLog) stop() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -221,7 +224,8 @@ func (a *asyncLog) SetUint64(key []byte, value uint64) error {
 }
 
 // durableMachine wraps a Machine so that entries aren't applied until asyncLog
-// has written them to the local disk.
+// has written them to the local disk. It doesn't need to wrap Apply, because
+// Raft always uses ApplyBatch instead if the machine has it.
 type durableMachine struct {
 	Machine
 	log *asyncLog

@@ -70,9 +70,10 @@ func (n *Node) readyLeadership() *leadership {
 	}
 }
 
-// awaitReady is like readyLeadership, but waits for a newly elected leader to
-// open its term. This matters for lease requests, which arrive as soon as the
-// members learn of the election. It returns nil if ctx is done first.
+// awaitReady is like readyLeadership, but if this member has just won an
+// election, it waits for the term to open. This matters for lease requests,
+// which arrive as soon as the members learn of the election. It returns nil if
+// ctx is done or leadership is lost first.
 func (n *Node) awaitReady(ctx context.Context) *leadership {
 	if l := n.lead.Load(); l != nil {
 		select {
@@ -115,7 +116,8 @@ func (n *Node) trackLeaderChanges() {
 	}
 }
 
-// updateLeader starts a new epoch if the leader has changed.
+// updateLeader starts a new epoch if the leader has changed, and clears the new
+// leader's transfer backoff.
 func (n *Node) updateLeader() {
 	addr, server := n.raft.LeaderWithID()
 	id := memberOf(server)
@@ -153,6 +155,7 @@ func (n *Node) beginTerm() {
 	n.work.Go(func() { n.openTerm(l) })
 }
 
+// endTerm cancels and discards the current leadership, if there is one.
 func (n *Node) endTerm() {
 	l := n.lead.Swap(nil)
 	if l == nil {
@@ -196,16 +199,18 @@ func (n *Node) finishOpening(l *leadership, index uint64) {
 	l.leases.maxEarlierLease = leaseDuration(n.cfg.LongestTakeoverSpan())
 	l.openingIndex = index
 	close(l.ready)
-	// endTerm may have discarded l in the meantime.
+	// endTerm may have discarded l in the meantime. It still can after this
+	// check, so OnLeader also checks l.ctx.
 	if n.lead.Load() == l {
 		n.log.Info("became leader", "term", l.term, "index", index)
 		n.publishLeadership(l)
 	}
 }
 
-// publishLeadership passes l, which may be nil, to the goroutines started by OnLeader.
-// It does nothing if l is no longer current. The check must be made under n.mu,
-// or a slow finishOpening could overwrite a later term's leadership.
+// publishLeadership passes l to the goroutines started by OnLeader. l is a
+// leadership whose term has opened, or nil once it has ended. It does nothing
+// if l is no longer current. The check must be made under n.mu, or a slow
+// finishOpening could overwrite a later term's leadership.
 func (n *Node) publishLeadership(l *leadership) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -243,9 +248,10 @@ func (n *Node) OnLeader(f func(ctx context.Context, term uint64)) {
 }
 
 // HandOver transfers leadership to another voter and waits until this member
-// has seen the new leader. It does nothing if this member isn't the leader.
-// Call it before stopping, since the others would otherwise take seconds to
-// notice that the leader is gone.
+// has seen the new leader. It does nothing and returns nil if this member isn't
+// the leader, or if ctx is done before its term opens. Call it before stopping,
+// since the others would otherwise take seconds to notice that the leader is
+// gone.
 func (n *Node) HandOver(ctx context.Context) error {
 	if n.awaitReady(ctx) == nil {
 		return nil
@@ -337,8 +343,8 @@ type transferBackoff struct {
 }
 
 // startTransferBackoff starts or doubles the backoff for a member that has just
-// been chosen as successor. updateLeader clears it if the member becomes
-// leader.
+// been chosen as successor. The transfer counts as a failure until updateLeader
+// sees the member become leader.
 func (n *Node) startTransferBackoff(member mail.MemberID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -442,9 +448,9 @@ func (t *transferGuard) stopIfStuck(n *Node, rejected bool) {
 		return
 	}
 	now := n.SinceBoot()
-	// Propose retries at least every 1.5*maxRetryDelay. After a much longer
-	// gap, this rejection may be from a different transfer, so start counting
-	// again.
+	// Propose waits at most 1.5*maxRetryDelay, including jitter, between
+	// attempts. After a much longer gap, this rejection may be from a different
+	// transfer, so start counting again.
 	if t.last == 0 || now-t.last > 4*maxRetryDelay {
 		t.first = now
 	}

@@ -29,9 +29,9 @@ const MaxLease = 10 * time.Second
 
 // leaseDuration returns the duration of a lease, given how long a member can go
 // without one before its messages are taken over. Limiting it to a third of
-// that span ensures that the member stops delivering well before the takeover,
+// that time ensures that the member stops delivering well before the takeover,
 // even if its clock runs slow.
-func leaseDuration(span time.Duration) time.Duration { return min(MaxLease, span/3) }
+func leaseDuration(takeoverSpan time.Duration) time.Duration { return min(MaxLease, takeoverSpan/3) }
 
 // Lease is a member's permission to deliver mail. It is safe for concurrent
 // use.
@@ -57,9 +57,9 @@ type grant struct {
 	until time.Duration
 }
 
-// maxWaiting limits the number of waiting grants. We can't just keep the
-// newest, because a member that is always a few seconds behind would never
-// reach its index before it was replaced.
+// maxWaiting limits the number of waiting grants. Beyond it, the oldest is
+// dropped. We keep several because a member that is always a few seconds behind
+// would never reach the newest grant's index before it was replaced.
 const maxWaiting = 16
 
 func newLease(clock Clock, applied func() uint64) *Lease {
@@ -113,8 +113,9 @@ func (l *Lease) addGrant(index uint64, sent, length time.Duration) {
 }
 
 // activateGrants extends the lease with every waiting grant whose index has
-// been applied, and discards grants that expired while waiting. The caller must
-// hold l.mu.
+// been applied, and discards grants that expired while waiting. Nothing tells
+// the Lease when entries are applied, so this must run before each read of
+// l.until. The caller must hold l.mu.
 func (l *Lease) activateGrants() {
 	if len(l.waiting) == 0 {
 		return
@@ -132,19 +133,24 @@ func (l *Lease) activateGrants() {
 }
 
 // Heartbeat is a member's request for a lease, which also reports its progress.
-// It's unrelated to Raft's heartbeats. CBOR field numbers must never be reused.
+// It's unrelated to Raft's heartbeats.
+//
+// The leader records Commit in the log, to detect a member that later comes
+// back with an older disk image. It records Starts to learn that a new member
+// has started, after which its join can't be retried. CBOR field numbers must
+// never be reused.
 type Heartbeat struct {
 	Member  mail.MemberID `cbor:"1,keyasint"`
 	Applied uint64        `cbor:"2,keyasint"` // last log index the member has applied
 	// Complete is the log index up to which the member has the content of every
-	// message that it should store.
+	// message that it should store. Content is replicated outside the log.
 	Complete       uint64    `cbor:"3,keyasint"`
 	Commit         uint64    `cbor:"4,keyasint"`           // highest commit index it knows of, up to the last entry on its disk
 	Wall           mail.Time `cbor:"5,keyasint"`           // its wall-clock time
 	Starts         uint64    `cbor:"6,keyasint"`           // number of startups with this data directory
 	CompleteActive uint64    `cbor:"7,keyasint,omitempty"` // like Complete, but for undelivered messages only
 	Format         uint64    `cbor:"8,keyasint,omitempty"` // newest log entry format it supports
-	Jumped         bool      `cbor:"9,keyasint,omitempty"` // its wall clock jumped ahead by more than maxJump
+	Jumped         bool      `cbor:"9,keyasint,omitempty"` // its wall clock jumped far ahead; see jump.go
 
 	// The remaining fields are filled in by the leader. Times are in the
 	// leader's boot time.
@@ -200,13 +206,13 @@ func (n *Node) requestLease(e *epoch, timeout time.Duration) error {
 	defer cancel()
 	sent := n.SinceBoot()
 	applied, _ := n.cfg.Machine.Applied()
-	all, active := n.cfg.Complete()
+	complete, completeActive := n.cfg.Complete()
 	clock := n.wallClock.read()
 	resp, err := n.sendLeaseRequest(ctx, e, Heartbeat{
 		Member:         n.cfg.ID,
 		Applied:        applied,
-		Complete:       all,
-		CompleteActive: active,
+		Complete:       complete,
+		CompleteActive: completeActive,
 		Commit:         n.raftLog.limitToWritten(n.raft.CommitIndex()),
 		Wall:           clock.wall,
 		Jumped:         clock.jumped,

@@ -34,8 +34,8 @@
 // Each member regularly requests a lease by sending the leader a [Heartbeat],
 // which also reports its progress and its wall clock. This is unrelated to
 // Raft's heartbeats. A member that goes without a lease for the takeover span
-// (span in the code) is declared down, and others take over its messages. A
-// lease lasts a third of that span, up to [MaxLease].
+// (often just span in the code) is declared down, and others take over its
+// messages. A lease lasts a third of that span, up to [MaxLease].
 //
 // # Clocks
 //
@@ -99,7 +99,7 @@ type Config struct {
 	Link      link.Caller
 	Logger    hclog.Logger
 
-	TermEntry func(term uint64) []byte    // returns the first entry that a new leader proposes; see IsLeader
+	TermEntry func(term uint64) []byte    // builds the entry that opens a new leader's term
 	Down      func(id mail.MemberID) bool // reports whether the local state has the member marked as down
 	// TakeoverSpan returns shadow-resubmit-time-span from the local state. This
 	// is how long a member can go without a lease before others take over its
@@ -114,15 +114,16 @@ type Config struct {
 	// which the cluster time only follows after a delay. It returns the cluster
 	// time at which that delay ends, or zero if the state has no jump recorded.
 	FollowJumpAt func() mail.Time
-	// Complete reports how much message content this member has, since content
-	// isn't in the log. Up to log index all, it has every message that it
-	// should store. Up to active, it has at least the undelivered ones.
+	// Complete reports, for our heartbeats, how much message content this
+	// member has, since content isn't in the log. Up to log index all, it has
+	// every message that it should store. Up to active, it has at least the
+	// undelivered ones.
 	Complete        func() (all, active uint64)
-	Starts          uint64 // number of startups with this data directory; reported in heartbeats
+	Starts          uint64 // number of startups with this data directory; tells the leader when we've restarted
 	SupportedFormat uint64 // newest log entry format this member supports
-	// Admit is called on the leader before an entry is appended. It returns nil
-	// to allow the entry. Any other value rejects the entry and is returned to
-	// the proposer as its result.
+	// Admit is called on the leader with each proposed entry, including its
+	// header. It returns nil to allow the entry. Any other value rejects the
+	// entry and is returned to the proposer as its result.
 	Admit func(entry []byte) []byte
 	// Yields reports whether a member should only be leader as a last resort,
 	// for example because it's drained.
@@ -140,9 +141,9 @@ type Config struct {
 	TrailingLogs      uint64 // log entries to keep after a snapshot
 	SnapshotThreshold uint64 // log entries between snapshots
 	SnapshotInterval  time.Duration
-	// EntriesToKeep returns how many of the newest log entries to keep, and
-	// whether the log is over its size limit. If nil, the log's size is
-	// unlimited.
+	// EntriesToKeep is polled to see whether the log is over its size limit. If
+	// so, the log is cut down to about that many of the newest entries,
+	// overriding TrailingLogs. If nil, the log's size is unlimited.
 	EntriesToKeep func() (entries uint64, over bool)
 }
 
@@ -154,9 +155,9 @@ const (
 	leaderLeaseTimeout = 1500 * time.Millisecond // Raft's leader lease, unrelated to delivery leases
 )
 
-// Snapshot defaults. Log entries are small enough that we can keep a day's
-// worth (see DeleteEntriesOlderThan), so a member that has been down can
-// usually catch up without a snapshot.
+// Snapshot defaults. We keep many entries, so that a member that has been down
+// can usually catch up without a snapshot. The caller limits their age
+// separately, with DeleteEntriesOlderThan.
 const (
 	trailingLogs      = 2_000_000
 	snapshotThreshold = 50_000
@@ -180,7 +181,7 @@ type Node struct {
 
 	ctx           context.Context // canceled when Shutdown is called
 	cancel        context.CancelFunc
-	raftCtx       context.Context // canceled once Raft has stopped; relayRPCs must run until then
+	raftCtx       context.Context // canceled once Raft has stopped; relayRPCs feeds it incoming RPCs until then
 	cancelRaftCtx context.CancelFunc
 	work          sync.WaitGroup      // background goroutines
 	futures       *semaphore.Weighted // one unit per pending call into Raft, so that Shutdown can wait for them
@@ -240,11 +241,9 @@ func Start(cfg Config) (*Node, error) {
 	// also the stable store, where Raft saves each vote before casting it,
 	// which is how it enforces MayVote.
 	n.raftLog = newAsyncLog(cfg.Log, cfg.Stable, isLeader, cfg.MayVote)
-	// The transport records when each follower last responded, which lets us
-	// prove that we're still the leader. If it fails to replicate to a peer, it
-	// waits for that peer to return for as long as isFollower holds, which
-	// avoids Raft's long backoff. Once a follower has accepted entries,
-	// announceCommit tells it as soon as they're committed.
+	// Raft backs off for a long time after it fails to replicate to a peer. To
+	// avoid that, the transport waits for the peer to return, for as long as
+	// isFollower is true.
 	isFollower := func(id raft.ServerID) bool {
 		if !isLeader() {
 			return false
@@ -298,9 +297,10 @@ func (c *Config) raftConfig() *raft.Config {
 	// buffer at shutdown never get a response, so every wait for one must be
 	// bounded.
 	r.BatchApplyCh = true
-	// When idle, Raft sends a request after one to two times this timeout.
-	// Commits don't depend on it (see announceCommit), but followers suspect a
-	// crash if they hear nothing from the leader for maxSilence.
+	// An idle leader contacts each follower after one to two times this
+	// timeout. Keep that within maxSilence, after which a follower suspects
+	// that the leader has crashed. Commits don't wait for it, because
+	// announceCommit tells the followers right away.
 	r.CommitTimeout = maxSilence / 2
 	r.TrailingLogs = c.TrailingLogs
 	r.SnapshotThreshold = c.SnapshotThreshold
@@ -350,8 +350,8 @@ func (n *Node) Shutdown(ctx context.Context) error {
 
 	// Wait for pending calls by acquiring the semaphore's whole capacity
 	// (allFutures). Do that first, since Raft won't complete them after
-	// shutting down. A leader without a quorum fails them when it steps down,
-	// after leaderLeaseTimeout.
+	// shutting down. The timeout must exceed leaderLeaseTimeout, after which a
+	// leader without a quorum steps down and fails them.
 	drainCtx, cancel := context.WithTimeout(ctx, 2*electionTimeout)
 	defer cancel()
 	if err := n.futures.Acquire(drainCtx, allFutures); err != nil {

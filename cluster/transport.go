@@ -20,7 +20,8 @@ import (
 // enough for this: it counts non-voters, and accepts responses to heartbeats
 // sent long ago, such as before this process was paused.
 //
-// Second, it works around known problems in hashicorp/raft by ensuring that:
+// Second, it works around problems in hashicorp/raft (the numbers refer to its
+// issue tracker) by ensuring that:
 //
 //   - Heartbeats go through Raft's main loop rather than its fast path (#695).
 //   - Requests aren't pipelined, which hangs a follower after a failed append
@@ -34,8 +35,12 @@ type guardedTransport struct {
 	clock          Clock
 	isFollower     func(raft.ServerID) bool  // reports whether we're the leader and the peer is in our configuration
 	limitToWritten func(index uint64) uint64 // caps an index to the entries on the local disk
-	abstains       func(mail.MemberID) bool  // reports whether a member is withholding its vote; may be nil
-	// onAccepted, if non-nil, is called when a follower accepts new entries.
+	// abstains, if non-nil, reports whether a member is withholding its vote,
+	// as it does after a disk rollback.
+	abstains func(mail.MemberID) bool
+	// onAccepted, if non-nil, is called when a follower accepts new entries, so
+	// that we can tell it promptly once they're committed
+	// (Node.announceCommit).
 	onAccepted func(raft.ServerID, raft.ServerAddress, *raft.AppendEntriesRequest)
 
 	mu        sync.Mutex
@@ -74,10 +79,12 @@ func (g *guardedTransport) AppendEntries(
 		return errLaterTerm
 	}
 	// Only advertise a commit index that is covered by both the entries the
-	// follower will have and our own disk, which the leader writes in the
-	// background. Heartbeats have no commit index and must be left untouched,
-	// because Raft reuses the request while another goroutine may be reading
-	// it.
+	// follower will have and our own disk. The leader writes its log in the
+	// background, so Raft may count an entry as committed too early (see
+	// asyncLog).
+	//
+	// Heartbeats have no commit index and must be left untouched, because Raft
+	// reuses the request while another goroutine may be reading it.
 	if req.LeaderCommitIndex > 0 {
 		req.LeaderCommitIndex = min(g.limitToWritten(req.LeaderCommitIndex), lastMatchingIndex(req))
 	}
@@ -112,8 +119,9 @@ func lastMatchingIndex(req *raft.AppendEntriesRequest) uint64 {
 //
 // AppendEntries calls it before returning an error. Raft would otherwise back
 // off for up to ten seconds, and wouldn't cut that wait short when the peer
-// returns. Raft's heartbeats continue on another goroutine at least once a
-// second, so we notice quickly when the peer is back.
+// returns. Heartbeats must not wait here, because they're how we notice that
+// the peer is back. Raft sends them on another goroutine at least once a
+// second.
 func (g *guardedTransport) waitForPeer(id raft.ServerID, term uint64, since time.Duration) {
 	for g.isFollower(id) && !g.hasResponded(id, term, since) {
 		time.Sleep(50 * time.Millisecond)
@@ -154,14 +162,15 @@ func (g *guardedTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddre
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// RequestPreVote implements raft.WithPreVote. It discards a pre-vote from a
-// member that would withhold its real vote.
+// RequestPreVote implements raft.WithPreVote. A member that's withholding its
+// vote (Config.MayVote) only refuses real votes. We discard its pre-vote, so
+// that we don't start an election we can't win.
 func (g *guardedTransport) RequestPreVote(
 	id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) error {
 	err := g.Transport.RequestPreVote(id, to, req, resp)
 	if resp.Granted && g.abstains != nil && g.abstains(memberOf(id)) {
-		resp.Granted = false // don't start an election we can't win
+		resp.Granted = false
 	}
 	return err
 }

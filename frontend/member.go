@@ -41,8 +41,8 @@ type member struct {
 	Member
 	log             hclog.Logger
 	httpClient      *http.Client
-	ready           atomic.Bool  // result of the last poll
-	lastLoggedReady atomic.Value // a bool, or nil before the first poll
+	ready           atomic.Bool  // /readyz succeeded at the last poll
+	lastLoggedReady atomic.Value // like ready, but nil before the first poll, so that the first result is always logged
 	conns           sync.Map     // set of open connections to the member, keyed by *net.TCPConn
 
 	rejectsProxyHeader atomic.Bool // the member's proxy-from setting omits this frontend; set by checkProxyHeader
@@ -75,8 +75,9 @@ func (m *member) hasSessions() bool {
 // as of the last poll.
 func (m *member) acceptsMail() bool { return m.ready.Load() && !m.rejectsProxyHeader.Load() }
 
-// poll updates the member's health. If the check times out, it closes the
-// member's sessions, since their clients would otherwise hang for minutes.
+// poll updates m.ready and m.rejectsProxyHeader, and logs any change. If
+// /readyz times out, it closes the member's sessions, since their clients would
+// otherwise hang for minutes.
 func (m *member) poll(timeout time.Duration) {
 	err := m.checkReady(timeout)
 	if err == nil {
@@ -110,13 +111,14 @@ func (m *member) checkReady(timeout time.Duration) error {
 	return err
 }
 
-// rankMembers returns the members in order of preference, shuffled within each
-// group:
+// rankMembers returns the members in the order to try them, shuffled within
+// each group. None is left out, because the last poll may be out of date.
 //
 //  1. Ready members at the given site.
 //  2. Other ready members.
-//  3. Members that weren't ready at the last poll, but may be now.
-//  4. Members that reject the PROXY header.
+//  3. Members that weren't ready.
+//  4. Members that reject our PROXY header. They report themselves as ready, so
+//     tryRelay will forward the client, who gets the member's rejection.
 func rankMembers(all []*member, site string) []*member {
 	var local, remote, unready, rejecting []*member
 	for _, i := range rand.Perm(len(all)) {
@@ -152,6 +154,8 @@ func (m *member) tryRelay(client *net.TCPConn) bool {
 		return false
 	}
 
+	// The session ends when the member's side does. The caller then closes
+	// client, which stops the goroutine below.
 	server := conn.(*net.TCPConn)
 	m.conns.Store(server, nil)
 	defer m.conns.Delete(server)

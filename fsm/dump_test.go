@@ -269,7 +269,7 @@ func (s *script) dumpDue(v *tables.View, a args) (out string) {
 	for _, d := range v.QueuedDestinations(s.member(a.word(1))) {
 		out += string(d) + ":"
 		n := 0
-		for w := range v.Due(s.member(a.word(1)), d) {
+		for w := range v.QueueEntries(s.member(a.word(1)), d) {
 			if n++; n <= 10 {
 				out += fmt.Sprintf(" %s at %s", s.names[w.ID], clock(w.Next))
 			}

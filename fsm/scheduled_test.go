@@ -30,7 +30,7 @@ func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 			news, present := w.f.TakeScheduled(primary), map[attempt]bool{}
 			v := w.f.View()
 			for _, to := range v.QueuedDestinations(primary) {
-				for waiting := range v.Due(primary, to) {
+				for waiting := range v.QueueEntries(primary, to) {
 					a := attempt{to, waiting}
 					present[a] = true
 					if known[a] || news == nil {

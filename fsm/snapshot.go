@@ -17,10 +17,15 @@ import (
 // Snapshots implements raft.SnapshotStore. Raft needs snapshots to truncate its
 // log and to catch up members that are far behind.
 //
-// Our state is already on disk, so copying it would only waste time and space.
-// Instead, the live state serves as the snapshot. Taking a snapshot just syncs
-// the state, and sending one streams the index, configuration and rows from a
-// single view.
+// Our state is already on disk, so rather than copy it, we use the live state
+// as the snapshot. Raft uses the store in three ways:
+//
+//   - To take a local snapshot, it calls Create and then Persist, which just
+//     syncs the state. The new snapshot's ID is never listed or opened.
+//   - To send a snapshot, it calls List and Open, which streams the state as it
+//     is now from a single view.
+//   - To receive one, it calls Create, writes to the sink and closes it. It
+//     then calls Open and passes the result to FSM.Restore.
 type Snapshots struct {
 	fsm *FSM
 	dir string // holds received snapshots until they're installed
@@ -101,8 +106,8 @@ func (liveSnapshot) Persist(sink raft.SnapshotSink) error {
 
 func (liveSnapshot) Release() {}
 
-// Create returns a sink for a new snapshot. Raft either passes it to Persist to
-// take a local snapshot, or writes a snapshot from the leader to it.
+// Create returns a sink for a new snapshot. We can't tell yet whether it's
+// local or from the leader, so its ID says "received" either way.
 func (s *Snapshots) Create(_ raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64,
 	_ raft.Transport) (raft.SnapshotSink, error) {
 	meta := raft.SnapshotMeta{
@@ -141,7 +146,8 @@ func (k *snapshotSink) Write(p []byte) (int, error) {
 }
 
 // Close makes the snapshot durable, since Raft may truncate the log immediately
-// afterward.
+// afterward. For a local snapshot it's called twice, by Persist and then by
+// Raft.
 func (k *snapshotSink) Close() error {
 	if k.isLocal {
 		k.store.fsm.Sync()
@@ -165,7 +171,7 @@ func (k *snapshotSink) Cancel() error {
 }
 
 // Open returns a stream of the live state or of a received snapshot. A received
-// snapshot can be opened just once, for Raft to install it with FSM.Restore.
+// snapshot can be opened just once.
 func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if id == liveID {
 		return s.openLive()
@@ -195,6 +201,8 @@ func (s *Snapshots) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
 	}
 	m.Size = streamSize(v.Tables) // Raft needs the exact size up front
 	r, w := io.Pipe()
+	// The view stays open until the reader has read or closed the stream.
+	// FSM.Close waits for that.
 	s.fsm.streamWriters.Go(func() {
 		defer release()
 		_ = w.CloseWithError(writeStream(w, v.Tables))

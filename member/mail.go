@@ -27,7 +27,7 @@ import (
 
 // openMail starts delivery and creates the SMTP server. It only registers the
 // SMTP ports, which openPorts opens later. Clients get a 421 reply until the
-// member is ready to accept mail.
+// server's Gate, m.queue, is ready to accept mail.
 //
 // A witness (a member that votes but doesn't accept or deliver mail) has the
 // same components, but no SMTP ports. It only uses the transports to send
@@ -72,13 +72,14 @@ func (m *Member) openMail() error {
 		return err
 	}
 	m.closeOnStop("in-flight deliveries file", m.inFlight)
-	// Start delivering in the background.
+	// Start delivering and monitoring the mailbox servers in the background.
+	// Delivery only runs while the lease shows recent contact with a majority.
 	m.Deliver(m.transports, m.node.Lease())
 
 	log := m.log.Named("smtp")
 	settings := &m.cfg.SMTP
 	if m.id.Witness {
-		settings = new(ingress.Config) // no listeners, filters or users
+		settings = new(ingress.Config) // no listeners, filters or SMTP AUTH users
 	} else {
 		// Test the IMAP logins periodically, so that a wrong password shows up
 		// before a failover needs an inventory.
@@ -117,8 +118,9 @@ func (m *Member) openMail() error {
 	return nil
 }
 
-// isMemberHost reports whether host is the hostname of a cluster member.
-// Witnesses are excluded, because their hosts may run an unrelated mail server.
+// isMemberHost reports whether host is the hostname of a cluster member. The
+// SMTP server uses it to detect mail loops in Received headers. Witnesses are
+// excluded, because their hosts may run an unrelated mail server.
 func (e *Engine) isMemberHost(host string) bool {
 	return slices.ContainsFunc(e.fsm.Settings().Members, func(o tables.Member) bool {
 		return !o.Witness && o.Host != "" && strings.EqualFold(o.Host, host)
@@ -166,7 +168,8 @@ func (m *Member) newTransport() *remote.Transport {
 	}
 }
 
-// isOwnName reports whether host refers to this member or any other non-witness member.
+// isOwnName reports whether host refers to this member or any other non-witness
+// member. Sending mail to an MX host with such a name would cause a loop.
 func (m *Member) isOwnName(host string) bool {
 	return strings.EqualFold(host, m.cfg.Hostname) || strings.EqualFold(host, m.cfg.Deliver.Hello) || m.isMemberHost(host)
 }

@@ -42,7 +42,8 @@ import (
 
 // Member is a running mailraft server. It extends Engine with everything a real
 // process needs: the data directory, network ports, certificates, the SMTP
-// server and the admin API. Create one with Start and shut it down with Stop.
+// server and the admin API. Create one with Start, whose open steps fill in
+// these fields, and shut it down with Stop.
 type Member struct {
 	*Engine
 	started time.Time
@@ -123,8 +124,8 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 }
 
 // openDirectory locks the data directory and loads the member's identity. It
-// also wraps m.fatal to record errors caused by corruption, so that the next
-// startup knows to repair it (see heal).
+// also wraps m.fatal to save any error caused by a corrupt log or state, which
+// the next startup gets from m.id.KnownDamage.
 func (m *Member) openDirectory() error {
 	unlock, err := files.LockDir(m.cfg.Dir)
 	if err != nil {
@@ -150,10 +151,9 @@ func (m *Member) openDirectory() error {
 }
 
 // openStores opens the state, the content store and the Raft log. If the log or
-// state is corrupt, it first tries to heal, which means discarding both and
-// rebuilding them from the other members. When that isn't safe, the member
-// starts anyway if it can, because the others may need its vote. It will then
-// run until it reads the corrupt data.
+// state is corrupt, it first tries to heal. If that isn't safe but the stores
+// still open, the member starts anyway, because the others may need its vote.
+// It then runs until it reads the corrupt data or restartToHeal restarts it.
 func (m *Member) openStores() error {
 	corruption := m.id.KnownDamage()
 	// Starts includes this start, so above 1 there should already be a log.
@@ -179,18 +179,18 @@ func (m *Member) openStores() error {
 		stores, err = datadir.OpenStores(&m.cfg, m.log, m.fatal)
 	}
 
-	// useStores returns err if opening failed, and otherwise arranges for the
-	// stores to be closed. Cleanups run in reverse order, so we'll wait for the
-	// background tasks, close the tracker (which openTracker opens later), and
-	// then close the stores. The first two are harmless after a failure.
+	// useStores returns err if opening failed, and otherwise registers a
+	// cleanup that closes the stores. Cleanups run in reverse order, so the
+	// background tasks finish first, then the tracker closes (if it was
+	// opened), and then the stores.
 	err = m.useStores(stores, err)
 	m.onClose(m.closeTracker)
 	m.onClose(m.work.Wait)
 	return err
 }
 
-// heal sets the corrupt log and state aside so they can be rebuilt from the
-// other members, and clears m.id.KnownDamage. It returns an error if that isn't
+// heal sets the log and state aside so that both can be rebuilt from the other
+// members, and clears m.id.KnownDamage. It returns an error if that isn't
 // currently safe. The stores and the cluster port must be closed.
 func (m *Member) heal(corruption error) error {
 	dialer, err := port.NewDialer(port.Config{Credentials: m.id.Credentials, Now: cluster.WallTime})
@@ -202,7 +202,8 @@ func (m *Member) heal(corruption error) error {
 }
 
 // restartToHeal handles corruption that couldn't be healed at startup. It waits
-// until healing is likely to succeed, then requests a restart.
+// until healing is likely to succeed, then asks Start's caller for a restart
+// through Engine.Restart.
 func (m *Member) restartToHeal(ctx context.Context) {
 	corruption := m.id.KnownDamage()
 	if corruption != nil && peering.AwaitRestart(ctx, &m.cfg, m.id, m.clusterPort.Dial, m.log) {
@@ -229,7 +230,7 @@ func (m *Member) openCluster() (err error) {
 		Isolate:                m.isolate,
 		Fatal:                  m.fatal,
 		ReportMajorityRollback: m.reportMajorityRollback,
-		ReportRevert:           m.proposeRollback,
+		ReportRevert:           m.reportRollback,
 		Logger:                 m.log.Named("peering"),
 	})
 
@@ -271,7 +272,8 @@ func (m *Member) openCluster() (err error) {
 	if err != nil {
 		return err
 	}
-	// This member won't vote until it has exchanged greetings with the others.
+	// This member won't vote until the greeter has confirmed with the others
+	// that it's safe to.
 	m.work.Go(func() { m.greeter.Run(m.ctx, m.node) })
 
 	m.authority = &boundary.Authority{
@@ -292,7 +294,8 @@ func (m *Member) isolate() {
 	m.clusterPort.Drop(func(p pki.Identity) bool { return p.Role == pki.RoleMember })
 }
 
-// peerID returns the member ID from c's peer certificate. It returns false if c
+// peerID returns the member ID from c's peer certificate, so that content
+// replication needn't trust the ID that a peer claims. It returns false if c
 // isn't a cluster port connection.
 func peerID(c net.Conn) (mail.MemberID, bool) {
 	p, ok := c.(*port.Conn)
@@ -312,8 +315,8 @@ func (m *Member) startServices() {
 	m.spawn(m.authority.MaintainCertificate)
 	m.work.Go(m.publishSettings)
 	m.spawn(m.restartToHeal)
-	// Totaling the Safety Net's deliveries scans much of the state, so it's
-	// skipped if the log or state is known to be corrupt.
+	// Totaling the Safety Net (the mail retained after delivery) scans much of
+	// the state, and reading corrupt data would be fatal.
 	m.spawnUnlessCorrupt(m.stores.CountDeliveries)
 	m.spawn(m.scheduleHashComparisons)
 	m.work.Go(m.awaitReady)
@@ -382,13 +385,12 @@ func (m *Member) Stop() {
 // reportMajorityRollback records that mail accepted after from may have been
 // lost, because a majority of the members were restored from older disk images.
 func (m *Member) reportMajorityRollback(ctx context.Context, from mail.Time) error {
-	return m.proposeRollback(ctx, command.Rollback{From: from})
+	return m.reportRollback(ctx, command.Rollback{From: from})
 }
 
-// proposeRollback records in the replicated state that disks were reverted to
-// an older state, either on one member (if report.Member is set) or on a
-// majority.
-func (m *Member) proposeRollback(ctx context.Context, report command.Rollback) error {
+// reportRollback records in the replicated state that disks were reverted to an
+// older state, either on one member (if report.Member is set) or on a majority.
+func (m *Member) reportRollback(ctx context.Context, report command.Rollback) error {
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()
 	_, err := proposal.RejectionAsError(m.Propose(ctx, command.KindRollback, report))

@@ -37,8 +37,8 @@ import (
 //     Each is a token bucket, with one token per message (see rate.go).
 //
 // A batch's size is the number of deliveries (rows) that it examines. We can't
-// know in advance how many messages or recipients it will create, so we allow
-// for one of each per row.
+// know in advance how many messages or recipients it will create, so we
+// normally allow for one of each per row (see Driver.advance).
 
 const (
 	maxBatchRows = 32 // deliveries examined per batch; applying one delays new mail by a few milliseconds
@@ -50,16 +50,15 @@ const (
 	pressureGracePeriod = 2 * maxProbeInterval // time for all members to report their pressure to a new leader
 )
 
-// Request describes an open resubmit request. Its counts include those of its
-// shadow requests, which track mail resubmitted on behalf of unavailable
-// members.
+// Request describes an open resubmit request. Its counts include the mail that
+// is resubmitted on behalf of unavailable members.
 type Request struct {
 	ID                  uint64
 	ForActivation       bool // created by an activation, such as a failover
 	ForHelpdesk         bool // created by a helpdesk user for one mailbox; has the lowest priority
 	Rate                int  // messages per second; if 0, only the cluster-wide limit applies
 	Suspended           bool
-	SuspendedByPressure bool // suspended by a Driver rather than an administrator
+	SuspendedByPressure bool // Suspended was set by a Driver rather than an administrator
 	Ready               bool // Advance has work to do now
 	RetriesQueued       bool // true while it's retrying the database's queued mail, before it starts resubmitting
 	Sent                int  // recipients resubmitted so far
@@ -72,6 +71,7 @@ func (r *Request) settled() int { return r.Sent - r.Pending }
 
 // Batch is the result of one call to [Requests.Advance].
 type Batch struct {
+	// Messages is the number of messages created. Retrying queued mail creates none.
 	Messages int
 	More     bool // the request is ready for another batch
 }
@@ -80,7 +80,7 @@ type Batch struct {
 // Raft term. Advance and Suspend fail once the term is over. They return a
 // *mail.Reply error if the state machine rejects the change.
 type Requests interface {
-	// ListOpen returns the open requests and their combined rate limit in
+	// ListOpen returns the open requests and the cluster-wide rate limit in
 	// messages per second, which is always positive. The changed channel is
 	// closed on any change to the replicated state, which may have added a
 	// request.
@@ -110,8 +110,8 @@ type Driver struct {
 // pacer holds the Driver's pacing state for one request.
 type pacer struct {
 	limiter        rateLimiter // only used if the request has its own rate limit
-	stall          *stall      // how long the window has been full with no recipient finishing; nil after each batch
-	lastBatchEmpty bool        // the last batch created no messages, and was a scan rather than a retry of queued mail
+	stall          *stall      // when the window last had room or a recipient settled; nil after each batch
+	lastBatchEmpty bool        // the last batch scanned deliveries and found none to resubmit
 	notBefore      time.Time   // earliest next batch; set if the state machine rejects one, or there's no more work
 }
 
@@ -286,17 +286,15 @@ func (d *Driver) windowAllows(q *Request, now time.Time) bool {
 }
 
 // advance runs one batch of q, as large as the rate limits and the window
-// allow. If the previous batch was empty, it uses the full batch size to skip
-// quickly over deliveries that don't need resubmitting. The limits only count
-// messages created, and if such a batch exceeds a rate limit, the next one
-// waits longer.
+// allow. After a scan that found nothing, it uses the full batch size instead,
+// to skip quickly over deliveries that don't need resubmitting. If that batch
+// exceeds a rate limit, the next one waits longer.
 func (d *Driver) advance(ctx context.Context, q *Request, now time.Time) error {
 	p := d.pacers[q.ID]
 	rows := maxBatchRows
 	if !p.lastBatchEmpty {
-		// The batch must not be empty. The limiters always allow at least 1,
-		// but the window is full if q has stalled, so allow minWindow
-		// regardless.
+		// rows is never 0. A limiter always has at least 1 available, and a
+		// stalled request, whose window is full, still gets minWindow.
 		rows = min(rows, d.totalLimiter.available(), max(d.window.available(q), minWindow))
 		if q.Rate > 0 {
 			rows = min(rows, p.limiter.available())
@@ -307,7 +305,7 @@ func (d *Driver) advance(ctx context.Context, q *Request, now time.Time) error {
 	p.stall = nil
 	batch, err := d.requests.Advance(ctx, q.ID, rows)
 	d.window.adjustForLatency(time.Since(start), time.Now())
-	if isRejection(err) { // for example, the request has just ended
+	if isRejection(err) { // for example, the request no longer exists
 		d.log.Debug("resubmit batch rejected", "request", q.ID, "error", err)
 		p.notBefore = now.Add(maxBackoff)
 		return nil

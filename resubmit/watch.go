@@ -32,11 +32,11 @@ const (
 	minProbeInterval = time.Second
 	maxProbeInterval = 5 * time.Second
 	// maxFailingInterval caps the probe interval of a failing copy, so that
-	// delivery resumes within 5 seconds of a recovery.
+	// OnRecover can resume delivery within 5 seconds of a recovery.
 	maxFailingInterval  = 4 * time.Second
 	maxConcurrentProbes = 256
 	maxTextLen          = 200  // bytes per error message
-	maxTextsPerReport   = 1000 // total number of Finding.Text and Finding.Signs values in a report
+	maxTextsPerReport   = 1000 // Finding.Text and Finding.Signs values per report, so that it fits in one request
 )
 
 // ProbeInterval returns the time between probes of a copy, which is also the
@@ -59,7 +59,7 @@ type Target struct {
 	// NeedsTest is set if the copy was declared dead for not storing mail. It
 	// stays unhealthy until it stores a test message.
 	NeedsTest bool
-	Signs     []mail.StorageSign // outcomes of this member's recent deliveries to the copy
+	Signs     []mail.StorageSign // whether this member's recent deliveries to the copy were stored
 }
 
 // Finding is one member's assessment of one copy's health.
@@ -68,15 +68,15 @@ type Finding struct {
 	Copy     string        `json:"copy"`
 	Addr     string        `json:"address"`
 	Healthy  bool          `json:"healthy"`
-	For      mail.Duration `json:"for"`            // how long the copy has continuously been in this state
+	For      mail.Duration `json:"for"`            // how long Healthy has had its current value
 	Text     string        `json:"text,omitempty"` // error from the last probe or test message
 
 	Unwritable bool `json:"stores_nothing,omitempty"` // reachable, but unhealthy because it hasn't stored a test message
 	// Test says whether a test message was stored, rejected or inconclusive.
 	// It's empty if there's no result to report.
 	Test TestResult `json:"test,omitempty"`
-	// Signs is Target.Signs. It's omitted if the probe failed or the report
-	// would exceed maxTextsPerReport.
+	// Signs is Target.Signs. It's omitted if the probe failed. Like Text, it's
+	// also omitted once the report exceeds maxTextsPerReport.
 	Signs []mail.StorageSign `json:"signs,omitempty"`
 }
 
@@ -103,9 +103,9 @@ type Watch struct {
 	mu            sync.Mutex
 	targets       []Target
 	failoverAfter time.Duration
-	probers       map[string]*prober // by address, since several copies may share one
+	probers       map[string]*prober // by address; copies that share an address share a prober
 	tests         map[testKey]*storeTest
-	suspects      []string      // databases whose active copy the leader wants tested
+	suspects      []string      // from the last successful Send
 	slots         chan struct{} // semaphore that limits concurrent probes
 	sendNow       chan struct{}
 	goroutines    sync.WaitGroup
@@ -141,6 +141,7 @@ func (w *Watch) Run(ctx context.Context) {
 		start := time.Now()
 		w.sendFindings(ctx, interval)
 		select {
+		// Pause briefly even if sending took the whole interval.
 		case <-time.After(max(interval-time.Since(start), minProbeInterval/10)):
 		case <-w.sendNow:
 		case <-ctx.Done():
@@ -277,8 +278,8 @@ func (w *Watch) recordResult(p *prober, start time.Time, err error, failoverAfte
 	}
 }
 
-// SendNow triggers a report without waiting for the next interval. It has no
-// effect unless Run is in progress.
+// SendNow triggers a report without waiting for the next interval. It never
+// blocks, and has no effect unless Run is in progress.
 func (w *Watch) SendNow() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -292,7 +293,8 @@ func (w *Watch) Findings() []Finding {
 	defer w.mu.Unlock()
 
 	// A passive copy's test result is only reported while its database's active
-	// copy is rejecting test messages, so find those databases first.
+	// copy is rejecting test messages. rejected holds those active copies'
+	// tests.
 	rejected := w.rejectedTests()
 	texts := 0
 	findings := []Finding{}
@@ -312,7 +314,8 @@ func (w *Watch) Findings() []Finding {
 		}
 		if p.healthy {
 			f.Signs = t.Signs
-			// This clears f.Healthy if the copy responds but isn't storing mail.
+			// If the copy responds but isn't storing mail, this sets
+			// f.Unwritable and overwrites Healthy, For and Text.
 			w.addTestResult(&f, t, rejected[t.Database])
 		}
 
@@ -320,7 +323,7 @@ func (w *Watch) Findings() []Finding {
 			texts++
 		}
 		texts += len(f.Signs)
-		if texts > maxTextsPerReport { // keep the report small enough for one request
+		if texts > maxTextsPerReport {
 			f.Text, f.Signs = "", nil
 		}
 		findings = append(findings, f)

@@ -78,8 +78,8 @@ func (s *Server) newSASLServer(c *wire.Conn, mechanism string) sasl.Server {
 	}
 	return sasl.NewPlainServer(func(identity, name, password string) error {
 		// identity is the user that the client wants to act as (RFC 4616). We
-		// don't support acting as someone else, so clear the credentials to
-		// make the login fail the same way as a wrong password.
+		// don't support acting as someone else. Users always denies an empty
+		// name, so this fails the same way as a wrong password.
 		if identity != "" && identity != name {
 			password, name = "", ""
 		}
@@ -98,7 +98,8 @@ type loginServer struct {
 // Next implements sasl.Server.
 func (x *loginServer) Next(response []byte) (challenge []byte, done bool, err error) {
 	switch {
-	// The client didn't include a username in its AUTH command.
+	// The client didn't include a username in its AUTH command. Later responses
+	// may be empty, but are never nil.
 	case response == nil:
 		return []byte("Username:"), false, nil
 	case x.name == nil:
@@ -121,7 +122,8 @@ func (s *Server) authenticate(cl *client, name, password string) error {
 	// Failures are counted both per client (an IPv4 address or IPv6 /64) and
 	// for the surrounding network (a /24 or /48). A user who recently logged in
 	// from this address is counted separately, so that others' guesses can't
-	// lock them out.
+	// lock them out. Login.Network and Login.Known likewise let Users keep
+	// those guesses from delaying other logins.
 	network := surroundingNetwork(cl.ip)
 	attempt, ok := s.authThrottle.startAttempt(cl.limitKey.String(), network.String(), name, time.Now())
 	if !ok {
@@ -164,10 +166,10 @@ func (s *Server) authenticate(cl *client, name, password string) error {
 	return reply.AuthDenied.Reply()
 }
 
-// accountAllowsSender reports whether u may use address as the envelope sender. It must
-// be the user's own address or match an entry in u.Senders, which can be an
-// address, "@domain" or "*". Matching is case-insensitive. domain is used to
-// qualify a bare username.
+// accountAllowsSender reports whether u may use address, as formatted by
+// mail.Address.String, as the envelope sender. It must be the user's own
+// address or match an entry in u.Senders, which can be an address, "@domain" or
+// "*". Matching is case-insensitive. domain is used to qualify a bare username.
 func accountAllowsSender(u *users.User, address, domain string) bool {
 	own := addressOf(u, domain)
 	isSame := func(s string) bool { return strings.EqualFold(mail.NormalizeAddress(s), address) }
@@ -178,9 +180,9 @@ func accountAllowsSender(u *users.User, address, domain string) bool {
 	})
 }
 
-// directoryAllowsSender reports whether the cluster's recipient directory lists sender
-// as one of u's addresses, such as an alias. It covers addresses that accountAllowsSender
-// doesn't know about, since that only looks at the user's account.
+// directoryAllowsSender reports whether the cluster's recipient directory lists
+// sender as one of u's addresses, such as an alias. A sender is allowed if
+// either this or accountAllowsSender accepts it.
 func (s *Server) directoryAllowsSender(u *users.User, sender mail.Address) bool {
 	own, err := mail.ParseAddress(addressOf(u, s.cfg.DefaultDomain))
 	return err == nil && s.cfg.IsOwnAddress(own, sender)

@@ -23,8 +23,9 @@ import (
 // untrusted. When there's no free slot, a new connection evicts an idle or slow
 // one, or is rejected if none can be evicted.
 //
-// Package ingress supplies the defaults. A negative count or a zero rate means
-// no limit, but fields marked "required" must be positive.
+// Package ingress replaces zero counts with defaults. A negative count or a
+// zero rate means no limit, but fields marked "required" must be positive.
+// Package wire enforces MaxCommands, MaxErrors, MinRate and Timeouts.
 type Limits struct {
 	MaxSessions   int // concurrent connections; required
 	MaxCommands   int // commands that don't make progress on a message, such as NOOP
@@ -115,23 +116,23 @@ func (s *Server) admitConnection(c *wire.Conn, listener *Listener) *mail.Reply {
 // acquireSlot assigns c one of the Limits.MaxSessions connection slots,
 // releasing any that it already holds. If known is true, c may use a reserved
 // slot. If none is free, the connection that has wasted the most time by
-// sitting idle or sending slowly is evicted (see limit.Slots). It returns false
-// if no slot can be freed.
+// sitting idle or sending slowly is evicted through its Revoke method (see
+// limit.Slots). acquireSlot returns false if no slot can be freed. c.Slot is
+// then nil, but its methods are still safe to call.
 func (s *Server) acquireSlot(c *wire.Conn, known bool) bool {
 	c.Slot.Release()
 	c.Slot = s.slots.Acquire(known, c.Revoke)
 	if !known {
 		// A slow connection is evicted sooner if its network holds many slots.
-		// This is a no-op if Slot is nil.
 		c.Slot.SetNetwork(surroundingNetwork(ipAddress(c.RemoteAddr())))
 	}
 	return c.Slot != nil
 }
 
-// identifyClient creates c's client and enforces the per-client connection
-// limits. It's called once we have the client's real address, which behind a
-// load balancer is after the PROXY header. It returns nil or the rejection to
-// send.
+// identifyClient creates c's client, which clientOf returns from then on, and
+// enforces the per-client connection limits. It's called once we have the
+// client's real address, which behind a load balancer is after the PROXY
+// header. It returns nil or the rejection to send.
 func (s *Server) identifyClient(c *wire.Conn, listener *Listener) *mail.Reply {
 	addr := c.RemoteAddr()
 	ip := ipAddress(addr)
@@ -163,6 +164,7 @@ func (s *Server) identifyClient(c *wire.Conn, listener *Listener) *mail.Reply {
 	s.mu.Lock()
 	tooMany := s.cfg.Limits.SessionsPerClient > 0 && s.connsPerClient[cl.limitKey] >= s.cfg.Limits.SessionsPerClient
 	if !tooMany {
+		// connectionClosed decrements the count again.
 		cl.counted = true
 		s.connsPerClient[cl.limitKey]++
 	}
@@ -227,9 +229,10 @@ const (
 	recipientOverhead    = 200      // bytes per recipient, excluding its strings
 )
 
-// reserveMemory accounts for the memory used by tx's latest RCPT command, whose
-// strings take up textBytes. It returns an error if that would exceed the cap.
-// Duplicate recipients count too, because go-smtp stores each one.
+// reserveMemory accounts for the memory used by tx's latest RCPT command until
+// the session is reset, or returns an error if that would exceed the cap. The
+// command is already included in tx.rcptCount, and its strings take up
+// textBytes. Duplicate recipients count too, because go-smtp stores each one.
 func (s *Server) reserveMemory(tx *transaction, textBytes int) error {
 	cost := int64(recipientOverhead + textBytes)
 	if tx.rcptCount > guaranteedRecipients && s.recipientBytes.Load()+cost > maxRecipientMemory {

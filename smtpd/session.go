@@ -23,21 +23,23 @@ type session struct {
 	conn       *wire.Conn
 	client     *client
 	helo       func() string   // returns the client's EHLO or HELO name
-	filter     *milter.Session // mail filters (milters); nil, which acts as no filters, until MAIL or if there are none
+	filter     *milter.Session // mail filters, started at MAIL if there are any; the envelope methods accept nil
 	hostLookup *nameLookup     // background reverse DNS lookup of the client
 	tx         *transaction    // nil outside a transaction; go-smtp only allows RCPT and DATA inside one
 }
 
 // transaction holds the state of one mail transaction, starting at MAIL.
 type transaction struct {
-	env            mail.Envelope
-	chargedTo      mail.Client // whose share of disk space and recipient lookups this uses
-	isForwarded    bool        // the client used XFORWARD: it's a mail server that has already accepted the message
+	env         mail.Envelope
+	chargedTo   mail.Client // whose share of disk space and recipient lookups this uses
+	isForwarded bool        // the client used XFORWARD, so it's a mail server that has already accepted the message
+	// originalClient is the client that, according to XFORWARD, sent the
+	// message to that server.
 	originalClient mail.Forwarded
-	accepted       map[string]bool // set of accepted recipients
-	subaddresses   map[string]int  // accepted subaddresses per user; see countSubaddress
-	rcptCount      int             // RCPT commands, including rejected ones
-	memory         int64           // bytes that its recipients have added to Server.recipientBytes
+	accepted       map[string]bool
+	subaddresses   map[string]int // accepted subaddresses per user; see countSubaddress
+	rcptCount      int            // RCPT commands, including rejected ones
+	memory         int64          // bytes reserved in Server.recipientBytes, until Reset
 }
 
 // isSubmitted reports whether the message originates from one of our own
@@ -68,6 +70,8 @@ func (s *session) Mail(from string, opts *smtp.MailOptions) error {
 	}
 	// The client's pointer to the envelope is used to log rejections.
 	s.tx, s.client.envelope = tx, &tx.env
+	// Count the transaction toward Limits.MessagesPerSession, even if it's
+	// never completed.
 	s.client.messages++
 	return nil
 }
@@ -97,9 +101,8 @@ func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transa
 
 // chargedClient returns the identity that the client's disk space and recipient
 // lookups are counted against, so that the heaviest users can be throttled
-// first when those run low. It's the IP address for a host in Limits.Exempt.
-// Otherwise, it's the username for a logged-in user, the IP address for another
-// client that may relay, and the whole IPv4 /24 or IPv6 /48 for anyone else.
+// first when those run low. Untrusted clients are grouped by IPv4 /24 or IPv6
+// /48.
 func (cl *client) chargedClient(mayRelay bool) mail.Client {
 	switch {
 	case cl.user != nil && !cl.exempt: // a host in Limits.Exempt may be a gateway with one login for many senders
@@ -181,7 +184,10 @@ func (s *session) Rcpt(to string, opts *smtp.RcptOptions) error {
 	return nil
 }
 
-// acceptRecipient validates a RCPT command and adds the recipient to the transaction.
+// acceptRecipient validates a RCPT command and adds the recipient to the
+// transaction, unless it's a duplicate. A recipient that one check rejects
+// still counts toward any memory, rate and subaddress limits that it has
+// already passed.
 func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	tx := s.tx
 	limit := s.srv.cfg.Limits.MaxRecipients
@@ -334,10 +340,10 @@ func (tx *transaction) copyEnvelope() mail.Envelope {
 	return env
 }
 
-// parseAddress parses the address in a MAIL or RCPT command line. We can't use
-// unquoted, go-smtp's version of the address, because its quotes have been
-// removed. For example, `"a> @b"@c` becomes `a> @b@c`, and there's no telling
-// where the local part ends.
+// parseAddress parses the address in line, a raw MAIL or RCPT command. unquoted
+// is the same address as parsed by go-smtp, which we can't use because its
+// quotes have been removed. For example, `"a> @b"@c` becomes `a> @b@c`, and
+// there's no telling where the local part ends.
 //
 // It returns false if the address is invalid, or if it doesn't match unquoted,
 // since the two parsers then disagree about what the command means. It also

@@ -35,14 +35,16 @@ import (
 // interfaces that package admin needs from a member. Access to the exported
 // fields isn't synchronized.
 type Boundary struct {
-	t     *testing.T
-	f     *fsm.FSM
+	t *testing.T
+	f *fsm.FSM
+	// mu serializes calls to apply.
 	mu    sync.Mutex
 	Index uint64    // index of the last log entry
 	Now   mail.Time // timestamp for the next log entry
 
 	// The remaining fields control what the interface methods at the end of
-	// this file do and return.
+	// this file do and return. They're independent of the replicated state, so
+	// Member's term and indexes needn't match the log's.
 	CAExpires   mail.Time
 	NoQuorum    bool // makes Propose fail
 	Member      api.MemberStatus
@@ -54,8 +56,9 @@ type Boundary struct {
 	Checks           []api.Check
 	Hashes           []api.MemberHash
 	UnstoredMessages []api.Unstored // returned by Unstored
-	Content          map[mail.ContentID]string
-	AfterEntry       func(*tables.View) // if non-nil, called after Propose applies each entry
+	// Content holds the message content that Open returns. Accept doesn't add to it.
+	Content    map[mail.ContentID]string
+	AfterEntry func(*tables.View) // if non-nil, called after Propose applies each entry
 }
 
 // Start is the initial value of Boundary.Now.
@@ -78,8 +81,9 @@ const Witness = 0
 
 // NewTopology is like New, but creates one member for each argument, which is
 // either a shard number (starting at 1) or Witness. A shard is a group of
-// members that store the same mail. For example, NewTopology(t, 1, 1, Witness)
-// creates two members that store mail and a witness.
+// members that store the same mail. The first argument stands for M1, which is
+// always in shard 1. For example, NewTopology(t, 1, 1, Witness) creates two
+// members that store mail and a witness.
 //
 // The members have IDs 1, 2, … and are named m1, m2, …, except that the witness
 // is named w1.
@@ -126,9 +130,10 @@ func (b *Boundary) createBoundary(shards []int) {
 	}
 	b.apply(&raft.Log{Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(c)})
 
-	// A member's join token determines its shard, or makes it a witness. The
-	// tokens here all have a zero hash, so each replaces the previous one and
-	// MemberAdd uses the latest.
+	// A member's join token determines its shard, which is stored zero-based,
+	// or makes it a witness. The tokens here all have a zero hash, so each
+	// replaces the previous one. Consecutive members of the same kind share a
+	// token.
 	for i := 1; i < len(shards); i++ {
 		token := command.TokenAdd{Role: tables.RoleMember, Until: b.Now.Add(time.Hour), Uses: 9}
 		member := tables.Member{ID: mail.MemberID(i + 1), Name: fmt.Sprint("m", i+1)}
@@ -164,7 +169,8 @@ func (b *Boundary) createBoundary(shards []int) {
 }
 
 // apply gives l the next log index, applies it to the state machine and returns
-// the result.
+// the result. The term is always 1, so commands that are only valid in the
+// current term, such as MemberDown and Health, must set Term to 1.
 func (b *Boundary) apply(l *raft.Log) command.Result {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -192,8 +198,10 @@ func (b *Boundary) Must(k command.Kind, body any) command.Result {
 const OnlyM1 = "only m1"
 
 // Accept advances the clock by a minute, accepts a message with M1 as its
-// primary server (the member that delivers it), and returns its queue ID. n
-// determines the content ID and Message-ID, and must be unique.
+// primary server (the member that delivers it), and returns its queue ID.
+// Unless OnlyM1 is given, the message is recorded as stored on M1, M2 and M3,
+// whatever the topology. Its checksum is arbitrary. n determines the content ID
+// and Message-ID, and must be unique.
 func (b *Boundary) Accept(n byte, from string, size int64, to ...string) mail.ID {
 	b.t.Helper()
 	b.Now = b.Now.Add(time.Minute)
@@ -209,7 +217,8 @@ func (b *Boundary) Accept(n byte, from string, size int64, to ...string) mail.ID
 }
 
 // AcceptOn accepts a message for bob@example.test that's stored on the given
-// members. The first is its primary server. n must be unique, as for Accept.
+// members. The first is its primary server. n must be unique, as for Accept,
+// but the clock doesn't advance.
 func (b *Boundary) AcceptOn(n byte, holders ...mail.MemberID) mail.ID {
 	b.t.Helper()
 	return b.Must(command.KindAccept, command.Accept{Submission: mail.Submission{
@@ -234,7 +243,6 @@ func (b *Boundary) Join(id mail.MemberID, name string) {
 func (b *Boundary) Fail(ids ...mail.MemberID) {
 	b.t.Helper()
 	for _, id := range ids {
-		// Term must match the log's term, which apply always sets to 1.
 		b.Must(command.KindMemberDown, command.MemberChange{Member: id, Term: 1})
 	}
 	for _, id := range ids {
@@ -270,8 +278,9 @@ func (b *Boundary) SetHealth(database, copy string, healthy bool) {
 	}
 }
 
-// Pass advances the clock by d. It commits an entry at least every nine minutes
-// so that the gap isn't mistaken for a loss of quorum.
+// Pass advances the clock by d. It commits an entry at least every nine
+// minutes, because the state machine treats a gap of over ten as a loss of
+// quorum.
 func (b *Boundary) Pass(d time.Duration) {
 	for end := b.Now.Add(d); b.Now < end; {
 		b.Now = min(b.Now.Add(9*time.Minute), end)
@@ -282,6 +291,7 @@ func (b *Boundary) Pass(d time.Duration) {
 // AcceptSamples accepts four messages, one in each state that the API
 // distinguishes, and returns their queue IDs.
 func (b *Boundary) AcceptSamples() (delivered, deferred, ready, suspended mail.ID) {
+	// The outcomes name DB1's only copy, "a", in its first activation.
 	delivered = b.Accept(1, "ann@client.test", 1000, "bob@example.test", "cy@example.test")
 	b.Report(delivered,
 		mail.Outcome{Recipient: 0, Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "ok"}, Copy: "a", Activation: 1},

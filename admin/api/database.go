@@ -42,8 +42,9 @@ type Database struct {
 	TestMailbox string `json:"test_mailbox,omitempty"` // receives a test message if a copy seems unable to store mail
 
 	// Deadline of a switchover that has locked out users and paused delivery
-	// while it waits for a final replication run. Omitted during the earlier
-	// catch-up phase, when users are still connected.
+	// while it waits for a final replication run. Omitted if there is no
+	// switchover, or if it's still letting replication catch up with users
+	// connected.
 	Switchover mail.Time `json:"switchover,omitzero"`
 
 	// Why fast failover isn't available. Normally, a database fails over after
@@ -108,8 +109,8 @@ type CopyHealth struct {
 	Unwritable bool `json:"stores_nothing,omitempty"` // the copy responds, but can't store a test message
 }
 
-// Suspicion describes an active copy that may be unable to store mail, because
-// it has deferred mail and hasn't stored any since.
+// Suspicion is the leader's report of an active copy that may be unable to
+// store mail, because it has deferred mail and hasn't stored any since.
 type Suspicion struct {
 	Since            mail.Time `json:"since"`
 	Text             string    `json:"error"`                       // the most recent error
@@ -263,12 +264,12 @@ type CopyReport struct {
 	Failed      []FailedMailbox `json:"failed,omitempty"` // mailboxes that couldn't be replicated
 	// Mailboxes that aren't in sync as of data_through. If there are any, a
 	// failover resubmits older mail to every address that isn't listed in
-	// healthy.
+	// healthy, because the mailbox server could map any such address to a
+	// mailbox that is behind.
 	Exceptions *Exceptions `json:"exceptions,omitempty"`
 	// If there are exceptions, the remaining mailboxes, which are in sync as of
-	// data_through. They must be listed because any other address might lead to
-	// a mailbox that is behind. Encoded as the first eight bytes of each name's
-	// SHA-256 hash, sorted.
+	// data_through. Encoded as the first eight bytes of each name's SHA-256
+	// hash, sorted.
 	Healthy tables.NameSet `json:"healthy,omitempty"`
 	// Mailboxes with quarantined mail. A report that has data_through but omits
 	// this field clears the quarantine warning.
@@ -360,9 +361,10 @@ type HostRequest struct {
 // FailedMailbox is a mailbox that couldn't be replicated, along with the error.
 type FailedMailbox = tables.FailedMailbox
 
-// DatabaseRequest is the body of POST /v1/databases. The copy-set operation
-// replaces all of a copy's settings except its data-through time. The add and
-// copy-add operations are idempotent.
+// DatabaseRequest is the body of POST /v1/databases. The add and copy-add
+// operations are idempotent. The copy-set operation replaces all of a copy's
+// settings except its suspension. It keeps the data-through time if the copy is
+// active, or if the request omits the time and doesn't change the address.
 type DatabaseRequest struct {
 	ChangeRequest
 	// add, set, remove, copy-add, copy-set, copy-remove, suspend-activation or

@@ -24,7 +24,8 @@ import (
 
 // FilterHelp maps each filter's query parameter to its help text, which is used
 // for both command-line flags and the OpenAPI document. The text in backquotes
-// names the flag's value, as in package flag.
+// names the flag's value, as in package flag. Filters that aren't in
+// [FilterNames] apply to events, and are parsed by the server.
 var FilterHelp = map[string]string{
 	"id":           "queue `ID` of a message",
 	"message_id":   "`ID` from the Message-ID header",
@@ -68,13 +69,15 @@ var repeatableFilters = []string{"id", "queue", "state"}
 
 // Filter selects the messages that match all of its non-empty fields. See
 // [FilterHelp] for what the fields mean, and Selection in package admin/view
-// for the matching.
+// for the matching. Members send it to each other as JSON when searching the
+// tracking records (the history of past messages). Only such searches use
+// Before and Records, which [ParseFilter] doesn't set.
 type Filter struct {
 	IDs       []mail.ID `json:"IDs"`
 	Address   string    `json:"Address"` // a CompileAddress pattern, like Sender, Recipient and User
 	Sender    string    `json:"Sender"`
 	Recipient string    `json:"Recipient"`
-	User      string    `json:"User"` // login name, which is often an address
+	User      string    `json:"User"` // login name, which may or may not be an address
 	// Client is an IP address, or the username or network that the message's
 	// disk space is charged to.
 	Client    string `json:"Client"`
@@ -100,10 +103,9 @@ type Filter struct {
 	Limit    int             `json:"Limit"` // 0 if not specified
 	Given    bool            `json:"Given"` // whether any filter other than limit was specified
 
-	// Before is the pagination cursor for a search of the tracking records (the
-	// history of past messages). Only messages with lower IDs match. It's taken
-	// from Tracked.Next on the previous page. A time wouldn't work, because
-	// many messages can share one.
+	// Before is the pagination cursor. Only messages with lower IDs match. It's
+	// taken from Tracked.Next on the previous page. A time wouldn't work,
+	// because many messages can share one.
 	Before mail.ID `json:"Before"`
 	// Records makes a tracking search return the records exactly as stored.
 	// Without it, the results are adjusted for human readers in two ways. A
@@ -296,10 +298,10 @@ func ParseChoices[T ~string](values []string, allowed []T) (chosen []T, err erro
 	return chosen, nil
 }
 
-// ParsePeriod parses the "newer" and "older" filters and resolves them relative
-// to now. A missing filter yields a zero time. It returns an error if a value
-// is invalid or start isn't before end.
-func ParsePeriod(q url.Values, now mail.Time) (start, end mail.Time, err error) {
+// ParsePeriod returns the times of the "newer" and "older" filters, resolved
+// relative to now. A missing filter yields a zero time. It returns an error if
+// a value is invalid or from isn't before until.
+func ParsePeriod(q url.Values, now mail.Time) (from, until mail.Time, err error) {
 	newer, err := ParseMoment(q.Get("newer"))
 	if err != nil {
 		return 0, 0, BadRequestf("newer: %v", err)
@@ -365,6 +367,7 @@ func countSteps(re *syntax.Regexp) int {
 // most), or "1MB..5MB". If there's no upper limit, high is 0.
 func parseSizeRange(s string) (low, high int64, err error) {
 	from, to, _ := strings.Cut(s, "..")
+	// If both ends are missing, let ParseSize reject the empty string.
 	if from != "" || to == "" {
 		if low, err = mail.ParseSize(from); err != nil {
 			return 0, 0, err

@@ -48,7 +48,8 @@ type MemberStatus struct {
 	// Number of open SMTP sessions.
 	Sessions int           `json:"smtp_sessions"`
 	Uptime   mail.Duration `json:"uptime"`
-	// Whether the member is shutting down and has stopped accepting new mail.
+	// Whether the member's process is shutting down and has stopped accepting
+	// new mail. This is unrelated to an administrator draining the member.
 	Draining bool                  `json:"draining,omitempty"`
 	Pressure Pressure              `json:"pressure"`
 	Milters  []Milter              `json:"milters,omitempty"`
@@ -58,8 +59,8 @@ type MemberStatus struct {
 
 	Notices []Notice `json:"notices,omitempty"` // unusual conditions that this member has observed in any member
 
-	// Age of this member's copy of the replicated state. Only included if there
-	// is no leader.
+	// Time since the last log entry that this member applied. Only included if
+	// there is no leader.
 	StateAge mail.Duration `json:"state_age,omitempty"`
 }
 
@@ -94,8 +95,8 @@ type Notice struct {
 }
 
 // MemberReport is the report that each member gives the others about itself. It
-// isn't exposed through the API, because some roles aren't allowed to read the
-// settings.
+// isn't exposed through the API, because not every API user is allowed to read
+// the settings.
 type MemberReport struct {
 	MemberStatus
 	LeaderView LeaderView `json:"leader_view,omitzero"` // empty unless the member is the leader
@@ -116,9 +117,8 @@ type MemberReport struct {
 	// VerifyWarnings describes mailbox servers that give unusual replies to
 	// recipient verification.
 	VerifyWarnings []string `json:"verify_warnings,omitempty"`
-	// Unreachable is the time since each disconnected member was last heard
-	// from. It's about the connection, whereas Unanswered is about requests for
-	// reports.
+	// Unreachable is how long the content replication connection to each member
+	// has been down. Connected members are omitted.
 	Unreachable map[mail.MemberID]mail.Duration `json:"unreachable,omitempty"`
 	// Connected lists the other members that this one is connected to.
 	Connected []mail.MemberID `json:"connected,omitempty"`
@@ -165,7 +165,8 @@ func (r MemberReport) HasAllMail() bool {
 	return r.HasLease() && !r.Refill.IsPending() && !r.Scrub.IsPending()
 }
 
-// HasLease reports whether the member has a leader and an unexpired lease.
+// HasLease reports whether the member has an unexpired lease and knows of a
+// leader. Leader is zero if it doesn't.
 func (r MemberReport) HasLease() bool { return r.Leader != 0 && r.LeaseLeft > 0 }
 
 // Reports is the set of member reports collected by one member. The cluster
@@ -200,12 +201,12 @@ type Refill struct {
 	Missing       int64         `json:"missing"` // content blobs that are needed but missing
 	MissingBytes  int64         `json:"missing_bytes"`
 	Unavailable   int64         `json:"unavailable,omitempty"`    // missing blobs that couldn't be fetched so far
-	Undelivered   int64         `json:"undelivered,omitempty"`    // unavailable blobs that may belong to queued messages
+	Undelivered   int64         `json:"undelivered,omitempty"`    // unavailable blobs that undelivered mail may need
 	Counting      bool          `json:"counting,omitempty"`       // whether the search for missing blobs is still running
 	RemainingTime mail.Duration `json:"remaining_time,omitempty"` // estimated time to finish
 	Fetched       int64         `json:"fetched"`
 	FetchedBytes  int64         `json:"fetched_bytes"`
-	Damaged       int64         `json:"damaged"`  // corrupt blobs found
+	Damaged       int64         `json:"damaged"`  // corrupt blobs that were still needed and had to be fetched again
 	Repaired      int64         `json:"repaired"` // corrupt blobs replaced from another member
 }
 
@@ -218,7 +219,7 @@ type Scrub struct {
 	Bytes          int64     `json:"bytes"`                     // bytes read in this pass
 	TotalBytes     int64     `json:"total_bytes,omitempty"`     // approximate total bytes to read
 	Finished       mail.Time `json:"finished,omitzero"`         // when the last pass finished
-	Damaged        int64     `json:"damaged"`                   // corrupt blobs found since the member started
+	Damaged        int64     `json:"damaged"`                   // corrupt blobs found by scrubbing since the member started
 	LastDamage     string    `json:"last_damage,omitempty"`     // description of the most recent corruption
 	LastDamageTime mail.Time `json:"last_damage_time,omitzero"` // when it was found
 	Urgent         bool      `json:"urgent,omitempty"`          // whether corruption has been found and a full pass is still needed

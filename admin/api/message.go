@@ -79,11 +79,12 @@ type Recipient struct {
 	Original    string   `json:"original,omitempty"` // envelope address, if different
 	Via         []string `json:"via,omitempty"`      // groups through which the recipient was reached
 	Destination string   `json:"destination"`        // queue name, such as db/DB1
-	// for a subaddress such as anna+shop@example.org, the addresses without the
-	// detail part, such as anna@example.org
+	// if address or original is a subaddress such as anna+shop@example.org, its
+	// form without the suffix, such as anna@example.org
 	BaseAddresses []string `json:"base_addresses,omitempty"`
-	// pending, delivered, relayed, failed, expired, deleted, undelivered (a
-	// resubmission failed permanently) or redirected
+	// pending, delivered (to a mailbox), relayed (accepted by a next hop),
+	// failed, expired, deleted, undelivered (a resubmission failed permanently)
+	// or redirected (replaced with another recipient by an administrator)
 	State       State       `json:"state"`
 	Attempts    int         `json:"attempts"`
 	NextAttempt mail.Time   `json:"next_attempt,omitzero"`
@@ -140,8 +141,8 @@ var eventDescriptions = map[EventName]string{
 // EventName is the name of a message tracking event.
 type EventName string
 
-// Tracking events that clients handle specially. See tables.EventKind for the
-// full list.
+// Tracking events that clients handle specially. tables.EventKind lists and
+// explains all events except REJECT, which is for mail that was never accepted.
 const (
 	TrackReceive        EventName = "RECEIVE"
 	TrackReject         EventName = "REJECT"
@@ -177,9 +178,10 @@ type OneMessage struct {
 // accident.
 type MessageRequest struct {
 	ChangeRequest
-	// Select all queued messages. In a redirect with "to", it instead allows
-	// all of a message's pending recipients to be redirected, unless the filter
-	// excludes some. The messages must then be chosen by ids or a filter.
+	// Select all queued messages. The meaning differs in a redirect with "to",
+	// whose messages must be selected by ids or a filter. There, it confirms
+	// that several recipients of one message may be redirected to the same
+	// address. Without it or a recipient filter, such messages are skipped.
 	All      bool      `json:"all,omitempty"`
 	IDs      []mail.ID `json:"ids,omitempty"`
 	Database string    `json:"to_database,omitempty"` // for redirect: the destination mailbox database

@@ -18,7 +18,8 @@ import (
 // A request's counts follow its progress:
 //
 //  1. It scans the Safety Net. Matched is the number of deliveries that match
-//     its filter.
+//     its filter, not counting those still waiting for a member or left out as
+//     "outside".
 //  2. It skips some of those (LeftOut) and creates new messages for the rest.
 //     Sent is the number of recipients of those messages.
 //  3. Each recipient ends up as either Delivered or Failed.
@@ -59,7 +60,9 @@ type Request struct {
 	StateReason  string `json:"state_reason,omitempty"` // why it was suspended or canceled, failed, or matched nothing
 	StateBy      string `json:"state_by,omitempty"`     // administrator who last suspended or canceled it
 	RequestCounts
-	Position      mail.Time     `json:"position,omitzero"`         // delivery time that the scan has reached
+	// The delivery time that the scan has reached. If the scan isn't in time
+	// order, this equals start until it's done.
+	Position      mail.Time     `json:"position,omitzero"`
 	Scanned       bool          `json:"scanned,omitempty"`         // the scan is done, but deliveries may still be waiting for a member
 	Progress      float64       `json:"progress"`                  // from 0 to 1, including shadow requests
 	RemainingTime mail.Duration `json:"remaining_time,omitempty"`  // estimated time to finish
@@ -177,7 +180,8 @@ type RequestAlias = tables.RequestAlias
 // AliasResubmitCommand returns a shell command that resubmits the mail that was
 // skipped because a.Address is now an alias. The administrator has to replace
 // NEW_ADDRESS with the current address of the user who originally received the
-// mail. The interval is widened to whole seconds for readability.
+// mail. The times are truncated to whole seconds and the end is exclusive, so
+// it adds a second to include a.Last.
 func AliasResubmitCommand(a RequestAlias) string {
 	format := func(t mail.Time) string { return t.Std().Format(time.RFC3339) }
 	return mail.ShellCommand("mailraft resubmit add", "--recipient", a.Address, "--resubmit-to", "NEW_ADDRESS",
@@ -220,8 +224,10 @@ type RequestTotal struct {
 	Bytes      int64 `json:"bytes"`      // total size of the created messages
 	Delivered  int   `json:"delivered"`  // recipients that received the message
 	Duplicates int   `json:"duplicates"` // delivered recipients that already had the message
-	Missing    int   `json:"missing"`    // delivered recipients whose mailboxes were checked and didn't have the message
-	Failed     int   `json:"failed"`     // recipients that didn't receive the message
+	// Delivered recipients whose mailboxes were checked and lacked the message
+	// until this request restored it.
+	Missing int `json:"missing"`
+	Failed  int `json:"failed"` // recipients that didn't receive the message
 }
 
 // CreateResubmitRequest is the body of POST /v1/requests. At least one of
@@ -321,7 +327,7 @@ type RequestState string
 const (
 	RequestRunning   RequestState = "running"
 	RequestSuspended RequestState = "suspended"
-	RequestCompleted RequestState = "completed" // everything was delivered
+	RequestCompleted RequestState = "completed" // finished without gaps or failures, though deliveries may have been skipped
 	RequestCancelled RequestState = "cancelled"
 	RequestFailed    RequestState = "failed"
 )

@@ -13,21 +13,23 @@ import (
 // leaving the cluster.
 type Status struct {
 	AsOf
-	Health      string       `json:"health"`             // healthy, degraded or critical
-	Reasons     []string     `json:"reasons"`            // why the cluster isn't healthy
-	Warnings    []string     `json:"warnings,omitempty"` // risks that don't affect the health, such as too few sites
-	Headline    Headline     `json:"headline"`
-	Answers     Answers      `json:"answers"`
-	Actions     []Action     `json:"actions,omitempty"` // suggested fixes
-	Boundary    BoundaryInfo `json:"boundary"`
-	Member      MemberStatus `json:"member"`      // the responding member
-	Checks      []Check      `json:"checks"`      // checks that determine whether the responding member accepts mail
-	LeaderView  LeaderView   `json:"leader_view"` // information that only the leader has
-	Members     []MemberInfo `json:"members"`
-	Queue       QueueTotals  `json:"queue"`
-	Flow        Flow         `json:"flow"`
-	Suspensions []string     `json:"suspended_queues"`
-	Databases   []Database   `json:"databases"`
+	Health     string       `json:"health"`             // healthy, degraded or critical
+	Reasons    []string     `json:"reasons"`            // why the cluster isn't healthy
+	Warnings   []string     `json:"warnings,omitempty"` // risks that don't affect the health, such as too few sites
+	Headline   Headline     `json:"headline"`
+	Answers    Answers      `json:"answers"`
+	Actions    []Action     `json:"actions,omitempty"` // suggested fixes
+	Boundary   BoundaryInfo `json:"boundary"`
+	Member     MemberStatus `json:"member"`      // the responding member
+	Checks     []Check      `json:"checks"`      // checks that determine whether the responding member accepts mail
+	LeaderView LeaderView   `json:"leader_view"` // information that only the leader has
+	Members    []MemberInfo `json:"members"`
+	Queue      QueueTotals  `json:"queue"`
+	Flow       Flow         `json:"flow"`
+	// names of the queues that an administrator has suspended, with "(all)"
+	// standing for every queue
+	Suspensions []string   `json:"suspended_queues"`
+	Databases   []Database `json:"databases"`
 	// health of the mail servers that run Postfix and Dovecot, if they send
 	// reports; sorted by database and copy
 	Servers   []Server      `json:"servers,omitempty"`
@@ -42,9 +44,9 @@ type Status struct {
 	RefusedImports []tables.RejectedImport `json:"refused_imports,omitempty"`
 }
 
-// Now returns the current cluster time. st.Time is the time of the last applied
-// log entry, so it stands still while there is no leader. Now makes up for that
-// by adding the age of the state.
+// Now returns the current cluster time. st.AsOf.Time is the time of the last
+// applied log entry, so it stands still while there is no leader. Now makes up
+// for that by adding the age of the state.
 func (st *Status) Now() mail.Time { return st.Time.Add(st.Member.StateAge.Std()) }
 
 // Self returns the responding member, or the zero value if it isn't in the
@@ -87,7 +89,7 @@ type BoundaryInfo struct {
 	// same mail)
 	Holders   int       `json:"holders"`
 	Tolerance int       `json:"failure_tolerance"`   // how many members, whichever they are, can fail without stopping mail
-	Lost      int       `json:"content_lost"`        // messages whose content isn't on any member
+	Lost      int       `json:"content_lost"`        // messages whose content was declared lost and hasn't been found since
 	CAExpires mail.Time `json:"ca_expires,omitzero"` // when the CA, and therefore every certificate, expires
 	// End of the grace period after an outage or time jump, during which
 	// previously queued mail doesn't expire. Omitted once it has passed.
@@ -122,8 +124,9 @@ type QueueTotals struct {
 	NoShadow   int   `json:"without_shadow"`      // messages without a second member to take over delivery
 	FewHolders int   `json:"few_holders"`         // messages whose content may be stored on too few members
 	Unrouted   int   `json:"unrouted"`            // messages with recipients that no longer have a destination
-	// messages for a database that have been due for a delivery attempt for 15
-	// minutes, while the database received no mail
+	// Messages that have been due for delivery to a database for at least 15
+	// minutes, during which that database received no mail at all. Resubmitted
+	// messages aren't counted.
 	Overdue   int       `json:"overdue"`
 	Oldest    mail.Time `json:"oldest,omitzero"`     // when the oldest message was accepted
 	Truncated bool      `json:"truncated,omitempty"` // whether counting stopped before the end of the queue
@@ -149,8 +152,8 @@ type SafetyNetInfo struct {
 	HeldSince   mail.Time    `json:"held_since,omitzero"`    // all deliveries since this time are retained unless purged
 	ExpiryPause *ExpiryPause `json:"expiry_pause,omitempty"` // set if expiry is paused after a loss of quorum
 	Pins        []RequestPin `json:"pins,omitempty"`         // requests that still need deliveries older than the hold time
-	// Nothing expires before this time, because members started with their
-	// clocks more than a day ahead.
+	// Set if members started with their clocks more than a day ahead. Nothing
+	// expires before this time, regardless of expiry_pause.
 	PausedUntil mail.Time         `json:"paused_until,omitzero"`
 	Retained    []OutageRetention `json:"retained,omitempty"` // databases whose mail is retained past the hold time
 }
@@ -215,8 +218,8 @@ const (
 	CheckPressure  CheckName = "pressure"   // it isn't so short of resources that it refuses mail (back pressure)
 	CheckInService CheckName = "in-service" // it isn't draining or shutting down
 	CheckIsVoter   CheckName = "voter"      // it's a voter
-	CheckShadow    CheckName = "shadow"     // another member is available to store its messages as their shadow server
-	CheckHolders   CheckName = "holders"    // full disks on other members aren't preventing them from storing its messages
+	CheckShadow    CheckName = "shadow"     // another member can be its shadow server, if one is required
+	CheckHolders   CheckName = "holders"    // full disks elsewhere haven't left too few members to store its messages
 )
 
 // Cluster health levels, which are also the exit codes of "mailraft status" and

@@ -22,7 +22,8 @@ import (
 
 // dataThroughOptions are the choices for a copy's data-through time, up to
 // which the administrator declares it to be in sync. Mail delivered after that
-// time is resubmitted. By default, the Safety Net only reaches back two days.
+// time is resubmitted. The values are ages, which api.ParseMoment accepts. By
+// default, the Safety Net only reaches back two days.
 var dataThroughOptions = []option{
 	{"", "the time reported by replication"},
 	{"1h", "1 hour ago"},
@@ -47,6 +48,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 
 	copy := r.FormValue("copy")
 	target := d.LookupCopy(copy)
+	// LookupCopy returns the zero value for an unknown copy.
 	if target.Name == "" {
 		return nil, api.NotFoundf("database %s has no copy %s", name, copy)
 	}
@@ -72,11 +74,12 @@ func (r *pageRequest) planActivation() (*action, error) {
 		Title:  fmt.Sprintf("Activate copy %s of %s", copy, name),
 		Text:   "Currently active: copy " + d.Active,
 		Button: "Activate copy " + copy,
-		// The dialog shows Example as the placeholder for the reason.
+		// Example is the placeholder for the reason.
 		Example: "replacing a disk in the mailbox server",
 		Command: mail.ShellCommand("mailraft database activate", name, "--copy", copy),
 		Fields: []field{
 			{Name: "through", Label: "Copy " + copy + " is in sync as of", Value: through, Options: dataThroughOptions},
+			// These are hidden, because they have neither a Type nor Options.
 			{Name: "copy", Value: copy},
 			{Name: "from", Value: d.Active},
 			{Name: "from_activation", Value: strconv.FormatUint(d.Activation, 10)},
@@ -100,6 +103,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 		req.ChangeRequest = common
 		resp, err := send[api.Activation](r, path, req)
 		text := fmt.Sprintf("Copy %s of %s is active.", copy, name)
+		// Request is the ID of the resubmit request, if the activation started one.
 		if resp.Request != "" {
 			text += " Request " + resp.Request + " is resubmitting the missing mail."
 		}
@@ -149,7 +153,8 @@ func describeResubmission(snap snapshot, planned *api.Activation) []string {
 	}
 }
 
-// planMember plans draining a member or returning it to service.
+// planMember plans draining a member or returning it to service, depending on
+// the operation in the URL.
 func (r *pageRequest) planMember() (*action, error) {
 	name := r.PathValue("name")
 	op := r.pathOp()

@@ -38,14 +38,16 @@ type chart struct {
 	Label      string   // description for screen readers
 	Line, Area string   // SVG paths
 	Faults     []string // SVG paths of the vertical lines that mark failures
-	Last       int      // x coordinate of the last minute
+	Last       int      // x coordinate of the last minute, and so the chart's width; at least 1
 }
 
 // drawCharts returns the overview's line charts. r has one value per minute
-// (r.Step). Each chart has a vertical line for every recent member or copy
-// failure in faults. Rates are normally per second. If the hour was quiet (the
-// accept and delivery rates stayed below one per second), the charts show
-// counts per minute instead, captioned with the hour's total.
+// (r.Step), which is negative if unknown. faults are the latest member and copy
+// failures since r.Start, and each chart marks them with vertical lines.
+//
+// Rates are normally per second. If the hour was quiet (the accept and delivery
+// rates stayed below one per second), the charts show counts per minute
+// instead, captioned with the hour's total.
 func drawCharts(snap snapshot, r api.Rates, faults []eventLine) []chart {
 	queue := make([]float64, len(r.Queue))
 	for i, n := range r.Queue {
@@ -219,12 +221,13 @@ func drawLane(snap snapshot, c *api.Coverage, missing api.MissingMail, database 
 	}
 }
 
-// bars is a bar chart of deliveries per hour.
+// bars is a bar chart of deliveries per hour. Horizontal positions and widths
+// are percentages of the chart's width, and vertical ones are in pixels.
 type bars struct {
 	Label  string
 	Height int
 	Bars   []bar
-	Days   []barLabel // date labels below the bars
+	Days   []barLabel // date labels, one below each midnight
 	TextY  int        // y coordinate of the date labels
 }
 
@@ -260,7 +263,8 @@ func hoursShown(snap snapshot, c *api.Coverage) (first mail.Time, hours int) {
 }
 
 // drawBars charts c's deliveries per hour, hatching those made since hatchFrom.
-// height is tallBars or shortBars.
+// c.Hours has an entry for every hour, even one without deliveries, oldest
+// first. height is tallBars or shortBars.
 func drawBars(snap snapshot, c *api.Coverage, hatchFrom mail.Time, height int) bars {
 	b := bars{Label: "Deliveries to " + c.Database + " by hour", Height: height, TextY: height + 16}
 	maxDeliveries := 1
@@ -291,7 +295,6 @@ func drawBars(snap snapshot, c *api.Coverage, hatchFrom mail.Time, height int) b
 		}
 
 		b.Bars = append(b.Bars, hourBar)
-		// Put a date label under each midnight.
 		if height == tallBars && h.Hour.Std().In(snap.zone).Hour() == 0 {
 			b.Days = append(b.Days, barLabel{X: percent(x), Text: snap.format(h.Hour, "Mon 2 Jan")})
 		}

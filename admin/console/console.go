@@ -33,7 +33,8 @@ type Config struct {
 	// over to them even before it has loaded a page.
 	Members []api.MemberInfo
 	// By is the administrator's name, which is recorded with changes. Members
-	// prefer the name in the certificate, if there is one.
+	// ignore it if the client has a certificate, and record the certificate's
+	// name instead.
 	By string
 	// Announce is called with each new single-use login URL. It isn't called
 	// behind a proxy.
@@ -57,7 +58,7 @@ type Console struct {
 	rates    cache[api.Rates]
 	coverage cache[api.CoverageList]
 	events   cache[api.List[api.BoundaryEvent]]
-	seenMail atomic.Bool // the cluster has had mail, so it doesn't need the setup checklist
+	seenMail atomic.Bool // set by hasSeenMail once the cluster has had mail, the last step of the setup checklist
 }
 
 // New returns a Console that will serve on l, which should come from Listen or
@@ -144,7 +145,9 @@ type pageRequest struct {
 	snapshot // set by refreshSnapshot
 }
 
-// loader fetches the data for a page. The request's snapshot has already been set.
+// loader fetches the data for a page. The request's snapshot has already been
+// set. A loader that fails may return a partial view, of which only Regions is
+// used.
 type loader func(*pageRequest) (view, error)
 
 // loadStatusOnly is the loader for requests that only need the status.
@@ -159,7 +162,7 @@ type view struct {
 	Interval time.Duration // time between live updates; raised to liveInterval if shorter
 	Final    bool          // the regions will never change again
 	Data     any
-	Dialog   bool // the page can be overlaid on another page
+	Dialog   bool // the page is a dialog, so it gets a panel around it when shown as a full page
 }
 
 // snapshot is the cluster's status and the user's permissions at the time a
@@ -192,7 +195,8 @@ func (r *pageRequest) refreshSnapshot() error {
 		return err
 	}
 	hasLeader := status.Member.Leader != 0
-	// "Client" is the API's name for the role with full privileges.
+	// The role comes from the console's certificate, so it's the same for every
+	// user. TokenClient is the role with full privileges.
 	isAdministrator := r.members.role() == api.TokenClient
 	r.snapshot = snapshot{
 		clock:     newClock(status.Now()),

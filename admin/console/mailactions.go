@@ -24,7 +24,9 @@ import (
 // warning, and asks for a reason, with Example as the placeholder. It also
 // shows the equivalent Command, built with mail.ShellCommand, which quotes
 // every argument but the first. Confirming the dialog calls commit, which makes
-// the API call and returns the text to show on success.
+// the API call and returns the text to show on success. Actions marked
+// reasonOptional can be committed by a button without a dialog, so they have no
+// Steps.
 
 // planQueue plans suspending, resuming or retrying the queue named by the "key"
 // form value, such as "db/DB1". The key api.AllQueues selects every queue. The
@@ -221,7 +223,7 @@ func (r *pageRequest) planResubmitMessage() (*action, error) {
 }
 
 // planResubmitMailbox plans resubmitting the mail delivered to one mailbox
-// since a given time.
+// since the "start" form value, which is a time or an age.
 func (r *pageRequest) planResubmitMailbox() (*action, error) {
 	recipient := r.FormValue("recipient")
 	start := r.FormValue("start")
@@ -235,6 +237,8 @@ func (r *pageRequest) planResubmitMailbox() (*action, error) {
 		return nil, api.BadRequestf("%v", err)
 	}
 
+	// For the oldest mail, start is empty, so mail.Prefix below leaves --start
+	// out of the command.
 	starts := []option{{"1h", "1 hour ago"}, {"12h", "12 hours ago"}, {"1d", "1 day ago"}, {"2d", "2 days ago"}, {"", "the oldest mail"}}
 	a := &action{
 		Title:   "Resubmit mail",
@@ -336,8 +340,6 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 			countDeliveries(max(total.Matched-total.Sent, 0)) + " matched but will not be resubmitted.",
 			countDeliveries(max(total.Sent-total.Delivered-total.Failed, 0)) + " already in progress will continue.",
 		}
-		// If the request is for a database, as after a failover, warn that it
-		// may be left incomplete.
 		if request.Database != "" {
 			a.Note = request.Database + " may be left without mail delivered since " + request.Start.String() + "."
 		}

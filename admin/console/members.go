@@ -11,10 +11,13 @@ import (
 	"mailraft/admin/api"
 )
 
-// memberPool holds an API client for each member that the console can use. The
+// memberPool holds API clients for the members that the console can use. The
 // console matters most during an outage, so it can't depend on any one member.
-// Requests go to the first client in the list, which moves to the back if its
-// member is unreachable.
+// Requests go to the first client in the list, which moves to the back if a
+// read finds its member unreachable.
+//
+// The list starts out as Config.Clients, which is never empty, and clients are
+// never removed. An initial member gets a second client when it's discovered.
 type memberPool struct {
 	// open returns a client for a newly discovered member. If it's nil, the
 	// pool never grows.
@@ -119,8 +122,8 @@ func send[T any](r *pageRequest, path string, body any) (resp T, err error) {
 	return resp, err
 }
 
-// statusTTL is how long the status is cached, so that several open pages put no
-// more load on a member than one.
+// statusTTL is how long the status is cached. All requests share the Console's
+// cache, so several open pages put no more load on a member than one.
 const statusTTL = 900 * time.Millisecond
 
 // cachedStatus returns the cluster's status, preferably from a member that's in
@@ -196,9 +199,9 @@ func (r *cache[T]) get(ttl time.Duration, load func() (T, error)) (T, error) {
 // read returns the response to a GET request, cached for up to ttl. If the
 // certificate doesn't permit the request, it returns the zero value and no
 // error.
-func (r *cache[T]) read(request *pageRequest, ttl time.Duration, path string, q url.Values) (T, error) {
+func (r *cache[T]) read(req *pageRequest, ttl time.Duration, path string, q url.Values) (T, error) {
 	return r.get(ttl, func() (T, error) {
-		doc, err := read[T](request, readTimeout, path, q)
+		doc, err := read[T](req, readTimeout, path, q)
 		return doc, ignoreForbidden(err)
 	})
 }

@@ -34,11 +34,13 @@ type messagesPage struct {
 	Messages      []messageLine
 	Older         string    // URL of the next page of results
 	First         string    // if the list for Only was cut off, the N in "the first N messages"; otherwise empty
-	Since         *timeText // start of the available tracking records
-	Newer, Before *timeText // the query asks for mail newer than Newer and before Before
+	Since         *timeText // how far back the tracking records go
+	Newer, Before *timeText // start and end of the period that the user asked for; nil if open-ended
 	StoppedAt     *timeText // if the search timed out, how far back it got
-	Gaps          []string  // other reasons the results may be incomplete
-	Problem       string    // why the search was rejected
+	// Gaps has a sentence for each other reason that the results may be
+	// incomplete, such as an unreachable member.
+	Gaps    []string
+	Problem string // why the search was rejected
 }
 
 // resultFilter is a link that narrows the search to one delivery result.
@@ -74,8 +76,9 @@ var resultChoices = []struct {
 // in query parameters.
 const pageSize = "50"
 
-// loadMessages loads the Messages page. It lists a group of queued messages if
-// the user followed a link from the Queues page, and runs a search otherwise.
+// loadMessages loads the Messages page. The Queues page groups queued messages
+// in several ways (groupings), such as by sender. If the user followed a link
+// to one group, this page lists its messages. Otherwise it runs a search.
 func (r *pageRequest) loadMessages() (view, error) {
 	q := r.URL.Query()
 	p := messagesPage{snapshot: r.snapshot, Query: strings.TrimSpace(q.Get("q"))}
@@ -101,10 +104,8 @@ func (r *pageRequest) loadMessages() (view, error) {
 	return view{Page: "messages", Title: "Messages", Template: "messages", Data: &p}, err
 }
 
-// listQueued returns the first page of queued messages in one group from the
-// Queues page. g.filter is the query parameter that selects the group, such as
-// "sender", and p.Only is the value to match. It sets p.First if there are
-// more.
+// listQueued returns the first page of queued messages whose g.filter, such as
+// "sender", matches p.Only. It sets p.First if there are more.
 func (r *pageRequest) listQueued(p *messagesPage, g grouping) ([]api.Message, error) {
 	// StateActive matches any message that's still queued.
 	q := url.Values{"state": {string(api.StateActive)}, "limit": {pageSize}, "detail": {"true"}}
@@ -179,8 +180,8 @@ func setNonEmpty(q url.Values, name, value string) {
 	}
 }
 
-// selectDay restricts the search q to one calendar day in zone. It does nothing
-// if text is empty.
+// selectDay restricts the search q to one calendar day in zone, replacing any
+// period given in the search text. It does nothing if text is empty.
 func selectDay(q url.Values, text string, zone *time.Location) error {
 	if text == "" {
 		return nil
@@ -306,7 +307,7 @@ func (r *pageRequest) loadMessage() (view, error) {
 	if err != nil {
 		return v, err
 	}
-	v.Final = !held // stop live updates: each would search the tracking records, and searches are logged
+	v.Final = !held // stop updating the Regions: each update would search the tracking records, and searches are logged
 
 	p := messagePage{
 		snapshot:    r.snapshot,
@@ -326,7 +327,8 @@ func (r *pageRequest) loadMessage() (view, error) {
 
 // findMessage returns the message whose ID is in the request's path. If the
 // cluster no longer has it, findMessage falls back to its tracking record and
-// held is false. Either way, msg.Detail is non-nil on success.
+// held is false. Either way, msg.Detail is non-nil. If err is set, the other
+// results are meaningless.
 func (r *pageRequest) findMessage() (msg api.Message, held bool, err error) {
 	id := r.PathValue("id")
 	one, err := read[api.OneMessage](r, readTimeout, "/v1/messages/"+url.PathEscape(id), nil)

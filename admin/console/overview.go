@@ -21,7 +21,7 @@ import (
 // member table.
 type overview struct {
 	snapshot
-	SiteAnswers []answer // about mailbox access and failover; only for installations behind Postfix
+	SiteAnswers []answer // about mailbox access and failover; nil unless the mail servers report their health
 	// Answers are about the flow of mail through the cluster.
 	Answers []answer
 	// Sites shows the health of each database's mail servers, if they report it.
@@ -59,8 +59,11 @@ const (
 // loadOverview loads the home page, which has three forms. Helpdesk users only
 // see the headline and answers. Administrators also see the servers and
 // members, along with either the setup checklist (for a new cluster) or the
-// traffic and recent events. Each name in v.Regions is a template, such as
-// "seen" in templates/overview.html, that updates live.
+// traffic and recent events.
+//
+// Each name in v.Regions is a template in templates/overview.html that updates
+// live. "seen" says which member responded and when, "stale" warns that it has
+// no leader, "tolerance" shows o.Voters, and "running" shows o.Requests.
 func (r *pageRequest) loadOverview() (view, error) {
 	st := r.Status
 	o := overview{snapshot: r.snapshot, Flow: drawFlow(st), Voters: summarizeQuorum(st)}
@@ -92,6 +95,7 @@ func (r *pageRequest) loadOverview() (view, error) {
 		return v, err
 	}
 	o.Steps = setupSteps(st, seenMail)
+	// Steps is nil once setup is complete.
 	if o.Steps != nil {
 		v.Regions = append(v.Regions, "steps")
 		return v, nil
@@ -121,7 +125,9 @@ func describeAnswers(snap snapshot, answers []api.NamedAnswer) (list []answer) {
 }
 
 // addHistory adds the recent events and the last hour's charts to o. If it
-// returns an error, o is incomplete and shouldn't be shown.
+// returns an error, o is incomplete and shouldn't be shown. r.events and
+// r.rates are caches, which return an empty result if our certificate doesn't
+// permit the request.
 func (r *pageRequest) addHistory(o *overview) error {
 	events, err := r.events.read(r, eventsTTL, "/v1/events", url.Values{"limit": {"30"}})
 	if err != nil {
@@ -172,7 +178,8 @@ type memberGroup struct {
 
 // groupMembers builds the member table, with a group for each shard and
 // witness. bytesPerDay is the whole cluster's mail volume. It's divided evenly
-// among the shards, but applies in full to a witness.
+// among the shards, but applies in full to a witness, which may have to store
+// mail for all of them during an outage.
 func groupMembers(snap snapshot, bytesPerDay int64) (groups []memberGroup) {
 	shards := snap.Status.Shards()
 	for _, s := range shards {
@@ -201,11 +208,12 @@ type memberLine struct {
 	api.MemberInfo
 	Mark, Word string    // state, as a symbol (see marks) and as text
 	For        *timeText // time spent in this state
-	Up         bool
-	IsLeader   bool
-	CanDrain   bool
-	Stored     string // how much of the mail it holds; see describeStored
-	Days       int    // days of mail that fit in the free space, up to maxDays; 0 if unknown
+	// Up is also true for a member that is draining or drained.
+	Up       bool
+	IsLeader bool
+	CanDrain bool
+	Stored   string // how much of the mail it holds; see describeStored
+	Days     int    // days of mail that fit in the free space, up to maxDays; 0 if unknown
 }
 
 // maxDays caps memberLine.Days. The template shows this value as "99+".
@@ -232,8 +240,8 @@ func describeMembers(snap snapshot, members []*api.MemberInfo, bytesPerDay int64
 		case member.State == api.MemberDown && member.UnreachableFor != 0:
 			line.Mark, line.Word = markNo, "Unreachable"
 		case member.State == api.MemberDown:
-			// It isn't reported as unreachable, but the leader hasn't marked it
-			// as up again.
+			// The leader has marked it as down, but it isn't currently reported
+			// as unreachable.
 			line.Mark, line.Word = markNo, "Down"
 		case member.State == api.MemberUp:
 			line.Mark, line.Word = markOK, "Up"
@@ -251,10 +259,10 @@ func describeMembers(snap snapshot, members []*api.MemberInfo, bytesPerDay int64
 	return list
 }
 
-// describeStored describes how much of its shard's mail a member holds. If the
-// member is down, we go by the time it was last heard from (LastContact).
-// Otherwise we go by its progress in fetching the messages that it's missing
-// (Refill), which is nil if it didn't report for this status.
+// describeStored describes how much of its shard's mail a member holds. For a
+// member that's down, we go by when it was last heard from. Otherwise we go by
+// Refill, its progress in fetching missing messages, which is nil if it didn't
+// respond to the status request.
 func describeStored(snap snapshot, member *api.MemberInfo) string {
 	switch {
 	case member.Witness:

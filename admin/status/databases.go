@@ -54,7 +54,7 @@ func (e *evaluator) evaluateDatabases() {
 // latest changes have replicated. That normally takes seconds, but can take up
 // to two minutes if the replication service isn't reporting.
 func (e *evaluator) evaluateSwitchover(d *api.Database) {
-	deadline := d.Switchover // zero outside that phase
+	deadline := d.Switchover // zero outside the final phase
 	if deadline <= e.now {
 		return
 	}
@@ -73,8 +73,8 @@ func (e *evaluator) evaluateSwitchover(d *api.Database) {
 }
 
 // lookupStuckDatabase returns the leader's reason for not having replaced d's
-// dead active copy. It returns the zero value if the leader has no reason or
-// didn't respond to our request for its report.
+// dead active copy. The result's Database is empty if the leader gave no reason
+// or didn't respond.
 func (e *evaluator) lookupStuckDatabase(d *api.Database) api.StuckDatabase {
 	for _, s := range e.LeaderView.Stuck {
 		if s.Database == d.Name {
@@ -85,8 +85,9 @@ func (e *evaluator) lookupStuckDatabase(d *api.Database) api.StuckDatabase {
 }
 
 // stoppedDeliveryReason returns the reason that d won't receive mail until an
-// administrator intervenes. It returns "" if mail is flowing or will resume
-// automatically.
+// administrator intervenes. It returns "" if mail is flowing, or if we know of
+// nothing that would prevent a failover. A dead active copy is then left to
+// evaluateCopies, which doesn't treat it as critical.
 func (e *evaluator) stoppedDeliveryReason(d *api.Database) string {
 	stuck := e.lookupStuckDatabase(d)
 	switch state := d.State(); {
@@ -94,7 +95,7 @@ func (e *evaluator) stoppedDeliveryReason(d *api.Database) string {
 		return "no copy is healthy"
 	case state != api.DatabaseActiveDead:
 		return ""
-	case stuck.ActivationPending: // the leader is about to activate another copy
+	case stuck.ActivationPending: // the failover is only delayed; see evaluateActivation
 		return ""
 	case stuck.Database != "":
 		return stuck.Reason
@@ -142,7 +143,8 @@ func (e *evaluator) reportStoppedDelivery(d *api.Database, why string) {
 			d.Name, verb, english.WordSeries(places, "and"))
 	}
 
-	// Queued mail bounces after message-expiration-timeout, which defaults to two days.
+	// Queued mail bounces after message-expiration-timeout, which defaults to
+	// two days, so suggest acting well before then.
 	if !e.isQueueSuspended(d) {
 		p.fixes = append(p.fixes,
 			advise("If the outage will last more than a day, suspend the queue", "mailraft queue suspend", "db/"+d.Name).
@@ -151,9 +153,10 @@ func (e *evaluator) reportStoppedDelivery(d *api.Database, why string) {
 	e.add(p)
 }
 
-// adviseOtherCopy suggests activating a healthy passive copy, skipping any that
-// may be empty or haven't been seeded. Those can lack mail that is too old to
-// be resubmitted. It returns nil if there's no candidate.
+// adviseOtherCopy suggests activating a healthy passive copy, or returns nil if
+// there's no candidate. It skips a copy whose mail disk may be missing
+// (MayBeEmpty) or whose initial sync hasn't finished (Unseeded), since those
+// can lack mail that is too old to be resubmitted.
 func adviseOtherCopy(d *api.Database) []fix {
 	for _, c := range d.Copies {
 		mayLackOldMail := c.Replication != nil && (c.Replication.MayBeEmpty || c.Replication.Unseeded)
@@ -205,7 +208,7 @@ func (e *evaluator) evaluateFailoverCost(d *api.Database, c api.DatabaseCopy) {
 			"A failover of %s to copy %s would resubmit all mail in the Safety Net because the copy's data-through time is unknown.",
 			d.Name, c.Name),
 		// A copy with shared or synchronously replicated storage can be
-		// declared live, and then needs no data-through time.
+		// declared live, which lets health checks supply its data-through time.
 		fixes: adviseDeclaringLive(d, c),
 	})
 }
@@ -305,9 +308,9 @@ func hostOrMaildir(c api.DatabaseCopy) string {
 // directly, as a directory.
 const maildirScheme = "maildir:"
 
-// adviseRepairingCopy returns the fix for a failed copy, depending on the kind
-// of copy and how it failed. effect describes what will happen once it's
-// working again.
+// adviseRepairingCopy returns the fix for a failed copy. effect describes what
+// will happen once it's working again. It's ignored for a copy that responds
+// but can't store mail, whose fix has its own explanation.
 func adviseRepairingCopy(c api.DatabaseCopy, effect string) []fix {
 	switch {
 	case cannotStoreMail(c):

@@ -131,19 +131,22 @@ func evaluate(st *api.Status, f facts) {
 		// accepting mail.
 		e.evaluateQuorum()
 		e.evaluateAcceptance()
-		// If most voters haven't responded, they may be working without us. In
-		// the problems found so far, change "No" to "Not on" the local member.
+		// This rewrites the problems found so far, so it must come after those
+		// two. A member that can't reach most voters only knows that mail has
+		// stopped here, so "No" becomes "Not on" that member.
 		e.narrowAnswersIfIsolated()
 	case f.reports[st.Member.ID].RolledBack:
 		// The cluster only looks new because this member has set aside its
-		// corrupt state and is waiting for a fresh copy.
+		// corrupt state and is waiting for a fresh copy. The default answers
+		// came from that empty state, so replace them too.
 		text := st.Member.Name +
 			" cannot accept or deliver mail until it has recovered the cluster state. Check the status on another member."
 		notHere := api.StatusAnswer{Value: api.ValueNo, Short: "Not on " + st.Member.Name, Text: text}
 		base = api.Answers{Accepted: notHere, Delivered: notHere, Protected: notHere}
 		e.add(problem{critical: true, text: text, acceptance: notHere, delivery: notHere, protection: notHere})
 	default:
-		// The cluster is new and is waiting for more members.
+		// The cluster is new and is waiting for more members. The answers are
+		// all "Not yet".
 		base = e.evaluateSetup()
 	}
 
@@ -313,7 +316,6 @@ func (p *problem) severity() int {
 	return max(0, severityOf(p.acceptance), severityOf(p.delivery), severityOf(p.protection), severityOf(p.mailAccess))
 }
 
-// replaceIfWorse sets *a to other if other is the worse answer.
 func replaceIfWorse(a *api.StatusAnswer, other api.StatusAnswer) {
 	if severityOf(other) > severityOf(*a) {
 		*a = other
@@ -329,9 +331,9 @@ func sentence(text string) string {
 	return strings.TrimSuffix(text, ".") + "."
 }
 
-// unknownStartTime is the start time to give for a problem if the replicated state
-// doesn't record one. answerHistory later replaces it with the time at which we
-// saw the answer change.
+// unknownStartTime is the start time to give for a problem if the replicated
+// state doesn't record one. After evaluation, the Reporter fills in the time at
+// which it saw the answer change (history.go).
 const unknownStartTime = 0
 
 func answerNo(since mail.Time, text string) api.StatusAnswer {

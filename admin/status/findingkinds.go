@@ -6,13 +6,15 @@ import (
 
 // This file gives the wording and suggested fixes for each kind of finding,
 // which is a fault that a mailbox server's watchdog reports. servers.go decides
-// which findings to show.
+// which findings to show and how serious they are.
 
 // part identifies a server component whose condition, such as "ok" or "not
 // responding", is shown in the status.
 type part int
 
 const (
+	// otherPart is the default, for findings that don't affect any component's
+	// condition.
 	otherPart part = iota
 	postfixPart
 	proxyPart
@@ -22,9 +24,9 @@ const (
 
 // findingInfo describes how to present one kind of finding.
 type findingInfo struct {
-	text      string        // description, shown after the server's name
-	part      part          // the affected component
-	condition api.Condition // the condition to show for that component
+	text      string // shown as "SERVER: text: detail", and part of the alert's key
+	part      part
+	condition api.Condition // what to show for part; unused for otherPart
 	fixes     []fix         // commands to run on the affected server
 }
 
@@ -62,7 +64,9 @@ var (
 	}
 )
 
-// knownFindings describes every known kind of finding.
+// knownFindings describes every known kind of finding. advise takes a label and
+// a command, and withEffect adds a note on what to expect from running it. In
+// the kinds' names, a spool is a Postfix queue directory.
 var knownFindings = map[api.FindingKind]findingInfo{
 	api.FindingPostfixDown: {
 		text: "Postfix is not responding", part: postfixPart, condition: failedCondition("not responding"),

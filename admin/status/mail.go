@@ -25,7 +25,7 @@ import (
 const (
 	maxUnusable    = 15 * time.Minute // a destination is unusable, perhaps only because it's restarting
 	maxBriefOutage = 45 * time.Second // like maxUnusable, but for a destination that we expect to be up
-	maxOverdue     = 15 * time.Minute // a message is due but its database is receiving no mail; counted in scan.go
+	maxOverdue     = 15 * time.Minute // a message is due, and its database has received no mail (scan.go)
 )
 
 const (
@@ -41,9 +41,8 @@ var inspectQueues = advise("Check the queue size and last reply", listQueues)
 
 var salvageContent = advise("If an old disk is readable, salvage the content from it", "mailraft salvage DIR")
 
-// evaluateMail reports problems that delay accepted mail or put it at risk. The
-// order matters, because later steps skip anything that an earlier problem
-// already explains.
+// evaluateMail runs the checks on accepted mail. The order matters, because
+// later steps skip anything that an earlier problem already explains.
 func (e *evaluator) evaluateMail() {
 	e.evaluateDatabases()
 	e.evaluateDSNs()
@@ -51,15 +50,18 @@ func (e *evaluator) evaluateMail() {
 	e.evaluateSuspensions()
 	e.evaluateMemberDelivery()
 	e.evaluateQueue()
-	e.evaluateStuckMailboxes() // after evaluateQueue, or its delivery answer would suppress the report of overdue mail
+	// This must follow evaluateQueue, which doesn't report overdue mail once
+	// any problem has a delivery answer.
+	e.evaluateStuckMailboxes()
 	e.evaluateImports()
 	e.evaluateRequests()
 	e.evaluateShortfalls()
 	e.evaluateExpiryPause()
 }
 
-// evaluateRequests reports resubmit requests that are waiting for a member.
-// Resubmitting a message requires a running member that still has its content.
+// evaluateRequests reports open resubmit requests that are waiting for a
+// member. Resubmitting a message requires a running member that still has its
+// content.
 func (e *evaluator) evaluateRequests() {
 	for _, r := range e.Requests.Items {
 		for _, w := range r.Waiting {
@@ -142,6 +144,7 @@ func (e *evaluator) evaluateDestinations() {
 			p.critical = true
 			p.stoppedDatabases = []string{d.Name}
 			p.stoppedSince = u.Since
+			// ActiveCopy returns the zero value if the database has none.
 			if active := d.ActiveCopy(); active.Name != "" {
 				p.fixes = append(adviseRepairingCopy(active, deliveryResumesText), p.fixes...)
 			}
@@ -189,8 +192,9 @@ func (e *evaluator) evaluateMemberDelivery() {
 			}
 
 			key := unusableKey(m.Name, u.Queue)
-			// For a destination that isn't a database, Queue.Database is "", so
-			// only the key can match.
+			// Queue.Database names the database for both its regular and its
+			// resubmit queue. For other queues it's "", so only the key can
+			// match.
 			isDuplicate := func(p problem) bool { return p.key == key || slices.Contains(p.stoppedDatabases, u.Queue.Database()) }
 			if !slices.ContainsFunc(e.problems, isDuplicate) {
 				text := fmt.Sprintf("%s: %s has not accepted mail from this member for %s", m.Name, u.Name, e.formatAge(u.Since))
@@ -201,9 +205,10 @@ func (e *evaluator) evaluateMemberDelivery() {
 }
 
 // setStoppedDeliveryAnswers sets the delivery answer for every problem that has
-// stoppedDatabases. They all get the same combined answer, because one might
-// otherwise say "Yes, but not to DB1" and another "Yes, but not to DB2" when
-// those are the only two databases.
+// stoppedDatabases. writeResults calls it once all problems have been added.
+// They all get the same combined answer, because one might otherwise say "Yes,
+// but not to DB1" and another "Yes, but not to DB2" when those are the only two
+// databases.
 func (e *evaluator) setStoppedDeliveryAnswers() {
 	var databases []string
 	var since mail.Time = unknownStartTime // earliest known start time
@@ -269,11 +274,11 @@ func (e *evaluator) deliveredExcept(since mail.Time, databases []string) api.Sta
 func (e *evaluator) evaluateQueue() {
 	q := &e.Queue
 
-	// Mail that expired during an outage is retried until GraceUntil, so that
-	// it has a fair chance of delivery before it bounces. GraceUntil is zero
-	// once it has passed. Only mention this if the oldest queued message would
-	// otherwise expire before then. Oldest is its acceptance time, or zero if
-	// the queue is empty.
+	// After an outage or clock jump, mail that was already queued doesn't
+	// bounce for being too old until GraceUntil, so that it has a fair chance
+	// of delivery. GraceUntil is zero once it has passed. Only mention this if
+	// the oldest queued message would otherwise expire before then. Oldest is
+	// its acceptance time, or zero if the queue is empty.
 	until := e.Boundary.GraceUntil
 	needsGrace := q.Oldest != 0 && q.Oldest.Add(e.MessageExpirationTimeout) < until
 	if needsGrace {
@@ -311,8 +316,8 @@ func (e *evaluator) evaluateQueue() {
 }
 
 // evaluateUnprotectedMail reports queued messages that a single member failure
-// could delay or lose. It does nothing while replication is disabled
-// (Boundary.Protected is false), since that is reported separately.
+// could delay or lose. It does nothing while shadow redundancy is disabled,
+// since that is reported separately.
 func (e *evaluator) evaluateUnprotectedMail() {
 	q := &e.Queue
 	reportUnprotected := func(n int, state api.State, predicate string) {
@@ -364,7 +369,7 @@ func (e *evaluator) evaluateSuspensions() {
 	}
 
 	oldest := slices.MinFunc(e.suspensions, func(a, b tables.Suspension) int { return cmp.Compare(a.At, b.At) })
-	queues := e.Status.Suspensions // the names of the queues in e.suspensions, with api.AllQueues for all of them
+	queues := e.Status.Suspensions // one name for each of e.suspensions; api.AllQueues if it covers every queue
 	var databases []string
 	for _, s := range e.suspensions {
 		if s.Key.Kind() == mail.QueueDatabase {
@@ -375,6 +380,7 @@ func (e *evaluator) evaluateSuspensions() {
 	names := strings.Join(queues, " ")
 	resume := mail.ShellCommand("mailraft queue resume", queues...)
 	p := problem{
+		// The text contains no counts or ages, so it also serves as the key.
 		text:  "queues are suspended: " + names,
 		fixes: []fix{advise("Resume delivery", resume).withEffect(deliveryResumesText)},
 	}

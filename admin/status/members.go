@@ -33,9 +33,8 @@ import (
 //
 // Looking up a member that hasn't responded in e.reports yields an empty
 // report, which has no lease and accepts no mail. In e.Boundary, VotersUp
-// counts the voters that aren't down, Holders is the number of disks that must
-// store each message, and Tolerance is how many more members can fail without
-// stopping mail.
+// counts the voters that aren't down, and Tolerance is how many more members
+// can fail without stopping mail.
 
 const (
 	restartCommand        = "systemctl restart mailraft" // also works if the process is hung
@@ -75,8 +74,9 @@ func hostOf(m *api.MemberInfo) string {
 }
 
 // evaluateSetup reports that SMTP isn't open yet because too few members have
-// joined the new cluster. It returns "Not yet" answers rather than "No", since
-// this is no cause for alarm during setup.
+// joined the new cluster. It returns the answers to use in place of a healthy
+// cluster's. They say "Not yet" rather than "No", since this is no cause for
+// alarm during setup.
 func (e *evaluator) evaluateSetup() api.Answers {
 	notYet := func(text string) api.StatusAnswer {
 		return api.StatusAnswer{Value: api.ValueNone, Short: "Not yet", Text: text}
@@ -114,17 +114,17 @@ func (e *evaluator) evaluateQuorum() {
 	unreached := slices.DeleteFunc(e.downVoters(), e.hasResponded)
 	reached := b.Voters - len(unreached)
 
-	// A voter whose report says that it has outdated data, such as an old disk
-	// image, counts as reached. However, it can't vote until it has caught up,
-	// which requires a leader. For an election, majority+outdated voters must
-	// therefore be running.
+	// A voter with outdated data, such as an old disk image, counts as reached,
+	// but can't vote until it has caught up, which requires a leader. An
+	// election needs a majority in addition to those voters, so
+	// majority+outdated must be running.
 	outdated := countOutdatedVoters(e.Members, e.reports)
 	tooFewMayVote := reached-outdated < majority
 	electionNeedsUnreached := noQuorum && tooFewMayVote && len(unreached) > 0
 
 	switch {
 	case noQuorum && e.othersHaveQuorum():
-		// Only the local member is partitioned.
+		// The others are working, so it's the local member that is cut off.
 		e.reportPartitioned()
 	case reached < majority || electionNeedsUnreached:
 		// Mail has stopped until enough voters return.
@@ -404,9 +404,9 @@ func (e *evaluator) reportVotersDown() {
 	if len(names) > 1 {
 		subject = "Members " + english.WordSeries(names, "and") + " are"
 	}
-	// A voter that's known to be running hasn't failed, so we don't suggest
-	// replacing it. If that's true of all of them, we don't call them down
-	// either.
+	// A voter can be down but known to be running, for example if only its
+	// connection to the leader has failed. We don't suggest replacing such a
+	// voter, and if they're all like that, we don't call them down.
 	possiblyFailed := slices.DeleteFunc(slices.Clone(down), e.isKnownRunning)
 	state := " down."
 	if len(possiblyFailed) == 0 {
@@ -528,8 +528,8 @@ func (e *evaluator) canSuggestRemoval(dead *api.MemberInfo) bool {
 		return true
 	default:
 		// Only members of the same shard store the same mail, so two of them
-		// must remain. Shards are numbered from 1 and a witness has Shard 0, so
-		// we never suggest removing it.
+		// must be running. s.Running excludes dead. Shards are numbered from 1
+		// and a witness has Shard 0, so we never suggest removing a witness.
 		hasTwoOthers := func(s api.Shard) bool { return s.Number == dead.Shard && len(s.Running) >= 2 }
 		return slices.ContainsFunc(e.shards, hasTwoOthers)
 	}

@@ -18,10 +18,12 @@ import (
 const reportsTimeout = 5 * time.Second
 
 // writeMetrics exports the status as Prometheus metrics, so that monitoring and
-// "mailraft status" agree about the cluster's health.
+// "mailraft status" agree about the cluster's health. The queue totals come
+// from a cached scan that may be up to a minute old.
 //
 // The arguments to w.Gauge are the metric's name, help text and value, followed
-// by label name/value pairs.
+// by label name/value pairs. Each call writes one time series, and the order of
+// the calls doesn't matter.
 func (r *Reporter) writeMetrics(w metric.Writer) {
 	ctx, cancel := context.WithTimeout(context.Background(), reportsTimeout)
 	defer cancel()
@@ -77,7 +79,9 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 // An unknown answer (api.ValueNone) isn't exported.
 var answerMetricValues = map[string]float64{api.ValueOK: 1, api.ValueWarn: 0.5, api.ValueNo: 0}
 
-// writeMembers writes the metrics that cover all members of the cluster.
+// writeMembers writes the metrics that cover all members of the cluster. A
+// member's Progress comes from the leader, and is nil if the leader didn't
+// respond.
 func writeMembers(w metric.Writer, members []api.MemberInfo) {
 	// Export unused states as 0 to avoid gaps in their time series.
 	states := map[api.MemberState]int{api.MemberUp: 0, api.MemberDown: 0, api.MemberDraining: 0, api.MemberDrained: 0, api.MemberRetired: 0}
@@ -96,7 +100,6 @@ func writeMembers(w metric.Writer, members []api.MemberInfo) {
 	}
 }
 
-// writeLocalMember writes the metrics for the local member.
 func writeLocalMember(w metric.Writer, m *api.MemberStatus) {
 	w.Gauge("build_info", "Always 1, labeled with the mailraft and Go versions.",
 		1, "version", m.Version, "go_version", runtime.Version())
@@ -114,6 +117,7 @@ func writeLocalMember(w metric.Writer, m *api.MemberStatus) {
 	w.Gauge("raft_applied_index", "Last log index applied by the member.", float64(m.AppliedIndex))
 	w.Gauge("raft_lag_entries", "Log entries that the member has not applied yet.", float64(m.Lag))
 	w.Gauge("raft_log_bytes", "Size of the Raft log.", float64(m.LogBytes))
+	// The lease is the leader's permission to deliver mail.
 	w.Gauge("lease_seconds", "Time left on the member's lease, or 0 if it has none.", m.LeaseLeft.Std().Seconds())
 
 	w.Gauge("disk_free_bytes", "Free space on the data directory's disk.", float64(m.DiskFree))
@@ -148,7 +152,6 @@ func writePressure(w metric.Writer, p *api.Pressure) {
 	}
 }
 
-// writeDatabases writes the metrics for the mailbox databases and their copies.
 func writeDatabases(w metric.Writer, list []api.Database) {
 	states := map[api.DatabaseState]int{}
 	for _, d := range list {
@@ -189,7 +192,8 @@ func writeDatabases(w metric.Writer, list []api.Database) {
 	}
 }
 
-// writeRequests writes the metrics for resubmit requests.
+// writeRequests writes the metrics for resubmit requests. r.Items must list all
+// open requests, unlike the truncated list in a published status.
 func writeRequests(w metric.Writer, r *api.RequestsInfo) {
 	// Loop over every state, from the first constant to the last, so that
 	// unused ones are exported as 0.
@@ -244,6 +248,8 @@ func writeQueue(w metric.Writer, q *queueScan) {
 func writeDestinations(w metric.Writer, st *api.Status) {
 	w.Gauge("queues_suspended", "Queues that an administrator has suspended.", float64(len(st.Suspensions)))
 	for _, f := range st.Flow.Out {
+		// A slow destination is one that defers mail, so it counts as down if
+		// nothing is getting through.
 		isDownOrSlow := f.State == api.FlowDown || f.State == api.FlowSlow
 		w.Gauge("destination_down",
 			"1 if mail is queued for a destination that is not accepting any. Absent if no mail is queued. All domains "+
@@ -273,7 +279,9 @@ func writeDeliveries(w metric.Writer, v *tables.View, sums *coverage.Sums) {
 }
 
 // writeSafetyNet writes the metrics that explain why the Safety Net may be
-// retaining mail past its hold time.
+// retaining mail past its hold time. Expiry is paused after a loss of quorum
+// (ExpiryPause), or if members started with their clocks far ahead
+// (PausedUntil).
 func writeSafetyNet(w metric.Writer, n *api.SafetyNetInfo) {
 	w.Gauge("safetynet_expiry_paused", "1 if Safety Net expiry is paused after a long loss of quorum.",
 		metric.Bool(n.ExpiryPause != nil || n.PausedUntil != 0))

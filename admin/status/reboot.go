@@ -48,7 +48,7 @@ func (e *evaluator) evaluateRebootWait(s *site) {
 	// Don't promise or suggest a failover if none would happen at the deadline,
 	// because the passive copy is unusable, or automatic activation is
 	// suspended for it or the whole database.
-	isSuspended := s.Suspended != nil || passive.copy.Suspended != nil
+	isSuspended := s.Suspended != nil || passive.copyStatus.Suspended != nil
 	if isSuspended || s.ratings[passive.Copy].Grade() == failover.Unusable {
 		p.text = key
 	} else {

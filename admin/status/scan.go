@@ -107,20 +107,28 @@ type queueScan struct {
 	end  time.Time
 	took time.Duration
 
-	// Inputs, read from the replicated state before the scan.
+	// The first three fields are inputs, read from the replicated state before
+	// the scan. now is the timestamp of the last applied log entry.
 	now         mail.Time
-	quorumSince mail.Time // when quorum was last regained, or zero if that was long ago
+	quorumSince mail.Time // when the last quorum outage ended, or zero once the state no longer records it
 	dsnHop      string    // the notice-next-hop parameter: the relay for all DSNs
 
-	// Results.
-	total                      api.QueueTotals
-	lost                       int                       // messages whose content isn't on any member
-	metricSums                 map[queueLabels]*queueSum // for metrics
-	byDatabase                 map[string]int            // message count by database, or under "none" for other recipients
-	overdue                    map[string]int            // messages due for at least maxOverdue, by database, even if it's receiving mail
-	byDestination              map[mail.QueueKey]int     // message count by destination, with all MX-routed domains combined
-	stuckDSNs                  stuckDSNs                 // DSNs that can't be sent
-	stuckOnError, stuckOnQuota stuckMailboxes            // mailboxes with mail deferred for hours, due to an error or their quota
+	// The remaining fields are the results.
+	total      api.QueueTotals
+	lost       int                       // messages whose content isn't on any member
+	metricSums map[queueLabels]*queueSum // for metrics
+	// byDatabase counts messages by database, or under "none" for recipients
+	// outside our databases.
+	byDatabase map[string]int
+	// overdue counts the messages that have been due for at least maxOverdue,
+	// each under one database. scanQueue decides which count toward
+	// total.Overdue.
+	overdue map[string]int
+	// byDestination counts messages for the mail flow diagram, with all
+	// MX-routed domains combined.
+	byDestination              map[mail.QueueKey]int
+	stuckDSNs                  stuckDSNs      // DSNs that can't be sent; see dsn.go
+	stuckOnError, stuckOnQuota stuckMailboxes // mailboxes with mail deferred for hours, due to an error or their quota
 }
 
 // queueLabels holds the metric labels for a queueSum.
@@ -182,7 +190,8 @@ func (q *queueScan) addMessages(v *tables.View, maxMessages int) {
 }
 
 // addUnscannedDestinations fills in the destinations that a truncated scan
-// didn't reach. Each gets a count of 1, as a lower bound.
+// didn't reach, so that they still appear in the mail flow diagram. Each gets a
+// count of 1, as a lower bound.
 func (q *queueScan) addUnscannedDestinations(v *tables.View) {
 	for member := range v.Members() {
 		for _, queue := range v.QueuedDestinations(member.ID) {
@@ -213,10 +222,10 @@ func countLostMessages(v *tables.View, maxMessages int) (n int) {
 }
 
 // hasDeliveries reports whether any mail has been delivered to database since
-// the given time.
+// the given time. It only sees deliveries that the Safety Net still holds.
 func hasDeliveries(v *tables.View, database string, since mail.Time) bool {
 	const noEnd = 0
-	for range v.SafetyNet(database, since, noEnd) { // the Safety Net indexes recent deliveries
+	for range v.SafetyNet(database, since, noEnd) {
 		return true
 	}
 	return false
@@ -229,9 +238,10 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	switch state {
 	case api.StateDeferred:
 		q.total.Deferred++
-	// No running member has the message's content.
+	// No member that could deliver the message has its content.
 	case api.StateWaiting:
 		q.total.Waiting++
+	// The message was suspended because it caused internal errors.
 	case api.StatePoison:
 		q.total.Poison++
 	// The message is due for a delivery attempt.
@@ -280,7 +290,7 @@ func (q *queueScan) addToMetricSums(m *tables.Message, state api.State) {
 	counted := map[string]bool{}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		database := cmp.Or(r.Database, "none") // "none" if the recipient isn't in one of our databases
+		database := cmp.Or(r.Database, "none")
 		if r.State != tables.Pending || counted[database] {
 			continue
 		}
@@ -300,8 +310,7 @@ func (q *queueScan) addToMetricSums(m *tables.Message, state api.State) {
 }
 
 // addToDestinations counts m once for each destination that it has pending
-// recipients for. view.FlowQueue combines the MX-routed domains, and skips
-// queues that have no destination server.
+// recipients for. view.FlowQueue skips queues that have no destination server.
 func (q *queueScan) addToDestinations(m *tables.Message) {
 	counted := map[mail.QueueKey]bool{}
 	for i := range m.Recipients {

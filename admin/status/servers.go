@@ -13,22 +13,23 @@ import (
 )
 
 // This file turns the findings reported by a site's servers into status
-// problems, with suggested fixes.
+// problems, with suggested fixes. findingkinds.go describes each kind of
+// finding.
 //
 // A site (see site.go) has two servers, each running Postfix, HAProxy, Dovecot
 // and a cluster member. Both HAProxies route mail clients to the active
 // server's Dovecot. On each server, mailraft-host monitors these services and
 // reports each fault as a finding. A server is Silent if we have no recent
 // report from it, for example because its member is down or the cluster has no
-// leader. It then has no findings of its own, though the members still probe
-// its Dovecot (srv.copy).
+// leader. It then reports no findings, but the members still probe its Dovecot
+// (srv.copyStatus).
 //
 // One fault can have many symptoms. When Dovecot stops, for example, the
 // members' probes, both HAProxies, user lookups and replication all fail. To
 // show only the root cause, we suppress a finding while another fault explains
-// it. If it turns out to be a separate problem, it will appear once the other
-// fault is fixed. srv.causes holds the findings that we show, whereas srv.Has
-// also searches the suppressed ones.
+// it. If it's really a separate problem, it will appear once that fault is
+// fixed. srv.causes holds the findings that we show, whereas srv.Has searches
+// all that the server reported, including the suppressed ones.
 
 // evaluateSites adds the problems of every site's servers. It must run before
 // the mail flow problems are added, so that causes are listed ahead of their
@@ -90,13 +91,18 @@ func (e *evaluator) evaluateSyncSilence(s *site) {
 }
 
 // rootCauses returns the findings for srv that aren't explained by another
-// fault, to be stored in srv.causes. It also synthesizes a finding if Dovecot
-// is down or can't serve users.
+// fault, to be stored in srv.causes. It synthesizes a finding if Dovecot
+// doesn't respond to the members, or failed for every user that mailraft-host
+// tested.
+//
+// srv.Has doesn't see synthesized findings, so use srv.cannotServeUsers
+// instead. It covers both cases, as well as a Dovecot that responds but can't
+// store mail.
 func (s *site) rootCauses(srv *server) []api.Finding {
 	all := slices.Clone(srv.Findings)
 	switch {
-	case isUnresponsive(srv.copy):
-		all = append(all, api.Finding{Kind: findingDovecotDown, Detail: srv.copy.Health.Error})
+	case isUnresponsive(srv.copyStatus):
+		all = append(all, api.Finding{Kind: findingDovecotDown, Detail: srv.copyStatus.Health.Error})
 	case srv.Users == api.UsersFailed:
 		all = append(all, api.Finding{Kind: findingUsersFail, Detail: srv.UsersError})
 	}
@@ -149,19 +155,20 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 		return userDatabaseDown || srv.Has(api.FindingPostfixDown, api.FindingPostfixDefers, api.FindingPostfixBypass)
 
 	case api.FindingSpoolUncopied:
-		// The Postfix queue is mirrored to the other server, which may be down.
+		// The Postfix queue can't be mirrored while the other server is down.
 		return s.find(func(other *server) bool { return other.Silent }) != nil
 
 	case api.FindingFilesDiffer, api.FindingFilesUncompared:
-		// Both servers report this finding, so show it only for the first,
-		// which is the one that s.find returns. Hide it while they can't reach
-		// each other, since it can't be fixed until then.
+		// Both servers report differences in their configuration files, so show
+		// only the first server's finding. Hide it while they can't reach each
+		// other (FindingUncompared), since it can't be fixed until then.
 		isUnreachable := func(other *server) bool { return other.Silent || other.Has(api.FindingUncompared) }
 		return s.find(isUnreachable) != nil || s.find(func(other *server) bool { return other.Has(kind) }) != srv
 
 	case api.FindingUncompared:
-		// A comparison needs both servers to be working. If both report the
-		// failure, show it only for the first.
+		// The other server didn't respond to a comparison, which is expected
+		// unless both are working. If both report this, show it only for the
+		// first.
 		cannotCompare := func(other *server) bool { return other.Silent || other.stopsReplication() }
 		first := s.find(func(other *server) bool { return other.Has(kind) })
 		return s.find(cannotCompare) != nil || first != srv
@@ -251,9 +258,9 @@ func (e *evaluator) reportFinding(s *site, srv *server, f api.Finding) {
 	e.add(p)
 }
 
-// addUserImpact updates p for a fault in the active Dovecot that stops or
-// endangers every user's mail. If Dovecot can't store mail, it also suggests
-// activating the passive copy where possible.
+// addUserImpact updates p for a fault that stops or endangers every user's
+// mail. The fault must be on s's active server. If Dovecot can't store mail, it
+// also suggests activating the passive copy where possible.
 func (e *evaluator) addUserImpact(p *problem, s *site) {
 	p.critical = true
 	p.mailAccess = e.answerMailAccess(s)
@@ -276,7 +283,7 @@ func (e *evaluator) addUserImpact(p *problem, s *site) {
 
 	// Only suggest a passive server that's known to be usable.
 	canServe := func(srv *server) bool {
-		hasMailboxes := srv.Behind != nil // nil until the initial sync has finished
+		hasMailboxes := srv.Behind != nil // its lag is nil until the initial sync has finished
 		works := !srv.Silent && !srv.stopsReplication()
 		return srv.isPassive() && hasMailboxes && works
 	}
@@ -316,9 +323,9 @@ func (e *evaluator) evaluateDifferences(s *site) {
 }
 
 // evaluateFailoverReadiness ensures that the cluster isn't reported as healthy
-// while a failover might not work, even if nothing is currently broken.
-// failover is the answer to "would a failover work?", and is empty if there are
-// no sites.
+// while a failover might not work. It must run after all other problems have
+// been added. failover is the answer to "would a failover work?", and is empty
+// if there are no sites.
 func (e *evaluator) evaluateFailoverReadiness(failover api.StatusAnswer) {
 	hasSite := failover.Value != ""
 	if !hasSite || failover.Value == api.ValueOK {
@@ -344,8 +351,8 @@ func (e *evaluator) evaluateFailoverReadiness(failover api.StatusAnswer) {
 // reported as problems in their own right.
 func (e *evaluator) adviseForFailover() (fixes []fix) {
 	// Losing the active server also takes down its member, so a failover only
-	// works if the cluster can spare one. It may be unable to because another
-	// member is drained, and so doesn't deliver mail.
+	// works if the cluster can spare one. A drained member doesn't deliver
+	// mail, which can use up that margin.
 	if e.Boundary.Tolerance == 0 {
 		fixes = append(fixes, advise("Check for drained members", "mailraft boundary members"))
 	}
@@ -377,7 +384,8 @@ func (srv *server) setConditions() {
 		srv.Disk.Short = "ok"
 	}
 
-	// Apply each root cause to its component. The first failure wins.
+	// Apply each root cause to its component, if it has one. A later cause
+	// replaces a warning, but not a failure (ValueNo).
 	conditions := map[part]*api.Condition{postfixPart: &srv.Postfix, proxyPart: &srv.Proxy, dovecotPart: &srv.Dovecot, diskPart: &srv.Disk}
 	for _, f := range srv.causes {
 		info := lookupFinding(f.Kind)

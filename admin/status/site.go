@@ -42,14 +42,14 @@ type site struct {
 
 // server combines a server's own report with what the cluster knows about it.
 //
-// If Silent is set, we have no usable report. The server then has no findings
-// and Users isn't UsersFailed, so it would look healthy to code that didn't
-// check Silent.
+// If Silent is set, we have no usable report. The server then has no findings,
+// and Users (the result of testing Dovecot with a sample of users) isn't
+// UsersFailed, so it would look healthy to code that didn't check Silent.
 type server struct {
 	*api.Server // the latest report, plus the fields shown in the status
 
-	copy api.DatabaseCopy // the members' view of this server's Dovecot
-	host string           // where to run suggested commands
+	copyStatus api.DatabaseCopy // the members' view of this server's Dovecot
+	host       string           // hostname on which to run suggested commands
 	// revert describes the last time the server was reverted to a snapshot.
 	// It's pending until the copy has been resynced or activated again.
 	revert       tables.Revert
@@ -142,9 +142,10 @@ func (e *evaluator) buildSites() (sites []*site) {
 }
 
 // newServer returns the server that hosts copy c. r is its latest report, or
-// the zero value if it has never reported.
+// the zero value if it has never reported. In that case we don't know its
+// member, so it's named after the copy's host and isMemberDown is false.
 func (e *evaluator) newServer(d *api.Database, c api.DatabaseCopy, r tables.ServerRecord) *server {
-	srv := &server{copy: c, host: hostOrMaildir(c), revert: r.Revert}
+	srv := &server{copyStatus: c, host: hostOrMaildir(c), revert: r.Revert}
 	srv.Server = &api.Server{Name: hostOrMaildir(c), Database: d.Name, Copy: c.Name, Active: c.Name == d.Active, Reported: r.ReportedAt}
 	if i := slices.IndexFunc(e.Members, func(m api.MemberInfo) bool { return m.ID == r.Member }); i >= 0 {
 		m := &e.Members[i]
@@ -202,13 +203,15 @@ func (s *site) listNames(matches func(*server) bool) (names []string) {
 func (srv *server) isActive() bool  { return srv.Active }
 func (srv *server) isPassive() bool { return !srv.Active }
 
-// isHostDown reports whether the whole host appears to be down, because both
-// its member and its Dovecot have failed.
-func (srv *server) isHostDown() bool { return srv.isMemberDown && srv.copy.IsDead() }
+// isHostDown reports whether the whole host appears to be down: its member is
+// down, and a majority of the members consider its Dovecot dead.
+func (srv *server) isHostDown() bool { return srv.isMemberDown && srv.copyStatus.IsDead() }
 
 // cannotServeUsers reports whether the server's Dovecot is dead, failed for all
 // of the users that mailraft-host tested, or is missing most of its mailboxes.
-func (srv *server) cannotServeUsers() bool { return srv.copy.IsDead() || srv.Users == api.UsersFailed }
+func (srv *server) cannotServeUsers() bool {
+	return srv.copyStatus.IsDead() || srv.Users == api.UsersFailed
+}
 
 // mayAcceptMail reports whether the server's Postfix is accepting mail, as far
 // as we know.
@@ -236,8 +239,8 @@ func (e *evaluator) answerForSites(a *api.Answers) {
 }
 
 // answerMailAccess answers the question of whether a site's users can read
-// their mail, and on which server. answerDegraded gives the short answer "Yes,
-// but", and answerPartly appends its first argument to that.
+// their mail, and on which server. The first argument to answerPartly completes
+// the short answer "Yes, but".
 func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 	active := s.find((*server).isActive)
 	if active == nil {
@@ -256,8 +259,8 @@ func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 		return answerUnknown("Without a quorum, the servers cannot report. Users were last " + on + ".")
 	// Unlike IsDead, this excludes a Dovecot that responds but can't store new
 	// mail, since its users may still be able to read.
-	case isUnresponsive(active.copy):
-		return answerNo(active.copy.Health.Since, "Dovecot "+on+" is not responding.")
+	case isUnresponsive(active.copyStatus):
+		return answerNo(active.copyStatus.Health.Since, "Dovecot "+on+" is not responding.")
 	case active.Users == api.UsersFailed:
 		return answerNo(unknownStartTime, "Dovecot "+on+" cannot serve any users.")
 	case active.Has(api.FindingIMAPBroken):
@@ -297,29 +300,30 @@ func (e *evaluator) answerFailover(s *site) api.StatusAnswer {
 		return answerNo(unknownStartTime, s.Name+" has no second server.")
 	}
 
-	// Only the first matching condition is reported. rating lists the passive
-	// copy's problems, worst first. It comes from the replicated state alone
-	// and doesn't reflect the members' own reports, so we check the members
-	// separately.
+	// Only the first matching condition is reported. The rating comes from the
+	// replicated state alone and doesn't reflect the members' own reports, so
+	// we check the members separately.
 	switch rating := s.ratings[passive.Copy]; {
 	case !e.hasLeader():
 		return answerNo(unknownStartTime, "Failover requires a quorum.")
 	case passive.isHostDown():
 		return answerNo(unknownStartTime, passive.Name+" is down.")
-	case passive.copy.IsDead():
-		return answerNo(unknownStartTime, "Dovecot on "+passive.Name+" "+describeCopyFault(passive.copy)+".")
+	case passive.copyStatus.IsDead():
+		return answerNo(unknownStartTime, "Dovecot on "+passive.Name+" "+describeCopyFault(passive.copyStatus)+".")
 	// The worst problem affects every user, so a failover wouldn't restore service.
 	case len(rating) > 0 && rating[0].AffectsAll:
 		return answerNo(unknownStartTime, rating.Describe(passive.Name))
-	case s.Suspended != nil || passive.copy.Suspended != nil:
+	// Activation can be suspended for the whole database or for just this copy.
+	case s.Suspended != nil || passive.copyStatus.Suspended != nil:
 		return answerNo(unknownStartTime, "Automatic activation is suspended.")
 	case e.Boundary.Tolerance == 0: // no more members can fail, and the active server's member would fail with it
 		return answerNo(unknownStartTime,
 			"Mail would stop if a whole server failed, because the cluster cannot tolerate losing another member.")
 	case passive.Silent:
 		return answerUnknown(passive.Name + " is not reporting.")
-	// Users are moved to an impaired server if the active one crashes. If it
-	// just reboots, they wait up to ten minutes for it first.
+	// Impaired means degraded, but better than a dead server. Users are moved
+	// there if the active server crashes. If it just reboots, they wait up to
+	// ten minutes for it first.
 	case rating.Grade() == failover.Impaired:
 		return answerDegraded(unknownStartTime,
 			rating.Describe(passive.Name)+" If the active server rebooted, users would have to wait for it.")
@@ -328,7 +332,7 @@ func (e *evaluator) answerFailover(s *site) api.StatusAnswer {
 	// Replication is set for every passive copy, and Stale means that it lags
 	// enough to need attention. Behind, used below, isn't nil either, because
 	// an unseeded copy has a problem in its rating.
-	case s.isSyncSilent || passive.copy.Replication.Stale:
+	case s.isSyncSilent || passive.copyStatus.Replication.Stale:
 		return answerDegraded(unknownStartTime, "The mailboxes on "+passive.Name+" are far behind.")
 	}
 

@@ -17,13 +17,12 @@ import (
 // stores every message, so a quorum doesn't guarantee that all mail can be
 // delivered or would survive a disk failure.
 //
-//   - A shard is a group of members that store the same messages. A large
-//     cluster splits its mail across multiple shards. A shard's Members
-//     excludes retired (removed or replaced) members, and Running also excludes
-//     those that are down.
-//   - A witness is a member that votes but doesn't belong to a shard.
+//   - A shard is a group of members that store the same messages. Its Members
+//     excludes retired (removed or replaced) members, so it's empty if only
+//     those are left. Running also excludes those that are down.
 //   - A stand-in stores new mail for a shard that has too few members running.
-//     It's either the witness or a member of another shard.
+//     It's either the witness, which belongs to no shard, or a member of
+//     another shard.
 //   - Mail is stranded if its shard's running members don't have it and can't
 //     fetch it, so it can only be on a member that's down.
 
@@ -44,8 +43,8 @@ func (e *evaluator) evaluateShards() {
 		case len(s.Running) == 0:
 			e.reportShardDown(s)
 			continue
-		// A draining or drained member counts as running, but is skipped here.
-		// It isn't in state MemberUp and accepts no new mail.
+		// A draining or drained member is running but not MemberUp. It accepts
+		// no new mail, so it needs no second member.
 		case len(s.Members) == 1 && s.Members[0].State == api.MemberUp:
 			p.text = fmt.Sprintf("shard %d has only %s", s.Number, s.Members[0].Name)
 			p.fixes = []fix{adviseAddingToShard("Add another member", s.Number)}
@@ -100,6 +99,8 @@ func adviseAddingToShard(label string, number int) fix {
 // reports that it has all of the shard's mail.
 func (e *evaluator) detectStranded(s api.Shard) (worst api.MemberReport, isStranded bool) {
 	for _, m := range s.Running {
+		// A member that didn't respond has a zero report, which passes neither
+		// test below.
 		report := e.reports[m.ID]
 		if report.HasAllMail() {
 			return api.MemberReport{}, false
@@ -211,9 +212,9 @@ func (e *evaluator) witnessSpaceWarnings() (warnings []string) {
 }
 
 // locationWarnings warns about any location, such as a data center, whose
-// failure would cost the cluster its quorum. A member's location is its "site"
-// setting. There's no warning if all voters are in one location, since that
-// risk is obvious.
+// failure would cost the cluster its quorum. A member's location is its
+// optional "site" setting. There's no warning if the voters name only one
+// location, since that risk is obvious.
 func (e *evaluator) locationWarnings() (warnings []string) {
 	voters := map[string]int{}
 	for _, m := range e.Members {
@@ -235,22 +236,23 @@ func (e *evaluator) locationWarnings() (warnings []string) {
 
 // estimateStorageHours estimates how many hours of new mail a member has space
 // for. For example, if the last 48 hours of mail take up 10 GB, then 5 GB will
-// last 24 hours. isKnown is false if the member didn't respond or couldn't
-// measure its free space.
+// last 24 hours. The volume of mail is taken from the member that stores the
+// most, since a witness normally stores none. isKnown is false if the member
+// didn't respond or couldn't measure its free space.
 func (e *evaluator) estimateStorageHours(id mail.MemberID) (hours float64, isKnown bool) {
 	report := e.reports[id]
 	space := diskSpace(&report.MemberStatus)
 	usable := max(space.Free-space.Min, 0) // the member stops accepting mail below Min
 
-	stored := int64(1) // the most that any member stores; at least 1 to avoid dividing by zero
+	stored := int64(1) // at least 1 to avoid dividing by zero
 	for _, r := range e.reports {
 		stored = max(stored, r.ContentBytes)
 	}
 
 	// Work out how long that volume took to accumulate. The Safety Net goes
-	// back to HeldSince, or further if mail is being retained for an outage. A
-	// new cluster's first few minutes aren't representative, so assume at least
-	// a day (or the hold time, if shorter).
+	// back to HeldSince, or further for the databases in Retained, whose mail
+	// is being kept for an outage. A new cluster's first few minutes aren't
+	// representative, so assume at least a day (or the hold time, if shorter).
 	period := max(e.now.Sub(e.SafetyNet.HeldSince), min(24*time.Hour, e.SafetyNetHoldTime))
 	for _, kept := range e.SafetyNet.Retained {
 		period = max(period, e.now.Sub(kept.From))

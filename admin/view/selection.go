@@ -27,13 +27,14 @@ import (
 //     reason condition can match either that recipient's last reply or the
 //     message's quarantine reason.
 type Selection struct {
-	// Newer and Older bound the time of acceptance, and Start and End the time
-	// of delivery.
+	// The filter selects messages accepted in [Newer, Older) and delivered in
+	// [Start, End). Each bound's Resolve method returns an absolute time, or 0
+	// if the bound is unset.
 	api.Filter
 	Names    Names
 	view     *tables.View
 	now      mail.Time
-	requests []uint64 // the filter's resubmit request and its child (shadow) requests, by ID
+	requests []uint64 // IDs of the filter's resubmit request and its children (shadow requests)
 
 	// Subaddresses makes the recipient filter anna@ also match anna+shop@. It
 	// defaults to true. Callers turn it off for changes that could harm mail
@@ -83,7 +84,8 @@ func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
 
 // NewTrackingSelection is like NewSelection, but is for matching tracking
 // records, the history that members keep after a message has been deleted or
-// rejected. It includes finished messages by default.
+// rejected. Use it with Match rather than Messages, which only scans the
+// replicated state. It includes finished messages by default.
 //
 // The selection ignores three conditions, which the caller must check itself.
 // One is f.IDs, because NewSelection would reject the ID of a message that no
@@ -155,16 +157,17 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 	// The filter's states, or the default if it has none, rule out finished messages.
 	case s.ActiveOnly():
 		return activeByID(s.view)
-	// Only scan messages created during the request's lifetime. CompletedAt is
-	// zero if it may still create more.
+	// The filter selects the messages that the request created, so only scan
+	// its lifetime. CompletedAt is zero if it may still create more.
 	case s.Request != 0:
 		r, _ := s.view.Request(s.Request)
 		first := mail.NewID(max(r.Created, s.Newer.Resolve(s.now)), 0 /* index */, 0 /* n */)
 		return stopAfter(s.view.Messages(first), r.CompletedAt())
 	default:
 		// Start at the earliest acceptance time wanted. We can't stop at
-		// s.Older in the same way, because a message to a large group is split
-		// into parts that get their IDs after it was accepted.
+		// s.Older in the same way, because an ID can be later than the
+		// acceptance time. That happens when a message to a large group is
+		// split into parts.
 		return s.view.Messages(mail.NewID(s.Newer.Resolve(s.now), 0 /* index */, 0 /* n */))
 	}
 }
@@ -226,8 +229,8 @@ func (s *Selection) Match(m *tables.Message) bool {
 	address := strings.TrimPrefix(m.Trace.ClientAddress(), "IPv6:")
 	switch {
 	// matchTexts checks the sender, user, subject and other text conditions
-	// that apply to the whole message. addressesOf lists its sender and
-	// recipients.
+	// that apply to the whole message. s.Client can be the client's IP address,
+	// or the user or network that its disk space was charged to (Trace.Client).
 	case !s.matchTexts(m, s.addressesOf),
 		s.Client != "" && s.Client != m.Trace.Client.Name && !strings.EqualFold(s.Client, address),
 		s.MessageID != "" && !hasMessageID(m, s.MessageID),
@@ -285,11 +288,11 @@ func (s *Selection) hasRecipientFilter() bool {
 // recipient-level conditions, or there are no such conditions.
 func (s *Selection) matchAnyRecipient(m *tables.Message) bool {
 	isSelected := func(r tables.Recipient) bool { return s.MatchRecipient(&r) }
-	// When tracking, try the envelope addresses too. If two of them resolve to
-	// the same mailbox, only one has an entry in m.Recipients. We don't know
-	// where such an address was delivered, so it mustn't match as a subaddress
-	// (hence the extra test of s.recipient), and it fails any condition on the
-	// database or reply.
+	// When tracking, try the envelope addresses too, because m.Recipients has
+	// only one entry for addresses that resolve to the same mailbox. We don't
+	// know where such an address was delivered, so it fails any condition on
+	// the database or reply. It must also match s.recipient directly, whereas
+	// isSelected alone would accept a subaddress.
 	matchAddr := func(address string) bool {
 		return s.isTracking && (s.recipient == nil || s.recipient.MatchString(address)) && isSelected(tables.Recipient{Address: address})
 	}

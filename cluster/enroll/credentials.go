@@ -27,17 +27,21 @@ const (
 
 // Credentials manages the private key, certificate and trusted CAs that a
 // member or API client uses to connect to the cluster port. They're stored as
-// PEM files in a directory. Updates take effect from the next TLS handshake,
-// without a restart.
+// PEM files in a directory, and each file is replaced atomically. Updates take
+// effect from the next TLS handshake, without a restart. Only one update may
+// run at a time.
 type Credentials struct {
 	dir     string
 	current atomic.Pointer[port.Credentials]
 }
 
 // Join generates a key, obtains a certificate for it from the member at addr,
-// and stores the credentials in dir. It fills in r.CSR and r.Token. If the
-// request fails, any existing credentials in dir are left intact, and the next
-// call reuses the same key.
+// and stores the credentials in dir. The caller needn't set r.CSR or r.Token.
+//
+// If the request fails, any existing credentials in dir are left intact. A
+// crash while saving can leave the new key with the old certificate. In either
+// case, call Join again. It reuses the pending key, which is only removed once
+// everything has been saved.
 func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Response, error) {
 	pending := filepath.Join(dir, filePendingKey)
 	key, csr, err := pendingRequest(pending)
@@ -55,6 +59,7 @@ func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Re
 		return response, err
 	}
 	issued := Renewal{Cert: response.Cert, CAs: [][]byte{response.CA}}
+	// There's a second CA to trust during a CA rotation.
 	if response.OtherCA != nil {
 		issued.CAs = append(issued.CAs, response.OtherCA)
 	}
@@ -89,7 +94,7 @@ func pendingRequest(path string) (key, csr []byte, err error) {
 	return key, csr, files.WriteFile(path, key)
 }
 
-// Open loads the credentials stored in dir.
+// Open loads the credentials stored in dir. The result is unusable if there's an error.
 func Open(dir string) (*Credentials, error) {
 	c := &Credentials{dir: dir}
 	return c, c.reload()
@@ -163,7 +168,8 @@ func Read(dir string) (port.Credentials, error) {
 
 	creds := port.Credentials{Cert: cert, CA: x509.NewCertPool()}
 	// During a CA rotation the file contains two certificates. Trust both, but
-	// set IssuerDER to the one that signed our certificate.
+	// set IssuerDER to the one that signed our certificate, or to the first if
+	// neither did.
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		ca, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {

@@ -82,7 +82,7 @@ type State interface {
 // Term represents one Raft term in which this member is the leader. It reads
 // the replicated state and proposes log entries.
 type Term struct {
-	Detector Detector // must be set before calling Term.State
+	Detector Detector // pings the members' hosts; must be set before calling Term.State (databases.go)
 
 	node       *cluster.Node
 	state      State
@@ -120,15 +120,19 @@ type duties struct {
 
 	// lastTick is the boot time of the last Tick entry, which advances the
 	// state's time. It's 0 before the first.
-	lastTick             time.Duration
-	lastWorkIndex        uint64                          // State.LastWorkIndex as of the previous round
-	busyUntil            time.Duration                   // boot time when the cluster will count as idle
-	protectAfter         time.Duration                   // boot time when protect may next try to restore messages' redundancy
-	nextRiskCheck        mail.ID                         // message at which scanForRisk resumes
-	lastLapseScan        time.Duration                   // boot time of removeLapsedClients' last scan; 0 before the first
-	lastExpanded         mail.ID                         // expandGroups resumes after this message
-	promotionIndex       map[mail.MemberID]uint64        // log index that each non-voter must reach to be promoted
-	maybeDeclaredDown    []mail.MemberID                 // members whose MemberDown proposal has an unknown outcome
+	lastTick      time.Duration
+	lastWorkIndex uint64 // State.LastWorkIndex as of the previous round
+	// busyUntil is the boot time when the cluster will count as idle. The tick
+	// task extends it while there's work.
+	busyUntil      time.Duration
+	protectAfter   time.Duration            // boot time when protect may next try to restore messages' redundancy
+	nextRiskCheck  mail.ID                  // message at which scanForRisk resumes
+	lastLapseScan  time.Duration            // boot time of removeLapsedClients' last scan; 0 before the first
+	lastExpanded   mail.ID                  // expandGroups resumes after this message
+	promotionIndex map[mail.MemberID]uint64 // log index that each non-voter must reach to be promoted
+	// maybeDeclaredDown lists the members whose MemberDown proposal has an
+	// unknown outcome and must be repeated.
+	maybeDeclaredDown    []mail.MemberID
 	downSince            map[mail.MemberID]time.Duration // boot time when this term declared each member down
 	passes               map[mail.MemberID]pass          // progress in emptying draining and retired members
 	departureIndex       map[departure]uint64            // log index that the others must reach before a voter can leave
@@ -167,10 +171,12 @@ func (t *Term) RunDuties(ctx context.Context, log hclog.Logger) {
 
 // runRound runs each of the leader's tasks once.
 //
-// The first group changes who owns messages. Later tasks rely on those changes,
-// so an error ends the round. The tasks in the second group are independent and
-// all run regardless of errors, so that a member that can't join, for example,
-// doesn't delay mail.
+// The first group declares members down, reassigns their messages, readmits
+// those that have returned, and advances the state's time. Later tasks rely on
+// those changes, so an error ends the round.
+//
+// The tasks in the second group are independent and all run regardless of
+// errors, so that a member that can't join, for example, doesn't delay mail.
 func (d *duties) runRound(ctx context.Context) error {
 	for _, duty := range []func(context.Context) error{
 		d.declareDown,
@@ -187,6 +193,7 @@ func (d *duties) runRound(ctx context.Context) error {
 	var errs error
 	for _, duty := range []func(context.Context) error{
 		d.reconcileVoters,
+		// Continue any CA rotation or rolling upgrade.
 		d.useNewCA,
 		d.useNewFormat,
 		d.protect,
@@ -194,6 +201,7 @@ func (d *duties) runRound(ctx context.Context) error {
 		d.expandGroups,
 		d.expire,
 		d.removeLapsedClients,
+		// Step aside if this member is draining, retired or a witness.
 		d.yieldLeadership,
 	} {
 		if ctx.Err() == nil {
@@ -214,8 +222,9 @@ func (d *duties) propose(ctx context.Context, k command.Kind, body any) (command
 	return result, nil
 }
 
-// proposeWithinBudget proposes a command repeatedly until it has no work left
-// or roundBudget is used up. It's for commands that handle one batch per entry.
+// proposeWithinBudget proposes a command that handles one batch per entry,
+// until it has no work left or roundBudget is used up. A rejection ends the
+// loop without an error.
 func (d *duties) proposeWithinBudget(ctx context.Context, k command.Kind, body any) error {
 	end := d.node.SinceBoot() + roundBudget
 	for {
@@ -226,8 +235,8 @@ func (d *duties) proposeWithinBudget(ctx context.Context, k command.Kind, body a
 	}
 }
 
-// proposeUntilDone proposes a command repeatedly until it has no work left,
-// however long that takes. It returns the total number of messages changed.
+// proposeUntilDone is like proposeWithinBudget, but has no time limit. It
+// returns the total number of messages changed.
 func (d *duties) proposeUntilDone(ctx context.Context, k command.Kind, body any) (n int, err error) {
 	for {
 		result, err := d.propose(ctx, k, body)

@@ -38,11 +38,11 @@ import (
 //	    backlog    |  checked  |    new
 type scan struct {
 	next         mail.ID    // where scanNew resumes
-	seenIndex    uint64     // applied log index when scanNew last caught up
+	seenIndex    uint64     // applied log index when scanNew last caught up; 0 until it has
 	backlogEnd   mail.ID    // messages with lower IDs are still unchecked; zero when done
 	active       activeScan // a first pass over just the undelivered messages; see scan_active.go
 	isPrechecked bool       // precheckBacklog has run
-	corruptions  int64      // the content store's corruption count when we last looked
+	corruptions  int64      // the content store's corruption count when we last looked; survives resetBacklog
 }
 
 const (
@@ -86,8 +86,10 @@ func (r *Repairer) precheckBacklog() {
 }
 
 // hasAllContent reports whether this member has all the content that the state
-// refers to, in any shard. That's usually the case after a restart in a
-// single-shard cluster. It's about ten times faster than checking each message.
+// refers to. It's about ten times faster than checking each message, but
+// ignores who must store what, so content that belongs to another shard also
+// counts as missing. It's usually true after a restart in a single-shard
+// cluster.
 func (r *Repairer) hasAllContent(v *tables.View) bool {
 	contents := r.Content.Lookup()
 	throttle := newThrottle(r.ctx)
@@ -113,13 +115,16 @@ func (r *Repairer) runScan() {
 
 	r.resetBacklog()
 	for await.Sleep(r.ctx, scanInterval) {
+		// Get the channel before scanning, so that a change during the scan
+		// also closes it.
 		stateChanged := r.Changed()
 		for r.scanSome() && r.ctx.Err() == nil {
 			r.updateComplete()
 		}
 		r.updateComplete()
 
-		// If nothing is missing, scan less often until the state changes.
+		// If the scan has caught up and nothing is missing, scan less often
+		// until the state changes.
 		if r.completeTo.Load() == r.scan.seenIndex {
 			select {
 			case <-stateChanged:

@@ -21,18 +21,19 @@ import (
 //
 // Each pass reads the content (stored in numbered files called segments), the
 // Raft log and the replicated state, then triggers a rescan for missing
-// content. Only the position within the segments survives a restart.
+// content. Only the position within the segments survives a restart. Routine
+// passes read ScrubRate bytes per second, and are disabled if that's zero.
 //
 // Disks tend to corrupt neighboring blocks together, so any corruption makes
-// the scrub urgent. It then runs at FetchRate or faster, even if routine scrubs
-// are disabled, until it has read all content without finding anything new.
-// Three flags track this:
+// the scrub urgent. It then runs at FetchRate (the limit on fetching from other
+// members) or faster, even if routine passes are disabled, until it has read
+// all content without finding anything new. Three flags track this:
 //
 //   - hasNewCorruption is set when corruption is found, and requests a pass.
 //   - isUrgentPass takes over when that pass starts, and is cleared once it has
 //     checked every segment.
-//   - saved.FoundCorruption is on disk, so that a restart doesn't lose the
-//     request. It's cleared last, once nothing is left to replace.
+//   - saved.FoundCorruption sets hasNewCorruption again after a restart. It's
+//     cleared last, once nothing is left to replace.
 //
 // A segment that can't be checked, for example because of its permissions,
 // doesn't block the pass. It's reported as "unchecked", and retried until the
@@ -78,15 +79,16 @@ func (r *Repairer) ScrubProgress() ScrubProgress { return r.scrub.progress() }
 // after a restart. It's stored under keyScrub in Repairer.LocalRows, which
 // isn't replicated.
 type savedScrub struct {
-	Pass    int64     `json:"pass"`
-	Segment uint32    `json:"segment"` // the next segment to read is the first with this number or higher
-	Last    uint32    `json:"last"`    // newest segment when the pass started; later ones wait for the next pass
-	Bytes   int64     `json:"bytes"`
-	DoneAt  mail.Time `json:"done"` // wall clock time when the last pass finished; zero while one is running
-	// FoundCorruption triggers an urgent pass after a restart. It remains set
-	// until all corrupt content has been replaced and all unchecked segments
-	// have been checked. We only track those items and segments in memory, so
-	// after a restart it takes another pass to find them again.
+	Pass    int64  `json:"pass"`
+	Segment uint32 `json:"segment"` // the next segment to read is the first with this number or higher
+	// Last is the newest segment when the pass started. The pass ends after
+	// reading it or any later one.
+	Last   uint32    `json:"last"`
+	Bytes  int64     `json:"bytes"`
+	DoneAt mail.Time `json:"done"` // wall clock time when the last pass finished; zero while one is running
+	// FoundCorruption is set while any corrupt content awaits replacement or
+	// any segment is unchecked. Both are only tracked in memory, so after a
+	// restart it takes an urgent pass to find them again.
 	FoundCorruption bool `json:"found_damage,omitempty"`
 }
 
@@ -233,10 +235,10 @@ func (s *scrub) runPass() {
 	}
 	s.endUrgentPass()
 
-	// ScrubRate is zero if routine scrubs are disabled, in which case we only
-	// check content. Also skip the log and state if the member started with
-	// corruption in them that it couldn't repair. Reading them would only stop
-	// a member that the cluster still needs.
+	// If routine passes are disabled, we only check content. Also skip the log
+	// and state if the member started with corruption in them that it couldn't
+	// repair. Reading them would only stop a member that the cluster still
+	// needs.
 	if s.r.ScrubRate > 0 && !s.r.HasKnownCorruption {
 		if !s.readLog() || !s.readState() {
 			return
@@ -274,7 +276,7 @@ func (s *scrub) readSegment(from uint32) (next uint32) {
 	s.mu.Unlock()
 
 	// s.unchecked isn't saved, so set FoundCorruption to get another pass after
-	// a restart.
+	// a restart. This doesn't make the scrub urgent now.
 	if isNewFailure {
 		s.r.Logger.Error("cannot check stored content for corruption, will retry", "error", err)
 		s.updateSaved(func(r *savedScrub) { r.FoundCorruption = true })

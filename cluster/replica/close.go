@@ -83,6 +83,7 @@ func (u *Upload) noMajority(cause error) error {
 		if !t.peer.Voter || t.state == confirmed {
 			continue
 		}
+		// An unused spare is reported as not connected, even if it is.
 		reason := t.err
 		if t.state == streaming {
 			reason = errNoResponse
@@ -122,10 +123,11 @@ func (u *Upload) Close(ctx context.Context, notAfter mail.Time) (mail.Content, [
 	return u.content, holders, nil
 }
 
-// sendEnd sends the peers the rest of the content. If earlier data has already
-// gone out, that's the buffered remainder followed by an END frame. Otherwise,
-// the entire content fits in a single PUT frame. Call sendEnd before starting
-// the local commit, so that all members sync in parallel.
+// sendEnd writes the rest of the content to the local disk and sends it to the
+// peers. If earlier data has already gone out, they get the buffered remainder
+// and an END frame. Otherwise, they get a single PUT frame, whose payload is
+// the entire content. Call sendEnd before starting the local commit, so that
+// all members sync in parallel.
 func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 	if u.sentBegin && u.buf != nil {
 		if err := u.sendBuffer(ctx); err != nil {
@@ -192,8 +194,10 @@ const downThreshold = 3 * time.Second
 // succeed.
 func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 	u.updateVoters(u.r.Peers())
-	var retry resender
-	defer retry.stopAll()
+	// resends does nothing until it's started. It's safe to start it on every
+	// pass, since it skips the resends that are already running.
+	var resends resender
+	defer resends.stopAll()
 	var stragglerTimer <-chan time.Time // the timer starts after the local sync
 	stragglerWaitOver := false
 
@@ -227,13 +231,12 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 			return u.Holders(), u.noMajority(errTooManyRejections)
 		case v.confirmed+v.expected < need, // the responses we expect won't make a majority
 			hasMajority && v.expected == 0: // the holders aren't Acceptable, and we expect no more voters to respond
-			retry.start(ctx, u)
+			resends.start(ctx, u)
 		}
 
 		// Poll if we're waiting for better holders, or if resending has begun
-		// (retry.u is set). It's safe to call retry.start on every pass, since
-		// it skips the resends that are already running.
-		if v.syncedLocally && (hasMajority || retry.u != nil) {
+		// (resends.u is set).
+		if v.syncedLocally && (hasMajority || resends.u != nil) {
 			recheck = time.After(recheckInterval)
 		}
 		if v.syncedLocally && stragglerTimer == nil {
@@ -280,9 +283,9 @@ func (u *Upload) updateVoters(peers []Peer) {
 // tally summarizes an upload's progress. Every count except unansweredPeers
 // covers only voters.
 type tally struct {
-	// voters and confirmed include this member. voters covers the whole
-	// cluster, and is only passed to MinHolders, which ignores it outside of
-	// tests.
+	// voters and confirmed include this member, and voters outside the shard.
+	// Only tests depend on voters: the real MinHolders ignores its argument and
+	// uses the size of the shard.
 	voters        int
 	confirmed     int
 	expected      int // streaming, and not overdue (silent for StragglerWait after the local sync)

@@ -14,18 +14,19 @@ import (
 )
 
 // This file implements the client side of a pull, which fetches content that
-// this member is missing because it missed the upload or its copy was corrupt.
-// We try one peer at a time, and only commit data with the expected size and
-// checksum.
+// this member is missing because it missed the upload or discarded a corrupt
+// copy. We try one peer at a time, and only commit data with the expected size
+// and checksum.
 //
 // A peer responds to PULL with a single PUT, with BEGIN, DATA frames and END,
-// or with NACK. PUT carries small content whole, and NACK means that the peer
-// can't supply it. See serve.go for that side.
+// or with NACK. PUT carries small content whole. NACK means that the peer can't
+// supply the content, and may also arrive partway through. See serve.go for
+// that side.
 
 // sharedPull is an in-progress transfer, shared by all callers pulling the same
 // content. It's canceled when no callers remain.
 type sharedPull struct {
-	waiters int // guarded by Replica.mu
+	waiters int // guarded by Replica.mu; no longer maintained once done is closed
 	cancel  context.CancelFunc
 	done    chan struct{}
 	err     error // set before done is closed
@@ -33,7 +34,9 @@ type sharedPull struct {
 
 // Pull fetches content from any peer that has it, verifies it against want's
 // size and checksum, and returns once it's synced to the local disk. Concurrent
-// calls for the same content share one transfer.
+// calls for the same content share one transfer, which uses the first caller's
+// want. Content that's already here isn't reread, so discard a corrupt copy
+// first.
 //
 // want.NotAfter is stored with the content, and says when it may be deleted if
 // no message refers to it. If it's zero, the peer's value is used.
@@ -64,7 +67,7 @@ func (r *Replica) Pull(ctx context.Context, want mail.Content) error {
 	case <-ctx.Done():
 	}
 
-	// ctx is done. Cancel the transfer unless another caller is still waiting for it.
+	// Cancel the transfer unless another caller is still waiting for it.
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	p.waiters--
@@ -191,7 +194,8 @@ type diskError struct{ error }
 
 func (e diskError) Unwrap() error { return e.error }
 
-// pullConn is a reusable connection that carries one pull at a time.
+// pullConn is a reusable connection that carries one pull at a time. Its reads
+// and writes time out after Limits.IdleTimeout (see peerLink.dial).
 type pullConn struct {
 	conn      net.Conn
 	dec       *decoder
@@ -247,7 +251,7 @@ func (l *peerLink) putIdleConn(c pullConn) {
 	l.mu.Lock()
 	l.idlePullConns = append(l.idlePullConns, c)
 	l.mu.Unlock()
-	// If the link has stopped, nothing else will clean up the pool.
+	// Pools are cleaned up every second, but not after their link has stopped.
 	if l.ctx.Err() != nil {
 		l.closeIdleConns()
 	}

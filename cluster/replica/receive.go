@@ -92,7 +92,7 @@ func (r *Replica) serveConn(raw net.Conn) error {
 	case h.role == roleUpload:
 		return r.receiveUploads(conn, dec, h.from)
 	case h.role == rolePull:
-		conn.readTimeout = 2 * pullIdleFactor * r.IdleTimeout // the peer keeps the connection open between pulls
+		conn.readTimeout = 2 * pullIdleFactor * r.IdleTimeout // twice as long as the peer keeps an unused pull connection
 		return r.servePulls(conn, dec)
 	}
 	return fmt.Errorf("%w: unknown role %d", ErrProtocol, h.role)
@@ -245,12 +245,12 @@ func (rc *receiver) ensureUploadSlot() bool {
 
 // beginUpload claims the content and creates it on the local disk. It returns a
 // nil Sink if we already have the content. On failure, it sends a NACK and
-// returns false.
+// returns false. It doesn't wait for a claim that another upload or a pull
+// holds, because the sender can retry after a busy NACK.
 //
 // The claim must be taken before calling Stat. Otherwise we might acknowledge
-// content that another writer is still committing. On success, the upload
-// counts toward Replica.incomingUploads until it's aborted, or until its final
-// frame has been handled and any commit has finished.
+// content that another writer has yet to sync. On success, the upload counts
+// toward Replica.incomingUploads until it's aborted, rejected or acknowledged.
 func (rc *receiver) beginUpload(id mail.ContentID) (Sink, bool) {
 	rc.r.incomingUploads.Add(1)
 	if _, ok := rc.r.claimContent(id); !ok {
@@ -277,11 +277,12 @@ func (rc *receiver) beginUpload(id mail.ContentID) (Sink, bool) {
 }
 
 // nackReason returns the NACK reason code for an error from the local disk.
+// It's also used for pulls, which can fail with ErrNotFound or ErrDamaged.
 func nackReason(err error) byte {
 	switch {
 	case errors.Is(err, ErrFull):
 		return reasonFull
-	case errors.Is(err, ErrExists): // Stat didn't find it, so it's still being written
+	case errors.Is(err, ErrExists): // another write of this content is in progress
 		return reasonBusy
 	case errors.Is(err, ErrNotFound):
 		return reasonNotFound
@@ -317,8 +318,8 @@ func (rc *receiver) abortUpload(id mail.ContentID, sink Sink) {
 }
 
 // endUpload verifies the received content against the size and checksum in the
-// final frame, and starts the commit. The ACK is sent from the commit callback,
-// after the content is synced.
+// final frame, and starts the commit without waiting for it. The commit's
+// callback sends the ACK once the content is synced.
 func (rc *receiver) endUpload(last frame, sink Sink) {
 	if sink == nil { // we already had the content
 		rc.r.incomingUploads.Add(-1)
@@ -380,10 +381,13 @@ func (rc *receiver) queueResponse(f frame) {
 }
 
 // writeResponses writes queued responses in batches until done is closed or a
-// write fails. While idle, it sends periodic pings, or FULL frames if our disk
-// is full. It stops sending those while the read loop has been stuck on one
-// frame for over two ping intervals. That suggests a hung disk, so we want the
-// peer to time out and treat this member as unreachable.
+// write fails.
+//
+// Between batches, it sends pings so that the peer's idle timeout doesn't
+// expire. If our disk is full, it sends FULL frames in their place. It sends
+// neither once the read loop has been stuck on one frame for two ping
+// intervals. That suggests a hung disk, so we want the peer to time out and
+// treat this member as unreachable.
 func (rc *receiver) writeResponses(done <-chan struct{}) {
 	pingInterval := rc.r.IdleTimeout / 5
 	ping := time.NewTicker(pingInterval)

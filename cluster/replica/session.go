@@ -12,16 +12,20 @@ import (
 	"mailraft/internal/mail"
 )
 
-// session multiplexes all uploads to one peer over a single connection. It
-// lasts only as long as that connection. Its link, which manages all
-// connections to the peer, then redials and creates a new session.
+// session multiplexes all uploads to one peer over a single connection. When
+// that fails, the peerLink redials and creates a new session. Any read or write
+// that takes longer than IdleTimeout fails, so both ends send pings.
 //
 // Uploads add frames to a send queue, which a writer goroutine drains, so a
 // slow peer never blocks an upload in a network write. The queue is limited
 // both in total and per upload, so that one large message can't hold up small
 // ones. A reader goroutine dispatches the peer's responses to the waiting
-// uploads, each of which is represented here by a target, the upload's state
-// for this peer.
+// uploads.
+//
+// Each upload is represented here by a target, its state for this peer. mu also
+// guards the targets' queuedBytes and isWaitingForSpace. Targets never move to
+// another session, so the queue accounting needn't be accurate once this one
+// has ended.
 type session struct {
 	link         *peerLink
 	conn         net.Conn
@@ -204,12 +208,13 @@ func (s *session) wakeAfterWrite(t *target) {
 }
 
 // markOrCheckSlow marks the peer as slow if graceExhausted is set, and reports
-// whether it's now marked as slow.
+// whether it's now marked as slow. The mark lasts until a write leaves the
+// queue at most half full.
 //
 // An upload only waits for a peer it doesn't need for a short grace period, and
-// sets graceExhausted once that has run out. From then until the queue is half
-// empty, other uploads that don't need the peer drop it without waiting.
-// Otherwise a frozen peer would delay every message by a full grace period.
+// sets graceExhausted once that has run out. Other uploads that don't need a
+// slow peer drop it without waiting. Otherwise a frozen peer would delay every
+// message by a full grace period.
 func (s *session) markOrCheckSlow(graceExhausted bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -296,8 +301,8 @@ type batchWriter struct {
 
 // writeBatch writes the frames in order. It releases them as it goes, so that
 // blocked uploads can continue without waiting for the whole batch. If a write
-// fails, it releases the remaining buffers without updating queuedBytes, since
-// the session is about to end.
+// fails, the session is about to end, so it only releases the remaining
+// buffers.
 func (w *batchWriter) writeBatch(batch []queuedFrame) error {
 	released := 0 // frames released so far
 	defer func() {

@@ -61,7 +61,7 @@ type target struct {
 	wake chan struct{}
 
 	hasFrame          bool        // the frame that Upload.offerToPeers is currently sending has been queued for this peer
-	skipData          atomic.Bool // tells the session to discard any data that's still queued
+	skipData          atomic.Bool // tells the session to discard this target's queued data
 	queuedBytes       int64       // bytes in the session's send queue; guarded by sess.mu
 	isWaitingForSpace bool        // listed in sess.waitingForSpace; guarded by sess.mu
 
@@ -124,8 +124,8 @@ func (r *Replica) createLocal(id mail.ContentID) (Sink, error) {
 }
 
 // addTargets creates a target for each peer. Those in our shard start out as
-// streaming, the zero state, and the rest as spare. A spare's err is a
-// placeholder that's only reported if the upload fails without using that peer.
+// streaming, the zero state, and the rest as spare. If the upload fails, an
+// unused spare is reported as not connected.
 func (u *Upload) addTargets(peers []Peer) {
 	all := make([]target, len(peers))
 	for i, p := range peers {
@@ -196,8 +196,9 @@ func (u *Upload) Abort() {
 	}
 }
 
-// discard drops the partial content, both locally and on the peers, and
-// releases the claim. It must only be called once.
+// discard drops the partial content, both locally and on the peers that are
+// still streaming, and releases the claim. It must be called at most once, and
+// not after Close has started the local commit.
 func (u *Upload) discard() {
 	if u.buf != nil {
 		u.buf.release()
@@ -212,7 +213,7 @@ func (u *Upload) discard() {
 
 // sendBuffer writes the buffered data to the local disk and queues it for the
 // peers as a DATA frame, preceded by BEGIN if it's the first. If a peer's queue
-// is full, offerToPeers either waits or drops the peer.
+// is full, offerToPeers (offer.go) either waits or drops the peer.
 func (u *Upload) sendBuffer(ctx context.Context) error {
 	b := u.buf
 	u.buf = nil
@@ -230,9 +231,11 @@ func (u *Upload) sendBuffer(ctx context.Context) error {
 	return u.offerToPeers(ctx, b)
 }
 
-// joinSessions binds each peer in the shard to its current session (the
-// connection shared by all uploads to that peer), and drops those that aren't
-// connected. It then does the same for any spares that are needed as stand-ins.
+// joinSessions is called once, just before the first frame. It binds each peer
+// in the shard to its current session, and drops those that aren't connected.
+// It then does the same for any spares that are needed as stand-ins. Close may
+// add more stand-ins later (see resend.go).
+//
 // A target can't move to a later session, because the peer discards incomplete
 // uploads when a connection closes.
 func (u *Upload) joinSessions() {
@@ -281,7 +284,8 @@ func (u *Upload) stateOf(t *target) targetState {
 }
 
 // dropTarget removes a streaming peer from the upload and sends it ABORT. It
-// does nothing if t is in any other state.
+// does nothing if t is in any other state. Unlike connectionLost, it's called
+// by the goroutine that sends to t, so it doesn't signal t.wake.
 func (u *Upload) dropTarget(t *target, reason error) {
 	u.mu.Lock()
 	if t.state != streaming {

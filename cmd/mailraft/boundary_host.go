@@ -22,9 +22,10 @@ const defaultClusterPort = "8025"
 // fillHostSettings sets this host's member name, SMTP hostname and listen
 // addresses in draft, the configuration file being edited. The flags
 // (s.Hostname, s.Address and s.SMTPListen) override the values in the file. A
-// missing name or cluster address is detected. The hostname is only detected on
-// a host that hasn't been set up before, so that rerunning the command doesn't
-// change it.
+// missing name or cluster address is detected. A missing hostname is only
+// detected on the first setup, because an existing member is already using the
+// default, the system hostname, and rerunning the command shouldn't change
+// that.
 func (s *setup) fillHostSettings(draft *config.Draft) error {
 	current := draft.Values
 	isFirstSetup := current.Name == "" || current.Cluster.Listen == ""
@@ -120,7 +121,7 @@ func (s *setup) detectAddress() (string, error) {
 	}
 
 	suggestion := all[0]
-	if route, err := net.Dial("udp", s.Peer); err == nil { // picks a route without sending anything
+	if route, err := net.Dial("udp", s.Peer); err == nil { // sends nothing; fails for "boundary init", which has no Peer
 		if local := route.LocalAddr().(*net.UDPAddr).IP.String(); slices.Contains(all, local) {
 			suggestion = local
 		}
@@ -136,8 +137,8 @@ func (s *setup) detectAddress() (string, error) {
 	})
 }
 
-// listAddresses returns this host's global unicast IPv4 addresses, or its IPv6
-// ones if there are none.
+// listAddresses returns this host's IPv4 addresses, or its IPv6 ones if there
+// are none. It includes private addresses, but not loopback or link-local ones.
 func listAddresses() ([]string, error) {
 	interfaces, err := net.InterfaceAddrs()
 	if err != nil {

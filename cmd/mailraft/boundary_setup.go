@@ -26,8 +26,8 @@ import (
 
 // This file implements the steps shared by "boundary init" and "boundary join":
 // completing the configuration file, checking ports, creating the data
-// directory as the right user, and starting the service. Both commands can be
-// rerun after an interruption.
+// directory as the right user, and starting the service. When run as root under
+// systemd, both commands detect an interrupted run and resume it.
 
 const setupDescription = "The command detects this host's name and address and saves them in the configuration file. On a systemd host, run it as root: it also starts the service, which listens on the cluster port and (except on a witness) the SMTP port. If the command is interrupted, run it again."
 
@@ -49,9 +49,9 @@ type setup struct {
 	install.MemberOptions
 	cfg          config.Config
 	useSystemd   bool // the member runs under systemd, and we're root
-	memberExists bool // an earlier run already created the member
-	// loadToken returns the join token, reading it on first use. It's nil for
-	// "boundary init".
+	memberExists bool // an earlier run already created the member; only detected if useSystemd is set
+	// loadToken returns the join token. The first call may prompt for it, so
+	// don't call it until it's needed. It's nil for "boundary init".
 	loadToken func() (string, error)
 }
 
@@ -117,6 +117,7 @@ func (s *setup) checkHost() error {
 			return fmt.Errorf("%w\nTo start it: %s", err, s.startCommand())
 		}
 	}
+	// A running member would be using the ports itself.
 	if isRunning {
 		return nil
 	}
@@ -174,8 +175,9 @@ func (s *setup) portConflictError(addr string) error {
 //
 // Normally it just calls create. If we're root and another user owns the
 // directory, it instead runs "mailraft boundary" as that user, passing args and
-// writing input to its standard input. We can't drop privileges ourselves,
-// because we still have to start the service.
+// writing input to its standard input. The child isn't root, so it calls create
+// and leaves the service alone. We can't drop privileges ourselves, because we
+// still have to start the service.
 func (s *setup) ensureMember(args []string, input string, create func() error) error {
 	if s.memberExists {
 		return nil
@@ -188,7 +190,7 @@ func (s *setup) ensureMember(args []string, input string, create func() error) e
 	if err != nil {
 		return err
 	}
-	// There's no need to switch users if we aren't root, or if root owns the directory.
+	// owner is nil if we aren't root, or if root owns the directory.
 	if owner == nil {
 		return create()
 	}

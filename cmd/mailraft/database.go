@@ -63,9 +63,10 @@ func databaseCommand() *cli.Command {
 
 const dataThroughUsage = "`TIME` up to which the copy has all delivered mail, such as 2026-03-01T12:00:00Z, or 2h for two hours ago"
 
-// copyFlags returns own followed by the flags that configure a database copy.
-func copyFlags(own ...cli.Flag) []cli.Flag {
-	return append(own,
+// copyFlags returns the flags that configure a database copy, preceded by any
+// that are specific to the command.
+func copyFlags(specific ...cli.Flag) []cli.Flag {
+	return append(specific,
 		clearableFlag("imap", "IMAP `ADDRESS` for checking which messages the copy has, such as imaps://mbx1; \"\" clears it"),
 		clearableFlag("site", "`SITE` where the copy is located"),
 		stringFlag("lag", "replay lag `TIME`, up to 14d"),
@@ -78,7 +79,8 @@ func copyFlags(own ...cli.Flag) []cli.Flag {
 }
 
 // applyCopyFlags updates c from the flags that are set, leaving its other
-// fields unchanged.
+// fields unchanged. Only "copy set" has --address, but a flag that the command
+// doesn't define just counts as unset.
 func applyCopyFlags(s *session, c *api.Copy) (err error) {
 	setFromFlag(s, "address", &c.Addr)
 	setFromFlag(s, "imap", &c.IMAP)
@@ -133,9 +135,10 @@ func parseCopy(s *session, text string) (api.Copy, error) {
 	return c, err
 }
 
-// changeDatabase applies op to the database named by the first argument and
-// prints the result. copies are the copies that op adds, changes or selects. It
-// also sends --verify, --test-mailbox and --confirm if they were given.
+// changeDatabase applies op to the database named by the first argument
+// (s.argument) and prints the result. copies are the copies that op adds,
+// changes or selects. It also sends --verify, --test-mailbox and --confirm if
+// the command has them and they were given.
 func changeDatabase(s *session, op ops.Op, copies ...api.Copy) error {
 	req := api.DatabaseRequest{Op: op, Name: s.argument, Copies: copies, Consent: s.String("confirm")}
 	if s.IsSet("verify") {
@@ -179,7 +182,7 @@ func addDatabase(s *session) error {
 }
 
 func addCopy(s *session) error {
-	text := strings.Join(s.Args().Slice()[1:], "=") // also accept "NAME ADDRESS"
+	text := strings.Join(s.Args().Slice()[1:], "=") // accept both COPY=ADDRESS and COPY ADDRESS
 	c, err := parseCopy(s, text)
 	if err != nil {
 		return err
@@ -188,7 +191,8 @@ func addCopy(s *session) error {
 }
 
 // setCopy implements "database copy set". The API replaces the entire copy, so
-// we start from its current settings.
+// we start from its current settings. If the address changes, the member
+// discards a passive copy's old data-through time, even though we send it back.
 func setCopy(s *session) error {
 	d, err := getDatabase(s)
 	if err != nil {
@@ -203,6 +207,8 @@ func setCopy(s *session) error {
 	return changeDatabase(s, ops.CopySet, c)
 }
 
+// removeCopies implements "database copy remove". The copies' names follow the
+// database's, and "-" reads them from standard input.
 func removeCopies(s *session) error {
 	names, err := s.readNames(1 /* skip */)
 	if err != nil {
@@ -252,7 +258,6 @@ func healthText(d api.Database) string {
 	return "healthy"
 }
 
-// getDatabase fetches the database named by the first argument.
 func getDatabase(s *session) (api.One[api.Database], error) {
 	return get[api.One[api.Database]](s, apiPath("databases", s.argument), nil)
 }
@@ -300,7 +305,6 @@ func showDatabase(s *session) error {
 		if c.Suspended != nil {
 			s.printf("automatic activation of copy %s was %s\n", c.Name, suspensionText(one.Time, c.Suspended))
 		}
-		// Some mailboxes exist only on this copy.
 		if c.Unreplicated != nil {
 			s.println(api.DescribeUnreplicated(c.Unreplicated))
 		}

@@ -27,14 +27,15 @@ const (
 )
 
 // demoCommand returns "demo", which shows that failures don't lose mail. It
-// starts three real members on this host and sends mail to a mailbox database,
-// DB1. It then injects three failures:
+// uses package loopback to start three real members on this host, along with a
+// mailbox database, DB1, whose only copy is a Maildir named a. The demo sends
+// mail to DB1 and injects three failures:
 //
 //   - It kills the leader, and the other members take over its queued messages.
 //   - It wipes a member's disk, and the member fetches the mail from the
 //     others.
-//   - It destroys copy a of DB1, and the cluster fails over to copy b, an old
-//     backup, and resubmits the mail that b is missing.
+//   - It destroys copy a, and the cluster fails over to copy b, an old backup,
+//     and resubmits the mail that b is missing (demo_failover.go).
 //
 // Every accepted message is recorded in a ledger, which is checked against copy
 // b's mailboxes at the end.
@@ -49,7 +50,6 @@ func demoCommand() *cli.Command {
 		}))
 }
 
-// demo holds the state of a demo run.
 type demo struct {
 	out     io.Writer
 	hasBar  bool // out is a terminal, so we can draw a progress bar
@@ -171,10 +171,10 @@ func (d *demo) printLine(format string, a ...any) {
 }
 
 // killLeader kills the leader once a third of the messages have been accepted,
-// waits for the other members to take over its messages, and restarts it.
-// Delivery is suspended beforehand so that the leader dies with mail in its
-// queue. While the mailboxes aren't changing, we also back them up as copy b,
-// for the failover at the end of the demo.
+// waits for the other members to take over its messages, and restarts it. It
+// first suspends delivery and lets 30 more messages arrive, so that the leader
+// dies with mail in its queue. While the mailboxes aren't changing, it also
+// backs them up as copy b, for the failover at the end of the demo.
 func (d *demo) killLeader(ctx context.Context) error {
 	if err := d.waitAccepted(ctx, demoMessages/3); err != nil {
 		return err
@@ -237,7 +237,8 @@ func (d *demo) waitLeader(ctx context.Context, killed time.Time) error {
 	})
 }
 
-// waitTakeover waits until the other members have taken over all of victim's messages.
+// waitTakeover waits until the other members have taken over all of victim's
+// undelivered messages.
 func (d *demo) waitTakeover(ctx context.Context, victim *loopback.Member, killed time.Time) error {
 	countOwned := func() (int, error) {
 		out, err := d.cluster.CLI(ctx, "message", "list", "--member", victim.Name, "--state", "active", "-o", "id")
@@ -262,8 +263,9 @@ func (d *demo) waitTakeover(ctx context.Context, victim *loopback.Member, killed
 	return nil
 }
 
-// wipeMember erases a follower's data, rejoins it under the same name, and
-// waits until it has fetched all message content.
+// wipeMember erases a follower's data and rejoins it under the same name, both
+// through d.cluster.Replace. It then waits until the member has fetched all
+// message content and can vote again.
 func (d *demo) wipeMember(ctx context.Context) error {
 	victim := d.cluster.Members[len(d.cluster.Members)-1]
 	if leader, err := d.cluster.Leader(ctx); err != nil {

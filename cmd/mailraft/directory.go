@@ -37,6 +37,7 @@ func directoryCommand() *cli.Command {
 // An objectKind describes one kind of directory object, such as domains, to
 // [objectCommand].
 type objectKind[T any] struct {
+	// name is both the subcommand and the API's ops.Object for this kind.
 	name, plural string
 	api          string // API resource, relative to /v1
 	usage        string // additional help text; may be empty
@@ -45,12 +46,14 @@ type objectKind[T any] struct {
 	flags        []cli.Flag
 	list         listing[T]
 	// put applies the command's flags to object and adds the result to req. For
-	// "add", object starts as the zero value, and for "set", it has the current
-	// settings. Flags that weren't given leave their fields unchanged.
+	// "add", object is the zero value, so put names it after s.argument, the
+	// first positional argument. For "set", object has the current settings,
+	// and flags that weren't given leave them unchanged.
 	put func(s *session, req *api.DirectoryRequest, object T) error
 }
 
-// objectCommand returns the add, set, list and remove commands for kind.
+// objectCommand returns the add, set, list and remove commands for kind. In
+// each help text, the first line is the summary shown in command lists.
 func objectCommand[T any](kind objectKind[T]) *cli.Command {
 	put := func(mode ops.Op) func(*session) error {
 		return func(s *session) error { return putObject(s, kind, mode) }
@@ -117,8 +120,7 @@ func listObjects[T any](s *session, kind objectKind[T]) error {
 }
 
 // removeObjects removes the objects named by the arguments. For "-", it reads
-// the names from standard input. The 0 passed to readNames means that no
-// arguments are skipped.
+// the names from standard input.
 func removeObjects(s *session, kind ops.Object) error {
 	names, err := s.readNames(0)
 	if err != nil {
@@ -157,8 +159,9 @@ func domainKind() objectKind[api.Domain] {
 				d.Name, d.Kind = s.argument, api.Accepted
 			}
 
-			// --next-hop and --database select the kind of domain, so each
-			// clears the settings that only apply to the other kind.
+			// --next-hop and --database (even an empty one) select the kind of
+			// domain, so each clears the settings that only apply to the other
+			// kind.
 			if s.IsSet("next-hop") {
 				d.Kind, d.NextHop = api.Relay, s.String("next-hop")
 				d.Database, d.AnyMailbox = "", false
@@ -293,8 +296,9 @@ func editAddresses(s *session, list []string, name string) []string {
 }
 
 // resolveAddresses implements "directory resolve". It prints a row for each
-// recipient that an address expands to, showing its database or next hop, or
-// the SMTP reply if delivery would fail.
+// recipient (r.Address) that an address (r.Original) expands to, showing its
+// database or next hop, or the SMTP reply if delivery would fail. The last
+// column lists the groups that led to it.
 func resolveAddresses(s *session) error {
 	names, err := s.readNames(0)
 	if err != nil {
@@ -311,6 +315,7 @@ func resolveAddresses(s *session) error {
 			if r.Reply != nil {
 				where = r.Reply.String()
 			}
+			// r.Server is only set for an unlisted recipient in a verified domain.
 			if r.Server != nil {
 				where += " (" + describeVerification(now, r.Server) + ")"
 			}

@@ -46,7 +46,7 @@ func directoryImportCommand() *cli.Command {
 		stringFlag("source",
 			"`NAME` that identifies this address list in later imports; default: the file name"),
 		boolFlag("prune", "when importing \"directory export\" output, remove objects that are not in the file"),
-		confirmFlag("cluster", "shortening a time limit will immediately delete or bounce mail"),
+		confirmFlag("cluster" /* object */, "shortening a time limit will immediately delete or bounce mail"),
 		forceFlag("the import would remove or move many addresses, change a copy's address, or overwrite settings made by others"))
 }
 
@@ -97,6 +97,8 @@ func importFile(s *session) error {
 		return s.sendChange("/v1/import", nil, &req)
 	}
 
+	// An address list needs a source name. Standard input can only lack one
+	// here if --format was given.
 	if req.Source == "" {
 		if name == "-" {
 			return usageError("--source NAME is required when reading from standard input")
@@ -132,15 +134,17 @@ func importAddresses(s *session, name, format string, content []byte, req api.Im
 	// A recipient table lists every valid address in its domains, unlike an
 	// alias table, so relay domains can use it to reject all others.
 	req.ListsRecipients = format == addressfile.Recipients
+	// The parser has skipped unsupported entries, but only the member knows
+	// which addresses are in other domains.
 	req.SkipForeign = s.Bool("skip-unsupported")
 	if len(file.Problems) == 0 {
 		return addLineNumbers(name, file, s.sendChange("/v1/import", nil, &req))
 	}
 
 	// The import has already failed, but do a dry run of the valid entries so
-	// that we can also report the errors only the cluster can detect. Leave out
-	// objections that --force would override, since they aren't errors in the
-	// file.
+	// that we can also report the errors only the cluster can detect. Avoid
+	// sendChange, which would print the result. Leave out objections that
+	// --force would override, since they aren't errors in the file.
 	req.ChangeRequest = api.ChangeRequest{DryRun: true, Reason: s.String("reason"), By: currentUser()}
 	err := s.client.Post(s.ctx, "/v1/import", nil, req, new(api.Change))
 	var p *api.Problem

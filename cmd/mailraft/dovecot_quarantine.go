@@ -20,11 +20,16 @@ import (
 // that users connect to, and a passive one. When messages disappear from the
 // active server without a recorded deletion, they may have been lost, so the
 // passive server sets its copies aside (quarantines them) instead of deleting
-// them.
+// them. If syncing a mailbox could destroy mail, its replication is suspended
+// altogether.
 //
-// The commands in this file let an administrator review that mail, and then
-// recover it or accept the loss. "Accepted" mail in this file is mail whose
-// loss has been accepted. It can still be recovered for 30 days.
+// The commands in this file let an administrator review the missing mail, and
+// then recover it or accept the loss. "Accepted" mail is mail whose loss has
+// been accepted. It can still be recovered for 30 days (acceptedRetention in
+// package replication).
+//
+// These commands talk to the replication service rather than to a member, so
+// they have no session and print directly to c.App.Writer.
 
 func dovecotQuarantineCommand() *cli.Command {
 	help := "list mailboxes with quarantined mail or suspended replication, or one user's quarantined messages\n" +
@@ -190,7 +195,8 @@ func acceptLoss(c *cli.Context, service scheduler.Control) error {
 }
 
 // editPurgedFolders adds the named folders to the list of externally purged
-// folders, or removes them with --remove, and prints the list.
+// folders, or removes them with --remove, and prints the list. The change
+// applies to both servers.
 func editPurgedFolders(c *cli.Context, service scheduler.Control) error {
 	named := c.Args().Slice()
 	// Drop the named folders even when adding them, so they aren't listed twice.

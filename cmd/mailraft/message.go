@@ -81,7 +81,8 @@ var messageListing = listing[api.Message]{
 
 // listMessages implements "message list". Here and in the other commands,
 // readSelection turns the filter flags into query parameters, and adds the
-// positional arguments as the "id" parameter.
+// positional arguments as the "id" parameter. An argument of "-" reads IDs from
+// standard input.
 func listMessages(s *session) error {
 	q, err := s.readSelection("id")
 	if err != nil {
@@ -141,8 +142,9 @@ func (s *session) printFinishedHint(q url.Values, shown int) {
 
 func senderText(address string) string { return truncateText(cmp.Or(address, "<>"), 40) }
 
-// showMessages implements "message show". A single ID is fetched directly, and
-// any other selection is fetched as a list.
+// showMessages implements "message show". A single ID is fetched directly,
+// which always includes the details. Any other selection is fetched as a list,
+// which only includes them on request.
 func showMessages(s *session) error {
 	q, err := s.readSelection("id")
 	switch {
@@ -181,7 +183,7 @@ func showMessages(s *session) error {
 func printMessage(w screen, m *api.Message) {
 	detail := m.Detail
 	t := newTable(w, "" /* header */)
-	// line omits a field whose value is empty.
+	// line omits a field whose value is an empty string or a zero time.
 	line, linef := t.addField, t.addFieldf
 	line("ID", m.ID)
 	line("State", m.State)
@@ -211,10 +213,12 @@ func printMessage(w screen, m *api.Message) {
 	for _, id := range detail.Resubmitted {
 		line("Resubmitted as", id)
 	}
-	// A message to a large group is split into pieces, shown to the user as parts.
+	// A message to a large group is split into several, and Parent is the one
+	// that m was split from.
 	if !m.Parent.IsZero() {
 		line("Part of", m.Parent)
 	}
+	// A holder is a member that has the message's content on disk.
 	if m.FewHolders {
 		line("Risk", "accepted with too few holders")
 	}
@@ -276,7 +280,8 @@ func shadowText(m *api.Message) string {
 	return m.Shadow + " will move it to the Shadow Safety Net on receiving the discard status"
 }
 
-// expiryText describes when m expires and what will happen then.
+// expiryText describes when m expires and what will happen then. A suspended or
+// poison message has no expiry time.
 func expiryText(m *api.Message) string {
 	switch {
 	case m.Detail.Expires.IsZero():
@@ -287,11 +292,10 @@ func expiryText(m *api.Message) string {
 	return formatTime(m.Detail.Expires) + ", when delivery to any pending recipients fails"
 }
 
-// repeatsReply reports whether e's text is a reply that already appears in the
-// recipient table.
+// repeatsReply reports whether e's text, which may be truncated, is a reply
+// that already appears in the recipient table.
 func repeatsReply(e api.Event, recipients []api.Recipient) bool {
 	return e.Text != "" && slices.ContainsFunc(recipients, func(r api.Recipient) bool {
-		// The event's text may be truncated.
 		return r.Address == e.Recipient && r.Reply != nil && strings.HasPrefix(r.Reply.String(), e.Text)
 	})
 }

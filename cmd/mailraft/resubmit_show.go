@@ -14,16 +14,18 @@ import (
 // Net, the cluster's store of recently delivered messages. It shows their
 // progress, what they skipped and why, and the plan from a dry run.
 //
-// A request matches past deliveries, each of one message to one recipient. It
-// either skips a delivery (LeftOut) or sends it in a new message, after which
-// it's delivered or fails. All counts but Messages and Bytes are therefore per
-// recipient.
+// A request matches past deliveries, each of one message to one recipient, and
+// all its counts except Messages and Bytes are in that unit. It either skips a
+// delivery (LeftOut) or sends it in a new message, after which it's delivered
+// or fails.
 //
 // A message is normally resubmitted by its primary server, the member that
 // delivered it. A second member, its shadow server, also keeps it. If the
 // primary server isn't responding, the request gets a child request, called a
 // shadow request, in which the shadow servers resubmit those messages instead.
-// A request's Total includes its shadow requests, but its RequestCounts don't.
+//
+// An api.Request's own counts (RequestCounts) exclude its shadow requests. An
+// api.OneRequest wraps it with those Shadows and a Total that includes them.
 
 func showRequest(s *session) error {
 	if s.Bool("watch") {
@@ -43,8 +45,9 @@ func getRequest(s *session, id string) (api.OneRequest, error) {
 const watchInterval = time.Second
 
 // watchRequest shows a request's progress until it ends, then prints it in
-// full. Unless the request completed without gaps or failures, the command
-// exits with a failure code.
+// full. The command exits with a failure code unless the final state is
+// RequestCompleted, which means that there were no gaps or failures. Deliveries
+// may still have been skipped.
 func watchRequest(s *session, id string) error {
 	request, err := followRequest(s, id)
 	if err != nil && s.ctx.Err() != nil {
@@ -100,6 +103,7 @@ func followRequest(s *session, id string) (api.OneRequest, error) {
 		previousLine = line
 
 		if !await.Sleep(s.ctx, watchInterval) {
+			// We were interrupted, which watchRequest explains to the user.
 			return request, exit{code: exitFailed}
 		}
 	}
@@ -176,6 +180,7 @@ func printRequest(w screen, request *api.OneRequest) {
 	field("Request", request.ID)
 	field("State", stateText(&request.Request))
 	field("Selection", filterText(request.RequestFilter))
+	// Returned selects mail that bounced in the interval, rather than delivered mail.
 	if request.Returned {
 		field("Bounced", intervalText(request.RequestFilter))
 	} else {
@@ -213,9 +218,9 @@ func printRequest(w screen, request *api.OneRequest) {
 	t.Flush()
 }
 
-// stateText returns a request's state, along with who set it and why. "Back
-// pressure" means that the request was suspended automatically because a member
-// is short of resources.
+// stateText returns a request's state, followed by who set it and why, if
+// known. "Back pressure" means that the request was suspended automatically
+// because a member is short of resources.
 func stateText(request *api.Request) string {
 	by := request.StateBy
 	if request.BackPressure {
@@ -231,7 +236,8 @@ func intervalText(f api.RequestFilter) string {
 	return fmt.Sprintf("from %s to %s", formatTime(f.Start), formatTime(f.End))
 }
 
-// printCounts prints a request's statistics, or the estimates from a dry run.
+// printCounts prints which deliveries matched, which members resubmit them, and
+// what is skipped or missing. The counts are from a request or a dry run.
 func printCounts(w screen, c *api.RequestCounts) {
 	w.printf("%s matched", countItems(c.Matched, "delivery"))
 	if c.Matched > 0 {
@@ -258,6 +264,7 @@ func printCounts(w screen, c *api.RequestCounts) {
 	}
 
 	// These addresses were skipped because they've since become aliases.
+	// Suggest a command that sends the mail to each former owner's new address.
 	for _, a := range c.Aliases {
 		w.printf("to send this mail to its owner: %s\n", api.AliasResubmitCommand(a))
 	}

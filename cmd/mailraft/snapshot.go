@@ -17,10 +17,15 @@ import (
 )
 
 // snapshotCommand returns the "snapshot" commands, which back up a cluster so
-// that it can be restored after losing every member. A backup is a single
-// stream containing the replicated state and the message content (headers and
-// bodies). It starts with a header (head) that identifies the cluster, and ends
-// with a trailer (tail) that holds the counts and checksum.
+// that it can be restored after losing every member.
+//
+// A backup is a single stream containing the replicated state and the message
+// content (headers and bodies). Its header (head) identifies the cluster, and
+// its trailer (tail) holds the counts and checksum.
+//
+// A backup normally includes the Safety Net, the delivered mail that the
+// cluster retains. That's left out if the mail is split among several shards
+// (groups of members), because a restore has to fit everything on one member.
 func snapshotCommand() *cli.Command {
 	quiet := &cli.BoolFlag{Name: "quiet", Aliases: []string{"q"}, Usage: "don't show progress"}
 	output := outputFlag(outputTable, outputJSON)
@@ -53,7 +58,7 @@ func snapshotCommand() *cli.Command {
 
 // newProgressReporter returns a callback that periodically prints progress to
 // standard error, or nil if --quiet is set. The callback takes the number of
-// messages and bytes processed so far, and gets the totals from h.
+// message contents and bytes processed so far, and gets the totals from h.
 func newProgressReporter(s *session) func(h backup.Header, contents, bytes int64) {
 	if s.Bool("quiet") {
 		return nil
@@ -141,8 +146,10 @@ func inspectBackup(s *session) error {
 	return printBackup(s, s.screen, head, tail)
 }
 
-// printBackup prints a summary of a backup. It returns an error if the backup
-// is missing any message content.
+// printBackup prints a summary of a backup to w. JSON goes to the underlying
+// writer, so that it isn't altered. It returns an error if the backup is
+// missing any message content. The trailer only lists the first 100 missing
+// IDs.
 func printBackup(s *session, w screen, head backup.Header, tail backup.Trailer) error {
 	if s.output == outputJSON {
 		if err := writeJSON(w.Writer, map[string]any{"backup": head, "contents": tail}); err != nil {
@@ -214,10 +221,13 @@ func restoreBackup(s *session) error {
 	}
 	defer f.Close()
 
+	// Switch to the data directory's owner, so that the service can use the
+	// files we create. The backup had to be opened first, as it may be readable
+	// only by root.
 	if err := s.prepareDataDir(cfg.Dir); err != nil {
 		return err
 	}
-	if err := dropPrivileges(cfg.Dir); err != nil { // only now, as the backup may be readable only by root
+	if err := dropPrivileges(cfg.Dir); err != nil {
 		return err
 	}
 
@@ -244,8 +254,6 @@ func restoreBackup(s *session) error {
 		s.printf("the content of %s was not in the backup; see: mailraft message list --state %s\n",
 			countItems(r.Unstored, "message"), api.StateLost)
 	}
-	// The original cluster had several shards (groups of members that each
-	// store part of the mail), so its backup left out the delivered mail.
 	if r.Backup.WithoutSafetyNet {
 		s.println("all mail is now in shard 1; mail delivered before the backup cannot be resubmitted")
 	}

@@ -70,7 +70,8 @@ func showHealth(printText func(screen, api.Status)) func(*session) error {
 // (summary, servers, members, queue and databases), and then the member that
 // we're connected to, self.
 func printStatus(w screen, st api.Status) {
-	// Unlike st.Time, st.Now keeps advancing while there's no leader.
+	// st.Time is the time of the last applied log entry, so it stands still
+	// while there's no leader. st.Now keeps advancing.
 	self, now := st.Member, st.Now()
 	var summary strings.Builder
 	st.WriteSummary(&summary)
@@ -169,8 +170,8 @@ func printServers(w screen, st api.Status) {
 			disk += ", " + formatSize(s.DiskFree) + " free"
 		}
 
-		// behind is the replication lag. A passive server that isn't seeded
-		// hasn't finished its initial sync, so it has no lag to report yet.
+		// behind is the replication lag. s.Behind is nil until a passive server
+		// has been seeded, meaning that its initial sync has finished.
 		role, behind := "passive", "not seeded"
 		switch {
 		case s.Active:
@@ -221,6 +222,7 @@ func printDatabases(w screen, st api.Status) {
 	r := &st.Requests
 	if r.Open > 0 {
 		var sent, delivered int
+		// Items holds only open requests, but the member may have truncated the list.
 		for _, request := range r.Items {
 			sent += request.Sent
 			delivered += request.Delivered
@@ -261,7 +263,6 @@ func formatLease(d mail.Duration) string {
 func printCheck(w screen, st api.Status) {
 	level := map[int]string{api.Healthy: "OK", api.Degraded: "WARNING", api.Critical: "CRITICAL"}[api.HealthCode(st.Health)]
 
-	// Leave out any reasons that the headline already mentions.
 	headline := strings.TrimSuffix(strings.ToLower(st.Headline.Text), ".")
 	isInHeadline := func(reason string) bool { return strings.Contains(headline, strings.ToLower(reason)) }
 	reasons := strings.Join(slices.DeleteFunc(slices.Clone(st.Reasons), isInHeadline), "; ")
@@ -283,7 +284,8 @@ func printCheck(w screen, st api.Status) {
 
 // reportCheckFailure prints an UNKNOWN result and returns the matching exit
 // code. When "check" fails, main.go calls it instead of printing the usual
-// error message. w should be standard output, which is all that Nagios reads.
+// error message. It drops the "unknown: " prefix that showHealth adds to
+// reason. w should be standard output, which is all that Nagios reads.
 func reportCheckFailure(w io.Writer, reason string) int {
 	reason = strings.ReplaceAll(strings.TrimPrefix(reason, "unknown: "), "\n", "; ")
 	fmt.Fprintln(mail.EscapingWriter{Writer: w}, "MAILRAFT UNKNOWN - "+formatForPlugin(reason))

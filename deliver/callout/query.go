@@ -13,11 +13,9 @@ import (
 // This file queries a mailbox server about a single recipient and caches the
 // result.
 //
-// There are two levels of caching. Each member caches its own queries, and the
-// replicated state records the recipients that a server has accepted. A query
-// embeds a Recipient, which holds the Address to check, the Server to ask, and
-// a copy of the replicated Record from before the query started. wasAccepted
-// consults that Record.
+// A query embeds a Recipient, which holds the Address to check, the Server to
+// ask, and a copy of the recipient's replicated Record from before the query
+// started. wasAccepted reports whether that Record has an acceptance.
 
 // query is a pending or completed check of one recipient. Concurrent requests
 // for the same recipient share a query.
@@ -45,8 +43,8 @@ const (
 	missing
 )
 
-// maxCacheSize limits the number of cached queries, and of verifications
-// waiting to be shared.
+// maxCacheSize limits the number of verifications waiting to be shared. It's
+// also a soft limit on cached queries (see evictIfFull).
 const maxCacheSize = 10_000
 
 // unrelatedStatuses lists the prefixes of enhanced status codes (RFC 3463),
@@ -176,9 +174,9 @@ func domainOf(address string) string {
 }
 
 // evictIfFull evicts an arbitrary completed query if the cache is full.
-// Rejections of previously accepted recipients are kept, because
-// recheckRejected repeats those queries to see whether the rejection persists.
-// v.mu must be held.
+// Rejections of previously accepted recipients are kept, even if that overfills
+// the cache, because recheckRejected repeats those queries to see whether the
+// rejection persists. v.mu must be held.
 func (v *Verifier) evictIfFull() {
 	if len(v.queries) < maxCacheSize {
 		return
@@ -205,18 +203,20 @@ func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
 
 	start := time.Now()
 	control := inconclusive // result for the control recipients
-	r, res, err := v.queryOnce(ctx, q.Server, q.Address)
-	if r.Permanent() {
+	answer, res, err := v.queryOnce(ctx, q.Server, q.Address)
+	// Confirm any 5xx reply, even an inconclusive one, so that a confirmed
+	// "mailbox full" can be passed on to the client.
+	if answer.Permanent() {
 		control = v.queryControls(ctx, q, s)
 	}
 	if control == exists {
-		r, res, err = v.queryOnce(ctx, q.Server, q.Address)
+		answer, res, err = v.queryOnce(ctx, q.Server, q.Address)
 	}
 
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	q.reply, q.finishedAt = r, time.Now()
-	q.rejectionConfirmed = control == exists && r.Permanent()
+	q.reply, q.finishedAt = answer, time.Now()
+	q.rejectionConfirmed = control == exists && answer.Permanent()
 	q.wasSlow = q.finishedAt.Sub(start) > clientTimeout
 	// Always trust an acceptance, but only trust a rejection if a control was accepted.
 	if res == exists || control == exists {
@@ -229,7 +229,8 @@ func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
 	// A server that rejects the controls too probably has its user database
 	// down, so record an anomaly for the domain. setAccepted clears it once the
 	// server accepts a recipient there. The exception is a next hop that
-	// rejects all callouts but still accepts real mail.
+	// rejects all callouts but still accepts real mail, unless it's required to
+	// support them (MustVerify).
 	switch domain := domainOf(q.Address); {
 	case res == exists:
 		s.setAccepted(q.Address)
@@ -264,18 +265,18 @@ func (v *Verifier) queryControls(ctx context.Context, q *query, s *server) resul
 	// the same domain.
 	controls := v.ControlRecipients(q.Recipient, maxControlRecipients)
 	v.mu.Lock()
-	last := s.accepted[domainOf(q.Address)]
+	lastAccepted := s.accepted[domainOf(q.Address)]
 	v.mu.Unlock()
 
 	// Start with the most recently accepted recipient, unless it's the one
 	// being checked. Older controls are less reliable, because accounts are
 	// often deleted in bulk, as when a class of students graduates.
-	isRecent := time.Since(last.at) < existsTTL
-	if isRecent && last.address == q.Address && len(controls) == 0 {
+	isRecent := time.Since(lastAccepted.at) < existsTTL
+	if isRecent && lastAccepted.address == q.Address && len(controls) == 0 {
 		return inconclusive
 	}
-	if isRecent && last.address != q.Address {
-		if a, err := mail.ParseAddress(last.address); err == nil {
+	if isRecent && lastAccepted.address != q.Address {
+		if a, err := mail.ParseAddress(lastAccepted.address); err == nil {
 			controls = append([]mail.Address{a}, controls...)
 		}
 	}

@@ -62,7 +62,7 @@ type Recipient struct {
 	Address     string              // as sent to the server
 	Server      string              // such as lmtp://host:24; empty if there is none
 	Destination string              // mailbox database or next hop
-	Record      directory.Recipient // the recipient's record in the replicated state
+	Record      directory.Recipient // from the replicated state; zero if there is none
 	// MustVerify is set if mail is deferred until the server gives a conclusive
 	// reply. That's the case for our own mailbox databases, and for "verified
 	// domains", which have recipient verification enabled. It's only false when
@@ -137,9 +137,10 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 		return nil
 	}
 
-	// A cached result is reused until it's older than its own TTL or maxAge. We
-	// lower maxAge for a known recipient that's in doubt, so that an old
-	// acceptance doesn't hide the rejections.
+	// A known recipient is in doubt if the replicated state records a rejection
+	// since its last acceptance, or its server is rejecting the domain's known
+	// users. In that case, lower the age up to which a cached result is reused,
+	// so that an old acceptance doesn't hide the rejections.
 	maxAge := existsTTL
 	if r.wasAccepted() {
 		if r.Record.RejectedSince == 0 && !v.rejectsKnownUsers(&r) {
@@ -171,10 +172,11 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 	// user", which can only be here because it came too late or couldn't be
 	// confirmed.
 	//
-	// The only permanent rejection that we pass on is a confirmed "mailbox
-	// full" for a new recipient. Others may be aimed at the callout's null
-	// reverse-path or our IP address. Confirmation doesn't rule that out, since
-	// the control could have been postmaster, which is exempt from most rules.
+	// The only case that we reject permanently (ServerRejects) is a confirmed
+	// "mailbox full" for a new recipient. Other rejections may be aimed at the
+	// callout's null reverse-path or our IP address. Confirmation doesn't rule
+	// that out, since the control could have been postmaster, which is exempt
+	// from most rules.
 	const mailboxFull = "5.2.2"
 	hasReply := q.isDone() && q.reply.Code != 0
 	switch {
@@ -186,9 +188,9 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 	return reply.ServerDefers.Reply(q.reply.String())
 }
 
-// lookup wraps Config.Lookup. For a known recipient, it substitutes the address
-// stored in the replicated state, because all of a user's subaddresses
-// (user+detail) may share one record.
+// lookup wraps Config.Lookup. All of a user's subaddresses (user+detail) share
+// one record in the replicated state. For a known recipient, lookup substitutes
+// the address in that record, so that they share one cached query too.
 func (v *Verifier) lookup(a mail.Address) (Recipient, bool) {
 	r, ok := v.Lookup(a)
 	r.MustVerify = ok // Lookup only succeeds for addresses that need verification
@@ -245,11 +247,11 @@ func (v *Verifier) Run() {
 func (v *Verifier) sharePending() {
 	v.mu.Lock()
 	var list []Verification
-	for key, a := range v.unshared {
+	for key, verification := range v.unshared {
 		if len(list) == maxShareBatch {
 			break
 		}
-		list = append(list, a)
+		list = append(list, verification)
 		delete(v.unshared, key)
 	}
 	v.mu.Unlock()
@@ -264,9 +266,9 @@ func (v *Verifier) sharePending() {
 
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for _, a := range later {
-		if _, newer := v.unshared[shareKey(a)]; !newer {
-			v.addUnshared(a)
+	for _, verification := range later {
+		if _, newer := v.unshared[shareKey(verification)]; !newer {
+			v.addUnshared(verification)
 		}
 	}
 }
@@ -274,24 +276,24 @@ func (v *Verifier) sharePending() {
 // addUnshared queues a verification for sharePending. If the queue is full, the
 // verification is dropped, and the server will be queried again later. v.mu
 // must be held.
-func (v *Verifier) addUnshared(a Verification) {
+func (v *Verifier) addUnshared(verification Verification) {
 	if len(v.unshared) < maxCacheSize {
-		v.unshared[shareKey(a)] = a
+		v.unshared[shareKey(verification)] = verification
 	}
 }
 
-func shareKey(a Verification) string {
-	parsed, err := mail.ParseAddress(a.Address)
+func shareKey(verification Verification) string {
+	parsed, err := mail.ParseAddress(verification.Address)
 	if err != nil {
-		return a.Address
+		return verification.Address
 	}
 	return directory.RecipientKey(parsed)
 }
 
-// recheckRejected repeats the queries for known recipients that were rejected
-// (contradictsRecord), so the state machine can tell whether the rejections
-// persist. It also evicts queries that are well past existsTTL, the longest
-// that any result is reused.
+// recheckRejected repeats the finished queries in which a known recipient was
+// rejected, so the state machine can tell whether the rejections persist. It
+// also evicts queries that are well past existsTTL, the longest that any result
+// is reused.
 func (v *Verifier) recheckRejected() {
 	v.mu.Lock()
 	var due []string

@@ -52,7 +52,8 @@ const stepTimeout = time.Minute
 var errNoResponse = fmt.Errorf("no response within %v", stepTimeout)
 
 // errLoginRejected means that the server turned down the login itself, as
-// opposed to being unreachable or unavailable.
+// opposed to being unreachable or unavailable. Reader responds by retrying
+// without the "+detail" in the address, if it has one.
 var errLoginRejected = errors.New("refused")
 
 // serverError wraps an error that may contain text from the server. It reduces
@@ -92,9 +93,9 @@ func Read(ctx context.Context, lookupLogin LoginFunc, addr, mailbox string, sinc
 	return s.Inventory, nil
 }
 
-// logIn opens an IMAP session for mailbox. The connection is closed when ctx is
-// done. The password is only sent over TLS with a verified certificate, or to a
-// loopback address.
+// logIn opens an IMAP session for mailbox. The caller must cancel ctx to close
+// the connection, even if logIn fails. The password is only sent over TLS with
+// a verified certificate, or to a loopback address.
 func logIn(ctx context.Context, lookupLogin LoginFunc, addr, mailbox string) (*imapclient.Client, error) {
 	u, err := url.Parse(addr)
 	if err != nil {
@@ -195,8 +196,10 @@ type scan struct {
 // user could move a message into a folder that we've already read. The second
 // pass skips folders with no new messages.
 func (s *scan) readMailbox() error {
-	// Insist on reading INBOX. With a misconfigured ACL, Dovecot lists it but
-	// won't open it, and we must not mistake that for an empty mailbox.
+	// Read INBOX separately, because failing to open it must be an error. With
+	// a misconfigured ACL, Dovecot lists it but won't open it, and we must not
+	// mistake that for an empty mailbox. The passes below only search it again
+	// if it has new messages.
 	if err := s.readFolder("INBOX"); err != nil {
 		return fmt.Errorf("folder INBOX: %w", err)
 	}
@@ -248,8 +251,10 @@ func (s *scan) readFolder(folder string) error {
 		return nil
 	}
 
-	// Fetch a single range to keep the command short no matter how many gaps
-	// there are. Any older messages that it includes are harmless.
+	// Fetch everything from the first match onward, to keep the command short
+	// no matter how many gaps there are. Any older messages that this includes
+	// are harmless. If the fetch fails partway, record the stamps that we did
+	// get, since readMailbox may carry on.
 	var uids imap.UIDSet
 	uids.AddRange(ranges[0].Start, 0) // 0 is "*", the last message
 	options := &imap.FetchOptions{Flags: true, BodySection: []*imap.FetchItemBodySection{stampSection}}

@@ -22,11 +22,13 @@ import (
 type Reader struct {
 	Login LoginFunc
 
-	mu           sync.Mutex
-	failures     map[string]failure // by server address
-	cache        map[cacheKey]*cacheEntry
-	cached       int                           // total number of messages in cache
-	subaddresses map[cacheKey]*subaddressState // by server address and user
+	mu       sync.Mutex
+	failures map[string]failure // by server address
+	cache    map[cacheKey]*cacheEntry
+	// cachedMessages counts the messages in cached inventories. A replaced
+	// inventory still counts until its cacheTTL has passed.
+	cachedMessages int
+	subaddresses   map[cacheKey]*subaddressState // only addr and mailbox (without the detail) are set in the keys
 }
 
 // failure tracks a server's consecutive failures.
@@ -53,9 +55,9 @@ func (r *Reader) Read(ctx context.Context, addr, mailbox string, since mail.Time
 }
 
 // ReadUntracked fetches a fresh inventory, covering at least the messages
-// accepted at or after since, without affecting the server's failure count.
-// It's like the package-level Read, but also handles subaddresses
-// (user+detail@domain).
+// accepted at or after since, without affecting the server's failure count,
+// which suits an administrator's query. It's like the package-level Read, but
+// also handles subaddresses (user+detail@domain).
 //
 // Most servers deliver a subaddress to the user's mailbox and don't accept it
 // as a login. On others it's a separate mailbox, and searching the user's would
@@ -75,6 +77,7 @@ func (r *Reader) ReadUntracked(ctx context.Context, addr, mailbox string, since 
 		}
 	}
 	inventory, err := Read(ctx, r.Login, addr, user, since)
+	// After any error, try the full address again next time.
 	state.stripDetail = err == nil
 	return inventory, err
 }
@@ -188,14 +191,17 @@ const (
 )
 
 // readCached returns the cached inventory for k, fetching it if there isn't one
-// that goes back to since. Concurrent callers share a single fetch. Errors
-// aren't cached.
+// that goes back to since. It may lack mail delivered since it was fetched, so
+// use Read to find out whether a recent attempt succeeded. Concurrent callers
+// share a single fetch, which uses the ctx of the one that created the entry.
+// Errors aren't cached.
 func (r *Reader) readCached(ctx context.Context, k cacheKey, since mail.Time) (Inventory, error) {
 	r.mu.Lock()
 	e := r.cache[k]
 	if e == nil || since < e.since {
-		// Go back an extra day. Messages are resubmitted in delivery order, so
-		// later ones may have been accepted before this one.
+		// Go back an extra day to avoid another fetch. Messages are resubmitted
+		// in delivery order, so later ones may have been accepted before this
+		// one.
 		e = &cacheEntry{since: since.Add(-24 * time.Hour)}
 		e.read = sync.OnceValues(func() (Inventory, error) { return r.fillEntry(ctx, k, e) })
 		if r.cache == nil {
@@ -214,15 +220,15 @@ func (r *Reader) fillEntry(ctx context.Context, k cacheKey, e *cacheEntry) (Inve
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.cached += len(inventory.FolderByID) // FolderByID has one entry per message
+	r.cachedMessages += len(inventory.FolderByID) // FolderByID has one entry per message
 	remove := func() {
-		r.cached -= len(inventory.FolderByID)
+		r.cachedMessages -= len(inventory.FolderByID)
 		if r.cache[k] == e {
 			delete(r.cache, k)
 		}
 	}
 
-	if err != nil || r.cached > maxCachedMessages {
+	if err != nil || r.cachedMessages > maxCachedMessages {
 		remove()
 		return inventory, err
 	}

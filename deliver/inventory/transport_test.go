@@ -185,7 +185,7 @@ func TestInventoriesAreEvictedFromCache(t *testing.T) {
 		r := s.transport.Reader
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if got := fmt.Sprint(len(r.cache), r.cached); got != "0 0" {
+		if got := fmt.Sprint(len(r.cache), r.cachedMessages); got != "0 0" {
 			t.Errorf("inventories and messages in memory: %s", got)
 		}
 	})

@@ -46,13 +46,14 @@ type Resolver struct {
 
 	mu           sync.Mutex
 	cache        map[question]*answer
-	failingSince time.Time // zero if the last query succeeded
+	failingSince time.Time // see FailingSince
 }
 
 // FailingSince returns the start of the current run of failed queries, or the
-// zero time if the last query succeeded or none has been made. Individual
-// domains often fail, but a long run of failures points to a problem with the
-// resolvers.
+// zero time if the last query succeeded or none has been made. An answer that
+// the name doesn't exist counts as a success, unless the resolver says the same
+// of the root zone. Individual domains often fail, but a long run of failures
+// points to a problem with the resolvers.
 func (r *Resolver) FailingSince() time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -127,8 +128,9 @@ func (r *Resolver) Hosts(ctx context.Context, domain string) ([]Host, error) {
 		addrs, err := r.lookupAddresses(ctx, record.Mx)
 		loops = slices.ContainsFunc(addrs, func(a netip.Addr) bool { return r.isSelf(record.Mx, a) })
 		if loops {
-			// A host with the same or a worse preference could send the mail
-			// back to us (RFC 5321 §5.1).
+			// selectRecords only recognizes our cluster by name, and this host
+			// has one of our addresses. Drop the hosts of equal or worse
+			// preference too, as they could send the mail back to us.
 			hosts = hosts[:preferred]
 			break
 		}
@@ -151,11 +153,13 @@ func (r *Resolver) Hosts(ctx context.Context, domain string) ([]Host, error) {
 
 // selectRecords returns the usable MX records from a, the answer to domain's MX
 // query, in order of preference. If one of them names our own cluster, only
-// more preferred records are kept, to prevent a mail loop (RFC 5321 §5.1).
+// strictly preferred records are kept, since the others could send the mail
+// back to us (RFC 5321 §5.1).
 func (r *Resolver) selectRecords(domain string, a *answer) ([]*dns.MX, error) {
 	if a.nxdomain {
 		return nil, mail.Replyf(550, "5.1.2", "the domain %s does not exist", domain)
 	}
+	// The answer is shared with the cache, so don't modify it.
 	records := slices.Clone(a.mx)
 	if len(records) == 1 && records[0].Mx == "." {
 		return nil, mail.Replyf(556, "5.1.10", "%s does not accept mail (null MX)", domain)
@@ -170,8 +174,6 @@ func (r *Resolver) selectRecords(domain string, a *answer) ([]*dns.MX, error) {
 
 	ours := slices.IndexFunc(records, func(mx *dns.MX) bool { return r.isSelf(mx.Mx, netip.Addr{}) })
 	if ours >= 0 {
-		// Cut the list at the first record with the same preference as ours.
-		// Hosts of equal rank could send the mail straight back to us.
 		preference := records[ours].Preference
 		n := slices.IndexFunc(records, func(mx *dns.MX) bool { return mx.Preference == preference })
 		records = records[:n]
@@ -212,7 +214,8 @@ func (r *Resolver) parseLiteral(domain string) ([]Host, error) {
 }
 
 // lookupAddresses returns a host's addresses, alternating between IPv6 and
-// IPv4. Query errors are returned only if no address was found.
+// IPv4. Query errors are returned only if no address was found. It isn't an
+// error if the host doesn't exist or has no addresses.
 func (r *Resolver) lookupAddresses(ctx context.Context, name string) ([]netip.Addr, error) {
 	ipv6, err6 := r.lookup(ctx, name, dns.TypeAAAA)
 	ipv4, err4 := r.lookup(ctx, name, dns.TypeA)

@@ -15,8 +15,9 @@ import (
 )
 
 // maxReplySize limits the bytes we'll read between commands. It's large
-// because, after the final dot, an LMTP server may send 100 multiline replies
-// of up to 512 bytes per line (RFC 5321 §4.5.3.1.5).
+// because, after the final dot, an LMTP server sends a reply for each
+// recipient. There may be 200 of them, and each may have several lines of up to
+// 512 bytes (RFC 5321 §4.5.3.1.5).
 const maxReplySize = 256 << 10
 
 var (
@@ -42,7 +43,7 @@ type conn struct {
 	replySize   int         // bytes read since the last command
 	received    []byte      // input not yet consumed as a reply
 	interrupted atomic.Bool // watchForInput saw the server send data or hang up
-	watchErr    error       // read error seen by watchForInput
+	watchErr    error       // read error seen by watchForInput; only valid after stop has returned
 
 	secrets mail.Secrets // login credentials to redact from the server's replies
 }
@@ -72,8 +73,9 @@ func (c *conn) send(cmd *command) error {
 	return err
 }
 
-// prepare serializes commands and starts the first one's timeout. It returns
-// errUnsolicited if there's unread input from the server.
+// prepare serializes commands and starts the first one's timeout, leaving the
+// caller to write the text. It returns errUnsolicited if there's unread input
+// from the server.
 func (c *conn) prepare(commands ...*command) (string, error) {
 	var text strings.Builder
 	for _, cmd := range commands {
@@ -116,7 +118,8 @@ func (c *conn) Write(b []byte) (int, error) {
 }
 
 // readReply reads the reply to cmd. If the code doesn't match cmd.wantCode, it
-// returns both the reply and a replyError.
+// returns both the reply and a replyError. After any other error, the reply's
+// code is 0.
 func (c *conn) readReply(cmd *command) (mail.Reply, error) {
 	code, lines, err := c.readLines(cmd)
 	return parseReply(code, lines...), err
@@ -134,6 +137,7 @@ func (c *conn) readLines(cmd *command) (code int, lines []string, err error) {
 	}
 
 	last := lines[len(lines)-1]
+	// Reject a code such as 000, since a code of 0 means that there's no reply.
 	if !hasCode(last) || last[0] == '0' {
 		return 0, nil, fmt.Errorf("invalid reply: %s", mail.CleanText(last, maxReplyLine))
 	}
@@ -156,7 +160,6 @@ func (c *conn) readLines(cmd *command) (code int, lines []string, err error) {
 // fails first, the error quotes any partial reply, since it may explain why.
 func (c *conn) receiveReply() (lines []string, err error) {
 	for next := 0; ; {
-		// Consume any complete lines in the buffer.
 		for {
 			length := bytes.IndexByte(c.received[next:], '\n') + 1
 			if length == 0 {
@@ -213,11 +216,11 @@ const maxReplyLine = 1000
 // watchForInput reads from the connection in the background at times when the
 // server should be silent: while we're sending a message, and while the session
 // is idle. If the server sends data or hangs up, any write in progress is
-// interrupted.
+// interrupted. c must have no read deadline, which is how readLines leaves it.
 //
-// The caller must call stop before reading from c again. stop keeps watching
-// for up to grace, and then reports whether the server has sent data or hung
-// up.
+// The caller must call stop before reading from c or using c.received again.
+// stop keeps watching for up to grace, and then reports whether the server has
+// sent data or hung up.
 func (c *conn) watchForInput() (stop func(grace time.Duration) bool) {
 	c.interrupted.Store(len(c.received) > 0)
 	done := make(chan struct{})
@@ -229,7 +232,7 @@ func (c *conn) watchForInput() (stop func(grace time.Duration) bool) {
 		n, err := c.Conn.Read(c.buffer[:])
 		var timeout net.Error
 		if n == 0 && errors.As(err, &timeout) && timeout.Timeout() {
-			return // stop was called
+			return // only stop sets a read deadline
 		}
 		c.received = append(c.received, c.buffer[:n]...)
 		c.watchErr = err

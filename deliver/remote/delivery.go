@@ -38,11 +38,13 @@ import (
 // server limits recipients or messages, or if we fall back to another of the
 // domain's servers.
 type delivery struct {
-	*session       // current session, or nil if we couldn't open one
-	attempt        *deliver.Attempt
-	header         []byte                    // header fields to prepend to the content
-	from           string                    // encoded reverse-path
-	recipientAddrs []string                  // encoded addresses, indexed like attempt.Recipients; "" if invalid
+	*session // current session, or nil if we couldn't open one
+	attempt  *deliver.Attempt
+	header   []byte // header fields to prepend to the content
+	from     string // encoded reverse-path
+	// recipientAddrs holds the encoded addresses, indexed like
+	// attempt.Recipients. An invalid one is "", and already has a result.
+	recipientAddrs []string
 	needsUTF8      bool                      // the message or an address requires SMTPUTF8
 	results        []deliver.RecipientResult // one per recipient; Reply.Code is 0 while pending
 	// vetoed is set if Attempt.BeginFinalStep told us to stop, for example
@@ -69,12 +71,12 @@ type delivery struct {
 
 // transact runs one transaction for the pending recipients and reports whether
 // the session can be reused. If it can and d.hasMoreRecipients is set,
-// Transport.useSession runs another.
+// Transport.useSession runs another. Failures are recorded in d.results.
 //
-// transact returns errNeedNewConnection if any recipients need to be retried on
-// a new connection. Those retries are only limited by the attempt's deadline,
-// so each must make progress: it follows a reused session or failed pipelining,
-// or some recipient has been given a result.
+// The only error is errNeedNewConnection, which retries the pending recipients
+// on a new connection. Those retries are only limited by the attempt's
+// deadline, so each must make progress: it follows a reused session or failed
+// pipelining, or some recipient has been given a result.
 func (d *delivery) transact() (reusable bool, err error) {
 	d.hasMoreRecipients = false
 	d.sentIndexes, d.acceptedIndexes = nil, nil
@@ -100,7 +102,6 @@ func (d *delivery) transact() (reusable bool, err error) {
 		return false, errNeedNewConnection
 	}
 
-	// A reused session starts with RSET.
 	if d.sessionReused && d.runCommand(commands.reset) != nil {
 		return false, errNeedNewConnection
 	}
@@ -166,8 +167,9 @@ func (d *delivery) continueAfter(reusable bool) (bool, error) {
 }
 
 // chooseRecipients returns the indexes of the recipients for the next
-// transaction, omitting duplicate addresses. It sets d.hasMoreRecipients if they don't
-// all fit.
+// transaction. It sets d.hasMoreRecipients if they don't all fit. A duplicate
+// address is chosen only once, and setResult gives all its recipients the same
+// result.
 func (d *delivery) chooseRecipients() (chosen []int) {
 	isChosen := make(map[string]bool)
 	limit := d.limits.get(d.target.addr)
@@ -248,8 +250,9 @@ func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 
 // abortTransaction handles an RCPT or DATA failure that aborts the transaction.
 // It returns errNeedNewConnection if an earlier transaction on the connection
-// could be the cause. Otherwise it fails all pending recipients. If we
-// pipelined, the session can't be reused, since we've already sent DATA.
+// could be the cause. Otherwise it fails all pending recipients, including
+// those accepted at RCPT. failTransaction decides whether the session can be
+// reused, but it never can if we pipelined, since we've already sent DATA.
 func (d *delivery) abortTransaction(err error) (reusable bool, _ error) {
 	if isOutOfSync(err) {
 		for _, i := range d.sentIndexes {
@@ -266,9 +269,10 @@ func (d *delivery) abortTransaction(err error) (reusable bool, _ error) {
 }
 
 // sendMessage sends the message up to, but not including, the final dot. It
-// returns false if the dot must not be sent because the message is incomplete,
-// the server has already replied, or Attempt.BeginFinalStep vetoed the
-// delivery.
+// returns false if the dot must not be sent. If that's because the message is
+// incomplete or the server has already replied, it records the failure in
+// d.results. If Attempt.BeginFinalStep vetoed the delivery, the recipients stay
+// pending.
 func (d *delivery) sendMessage() bool {
 	content, err := d.attempt.Open()
 	if err != nil {
@@ -317,7 +321,8 @@ func (r *errorReader) Read(b []byte) (int, error) {
 func finalDot() *command { return &command{line: ".", wantCode: "250", timeout: finalTimeout} }
 
 // finishSMTP sends the final dot and applies the single reply to all accepted
-// recipients.
+// recipients. It lowers the server's recipient limit if the reply is missing,
+// but not if it's a 421.
 func (d *delivery) finishSMTP() (reusable bool) {
 	r, err := d.conn.exchange(finalDot())
 	rejection, replied := serverReply(err)
@@ -337,7 +342,7 @@ func (d *delivery) finishSMTP() (reusable bool) {
 	}
 	// All the accepted recipients have the same reply, so check any of them.
 	first := d.results[d.acceptedIndexes[0]]
-	return !first.Reply.Temporary() // after a 4xx, the server may not take more mail on this connection
+	return !first.Reply.Temporary() // after a 4xx, including an Uncertain result, the connection may not take more mail
 }
 
 // finishLMTP sends the final dot and reads one reply per accepted recipient
@@ -383,8 +388,10 @@ func (d *delivery) finishLMTP() (reusable bool) {
 
 	if len(d.sentIndexes) > len(d.acceptedIndexes) {
 		// Some servers also reply for recipients that they rejected at RCPT,
-		// which shifts the replies. Send QUIT to flush out any extras. A
-		// rejection can only be trusted if we get as far as the reply to QUIT.
+		// which shifts the replies (see matchReplies). Send QUIT to flush out
+		// any extras. A rejection may belong to another recipient, so we trust
+		// it only if we're sure that we saw every reply: no result is Uncertain
+		// or Down (reusable), and the reply to QUIT arrived.
 		surplus, gotQuitReply := d.quit()
 		mayBeShifted := rejected && !(reusable && gotQuitReply)
 		ambiguous = ambiguous || mayBeShifted || !d.matchReplies(surplus)

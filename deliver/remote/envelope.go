@@ -14,15 +14,21 @@ import (
 // parameters for MAIL and RCPT, and a few header fields. Much of it comes from
 // an untrusted sender, and it has to be adapted to the extensions that each
 // server supports.
+//
+// encodeAddresses runs before we connect. Each transaction then adapts the
+// addresses in place for the current session's server, with
+// convertDomainsToASCII and useNullSenderIfNeeded. If that isn't enough,
+// checkSupported rejects the message, or chooseRecipients the recipient.
 
 // encodeAddresses parses and re-encodes the envelope addresses into d.from and
 // d.recipientAddrs, so that they can't inject SMTP syntax. It sets d.needsUTF8
-// if any of them requires SMTPUTF8. Recipients with invalid addresses are
-// rejected, and so are all of them if the sender's is invalid. It reports
-// whether any are left to deliver to.
+// if any of them requires SMTPUTF8. A recipient with an invalid address is
+// rejected and its entry left empty. If the sender's is invalid, all are
+// rejected. It reports whether any are left to deliver to.
 //
 // Mail for user+detail@domain is queued for the mailbox user@domain. If
-// withDetail is set, the "+detail" is added back.
+// withDetail (the next hop's KeepDetail setting) is set, the "+detail" is added
+// back.
 func (d *delivery) encodeAddresses(withDetail bool) bool {
 	a := d.attempt
 	if a.ReversePath != "" {
@@ -112,7 +118,7 @@ func (s *session) checkUTF8Support(address string) *mail.Reply {
 }
 
 // messageSize returns the message's size in bytes, including the overlay (our
-// edits to the stored header) and the fields that we prepend.
+// edits to the stored header) and the fields that we prepend (d.header).
 func (d *delivery) messageSize() int64 {
 	return d.attempt.Overlay.Size(d.attempt.Content.Size) + int64(len(d.header))
 }
@@ -123,8 +129,9 @@ func (d *delivery) messageSize() int64 {
 // received the message before, since we might otherwise suppress the first
 // reply or redirect.
 func (d *delivery) autoReplySuppressionFields() string {
-	// A repeat delivery has only one recipient per transaction (see
-	// chooseRecipients), so it's enough to check the first that passed RCPT.
+	// If any recipient has received the message before, chooseRecipients allows
+	// only one per transaction, so it's enough to check the first that passed
+	// RCPT.
 	i := d.acceptedIndexes[0]
 	if !d.attempt.Recipients[i].DeliveredBefore {
 		return ""
@@ -134,8 +141,9 @@ func (d *delivery) autoReplySuppressionFields() string {
 	return "X-Auto-Response-Suppress: All\r\nX-IgnoreVacation: yes\r\nX-Sieve-Redirected-From: " + d.recipientAddrs[i] + "\r\n"
 }
 
-// mailCommand returns a MAIL command. It accepts any 25x reply, since clients
-// needn't interpret the last digit (RFC 5321 §4.3.2).
+// mailCommand returns a MAIL command. It declares BODY=8BITMIME whenever the
+// server offers it, since that's valid for 7-bit messages too. It accepts any
+// 25x reply, since clients needn't interpret the last digit (RFC 5321 §4.3.2).
 func (s *session) mailCommand(from string, utf8 bool) *command {
 	c := &command{line: "MAIL FROM:<" + from + ">", wantCode: "25", timeout: mailTimeout}
 	if s.offers("8BITMIME") {
@@ -151,7 +159,8 @@ func rcptCommand(to string) *command {
 	return &command{line: "RCPT TO:<" + to + ">", wantCode: "25", timeout: rcptTimeout}
 }
 
-// usesDSN reports whether to send DSN parameters (RFC 3461) to this server.
+// usesDSN reports whether to send DSN parameters (RFC 3461) to this server. The
+// next hop's NoDSN setting turns them off.
 func (d *delivery) usesDSN() bool { return d.offers("DSN") && !d.target.settings.NoDSN }
 
 // mailParameters returns the SIZE and DSN parameters for MAIL, each preceded by
@@ -189,7 +198,7 @@ func (d *delivery) rcptParameters(i int) (text string) {
 		text = " NOTIFY=" + events
 	}
 
-	// ORCPT is the value given by the sender, such as "rfc822;user@example.org".
+	// ORCPT is the sender's value after decoding, such as "rfc822;user@example.org".
 	kind, address, _ := strings.Cut(params.ORCPT, ";")
 	switch {
 	case address == "" || !mail.IsPrintable(address): // omit ORCPT

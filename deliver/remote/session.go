@@ -20,8 +20,8 @@ import (
 
 // This file sets up and tears down sessions: greeting, EHLO, TLS, login and
 // QUIT. If a connection can't meet the security requirements in
-// target.settings, we don't use it, and return a temporary error so that the
-// mail stays queued.
+// target.settings, we don't use it. No failure to open a session bounces mail,
+// not even a 5xx greeting: delivery.failUnreachable defers the recipients.
 
 // session is a connection that's ready for MAIL. It has completed EHLO, along
 // with any TLS and authentication that the target requires.
@@ -57,7 +57,8 @@ type setupError struct {
 
 func (e setupError) Unwrap() error { return e.error }
 
-// peerOf returns c's remote IP address, or the zero value for a Unix socket.
+// peerOf returns c's remote IP address. For a Unix socket it returns the zero
+// value, since AddrPort accepts a nil receiver.
 func peerOf(c net.Conn) netip.Addr {
 	tcp, _ := c.RemoteAddr().(*net.TCPAddr)
 	return tcp.AddrPort().Addr().Unmap()
@@ -288,8 +289,8 @@ func (s *session) sendLogin(lines []string, secrets mail.Secrets) error {
 }
 
 // runDialogue sends lines[0] as a command, and each further line in response to
-// a 334 challenge. It returns the last reply, and doesn't treat a rejection as
-// an error.
+// a 334 challenge. It returns the last reply. A rejection isn't an error,
+// because a command with no wantCode accepts any reply.
 func (s *session) runDialogue(lines ...string) (r mail.Reply, err error) {
 	for _, line := range lines {
 		r, err = s.conn.exchange(&command{line: line, timeout: greetingTimeout})

@@ -24,17 +24,20 @@ import (
 
 // Sums holds the delivery totals for all databases, as one series each.
 //
-// Sums is safe for concurrent use. Queries only return accurate totals while
-// Complete reports true.
+// Sums is safe for concurrent use, and mu guards all of its fields. Queries
+// only return accurate totals while Complete reports true.
 type Sums struct {
-	mu           sync.Mutex
-	complete     bool               // guarded by mu; see Complete
-	databases    map[string]*series // guarded by mu; keyed by tables.SafetyNetPrefix, since changes arrive as table keys
-	scannedIndex uint64             // guarded by mu; last log index included in Rebuild's scan
-	backlog      *backlog           // guarded by mu; nil unless Rebuild is running
+	mu       sync.Mutex
+	complete bool // see Complete
+	// databases is keyed by tables.SafetyNetPrefix, since changes arrive as
+	// table keys. It may be nil while the sums are incomplete.
+	databases    map[string]*series
+	scannedIndex uint64   // last log index included in Rebuild's scan
+	backlog      *backlog // nil unless Rebuild is running
 }
 
-// backlog buffers the commits made while Rebuild is running.
+// backlog buffers the commits made while Rebuild is running. Rebuild compares
+// the pointer to find out whether Reset was called during its scan.
 type backlog struct{ commits []commit }
 
 // Sum is a number of deliveries and their total message size.
@@ -80,7 +83,7 @@ func (s *Sums) Update(index uint64, changes []tables.SafetyNetChange) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.complete && index > s.scannedIndex: // Rebuild has already counted older commits
+	case s.complete && index > s.scannedIndex: // a commit can get here after Rebuild's scan has counted it
 		s.apply(changes...)
 	case s.backlog != nil:
 		s.backlog.commits = append(s.backlog.commits, commit{index: index, changes: changes})
@@ -107,7 +110,8 @@ func (s *Sums) ensureSeries(prefix string) *series {
 }
 
 // databasePrefix returns the part of a TabSafetyNet key that identifies the
-// database. That table is an index with one key per delivery.
+// database, which equals its tables.SafetyNetPrefix. That table is an index
+// with one key per delivery.
 func databasePrefix(k []byte) string { return string(k[:len(k)-suffixLength]) }
 
 const suffixLength = 8 + len(mail.ID{}) + 2 // what follows the prefix: time, message ID and recipient index
@@ -150,8 +154,8 @@ func (s *Sums) Hours(database string) (hours []Hour) {
 }
 
 // Since returns the sum of the deliveries to database at or after start. If
-// start falls inside a span, part of that span's total doesn't count, so Since
-// reads its remaining deliveries from t instead.
+// start falls inside a span, that span's total includes earlier deliveries, so
+// Since counts the later ones individually by reading them from t.
 func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum) {
 	// Add up the spans that begin at or after start. find returns the last span
 	// that begins at or before start, or -1 if there's none, so unless it's an

@@ -227,12 +227,12 @@ func findDatabaseReference(t *tables.Tx, name string) string {
 func hasQueuedMail(t *tables.Tx, name string) bool {
 	for _, queue := range mail.DatabaseQueues(name) {
 		// Parked mail can't be attempted at the moment. All other mail is
-		// listed by Due, under the member that will deliver it.
+		// listed by QueueEntries, under the member that will deliver it.
 		if t.HasParked(queue) {
 			return true
 		}
 		for m := range t.Members() {
-			for range t.Due(m.ID, queue) {
+			for range t.QueueEntries(m.ID, queue) {
 				return true
 			}
 		}

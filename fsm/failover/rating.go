@@ -82,7 +82,8 @@ type StandbyState struct {
 	// IsUnseeded means that the copy is new or was emptied, and its initial
 	// sync hasn't finished.
 	IsUnseeded bool
-	// MayBeEmpty means that it responds, but may have lost its mailboxes.
+	// MayBeEmpty means that it responds, but may have lost its mailboxes, as
+	// when a blank machine has taken over a lost server's address.
 	MayBeEmpty bool
 	IsReverted bool // the server came back with an older disk and hasn't been resynced
 
@@ -92,8 +93,8 @@ type StandbyState struct {
 	HasFailedMailboxes bool // replication is failing for some or all mailboxes
 	IsBehind           bool // mailboxes are waiting to be synced, or replication has stopped reporting
 	Differs            bool // the servers have different settings or users
-	// IsUncompared means that a server couldn't reach the other one to look for
-	// such differences.
+	// IsUncompared means that one of the servers has reported that it can't
+	// reach the other to look for such differences.
 	IsUncompared bool
 }
 
@@ -152,42 +153,42 @@ const (
 	// it's considered silent. Servers normally report every ten seconds.
 	MaxServerSilence = 90 * time.Second
 	// maxPartnerSilence is the equivalent for the replication service that
-	// keeps a pair of copies, called partners, in sync. The service doesn't
-	// report failures until they've lasted 15 seconds.
+	// keeps a pair of copies, called partners, in sync. It must allow for the
+	// service skipping its reports during the first 15 seconds of a failure.
 	maxPartnerSilence = time.Minute
 )
 
 // RateCopy rates c, a passive copy of d, based on its health checks,
 // replication reports and server reports.
 func RateCopy(t tables.Tables, d tables.Database, c tables.Copy, now mail.Time) Rating {
-	server, r := t.ServerOf(d.Name, c.Name), d.ReplicationOf(c.Name)
+	server, replication := t.ServerOf(d.Name, c.Name), d.ReplicationOf(c.Name)
 	s := StandbyState{
 		IsShutDown: server.Reboot.IsDown(),
 		IsDead:     !t.HealthOf(d, c.Name).Healthy,
-		IsUnseeded: r.Unseeded,
+		IsUnseeded: replication.Unseeded,
 		MayBeEmpty: MayBeEmpty(t, d, c),
 		IsReverted: server.Revert.IsPending,
 	}
 
-	// Exceptions are mailboxes that are behind the rest. Ignore those that
-	// belong to disabled accounts, which don't need repair. Like r.Failures and
-	// r.Waiting below, the counts are numbers of mailboxes.
-	hasException := r.Exceptions != nil && r.Exceptions.Count > r.Exceptions.Disabled
+	// Failures, Waiting and the exception counts are all numbers of mailboxes.
+	// Ignore exceptions that belong to disabled accounts, which don't need
+	// repair.
+	hasException := replication.Exceptions != nil && replication.Exceptions.Count > replication.Exceptions.Disabled
 	// Only the replication service between partners is expected to report
 	// regularly. It doesn't report on a copy while that copy is active, so
 	// measure its silence from the last activation (d.ActivatedAt) at the
 	// earliest.
-	isPartnerSilent := d.ArePartners(d.Active, c.Name) && now.Sub(max(r.ReportedAt, d.ActivatedAt)) > maxPartnerSilence
-	s.HasFailedMailboxes = r.Failures > 0 || hasException
-	s.IsBehind = r.Waiting > 0 || isPartnerSilent
+	isPartnerSilent := d.ArePartners(d.Active, c.Name) && now.Sub(max(replication.ReportedAt, d.ActivatedAt)) > maxPartnerSilence
+	s.HasFailedMailboxes = replication.Failures > 0 || hasException
+	s.IsBehind = replication.Waiting > 0 || isPartnerSilent
 
 	s.addReports(t, d, server, now)
 	return Rate(s)
 }
 
 // addReports fills in the fields that come from server reports. own is the
-// record for the copy being rated. Records are decoded afresh on each read, so
-// it's safe to filter them in place.
+// record for the copy being rated, or zero if its server has never reported. t
+// returns a new copy of each record, so it's safe to filter them in place.
 func (s *StandbyState) addReports(t tables.Tables, d tables.Database, own tables.ServerRecord, now mail.Time) {
 	// A server takes a while to send its first report after booting. Until
 	// then, keep using the last one from before the shutdown.
@@ -196,7 +197,8 @@ func (s *StandbyState) addReports(t tables.Tables, d tables.Database, own tables
 	}
 
 	servers := t.Servers(d.Name)
-	// If none of the database's servers has ever reported, we don't expect this one to.
+	// A server that has never reported counts as silent only if another of the
+	// database's servers has reported.
 	s.IsSilent = len(servers) > 0 && isSilent(own)
 	if !s.IsSilent {
 		s.Report = own.Report

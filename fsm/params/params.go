@@ -62,14 +62,16 @@ type Params struct {
 // documentation are all driven by it, which keeps them consistent.
 type Parameter struct {
 	Name         string
-	SinceFormat  uint64 // earliest Raft log format that can set it (see fsm.Format); required
+	SinceFormat  uint64 // earliest Raft log format that can set it (see fsm.Format); use the latest for a new parameter
 	Default      string
-	Unit         string              // suffix for an integer value, such as "/s"; optional in input
-	ExchangeName string              // name of the equivalent Exchange Server parameter, if any
-	Exchange     string              // Exchange Server's default; empty if it has nothing comparable
-	Doc          string              // description for the CLI and docs/reference/parameters.md
-	field        reflect.StructField // corresponding field of Params
-	constraint   constraint
+	Unit         string // suffix for an integer value, such as "/s"; optional in input
+	ExchangeName string // Exchange Server's name for it, if Exchange has such a parameter
+	// Exchange is the value, in Set's syntax, that matches Exchange Server's
+	// default behavior. It's empty if nothing is comparable.
+	Exchange   string
+	Doc        string              // description for the CLI and docs/reference/parameters.md
+	field      reflect.StructField // corresponding field of Params
+	constraint constraint
 }
 
 // constraint parses and validates a parameter's values.
@@ -89,7 +91,12 @@ func (d Parameter) Choices() []string { return d.constraint.choices }
 // Day is a duration of 24 hours.
 const Day = 24 * time.Hour
 
-// Parameters lists all parameters in display order.
+// Parameters lists all parameters in display order. To add one, see "Add a
+// parameter" in CONTRIBUTING.md.
+//
+// The replicated state only stores values that have been set. Changing a
+// default therefore affects existing clusters, and makes members disagree
+// during an upgrade.
 //
 // A message's primary server is the member that delivers it, and its shadow
 // server is the member that takes over if the primary fails. To resubmit mail
@@ -310,6 +317,7 @@ func (d Parameter) Value(p Params) any {
 }
 
 // Text formats the parameter's value in p, using the syntax that Set accepts.
+// An int64 is always a size in bytes.
 func (d Parameter) Text(p Params) string {
 	switch v := d.Value(p).(type) {
 	case time.Duration:
@@ -378,7 +386,6 @@ func (p *Params) RequiresShadow() bool {
 	return p.ShadowRedundancyEnabled && p.RejectMessageOnShadowFailure
 }
 
-// maxRetryDelays is the maximum number of delays in retry-schedule.
 const maxRetryDelays = 50
 
 func parseSchedule(text string) (delays []time.Duration, err error) {

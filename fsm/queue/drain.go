@@ -21,9 +21,9 @@ import (
 //     Anything that can't be moved yet is retried in the next pass.
 //
 // The drain is complete when a pass leaves no message depending on the member.
-// The same passes also clean up after a member that was removed without a
-// drain. Once takeover.go has moved its active messages, its Phase becomes
-// PhaseHolders until the passes have moved the rest.
+// A member that was removed without a drain goes through the same passes.
+// takeover.go first moves its active messages, and then sets Member.Phase to
+// PhaseHolders, which endPass changes to PhaseDone once the rest have moved.
 //
 // A full drain moves every message. A maintenance drain only moves active ones,
 // because moving the Safety Net can take hours in a large cluster. A failover
@@ -188,9 +188,9 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Result {
 
 // drainMessages processes the next batch of a drain pass, examining messages in
 // ID order and reassigning those that belong to m. To keep each log entry fast,
-// it stops after rows messages, or earlier if they have many recipients
-// (BudgetExhausted). The result's Count is the number moved off m, and More is
-// set until the pass is over. The caller must save m.
+// it stops after rows messages (clamped by LimitRows), or earlier if they have
+// many recipients (BudgetExhausted). The result's Count is the number moved off
+// m, and More is set until the pass is over. The caller must save m.
 func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 	// Without a partner, restart a maintenance drain as a full drain. Unlike
 	// resetDrain, this doesn't invalidate a HandOver in flight.
@@ -267,9 +267,10 @@ func activeMessages(t *tables.Tx, member mail.MemberID, after mail.ID, rows int)
 	return tables.LoadEach(slices.Values(ids), t.Message)
 }
 
-// partnerProgress returns the highest log index up to which one of m's partners
-// has all the content. ok is false if m has no partner. m itself never counts,
-// since a draining or removed member isn't in service.
+// partnerProgress returns the highest Member.Complete among m's partners, which
+// is the log index up to which that partner has stored all the content. ok is
+// false if m has no partner. m itself never counts, since a draining or removed
+// member isn't in service.
 func partnerProgress(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) {
 	for _, other := range t.Settings().Members {
 		isPartner := !m.Witness && other.InShard(m.Shard)
@@ -281,10 +282,11 @@ func partnerProgress(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) 
 }
 
 // isSecondHolder reports whether m's drain must wait for msg even though m is
-// neither its primary nor its shadow server. This happens when the entire shard
-// is draining, and the message has moved to a primary server outside the shard
-// and has no shadow server. The shard's members are then its only backup, so if
-// they left, it would be on a single disk.
+// neither its primary nor its shadow server, so there's nothing to reassign.
+// This happens when the entire shard is draining, and the message has moved to
+// a primary server outside the shard and has no shadow server. The shard's
+// members are then its only backup, so if they left, it would be on a single
+// disk.
 func isSecondHolder(s *tables.Settings, msg *tables.Message, m *tables.Member) bool {
 	if msg.Shadow != 0 || m.RetiredAt != 0 {
 		return false
@@ -324,9 +326,9 @@ func endPass(t *tables.Tx, m *tables.Member) {
 }
 
 // replaceMember replaces m as msg's primary or shadow server, if that's
-// currently possible, and otherwise leaves msg for a later pass. It doesn't
-// replace a running primary server of an active message, which has to propose
-// HandOver itself.
+// currently possible, and otherwise leaves msg for a later pass. For a finished
+// message, replaceHolder handles both roles. A running primary server of an
+// active message isn't replaced, because it has to propose HandOver itself.
 func replaceMember(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	if !msg.Active() {
 		replaceHolder(t, msg, m)

@@ -82,8 +82,9 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		recordFault(t, e.Message, r.Fault, by)
 	}
 	if isOwner {
-		// Apply any directory changes first, so that failures at an old
-		// destination don't count.
+		// Reroute the recipients whose destination has changed in the
+		// directory. hasMoved then recognizes outcomes from the old
+		// destination, so that failures there don't count.
 		rerouteUndelivered(t, e.Message, r.Outcomes)
 	}
 
@@ -98,10 +99,8 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		dsn, rejection = admitFailures(t, e.Message, r)
 	}
 
-	// restored collects the recipients that a resubmission has just reached.
-	// clearEarlierFailures then updates the original message and its other
-	// resubmissions, so that they no longer count as mail that those recipients
-	// are missing.
+	// restored collects the recipients that a resubmission has just reached,
+	// which makes up for any earlier resubmissions that failed to reach them.
 	var restored []int
 	for _, o := range r.Outcomes {
 		if !hasRecipient(e.Message, o.Recipient) {
@@ -120,7 +119,7 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		case !isFailure(e.Message, o): // for example, the recipient already has a final result
 		case rejection == nil:
 			applyFailure(t, e.Message, o, by)
-		default: // the failure can't be recorded, so retry the recipient
+		default: // the failure can't be recorded, so leave the recipient pending for another attempt
 			e.Recipients[o.Recipient].NextAttempt = t.Now().Add(unrecordedFailureDelay)
 		}
 	}
@@ -132,8 +131,8 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		createDSN(t, e.Message, *r.Bounce, dsn)
 	}
 
-	// Notified lists the pending DSNs that the attempt dealt with. They
-	// announce successes, delays or group expansions.
+	// Notified lists the pending success, delay and group expansion
+	// notifications that the attempt dealt with (see dsn.go).
 	if isOwner && len(r.Notified) > 0 {
 		if dsnRejection := applyPendingDSN(t, e.Message, r); rejection == nil {
 			rejection = dsnRejection
@@ -258,9 +257,10 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	}
 
 	// We had recorded this delivery as a failed resubmission (Undelivered) or
-	// bounced it (IsReturned), so a resubmit request may be waiting to send it
-	// again. Cancel that before finishRecipient changes r.Done, which is needed
-	// to find the wait.
+	// bounced it (IsReturned). A resubmit request may be waiting for a member
+	// to come back and send it again, which is no longer necessary. The request
+	// finds the delivery by r.Done, so cancel before finishRecipient changes
+	// that.
 	if r.State == tables.Undelivered || r.IsReturned() {
 		cancelResubmitWaits(t, m, o.Recipient)
 	}
@@ -286,13 +286,11 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		markRestored(r)
 
 		// Each delivery, even a resubmission, normally stays in the Safety Net
-		// for the hold time. Repeated requests could then keep a message
+		// for another hold time. Repeated requests could then keep a message
 		// forever, and bring it back after the user deleted it. A duplicate
-		// therefore leaves immediately if the original message, whose ID
-		// includes its creation time, is older than the hold time.
-		//
-		// If InDoubt is set, the duplicate may be the result of one of our own
-		// earlier attempts, so we treat it as a real delivery.
+		// therefore leaves immediately once the original message is older than
+		// the hold time. The exception is when InDoubt is set, since our own
+		// earlier attempt may have put the message in the mailbox.
 		alreadyInMailbox := o.Duplicate && !r.InDoubt
 		r.LeftSafetyNet = alreadyInMailbox && m.Origin.Time() < t.Ago(t.Params().SafetyNetHoldTime)
 	}
@@ -334,7 +332,7 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 
 	kind := tables.EventDefer
 	switch {
-	case o.Uncertain: // the message may have been delivered anyway
+	case o.Uncertain: // the message may have been delivered anyway, which is what InDoubt records
 		kind, r.InDoubt = tables.EventUncertain, true
 	case m.Request != 0:
 		kind = tables.EventResubmitDefer
@@ -348,8 +346,8 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 
 	r.Attempts++
 	r.NextAttempt = min(max(o.Next, t.Now()), t.Now().Add(maxRetryDelay))
-	// o.Doubt is set if the server rejected the message permanently, but we're
-	// treating that as a deferral for now. It's unrelated to InDoubt.
+	// o.Doubt is set if the server rejected the recipient as unknown, but we're
+	// retrying in case its user database was down.
 	r.Reply, r.Remote, r.RejectionDoubt = &o.Reply, o.Remote, o.Doubt
 }
 
@@ -398,8 +396,7 @@ func attemptEvent(t *tables.Tx, kind tables.EventKind, by mail.MemberID, r *tabl
 // finishIfDone marks an active message as finished, which moves it to the
 // primary server's Safety Net. It does nothing if the message has pending
 // recipients or is still being expanded, so it's safe to call after any change.
-// Once the row is saved, the shadow server will notice and acknowledge it with
-// Discard.
+// The shadow server later acknowledges the finished message with Discard.
 func finishIfDone(t *tables.Tx, m *tables.Message) {
 	if !m.Active() || m.Status == tables.StatusExpanding {
 		return
@@ -415,9 +412,11 @@ func finishIfDone(t *tables.Tx, m *tables.Message) {
 }
 
 // Discard records a shadow server's acknowledgment that the listed messages are
-// finished. It no longer has to be ready to deliver them, and keeps them in its
-// Shadow Safety Net. The result's More is set if the entry reached its work
-// limit before the end of the list.
+// finished. Despite the name, which comes from Exchange, nothing is deleted.
+// The shadow server no longer has to be ready to deliver the messages, but
+// keeps them in its own Safety Net. The result's Count is the number
+// acknowledged, and More is set if the entry reached its work limit before the
+// end of the list.
 func Discard(t *tables.Tx, c command.Discard) (result command.Result) {
 	for _, id := range c.IDs {
 		if t.BudgetExhausted() {

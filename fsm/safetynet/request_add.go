@@ -92,7 +92,8 @@ func describeSelection(c command.RequestAdd) string {
 const (
 	maxRequestsOpen = 1000 // Expire has to check every open request
 	// A helpdesk can't cancel its requests, so it's turned away once this many
-	// requests of any kind are open. That leaves slots for administrators.
+	// are open, which leaves slots for administrators. Both limits count every
+	// open request, including shadow requests.
 	maxOwnMailOpen = 100
 	maxRequestText = 1024 // bytes per text field
 	maxRequestList = 1000 // queue IDs or recipients; both lists are rewritten on every update
@@ -192,10 +193,9 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		r.Unresponsive = []mail.MemberID{m.ID}
 	}
 
-	// r selects the mail that an activation's request (r.UnrestoredRequest)
-	// failed to restore, so narrow its interval to the period that can contain
-	// such mail. That mail is retained past the hold time, so there are no gaps
-	// to compute.
+	// r selects the mail that an activation's request failed to restore, so
+	// narrow its interval to the period that can contain such mail. That mail
+	// is retained past the hold time, so we don't compute gaps.
 	if r.UnrestoredRequest != 0 {
 		rejection = limitToUnrestored(t, &r)
 		return r, rejection
@@ -228,6 +228,7 @@ func parseAddresses(t tables.Tables, c command.RequestAdd, r *tables.Request) *m
 	}
 
 	if c.ResubmitTo != "" {
+		// Only check the address. It's resolved again when mail is sent.
 		if _, rejection := resolveResubmitTo(t, c.ResubmitTo); rejection != nil {
 			return rejection
 		}
@@ -252,9 +253,9 @@ func resolveResubmitTo(t tables.Tables, address string) (to directory.Resolved, 
 	}
 }
 
-// addRequest stores a validated request along with its initial shadow requests,
-// and returns it with its new ID. Activations call it too, bypassing the limits
-// in RequestAdd.
+// addRequest stores a validated request, with a shadow request for each lost
+// part, and returns it with its new ID. Activations call it too, bypassing the
+// limits in RequestAdd.
 func addRequest(t *tables.Tx, r tables.Request) tables.Request {
 	r.Created, r.State = t.Now(), tables.RequestRunning
 	e := t.NewRequest(r)
@@ -264,6 +265,8 @@ func addRequest(t *tables.Tx, r tables.Request) tables.Request {
 	return *e.Request
 }
 
+// addShadowRequest stores a new shadow request as a child of r. Advance also
+// calls it, to count the mail of a member that doesn't have one yet.
 func addShadowRequest(t *tables.Tx, r *tables.RequestEdit, part lostPart) *tables.RequestEdit {
 	s := shadowRequest(r.Request, part)
 	s.Created = t.Now()
@@ -273,7 +276,8 @@ func addShadowRequest(t *tables.Tx, r *tables.RequestEdit, part lostPart) *table
 }
 
 // shadowRequest builds a child of r that counts the mail sent from Shadow
-// Safety Nets on behalf of part.member.
+// Safety Nets on behalf of part.member. The parent does all the sending, so the
+// child has no need for its Rate or Unresponsive.
 func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 	return tables.Request{
 		Parent:            r.ID,
@@ -299,8 +303,8 @@ func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 }
 
 // lostPart is a period within a request's interval for which a member can't
-// resubmit the mail it delivered, for example because it was removed along with
-// its Primary Safety Net.
+// resubmit the mail it delivered, for example because it's unavailable or has
+// been removed.
 type lostPart struct {
 	member     mail.MemberID
 	start, end mail.Time
@@ -308,8 +312,7 @@ type lostPart struct {
 
 // lostParts returns a lostPart for each former member whose Primary Safety Net
 // was lost. Each covers the overlap between r's interval and that member's time
-// in the cluster. It omits parts whose mail has expired anyway, meaning that
-// they end by heldSince.
+// in the cluster. Parts whose mail has expired anyway are omitted.
 func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPart) {
 	heldSince := HeldSinceFor(t, r.Database, r.Recipients, now)
 	for f := range t.FormerMembers() {
@@ -323,9 +326,9 @@ func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPa
 }
 
 // computeGaps returns the parts of r's interval for which mail has expired or
-// been purged. heldSince is as far back as the Safety Net reaches for r's
-// database or recipients. A request with no start time only covers unexpired
-// mail, so expiry doesn't cause a gap in it.
+// been purged. The time before the cluster was created (Boundary.Created) isn't
+// a gap, since it had no mail. A request with no start time only covers
+// unexpired mail, so expiry doesn't cause a gap in it.
 func computeGaps(t tables.Tables, r tables.Request, now mail.Time) (gaps []tables.RequestGap) {
 	heldSince := HeldSinceFor(t, r.Database, r.Recipients, now)
 	start := max(r.Start, t.Settings().Boundary.Created)

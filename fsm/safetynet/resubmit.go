@@ -53,8 +53,8 @@ func Advance(t *tables.Tx, c command.Advance) command.Result {
 	rows := tables.LimitRows(c.Rows)
 
 	// An activation's request starts by retrying the database's queued mail,
-	// which hasn't reached any copy yet. RetryCursor starts at the beginning of
-	// TabDue, and is nil once that's done.
+	// which hasn't reached any copy yet. RetryCursor is the position reached in
+	// that mail, and is nil once it's done.
 	if r.RetryCursor != nil {
 		retryQueuedMail(t, r, rows)
 		return command.Result{More: CanAdvance(t.Tables, r.Request, t.Now())}
@@ -81,9 +81,10 @@ func Advance(t *tables.Tx, c command.Advance) command.Result {
 // entry doesn't take too long. They're checked between steps of the scan, so
 // the last step may exceed them.
 //
-// The last two apply if shadow-resubmit-recipients=original, which makes a
-// shadow server look up (resolve) a message's original envelope addresses in
-// the directory again. One address may be a group with many recipients.
+// The last two apply if decider.resolveAgain is set
+// (shadow-resubmit-recipients=original). A shadow server then looks up a
+// message's original envelope addresses in the directory again, and one address
+// may be a group with many recipients.
 const (
 	maxMessages           = 200  // messages created; Tx.MessagesCreated restarts at zero for each log entry
 	maxResolvedRecipients = 2000 // recipients produced by those lookups
@@ -98,7 +99,7 @@ func CanAdvance(t tables.Tables, r *tables.Request, now mail.Time) bool {
 		return false
 	case r.Parent != 0: // a shadow request's work is done by its parent
 		return false
-	case r.RetryCursor != nil || !r.Scanned: // queued mail to retry, or more to scan
+	case r.RetryCursor != nil || !r.Scanned:
 		return true
 	}
 
@@ -132,8 +133,9 @@ func retryQueuedMail(t *tables.Tx, r *tables.RequestEdit, limit int) {
 // again, but the iteration still terminates because the cursor only moves
 // forward.
 func deferredMail(t *tables.Tx, database string, cursor tables.Key, limit int) (ids []mail.ID, next tables.Key) {
-	// TabDue is sorted by member, then queue, then time of the next attempt.
-	// These loops follow the same order, so one cursor covers them all.
+	// TabDue indexes queued mail by member, then queue, then time of the next
+	// attempt. These loops follow the same order, so one cursor covers them
+	// all, and a queue that the cursor has passed yields an empty range.
 	for _, m := range t.Settings().Members {
 		for _, queue := range mail.DatabaseQueues(database) {
 			base := tables.Tab(tables.TabDue).Member(m.ID).Queue(queue)
@@ -168,9 +170,10 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 	}
 	r.ReduceWaiting(w, len(keys))
 
-	// A running member has until fetchDeadline to get the missing content from
-	// another member. Until then, awaitFetch stays true, which sends deliveries
-	// without content back to waiting. Afterward, they can become a gap.
+	// d.awaitFetch starts out true, which sends deliveries whose content is
+	// missing back to waiting. But a running member only has until
+	// fetchDeadline to fetch the content from another member. After that, they
+	// can become a gap.
 	s := t.Settings()
 	member := s.Member(w.Member)
 	isRunning := member != nil && member.Up
@@ -216,7 +219,7 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 		return
 	}
 
-	if c.source.onBehalfOf != 0 { // the primary server can't send it, so a shadow request counts it
+	if c.source.onBehalfOf != 0 { // that member should have sent it but can't, so a shadow request counts it
 		r = shadowRequestFor(t, r, c)
 	}
 
@@ -237,10 +240,10 @@ func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.Req
 			continue
 		}
 
-		// A request can start out with a shadow request for a removed member,
-		// whose interval only covers that member's time in the cluster. The
-		// member could have held older mail too, so widen the interval to
-		// include these deliveries.
+		// s may have been created along with r, for a removed member, and then
+		// only covers that member's time in the cluster. The member could have
+		// held older mail too, so widen the interval to include these
+		// deliveries.
 		for _, i := range c.matchedIndexes {
 			done := c.message.Recipients[i].Done
 			s.Start, s.End = min(s.Start, done), max(s.End, done+1)
@@ -252,10 +255,9 @@ func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.Req
 	return addShadowRequest(t, r, wholeInterval)
 }
 
-// createResubmission queues a new message for c.recipients and c.groups, with
-// the addresses in c.envelope as its envelope recipients. It shares the
-// original's stored content, and copies only the fields needed to deliver it
-// and to resubmit it again later.
+// createResubmission queues a new message for c.recipients and c.groups. It
+// shares the original's stored content, and copies only the fields needed to
+// deliver it and to resubmit it again later.
 func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	old := c.message
 	e := t.CreateFrom(old)
@@ -271,7 +273,8 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	e.Recipients = c.recipients
 	// ContentLost stays set after a member finds the content again. It then
 	// means that only the Holders can be assumed to have it, rather than the
-	// whole shard, which is equally true of the new message.
+	// whole shard (the group of members that store the same mail). That's
+	// equally true of the new message.
 	e.Shard, e.ContentLost = old.Shard, old.ContentLost
 
 	// Assign the primary server, the shadow server and the holders, which are

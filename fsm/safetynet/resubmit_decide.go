@@ -37,9 +37,12 @@ type decider struct {
 	healthyMailboxes tables.NameSet     // mailboxes that replication has kept in sync; used by isExempt
 	// compared lists the mailboxes found to be identical on both copies before
 	// a planned activation. It's used by isExempt.
-	compared     tables.Compared
-	unresponsive []mail.MemberID // members not responding to the leader, even if still marked Up; empty in a dry run
-	unrestoredBy *activation     // if non-nil, only select mail that this activation failed to restore
+	compared tables.Compared
+	// unresponsive lists the members that aren't responding to the leader, even
+	// if they're still marked Up. It only affects selectSender, and is empty in
+	// a dry run.
+	unresponsive []mail.MemberID
+	unrestoredBy *activation // if non-nil, only select mail that this activation failed to restore
 
 	// resolveAgain makes a Shadow Safety Net send a message to whatever its
 	// original envelope resolves to now, rather than to its previous
@@ -99,7 +102,9 @@ type choice struct {
 	matchedIndexes  []int // indexes of the recipients that match the request
 	selectedIndexes []int // subset of matchedIndexes that isn't skipped
 	source          source
-	prior           priorSends // mailboxes and envelope addresses that earlier resubmissions already cover
+	// prior holds what earlier resubmissions already cover: each mailbox's
+	// sendState, and the envelope addresses that were resolved again.
+	prior priorSends
 
 	// The message to create. There is none if recipients and groups are both empty.
 	recipients    []tables.Recipient
@@ -109,7 +114,7 @@ type choice struct {
 
 	// Counts of skipped deliveries, by reason.
 	alreadySent int // already sent, or being sent, to the mailbox
-	underway    int // subset of alreadySent that another request is sending
+	underway    int // subset of alreadySent that another request is still sending (pendingInOtherRequest)
 	moved       int // the mailbox moved to another database
 	removed     int // the mailbox was removed
 	external    int // the address is now external
@@ -140,7 +145,8 @@ func (c *choice) wasDeliveredTo(address string) bool {
 }
 
 // decide returns the choice for m's deliveries. indexes lists the elements of
-// m.Recipients to consider, or is nil for all of them.
+// m.Recipients to consider, or is nil for all of them. If the source must wait,
+// the caller sends nothing, even if the choice has recipients.
 func (d *decider) decide(m *tables.Message, indexes []int) choice {
 	c := choice{message: m, origin: tables.OriginOf(m)}
 	if indexes == nil {
@@ -356,8 +362,8 @@ func (d *decider) likelyContentProvider(m *tables.Message) mail.MemberID {
 // selectSameRecipients addresses the new message to the previous recipients. It
 // skips removed mailboxes, addresses that have become aliases, and recipients
 // covered by an earlier resubmission. It also skips mailboxes that have moved
-// to another database, unless the request targets specific mailboxes regardless
-// of database.
+// to another database, unless the request asks for specific recipients or for
+// unrestored mail, and doesn't name a database.
 func (d *decider) selectSameRecipients(c *choice) {
 	followsMailbox := (len(d.request.Recipients) > 0 || d.unrestoredBy != nil) && d.request.Database == ""
 
@@ -423,7 +429,8 @@ func (d *decider) selectResubmitTo(c *choice) {
 // that are too large for one log entry are expanded later.
 func (d *decider) selectFromEnvelope(c *choice) {
 	// Count the deliveries that another request is still sending. They may yet
-	// fail, so clearUnsent mustn't take this request as proof that they arrived.
+	// fail, and a nonzero count stops clearUnsent from concluding that this
+	// request restored all the missing mail.
 	remaining := slices.DeleteFunc(slices.Clone(c.matchedIndexes), func(i int) bool {
 		return c.prior.recipients[directory.AddressKey(c.message.Recipients[i].Address)] == pendingInOtherRequest
 	})

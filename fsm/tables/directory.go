@@ -15,8 +15,10 @@ import (
 // A mailbox is stored under each of its addresses so that a lookup takes one
 // read. Groups are versioned because expanding a large one into its recipients
 // takes many log entries, and its membership must not change partway through.
-// Lookups are cached, and Tx discards the cache whenever it changes a row that
-// may be in it.
+//
+// Lookups are cached, apart from the GroupRows. The methods here don't have to
+// maintain the cache, because Tx.Put and Tx.Delete discard it whenever they
+// change a row that it depends on.
 
 // Sections of the directory table. The section byte follows tabDirectory in a
 // key, and the comments list the rest of the key. Key.Str appends a string that
@@ -33,11 +35,13 @@ const (
 // directoryKey returns the key prefix for a section of the directory.
 func directoryKey(section byte) Key { return Tab(tabDirectory).Byte(section) }
 
-// Domain implements directory.Lookup. An accepted domain (one whose mail goes
-// to our own mailboxes) has Verify set if either the domain or its database
-// enables it. Members then check with the mailbox server that a recipient
-// exists. The default route, which stands for all unlisted domains, doesn't
-// inherit the setting.
+// Domain implements directory.Lookup. name is normalized by
+// directory.DomainKey.
+//
+// Verify makes members ask the mailbox server whether a recipient exists. An
+// accepted domain (one whose mail goes to our own mailboxes) has it set if
+// either the domain or its database enables it. The database's setting is
+// ignored for the default route, which stands for all unlisted domains.
 func (t Tables) Domain(name string) (directory.Domain, bool) {
 	return t.lookupCache().Domains.get(name, func() (directory.Domain, bool) {
 		d, ok := t.StoredDomain(name)
@@ -178,8 +182,8 @@ func (t Tables) Groups() iter.Seq[directory.Group] {
 	return LoadEach(t.GroupKeys(), func(k string) (directory.Group, bool) { return t.Group(k, directory.CurrentVersion) })
 }
 
-// NextHop returns the settings for the next hop with exactly this address, or
-// false if it has none.
+// NextHop returns the settings stored for a next hop, or false if it has none.
+// It normalizes address, but doesn't fall back to the shared "mx:" settings.
 func (t Tables) NextHop(address string) (directory.NextHop, bool) {
 	return t.lookupCache().NextHops.get(address, func() (directory.NextHop, bool) {
 		return load[directory.NextHop](t, directoryKey(dirNextHop).Text(directory.NextHopKey(address)))
@@ -197,8 +201,9 @@ func (t Tables) NextHops() iter.Seq[directory.NextHop] {
 	return Rows[directory.NextHop](t, directoryKey(dirNextHop))
 }
 
-// RejectedImport explains why a directory import was rejected even though its
-// file was valid.
+// RejectedImport explains why an import of an address list from another system
+// was held back for an administrator's confirmation. Source is the import's
+// name, and only its latest rejection is kept.
 type RejectedImport struct {
 	Source string    `cbor:"1,keyasint" json:"source"`
 	Text   string    `cbor:"2,keyasint,omitempty" json:"text"`

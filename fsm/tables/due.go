@@ -49,22 +49,22 @@ func SplitDueKey(k Key) (primary mail.MemberID, destination mail.QueueKey, next 
 	return mail.MemberID(LastU64(k[:queueOffset])), mail.QueueKey(k[queueOffset : timeOffset-1]), timeAt(k, timeOffset)
 }
 
-// HasQueueEntry reports whether an entry returned by Due is still queued for
-// the same attempt.
+// HasQueueEntry reports whether an entry returned by QueueEntries is still
+// queued for the same attempt.
 func (t Tables) HasQueueEntry(primary mail.MemberID, destination mail.QueueKey, w QueueEntry) bool {
 	return t.Has(Tab(TabDue).Member(primary).Queue(destination).Time(w.Next).ID(w.ID))
 }
 
-// Due iterates over primary's queue for a destination, ordered by next attempt
+// QueueEntries iterates over primary's queue for a destination, ordered by next attempt
 // time. It includes attempts that aren't due yet.
-func (t Tables) Due(primary mail.MemberID, destination mail.QueueKey) iter.Seq[QueueEntry] {
-	return t.DueFrom(primary, destination, 0)
+func (t Tables) QueueEntries(primary mail.MemberID, destination mail.QueueKey) iter.Seq[QueueEntry] {
+	return t.QueueEntriesFrom(primary, destination, 0)
 }
 
-// DueFrom is like Due, but starts at the given time. Each attempt deletes a
-// key, and deleted keys linger in storage as tombstones, so starting later
-// avoids scanning past them.
-func (t Tables) DueFrom(primary mail.MemberID, destination mail.QueueKey, from mail.Time) iter.Seq[QueueEntry] {
+// QueueEntriesFrom is like QueueEntries, but starts at the given time. Each
+// attempt deletes a key, and deleted keys linger in storage as tombstones, so
+// starting later avoids scanning past them.
+func (t Tables) QueueEntriesFrom(primary mail.MemberID, destination mail.QueueKey, from mail.Time) iter.Seq[QueueEntry] {
 	base := Tab(TabDue).Member(primary).Queue(destination)
 	return convertRows(t.Scan(slices.Clone(base).Time(from), base.End()), func(k, _ []byte) QueueEntry {
 		return QueueEntry{ID: LastID(k), Next: timeAt(k, len(base))}

@@ -17,8 +17,8 @@ import (
 // difference and commands never have to.
 type Edit struct {
 	*Message
-	StoredKeys []Key    // index keys of the stored row, sorted
-	counted    outcomes // its share of those counts, as of the stored row
+	StoredKeys []Key    // index keys of the stored row, sorted; nil for a new message
+	counted    outcomes // the stored row's share of the request's counts
 }
 
 // OpenMessage loads a message for editing. It returns nil if the message doesn't exist.
@@ -48,7 +48,7 @@ func (t *Tx) Create(c mail.Content) *Edit {
 }
 
 // CreateFrom is like Create, but the new message shares m's content. m must
-// already be stored.
+// already be stored, which guarantees that the content's row exists.
 func (t *Tx) CreateFrom(m *Message) *Edit {
 	var row contentRow
 	t.Load(contentKey(m.Content.ID), &row)
@@ -58,6 +58,8 @@ func (t *Tx) CreateFrom(m *Message) *Edit {
 }
 
 func (t *Tx) newMessage(c mail.Content) *Edit {
+	// The ID is made from the current log entry's time and index, and the
+	// number of messages that it has created so far.
 	id := mail.NewID(t.Now(), t.At.Index, t.MessagesCreated)
 	t.MessagesCreated++
 	const typicalEvents = 4 // number of events that most messages have on acceptance
@@ -91,9 +93,9 @@ func (t *Tx) Save(e *Edit) {
 }
 
 // Drop deletes a message and its index keys, and releases its reference to the
-// content. It also subtracts the message from its client's storage usage, which
-// package queue charged on acceptance. A resubmit request's counts are left as
-// they are.
+// content. It also refunds the storage, if any, that package queue charged to
+// the client on acceptance. A resubmit request's counts aren't reduced, as they
+// cover everything it has sent.
 func (t *Tx) Drop(e *Edit) {
 	for _, k := range e.StoredKeys {
 		t.deleteIndex(e.Message, k)
@@ -127,7 +129,7 @@ func hasKey(ks []Key, k Key) bool {
 // key provides the ID and creation time, so Compact clears the ID, along with
 // Accepted and event times that equal the creation time. It also clears a
 // recipient's route (how its address was resolved and where it was last tried)
-// if that's the same as the previous recipient's. uncompact reverses this.
+// if that's the same as the previous recipient's. DecodeMessage reverses this.
 //
 // Row size matters because a resubmission writes many rows, and every delivery
 // report rewrites the whole row.

@@ -6,15 +6,16 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Replication records what the replication service has reported about one
-// database copy at its current address. It's reset if the address changes. The
-// service sends a report after each run, in which it syncs mailboxes from a
-// source copy to this one. The record lets administrators see whether
-// replication is working.
+// Replication records what the replication service has reported about the
+// database copy named Copy, so that administrators can see whether replication
+// is working. The service sends a report after each run, in which it syncs
+// mailboxes from a source copy to this one. The record is reset if the copy's
+// address no longer matches Addr.
 //
-// It also keeps recent values of Copy.DataThrough, the time up to which the
-// copy has all mail. We need those when another copy is replicated from this
-// one, because the target only gets what this copy had when the run started.
+// It also keeps recent values of the copy's data-through time, the time up to
+// which it has all mail. We need those when another copy is replicated from
+// this one, because the target only gets what this copy had when the run
+// started.
 type Replication struct {
 	Copy       string          `cbor:"1,keyasint"`
 	Addr       string          `cbor:"2,keyasint"`
@@ -30,28 +31,26 @@ type Replication struct {
 	Unseeded bool `cbor:"7,keyasint,omitempty"`
 	// Partner is the copy that this one is replicated from. It's empty unless
 	// the last report said that the service takes part in switchovers
-	// (RunState.Prepares).
+	// (RunState.Prepares). Of two partners, only the target of their latest run
+	// names the other, so use Database.ArePartners to check both directions.
 	Partner string `cbor:"8,keyasint,omitempty"`
-	// Switchover identifies the switchover for which the last report's run was
-	// the final sync, or is zero. A switchover is identified by its deadline,
-	// Database.SwitchoverDeadline.
+	// Switchover and CatchUp are copied from the last report's RunState, and
+	// are zero unless it reported finishing that phase of a switchover. They
+	// count for the current switchover if they equal
+	// Database.SwitchoverDeadline (the final sync) and Database.CatchUpDeadline
+	// (the catch-up), respectively.
 	Switchover mail.Time `cbor:"9,keyasint,omitempty"`
-	// CatchUp equals Database.CatchUpDeadline if the last report said that the
-	// service has cleared its backlog, which is the first phase of a
-	// switchover.
-	CatchUp mail.Time `cbor:"19,keyasint,omitempty"`
-	// Waiting is the number of mailboxes waiting to be synced. Like the next
-	// two fields, it's copied from the last report's RunState.
-	Waiting int `cbor:"10,keyasint,omitempty"`
-	// Seeding is the progress of the initial sync.
-	Seeding Seeding `cbor:"21,keyasint,omitempty"`
-	// StaleSubscriptions is the number of mailboxes whose folder subscriptions
-	// couldn't be replicated.
-	StaleSubscriptions int `cbor:"23,keyasint,omitempty"`
+	CatchUp    mail.Time `cbor:"19,keyasint,omitempty"`
+	// Waiting, Seeding and StaleSubscriptions are also copied from the last
+	// report's RunState.
+	Waiting            int     `cbor:"10,keyasint,omitempty"`
+	Seeding            Seeding `cbor:"21,keyasint,omitempty"`
+	StaleSubscriptions int     `cbor:"23,keyasint,omitempty"`
 
 	// Exceptions is set if some mailboxes are behind the rest, which are called
 	// healthy. Copy.DataThrough is then the time of the one furthest behind,
 	// and HealthyThrough is the data-through time of the healthy mailboxes.
+	// HealthyThrough keeps its last value when Exceptions is cleared.
 	Exceptions     *Exceptions `cbor:"11,keyasint,omitempty"`
 	HealthyThrough mail.Time   `cbor:"12,keyasint,omitempty"`
 	// HealthyDigest identifies the set of healthy mailboxes, which has its own
@@ -108,6 +107,11 @@ const (
 
 // RunState is what the replication service reports about a copy in addition to
 // its data-through time.
+//
+// A switchover has two phases: a catch-up, in which the service clears its
+// backlog, and a final sync, with users disconnected. To report that it has
+// finished a phase, the service repeats that phase's deadline, so an old report
+// can't be mistaken for a current one.
 type RunState struct {
 	// Any damage makes the copy's data-through time unknown, although a
 	// "rolled-back" report that lists the mailboxes that are behind (the
@@ -220,6 +224,7 @@ func (r *Replication) DataThroughAt(at mail.Time) mail.Time {
 	through := at
 	for _, p := range slices.Backward(r.Progress) {
 		through = min(through, p.DataThrough)
+		// This is the value that the copy had when the run started.
 		if p.At < at {
 			return through
 		}

@@ -44,7 +44,7 @@ const (
 // Original.
 type GroupRef struct {
 	Address  string `cbor:"1,keyasint"`           // the group's normalized address; see Key
-	Version  uint64 `cbor:"2,keyasint,omitempty"` // version being expanded; 0 once finished
+	Version  uint64 `cbor:"2,keyasint,omitempty"` // version being expanded; cleared once finished
 	Next     int    `cbor:"3,keyasint,omitempty"` // index of the next member, or -1 (expanded) once finished
 	Original string `cbor:"4,keyasint"`           // envelope recipient that resolved to the group
 	Reached  bool   `cbor:"5,keyasint,omitempty"` // Original has yielded a recipient
@@ -99,7 +99,7 @@ func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
 	x.reached = map[string]bool{}
 	x.members = map[string][]string{}
 	for _, g := range groups {
-		if g.Next != 0 { // started or finished in an earlier step
+		if g.Next != 0 { // already started; a group at 0 is recorded when expandTop reaches it
 			x.startedBy[g.Address] = g.Original
 		}
 		if g.Reached {
@@ -134,9 +134,10 @@ func (x *expansion) expandTop(limit int) int {
 	ref := &x.stack[len(x.stack)-1]
 	if ref.Next == 0 {
 		if owner, ok := x.startedBy[ref.Address]; ok {
-			// The group was already started, either for an earlier envelope
-			// recipient or under another address, such as a subaddress, that
-			// addMember didn't recognize.
+			// The group was already started. Either it's an envelope recipient
+			// that an earlier one contained, or its parent lists it under
+			// another address, such as a subaddress, that addMember didn't
+			// recognize as a repeat.
 			x.recordRepeatedGroup(ref.Original, owner)
 			x.pop()
 			return 0
@@ -182,22 +183,26 @@ func (x *expansion) expandTop(limit int) int {
 func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	original := parent.Original
 
-	// The member resolves to either a recipient r or a group g. For a group,
-	// only r.Detail is set.
+	// The member resolves to either a recipient r or a group g. For a group, r
+	// only holds the detail from the member's address.
 	var r Resolved
 	var g *Group
 	a, err := mail.ParseAddress(text)
 	key := Key(a)
-	owner, started := x.startedBy[key] // checked before resolveAddress, which would load all of a group's members
+	owner, started := x.startedBy[key]
 	switch {
 	case err != nil:
 		r = Resolved{Address: text, Kind: Failed, Reply: mail.Replyf(553, "5.1.3", "Invalid address")}
 	case key == parent.Address: // a group that includes itself means "forward and keep a copy"
 		// Route the address as if it weren't a group, which normally finds the
-		// mailbox of the same name. If it has nowhere to go, skip this member.
+		// mailbox of the same name. If there's nowhere to keep a copy, skip
+		// this member. If the original then yields no recipients at all, pop
+		// fails it.
 		if r = findListed(x.lookup, a).destination(x.lookup); r.Kind == Failed {
 			return false
 		}
+	// Catch a repeated group before resolveAddress, which would load all of its
+	// members.
 	case started:
 		x.recordRepeatedGroup(original, owner)
 		return false
@@ -226,12 +231,11 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	return false
 }
 
-// recordRepeatedGroup handles a group that's encountered again, and so won't be
-// expanded a second time. The group was first expanded for the envelope
-// recipient owner, and has now turned up while expanding original.
-//
-// If owner has yielded recipients, original is marked as reached too. Otherwise
-// original would bounce merely because its members were attributed to owner.
+// recordRepeatedGroup handles a group that was first expanded for the envelope
+// recipient owner, and has now turned up again while expanding original. It
+// won't be expanded a second time, so original is marked as reached if owner
+// was. Otherwise original would bounce merely because its members were
+// attributed to owner.
 func (x *expansion) recordRepeatedGroup(original, owner string) {
 	if owner != original && x.reached[owner] {
 		x.reached[original] = true
@@ -246,6 +250,8 @@ func (x *expansion) pop() {
 	ref := x.stack[i]
 	x.stack = x.stack[:i]
 	delete(x.members, ref.Address)
+	// Each original starts with one entry on the stack, so an entry directly
+	// below with the same Original must be this group's parent.
 	isNested := i > 0 && x.stack[i-1].Original == ref.Original
 	if isNested || x.reached[ref.Original] {
 		return
@@ -291,7 +297,6 @@ func (x *expansion) viaPath(n int) []string {
 	return via
 }
 
-// add adds r to the recipients unless it's a duplicate.
 func (x *expansion) add(r Resolved) {
 	key := r.Key()
 	if x.addedNow[key] || x.addedEarlier != nil && x.addedEarlier(key) {

@@ -46,7 +46,7 @@ type DomainKind uint8
 
 // Domain kinds.
 const (
-	Accepted DomainKind = 1 // its mailboxes and groups are in the directory
+	Accepted DomainKind = 1 // its mail is delivered to the cluster's mailbox databases
 	Relay    DomainKind = 2 // mail from any client is relayed to its next hop
 )
 
@@ -89,14 +89,15 @@ type Domain struct {
 	// AnyMailbox treats every local part as a mailbox, even if it isn't in the
 	// directory.
 	AnyMailbox bool `cbor:"3,keyasint,omitempty" json:"any_mailbox,omitempty"`
-	// Database receives the mail for an accepted domain's unlisted mailboxes.
-	// Without AnyMailbox or Verify, the only such mailbox is postmaster.
-	// Database is still required then, because mail for postmaster must always
-	// be accepted (RFC 5321 §4.5.1).
+	// Database receives an accepted domain's mail for unlisted mailboxes, and
+	// for listed ones that don't name a database. It's required even if all
+	// mailboxes do, because mail for postmaster must always be accepted (RFC
+	// 5321 §4.5.1).
 	Database string `cbor:"4,keyasint,omitempty" json:"database,omitempty"`
 	// NextHop is where a relay domain's mail is sent: smtp://host:port,
 	// smtps://host:port, mx:DOMAIN for that domain's MX hosts, or a bare mx:
-	// for those of the recipient's domain.
+	// for those of the recipient's domain. A next hop entry in the directory
+	// may hold connection settings for this address.
 	NextHop string `cbor:"5,keyasint,omitempty" json:"next_hop,omitempty"`
 	// Verify checks unlisted recipients with the mailbox server or next hop, so
 	// that they don't have to be added to the directory.
@@ -117,8 +118,9 @@ func (d Domain) CanListAddresses() bool { return d.Kind == Accepted || d.HasList
 // that an unlisted address is known not to exist.
 func (d Domain) RejectsUnlisted() bool { return d.CanListAddresses() && !d.AnyMailbox && !d.Verify }
 
-// Mailbox is a mailbox's directory entry. A mailbox in a relay domain doesn't
-// need a database, because its mail goes to the next hop.
+// Mailbox is a mailbox's directory entry. If Database is empty, its mail goes
+// to the domain's database. A mailbox in a relay domain doesn't need a
+// database, because its mail goes to the next hop.
 type Mailbox struct {
 	Address  string   `cbor:"1,keyasint" json:"address"` // primary address, used for delivery
 	Database string   `cbor:"2,keyasint" json:"database"`
@@ -216,7 +218,7 @@ func (m Mailbox) Validate() error {
 		known[AddressKey(a)] = true
 	}
 	if m.Database == "" {
-		return nil // fall back to the domain's database or next hop
+		return nil
 	}
 	return checkName("database", m.Database)
 }
@@ -261,6 +263,8 @@ func CheckAddressDomain(lookup func(key string) (Domain, bool), address string) 
 	return nil
 }
 
+// checkAddress returns an error unless s is a valid address with a domain.
+// ParseAddress alone would also accept a bare "postmaster".
 func checkAddress(field, s string) error {
 	if a, err := mail.ParseAddress(s); err != nil || a.Domain == "" {
 		return fmt.Errorf("%s: %q is not a valid address", field, s)

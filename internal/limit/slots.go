@@ -47,10 +47,11 @@ type Slot struct {
 	element *list.Element // in pool.untrusted or pool.known; nil once evicted or released
 	state   state
 	revoke  func()        // closes the connection
-	network *networkUsage // nil if not set, or for a known client
+	network *networkUsage // set by SetNetwork; nil for a known client
 	// lastProgress is the point from which wasted time is measured. It starts
-	// as the connection time. RecordProgress resets it to the present, and
-	// RecordInput moves it forward in proportion to the bytes received.
+	// as the connection time, and only RecordProgress and RecordInput move it
+	// forward. Changing state doesn't, so a client can't stay fresh by sending
+	// useless requests.
 	lastProgress time.Time
 }
 
@@ -75,16 +76,13 @@ const (
 )
 
 // wastedTime returns the slot's eviction score, or protected if it can't be
-// evicted. The score is the time since the connection last made progress,
-// weighted by its state:
+// evicted. The score is the time since lastProgress, weighted by the state:
 //
 //   - For an idle connection, the time counts in full.
 //   - For a receiving connection, it's multiplied by the number of slots that
-//     the client's network holds, divided by busyNetworkSlots. For example, a
-//     10-second stall scores 2 seconds if the network holds 2 slots, and 50
-//     seconds if it holds 50. Eviction forces the client to resend its request,
-//     so this spares the occasional slow client without letting a few networks
-//     fill every slot with slow requests.
+//     the client's network holds, divided by busyNetworkSlots. This spares the
+//     occasional slow client, which would have to resend its request, without
+//     letting a few networks fill every slot with slow requests.
 //   - A receiving connection is protected if it's the only one from its
 //     network, or if it has no network, as is the case for known clients.
 //   - A connection that is being served is protected.
@@ -126,7 +124,6 @@ func NewSlots(total, reserved int) *Slots {
 	return &Slots{max: total, reserved: reserved, networks: map[netip.Prefix]*networkUsage{}}
 }
 
-// list returns the list that the slot belongs in.
 func (sl *Slot) list() *list.List {
 	if sl.isKnown {
 		return &sl.pool.known
@@ -160,9 +157,9 @@ func (s *Slots) acquire(known bool, revoke func()) (slot *Slot, revokeEvicted fu
 	case !known && untrustedSlots.Len() >= s.max-s.reserved:
 		revokeEvicted = s.evictSlowest(untrustedSlots)
 	case untrustedSlots.Len()+knownSlots.Len() >= s.max:
-		// Every slot is taken. Untrusted clients can't use the reserved slots,
-		// so known clients must be holding at least that many. Evict one of
-		// them if possible, and an untrusted client otherwise.
+		// Every slot is taken. Untrusted clients never exceed their share, but
+		// known ones may, so evict a known client if possible, even to admit an
+		// untrusted one.
 		revokeEvicted = s.evictSlowest(knownSlots, untrustedSlots)
 	default:
 		slot.element = slot.list().PushBack(slot)
@@ -271,9 +268,10 @@ func (sl *Slot) update(change func()) {
 	change()
 }
 
-// SetNetwork records the network that an untrusted client is connecting from,
-// so that slow requests are evicted sooner if their network holds many slots.
-// Only the first valid prefix is used.
+// SetNetwork records the network that the client is connecting from, so that
+// slow requests are evicted sooner if their network holds many slots. Only the
+// first valid prefix is used. Don't call it for a known client, which would
+// lose its protection while receiving.
 func (sl *Slot) SetNetwork(prefix netip.Prefix) {
 	sl.update(func() {
 		if !prefix.IsValid() || sl.element == nil || sl.network != nil {
@@ -307,7 +305,7 @@ func (sl *Slot) RecordInput(bytes int) {
 func (sl *Slot) IsKnown() bool { return sl != nil && sl.isKnown }
 
 // SetKnown promotes an untrusted client to a known one, for example after it
-// has authenticated.
+// has authenticated. The slot no longer counts toward its network.
 func (sl *Slot) SetKnown() {
 	sl.update(func() {
 		if sl.element != nil && !sl.isKnown {

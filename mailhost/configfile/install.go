@@ -117,9 +117,9 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 		}
 	}
 
-	// Validate every service before reloading any. affected[""] means that we
-	// don't know which service reads one of the files, so all of them are
-	// affected.
+	// Validate every service before reloading any. An empty Usage.Service means
+	// that we don't know which service reads a file, or that several do, so it
+	// affects all that are installed.
 	var services []string
 	for service, validator := range validators {
 		if isAffected := affected[service] || affected[""]; isAffected && isInstalled(validator[0]) {
@@ -137,8 +137,9 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 
 // install writes a file, and its index if it's a Postfix map.
 func (tx *transaction) install(ctx context.Context, f File, usage Usage) error {
-	// The file's owner and group must exist here, and a file that's private on
-	// the other server must not become world-readable.
+	// The file's owner and group must exist here. Their local IDs are stored in
+	// f.Access for the writes below. A file that's private on the other server
+	// must not become world-readable here.
 	if err := cmp.Or(f.Access.resolveOwnerIDs(), f.checkStaysPrivate()); err != nil {
 		return err
 	}
@@ -218,6 +219,7 @@ func (tx *transaction) replace(f File) error {
 		}
 	}
 
+	// The write is atomic, so there's nothing to undo if it fails.
 	if err := f.write(); err != nil {
 		return err
 	}
@@ -255,7 +257,7 @@ func (tx *transaction) rollBack(ctx context.Context, cause error) error {
 // run runs a command. If it fails, its output is saved in tx.log instead of
 // being included in the error.
 func (tx *transaction) run(ctx context.Context, words ...string) error {
-	out, messages, err := program.Capture(ctx, nil, words[0], words[1:]...)
+	out, messages, err := program.Capture(ctx, nil /* input */, words[0], words[1:]...)
 	if err != nil {
 		logErr := files.WriteFile(tx.log, []byte(out+messages+"\n"))
 		return errors.Join(fmt.Errorf("%s failed: %w (see %s)", words[0], err, tx.log), logErr)
@@ -268,6 +270,6 @@ func reload(ctx context.Context, services []string) error {
 	if len(services) == 0 {
 		return nil
 	}
-	_, err := program.Run(ctx, "", append([]string{"systemctl", "try-reload-or-restart"}, services...)...)
+	_, err := program.Run(ctx, "" /* input */, append([]string{"systemctl", "try-reload-or-restart"}, services...)...)
 	return err
 }

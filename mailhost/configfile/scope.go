@@ -33,9 +33,9 @@ type Scope struct {
 // Usage describes how the mail software uses a file.
 type Usage struct {
 	Service   string // systemd unit that reads the file; empty if unknown, or if several do
-	MapType   string // Postfix table type, such as "hash"
+	MapType   string // Postfix table type, such as "hash"; empty if the file isn't a table
 	IsAliases bool   // the table is in aliases(5) format
-	IsSecret  bool   // holds passwords or a DKIM key; passed on to Entry.IsSecret
+	IsSecret  bool   // known to hold passwords or a DKIM key; Scan also detects secrets by path and content
 }
 
 // ignoredPath matches paths that normally aren't compared, even if the admin
@@ -86,6 +86,7 @@ func (s Scope) Excludes(name string) bool {
 // dovecot.conf.
 func (s Scope) isNamedBySettings(name string) bool {
 	for pattern, usage := range s.Included {
+		// Skip patterns that aren't tables, password files or keys.
 		if usage.MapType == "" && !usage.IsSecret {
 			continue
 		}
@@ -147,7 +148,7 @@ func readScope(ctx context.Context) (Scope, error) {
 	}}
 
 	// postconf prints main.cf, or with -P the overrides in master.cf, and -x
-	// expands variables. The commands can run in any order.
+	// expands variables.
 	parsers := map[string]func(string){"postconf -x": s.addPostfix, "postconf -Px": s.addPostfix, "doveconf -n": s.addDovecot}
 	for command, add := range parsers {
 		words := strings.Fields(command)
@@ -263,7 +264,8 @@ func (s *Scope) addDovecot(settings string) {
 
 		// For a directory, include only the scripts directly inside it. Dovecot
 		// doesn't descend into subdirectories, and Mail-in-a-Box keeps its
-		// users' own scripts in them.
+		// users' own scripts in them. A path that doesn't exist counts as a
+		// directory unless it ends in ".sieve".
 		info, err := system.Stat(name)
 		if isFile := path.Ext(name) == ".sieve" || err == nil && !info.IsDir(); !isFile {
 			name += "/*.sieve"
@@ -291,8 +293,8 @@ func (s *Scope) addOpenDKIM() {
 			continue
 		}
 
-		// Unlike ReadFile, read fails for a symlink or a very large file. The
-		// table is then empty, and no keys are added.
+		// If the table is a symlink, very large or unreadable, read fails and
+		// no keys are added.
 		table, _ := read(name)
 		for _, row := range keyTableRow.FindAllStringSubmatch(string(table.Data), -1) {
 			s.add(strings.ReplaceAll(row[1], "%", "*"), Usage{Service: "opendkim", IsSecret: true}) // % is the sender's domain

@@ -49,7 +49,7 @@ func shareBans(ctx context.Context, log hclog.Logger) {
 	go keepSendingBans(ctx, log, outgoing)
 
 	for {
-		saved, _ := hostconfig.ReadHost() // sendBans hits the same error and returns it
+		saved, _ := hostconfig.ReadHost() // on failure nothing is sent, because sendBans hits the same error
 		select {
 		case outgoing <- readBans(ctx, log, saved.Hosts):
 		default:
@@ -63,9 +63,9 @@ func shareBans(ctx context.Context, log hclog.Logger) {
 	}
 }
 
-// keepSendingBans sends each list from outgoing to the other server. An empty
-// list is only sent after a non-empty one, to clear those bans. Only the first
-// of a series of failures is logged.
+// keepSendingBans sends each list from outgoing to the other server, logging
+// only the first of a series of failures. An empty list is sent just once, to
+// clear the previous bans. If that fails, they expire on their own.
 func keepSendingBans(ctx context.Context, log hclog.Logger, outgoing <-chan []netip.Addr) {
 	var hadBans, hasFailed bool
 	for bans := range outgoing {
@@ -149,6 +149,7 @@ func (r banReceiver) Replace(bans []netip.Addr, _ *struct{}) error {
 	var script strings.Builder
 	script.WriteString("flush set inet mailraft banned_ip\nflush set inet mailraft banned_ip6\n")
 	for _, ban := range bans {
+		// An IPv6 zone can be arbitrary text, so keep it out of the script.
 		addr := ban.WithZone("").String()
 		fmt.Fprintf(&script, "add element inet mailraft banned_%s { %s timeout %.0fs }\n",
 			hostconfig.NftFamily(addr), addr, banLifetime.Seconds())

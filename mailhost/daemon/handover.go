@@ -40,7 +40,9 @@ const (
 //
 // Only o.Member and o.Logger are used.
 func HandOver(ctx context.Context, o Options) error {
-	if !hostconfig.IsConnected() { // without "host connect", runFailback wouldn't announce the next boot
+	// Without "host connect", runFailback doesn't run, so nothing would tell
+	// the cluster that we're back.
+	if !hostconfig.IsConnected() {
 		return nil
 	}
 
@@ -102,7 +104,8 @@ const (
 
 // runFailback announces that this host has booted, then polls until ctx is
 // done, requesting a failback whenever a reboot has left users on the other
-// server.
+// server. It also runs when only the daemon has restarted, which is harmless
+// because the cluster ignores a boot that doesn't follow an announced shutdown.
 func (o Options) runFailback(ctx context.Context) {
 	for { // retry, since the cluster can take minutes to reach a quorum
 		if _, err := o.requestHostOp(ctx, ops.Boot, "" /* reason */); err == nil || !await.Sleep(ctx, time.Second) {
@@ -116,10 +119,11 @@ func (o Options) runFailback(ctx context.Context) {
 		// Only log the results of actual switchover attempts. Anything that
 		// prevents an attempt is already shown in the cluster's status.
 		//
-		// A Forceable problem means that a switchover began but was aborted.
-		// change.Count is the number of databases moved back. change.Items also
-		// lists those that can't move yet, so it's empty if there's nothing to
-		// do.
+		// A Forceable problem means that the switchover was aborted because its
+		// catch-up or final sync didn't succeed. We never force it, since that
+		// would leave changes behind. change.Count is the number of databases
+		// moved back. change.Items also lists those that can't move yet, so
+		// it's empty if there's nothing to do.
 		delay := failbackInterval
 		switch problem, isProblem := errors.AsType[*api.Problem](err); {
 		case isProblem && problem.Forceable:
@@ -149,6 +153,6 @@ func (o Options) requestHostOp(ctx context.Context, op ops.Op, reason string) (c
 	}
 
 	req := api.HostRequest{ChangeRequest: api.ChangeRequest{Reason: reason}}
-	err = o.Member.Post(ctx, "/v1/mailbox-hosts/"+url.PathEscape(copyURL.Hostname())+"/"+string(op), nil, req, &change)
+	err = o.Member.Post(ctx, "/v1/mailbox-hosts/"+url.PathEscape(copyURL.Hostname())+"/"+string(op), nil /* query */, req, &change)
 	return change, err
 }

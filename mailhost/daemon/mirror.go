@@ -53,8 +53,9 @@ func ReconcileQueue(ctx context.Context, log hclog.Logger) error {
 	ctx, cancel := context.WithTimeout(ctx, reconcileTimeout)
 	defer cancel()
 
-	// Serve the mirror's RPCs while we wait. If both servers are booting, each
-	// needs a response from the other before mailraft-host has started.
+	// Serve the mirror's RPCs until we return. If both servers are booting,
+	// each needs a response from the other before mailraft-host has started.
+	// Serve logs its own errors.
 	mirror, methods := saved.NewMirror(log), rpc.NewServer()
 	mirror.Register(ctx, methods)
 	go sshlink.Server{Logger: log, ReadConfig: hostconfig.ReadLink, Methods: methods}.Serve(ctx)
@@ -84,10 +85,11 @@ func awaitRoute(ctx context.Context, addr string) error {
 	}
 }
 
-// queryMemberState reports whether the cluster can reach the member (cluster
-// node) at IP address addr. The mirror uses this to decide whether the other
-// server is dead. A member only counts as down if a majority of the voters
-// responded and none is connected to it (ReachUnheard).
+// queryMemberState asks the local member whether the cluster can reach the
+// member (cluster node) at IP address addr. The mirror uses this to decide
+// whether the other server is dead. A member only counts as down if a majority
+// of the voters responded and none is connected to it (ReachUnheard). If too
+// few responded to tell, its state is unknown.
 //
 // syncedAt is when our copy of that server's queue was last current. A member
 // that joined after that is a replacement with a new disk, so it tells us
@@ -121,8 +123,9 @@ func (o Options) queryMemberState(ctx context.Context, addr string, syncedAt tim
 func addMirrorStatus(r *api.ServerReport, s queuemirror.Status) {
 	// Prefer the mirror's count of queued messages. The watchdog's is only
 	// updated once a minute, so it could be inconsistent with Uncopied, the
-	// number that the other server has no copy of. If the mirror has no counts,
-	// assume that nothing has been copied.
+	// number that the other server has no copy of. The mirror has no counts if
+	// it's turned off here, has just started or can't read the queue. In that
+	// case, assume that nothing has been copied.
 	r.IsMirrorOff, r.Uncopied = s.IsOff, r.Queued
 	if s.HasCounts {
 		r.Queued, r.Uncopied = s.Queued, s.Unmirrored

@@ -13,8 +13,8 @@
 // each server holds one "copy" of it.
 //
 // The daemon must be able to start while the local member or Dovecot is down,
-// because it's responsible for restoring the firewall. It never edits
-// configuration files, such as Postfix's or Dovecot's.
+// because its watchdog reloads the firewall rules if they go missing. It never
+// edits configuration files, such as Postfix's or Dovecot's.
 package daemon
 
 import (
@@ -56,7 +56,7 @@ type Options struct {
 	Dovecot       doveadm.Server
 	CheckInterval time.Duration    // normal interval between runs of a watchdog check
 	Member        *api.Client      // client for the local member
-	Reload        <-chan os.Signal // a signal runs all checks immediately
+	Reload        <-chan os.Signal // a signal makes the watchdog run all checks immediately
 	Logger        hclog.Logger
 
 	TakeoverAfter time.Duration // how long the other server must be down before we take over its Postfix queue
@@ -82,15 +82,16 @@ func Serve(ctx context.Context, o Options) error {
 	}
 
 	// Only one server in the pair has a syncConfig, and it runs replication for
-	// both. The other just watches the cluster for failovers and switchovers
-	// and keeps a new range of IMAP UIDs ready, so that it won't reuse UIDs if
-	// it takes over while the first is down.
+	// both. On the other, syncConfig is nil. That server just follows failovers
+	// and switchovers and keeps a new range of IMAP UIDs ready, so that it
+	// won't reuse UIDs if it takes over while the first is down.
 	var running sync.WaitGroup
 	if syncConfig != nil {
 		running.Go(func() { o.superviseSync(ctx, *syncConfig) })
 	} else {
 		running.Go(func() { scheduler.FollowActivations(ctx, o.Dovecot, o.Member, o.Logger) })
 	}
+	// Checking once is enough, because "host connect" restarts the daemon.
 	if o.Dovecot.Config == "" && hostconfig.IsConnected() {
 		w := o.startHostServices(ctx, hostConfig, server.Methods)
 		running.Go(func() { w.Run(ctx, o.Reload) })
@@ -106,19 +107,21 @@ func Serve(ctx context.Context, o Options) error {
 // when ctx is done, but nothing waits for them. It returns the watchdog, which
 // the caller must run.
 func (o Options) startHostServices(ctx context.Context, hostConfig hostconfig.Host, methods *rpc.Server) *watchdog.Watchdog {
-	// The drift server compares the two servers' configurations.
+	// The drift server compares the two servers' configurations. ReadLink gives
+	// it the port and secret for reaching the other server.
 	driftServer := drift.NewServer(hostconfig.ReadLink, system.Path(hostconfig.AcceptedFile))
 	driftServer.Register(ctx, methods)
 
 	mirror := hostConfig.NewMirror(o.Logger)
 	mirror.LostAfter = o.TakeoverAfter
-	mirror.PeerMemberState = func(ctx context.Context, at time.Time) queuemirror.MemberState {
-		return o.queryMemberState(ctx, hostConfig.Servers.Peer().Addr, at)
+	mirror.PeerMemberState = func(ctx context.Context, syncedAt time.Time) queuemirror.MemberState {
+		return o.queryMemberState(ctx, hostConfig.Servers.Peer().Addr, syncedAt)
 	}
 	mirror.Register(ctx, methods)
 	_ = methods.RegisterName("Bans", banReceiver{ctx: ctx}) // can only fail if the type has no RPC methods
 	go shareBans(ctx, o.Logger)
 	go mirror.Run(ctx)
+	// runFailback asks for this server's users back after a reboot.
 	go o.runFailback(ctx)
 	go retryPostfixAfterOutages(ctx, o.Logger, hostConfig)
 
@@ -180,7 +183,7 @@ func (o Options) compareServers(ctx context.Context, server *drift.Server) (c ap
 		return c, false, err
 	}
 
-	if len(place.Servers) != 2 { // the other copy was removed, so there's nothing to compare
+	if len(place.Servers) != 2 { // the other copy was removed, so report no differences
 		return api.Comparison{At: mail.At(time.Now())}, true, nil
 	}
 	return server.Compare(ctx, place.DriftPeer())
@@ -203,10 +206,10 @@ func (o Options) compareFiles(ctx context.Context, server *drift.Server) (paths 
 	return paths, err
 }
 
-// locate queries the local member for what the watchdog needs to know about the
-// pair: which copy this server holds, which server is active, and the health of
-// each. ActiveAddr is left empty while users are being moved, so that the
-// watchdog accepts HAProxy routing them to either server.
+// locate asks the local member which copy this server holds, which server is
+// active, and how healthy the active server and the peer are. ActiveAddr is
+// left empty while users are being moved, so that the watchdog accepts HAProxy
+// routing them to either server.
 func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
 	place, status, err := o.queryPlace(ctx)
 	if err != nil {

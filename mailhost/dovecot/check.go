@@ -22,8 +22,8 @@ import (
 
 // This file lets the watchdog, which monitors each mailbox server, detect when
 // Dovecot has lost our settings, for example because a third-party installer
-// rewrote its configuration or an admin overrode them. Nothing here modifies
-// the configuration.
+// rewrote its configuration or an admin overrode them. It also plans the
+// changes for a mailraft upgrade. Nothing here modifies the configuration.
 
 // CheckSetup returns an error if Dovecot is missing any settings that "mailraft
 // host connect" would apply now, or if that command has never been run. It
@@ -43,16 +43,17 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 	if err != nil {
 		return err
 	}
-	// s.Moved lists the IMAP, POP3 and ManageSieve ports as the site had
-	// configured them when HAProxy took them over. If the site has changed them
-	// since, the firewall rules are out of date.
+	// ListUserPorts reads the site's IMAP, POP3 and ManageSieve ports, ignoring
+	// our files. s.Moved is the same list as saved by "host connect", or empty
+	// before that. If the site has changed the ports since, the firewall rules
+	// are out of date.
 	if !reflect.DeepEqual(ports, s.Moved) {
 		return errors.New("the mail client ports have changed")
 	}
 
-	// Plan a new setup without applying it. The plan lists exactly the files
-	// that are out of date. Skip the userdb checks, since a userdb outage isn't
-	// a configuration problem.
+	// Plan a new setup without applying it. The plan lists only the files whose
+	// contents or mode would change. Skip the userdb checks, since a userdb
+	// outage isn't a configuration problem.
 	s.skipUserdb = true
 	plan, err := s.Plan(ctx)
 	if err != nil {
@@ -69,11 +70,11 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 // checkIncluded returns an error unless setup has been run and the main
 // configuration file still includes our settings.
 func (s *Setup) checkIncluded() error {
-	text, _ := system.ReadFile(s.Config) // NewSetup already read it successfully
+	text, _ := system.ReadFile(s.Config) // NewSetup already read the main configuration file successfully
 	if !includePattern.Match(text) {
 		return fmt.Errorf("%s no longer includes mailraft/mailraft.conf", s.Config)
 	}
-	// NewSetup sets isFirstRun if it finds no optionsFile.
+	// isFirstRun means that NewSetup found no saved options.
 	if s.isFirstRun {
 		return fmt.Errorf("%s is missing", filepath.Join(s.Dir, optionsFile))
 	}
@@ -198,7 +199,8 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 			// Ignore a directory's mtime, which our temporary files change.
 		case strings.HasPrefix(name, "mailraft/"):
 			// The file is one of ours. Ignore its mtime, which even a
-			// rolled-back plan changes.
+			// rolled-back plan changes. An edit that keeps the size is only
+			// noticed if it changes the effective settings.
 			fmt.Fprintln(digest, info.Size())
 		default:
 			fmt.Fprintln(digest, info.Size(), info.ModTime().UnixNano())
@@ -236,9 +238,10 @@ func DetectInstance(ctx context.Context, s doveadm.Server) (i Instance, err erro
 	return i, nil
 }
 
-// MovedPorts returns the mail client ports that HAProxy has taken over.
+// MovedPorts returns the mail client ports that HAProxy has taken over, or nil
+// if the saved options can't be read. CheckSetup reports that problem.
 func (i Instance) MovedPorts() []UserPort {
-	return files.ReadState[Options](system.ReadFile, filepath.Join(i.ownDir, optionsFile)).Moved // CheckSetup reports a missing file
+	return files.ReadState[Options](system.ReadFile, filepath.Join(i.ownDir, optionsFile)).Moved
 }
 
 // IsRunning reports whether Dovecot's master process is alive.

@@ -42,7 +42,7 @@ type Layout struct {
 
 	Naming mail.Naming // how LMTP maps an address to a username
 
-	TrustsIndexes bool // doveadm may miss new Maildir files because it relies on the index
+	TrustsIndexes bool // doveadm may list a Maildir from its index alone, and so miss new files
 
 	HasListIndex     bool        // mailbox_list_index is enabled (the default)
 	HasQuotaPlugin   bool        // doveadm loads the quota plugin
@@ -52,9 +52,10 @@ type Layout struct {
 	foreignPrefixes  []string    // name prefixes of shared and public folders, which aren't the user's own
 	otherNamespaces  []namespace // enabled namespaces, except the INBOX namespace
 	// userFolderNamespaces are the namespaces through which a user's folders
-	// can be reached: the INBOX namespace, followed by its aliases and the
-	// shared namespaces, where other users see those folders. Disabled ones are
-	// included.
+	// can be reached, so setup must lock Expunged in all of them. The first is
+	// the INBOX namespace, with only its section and prefix set. The rest are
+	// its aliases and the shared namespaces, where other users see those
+	// folders. Disabled ones are included.
 	userFolderNamespaces []namespace
 }
 
@@ -129,14 +130,12 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 		l.FolderPatterns = append(l.FolderPatterns, "INBOX")
 	}
 
-	// The location is a value such as "maildir:~/Maildir" in Dovecot 2.3, and
-	// just the driver, such as "maildir", in 2.4.
+	// The INBOX namespace defaults to the global location, which is
+	// mail_location in Dovecot 2.3 and mail_driver in 2.4.
 	inboxLocation := cmp.Or(namespaceLocation(all, l.inboxSection), all.getFor("imap", "mail_location"), all.getFor("imap", "mail_driver"))
 	l.Format, _, _ = strings.Cut(inboxLocation, ":")
 
-	// Classify each namespace for which doveconf prints a prefix, even an empty
-	// one. Every view of the user's folders is another way to reach Expunged,
-	// so setup has to block access to it in all of them.
+	// Classify each namespace for which doveconf prints a prefix, even an empty one.
 	l.userFolderNamespaces = []namespace{{section: l.inboxSection, prefix: l.Prefix}}
 	for _, p := range all.find("namespace*/prefix") {
 		n := readNamespace(all, p, inboxLocation)
@@ -193,6 +192,10 @@ func readNamespace(all settings, prefix setting, inboxLocation string) namespace
 	return n
 }
 
+// namespaceLocation returns the mail location set in a namespace's section, or
+// "" if it has none. That's a value such as "maildir:~/Maildir" in Dovecot 2.3,
+// but just the driver, such as "maildir", in 2.4, where mail_path holds the
+// path.
 func namespaceLocation(all settings, section string) string {
 	return cmp.Or(all.getFor("imap", section+"/location"), all.getFor("imap", section+"/mail_driver"))
 }
@@ -229,7 +232,9 @@ func readNaming(all settings) mail.Naming {
 var variableOrFinalSeparator = regexp.MustCompile(`[%$].*|.$`)
 
 // IsForeign reports whether folder's name suggests that it is shared or public,
-// rather than one of the user's own.
+// rather than one of the user's own. It only compares prefixes, so
+// "Publications" matches the namespace "Public/", and every name matches a
+// namespace with an empty prefix.
 func (l Layout) IsForeign(folder string) bool {
 	return slices.ContainsFunc(l.foreignPrefixes, func(start string) bool { return strings.HasPrefix(folder, start) })
 }

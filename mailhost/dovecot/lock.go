@@ -65,7 +65,8 @@ type lockAdditions struct {
 	// rules.
 	DoveadmACL string
 
-	// aclFiles are the pending changes to global ACL files.
+	// aclFiles are the pending changes to global ACL files. Mode is for new
+	// files; a site's existing file keeps its owner and mode.
 	aclFiles []File
 }
 
@@ -78,10 +79,10 @@ type lock struct {
 	ACL string // new acl setting for Dovecot 2.3, or empty to keep the site's
 
 	Namespaces []lockedNamespace // Dovecot 2.4 only
-	// IgnoresOwnACL makes Dovecot 2.4 ignore the site's own ACL settings, but
-	// not ours. It's set if the site has such settings but doesn't load the acl
-	// plugin for this protocol, since they must not take effect when we load
-	// it.
+	// IgnoresOwnACL makes Dovecot 2.4 ignore the ACL settings that the site
+	// wrote, but not ours. It's set if the site has such settings but doesn't
+	// load the acl plugin for this protocol, since they must not take effect
+	// when we load it.
 	IgnoresOwnACL bool
 }
 
@@ -92,10 +93,9 @@ type lockedNamespace struct {
 }
 
 // addLock locks users out of Expunged, and makes Dovecot run the hook at login
-// to create that folder, by adding an entry to a.Logins for each of the imap
-// and pop3 services in use. If the site's settings make either step impossible,
-// it returns an error for a pair, because replication depends on the lock. For
-// a single server, it skips both steps, sets a.LockMissing and warns the admin.
+// to create that folder. If the site's settings make either step impossible, it
+// returns an error for a pair, because replication depends on the lock. For a
+// single server, it skips both steps, sets a.LockMissing and warns the admin.
 func (a *configAdditions) addLock(ctx context.Context) error {
 	// a.ExpungeConfigs has an entry for each protocol that can
 	// delete mail, saying where that mail goes. Expunged needs no lock if they
@@ -109,6 +109,8 @@ func (a *configAdditions) addLock(ctx context.Context) error {
 	if a.Version == "2.3" {
 		lockFolder = a.lockWithFiles23
 	}
+	// addLoginHooks must come before checkUserFields, which reads the entries
+	// that it adds to a.Logins for the imap and pop3 services in use.
 	err := errors.Join(a.addLoginHooks(ctx), a.checkACLSettings(), a.checkUserFields(ctx), lockFolder())
 
 	if err != nil && a.isPair() {
@@ -218,8 +220,8 @@ func (a *configAdditions) checkUserFields(ctx context.Context) error {
 
 	// The hook finds a mailbox's owner from the userdb's uid field or the
 	// global mail_uid. If the site only sets the owner in a protocol section or
-	// as the service's user, the hook can't see it. It won't fall back to root
-	// either, so logins would fail.
+	// as the account that the service runs as (l.User), the hook can't see it.
+	// It won't fall back to root either, so logins would fail.
 	for _, l := range a.Logins {
 		serviceSetsUID := l.User != "" || a.site.getFor(l.Service, "mail_uid") != ""
 		if serviceSetsUID && !hookKnowsUID {
@@ -267,6 +269,7 @@ func (a *configAdditions) lockWithSettings24() error {
 	// rules, which would now lock out the replication service too.
 	a.aclFiles = a.aclFilesWithoutRules()
 
+	// imap_acl lets users edit their folders' ACLs.
 	hasUnreplicatedACLs := a.site.listContains("imap", "mail_plugins", "imap_acl") && !a.site.listContains("doveadm", "mail_plugins", "acl")
 	if a.isPair() && hasUnreplicatedACLs {
 		a.addNote("Folders with user-modified ACLs can't be replicated unless you also load the acl plugin for doveadm.")
@@ -313,22 +316,20 @@ func (a *configAdditions) lockWithFiles23() error {
 	a.OpenNames = a.sharedAndPublicPatterns()
 
 	// The "acl" template reads a.LockedNames, and "acl-open" reads a.OpenNames.
-	// ourPath and openPath are in a.Dir, the directory for our own files.
 	lockRules := a.render("acl")
 	ourPath, openPath := filepath.Join(a.Dir, "acl"), filepath.Join(a.Dir, "acl-open")
 	textByPath := map[string]string{}
 
-	// Choose the file that will hold our rules for each protocol.
 	for _, protocol := range a.protocolsToLock() {
 		siteACL := a.globalACLFor(protocol)
 		siteRules, err := siteACL.readRules()
 		l := lock{Protocol: protocol, LoadPlugin: !a.site.listContains(protocol, "mail_plugins", "acl"), HasSiteACL: siteACL.enabled}
 
-		// If the site has no ACLs, loading the plugin must not restrict any
-		// other folder, so we add the "acl-open" template, which grants full
-		// access. If it has ACLs but no global file, we supply one. Otherwise
-		// our rules go at the top of the site's file, and only then does err
-		// matter.
+		// Choose the file that will hold our rules. If the site has no ACLs,
+		// loading the plugin must not restrict any other folder, so we add the
+		// "acl-open" template, which grants full access. If it has ACLs but no
+		// global file, we supply one. Otherwise our rules go at the top of the
+		// site's file, and only then does err matter.
 		switch {
 		case !siteACL.enabled:
 			l.ACL, textByPath[openPath] = "vfile:"+openPath, a.render("acl-open")+lockRules

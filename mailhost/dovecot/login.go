@@ -20,19 +20,22 @@ import (
 //
 // Dovecot allows only one such service per protocol. If the site has one, ours
 // replaces it and runs the site's scripts after the hook, under their original
-// user. The hook then runs a second time (hook.OpConfirmLogin), in case users were
-// moved to the pair's other server while those scripts ran.
+// user. The hook then runs a second time (hook.OpConfirmLogin), and disconnects
+// the client if users were moved to the pair's other server in the meantime.
 //
 // A post-login script holds the socket from which Dovecot, still running as
 // root, reads the session's username and uid. Anyone who could attach a
 // debugger to the script could choose both. The hook therefore runs as root,
 // and switches to the user's privileges only for individual file operations.
+// There are two exceptions:
 //
-// The exception is an imap or pop3 service that is configured to run as a
-// non-root account. That account can connect to our post-login service and pass
-// arbitrary environment variables, such as LD_PRELOAD. To keep it from becoming
-// root, our service runs as the same account, unless the site's script already
-// ran as root.
+//   - If the imap or pop3 service runs as a non-root account, that account can
+//     connect to our service and pass environment variables such as LD_PRELOAD.
+//     To keep it from becoming root, our service runs as the same account,
+//     unless the site's scripts already ran as root.
+//   - Otherwise, if the site uses "script-login -d", which runs the chain as
+//     the mailbox owner, so do we. The owner gets the socket through the site's
+//     scripts anyway, so running the hook as root wouldn't help.
 
 // login holds the template values for adding the hook to the imap or pop3 service.
 type login struct {
@@ -46,7 +49,7 @@ type login struct {
 	// followed by the site's scripts. Command and ExtraGroups are its
 	// executable and extra_groups settings.
 	Command, ExtraGroups    string
-	ScriptUser, ScriptGroup string // empty for root
+	ScriptUser, ScriptGroup string // account that runs the whole chain; empty for root
 	RunsAsMailUser          bool   // runs as each mailbox's owner, using "script-login -d"
 	// SiteScriptOwner is the USER:GROUP of the site's scripts, if our service
 	// runs as root and they don't. The hook's second run inherits that account,
@@ -85,9 +88,10 @@ func (a *configAdditions) addLogin(ctx context.Context, service string) (errs er
 	}
 
 	// A process that starts as root drops its privileges during the first
-	// session and can't connect to our post-login service again, so it must not
-	// be reused. The number of sessions per process is service_count in Dovecot
-	// 2.3 and restart_request_count in 2.4.
+	// session and can't connect to our post-login service again, so it must
+	// serve only one session. We can turn off reuse (service_count in Dovecot
+	// 2.3, restart_request_count in 2.4), but refuse a service whose processes
+	// handle several sessions at once (client_limit).
 	sessions := cmp.Or(get("service_count"), get("restart_request_count"), "1")
 	l.EndsAfterSession = sessions != "1" && l.User == ""
 	if l.EndsAfterSession && get("client_limit") != "1" {
@@ -129,9 +133,10 @@ func (a *configAdditions) chainSiteScripts(ctx context.Context, l *login, socket
 			l.Service, socket)
 	}
 
-	// The site's commands are the arguments to script-login, apart from its -d
-	// option, which only the RunsAsMailUser case below restores. A relative
-	// path is relative to libexec_dir.
+	// The arguments to script-login, apart from -d, form a single command line,
+	// in which each script execs the rest. Its first program may be relative to
+	// libexec_dir. Make that path absolute, because script-login will no longer
+	// be the one to start it.
 	scripts := slices.DeleteFunc(slices.Clone(words[1:]), func(word string) bool { return word == "-d" })
 	if len(scripts) > 0 && !filepath.IsAbs(scripts[0]) {
 		scripts[0] = filepath.Join(read("libexec_dir"), scripts[0])
@@ -141,8 +146,9 @@ func (a *configAdditions) chainSiteScripts(ctx context.Context, l *login, socket
 	groups := a.extraGroups(ctx, a.site, section)
 
 	// If neither the imap or pop3 service nor the site's post-login service
-	// runs as root, ours must not either. Otherwise their account could become
-	// root by connecting to our service.
+	// runs as root, ours must not either, or their account could become root by
+	// connecting to it. Our service then runs as that one account, so the
+	// site's -d option, if any, is dropped.
 	hookCommand := a.Hook() + " " + hook.OpLogin
 	serviceUser, scriptUser := cmp.Or(expandSettings(l.User, read), "root"), cmp.Or(get("user"), "root")
 	if serviceUser != "root" && scriptUser != "root" {
@@ -155,9 +161,9 @@ func (a *configAdditions) chainSiteScripts(ctx context.Context, l *login, socket
 		return nil
 	}
 
-	// With -d, script-login runs the scripts as the mailbox owner, who thereby
-	// gets hold of the socket that determines the session's uid. Running the
-	// hook as root wouldn't close that hole, so keep -d and warn the admin.
+	// With -d, the mailbox owner gets the socket that determines the session's
+	// uid. Running the hook as root wouldn't close that hole, so keep -d and
+	// warn the admin.
 	if l.RunsAsMailUser = words[1] == "-d"; l.RunsAsMailUser {
 		l.Command, l.ExtraGroups = "script-login -d "+hookCommand+" "+strings.Join(scripts, " "), strings.Join(groups, groupSeparator)
 		a.addNote(`Your post-login service %s runs "script-login -d", which allows mail users with shell access to become root. `+
@@ -166,9 +172,9 @@ func (a *configAdditions) chainSiteScripts(ctx context.Context, l *login, socket
 	}
 
 	// In all other cases our service runs as root, so that the hook can act as
-	// the mailbox owner. chroot(1) then starts the site's scripts with their
-	// original account and groups, so ExtraGroups stays empty. It's only used
-	// to switch users, so the new root directory is "/".
+	// the mailbox owner. The chroot program, with "/" as the new root, serves
+	// only to switch to the scripts' original account and groups, so
+	// ExtraGroups stays empty.
 	chroot, err := system.LookPath("chroot")
 	owner := strings.TrimSuffix(scriptUser+":"+get("group"), ":")
 	if scriptUser != "root" {
@@ -192,6 +198,8 @@ func (a *configAdditions) settingReader(ctx context.Context) func(name string) s
 // space as part of a name and fail to start.
 const groupSeparator = ","
 
+// extraGroups returns the groups in section's extra_groups setting. all is the
+// set of settings to read, either a.site or a.siteServices.
 func (a *configAdditions) extraGroups(ctx context.Context, all settings, section string) []string {
 	names := all.getFor("", section+"/extra_groups")
 	for _, group := range all.find(section + "/extra_groups/*") { // Dovecot 2.4 prints the list as a section

@@ -25,10 +25,10 @@ import (
 // state or Dovecot's configuration. The error says how to fix it.
 func (l Layout) CheckPermissions() error {
 	paths := appendConfigPaths(nil, l.Config)
+	// OwnDir holds the hook and our Dovecot settings.
 	for _, dir := range []string{l.Server().OwnDir(), l.StateDir} {
-		// OwnDir holds the hook and our Dovecot settings. The literal path
-		// dir/* doesn't exist, so auditing it checks whether another account
-		// could add files to dir.
+		// Audit dir and the files in it. The literal path dir/* doesn't exist,
+		// so auditing it checks whether another account could add more.
 		paths = append(append(paths, dir, dir+"/*"), glob(dir+"/*")...)
 	}
 
@@ -122,7 +122,9 @@ func (a *pathAudit) visit(path string) {
 
 	info, err := os.Lstat(system.Path(path))
 	if err != nil {
-		// A sticky parent passes the audit, but only protects existing files.
+		// Treat path as missing, and check whether another account could create
+		// it. Auditing the parent isn't enough, because a sticky directory
+		// passes but only protects existing files.
 		dir := filepath.Dir(path)
 		if parent, err := os.Stat(system.Path(dir)); err == nil && parent.IsDir() && isWritableByOthers(dir, parent) {
 			a.creatable = append(a.creatable, path)

@@ -22,16 +22,19 @@ import (
 
 // pluginAdditions holds the template values for the site's plugins.
 type pluginAdditions struct {
-	MuteWelcome   bool           // doveadm must not run the welcome script
-	NestedScripts []nestedScript // imapsieve scripts that must be disabled for Expunged individually (Dovecot 2.4)
+	MuteWelcome bool // doveadm must not run the welcome script
+	// NestedScripts are the imapsieve scripts that must be disabled for
+	// Expunged individually on Dovecot 2.4 (see imapsieve.go).
+	NestedScripts []nestedScript
 
 	// The remaining fields only apply to Dovecot 2.3.
 	QuotaRules []quotaRule // one per quota root (the settings quota, quota2 and so on)
 	// SkipRules keep imapsieve scripts from running on copies to Expunged.
 	SkipRules []skipRule
 	// EndOfRules is the prefix of the rule after ours, such as
-	// "imapsieve_mailbox4". We blank its name so that Dovecot keeps ignoring
-	// any later rules.
+	// "imapsieve_mailbox4". Dovecot stops reading rules at the first one
+	// without a name, so we blank this one's. Otherwise our rules could fill a
+	// gap in the numbering and activate later ones.
 	EndOfRules     string
 	IndexExclusion string // name of an unused fts_autoindex_exclude setting for RemovedFolder, or empty
 }
@@ -145,12 +148,12 @@ func (a *configAdditions) warnAboutFilesystemQuota() {
 // moveWelcomeToHook makes our hook responsible for triggering the site's
 // welcome script, which the welcome plugin runs when Dovecot creates a user's
 // INBOX. After setup, it's often one of our doveadm commands that creates
-// INBOX. If doveadm loads the plugin, the script would run on both servers of a
-// pair. If it doesn't, the script wouldn't run at all.
+// INBOX. The script would then run on both servers of a pair if doveadm loads
+// the plugin, and not at all if it doesn't.
 //
-// We therefore disable the script for doveadm in a pair. The hook enables it
-// again, with WelcomeOverrides, for just the first doveadm command that it runs
-// on a mailbox.
+// We therefore disable the script for doveadm in a pair. WelcomeOverrides give
+// doveadm the plugin and script that logins or deliveries use, and the hook
+// applies them only to its first command on a mailbox.
 func (a *configAdditions) moveWelcomeToHook() {
 	if !a.HasWelcomePlugin {
 		return
@@ -164,6 +167,8 @@ func (a *configAdditions) moveWelcomeToHook() {
 	a.hookSettings.WelcomeOverrides = overrides
 }
 
+// warnAboutVirtualFolders asks the admin to exclude Expunged from virtual
+// folders, where doveadm could otherwise add deleted mail to their indexes.
 func (a *configAdditions) warnAboutVirtualFolders() {
 	for _, n := range a.otherNamespaces {
 		if n.kind != virtual {
@@ -235,7 +240,7 @@ func (a *configAdditions) checkPluginFields(ctx context.Context) error {
 
 	var problems preflightErrors
 	reported := map[string]bool{}
-	users, _ := a.Server().ListUsers(ctx) // may fail on a single server, whose userdb needn't support listing
+	users, _ := a.Server().ListUsers(ctx) // a single server's userdb needn't support listing, which leaves no users to check
 	for _, user := range SampleUsers(users) {
 		fields, _ := a.Server().Execute(ctx, doveadm.LookupCommand(user)) // a disabled account has no fields
 		for _, field := range unreportedFields(pluginField, fields, reported) {

@@ -13,10 +13,12 @@ import (
 
 // Some configurations work on a single Dovecot server but would lose mail in a
 // failover. The checks in this file let setup reject them and explain the fix.
-// There are more in users.go and sieve.go.
+// There are more in users.go and sieve.go. The checks that are methods on
+// configAdditions run as steps of [Setup.Plan].
 //
-// The checks read the existing configuration from Setup.site. The ones that are
-// methods on configAdditions run as steps of [Setup.Plan].
+// The existing configuration comes from Setup.site and the embedded Layout.
+// Layout.otherNamespaces lists the enabled namespaces other than the INBOX
+// namespace, and Layout.Naming says how LMTP turns an address into a username.
 
 // preflightErrors collects every problem that a check finds, so that the admin
 // can fix them all before rerunning the command.
@@ -179,9 +181,8 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 		}
 	}
 
-	// Dovecot's delimiters (s.Naming.Delimiters) must include all of Postfix's,
-	// such as the "+" in anna+lists@example.org. Trim returns "" only if they
-	// do.
+	// Dovecot's delimiters must include all of Postfix's, such as the "+" in
+	// anna+lists@example.org. Trim returns "" only if they do.
 	if strings.Trim(delimiters, s.Naming.Delimiters) != "" {
 		found.add("mail to addresses with an extension would bounce; configure Dovecot to match Postfix: recipient_delimiter = %s",
 			delimiters)
@@ -225,9 +226,9 @@ var asLMTP = map[string]string{"2.3": "service=lmtp", "2.4": "protocol=lmtp"}
 
 // CheckLowerCase returns an error if lowercasing one of the usernames would
 // select a different mailbox, or none at all. Cluster members always deliver to
-// the lowercase form of an address.
+// the lowercase form of an address, which makes no difference if LMTP
+// lowercases it anyway.
 func (s *Setup) CheckLowerCase(ctx context.Context, users []string) error {
-	// There's nothing to check if LMTP already lowercases every username.
 	if s.Naming.IsLowerCase {
 		return nil
 	}
@@ -255,8 +256,8 @@ func (s *Setup) CheckLowerCase(ctx context.Context, users []string) error {
 }
 
 // CheckDeliveredTo returns an error unless LMTP adds a Delivered-To header with
-// the final recipient. Call it when LMTP replaces a Postfix transport that
-// added this header.
+// the final recipient, as it does by default. Call it when LMTP replaces a
+// Postfix transport that added this header.
 func (s *Setup) CheckDeliveredTo() error {
 	if value := s.site.getFor("lmtp", "lmtp_hdr_delivery_address"); value != "" && value != "final" {
 		return errors.New("mail would lose the Delivered-To header that Postfix currently adds; " +

@@ -46,9 +46,10 @@ func (p UserPort) Direct() int {
 }
 
 // ListUserPorts returns the IMAP, POP3 and ManageSieve listeners that the site
-// has enabled. It returns an error if there are none, if one is already behind
-// a proxy, or if the top-level listen setting can't be read. In the last case
-// it still returns the ports, but their Addresses may be empty.
+// has enabled. An error means that HAProxy can't take them over: there are
+// none, one is already behind a proxy, or the top-level listen setting can't be
+// read. In the last case it still returns the ports, but their Addresses may be
+// empty.
 func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error) {
 	listen, err := s.Server().ReadSetting(ctx, "listen")
 	for _, p := range []struct{ protocol, service string }{{"imap", "imap-login"}, {"pop3", "pop3-login"}, {"sieve", "managesieve-login"}} {
@@ -79,8 +80,9 @@ func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error)
 }
 
 // SiteListenNetworks returns the addresses on which the site's own LMTP or
-// doveadm listeners use port, so that our firewall rules can leave them open.
-// Hostnames are resolved, and wildcards are returned in CIDR notation.
+// doveadm listeners use port. Our firewall rules restrict the ports that
+// mailraft uses, but leave these addresses open. Hostnames are resolved, and
+// wildcards are returned in CIDR notation.
 func (s *Setup) SiteListenNetworks(ctx context.Context, port int) (networks []string, err error) {
 	listeners := s.siteServices.find("service doveadm/inet_listener*/port")
 	if s.site.serves("lmtp") {
@@ -129,15 +131,15 @@ func (s *Setup) listenAddresses(listenerSetting setting, globalListen string) []
 }
 
 // localLogin is a protocol for which programs on the two servers, such as
-// webmail, may log in without TLS.
+// webmail, may log in without TLS. The template only uses it for Dovecot 2.3.
 type localLogin struct {
 	Protocol    string
-	RequiresTLS bool // the site has "ssl = required", which must be relaxed for these programs
+	RequiresTLS bool // the site has "ssl = required", which the template relaxes to "ssl = yes" for these programs
 }
 
-// addProxy fills in the template values for running behind HAProxy. It does
-// nothing until a.Proxies, the list of addresses that HAProxy connects from,
-// has been set.
+// addProxy fills in the values for the template files/proxy.conf, for both
+// versions of Dovecot. It does nothing until "mailraft host connect" has set
+// a.Proxies, the addresses that HAProxy connects from.
 func (a *configAdditions) addProxy() {
 	if len(a.Proxies) == 0 {
 		return
@@ -163,7 +165,7 @@ func (a *configAdditions) addProxy() {
 	}
 
 	// Dovecot 2.4 treats every proxied connection as secure unless TLS is
-	// required. If the site forbids cleartext logins, we have to set "ssl =
-	// required" to keep it that way. RequiresTLS is ignored for 2.3.
+	// required. If the site forbids cleartext logins, the template has to set
+	// "ssl = required" to keep it that way. It ignores a.RequiresTLS for 2.3.
 	a.RequiresTLS = a.site.getFor("" /* protocol */, "ssl") != "no" && a.site.getFor("", "auth_allow_cleartext") != "yes"
 }

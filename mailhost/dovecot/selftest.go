@@ -20,8 +20,8 @@ import (
 // The self-test (package selftest) checks our setup by delivering mail to a
 // temporary user, using the site's real configuration. Some settings would let
 // that mail escape, for example to shared storage, an SQL table or another
-// address. This file finds those settings and builds userdb fields that
-// override them for the test user.
+// address. This file finds those settings and overrides them with userdb
+// fields, the per-user settings that Dovecot gets when it looks up a user.
 
 // SelfTestConfig holds the Dovecot settings needed to run a self-test.
 type SelfTestConfig struct {
@@ -153,19 +153,20 @@ var (
 //
 // Confine moves all storage paths under root, so "maildir:/srv/mail" becomes
 // "maildir:ROOT/srv/mail". It replaces each of the site's Sieve scripts with
-// the one at stubScript, but keeps ours, which is part of the setup being
+// the one at stubScriptPath, but keeps ours, which is part of the setup being
 // tested. It also returns the new locations of the absolute paths, so that the
 // caller can create their parent directories.
 func (s *SelfTestConfig) Confine(
-	protocol string, userFields map[string]string, root, stubScript string,
+	protocol string, userFields map[string]string, root, stubScriptPath string,
 ) (fields map[string]string, paths []string) {
 	fields = map[string]string{}
 	values := s.allSettings.flatten(protocol)
 	maps.Copy(values, userFields)
 
-	// Override every setting that points outside root. A site setting that's
-	// left out of fields still applies, but a field of the real user doesn't.
-	// The suffixes 23 and 24 below refer to Dovecot 2.3 and 2.4.
+	// Override every setting that points outside root. Leaving a name out of
+	// fields is enough to drop one of the real user's fields, but a site
+	// setting would still apply, so it needs an explicit value. The suffixes 23
+	// and 24 refer to Dovecot 2.3 and 2.4.
 	for name, value := range values {
 		script, isScript24 := strings.CutPrefix(name, "sieve_script/")
 		script, _, _ = strings.Cut(script, "/")
@@ -179,8 +180,8 @@ func (s *SelfTestConfig) Confine(
 		switch {
 		case storageName.MatchString(name) && value != "":
 			// Normalize references to the home directory to "~" and replace
-			// userdb variables with a fixed path. Then move absolute paths
-			// under root.
+			// userdb variables with an arbitrary absolute path. Then move
+			// absolute paths under root.
 			value = homeVariable.ReplaceAllString(value, "${1}~")
 			value = namedHome.ReplaceAllString(value, "${1}~")
 			value = fieldVariable.ReplaceAllString(value, "/field")
@@ -190,13 +191,14 @@ func (s *SelfTestConfig) Confine(
 			}
 		case isScript24 && !isOurs:
 			section := "sieve_script/" + script
-			fields[section+"/driver"], fields[section+"/path"] = "file", stubScript
+			fields[section+"/driver"], fields[section+"/path"] = "file", stubScriptPath
 			fields[section+"/active_path"], fields[section+"/bin_path"] = "", ""
 		case isScript23 && !isOurs:
-			fields[name] = stubScript
+			fields[name] = stubScriptPath
 		case isDictionary && value != "":
-			// We can't just clear the setting. mail_crypt may store the user's
-			// keys there, and acl would log an error.
+			// Use a file rather than clearing the setting. mail_crypt may keep
+			// the user's keys in the attribute dictionary, and acl would log an
+			// error without its own.
 			fields[name] = "file:" + filepath.Join(root, name)
 		case name == "mail_chroot":
 			fields[name] = ""
@@ -219,7 +221,8 @@ func (s *SelfTestConfig) Confine(
 		fields["mail"] = cmp.Or(fields["mail"], "maildir:~/Maildir") // Dovecot can't autodetect the format in an empty home
 	} else {
 		// Dovecot 2.4 configures the attribute dictionary as a section, which
-		// the loop above doesn't cover. Point it to a file under root as well.
+		// the loop above doesn't cover. Replace it with a dictionary of our
+		// own, named "mailraft", in a file under root.
 		fields["mail_attribute/dict"], fields["mail_attribute/dict/mailraft/driver"] = "mailraft", "file"
 		fields["mail_attribute/dict/mailraft/dict_file_path"] = root + "/attributes"
 	}

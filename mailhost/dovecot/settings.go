@@ -69,7 +69,7 @@ func numberNamespaces(ctx context.Context, config, output string) (string, error
 	}
 
 	// In the machine-readable output of -S, the first line lists the namespaces
-	// in order, as in "namespace=inbox 0 1".
+	// in order, as in "namespace=inbox 0 1". The numbers are the unnamed ones.
 	list, _, _ := strings.Cut(strings.TrimPrefix(simple, "namespace="), "\n")
 	for name := range strings.FieldsSeq(list) {
 		if isNumber(name) {
@@ -88,7 +88,7 @@ func isNumber(text string) bool {
 func parseSize(text string) uint64 {
 	digits, unit, _ := strings.Cut(text, " ")
 	number, _ := strconv.ParseUint(digits, 10, 64) // validated by doveconf
-	// Each unit is 1024 times the previous one.
+	// Each unit is 1024 times the previous one. A missing unit means bytes.
 	return number << (10 * max(strings.Index("BkMGT", unit), 0))
 }
 
@@ -145,8 +145,8 @@ func (all settings) find(pattern string) (found settings) {
 
 // getFor returns the value of the first setting that matches pattern, or "" if
 // there is none. A value in protocol's section, such as "protocol imap", takes
-// precedence over the global one. Pass "" as the protocol to get the global
-// value.
+// precedence over the global one. An empty protocol matches no section, and so
+// gives the global value.
 func (all settings) getFor(protocol, pattern string) string {
 	found := slices.Concat(all.find("protocol "+protocol+"/"+pattern), all.find(pattern))
 	if len(found) == 0 {
@@ -173,7 +173,7 @@ func (all settings) listContains(protocol, list, item string) bool {
 
 // drivers returns the drivers of all sections of the given kind, which is
 // "userdb" or "passdb". In Dovecot 2.4, the driver defaults to the section's
-// name. The result may contain duplicates.
+// name. Such a driver is listed once for each setting in its section.
 func (all settings) drivers(kind string) (names []string) {
 	for _, s := range all {
 		if len(s.sections) == 0 || !strings.HasPrefix(s.sections[0], kind+" ") {
@@ -206,9 +206,9 @@ func (all settings) findWithValue(pattern, value string) (setting, bool) {
 }
 
 // findUnusedNames returns the first count names that protocol doesn't use in a
-// numbered series of plugin settings, such as "quota_rule", "quota_rule2",
-// "quota_rule3". It returns any gaps in the numbering first, because Dovecot
-// stops reading at the first gap.
+// numbered series of Dovecot 2.3 plugin settings, such as "quota_rule",
+// "quota_rule2", "quota_rule3". It returns any gaps in the numbering first,
+// because Dovecot stops reading at the first gap.
 func (all settings) findUnusedNames(protocol, series string, count int) (names []string) {
 	name := series
 	for next := 2; len(names) < count; next++ {

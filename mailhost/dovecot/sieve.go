@@ -57,7 +57,7 @@ type sieveAdditions struct {
 	SocketGroup string // group that can connect to the hook's sockets
 	LMTPGroups  string // LMTP's extra_groups plus SocketGroup, or empty if already included
 
-	// These are only needed for Dovecot 2.3, since 2.4 can append to a list.
+	// Only the Dovecot 2.3 template uses these, since 2.4 can append to a list.
 	// LoadSieve is set if LMTP doesn't load the sieve plugin yet. SievePlugins
 	// is the site's sieve_plugins plus sieve_extprograms. SiteGlobalExtensions
 	// is the site's own sieve_global_extensions, to which the template appends
@@ -71,7 +71,8 @@ type sieveAdditions struct {
 // script name and its new precedence.
 type laterScript struct{ Name, Value string }
 
-// addSieve configures our script to run before the site's and the user's.
+// addSieve configures our script to run before the site's and the user's. It
+// must be called after addHook, which looks up base_dir.
 //
 // Lookups with a "plugin/" path only apply to Dovecot 2.3, whereas
 // getPluginSetting and listContains handle both versions.
@@ -85,7 +86,7 @@ func (a *configAdditions) addSieve() {
 	// default as "10 secs".
 	a.ProgramTime = a.site.getPluginSetting("lmtp", "sieve_execute_exec_timeout")
 	if a.ProgramTime == "" || a.ProgramTime == "10 secs" {
-		a.ProgramTime = "2min" // all of a delivery's calls must fit in the 10 minutes that a member waits
+		a.ProgramTime = "2min" // all hook calls for a message must fit in the 10 minutes that a member waits for LMTP
 	}
 
 	// Loading the plugin enables the site's scripts too. Warn about that,
@@ -139,13 +140,14 @@ func (s *Setup) siteSocketDir(setting string) string {
 }
 
 // chooseSocketDir returns the directory for the hook's socket, given the one
-// that the site has configured. It keeps dir if something already uses it or
-// it's base_dir itself ("."), and otherwise switches to defaultSocketDir. An
-// empty dir, meaning that no socket is needed, is returned as is.
+// that the site has configured. An empty dir, meaning that no socket is needed,
+// is returned as is.
 //
-// An unused directory may not exist, and Dovecot 2.3 won't start if our
-// socket's directory is missing. Many sites copied the name from Dovecot's
-// examples, and a manually created directory doesn't survive a reboot.
+// It keeps dir if something already uses it or it's base_dir itself (".").
+// Otherwise it switches to defaultSocketDir, because an unused directory may
+// not exist, and Dovecot 2.3 won't start if our socket's directory is missing.
+// Many sites copied the name from Dovecot's examples, and a manually created
+// directory doesn't survive a reboot.
 func (a *configAdditions) chooseSocketDir(dir string) string {
 	// The pattern matches any setting of a listener named dir/SOCKET.
 	hasListener := len(a.siteServices.find("service */unix_listener "+dir+"/*/*")) > 0
@@ -187,7 +189,8 @@ func (a *configAdditions) ListSocketDirs() []string {
 }
 
 // checkSieve returns an error if the site's settings would keep our script or
-// the hook from running.
+// the hook from running. It runs before addSieve, so ExecuteDir and PipeDir
+// aren't set yet.
 func (a *configAdditions) checkSieve() error {
 	var found preflightErrors
 	for _, dir := range slices.Compact([]string{a.siteSocketDir(executeDirSetting), a.pipeSocketDir()}) {
@@ -198,10 +201,10 @@ func (a *configAdditions) checkSieve() error {
 		}
 	}
 
-	// Look for sieve_before settings whose plugin section is nested in another
-	// section, which Dovecot calls a filter. A filter for a single protocol is
-	// fine: renumberScripts handles "protocol lmtp", and the others don't apply
-	// to LMTP.
+	// A top-level sieve_before has one section, "plugin". If there are more,
+	// the outer one is a filter, which limits where the setting applies. A
+	// filter for a single protocol is fine: renumberScripts handles "protocol
+	// lmtp", and the others don't apply to LMTP.
 	for _, s := range a.site {
 		if !strings.HasPrefix(s.name, "sieve_before") || len(s.sections) < 2 {
 			continue
@@ -254,7 +257,8 @@ func (a *configAdditions) renumberScripts() {
 
 // postponeScripts frees up precedence 0, which runs first in Dovecot 2.4, for
 // our script. If the site uses it, every script's precedence is increased by
-// one.
+// one. A script with a numeric precedence both globally and for LMTP is listed
+// twice, with the LMTP one last so that it still wins.
 func (a *configAdditions) postponeScripts() {
 	numbered := append(a.site.find("sieve_script */precedence"), a.site.find("protocol lmtp/sieve_script */precedence")...)
 

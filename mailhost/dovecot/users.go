@@ -19,7 +19,8 @@ import (
 // The replication service only syncs the users that Dovecot can list. Logins
 // and deliveries work without user iteration, so many sites have never
 // configured it, and their second server would stay empty. The checks in this
-// file catch that and other userdb problems during setup.
+// file catch that and other userdb problems when setting up a pair. They don't
+// run on a single server.
 
 // iterationExamples shows how to enable user iteration, by Dovecot version and
 // userdb driver.
@@ -36,8 +37,8 @@ var iterationExamples = map[string]map[string]string{
 	},
 }
 
-// checkUserList verifies that Dovecot can list its users and that the list is
-// suitable for replication. Its errors explain which setting to change.
+// checkUserList verifies that Dovecot can list at least one user and that the
+// list is suitable for replication. Its errors explain which setting to change.
 func (a *configAdditions) checkUserList(ctx context.Context) error {
 	// A static userdb accepts any user known to a passdb but can't list them.
 	// Dovecot doesn't report this as long as another userdb lists at least one
@@ -141,7 +142,9 @@ func (a *configAdditions) checkUserOverrides(ctx context.Context, users []string
 // would get mixed up. Aliases for one mailbox may share a home.
 func (a *configAdditions) checkHomes(ctx context.Context, users []string) error {
 	query := func(args ...string) string {
-		out, _ := a.Server().Doveadm(ctx, args...) // a disabled account has no home; replication reports other failures
+		// A disabled account has no home. Other errors are left for replication
+		// to report.
+		out, _ := a.Server().Doveadm(ctx, args...)
 		return strings.TrimSpace(string(out))
 	}
 	inboxPath := func(name string) string { return query("mailbox", "path", "-u", name, "INBOX") }
@@ -164,8 +167,8 @@ func (a *configAdditions) checkHomes(ctx context.Context, users []string) error 
 	return nil
 }
 
-// sampleByDomain extends SampleUsers with another user from each sampled user's
-// domain, to catch sites that have one home per domain.
+// sampleByDomain extends SampleUsers with one more user from each originally
+// sampled user's domain, to catch sites that have one home per domain.
 func sampleByDomain(users []string) []string {
 	sample := SampleUsers(users)
 	for _, name := range sample {
@@ -201,8 +204,9 @@ func SampleUsers(users []string) (sample []string) {
 	return sample
 }
 
-// explainUserList wraps cause with example settings for the userdb drivers that
-// the site uses.
+// explainUserList wraps cause with example settings for the drivers that the
+// site uses. That includes passdb drivers, since a site with a static userdb
+// keeps its users there.
 func (a *configAdditions) explainUserList(cause error) error {
 	examples := iterationExamples[a.Version]
 	drivers := slices.Sorted(maps.Keys(examples))

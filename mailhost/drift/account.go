@@ -69,9 +69,12 @@ type accountTest struct {
 }
 
 // tryAccount runs every step of the test on this host, even if an earlier one
-// fails. It returns an error only if the test can't start. A failed command is
-// reported with redactedCommandError, which leaves out its output because that may
-// quote a secret.
+// fails. It returns an error only if the test can't start.
+//
+// Each step returns the text of its Outcome, which is ignored if it also
+// returns an error. A failed command's output may quote a secret, so
+// redactedCommandError replaces it with a command that the admin can run to see
+// the cause.
 func tryAccount(ctx context.Context, a Account) (outcomes []Outcome, err error) {
 	// Prevent injection: doveadm would expand wildcards, and LMTP would treat a
 	// second line as a command.
@@ -116,8 +119,9 @@ func tryAccount(ctx context.Context, a Account) (outcomes []Outcome, err error) 
 // unknown user.
 const exitAuthFailed = 77
 
-// logInToDovecot performs the same passdb and userdb lookups as an IMAP login.
-// It discards the returned fields, which may contain secrets.
+// logInToDovecot checks the password with "doveadm auth login", which performs
+// the same passdb and userdb lookups as an IMAP login without opening the
+// mailbox. It discards the returned fields, which may contain secrets.
 func (t accountTest) logInToDovecot(ctx context.Context) (string, error) {
 	protocol := "protocol=imap"
 	if t.layout.Version == "2.3" {
@@ -166,8 +170,8 @@ func (t accountTest) logInToPostfix(ctx context.Context) (string, error) {
 	return cmp.Or(strings.Join(slices.Compact(results), ", "), "no listener"), nil
 }
 
-// logInAt authenticates on one Postfix listener. Its result, which is
-// meaningful only if the error is nil, includes the SASL mechanisms offered.
+// logInAt authenticates on one Postfix listener. Its result includes the SASL
+// mechanisms offered, sorted so that the two servers' results can be compared.
 func (t accountTest) logInAt(ctx context.Context, l postfix.Listener) (string, error) {
 	conn, err := dial(ctx, "tcp", net.JoinHostPort(l.Host, strconv.Itoa(l.Port)))
 	if err != nil {
@@ -175,7 +179,7 @@ func (t accountTest) logInAt(ctx context.Context, l postfix.Listener) (string, e
 	}
 	defer conn.Close()
 
-	insecureConfig := &tls.Config{InsecureSkipVerify: true} // the connection never leaves this host
+	insecureConfig := &tls.Config{InsecureSkipVerify: true} // safe, because l.Host is an address of this host
 	if l.IsBehindProxy {
 		fmt.Fprintf(conn, "PROXY TCP4 127.0.0.1 127.0.0.1 %d %[1]d\r\n", l.Port) // errors surface when reading the greeting
 	}
@@ -189,6 +193,8 @@ func (t accountTest) logInAt(ctx context.Context, l postfix.Listener) (string, e
 	}
 	defer client.Quit()
 
+	// If Hello fails, Extension reports no extensions, so StartTLS can't
+	// overwrite the error.
 	err = client.Hello("localhost")
 	if offersTLS, _ := client.Extension("STARTTLS"); offersTLS {
 		err = client.StartTLS(insecureConfig)
@@ -199,6 +205,8 @@ func (t accountTest) logInAt(ctx context.Context, l postfix.Listener) (string, e
 	}
 
 	const isUnordered = true
+	// The name must match the one given to NewClient. With "localhost",
+	// PlainAuth also works without TLS.
 	err = client.Auth(smtp.PlainAuth("", t.User, t.Password, "localhost"))
 	return "accepted (" + normalizeList(mechanisms, isUnordered) + ")", err
 }

@@ -23,7 +23,7 @@ import (
 // fields contain no secrets.
 type Difference struct {
 	Name       string
-	Own, Other string // redacted values on this server and the peer, for display
+	Own, Other string // values on this server and the peer, for display; redacted, but with hosts unmasked
 	// IsAccepted is set if an admin has chosen to ignore this difference.
 	IsAccepted bool
 
@@ -38,10 +38,10 @@ type Difference struct {
 // value, because those are trimmed.
 const missingValue = " "
 
-// diffInventories returns the differences between two inventories, including
-// accepted ones, sorted by name. If the Dovecot versions differ, it only
-// compares the items that mean the same in both. See differenceID for
-// isOtherFirst.
+// diffInventories returns the differences between two inventories, sorted by
+// name. It includes those that an admin has accepted on either server, with
+// IsAccepted set. If the Dovecot versions differ, it skips Dovecot's settings
+// and compares quotas in bytes. See differenceID for isOtherFirst.
 func diffInventories(own, other *Inventory, isOtherFirst bool) (differences []Difference) {
 	if own.Version != other.Version {
 		own, other = own.versionNeutral(), other.versionNeutral()
@@ -54,13 +54,13 @@ func diffInventories(own, other *Inventory, isOtherFirst bool) (differences []Di
 	both := maps.Clone(ownItems)
 	maps.Copy(both, otherItems)
 	for _, name := range slices.Sorted(maps.Keys(both)) {
-		a, hasOwn := ownItems[name]
-		b, hasOther := otherItems[name]
+		ownItem, hasOwn := ownItems[name]
+		otherItem, hasOther := otherItems[name]
 		if !hasOwn {
-			a = Item{Value: missingValue, Shown: "(none)", IsDefault: true}
+			ownItem = Item{Value: missingValue, Shown: "(none)", IsDefault: true}
 		}
 		if !hasOther {
-			b = Item{Value: missingValue, Shown: "(none)", IsDefault: true}
+			otherItem = Item{Value: missingValue, Shown: "(none)", IsDefault: true}
 		}
 
 		// An item can belong to another, as a quota does to its user. If only
@@ -68,18 +68,18 @@ func diffInventories(own, other *Inventory, isOtherFirst bool) (differences []Di
 		parent := both[name].Parent
 		parentDiffers := parent != "" && isPresent(ownItems[parent]) != isPresent(otherItems[parent])
 		switch {
-		case a.Value == b.Value:
+		case ownItem.Value == otherItem.Value:
 			continue
-		case a.IsOurs || b.IsOurs: // mailraft writes this setting itself, separately for each server
+		case ownItem.IsOurs || otherItem.IsOurs:
 			continue
-		case a.IsDefault && b.IsDefault: // not set explicitly on either server
+		case ownItem.IsDefault && otherItem.IsDefault:
 			continue
 		case parentDiffers:
 			continue
 		}
 
-		d := Difference{Name: name, id: differenceID(name, a.Value, b.Value, isOtherFirst)}
-		d.Own, d.Other = dropCommonWords(cmp.Or(a.Shown, "(empty)"), cmp.Or(b.Shown, "(empty)"))
+		d := Difference{Name: name, id: differenceID(name, ownItem.Value, otherItem.Value, isOtherFirst)}
+		d.Own, d.Other = dropCommonWords(cmp.Or(ownItem.Shown, "(empty)"), cmp.Or(otherItem.Shown, "(empty)"))
 		d.IsAccepted, d.isLastingOnPeer = accepted[d.id], lastingOnPeer[d.id]
 		differences = append(differences, d)
 	}
@@ -169,8 +169,9 @@ func (h hostMasker) normalizedItems(in, other *Inventory) map[string]Item {
 	return items
 }
 
-// maskName masks the hosts in a setting's name. It leaves short hostnames
-// alone, because a host could be called "imap".
+// maskName masks the hosts in a setting's name. Unlike maskValue, it leaves
+// short hostnames alone, because on a host called "imap", it would rename
+// unrelated settings.
 func (h hostMasker) maskName(name string) string {
 	return h.anyAddress.ReplaceAllString(h.fullName.ReplaceAllString(name, "HOST"), "ADDRESS")
 }
@@ -191,9 +192,9 @@ func (h hostMasker) maskValue(value string) string {
 	return singleAddress.ReplaceAllString(value, "ADDRESS")
 }
 
-// normalizeList returns the words in value, separated by single spaces. If
-// isUnordered is set, it also sorts and deduplicates them, unless the list
-// contains a "!" exclusion, which makes the order significant.
+// normalizeList splits value at commas and whitespace, and joins the words with
+// single spaces. If isUnordered is set, it also sorts and deduplicates them,
+// unless the list contains a "!" exclusion, which makes the order significant.
 func normalizeList(value string, isUnordered bool) string {
 	words := splitList(value)
 	if isUnordered && !strings.Contains(value, "!") {
@@ -203,9 +204,10 @@ func normalizeList(value string, isUnordered bool) string {
 	return strings.Join(words, " ")
 }
 
-// dropCommonWords shortens two long lists to the part that differs, with one
-// word of context on each side. If they look the same, the difference must be
-// in a redacted part, so it returns "(hidden)" for both.
+// dropCommonWords shortens two lists to the part that differs, with one word of
+// context on each side. If both are short, it returns them unchanged. If two
+// long lists look the same, the difference must be in a redacted part, so it
+// returns "(hidden)" for both.
 func dropCommonWords(a, b string) (string, string) {
 	const shortLength = 40
 	if max(len(a), len(b)) <= shortLength {

@@ -11,12 +11,9 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// This file adds Dovecot's settings and users to an inventory. Each item has a
-// Value to compare, and a Shown form with possible secrets redacted. Errors
-// omit a failed command's output, which could also quote a secret.
-//
-// We let doveconf hide the passwords it recognizes, because they can
-// legitimately differ, for example if each server has its own SQL database.
+// This file adds Dovecot's settings and users to an inventory. We let doveconf
+// hide the passwords it recognizes, because they can legitimately differ, for
+// example if each server has its own SQL database.
 
 var (
 	// versionHeading captures "2.3" from the first line of doveconf's output,
@@ -36,9 +33,9 @@ var (
 	// parameters. Their values can differ between servers, so we only compare
 	// whether they're set.
 	dovecotKeyPath = regexp.MustCompile(`\bssl_(\w+[_/])?(cert|key|dh)(_file|_password)?$`)
-	// dovecotOurs matches what mailraft configures itself: doveadm_password,
-	// and any section with a name like "service mailraft-imap". These are
-	// checked on each server rather than compared.
+	// dovecotOurs matches what mailraft configures itself, and so doesn't
+	// compare: doveadm_password, and any section with a name like "service
+	// mailraft-imap".
 	dovecotOurs = regexp.MustCompile(` mailraft[\w-]*(/|$)|\bdoveadm_password$`)
 	// dovecotUnordered matches lists whose order doesn't matter.
 	dovecotUnordered = regexp.MustCompile(`(protocols|plugins|networks|listen|address|mechanisms|extensions|capability)$`)
@@ -66,10 +63,11 @@ func (in *Inventory) readDovecot(ctx context.Context, d doveadm.Server) error {
 // line per mechanism.
 var mechanismNoise = regexp.MustCompile(`auth_mechanisms|\S+ = no\b|= yes\b|[={}]`)
 
-// addMechanisms replaces the auth_mechanisms item with the output of "doveconf
-// auth_mechanisms", which, unlike "doveconf -n", includes the default. It's a
-// crossVersionItem because a dovecotItem is only compared if both servers run the
-// same Dovecot version.
+// addMechanisms adds a single item for the output of "doveconf
+// auth_mechanisms", which, unlike "doveconf -n", includes the default. It
+// replaces whatever addDovecot found, which in Dovecot 2.4 can be one item per
+// mechanism. It's a crossVersionItem because a dovecotItem is only compared if
+// both servers run the same Dovecot version.
 func (in *Inventory) addMechanisms(text string) {
 	const name, isUnordered = "Dovecot auth_mechanisms", true
 	maps.DeleteFunc(in.Items, func(other string, _ Item) bool { return strings.HasPrefix(other, name) })
@@ -79,7 +77,8 @@ func (in *Inventory) addMechanisms(text string) {
 }
 
 // addDovecot adds the settings in the output of "doveconf -n", under names such
-// as "Dovecot service imap/process_limit".
+// as "Dovecot service imap/process_limit". It also takes Dovecot's version, and
+// a hostname to mask, from the comments there.
 func (in *Inventory) addDovecot(text string) {
 	var sections []string
 	var isEmpty bool           // the innermost section has no lines so far
@@ -128,7 +127,9 @@ func (in *Inventory) addDovecot(text string) {
 	}
 }
 
-func isDatabase(kind string) bool { return kind == "passdb" || kind == "userdb" }
+// isDatabase reports whether word is "passdb" or "userdb". Given a whole
+// section heading, it's therefore only true if the section has no name.
+func isDatabase(word string) bool { return word == "passdb" || word == "userdb" }
 
 // addDatabaseOrder records the order of named passdb and userdb sections,
 // because Dovecot 2.4 queries them in that order.
@@ -169,8 +170,8 @@ func (in *Inventory) readUsers(ctx context.Context, d doveadm.Server) error {
 		return redactedCommandError("doveadm user '*'")
 	}
 
-	// doveadm would treat a name with wildcards as a pattern and look up none
-	// of the other users in the batch.
+	// Leave out names with wildcards. doveadm would treat one as a pattern, and
+	// look up none of the other users in the batch.
 	users = slices.DeleteFunc(users, func(name string) bool { return strings.ContainsAny(name, "*?") })
 	slices.Sort(users)
 

@@ -16,9 +16,9 @@ import (
 // This file defines the inventory and takes one of this host. The Postfix and
 // Dovecot parts are in postfix.go and dovecot.go.
 //
-// Taking an inventory is all or nothing. If we skipped a part that couldn't be
-// read, such as the users while the userdb is down, every item in it would show
-// up as a difference.
+// Apart from certificate files and /etc/mailname, taking an inventory is all or
+// nothing. If we skipped a part that couldn't be read, such as the users while
+// the userdb is down, every item in it would show up as a difference.
 
 // Inventory is a snapshot of one server's mail configuration. Its values can
 // contain secrets, so it must only be sent to the peer. HostNames and Addresses
@@ -28,8 +28,10 @@ type Inventory struct {
 	Items     map[string]Item // keyed by a name without secrets, such as "Postfix message_size_limit"
 	HostNames []string        // short and fully qualified, in lowercase
 	Addresses []string
-	Version   string   // Dovecot version, such as "2.3"
-	Stored    []string // users whose replicated mailbox is stored here, so that their quota can be queried
+	Version   string // Dovecot version, such as "2.3"; set by readDovecot
+	// Stored lists the users whose replicated mailbox is stored here. Enforced
+	// quotas are only compared for users stored on both servers.
+	Stored []string
 
 	Accepted []string // IDs of the differences that an admin has chosen to ignore
 	Lasting  []string // IDs of the differences that lasted long enough for the last Server.Compare to report them
@@ -54,11 +56,12 @@ type itemKind int
 const (
 	postfixItem itemKind = iota // a Postfix setting
 	dovecotItem                 // a Dovecot setting; only compared if both servers run the same version
+	// A userItem's Value is presentValue or disabledValue. A quotaItem holds
+	// that user's quota fields from the userdb.
 	userItem
-	// A quotaItem holds a user's quota fields from the userdb.
 	quotaItem
 	certificateItem
-	crossVersionItem // Dovecot behavior that's compared across versions, such as an enforced quota
+	crossVersionItem // a Dovecot value that's compared even if the versions differ: auth_mechanisms or an enforced quota
 )
 
 const (
@@ -69,6 +72,7 @@ const (
 
 // readInventory takes an inventory of this host, leaving Accepted and Lasting unset.
 func readInventory(ctx context.Context) (*Inventory, error) {
+	// The zero Server selects Dovecot's default configuration file.
 	l, err := dovecot.ReadLayout(ctx, doveadm.Server{})
 	if err != nil {
 		return nil, redactedCommandError("doveconf -n")

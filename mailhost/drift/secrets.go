@@ -43,12 +43,15 @@ var (
 	// inlineData matches the start of an inline table or URL. The words that
 	// follow it in a list may be data rather than keywords.
 	inlineData = regexp.MustCompile(`(^|[^$])\{|static:|://`)
-	// blockList matches Postfix names and values that involve a DNS blocklist
-	// or allowlist, whose domain may include an API key.
+	// blockList matches Postfix parameters whose name or value mentions a DNS
+	// blocklist or allowlist. The list's domain may include an API key.
 	blockList = regexp.MustCompile(`rbl|dnsbl|dnswl|rhsbl|rhswl`)
 
 	// dovecotSecret matches Dovecot settings whose values are hidden even if
-	// they look harmless, such as a number.
+	// they look harmless, such as a number. It's applied to the setting's full
+	// path, in which slashes separate the enclosing sections. The first group
+	// of words only counts in the last element, so that a section such as
+	// "passdb" doesn't hide everything in it.
 	dovecotSecret = regexp.MustCompile(`(?i)(pass|pw|secret|key|token|salt|nonce|credential|args)[^/]*$|fields|environment|parameters`)
 	// dovecotNonSecret matches Dovecot settings that are known to hold
 	// keywords, paths or addresses.
@@ -57,7 +60,7 @@ var (
 )
 
 // redactParameter returns the value of a built-in Postfix parameter with
-// possible secrets hidden.
+// possible secrets hidden. The caller hides user-defined parameters entirely.
 func redactParameter(name, value string) string {
 	isCommandLine := strings.Contains(name, "command") && !safeScalar.MatchString(value)
 	if isCommandLine || strings.HasSuffix(name, "_environment") {
@@ -66,8 +69,9 @@ func redactParameter(name, value string) string {
 	return redactWords(value, blockList.MatchString(name+value))
 }
 
-// redactDovecotSetting returns value with possible secrets hidden. Plugins can
-// define arbitrary settings, so free-form text is only shown for known ones.
+// redactDovecotSetting returns value with possible secrets hidden. name is the
+// setting's full path. Plugins can define arbitrary settings, so free-form text
+// is only shown for known ones.
 func redactDovecotSetting(name, value string) string {
 	switch {
 	case dovecotSecret.MatchString(name) && value != presentValue:
@@ -86,13 +90,15 @@ func redactUnlessScalar(value string) string {
 	return redactedText
 }
 
-// redactWords hides every word in a list that isn't known to be safe. If
-// hidesDomains is set, it hides domain names too.
+// redactWords splits value at commas and whitespace, and hides every word that
+// isn't known to be safe. If hidesDomains is set, it hides domain names too.
+// From the start of an inline table or URL, it hides the whole rest of the
+// value.
 func redactWords(value string, hidesDomains bool) string {
 	var shown []string
 	for _, word := range splitList(value) {
-		// Treat a safe conditional as a keyword, so that its braces aren't
-		// mistaken for an inline table.
+		// Check the word with any safe conditional replaced by an arbitrary
+		// safe word, so that its braces aren't mistaken for an inline table.
 		form := safeConditional.ReplaceAllString(word, "keyword")
 		if inlineData.MatchString(form) {
 			return strings.Join(append(shown, redactedText), " ")

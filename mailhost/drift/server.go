@@ -22,9 +22,10 @@ import (
 )
 
 // This file fetches both inventories and decides which differences to report.
-// Not all of them are problems. Admins update the servers one at a time, so
-// Compare waits to see whether a difference lasts. They may also want some
-// settings to differ, and can "accept" those differences to have them ignored.
+// Admins update the servers one at a time, so Compare waits to see whether a
+// difference lasts. They may also want some settings to differ, and can
+// "accept" those differences to have them ignored. Each server keeps the IDs
+// accepted on either one, until "mailraft host disconnect" deletes them all.
 
 // inventoryTimeout limits how long taking an inventory can take, in case the
 // userdb hangs.
@@ -33,8 +34,10 @@ const inventoryTimeout = 3 * time.Minute
 // Server compares this host with its peer and serves the peer's requests to do
 // the same. It is safe for concurrent use.
 type Server struct {
-	acceptedFile  string
-	readLink      func(context.Context) (sshlink.Config, error)
+	acceptedFile string
+	readLink     func(context.Context) (sshlink.Config, error)
+	// These read the local host, and are replaced in tests. scanFiles is used
+	// in files.go.
 	readInventory func(context.Context) (*Inventory, error)
 	readLimits    func(ctx context.Context, users []string) (map[string]Item, error)
 	scanFiles     func(context.Context) (configfile.Inventory, error)
@@ -53,8 +56,8 @@ type Peer struct {
 }
 
 // NewServer returns a Server for this host. It calls readLink before each
-// request to get the SSH link's configuration, and stores the differences
-// accepted on either server in acceptedFile.
+// request to get the SSH link's configuration, and stores the IDs of accepted
+// differences in acceptedFile.
 func NewServer(readLink func(context.Context) (sshlink.Config, error), acceptedFile string) *Server {
 	return &Server{
 		acceptedFile:  acceptedFile,
@@ -71,6 +74,8 @@ func (s *Server) Register(ctx context.Context, methods *rpc.Server) {
 	_ = methods.RegisterName("Drift", &rpcService{ctx: ctx, server: s}) // only fails if the type has no RPC methods
 }
 
+// rpcService has the methods that the peer reaches through callPeer. There are
+// more in files.go.
 type rpcService struct {
 	ctx    context.Context
 	server *Server
@@ -235,6 +240,8 @@ func (s *Server) addAccepted(ctx context.Context, ids []string) error {
 	return files.WriteFile(s.acceptedFile, text)
 }
 
+// readAccepted returns the IDs in acceptedFile. It needs no lock, because the
+// file is replaced atomically.
 func (s *Server) readAccepted() (ids []string, err error) {
 	text, err := os.ReadFile(s.acceptedFile)
 	if errors.Is(err, fs.ErrNotExist) {

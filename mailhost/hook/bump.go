@@ -41,8 +41,8 @@ const (
 
 // planBump returns the change that moves f to the next of this server's blocks
 // that starts more than half a block above its UIDNEXT. That gap leaves room
-// for UIDs that the other server assigned but didn't replicate. It returns an
-// error if the folder has run out of UIDs.
+// for at least 32,768 UIDs that the other server assigned but didn't replicate.
+// It returns an error if the folder has run out of UIDs.
 //
 // firstBlock is the server's block for this activation. The target block is at
 // least firstBlock and has the same parity. For example, if firstBlock is 4, a
@@ -63,13 +63,13 @@ func planBump(f mailbox.Folder, firstBlock uint64) (mailbox.Change, error) {
 	return mailbox.Change{MinUIDNext: mailbox.Number(target * blockSize), MinHighestModSeq: modSeq}, nil
 }
 
-// purpose is the reason for a UID bump.
+// purpose is the reason for a UID bump. See lockAndBump for how it matters.
 type purpose int
 
 const (
-	forLogin    purpose = iota // a login, which skips the bump if the role changed, since it will be disconnected
-	forDelivery                // a delivery, which bumps INBOX right away even if no slot is free
-	// forService is a bump requested by the replication service.
+	forLogin    purpose = iota // a user is logging in
+	forDelivery                // a message is being delivered
+	// The replication service asked for the bump.
 	forService
 )
 
@@ -146,10 +146,13 @@ func (a *account) lockAndBump(ctx context.Context, lock *os.File, block uint64, 
 		// If someone else has it now, release the slot and start over.
 		if gotSlot || files.TryLock(lock) {
 			defer held.release()
+			// The role may have changed while we waited. If so, a login needs
+			// no bump, because confirmLogin will disconnect the client. A
+			// delivery goes ahead regardless, so it still needs one.
 			current, err := a.readRole()
 			roleChanged := err != nil || current.isClosed() || current.block != block
 			if roleChanged && p == forLogin {
-				return nil // confirmLogin will see the change too, and disconnect the client
+				return nil
 			}
 			return a.bumpLocked(ctx, block, allFolders)
 		}

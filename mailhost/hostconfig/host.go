@@ -52,8 +52,8 @@ const Service = "mailraft-host"
 // Host is the configuration saved in HostFile.
 type Host struct {
 	Addresses
-	// AllowedMonitors lists the additional addresses and networks that may use
-	// the member's HTTP port.
+	// AllowedMonitors lists the addresses and networks, besides Hosts, that may
+	// use the member's HTTP port.
 	AllowedMonitors []string `json:"allow,omitempty"`
 	// PostfixOriginals holds the original values of the main.cf parameters that
 	// "mailraft host connect" changed to route mail through the cluster. It's
@@ -64,19 +64,21 @@ type Host struct {
 	// transports can't be detected on later runs.
 	AddsOriginalTo bool `json:"original_to,omitempty"`
 	// FilterUsers are the uids that run the content filter between Postfix and
-	// the member. The firewall lets them send mail to the member if HasFilter
-	// is set. Once the list is non-empty, the admin must confirm any change to
-	// it, because another user could have taken over the filter's port. It's
-	// kept even if the filter is removed, so that this check still applies if a
-	// filter reappears.
+	// the member. While HasFilter is set, the firewall lets them send mail to
+	// the member.
+	//
+	// Once the list is non-empty, the admin must confirm any change to it,
+	// because another user could have taken over the filter's port. The list
+	// outlives the filter, so that this check still applies if one reappears.
 	FilterUsers []int `json:"filter_users,omitempty"`
 	HasFilter   bool  `json:"has_filter,omitempty"` // a filter is currently configured
 
 	IsMirrorOff bool `json:"mirror_off,omitempty"` // don't replicate the Postfix queue to the peer (see package queuemirror)
 
-	// Database and Servers identify the pair. The cluster has this information
-	// too, but we keep a local copy so that a compromised witness can't
-	// redirect users to another host.
+	// Database and Servers identify the pair, and are empty until the installer
+	// saves one. The cluster has this information too, but a compromised
+	// witness could change it there to redirect users to another host. The
+	// admin must therefore confirm any change to the saved addresses.
 	Database string  `json:"database,omitempty"`
 	Servers  Servers `json:"servers,omitempty"`
 
@@ -107,8 +109,11 @@ type Addresses struct {
 	// MailHosts are the two servers, which may connect to internal ports such
 	// as LMTP and doveadm. The witness is excluded because it doesn't deliver
 	// mail or check database copies.
-	MailHosts    []string `json:"mail_hosts,omitempty"`
-	OwnAddresses []string `json:"own_addresses,omitempty"` // the Hosts assigned to a local interface; empty behind NAT
+	MailHosts []string `json:"mail_hosts,omitempty"`
+	// OwnAddresses are the Hosts assigned to a local interface. The other
+	// server may only reach our internal ports at these. Behind NAT, the list
+	// is empty and any local address is allowed.
+	OwnAddresses []string `json:"own_addresses,omitempty"`
 }
 
 // ListWitnesses returns the entries in Hosts that aren't in MailHosts.
@@ -127,7 +132,7 @@ type Pairing struct {
 	// override installation checks.
 	Confirmations []string `json:"consents,omitempty"`
 
-	// These must be the same on both servers.
+	// The remaining fields must be the same on both servers.
 	LMTPPort    int `json:"lmtp_port,omitempty"`
 	DoveadmPort int `json:"doveadm_port,omitempty"`
 	// KeepDeletedDays is how long Dovecot retains deleted mail.
@@ -148,8 +153,8 @@ func readJSON[T any](path string) (value T, err error) {
 	return value, nil
 }
 
-// IsConnected reports whether "host connect", which writes HAProxyFile, has
-// succeeded on this host.
+// IsConnected reports whether this server is connected. "host connect" writes
+// HAProxyFile, and "host disconnect" removes it.
 func IsConnected() bool {
 	_, err := system.Stat(HAProxyFile)
 	return err == nil

@@ -93,14 +93,15 @@ func Compare(t *testing.T, name, text string) {
 }
 
 // Diff returns the lines removed from old and added in text, grouped under the
-// file or top-level section they belong to. It omits line numbers and context,
-// so that making the same change to both inputs doesn't affect the result.
+// file or top-level section they belong to. It's a unified diff without line
+// numbers or context, so that making the same change to both inputs doesn't
+// affect the result.
 func Diff(old, text string) (changed string) {
 	old, text = mask(old), mask(text)
 	oldLines := strings.SplitAfter(old, "\n")
 	_, hunks, _ := strings.Cut(string(diff.Diff("", []byte(old), "", []byte(text))), "+++ \n")
 
-	var consumed int // lines of old consumed so far
+	var consumed int // lines of old before the current line of the diff
 	var lastHeading string
 	// isInChange is set if the previous line was added or removed. We never
 	// print a heading in the middle of such a run.
@@ -108,7 +109,7 @@ func Diff(old, text string) (changed string) {
 	for line := range strings.Lines(hunks) {
 		switch line[0] {
 		case '@':
-			_, _ = fmt.Sscanf(line, "@@ -%d", &consumed) // every hunk header matches
+			_, _ = fmt.Sscanf(line, "@@ -%d", &consumed) // a hunk header, which numbers lines from 1
 			consumed = max(consumed-1, 0)
 		case ' ':
 			consumed++
@@ -178,14 +179,15 @@ func (h *Host) DescribeFiles(dir string) (all string) {
 	return all
 }
 
-// DescribePostfix returns main.cf, sorted, and master.cf with each service
-// option on its own line.
+// DescribePostfix returns the fake Postfix's main.cf, sorted, and its master.cf
+// with each service option on its own line.
 func (h *Host) DescribePostfix() string {
 	parameters := strings.Join(slices.Sorted(strings.Lines(h.Outputs["postconf -n"])), "")
 	return "== main.cf\n" + parameters + "== master.cf\n" + strings.ReplaceAll(h.Outputs["postconf -M"], " -o ", "\n  -o ")
 }
 
-// DescribeChanges returns h.Changes, sorted and deduplicated, and then clears it.
+// DescribeChanges returns the state-changing commands that have run since the
+// last call, sorted and deduplicated.
 func (h *Host) DescribeChanges() string {
 	commands := slices.Compact(slices.Sorted(slices.Values(h.Changes)))
 	h.Changes = nil

@@ -36,8 +36,10 @@ var commonOutputs = map[string]string{
 }
 
 var (
-	// These two match commands that succeed without a recording. A
-	// mutatingCommand is logged in Host.Changes, and a silentCheck isn't.
+	// These match commands that succeed without output if they have no
+	// recording. Those that match mutatingCommand are also logged in
+	// Host.Changes, unless they match silentCheck too, as "systemctl show"
+	// does.
 	mutatingCommand = regexp.MustCompile(`^(systemctl|nft|sievec|doveadm reload|postfix stop|postqueue -f)\b`)
 	silentCheck     = regexp.MustCompile(`^(systemctl (cat|show|is-enabled)|nft --check|haproxy -c|bash|ss) `)
 
@@ -52,8 +54,9 @@ var (
 	hunkHeader = regexp.MustCompile(`^@@ -(\d+)(,0)?`)
 )
 
-// readRecording returns the output of each command on site. A site is stored
-// either in full (SITE.txt) or as a patch against BaseSite (SITE.diff).
+// readRecording returns the output of each command on site. A recording is a
+// txtar archive with one file per command line. It's stored either in full
+// (SITE.txt) or as a patch against BaseSite (SITE.diff).
 func readRecording(t *testing.T, site string) map[string]string {
 	text, err := recordings.ReadFile("testdata/" + site + ".txt")
 	if patch, patchErr := recordings.ReadFile("testdata/" + site + ".diff"); patchErr == nil {
@@ -75,7 +78,7 @@ func readRecording(t *testing.T, site string) map[string]string {
 // line numbers valid throughout, it blanks removed lines and appends added ones
 // to the preceding line.
 func applyPatch(text, patch string) string {
-	lines := slices.Insert(strings.SplitAfter(text, "\n"), 0, "") // line numbers start at 1
+	lines := slices.Insert(strings.SplitAfter(text, "\n"), 0, "") // line numbers start at 1; lines[0] collects text inserted at the top
 	var next int
 	for line := range strings.Lines(patch) {
 		switch line[0] {
@@ -125,8 +128,9 @@ func exitWith(code string) *os.ProcessState {
 	return exitStates[code]
 }
 
-// replay returns the output of a command, logging it in Changes or applying it
-// to the recording as appropriate. An unknown command fails the test.
+// replay returns a command's recorded output. If there is no recording, it logs
+// the command in Changes or simulates postconf, as appropriate. An unknown
+// command fails the test.
 func (h *Host) replay(words []string) string {
 	command := configOption.ReplaceAllString(strings.Join(words, " "), "")
 	out, isRecorded := h.Outputs[command]
@@ -138,6 +142,8 @@ func (h *Host) replay(words []string) string {
 		for _, arg := range words[2:] {
 			out += h.Postconf(words[1], arg)
 		}
+		// The new values may refer to other parameters, which "postconf -x"
+		// would expand.
 		if words[1] == "-e" {
 			h.Outputs["postconf -x"] = h.expand(h.Outputs["postconf -x"])
 		}
@@ -200,6 +206,7 @@ func (h *Host) findLine(command, prefix string) string {
 // prefix. If there isn't one, it appends line.
 func (h *Host) replaceLine(command, prefix, line string) {
 	if old := h.findLine(command, prefix); old != "" {
+		// The extra newline makes old match only at the start of a line.
 		h.Outputs[command] = strings.Replace("\n"+h.Outputs[command], "\n"+old, "\n"+line, 1)[1:]
 	} else {
 		h.Outputs[command] += line

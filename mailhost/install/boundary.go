@@ -20,15 +20,16 @@ import (
 // This file contains the changes that the installer makes to the cluster (the
 // "boundary") rather than to this host: the mailbox database, delivery settings
 // and join tokens. Each one is an admin API request to the local member,
-// h.Member. Only changeBoundary checks for a dry run, so callers must skip
-// changes that don't go through it.
+// h.Member. Functions that call h.Member.Post instead of changeBoundary must
+// not be called in a dry run.
 
 // addDatabase creates the pair's mailbox database in a new cluster, with one
 // copy on each server, and routes all domains to it. This server has the
-// existing mail, so the other server's copy is marked as empty.
+// existing mail, so its copy is listed first, which makes it active, and the
+// other is marked as empty.
 //
-// h.Database must already have been set from h.saved, the choices that "host
-// init" saved.
+// The caller must have called useSavedPair, so that h.Database has the name
+// that "host init" saved. A dry run stops before this step.
 func (h *host) addDatabase() error {
 	name, own, other := h.saved.Database, h.saved.Servers.Self(), h.saved.Servers.Peer()
 	var existing api.Database
@@ -62,6 +63,8 @@ func (h *host) addDatabase() error {
 	return h.changeBoundary("route all domains to "+name, "/v1/directory", &api.DirectoryRequest{Mode: ops.Add, Domains: []api.Domain{all}})
 }
 
+// lmtpURL returns the address at which the members deliver to s. Both servers
+// use the same port, which is part of the pairing.
 func (h *host) lmtpURL(s hostconfig.Server) string {
 	return "lmtp://" + net.JoinHostPort(s.Addr, strconv.Itoa(h.dovecot.LMTPPort))
 }
@@ -72,8 +75,8 @@ func (h *host) lmtpURL(s hostconfig.Server) string {
 func (h *host) deliverOneRecipientAtATime() error {
 	var req api.DirectoryRequest
 	for _, s := range h.Servers {
-		// The database doesn't exist yet when the second server joins, so fall
-		// back to the default address.
+		// The second server connects before the first one calls addDatabase, so
+		// fall back to the address that the copy will get.
 		addr := cmp.Or(h.Database.LookupCopy(s.Copy).Addr, h.lmtpURL(s))
 		hop, _, err := h.readNextHop(addr)
 		if err != nil {
@@ -101,7 +104,7 @@ func (h *host) copyNextHopSettings(from, to string) error {
 // with found set to false.
 func (h *host) readNextHop(addr string) (hop api.NextHop, found bool, err error) {
 	var all api.List[api.NextHop]
-	if err := h.Member.Get(h.ctx, "/v1/next-hops", nil, &all); err != nil {
+	if err := h.Member.Get(h.ctx, "/v1/next-hops", nil /* query */, &all); err != nil {
 		return hop, false, fmt.Errorf("cannot read next-hop settings for %s: %w", addr, err)
 	}
 	for _, known := range all.Items {
@@ -157,9 +160,10 @@ func (h *host) createToken(req api.TokenRequest) (token api.Token, err error) {
 	return token, nil
 }
 
-// revokeUnusedMemberTokens revokes all unused tokens for joining as a member. A token
-// printed by an earlier run may have been left lying around, and anyone who
-// joins with it receives the cluster's CA key.
+// revokeUnusedMemberTokens revokes all unused tokens for joining as a member.
+// The API only lists tokens that can still be used. One printed by an earlier
+// run may have been left lying around, and anyone who joins with it receives
+// the cluster's CA key.
 func (h *host) revokeUnusedMemberTokens() error {
 	var tokens api.List[api.TokenInfo]
 	if err := h.Member.Get(h.ctx, "/v1/tokens", nil, &tokens); err != nil {
@@ -177,8 +181,7 @@ func (h *host) revokeUnusedMemberTokens() error {
 	return nil
 }
 
-// changeDatabase applies op to the given copies of h.Database, the pair's
-// database. In a dry run, it only prints the step.
+// changeDatabase applies op to the given copies of the database named h.Database.Name.
 func (h *host) changeDatabase(op ops.Op, copies ...api.Copy) error {
 	req := &api.DatabaseRequest{Op: op, Name: h.Database.Name, Copies: copies}
 	return h.changeBoundary(fmt.Sprintf("update database %s (%s)", req.Name, op), "/v1/databases", req)

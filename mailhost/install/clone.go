@@ -28,10 +28,10 @@ import (
 // so the fixes they suggest move files aside rather than deleting them.
 
 // hasClonedMember reports whether this host has the configuration or data of
-// another host's member. invited is the decoded join token, and ownAddr is this
-// host's IP address.
+// another host's member. ownAddr is this host's IP address.
 func (h *host) hasClonedMember(invited invitation, ownAddr string) bool {
-	// The configured cluster address tells us which host the member was set up for.
+	// The host part of the configured cluster address tells us which host the
+	// member was set up for. It's empty if there's no valid address.
 	switch hostOf(h.memberConfig.Values.Cluster.Listen) {
 	case ownAddr:
 		return false
@@ -45,8 +45,9 @@ func (h *host) hasClonedMember(invited invitation, ownAddr string) bool {
 		return true
 	default:
 		// The address is either another of this host's own, or a third host's.
-		// A cloned member can't listen on another host's address, so the local
-		// member is ours if it responds, and presumably a clone if it doesn't.
+		// A cloned member can't listen on another host's address, so ask the
+		// local member for its status, and assume that it's a clone if it
+		// doesn't respond.
 		return h.refreshStatus() != nil
 	}
 }
@@ -95,14 +96,15 @@ func isMissing(path string) bool {
 // so replication would merge their stale contents into the live ones. In a new
 // pair, a clone may keep its mail, which the initial sync brings up to date.
 func (h *host) checkClonedMailboxes(invited invitation, ownAddr string) error {
-	// If the admin has already followed the advice in clonedMemberError, the
-	// renamed data directory is the only sign of a clone.
+	// If the admin has already followed the advice in clonedMemberError,
+	// hasClonedMember no longer detects the clone, but the renamed data
+	// directory reveals it.
 	_, err := system.Stat(h.memberConfig.Values.Dir + ".cloned")
 	isClone := err == nil || h.hasClonedMember(invited, ownAddr)
 	if !invited.IsReplacement || !isClone {
 		return nil
 	}
-	if n := h.countMessages(); n > 0 {
+	if n := h.countInboxMessages(); n > 0 {
 		return fmt.Errorf("the inboxes here contain %s, but a clone of the survivor must start without mail; move the mailboxes "+
 			`aside as shown under "Replace a server with a clone" in docs/install/walkthrough.md`, english.Plural(n, "message", ""))
 	}
@@ -136,7 +138,8 @@ if "postqueue -p" shows mail that only this server has, add --confirm %s instead
 
 // checkHostname returns an error if this host's short name is already a
 // member's name, or its fully qualified name is that of the server that printed
-// the token.
+// the token. TakenNames omits retired members and any at this host's address,
+// so a replacement may reuse its predecessor's name.
 func (h *host) checkHostname(invited invitation) error {
 	hostname, _ := os.Hostname() // creating the member will report any error
 	name, _, _ := strings.Cut(hostname, ".")

@@ -54,18 +54,19 @@ func Compare(ctx context.Context, o Options) error {
 
 // tryAccount tests one account on both servers and prints the results side by
 // side. The steps include logging in, checking the address over LMTP and
-// reading the quota. It takes the servers' addresses from the host's saved
-// configuration, which has them even before the installation is finished.
+// reading the quota. Unlike compare, it works before the installation is
+// finished, so it finds the other server in h.saved rather than with
+// h.DriftPeer.
 func (h *host) tryAccount() error {
 	if len(h.saved.Servers) != 2 {
 		return errors.New(`no second server is configured; run "mailraft host init" or "mailraft host connect"`)
 	}
 	peer := drift.Peer{Addr: h.saved.Servers.Peer().Addr}
 
-	// We reach the other server over an SSH link. Its secret, and the doveadm
-	// port from which its own port is derived, normally come from Dovecot's
-	// settings. Until "host connect" has run on the first server, they're only
-	// in the saved pairing, the record of the unfinished installation.
+	// We reach the other server over an SSH link, which is configured with a
+	// secret and the doveadm port, and works out its own port from that. Both
+	// normally come from Dovecot's settings. Until "host connect" has run on
+	// the first server, they're only in the saved pairing.
 	readLink := hostconfig.ReadLink
 	if pairing := h.saved.Pairing; pairing != nil {
 		readLink = func(context.Context) (sshlink.Config, error) {
@@ -93,7 +94,7 @@ func (h *host) tryAccount() error {
 
 // printOutcomes prints a table of both servers' results, followed by any
 // errors. own and other must list the same steps in the same order. It returns
-// the steps that failed or differ.
+// the steps that failed, or whose text differs between the servers.
 func (h *host) printOutcomes(own, other []drift.Outcome) (failedSteps []string) {
 	peer, table := h.saved.Servers.Peer().Addr, h.newTable()
 	var failures string
@@ -131,6 +132,8 @@ func (h *host) newDriftServer() (*drift.Server, error) {
 	return drift.NewServer(hostconfig.ReadLink, system.Path(hostconfig.AcceptedFile)), nil
 }
 
+// compare implements Compare when no account is being tested. It lists the
+// differences in settings and in files, including those already accepted.
 func (h *host) compare() error {
 	server, err := h.newDriftServer()
 	if err != nil {

@@ -31,7 +31,8 @@ import (
 // admin then runs it on the first.
 func (h *host) connect() error {
 	// resolvePair must come first, because the other checks use the database
-	// and servers that it sets.
+	// and servers that it sets. They run even if it fails, so that the admin
+	// sees every problem at once.
 	if err := reportPreflight(h.resolvePair(), h.checkServer(), h.checkOtherHosts(), h.checkIMAPAddresses()); err != nil {
 		return err
 	}
@@ -69,11 +70,14 @@ func (h *host) configureServer(steps ...func() error) error {
 	}
 
 	// recordRoutes finds the Postfix parameters that deliver to Dovecot, and
-	// stores them in h.saved.PostfixOriginals for connectMember. It fails
-	// unless Dovecot is listening for LMTP. If Dovecot has lost our settings
-	// since an earlier run, moveClientPorts has to restore them first, and
-	// connectMember uses the parameters from that run. h.dovecot.Moved survives
-	// such a loss, because it's saved in a file of our own.
+	// stores them in h.saved.PostfixOriginals. It normally comes first, because
+	// connectMember needs the result. But it fails unless Dovecot is listening
+	// for LMTP. If a connected server has lost our Dovecot settings,
+	// moveClientPorts must first restore them, and connectMember makes do with
+	// the parameters from the earlier run.
+	//
+	// h.dovecot.Moved lists the ports that HAProxy has taken over. It's saved
+	// in a file of our own, so it survives such a loss.
 	wasConnected := len(h.dovecot.Moved) > 0
 	if wasConnected && h.checkLMTPListening() != nil {
 		steps = append(steps, h.connectMember, h.moveClientPorts, h.recordRoutes, h.save)
@@ -85,8 +89,9 @@ func (h *host) configureServer(steps ...func() error) error {
 }
 
 // writeActiveURL saves the URL that "host is-active" queries to tell cron jobs
-// whether this server is the active one. It does nothing until moveClientPorts
-// has written HAProxy's configuration, which is what IsConnected checks for.
+// whether this server is the active one. It does nothing on a host that isn't
+// connected, so it must run after moveClientPorts has written HAProxy's
+// configuration, which is what IsConnected checks for.
 func (h *host) writeActiveURL() error {
 	if h.IsDryRun || !hostconfig.IsConnected() {
 		return nil
@@ -101,8 +106,9 @@ func (h *host) finishPairing() error {
 	return h.save()
 }
 
-// resolvePair sets h.Database and h.Servers. On success, h.Servers has exactly
-// two entries: this host, followed by the other server.
+// resolvePair sets h.Database and h.Servers, and updates h.saved in memory to
+// match. On success, h.Servers has exactly two entries: this host, followed by
+// the other server.
 //
 // Once the servers' addresses have been saved, different ones reported by the
 // cluster are accepted only with --confirm. The witness can modify the
@@ -111,9 +117,8 @@ func (h *host) finishPairing() error {
 func (h *host) resolvePair() error {
 	h.loadPlacement()
 
-	// loadPlacement has looked for the pair in the cluster's status. It's
-	// there if a database has one copy here (HasOwnCopy) and one on another
-	// member's host.
+	// The cluster knows the pair if a database has one copy here and one on
+	// another member's host.
 	isInCluster, isSaved := h.HasOwnCopy && len(h.Servers) == 2, len(h.saved.Servers) == 2
 	switch {
 	case !isInCluster && !isSaved:
@@ -270,14 +275,15 @@ func (h *host) trustedAddrs() []string {
 func (h *host) connectMember() error {
 	old, smtp := h.memberConfig.Text(), h.memberConfig.Values.SMTP
 	// Keep the admin's own entries, but drop the addresses of a server that's
-	// being replaced.
+	// being replaced (h.formerAddrs).
 	addTrusted := func(list []string) []string {
 		list = slices.DeleteFunc(slices.Clone(list), func(addr string) bool { return slices.Contains(h.formerAddrs, addr) })
 		return slices.Compact(slices.Sorted(slices.Values(slices.Concat(list, h.trustedAddrs()))))
 	}
 
 	// Serve health checks on all addresses. Relaying is only needed if Postfix
-	// will deliver through the member.
+	// will deliver through the member, that is, if recordRoutes found
+	// parameters to change.
 	err := h.memberConfig.Set("http.listen", ":"+h.HTTPPort)
 	if len(h.saved.PostfixOriginals) > 0 {
 		err = errors.Join(err, h.memberConfig.SetList("smtp.relay-networks", addTrusted(smtp.RelayNetworks)),
@@ -297,9 +303,9 @@ func (h *host) connectMember() error {
 }
 
 // moveClientPorts hands the mail client ports (h.Ports) over from Dovecot to
-// HAProxy. Dovecot then listens on other ports, to which HAProxy forwards. If
-// either program rejects its new configuration or fails to start with it, both
-// are rolled back.
+// HAProxy, by rewriting both programs' configuration. Dovecot then listens on
+// other ports, to which HAProxy forwards. If either program rejects its new
+// configuration or fails to start with it, both are rolled back.
 func (h *host) moveClientPorts() error {
 	oldProxy, _ := system.ReadFile(hostconfig.HAProxyFile) // doesn't exist on the first run
 	h.dovecot.Proxies, h.dovecot.Moved = h.trustedAddrs(), h.Ports
@@ -326,7 +332,8 @@ func (h *host) moveClientPorts() error {
 	}
 	if err != nil {
 		// Users may be unable to connect at this point, so go back to the
-		// configuration that worked.
+		// configuration that worked. Undo restores Dovecot's files, and adds
+		// the outcome to err.
 		err = fmt.Errorf("cannot move the client ports to HAProxy: %w", plan.Undo(err))
 		if len(oldProxy) > 0 {
 			err = errors.Join(err, restoreHAProxyFile(oldProxy))

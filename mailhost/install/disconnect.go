@@ -24,34 +24,35 @@ import (
 // service on this host. The admin runs it on the passive server first, which
 // hands over its mail and shuts down Postfix and Dovecot. The active server
 // then returns to its original, standalone configuration, with every message
-// that either of them accepted.
+// that either of them accepted. The command has no dry run.
 func (h *host) disconnect() error {
 	h.loadPlacement()
-	// h.Servers now lists the servers that still have a copy of the database,
-	// starting with this host if HasOwnCopy is set. A host without a copy is
-	// treated as passive, since an earlier run may have removed its copy and
-	// then failed.
-	isActive := h.HasOwnCopy && h.Database.Active == h.Servers.Self().Copy
+	// Normally only the active server keeps serving users. h.Servers lists the
+	// servers that still have a copy of the database, starting with this host
+	// if HasOwnCopy is set. A host without a copy is treated as passive, since
+	// an earlier run may have removed its copy and then failed.
+	keepsServing := h.HasOwnCopy && h.Database.Active == h.Servers.Self().Copy
 
-	// The passive server, which is the default case, must hand over all its
-	// mail. The active server only has to wait for the members to deliver
-	// theirs. disconnectPostfix makes Postfix deliver straight to Dovecot
-	// again, so it stops adding to the queues that awaitDelivery waits for.
+	// These are the passive server's steps, and the switch shortens them for
+	// the other cases. removeCopy waits for replication, so it needs
+	// mailraft-host to still be running. disconnectPostfix makes Postfix
+	// deliver straight to Dovecot again, so that the members' queues can empty
+	// during awaitDelivery.
 	steps := []func() error{h.drainPostfix, h.removeCopy, h.disableServiceAndMirror, h.disconnectPostfix, h.awaitDelivery}
 	switch {
-	// With --confirm MEMBER, skip all the waiting. Treat the server as active
-	// even if it isn't, so that Dovecot is left running.
+	// With --confirm MEMBER, skip all the waiting, and leave Dovecot running
+	// even if this server is passive.
 	case slices.Contains(h.Confirmations, h.memberConfig.Values.Name):
-		isActive, steps = true, []func() error{h.disableServiceAndMirror, h.disconnectPostfix}
+		keepsServing, steps = true, []func() error{h.disableServiceAndMirror, h.disconnectPostfix}
 	case len(h.Confirmations) > 0:
 		return UsageError{fmt.Errorf("--confirm must be %s", h.memberConfig.Values.Name)}
 	case len(h.Servers) == 0:
 		return fmt.Errorf("no database has a copy on a member's host; to restore the original configuration anyway, add --confirm %s",
 			h.memberConfig.Values.Name)
-	case isActive && len(h.Servers) > 1: // an offline peer could come back, take over and store mail too
+	case keepsServing && len(h.Servers) > 1: // an offline peer could come back, take over and store mail too
 		return fmt.Errorf("this is the active server; run this command on %s first, or if that server will never return, run: "+
 			"mailraft database copy remove %s %s", h.Servers.Peer().Addr, h.Database.Name, h.Servers.Peer().Copy)
-	case isActive:
+	case keepsServing:
 		steps = []func() error{h.disableServiceAndMirror, h.disconnectPostfix, h.awaitDelivery}
 	}
 
@@ -67,13 +68,13 @@ func (h *host) disconnect() error {
 
 	h.printf("removing %s, the last line of %s, and any mailraft entries in the global ACL file\n", h.dovecot.Dir, h.dovecot.Config)
 	dovecotAction := []string{"disable", "--now", "dovecot"}
-	if isActive {
+	if keepsServing {
 		dovecotAction = []string{"restart", "dovecot"}
 	}
 	// Take our files out of Postfix's queue directory and our settings out of
 	// Dovecot, then stop our remaining units and unload the firewall rules.
-	// handoverService is the unit that moves users to the other server at
-	// shutdown.
+	// Stopping handoverService only moves users to the other server if this one
+	// is shutting down, so it's safe here.
 	err := runSteps(h.uninstallMirror, h.dovecot.Remove,
 		func() error { return h.runSystemctl("stop", handoverService) },
 		func() error { return h.runSystemctl(dovecotAction...) },
@@ -186,9 +187,8 @@ func (h *host) removeCopy() error {
 	}
 
 	// DataThrough is the time up to which a copy has all the mail, so a value
-	// after start means that a round has completed since. Also wait until no
-	// mailbox has failed or fallen behind. HasLaggingMailboxes ignores the mailboxes of
-	// disabled accounts, which are checked below.
+	// after start means that a round has completed since. HasLaggingMailboxes
+	// ignores the mailboxes of disabled accounts, which are checked below.
 	start, own := time.Now(), h.Servers.Self().Copy
 	err := h.awaitStatus(`the servers are in sync; see "mailraft status"`, func() bool {
 		h.loadPlacement()
@@ -256,7 +256,8 @@ func (h *host) awaitStatus(goal string, isReached func() bool) error {
 }
 
 // await polls isReached until it returns true or an error, and times out after
-// five minutes. goal is shown to the admin, and completes the sentence "waiting
+// five minutes. It doesn't watch h.ctx, so isReached must fail once that's
+// canceled. goal is shown to the admin, and completes the sentence "waiting
 // until ...".
 func (h *host) await(goal string, isReached func() (bool, error)) error {
 	h.println("waiting until", goal)

@@ -116,9 +116,8 @@ func (h *host) configureFirewall() error {
 		return err
 	}
 
-	// The addresses come from the members in the cluster's status and from the
-	// servers that an earlier command saved on this host. Without saved
-	// servers, the status must list all three members.
+	// The addresses come from the cluster's members and from h.saved.Servers,
+	// so at least one of those must be complete.
 	if len(h.status.Members) < 3 && len(h.saved.Servers) == 0 {
 		return errors.New("the other server and the witness must join first, because the firewall needs their addresses")
 	}
@@ -127,8 +126,8 @@ func (h *host) configureFirewall() error {
 	if len(h.Allow) > 0 {
 		h.saved.AllowedMonitors = h.Allow
 	}
-	// Detect any content filter, such as spampd, between Postfix and the
-	// member. collectInternalPorts reads the result from h.saved.
+	// Save the users of any content filter, such as spampd, between Postfix and
+	// the member. collectInternalPorts allows them to connect to the member.
 	h.recordFilterUsers()
 	h.Firewall = firewall{Monitors: h.saved.AllowedMonitors}
 	if err := runSteps(h.resolveHosts, h.collectInternalPorts, h.applyRules); err != nil {
@@ -136,6 +135,7 @@ func (h *host) configureFirewall() error {
 	}
 
 	h.saved.Addresses = h.Firewall.Addresses
+	// The rules are already loaded. The service loads them again at boot.
 	return errors.Join(h.save(), h.runSystemctl("enable", firewallService), h.runSystemctl("reload-or-restart", firewallService))
 }
 
@@ -159,7 +159,7 @@ func (h *host) resolveHosts() error {
 		switch {
 		case m.Witness:
 			witnesses = append(witnesses, addrs...)
-		case h.mayBeReplaced(m): // keep any access that it has, but don't grant more
+		case h.mayBeReplaced(m): // allow only the addresses that the previous run allowed
 			servers = append(servers, slices.DeleteFunc(addrs, func(a string) bool { return !slices.Contains(h.saved.MailHosts, a) })...)
 		default:
 			servers = append(servers, addrs...)
@@ -180,8 +180,12 @@ func (h *host) resolveHosts() error {
 }
 
 // mayBeReplaced reports whether m could be a server that "host replace" has
-// locked out. Such a member isn't retired until its replacement joins, so until
-// then it looks like any other unreachable server in a pair with a witness.
+// locked out. Such a member isn't retired until its replacement joins, and
+// can't be told apart from any other server that's down or that no member has
+// heard from.
+//
+// That only happens in a pair with a witness, after an earlier run has saved
+// the servers and their permitted addresses (h.saved.MailHosts).
 func (h *host) mayBeReplaced(m api.MemberInfo) bool {
 	hasWitness := slices.ContainsFunc(h.status.Members, func(other api.MemberInfo) bool { return other.Witness })
 	if !hasWitness || len(h.saved.Servers) == 0 || len(h.saved.MailHosts) == 0 {
@@ -210,7 +214,6 @@ func (h *host) collectInternalPorts() error {
 	}
 	if h.isBehindPostfix() {
 		number, _ := strconv.Atoi(h.SMTPPort) // the member's port, which it has already validated
-		// A content filter between Postfix and the member needs to connect too.
 		senders := []int{users.postfix}
 		if h.saved.HasFilter {
 			senders = append(senders, h.saved.FilterUsers...)
@@ -222,6 +225,7 @@ func (h *host) collectInternalPorts() error {
 	// h.Ports lists the mail client ports: IMAP, POP3 and ManageSieve.
 	for _, p := range h.Ports {
 		ports = append(ports, internalPort{Number: p.Moved(), Clients: haproxy})
+		// Only IMAP has a direct port.
 		if p.Direct() != 0 {
 			ports = append(ports, internalPort{Number: p.Direct(), Clients: member})
 		}
@@ -239,11 +243,11 @@ func (h *host) collectInternalPorts() error {
 	return nil
 }
 
-// applyRules writes and loads the firewall rules. If they fail to load or block
-// a mail path that worked before, it restores the previous rules.
+// applyRules renders the template, writes the result if "nft --check" accepts
+// it, and loads it. If the rules fail to load or block a mail path that worked
+// before, it restores the previous ones.
 func (h *host) applyRules() error {
 	old, _ := system.ReadFile(hostconfig.FirewallFile) // doesn't exist on the first run
-	// Render the template, and install the result if "nft --check" accepts it.
 	if err := h.writeCheckedTemplate(hostconfig.FirewallFile, "nft", "--check", "-f"); err != nil || h.IsDryRun {
 		return err
 	}
@@ -270,7 +274,8 @@ func (h *host) applyRules() error {
 	return errors.Join(err, files.WriteFile(system.Path(hostconfig.FirewallFile), old), h.runProgram("nft", "-f", hostconfig.FirewallFile))
 }
 
-// mailPath is a connection that a system user must be able to open.
+// mailPath is a connection that a system user must be able to open to one of
+// this host's own ports.
 type mailPath struct {
 	uid, port int
 	addr      string

@@ -46,8 +46,8 @@ type Options struct {
 	// specific risk. When one is required, the error message says which.
 	Confirmations []string
 	IsDryRun      bool // not supported by Disconnect
-	// Accept names the differences that Compare should accept. If AcceptAll is
-	// set, it accepts all of them.
+	// Accept names the differences between the two servers' settings that
+	// [Compare] should accept. If AcceptAll is set, it accepts all of them.
 	Accept    []string
 	AcceptAll bool
 	// TryUser makes Compare test this account on both servers instead of
@@ -68,7 +68,7 @@ type Options struct {
 }
 
 // MemberOptions describes a new member. Empty fields default to the values in
-// its configuration file, or to the system's.
+// its configuration file. A missing address or hostname is detected.
 type MemberOptions struct {
 	// The member's IP address, its fully qualified name, and its SMTP listen
 	// address, such as ":2525".
@@ -97,9 +97,9 @@ func ConfigureFirewall(ctx context.Context, o Options) error {
 // active Dovecot. This restarts Dovecot, Postfix and the local member.
 func Connect(ctx context.Context, o Options) error {
 	// After a Dovecot upgrade, our old settings may stop it from loading its
-	// configuration. If so, take them out until connect regenerates them. The
-	// zero doveadm.Server is the local Dovecot with its default configuration
-	// file.
+	// configuration, which would make runOnHost fail. If so, take them out
+	// until connect regenerates them. The zero doveadm.Server is the local
+	// Dovecot with its default configuration file.
 	if !o.IsDryRun {
 		if err := dovecot.ExcludeOldSettings(ctx, doveadm.Server{}); err != nil {
 			return err
@@ -148,12 +148,13 @@ type host struct {
 	formerAddrs    []string // addresses of the server being replaced; only set by "host replace"
 
 	// The member's SMTP and HTTP ports, Dovecot's mail client ports (IMAP, POP3
-	// and ManageSieve), and the data for the firewall rules.
+	// and ManageSieve), and the data for the firewall rules, which
+	// configureFirewall collects.
 	SMTPPort, HTTPPort string
 	Ports              []dovecot.UserPort
 	Firewall           firewall
 
-	hostconfig.Placement // Database, Servers and HasOwnCopy; set by loadPlacement
+	hostconfig.Placement // Database, Servers and HasOwnCopy; see loadPlacement and useSavedPair
 
 	// MovedBy is always dovecot.MovedPortOffset, which HAProxy's template adds
 	// to a mail client port (993) to get Dovecot's own port (10993).
@@ -203,7 +204,8 @@ func newHost(ctx context.Context, o Options) (h *host, err error) {
 }
 
 // loadMemberConfig loads the local member's configuration file, and sets
-// h.SMTPPort and h.HTTPPort from it.
+// h.SMTPPort and h.HTTPPort from it. It returns a ConfigError, which has its
+// own exit code, if the file is invalid.
 func (h *host) loadMemberConfig() (err error) {
 	if h.memberConfig, err = config.LoadDraft(system.Path(config.DefaultPath)); err != nil {
 		return ConfigError{err}
@@ -247,8 +249,8 @@ func (h *host) isBehindPostfix() bool { return h.SMTPPort != "25" }
 
 // loadPlacement searches h.status for the mailbox database that has a copy on
 // this host, and sets h.Database, h.Servers and h.HasOwnCopy. If there is none,
-// as on the witness, HasOwnCopy is false and the other two describe the
-// cluster's last database, if any.
+// as on the witness, HasOwnCopy is false and the other two describe the last
+// database listed in h.status, if any.
 func (h *host) loadPlacement() {
 	h.Placement = hostconfig.FindPlacement(h.ctx, h.status, h.memberConfig.Values.Name)
 }

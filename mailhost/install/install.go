@@ -57,6 +57,9 @@ const SyncIdentityDir = "/var/lib/mailraft-dovecot"
 // Init creates a cluster and prints the tokens that the witness and the second
 // server need to [Join] it. It must be run on the server that has the existing
 // mail. second is the second server's IP address.
+//
+// Like Join, it collects the failures of its preflight checks, so that
+// reportPreflight can list them together before anything is changed.
 func Init(ctx context.Context, o Options, second string) error {
 	h, err := newHost(ctx, o)
 	if err != nil {
@@ -130,9 +133,10 @@ func (h *host) initialParameters() ([]string, error) {
 }
 
 // newPairing returns a pairing for this server, based on its current Dovecot
-// options and whether it's already the driver. It includes the risks that the
-// admin has accepted with --confirm, so that they apply to both servers. It
-// generates a new secret unless the admin has set doveadm_password.
+// options and whether it's already the driver, which matters when [Replace]
+// calls it. It includes the risks that the admin has accepted with --confirm,
+// so that they apply to both servers. It generates a new secret unless the
+// admin has set doveadm_password.
 func (h *host) newPairing() *hostconfig.Pairing {
 	pairing := &hostconfig.Pairing{
 		Secret:          rand.Text(),
@@ -148,10 +152,10 @@ func (h *host) newPairing() *hostconfig.Pairing {
 	return pairing
 }
 
-// chooseSMTPPort sets h.SMTPPort for a new member. An existing member keeps the
-// port from its configuration. Some sites already use 2525 for Postfix, so we
-// try the next few ports too. If they're all taken, checkMemberPorts reports
-// it.
+// chooseSMTPPort sets h.SMTPPort, the port on which a new member will accept
+// mail. An existing member keeps the port from its configuration. Some sites
+// already use 2525 for Postfix, so we try the next few ports too. If they're
+// all taken, checkMemberPorts reports it.
 func (h *host) chooseSMTPPort() {
 	if h.memberConfig.Values.Name != "" {
 		return
@@ -179,7 +183,7 @@ func (h *host) printInvitations() error {
 	serverInvitation := h.newServerInvitation(forServer.Token, forServer.Address)
 	// The second server compares this with its own count, to detect that Init
 	// was run on the wrong server.
-	serverInvitation.InboxMessages = h.countMessages()
+	serverInvitation.InboxMessages = h.countInboxMessages()
 
 	h.printf(`All checks passed and the cluster has been created. Postfix and Dovecot haven't been changed yet.
 
@@ -213,6 +217,7 @@ func Join(ctx context.Context, o Options) error {
 	if err != nil {
 		return UsageError{err}
 	}
+	// A witness's invitation has a pairing too, but it only holds confirmations.
 	invited.Pairing.Confirmations = append(invited.Pairing.Confirmations, h.Confirmations...)
 
 	inviter, _, _ := net.SplitHostPort(invited.MemberAddr)
@@ -220,8 +225,9 @@ func Join(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	// Don't wait for a member inherited from a disk clone, because it may never
-	// finish starting. checkMember rejects such a host below.
+	// A host that was cloned from another one's disk has that host's member,
+	// which may never finish starting, so don't wait for it. checkMember
+	// rejects such a host below.
 	if !h.hasClonedMember(invited, own) {
 		if err := h.awaitMemberRestart(); err != nil {
 			return err
@@ -311,7 +317,8 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 	}
 
 	// Discard any old replication certificate. If this server was declared
-	// lost, the cluster has revoked it.
+	// lost, the cluster has revoked it. Connecting requests a new one if this
+	// server is the driver.
 	if err := errors.Join(system.RemoveAll(SyncIdentityDir), h.save()); err != nil {
 		return err
 	}
@@ -325,10 +332,10 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 	return nil
 }
 
-// setUpMember does the preparation that Init and Join share, and then calls the
-// Options.CreateMember callback to create and start the local member. It sets
-// o.Hostname only if the system has no fully qualified name for the member to
-// use by default.
+// setUpMember creates and starts the local member through the
+// Options.CreateMember callback, which is safe to call again on a rerun. It
+// sets o.Hostname only if the system has no fully qualified name for the member
+// to use by default.
 func (h *host) setUpMember(o MemberOptions) error {
 	if name, isFromPostfix := h.detectFQDN(); isFromPostfix {
 		o.Hostname = name
@@ -356,9 +363,9 @@ func (h *host) detectFQDN() (name string, isFromPostfix bool) {
 	return strings.TrimSpace(name), true
 }
 
-// pairDovecot applies our settings and the secret to Dovecot. It also saves the
-// replication settings on the driver, and removes them on the other server,
-// where o.Sync is nil.
+// pairDovecot applies the pairing's ports, options and secret to Dovecot. It
+// also saves the replication settings on the driver, and removes them on the
+// other server, where o.Sync is nil.
 //
 // h.dovecot is only a snapshot of Dovecot's configuration, so it's read twice:
 // first so that we start from the current settings, and again so that later
@@ -439,7 +446,8 @@ func localAddrFor(other string) (string, error) {
 	return own, nil
 }
 
-// isMemberRunning reports whether the local member is running or starting.
+// isMemberRunning reports whether the local member is running or starting. It
+// also returns true if systemctl gives no answer.
 func (h *host) isMemberRunning() bool {
 	pid, _ := program.Run(h.ctx, "", "systemctl", "show", "--value", "--property=MainPID", config.ServiceName)
 	return strings.TrimSpace(pid) != "0"

@@ -20,7 +20,9 @@ import (
 // the other server was lost, in which case it may already have been sent.
 //
 // This file implements the related commands. The mirroring itself is in package
-// queuemirror, and runs in the mailraft-host service.
+// queuemirror, and runs in the mailraft-host service. h.saved.HasPostfixPair
+// reports whether this server has a peer and a connected Postfix, and HasMirror
+// whether mirroring is also turned on.
 
 const (
 	// reconcileService runs at boot, before Postfix starts. It moves aside any
@@ -33,7 +35,6 @@ const (
 	confirmDiscard   = "discard-copies"
 )
 
-// openMirror returns the queue mirror, set up to log errors to the screen.
 func (h *host) openMirror() *queuemirror.Mirror {
 	log := hclog.New(&hclog.LoggerOptions{Output: h.Screen, Level: hclog.Error, DisableTime: true})
 	return h.saved.NewMirror(log)
@@ -68,8 +69,8 @@ func TakeOverQueue(ctx context.Context, o Options) error {
 	})
 }
 
-// takeOverQueueIfAny is like TakeOverQueue, but prints nothing if there's no mail.
-// Replace calls it, and it's safe to rerun.
+// takeOverQueueIfAny is like TakeOverQueue, but prints nothing if there's no
+// mail. It's safe to rerun.
 func (h *host) takeOverQueueIfAny() error {
 	_, err := h.takeOverMessages()
 	return err
@@ -101,6 +102,7 @@ func (h *host) takeOverMessages() (messages int, err error) {
 
 	messages, err = h.openMirror().TakeOver(h.ctx, mode)
 	isStale := errors.As(err, new(queuemirror.StaleError))
+	// The count is only valid if there's no error other than stale mail.
 	hasFailed := err != nil && !isStale
 	if messages > 0 && !hasFailed {
 		h.printf("Postfix has taken over %s from the other server.\n", english.Plural(messages, "message", ""))
@@ -122,8 +124,8 @@ func SetMirror(ctx context.Context, o Options, isOn bool) error {
 			h.saved.IsMirrorOff = !isOn
 			return h.save()
 		}
-		// withHostServiceStopped stops mailraft-host, runs the steps in order, and
-		// then starts it again.
+		// withHostServiceStopped stops mailraft-host, runs the steps in order,
+		// calls enableReconcileIfMirroring, and starts the service again.
 		if isOn {
 			return h.withHostServiceStopped(set)
 		}
@@ -131,8 +133,8 @@ func SetMirror(ctx context.Context, o Options, isOn bool) error {
 	})
 }
 
-// enableReconcileIfMirroring enables the unit that reconciles the Postfix queue at
-// boot if this server has a queue mirror, and disables it otherwise.
+// enableReconcileIfMirroring enables reconcileService if this server has a
+// queue mirror, and disables it otherwise.
 func (h *host) enableReconcileIfMirroring() error {
 	if h.saved.HasMirror() {
 		return h.runSystemctl("enable", reconcileService)
@@ -140,9 +142,10 @@ func (h *host) enableReconcileIfMirroring() error {
 	return h.runSystemctl("disable", reconcileService)
 }
 
-// deleteMirroredMail deletes the mirrored messages on both servers. It returns an
-// error if that could lose the last copy of a message. mailraft-host must be
-// stopped.
+// deleteMirroredMail deletes the mirrored messages on both servers. If the
+// other server can't confirm that it still has the originals of the ones stored
+// here, they may be the last copies, so it keeps them and returns an error.
+// mailraft-host must be stopped. It doesn't check for a dry run.
 func (h *host) deleteMirroredMail() error {
 	if !h.saved.HasMirror() {
 		return nil

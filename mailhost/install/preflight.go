@@ -21,7 +21,9 @@ import (
 // anything. Failures are collected so that the admin sees them all in one run,
 // and each error explains how to fix the problem.
 
-// Values for --confirm. Each lets the admin override one check.
+// Values for --confirm. Each lets the admin override one check. When an error
+// suggests one, it repeats those already given, so that the admin can paste the
+// whole list.
 const (
 	confirmPlainText = "plain-text" // allow unencrypted traffic between public addresses
 	confirmMoreMail  = "more-mail"  // the second server has more mail than the first
@@ -89,9 +91,10 @@ func (h *host) checkServer() error {
 	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.clientPortsErr, h.checkDovecot(), h.checkPostfixRoutes())
 }
 
-// checkDovecot checks that Dovecot can be configured. During an installation or
-// replacement, it includes the secret and ports that are waiting to be applied
-// (h.saved.Pairing), and in a dry run it prints the resulting file changes.
+// checkDovecot checks that Dovecot can be configured, by planning the changes
+// without applying them. During an installation or replacement, it includes the
+// secret and ports that are waiting to be applied (h.saved.Pairing), and in a
+// dry run it prints the resulting file changes.
 func (h *host) checkDovecot() error {
 	if h.saved.Pairing == nil {
 		_, err := h.dovecot.Plan(h.ctx)
@@ -106,8 +109,9 @@ func (h *host) checkDovecot() error {
 }
 
 // checkMember returns an error unless this host is already a member of the
-// inviting cluster or can become one. invited is the decoded join token, and
-// ownAddr is this host's IP address.
+// inviting cluster or can become one. A member that's configured but stopped
+// passes, since we can't ask which cluster it belongs to. invited is the
+// decoded join token, and ownAddr is this host's IP address.
 func (h *host) checkMember(invited invitation, ownAddr string) error {
 	// A host that was cloned from another one still has that host's member, and
 	// may have its hostname too.
@@ -132,17 +136,15 @@ func (h *host) checkMember(invited invitation, ownAddr string) error {
 		return errors.New("this host and the token belong to different clusters; check both, or " + startOverHint)
 	case memberResponds:
 		return nil
-	// No member has been created yet, and a new one will be named after the
-	// host. A member that's configured but stopped matches no case and passes,
-	// since we can't ask which cluster it belongs to.
+	// No member has been created yet, and a new one will be named after the host.
 	case h.memberConfig.Values.Name == "":
 		return h.checkHostname(invited)
 	}
 	return nil
 }
 
-// checkTokenCurrent returns an error if the secret of the inviting server,
-// invited.Servers.Peer(), has changed since it printed the token.
+// checkTokenCurrent returns an error if the token's SSH link secret is no
+// longer the one that the inviting server, invited.Servers.Peer(), uses.
 func (h *host) checkTokenCurrent(invited invitation) error {
 	// Try the secret on the SSH link, whose port Dial derives from the doveadm
 	// port. Only a rejected secret counts as a failure, because in a new
@@ -167,12 +169,12 @@ func (h *host) checkInitRanOnRightServer(invited invitation) error {
 	case invited.IsReplacement:
 		return nil // the surviving server is already serving users
 	case h.isMemberRunning():
-		return nil // checked by an earlier run
+		return nil // an earlier run passed this check before starting the member
 	case slices.Contains(h.Confirmations, confirmMoreMail):
 		return nil
 	}
 
-	if ownMessages := h.countMessages(); ownMessages > invited.InboxMessages {
+	if ownMessages := h.countInboxMessages(); ownMessages > invited.InboxMessages {
 		return fmt.Errorf(`users would be moved to %s, which has fewer inbox messages (%d) than this server (%d); "mailraft host init" `+
 			"must be run on the server that has the mail; %s; if the mail here is just a replica or isn't needed, add --confirm %s",
 			invited.Servers.Peer().Addr, invited.InboxMessages, ownMessages, startOverHint,
@@ -181,10 +183,10 @@ func (h *host) checkInitRanOnRightServer(invited invitation) error {
 	return nil
 }
 
-// countMessages returns the total number of messages in all inboxes that
+// countInboxMessages returns the total number of messages in all inboxes that
 // Dovecot can read, ignoring errors from the rest. doveadm prints "messages=N"
 // for each user.
-func (h *host) countMessages() (sum int) {
+func (h *host) countInboxMessages() (sum int) {
 	out, _ := doveadm.Server{}.Doveadm(h.ctx, "-f", "flow", "mailbox", "status", "-A", "messages", "INBOX")
 	for _, field := range strings.Fields(string(out)) {
 		if text, isCount := strings.CutPrefix(field, "messages="); isCount {
@@ -196,7 +198,8 @@ func (h *host) countMessages() (sum int) {
 }
 
 // checkMemberPorts returns an error for each port that a new member or HAProxy
-// needs but that is already in use. It does nothing if the member is running.
+// needs but that is already in use. It does nothing if the member is running,
+// since it would find our own listeners.
 func (h *host) checkMemberPorts() (err error) {
 	if h.isMemberRunning() {
 		return nil

@@ -34,10 +34,10 @@ import (
 
 const proxyReloadTimeout = 30 * time.Second
 
-// Reconfigure implements "mailraft host reconfigure". It regenerates outdated
-// files and reloads or restarts the programs that need it. If a program rejects
-// its new files, it keeps the old ones and the other programs are still
-// updated.
+// Reconfigure implements "mailraft host reconfigure". It regenerates this
+// host's outdated files and reloads or restarts the programs that need it. If a
+// program rejects its new files, it keeps the old ones and the other programs
+// are still updated.
 func Reconfigure(ctx context.Context, server doveadm.Server, screen io.Writer) error {
 	setup, err := dovecot.NewSetup(ctx, server)
 	if err != nil {
@@ -143,7 +143,8 @@ func (h *host) updateProxy() error {
 
 	// HAProxy learns from the members which server is active, and remembers
 	// that only in memory. If no member can tell it now, a new process would
-	// lock out all users.
+	// lock out all users. The new file is valid, so it can stay. The next
+	// Reconfigure will see that HAProxy still needs a reload.
 	if !slices.ContainsFunc(h.Servers, h.isKnownActive) {
 		return errors.New(`HAProxy was not reloaded: no member reports an active server; see "mailraft status"`)
 	}
@@ -163,8 +164,9 @@ func (h *host) updateProxy() error {
 	return nil
 }
 
-// isKnownActive reports whether the members consider s active, using the same
-// endpoint as HAProxy's health checks.
+// isKnownActive reports whether the members consider s's database copy active.
+// It asks the way HAProxy's health checks do, through proxyCheckPort, where the
+// running HAProxy forwards the request to a member.
 func (h *host) isKnownActive(s hostconfig.Server) bool {
 	client := http.Client{Timeout: probeTimeout}
 	resp, err := client.Get(fmt.Sprintf("http://127.0.0.1:%d/active/%s/%s", proxyCheckPort, h.Database.Name, s.Copy))

@@ -22,6 +22,11 @@ import (
 // is permanently lost. The survivor cuts off the old server and prepares for
 // the new one, which then joins just like the second server in a new
 // installation.
+//
+// Throughout, lost is the other server's member. It's normally down, but the
+// admin may rerun the command if the new server has joined the cluster and then
+// failed a later step. In that case, lost is really the new server's member,
+// and may be running.
 
 // Replace decommissions the pair's other server, and prints the token that a
 // new server at the IP address addr needs to [Join] in its place. It must be
@@ -45,7 +50,6 @@ func (h *host) replace(addr string) error {
 		return err
 	}
 	h.useSavedPair()
-	// checkServer checks this server's Postfix, Dovecot and firewall.
 	if err := reportPreflight(h.checkLost(lost, addr), h.checkNewAddress(ownAddr, addr), h.checkServer()); err != nil {
 		return err
 	}
@@ -58,17 +62,18 @@ func (h *host) replace(addr string) error {
 		return err
 	}
 
-	// Do this before configureServer, which restarts our member and so
-	// interrupts the quorum.
+	// Creating the token needs a quorum, so do it before configureServer
+	// restarts our member. With the other server gone, there's no quorum during
+	// the restart.
 	token, err := h.decommission(lost)
 	if err != nil {
 		return err
 	}
 
 	// Rotate the secret that the two servers share, so that the lost server's
-	// disk no longer grants access to this one. Pairing holds the pending
-	// Dovecot settings, including the new secret, until configureServer applies
-	// them.
+	// disk no longer grants access to this one. If the admin has set their own
+	// doveadm_password, it's kept, and so remains valid. configureServer
+	// applies the new pairing to Dovecot.
 	h.saved.Pairing = h.newPairing()
 	// The admin has already accepted that public folders aren't replicated, so
 	// don't make them confirm it again on the new server.
@@ -98,11 +103,11 @@ On the new server, run "mailraft host join" and paste this token. It grants root
 	return nil
 }
 
-// awaitOtherServer returns the other server's member once some member has heard
-// from it (ReachHeard) or it has been marked as down. An interrupted run may
-// have just restarted our member, which considers a dead peer to be running for
-// the first few seconds. An error from otherServer also ends the wait, and is
-// returned.
+// awaitOtherServer returns the other server's member once we know whether it's
+// alive: either it's marked as down, or some member can reach it (ReachHeard).
+// We have to wait because an interrupted run may have just restarted our
+// member, which considers a dead peer to be running for the first few seconds.
+// An error from otherServer ends the wait, and is returned.
 func (h *host) awaitOtherServer() (api.MemberInfo, error) {
 	isKnown := func() bool {
 		other, err := h.otherServer()
@@ -136,10 +141,9 @@ func (h *host) otherServer() (api.MemberInfo, error) {
 func (h *host) checkLost(lost api.MemberInfo, addr string) error {
 	self, lostCopy := h.Servers.Self(), h.Database.LookupCopy(h.Servers.Peer().Copy)
 
-	// A running member is fine if it's the replacement itself, which we
-	// recognize by its address and by its copy being unseeded (still waiting
-	// for its initial sync). The admin reruns this command when the new server
-	// has joined but a later step failed.
+	// A running member is fine if it's the new server. We recognize that by its
+	// address, and by its copy being unseeded (still waiting for its initial
+	// sync).
 	isUnseeded := lostCopy.Replication != nil && lostCopy.Replication.Unseeded
 	hasJoined := hostOf(lost.Address) == addr && isUnseeded
 
@@ -189,11 +193,9 @@ func (h *host) checkNewAddress(ownAddr, addr string) error {
 
 // decommission revokes the lost server's replication certificate and any unused
 // member tokens, which an earlier run may have left lying around. It returns a
-// token for the member that will replace lost.
-//
-// If lost is running, then this is a rerun and lost is really the replacement,
-// which has already joined (see checkLost). It needs no token, so decommission
-// does nothing and returns "".
+// token for the member that will replace lost. If lost is running, the new
+// server has already joined and needs no token, so decommission does nothing
+// and returns "".
 func (h *host) decommission(lost api.MemberInfo) (string, error) {
 	if lost.IsRunning() {
 		return "", nil
@@ -233,13 +235,13 @@ func (h *host) adoptPeerAddress(lost api.MemberInfo, addr string) error {
 	}
 
 	// Remember the old addresses, so that configureServer removes them from the
-	// member's trusted networks. Servers[1] is the other server.
+	// member's trusted networks. Servers[1] is the entry that Peer returns.
 	h.formerAddrs = []string{h.Servers.Peer().Addr, hostOf(lost.Address)}
 	h.Servers[1].Addr = addr
 	h.saved.Servers = h.Servers
 
-	// Change the copy's LMTP and IMAP addresses. Its other settings, in the
-	// embedded api.Copy, stay the same.
+	// Change the copy's LMTP and IMAP addresses, keeping its other settings
+	// (oldCopy.Copy).
 	peer := h.Servers.Peer()
 	oldCopy := h.Database.LookupCopy(peer.Copy)
 	moved := oldCopy.Copy
@@ -254,6 +256,7 @@ func (h *host) adoptPeerAddress(lost api.MemberInfo, addr string) error {
 	if err := h.changeDatabase(ops.CopySet, moved); err != nil {
 		return err
 	}
+	// Later steps read the new addresses from h.Database.
 	for i := range h.Database.Copies {
 		if c := &h.Database.Copies[i]; c.Name == moved.Name {
 			c.Copy = moved
@@ -261,8 +264,8 @@ func (h *host) adoptPeerAddress(lost api.MemberInfo, addr string) error {
 	}
 
 	// The old member remains in the cluster until the new one joins, but its
-	// address must lose access now. Override it in h.status, which is where
-	// lost came from, and from which the firewall rules are generated.
+	// address must lose access now. Override it in h.status, from which
+	// configureServer generates the firewall rules.
 	i := slices.IndexFunc(h.status.Members, func(m api.MemberInfo) bool { return m.ID == lost.ID })
 	h.status.Members[i].Address = net.JoinHostPort(addr, defaultClusterPort)
 
@@ -277,8 +280,9 @@ func (h *host) adoptPeerAddress(lost api.MemberInfo, addr string) error {
 		}
 	}
 
-	// A switchover may have suspended activation of the old copy. The
-	// suspension is no longer needed once the new copy is marked as empty.
+	// A switchover may have suspended activation of the old copy. If so, lift
+	// the suspension, but only after marking the copy as empty, so that it
+	// can't be activated automatically in between.
 	if err := h.markCopyEmpty(peer); err != nil || oldCopy.Suspended == nil {
 		return err
 	}

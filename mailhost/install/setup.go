@@ -102,8 +102,8 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 		return err
 	}
 
-	// Config is only set if the admin named a Dovecot configuration file. The
-	// systemd unit can't be used in that case.
+	// Config is only set if the admin named a Dovecot configuration file. We
+	// only use the systemd unit for the default one.
 	isPaired, isDefaultInstance := setup.DoveadmPort != 0, o.Dovecot.Config == ""
 	switch hasUnit := isDefaultInstance && program.HasUnit(hostconfig.Service); {
 	case isPaired && hasUnit:
@@ -135,8 +135,9 @@ func controlService(ctx context.Context, verb string) error {
 
 // apply adds our settings to Dovecot, reloads it and runs the self-test. If
 // o.Sync is set, it also obtains the replication service's certificate and
-// saves its settings. A failure from the reload onward rolls back Dovecot's
-// files, and is then returned.
+// saves its settings. On any failure, Dovecot's files are restored, either by
+// plan.Apply itself or by plan.RollBack, which wraps the error it's given. The
+// certificate is kept.
 func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 	plan, err := o.plan(ctx, setup)
 	if err != nil {
@@ -183,7 +184,8 @@ func (o SetupOptions) plan(ctx context.Context, setup *dovecot.Setup) (*dovecot.
 	// SkipsPublic is saved with the options, so the admin only has to confirm once.
 	setup.SkipsPublic = setup.SkipsPublic || slices.Contains(o.Confirmations, confirmPublic)
 	if o.Sync != nil {
-		// With --peer, --doveadm-port defaults to the port that the other server uses.
+		// With --peer, use the other server's port number unless the admin has
+		// chosen one, now or in an earlier run.
 		_, port, _ := net.SplitHostPort(o.Sync.Peer)
 		peerPort, _ := strconv.Atoi(port) // an invalid port makes the login in chooseSecret fail
 		setup.DoveadmPort = cmp.Or(setup.DoveadmPort, peerPort)
@@ -203,12 +205,12 @@ func (o SetupOptions) plan(ctx context.Context, setup *dovecot.Setup) (*dovecot.
 	return plan, nil
 }
 
-// checkSecret returns an error if the site's existing doveadm_password can't be
-// used as the pair's secret.
+// checkSecret returns an error if a pair's secret is too short, or if o.Secret
+// is set and differs from it. That can happen when chooseSecret has to keep the
+// site's own doveadm_password.
 func (o SetupOptions) checkSecret(setup *dovecot.Setup) error {
 	switch {
 	case setup.DoveadmPort == 0:
-	// These only differ if chooseSecret had to keep the site's password.
 	case o.Secret != "" && o.Secret != setup.Secret:
 		return errors.New("doveadm_password differs from the other server's; set the same password on both servers")
 	case len(setup.Secret) < minSecretLen:
@@ -256,10 +258,12 @@ func (o SetupOptions) confirmWith(value string) string {
 }
 
 // chooseSecret sets setup.Secret, the password that the two servers use to log
-// in to each other's doveadm port. It never replaces a password that the site
-// has set itself. Otherwise, o.Secret is used if given. Failing that, the
-// server that is set up first, without --peer, generates one. With --peer, we
-// prompt for it unless the peer accepts the current one.
+// in to each other's doveadm port. On entry, it holds the site's own password,
+// the secret from an earlier setup, or "".
+//
+// The site's password is never replaced. Otherwise, o.Secret is used if given.
+// Failing that, a server without --peer generates a secret if it needs one.
+// With --peer, we prompt for it unless the peer accepts the current one.
 func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) error {
 	if o.Secret != "" {
 		if !setup.HasSiteSecret {
@@ -350,10 +354,13 @@ func printPorts(w io.Writer, setup *dovecot.Setup, isDriver bool) {
 	}
 }
 
-// enrollReplicationClient obtains a client certificate for the replication service, unless
-// it already has one. The service handles renewals itself.
+// enrollReplicationClient obtains a client certificate for the replication
+// service from the first member in o.Sync.Members, which must not be empty. It
+// keeps an existing certificate that's still valid. The service handles
+// renewals itself.
 func (o SetupOptions) enrollReplicationClient(ctx context.Context) error {
 	dir := system.Path(o.Sync.IdentityDir)
+	// DialAPI only loads and checks the certificate. It doesn't connect.
 	if _, err := boundary.DialAPI(dir); err == nil {
 		fmt.Fprintf(o.Out, "Keeping the existing certificate in %s. "+
 			"To get a new one, delete that directory and rerun this command.\n", dir)

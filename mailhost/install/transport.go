@@ -41,8 +41,10 @@ import (
 // Dovecot. It stays in the path, so the admin has to point it at the member
 // instead.
 
-// checkPostfixRoutes returns every problem that would prevent connecting Postfix.
-// It changes nothing and doesn't need a running member.
+// checkPostfixRoutes returns every problem that would prevent connecting
+// Postfix. It changes nothing and doesn't need a running member. If Postfix is
+// stopped, it returns nil and leaves checkServer to decide whether that
+// matters.
 func (h *host) checkPostfixRoutes() error {
 	if !postfix.IsRunning(h.ctx) {
 		return nil
@@ -141,8 +143,8 @@ func (h *host) checkLMTPListening() error {
 }
 
 // connectPostfix configures Postfix to deliver to the local member, falling
-// back to the other server's. It does nothing if recordRoutes found no routes
-// to redirect.
+// back to the other server's, which listens on the same port. It does nothing
+// if recordRoutes found no routes to redirect.
 func (h *host) connectPostfix() error {
 	if len(h.saved.PostfixOriginals) == 0 {
 		return nil
@@ -168,7 +170,6 @@ func (h *host) connectPostfix() error {
 	// its configuration only gives a port.
 	listenHost, _, _ := net.SplitHostPort(h.memberConfig.Values.SMTP.Listen)
 	members := []string{net.JoinHostPort(cmp.Or(listenHost, "127.0.0.1"), h.SMTPPort), net.JoinHostPort(h.Servers.Peer().Addr, h.SMTPPort)}
-	// plan holds the new value of each main.cf parameter.
 	plan := routes.Plan(h.saved.PostfixOriginals, postfix.Transport(members))
 	fmt.Fprintf(h.Out, "\nPostfix: add the mailraft and %s services to master.cf, and set in main.cf:\n", postfix.BounceService)
 	for _, name := range slices.Sorted(maps.Keys(plan)) {
@@ -193,8 +194,9 @@ func (h *host) connectPostfix() error {
 		return err
 	}
 
-	// The members speak SMTP and Dovecot speaks LMTP, which tells us where the
-	// filter currently delivers.
+	// A filter passes on its backend's replies. The members speak SMTP and
+	// Dovecot speaks LMTP, so the reply to EHLO tells us where it currently
+	// delivers.
 	if routes.Filter != "" && postfix.ProbeFilter(routes.Filter) != postfix.SMTPBackend {
 		h.printf("ACTION REQUIRED: mail will stay queued in Postfix until you configure the filter at %s "+
 			"to deliver to %s instead of Dovecot\n"+
@@ -203,11 +205,10 @@ func (h *host) connectPostfix() error {
 	return h.routeBounces()
 }
 
-// recordFilterUsers determines which system users run the content filter
-// between Postfix and the member, if there is one. It stores them in
-// h.saved.FilterUsers, so that the firewall still allows the filter when it's
-// temporarily stopped. The firewall ignores that list unless h.saved.HasFilter
-// is set.
+// recordFilterUsers sets h.saved.HasFilter, and stores the system users that
+// run the content filter in h.saved.FilterUsers. The firewall lets those users
+// reach the member while HasFilter is set, even if the filter is temporarily
+// stopped. The caller must then call h.save.
 func (h *host) recordFilterUsers() {
 	// DetectFilter returns "" if there's no filter, which makes SplitHostPort fail.
 	_, port, err := net.SplitHostPort(postfix.DetectFilter(h.ctx, h.dovecot.ListLMTPPorts()))
@@ -289,8 +290,9 @@ func (h *host) routeBounces() error {
 }
 
 // disconnectPostfix restores the main.cf values from before "host connect", so
-// that Postfix delivers straight to Dovecot again. It does nothing if we never
-// changed them. It ignores h.IsDryRun, since "host disconnect" has no dry run.
+// that Postfix delivers straight to Dovecot again. It leaves
+// h.saved.PostfixOriginals set, which tells closeBouncePort that we changed
+// Postfix. It ignores h.IsDryRun, since "host disconnect" has no dry run.
 func (h *host) disconnectPostfix() error {
 	if len(h.saved.PostfixOriginals) == 0 {
 		return nil

@@ -131,6 +131,8 @@ func splitList(value string) []string { return strings.Fields(strings.ReplaceAll
 func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []string) error {
 	all, err := readPostconf(ctx, "-x")
 	entry, entryErr := program.Run(ctx, "" /* input */, "postconf", "-M", "mailraft/unix")
+	// A missing service isn't an error to postconf. It just leaves entry empty,
+	// which we check for below.
 	if err != nil || entryErr != nil {
 		return nil
 	}
@@ -152,7 +154,8 @@ func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []
 	}
 
 	// Our own settings are intact, but the site may have added another route to
-	// Dovecot. DetectRoutes returns an error for one that we can't replace.
+	// Dovecot. DetectRoutes returns an error for one that we couldn't redirect
+	// to the members, and checkBypass for one that we could but haven't.
 	routes, err := DetectRoutes(ctx, users, lmtpPorts)
 	if ctx.Err() != nil {
 		return nil

@@ -121,7 +121,10 @@ type Routes struct {
 	Delimiters       string // recipient_delimiter: characters that start an address extension
 
 	// AddsOriginalTo and AddsDeliveredTo report whether any route adds the
-	// X-Original-To and Delivered-To headers. See delivery.go.
+	// X-Original-To and Delivered-To headers (see delivery.go). Routes that
+	// already use our transport don't count, so the caller must save
+	// AddsOriginalTo between runs, and set it again before calling Plan or
+	// Connect.
 	AddsOriginalTo, AddsDeliveredTo bool
 
 	mainCF      Settings            // parameters set in main.cf, unexpanded
@@ -206,7 +209,8 @@ func (s *detector) inspectLocalAgent() {
 
 // addParameter adds the named transport parameter to s.Originals if its agent,
 // a, delivers to this host's Dovecot. If the parameter can't safely be
-// replaced, it records an error instead.
+// replaced, it records an error instead. It ignores other destinations, such as
+// a remote LMTP server.
 //
 // Only virtual_transport may point to the filtering proxy directly. Any other
 // parameter that uses the proxy must be set to $virtual_transport. It then
@@ -352,16 +356,15 @@ func (r Routes) Plan(originals Settings, transport string) Settings {
 		baseName, isForProbes := strings.CutPrefix(name, verifyPrefix)
 		switch {
 		case name == translationsParameter:
-			// addTableRoute adds this key if a lookup table has routes to
-			// Dovecot. Put translators in front of those tables, and set the
-			// mapping that they use (see tables.go).
+			// This key is present if a lookup table has routes to Dovecot. Put
+			// translators in front of those tables, and set the mapping that
+			// they use (see tables.go).
 			maps.Copy(plan, r.planTranslations())
 		case name == recipientLimitParameter && r.MembersSplitRecipients(originals):
-			// recordAddedHeaders adds this key if preserving a header, such as
-			// Delivered-To, requires that Dovecot get one recipient per
-			// transaction. If the members split up the recipients, Postfix can
-			// send as many as a member accepts. Otherwise, in the next case, it
-			// must send one at a time.
+			// This key is present if preserving a header, such as Delivered-To,
+			// requires that Dovecot get one recipient per transaction. If the
+			// members split up the recipients, Postfix can send as many as a
+			// member accepts. Otherwise it must send one at a time.
 			plan[name] = memberMaxRecipients
 		case name == recipientLimitParameter:
 			plan[name] = "1"
@@ -384,7 +387,9 @@ func (r Routes) Plan(originals Settings, transport string) Settings {
 
 // resolve returns the value of the named parameter, following one level of
 // reference to another parameter in s, as in "relay_transport =
-// $virtual_transport".
+// $virtual_transport". Plan needs this because the parameter referred to will
+// select our transport, so copying the reference would send verification probes
+// to the members.
 func (s Settings) resolve(name string) string {
 	reference, isReference := strings.CutPrefix(s[name], "$")
 	if value := s[strings.Trim(reference, "{}()")]; isReference && value != "" {
@@ -414,10 +419,9 @@ func (r Routes) Connect(ctx context.Context, plan Settings) error {
 	return setParameters(ctx, plan)
 }
 
-// Disconnect restores the main.cf values in originals, and removes our
-// transport and our additions to the lookup table lists (see tables.go). It
-// leaves the bounce listener in place; see [RemoveBounceListener]. The caller
-// must restart Postfix.
+// Disconnect restores the main.cf values in originals, which must not be nil,
+// and removes our transport and translators. It leaves the bounce listener in
+// place; see [RemoveBounceListener]. The caller must restart Postfix.
 func Disconnect(ctx context.Context, originals Settings) error {
 	mainCF, err := readPostconf(ctx, "-n")
 	if err != nil {

@@ -44,6 +44,7 @@ func formatTranslator(table string) string {
 // addTranslators returns list with exactly one translator before each of the
 // site's tables.
 func addTranslators(list string) string {
+	// Edit the text from left to right, to preserve the site's separators.
 	rest, done := removeTranslators(list), ""
 	for _, table := range splitTables(rest) {
 		before, after, _ := strings.Cut(rest, table)
@@ -84,10 +85,11 @@ func splitTables(list string) (tables []string) {
 	return tables
 }
 
-// inspectTables looks up every Dovecot user, and every user's domain, in the
-// tables listed in param, which is one of tableParameters. It records the
-// results that point to Dovecot in s.tableRoutes. Problems go to s.reject,
-// which collects errors without stopping the detection.
+// inspectTables finds the routes to Dovecot in the tables listed in param,
+// which is one of tableParameters, and records them in s.tableRoutes. It
+// queries each table for every Dovecot user and every user's domain, since an
+// entry can be keyed by either. Problems go to s.reject, which collects errors
+// without stopping the detection.
 func (s *detector) inspectTables(ctx context.Context, param string) {
 	keys := slices.Clone(s.users)
 	for _, name := range s.users {
@@ -97,7 +99,8 @@ func (s *detector) inspectTables(ctx context.Context, param string) {
 	input := strings.Join(slices.Compact(keys), "\n") + "\n"
 
 	// Skip the translators from an earlier run. In s.all, their variables are
-	// expanded, so they contain "mailraft:".
+	// expanded, so they contain "mailraft:". The tables behind them are
+	// unchanged, so every run finds the same routes.
 	tables := slices.DeleteFunc(splitTables(s.all[param]), func(table string) bool { return strings.Contains(table, Transport(nil)) })
 	isSeen := map[string]bool{} // most entries share the same transport
 	for _, table := range tables {
@@ -137,15 +140,15 @@ func (s *detector) addTableRoute(ctx context.Context, param, description, transp
 		return
 	case kind == directAgent:
 		// The transport runs dovecot-lda or virtual(8). Dovecot's LMTP, which
-		// we'll use instead, looks up users differently, so pick an address to
-		// test it with. transport_maps serves virtual users, and
-		// mailbox_transport_maps serves system users.
+		// we'll use instead, looks up users differently, so give our caller an
+		// address to test it with. transport_maps serves virtual users
+		// (user@domain), and mailbox_transport_maps serves system users.
 		s.addSampleRecipient(param == "transport_maps" /* isVirtual */)
 	case kind == lmtpAgent:
-		// Have Plan give address verification probes the tables without
-		// translators, so that they still go straight to Dovecot. The members
-		// accept any address, so Postfix would otherwise accept mail for
-		// unknown users.
+		// Over LMTP, Postfix's address verification probes can ask Dovecot
+		// whether a user exists. The members accept any address, so have Plan
+		// give the probes the tables without translators. Postfix would
+		// otherwise accept mail for unknown users.
 		s.preserveVerification(param)
 	}
 
@@ -160,8 +163,9 @@ func (s *detector) addTableRoute(ctx context.Context, param, description, transp
 }
 
 // planTranslations returns the main.cf settings that translate every route in
-// r.tableRoutes to our transport: the lists of tables with translators added,
-// and translationsParameter. It keeps the translations that earlier runs added.
+// r.tableRoutes to our transport. It adds translators to each list of tables
+// that has a route, and adds the routes to translationsParameter, keeping any
+// entries from earlier runs.
 func (r Routes) planTranslations() Settings {
 	plan := Settings{translationsParameter: r.mainCF[translationsParameter]}
 	for _, param := range tableParameters {

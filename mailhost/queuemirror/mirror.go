@@ -69,8 +69,9 @@ type Mirror struct {
 	IsOff  bool   // don't send or accept copies
 	Logger hclog.Logger
 
-	// LostAfter is how long to wait for a dead server before taking over its
-	// queue. It must be at least a minute. Zero means one hour.
+	// LostAfter is how long after a dead server's last round we take over its
+	// queue. The caller must ensure that it's at least a minute. Zero means one
+	// hour.
 	LostAfter time.Duration
 
 	// QueueDir returns Postfix's queue directory. It should fail with the error
@@ -102,7 +103,7 @@ type Mirror struct {
 
 	mu          sync.Mutex
 	status      Status
-	lastHealthy time.Time // when the sender last reported no problem
+	lastHealthy time.Time // when the sender last reported no problem; zero until Run starts
 }
 
 // A Conn is a persistent RPC connection to the other server.
@@ -128,7 +129,7 @@ type Status struct {
 	HasCounts  bool // Queued and Unmirrored are valid
 	Queued     int  // messages in the local Postfix queue
 	Unmirrored int  // how many of those have gone 5s or more without an up-to-date copy
-	Stranded   int  // copies whose server or spool appears to be lost
+	Stranded   int  // copies here that are waiting for a takeover or to be handed to Postfix
 	// SuspectsClone is set if we've declined to take over some stranded copies
 	// because the same spool appeared to be lost repeatedly. That happens when
 	// the other server and a clone of it are both running.
@@ -154,14 +155,16 @@ var (
 type digest [sha256.Size]byte
 
 // Register adds the receiver's RPC methods to methods, as the "Spool" service.
+// RPCs have no context of their own, so they all use ctx.
 func (m *Mirror) Register(ctx context.Context, methods *rpc.Server) {
 	_ = methods.RegisterName("Spool", &receiver{ctx: ctx, mirror: m}) // only fails if the type has no RPC methods
 }
 
 // Run mirrors the local queue and monitors the other server, taking over its
-// mail if it's lost. If the mirror is off, it only deletes expired files. It
-// returns when ctx is canceled.
+// mail if it's lost. If the mirror is off, it only deletes expired notes and
+// old files that were moved aside. It returns when ctx is canceled.
 func (m *Mirror) Run(ctx context.Context) {
+	// Start out healthy, so that problemThreshold is measured from now.
 	m.publishSenderStatus(Status{IsOff: m.IsOff})
 	if m.IsOff {
 		m.repeat(ctx, "cannot delete expired files, will retry", expireInterval, func(ctx context.Context) error {

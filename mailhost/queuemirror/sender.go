@@ -56,17 +56,18 @@ type sender struct {
 	incomingInfo fs.FileInfo // the "incoming" directory; a new inode reveals that the spool was copied to another disk
 	// files holds the queue files that we're tracking, by queue ID.
 	files    map[string]*queueFile
-	unopened int // files that the last listing found but didn't open
-	// quiet holds the unchanged directories. A scan can skip listing them, and
-	// only checks their files every few rounds.
+	unopened int // files that the last listing couldn't open, or skipped because of maxFiles
+	// quiet holds the deferred subdirectories that haven't changed since we
+	// last listed them. A scan skips listing them, and only checks their files
+	// every few rounds. Forgetting a directory makes us list it again.
 	quiet quietDirs
 
 	conn           Conn // nil while disconnected
 	sessionToken   string
-	mark           Mark    // ID of the latest upload (Put call) that the receiver may have stored; see history.go
+	mark           Mark    // ID of the latest upload that the receiver may have stored; see history.go
 	priorHistory   History // the last mark from each earlier session
 	isPeerOff      bool
-	orphans        map[string]orphan // copies with no entry in files, by queue ID
+	orphans        map[string]orphan // copies with no entry in files, by queue ID; allocated by disconnect
 	availableQuota int64             // remaining quota on the receiver, in bytes
 	outOfSpace     bool              // a file didn't fit in the quota this round
 }
@@ -79,7 +80,7 @@ type queueFile struct {
 	file      *os.File
 	firstSeen time.Time
 	state     fileState
-	isSettled bool // state's ctime is old enough that any further change will produce a new one
+	isSettled bool // any further change is certain to alter the ctime in state
 	isListed  bool // seen in a listing since the previous round began
 	// queue is the Postfix queue that holds the file, such as "deferred". It's
 	// empty once the file is finished.
@@ -139,7 +140,8 @@ func (s *sender) disconnect() {
 
 // runRound scans the queues, updates the copies and publishes the status,
 // connecting first if necessary. If the other server is unreachable, it only
-// counts the files.
+// counts the files. If that server has turned the mirror off, runRound also
+// sleeps for peerOffInterval, and the next round reconnects to ask again.
 func (s *sender) runRound(ctx context.Context) error {
 	start := time.Now()
 	sp, err := s.openSpool(ctx)
@@ -355,9 +357,9 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 			return err
 		}
 		if len(welcome.Takeovers) == 0 {
-			// welcome.Mark identifies the last Put that the receiver stored,
-			// which checkSpool expects to find in the spool's history. Trim old
-			// sessions from that history, but keep the mark's (see history.go).
+			// welcome.Mark identifies the last upload that the receiver stored.
+			// checkSpool expects to find it in the spool's history, so keep its
+			// session when trimming the others.
 			s.mark, s.priorHistory = welcome.Mark, greeting.History.trimAround(welcome.Mark)
 			s.applyWelcome(welcome)
 			// welcome.Origin identifies the other server's spool, if it could be read.
@@ -424,9 +426,10 @@ func (s *sender) updateCopies(ctx context.Context, sp *spool, start time.Time) e
 		}
 	}
 
-	// addIfOutdated skips files that are up to date, are in maildrop or don't
-	// fit in the quota. It sets copyVersion right away, so no file is added
-	// twice. Sending a batch empties it.
+	// Batch the files that have changed since they were copied. addIfOutdated
+	// skips any that are in maildrop or don't fit in the quota. It updates
+	// copyVersion right away, so no file is added twice. Sending a batch
+	// empties it.
 	var changed batch
 	for name, f := range s.files {
 		if f.hasCopy() {
@@ -523,14 +526,13 @@ func (s *sender) sendNew(ctx context.Context, sp *spool, relistings int, age tim
 
 // recordNextMark advances s.mark and durably records it in the spool's history,
 // which lets the spool prove later that it hasn't been rolled back. It must be
-// called before each Put.
+// called before each upload.
 func (s *sender) recordNextMark(sp *spool) error {
 	if err := s.checkSpool(sp); err != nil {
 		return err
 	}
 
-	// Until the session's first Put, s.mark still belongs to an earlier
-	// session. Restart the serial number.
+	// Until the session's first upload, s.mark still belongs to an earlier session.
 	if s.mark.Session != s.sessionToken {
 		s.mark = Mark{Session: s.sessionToken}
 	}
@@ -553,10 +555,11 @@ func (s *sender) checkSpool(sp *spool) error {
 	return err
 }
 
-// finishRound tells the receiver to drop the copies of the finished files. It
-// reports the round as complete if all remaining copies are of mail that's
-// still queued, even if some files have no copy yet. The receiver then records
-// the set as up to date as of start, which it works out from RoundEnd.Took.
+// finishRound tells the receiver to drop the copies of the finished files, and
+// learns the remaining quota from its reply. The round is complete if all
+// remaining copies are of mail that's still queued, even if some files have no
+// copy yet. The receiver then records the set as up to date as of start, which
+// it works out from RoundEnd.Took.
 func (s *sender) finishRound(ctx context.Context, sp *spool, finished []string, start time.Time) error {
 	if err := s.checkSpool(sp); err != nil {
 		return err

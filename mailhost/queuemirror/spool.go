@@ -64,9 +64,9 @@ var (
 	// so that a walk follows a moving file instead of missing it.
 	queues = []string{maildrop, incoming, "active", deferred, hold}
 	// logDirs lists the directories where Postfix keeps a log for each message,
-	// named after its queue ID. Once a recipient is finished (delivered or
-	// failed), only these logs record the DSN (bounce or delivery report) that
-	// Postfix may still have to send.
+	// named after its queue ID. The logs must be mirrored too. Once a recipient
+	// has been delivered or has failed, they're the only record that Postfix
+	// still has to send a DSN (a bounce or delivery report).
 	logDirs = []string{"bounce", "trace"}
 
 	// isValidID reports whether a string is a well-formed queue ID, such as
@@ -75,8 +75,9 @@ var (
 )
 
 // CheckHashing returns an error if hashed, the value of hash_queue_names,
-// includes a directory that we write to. We don't hash the files we add, so
-// Postfix wouldn't find them there.
+// includes incoming, hold or one of logDirs. We don't use hashed subdirectories
+// there, so we'd miss the logs, and Postfix wouldn't find the files that we
+// add.
 func CheckHashing(hashed []string) error {
 	for _, dir := range append([]string{incoming, hold}, logDirs...) {
 		if slices.Contains(hashed, dir) {
@@ -129,7 +130,7 @@ type Identity struct {
 // fileState holds the inode metadata of a queue file.
 type fileState struct {
 	Identity
-	// changed is the inode's ctime.
+	// changed is the inode's ctime, which tells the sender when to reread the file.
 	changed time.Time
 	mode    uint16
 	uid     int
@@ -188,7 +189,7 @@ func (sp *spool) prepare() error {
 	}
 
 	// Check each path, since an admin or a backup program may have dropped an
-	// empty directory.
+	// empty directory. A missing idFile means that this is a new spool.
 	if slices.ContainsFunc([]string{idFile, stageDir, asideDir}, sp.isMissing) {
 		if err := sp.makeDirs(ownDir, stageDir, asideDir); err != nil {
 			return err
@@ -210,9 +211,9 @@ func (sp *spool) prepare() error {
 // walk calls visit with the path of every entry under dirs whose name is a
 // valid queue ID. It doesn't follow symlinks.
 //
-// quiet is the sender's cache of hashed subdirectories that haven't changed.
-// walk skips those and updates the cache. A nil cache records nothing, so
-// everything is listed.
+// quiet is the sender's cache of unchanged hashed subdirectories, which walk
+// skips. Pass nil to list everything. A directory is cached before it's listed,
+// so the caller must clear quiet if walk fails.
 func (sp *spool) walk(dirs []string, quiet quietDirs, visit func(file string) error) error {
 	for _, dir := range dirs {
 		names, err := sp.list(dir)
@@ -300,8 +301,9 @@ func (sp *spool) locateFile(f *os.File, name string) (queue, dir string, err err
 	return queue, path.Dir(target), nil
 }
 
-// readContent reads all of f. It returns errSkipped if the file is too large or
-// isn't owned by Postfix, since it could be a hard link to another user's file.
+// readContent reads all of f. It returns errSkipped if the file is too large.
+// It does the same if Postfix doesn't own the file, which could then be a hard
+// link to another user's file.
 func (sp *spool) readContent(f *os.File, state fileState) ([]byte, error) {
 	isOwnedByPostfix := state.isRegular() && state.uid == sp.postfixOwner.uid
 	if !isOwnedByPostfix || state.Size > maxFileSize {
@@ -336,13 +338,13 @@ func (sp *spool) readMessage(name string, qf *queueFile) (message, error) {
 	return msg, nil
 }
 
-// stage durably writes a message that we've taken over to stageDir, where
-// Postfix can't see it. staged is the filename to use there.
+// stage is the first step in taking over msg. It durably writes the message and
+// its logs to stageDir, where Postfix can't see them, under the filename
+// staged. The caller then saves the returned queue ID in a note, as NewID, and
+// passes that note to [spool.release].
 //
-// It returns a new queue ID, which the caller saves as the NewID of the note
-// that it passes to [spool.release]. Like Postfix's own IDs, it consists of the
-// current microsecond and the file's inode number, in hex. The inode number
-// makes it unique.
+// Like Postfix's own queue IDs, the new one consists of the current microsecond
+// and the file's inode number, in hex. The inode number makes it unique.
 func (sp *spool) stage(staged string, msg message) (string, error) {
 	staged = path.Join(stageDir, staged)
 	mode := fs.FileMode(modeReady)
@@ -371,9 +373,9 @@ func (sp *spool) stage(staged string, msg message) (string, error) {
 }
 
 // release moves the message called staged from stageDir into the Postfix queue,
-// under the queue ID msg.NewID. It skips any steps completed before a crash.
+// under the queue ID note.NewID. It skips any steps completed before a crash.
 // The caller must sync the queue directories.
-func (sp *spool) release(staged string, msg message) error {
+func (sp *spool) release(staged string, note message) error {
 	staged = path.Join(stageDir, staged)
 
 	// Move the logs first. Postfix immediately deletes a file with no pending
@@ -382,7 +384,7 @@ func (sp *spool) release(staged string, msg message) error {
 		if sp.isMissing(staged + "." + log) {
 			continue
 		}
-		if err := sp.rename(staged+"."+log, path.Join(log, msg.NewID)); err != nil {
+		if err := sp.rename(staged+"."+log, path.Join(log, note.NewID)); err != nil {
 			return err
 		}
 		if err := sp.sync(log); err != nil {
@@ -393,10 +395,10 @@ func (sp *spool) release(staged string, msg message) error {
 	switch {
 	case sp.isMissing(staged):
 		return nil
-	case msg.IsHeld:
-		return sp.rename(staged, path.Join(hold, msg.NewID))
+	case note.IsHeld:
+		return sp.rename(staged, path.Join(hold, note.NewID))
 	}
-	return sp.rename(staged, path.Join(incoming, msg.NewID))
+	return sp.rename(staged, path.Join(incoming, note.NewID))
 }
 
 // moveAside moves the messages that the other server has taken over out of the
@@ -449,5 +451,6 @@ func (sp *spool) moveAside(t Takeover) (int, error) {
 		}
 		return nil
 	})
+	// We rely on a rename being atomic, so only the destination is synced.
 	return len(moved), errors.Join(err, sp.sync(aside))
 }

@@ -59,7 +59,7 @@ type Welcome struct {
 	Origin    Origin // the receiver's spool, if IsOff is set and the spool is readable
 	Takeovers []Takeover
 	Session   string
-	Mark      Mark // the set's current mark
+	Mark      Mark // the set's current mark, which the sender must keep in its history
 	Copies    map[string]Version
 	Room      int64 // remaining quota, in bytes
 }
@@ -86,7 +86,8 @@ type PutRequest struct {
 	Copies map[string][]byte
 }
 
-// A RoundEnd is sent at the end of every round, so it also serves as a heartbeat.
+// A RoundEnd is sent at the end of every round, even an idle one. If IsComplete
+// is set, it also serves as a heartbeat that keeps the set from becoming stale.
 type RoundEnd struct {
 	Session string
 	// Drop lists the queue IDs of finished mail, whose copies can be deleted.
@@ -97,10 +98,13 @@ type RoundEnd struct {
 	Took time.Duration
 }
 
-// A store provides exclusive access to the sets in Mirror.Dir. It's only valid
-// within withStore. The session, peerSpool and usedBytes fields belong to the
-// Mirror, so they persist between calls. peerSpool outlasts the session, so
-// that we can tell which sets belong to a spool that has been replaced.
+// A store provides exclusive access to the sets in Mirror.Dir, and is only
+// valid within withStore. Its paths are relative to that directory. Creating,
+// replacing or removing a file isn't durable until the caller syncs its parent.
+//
+// The session, peerSpool and usedBytes fields belong to the Mirror, so they
+// persist between calls. peerSpool outlasts the session, so that we can tell
+// which sets belong to a spool that has been replaced.
 type store struct {
 	disk
 	*Mirror
@@ -176,7 +180,8 @@ func (r *receiver) Greet(g Greeting, w *Welcome) error {
 // declineSession responds to a greeting while our mirror is off. The sender may
 // have been down when the mirror was turned off, so it still needs to process
 // its takeovers. It also gets our spool's ID and history, so that it can delete
-// its copies of our mail.
+// its copies of our mail. If our spool is unreadable, we omit them and the
+// sender keeps those copies.
 func (r *receiver) declineSession(g Greeting, w *Welcome) error {
 	w.IsOff = true
 	if own, err := r.mirror.localOrigin(r.ctx); err == nil {
@@ -362,12 +367,13 @@ func (st store) writeCopy(name string, encoded []byte) error {
 	return st.replace(name, append(sum[:], encoded...))
 }
 
-// unreadableDigest stands in for the digest of a corrupt copy. It matches no
-// message, so the sender will replace or drop the copy.
+// unreadableDigest stands in for a stored digest that is missing or zero. It
+// matches no message, so the sender will replace or drop the copy.
 var unreadableDigest = digest{0: 1}
 
-// readDigest returns the digest stored in a copy without verifying it, or
-// unreadableDigest on error.
+// readDigest returns the digest stored in a copy, or unreadableDigest on error.
+// It doesn't check the digest against the message, which readCopy does in a
+// takeover.
 func (st store) readDigest(name string) (d digest) {
 	f, err := st.Open(name)
 	if err != nil {

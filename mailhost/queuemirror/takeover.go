@@ -24,9 +24,11 @@ import (
 // fields such as st.memberUpSince persist between calls.
 //
 // A current set is taken over when its server comes back without that spool
-// (takeReplaced), when the server has been dead for Mirror.LostAfter (watch),
-// or at an admin's request (TakeOver). A stale set is only taken over if the
-// admin confirms it.
+// (takeReplaced), when the server is dead and has been silent for
+// Mirror.LostAfter (watch), or at an admin's request (TakeOver). A stale set is
+// only taken over if the admin confirms it. The same goes for a blocked set,
+// one that we declined to take over because its spool keeps getting lost, which
+// suggests that the server was cloned (see clone.go).
 //
 // A takeover moves the set's directory from copiesDir to takingDir, hands each
 // message to Postfix, and then moves the directory to takenDir. The other
@@ -85,11 +87,8 @@ func (s set) dir() string        { return path.Join(copiesDir, s.name) }
 func (s set) age() time.Duration { return time.Since(s.upToDateAt).Abs() }
 
 // isCurrent reports whether the set reflects the last state of its spool, and
-// so can be taken over without confirmation.
-//
-// A blocked set is one that we declined to take over because its server seems
-// to have been cloned (see clone.go). Unless it's empty, it never qualifies,
-// because that server is probably still running.
+// so can be taken over without confirmation. A blocked set that has messages
+// never qualifies, because its server is probably still running.
 func (s set) isCurrent() bool {
 	return s.messages == 0 || !s.isBlocked() && (s.isServerDead || s.age() < staleAfter)
 }
@@ -160,15 +159,15 @@ func (m *Mirror) maintain(ctx context.Context) error {
 	})
 }
 
-// watch checks on a set's server, and takes over the set once the server has
-// been dead for LostAfter. It reports whether the set is stranded, that is,
-// waiting for that timeout or for an admin.
+// watch checks on a set's server, and takes over the set if the server is still
+// dead LostAfter after its last round. It reports whether the set is stranded,
+// that is, waiting for that timeout or for an admin. A stale set isn't stranded
+// if its server is running and, as far as we know, still has the spool.
 //
-// A server counts as dead if the cluster can't reach its member (its mailraft
-// cluster node) and its port 25 is closed. We must confirm that twice. The
-// first time is within staleAfter of the last round, which shows that the
-// server can't have sent much mail since, and keeps the set current. The second
-// is just before the takeover.
+// A server counts as dead if the cluster can't reach its member and its port 25
+// is closed. We must confirm that twice. The first time is within staleAfter of
+// the last round, which shows that the server can't have sent much mail since,
+// and keeps the set current. The second is just before the takeover.
 func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	if s.isBlocked() {
 		return true, nil
@@ -222,7 +221,8 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	case ctx.Err() != nil: // a canceled probe proves nothing
 		return false, nil
 	case isDead && isNewlySilent:
-		// Record the death, so that the set stays current while we wait.
+		// Record the death by creating an empty file, so that the set stays
+		// current while we wait.
 		return true, errors.Join(st.replace(path.Join(s.dir(), serverDeadFile), nil), st.renewServerDead(s), st.sync(s.dir()))
 	case isDead:
 		return false, st.takeSet(s, "the other server is still down")
@@ -240,11 +240,11 @@ func (st store) renewServerDead(s set) error {
 	return st.Chtimes(path.Join(s.dir(), serverDeadFile), now, now)
 }
 
-// takeReplaced takes over the sets of any spools that the greeting shows to be
-// lost or rolled back. Stale sets are left for the admin. So are those of a
-// spool that keeps getting lost, which suggests a clone: takeOrBlock blocks
-// them. Finally, it removes identical copies from the detached sets, so that an
-// admin's takeover doesn't send them once per set.
+// takeReplaced takes over the current sets of any spools that the greeting
+// shows to be replaced or rolled back, or blocks them if it suspects a clone.
+// Stale sets are left for the admin. Finally, it removes identical copies from
+// the detached sets, so that an admin's takeover doesn't send them once per
+// set.
 func (st store) takeReplaced(g Greeting) error {
 	if err := st.detachIfRolledBack(g.Origin); err != nil {
 		return err
@@ -422,7 +422,8 @@ func (st store) listTakeovers(ctx context.Context, g Greeting) (takeovers []Take
 // readNotes returns the messages in a taken set that the other server should
 // move aside. spoolID is the ID of our current spool. Messages that went into
 // an earlier spool, which we've since lost, are omitted, because the other
-// server has the only remaining files for those.
+// server has the only remaining files for those. Unreadable notes are skipped
+// too, which can cause a duplicate but can't lose mail.
 func (st store) readNotes(set, spoolID string) (Takeover, error) {
 	t := Takeover{Name: set, Messages: map[string]Identity{}}
 	names, err := st.listCopies(path.Join(takenDir, set))
@@ -513,8 +514,9 @@ var ErrStranded = errors.New("this server holds mail mirrored from the other ser
 	"server still has it")
 
 // Retire deletes the copies on both servers when the mirror is turned off, so
-// that they can't go stale. It returns [ErrStranded] rather than delete copies
-// that may be the last. Files that were moved aside are kept.
+// that they can't go stale. If we have copies that the other server may no
+// longer have, because it's unreachable or has lost their spool, Retire keeps
+// them and returns [ErrStranded]. Files that were moved aside are also kept.
 //
 // Retire must not be called while [Mirror.Run] is running.
 func (m *Mirror) Retire(ctx context.Context) error {
@@ -530,9 +532,7 @@ func (m *Mirror) Retire(ctx context.Context) error {
 			return err
 		}
 
-		// deleteCopiesOfPeer only deletes the set that matches the other
-		// server's spool. Any set that remains may hold the last copies of its
-		// mail.
+		// Any set that's still here may hold the last copies of its mail.
 		sets, err := st.listSets()
 		if err != nil {
 			return err

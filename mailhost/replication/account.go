@@ -32,7 +32,7 @@ type mailAccess struct {
 // readStatus returns the counters of the folders on side s that match patterns.
 func (a *mailAccess) readStatus(ctx context.Context, s Side, patterns ...string) (status, error) {
 	// Status skips names that aren't real folders, such as a deleted parent
-	// that still has subfolders, so those count as missing.
+	// that still has subfolders, so they're absent from the result.
 	rows, err := a.clientOn(s).Status(ctx, patterns...)
 	result := status{}
 	if err != nil {
@@ -49,8 +49,8 @@ func (a *mailAccess) readStatus(ctx context.Context, s Side, patterns ...string)
 	return result, nil
 }
 
-// These limit how far back we search for duplicates. A merge searches further,
-// because mergeLookBack has to cover the whole time that a server was down.
+// These limit how far back we search for duplicate deliveries. A merge uses
+// mergeLookBack, because it has to cover the whole time that a server was down.
 const (
 	duplicateLookBack = 7 * 24 * time.Hour
 	mergeLookBack     = 60 * 24 * time.Hour
@@ -98,7 +98,9 @@ func (a *mailAccess) fetchFolders(ctx context.Context, sides []Side, fields, pat
 // fetch lists the messages that match q on each of the given sides. fields is a
 // space-separated list of "doveadm fetch" fields, such as messageFields.
 func (a *mailAccess) fetch(ctx context.Context, sides []Side, fields string, q mailbox.Query) (messages copies, err error) {
-	// The expected size only decides how doveadm is run. It doesn't limit the results.
+	// size only decides how doveadm is run, and doesn't limit the results. We
+	// expect a long listing if we hold a slot, since only large mailboxes take
+	// one.
 	size := mailbox.ShortListing
 	if a.holdsListingSlot {
 		size = mailbox.LongListing
@@ -124,8 +126,10 @@ func (a *mailAccess) fetch(ctx context.Context, sides []Side, fields string, q m
 	return messages, nil
 }
 
-// fetchOwnAndRemoved returns the messages in RemovedFolder, which may not
-// exist, followed by those in the user's own folders.
+// fetchOwnAndRemoved returns the messages in RemovedFolder, if it exists,
+// followed by those in the user's own folders. It lists RemovedFolder last, so
+// a message that doveadm removes between the two listings appears in both
+// rather than neither.
 func (a *mailAccess) fetchOwnAndRemoved(ctx context.Context, sides []Side, fields string) (copies, error) {
 	all, err := a.fetchOwnFolders(ctx, sides, fields)
 	removed, removedErr := a.fetchFolders(ctx, sides, fields, removedFolderPattern)
@@ -178,8 +182,9 @@ func (a *mailAccess) addFlags(ctx context.Context, messages []message, flags str
 }
 
 // Common options for transfer. Moving a message normally leaves a tombstone,
-// which could later be mistaken for a deletion. The options that ignore the
-// quota are for mail that the user already had.
+// which could later be mistaken for a deletion. SkipsTombstones prevents that,
+// and makes no difference to a copy. The options that ignore the quota are for
+// mail that the user already had.
 var (
 	byMove                  = mailbox.Transfer{IsMove: true}
 	byCopyAboveQuota        = mailbox.Transfer{IgnoresQuota: true}
@@ -233,17 +238,18 @@ func (a *mailAccess) confirmRolesUnchanged(ctx context.Context) error {
 	return nil
 }
 
-// runSync runs "doveadm sync" on side from, against the other server, and
-// returns the new sync state. Success doesn't prove that everything was copied,
-// so the caller still has to compare the mailboxes.
+// runSync runs "doveadm sync" on side from, against the other server. If
+// opts.ReturnsState is set, it returns doveadm's opaque state, which lets the
+// next sync look only at later changes. Success doesn't prove that everything
+// was copied, so the caller still has to compare the mailboxes.
 func (a *mailAccess) runSync(ctx context.Context, from Side, opts mailbox.SyncOptions) (state string, err error) {
 	a.releaseListingSlot() // let another large mailbox be listed, since a sync can take hours
 
-	// Unless the caller expects a quick sync, extend doveadm's idle timeout. It
-	// would otherwise abort the sync while the other server is busy copying a
-	// large folder locally. The caller cancels a job that makes no progress for
-	// StallTimeout plus a grace period, which grows with the number of
-	// messages, so stay below that.
+	// Unless the sync should be quick, extend doveadm's idle timeout, which
+	// could otherwise expire while the other server is copying a large folder
+	// locally. The scheduler cancels a job that makes no progress for
+	// StallTimeout plus a grace period that grows with the number of messages,
+	// so stay below that.
 	if !opts.IsShort {
 		opts.IdleTimeout = StallTimeout*2/3 + a.meter.gracePeriod()
 	}

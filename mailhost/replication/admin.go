@@ -40,7 +40,8 @@ type Action int
 
 const (
 	// RecoverMissing restores quarantined mail, and mail that a suspended
-	// mailbox has only on the passive server.
+	// mailbox has only on the passive server. It and AcceptLoss are the only
+	// actions that end a suspension.
 	RecoverMissing  Action = iota
 	RecoverAccepted        // restore mail whose loss was previously accepted
 	AcceptLoss             // treat the active server as correct, and let the missing mail expire
@@ -66,7 +67,8 @@ type MissingMessage struct {
 }
 
 // handleAdminRequest carries out the pending admin request, if any. A job calls
-// it at most once, and must stop if it returns an error.
+// it at most once. It goes on to replicate the mailbox afterward, but must stop
+// if this returns an error.
 func (j *job) handleAdminRequest(ctx context.Context) (err error) {
 	if j.AdminRequest == nil {
 		return nil
@@ -80,13 +82,14 @@ func (j *job) handleAdminRequest(ctx context.Context) (err error) {
 	action := j.AdminRequest.Action
 
 	// Before a reseed, the cluster must be told not to rely on the passive
-	// mailbox, so ending a suspension takes two jobs. The first marks the
-	// passive mailbox as missing some mail (RolledBack), and returns an error
-	// without replying. The scheduler reports the damage, then passes the
-	// request to a second job, with MayReseed set.
+	// mailbox, so ending a suspension takes two jobs. In the first,
+	// scheduleReseed marks that mailbox as missing some mail (RolledBack) and
+	// returns errReseedPending. We don't reply, and the mailbox stays
+	// suspended. The scheduler reports the damage, then passes the request to a
+	// second job, with MayReseed set.
 	isDecision := action == RecoverMissing || action == AcceptLoss
 	endsSuspension := j.checkpoint.isSuspended() && isDecision
-	isDamageReported := j.checkpoint.needsReseed() && j.MayReseed
+	isDamageReported := j.checkpoint.isReseedScheduled() && j.MayReseed
 	if endsSuspension && !isDamageReported {
 		return j.scheduleReseed(RolledBack)
 	}
@@ -181,10 +184,10 @@ func (j *job) acceptLoss(ctx context.Context) (int, error) {
 // everything again. It also cancels any pending merge and resets the counts,
 // such as checkpoint.Reseeds, that lead to a suspension.
 //
-// Call it immediately after findMissing or copyMissing, with the folder status
-// that they returned. If a message left the active server in between, we
-// couldn't tell whether it was deleted or lost, because the checkpoint predates
-// the damage.
+// Call it immediately after comparing the servers with findMissing or
+// copyMissing, and pass the folder status that they returned. If a message left
+// the active server in between, we couldn't tell whether it was deleted or
+// lost, because the checkpoint predates the damage.
 func (j *job) endSuspension(ctx context.Context, folders statusBySide) error {
 	j.checkpoint.recordDecision()
 	return j.archivePassive(ctx, folders[j.active])

@@ -15,10 +15,11 @@ import (
 // own JSON file. Comparing the mailbox with its checkpoint is the only way to
 // tell lost mail from new or deleted mail.
 //
-// A checkpoint never claims more than has actually happened. It's saved after a
-// push has been verified, and before a marker or mailbox is removed. The
-// process can therefore be killed at any time, and a missing checkpoint only
-// makes replication more conservative.
+// A checkpoint never claims more than has actually happened, so a push is only
+// recorded once it has been verified. The checkpoint is also saved before we
+// remove a mailbox or its UID bump marker, since it's then the only record of
+// what they showed. The process can therefore be killed at any time, and a
+// missing checkpoint only makes replication more conservative.
 //
 // Two-element arrays are indexed by Side. Only the methods in record.go and
 // state.go may modify the fields. The JSON names are the file format, so don't
@@ -38,8 +39,10 @@ type checkpoint struct {
 	Folders statusBySide `json:"Folders"`
 	// ExpungedStatus and RemovedStatus hold the counters of each server's two
 	// tombstone folders, Expunged and RemovedFolder. Only a tombstone added
-	// since then proves a deletion, because an older one may have been left by
-	// a move.
+	// since then proves that a missing message was deleted. An older one may
+	// just mean that the message was once moved between folders. The active
+	// server's ExpungedStatus isn't advanced while a deletion is in progress,
+	// so it can be older than Folders.
 	ExpungedStatus [2]folder `json:"Deleted"`
 	RemovedStatus  [2]folder `json:"Removed"`
 	Subscribed     string    `json:"Subscribed"` // folder subscriptions before the push, for detecting changes
@@ -49,12 +52,9 @@ type checkpoint struct {
 	FormerFolders []folder `json:"Former"`
 
 	// Fingerprints is zero unless the mailboxes were equal at the end of the
-	// last job (see fingerprint.go).
-	//
-	// As long as both servers still have these fingerprints, their mailboxes
-	// are equal, regardless of which one is active. The exception is when
-	// Fingerprints.IsDelivering is true, since a delivery in progress can store
-	// a message without changing them.
+	// last job (see fingerprint.go). They remain equal while both servers have
+	// these fingerprints, whichever is active, unless Fingerprints.IsDelivering
+	// is set. A delivery in progress can store a message without changing them.
 	Fingerprints Fingerprints `json:"Fingerprints"`
 	// Indexed is the active server's fingerprint from when we last made Dovecot
 	// index all delivered mail (see unindexed.go), or zero if unknown.
@@ -62,7 +62,8 @@ type checkpoint struct {
 	// Locations holds the mailbox's directories, from which the fingerprints are taken.
 	Locations [2]doveadm.Location `json:"Locations"`
 	// MovedAt is when we last found the username pointing to a different
-	// mailbox, as when an alias is reassigned.
+	// mailbox, as when an alias is reassigned. The scheduler uses it to decide
+	// how much of the name's mail a failover must resubmit.
 	MovedAt time.Time `json:"MovedAt"`
 
 	// UnfinishedPush is nonzero if a push may have removed a moved message from its
@@ -77,11 +78,14 @@ type checkpoint struct {
 	// bump, because it may have arrived before the server was set up to bump
 	// UIDs.
 	FirstActivation uint64 `json:"FirstActivation"`
-	BumpedIn        uint64 `json:"Claimed"`     // latest activation in which the active server bumped the UIDs
-	IsBumpMissing   bool   `json:"IsUnclaimed"` // the mailbox was used on the active server without a UID bump
+	BumpedIn        uint64 `json:"Claimed"` // latest activation in which the active server bumped the UIDs
+	// IsBumpMissing means that the active mailbox was used without a UID bump.
+	// Jobs recheck and report this until it's fixed.
+	IsBumpMissing bool `json:"IsUnclaimed"`
 
 	// A stray use is a login or delivery on the passive server. Each one
-	// triggers a merge.
+	// triggers a merge, and more than maxStrayUses in a row suspend the
+	// mailbox.
 	StrayUses   int       `json:"StrayUses"`   // consecutive stray uses, at most an hour apart
 	StrayUsedAt time.Time `json:"StrayUsedAt"` // time of the latest one
 
@@ -102,23 +106,26 @@ type checkpoint struct {
 
 	// Scheduling of tombstone cleanup (see limit.go and tidy.go).
 	TrimmedUIDNext [2]number `json:"Limited"` // each RemovedFolder's UIDNext when it was last trimmed to the quota
-	// Untidied counts the passive server's tombstones that dropOldTombstones
-	// hasn't seen yet or had to put off destroying.
+	// Untidied counts the passive server's tombstones that may be redundant.
+	// Once there are enough, dropOldTombstones examines them and resets the
+	// count to those it had to put off destroying.
 	Untidied number `json:"Untidied"`
 	Unpurged number `json:"Unpurged"` // bytes deleted on the passive server since "doveadm purge" last reclaimed space
 
 	// RemovedWhileActive holds the counters of the passive server's
-	// RemovedFolder as of the first job in an activation, and RecordedIn is
-	// that activation's number. Earlier tombstones are treated as an
+	// RemovedFolder as of the first job in activation RecordedIn. Tombstones
+	// added later come from our syncs. Earlier ones are treated as an
 	// administrator's deletions ("doveadm expunge") from when that server was
-	// active. Later ones come from our syncs.
+	// active, which a merge may replicate.
 	RemovedWhileActive folder `json:"RemovedWhileActive"`
 	RecordedIn         uint64 `json:"NotedIn"`
 
-	// Initial sync (see initialsync.go).
+	// Initial sync (see initialsync.go). If the passive server already has a
+	// replica that predates mailraft, we "adopt" it by bringing it up to date.
+	// Such a replica is recognized by its lack of an Expunged folder.
 	SeedSize   int64 `json:"SeedSize"`   // bytes in the active mailbox at its initial sync, for reporting progress
-	IsAdopted  bool  `json:"IsAdopted"`  // any replica that predates mailraft has been brought up to date, or there was none
-	IsAdopting bool  `json:"IsAdopting"` // the sync that updates such a replica has started, and may have copied Expunged
+	IsAdopted  bool  `json:"IsAdopted"`  // adoption has finished or wasn't needed
+	IsAdopting bool  `json:"IsAdopting"` // adoption has started, so the replica may have gained an Expunged folder
 
 	// Reseeds counts reseeds toward maxReseeds (see reseed.go). It's reset when
 	// their archives are deleted, or when an administrator decides how to lift

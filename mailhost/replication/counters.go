@@ -16,16 +16,18 @@ import (
 // For example, if INBOX's UIDNext rose by 5 and its message count by 3, then 2
 // messages departed. Moving or deleting a message adds a tombstone to Expunged,
 // so unless that folder gained 2, mail may have been lost.
+//
+// The counting matches folders by GUID, which survives a rename. A folder that
+// doesn't exist is represented by the zero value. Counts are signed.
 
 // uidBlock is the size of a block of UIDs. A UID bump advances UIDNext to the
 // start of a block, skipping at least half a block (see marker.go).
 const uidBlock = 1 << 16
 
 // countGainedSince returns the number of messages added to f since its counters
-// were prev. For a new folder, prev is the zero value, and we count from the
-// first UID, which is 1. If there has been a UID bump, only the messages added
-// after the bump are counted. The result is negative if UIDNext has gone
-// backward (see isBehind).
+// were prev. A new folder is counted from the first UID, which is 1. If there
+// has been a UID bump, only the messages added after the bump are counted. The
+// result is negative if UIDNext has gone backward (see isBehind).
 func (f folder) countGainedSince(prev folder) number {
 	gained := max(f.UIDNext, 1) - max(prev.UIDNext, 1)
 	if gained >= uidBlock/2 { // only a bump skips this many UIDs, and it lands on the start of a block
@@ -79,10 +81,12 @@ func (now status) mayHaveDepartures(prev status) bool {
 }
 
 // mayHaveLostMail reports whether mail may have been lost, as opposed to moved
-// or deleted, since prev. It returns false only if departures and new
-// tombstones match exactly, since surplus tombstones could hide a loss. now and
-// prev describe the active server. passive is the passive server's current
-// status, which can show that a deleted folder had mail.
+// or deleted, since prev. If so, the caller must list the messages to find out.
+// Departures and new tombstones have to match exactly, since surplus tombstones
+// could hide a loss.
+//
+// now and prev describe the active server. passive is the passive server's
+// current status, which can show that a deleted folder had mail.
 func (now status) mayHaveLostMail(prev, passive status) bool {
 	present, onPassive := now.byGUID(), passive.byGUID()
 	hasNewTombstones := now.expunged() != prev.expunged()
@@ -129,9 +133,9 @@ func (now status) isBehind(prev status) bool {
 	return !hasSurvivingFolder && prev.countLive() > 0
 }
 
-// soleShrunkFolder returns the GUID of the only folder, other than Expunged,
-// that messages have departed from since prev. It returns "" if there are none
-// or several.
+// soleShrunkFolder returns the GUID of the only folder in prev, other than
+// Expunged, that messages have departed from. It returns "" if there are none
+// or several. The caller uses it to infer where a tombstone came from.
 func (now status) soleShrunkFolder(prev status) (guid string) {
 	present := now.byGUID()
 	for _, old := range prev {
@@ -201,6 +205,7 @@ func (j *job) fetchLatest(ctx context.Context, current statusBySide) (latest cop
 	const oldUIDs = 100
 
 	for _, name := range current[j.active].names() {
+		// For a new or renamed folder, old is zero and we list every message.
 		now, old := current[j.active][name], j.checkpoint.Folders[j.active][name]
 		if now == old {
 			continue
@@ -216,8 +221,9 @@ func (j *job) fetchLatest(ctx context.Context, current statusBySide) (latest cop
 		if err != nil {
 			return nil, err
 		}
-		// Repeated marks a message that the mailbox may already have received,
-		// for example before a failover.
+		// The stamp says Repeated if the mailbox may already have received the
+		// message, for example before a failover. Only messages that are new
+		// since the checkpoint matter.
 		if listed.has(func(m message) bool { return m.stamp.Repeated && m.UID >= old.UIDNext }) {
 			return j.fetchRecent(ctx, BothSides, duplicateLookBack)
 		}

@@ -14,10 +14,14 @@ import (
 // tombstone, so a message that disappears without one is presumed lost (see
 // isLossExpected for the exceptions).
 //
-// A copy's key consists of its folder's GUID, its UID and the message's GUID.
-// Replication preserves all three, so a key that's listed twice is on both
-// servers. Each folder assigns UIDs in ascending order, so its UIDNext in the
-// checkpoint separates old copies from new ones.
+// Throughout, all lists the copies on both servers, including tombstones. A
+// copy's key consists of its folder's GUID, its UID and the message's GUID.
+// Replication preserves all three, so a key that occurs twice in all is on both
+// servers. A uidKey omits the message's GUID, and so matches any message with
+// that folder and UID.
+//
+// Each folder assigns UIDs in ascending order, so its UIDNext in the checkpoint
+// separates old copies from new ones.
 
 // findings is the result of comparing a mailbox with its checkpoint.
 type findings struct {
@@ -34,9 +38,9 @@ func (f findings) hasMissingMail() bool {
 	return len(f.lost[Local])+len(f.lost[Peer])+len(f.passiveOnly) > 0
 }
 
-// evaluate compares all, a listing of every message on both servers, with the
-// checkpoint. now is the status of the folders on both servers. It must have
-// been read after the listing, so that its counters cover every listed message.
+// evaluate compares the listing all with the checkpoint. now is the status of
+// the user's own folders on both servers. It must have been read after the
+// listing, so that its counters cover every listed message.
 func (c *checkpoint) evaluate(now statusBySide, all copies, active Side) (f findings) {
 	passive := active.Other()
 	mailbox := loss.Mailbox{
@@ -155,9 +159,10 @@ func (c *checkpoint) isOldFunc(all copies) func(message) bool {
 	}
 
 	return func(m message) bool {
-		// The tombstone folders have their own counters for each server.
-		// ExpungedStatus can be older than c.Folders, so that the tombstone of
-		// a deletion that was in progress during the push still counts as new.
+		// Tombstones are compared with their own server's counters, which the
+		// checkpoint keeps separately. ExpungedStatus can be older than
+		// c.Folders, so that the tombstone of a deletion that was in progress
+		// during the push still counts as new.
 		switch {
 		case m.isExpunged:
 			return m.wasAlreadyIn(c.ExpungedStatus[m.side])
@@ -168,10 +173,10 @@ func (c *checkpoint) isOldFunc(all copies) func(message) bool {
 	}
 }
 
-// hasGapFunc returns a predicate for a message that only one server has. It
-// reports whether the other server has already gone past that message's UID, in
-// which case the message was synced and then went missing, rather than being
-// new. now is the passive server's status.
+// hasGapFunc returns a predicate that reports whether the other server has
+// already gone past a copy's UID. If that server lacks the copy, it was synced
+// and then went missing, rather than being new. The result doesn't matter for a
+// copy that both servers have. now is the passive server's status.
 //
 // An interrupted sync doesn't update the checkpoint, so the mail that it copied
 // still looks new, and losing it would go unnoticed. The UIDs reveal such a
@@ -185,13 +190,13 @@ func (c *checkpoint) hasGapFunc(now status, all copies, passive Side) func(messa
 	blockOf := func(m message) copyKey { return copyKey{folderGUID: m.FolderGUID, uid: m.UID / uidBlock} }
 	byGUID, recorded := now.byGUID(), c.Folders[passive].byGUID()
 
-	// isUsed holds the folders and UIDs in use on the passive server.
 	// lastCommon holds the highest UID that both servers have in each block of
-	// a folder.
-	isUsed, isListed, lastCommon := map[copyKey]bool{}, map[copyKey]bool{}, map[copyKey]number{}
+	// a folder. Its keys come from blockOf, and have a block number in place of
+	// a UID.
+	isUsedOnPassive, isListed, lastCommon := map[copyKey]bool{}, map[copyKey]bool{}, map[copyKey]number{}
 	for _, m := range all {
 		if m.side == passive {
-			isUsed[m.uidKey()] = true
+			isUsedOnPassive[m.uidKey()] = true
 		}
 		if isListed[m.key()] {
 			lastCommon[blockOf(m)] = max(lastCommon[blockOf(m)], m.UID)
@@ -215,10 +220,10 @@ func (c *checkpoint) hasGapFunc(now status, all copies, passive Side) func(messa
 		// A bump skips at least half a block, so any UID closer than that to
 		// UIDNext was really assigned.
 		next := byGUID[m.FolderGUID].UIDNext
-		// This test only detects a gap on the passive server, since isUsed is
-		// true for all of that server's own messages.
+		// This test only detects a gap on the passive server, since
+		// isUsedOnPassive is true for all of that server's own messages.
 		isPassed := m.UID < next && next-m.UID < uidBlock/2
-		return isPassed && !isUsed[m.uidKey()]
+		return isPassed && !isUsedOnPassive[m.uidKey()]
 	}
 }
 

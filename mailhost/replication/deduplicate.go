@@ -14,17 +14,18 @@ import (
 
 // A failover can cause a message to be delivered twice. Both deliveries have
 // the same queue ID in their stamps, but different activations. This file finds
-// them, and package duplicate decides which one to remove, using the tombstones
-// to work out what the user has moved or deleted.
+// them, and package duplicate decides which one to remove. It tries to preserve
+// the user's changes to either delivery, using the tombstones to work out what
+// was moved or deleted.
 //
 // We remove a copy by moving it to Expunged. It's first tagged with
 // mail.DuplicateKeyword, so that its tombstone won't be mistaken for a deletion
 // by the user.
 
 // step is a duplicate.Step expressed in messages. loser holds the copies to
-// remove, which are always visible ones (see isVisible). keeper holds the
-// corresponding copies of the delivery that stays, and is empty if the user
-// deleted it.
+// remove, and keeper the corresponding copies of the delivery that stays, or
+// none if the user deleted it. Both hold only visible copies (see isVisible),
+// which may be on either server.
 //
 // Applying the step adds loser's flags to keeper, moves keeper to folder if
 // that is set (to preserve where the loser was filed), and removes loser.
@@ -52,8 +53,9 @@ func chooseStep(all copies) step {
 	return step{loser: resolve(s.Losers), keeper: resolve(s.Keepers), folder: s.Folder}
 }
 
-// duplicateEntry converts m for package duplicate, which only counts copies in Expunged
-// as tombstones. deduplicate never lists RemovedFolder.
+// duplicateEntry converts m for package duplicate. That package would take a
+// copy in RemovedFolder for a live one, but deduplicate only lists the user's
+// own folders.
 func (m message) duplicateEntry() duplicate.Entry {
 	return duplicate.Entry{
 		Server: int(m.side), Folder: m.Folder, UID: int64(m.UID), IsTombstone: m.isExpunged, Flags: m.Flags,
@@ -101,7 +103,7 @@ func (a *mailAccess) deduplicate(ctx context.Context, sides []Side, maxAge time.
 }
 
 // findDuplicates groups messages by queue ID and returns the groups that need a
-// deduplication step.
+// deduplication step. It ignores messages without a stamp.
 func findDuplicates(all copies) (duplicates []copies) {
 	for _, group := range all.groupBy(func(m message) string { return m.stamp.ID.String() }) {
 		if !group[0].stamp.ID.IsZero() && len(chooseStep(group).loser) > 0 {
@@ -158,8 +160,8 @@ func (a *mailAccess) confirmSteps(ctx context.Context, batch []copies) (steps []
 }
 
 // applySteps carries out steps, each of which must be for a different message.
-// It's safe to interrupt, because it updates the keepers first, then tags the
-// losers, and only then removes them.
+// It's safe to interrupt, because the losers stay visible until the last
+// command, by which time the keepers have their flags and folder.
 func (a *mailAccess) applySteps(ctx context.Context, steps []step) error {
 	// Group the keepers so that each command handles many messages.
 	var losers copies

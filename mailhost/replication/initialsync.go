@@ -23,7 +23,8 @@ import (
 const bulkBytes, bulkMessages = 100 << 20, 5000
 
 // errPostponed stops a job that has found a large initial sync, so that small
-// mailboxes can go first. It isn't a failure.
+// mailboxes can go first. Package scheduler decides when to run it again, and
+// it doesn't count as a failure.
 var errPostponed = errors.New("initial sync is queued behind other large mailboxes")
 
 func (j *job) isInitialSync() bool { return j.checkpoint.Folders[j.passive] == nil }
@@ -53,17 +54,18 @@ func (j *job) measureInitialSync(ctx context.Context, f statusBySide) error {
 }
 
 // adoptReplica updates a passive mailbox that was copied before mailraft was
-// installed, and returns the new folder status.
+// installed, and returns the new folder status. It's called for every mailbox
+// before the checks for lost mail (see sync.go), and does nothing if there's no
+// such replica.
 //
 // Mail deleted since that copy was made may have no tombstone, so the checks
-// for lost mail (see sync.go) would raise a false alarm. Dovecot's indexes
-// still record those deletions, so we catch up with a plain one-way sync that
-// skips the checks. That sync only removes mail that the active server once
-// had, so any other mail in the replica is kept.
+// would raise a false alarm. Dovecot's indexes still record those deletions, so
+// we catch up with a plain one-way sync that skips the checks. That sync only
+// removes mail that the active server once had, so any other mail in the
+// replica is kept.
 func (j *job) adoptReplica(ctx context.Context, f statusBySide) (statusBySide, error) {
-	// Skipping the checks could hide a real loss, so it's allowed only once,
-	// before they first run for this mailbox. It also has to be in activation
-	// 1, before any failover.
+	// Skipping the checks could hide a real loss, so it's only allowed if they
+	// have never run for this mailbox and there has been no failover.
 	if j.checkpoint.IsAdopted || j.activation > 1 {
 		return f, nil
 	}
@@ -76,7 +78,7 @@ func (j *job) adoptReplica(ctx context.Context, f statusBySide) (statusBySide, e
 		return f, err
 	}
 
-	// Adoption is over even if there was no replica, since the checks run next.
+	// Set IsAdopted even if there was no replica, since the checks run next.
 	j.checkpoint.endAdoption()
 	return f, j.save()
 }
@@ -117,9 +119,9 @@ func (j *job) updateReplica(ctx context.Context, f statusBySide) (statusBySide, 
 	// The sync would otherwise mix the two and give the new folder the old
 	// UIDVALIDITY.
 	//
-	// deleteStaleFolders removes every passive folder whose GUID the active
-	// server lacks, so show it only the recreated ones. f is an array and we
-	// clone the map, so f doesn't change.
+	// deleteStaleFolders would also remove folders that exist only on the
+	// passive server, so pass it a copy of f that lists just the recreated
+	// ones.
 	recreated := f
 	recreated[j.passive] = maps.Clone(f[j.passive])
 	maps.DeleteFunc(recreated[j.passive], func(name string, old folder) bool { return f[j.active][name].UIDValidity <= old.UIDValidity })
@@ -245,7 +247,7 @@ func (j *job) restartGappedFolder(ctx context.Context, f folder) error {
 	default:
 		err = j.resetPassiveFolder(ctx, f.Name)
 	}
-	// Maildir frees space at once, but mdbox needs a purge.
+	// Maildir frees space at once, but mdbox only does so when it's purged.
 	if err != nil || j.Format == "maildir" {
 		return err
 	}

@@ -10,14 +10,20 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// This file enforces size and age limits on deleted mail, which is kept in
-// Expunged (if the user deleted it) or RemovedFolder (if doveadm did).
+// This file enforces size and age limits on deleted mail, which is kept as
+// tombstones in Expunged (if the user deleted it) or RemovedFolder (if doveadm
+// did).
 //
 // Neither folder counts toward the quota, because deleting mail must always
 // work. To stop one user from filling both servers' disks, each folder is
 // separately limited to the size of the user's quota, and the oldest messages
 // beyond that are destroyed. Expunged is trimmed before a push, and
 // RemovedFolder after it.
+//
+// Tombstones that the checkpoint doesn't cover yet may have to stay even so,
+// because without one, a deleted message would look like a lost one.
+// m.wasAlreadyIn tells old from new, by comparing m's UID with a folder's saved
+// UIDNext.
 
 // retention is how long we keep messages in RemovedFolder, and archived mailboxes.
 const retention = 7 * 24 * time.Hour
@@ -27,21 +33,20 @@ const retention = 7 * 24 * time.Hour
 const acceptedRetention = 30 * 24 * time.Hour
 
 // trimExpunged trims the active server's Expunged to the quota if it has grown
-// since the last push, or if there hasn't been one. It takes the current folder
-// status and returns the new one.
+// since the last push, or if there hasn't been one. f is both servers' current
+// status. trimExpunged returns it, reread if anything may have changed.
 func (j *job) trimExpunged(ctx context.Context, f statusBySide) (statusBySide, error) {
-	current := f[j.active].expunged()
-	if current.Messages == 0 || current.UIDNext == j.checkpoint.Folders[j.active].expunged().UIDNext {
+	expunged := f[j.active].expunged()
+	if expunged.Messages == 0 || expunged.UIDNext == j.checkpoint.Folders[j.active].expunged().UIDNext {
 		return f, nil
 	}
 
-	excess, err := j.findOverQuota(ctx, j.active, current.Name)
+	excess, err := j.findOverQuota(ctx, j.active, expunged.Name)
 	if err != nil || len(excess) == 0 {
 		return f, err
 	}
 
 	// Keep the tombstones of deletions that haven't been replicated yet.
-	// Without them, those deletions would look like lost files.
 	evidence, err := j.findDeletionEvidence(ctx)
 	if err != nil {
 		return f, err
@@ -69,9 +74,9 @@ func (j *job) findDeletionEvidence(ctx context.Context) (map[string]number, erro
 	for _, m := range onPassive {
 		isOutsideExpunged[m.GUID] = isOutsideExpunged[m.GUID] || !m.isExpunged
 	}
-	// ExpungedStatus holds Expunged's counters at the last push, or at an
-	// earlier one if a deletion may have been in progress. wasAlreadyIn
-	// compares m's UID with its UIDNext.
+	// ExpungedStatus holds Expunged's counters at the last push. If a deletion
+	// was in progress then, it keeps older ones, so that its tombstone still
+	// counts as new.
 	for _, m := range deleted {
 		if isOutsideExpunged[m.GUID] && !m.wasAlreadyIn(j.checkpoint.ExpungedStatus[j.active]) {
 			evidence[m.GUID] = max(evidence[m.GUID], m.UID)
@@ -149,8 +154,8 @@ func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 	return nil
 }
 
-// destroyOlder permanently deletes messages saved more than age ago in the
-// folders that match pattern.
+// destroyOlder permanently deletes messages that have been in a folder matching
+// pattern for longer than age.
 func (j *job) destroyOlder(ctx context.Context, s Side, pattern string, age time.Duration) error {
 	return j.clientOn(s).Destroy(ctx, mailbox.InFolders(pattern).SavedBefore(age))
 }
@@ -162,17 +167,16 @@ func (j *job) findOverQuota(ctx context.Context, s Side, pattern string) (copies
 	if !j.HasQuotaPlugin {
 		return nil, nil
 	}
-	quotaLeft, err := j.clientOn(s).ReadQuota(ctx)
-	if err != nil || quotaLeft == mailbox.Unlimited {
+	quota, err := j.clientOn(s).ReadQuota(ctx)
+	if err != nil || quota == mailbox.Unlimited {
 		return nil, err
 	}
 
-	// quotaLeft starts as the user's whole quota. The messages are listed with
-	// their sizes in the order they were added, so keep them from the newest
-	// backward until it's used up.
+	// The messages are listed in the order they were added. Keep them from the
+	// newest backward until their sizes use up the quota.
 	all, err := j.fetchFolders(ctx, []Side{s}, sizedFields, pattern)
 	for i, m := range slices.Backward(all) {
-		if quotaLeft -= m.Size; quotaLeft < 0 {
+		if quota -= m.Size; quota < 0 {
 			return all[:i+1], nil
 		}
 	}

@@ -13,12 +13,13 @@ import (
 // we can't tell whether its file was lost or a script deleted it on purpose.
 // The passive server therefore quarantines its copy for an admin to review, and
 // replication continues, so a false alarm only costs a warning. If many
-// messages are missing, we suspend replication of the mailbox instead.
+// messages are missing (isMassLoss), sync.go suspends replication of the
+// mailbox instead.
 //
-// Quarantine folders are in the hidden namespace, next to RemovedFolder.
-// There's one per original folder, named with a prefix and that folder's GUID.
-// This lets us restore mail to the right place without a checkpoint, even if
-// the user has renamed the folder.
+// Quarantine folders are hidden from the user, like RemovedFolder. There's one
+// per original folder, named with a prefix and that folder's GUID. This lets us
+// restore mail to the right place without a checkpoint, even if the user has
+// renamed the folder.
 
 const (
 	quarantinePrefix = dovecot.RemovedPrefix + "quarantine-" // awaiting review; never expired or trimmed to the quota
@@ -89,15 +90,17 @@ func (m message) originGUID() string {
 	switch {
 	case m.isLive():
 		return m.FolderGUID
-	// A tombstone whose former folder we were able to infer.
+	// A message in RemovedFolder has an origin only if we could infer the
+	// folder that it left (see damage.go).
 	case m.origin != "":
 		return m.origin
 	}
 	return unknownOrigin
 }
 
-// restoreTarget returns the name of the folder to restore m to, falling back to
-// INBOX. now is the current status of both servers.
+// restoreTarget returns the name of the folder to restore m to. now is the
+// current status of both servers. It prefers the original folder's name on the
+// active server, then any other name that we know it by, and finally INBOX.
 func (j *job) restoreTarget(m message, now statusBySide) string {
 	origin := m.originGUID()
 	for _, known := range []status{now[j.active], now[j.passive], j.checkpoint.Folders[j.active]} {
@@ -108,8 +111,7 @@ func (j *job) restoreTarget(m message, now statusBySide) string {
 		}
 	}
 
-	// Neither server has the folder now, but the checkpoint's list of former
-	// folders may still have its name.
+	// FormerFolders lists folders that no longer exist on either server.
 	if i := slices.IndexFunc(j.checkpoint.FormerFolders, func(f folder) bool { return f.GUID == origin }); i >= 0 {
 		return j.checkpoint.FormerFolders[i].Name
 	}
@@ -188,8 +190,8 @@ func excludePresent(candidates, present copies, targetFolder func(message) strin
 
 	for _, m := range candidates {
 		target := folderEntry{folder: targetFolder(m), guid: m.GUID}
-		// A second delivery has the same queue ID in its stamp, but its own
-		// GUID. Its stamp is marked Repeated, because it may be a duplicate.
+		// A resubmitted message has the original's queue ID in its stamp, but a
+		// new GUID. Its stamp is marked Repeated.
 		isResubmitted := resubmitted.has(func(o message) bool { return o.stamp.ID == m.stamp.ID && o.GUID != m.GUID })
 		if !isFiled[target] && !isResubmitted {
 			missing = append(missing, m)
@@ -203,12 +205,6 @@ func excludePresent(candidates, present copies, targetFolder func(message) strin
 // can legitimately disappear without a tombstone. lost holds the passive
 // server's copies of the messages that the active server is missing, and now is
 // the current status of both servers.
-//
-// A failed sync may already have moved some of those copies to the passive
-// server's RemovedFolder, which doesn't record where they came from. We drop
-// all the lost messages in RemovedFolder if at least that many have left such
-// folders on the passive server since the last push. Otherwise we keep them
-// all.
 func (j *job) excludeExpectedLosses(ctx context.Context, now statusBySide, lost copies) copies {
 	if len(lost) == 0 {
 		return nil
@@ -216,6 +212,10 @@ func (j *job) excludeExpectedLosses(ctx context.Context, now statusBySide, lost 
 
 	purgedFolders := j.ListPurgedFolders()
 	atLastPush := j.checkpoint.Folders[j.passive].byGUID()
+	// A failed sync may already have moved some lost messages to the passive
+	// server's RemovedFolder, which doesn't record where they came from. So
+	// count the messages that have left the folders with expected losses on
+	// that server since the last push.
 	expectedInRemoved := 0
 	for _, name := range now[j.active].names() {
 		guid := now[j.active][name].GUID
@@ -229,6 +229,8 @@ func (j *job) excludeExpectedLosses(ctx context.Context, now statusBySide, lost 
 		}
 	}
 
+	// If that accounts for all the lost messages in RemovedFolder, drop them.
+	// Otherwise we can't tell which ones to drop, so keep them all.
 	isRemoved := func(m message) bool { return m.isRemoved }
 	if len(lost.filter(isRemoved)) <= expectedInRemoved {
 		return lost.without(isRemoved)

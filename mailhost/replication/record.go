@@ -45,8 +45,10 @@ type verifiedPush struct {
 func (c *checkpoint) recordPush(p verifiedPush) {
 	// c.Untidied counts the passive server's new tombstones, so that the
 	// redundant ones can be destroyed once enough have accumulated (see
-	// tidy.go). A move leaves one in both Expunged and RemovedFolder, so only
-	// count the larger increase.
+	// tidy.go). Replicating a move leaves two there: a copy of the user's
+	// tombstone in Expunged, and one in RemovedFolder from removing the message
+	// from its old folder. Count only the larger increase, so that a move
+	// counts once.
 	passive := p.active.Other()
 	expungedGain := p.folders[passive].expunged().countGainedSince(c.Folders[passive].expunged())
 	removedGain := p.removed[passive].countGainedSince(c.RemovedStatus[passive])
@@ -54,11 +56,11 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 
 	for _, s := range BothSides {
 		// Dovecot writes a tombstone before it removes the message. If Expunged
-		// has gained more tombstones than messages have left the user's folders
-		// (a negative count below), the extra one may belong to a deletion that
-		// only the next sync will see. Don't advance the active server's
-		// baseline past it, or that deletion would look like lost mail. An
-		// initial sync has no baseline to compare with.
+		// has gained more tombstones than messages have left the user's
+		// folders, the count below is negative, and a deletion may be in
+		// progress that only the next sync will see. Keep the active server's
+		// old baseline, or that deletion would look like lost mail. An initial
+		// sync has no baseline to keep.
 		hasUnmatchedTombstone := c.Folders[s] != nil && p.folders[s].countUnexplainedDepartures(c.Folders[s]) < 0
 		if s == passive || !hasUnmatchedTombstone {
 			c.ExpungedStatus[s] = p.folders[s].expunged()
@@ -125,7 +127,7 @@ const maxDeletedFolders = 100
 // doesn't matter. Call it before overwriting c.Folders.
 func (c *checkpoint) recordDeletedFolders(current statusBySide) {
 	// Add every folder from the last push, with the higher of its two UIDNext values.
-	present := current.uidNextByGUID()
+	currentUIDNext := current.uidNextByGUID()
 	old := [2]map[string]folder{c.Folders[Local].byGUID(), c.Folders[Peer].byGUID()}
 	for guid, next := range c.Folders.uidNextByGUID() {
 		c.FormerFolders = append(c.FormerFolders,
@@ -133,7 +135,7 @@ func (c *checkpoint) recordDeletedFolders(current statusBySide) {
 	}
 
 	// Then drop those that still exist, and keep the most recent of the rest.
-	former := slices.DeleteFunc(c.FormerFolders, func(f folder) bool { return present[f.GUID] > 0 })
+	former := slices.DeleteFunc(c.FormerFolders, func(f folder) bool { return currentUIDNext[f.GUID] > 0 })
 	c.FormerFolders = former[max(len(former)-maxDeletedFolders, 0):]
 }
 
@@ -181,18 +183,21 @@ func (c *checkpoint) recordHiddenStatus(hidden, userFolders statusBySide, passiv
 
 // recordActivation is called by the first job in each activation, and sets
 // c.RecordedIn so that later jobs skip it. removed is the status of the passive
-// server's RemovedFolder before any sync in this activation has added to it.
-// Its tombstones therefore count as an admin's deletions from when that server
-// was active, which a merge may replicate.
+// server's RemovedFolder, read before any sync in this activation.
+//
+// Both an admin's deletions and our syncs leave tombstones in that folder.
+// Those already there are treated as the admin's, from when that server was
+// active, so a merge may replicate them. Later ones are ours.
 func (c *checkpoint) recordActivation(activation uint64, removed folder) {
 	c.RemovedWhileActive, c.RecordedIn = removed, activation
 	c.FirstActivation = cmp.Or(c.FirstActivation, activation)
 }
 
 // recordObservations stores what the scheduler has learned since the last job.
-// through is the latest time at which it knew the mailbox to be in sync, from
-// seeing unchanged fingerprints. onPeer holds the mailbox's directories on the
-// peer, if known, and is only used if the checkpoint has none.
+// through replaces c.Through, because the scheduler starts from that value and
+// advances it while the fingerprints are unchanged. onPeer holds the mailbox's
+// directories on the peer, if known, and is only used if the checkpoint has
+// none.
 func (c *checkpoint) recordObservations(through time.Time, onPeer doveadm.Location) {
 	c.Through = through
 	if c.Locations[Peer].Mail == "" {
@@ -311,8 +316,9 @@ func (c *checkpoint) recordTidy(remaining int) { c.Untidied = number(remaining) 
 func (c *checkpoint) addUnpurged(bytes number) { c.Unpurged += bytes }
 func (c *checkpoint) recordPurge()             { c.Unpurged = 0 }
 
-// forceTidy makes tidying due on the passive server. It's due once c.Untidied
-// exceeds a fraction of the number of messages there (see isTidyingDue).
+// forceTidy makes tidying due, by raising c.Untidied above the number of
+// messages on the passive server. The threshold is only a fraction of that
+// number (see isTidyingDue).
 func (c *checkpoint) forceTidy(passive Side) {
 	c.Untidied += c.Folders[passive].countMessages() + 1
 }

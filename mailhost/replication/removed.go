@@ -54,7 +54,8 @@ type removal struct {
 	Side       Side              `json:"Side"`
 	Activation uint64            `json:"Activation"` // activation in which Side was passive
 	// DetectedAt is the Unix time, in seconds, at which the job that detected
-	// the removal started. It's appended to the names of the archived files.
+	// the removal started. It's appended to the names of the archived files,
+	// and has nothing to do with a message's stamp.
 	DetectedAt int64 `json:"Stamp"`
 }
 
@@ -196,17 +197,19 @@ func (j *job) beginUserRemoval(ctx context.Context) error {
 }
 
 // finishUserRemoval completes a pending removal, if there is one. It archives
-// the mailbox, lists it in RemovedUsersFile and resets the checkpoint. Later
-// jobs call it too, in case an earlier attempt failed.
+// the mailbox, lists it in RemovedUsersFile and resets the checkpoint. Every
+// job calls it before syncing, in case an earlier attempt failed, so a new
+// owner's mail is never pushed into the old mailbox.
 func (j *job) finishUserRemoval(ctx context.Context) error {
 	if j.checkpoint.Removal == nil {
 		return nil
 	}
 	r := *j.checkpoint.Removal
 
-	// If there has been a failover since the decision, check that the user is
-	// still unknown. If the username was reused, this mailbox may hold the only
-	// copy of the new owner's mail, so recordNewOwner cancels the removal.
+	// If there has been a failover since the decision, the old mailbox may have
+	// been active, so check that the user is still unknown. If the username was
+	// reused, the mailbox may hold the only copy of the new owner's mail, so
+	// recordNewOwner cancels the removal.
 	if r.Activation != j.activation {
 		lookupErr := j.clientOn(r.Side).CheckUser(ctx)
 		if lookupErr == nil {

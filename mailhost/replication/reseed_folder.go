@@ -14,8 +14,8 @@ import (
 )
 
 // This file reseeds individual folders. We delete the passive copy of a folder,
-// so that the next push recreates it from its source, the same folder on the
-// active server. This repairs two problems that a push can't:
+// so that the next push recreates it from its source, the folder with the same
+// GUID on the active server. This repairs two problems that a push can't:
 //
 //   - If doveadm misses a deletion on the active server, it treats the passive
 //     copy of the message as new mail and gives it a new UID. The passive
@@ -24,6 +24,10 @@ import (
 //   - Something, usually a cron job, has changed the folder on the passive
 //     server. A push can't bring back an expunged UID. We log cronHint, which
 //     tells the admin how to prevent this.
+//
+// Either problem ends the job's current attempt with errDiffers, so that it
+// pushes again. If attempts keep ending that way, for example because a folder
+// can't be reseeded, the job falls back to reseeding the whole mailbox.
 //
 // Until the next push is verified, the passive server keeps all of the folder's
 // mail in a temporary spare folder. That way, the server still has the mail
@@ -34,12 +38,12 @@ import (
 const sparePrefix = "Mailraft-spare-"
 
 // reseedOvertaking reseeds any passive folders whose UIDNEXT is ahead of their
-// source's. If there are any, it returns errDiffers, so that the job pushes
-// again. f holds each server's folders after a push.
+// source's. If there are any, it returns errDiffers, joined with any failures.
+// f holds each server's folders after a push.
 //
-// It does nothing if the passive mailbox has been used, and it skips Expunged
-// (see reseedFolder). The caller, verifyPush, goes on to compare the folders in
-// both cases.
+// It ignores Expunged (see reseedFolder), and does nothing if the passive
+// mailbox has been used. Returning nil doesn't mean that the folders match,
+// which verifyPush checks next.
 func (j *job) reseedOvertaking(ctx context.Context, f statusBySide) error {
 	sources := f[j.active].byGUID()
 	var overtaking []folder
@@ -67,13 +71,12 @@ func (j *job) reseedOvertaking(ctx context.Context, f statusBySide) error {
 }
 
 // reseedDiverged reseeds diverged, the passive folders whose messages still
-// differ after a push. The caller returns errDiffers either way, so that
-// they're pushed again. If the job keeps failing with that error, it schedules
-// a reseed of the whole mailbox.
+// differ after a push. The caller adds errDiffers to the result.
 //
 // It does nothing on the job's first attempt, because only a retry is sure to
 // have checked every message for damage and done a full push. It also does
-// nothing if Expunged is one of the folders (see reseedFolder).
+// nothing if Expunged is one of the folders, since only a reseed of the whole
+// mailbox can repair that one.
 func (j *job) reseedDiverged(ctx context.Context, diverged status) error {
 	if !j.isRetry || len(diverged) == 0 || diverged.expunged().GUID != "" {
 		return nil

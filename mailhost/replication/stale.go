@@ -29,6 +29,9 @@ import (
 // server, which moves their mail to RemovedFolder. This includes folders that
 // the user has deleted and recreated, which a push would fail to replace. f is
 // the status of both servers.
+//
+// It's up to the caller to check for lost mail and run any merge first. To keep
+// a passive folder, leave it out of f.
 func (a *mailAccess) deleteStaleFolders(ctx context.Context, f statusBySide) error {
 	current := f[a.active].byGUID()
 	for _, name := range f[a.passive].names() {
@@ -117,12 +120,13 @@ func (j *job) fixFolderName(ctx context.Context, passive status, source folder) 
 
 	// The leftover directory can't be deleted while it has subfolders, so move
 	// them to temporary names at the top of the user's namespace (j.Prefix,
-	// usually "" or "INBOX."). fixFolderNames will rename them back later. The
-	// hierarchy separator may be "/" or ".". The call to rename has just
-	// confirmed the roles.
+	// usually "" or "INBOX."), until fixFolderNames renames them back. The
+	// hierarchy separator may be "/" or ".".
 	isBelow := func(name string) bool {
 		return strings.HasPrefix(name, source.Name+"/") || strings.HasPrefix(name, source.Name+".")
 	}
+	// The call to rename has just confirmed the roles. Moving a folder also
+	// moves its subfolders, so reread the status each time.
 	for range len(passive) {
 		names := passive.names()
 		i := slices.IndexFunc(names, isBelow)
@@ -161,8 +165,7 @@ func (j *job) removeStaleMessages(ctx context.Context, passive status) error {
 		source, exists := current[copied.GUID]
 		// Listing a folder is expensive, so skip it unless messages have left
 		// the source since it was copied. The passive folder's counters serve
-		// as an earlier snapshot of the source's. They reveal departures even
-		// if as many new messages have arrived, because those advance UIDNext.
+		// as an earlier snapshot of the source's.
 		hasDepartures := exists && source.countDepartedSince(copied) != 0
 		if !hasDepartures || copied.Messages == 0 {
 			continue
@@ -199,8 +202,10 @@ func (j *job) findStaleMessages(ctx context.Context, source, copied folder) (cop
 	if err := errors.Join(passiveErr, activeErr, err); err != nil {
 		return nil, err
 	}
+	// now was read after the listings. If the folder was renamed or deleted in
+	// the meantime, they prove nothing.
 	if now[source.Name].GUID != source.GUID {
-		return nil, nil // the folder was just renamed or deleted, so the listing proves nothing
+		return nil, nil
 	}
 
 	// A message has been expunged if its UID is below the source's UIDNEXT

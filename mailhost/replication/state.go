@@ -66,7 +66,9 @@ const (
 )
 
 func (s *mailboxState) isSuspended() bool { return s.Phase == suspended || s.Phase == resuming }
-func (s *mailboxState) needsReseed() bool { return s.Phase == reseedPending || s.Phase == resuming }
+func (s *mailboxState) isReseedScheduled() bool {
+	return s.Phase == reseedPending || s.Phase == resuming
+}
 
 // needsRepair reports whether an earlier job found a problem that a plain push
 // can't fix.

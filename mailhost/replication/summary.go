@@ -80,7 +80,7 @@ func (c *checkpoint) summarize(user string) Summary {
 	summary := Summary{
 		PushActivation: c.PushActivation, BumpedIn: c.BumpedIn, Through: c.Through, Fingerprints: c.Fingerprints,
 		Locations: c.Locations, MovedAt: c.MovedAt, SeedSize: c.SeedSize,
-		IsSuspended: c.isSuspended(), NeedsReseed: c.needsReseed(), Quarantined: c.Quarantined, AcceptedLosses: c.AcceptedLosses,
+		IsSuspended: c.isSuspended(), NeedsReseed: c.isReseedScheduled(), Quarantined: c.Quarantined, AcceptedLosses: c.AcceptedLosses,
 		MassLossAt: c.MassLossAt, IsBeingRemoved: c.Removal != nil, IsRemoved: c.IsRemoved,
 		HasStaleSubscriptions: c.HasStaleSubscriptions,
 	}

@@ -13,11 +13,11 @@ import (
 )
 
 // This file removes redundant tombstones, so that the passive server doesn't
-// need much more disk space than the active one. Every move leaves a tombstone,
-// a copy of the message in Expunged. That's free on the active server, where
-// the copies share a file, but the passive server stores each one separately.
-// It also gets a second tombstone, in RemovedFolder, when the push removes the
-// message from its old folder.
+// need much more disk space than the active one. Every move leaves a tombstone
+// in Expunged. That's free on the active server, where the copies share a file,
+// but the passive server stores each one separately. It also gets a second
+// tombstone, in RemovedFolder, when the push removes the message from its old
+// folder.
 //
 // Tombstones are also evidence: without them, our check for lost mail
 // (damage.go) would mistake a move or deletion for a lost file. So we only
@@ -25,17 +25,17 @@ import (
 // copy of the message, and one of the following holds:
 //
 //   - The other copy was added since the last push, so it proves the move by
-//     itself (dropMoveTombstones).
-//   - A recorded push has already replicated the move (dropOldTombstones).
+//     itself (dropMoveTombstones, before each push).
+//   - A recorded push has already replicated the move (dropOldTombstones, after
+//     some pushes).
 //
-// Separately, dropExpiredTombstones destroys the passive copies of tombstones
-// that the active server has expired.
+// Separately, before each push or merge, dropExpiredTombstones destroys the
+// passive copies of tombstones that the active server has expired.
 //
-// A status is a snapshot of one server's folder counters, such as UIDNext, and
-// its expunged method picks out the Expunged folder. The checkpoint has three
-// sets of counters for each server:
+// The checkpoint has three sets of folder counters for each server:
 //
-//   - Folders is the status at the last push, including Expunged.
+//   - Folders is the status at the last push. It includes Expunged, which its
+//     expunged method returns.
 //   - ExpungedStatus is a second snapshot of Expunged, and only tombstones
 //     added after it are still needed as evidence. It lags behind Folders if a
 //     deletion may have been in progress during the push.
@@ -109,13 +109,13 @@ func (j *job) dropMoveTombstones(ctx context.Context, now status) error {
 // RemovedFolder, where they'd look like mail that the active server has lost.
 func (j *job) dropExpiredTombstones(ctx context.Context, statuses statusBySide) error {
 	onActive, onPassive := statuses[j.active].expunged(), statuses[j.passive].expunged()
-	// Avoid listing the messages if the counters show that no tombstone has
-	// left the active folder. The passive folder is a replica, so it can serve
-	// as an earlier snapshot to compare with. That doesn't work if a merge is
-	// due, since both folders may have changed.
-	hasShrunk := onActive.countDepartedSince(onPassive) > 0 || j.checkpoint.NeedsMerge
-	hasCopies := onPassive.Messages != 0 && onActive.GUID == onPassive.GUID
-	if !hasCopies || !hasShrunk {
+	// Only list the messages if a tombstone may have left the active folder.
+	// The passive folder is a replica, so its counters normally show what the
+	// active folder used to hold. If a merge is due, both may have changed, and
+	// the counters prove nothing.
+	mayHaveShrunk := onActive.countDepartedSince(onPassive) > 0 || j.checkpoint.NeedsMerge
+	hasPassiveReplica := onPassive.Messages != 0 && onActive.GUID == onPassive.GUID
+	if !hasPassiveReplica || !mayHaveShrunk {
 		return nil
 	}
 
@@ -135,15 +135,18 @@ func (j *job) dropExpiredTombstones(ctx context.Context, statuses statusBySide) 
 	wasCopied := func(m message) bool {
 		return !j.checkpoint.NeedsMerge || m.wasAlreadyIn(j.checkpoint.Folders[j.passive].expunged())
 	}
+	// Every message on the active server is in isOnActive, so this leaves only
+	// passive ones.
 	expired := both.filter(func(m message) bool { return !isOnActive[m.key()] && wasCopied(m) })
 	return j.destroyTombstones(ctx, j.passive, statuses[j.passive], expired)
 }
 
-// tidy destroys redundant tombstones on both servers and reclaims their space.
-// Call it after recording a push. Unless force is set, it waits until enough
-// tombstones have accumulated (see isTidyingDue).
+// tidy destroys redundant tombstones on both servers, and reclaims their space
+// on the passive one. Call it after recording a push. Unless force is set, it
+// waits until enough tombstones have accumulated (see isTidyingDue).
 func (j *job) tidy(ctx context.Context, force bool) error {
-	// The passive server keeps tombstones in both RemovedFolder and Expunged.
+	// forceTidy raises checkpoint.Untidied until isTidyingDue is true, so the
+	// request carries over to a later push if we can't tidy now.
 	hasTombstones := j.checkpoint.RemovedStatus[j.passive].Messages+j.checkpoint.Folders[j.passive].expunged().Messages > 0
 	if hasTombstones && force {
 		j.checkpoint.forceTidy(j.passive)
@@ -159,17 +162,16 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 		}
 	}
 
-	// An mdbox only frees space when it's purged. Unpurged is the number of
-	// bytes destroyed since the last purge. We purge when it reaches the
-	// threshold, and regardless of the threshold if this job did the daily scan
-	// of all message files, which sets ScannedAt to j.Began. A failed purge
-	// doesn't affect the mail, and the next push will retry it.
+	// Unpurged is the number of bytes destroyed on the passive server since its
+	// last purge. We purge when it reaches the threshold, or if this job did
+	// the daily scan of all message files, which sets ScannedAt to j.Began.
 	threshold := minPurge + j.checkpoint.Folders[j.passive].countMessages()*purgePerMessage
 	isDailyPurge := j.checkpoint.Unpurged > 0 && j.checkpoint.ScannedAt.Equal(j.Began)
 	isWorthwhile := j.checkpoint.Unpurged >= threshold || isDailyPurge
 	if j.Format == "maildir" || !isWorthwhile {
 		return nil
 	}
+	// A failed purge doesn't affect the mail, so it needn't fail the push.
 	if err := j.clientOn(j.passive).Purge(ctx); err != nil {
 		j.Logger.Warn("cannot purge deleted mail on the passive server, will retry", "mailbox", j.user, "error", err)
 		return nil
@@ -191,7 +193,6 @@ func (j *job) isTidyingDue() bool {
 // replicated. It also removes messages from the passive server's RemovedFolder
 // if that server has another copy.
 func (j *job) dropOldTombstones(ctx context.Context) error {
-	// The user's own folders include Expunged, but not RemovedFolder.
 	// indexedFields are the cheap ones, such as UID, GUID and flags.
 	// sizedFields adds the size, which we only need on the passive server,
 	// where it counts toward a purge.

@@ -12,8 +12,8 @@ import (
 // This file verifies each push. "doveadm sync" can report success without
 // having copied everything, and it treats a lost file as a deletion.
 
-// verifyPush checks the outcome of a push. before is both servers' folder
-// status before the push, and it returns their status after it. It compares all
+// verifyPush checks the outcome of a push. It takes both servers' folder status
+// from before the push, and returns their status after it. It compares all
 // messages if the folder counters differ or isComparisonDue is set, as it is
 // for a full (non-incremental) push.
 //
@@ -68,7 +68,7 @@ func (j *job) checkNothingVanished(ctx context.Context, before status, after sta
 	}
 	// NeedsMerge stays set until the push that follows a merge is recorded, so
 	// this is that push. A merge can spread a loss in either direction, so fail
-	// the push and redo it.
+	// now and let the retry check both servers for damage.
 	if j.checkpoint.NeedsMerge {
 		return errVanished
 	}
@@ -85,9 +85,9 @@ func (j *job) checkNothingVanished(ctx context.Context, before status, after sta
 	return err
 }
 
-// equalIgnoringModSeq reports whether both statuses have the same folders, with the
-// same identities, message counts and UIDNEXT values. It ignores modification
-// sequences.
+// equalIgnoringModSeq reports whether both statuses have the same folders, with
+// the same identities, message counts and UIDNEXT values. HighestModSeq can
+// differ even between folders that are in sync.
 func (now status) equalIgnoringModSeq(other status) bool {
 	return maps.EqualFunc(now, other, func(a, b folder) bool {
 		a.HighestModSeq = b.HighestModSeq
@@ -105,11 +105,12 @@ func (j *job) compareMessages(ctx context.Context, before status, after statusBy
 		return err
 	}
 
-	// We only replicate the namespace that contains INBOX. To find out whether
-	// the user has mail in another one, fetch the folder name (doveadm's
-	// "mailbox" field) of the first message in every personal folder. Ignore
-	// errors: this query also opens virtual folders and shared inboxes, and a
-	// problem there shouldn't block replication.
+	// We only replicate the namespace that contains INBOX, so fail if the user
+	// has mail in another one. To find out, fetch the folder name (doveadm's
+	// "mailbox" field) of the first message in every personal folder, and look
+	// it up in a status, which only covers the replicated ones. Ignore errors:
+	// this query also opens virtual folders and shared inboxes, and a problem
+	// there shouldn't block replication.
 	firstMessages, _ := mailbox.Fetch[message](ctx, j.clientOn(j.active), "mailbox", // fields
 		mailbox.FirstOfEachFolder(), mailbox.ShortListing)
 
@@ -129,8 +130,8 @@ func (j *job) compareMessages(ctx context.Context, before status, after statusBy
 	if difference == "" {
 		return nil
 	}
-	// If this push was already a retry, reseedDiverged rebuilds the diverged
-	// folders on the passive server.
+	// reseedDiverged rebuilds the diverged folders on the passive server, but
+	// only on a retry, which has already checked every message for damage.
 	return errors.Join(fmt.Errorf("%w: %s", errDiffers, difference), j.reseedDiverged(ctx, diverged))
 }
 
@@ -148,13 +149,13 @@ func (j *job) compareMessages(ctx context.Context, before status, after statusBy
 // Changes that the user made between before and now don't have to have been
 // replicated.
 func findDifference(before, now, passive status, all copies, active Side) (difference string, diverged status) {
-	earlier, latest, copied := before.byGUID(), now.byGUID(), passive.byGUID()
+	activeBefore, activeNow, onPassive := before.byGUID(), now.byGUID(), passive.byGUID()
 
-	for guid, f := range earlier {
-		c := copied[guid]
-		hasKeptName := latest[guid].Name == f.Name // false if the user has since renamed or deleted it
+	for guid, f := range activeBefore {
+		c := onPassive[guid]
+		hasKeptName := activeNow[guid].Name == f.Name // false if the user has since renamed or deleted it
 		isSameFolder := c.Name == f.Name && c.UIDValidity == f.UIDValidity
-		isUpToDate := f.UIDNext <= c.UIDNext && c.UIDNext <= latest[guid].UIDNext
+		isUpToDate := f.UIDNext <= c.UIDNext && c.UIDNext <= activeNow[guid].UIDNext
 		isEqual := isSameFolder && isUpToDate
 		if hasKeptName && !isEqual {
 			return fmt.Sprintf("%s has UIDVALIDITY %d and UIDNEXT %d instead of %d and %d",
@@ -163,8 +164,8 @@ func findDifference(before, now, passive status, all copies, active Side) (diffe
 	}
 
 	// Index each server's messages, so that we can look up their counterparts.
-	// A folder that's missing from earlier, latest or copied has zero counters
-	// there.
+	// A folder that's missing from activeBefore, activeNow or onPassive has
+	// zero counters there.
 	bySide := [2]map[copyKey]*message{{}, {}}
 	for i, m := range all {
 		bySide[m.side][m.key()] = &all[i]
@@ -173,23 +174,24 @@ func findDifference(before, now, passive status, all copies, active Side) (diffe
 	diverged = status{}
 	for _, m := range all {
 		other, isOnBoth := bySide[m.side.Other()][m.key()]
-		old, isKnown := earlier[m.FolderGUID]
+		old, isKnown := activeBefore[m.FolderGUID]
 
 		// The passive server must have a message that existed before the push.
 		// It must also have a newer one whose UID its folder has already
 		// passed, since new mail can't be given a UID below UIDNEXT.
-		shouldBeCopied := m.side == active && m.UID < max(old.UIDNext, copied[m.FolderGUID].UIDNext)
+		shouldBeCopied := m.side == active && m.UID < max(old.UIDNext, onPassive[m.FolderGUID].UIDNext)
 		isMissing := shouldBeCopied && !isOnBoth
 
-		// If the user hasn't touched the folder since the push began, both
-		// copies must match exactly.
-		isUnchanged := isKnown && old == latest[m.FolderGUID]
+		// Any change to a folder raises its HighestModSeq, so equal counters
+		// mean that the user hasn't touched it since the push began. Both
+		// copies must then match exactly.
+		isUnchanged := isKnown && old == activeNow[m.FolderGUID]
 		isEqual := isOnBoth && m.hasFlagsOf(*other)
 		isStale := isUnchanged && !isEqual
 
 		if isMissing || isStale {
 			difference = fmt.Sprintf("UID %d in folder %s differs", m.UID, m.Folder)
-			if f, exists := copied[m.FolderGUID]; exists {
+			if f, exists := onPassive[m.FolderGUID]; exists {
 				diverged[f.Name] = f
 			}
 		}

@@ -28,10 +28,10 @@ const (
 	maxAttempts    = 3 // a concurrent reload or setup can make an attempt fail
 	attemptTimeout = 2 * time.Minute
 
-	// testRole is the content of the test's role file, which tells the hook
-	// which block of 65,536 UIDs to use and until when logins are closed. "2 0"
-	// means block 2, not closed. The hook should therefore bump INBOX's UIDs to
-	// bumpedUID, the start of that block.
+	// testRole is the content of the test's role file. Its first field tells
+	// the hook which block of 65,536 UIDs to use, so the hook should bump
+	// INBOX's UIDs to bumpedUID, the start of block 2. The second is the time
+	// until which the hook must reject logins, or 0 to allow them.
 	testRole  = "2 0\n"
 	bumpedUID = 2 << 16
 )
@@ -59,7 +59,7 @@ func Run(ctx context.Context, s doveadm.Server) error {
 	}
 }
 
-// A testRun holds the state of one self-test attempt.
+// A testRun holds the state of one attempt.
 type testRun struct {
 	*dovecot.SelfTestConfig
 	fakeUser testUser
@@ -67,7 +67,6 @@ type testRun struct {
 	serviceUID, serviceGID string // the lmtp service's IDs; empty if it runs as root
 }
 
-// runOnce makes one attempt at the self-test.
 func runOnce(ctx context.Context, s doveadm.Server) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
@@ -148,8 +147,9 @@ func (r *testRun) perform(ctx context.Context) error {
 		return r.explain("could not bump UIDs", log)
 	}
 
-	// The hook records each bump in a marker file. "2 done" means that every
-	// folder has been bumped to block 2.
+	// The hook records each bump in a marker file. Run it as root to read the
+	// marker, where "2 done" means that every folder has been bumped to block 2.
+	// If the hook fails, we get its error output instead.
 	if marker, _ := r.runHook(ctx, "" /* owner */, r.sandboxDir(), mailbox.OpMarker, r.fakeUser.name); !strings.Contains(marker, "2 done") {
 		return r.explain("could not bump UIDs in all folders", log+"\n"+marker)
 	}
@@ -162,8 +162,10 @@ func (r *testRun) runDoveadm(ctx context.Context, args ...string) (string, error
 	return doveadm.RunProgram(ctx, "doveadm", append(r.dovecotOptions("doveadm"), args...)...)
 }
 
-// dovecotOptions returns the command-line options that let a Dovecot program
-// find the test user.
+// dovecotOptions returns the command-line options that make a Dovecot program
+// use the site's configuration file with our userdb, and not report statistics
+// to the running Dovecot. protocol is the service that the program looks up
+// users for, such as "doveadm".
 func (r *testRun) dovecotOptions(protocol string) []string {
 	options := []string{"-c", r.Config, "-o", "auth_socket_path=" + r.userdbSocket(), "-o", "stats_writer_socket_path="}
 
@@ -220,8 +222,9 @@ func extractCause(messages string) string {
 	return cause
 }
 
-// lock blocks until no other self-test is running, or ctx is canceled. The lock
-// is released when the returned file is closed or the process exits.
+// lock blocks until no other self-test is running, or ctx is canceled. prepare
+// calls it first, because all self-tests share r.Dir. The lock is released when
+// the returned file is closed or the process exits.
 func (r *testRun) lock(ctx context.Context) (*os.File, error) {
 	file, err := os.OpenFile(r.LockFile, os.O_CREATE|os.O_RDONLY, 0o600) // anyone who could read the file could lock it
 	if err != nil {

@@ -107,7 +107,7 @@ func (r *testRun) chooseModel(ctx context.Context) (model string, fields map[str
 }
 
 // lookupUser returns a real user's userdb fields for protocol, without opening
-// the mailbox.
+// the mailbox. The fields are only meaningful if the error is nil.
 func (r *testRun) lookupUser(ctx context.Context, user, protocol string) (map[string]string, error) {
 	condition := "protocol=" + protocol
 	if r.Version == "2.3" {
@@ -132,8 +132,7 @@ func (r *testRun) lookupUser(ctx context.Context, user, protocol string) (map[st
 }
 
 // prepare takes the self-test lock, creates the test directory and starts
-// serving userdb lookups. It first removes any files left by a killed run. The
-// caller must call cleanUp when it's done.
+// serving userdb lookups. The caller must call cleanUp when it's done.
 func (r *testRun) prepare(ctx context.Context) (cleanUp func(), err error) {
 	lock, err := r.lock(ctx)
 	if err != nil {
@@ -159,8 +158,9 @@ func (r *testRun) prepare(ctx context.Context) (cleanUp func(), err error) {
 		removeAll()
 	}
 
-	// The model's fields may include secrets, so keep other system users away
-	// from the socket.
+	// Give the sandbox and the socket to the system user that owns the mail,
+	// and let it into r.Dir. Nobody else may use the socket, because the
+	// model's fields may include secrets.
 	_, err = doveadm.RunProgram(ctx, "chown", "-hR", "--", r.fakeUser.systemUser, r.sandboxDir(), r.userdbSocket())
 	if err := errors.Join(err, os.Chmod(r.userdbSocket(), 0o600), os.Chmod(r.Dir, 0o755)); err != nil {
 		cleanUp()
@@ -171,21 +171,24 @@ func (r *testRun) prepare(ctx context.Context) (cleanUp func(), err error) {
 	return cleanUp, nil
 }
 
-// createFiles recreates and populates the test directory, leaving it accessible
-// only to root. It returns the userdb reply for each protocol.
+// createFiles removes any test directory left by a killed run and populates a
+// new one, leaving it accessible only to root. It returns the userdb reply for
+// each protocol.
 func (r *testRun) createFiles() (replies map[string]string, err error) {
 	if err := errors.Join(os.RemoveAll(r.Dir), os.Mkdir(r.Dir, 0o700), os.Mkdir(r.sandboxDir(), 0o700)); err != nil {
 		return nil, err
 	}
 
-	// The role file tells the hook to bump UIDs. Chmod overrides the umask.
+	// The role file tells the hook to bump UIDs. The hook appends its errors to
+	// the log, but won't create it. Chmod overrides the umask.
 	stubPath := filepath.Join(r.sandboxDir(), "site.sieve")
 	for path, text := range map[string]string{filepath.Join(r.Dir, hook.RoleFile): testRole, r.hookLog(): "", stubPath: stubScript} {
 		err = errors.Join(err, os.WriteFile(path, []byte(text), 0o644), os.Chmod(path, 0o644))
 	}
 
 	// Confine rewrites the model's fields so that all storage is inside the
-	// sandbox and the site's Sieve scripts are replaced by the stub.
+	// sandbox and the site's Sieve scripts are replaced by the stub. It also
+	// returns the new storage paths.
 	replies = map[string]string{}
 	for protocol, userFields := range r.fakeUser.userdbFields {
 		fields, paths := r.Confine(protocol, userFields, r.sandboxDir(), stubPath)

@@ -46,7 +46,9 @@ func (p Port) LinkNumber() int { return p.Number + 1 }
 
 // Config configures one end of the link.
 type Config struct {
-	Port   Port // this host's doveadm port
+	Port Port // this host's doveadm port
+	// Secret is the doveadm password. Both ends derive the same SSH key from
+	// it, and accept no other key.
 	Secret string
 	// AllowedLocalAddrs further restricts the local addresses on which the link's
 	// server accepts connections. It has the format of Dovecot's "listen"
@@ -77,7 +79,7 @@ func (c Config) Dial(ctx context.Context, peer string) (*Conn, error) {
 	port := c.Port
 	if host, number, err := net.SplitHostPort(peer); err == nil {
 		peer = host
-		port.Number, _ = strconv.Atoi(number) // an invalid port makes the connection fail
+		port.Number, _ = strconv.Atoi(number) // an invalid port becomes 0, so the connection fails
 	}
 	conn, err := system.Dial(ctx, net.JoinHostPort(peer, strconv.Itoa(port.LinkNumber())), peerTimeout)
 	if err != nil {
@@ -90,8 +92,9 @@ func (c Config) Dial(ctx context.Context, peer string) (*Conn, error) {
 		return nil, err // a failed handshake closes conn
 	}
 
-	// The other server opens channels back to us for connections to ports that
-	// we've forwarded with ForwardRemote.
+	// The other server opens a channel back to us for each connection to a port
+	// that we've forwarded with ForwardRemote. The loop ends when the SSH
+	// connection closes.
 	t := tunnel{ssh: sshConn, target: c.Port, meters: new(sync.Map)}
 	go func() {
 		for request := range channels {
@@ -143,9 +146,10 @@ func (c *Conn) openClient(service string) (*rpc.Client, error) {
 	return c.clients[service], nil
 }
 
-// Close closes the connection and aborts any pending calls. It discards unsent
-// data. Otherwise the kernel could deliver an old request when a network
-// partition heals, after the requests from a newer connection.
+// Close closes the underlying TCP connection, which also aborts any pending
+// calls and forwarded connections. It discards unsent data. Otherwise the
+// kernel could deliver an old request when a network partition heals, after the
+// requests from a newer connection.
 func (c *Conn) Close() error {
 	if tcp, isTCP := c.conn.(*net.TCPConn); isTCP {
 		_ = tcp.SetLinger(0) // only fails if already closed

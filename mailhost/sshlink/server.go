@@ -45,12 +45,11 @@ type Subsystem func(ctx context.Context, channel io.ReadWriteCloser, from string
 // Errors are logged and retried.
 func (s Server) Serve(ctx context.Context) {
 	var current Config
-	var hasWarned bool
+	var wasFailing bool
 	stop := func() {}
 
 	for {
-		// current is the configuration that we're listening with. It's zero
-		// after a failed listen, so that the next iteration retries.
+		// current is zero when we aren't listening, so that a failed listen is retried.
 		wanted, err := s.ReadConfig(ctx)
 		if err == nil && wanted != current {
 			stop()
@@ -60,11 +59,11 @@ func (s Server) Serve(ctx context.Context) {
 			}
 		}
 
-		isNewFailure := err != nil && !hasWarned
+		isNewFailure := err != nil && !wasFailing
 		if isNewFailure && ctx.Err() == nil {
 			s.Logger.Warn("cannot set up link to the other server, will retry", "error", err)
 		}
-		hasWarned = err != nil
+		wasFailing = err != nil
 
 		select {
 		case <-ctx.Done():
@@ -107,8 +106,9 @@ func (s Server) listen(c Config) (stop func(), err error) {
 			}
 
 			// Filter by local address, because the site's firewall may only
-			// protect the addresses that Dovecot listens on. We can't bind to
-			// them individually, since some may not exist yet.
+			// protect the addresses that Dovecot listens on
+			// (AllowedLocalAddrs). We can't bind to them individually, since
+			// some may not exist yet.
 			local := conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap().WithZone("")
 			if !slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Contains(local) }) {
 				conn.Close()
@@ -150,11 +150,14 @@ func resolveAddresses(list string) (networks []netip.Prefix, err error) {
 }
 
 // serveClient authenticates a client and serves its channels until the
-// connection closes or ctx is canceled.
+// connection closes or ctx is canceled. Both ends derive the same key from the
+// pair's secret, so key is both our host key and the only client key that we
+// accept.
 //
 // Two channel types are for port forwarding (see tunnel.go). A doveadmChannel
-// carries one connection to our doveadm port, and a remoteForwardChannel asks us for
-// a loopback port that leads to the client's. Any other type is a service name.
+// carries one connection to our doveadm port, and a remoteForwardChannel asks
+// us for a loopback port that leads to the client's doveadm port. Any other
+// type is a service name.
 func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, doveadmPort Port) {
 	var subsystems sync.WaitGroup
 	defer subsystems.Wait()
@@ -166,7 +169,8 @@ func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, 
 	if err != nil {
 		return // a port probe, or a client with the wrong secret, which will report the error
 	}
-	// Only the dialing end measures forwarded traffic, so meters stays empty.
+	// meters stays empty, because only the dialing end measures forwarded
+	// traffic, but it must not be nil.
 	t := tunnel{ssh: sshConn, target: doveadmPort, meters: new(sync.Map)}
 	from, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 

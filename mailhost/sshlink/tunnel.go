@@ -14,18 +14,23 @@ import (
 )
 
 // "doveadm sync" needs a TCP port to connect to. For each run, we forward a
-// temporary loopback port to the other server's doveadm port, like "ssh -L" or
-// "ssh -R". Local users can't abuse the port, because Dovecot still requires
-// the shared secret.
+// temporary loopback port on one host to the other's doveadm port, like "ssh
+// -L" or "ssh -R". Local users can't abuse the port, because Dovecot still
+// requires the shared secret.
+//
+// The end with the loopback port runs ForwardLocal, which opens a channel for
+// each connection, and the other end handles that channel with connectDoveadm.
+// ForwardRemote simply asks the SSH server to run ForwardLocal. Only the SSH
+// client, the end that dialed and holds the Conn, measures the traffic.
 
 // SSH channel types for port forwarding. Any other type names an RPC service.
 const (
 	// doveadmChannel carries one TCP connection to the doveadm port of the end
 	// that accepts the channel. Its extra data is the address of the loopback
-	// port that the connection came in on, which identifies the Meter to use.
+	// port, which is the key in tunnel.meters.
 	doveadmChannel = "doveadm"
-	// remoteForwardChannel asks the server to open a loopback port for ForwardRemote.
-	// The server sends the port's address as a line of text, and keeps the port
+	// remoteForwardChannel asks the SSH server to open a loopback port. The
+	// server sends the port's address as a line of text, and keeps the port
 	// open until the client sends a line back.
 	remoteForwardChannel = "forward"
 )
@@ -35,7 +40,7 @@ type tunnel struct {
 	ssh ssh.Conn
 	// target is this host's doveadm port, where forwarded connections end up.
 	target Port
-	meters *sync.Map // Meter for each running ForwardRemote call, by forwarded address; empty on the server's end
+	meters *sync.Map // Meter for each running ForwardRemote call, by loopback address; empty on the SSH server
 }
 
 // A Meter is called with the number of bytes relayed through a forwarded port,
@@ -51,8 +56,9 @@ func (m Meter) Write(data []byte) (int, error) {
 }
 
 // ForwardLocal forwards a loopback port on this host to the other server's
-// doveadm port, and calls fn with its address. When fn returns, it closes the
-// port and returns fn's error.
+// doveadm port, and calls fn with its address. When fn returns, it stops
+// accepting connections and returns fn's error. Open connections are left to
+// finish.
 func (t tunnel) ForwardLocal(meter Meter, fn func(addr string) error) error {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -91,7 +97,7 @@ func (c *Conn) ForwardRemote(ctx context.Context, meter Meter, fn func(addr stri
 	return fn(addr)
 }
 
-// serveForward is the server side of ForwardRemote.
+// serveForward is the SSH server's side of ForwardRemote.
 func (t tunnel) serveForward(channel ssh.Channel) {
 	defer channel.Close() // also signals a failure to the client
 	_ = t.ForwardLocal(nil, func(addr string) error {
@@ -119,6 +125,7 @@ func (t tunnel) connectDoveadm(request ssh.NewChannel) {
 		return
 	}
 
+	// If there's no entry, meter is nil and the traffic isn't counted.
 	stored, _ := t.meters.Load(string(request.ExtraData()))
 	meter, _ := stored.(Meter)
 	channel, _, err := request.Accept()

@@ -54,9 +54,9 @@ func MailboxRoot(dir string) string {
 	return dir
 }
 
-// Directories returns the root directories of s.Paths and extra, without
-// duplicates and with parents before their children. It omits relative paths
-// and "/".
+// Directories applies [MailboxRoot] to s.Paths and extra, and returns the
+// results without duplicates and with parents before their children. It omits
+// relative paths and "/".
 func (s Storage) Directories(extra ...string) (all []string) {
 	for _, path := range slices.Concat(s.Paths, extra) {
 		if dir := filepath.Clean(MailboxRoot(path)); filepath.IsAbs(dir) && dir != "/" {
@@ -68,7 +68,9 @@ func (s Storage) Directories(extra ...string) (all []string) {
 }
 
 // Archive prunes expired archives, then renames each of the mailbox's
-// directories to NAME.mailraft-TIME, where TIME is now in Unix seconds.
+// directories to NAME.mailraft-TIME, where TIME is now in Unix seconds. The
+// hidden folders stay in place, because they may hold mail that must not expire
+// with the archive.
 func (s Storage) Archive(now time.Time) error {
 	if err := s.Prune(now); err != nil {
 		return err
@@ -84,8 +86,7 @@ func (s Storage) Archive(now time.Time) error {
 			return err
 		}
 
-		// If dir was also the home, move the hidden folders back. They may hold
-		// mail that must not expire with the archive.
+		// If dir was also the home, move the hidden folders back.
 		if hidden := filepath.Join(archive, hiddenDir); isDirectory(hidden) {
 			if err := errors.Join(os.MkdirAll(dir, 0o700), os.Rename(hidden, filepath.Join(dir, hiddenDir))); err != nil {
 				return err
@@ -110,7 +111,6 @@ func (s Storage) Prune(now time.Time) (err error) {
 // match, and 2025013112 parses as a time in 2034.
 var archiveTime = regexp.MustCompile(`^[1-9][0-9]{9}$`)
 
-// pruneArchives does the work of Prune for the archives of one directory.
 func pruneArchives(dir string, now time.Time) error {
 	parent, name := filepath.Split(dir)
 	entries, _ := os.ReadDir(parent) // if the owner can't list the parent, there's nothing we can prune
@@ -144,9 +144,10 @@ const (
 	IsMissing Content = "missing" // the mail directory doesn't exist
 )
 
-// Inspect checks whether the storage contains any mail. If a directory can't be
-// read, it returns HasMail with the error, since mail can't be ruled out.
-// s.Paths must not be empty.
+// Inspect checks whether the storage contains any mail. To be safe, every
+// regular file that isn't a known control file counts as mail, and if a
+// directory can't be read, it returns HasMail with the error. s.Paths must not
+// be empty.
 func (s Storage) Inspect() (Content, error) {
 	if isMissing(MailboxRoot(s.Paths[0])) {
 		return IsMissing, nil
@@ -189,7 +190,7 @@ func retiredName(path string, removedAt int64) string {
 // them to NAME.mailraft-former-TIME, where TIME is removedAt, in Unix seconds.
 // It also removes the [Marker]. If it's interrupted, calling it again with the
 // same removedAt finishes the job. It returns the path of the archive that
-// holds the mail, or "" if there is none.
+// holds the mail, or "" if there is none. s.Paths must not be empty.
 func (s Storage) Retire(removedAt int64) (archive string, err error) {
 	for _, dir := range s.allDirectories() {
 		if retired := retiredName(dir, removedAt); !exists(retired) && !isMissing(dir) {
@@ -222,7 +223,7 @@ func (s Storage) Retire(removedAt int64) (archive string, err error) {
 }
 
 // Erase deletes everything that [Storage.Retire] renamed with the same
-// removedAt, along with the mailbox's expired archives.
+// removedAt, along with the archives that [Storage.Prune] would delete.
 func (s Storage) Erase(removedAt int64, now time.Time) error {
 	for _, dir := range s.allDirectories() {
 		if err := errors.Join(removeAll(retiredName(dir, removedAt)), pruneArchives(dir, now)); err != nil {
@@ -276,8 +277,9 @@ func removeAll(path string) error {
 	return os.RemoveAll(parent + "./" + name) // "./" fails unless parent is a directory
 }
 
-// isMissing reports whether path definitely doesn't exist. It returns false for
-// other errors, such as permission denied.
+// isMissing reports whether path definitely doesn't exist. Unlike
+// !exists(path), it's false for a dangling link and for errors such as
+// permission denied.
 func isMissing(path string) bool {
 	_, err := os.Lstat(path)
 	return errors.Is(err, fs.ErrNotExist)

@@ -17,11 +17,10 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// This file checks the IMAP, POP3 and ManageSieve ports. Only one of the two
-// servers, the active one, serves users, while the passive one stands by. On
-// both, HAProxy listens on the public ports, and Dovecot has been moved to
-// other ports (143 becomes 10143). Mail clients can connect to either HAProxy,
-// and should always be routed to the active Dovecot.
+// This file checks the IMAP, POP3 and ManageSieve ports, and their TLS
+// certificates. On both servers, HAProxy listens on the public ports, and
+// Dovecot has been moved to other ports (143 becomes 10143). Mail clients can
+// connect to either HAProxy, and should always be routed to the active Dovecot.
 //
 // Both Dovecots send the same greeting, so we query HAProxy to find out where a
 // probe went. If a probe fails, we connect to the active Dovecot directly to
@@ -78,8 +77,7 @@ func (c *portCheck) checkProxy(ctx context.Context, info runInfo) []api.Finding 
 	var ports []dovecot.UserPort
 	for _, service := range []string{"imap-login", "pop3-login", "managesieve-login"} {
 		// Dovecot logs every probe, so routine runs alternate between the two
-		// halves of each service's ports. The run after a finding probes them
-		// all.
+		// halves of each service's ports. A thorough run probes them all.
 		servicePorts := slices.DeleteFunc(slices.Clone(all), func(p dovecot.UserPort) bool { return p.Service != service })
 		ports = append(ports, portsForThisRun(servicePorts, info)...)
 	}
@@ -110,8 +108,7 @@ func (c *portCheck) checkProxy(ctx context.Context, info runInfo) []api.Finding 
 // Dovecot is acceptable, and a missing greeting isn't a fault as long as
 // HAProxy is running.
 func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovecot.UserPort) []portFault {
-	p := probe{dialect: dovecotDialects[port.Service], host: chooseAddress(port.Addresses), port: port.Port, hasTLS: port.HasTLS}
-	// Once the greeting arrives, ask HAProxy where the connection went.
+	p := probe{dialect: dovecotDialects[port.Service], host: chooseAddress(port.Addresses), port: port.Port, hasImplicitTLS: port.HasTLS}
 	p.afterGreeting = func(source netip.AddrPort) error { return c.checkSession(ctx, source, site.ActiveAddr) }
 	result := p.run(ctx)
 
@@ -161,9 +158,10 @@ func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovec
 // such as a firewall, so those faults are kept and changed to
 // FindingProxyMisleads.
 func (c *portCheck) dropActiveServerFaults(site Site, faults []portFault) (kept []portFault) {
-	// The timer in c.failingSince stops unless the loop finds that Dovecot is
-	// still failing. It restarts while the active server is reporting a problem
-	// of its own or isn't reporting at all (IsActiveFaulty).
+	// Don't count the time during which the active server is reporting a
+	// problem with its Dovecot, or isn't reporting at all (IsActiveFaulty).
+	// c.failingSince stays cleared unless the loop finds a FindingDovecotPort
+	// fault.
 	since := c.failingSince
 	c.failingSince = time.Time{}
 	if since.IsZero() || site.IsActiveFaulty {
@@ -188,9 +186,9 @@ func (c *portCheck) dropActiveServerFaults(site Site, faults []portFault) (kept 
 
 // dropExplained filters out faults whose cause is reported by another check. It
 // drops all of them if the local Dovecot's configuration is unreadable or has
-// lost our settings, and the FindingDovecotPort ones if it isn't running. The
-// caller must therefore have removed any FindingDovecotPort faults that concern
-// the other server.
+// lost our settings (FindingDovecotSettings), and the FindingDovecotPort ones
+// if it isn't running. The caller must therefore have removed any
+// FindingDovecotPort faults that concern the other server.
 func (c *portCheck) dropExplained(ctx context.Context, faults []portFault) []portFault {
 	if len(faults) == 0 || c.settings.verify(ctx) != nil {
 		return nil
@@ -202,7 +200,8 @@ func (c *portCheck) dropExplained(ctx context.Context, faults []portFault) []por
 }
 
 // checkPassiveDovecot probes the local Dovecot while this server is passive, to
-// make sure that it could serve users after a failover.
+// make sure that it could serve users after a failover. After a clean probe,
+// routine runs reuse that result for passiveIntervals.
 func (c *portCheck) checkPassiveDovecot(ctx context.Context, info runInfo) []api.Finding {
 	if !info.isThorough() && time.Since(c.passivePassedAt) < passiveIntervals*c.Interval {
 		return nil
@@ -222,8 +221,8 @@ func (c *portCheck) checkPassiveDovecot(ctx context.Context, info runInfo) []api
 		faults = append(faults, result.certificateFaults(time.Now())...)
 	}
 
-	// Only wait passiveIntervals after a clean run. After a fault, probe again
-	// on the next run, even if dropExplained suppresses the finding.
+	// After a fault, probe again on the next run, even if dropExplained
+	// suppresses the finding.
 	c.passivePassedAt = time.Time{}
 	if len(faults) == 0 {
 		c.passivePassedAt = time.Now()
@@ -235,7 +234,7 @@ func (c *portCheck) checkPassiveDovecot(ctx context.Context, info runInfo) []api
 // on its moved port, with a PROXY protocol header. host may be either server,
 // so the system chooses the source address (mayBeRemote).
 func probeDirectly(ctx context.Context, host string, port dovecot.UserPort) probeResult {
-	p := probe{dialect: dovecotDialects[port.Service], host: host, port: port.Moved(), hasTLS: port.HasTLS}
+	p := probe{dialect: dovecotDialects[port.Service], host: host, port: port.Moved(), hasImplicitTLS: port.HasTLS}
 	p.sendsProxyHeader, p.mayBeRemote = true, true
 	return p.run(ctx)
 }

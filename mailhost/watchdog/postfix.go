@@ -58,8 +58,7 @@ func (c *postfixCheck) checkListeners(ctx context.Context, info runInfo) []api.F
 
 	// Postfix logs every probe, so unless the run is thorough, probe only half
 	// of the listeners, alternating between runs. Always probe those with a
-	// GreetDelay (postscreen). They take longer to time out, so skipping a run
-	// as well would make a failure too slow to detect.
+	// GreetDelay (postscreen), whose failures already take longer to detect.
 	selected := portsForThisRun(listeners, info)
 	listeners = slices.DeleteFunc(listeners, func(l postfix.Listener) bool { return l.GreetDelay == 0 && !slices.Contains(selected, l) })
 
@@ -99,9 +98,9 @@ func probeListener(ctx context.Context, l postfix.Listener, recipient string) pr
 		dialect:          smtpDialect,
 		host:             l.Host,
 		port:             l.Port,
-		hasTLS:           l.HasImplicitTLS,
+		hasImplicitTLS:   l.HasImplicitTLS,
 		sendsProxyHeader: l.IsBehindProxy,
-		delay:            l.GreetDelay,
+		greetingDelay:    l.GreetDelay,
 	}
 	if l.Port == smtpPort { // the other ports require authentication
 		p.recipient = recipient
@@ -141,8 +140,9 @@ func (c *postfixCheck) checkBypass(ctx context.Context, info runInfo) []api.Find
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 
-	// PostfixOriginals names the main.cf parameters that we redirected to the
-	// members. The LMTP ports identify routes that lead straight to Dovecot.
+	// PostfixOriginals names the main.cf parameters that "mailraft host
+	// connect" redirected to the members. The LMTP ports identify routes that
+	// lead straight to Dovecot.
 	if err := postfix.CheckConnected(ctx, c.PostfixOriginals, sample, dovecot.ReadLMTPPorts(ctx, c.Dovecot)); err != nil {
 		return newFinding(api.FindingPostfixBypass, "%s", firstLine(err))
 	}
@@ -163,10 +163,11 @@ func (c *postfixCheck) checkFallback(ctx context.Context, _ runInfo) []api.Findi
 	return nil
 }
 
-// checkBacklog records the queue size for the next report, or zero if it can't
-// be read. It returns a finding if too many messages for Dovecot users are
+// checkBacklog returns a finding if too many messages for Dovecot users are
 // overdue, along with Postfix's reason for deferring one of them, if any has
-// been tried.
+// been tried. Mail for other recipients, or on hold, is never overdue. It also
+// records the size of the whole queue for the next report, or zero if it can't
+// be read.
 func (c *postfixCheck) checkBacklog(ctx context.Context, info runInfo) []api.Finding {
 	age := backlogIntervals * c.Interval
 	q, err := postfix.ReadQueue(ctx, c.listUsers(ctx, info.isAfterReload), time.Now().Add(-age))
@@ -185,7 +186,7 @@ func (c *postfixCheck) checkBacklog(ctx context.Context, info runInfo) []api.Fin
 
 // listUsers returns the cached list of Dovecot users, refreshing it every
 // listIntervals or if forceRefresh is set. If the refresh fails, it returns the
-// previous list.
+// previous list, which is empty at first, and the checks carry on with that.
 func (c *postfixCheck) listUsers(ctx context.Context, forceRefresh bool) []string {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()

@@ -68,6 +68,9 @@ var (
 			greeting: "+OK", featuresCommand: "CAPA", featuresAccepted: ".", tlsFeature: "STLS",
 			startTLS: "STLS", tlsAccepted: "+OK", quit: "QUIT", quitAccepted: "+OK", rejection: regexp.MustCompile(`^-ERR`),
 		},
+		// The server repeats its capabilities and "OK" after STARTTLS (RFC 5804
+		// §2.2). We don't read those separately, so quitAccepted has to be more
+		// specific than "OK".
 		"managesieve-login": {
 			greeting: "OK", tlsFeature: "STARTTLS",
 			startTLS: "STARTTLS", tlsAccepted: "OK", quit: "LOGOUT", quitAccepted: `OK "Logout`, rejection: regexp.MustCompile(`^(BYE|NO)`),
@@ -80,11 +83,11 @@ type probe struct {
 	dialect
 	host             string
 	port             int
-	hasTLS           bool          // start with a TLS handshake instead of using STARTTLS (RFC 8314)
+	hasImplicitTLS   bool          // start with a TLS handshake instead of using STARTTLS (RFC 8314)
 	sendsProxyHeader bool          // start with a PROXY protocol header
-	recipient        string        // if set, send MAIL and RCPT for this address, but not DATA
+	recipient        string        // SMTP only; if set, send MAIL and RCPT for this address, but not DATA
 	mayBeRemote      bool          // host may be the other server, so let the system choose the source address
-	delay            time.Duration // extra time to allow for a delayed greeting
+	greetingDelay    time.Duration // extra time to allow for a deliberately delayed greeting
 	// afterGreeting, if not nil, is called after the greeting with the connection's
 	// local address. If it returns an error, the probe fails.
 	afterGreeting func(source netip.AddrPort) error
@@ -98,9 +101,9 @@ type probeResult struct {
 }
 
 // run connects to the port and runs the protocol exchange, giving up after
-// probeTimeout plus p.delay.
+// probeTimeout plus p.greetingDelay.
 func (p probe) run(ctx context.Context) probeResult {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout+p.delay)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout+p.greetingDelay)
 	defer cancel()
 
 	result := probeResult{port: p.port}
@@ -143,7 +146,7 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 	if p.sendsProxyHeader {
 		fmt.Fprintf(conn, "PROXY TCP4 127.0.0.1 127.0.0.1 %d %d\r\n", source.Port(), p.port) // a write error will surface in the next read
 	}
-	if p.hasTLS {
+	if p.hasImplicitTLS {
 		if certificate, err = s.handshake(); err != nil {
 			return nil, err
 		}
@@ -153,7 +156,8 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 	if err == nil && p.afterGreeting != nil {
 		err = p.afterGreeting(source)
 	}
-	needsFeatures := !p.hasTLS && p.featuresCommand != ""
+	// We only need the capabilities to find out whether STARTTLS is offered.
+	needsFeatures := !p.hasImplicitTLS && p.featuresCommand != ""
 	if err == nil && needsFeatures {
 		features, err = s.roundTrip(p.featuresCommand, p.featuresAccepted)
 	}
@@ -161,7 +165,7 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 		return certificate, err
 	}
 
-	offersTLS := !p.hasTLS && strings.Contains(features, p.tlsFeature)
+	offersTLS := !p.hasImplicitTLS && strings.Contains(features, p.tlsFeature)
 	if offersTLS {
 		if reply, err := s.roundTrip(p.startTLS, p.tlsAccepted); err != nil {
 			err = fmt.Errorf("%s: %s", p.tlsFeature, describeError(err))
@@ -178,7 +182,7 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 	// Send EHLO after the handshake. Postfix may not connect to its SASL
 	// service until then, and will die if that service is missing.
 	var commands []string
-	if isSecured := p.hasTLS || offersTLS; isSecured && p.dialect == smtpDialect {
+	if isSecured := p.hasImplicitTLS || offersTLS; isSecured && p.dialect == smtpDialect {
 		commands = append(commands, p.featuresCommand)
 	}
 	if p.recipient != "" {
@@ -190,7 +194,6 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 	return certificate, err
 }
 
-// session is a probe's open connection.
 type session struct {
 	conn      net.Conn
 	lines     *bufio.Reader
@@ -240,7 +243,8 @@ func (e rejectionError) Error() string {
 var policyReply = regexp.MustCompile(`^(5|450|421 4\.7\.)`)
 
 // deferralError means that an SMTP server is responding but can't accept any
-// mail right now.
+// mail right now. The Postfix check reports it as FindingPostfixDefers, and
+// other errors as FindingPostfixDown.
 type deferralError struct{ error }
 
 func (e deferralError) Unwrap() error { return e.error }
@@ -285,8 +289,9 @@ func (s *session) handshake() (*x509.Certificate, error) {
 	return secured.ConnectionState().PeerCertificates[0], nil
 }
 
-// describeError returns a short description of why a probe failed, without the
-// connection's addresses.
+// describeError returns a short description of why a probe failed. It leaves
+// out the connection's addresses, so that ports with the same problem get the
+// same text.
 func describeError(err error) string {
 	var errno syscall.Errno
 	switch {
@@ -357,9 +362,9 @@ func (r probeResult) certificateFaults(now time.Time) []portFault {
 }
 
 // summarize converts faults to findings, grouping ports that have the same
-// problem, as in "ports 143, 993: connection refused". A certificate finding's
-// kind doesn't say whose certificate it is, so its detail starts with program,
-// such as "Postfix".
+// problem, as in "ports 143, 993: connection refused". It overwrites the
+// elements of faults. A certificate finding's kind doesn't say whose
+// certificate it is, so its detail starts with program, such as "Postfix".
 func summarize(program string, faults []portFault) (found []api.Finding) {
 	for len(faults) > 0 {
 		// Remove the first fault and all others like it, collecting their ports.

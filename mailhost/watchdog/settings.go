@@ -78,7 +78,8 @@ func (c *settingsCheck) run(ctx context.Context, info runInfo) []api.Finding {
 // The result is cached until the configuration changes.
 //
 // A configuration that has passed once remains valid, even if a newer version
-// of mailraft would write different files. checkOutdated reports that case.
+// of mailraft would apply different settings and so fail dovecot.CheckSetup.
+// checkOutdated reports that case.
 func (c *settingsCheck) verify(ctx context.Context) error {
 	c.checkMu.Lock()
 	defer c.checkMu.Unlock()
@@ -167,8 +168,11 @@ type selfTestCheck struct {
 }
 
 func (c *selfTestCheck) run(ctx context.Context, info runInfo) []api.Finding {
+	// Broken user lookups and settings have their own reports, so skip the
+	// test. That clears this check's finding for now, but the last result stays
+	// cached.
 	if !c.userLookupsPassed() || c.settings.verify(ctx) != nil {
-		return nil // user lookups or settings are broken, which is already reported
+		return nil
 	}
 	digest, _ := dovecot.DigestConfig(ctx, c.Dovecot) // verify has just done this successfully
 
@@ -192,9 +196,16 @@ func (c *selfTestCheck) run(ctx context.Context, info runInfo) []api.Finding {
 	return nil
 }
 
-// comparisonCheck compares this server's configuration with the other server's.
-// Differences go into the report's MatchesPeer and Comparison fields. It only
-// produces a finding if the comparison itself fails.
+// comparisonCheck compares this server's configuration with the other server's,
+// ignoring differences that the admin has accepted. It only produces a finding
+// if the comparison itself fails. The result goes into two fields of the
+// report:
+//
+//   - MatchesPeer is false as soon as there's a difference, or if the
+//     comparison fails. A failback waits until it's true.
+//   - Comparison covers only the differences that either server has seen twice,
+//     since the admin may be partway through updating both servers. It keeps
+//     its last value if the comparison fails.
 type comparisonCheck struct {
 	*Watchdog
 
@@ -220,7 +231,6 @@ func (c *comparisonCheck) run(ctx context.Context, info runInfo) []api.Finding {
 	}
 
 	if c.isDue(info, c.comparedAt, intervals, c.failure) {
-		// isEqual is false if the comparison fails.
 		var comparison api.Comparison
 		comparison, c.isEqual, c.failure = c.Compare(ctx)
 		c.comparedAt = time.Now()

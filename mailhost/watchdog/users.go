@@ -53,7 +53,8 @@ const (
 // report. A userProbe isn't safe for concurrent use.
 type userProbe struct {
 	*Watchdog
-	// state is current. saved is what was last written to usersFile.
+	// state is current. saved is what was last written to usersFile, with Known
+	// sorted by name.
 	state, saved userState
 
 	notFound    []string // known users that Dovecot said don't exist in this run
@@ -84,7 +85,7 @@ type userProbe struct {
 // userState is the part of userProbe that's saved across restarts. We need it
 // because Dovecot can't list users while its database is down.
 type userState struct {
-	Known     []knownUser `json:"known"`      // users whose lookups have succeeded
+	Known     []knownUser `json:"known"`      // users whose lookups have succeeded, in the order to try them
 	HasPassdb bool        `json:"has_passdb"` // a passdb lookup has succeeded, so later errors indicate a real fault
 	StateDir  string      `json:"state_dir"`  // our subdirectory of Dovecot's state_dir, cached by checkMounts
 }
@@ -141,13 +142,14 @@ func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 	}
 
 	// Lookups still succeed when the mail disk is missing, but users would see
-	// empty mailboxes.
+	// empty mailboxes. checkMounts only returns an error if that affects most
+	// of them.
 	if missing := p.checkMounts(ctx); missing != nil {
 		service, err = api.UsersFailed, missing
 	}
 
-	// Save the state if it has changed. Sort the known users before comparing,
-	// because their order changes often and isn't worth a write.
+	// Save the state if it has changed. The order of the known users changes
+	// often and isn't worth a write, so sort them first.
 	byName := func(a, b knownUser) int { return strings.Compare(a.Name, b.Name) }
 	sorted := p.state
 	sorted.Known = slices.SortedFunc(slices.Values(p.state.Known), byName)
@@ -159,6 +161,9 @@ func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 	return service, err
 }
 
+// tryKnownThenOthers tries the known users, and searches for another if none
+// works. Its result is provisional, since run still has to allow for timeouts
+// and failures of doveadm itself.
 func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, error) {
 	var knownErr error // error for a known user, other than "unknown user"
 	p.notFound = nil
@@ -167,7 +172,6 @@ func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, er
 		switch {
 		case err == nil:
 			return api.UsersServed, nil
-		// We're out of time. run decides whether that really counts as a failure.
 		case ctx.Err() != nil:
 			p.state.Known = slices.Concat(p.state.Known[i+1:], p.state.Known[:i+1]) // start with a different user next time
 			return api.UsersFailed, err
@@ -244,8 +248,8 @@ func (p *userProbe) search(ctx context.Context, users []string, hasKnownError bo
 
 // forgetDeletedUsers removes the users in p.notFound from the known list. Only
 // call it after a lookup has worked, since the database may otherwise just be
-// temporarily empty. If every known user is in p.notFound, one of them has
-// since worked during the search, so the list is left alone.
+// temporarily empty. If every known user is in p.notFound, one of them must
+// have reappeared and worked during the search, so the list is left alone.
 func (p *userProbe) forgetDeletedUsers() {
 	others := slices.DeleteFunc(slices.Clone(p.state.Known), func(u knownUser) bool { return slices.Contains(p.notFound, u.Name) })
 	if len(others) > 0 {
@@ -273,7 +277,8 @@ func (p *userProbe) learnUsers(ctx context.Context) {
 // tryUser looks up a user in the userdb and passdb, and checks that their disk
 // responds. On success, it adds them to the known list. If the user doesn't
 // exist, or has a name that we can't look up, the error satisfies
-// isUserNotFound.
+// isUserNotFound. A hung disk is an ordinary error, and doesn't set
+// p.hasTimedOut.
 func (p *userProbe) tryUser(ctx context.Context, name string) error {
 	if strings.ContainsAny(name, "*?") {
 		return &doveadm.Outcome{Failure: "doveadm would treat the username as a wildcard pattern", ExitCode: doveadm.ExitUnknownUser}
@@ -292,14 +297,14 @@ func (p *userProbe) tryUser(ctx context.Context, name string) error {
 
 	u := knownUser{Name: name, Dir: parseMailDir(string(fields))}
 	if u.Dir != "" { // readDisk has its own timeout, so a slow lookup isn't blamed on the disk
-		if _, err := p.readDisk(context.WithoutCancel(ctx), "user" /* name of the calling check */, u.Dir); err != nil {
+		if _, err := p.readDisk(context.WithoutCancel(ctx), "user" /* caller */, u.Dir); err != nil {
 			return fmt.Errorf("%s: %w", u.Dir, err)
 		}
 	}
 
-	// Put this user first, so that we start with them next time. But if
-	// tryPassdb counted a miss, put them last, since another user might let us
-	// test the passdb too.
+	// Put this user first, so that we start with them next time. But if their
+	// passdb lookup didn't succeed (a miss), put them last, since it may work
+	// for another known user.
 	others := slices.DeleteFunc(p.state.Known, func(other knownUser) bool { return other.Name == name })
 	others = others[:min(len(others), maxKnown-1)]
 	if p.passdbMisses > 0 {

@@ -68,7 +68,8 @@ type Watchdog struct {
 	Logger           hclog.Logger
 
 	StateDir string // directory for state that survives a restart, such as known users
-	// FirewallFile is the nftables file to load if our table goes missing.
+	// FirewallFile is the nftables file to load if mailraft's firewall table
+	// goes missing.
 	FirewallFile string
 	ProxySocket  string // path of our HAProxy's stats socket
 
@@ -97,10 +98,12 @@ type Watchdog struct {
 	checks []*check
 
 	// mu guards the fields below, and each check's confirmed findings.
-	mu         sync.Mutex
-	nextReport api.ServerReport // measurements for the next report; buildReport adds the findings
+	mu sync.Mutex
+	// nextReport holds the latest measurements, which are kept between reports.
+	// buildReport adds the findings to a copy.
+	nextReport api.ServerReport
 	// isLookupSlow is set if the last user probe was inconclusive because a
-	// lookup timed out.
+	// lookup timed out. It's reported without confirmation.
 	isLookupSlow bool
 	mounts       mountState
 	mailDirs     []string // mail directories of the users that userProbe remembers, for checkDisks
@@ -124,8 +127,7 @@ type Site struct {
 func (s Site) isSelfActive() bool { return s.ActiveAddr != "" && s.ActiveAddr == s.OwnAddr }
 
 // Run runs the checks and sends reports until ctx is done. A signal on reload
-// triggers every check immediately, except for the user lookups and the search
-// for missing mail disks, which run before each report anyway.
+// triggers every check in listChecks immediately.
 func (w *Watchdog) Run(ctx context.Context, reload <-chan os.Signal) {
 	w.checks = w.listChecks()
 	users := newUserProbe(w)
@@ -149,9 +151,11 @@ func (w *Watchdog) Run(ctx context.Context, reload <-chan os.Signal) {
 	}
 }
 
-// listChecks returns the checks that are enabled for this server. The kind
-// passed with each one is only the finding to report if that check hangs.
+// listChecks returns the checks that are enabled for this server. Each one is
+// given the kind of finding to report if it hangs, but may return other kinds
+// too. A slow check has a longer timeout and doesn't delay the first report.
 func (w *Watchdog) listChecks() []*check {
+	// Other checks share settings for its cached view of Dovecot's configuration.
 	settings := &settingsCheck{Watchdog: w}
 	ports := &portCheck{Watchdog: w, settings: settings}
 	firewall := newCheck(api.FindingFirewallMissing, (&firewallCheck{Watchdog: w}).run)
@@ -191,17 +195,19 @@ func (w *Watchdog) listChecks() []*check {
 	return checks
 }
 
-// reportLoop probes the users and sends a report every reportInterval until ctx
-// is done. It never resends a report, because a stale one could trigger a
-// failover.
+// reportLoop calls probeUsers and sends a report every reportInterval until ctx
+// is done. probeUsers looks up users, and also searches for missing mail disks,
+// updating w.mounts. A failed report is never resent, because a stale one could
+// trigger a failover.
 func (w *Watchdog) reportLoop(ctx context.Context, probeUsers func(context.Context) (api.UserService, error)) {
 	// The loop below only reports a user failure once it has seen two in a row.
 	// Probe once up front, so that a failure that predates this process still
 	// makes it into the first report.
 	service, _ := probeUsers(ctx)
 	haveUsersFailed := service == api.UsersFailed
-	// Give the checks time to pass or confirm a finding. A report without their
-	// findings would tell the members that every problem had been resolved.
+	// Give the checks up to startupTimeout to pass or confirm a finding. A
+	// report without their findings would tell the members that every problem
+	// had been resolved.
 	w.awaitVerdicts(ctx)
 
 	ticker := time.NewTicker(reportInterval)
@@ -345,8 +351,9 @@ func (w *Watchdog) userLookupsPassed() bool {
 	return w.nextReport.Users == api.UsersServed
 }
 
-// loadState decodes the named JSON state file into value. A missing or corrupt
-// file isn't fatal, since it only means that some work is repeated.
+// loadState decodes the named JSON state file into value. A missing file is
+// ignored and a corrupt one is only logged, since losing the state just means
+// that some work is repeated.
 func (w *Watchdog) loadState(name string, value any) {
 	path := filepath.Join(w.StateDir, name)
 	text, err := os.ReadFile(path)
@@ -362,8 +369,6 @@ func (w *Watchdog) saveState(ctx context.Context, name string, value any) {
 
 	text, _ := json.Marshal(value) // can't fail for the types that we save
 	path := filepath.Join(w.StateDir, name)
-	// If the write blocks, await also prevents further writes to path
-	// until it returns.
 	_, err := await(ctx, &w.guard, path, func() (struct{}, error) { return struct{}{}, files.WriteFile(path, text) })
 	if err != nil {
 		w.Logger.Warn("cannot save watchdog state", "file", path, "error", err)

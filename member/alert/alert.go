@@ -101,15 +101,16 @@ func (a *Alerter) Run(ctx context.Context) {
 			continue
 		}
 
-		// Failovers and outages are reported right away.
+		// Failovers and outages are past events, so they bypass the debouncing in w.
 		if !a.reportFailovers(ctx, &st) || !a.reportOutages(ctx, &st) {
 			lastFailure = now
 			continue
 		}
 
-		// A health alert is due once a new problem or a change in health has
-		// lasted for settleTime, subject to a rate limit. It lists the problems
-		// that have started or ended since the last one.
+		// A health alert is due once a new problem or a change in health,
+		// including a recovery, has lasted for settleTime, subject to a rate
+		// limit. It lists the problems that have started or ended since the
+		// last one.
 		if !w.isDue(now, a.Last(), &st) {
 			continue
 		}
@@ -120,6 +121,8 @@ func (a *Alerter) Run(ctx context.Context) {
 			lastFailure = now
 			continue
 		}
+		// isDue rate limits by the last alert's At time. It only uses lastSent
+		// if At is in the future.
 		w.lastSent = now
 		w.unreportedChanges = nil
 	}

@@ -23,8 +23,10 @@ import (
 // (CSR) along with a join token that an administrator created.
 //
 // The member that receives the request signs it with the cluster's CA, then
-// proposes a Raft command to add the newcomer. The token is only validated when
-// the replicated state machine applies that command.
+// proposes a Raft command that adds the newcomer and records the certificate's
+// serial number and public key. The token is only validated when the state
+// machine applies that command, so neither the certificate nor any secret may
+// be returned until then.
 
 // ServeJoins handles join requests from new members and API clients until l is closed.
 func (auth *Authority) ServeJoins(ctx context.Context, l net.Listener) {
@@ -59,12 +61,12 @@ func (auth *Authority) handleJoin(ctx context.Context, from string, r enroll.Req
 	return resp
 }
 
-// admitMember adds a member to the cluster and issues its certificate. The
-// certificate has to be signed first, because its serial number is recorded in
-// the replicated state along with the member. The certificate is only returned
-// if the state machine accepts the token.
+// admitMember adds a member to the cluster and issues its certificate.
+// req.Member comes from the untrusted host. The state machine only copies the
+// fields that identify and locate it, along with those set here. The token
+// determines its shard and whether it's a witness.
 func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enroll.Response, error) {
-	b, at := auth.boundaryWithIndex()
+	b, index := auth.boundaryWithIndex()
 	if req.Member.ID == 0 || req.Member.Name == "" || req.Member.Addr == "" {
 		return enroll.Response{}, errors.New("join request is missing the member's ID, name or address")
 	}
@@ -83,8 +85,9 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 
 	// Members sign certificates too, so the new one needs the secret that
 	// decrypts the CA's key. During a CA rotation, it also needs the new CA's
-	// secret, which it will read from its own row in the replicated state.
-	response := newJoinResponse(&b, at, cert)
+	// secret, which it will read from NewSecret in its own row of the
+	// replicated state.
+	response := newJoinResponse(&b, index, cert)
 	if _, response.Secret, err = auth.openCA(&b); err != nil {
 		return enroll.Response{}, err
 	}
@@ -101,9 +104,8 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 		return enroll.Response{}, err
 	}
 
-	// The token's record in the state determines whether the member is a
-	// witness (one that votes but doesn't accept or deliver mail), so read back
-	// what the state machine decided.
+	// Read back whether the token made the member a witness, which votes but
+	// doesn't accept or deliver mail.
 	added := auth.State.Settings().Member(req.Member.ID)
 	response.Witness = added != nil && added.Witness
 	auth.Logger.Info("member joined", "member", req.Member.Name, "address", req.Member.Addr)
@@ -113,7 +115,7 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 // shareNewSecret returns the new CA's secret, encrypted to a joining member's
 // public key. It returns nil unless a rotation (replacement) of the CA is in
 // progress.
-func (auth *Authority) shareNewSecret(b *tables.Boundary, key string) ([]byte, error) {
+func (auth *Authority) shareNewSecret(b *tables.Boundary, publicKey string) ([]byte, error) {
 	if b.Rotation == nil {
 		return nil, nil
 	}
@@ -121,30 +123,30 @@ func (auth *Authority) shareNewSecret(b *tables.Boundary, key string) ([]byte, e
 	if err != nil {
 		return nil, err
 	}
-	return pki.SealSecret(secret, key)
+	return pki.SealSecret(secret, publicKey)
 }
 
 // newJoinResponse returns the response fields common to members and clients. b
-// is the cluster-wide state as of log index at. During a CA rotation, the
-// response includes both the old and new CAs.
-func newJoinResponse(b *tables.Boundary, at uint64, cert []byte) enroll.Response {
-	r := enroll.Response{Boundary: b.Boundary, Cert: cert, CA: b.CA, Index: at}
+// is the cluster-wide state as of the given log index. During a CA rotation,
+// the response includes both the old and new CAs.
+func newJoinResponse(b *tables.Boundary, index uint64, cert []byte) enroll.Response {
+	r := enroll.Response{Boundary: b.Boundary, Cert: cert, CA: b.CA, Index: index}
 	if b.Rotation != nil {
 		r.OtherCA = b.Rotation.CA
 	}
 	return r
 }
 
-// admitClient enrolls an API client and issues its certificate. The certificate
-// is only returned if the state machine accepts the token. The signing CA is
-// recorded so that the client can be removed when that CA is replaced.
+// admitClient enrolls an API client and issues its certificate. The signing
+// CA's pin (a hash of its public key) is recorded so that the client can be
+// removed when that CA is replaced.
 func (auth *Authority) admitClient(ctx context.Context, req enroll.Request) (enroll.Response, error) {
 	token, err := pki.ParseToken(req.Token)
 	if err != nil {
 		return enroll.Response{}, err
 	}
 
-	b, at := auth.boundaryWithIndex()
+	b, index := auth.boundaryWithIndex()
 	cert, issued, err := auth.issue(&b, req.CSR, pki.Identity{Role: pki.RoleClient, Name: req.Client}, auth.certTime())
 	if err != nil {
 		return enroll.Response{}, err
@@ -163,7 +165,7 @@ func (auth *Authority) admitClient(ctx context.Context, req enroll.Request) (enr
 	}
 
 	auth.Logger.Info("client joined", "name", req.Client)
-	return newJoinResponse(&b, at, cert), nil
+	return newJoinResponse(&b, index, cert), nil
 }
 
 // propose proposes a command and waits for this member to apply it. If the
@@ -182,8 +184,10 @@ func (auth *Authority) propose(ctx context.Context, kind command.Kind, c any) er
 }
 
 // NewToken generates a join token and the command that records its hash, which
-// the caller must propose. The token itself is never stored. If req.Replace is
-// set, the host that joins with the token replaces the member with that name.
+// the caller must propose. The token itself is never stored. The caller must
+// have validated req and filled in its role and lifetime. req.Shard counts from
+// 1, and zero also means the first shard. If req.Replace is set, the host that
+// joins with the token replaces the member with that name.
 func (auth *Authority) NewToken(ctx context.Context, req api.TokenRequest) (text string, cmd command.TokenAdd, err error) {
 	b, now, err := auth.waitForCA(ctx)
 	if err != nil {
@@ -195,6 +199,7 @@ func (auth *Authority) NewToken(ctx context.Context, req api.TokenRequest) (text
 	}
 
 	v := auth.State.View()
+	// replaced is the zero value if req.Replace is empty.
 	replaced, _ := v.MemberNamed(req.Replace)
 	v.Close()
 	// A witness's replacement is also a witness. The state machine works that

@@ -44,7 +44,8 @@ type Authority struct {
 
 // NewCA generates a new CA and returns the command that starts a rotation to
 // it. The CA's key is encrypted with a new secret, which in turn is encrypted
-// to each current member's public key.
+// to each current member's public key (m.Key). The command identifies the new
+// CA and the one it replaces by their pins, which are public key hashes.
 func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	settings := auth.State.Settings()
 	b := settings.Boundary
@@ -99,7 +100,8 @@ func (auth *Authority) openCA(b *tables.Boundary) (ca *pki.CA, secret []byte, er
 }
 
 // openNewSecret returns the secret from the most recent rotation. The state
-// holds a copy for each member, encrypted to that member's public key.
+// holds a copy for each member, encrypted to that member's public key. One that
+// joins during a rotation gets its copy when it's admitted (shareNewSecret).
 func (auth *Authority) openNewSecret() ([]byte, error) {
 	v := auth.State.View()
 	defer v.Close()
@@ -107,8 +109,9 @@ func (auth *Authority) openNewSecret() ([]byte, error) {
 	return pki.OpenSecret(self.NewSecret, auth.Identity.Credentials().Cert.PrivateKey)
 }
 
-// CAExpiry returns the pin (fingerprint) and expiry time of a DER-encoded CA
-// certificate. It returns zero values if der can't be parsed.
+// CAExpiry returns the pin and expiry time of a DER-encoded CA certificate, or
+// zero values if der can't be parsed. It's a method so that package admin can
+// call it through an interface.
 func (auth *Authority) CAExpiry(der []byte) (pin string, expiry mail.Time) {
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {

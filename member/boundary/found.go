@@ -24,8 +24,9 @@ import (
 )
 
 // Init initializes the data directory as the first member of a new cluster. It
-// creates the member's identity and the cluster's CA. overrides replaces the
-// defaults of the named cluster parameters.
+// creates the member's identity and the cluster's CA, and fails if the
+// directory already belongs to a member. overrides replaces the defaults of the
+// named cluster parameters.
 //
 // Raft isn't running yet, so Init can't write the replicated state. Instead, it
 // saves the "founding command", which records the cluster's ID, CA and first
@@ -65,10 +66,12 @@ func Init(c config.Config, boundaryName string, overrides map[string]string) (*d
 	return f.Identity, f.Identity.Create(c.Dir, f.Files)
 }
 
-// Founder holds the identity and CA for the first member of a new cluster.
+// Founder holds the identity and CA for the first member of a new cluster,
+// created either by Init or by a restore (see package recovery).
 type Founder struct {
 	Identity *datadir.Identity
-	// Row is the member's record in the replicated state.
+	// Row is the member's record in the replicated state, including its
+	// certificate's serial number and public key.
 	Row   tables.Member
 	CA    []byte            // DER-encoded certificate
 	CAKey []byte            // encrypted, since it's stored in the replicated state
@@ -136,7 +139,6 @@ func checkParameters(overrides map[string]string) error {
 	return nil
 }
 
-// newIdentity returns an identity with a random member ID.
 func newIdentity(c config.Config, boundaryID string) (*datadir.Identity, error) {
 	id, err := mail.NewMemberID(rand.Reader)
 	return &datadir.Identity{ID: id, Name: c.Name, Boundary: boundaryID, Addr: c.Cluster.Advertise}, err
@@ -175,6 +177,7 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node *cluster.Node,
 		}
 	}
 
+	// Propose retries until this member has elected itself leader.
 	b, err := node.Propose(ctx, entry)
 	if err != nil {
 		return err
@@ -183,7 +186,7 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node *cluster.Node,
 	if err != nil {
 		return err
 	}
-	// A rejection is expected if an earlier startup already founded this cluster.
+	// A rejection is expected if an earlier attempt already founded this cluster.
 	if result.Rejected != nil && state.Settings().Boundary.Boundary != id.Boundary {
 		return result.Rejected
 	}

@@ -153,13 +153,14 @@ func Parse(path, text string) (Config, error) {
 
 // LoadChanged rereads the file that c was loaded from and reports whether its
 // settings differ from c's. changed is also true if the file fails to load, or
-// if c.IsFallback is set.
+// if c.IsFallback is set, since next.IsFallback never is. next.Text is copied
+// from c, so that changes to comments and formatting don't count.
 func (c *Config) LoadChanged() (next Config, changed bool, err error) {
 	if c.file == "" {
 		return *c, false, nil
 	}
 	next, err = Load(c.file)
-	next.Text = c.Text // ignore changes to comments and formatting
+	next.Text = c.Text
 	return next, err != nil || !reflect.DeepEqual(&next, c), err
 }
 
@@ -351,5 +352,6 @@ func (d *Disk) Space(free int64) mail.Space {
 }
 
 // LowSpaceThreshold returns the free space, in bytes, below which mail is
-// deferred from the clients that are using the most space.
+// deferred from the clients that are using the most space. It's twice
+// space-medium.
 func (d *Disk) LowSpaceThreshold() int64 { return mail.Space{Medium: d.MediumBytes}.LowThreshold() }

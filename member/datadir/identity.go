@@ -49,18 +49,22 @@ import (
 )
 
 // Identity identifies the member that owns a data directory. It's created once,
-// when the member founds or joins a cluster. A host that loses its data
-// directory can only rejoin as a new member.
+// when the member founds or joins a cluster, and its exported fields are stored
+// in member.json. A host that loses its data directory can only rejoin as a new
+// member.
 //
 // The member's certificate is issued by a certificate authority (CA) that the
 // whole cluster shares.
 type Identity struct {
+	// ID is shown to administrators as the "queue database ID".
 	ID   mail.MemberID `json:"queue_database_id"`
 	Name string        `json:"name"`
 	// Boundary is the cluster's ID.
 	Boundary string `json:"boundary"`
-	Addr     string `json:"address"`
-	Starts   uint64 `json:"starts"` // number of times the member has started; reported to the leader
+	// Addr is the member's cluster address. At startup, it's replaced by the
+	// configured one.
+	Addr   string `json:"address"`
+	Starts uint64 `json:"starts"` // number of times the member has started; reported to the leader
 	// Witness is set if the member votes but doesn't accept or deliver mail.
 	// It's duplicated from the replicated state, because a new member has to
 	// open its ports before it receives the state.
@@ -151,8 +155,8 @@ func OpenIdentityForStartup(dir string) (*Identity, error) {
 
 // ReadIdentity loads the identity from the data directory dir. The error wraps
 // [ErrNoIdentity] if there isn't one, [ErrIdentityDamaged] if it's corrupt,
-// [ErrUnusable] if the directory is marked unusable, or [ErrTooOld] if it needs
-// a newer version of mailraft.
+// [ErrUnusable] if the directory is marked unusable, or [ErrTooOld] if this
+// version of mailraft is too old to read it.
 func ReadIdentity(dir string) (*Identity, error) {
 	d := IdentityDir(dir)
 	path := filepath.Join(d, fileMember)
@@ -178,9 +182,12 @@ func ReadIdentity(dir string) (*Identity, error) {
 	if err == nil {
 		err = id.readFiles(b)
 	}
+	// Invalid contents, a missing file (including member.json) and an I/O error
+	// all count as corruption. Other system errors, such as those caused by
+	// wrong file ownership, don't.
 	var errno syscall.Errno
 	switch {
-	case errors.As(err, &errno) && errno != syscall.ENOENT && errno != syscall.EIO: // not corruption; for example, wrong file ownership
+	case errors.As(err, &errno) && errno != syscall.ENOENT && errno != syscall.EIO:
 		return nil, fmt.Errorf("read identity: %w", err)
 	case err != nil:
 		return nil, fmt.Errorf("%w: %s: %w", ErrIdentityDamaged, d, err)
@@ -225,12 +232,12 @@ func CheckIdentity(dir string) (*Identity, error) {
 }
 
 // CheckSecret returns an error wrapping [ErrIdentityDamaged] if the secret
-// can't decrypt the CA key in state. The check is skipped if:
+// can't decrypt the CA key in state. It skips the check if the member isn't in
+// state, or if a CA rotation could explain a mismatch:
 //
-//   - the member isn't in state
-//   - the CA is being or has been replaced, and state holds the new secret for
-//     this member (NewSecret)
-//   - state hasn't reached CAIndex, so its CA may be older than the secret
+//   - If state holds a NewSecret for this member, the secret on disk may be the
+//     old one. It's replaced the next time the CA key is needed.
+//   - If state hasn't reached CAIndex, its CA may be older than the secret.
 func (id *Identity) CheckSecret(state tables.Tables) error {
 	b, _ := state.Boundary()
 	self, isMember := state.Member(id.ID)
@@ -317,6 +324,9 @@ func CheckNoIdentity(dir string) error {
 // key, certificate, CA, FileSecret and FileFound. The member.json file is
 // written last, so after an interrupted Create the directory still doesn't
 // belong to a member.
+//
+// Create doesn't load the secret or credentials into id. Use [ReadIdentity] for
+// that.
 func (id *Identity) Create(dir string, contents map[string][]byte) error {
 	id.dir = IdentityDir(dir)
 	id.Layout = currentLayout

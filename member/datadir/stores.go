@@ -88,6 +88,7 @@ func (s *Stores) openStateAndContent(fs vfs.FS) (err error) {
 	}
 
 	s.FSM = fsm.New(s.State, s.fatal, s.logger.Named("fsm"))
+	// Fail if the state's format is too new for this version of mailraft.
 	if err := checkFormat(s.FSM); err != nil {
 		return err
 	}
@@ -165,18 +166,18 @@ func (s *Stores) finishInterrupted() error {
 }
 
 // Reconcile checks the log against the state, whose last applied entry is
-// identified by index and term. A nonempty log that ends before that entry or
-// has a conflicting one there is discarded if installing is true, and is an
-// error otherwise. Any other mismatch, such as a gap between the state and the
-// log, is always an error. If restart is true, a running Raft instance depends
-// on the discarded entries and must be restarted.
+// identified by index and term. It's called at startup, and by the running
+// member after it installs a snapshot from the leader.
 //
-// installing indicates that the state has just been replaced by a snapshot from
-// the leader. That flag is persisted in the state and only cleared here, so a
-// crash can't cause this step to be skipped.
+// installing means that the state has just been replaced by such a snapshot. A
+// nonempty log that ends before the entry, or has a conflicting one there, is
+// then discarded. Any other mismatch is an error. The state keeps its
+// Installing flag on disk until Reconcile clears it, so a crash can't cause
+// this step to be skipped.
 //
 // Entries are deleted through l, which is either s.Log or the wrapper around it
-// that a running Raft instance uses.
+// that Raft uses. If restart is true, a running Raft instance depends on the
+// discarded entries and must be restarted.
 func (s *Stores) Reconcile(l raft.LogStore, index, term uint64, installing bool) (restart bool, err error) {
 	discard, restart, err := s.Log.MatchState(index, term, installing)
 	if err != nil {

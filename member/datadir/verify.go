@@ -30,7 +30,7 @@ const (
 	fileLog    = "raft.db"
 
 	// DirTracking holds message tracking records, which can be copied from
-	// other members.
+	// other members. Verify doesn't check them.
 	DirTracking = "tracking"
 )
 
@@ -43,7 +43,6 @@ type verifier struct {
 	unusable error    // set by checkIdentity if the directory is marked unusable
 }
 
-// reportDamage prints and counts a problem.
 func (v *verifier) reportDamage(what string, err error) {
 	v.problems++
 	fmt.Fprintf(v.out, "DAMAGED %s: %v\n", what, err)
@@ -53,9 +52,12 @@ func (v *verifier) printf(format string, a ...any) { fmt.Fprintf(v.out, format+"
 
 // Verify checks the identity, state, log and content in a stopped member's data
 // directory, and writes a report to out. It doesn't modify anything. It returns
-// the number of problems found, or an error if the check couldn't be run. If
-// the directory is marked unusable, it still writes the report, but returns an
-// error wrapping [ErrUnusable].
+// the number of problems found, or an error if the check couldn't be run.
+//
+// A directory is marked unusable once a majority of the voters have rejected
+// it, for example because its member was removed or its history has diverged.
+// Verify still writes the report in that case, but returns an error wrapping
+// [ErrUnusable].
 //
 // It implements "mailraft disk check", which administrators run after a disk
 // error to decide whether to restart the member or replace it.
@@ -86,7 +88,7 @@ func Verify(dir string, out io.Writer) (problems int, err error) {
 
 func (v *verifier) checkIdentity() {
 	id, err := CheckIdentity(v.dir)
-	if errors.Is(err, ErrUnusable) { // not corruption, so starting the member won't repair it
+	if errors.Is(err, ErrUnusable) { // Verify returns this instead of counting it as damage
 		v.unusable = err
 		v.printf("identity  %v", err)
 		return
@@ -131,11 +133,13 @@ func (v *verifier) checkState() (required map[mail.ContentID]bool, applied table
 	applied = view.Applied()
 	numMessages := view.Verify(bad)
 
-	// Without an identity, self is the zero Member. It has acknowledged no
-	// blobs, so missing ones won't count as problems.
+	// Without an identity, self is the zero Member, which has acknowledged no
+	// blobs, so missing ones won't count as problems. CheckSecret skips its
+	// check in that case too.
 	self, _ := view.Member(v.identity.ID)
 	for m := range view.Messages(mail.ID{}) {
 		if self.MustStore(m) {
+			// Messages can share a blob, and an acknowledgment for any of them counts.
 			required[m.Content.ID] = required[m.Content.ID] || self.HasContent(m)
 		}
 	}
@@ -172,6 +176,8 @@ func (v *verifier) checkContent(required map[mail.ContentID]bool) error {
 	found := func(c mail.Content) { delete(required, c.ID) }
 	bad := func(err error) { v.reportDamage("content", err) }
 	r, err := content.Check(vfs.Default, filepath.Join(v.dir, DirContent), found, bad)
+	// A missing directory or file is damage. Any other error means that we
+	// couldn't finish the check.
 	if errors.Is(err, os.ErrNotExist) {
 		bad(err)
 		return nil

@@ -132,9 +132,11 @@ func (a *Addresses) Dial(ctx context.Context, contact, protocol string) (net.Con
 	return c, nil
 }
 
-// Ping checks that contact's address accepts TCP connections. If contact names
-// a member that we've reached before, it uses that IP address so that it
-// doesn't depend on DNS.
+// Ping checks that a TCP connection can be opened to the member named by
+// contact, or to contact itself if it's a plain address. It tries just one
+// address and doesn't check who answers. If we've reached the member before, it
+// uses that IP address instead of the one in contact, so that it doesn't depend
+// on DNS.
 func (a *Addresses) Ping(ctx context.Context, contact string) error {
 	id, addr := mail.SplitContact(contact)
 	a.mu.Lock()
@@ -182,6 +184,7 @@ func (a *Addresses) fallbacks(id mail.MemberID, addr string) (list []string) {
 	return list
 }
 
+// recordAdvertised records the address in a greeting that the Greeter has accepted.
 func (a *Addresses) recordAdvertised(id mail.MemberID, addr string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -207,18 +210,19 @@ func (a *Addresses) isTaken(addr string) bool {
 	return false
 }
 
-// recordReached records that member id was reached by dialing addr. What it
-// caches is remote, the connection's IP address and port, so that the member
-// can still be found during a DNS outage.
-func (a *Addresses) recordReached(id mail.MemberID, addr, remote string) {
+// recordReached records that member id was reached by dialing dialed, which may
+// contain a hostname and is only used for logging. It caches remote, the
+// connection's IP address and port, so that the member can still be found
+// during a DNS outage.
+func (a *Addresses) recordReached(id mail.MemberID, dialed, remote string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.reached[id] == remote {
 		return
 	}
 
-	if recorded := a.addressInState(id); recorded != "" && addr != recorded {
-		a.log.Info("member address changed", "member", id, "from", recorded, "to", addr)
+	if recorded := a.addressInState(id); recorded != "" && dialed != recorded {
+		a.log.Info("member address changed", "member", id, "from", recorded, "to", dialed)
 	}
 	a.reached[id] = remote
 

@@ -79,8 +79,8 @@ func (g *Greeter) Restriction() (reason string, waits bool) {
 }
 
 // readCondition loads the condition that enterCondition saved as a mark, which
-// is a small file in the data directory. It never returns unusable, since a
-// member in that condition can't start.
+// is a small file in the data directory. It ignores the mark for unusable,
+// since a member that has that one can't start.
 func readCondition(id *datadir.Identity) condition {
 	if text, ok := id.Mark(datadir.MarkWaitingForAdmin); ok {
 		return condition{kind: waiting, reason: text}
@@ -191,7 +191,8 @@ func (g *Greeter) updateCondition() {
 
 	// Only an administrator can clear the waiting condition, so don't enter it
 	// until the startup check (see startupCheckPassed) has shown whether our
-	// own majority is working.
+	// own majority is working. Any rollback that this leaves unhandled can wait
+	// too, since we don't vote until then.
 	next := decideCondition(self, recent)
 	isPremature := next.kind == waiting && !g.startupChecked
 	if next.kind > g.condition.kind && !isPremature {
@@ -199,12 +200,17 @@ func (g *Greeter) updateCondition() {
 	}
 }
 
+// greetingTTL is how long a greeting counts as evidence of a peer's current
+// state. A restricted member keeps running surveys, so its greeting stays
+// recent.
 const greetingTTL = 15 * time.Second
 
 func (p peer) isRecent() bool { return time.Since(p.greetedAt) < greetingTTL }
 
-// enterCondition switches to next and persists it. It then disconnects from all
-// members, or exits if the data directory is unusable. g.mu must be held.
+// enterCondition switches to next and persists it. If the data directory is
+// unusable, it exits. Otherwise it closes all connections to other members,
+// which also forces a leader to step down. A rolled-back member can reconnect
+// to catch up, but a waiting one fails every handshake. g.mu must be held.
 func (g *Greeter) enterCondition(next condition) {
 	// A waiting or unusable member won't deliver its mail, so tell the
 	// administrator how much there may be to salvage.
@@ -226,14 +232,15 @@ func (g *Greeter) enterCondition(next condition) {
 	case rolledBack:
 		g.wasRolledBack = true
 		g.Logger.Warn("this member will not vote until it has caught up", "reason", next.reason)
-		// Run commits the saved report once there's a leader.
+		// The report tells the cluster that our disk was reverted. Run commits
+		// it once there's a leader.
 		err = errors.Join(g.saveRevertReport(), g.Identity.SetMark(datadir.MarkRolledBack, next.reason))
 	}
 
 	if err != nil {
 		g.Fatal(err) // without the mark, we would vote after a restart
 	}
-	go g.Isolate() // closes all connections to members, which also forces a leader to step down
+	go g.Isolate()
 }
 
 // maxUndelivered bounds the time that describeUndelivered spends counting.
@@ -251,11 +258,11 @@ func (g *Greeter) describeUndelivered() string {
 	return english.Plural(int(n), "undelivered message", "")
 }
 
-// lastVoters returns all the voters in the latest Raft configuration, and the
-// contacts (ID@ADDRESS) of those other than self. b is the cluster-wide part of
-// the replicated state. If self is running alone after a recovery, lastVoters
-// uses the pre-recovery configuration instead, because those voters may still
-// have a quorum.
+// lastVoters returns all the voters in the latest applied Raft configuration,
+// and the contacts (ID@ADDRESS) of those other than self. b is the cluster-wide
+// part of the replicated state. The result matches b.Voters unless self is
+// running alone after a recovery. In that case lastVoters uses the pre-recovery
+// configuration, because those voters may still have a quorum.
 func lastVoters(b *tables.Boundary, self mail.MemberID) (voters []mail.MemberID, contacts []string) {
 	config := b.Config
 	r := b.Recovery
@@ -405,8 +412,9 @@ const (
 func (g *Greeter) startupCheckPassed(voters []mail.MemberID, surveyStart time.Time, own greeting) bool {
 	responses := 0
 	for _, id := range voters {
-		// Don't make an exception for voters that our state lists as down.
-		// Their disks may be newer than our state.
+		// Any response counts, even a denial, since it's updateCondition that
+		// acts on the verdicts. Don't make an exception for voters that our
+		// state lists as down, because their disks may be newer than our state.
 		if p, ok := g.peers[id]; ok && !p.greetedAt.Before(surveyStart) {
 			responses++
 		}
@@ -534,9 +542,9 @@ func (g *Greeter) CheckPeerAllowed(id mail.MemberID) error {
 	return g.checkLastHandshake(id)
 }
 
-// checkLastHandshake returns an error unless we've completed a handshake with
-// member id in which both sides accepted each other, and we aren't waiting for
-// an administrator.
+// checkLastHandshake returns an error unless both sides accepted each other in
+// our last handshake with member id, however long ago, and we aren't waiting
+// for an administrator.
 func (g *Greeter) checkLastHandshake(id mail.MemberID) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -68,11 +68,10 @@ type Node interface {
 //     accepts the dialer or denies that it belongs to the cluster.
 //  3. The dialer sends its verdict.
 //
-// The verdicts depend on two facts. A member with a lease from the leader is
-// known to be part of a working majority. A member with a higher generation has
-// been through a recovery, which restarts the cluster from one survivor. A
-// member that concludes it was left out of a recovery stops connecting and
-// waits for an administrator.
+// Histories are compared term by term. The first command of each term holds a
+// random nonce, which tells it apart from a term with the same number in a
+// cloned cluster. The replicated state records each term's first index and
+// nonce, and a greeting includes the latest of those records.
 //
 // The messages are defined in greeting.go, and condition.go acts on the
 // results. A Greeter is safe for concurrent use.
@@ -301,13 +300,13 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 		if g.Log.GetLog(index, &l) != nil {
 			break
 		}
-		if l.Type != raft.LogCommand { // skip the entry that Raft writes before a term's first command
+		// Skip the entry that Raft writes before a term's first command. Since
+		// term hasn't changed, the next search finds the entry after it.
+		if l.Type != raft.LogCommand {
 			continue
 		}
 
-		// A term's first command holds a random nonce, which tells it apart
-		// from a term with the same number in a cloned cluster. The term itself
-		// starts one entry earlier, with Raft's own entry.
+		// The term starts one entry before its first command, with Raft's own entry.
 		term = l.Term
 		var start command.TermStart
 		kind, _, body, _ := command.ParseHeader(l.Data) // body is empty if the header is invalid
@@ -321,11 +320,12 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 // evaluatePeer returns our verdict on a peer, given the identity in its
 // certificate and its greeting. We deny it if it's a former member, if its
 // history has diverged from ours, or if it was recovered while our cluster kept
-// running.
+// running. A recovery restarts the cluster from one survivor and raises its
+// generation, while a lease from the leader proves that we're part of a working
+// majority.
 func (g *Greeter) evaluatePeer(who pki.Identity, theirs *greeting) (mine verdict) {
 	hasLease := g.hasLease()
 
-	// Restriction says whether we're waiting for an administrator, and why.
 	if reason, waits := g.Restriction(); waits {
 		mine.WaitReason = reason
 	}
@@ -336,12 +336,10 @@ func (g *Greeter) evaluatePeer(who pki.Identity, theirs *greeting) (mine verdict
 	row, _ := v.Member(who.Member)
 	mine.ReceiverCommit = row.Commit // highest commit index the peer has reported, so it can detect a rollback
 
-	// A Position, such as theirs.History, holds the index (Applied) and Term of
-	// a member's last applied entry, and the latest term on record in its state
-	// (Last). FindFork returns the first index at which our history differs
-	// from that, or zero. known is false if we haven't applied enough of the
-	// log to compare them. We then leave the comparison to the peer by setting
-	// SenderBehind, since we're the verdict's sender.
+	// Find the first index at which our history differs from what the peer has
+	// applied, or zero. known is false if we haven't applied enough of the log
+	// to compare the two. We then leave the comparison to the peer by setting
+	// SenderBehind in our verdict.
 	fork, known := v.FindFork(theirs.History)
 
 	// The peer's unapplied entries could have diverged too. That's harmless in
@@ -416,6 +414,7 @@ func (g *Greeter) queryGreeting(addr string, id mail.MemberID) (greeting, error)
 // the two members must not exchange messages.
 func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdict verdict) error {
 	who := identityOf(c)
+	// The sender's ID isn't transmitted, so take it from the certificate.
 	theirs.sender = who.Member
 	p := peer{
 		greeting:    theirs,
@@ -425,8 +424,8 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 		ourDenial:   mine.DenialReason,
 		waitReason:  theirVerdict.WaitReason,
 	}
-	// With a shared history, at most one member can be behind. If each lacks a
-	// term that the other has, they have diverged.
+	// With a shared history, at most one member can be behind. If each says
+	// that it hasn't reached the other's latest term, they have diverged.
 	if mine.SenderBehind && theirVerdict.SenderBehind {
 		p.theirDenial, p.ourDenial = "this member's history has diverged", "its history has diverged"
 	}
@@ -448,7 +447,9 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 
 	// A member without a lease accepts unknown members, since its leader may
 	// have joined while it was down. One with a lease already knows its leader,
-	// so it closes the connection, but doesn't deny the peer. A member that has
+	// so it closes the connection without recording the handshake.
+	//
+	// A peer is never denied just for being unknown, though. A member that has
 	// just joined is briefly unknown too, and if a majority denied it, it would
 	// exit and refuse to use its data directory again.
 	isUnknown := !isListed && p.ourDenial == ""

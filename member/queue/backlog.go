@@ -64,7 +64,7 @@ func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
 	}
 	from := b.scanFrom
 	b.scanFrom = never
-	for entry := range q.v.DueFrom(q.self, to.Key, from) {
+	for entry := range q.v.QueueEntriesFrom(q.self, to.Key, from) {
 		switch {
 		case b.listed[entry]:
 		case entry.Next > q.now || q.mustStop(limit):

@@ -163,8 +163,8 @@ func (q *Queue) detourCandidates(key mail.QueueKey) (addr string, ids []mail.ID)
 	to, _ := ResolveDestination(v, key)
 	now := v.Applied().Time
 	isRecentMove := func(e tables.Event) bool { return e.Kind == tables.EventTakeover && now.Sub(e.At) < detourCooldown }
-	// Due lists the whole queue in order of next attempt, including future ones.
-	for entry := range v.Due(q.Self, key) {
+	// The entries are in order of next attempt, and include future ones.
+	for entry := range v.QueueEntries(q.Self, key) {
 		if entry.Next.Sub(now) > detourLookahead || len(ids) == maxDetourMessages {
 			break
 		}

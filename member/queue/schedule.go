@@ -24,12 +24,17 @@ import (
 // again from the Safety Net, for example after a failover.
 //
 // The cost of a query (a call to Due) must not grow with the amount of mail
-// that can't be delivered yet. We therefore scan each queue only once, in order
-// of due time, and keep the scanned entries on wait lists, by mailbox, until
-// they leave the queue. A backlog (see backlog.go) holds those lists and
-// scanFrom, the due time at which the scan resumes, which is the constant never
-// if nothing is left to scan. Destinations also sleep while there is nothing to
-// do for them.
+// that can't be delivered yet. A destination therefore sleeps while there is
+// nothing to do for it, and its queue is scanned only once, in order of due
+// time. Its backlog (see backlog.go) holds:
+//
+//   - scanFrom, the due time at which the scan resumes. It's the constant never
+//     if nothing is left to scan.
+//   - The scanned entries, on wait lists by mailbox, so that a query can skip a
+//     busy mailbox's whole list. An entry stays listed until it leaves the
+//     queue, even after its job is returned, because the deliverer might not
+//     start that job. Limits.Skip keeps us from returning one that's already
+//     running.
 type Schedule struct {
 	self        mail.MemberID
 	state       State
@@ -52,12 +57,12 @@ type State interface {
 	Changed() <-chan struct{}
 	// TakeScheduled returns the queues in which the given member has had
 	// attempts scheduled since the last call, with the earliest attempt time in
-	// each.
+	// each. It returns nil if that's unknown, as after a snapshot is installed.
 	TakeScheduled(primary mail.MemberID) map[mail.QueueKey]mail.Time
 }
 
-// maxMisrouted limits the number of messages that one call to Due submits for
-// rerouting.
+// maxMisrouted is the number of misrouted messages at which a query stops
+// collecting jobs (see mustStop).
 const maxMisrouted = 250
 
 // NewSchedule returns the schedule for the member self. If Due finds messages
@@ -72,14 +77,12 @@ func NewSchedule(self mail.MemberID, state State, reroute func([]mail.ID)) *Sche
 func (s *Schedule) Changed() <-chan struct{} { return s.state.Changed() }
 
 // Due returns the jobs that are due at now, within limits, and the time at
-// which it should be called again even if nothing changes. It implements
-// deliver.Queue and must not be called concurrently.
+// which it should be called again even if nothing changes, which may be never.
+// It implements deliver.Queue and must not be called concurrently.
 //
-// Messages are indexed by destination, so a large backlog for one doesn't slow
-// down the others. Destinations are served round-robin: after hitting the job
-// limit, the next call resumes with the following destination, so those that
-// sort first can't monopolize the connections. Resubmitted mail always comes
-// last.
+// Destinations are served round-robin: after hitting the job limit, the next
+// call resumes with the following destination, so those that sort first can't
+// monopolize the connections. Resubmitted mail always comes last.
 func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job, next mail.Time, err error) {
 	// Open the view second, so that it includes every attempt in scheduled.
 	scheduled := s.state.TakeScheduled(s.self)
@@ -128,9 +131,7 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 
 // addScheduled wakes the destinations that have newly scheduled attempts, and
 // moves each backlog's scanFrom back to the earliest one. If scheduled is nil,
-// the changes are unknown, as they are after a snapshot is installed. In that
-// case, or on the first call, addScheduled discards all backlogs and rescans
-// every destination.
+// or on the first call, it discards all backlogs and rescans every destination.
 func (s *Schedule) addScheduled(v *tables.View, scheduled map[mail.QueueKey]mail.Time) {
 	if scheduled == nil || s.backlogs == nil {
 		s.backlogs, s.awake = map[mail.QueueKey]*backlog{}, map[mail.QueueKey]bool{}
@@ -199,8 +200,8 @@ func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 }
 
 // rotateDestinations rotates the sorted keys so that they start after last. The
-// resubmit queues remain at the end, along with mail.UnroutedQueue, the only
-// key that sorts after them.
+// first resubmit queue and all keys after it stay at the end, in order. Only
+// mail.UnroutedQueue sorts after the resubmit queues.
 func rotateDestinations(keys []mail.QueueKey, last mail.QueueKey) []mail.QueueKey {
 	end := len(keys)
 	if i := slices.IndexFunc(keys, func(k mail.QueueKey) bool { return k.Kind() == mail.QueueResubmit }); i >= 0 {
@@ -250,7 +251,8 @@ func ResolveDestination(v *tables.View, key mail.QueueKey) (deliver.Destination,
 
 // dueQuery holds the state of a single call to Due. In the embedded Limits,
 // Jobs is the maximum length of jobs, and Mailboxes counts the running
-// deliveries to each mailbox, to which we add our own.
+// deliveries to each mailbox. The caller expects us to add our jobs to those
+// counts.
 type dueQuery struct {
 	deliver.Limits
 	v            *tables.View
@@ -269,10 +271,9 @@ type dueQuery struct {
 // are busy. It adds nothing if all of them are busy, or if the message no
 // longer exists or has to be rerouted first.
 //
-// It returns the wait list that the message should join. If all the mailboxes
-// are busy, chooseWaitList picks the list. Otherwise it's noMailbox, a list
-// that every query checks. Even a message with a job joins a list, since the
-// deliverer might not start the job.
+// It returns the wait list on which collectJobs should keep the message. If all
+// the mailboxes are busy, chooseWaitList picks the list. Otherwise it's
+// noMailbox, a list that's never skipped as busy.
 func (q *dueQuery) tryAddJob(b *backlog, id mail.ID, to deliver.Destination) (waitsFor string) {
 	if q.msg == nil || q.msg.ID != id {
 		m, ok := q.v.Message(id)
@@ -301,8 +302,8 @@ func (q *dueQuery) tryAddJob(b *backlog, id mail.ID, to deliver.Destination) (wa
 		}
 		j.Recipients = slices.DeleteFunc(j.Recipients, isBusy)
 		q.orderTransactions(&j)
-		// Only the first transaction starts right away, so count only its
-		// mailboxes as being in use.
+		// A job's LMTP or SMTP transactions run one after another, so count
+		// only the first one's mailboxes as being in use.
 		for _, r := range j.Recipients[:min(len(j.Recipients), j.TransactionSize())] {
 			q.Mailboxes[r.Address]++
 		}
@@ -439,9 +440,9 @@ func recipientOf(m *tables.Message, i int) deliver.Recipient {
 	return deliver.Recipient{Index: i, Address: r.Address, Original: r.Original, DSN: m.RequestedDSN(r)}
 }
 
-// NextHop returns the delivery settings for addr. An MX domain without its own
-// settings uses the ones shared by all MX domains. If nothing is configured,
-// only the Address field is set.
+// NextHop returns the settings with which the deliverer connects to addr. An MX
+// domain without its own settings uses the ones shared by all MX domains. If
+// nothing is configured, only the Address field is set.
 func (q *Queue) NextHop(addr string) directory.NextHop {
 	v := q.State.View()
 	defer v.Close()

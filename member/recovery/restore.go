@@ -112,7 +112,8 @@ func clearForRestore(c *config.Config) error {
 	return nil
 }
 
-// restoredDirs lists the subdirectories that a restore creates.
+// restoredDirs lists the subdirectories that hold a member's stores. A restore
+// creates all but "snapshots", where a running member receives Raft snapshots.
 var restoredDirs = []string{datadir.DirState, datadir.DirContent, datadir.DirLog, "snapshots"}
 
 type restorer struct {
@@ -158,6 +159,7 @@ func (rs *restorer) restoreStores(in io.Reader, req RestoreRequest, r *Restorati
 
 // restoreContents writes all the backup's content to the content store. Commits
 // are pipelined, because waiting for each blob to be synced would be slow.
+// After an error, closing the store discards any partly written blob.
 func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Header, int64, int64)) error {
 	const maxPending = 256
 	pending := make(chan error, maxPending)
@@ -227,15 +229,17 @@ func (rs *restorer) checkRestored(h backup.Header) error {
 
 // foundCluster turns the restored state into a new single-member cluster. It
 // generates an identity and CA, then writes and applies the first log entries.
+// These are numbered to follow the backup's last entry, in a new term.
 func (rs *restorer) foundCluster(req RestoreRequest, r *Restoration) (*boundary.Founder, error) {
 	founder, err := boundary.NewFounder(rs.config)
 	if err != nil {
 		return nil, err
 	}
 
-	// The Refound command replaces the state's cluster ID, CA and membership.
-	// Its nonce distinguishes the new log from the old cluster's, which may
-	// reuse the same indexes and terms.
+	// The Refound command, whose entry kind is KindRestore, replaces the
+	// state's cluster ID, CA and membership. Its nonce distinguishes the new
+	// log from the old cluster's, which may reuse the same indexes and terms
+	// after r.Backup.Index.
 	refound := command.Refound{
 		Boundary: founder.Identity.Boundary,
 		Name:     req.Name,
@@ -255,7 +259,6 @@ func (rs *restorer) foundCluster(req RestoreRequest, r *Restoration) (*boundary.
 	if err := rs.OpenLog(); err != nil {
 		return nil, err
 	}
-	// Extend numbers the entries to follow the backup's last one, in a new term.
 	if err := rs.Log.Extend(r.Backup.Index, r.Backup.Term, logs); err != nil {
 		return nil, err
 	}
@@ -264,6 +267,7 @@ func (rs *restorer) foundCluster(req RestoreRequest, r *Restoration) (*boundary.
 	v := rs.FSM.View()
 	defer v.Close()
 	b, _ := v.Boundary()
+	// Replay doesn't report rejected commands, so check that Refound took effect.
 	if b.Boundary != founder.Identity.Boundary {
 		return nil, errors.New("the backup cannot be restored: cannot create a new cluster from its state")
 	}
@@ -278,16 +282,17 @@ func (rs *restorer) foundCluster(req RestoreRequest, r *Restoration) (*boundary.
 
 // firstEntries returns the new cluster's first log entries: a Raft
 // configuration containing only this member, commands that mark any content
-// missing from the backup as lost, and finally refound. It also sets
-// r.Unstored.
+// missing from the backup as lost, and finally refound, which records that the
+// member has all the rest. The commands are timestamped with the time of the
+// backup. It also sets r.Unstored.
 func (rs *restorer) firstEntries(refound command.Refound, r *Restoration) ([]*raft.Log, error) {
 	v := rs.FSM.View()
 	defer v.Close()
 	var missing []mail.ID
 	contents := rs.Content.Lookup()
-	for id, placement := range v.Placements(mail.ID{} /* from */) {
+	for messageID, placement := range v.Placements(mail.ID{} /* from */) {
 		if _, ok := contents.Stat(placement.ID); !ok {
-			missing = append(missing, id)
+			missing = append(missing, messageID)
 		}
 	}
 	r.Unstored = len(missing)

@@ -55,17 +55,18 @@ type SalvagedMessage struct {
 	// its content.
 	ContentOnly bool `json:"content_only,omitempty"`
 
-	// stranded holds the indexes of the pending recipients and, if the message
-	// came from Offer, the Raft term in which it was accepted. It's empty if
-	// ContentOnly is set.
+	// stranded identifies the message to the cluster, which calls a message
+	// that it never received "stranded". It holds the indexes of the pending
+	// recipients and, if it came from Offer, the Raft term in which the message
+	// was accepted. It's zero if ContentOnly is set.
 	stranded api.StrandedMessage
 	// row is the message's record in the salvaged directory.
 	row *tables.Message
 }
 
-// OpenSalvage opens a stopped member's data directory and loads its undelivered
-// messages. The caller should check [Salvage.Damage], and must call
-// [Salvage.Close].
+// OpenSalvage opens a stopped member's data directory, applies its entire log
+// in memory and loads the undelivered messages. The caller should check
+// [Salvage.Damage], and must call [Salvage.Close].
 func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 	a, err := datadir.OpenArchive(dir, log)
 	if errors.Is(err, fs.ErrPermission) {
@@ -91,9 +92,9 @@ func (sv *Salvage) Close() { sv.archive.Close() }
 
 // Damage returns an error if corruption may have left the list of undelivered
 // messages incomplete. Check it before calling [Salvage.Offer], which sends
-// that list to the cluster. The cluster assumes that any message missing from
-// the list is finished, and will then reject it even if it's salvaged from
-// another directory.
+// that list to the cluster. The cluster assumes that a message missing from the
+// list no longer needs delivery, and will reject it even if it's later salvaged
+// from another directory.
 func (sv *Salvage) Damage() error { return sv.archive.Damage }
 
 // LastEntry returns the index, term and timestamp of the directory's last log entry.
@@ -130,8 +131,9 @@ func pendingRecipients(m *tables.Message) (list []int) {
 	return list
 }
 
-// All returns every undelivered message in the directory, oldest first. It
-// doesn't contact the cluster, which may already have some of them.
+// All returns every undelivered message in the directory, oldest first, for
+// display only. It doesn't contact the cluster, which may already have some of
+// them.
 func (sv *Salvage) All() (list []SalvagedMessage) {
 	for _, m := range sv.messages {
 		stranded := tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)}
@@ -251,8 +253,9 @@ func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 // member. m must come from [Salvage.Offer] and must not have MissingContent
 // set.
 //
-// If the content is corrupt or the cluster permanently rejects the message,
-// Send sets m.Refused and returns nil. It's safe to retry after an error.
+// If the content is corrupt or unreadable, or the cluster permanently rejects
+// the message, Send sets m.Refused and returns nil. It's safe to retry after an
+// error.
 func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) error {
 	old := m.row
 	if err := sv.archive.Content.Verify(old.Content.ID); err != nil {

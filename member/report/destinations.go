@@ -141,7 +141,7 @@ func destinationName(key mail.QueueKey) string {
 // hasMail reports whether member has any mail to deliver in the given queue,
 // whether or not it's due yet.
 func hasMail(v *tables.View, member mail.MemberID, key mail.QueueKey) bool {
-	for range v.Due(member, key) {
+	for range v.QueueEntries(member, key) {
 		return true
 	}
 	return false

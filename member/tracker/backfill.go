@@ -73,8 +73,8 @@ func (t *Tracker) HandleCopy(_ context.Context, _ pki.Identity, request []byte) 
 }
 
 // runBackfill fills gaps from other members' records until ctx is canceled. It
-// holds off while MayBackfill is false, because fetching missing mail takes
-// priority.
+// holds off while MayBackfill is false, because fetching missing message
+// content takes priority.
 func (t *Tracker) runBackfill(ctx context.Context) {
 	var progress backfillProgress
 	for {
@@ -95,8 +95,8 @@ type backfillProgress struct {
 
 // backfillGap makes one attempt to fill the current gap, if there is one. It
 // queries every other member of the shard, since any one of them may have been
-// down or have deleted old records to free space. The gap remains open until
-// they've all responded.
+// down or have deleted old records to free space. The gap is closed once
+// they've all responded, even if some of its records were never found.
 func (t *Tracker) backfillGap(ctx context.Context, progress *backfillProgress) {
 	missing := t.currentPosition().Gap
 	if missing.BeforeID.IsZero() {
@@ -171,7 +171,9 @@ func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) error 
 }
 
 // storeCopied stores the copied records that this member doesn't have, or only
-// has in an outdated form. It then sleeps to limit CPU use.
+// has in an outdated form. It leaves the position alone, so an interrupted
+// backfill starts over and skips what's already stored. It then sleeps to limit
+// CPU use.
 func (t *Tracker) storeCopied(ctx context.Context, copies []copiedRecord) error {
 	p := t.State.Settings().Params
 	if p.TrackingHoldTime == 0 { // tracking is disabled
@@ -191,7 +193,8 @@ func (t *Tracker) storeCopied(ctx context.Context, copies []copiedRecord) error 
 		}
 
 		// Only replace a local record if it's still active (being delivered)
-		// and the copy no longer is.
+		// and the copy no longer is. The status comparison is the opposite of
+		// Active, a method that copied's type doesn't have.
 		isNewer := local == nil || local.Active() && copied.Status >= tables.StatusFinished
 		if !isNewer {
 			continue

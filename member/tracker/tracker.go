@@ -83,8 +83,9 @@ type Tracker struct {
 
 	followMu sync.Mutex // held by Follow
 	// aged holds the messages that were undelivered and older than the Safety
-	// Net hold time at the last Follow, or nil if unknown. Any that have left
-	// the set by the next Follow must have finished. It's guarded by followMu.
+	// Net hold time at the last Follow. Any that have left the set by the next
+	// Follow must have finished. It's nil if unknown or not needed, and is
+	// guarded by followMu.
 	aged   map[mail.ID]bool
 	quotas dailyQuotas // limits each untrusted network's share of the records; guarded by followMu
 
@@ -95,7 +96,8 @@ type Tracker struct {
 
 // position is a checkpoint of how much of the replicated state has been
 // recorded. It's written together with the records, so the two are still
-// consistent after a crash.
+// consistent after a crash. The backfill goroutine clears Gap, and Follow
+// maintains everything else.
 type position struct {
 	LastMessage   mail.ID   `cbor:"1,keyasint,omitzero"`  // all messages up to this ID have been recorded
 	RecordedUntil mail.Time `cbor:"2,keyasint,omitempty"` // timestamp of the state we last read; outcomes are recorded up to here
@@ -118,6 +120,7 @@ type gap struct {
 func New(c Config) (*Tracker, error) {
 	t := &Tracker{Config: c, rejected: rejections{self: c.Self}, sourceBudget: sourceBudget, maxSearchDuration: maxSearchDuration}
 	t.searches = make(chan struct{}, maxSearches)
+	// b is nil if no position has been saved yet.
 	b, err := c.Store.Position()
 	if err = errors.Join(err, t.resumeRejections()); err != nil || b == nil {
 		return t, err
@@ -178,7 +181,8 @@ func (t *Tracker) flushPeriodically(ctx context.Context) {
 }
 
 // Close writes any pending records and closes the store. Call it after the last
-// call to [Tracker.Reject], and before closing the replicated state.
+// call to [Tracker.Reject], and before closing the replicated state, from which
+// it reads the tracking parameters.
 func (t *Tracker) Close() error {
 	return errors.Join(t.writeRejections(dirtyRecords), t.Store.Close())
 }
@@ -205,7 +209,9 @@ func (t *Tracker) resetIfCorrupt() error {
 	return t.flush(allRecords)
 }
 
-// resetStore deletes all records and rewinds the position to the start of the state.
+// resetStore deletes all records and rewinds the position to the start of the
+// state. It must not run concurrently with Follow, which would write back its
+// old position. Run ensures that by calling both from one goroutine.
 func (t *Tracker) resetStore() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -266,9 +272,13 @@ func (t *Tracker) detectGap(now mail.Time, p params.Params) {
 	if t.pos.RecordedUntil != 0 && now.Sub(t.pos.RecordedUntil) < max(p.SafetyNetHoldTime/2, minGap) {
 		return
 	}
-	since := t.pos.RecordedUntil.Add(-p.MessageExpirationTimeout) // a message can finish this long after being accepted
+	// Messages that were still undelivered at RecordedUntil may have outcomes
+	// that we missed, so the gap starts when the oldest of them could have been
+	// accepted. That's one expiration timeout earlier, or more for suspended
+	// mail, which doesn't expire. On a new member, it starts at time zero.
+	since := t.pos.RecordedUntil.Add(-p.MessageExpirationTimeout)
 	if t.pos.OldestActive != 0 {
-		since = min(since, t.pos.OldestActive) // suspended mail doesn't expire, so it can be older still
+		since = min(since, t.pos.OldestActive)
 	}
 	if g := t.pos.Gap; !g.BeforeID.IsZero() {
 		since = min(since, g.Since)
@@ -303,9 +313,10 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	// FinishedBetween lists the messages with a recent outcome, even if other
 	// recipients are pending.
 	//
-	// The writer stores the pos we pass it whenever a batch fills up, so
-	// pos.RecordedUntil must not advance until the end. It keeps its first
-	// error in w.err.
+	// Whenever a batch fills up, the writer stores the pos we pass it, so
+	// pos.RecordedUntil must not advance until the end. It ignores pos.Gap,
+	// which the backfill may clear in the meantime. After an error (w.err), it
+	// writes nothing more.
 	w := writer{tracker: t, view: v, ctx: ctx, shard: shard, subjects: p.TrackingSubjects, batchStart: time.Now()}
 	for id := range v.FinishedBetween(pos.RecordedUntil, now) {
 		if id.Compare(pos.LastMessage) > 0 {
@@ -315,10 +326,10 @@ func (t *Tracker) Follow(ctx context.Context) error {
 	}
 	// FinishedBetween can miss messages that are being kept beyond the Safety
 	// Net hold time, for a resubmit request (TabPinned) or after a failed
-	// resubmission or a database outage (TabRetained). If there are any,
-	// addDelivered finds those that were delivered to a mailbox, and addAged
-	// those that were relayed or failed. Otherwise we don't need t.aged, and
-	// let it become nil.
+	// resubmission or a database outage (TabRetained). If there are any, look
+	// for outcomes in two other ways. addDelivered finds deliveries to a
+	// mailbox. addAged finds relays and failures, by comparing t.aged with the
+	// new set that it returns.
 	var aged map[mail.ID]bool
 	if v.Any(tables.Tab(tables.TabPinned)) || v.Any(tables.Tab(tables.TabRetained)) {
 		w.addDelivered(pos, now)

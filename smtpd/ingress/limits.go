@@ -12,9 +12,10 @@ import (
 )
 
 // Limits is the [smtp.limits] table, which protects the server from clients
-// that flood it or stall. Package smtpd enforces the limits.
+// that flood it or stall.
 //
-// For numeric settings, 0 selects the default and -1 disables the limit.
+// For numeric settings, 0 selects the default. Negative values are passed on to
+// package smtpd, which enforces the limits and treats them as no limit.
 // MaxSessions, MaxRecipients, MaxHops and MaxOwnHops can't be disabled. Rates
 // are written like "600/1m", or "none" for no limit.
 type Limits struct {
@@ -25,10 +26,11 @@ type Limits struct {
 	MaxHops       int `toml:"hops-max"`       // Received fields, for loop detection; default 50
 	MaxOwnHops    int `toml:"own-hops-max"`   // Received fields added by cluster members; default 5
 
-	// The next five limits apply per client (an IPv4 address or an IPv6 /64).
+	// The next six limits apply to each client (normally an IPv4 address or an
+	// IPv6 /64) that isn't in ExemptNetworks.
 
 	SessionsPerClient  int    `toml:"sessions-per-client"`  // concurrent connections; default 100
-	MessagesPerSession int    `toml:"messages-per-session"` // default 1000
+	MessagesPerSession int    `toml:"messages-per-session"` // messages per connection; default 1000
 	ConnectionRate     string `toml:"connection-rate"`      // default 600/1m
 	MessageRate        string `toml:"message-rate"`         // default 3000/1m
 	RecipientRate      string `toml:"recipient-rate"`       // default 30000/1m
@@ -47,7 +49,9 @@ type Limits struct {
 	TransactionTime string `toml:"transaction-time"` // timeout from MAIL to the end of the message; default 1h
 	HandshakeTime   string `toml:"handshake-time"`   // TLS handshake timeout; default 30s
 	ProxyTime       string `toml:"proxy-time"`       // PROXY header timeout; default 5s
-	MinRate         int64  `toml:"rate-min"`         // minimum average transfer rate, in bytes per second; default 100
+	// MinRate is the minimum average transfer rate for a message, in bytes per
+	// second. The default is 100.
+	MinRate int64 `toml:"rate-min"`
 
 	parsed smtpd.Limits // set by complete
 }
@@ -100,7 +104,7 @@ func (l *Limits) complete() error {
 	out.AllowEarlyTalkers = l.EarlyTalkers == "allow"
 
 	var err error
-	if out.Exempt, err = parseNetworks(l.ExemptNetworks, ""); err != nil {
+	if out.Exempt, err = parseNetworks(l.ExemptNetworks, "" /* matchAllRisk */); err != nil {
 		return fmt.Errorf("exempt-networks: %w", err)
 	}
 	if err := l.completeRates(&out); err != nil {

@@ -63,9 +63,9 @@ type Config struct {
 }
 
 // Filter represents an external filter program, such as Rspamd. It opens
-// connections to the program and tracks its health, both for status reports and
-// so that other sessions can fail fast when one can't connect. A Filter is
-// shared by all SMTP sessions and is safe for concurrent use.
+// connections to the program and tracks its health. Sessions and probes report
+// that through recordResponse and recordFailure. A Filter is shared by all SMTP
+// sessions and is safe for concurrent use.
 type Filter struct {
 	cfg              Config
 	log              hclog.Logger
@@ -74,8 +74,8 @@ type Filter struct {
 
 	mu            sync.Mutex
 	lastResponse  time.Time
-	connectFailed time.Time // time of the last failed dial; zero after a success
-	state         State     // the Open field is unused here; see the State method
+	connectFailed time.Time // when the last dial failed; zero if it succeeded or was canceled
+	state         State     // except for Open, which the State method fills in
 }
 
 // New returns a Filter without connecting to it. It fails only if cfg.Address
@@ -134,10 +134,14 @@ const reconnectDelay = 2 * time.Second
 
 var errRecentFailure = errors.New("a recent connection attempt failed")
 
-// open waits for a connection slot and connects to the filter. A slot is one of
-// the Config.MaxOpen permitted connections. It's returned in conn.slot already
-// pinned, meaning that other sessions can't take it over, and the caller must
-// eventually free it.
+// open connects to the filter, after waiting for one of the Config.MaxOpen
+// connection slots. The slot is returned in conn.slot already pinned, meaning
+// that other sessions can't take it over, and the caller must eventually free
+// it.
+//
+// open returns errBusy if no slot is free within ConnectTimeout. Neither that
+// nor errRecentFailure says anything new about the filter's health, but the
+// caller should pass other errors to recordFailure unless ctx is done.
 func (f *Filter) open(ctx context.Context) (*conn, error) {
 	f.mu.Lock()
 	failedRecently := time.Since(f.connectFailed) < reconnectDelay
@@ -158,8 +162,8 @@ func (f *Filter) open(ctx context.Context) (*conn, error) {
 }
 
 // dial connects to the filter and negotiates options, without taking a slot. It
-// updates f.connectFailed with the outcome. The connection is closed when ctx
-// is done.
+// updates f.connectFailed, but not f.state. The connection is closed when ctx
+// is done, so a canceled caller needn't close it.
 func (f *Filter) dial(ctx context.Context) (*conn, error) {
 	dialCtx, cancel := context.WithTimeout(ctx, f.cfg.ConnectTimeout)
 	defer cancel()
@@ -242,7 +246,6 @@ func (f *Filter) downtime() time.Duration {
 	return time.Since(f.state.Since)
 }
 
-// countVerdict increments the given counter in State.Verdicts.
 func (f *Filter) countVerdict(verdict string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

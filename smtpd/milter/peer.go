@@ -13,7 +13,9 @@ import (
 // peer is the protocol state between one SMTP session and one filter. It sends
 // commands and tracks the filter's decisions. A decision can apply to a
 // recipient, a message or the client as a whole, and we must not consult the
-// filter again about something it has already decided.
+// filter again about something it has already decided. Errors go to
+// Session.handleError, which calls fail if the filter isn't working, but not
+// after a rejection or a revoked slot.
 //
 // Each connection occupies one of the filter's limited slots. While our client
 // is idle, another session can revoke the slot, which closes the connection.
@@ -37,7 +39,6 @@ type peer struct {
 	waitTime     time.Duration // time spent waiting for responses
 }
 
-// startMessage resets the per-message state.
 func (p *peer) startMessage() {
 	p.inMessage, p.discarded, p.skipsBody, p.responded = false, false, false, false
 	p.skipsMessage = p.clientAccepted
@@ -45,9 +46,10 @@ func (p *peer) startMessage() {
 }
 
 // introduce connects to the filter if necessary, and sends the connect and HELO
-// commands unless the filter already has that information. If the filter
-// previously rejected the client, introduce returns the same reply. It may
-// leave the slot pinned for the MAIL command that follows.
+// commands unless the filter already has that information. If the filter has
+// already decided about the client, introduce just returns the earlier
+// rejection, or nil if the client was accepted. Otherwise it may leave the slot
+// pinned until the call for the MAIL command unpins it.
 func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) error {
 	if p.clientRejection != nil || p.skipsMessage {
 		return p.clientRejection
@@ -140,9 +142,9 @@ func (p *peer) call(cmd byte, data []byte, macros []string) error {
 	return p.handleResponse(cmd, code, resp)
 }
 
-// endMessage sends the end-of-message command and passes each requested change
-// to collect, until the filter sends its verdict. It returns the same errors as
-// call, or the first error from collect.
+// endMessage sends the end-of-message command, which a filter can't opt out of,
+// and passes each requested change to collect until the filter sends its
+// verdict. It returns the same errors as call, or the first error from collect.
 func (p *peer) endMessage(macros []string, collect func(change) error) error {
 	if err := p.pinConn(); err != nil {
 		return err
@@ -187,8 +189,9 @@ func (p *peer) timeout(cmd byte) time.Duration {
 }
 
 // handleResponse processes the filter's response to cmd, and returns the same
-// errors as call. Depending on cmd, the response applies to the client, the
-// message or a single recipient. A response that isn't valid for cmd is a
+// errors as call. A response to connect or HELO applies to the client, and a
+// rejection of RCPT to that recipient. Any other decision, even in response to
+// RCPT, applies to the whole message. A response that isn't valid for cmd is a
 // protocol error.
 func (p *peer) handleResponse(cmd, code byte, data []byte) error {
 	aboutClient := cmd == cmdConnect || cmd == cmdHelo
@@ -229,8 +232,7 @@ func (p *peer) handleResponse(cmd, code byte, data []byte) error {
 }
 
 // handleRejection records a permanent or temporary rejection and returns the
-// SMTP reply for it. Rejecting a recipient doesn't affect the rest of the
-// message.
+// SMTP reply for it.
 func (p *peer) handleRejection(cmd, code byte, data []byte) error {
 	var r *mail.Reply
 	switch code {

@@ -18,15 +18,18 @@ import (
 // framed or exceed a limit are rejected here. STARTTLS, AUTH, BDAT and XFORWARD
 // are implemented by this package.
 //
-// hangUp queues a reply and sets c.closeAfterReply, which ends the session
-// before the next command. sendReply and sendPredefined just queue one, but
-// also set that flag after a 421 reply, after too many error replies
-// (Config.MaxErrors), or if more input follows a rejected DATA command.
-// hangUpNow and closeGracefully shut down the connection right away, and return
-// io.EOF.
+// There are three ways to reply:
+//
+//   - sendReply and sendPredefined queue a reply. After a 421 reply, too many
+//     error replies (Config.MaxErrors) or a rejected DATA command followed by
+//     more input, they also set c.closeAfterReply, which ends the session
+//     before the next command.
+//   - hangUp queues a reply and always sets that flag.
+//   - hangUpNow replies and shuts down the connection right away. Like
+//     closeGracefully, it returns io.EOF.
 
 // commandRules maps each standard command to the checks that dispatch applies
-// to it:
+// to it (XFORWARD is exempt from all of them):
 //
 //   - needsHello: the command is rejected before EHLO or HELO.
 //   - noProgress: the command can be repeated forever without sending any mail,
@@ -113,6 +116,7 @@ func (c *Conn) readCommand() (string, error) {
 			}
 			continue
 		case err == errDrained || err == errRevoked:
+			// These errors are also the replies to send.
 			return "", c.hangUpNow(err.(*mail.Reply))
 		case err != nil:
 			return "", err
@@ -157,8 +161,8 @@ func (c *Conn) dispatch(text string) error {
 
 	// A client may follow AUTH with its password even if the command was
 	// rejected or mistyped. The password would look like an unknown command, so
-	// we stop logging those for the rest of the session. Clearing text only
-	// affects logging, since none of these commands goes to go-smtp.
+	// we stop logging the text of those for the rest of the session. Neither
+	// they nor AUTH go to go-smtp, so text isn't needed for anything else.
 	c.passwordPossible = c.passwordPossible || strings.Contains(strings.ToUpper(text), "AUTH")
 	if c.passwordPossible && (!known || verb == "AUTH") {
 		text = ""
@@ -196,8 +200,8 @@ func (c *Conn) dispatch(text string) error {
 
 	switch verb {
 	case "EHLO", "HELO":
-		// Hang up on a client that sends more input before our reply has
-		// offered pipelining.
+		// checkSynchronized hangs up on a client that sends more input before
+		// our reply has offered pipelining.
 		if !c.checkSynchronized() {
 			return nil
 		}
@@ -223,7 +227,8 @@ const maxForwardedIDLen = 64
 // own queue ID (IDENT). See Postfix's XFORWARD_README. The attributes are only
 // used for message searches, so invalid and unknown ones are ignored.
 // IsForwarded is set regardless, so that MAIL tolerates an invalid sender that
-// the upstream server has already accepted.
+// the upstream server has already accepted. The package's caller clears it and
+// OriginalClient after each transaction.
 func (c *Conn) recordForwarded(arg string) {
 	c.IsForwarded = true
 	for attribute := range strings.FieldsSeq(arg) {
@@ -261,8 +266,9 @@ func (c *Conn) countNoProgressCommand() bool {
 // alternative to DATA that sends the message in chunks, each directly following
 // a command that gives its size. We pass go-smtp a DATA command instead and let
 // Message read the chunks, because go-smtp's own BDAT support mistakes a
-// disconnect for the end of the last chunk. If go-smtp rejects the command,
-// prepareInput skips the chunk.
+// disconnect for the end of the last chunk. c.verb remains "BDAT", which tells
+// Begin to expect chunks. If go-smtp rejects the command, prepareInput skips
+// the chunk.
 func (c *Conn) startBDAT(arg string) error {
 	size, last, ok := parseBDAT(arg)
 	if !ok { // without a size, we can't tell where the next command starts

@@ -14,9 +14,13 @@ import (
 )
 
 // This file handles replies, both go-smtp's and our own. go-smtp doesn't expose
-// its session state, so we infer it from the replies. For example, a 250 in
-// reply to MAIL means that a transaction is open. We also count rejections
-// here, and disconnect clients that cause too many.
+// its session state, so we infer it from each reply and c.verb, the command
+// that the reply is for. For example, a 250 in reply to MAIL means that a
+// transaction is open. c.verb can also be verbConnect for the greeting,
+// verbMessage for the reply to a message's content, verbOther for an unknown
+// command, or empty between commands.
+//
+// We also count rejections here, and disconnect clients that cause too many.
 
 // replies is a connection's output state. To support pipelining, replies are
 // buffered and flushed together before the next network read (RFC 2920 §3.2).
@@ -25,7 +29,7 @@ type replies struct {
 	partial          []byte   // incomplete line written by go-smtp
 	helloLines       []string // lines of go-smtp's EHLO or HELO reply so far
 	pending354       []byte   // the 354 reply to DATA, held back until Message.Next is called
-	dropLibraryReply bool     // discard go-smtp's next reply, which is for input that we made up
+	dropLibraryReply bool     // discard go-smtp's next reply, because we made up the command or aborted the message
 	closeAfterReply  bool     // the final reply has been queued; don't read any more commands
 }
 
@@ -49,10 +53,9 @@ func (c *Conn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// handleReplyLine processes one reply line from go-smtp. c.verb is the command
-// that it's for. We substitute our own wording for go-smtp's standard replies
-// (see reply.ReplacementFor), some of which echo the client's input or use a
-// code that RFC 5321 doesn't allow.
+// handleReplyLine processes one reply line from go-smtp. We substitute our own
+// wording for go-smtp's standard replies (see reply.ReplacementFor), some of
+// which echo the client's input or use a code that RFC 5321 doesn't allow.
 func (c *Conn) handleReplyLine(line []byte) {
 	code, text, final := parseReplyLine(line)
 
@@ -62,7 +65,8 @@ func (c *Conn) handleReplyLine(line []byte) {
 	case !c.greeted:
 		c.sendGreeting(line)
 	case code == 354:
-		// go-smtp has accepted DATA. Hold back the go-ahead until the caller
+		// go-smtp has accepted DATA, and endMessage will give it the final dot
+		// and close the transaction. Hold back the go-ahead until the caller
 		// starts reading the message, so that the caller can still reject the
 		// command. If the client really sent BDAT, which we pass to go-smtp as
 		// DATA, drop the reply, because BDAT has no 354 step.
@@ -197,9 +201,9 @@ func (c *Conn) queueReply(code int, final bool, line []byte) {
 	case c.verb == "RSET":
 		c.inTransaction = false
 	case c.verb == verbMessage && code == 250:
-		// The reply accepts a message's content, so the client is doing useful
-		// work. Reset its counters, and make it less likely to be evicted from
-		// a full server.
+		// The client has delivered a message. Restart the counts for
+		// Config.MaxErrors and Config.MaxCommands, and make it less likely to
+		// be evicted from a full server.
 		c.errorCount, c.noProgressCount = 0, 0
 		c.Slot.RecordProgress()
 	}
@@ -209,14 +213,16 @@ func (c *Conn) queueReply(code int, final bool, line []byte) {
 }
 
 // recordRejection reports a 4xx or 5xx reply to Config.Rejected and counts it
-// toward Config.MaxErrors. It hangs up if the code is 421, the client has
-// caused too many errors, or more input follows a rejected DATA command.
+// toward Config.MaxErrors, which is negative for no limit. It hangs up if the
+// code is 421, the client has caused too many errors, or more input follows a
+// rejected DATA command.
 func (c *Conn) recordRejection(code int, line []byte) {
 	stage := strings.ToLower(cmp.Or(c.verb, "IDLE"))
 	c.cfg.Rejected(c, stage, code, strings.TrimRight(string(line), "\r\n"))
 	if code == 421 { // 421 requires closing the connection (RFC 5321 §3.8)
 		c.closeAfterReply = true
 	}
+	// The calls to hangUp below lead back here, and this ends the recursion.
 	if c.closeAfterReply {
 		return
 	}
@@ -226,7 +232,7 @@ func (c *Conn) recordRejection(code int, line []byte) {
 		c.hangUp(reply.MessageBeforeReply.Reply())
 		return
 	}
-	if code != 452 { // "too many recipients" is routine; the client sends the rest in another transaction
+	if code != 452 { // too many recipients or too few resources, neither of which is misbehavior
 		c.errorCount++
 	}
 	if maxErrors := c.cfg.MaxErrors; maxErrors >= 0 && c.errorCount > maxErrors {
@@ -234,8 +240,7 @@ func (c *Conn) recordRejection(code int, line []byte) {
 	}
 }
 
-// flush writes the buffered replies to c.stream, which is the network
-// connection c.socket plus TLS, if that's in use.
+// flush writes the buffered replies to the client.
 func (c *Conn) flush(timeout time.Duration) error {
 	if len(c.outbuf) == 0 {
 		return nil

@@ -13,13 +13,17 @@ const (
 // that concurrent uploads share the cost of the sync. An upload is only
 // acknowledged after that sync.
 //
-// Each request carries one record. A small blob is a single request, while a
-// large blob arrives as one request per chunk and one for the end record. Only
-// a blob's last request has a done callback and produces an index entry.
+// A request either carries one record or asks to roll the segment, which means
+// sealing it so that the next record starts a new one. A small blob is a single
+// request, while a large blob arrives as one request per chunk and one for the
+// end record. Of a blob's requests, only the last has a done callback and
+// produces an index entry.
 //
-// The appender also rolls the segment when necessary, which means sealing it so
-// that the next record starts a new one. It runs in a single goroutine, which
-// owns its fields.
+// A full disk only fails the affected uploads. Any other write error, or a
+// failed sync, stops the whole store (Store.fail), and every later upload fails
+// too.
+//
+// The appender runs in a single goroutine, which owns its fields.
 type appender struct {
 	*Store
 	file      *segmentFile // the open segment, or nil
@@ -31,7 +35,8 @@ type appender struct {
 }
 
 // appendedRecord is a request whose record has been assigned an offset in the
-// segment. entry is only meaningful for a blob's last record.
+// segment. entry is its index entry, which is only used for a blob's last
+// record.
 type appendedRecord struct {
 	request *request
 	entry   entry
@@ -50,7 +55,8 @@ func (a *appender) run() {
 }
 
 // writeBatch writes the records in batch and commits the completed blobs with a
-// shared sync.
+// shared sync. If the batch completes no blob, its chunks are left for a later
+// sync.
 func (a *appender) writeBatch(batch []*request) {
 	if a.Stopwatch != nil {
 		a.Stopwatch.Start()
@@ -59,6 +65,8 @@ func (a *appender) writeBatch(batch []*request) {
 	for i, r := range batch {
 		if r.roll {
 			a.rollSegment()
+			// If the roll failed, the store has stopped, so there's no error to
+			// report here.
 			r.done(nil)
 		} else {
 			a.appendRecord(r)
@@ -99,8 +107,11 @@ func (a *appender) appendRecord(r *request) {
 
 // prepareFile ensures that a segment is open and has space for r's n-byte
 // record. It starts a new segment if the current one is full, or if
-// Store.Invalidate has requested one. It returns an error if the store or the
-// upload has failed, or the upload was aborted.
+// Store.Invalidate has requested one.
+//
+// It returns an error if the store or the upload has failed, or the upload was
+// aborted. An end record is therefore only written if all of its chunks were
+// placed.
 func (a *appender) prepareFile(r *request, n int64) error {
 	if a.file != nil {
 		end := a.file.end + int64(len(a.writeBuf))
@@ -138,8 +149,9 @@ func (a *appender) prepareFile(r *request, n int64) error {
 }
 
 // encodeRecord encodes r's record for the next free offset in the segment, and
-// returns it with its index entry. For a chunk, it also saves the location in
-// the Writer so that the end record can list it.
+// returns it with its index entry. For a chunk, it also adds the location to
+// the Writer's extents, under a.mu because sweeps read them. Only the appender
+// modifies them, so it can read them without the lock.
 func (a *appender) encodeRecord(r *request) (*buffer, entry) {
 	off := uint32(a.file.end) + uint32(len(a.writeBuf))
 	e := entry{Content: r.header.content, off: off}
@@ -176,8 +188,8 @@ func (a *appender) flushWriteBuf() {
 }
 
 // writeRecords appends b, which holds the records for a.unwritten, to the open
-// segment. If the disk is full, only those requests fail and the next write
-// reuses the offset. Any other error stops the store.
+// segment. If the disk is full, those requests fail and the next write reuses
+// the offset.
 func (a *appender) writeRecords(b []byte) {
 	err := a.failed()
 	if err == nil {

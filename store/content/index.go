@@ -22,9 +22,10 @@ import (
 //     fences.
 //   - A trailer (see decodeTrailer).
 //
-// Only the fences and the trailer are kept in memory, at a quarter of a byte
-// per blob. A lookup does a binary search on the fences and reads a single
-// block.
+// Only the fences and the trailer are kept in memory. A lookup does a binary
+// search on the fences and reads a single block. The exception is an index that
+// hasn't been written to disk (see saveIndex and rebuildIndex), whose entries
+// stay in memory too.
 //
 // An index is derived entirely from the segment's records, so a corrupt one can
 // be rebuilt (see rebuildIndex).
@@ -38,8 +39,9 @@ const (
 
 var indexMagic = [8]byte{'m', 'r', 'i', 'n', 'd', 'e', 'x', '\n'}
 
-// errIndexRead marks a failed read of an index block. rebuildIndex treats it as
-// corruption.
+// errIndexRead marks a failed read of an index block, which rebuildIndex treats
+// as corruption. A failure to open the file isn't marked, since whether that's
+// corruption depends on the cause.
 var errIndexRead = errors.New("read index")
 
 // segment describes a sealed segment, and holds the in-memory part of its
@@ -53,7 +55,8 @@ type segment struct {
 	fences  []mail.ContentID // first ID of each block
 	entries []entry          // all entries, sorted by ID, if the index exists only in memory; nil if it's on disk
 	// readFailed is set if a read failed while building the index, which may
-	// therefore be missing blobs. The failure may only have been temporary.
+	// therefore be missing blobs. The failure may be temporary, so the index
+	// isn't written and sweeps keep the segment.
 	readFailed bool
 }
 
@@ -116,7 +119,8 @@ func decodeBlock(b []byte, segmentNumber uint32) ([]entry, error) {
 	return entries, nil
 }
 
-// encodeIndex returns the contents of seg's index file.
+// encodeIndex returns the contents of seg's index file. seg.entries must still
+// be in memory.
 func encodeIndex(seg *segment) []byte {
 	var b []byte
 	for block := range slices.Chunk(seg.entries, blockEntries) {
@@ -148,15 +152,16 @@ func encodeIndex(seg *segment) []byte {
 // without its fences, and the expected checksum of the fences. The fields are
 // at these byte offsets:
 //
-//	 0  indexMagic
-//	 8  version
-//	12  segment number
-//	16  segment marker (the value that starts each of its records)
-//	24  end of the last record
-//	32  number of entries
-//	36  checksum of the fences
-//	40  highest ID
-//	60  checksum of the trailer
+//	 0 indexMagic
+//	 8 version
+//	12 segment number
+//	16 segment marker (the value that starts each of its records)
+//	24 end of the last record
+//	32 number of entries
+//	36 checksum of the fences
+//	40 highest ID
+//	56 unused
+//	60 checksum of the trailer
 func decodeTrailer(trailer []byte) (seg *segment, fencesSum uint32, err error) {
 	le := binary.LittleEndian
 	if len(trailer) != trailerLen || [8]byte(trailer[:8]) != indexMagic ||
@@ -221,6 +226,7 @@ func (s *Store) loadIndex(segID segmentID) (*segment, error) {
 	if seg.segmentID != segID || st.Size() != blocksLen+int64(len(b))+trailerLen {
 		return nil, fmt.Errorf("index %s: %w", segID, errMalformed)
 	}
+	// A segment without blobs has no fences, so ignore any error from the empty read.
 	if _, err := f.ReadAt(b, blocksLen); err != nil && len(b) > 0 {
 		return nil, fmt.Errorf("read index %s: %w", segID, err)
 	}

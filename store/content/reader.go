@@ -68,7 +68,8 @@ func (s *Store) Open(id mail.ContentID) (*Reader, error) {
 		if errors.Is(err, fs.ErrNotExist) {
 			// A sweep may have moved or deleted the blob since the lookup. The
 			// missing file only indicates data loss if the lookup still points
-			// to the same segment.
+			// to the same segment. Otherwise, start over, which also reports a
+			// failed lookup.
 			if _, nowIndexedIn, findErr := s.find(id); findErr != nil || nowIndexedIn != indexedIn {
 				continue
 			}
@@ -86,6 +87,7 @@ func (s *Store) openEntry(e entry, indexedIn segmentID) (*Reader, error) {
 		files:    map[uint32]vfs.File{},
 		loaded:   noPart,
 	}
+	// A zero Digest isn't ready for use.
 	r.sum.Reset()
 
 	extents, err := s.readExtents(indexedIn, e)
@@ -94,9 +96,9 @@ func (s *Store) openEntry(e entry, indexedIn segmentID) (*Reader, error) {
 	}
 
 	// Open every segment that holds part of the blob now, so that a later sweep
-	// can't affect the reader. Extents only have segment numbers, so we use v,
-	// a snapshot of the current segments, to get the full IDs. Those include
-	// the secret marker that starts each record, and serve as file names.
+	// can't affect the reader. An extent only has its segment's number, so look
+	// up the full ID, which names the file, in a snapshot of the current
+	// segments.
 	v := s.newBlobView(e.ID)
 	p := part{kind: kindChunk}
 	if !e.isLarge() {
@@ -209,7 +211,8 @@ func readRecord(f vfs.File, segID segmentID, off uint32, b []byte) (header, erro
 	return h, nil
 }
 
-// loadPart reads r.parts[i] into r.buf and verifies it.
+// loadPart reads r.parts[i] into r.buf and verifies it. Any failure, including
+// a read error, is reported as a *Damage. r.mu must be held if r is shared.
 func (r *Reader) loadPart(i int) error {
 	if r.loaded == i {
 		return nil
@@ -239,8 +242,8 @@ func (r *Reader) loadPart(i int) error {
 	r.loaded = i
 
 	// Each record has its own checksum, but the blob also has an overall one.
-	// That can only be computed when the records are read in order, so extend
-	// it only if this record is the next one.
+	// It can only be computed in order, so it may go unchecked if the caller
+	// seeks.
 	if p.start == r.summedEnd {
 		r.sum.Write(r.buf.data())
 		r.summedEnd += int64(p.length)
@@ -272,8 +275,8 @@ func (r *Reader) readPart(p []byte, off int64) (int, error) {
 }
 
 // Read implements io.Reader. It returns a *Damage if the data is corrupt or
-// unreadable. When a blob is read sequentially from the start, its overall size
-// and checksum are verified before any data from the last record is returned.
+// unreadable. When a blob is read sequentially from the start, its overall
+// checksum is verified before any data from the last record is returned.
 func (r *Reader) Read(p []byte) (int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -29,9 +29,9 @@ import (
 // be a torn write.
 
 // loadSegments loads every segment in the directory as a sealed segment, and
-// removes leftover index files. For an indexed segment, it only reads the end
-// of the index. A segment without an index was still open when the last process
-// exited, so it's recovered, synced and indexed. It is never appended to again.
+// removes leftover index files. A segment without an index was still open when
+// the last process exited, so it's recovered, synced and indexed. It is never
+// appended to again.
 func (s *Store) loadSegments() error {
 	if !s.ReadOnly {
 		if err := s.prepareDir(); err != nil {
@@ -44,6 +44,7 @@ func (s *Store) loadSegments() error {
 		return err
 	}
 
+	// Names start with a fixed-width segment number, so this puts the oldest first.
 	slices.Sort(files)
 	hasSegment := map[segmentID]bool{}
 	for _, f := range files {
@@ -95,9 +96,10 @@ func (s *Store) prepareDir() (err error) {
 	return nil
 }
 
-// loadSegment loads a segment's index, rebuilding it from the records if it's
-// missing or corrupt. A rebuilt index is saved to disk, unless a read failed,
-// the disk is full or the store is read-only.
+// loadSegment loads a segment's index. If the index is missing or corrupt, it's
+// rebuilt from the records and, if possible, saved. A segment file that can't
+// be accessed because of disk damage (isUnreadable) is reported as corruption
+// rather than an error, so that the other segments remain usable.
 func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 	seg, indexErr := s.loadIndex(segID)
 
@@ -132,11 +134,11 @@ func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 	return seg, s.saveIndex(seg)
 }
 
-// rebuildIndex rebuilds the index of the segment bad from its records. cause is
-// the error from reading the old index. It returns the replacement segment, or
-// nil if a sweep has since deleted the segment. If cause doesn't indicate
-// corruption (too many open files, for example), rebuildIndex just returns
-// cause.
+// rebuildIndex is called when a read of bad's index fails with cause, after the
+// store has been opened. It rebuilds the index in memory from the records, and
+// returns the replacement segment, or nil if a sweep has since deleted the
+// segment. If cause doesn't indicate corruption (too many open files, for
+// example), rebuildIndex just returns cause.
 func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	s.rebuilding.Lock()
 	defer s.rebuilding.Unlock()
@@ -157,7 +159,7 @@ func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 		"segment", bad.number, "error", cause)
 
 	seg, err := s.recoverSegment(bad.segmentID)
-	if errors.Is(err, fs.ErrNotExist) { // the segment file is gone too, along with all its blobs
+	if errors.Is(err, fs.ErrNotExist) { // the segment file is gone too, so substitute an empty segment
 		seg, err = newSegment(bad.segmentID, segmentHeaderLen, nil), nil
 	}
 	if err != nil {
@@ -188,10 +190,12 @@ type gap struct{ from, to int64 }
 type scanResult struct {
 	entries []entry // index entries for the intact blobs
 	gaps    []gap
-	size    int64            // file size in bytes
-	end     int64            // offset just past the last valid record
-	proof   int64            // highest synced offset in any valid record; everything before it was once durable
-	lost    []mail.ContentID // large blobs that have an end record, but whose chunks are missing or corrupt
+	size    int64 // file size in bytes
+	// end is the offset just past the last valid record. It's at least
+	// segmentHeaderLen, even if the file is shorter.
+	end   int64
+	proof int64            // highest synced offset in any valid record; everything before it was once durable
+	lost  []mail.ContentID // large blobs with a valid end record, but a chunk that falls in one of the gaps
 }
 
 // recoverSegment scans a segment, reports any corruption and returns an
@@ -225,7 +229,6 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 	}
 
 	for _, gap := range scanned.gaps {
-		// Everything before the proof was once durable, so it can't be a torn write.
 		if gap.from < scanned.proof {
 			s.reportCorruption("content segment is corrupt", "segment", segID.number, "from", gap.from, "to", gap.to)
 		} else {
@@ -398,7 +401,6 @@ func findRecord(f vfs.File, segID segmentID, off, size int64, b []byte) int64 {
 			continue
 		}
 
-		// Try each occurrence of the marker in the window.
 		at := 0
 		for {
 			i := bytes.Index(window[at:k], marker[:])

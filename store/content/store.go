@@ -38,11 +38,10 @@ type Options struct {
 // Store holds message content on one member's disk, as opaque blobs. A member
 // only acknowledges a message after the store has synced its blob.
 //
-// Blobs are appended to large files called segments. A single goroutine, the
-// appender (appender.go), writes to the open segment. A full segment is sealed,
-// meaning that it gets an index file and becomes immutable. A blob starts out
-// in s.uploads, moves to s.openIndex once it has been synced, and ends up in
-// s.sealed.
+// A blob starts out in s.uploads. It moves to s.openIndex once the appender
+// (appender.go) has written it to the open segment and synced it, and ends up
+// in s.sealed when that segment is sealed. Lookups (s.find) only see the last
+// two, and return ErrNotFound for a blob that's missing or invalidated.
 //
 // Sweep deletes sealed segments that are no longer needed, and compacts others
 // by copying their remaining blobs to new segments. Those are numbered from the
@@ -71,8 +70,9 @@ type Store struct {
 	sealed        segmentTable
 	uploads       map[mail.ContentID]*Writer // blobs that have been created but not yet synced
 	// newestCorrupt holds the position of the newest corrupt instance of each
-	// blob passed to Invalidate. For any other blob it yields the zero
-	// position, which is before every record. Sweep prunes it.
+	// blob passed to Invalidate. Lookups ignore instances up to that position.
+	// Any other blob yields the zero position, which is before every record.
+	// Sweep removes an entry once all segments that old are gone.
 	newestCorrupt map[mail.ContentID]position
 	wantRoll      bool // set by Invalidate to make the appender start a new segment before the next record
 }
@@ -108,7 +108,8 @@ func Open(o Options) (*Store, error) {
 }
 
 // Close finishes writing committed blobs and closes the store. Uncommitted
-// uploads are lost. Readers that are already open remain usable.
+// uploads are lost. Readers that are already open remain usable. If the store
+// failed earlier, the first call returns that error.
 func (s *Store) Close() error {
 	s.queue.close(ErrClosed)
 	<-s.stopped
@@ -234,8 +235,8 @@ func (s *Store) measureFree() int64 {
 }
 
 // enqueue passes a blob's last record to the appender, even if the queue is
-// full, because Writer.Commit must not block. If the queue is closed, it fails
-// the upload.
+// full, because Writer.Commit must not block. If the queue is closed, it
+// reports the failure through r.done, in place of the appender.
 func (s *Store) enqueue(r *request) {
 	if err := s.queue.put(neverWait, r); err != nil {
 		s.removeUpload(r.writer)
@@ -302,9 +303,9 @@ func (s *Store) sealOpenSegment(segID segmentID, end int64) error {
 	return nil
 }
 
-// saveIndex writes seg's index to disk if it can. If the disk is full, part of
-// the segment was unreadable or the store is read-only, the index stays in
-// memory and the next Open rebuilds it.
+// saveIndex writes seg's index to disk, unless the disk is full, the store is
+// read-only, or a read error may have left blobs out of the index. In those
+// cases the index stays in memory and the next Open rebuilds it.
 func (s *Store) saveIndex(seg *segment) error {
 	if seg.readFailed || s.ReadOnly {
 		return nil
@@ -358,11 +359,10 @@ func (s *Store) Invalidate(d *Damage) bool {
 	isNew := s.newestCorrupt[d.ID].before(d.instance)
 	if isNew {
 		s.newestCorrupt[d.ID] = d.instance
-		// Lookups now ignore every instance up to the corrupt one, so the
-		// replacement must be stored at a later position. A sweep may have
-		// copied the corrupt instance to a newer segment than the open one, so
-		// have the appender start a new segment. If none is open, it will do
-		// that anyway.
+		// The replacement must be stored at a later position, or lookups would
+		// ignore it too. A sweep may have copied the corrupt instance to a
+		// newer segment than the open one, so have the appender start a new
+		// segment. If none is open, it will do that anyway.
 		s.wantRoll = s.open != segmentID{}
 	}
 	s.mu.Unlock()

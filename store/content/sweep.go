@@ -21,9 +21,10 @@ import (
 //   - A pinned segment must be kept regardless, for example because it holds
 //     part of an unfinished upload.
 //
-// A large blob's chunks can span several segments, in which case its index
-// entry has segmentsBack > 0. It's only indexed in the last of those segments,
-// but counts as live in all of them.
+// A large blob can span several segments (see entry.segmentsBack). It's only
+// indexed in the last of them, but counts as live in all. If any of them is
+// compacted, the whole blob is copied, and the copy supersedes the chunks that
+// remain in the others.
 
 // livePercent is the percentage of live data below which a segment is
 // compacted. See setDensityThresholds for the rule when disk space is low.
@@ -52,11 +53,10 @@ type segmentUse struct {
 	liveIDs        []mail.ContentID // live blobs to copy if the segment is compacted; nil once dense is set
 }
 
-// sweep holds the state for one call to Sweep. Sealed segments and their table
-// are immutable, so the snapshot can be read without a lock.
+// sweep holds the state for one call to Sweep.
 type sweep struct {
 	*Store
-	snapshot   segmentTable           // the sealed segments when the sweep started
+	snapshot   segmentTable           // the sealed segments when the sweep started; immutable, so it needs no lock
 	uses       map[uint32]*segmentUse // keyed by segment number
 	indexCache blockCache
 	stats      SweepStats
@@ -273,12 +273,12 @@ func (sw *sweep) pinSegments(e entry, last segmentID) {
 }
 
 // markLive counts e as live in every segment that holds part of it. last is the
-// segment with e's last record. An extent's length excludes the record header,
-// which is added when counting.
+// segment with e's last record. If it can't read where e's chunks are, it pins
+// every segment that might hold one, so that the sweep can safely continue.
 func (sw *sweep) markLive(e entry, last segmentID) {
 	extents, err := sw.readExtents(last, e)
 	if err != nil {
-		sw.pinSegments(e, last) // the end record is unreadable, so we don't know where the chunks are
+		sw.pinSegments(e, last)
 		if d := new(Damage); errors.As(err, &d) {
 			sw.stats.Damaged = append(sw.stats.Damaged, d)
 		}
@@ -290,6 +290,7 @@ func (sw *sweep) markLive(e entry, last segmentID) {
 	}
 	for _, x := range extents {
 		if use := sw.uses[x.segment]; use != nil {
+			// An extent's length excludes the record header.
 			use.addLiveRecord(e.ID, headerLen+int64(x.length))
 		}
 	}
@@ -381,9 +382,8 @@ func (sw *sweep) removeFromTable(uses []*segmentUse) error {
 
 // compactBatch compacts the first few segments in uses and returns the rest. It
 // copies about one segment's worth of live data and then deletes the sources,
-// so a sweep needs little more than one segment of free space. Large blobs can
-// exceed that, because a blob is copied in full even if only part of it is in
-// these segments.
+// so a sweep needs little more than one segment of free space, unless large
+// blobs extend beyond these segments.
 //
 // A source segment is kept if any of its live blobs couldn't be copied.
 func (sw *sweep) compactBatch(uses []*segmentUse) ([]*segmentUse, error) {
@@ -394,8 +394,9 @@ func (sw *sweep) compactBatch(uses []*segmentUse) ([]*segmentUse, error) {
 	}
 	rest := uses[count:]
 
-	// A copier writes to a new segment of its own. c.file is nil until it
-	// copies its first blob.
+	// A copier writes to a new segment of its own, c.file, which is nil until
+	// the first copy. It skips blobs that it has already copied, and only
+	// indexes those that it copied in full.
 	c := newCopier(sw.Store)
 	var fullyCopied []*segmentUse
 	for _, use := range uses[:count] {

@@ -17,8 +17,11 @@ import (
 // This file defines the journal's on-disk format and reads it back at startup.
 // The journal is a small write-ahead log for the newest Raft entries (see
 // journal.go). It consists of two mirrored halves, so corruption in one place
-// loses nothing. When it fills up, a checkpoint moves its entries to bbolt and
-// starts a new generation of frames, overwriting each half from the beginning.
+// loses nothing. A checkpoint moves its entries to bbolt and starts a new
+// generation of frames, overwriting each half from the beginning. That happens
+// when the journal fills up, before the end of the log is truncated, and at
+// every startup, so all of a generation's frames come from one run and share a
+// salt.
 //
 // Each append is stored as a frame: a header followed by the entries. Frames
 // are zero-padded to whole pages, so that a torn write can't corrupt an earlier
@@ -169,9 +172,9 @@ func readJournal(f vfs.File) (generation uint64, logs []*raft.Log, err error) {
 		return 0, nil, err
 	}
 
-	// The frame at offset 0 gives the current generation and salt. A crash
-	// during a checkpoint can leave the halves in different generations, so use
-	// the newer of the valid frames.
+	// The frame at offset 0 has no entries, but gives the current generation
+	// and salt. A crash during a checkpoint can leave the halves in different
+	// generations, so use the newer of the valid frames.
 	first := parseFrame(b[:journalHalf], 0)
 	second := parseFrame(b[journalHalf:], 0)
 	if first == nil || second != nil && second.generation > first.generation {
@@ -188,9 +191,9 @@ func readJournal(f vfs.File) (generation uint64, logs []*raft.Log, err error) {
 		}
 		for _, l := range frame.logs {
 			if n := len(logs); n > 0 && l.Index != logs[n-1].Index+1 {
-				// Appends that are too large for a frame go directly to bbolt,
-				// leaving a gap in the journal. Everything before the gap was moved
-				// to bbolt first, so we can drop it.
+				// Some appends, such as those too large for a frame, go directly to
+				// bbolt and leave a gap in the journal. Everything before the gap
+				// was moved to bbolt first, so we can drop it.
 				logs = nil
 			}
 			logs = append(logs, l)

@@ -30,8 +30,10 @@ type journal struct {
 	salt      uint64      // secret included in each frame, so that message data can't pass for a frame
 	recovered []*raft.Log // entries that open moved to bbolt, kept so that Store can count their sizes
 
-	// writeLock is used as a mutex. It's held while changing the entries in
-	// either file, and guards the next four fields.
+	// writeLock is held while changing the entries in either file, and guards
+	// the next four fields. It's a channel because it's held across syncs, and
+	// waiting for a sync.Mutex would stop the virtual clock (testing/synctest)
+	// in lab/simulation.
 	writeLock  chan struct{}
 	generation uint64 // incremented by each checkpoint
 	end        int64  // offset of the next frame within each half
@@ -61,11 +63,13 @@ var keyHasJournal = []byte("Journal")
 func WithJournal(db Bolt, fs vfs.FS, path string, salt uint64) (Bolt, error) {
 	j, err := openJournal(db, fs, path, salt)
 	if err != nil {
-		return nil, err // avoid returning a non-nil Bolt that holds a nil pointer
+		return nil, err
 	}
 	return j, nil
 }
 
+// openJournal is like WithJournal, but returns the concrete type so that Store
+// can read the recovered field.
 func openJournal(db Bolt, fs vfs.FS, path string, salt uint64) (*journal, error) {
 	j := &journal{Bolt: db, salt: salt, writeLock: make(chan struct{}, 1)}
 	if err := j.open(fs, path); err != nil {
@@ -106,8 +110,7 @@ func (j *journal) open(fs vfs.FS, path string) error {
 		if len(logs) > 0 {
 			return fmt.Errorf("%w: the journal belongs to another log", ErrMismatch)
 		}
-		// Only the key's presence matters. The value is a placeholder uint64
-		// with a checksum.
+		// Only the key's presence matters. The value is a placeholder.
 		if err := j.Set(keyHasJournal, seal(keyHasJournal, make([]byte, 8))); err != nil {
 			return err
 		}
@@ -183,7 +186,9 @@ func (j *journal) StoreLogs(logs []*raft.Log) error {
 			return err
 		}
 
-		// Bypass the journal if the entries follow a gap or are too large for a frame.
+		// Bypass the journal if the entries follow a gap or are too large for a
+		// frame. Move the earlier entries first, so that bbolt gets them in
+		// order.
 		if !isContiguous || frameLen(logs) > maxFrame {
 			if err := j.moveToBolt(); err != nil {
 				return err
@@ -210,10 +215,10 @@ func (j *journal) StoreLogs(logs []*raft.Log) error {
 	})
 }
 
-// isContiguous reports whether logs continues the log without a gap. Installing
-// a snapshot can leave a gap, and the entries after it must bypass the journal.
-// Otherwise, missingInBolt would treat the gap as corruption at the next
-// startup.
+// isContiguous reports whether logs is non-empty and continues the log without
+// a gap. Installing a snapshot can leave a gap, and the first append after it
+// must bypass the journal. Otherwise, missingInBolt would treat the gap as
+// corruption at the next startup.
 func (j *journal) isContiguous(logs []*raft.Log) (bool, error) {
 	last, err := j.LastIndex()
 	if err != nil || len(logs) == 0 {
@@ -224,7 +229,8 @@ func (j *journal) isContiguous(logs []*raft.Log) (bool, error) {
 
 // DeleteRange implements raft.LogStore. Before truncating the end of the log,
 // it empties the journal with a checkpoint so that the deleted entries can't
-// reappear after a crash.
+// reappear after a crash. Trimming the start needs no checkpoint, because
+// recovery skips entries that precede bbolt's first one.
 func (j *journal) DeleteRange(lo, hi uint64) error {
 	return j.update(func() error {
 		last, err := j.LastIndex()
@@ -256,9 +262,9 @@ func (j *journal) update(do func() error) error {
 	return j.err
 }
 
-// checkpoint moves all entries to bbolt and starts a new generation. It writes
-// and syncs the two halves separately, so that one is always valid. j.writeLock
-// must be held.
+// checkpoint moves all entries to bbolt and starts a new generation. Recovery
+// can't read the journal without a valid first frame, so unlike an append, it
+// syncs one half before overwriting the other. j.writeLock must be held.
 func (j *journal) checkpoint() error {
 	if err := j.moveToBolt(); err != nil {
 		return err

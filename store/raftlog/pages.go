@@ -23,7 +23,8 @@ import (
 //
 // A bbolt file starts with two meta pages, which transactions overwrite in
 // turn. They point to a B+ tree of buckets. Each bucket is itself a B+ tree,
-// with keys and values in its leaves. We walk all of these trees.
+// with keys and values in its leaves. We walk all of these trees. There's no
+// freelist page to check, because we open bbolt with NoFreelistSync.
 //
 // A tree page consists of a header, an array of fixed-size elements, and then
 // the keys and values. A large one continues into overflow pages. The format is
@@ -54,7 +55,6 @@ const (
 // ErrDamaged means that one of the log's files is corrupt or missing.
 var ErrDamaged = errors.New("the raft log is corrupt")
 
-// corruptionErrorf returns a formatted error that wraps ErrDamaged.
 func corruptionErrorf(format string, a ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{ErrDamaged}, a...)...)
 }
@@ -73,7 +73,7 @@ type pages struct {
 	meta         // the newer of the two meta pages
 	f            io.ReaderAt
 	bytesPerPage uint64   // from meta page 0; used instead of meta.pageSize, which may come from page 1 and isn't validated
-	visited      []uint64 // bitmap of visited pages
+	visited      []uint64 // bitmap of visited pages; EraseDeleted erases the others, so check must visit every page in use
 	buf          []byte   // most recently read pages
 	bufStart     uint64   // ID of the first page in buf
 }
@@ -111,8 +111,9 @@ func readMeta(f io.ReaderAt, at int64, id uint64) (meta, error) {
 	}, nil
 }
 
-// openPages validates both meta pages, and checks that length, the file's size
-// in bytes, covers all of its pages.
+// openPages validates both meta pages, since we can't tell whether a corrupt
+// one was the newer. It also checks that length, the file's size in bytes,
+// covers all of its pages.
 func openPages(f io.ReaderAt, length int64) (*pages, error) {
 	first, err := readMeta(f, 0 /* at */, 0 /* id */)
 	if err != nil {
@@ -151,8 +152,9 @@ func (p *pages) check(visit func(bucket, key, value []byte) error) error {
 }
 
 // walkBucket visits every key in a bucket. entry is the bucket's value in the
-// root bucket. It holds either a root page ID or, for a small bucket, an inline
-// page.
+// root bucket. It starts with the bucket's root page ID, which is 0 if the
+// bucket is small enough for its only leaf page to follow inline. A key with
+// flags would be a nested bucket, which the log doesn't use.
 func (p *pages) walkBucket(name, entry []byte, visit func(bucket, key, value []byte) error) error {
 	each := func(flags uint32, key, value []byte) error {
 		if flags != 0 {
@@ -173,7 +175,6 @@ func (p *pages) walkBucket(name, entry []byte, visit func(bucket, key, value []b
 	return walkLeaf(entry[bucketHeaderLen:], 0 /* id */, nil /* low */, &last, each)
 }
 
-// leafVisitor is called for each leaf element in a tree.
 type leafVisitor func(flags uint32, key, value []byte) error
 
 // walkTree validates the B+ tree rooted at page root, and calls visit for each
@@ -209,6 +210,8 @@ func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, 
 	for i := range n {
 		at := pageHeaderLen + i*pageElementLen
 		k, ok := sliceAt(b, at, native.Uint32(b[at:]), native.Uint32(b[at+4:]))
+		// For the first key, checking low is enough, since an ancestor has
+		// already compared that with *last.
 		isOrdered := bytes.Compare(k, low) >= 0 && (i == 0 || bytes.Compare(k, *last) > 0)
 		if !ok || !isOrdered {
 			return corruptionErrorf("page %d: key %d is out of bounds or out of order", id, i)

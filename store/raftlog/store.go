@@ -50,7 +50,7 @@ type Bolt interface {
 }
 
 // Store holds a member's Raft log, term and vote. It implements raft.LogStore
-// and raft.StableStore, and is safe for concurrent use.
+// in this file and raft.StableStore in vote.go, and is safe for concurrent use.
 //
 // Raft assumes that whatever it stores is never lost or altered. Store
 // therefore verifies what it reads, and stops the process if a write fails or
@@ -61,12 +61,13 @@ type Store struct {
 	fatal    func(error)
 	watchdog *watchdog
 	sizes    sizeTracker
-	// backendMu is read-locked around each use of backend. EraseDeleted
-	// write-locks it to keep the file unchanged while it reads the meta pages
-	// or erases free pages.
+	// backendMu is read-locked around each read or write of backend, which does
+	// its own locking. EraseDeleted write-locks it to keep the file unchanged
+	// while it reads the meta pages or erases free pages.
 	backendMu sync.RWMutex
 
-	mu          sync.Mutex
+	mu sync.Mutex
+	// These fields are guarded by mu.
 	writeErr    error  // the first failed write; no writes happen once it's set
 	voteTerm    uint64 // term of the vote being cast; held back so that it's written together with the candidate
 	votePending bool   // voteTerm hasn't been written yet; see vote.go
@@ -78,8 +79,8 @@ type Store struct {
 func Open(o Options) (*Store, error) {
 	o.setDefaults()
 
-	// Total up the entries' sizes while validating the file. pageElementLen is
-	// bbolt's overhead per key.
+	// Total up the entries' sizes while validating the file, which needn't
+	// exist yet. pageElementLen is bbolt's overhead per key.
 	var sizes sizeTracker
 	_, err := checkFile(o.Path, func(index uint64, value []byte) {
 		sizes.addEntry(index, int64(len(value))+pageElementLen)
@@ -111,7 +112,8 @@ func Open(o Options) (*Store, error) {
 
 	s := Guard(j, o)
 	// Take over the totals (but not the mutex) from sizes. checkFile only saw
-	// the entries in bbolt, so add those that were recovered from the journal.
+	// the entries in bbolt, so add those that were recovered from the journal,
+	// which only keeps that list for us.
 	s.sizes.blocks = sizes.blocks
 	s.sizes.addLogs(j.recovered)
 	j.recovered = nil
@@ -138,7 +140,8 @@ func openBolt(path string) (*raftboltdb.BoltStore, error) {
 
 // Guard wraps an already open db in a Store and starts the watchdog that
 // detects hung writes. Simulations call it instead of Open in order to supply
-// their own disks.
+// their own disks. Unlike Open, it doesn't count existing entries toward
+// EntryBytes.
 func Guard(db Bolt, o Options) *Store {
 	o.setDefaults()
 	stop := func(err error) {
@@ -172,7 +175,7 @@ func (s *Store) Close() error {
 // EntryBytes returns the approximate total size of the entries in bytes.
 func (s *Store) EntryBytes() int64 { return s.sizes.total() }
 
-// These constants limit the log's size relative to the state tables. Old
+// These constants limit the log's size relative to the replicated state. Old
 // entries are kept so that a lagging member can catch up. Once it's behind by
 // more than stateRatio times the state's size, a snapshot is faster, so there's
 // no point in keeping more.
@@ -182,11 +185,9 @@ const (
 )
 
 // EntriesToKeep returns how many of the newest entries to keep, and reports
-// whether the log is over its size limit. stateSize is the size of the state
-// tables and maxSize is the configured limit, both in bytes.
-//
-// The effective limit is twice stateSize or 12 MiB, whichever is larger, capped
-// at maxSize. The retained entries fill three quarters of it, so that the log
+// whether the log is over its size limit. stateSize is the size of the
+// replicated state and maxSize is the configured cap on the limit, both in
+// bytes. The retained entries fill three quarters of the limit, so that the log
 // can grow for a while before it's trimmed again.
 func (s *Store) EntriesToKeep(stateSize, maxSize int64) (entries uint64, over bool) {
 	maxSize = min(maxSize, max(minSizeLimit, stateRatio*stateSize))
@@ -279,6 +280,7 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 	if err != nil {
 		return err
 	}
+	// The range is a prefix only if it includes the first entry but not the last.
 	if lo > first || hi >= last {
 		return s.deleteEntries(lo, hi)
 	}

@@ -18,11 +18,13 @@ import (
 // for the query's terms and then read the matching records.
 //
 // A ref is a short form of a record's ID that identifies it within its day.
-// Refs sort newest first, so moving to a greater ref goes back in time.
+// Refs sort newest first, so moving to a greater ref goes back in time. A
+// search therefore starts at Query.Before and ends at the first record older
+// than Query.Since.
 
 // A Query selects records. The zero Query matches all of them.
 type Query struct {
-	Terms  [][]string // an AND of ORs: {{"a", "b"}, {"c"}} means (a or b) and c
+	Terms  [][]string // an AND of ORs: {{"a", "b"}, {"c"}} means (a or b) and c; an empty OR matches nothing
 	Since  mail.Time  // earliest time, inclusive
 	Before mail.ID    // exclusive upper bound on IDs, or zero for none
 }
@@ -46,7 +48,8 @@ const (
 	initialBatchSize = 4  // records read at first for each day but the newest; small because newer days may be enough
 )
 
-// dayResults streams the matches from one day.
+// dayResults streams the matches from one day. The channel is unbuffered, so a
+// day that's searched ahead reads one batch and then waits for its turn.
 type dayResults struct {
 	records chan Record
 	err     error // valid once records is closed
@@ -110,8 +113,8 @@ func searchDays(db *pebble.DB, q Query, yield func(Record) bool) error {
 }
 
 // daysToSearch returns the days that could contain matches for q, newest first.
-// It may include empty days, since searching them is cheaper than ruling them
-// out.
+// It may include empty days (such as day 0, if the store is empty), since
+// searching them is cheaper than ruling them out.
 func daysToSearch(snapshot *pebble.Snapshot, q Query) (days []day, err error) {
 	first, last, err := firstAndLastDay(snapshot)
 	if err != nil {
@@ -130,7 +133,8 @@ func daysToSearch(snapshot *pebble.Snapshot, q Query) (days []day, err error) {
 // false. It reads records in batches: at most batchSize before the first call
 // to yield, and recordsAhead at a time after that.
 func searchDay(snapshot *pebble.Snapshot, d day, q Query, batchSize int, yield func(Record) bool) error {
-	// at is where the search continues. The zero ref is the newest end of the day.
+	// at is where the search continues. The zero ref is the newest end of the
+	// day, and next skips q.Before itself.
 	var at ref
 	if !q.Before.IsZero() && d == dayOf(q.Before) {
 		at = refOf(q.Before).next()
@@ -187,7 +191,9 @@ func scanDay(snapshot *pebble.Snapshot, d day, from ref, since mail.Time, yield 
 	}
 	defer rows.Close()
 	for rows.SeekGE(prefix.withRef(from)); rows.Valid(); rows.Next() {
-		// The ID will be zero if the row is too short to decode.
+		// Clone the value, because the record's Body points into it and the
+		// iterator reuses it. The ID is zero if the value is too short to
+		// decode.
 		r := decodeRecord(d, ref(rows.Key()[len(prefix):]), slices.Clone(rows.Value()))
 		if r.ID.IsZero() {
 			continue

@@ -46,6 +46,7 @@ type Record struct {
 }
 
 // A Store holds one member's tracking records. It is safe for concurrent use.
+// See disk.go for flushing, closing and recovering from corruption.
 type Store struct {
 	fs  vfs.FS
 	dir string
@@ -142,7 +143,8 @@ func (l quietLogger) Fatalf(format string, a ...any) { l.Error(fmt.Sprintf(forma
 
 // Write atomically stores records and the caller's new position. A nil position
 // leaves the previous one in place. A record replaces any existing one with the
-// same ID. If the disk isn't keeping up, Write returns an error instead of
+// same ID, but the old record's terms stay in the index and will find the new
+// one. If the disk isn't keeping up, Write returns an error instead of
 // blocking.
 func (s *Store) Write(records []Record, position []byte) error {
 	return s.withDB(func(db *pebble.DB) error {
@@ -166,13 +168,13 @@ func (s *Store) Write(records []Record, position []byte) error {
 }
 
 // addRecords adds records and their index entries to b. A record's key is its
-// day plus its ref, a shortened form of its ID. An index entry maps a search
-// term to a ref, all within the key, so it has no value.
+// day plus its ref. An index entry maps a search term to a ref, all within the
+// key, so it has no value.
 func addRecords(b *pebble.Batch, records []Record) error {
 	for _, r := range records {
-		// The ID contains a Raft log index, of which a ref keeps only the low 3
-		// bytes. Store the other 4 before the body, so that decodeRecord can
-		// rebuild the full ID.
+		// The ID contains a 7-byte Raft log index, of which a ref keeps only
+		// the low 3 bytes. Store the other 4 before the body, so that
+		// decodeRecord can rebuild the full ID.
 		value := binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(r.Body)), uint32(r.ID.Index()>>24))
 		value = append(value, r.Body...)
 		recordKey := recordPrefix(dayOf(r.ID)).withRef(refOf(r.ID))

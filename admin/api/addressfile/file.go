@@ -13,10 +13,10 @@
 // does both becomes one of each. If a mailbox's aliases are nil, the import
 // keeps its existing ones, whereas an empty list removes them.
 //
-// The reader reports an entry in one of three ways: fail if it's invalid,
-// unsupported if it's valid but needs a feature that mailraft lacks, and warn
-// if the document may not fully reflect it. Options.Skip lets the import go
-// ahead without the unsupported entries, but not the invalid ones.
+// The reader type has three methods for reporting an entry: fail if it's
+// invalid, unsupported if it's valid but needs a feature that mailraft lacks,
+// and warn if the document may not fully reflect it. Options.Skip lets the
+// import go ahead without the unsupported entries, but not the invalid ones.
 package addressfile
 
 import (
@@ -49,7 +49,7 @@ func Formats() []string { return []string{Recipients, Virtual, Aliases, CSV} }
 
 // Options controls how Parse reads a file.
 type Options struct {
-	Format string // one of the names returned by Formats
+	Format string // must be one of the names returned by Formats
 	Domain string // appended to names that don't have a domain
 	// Skip causes unsupported entries, such as aliases that pipe to a program,
 	// to be listed in File.Skipped instead of File.Problems.
@@ -188,7 +188,7 @@ func Detect(name string, content []byte) string {
 		return Aliases
 	}
 
-	// The name didn't help, so look at the content.
+	// The name didn't help, so look at the entries. Parse reports any malformed lines.
 	lines, _ := logicalLines(content)
 	if len(lines) == 0 {
 		return ""
@@ -220,9 +220,7 @@ func (r *reader) warn(format string, a ...any) {
 	r.Warnings = append(r.Warnings, r.newProblem(format, a...))
 }
 
-// unsupported reports an entry that's valid but uses a feature mailraft doesn't
-// have. Unlike the errors reported by fail, these can be skipped with
-// Options.Skip.
+// unsupported reports an entry that's valid but uses a feature mailraft doesn't have.
 func (r *reader) unsupported(format string, a ...any) {
 	if r.Skip {
 		r.Skipped = append(r.Skipped, r.newProblem(format, a...))
@@ -250,8 +248,10 @@ func (r *reader) parseAddress(text string) (string, bool) {
 	return a.String(), true
 }
 
-// addMailbox adds a mailbox to the document. If aliases is nil, the import
-// keeps the mailbox's existing aliases.
+// addMailbox adds a mailbox to the document. If database is empty, the import
+// leaves an existing mailbox where it is, and puts a new one in the import's
+// default database, or else its domain's. If aliases is nil, it keeps the
+// existing aliases.
 func (r *reader) addMailbox(address, database string, aliases []string) {
 	if r.define(ops.Mailbox, address, append([]string{database}, aliases...)) {
 		mailbox := api.DocumentMailbox{Address: address, Database: database, Aliases: aliases}
@@ -273,9 +273,10 @@ func (r *reader) addTargets(address string, targets []string) {
 
 	switch {
 	case includesSelf && !isCatchAll:
-		r.addMailbox(address, "", nil)
+		r.addMailbox(address, "" /* database */, nil /* aliases */)
 	case includesSelf && !hasOthers:
-		// *@DOMAIN matches every address in the domain, so it can't be a mailbox.
+		// A catch-all (*@DOMAIN) can be a group but not a mailbox, so there's
+		// nothing to add.
 		r.warn("skipping %s: it only points to itself", address)
 	}
 

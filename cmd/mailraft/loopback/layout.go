@@ -23,7 +23,8 @@ type Placement struct {
 }
 
 // placements returns the cluster's initial members. They are named m1, m2 and
-// so on, and fill one shard after another. The witness, w1, comes last.
+// so on, and fill one shard after another, so o.Members must be a multiple of
+// o.Shards. The witness, w1, comes last.
 func (o Options) placements() (places []Placement) {
 	perShard := o.Members / max(o.Shards, 1)
 	for i := range o.Members {
@@ -60,7 +61,8 @@ func (b *Boundary) writeMemberConfigs() error {
 	return nil
 }
 
-// CreateMember appends a member to b.Members and writes its configuration file.
+// CreateMember appends a member to b.Members and writes its configuration file,
+// applying the optional Host, Wrap and EditConfig functions from [Options].
 // Call Join to add it to the cluster and start it.
 func (b *Boundary) CreateMember(place Placement) error {
 	i := len(b.Members)
@@ -83,8 +85,11 @@ func (b *Boundary) CreateMember(place Placement) error {
 	}
 
 	text := fmt.Sprintf(memberConfig, m.Name, m.Name+"."+b.Domain, m.Dir, m.Socket, m.SMTP, b.Domain, m.clusterAddr, m.HTTP, b.Pprof)
+	// The frontend, an SMTP proxy, connects to a second listener on 127.0.0.1.
+	// Its port can differ from the last run's, because startFrontEnd rewrites
+	// the frontend's configuration too.
 	if b.Options.FrontEnd && !place.Witness {
-		if err := fillAddresses("", &m.ProxiedSMTP); err != nil {
+		if err := fillAddresses("" /* host */, &m.ProxiedSMTP); err != nil {
 			return err
 		}
 		text += fmt.Sprintf(proxiedListener, m.ProxiedSMTP)
@@ -123,9 +128,9 @@ space-min = "256MiB"
 `
 
 // smtpAddress returns the SMTP address of server i, or "" if ports are picked
-// automatically. Members count from 0, and the frontend comes after the last
-// member other than the witness. It can share the witness's number because a
-// witness doesn't listen for SMTP.
+// automatically. Members count from 0, and the frontend is number
+// b.Options.Members. The witness has that number too, but they don't clash
+// because a witness ignores its configured SMTP address.
 func (b *Boundary) smtpAddress(i int) string {
 	if b.SMTPPort == 0 {
 		return ""

@@ -16,15 +16,15 @@ import (
 // replication service must never change its own uid, so each method starts a
 // hook process to do the work.
 //
-// Several operations concern UID bumps, which prevent IMAP UIDs from being
-// reused after a failover. UIDs are divided into numbered ranges called blocks,
-// and each activation (a server becoming the active one) gets a higher block.
-// On a mailbox's first use in an activation, the hook advances its next UIDs to
-// that block, and records this in a marker file in the user's home directory.
+// Dovecot also runs the hook, before each login and delivery, mainly to perform
+// UID bumps. These prevent IMAP UIDs from being reused after a failover. UIDs
+// are divided into numbered ranges called blocks, and each activation (a server
+// becoming the active one) gets a higher block. On a mailbox's first use in an
+// activation, the hook advances its next UIDs to that block, and records this
+// in a marker file in the user's home directory.
 //
-// The hook runs before each login and delivery, and follows the server's
-// "role": the block to bump mailboxes to, and whether the server is closed to
-// logins, as it is during a switchover.
+// A server's "role" tells the hook which block to bump mailboxes to, and
+// whether the server is closed to logins, as it is during a switchover.
 
 // Operation is the hook's first command-line argument. The values are sent to
 // the other server, which may run another release during an upgrade, so don't
@@ -38,7 +38,7 @@ const (
 	OpAnnounce      Operation = "announce"     // BLOCK SECONDS
 	OpAdvance       Operation = "advance"      // BLOCK
 	OpEndSessions   Operation = "end-sessions" // no arguments
-	OpExempt        Operation = "waive"        // BLOCK EXEMPTION...; lets mailboxes skip their bump (see [Exemption])
+	OpExempt        Operation = "waive"        // BLOCK EXEMPTION...; lets mailboxes skip their bump (see exemption.go)
 	OpRecordRemoval Operation = "note-removal" // USER TIME
 	OpDisks         Operation = "disks"        // USER, which may be empty
 
@@ -98,8 +98,9 @@ func (c Client) MeasureDisks(ctx context.Context) (disks []userfiles.Disk, err e
 	return disks, err
 }
 
-// ReadMarker returns the mailbox's marker, or nil if there isn't one. It first
-// waits for any UID bump in progress.
+// ReadMarker returns the mailbox's marker, or nil if there isn't one. A
+// malformed marker is returned as the zero Marker. It first waits for any UID
+// bump in progress.
 func (c Client) ReadMarker(ctx context.Context) (*userfiles.Marker, error) {
 	out, err := c.Server.queryHook(ctx, OpMarker, c.User)
 	if out == "" {
@@ -112,8 +113,8 @@ func (c Client) ReadMarker(ctx context.Context) (*userfiles.Marker, error) {
 // been done during this activation.
 func (c Client) BumpUIDs(ctx context.Context) error { return c.Server.runHook(ctx, OpBump, c.User) }
 
-// RemoveMarker disconnects the user and removes the marker. The next use of the
-// mailbox will create a new one.
+// RemoveMarker disconnects the user and removes the marker, so that any further
+// use of the mailbox can be detected by the new marker that it creates.
 func (c Client) RemoveMarker(ctx context.Context) error {
 	return c.Server.runHook(ctx, OpRemoveMarker, c.User)
 }

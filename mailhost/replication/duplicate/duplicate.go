@@ -119,8 +119,8 @@ func ChooseStep(all Entries) Step {
 // Deliveries are ordered by Stamp.Activation, a number that increases with each
 // failover. newer holds the latest delivery that has Stamp.Repeated set,
 // meaning that the mailbox may already have had the message. older holds every
-// delivery from an earlier activation. If no delivery has Stamp.Repeated set,
-// older is empty.
+// delivery from an earlier activation, so two deliveries in the same activation
+// are never compared. If no delivery has Stamp.Repeated set, older is empty.
 func splitDeliveries(all Entries) (older, newer Entries) {
 	var latest mail.Stamp
 	hasRemainingEntry := map[mail.Stamp]bool{}
@@ -157,10 +157,10 @@ func chooseAcrossServers(older, newer Entries) Step {
 	// that took over. Each step pairs one loser with a keeper, and a loser with
 	// no counterpart stays.
 	//
-	// Entries in different folders are paired first, because a deduplicated
-	// entry no longer shows which folder it was in. Its keeper would seem to be
-	// in a folder that only the newer delivery has, so once an older entry has
-	// been deduplicated, we only pair entries that share a folder.
+	// Entries in different folders can only be paired before any older entry
+	// has been deduplicated. Suppose that both deliveries were in Archive. Once
+	// the older entry is a tombstone, it no longer shows that folder, so its
+	// keeper would seem to have no counterpart and be paired a second time.
 	inSharedFolder := losers.with(keepers.hasFolderOf)
 	onlyOld := losers.without(keepers.hasFolderOf).pickOne()
 	onlyNew := keepers.without(losers.hasFolderOf).pickOne()
@@ -290,7 +290,10 @@ func (e Entry) IsDeduplicated() bool { return !e.IsVisible() && e.hasFlag(mail.D
 func (e Entry) hasFlag(flag string) bool  { return slices.Contains(strings.Fields(e.Flags), flag) }
 func (e Entry) sharesFolder(o Entry) bool { return e.Folder == o.Folder }
 func (e Entry) isInInbox() bool           { return e.Folder == "INBOX" }
-func (e Entry) isDeletedByUser() bool     { return !e.IsVisible() && !e.hasFlag(mail.DuplicateKeyword) }
+
+// isDeletedByUser reports whether the user removed e from its folder, either by
+// deleting it or by moving it elsewhere.
+func (e Entry) isDeletedByUser() bool { return !e.IsVisible() && !e.hasFlag(mail.DuplicateKeyword) }
 
 // isMovedByUser reports whether the user moved e into its folder, as opposed to
 // it being delivered there. We infer that from a save date later than the

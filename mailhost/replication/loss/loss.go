@@ -51,7 +51,7 @@ type Entry struct {
 	IsSyncTombstone bool // in Removed: doveadm deleted the message, usually during a sync
 
 	OnBoth bool // the other server has it with the same folder and UID
-	IsNew  bool // added to its folder after the checkpoint
+	IsNew  bool // added to its folder after the checkpoint; estimated from the UIDs if there's no checkpoint
 	// IsGapOnOther is set if the other server has moved past this entry's UID
 	// but doesn't have the entry: say, this is UID 7, and the other server has
 	// 8 but not 7. UIDs are copied in order, so the other server must once have
@@ -59,7 +59,7 @@ type Entry struct {
 	IsGapOnOther bool
 
 	InDeletedFolder     bool // both servers deleted its folder before the checkpoint
-	WasResubmitted      bool // delivered to the active server again after a failover, so it has a different GUID there
+	WasResubmitted      bool // the active server got this message again after a failover, under a different GUID
 	PredatesPassiveRole bool // a sync tombstone that already existed when its server became passive
 }
 
@@ -74,10 +74,12 @@ type Mailbox struct {
 	// admin may already have recovered some of the missing messages.
 	IsSuspended bool
 
-	// The remaining fields come from comparing the folders' counters, such as
-	// UIDNext, with the checkpoint.
+	// The remaining fields come from comparing each server's folder counters,
+	// such as UIDNext, with the checkpoint.
 	IsActiveBehind, IsPassiveBehind bool // a counter went backward, so the server was rolled back
-	IsActiveAccountedFor            bool // the active server has a tombstone for every message that left a folder
+	// IsActiveAccountedFor is set if the active server has gained at least one
+	// tombstone for every message that has left its folders.
+	IsActiveAccountedFor bool
 }
 
 // Classify returns a verdict for each of m.Entries, in order, and reports
@@ -119,9 +121,10 @@ type rule struct {
 	then Verdict
 }
 
-// decide returns the verdict of the first matching rule. Every entry on the
-// active server matches some rule, so one that matches none is new mail that
-// only the passive server has.
+// decide returns the verdict of the first matching rule, or OnlyOnPassive if
+// there is none. That can only happen to an entry on the passive server. One on
+// the active server is either a tombstone, which matches in step 2, or live,
+// which matches in step 4 at the latest.
 func decide(rules []rule) Verdict {
 	for _, r := range rules {
 		if r.when {
@@ -208,7 +211,10 @@ func (m Mailbox) isUnexplainedDeletion(e Entry, msg message) bool {
 		// tombstone. It could be from a manual "doveadm expunge".
 		return false
 	case msg.active.isLive, msg.passive.isLive, msg.hasUserTombstoneOnOne:
-		// The sync replicated a real move or deletion.
+		// The sync replicated a real move or deletion. A user tombstone that
+		// both servers have doesn't count, because it may be left over from an
+		// earlier move. If it were new on the active server, e would already
+		// have matched in step 1.
 		return false
 	case msg.active.hasTombstone && m.IsActiveAccountedFor:
 		// The active server has a tombstone too and isn't missing any mail, so
@@ -231,7 +237,8 @@ func (e Entry) placement() placement { return placement{folder: e.Folder, guid: 
 type index struct {
 	messages map[string]message // by GUID
 	// isOnlyOnActive holds the active server's entries that the passive server
-	// doesn't have under the same UID, other than user tombstones.
+	// doesn't have under the same UID, other than user tombstones. It's used to
+	// find recovered messages.
 	isOnlyOnActive map[placement]bool
 }
 

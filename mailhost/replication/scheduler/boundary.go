@@ -20,7 +20,7 @@ import (
 // RemoteBoundary implements [Boundary] using the cluster's admin API. Each
 // request times out after 15 seconds. It is safe for concurrent use.
 type RemoteBoundary struct {
-	Database       string // if empty, this server is always active and nothing is reported
+	Database       string // if empty, the cluster isn't used: this server is always active and nothing is reported
 	Copy, PeerCopy string // database copy names of this server and its peer
 	IsSingleRound  bool   // the service exits after one round, so it can't prepare a switchover
 	// NewClient returns an API client, first renewing the client certificate if
@@ -90,7 +90,8 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	// Emptied means that the passive server is new, or has lost all or most of
 	// its mail. It must not get a data-through time, because that would claim
 	// that it has all older mail, and a failover would resubmit only what came
-	// after.
+	// after. A RolledBack server can have one, since r.Through covers only its
+	// healthy mailboxes.
 	if !r.Through.IsZero() && r.Damage != replication.Emptied {
 		report.DataThrough = api.MomentAt(mail.At(r.Through))
 		addExceptions(&report, r)
@@ -119,9 +120,9 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	return b.call(ctx, "report", report, new(api.Change))
 }
 
-// quarantineReport converts the per-mailbox counts of quarantined messages to
-// their API form, which names only the first few mailboxes. It returns nil if
-// there are none.
+// quarantineReport converts a list with one entry per mailbox that has
+// quarantined mail to its API form, which counts those mailboxes and names the
+// first few. It returns nil if there are none.
 func quarantineReport(all []QuarantinedMail) *api.Quarantine {
 	quarantine := &api.Quarantine{Count: len(all)}
 	for _, d := range all {
@@ -139,8 +140,9 @@ func addExceptions(report *api.CopyReport, r Result) {
 		return
 	}
 
-	// All exceptions are counted, but only the first few are named. A zero time
-	// means unknown, so a single unknown time makes Earliest unknown too.
+	// All exceptions are counted, but only the first few are named. Earliest is
+	// the time up to which all of them are in sync. A zero time means unknown,
+	// so a single unknown time makes Earliest unknown too.
 	x := &api.Exceptions{Count: len(r.Exceptions), Earliest: mail.At(r.Through), Naming: r.Naming}
 	for _, e := range r.Exceptions {
 		named := api.Exception{Mailbox: e.Mailbox, Disabled: e.IsDisabled}

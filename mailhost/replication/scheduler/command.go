@@ -25,10 +25,10 @@ import (
 // in case that was a mistake.
 //
 // On the driver, a command reaches the service through a Unix socket that only
-// root can open. On the peer, it's first forwarded to the driver over the SSH
-// link. Commands never pass through the cluster, because it may include a
-// witness, a member that's there mainly to vote and must not be able to read
-// subjects or discard mail.
+// root can open. On the peer, it's first forwarded over the SSH link to the
+// driver's [Control.ServePeer]. Commands never pass through the cluster,
+// because it may include a witness, a member that's there mainly to vote and
+// must not be able to read subjects or discard mail.
 
 // ControlService is the RPC service name used by [Control], on both the SSH
 // link and the Unix socket.
@@ -57,7 +57,9 @@ type AdminRequest struct {
 	Action replication.Action
 }
 
-// AdminResponse is the RPC response to an [AdminRequest].
+// AdminResponse is the RPC response to an [AdminRequest]. The embedded Answer
+// is the result of a request for one user, including any failure to carry it
+// out.
 type AdminResponse struct {
 	replication.Answer
 
@@ -124,8 +126,7 @@ func (c Control) RecoverAccepted(ctx context.Context, user string) (int, error) 
 }
 
 // send sends req to the driver, which may be this server, and waits for the
-// response. If the mailbox's job couldn't carry out the request, the response's
-// Failure says why, and send returns that as an error.
+// response. It returns the response's Failure, if any, as an error.
 func (c Control) send(ctx context.Context, req AdminRequest) (result AdminResponse, err error) {
 	other, err := c.loadPeer()
 	if err != nil {
@@ -148,7 +149,8 @@ func (c Control) send(ctx context.Context, req AdminRequest) (result AdminRespon
 }
 
 // execute handles req on the driver. If the service restarts in the meantime,
-// execute resends the request, which is safe because requests are idempotent.
+// execute resends the request, which is safe because repeating it has no
+// further effect.
 func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminResponse, err error) {
 	if req.User == "" {
 		return c.readMailboxes()
@@ -159,8 +161,8 @@ func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminRes
 	}
 
 	// Retry until the service has been unreachable for restartTimeout. A call
-	// can block for a long time before it fails, so the timeout starts over
-	// after each one.
+	// only fails if it's cut short, possibly after a long wait, so the timeout
+	// starts over after each one. Other failures come back in result.Failure.
 	for reachedAt := time.Now(); time.Since(reachedAt) < restartTimeout && await.Sleep(ctx, 100*time.Millisecond); {
 		var client *rpc.Client
 		if client, err = rpc.Dial("unix", c.stateDir.Join(socketFile)); err != nil {
@@ -198,7 +200,7 @@ type executor struct {
 	execute func(context.Context, AdminRequest) (AdminResponse, error)
 }
 
-// Execute is the RPC method that handles an AdminRequest.
+// Execute is the RPC method.
 func (e executor) Execute(req AdminRequest, result *AdminResponse) (err error) {
 	*result, err = e.execute(e.ctx, req)
 	return err
@@ -221,6 +223,8 @@ func (p *Pair) serveControlSocket(ctx context.Context, dir statedir.Dir) (net.Li
 	go func() {
 		defer listener.Close()
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			// ServeCalls calls cancel if the client disconnects, which
+			// withdraws its request.
 			ctx, cancel := context.WithCancel(ctx)
 			go sshlink.ServeCalls(conn, ControlService, executor{ctx: ctx, execute: p.submitRequest}, cancel)
 		}

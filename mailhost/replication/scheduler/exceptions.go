@@ -68,7 +68,8 @@ func (a *account) hasVanished(passive side) bool {
 	wasSeenSinceJob := a.hadFiles[passive] && !a.checkpoint.NeedsReseed // a reseed moves the files away on purpose
 	hadFiles := a.checkpoint.Fingerprints.IsKnown() || wasSeenSinceJob
 	// The message counts date from the last verified sync, when the servers
-	// matched, so either side's will do.
+	// matched, so either side's will do. IsBeingRemoved means that the user was
+	// removed, and we're about to archive the passive mailbox.
 	hadMail := a.checkpoint.Copies[local].Messages > 0 && !a.checkpoint.IsBeingRemoved
 	isOnlyOnActive := a.fingerprints[passive.Other()] != 0 && a.fingerprints[passive] == 0
 	return hadFiles && hadMail && isOnlyOnActive
@@ -120,8 +121,9 @@ func (p *Pair) updateDamage(passive side, now time.Time) {
 	p.damage = found
 }
 
-// storeDamage writes p.damage to damageFile if it has changed. Jobs don't use
-// p.damage, so no lock is needed.
+// storeDamage writes p.damage to damageFile if it has changed. It's called at
+// the end of a round, before reporting to the cluster. Jobs don't use p.damage,
+// so no lock is needed.
 func (p *Pair) storeDamage() error {
 	if p.damage.FoundAt.Equal(p.storedDamage.FoundAt) && slices.Equal(p.damage.Mailboxes, p.storedDamage.Mailboxes) {
 		return nil
@@ -144,9 +146,10 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 	}
 	p.updateDamage(passive, r.summarizedAt)
 
-	// Find each mailbox's data-through time. earliest covers them all,
-	// including the exceptions, so whichever mailbox a name points to is in
-	// sync up to then. It's zero if any time is unknown.
+	// Find each mailbox's data-through time. earliest starts at the current
+	// time (r.summarizedAt) and covers them all, including the exceptions, so
+	// whichever mailbox a name points to is in sync up to then. It's zero if
+	// any time is unknown.
 	times := map[string]time.Time{}
 	earliest, latest := r.summarizedAt, time.Time{}
 	for user, a := range p.accounts {
@@ -164,6 +167,7 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 	var healthyTimes []time.Time
 	for _, user := range slices.Sorted(maps.Keys(times)) {
 		a, through := p.accounts[user], times[user]
+		// After a failed job, only a disabled account can still be unchanged.
 		hasFailed := a.err != nil && !a.isUnchanged()
 		// A mailbox may trail the most up-to-date one by slowThreshold, plus
 		// the time that we deliberately wait between its jobs.
@@ -176,10 +180,10 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 
 		// A name that has moved since earliest may have had mail delivered to a
 		// mailbox that's behind, so a failover must resubmit its mail from
-		// earliest. The third case arranges that by leaving the name out of
-		// both lists, which makes the cluster use the oldest time in r. That's
-		// always earliest, because every mailbox's time goes into either
-		// r.Through or an exception.
+		// earliest. If it isn't an exception, we arrange that by leaving it out
+		// of r.Healthy too. For a name in neither list, the cluster uses the
+		// oldest time in r. That's always earliest, because every mailbox's
+		// time goes into either r.Through or an exception.
 		switch {
 		case isException && hasMoved:
 			r.Exceptions = append(r.Exceptions, Exception{Mailbox: user, Through: earliest, IsDisabled: a.isDisabled()})

@@ -15,11 +15,14 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// Each server needs the other's address, and the list of folders that are
-// purged outside of Dovecot. They exchange both in a greeting, which the driver
-// sends on every new connection, and either server sends when an administrator
-// changes the list. The newer list wins, so a replaced server gets it back from
-// the survivor.
+// Both servers need the list of folders that are purged outside of Dovecot.
+// They exchange their lists in a greeting, which the driver sends on every new
+// connection, and either server sends when an administrator changes the list.
+// The newer list wins, so a replaced server gets it back from the survivor.
+//
+// Only the driver is configured with the details of the pair, so its greeting
+// also tells the follower the driver's address and the name of the follower's
+// copy.
 //
 // The replication service and the administrator's commands, which run in a
 // separate process, both use Control for this. They share the state through
@@ -33,9 +36,9 @@ const peerFile, purgeListFile = "peer", "cleaned"
 type knownPeer struct {
 	Addr     string `json:"Addr"` // HOST:PORT of its doveadm port; its SSH server listens one port higher
 	IsDriver bool   `json:"IsDriver"`
-	// Follower is the cluster's name for the follower's copy of the mailboxes.
-	// The follower needs it to ask the cluster about activations by itself (see
-	// follower.go).
+	// Follower names the follower's database copy, and is the same on both
+	// servers. The follower needs it to ask the cluster about activations by
+	// itself (see follower.go).
 	Follower CopyID `json:"Follower"`
 }
 
@@ -49,7 +52,7 @@ type PurgeList struct {
 // Greeting is the RPC request in which one server introduces itself to the
 // other. IsDriver says whether the sender is the driver, Cleaned is the
 // sender's purge list, and Follower is as in knownPeer. The field names are
-// part of the protocol.
+// part of the protocol, so they can't be changed.
 type Greeting struct {
 	IsDriver bool
 	Port     int // the sender's doveadm port
@@ -83,8 +86,7 @@ func (c Control) SetPurgedFolders(ctx context.Context, names []string) error {
 }
 
 // greet sends a Greeting to the other server. Afterwards, both have the newer
-// of their two purge lists. It borrows restartTimeout, the time that commands
-// wait for an unreachable service, as its time limit.
+// of their two purge lists.
 func (c Control) greet(ctx context.Context, other knownPeer) error {
 	ctx, cancel := context.WithTimeout(ctx, restartTimeout)
 	defer cancel()
@@ -144,10 +146,10 @@ type peerCalls struct {
 	from    string
 }
 
-// Greet handles the other server's greeting. It responds with this server's
-// purge list in own, and keeps the newer of the two lists. If the sender is the
-// driver, Greet also saves its address. The driver doesn't need to do the same,
-// since it has the follower's address in its configuration.
+// Greet handles the other server's greeting. It responds in own with the purge
+// list that this server had before, and keeps the newer of the two. If the
+// sender is the driver, Greet also saves the driver's address and the
+// follower's copy name in peerFile.
 func (p peerCalls) Greet(g Greeting, own *PurgeList) error {
 	dir := p.control.stateDir
 	err := files.MakeDir(string(dir))

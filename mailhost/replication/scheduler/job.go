@@ -14,8 +14,9 @@ type replicator interface {
 	Replicate(context.Context, replication.Request) replication.Result
 }
 
-// account is the scheduler's state for one mailbox. The running job reports its
-// progress to meter. The fields after meter are guarded by Pair.mu.
+// account is the scheduler's state for one mailbox. The first three fields need
+// no lock, and the rest are guarded by Pair.mu. The running job reports its
+// progress to meter.
 type account struct {
 	user       string
 	replicator replicator
@@ -26,9 +27,10 @@ type account struct {
 	isUnlisted bool // missing from Dovecot's latest user list
 
 	// Set by each survey (survey.go). The arrays are indexed by side. hadFiles
-	// lets hasVanished tell lost files from ones that never existed.
+	// lets hasVanished tell lost files from ones that never existed, and a
+	// successful job clears it.
 	fingerprints fingerprints
-	hadFiles     [2]bool // a survey since the last successful job found the files, or found their disk unmounted
+	hadFiles     [2]bool // a survey found the files, or found their disk unmounted
 	isUnmounted  [2]bool // a disk that may hold the mailbox's files isn't mounted
 
 	// The user database can point a username at a different mailbox at any
@@ -39,7 +41,7 @@ type account struct {
 
 	unchangedInActivation uint64 // last activation in which a round found the mailbox still in sync (isUnchanged)
 
-	// Set by startJob for the current or latest job.
+	// Set by startJob for the current or latest job. endJob clears isRunning.
 	isRunning         bool
 	startedAt         time.Time
 	startFingerprints fingerprints
@@ -55,10 +57,9 @@ type account struct {
 	endedAt         time.Time
 	locatedAt       time.Time     // when a job last looked up the mailbox's paths on both servers
 	backoff         time.Duration // delay before the next job, unless a fingerprint change triggers one
-	// comparedAfter is a cluster log time, which we report at the end of a
-	// switchover. A job compared the two servers after that time, and saw all
-	// mail delivered before it. A later successful job that may have missed a
-	// delivery leaves it unchanged, and an unsuccessful one resets it to zero.
+	// comparedAfter is the cluster's log time just before the last job that is
+	// certain to have seen every earlier delivery. We report it at the end of a
+	// switchover. An unsuccessful job resets it to zero.
 	comparedAfter mail.Time
 	failsSlowly   bool // a job took a long time to fail, and none has succeeded since
 
@@ -134,7 +135,7 @@ func (p *Pair) buildRequest(a *account, kind priority, current round) replicatio
 
 		// A reseed empties the passive mailbox and erases the evidence of
 		// damage, so it has to wait until the cluster has received a report
-		// made after the job that found the damage.
+		// made after the last job ended.
 		MayReseed:   a.checkpoint.NeedsReseed && a.endedAt.Before(p.reportedAt),
 		MayPostpone: kind != bulk && !current.waitsForJobs(),
 		IsSwitching: current.isSwitching,
@@ -148,6 +149,10 @@ func (a *account) endJob(r replication.Result, started round, isInterrupted bool
 	a.isRunning, a.endedAt = false, time.Now()
 	a.checkpoint, a.state, a.err, a.failedOnBadFile = r.Summary, r.State, r.Err, r.IsBadFile
 
+	// IsLocated means that the job looked up the paths on both servers, or
+	// found that one of them doesn't know the user. That postpones the next
+	// routine lookup. IsPathVerified means that no mail can be arriving at a
+	// path that our surveys don't cover.
 	if r.IsLocated {
 		a.locatedAt = started.began
 	}
@@ -161,14 +166,14 @@ func (a *account) endJob(r replication.Result, started round, isInterrupted bool
 		a.comparedAfter = started.logTime
 	}
 
-	// A job that finds an initial sync to be large returns Postponed, if the
-	// request allows it (MayPostpone). The mailbox then keeps bulk priority
-	// until the checkpoint records a verified push to the passive server
-	// (IsRecorded).
 	a.recordProgress()
 	if r.State == replication.Done {
 		a.hadFiles, a.maxCopied = [2]bool{}, 0
 	}
+	// A job that finds an initial sync to be large returns Postponed, if the
+	// request allows it (MayPostpone). The mailbox then keeps bulk priority
+	// until the checkpoint records a verified push to the passive server
+	// (IsRecorded).
 	isLarge := a.needsBulkSync || r.State == replication.Postponed
 	a.needsBulkSync = isLarge && !a.checkpoint.Copies[started.passive].IsRecorded && !a.isDisabled()
 

@@ -12,11 +12,14 @@ import (
 )
 
 // This file tracks the progress of running jobs. A sync can take days, so jobs
-// have an idle timeout rather than a deadline. Each account has one meter,
-// which all of its jobs update in turn. Starting a job resets the meter's
-// StallDuration and HasTransferred, but its Size and Copied carry over. Those
-// two measure the initial sync in bytes, and tell administrators how far
-// seeding has got. Copied counts all sync traffic, so it can exceed Size.
+// have an idle timeout rather than a deadline.
+//
+// Each account has one meter, which all of its jobs update in turn. Its
+// StallDuration and HasTransferred describe the current job, while Size and
+// Copied carry over, and tell administrators how far seeding has got. An
+// initial sync sets them to the mailbox's size in bytes on the active and
+// passive server, respectively. All sync traffic is then added to Copied, so it
+// can exceed Size.
 
 // rateWindow is the minimum period over which the seeding rate is averaged,
 // once seeding has run that long.
@@ -51,7 +54,7 @@ func replicateUntilStalled(ctx context.Context, r replicator, request replicatio
 // if there's nothing to report. This is normally the result of the last job
 // that finished, even while another is running. But a running job is reported
 // as slow if it has stalled for slowThreshold or, during a switchover, has run
-// that long at all.
+// that long at all. Pair.mu must be held.
 func (a *account) failureToReport(isSwitching bool) Failure {
 	lastResult := Failure{Mailbox: a.user, State: a.state, Err: a.err}
 	slow := Failure{Mailbox: a.user, State: replication.Failed, Err: errSlow}
@@ -69,19 +72,19 @@ func (a *account) failureToReport(isSwitching bool) Failure {
 	case a.meter.StallDuration() > slowThreshold, isSwitching && age > slowThreshold:
 		return slow
 	case isCopying && !isSwitching && !a.failedOnBadFile:
-		// The retry is transferring data and has outlasted a brief failure
-		// (failureGracePeriod). It may run for hours, so stop reporting the
-		// previous error. The exception is a file that Dovecot couldn't copy,
-		// since the retry is likely to fail on it again.
+		// The job is transferring data, and has run for too long to be just
+		// another brief failure. It may take hours, so stop reporting the
+		// previous job's error, if any. The exception is a file that Dovecot
+		// couldn't copy, since this job is likely to fail on it too.
 		return Failure{}
 	}
 	return lastResult
 }
 
 // recordProgress records whether the job that just finished got more than 1 MiB
-// further with the initial sync than any earlier job. Seeding keeps waiting for
-// a mailbox whose jobs fail but make progress, unlike one that keeps failing at
-// the same point.
+// further with the initial sync than any job since the last successful one.
+// Seeding keeps waiting for a mailbox whose jobs fail but make progress, unlike
+// one that keeps failing at the same point.
 func (a *account) recordProgress() {
 	copied := min(a.meter.Copied.Load(), a.meter.Size.Load())
 	a.madeProgress = copied > a.maxCopied+1<<20
@@ -99,16 +102,16 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 	// time estimate would be meaningless.
 	measured, isWorking := 0, false
 	for _, a := range p.accounts {
-		// IsRecorded means that a sync of the mailbox has completed, and is
-		// cleared when a reseed starts. Emptied means that the passive server
-		// has since lost all of that mail. SeedSize, below, is the mailbox's
-		// size at its initial sync.
+		// A mailbox is done once a sync has completed (IsRecorded, which a
+		// reseed clears), unless the passive server has since lost all of its
+		// mail.
 		isDone := a.checkpoint.Copies[passive].IsRecorded && a.passiveDamage(passive) != replication.Emptied
 		if a.isDisabled() || isDone && p.seeded[passive] {
 			continue
 		}
 		s.Mailboxes++
 
+		// After the initial sync, use the size that it saved in the checkpoint.
 		size, copied := a.meter.Size.Load(), a.meter.Copied.Load()
 		switch {
 		case isDone:

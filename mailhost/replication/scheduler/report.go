@@ -15,8 +15,9 @@ import (
 // Result describes the state of the passive server's mailboxes after a round.
 type Result struct {
 	IsPeerActive bool // the passive server described here is the local one
-	Mailboxes    int
-	Waiting      int // mailboxes that haven't failed, but were never synced or are over a minute behind
+	// Mailboxes counts all accounts, including disabled ones.
+	Mailboxes int
+	Waiting   int // mailboxes that haven't failed, but were never synced or are more than slowThreshold (a minute) behind
 	// Through is the data-through time: the passive server has all mail that
 	// the Healthy mailboxes received before this time. It is zero if no mailbox
 	// is healthy.
@@ -37,22 +38,25 @@ type Result struct {
 	IsSeeded bool
 	// Seeding is the progress of any initial syncs, or zero if there are none.
 	Seeding api.Seeding
-	// FinalPhaseDeadline and CatchUpDeadline tell the cluster that this round
-	// has ended that phase of a switchover, by repeating the deadline that the
-	// cluster set for it. Otherwise they're zero. Pair.synchronize sets them
-	// and Compared.
+	// FinalPhaseDeadline and CatchUpDeadline are zero unless this round has
+	// ended that phase of a switchover. Pair.synchronize then sets the field to
+	// the cluster's deadline for the phase, which tells the cluster that it's
+	// over.
 	FinalPhaseDeadline mail.Time
 
 	CatchUpDeadline mail.Time
 	// Compared records when Dovecot last compared each mailbox's two copies, so
-	// that older mail needn't be resubmitted. It's only set along with
-	// FinalPhaseDeadline.
+	// that older mail needn't be resubmitted. Pair.synchronize sets it only
+	// along with FinalPhaseDeadline.
 	Compared []api.ComparedMailbox
 
 	StaleSubscriptions int // number of mailboxes whose folder subscriptions couldn't be replicated
 
-	Failed []Failure // excludes disabled accounts
-	Err    error     // why the whole round failed; if set, Failed is empty
+	// Failed lists the enabled mailboxes whose job failed or is too slow. It
+	// can overlap with both Healthy and Exceptions, which say how up to date
+	// each mailbox is.
+	Failed []Failure
+	Err    error // why the whole round failed; if set, Failed is empty
 
 	summarizedAt time.Time
 }
@@ -74,6 +78,10 @@ type QuarantinedMail struct {
 
 // summarize builds the Result of a round. If roundErr is non-nil, it's reported
 // instead of the individual mailboxes' failures.
+//
+// Besides listing problems, summarize uses the counts in seedStats to decide
+// whether the passive server as a whole is seeded, or should be treated as
+// empty.
 func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -104,8 +112,6 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		// A new user on a seeded server gets some time for the first sync
 		// before counting as waiting.
 		isNewUser := p.seeded[passive] && time.Since(a.knownSince) < slowThreshold
-		// A job that's still running counts as failed if it has stalled or,
-		// during a switchover, is just slow.
 		switch failure := a.failureToReport(roles.isSwitching()); {
 		case failure.Err != nil:
 			r.Failed = append(r.Failed, blameMassLoss(loss, failure))
@@ -126,7 +132,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		// PushActivation is the activation of the last sync, or zero if there was none.
 		case a.checkpoint.PushActivation == 0:
 			stats.neverSynced++
-		default: // already seeded
+		default: // already seeded, even if it has been rolled back since
 			// The checkpoint's message counts date from the last sync, when
 			// both sides matched, so either side will do.
 			if a.checkpoint.Copies[local].Messages > 0 {

@@ -45,12 +45,11 @@ func (r round) waitsForJobs() bool { return r.length == 0 }
 // error only if the whole round failed. Failures of individual mailboxes are
 // recorded in their accounts.
 func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) error {
-	// A switchover's final round leaves a record in p.closedRound if it
-	// completed with all users disconnected. That lets the first round after
-	// the switchover exempt mailboxes from the UID bump. No later round may use
-	// the record, so take it and clear it. Leave it in place during the final
-	// phase, though, since another round can start before the cluster has acted
-	// on our report.
+	// p.closedRound records that a round completed while the active server was
+	// closed to users and had no sessions. It lets the first round after a
+	// switchover exempt mailboxes from the UID bump (see uidbump.go). No later
+	// round may use it, so clear it unless we're still in the same final phase,
+	// where another round can start before the cluster has acted on our report.
 	lastClosed := p.closedRound
 	if staysClosed := roles.FinalPhaseDeadline != 0 && roles.Activation == lastClosed.activation; !staysClosed {
 		p.closedRound = closedRound{}
@@ -67,15 +66,15 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	// p.accounts is nil until a round first fills it in.
 	isFirstRound := p.accounts == nil
 	// A newly installed driver doesn't know about disabled accounts, which
-	// Dovecot may not list, so start with the peer's saved list of mailboxes
-	// (its roster).
+	// Dovecot may not list, so add those in the peer's saved list of mailboxes
+	// (its roster). adoptRoster sets p.hasAdoptedRoster once it succeeds.
 	if err == nil && p.usesFingerprints && !p.hasAdoptedRoster {
 		err = p.adoptRoster(ctx)
 	}
-	// If err is set, the round will fail, but its report still needs a list of
-	// users. An active peer may be down, so use the list that we already have,
-	// loading it from disk if necessary. If the local server is active, we can
-	// still ask it, so that new users are included.
+	// If err is set, the round will fail, but its report still needs
+	// p.accounts. An active peer may be down, so use the accounts that we have,
+	// loading them from disk if necessary. If the local server is active, ask
+	// it before failing, so that new users are included.
 	if err != nil && current.active == peer {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -117,9 +116,8 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 
 // checkUsers looks for user database changes that fingerprints can't reveal. In
 // either phase of a switchover, it looks for users who are missing from the
-// passive server, which would bounce their mail once it's active. It also looks
-// for names that now point to another mailbox and, once per checkInterval,
-// deletes the expired archives of removed users.
+// passive server, which would bounce their mail once it's active. Once per
+// checkInterval, it also deletes the expired archives of removed users.
 func (p *Pair) checkUsers(ctx context.Context, all []*account, current round) {
 	// The order matters. checkPassiveUsers forces a job by setting an account's
 	// pathDoubtedAt, which has no effect if verifyLocations has already verified
@@ -127,10 +125,10 @@ func (p *Pair) checkUsers(ctx context.Context, all []*account, current round) {
 	if current.isSwitching {
 		p.checkPassiveUsers(ctx, all, current)
 	}
-	// If the last report listed mailboxes that are behind (exceptions), another
-	// username may since have been pointed at one of them. That name's
-	// fingerprints would still come from its old mailbox, so we would wrongly
-	// report it as in sync (see verify.go).
+	// Look for names that now point to another mailbox. That only matters if
+	// the last report listed mailboxes that are behind (exceptions). A name
+	// that moved to one of them would still have its old mailbox's
+	// fingerprints, so we would wrongly report it as in sync (see verify.go).
 	if p.hasExceptions {
 		p.verifyLocations(ctx, all, current)
 	}
@@ -142,8 +140,8 @@ func (p *Pair) checkUsers(ctx context.Context, all []*account, current round) {
 }
 
 // prepareServers announces the roles to both servers. In a switchover's final
-// round, it also disconnects the active server's users and reports whether all
-// their sessions are gone. In any other round, hasNoSessions is false.
+// phase, it also disconnects the active server's users and reports whether all
+// their sessions are gone. At any other time, hasNoSessions is false.
 func (p *Pair) prepareServers(ctx context.Context, roles Roles) (hasNoSessions bool, err error) {
 	if err := p.announceRole(ctx, local, roles); err != nil {
 		return false, err

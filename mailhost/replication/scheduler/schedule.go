@@ -12,11 +12,16 @@ import (
 // A round starts jobs for current.length, and then drops what's left in its
 // queues. The next round chooses again. If the length is zero
 // (current.waitsForJobs), as in SynchronizeOnce and a switchover's final phase,
-// the round lasts until all its jobs have finished.
+// the round lasts until all jobs have finished.
 //
 // A mailbox that fails, or has no fingerprints to reveal changes, is polled
-// with jobs. The delay between them, account.backoff, starts at a quarter of a
-// round and roughly doubles each time.
+// with jobs. The delay between them, account.backoff, grows with each job: 1/4
+// of a round, then 3/4, 7/4 and so on, up to maxBackoff.
+//
+// A mailbox's first job in an activation compares every message, which would
+// slow down the users who are reconnecting. Those jobs are postponed for a
+// short time after a switchover, and while many mailboxes are having their UIDs
+// bumped by a first login (see loginstorm.go).
 
 const (
 	// slowThreshold is how long a mailbox can lag, or its job can stall, before
@@ -51,23 +56,23 @@ type jobEnd struct {
 
 type queues [numPriorities][]*account
 
-// chooseJobs returns the mailboxes that need a job, with the longest-waiting
-// ones first. It also advances the data-through time of unchanged mailboxes.
+// chooseJobs returns the mailboxes that need a job. Each queue starts with
+// those whose last job began longest ago. It also advances the data-through
+// time of unchanged mailboxes.
 func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	// Just after a switchover, hold back the jobs that can wait, so that they
-	// don't slow down the users' logins.
-	isHeld := p.areUsersReconnecting(len(all), current)
+	justSwitched := p.areUsersReconnecting(len(all), current)
 
 	var disabled, bumped []*account
 	for _, a := range all {
 		// A mailbox is watched if its fingerprints can be relied on to reveal
 		// changes. It then only needs a job for a real change, which is urgent.
 		isWatched := a.err == nil && a.fingerprints.IsKnown()
-		// A new failure is urgent too, unless it needs a full reseed. Normally,
-		// only the first two failures in a row count as new.
+		// A failure is urgent too while its backoff is less than a round,
+		// unless the mailbox needs a full reseed. That normally covers the
+		// first two failures in a row.
 		isNewFailure := a.err != nil && a.backoff < current.length
 		shouldRetrySoon := isNewFailure && !a.checkpoint.NeedsReseed
 		isUrgent := isWatched || shouldRetrySoon
@@ -87,13 +92,12 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 			// fingerprints can't reveal, such as lost message files. Skip it if
 			// the round would have to wait for it.
 			a.checkpoint.Through, a.unchangedInActivation = current.began, current.activation
-			if a.isCheckDue(current.began) && current.length > 0 && !isHeld {
+			if a.isCheckDue(current.began) && current.length > 0 && !justSwitched {
 				q[background] = append(q[background], a)
 			}
 		case a.awaitsDelivery(current):
 			// A delivery may still be in progress. Wait until it must have
-			// finished, then run a single job. The data-through time doesn't
-			// advance until then.
+			// finished, then run a single job.
 		case a.isDisabled() && a.fingerprints == a.startFingerprints:
 			// The fingerprints haven't changed since the last job started, so
 			// there's no sign that the account has been re-enabled. It can wait
@@ -110,13 +114,12 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 			if time.Since(a.endedAt) >= a.backoff {
 				q[bulk] = append(q[bulk], a)
 			}
-		case isHeld && isWatched && a.checkpoint.PushActivation != current.activation:
-			// Hold off. The first job in an activation compares every message,
-			// which would slow down the reconnecting users.
+		case justSwitched && isWatched && a.checkpoint.PushActivation != current.activation:
+			// This would be its first job in the activation, so let the users
+			// reconnect.
 		case a.changedByUIDBump(current):
 			// The change looks like the UID bump of a user's first login in
-			// this activation. If many users are logging in, these jobs wait
-			// until the rush is over (see loginstorm.go).
+			// this activation.
 			bumped = append(bumped, a)
 		case isUrgent && wasSynced:
 			q[urgent] = append(q[urgent], a)
@@ -147,18 +150,19 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 //
 // A job would be useful only if that delivery stored a message without updating
 // the index, which is rare. Waiting holds back the reported data-through time,
-// so we wait at most a few rounds, and not at all in either phase of a
-// switchover.
+// so we stop once that's maxRounds old, and don't wait at all in either phase
+// of a switchover.
 func (a *account) awaitsDelivery(current round) bool {
 	const maxRounds = 3
 	hasWaited := current.began.Sub(a.checkpoint.Through) >= maxRounds*current.length
 	return a.matchesCheckpoint() && !hasWaited && !current.isSwitching
 }
 
-// runJobs runs the jobs in q until all have finished or the round's time is up.
-// startJob takes a slot in p.slotsInUse, and runJobs frees it when the job
-// ends, possibly in a later round. Only the goroutine that calls runJobs uses
-// the slots, so they need no lock.
+// runJobs runs the jobs in q until the round's time is up or no jobs are left,
+// counting those carried over from earlier rounds. startJob takes a slot in
+// p.slotsInUse, and runJobs frees it when the job ends. Only the goroutine that
+// calls runJobs uses the slots, so they need no lock. Canceling ctx interrupts
+// the jobs, and runJobs sees them end as usual.
 //
 // A failed job is recorded in its account and doesn't affect the others. If the
 // peer stops responding, runJobs stops starting jobs and returns an error.

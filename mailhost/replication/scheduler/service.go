@@ -53,9 +53,8 @@ type Pair struct {
 	// forbidsBumpExemptions is set if Dovecot's settings make exemptions
 	// unsafe, or couldn't be read.
 	forbidsBumpExemptions bool
-	// loginStorm tracks the wave of first logins in an activation.
-	loginStorm loginStorm
-	switchedAt time.Time // when the last switchover finished
+	loginStorm            loginStorm
+	switchedAt            time.Time // when the last switchover finished
 
 	// Jobs (schedule.go).
 	running       sync.WaitGroup
@@ -68,9 +67,8 @@ type Pair struct {
 	wasClean   bool      // the last round had no failures, and no exceptions that need fixing
 	// failingSince is the end of the first failed round after a clean one. It
 	// starts at zero, so failures at startup get no grace period.
-	failingSince  time.Time
-	hasExceptions bool // the last result had exceptions; see checkUsers
-	// seeded records, by side, whether the server has the users' existing mail.
+	failingSince         time.Time
+	hasExceptions        bool // the last result had exceptions, so checkUsers must verify the mailboxes' paths
 	seeded               seededServers
 	damage, storedDamage knownDamage // current value, and the one in damageFile
 
@@ -105,11 +103,12 @@ type Roles struct {
 	// users are still connected. It is zero outside that phase.
 	CatchUpDeadline mail.Time `json:"-"`
 	// LogTime is the time of the cluster's latest log entry. Every delivery
-	// with an earlier timestamp has finished.
+	// with an earlier timestamp has finished, although a job can still miss one
+	// that Dovecot hasn't indexed (see replication.Result.SawAllDeliveries).
 	LogTime mail.Time `json:"-"`
 	// Source is the server to sync from: the active one or, if neither is
-	// active, the one that was active last. It's set by the service, not by the
-	// Boundary.
+	// active, the one that was active last. The Boundary leaves it unset, and
+	// readRoles fills it in.
 	Source side `json:"Source"`
 }
 
@@ -133,8 +132,9 @@ const (
 	// connections within seconds, a new certificate reloads both servers, and a
 	// new user's initial sync takes a moment.
 	failureGracePeriod = 15 * time.Second
-	// maxClosedTime limits how long a switchover locks users out if the service
-	// dies. The cluster will have stopped waiting by then.
+	// maxClosedTime limits how long a switchover's final phase locks users out,
+	// in case the service dies. Later rounds don't extend it, since the cluster
+	// will have stopped waiting by then.
 	maxClosedTime = 2 * time.Minute
 	// reopenDelay is how long the formerly active server remains closed after a
 	// switchover, to give load balancers time to redirect users.
@@ -166,6 +166,7 @@ func (p *Pair) Run(ctx context.Context, interval time.Duration) error {
 		if err != nil {
 			p.Logger.Warn("cannot query the cluster for the active copy, will retry", "error", err)
 		}
+		// After an error, continue with the last known roles if there are any.
 		if roles.Activation == 0 {
 			await.Sleep(ctx, 5*rolesInterval)
 			continue
@@ -184,6 +185,8 @@ func (p *Pair) Run(ctx context.Context, interval time.Duration) error {
 // until the cluster ends that phase.
 func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval time.Duration) {
 	ctx, cancel := context.WithCancel(ctx)
+	// The loop below only returns once ctx is canceled, either by the caller or
+	// because watchRoles has returned. That stops the jobs too.
 	defer p.running.Wait()
 
 	var latest atomic.Pointer[Roles]
@@ -235,9 +238,9 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 			p.resetBackoffs()
 		}
 
-		// r repeats the catch-up deadline only once the catch-up is over. Until
-		// then, an administrator or a shutdown is waiting for it, so run rounds
-		// more often.
+		// synchronize copies the deadline into r once the catch-up is over.
+		// Until then, an administrator or a shutdown is waiting for it, so run
+		// rounds more often.
 		delay := interval
 		if r.CatchUpDeadline != roles.CatchUpDeadline {
 			delay = min(interval, rolesInterval)
@@ -251,10 +254,10 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 	}
 }
 
-// watchRoles polls the cluster and keeps latest up to date, apart from Source,
-// which it leaves unset. It returns when the activation or FinalPhaseDeadline
-// changes, or ctx is done. A change to CatchUpDeadline only signals wake,
-// because it must not interrupt a long job.
+// watchRoles polls the cluster and keeps latest up to date, apart from Source.
+// It returns when the activation or FinalPhaseDeadline changes, or ctx is done.
+// A change to CatchUpDeadline only signals wake, because it must not interrupt
+// a long job.
 func (p *Pair) watchRoles(ctx context.Context, latest *atomic.Pointer[Roles], wake chan<- struct{}) {
 	for await.Sleep(ctx, latest.Load().pollInterval()) {
 		polled, err := p.Boundary.Roles(ctx)
@@ -268,6 +271,7 @@ func (p *Pair) watchRoles(ctx context.Context, latest *atomic.Pointer[Roles], wa
 		}
 
 		before := latest.Swap(&polled)
+		// We're the only sender, so the send can't block if wake is empty.
 		if before.CatchUpDeadline != polled.CatchUpDeadline && len(wake) == 0 {
 			wake <- struct{}{}
 		}
@@ -344,9 +348,8 @@ func (p *Pair) open(ctx context.Context) (both *dovecots, release func(), err er
 	if err := statedir.Store(dir, peerFile, other); err != nil {
 		p.Logger.Warn("cannot save peer address", "error", err)
 	}
-	// On each new SSH connection (both.link), tell the peer who we are, and
-	// agree on the list of folders that are purged outside Dovecot (see
-	// greeting.go).
+	// On each new SSH connection, tell the peer who we are, and agree on the
+	// list of folders that are purged outside Dovecot (see greeting.go).
 	both.onConnect = func(ctx context.Context) {
 		if err := control.greet(ctx, other); err != nil {
 			p.Logger.Warn("cannot exchange the list of externally purged folders with the peer", "error", err)
@@ -363,6 +366,7 @@ func (p *Pair) open(ctx context.Context) (both *dovecots, release func(), err er
 func (p *Pair) attach(both servers, disk statedir.Files) {
 	files := &statedir.Buffer{Disk: disk, Durable: []string{damageFile, replication.RemovedUsersFile}}
 	p.servers, p.files = both, files
+	// There is room for every running job, so that a job never blocks on exit.
 	p.ended = make(chan jobEnd, maxJobs[urgent]+maxJobs[background]+maxJobs[bulk])
 	p.seeded = statedir.Load[seededServers](files, seededFile)
 	p.damage = statedir.Load[knownDamage](files, damageFile)
@@ -384,12 +388,13 @@ func stateDirFor(l dovecot.Layout) statedir.Dir {
 	return statedir.Dir(filepath.Join(l.StateDir, "mailboxes"))
 }
 
+// rolesFile holds the last known roles, without the deadlines or LogTime.
 const rolesFile = "roles"
 
-// readRoles fetches the roles from the cluster and updates p.closedUntil to
-// match. If the request fails, it returns the error along with the last known
-// roles, which may be zero. It's safe to continue with those, because jobs
-// confirm the roles before any step that could harm an active server.
+// readRoles fetches the roles from the cluster, saves them and updates
+// p.closedUntil to match. Even on error, it returns the last known roles, which
+// may be zero. It's safe to continue with those, because jobs confirm the roles
+// before any step that could harm an active server.
 func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 	known := statedir.Load[Roles](p.files, rolesFile)
 	roles, err := p.Boundary.Roles(ctx)
@@ -446,8 +451,8 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 		}
 	}
 	if r.FinalPhaseDeadline != 0 {
-		// Tell the cluster when each mailbox's copies were last compared. Mail
-		// delivered before then needn't be resubmitted.
+		// Mail that was delivered before a mailbox's copies were last compared
+		// needn't be resubmitted.
 		r.Compared = p.listCompared(r)
 	}
 

@@ -28,8 +28,9 @@ const (
 	// during a switchover. It's much shorter than the usual rolesInterval,
 	// because users are waiting on every step.
 	switchInterval = 50 * time.Millisecond
-	// drainTime is the delay before closing the active server. It lets load
-	// balancers stop sending users there, and lets logins in progress finish.
+	// drainTime is the delay before the final round, which closes the active
+	// server. It lets load balancers stop sending users there, and lets logins
+	// in progress finish.
 	drainTime = 750 * time.Millisecond
 
 	// backlogThreshold is the longest that a job can take during the catch-up
@@ -75,16 +76,18 @@ func (a *account) needsCatchUp(catchUpBegan time.Time) bool {
 		return false
 	case a.failsSlowly, a.needsBulkSync, a.isRunning && time.Since(a.startedAt) > slowThreshold:
 		// The mailbox's jobs take a long time to fail, it's in a large initial
-		// sync, or its current job has run for over a minute. We report it as
-		// failed, and the cluster decides whether to go ahead with the
-		// switchover.
+		// sync, or its current job has run for over a minute. Our report lists
+		// it as failed (failureToReport), and the cluster decides whether to go
+		// ahead with the switchover.
 		return false
 	case a.err != nil:
-		// The last job failed. Wait for one retry during the catch-up, in case
-		// the administrator has just fixed the problem.
+		// The last job failed. If that was before the catch-up, wait for one
+		// retry, in case the administrator has just fixed the problem.
 		return a.endedAt.Before(catchUpBegan)
 	case a.checkpoint.Through.Before(catchUpBegan):
 		return true
+	// The mailbox has been in sync during the catch-up, so another job is only
+	// worth waiting for if it turns out to be long.
 	case a.isRunning:
 		return time.Since(a.startedAt) > backlogThreshold
 	}
@@ -119,13 +122,15 @@ func (p *Pair) checkPassiveUsers(ctx context.Context, accounts []*account, curre
 }
 
 // listCompared returns the healthy mailboxes whose two copies a job has had
-// Dovecot compare. That's stronger evidence than an unchanged fingerprint. Each
-// entry has the account's comparedAfter time, which is on the cluster's clock.
-// The job saw all mail delivered before then, so that mail needn't be
+// Dovecot compare, which is stronger evidence than an unchanged fingerprint.
+// Each entry has the account's comparedAfter time, which is on the cluster's
+// clock. The job saw all mail delivered before then, so that mail needn't be
 // resubmitted.
 //
-// The list is sorted by name and omits any mailbox that may have lost mail. r
-// is the result of the final round.
+// The list is sorted by name. It omits any mailbox that may have lost mail, or
+// that has no comparison to rely on (a zero comparedAfter). r is the result of
+// the final round. Accounts are only removed by a round, so all of r's users
+// still have one.
 func (p *Pair) listCompared(r Result) (compared []api.ComparedMailbox) {
 	// No comparison can be trusted if the round failed or the passive server
 	// has lost mail. The same goes if Dovecot is configured to trust its
