@@ -94,7 +94,11 @@ func (c *checkpoint) lossEntries(now status, all copies, passive Side) []loss.En
 		servers[m.side] = true
 		stored[m.key()] = servers
 
-		isResubmitted := m.stamp.Repeated && !m.duplicateEntry().IsDeduplicated()
+		// Deleting a duplicate also leaves a tombstone in RemovedFolder, which
+		// duplicateEntry would take for a live copy.
+		entry := m.duplicateEntry()
+		entry.IsTombstone = !m.isLive()
+		isResubmitted := m.stamp.Repeated && !entry.IsDeduplicated()
 		if m.side != passive && isResubmitted {
 			repeatedIn[m.stamp.ID] = max(repeatedIn[m.stamp.ID], m.stamp.Activation)
 		}

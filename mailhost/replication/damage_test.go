@@ -108,6 +108,7 @@ var evaluateCases = map[string]evaluateCase{
 	"a backup has a deleted folder":              {passive: synced + " Gone/1=v Gone/2=z", edit: hasDeletedFolder, want: "|!|z"},
 	"a folder returns to the active one":         {active: synced + " Gone/1=v", edit: hasDeletedFolder, want: "||"},
 	"own mail has a removed duplicate":           {active: synced + " Expunged/2=z*$", passive: synced + " INBOX/3=z", want: "||z"},
+	"only Removed still has that duplicate":      {active: synced + " Removed/0=z*$", passive: synced + " INBOX/3=z", want: "||z"},
 	"own mail has a duplicate on its own server": {passive: synced + " INBOX/3=z INBOX/4=z*", want: "||zz*"},
 	"own mail has a later first delivery":        {active: synced + " INBOX/900=z+", passive: synced + " INBOX/3=z", want: "||z"},
 	"both have a message after a gap":            {active: synced + " New/1=v New/2=z", passive: synced + " New/2=z", want: "|v|"},
