@@ -24,7 +24,9 @@ const (
 // errors.
 func (a *mailAccess) explainFullDisk(ctx context.Context, err error) error {
 	isExplained := isSuspendedOrReseeding(err) || doveadm.HasExitCode(err, doveadm.ExitUnknownUser)
-	if err == nil || isExplained {
+	// A postponed job hasn't failed, and classify wouldn't recognize
+	// errPostponed if we wrapped it.
+	if err == nil || err == errPostponed || isExplained {
 		return err
 	}
 

@@ -113,6 +113,18 @@ func TestOnlyALargeInitialSyncIsPostponed(t *testing.T) {
 	}
 }
 
+func TestFullDiskDoesNotTurnAPostponementIntoAFailure(t *testing.T) {
+	servers := scriptedServers(func(Side, doveadm.Command) (string, error) { return `[{"FreeBytes": 1}]`, nil })
+	j := newMailbox(t, servers, checkpoint{}).newJob(Request{Meter: new(Meter)})
+
+	if err := j.explainFullDisk(t.Context(), errPostponed); classify(err) != Postponed {
+		t.Errorf("a postponed job ends with %q", err)
+	}
+	if err := j.explainFullDisk(t.Context(), broken); err == error(broken) {
+		t.Error("a real failure doesn't mention the full disk")
+	}
+}
+
 func TestLongPushRenewsItsLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMailbox(t, nil, checkpoint{})
