@@ -30,6 +30,7 @@ type Placement struct {
 // Copies are matched to members by IP address. A copy's host name is looked up
 // in DNS, but a member's address must already be numeric.
 func FindPlacement(ctx context.Context, status api.Status, member string) (p Placement) {
+	members := withoutReplaced(status.Members)
 	for _, db := range status.Databases {
 		p = Placement{Database: db}
 		for _, c := range db.Copies {
@@ -39,7 +40,7 @@ func FindPlacement(ctx context.Context, status api.Status, member string) (p Pla
 			}
 
 			addrs, _ := net.DefaultResolver.LookupHost(ctx, u.Hostname()) // an unresolvable copy matches no member
-			for _, m := range status.Members {
+			for _, m := range members {
 				switch addr, _, _ := net.SplitHostPort(m.Address); {
 				// Skip members that aren't on this copy's host.
 				case !slices.Contains(addrs, addr):
@@ -55,6 +56,23 @@ func FindPlacement(ctx context.Context, status api.Status, member string) (p Pla
 		}
 	}
 	return p
+}
+
+// withoutReplaced returns members without the retired ones whose IP address now
+// belongs to a current member. Other retired members are kept, because they
+// still identify the host of a copy that hasn't been moved or removed yet.
+func withoutReplaced(members []api.MemberInfo) []api.MemberInfo {
+	isInUse := map[string]bool{}
+	for _, m := range members {
+		if addr, _, _ := net.SplitHostPort(m.Address); m.State != api.MemberRetired {
+			isInUse[addr] = true
+		}
+	}
+
+	return slices.DeleteFunc(slices.Clone(members), func(m api.MemberInfo) bool {
+		addr, _, _ := net.SplitHostPort(m.Address)
+		return m.State == api.MemberRetired && isInUse[addr]
+	})
 }
 
 // DriftPeer identifies the other server for package drift, which compares the
