@@ -257,8 +257,8 @@ func (a *configAdditions) renumberScripts() {
 
 // postponeScripts frees up precedence 0, which runs first in Dovecot 2.4, for
 // our script. If the site uses it, every script's precedence is increased by
-// one. A script with a numeric precedence both globally and for LMTP is listed
-// twice, with the LMTP one last so that it still wins.
+// one. A script with a precedence both globally and for LMTP is listed twice,
+// with the LMTP one last so that it still wins.
 func (a *configAdditions) postponeScripts() {
 	numbered := append(a.site.find("sieve_script */precedence"), a.site.find("protocol lmtp/sieve_script */precedence")...)
 
@@ -267,7 +267,10 @@ func (a *configAdditions) postponeScripts() {
 	for _, s := range numbered {
 		precedence, err := strconv.Atoi(s.value)
 		if err != nil {
-			continue // "unlimited" stays last
+			// "unlimited" stays last. Repeat it, or the script's adjusted global
+			// precedence would override a value that was set only for LMTP.
+			later = append(later, laterScript{Name: s.sectionName(), Value: s.value})
+			continue
 		}
 		later = append(later, laterScript{Name: s.sectionName(), Value: strconv.Itoa(precedence + 1)})
 		isFirstTaken = isFirstTaken || precedence == 0
