@@ -180,9 +180,10 @@ func (h *host) resolveHosts() error {
 }
 
 // mayBeReplaced reports whether m could be a server that "host replace" has
-// locked out. Such a member isn't retired until its replacement joins, and
-// can't be told apart from any other server that's down or that no member has
-// heard from.
+// locked out. Such a member isn't retired until its replacement joins. It could
+// be any server that's down or that no member has heard from. While a saved
+// server has no member, it could even be a running one, because the old machine
+// may have booted again.
 //
 // That only happens in a pair with a witness, after an earlier run has saved
 // the servers and their permitted addresses (h.saved.MailHosts).
@@ -191,7 +192,15 @@ func (h *host) mayBeReplaced(m api.MemberInfo) bool {
 	if !hasWitness || len(h.saved.Servers) == 0 || len(h.saved.MailHosts) == 0 {
 		return false
 	}
-	return !m.IsRunning() || m.Reach != api.ReachHeard
+	return !m.IsRunning() || m.Reach != api.ReachHeard || slices.ContainsFunc(h.saved.Servers, h.lacksMember)
+}
+
+// lacksMember reports whether the cluster has no current member at the address
+// of s, either because s hasn't joined yet or because its member has moved.
+func (h *host) lacksMember(s hostconfig.Server) bool {
+	return !slices.ContainsFunc(h.status.Members, func(m api.MemberInfo) bool {
+		return m.State != api.MemberRetired && hostOf(m.Address) == s.Addr
+	})
 }
 
 // collectInternalPorts adds the internal ports and their permitted users to

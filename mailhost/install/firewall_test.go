@@ -14,14 +14,13 @@ import (
 
 func TestFirewallDoesNotReadmitAReplacedServer(t *testing.T) {
 	for name, c := range map[string]struct {
-		state      api.MemberState
-		isHeard    bool
-		isAdmitted bool
+		state   api.MemberState
+		isHeard bool
 	}{
 		"the replacement has joined":        {state: api.MemberRetired},
 		"the replacement hasn't joined yet": {state: api.MemberDown},
 		"our member has just restarted":     {state: api.MemberUp},
-		"a live member at a new address":    {state: api.MemberUp, isHeard: true, isAdmitted: true},
+		"the old server has booted again":   {state: api.MemberUp, isHeard: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newJoinedServer(t, "b")
@@ -41,8 +40,36 @@ func TestFirewallDoesNotReadmitAReplacedServer(t *testing.T) {
 
 			rules, err := system.ReadFile(hostconfig.FirewallFile)
 			s.Must(err)
-			if strings.Contains(string(rules), hosttest.PeerAddr) != c.isAdmitted || !strings.Contains(string(rules), spareAddr) {
-				t.Errorf("want %s admitted = %t, but the rules are:\n%.900s", hosttest.PeerAddr, c.isAdmitted, rules)
+			if strings.Contains(string(rules), hosttest.PeerAddr) || !strings.Contains(string(rules), spareAddr) {
+				t.Errorf("want %s admitted instead of %s, but the rules are:\n%.900s", spareAddr, hosttest.PeerAddr, rules)
+			}
+		})
+	}
+}
+
+func TestFirewallAdmitsANewAddress(t *testing.T) {
+	for name, change := range map[string]func(*testing.T, *testServer){
+		"an added member": func(t *testing.T, s *testServer) {
+			added := s.member.Status.Members[1]
+			added.ID, added.Name, added.Address = 4, "host4", net.JoinHostPort(spareAddr, "8025")
+			s.member.Status.Members = append(slices.Clip(s.member.Status.Members), added)
+			s.Must(ConfigureFirewall(t.Context(), s.options))
+		},
+		"a confirmed move": func(t *testing.T, s *testServer) {
+			s.member.Status.Members[1].Address = net.JoinHostPort(spareAddr, "8025")
+			s.member.Status.Databases[0].Copies[0].Addr = "lmtp://" + net.JoinHostPort(spareAddr, "24")
+			s.options.Confirmations = []string{hosttest.Addr, spareAddr}
+			s.Must(Connect(t.Context(), s.options))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newJoinedServer(t, "b")
+			change(t, s)
+
+			rules, err := system.ReadFile(hostconfig.FirewallFile)
+			s.Must(err)
+			if !strings.Contains(string(rules), spareAddr) {
+				t.Errorf("want %s admitted, but the rules are:\n%.900s", spareAddr, rules)
 			}
 		})
 	}
