@@ -40,16 +40,18 @@ type Usage struct {
 
 // ignoredPath matches paths that normally aren't compared, even if the admin
 // adds them to PathsFile. The exception is a table, password file or key that
-// the mail software's configuration names by its exact path, such as a password
-// file called passwd.db.
-var ignoredPath = regexp.MustCompile(strings.Join([]string{
-	// Compiled files and live databases, such as virtual.db or bayes.sqlite-wal.
-	`\.(db|lmdb|cdb|svbin|sqlite3?)(-\w+)?$`,
-	// Backups and hidden or temporary files, such as virtual~, virtual.bak2,
-	// virtual.dpkg-old, iRedMail's virtual.2024.01.31, or anything in .git.
-	`(~|#|\.(bak|backup|old|orig|save|swp|tmp)[\d._-]*|\.(dpkg|ucf)-\w+|\.20\d\d([._-]?\d\d){2,})(/|$)`, `/\.`,
-	dovecotSettingsPath.String(),
-}, "|"))
+// the mail software's configuration names, such as a password file called
+// passwd.db. See isNamedBySettings.
+var ignoredPath = regexp.MustCompile(strings.Join([]string{compiledPath.String(), backupPath.String(), dovecotSettingsPath.String()}, "|"))
+
+// compiledPath matches compiled files and live databases, such as virtual.db or
+// bayes.sqlite-wal.
+var compiledPath = regexp.MustCompile(`\.(db|lmdb|cdb|svbin|sqlite3?)(-\w+)?$`)
+
+// backupPath matches backups and hidden or temporary files, such as virtual~,
+// virtual.bak2, virtual.dpkg-old, iRedMail's virtual.2024.01.31, or anything in
+// .git.
+var backupPath = regexp.MustCompile(`(~|#|\.(bak|backup|old|orig|save|swp|tmp)[\d._-]*|\.(dpkg|ucf)-\w+|\.20\d\d([._-]?\d\d){2,})(/|$)|/\.`)
 
 // dovecotSettingsPath matches Dovecot's settings, which package drift compares
 // one by one.
@@ -79,11 +81,6 @@ func (s Scope) Excludes(name string) bool {
 
 // isNamedBySettings reports whether the mail software's configuration names a
 // path as a table, password file or key, which overrides ignoredPath.
-//
-// A wildcard only counts if the pattern itself would be ignored, as with
-// /srv/auth/*/passwd.db. Otherwise /srv/auth/* would pick up backups. It never
-// counts for Dovecot's settings, or /etc/dovecot/*.conf would pick up
-// dovecot.conf.
 func (s Scope) isNamedBySettings(name string) bool {
 	for pattern, usage := range s.Included {
 		// Skip patterns that aren't tables, password files or keys.
@@ -93,11 +90,31 @@ func (s Scope) isNamedBySettings(name string) bool {
 		if pattern == name {
 			return true
 		}
-		if ok, _ := path.Match(pattern, name); ok && ignoredPath.MatchString(pattern) && !dovecotSettingsPath.MatchString(name) {
+		if ok, _ := path.Match(pattern, name); ok && overridesIgnored(pattern, name) {
 			return true
 		}
 	}
 	return false
+}
+
+// overridesIgnored reports whether a wildcard pattern that matches name
+// overrides ignoredPath. It does if every part of name that would be ignored is
+// spelled out in the pattern. For example, /srv/auth/*/passwd.db overrides it
+// for a.example/passwd.db, but not for a.example.bak/passwd.db.
+func overridesIgnored(pattern, name string) bool {
+	if dovecotSettingsPath.MatchString(name) { // or /etc/dovecot/*.conf would pick up dovecot.conf
+		return false
+	}
+	if compiledPath.MatchString(name) && !compiledPath.MatchString(pattern) {
+		return false
+	}
+
+	for ; len(name) > 1; pattern, name = path.Dir(pattern), path.Dir(name) {
+		if backupPath.MatchString("/"+path.Base(name)) && !backupPath.MatchString("/"+path.Base(pattern)) {
+			return false
+		}
+	}
+	return true
 }
 
 // Covers reports whether a path is compared: it must be included and not

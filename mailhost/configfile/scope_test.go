@@ -18,6 +18,8 @@ passwd_file_path = /etc/dovecot/users.conf
 passwd_file_path = /srv/.users
 passwd_file_path = /srv/auth/%d/passwd.db
 passwd_file_path = /srv/domains/%d
+passwd_file_path = /srv/.private/%d
+passwd_file_path = /srv/users/%d.db
 passwd_file_path = /etc/dovecot/%d.conf
 passwd_file_path = /etc/shadow
 passwd_file_path = /srv/excluded.db
@@ -34,10 +36,12 @@ domain { a.example { selectors [{ path: "/srv/rsa" }, { path = '/srv/ed25519'; }
 	secrets := []string{
 		"/etc/dovecot/passwd.db", "/etc/dovecot/users.conf", "/srv/.users", "/etc/postfix/signer", "/srv/keys/c.example/mail",
 		"/var/lib/rspamd/arc/a.example.arc.key", "/srv/rsa", "/srv/ed25519", "/srv/auth/a.example/passwd.db",
+		"/srv/.private/a.example", "/srv/users/a.example.db",
 	}
 	ignored := []string{
 		"/etc/mailname", "/8", "/srv/ca", "/etc/shadow", "/srv/excluded.db", "/srv/live.sqlite", "/srv/retired",
-		"/srv/domains/a.example.bak", "/etc/dovecot/local.conf",
+		"/srv/domains/a.example.bak", "/etc/dovecot/local.conf", "/srv/auth/a.example.bak/passwd.db", "/srv/auth/.old/passwd.db",
+		"/srv/.private/a.example.bak", "/srv/.private/a.example.db", "/srv/users/.a.example.db",
 	}
 	for _, name := range slices.Concat(lists, secrets, ignored) {
 		h.write(name, "")
