@@ -326,11 +326,12 @@ func (h *host) moveClientPorts() error {
 		}
 	}
 
-	err = h.runSystemctl("enable", haproxyService)
-	if err == nil {
-		err = h.activateClientPorts()
+	if err := h.runSystemctl("enable", haproxyService); err != nil {
+		// Neither program has loaded its new configuration, so restoring the
+		// files is enough. A restart would disconnect users for nothing.
+		return errors.Join(fmt.Errorf("cannot enable HAProxy: %w", plan.Undo(err)), restoreHAProxyFile(oldProxy))
 	}
-	if err != nil {
+	if err := h.activateClientPorts(); err != nil {
 		// Users may be unable to connect at this point, so go back to the
 		// configuration that worked. Undo restores Dovecot's files, and adds
 		// the outcome to err.

@@ -2,6 +2,8 @@ package install
 
 import (
 	"os"
+	"slices"
+	"strings"
 	"testing"
 
 	"mailraft/internal/system"
@@ -15,6 +17,7 @@ func TestFailedConnectRestoresHAProxyFile(t *testing.T) {
 		{name: "Dovecot rejects the first run", failingCommand: compileSieve},
 		{name: "Dovecot rejects a rerun", failingCommand: compileSieve, oldProxy: "# old\n"},
 		{name: "HAProxy cannot be enabled", failingCommand: "systemctl enable " + haproxyService},
+		{name: "HAProxy cannot be enabled on a rerun", failingCommand: "systemctl enable " + haproxyService, oldProxy: "# old\n"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newJoinedServer(t, "b")
@@ -31,6 +34,11 @@ func TestFailedConnectRestoresHAProxyFile(t *testing.T) {
 			got, _ := system.ReadFile(hostconfig.HAProxyFile)
 			if string(got) != tt.oldProxy || hostconfig.IsConnected() != wasConnected {
 				t.Errorf("HAProxy's file was not restored: got %.40q, want %q", got, tt.oldProxy)
+			}
+
+			restartsDovecot := func(command string) bool { return strings.HasPrefix(command, "systemctl restart dovecot") }
+			if slices.ContainsFunc(s.Changes, restartsDovecot) {
+				t.Errorf("Dovecot was restarted, although it never loaded the new configuration: %q", s.Changes)
 			}
 		})
 	}
