@@ -407,6 +407,9 @@ func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 	c.closeView()
 
 	req.Role, req.Uses, req.Lifetime = t.Role, t.Uses, t.Lifetime
+	// A token belongs to the client, not to one of its users, so that removing
+	// the client revokes it. The log entry below still names the user.
+	req.By = strings.TrimSuffix(req.By, userSuffix(c.r))
 	if t.Token, err = c.Boundary.NewToken(c.ctx, req); err != nil {
 		return t, mapQuorumError(err, "no token was created")
 	}

@@ -1,9 +1,14 @@
 package admin
 
 import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
@@ -158,5 +163,33 @@ func TestMemoryIntensivePatternsAreRejected(t *testing.T) {
 		if _, err := api.ParseFilter(query("reason_match", pattern)); (err == nil) != isAllowed {
 			t.Errorf("%.30s: %v", pattern, err)
 		}
+	}
+}
+
+// tokenRecorder records who each token is created for.
+type tokenRecorder struct {
+	*admintest.Boundary
+	by []string
+}
+
+func (r *tokenRecorder) NewToken(_ context.Context, req api.TokenRequest) (string, error) {
+	r.by = append(r.by, req.By)
+	return "token", nil
+}
+
+// The state machine only accepts a token from a client that it knows by name.
+func TestTokenBelongsToTheClientRatherThanItsUser(t *testing.T) {
+	recorder := &tokenRecorder{Boundary: admintest.New(t)}
+	s := newServer(recorder.Boundary)
+	s.Boundary = recorder
+
+	r := httptest.NewRequest("POST", "/v1/tokens", strings.NewReader(`{"role":"reader"}`))
+	r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{Subject: pkix.Name{CommonName: "web"}}}}
+	r.Header.Set(api.HeaderUser, "anna")
+	w := httptest.NewRecorder()
+	s.Remote(clients(tables.RoleClient)).ServeHTTP(w, r)
+
+	if want := []string{"client:web"}; !slices.Equal(recorder.by, want) {
+		t.Errorf("tokens were created by %q, want %q; response: %d %s", recorder.by, want, w.Code, w.Body)
 	}
 }

@@ -134,9 +134,16 @@ func setRequester(req *api.ChangeRequest, r *http.Request) {
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
 		req.By = tables.ClientPrefix + r.TLS.PeerCertificates[0].Subject.CommonName
 	}
+	req.By += userSuffix(r)
+}
+
+// userSuffix returns what setRequester appends for api.HeaderUser, or "" if the
+// request doesn't name a user.
+func userSuffix(r *http.Request) string {
 	if user := r.Header.Get(api.HeaderUser); user != "" {
-		req.By += tables.UserSeparator + mail.CleanText(user, maxUserName)
+		return tables.UserSeparator + mail.CleanText(user, maxUserName)
 	}
+	return ""
 }
 
 // maxBody is the maximum size of a request body in bytes. Directory imports are

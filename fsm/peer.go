@@ -59,7 +59,7 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Result {
 }
 
 // removePeer deletes a peer and any tokens it created. A token's By never has a
-// username after the client's name, because addToken rejects such requests.
+// username after the client's name, because addToken rejects such commands.
 func removePeer(t *tables.Tx, peer tables.Peer) {
 	t.DeletePeer(peer)
 	for _, k := range slices.Collect(t.Tokens()) {
