@@ -323,7 +323,8 @@ audit: packages
 		bin/govulncheck -db $(VULNDB) $$part; code=$$?; \
 		if [ $$code -eq 3 ]; then exit 3; fi; \
 		if [ $$code -ne 0 ]; then \
-			echo "NOT CHECKED: cannot scan for known vulnerabilities because $(VULNDB) is unreachable. Rerun with network access, or set VULNDB=file:///path to use a local copy of the database."; \
+			echo "NOT CHECKED: govulncheck failed. If $(VULNDB) is unreachable, rerun with network access, or set VULNDB=file:///path to use a local copy of the database."; \
+			exit $$code; \
 		fi; \
 	done
 
