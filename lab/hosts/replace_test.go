@@ -164,6 +164,9 @@ func (s *site) replace(survivor, server, copy, packages string) {
 	if s.runScript(survivor, readPIDs) != pids {
 		s.t.Error("the survivor has restarted Dovecot or Postfix")
 	}
+	if server == "host4" { // host1 is still listed as a member, but must stay locked out
+		s.runScript(survivor, `mailraft host firewall && ! nft list table inet mailraft | grep '192\.0\.2\.11\b'`)
+	}
 	s.awaitDatabase("the new server cannot be activated", func(db api.Database) bool { return db.LookupCopy(copy).Replication.Unseeded })
 	s.runBlock(server, blocks[1])
 	if unused := s.runScript(survivor, "mailraft boundary tokens -o json"); strings.Contains(unused, `"member"`) {

@@ -159,8 +159,8 @@ func (h *host) resolveHosts() error {
 		switch {
 		case m.Witness:
 			witnesses = append(witnesses, addrs...)
-		case h.mayBeReplaced(m): // allow only the addresses that the previous run allowed
-			servers = append(servers, slices.DeleteFunc(addrs, func(a string) bool { return !slices.Contains(h.saved.MailHosts, a) })...)
+		case h.mayBeReplaced(m):
+			servers = append(servers, h.keepAdmitted(m, addrs)...)
 		default:
 			servers = append(servers, addrs...)
 		}
@@ -177,6 +177,22 @@ func (h *host) resolveHosts() error {
 		}
 	}
 	return err
+}
+
+// keepAdmitted returns the addresses of m that the previous run allowed, or
+// that belong to a saved server. It tells the admin about the others.
+func (h *host) keepAdmitted(m api.MemberInfo, addrs []string) (admitted []string) {
+	for _, addr := range addrs {
+		isSaved := slices.ContainsFunc(h.saved.Servers, func(s hostconfig.Server) bool { return s.Addr == addr })
+		if isSaved || slices.Contains(h.saved.MailHosts, addr) {
+			admitted = append(admitted, addr)
+			continue
+		}
+		h.printf("Note: %s (%s) has no access to the internal ports because it may have been replaced.\n"+
+			"If it is new, rerun this command once it and both servers are up. If it has moved, run \"mailraft host connect\".\n",
+			m.Name, addr)
+	}
+	return admitted
 }
 
 // mayBeReplaced reports whether m could be a server that "host replace" has
