@@ -45,7 +45,7 @@ func (h *host) connect() error {
 	if pairing != nil && h.IsDryRun { // later steps can't be previewed until Dovecot has our settings
 		return h.endDryRun()
 	}
-	if err := h.configureServer(); err != nil {
+	if err := h.configureServer(h.applyMove); err != nil {
 		return fmt.Errorf("%w\nEarlier steps remain in effect and are safe to rerun", err)
 	}
 	if h.IsDryRun {
@@ -57,8 +57,8 @@ func (h *host) connect() error {
 }
 
 // configureServer makes all of connect's changes, with mailraft-host stopped
-// throughout. Any given steps run first, which "host replace" uses to switch to
-// the new server's address. Postfix is changed last so that mail isn't rerouted
+// throughout. Any given steps run first, which lets the caller switch to a
+// server's new address. Postfix is changed last so that mail isn't rerouted
 // until the new path is complete.
 func (h *host) configureServer(steps ...func() error) error {
 	steps = append(steps, h.configureFirewall)
@@ -124,6 +124,10 @@ func (h *host) resolvePair() error {
 	case !isInCluster && !isSaved:
 		return errors.New("no database has one copy on this host and one on another member's host; " +
 			`run "mailraft host init" first, or add a database using the addresses from "mailraft boundary members"`)
+	case !isInCluster && h.saved.Pairing == nil && h.confirmedAddresses() != "":
+		h.useSavedPair() // for the other preflight checks
+		return errors.New(`cannot confirm the move because a copy's address doesn't match its member's; ` +
+			`compare "mailraft boundary members" with "mailraft database list", and run "mailraft database copy set" first`)
 	case !isInCluster || h.saved.Pairing != nil:
 		// While pairing, the saved servers are the admin's choice, and the
 		// cluster may not have the database yet.
@@ -131,25 +135,13 @@ func (h *host) resolvePair() error {
 		return nil
 	}
 
-	reported, saved := joinAddresses(h.Servers), joinAddresses(h.saved.Servers)
-	hasMoved := isSaved && reported != saved
-	if hasMoved && strings.Join(h.Confirmations, ",") != reported {
-		return fmt.Errorf("the cluster reports that the servers have moved from %s to %s; if you did not move them, "+
-			"a member has been compromised; if you did, add --confirm %[2]s", saved, reported)
+	if isSaved {
+		if err := h.acceptMove(); err != nil {
+			return err
+		}
 	}
-
 	h.saved.Database, h.saved.Servers = h.Database.Name, h.Servers
 	return nil
-}
-
-// joinAddresses returns a list such as "192.0.2.11,192.0.2.12", which is also
-// the --confirm value that accepts those addresses.
-func joinAddresses(servers hostconfig.Servers) string {
-	var addrs []string
-	for _, s := range servers {
-		addrs = append(addrs, s.Addr)
-	}
-	return strings.Join(addrs, ",")
 }
 
 // useSavedPair sets h.Database and h.Servers from hostconfig.HostFile. It works
@@ -274,10 +266,10 @@ func (h *host) trustedAddrs() []string {
 // the member.
 func (h *host) connectMember() error {
 	old, smtp := h.memberConfig.Text(), h.memberConfig.Values.SMTP
-	// Keep the admin's own entries, but drop the addresses of a server that's
-	// being replaced (h.formerAddrs).
+	// Keep the admin's own entries, but drop the former addresses of a server
+	// that has moved or is being replaced.
 	addTrusted := func(list []string) []string {
-		list = slices.DeleteFunc(slices.Clone(list), func(addr string) bool { return slices.Contains(h.formerAddrs, addr) })
+		list = slices.DeleteFunc(slices.Clone(list), func(addr string) bool { return h.newAddrs[addr] != "" })
 		return slices.Compact(slices.Sorted(slices.Values(slices.Concat(list, h.trustedAddrs()))))
 	}
 
@@ -360,7 +352,7 @@ func restoreHAProxyFile(old []byte) error {
 
 // activateClientPorts makes Dovecot and HAProxy use their new configurations.
 func (h *host) activateClientPorts() error {
-	if !h.isReplacing() {
+	if !h.isReplacing {
 		return h.runSystemctl("restart", "dovecot", haproxyService)
 	}
 

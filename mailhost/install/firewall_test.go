@@ -43,6 +43,10 @@ func TestFirewallDoesNotReadmitAReplacedServer(t *testing.T) {
 			if strings.Contains(string(rules), hosttest.PeerAddr) || !strings.Contains(string(rules), spareAddr) {
 				t.Errorf("want %s admitted instead of %s, but the rules are:\n%.900s", spareAddr, hosttest.PeerAddr, rules)
 			}
+			hasNote := strings.Contains(s.screen.String(), hosttest.PeerAddr+") has no access")
+			if want := c.state != api.MemberRetired; hasNote != want {
+				t.Errorf("has a note about the old server = %t, want %t:\n%s", hasNote, want, s.screen.String())
+			}
 		})
 	}
 }
@@ -55,12 +59,7 @@ func TestFirewallAdmitsANewAddress(t *testing.T) {
 			s.member.Status.Members = append(slices.Clip(s.member.Status.Members), added)
 			s.Must(ConfigureFirewall(t.Context(), s.options))
 		},
-		"a confirmed move": func(t *testing.T, s *testServer) {
-			s.member.Status.Members[1].Address = net.JoinHostPort(spareAddr, "8025")
-			s.member.Status.Databases[0].Copies[0].Addr = "lmtp://" + net.JoinHostPort(spareAddr, "24")
-			s.options.Confirmations = []string{hosttest.Addr, spareAddr}
-			s.Must(Connect(t.Context(), s.options))
-		},
+		"a confirmed move": func(t *testing.T, s *testServer) { s.confirmPeerMove(t) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newJoinedServer(t, "b")

@@ -143,9 +143,14 @@ type host struct {
 	dovecot      *dovecot.Setup
 	saved        hostconfig.Host
 
-	isDriver       bool     // this server runs mailbox replication
-	clientPortsErr error    // why HAProxy can't take over Dovecot's mail client ports, or nil
-	formerAddrs    []string // addresses of the server being replaced; only set by "host replace"
+	isDriver       bool  // this server runs mailbox replication
+	clientPortsErr error // why HAProxy can't take over Dovecot's mail client ports, or nil
+	// isReplacing is set while "host replace" reconfigures this server, which
+	// is then the only one available to users and senders.
+	isReplacing bool
+	// newAddrs maps each address that a server no longer uses to its current
+	// one. It's set when a server is replaced, or when the admin confirms a move.
+	newAddrs map[string]string
 
 	// The member's SMTP and HTTP ports, Dovecot's mail client ports (IMAP, POP3
 	// and ManageSieve), and the data for the firewall rules, which

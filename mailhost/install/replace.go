@@ -236,7 +236,8 @@ func (h *host) adoptPeerAddress(lost api.MemberInfo, addr string) error {
 
 	// Remember the old addresses, so that configureServer removes them from the
 	// member's trusted networks. Servers[1] is the entry that Peer returns.
-	h.formerAddrs = []string{h.Servers.Peer().Addr, hostOf(lost.Address)}
+	h.isReplacing = true
+	h.newAddrs = map[string]string{h.Servers.Peer().Addr: addr, hostOf(lost.Address): addr}
 	h.Servers[1].Addr = addr
 	h.saved.Servers = h.Servers
 
@@ -288,10 +289,6 @@ func (h *host) adoptPeerAddress(lost api.MemberInfo, addr string) error {
 	}
 	return h.changeDatabase(ops.ResumeActivation, api.Copy{Name: peer.Copy})
 }
-
-// isReplacing reports whether this command is replacing the other server, in
-// which case this is the only server available to users and senders.
-func (h *host) isReplacing() bool { return len(h.formerAddrs) > 0 }
 
 // hostOf returns the host part of a HOST:PORT address, or "" if addr is invalid.
 func hostOf(addr string) string {

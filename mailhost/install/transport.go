@@ -187,7 +187,7 @@ func (h *host) connectPostfix() error {
 	// changed, and a restart would interrupt the only server that's accepting
 	// mail.
 	verb := "restart"
-	if h.isReplacing() {
+	if h.isReplacing {
 		verb = "reload-or-restart"
 	}
 	if err := h.runSystemctl(verb, "postfix"); err != nil {
