@@ -10,7 +10,8 @@ import (
 
 // This test follows "Change a server's IP address" in
 // docs/operations/routine-tasks.md for each server in turn. They differ in
-// that only the first one runs the replication service.
+// that only the first one runs the replication service. It then replaces the
+// witness with one at a new address, and checks that failover still works.
 func TestSiteChangesAddressesOnDebian13(t *testing.T) {
 	runOnSite(t, "trixie", func(s *site) {
 		s.changeAddress("host2", "192.0.2.14", strings.NewReplacer())
@@ -18,6 +19,12 @@ func TestSiteChangesAddressesOnDebian13(t *testing.T) {
 		// Adapt the example to the first server, now that the second has moved.
 		s.changeAddress("host1", "192.0.2.15", strings.NewReplacer("mbx1", "mbx2", "mbx2", "mbx1",
 			"DB1 b", "DB1 a", "--copy b", "--copy a", "192.0.2.14", "192.0.2.15", "192.0.2.11", "192.0.2.14"))
+
+		s.replaceWitness("192.0.2.16")
+		debianHosts(t, "", "kill", "host1")
+		s.awaitActive("b")
+		s.awaitLogin("host2")
+		s.probe("host2", "failed-over")
 	})
 }
 
@@ -29,11 +36,8 @@ func (s *site) changeAddress(host, addr string, adapt *strings.Replacer) {
 	s.runBlock(host, adapt.Replace(blocks[0]))
 
 	old := addressOf(host)
-	s.typeCommand(host, "ip address delete "+old+"/24 dev host0 && ip address add "+addr+"/24 dev host0")
+	s.assignAddress(host, addr)
 	s.typeCommand(host, "sed -i 's/"+old+":/"+addr+":/' /etc/mailraft/mailraft.toml")
-	for _, machine := range append([]string{"client"}, allHosts...) { // stands in for DNS
-		s.writeFile(machine, "/etc/hosts", strings.ReplaceAll(s.runScript(machine, "cat /etc/hosts")+"\n", old+" ", addr+" "))
-	}
 
 	s.runBlock(host, adapt.Replace(blocks[1]))
 	for _, server := range s.mailboxHosts() {
@@ -54,4 +58,34 @@ func (s *site) changeAddress(host, addr string, adapt *strings.Replacer) {
 	s.awaitLogin(host)
 	s.probe(host, host+"-active")
 	s.awaitInSync(copyOn(otherServer(host)))
+}
+
+// replaceWitness follows "Replace a failed witness" in
+// docs/operations/failover.md, with a fresh machine at addr.
+func (s *site) replaceWitness(addr string) {
+	debianHosts(s.t, "", "wipe", "host3")
+	debianHosts(s.t, "", "start", "host3")
+	s.assignAddress("host3", addr)
+	s.awaitOnHost("host1", "mailraft boundary members | grep host3 | grep -w down")
+
+	deb := s.runScript("host1", "base64 /root/mailraft_*.deb")
+	debianHosts(s.t, deb, "run", "host3", "--", "sh", "-c", "base64 -d >/root/mailraft.deb && apt-get install -y /root/mailraft.deb")
+	out := s.typeCommand("host1", "mailraft boundary token --replace host3")
+	s.typeCommand("host3", regexp.MustCompile(`mailraft boundary join \S+`).FindString(out))
+	s.awaitOnHost("host1", "mailraft boundary members | grep -F "+addr+": && mailraft check")
+
+	for _, server := range s.mailboxHosts() {
+		s.typeCommand(server, `mailraft host connect && ! grep -r '192\.0\.2\.13\b' /etc/mailraft/*.cfg /etc/mailraft/*.nft`)
+	}
+	s.awaitStandby()
+}
+
+// assignAddress replaces a host's original address, and updates every
+// /etc/hosts in place of DNS.
+func (s *site) assignAddress(host, addr string) {
+	old := addressOf(host)
+	s.typeCommand(host, "ip address delete "+old+"/24 dev host0 && ip address add "+addr+"/24 dev host0")
+	for _, machine := range append([]string{"client"}, allHosts...) {
+		s.writeFile(machine, "/etc/hosts", strings.ReplaceAll(s.runScript(machine, "cat /etc/hosts")+"\n", old+" ", addr+" "))
+	}
 }
