@@ -14,6 +14,7 @@ import (
 // witness with one at a new address, and checks that failover still works.
 func TestSiteChangesAddressesOnDebian13(t *testing.T) {
 	runOnSite(t, "trixie", func(s *site) {
+		s.probe("host1", "before") // later probes look for this mail
 		s.changeAddress("host2", "192.0.2.14", strings.NewReplacer())
 
 		// Adapt the example to the first server, now that the second has moved.
