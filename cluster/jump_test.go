@@ -8,7 +8,14 @@ import (
 )
 
 func TestClusterTimeWaitsAfterAllClocksJump(t *testing.T) {
-	const jump = 72 * time.Hour
+	// Only the shorter jump depends on jumpDetector. The longer one also exceeds
+	// maxStartupStep.
+	for _, jump := range []time.Duration{maxStartupStep / 2, 3 * maxStartupStep} {
+		t.Run(jump.String(), func(t *testing.T) { testClocksJump(t, jump) })
+	}
+}
+
+func testClocksJump(t *testing.T, jump time.Duration) {
 	inWorld(t, 3, 5, func(w *world) {
 		expect := func(when string, wantAhead time.Duration) {
 			t.Helper()
