@@ -5,7 +5,7 @@ export CGO_ENABLED ?= 0
 
 E2E = ./e2e/...
 
-.PHONY: build help demo generate check lint test ci test-lab race macos lint-scripts fuzz controls controls-ci sim soak e2e scenarios
+.PHONY: build help demo generate check lint test ci test-lab race macos lint-scripts fuzz controls sim soak e2e scenarios
 .PHONY: matrix damage torture torture-ci powercut powercut-ci dovecot24 failover mailboxes pair pair-ci routine replay hosts
 .PHONY: endurance bench site-cost scale shapes growth microbench lab packages image licenses audit pictures freeze release
 .PHONY: check-release contracts
@@ -102,10 +102,6 @@ fuzz:
 ## Run mutation tests: remove one safety check at a time and verify that its tests fail.
 controls:
 	go -C lab test -count=1 -timeout 45m ./controls -controls
-
-# Skip the mutations for partial outages and topologies, which would add 15 minutes.
-controls-ci:
-	go -C lab test -count=1 -timeout 45m -run 'TestControls$$' ./controls -controls
 
 SEEDS ?= 18
 ROUNDS ?= 1
