@@ -127,7 +127,8 @@ func (h *host) resolvePair() error {
 	case !isInCluster && h.saved.Pairing == nil && h.confirmedAddresses() != "":
 		h.useSavedPair() // for the other preflight checks
 		return errors.New(`cannot confirm the move because a copy's address doesn't match its member's; ` +
-			`compare "mailraft boundary members" with "mailraft database list", and run "mailraft database copy set" first`)
+			`compare "mailraft boundary members" with "mailraft database list", and first run: ` +
+			"mailraft database copy set DATABASE COPY --address URL")
 	case !isInCluster || h.saved.Pairing != nil:
 		// While pairing, the saved servers are the admin's choice, and the
 		// cluster may not have the database yet.
