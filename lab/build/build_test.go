@@ -7,17 +7,30 @@ import (
 	"testing"
 )
 
+var variants = map[string][]Edit{
+	"Clock": Clock, "Disk": Disk, "QuickAlerts": QuickAlerts, "ShortLog": ShortLog, "NextRelease": NextRelease,
+	"QuickErasure": QuickErasure, "WithoutDelimiters": WithoutDelimiters, "ChangedHostFiles": ChangedHostFiles,
+}
+
 // This catches source changes that break a variant. Otherwise only the slow
-// tests would notice, since nothing else compiles the variants.
+// tests would notice, since nothing else uses the variants.
 func TestVariantsMatchTheSource(t *testing.T) {
-	all := map[string][]Edit{
-		"Clock": Clock, "Disk": Disk, "QuickAlerts": QuickAlerts, "ShortLog": ShortLog, "NextRelease": NextRelease,
-		"QuickErasure": QuickErasure, "WithoutDelimiters": WithoutDelimiters, "ChangedHostFiles": ChangedHostFiles,
-	}
-	for name, edits := range all {
+	for name, edits := range variants {
 		if _, err := Overlay(t.TempDir(), edits...); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
+	}
+}
+
+// An edit can still apply after an identifier in its new text has been renamed.
+// The variants don't conflict, so one build checks them all.
+func TestVariantsCompile(t *testing.T) {
+	var edits []Edit
+	for _, variant := range variants {
+		edits = append(edits, variant...)
+	}
+	if err := Mailraft(filepath.Join(t.TempDir(), "mailraft"), edits...); err != nil {
+		t.Error(err)
 	}
 }
 

@@ -17,5 +17,5 @@ func applyNext(t *tables.Tx, _ []byte) command.Result {
 
 func init() {
 	handlers[KindNext] = applyNext
-	later[KindNext] = Format
+	formatByKind[KindNext] = Format
 }
