@@ -33,11 +33,10 @@ generate:
 
 ## Run the pre-commit checks: lint, test and contracts. Requires only Go.
 check: lint test contracts
-	go -C lab test ./build
 
 ## Check what a rename can silently break: formats, RPCs, templates, doc lookups and test patterns.
 contracts:
-	go -C lab test -vet=off -count=1 ./contracts ./controls
+	go -C lab test -vet=off -count=1 ./build ./contracts ./controls
 
 ## Run gofmt, go vet and staticcheck.
 lint:
