@@ -1,15 +1,19 @@
 package deliver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -150,4 +154,144 @@ func randomRun(t *testing.T, rng *rand.Rand) {
 		t.Errorf("%d of %d recipients are finished", len(final), recipients)
 	}
 	wantIdle(t, d)
+}
+
+// A problem affects some or all of the mail for one destination.
+type problem struct {
+	key         string
+	wholeServer bool // otherwise, only transactions that include slowMailbox
+	maxMessages int
+	deliver     func(context.Context, *Attempt) []RecipientResult
+}
+
+func hangInFinalStep(ctx context.Context, a *Attempt) []RecipientResult {
+	_ = a.BeginFinalStep() // the lease is always valid here
+	await.Sleep(ctx, 4*time.Minute)
+	return uniformResults(&a.Job, RecipientResult{Reply: mail.Reply{Code: 451, Enhanced: "4.4.2"}, Uncertain: true})
+}
+
+func greet421(_ context.Context, a *Attempt) []RecipientResult {
+	return uniformResults(&a.Job, RecipientResult{Reply: mail.Reply{Code: 451, Enhanced: "4.4.1"}, Down: true, Busy: true})
+}
+
+// Whatever is queued for a party with a problem, other mail must get through
+// within a minute, and we must not keep reconnecting to that party.
+func TestRandomProblemDoesNotHoldUpOtherMail(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats one thing for seconds")
+	}
+
+	for name, p := range map[string]problem{
+		"silent smarthost":       {key: "relay", wholeServer: true, maxMessages: 40, deliver: silent},
+		"stalled smarthost":      {key: "relay", wholeServer: true, maxMessages: 40, deliver: hangInFinalStep},
+		"stalled mailbox server": {key: "db1", wholeServer: true, maxMessages: 40, deliver: hangInFinalStep},
+		"421 from smarthost":     {key: "relay", wholeServer: true, maxMessages: 40, deliver: greet421},
+		"421 from domain":        {key: "domain", wholeServer: true, maxMessages: 40, deliver: greet421},
+		"locked mailbox":         {key: "db1", maxMessages: 25, deliver: hangInFinalStep},
+		"slow message":           {key: "relay", maxMessages: 1, deliver: hangInFinalStep},
+	} {
+		for seed := range uint64(10) {
+			t.Run(fmt.Sprint(name, "/", seed), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) { p.run(t, rand.New(rand.NewPCG(seed, 2))) })
+			})
+		}
+	}
+}
+
+// addToUsers queues a message for the first n users at a destination.
+func (w *world) addToUsers(key string, n int, change ...func(*Job)) *Job {
+	route := func(j *Job) {
+		for i := range j.Recipients {
+			j.Recipients[i].Address = fmt.Sprintf("r%d@%s.test", i, key)
+		}
+		switch key {
+		case "relay":
+			toExternal(j)
+		case "domain":
+			toAddress("mx:domain.test")(j)
+		}
+	}
+	return w.add(key, n, slices.Insert(change, 0, route)...)
+}
+
+func (p problem) run(t *testing.T, rng *rand.Rand) {
+	pick := func(choices ...int) int { return choices[rng.IntN(len(choices))] }
+	var started, refuseNext atomic.Bool
+	var connections, failed atomic.Int64
+	refusesWith421 := rng.IntN(2) == 0
+
+	w := newWorld()
+	w.limitsMailboxes = true
+	w.deliver = func(ctx context.Context, a *Attempt) []RecipientResult {
+		time.Sleep(time.Duration(10+connections.Add(1)*7%10) * time.Millisecond)
+		isAffected := p.wholeServer || slices.ContainsFunc(a.Recipients, func(r Recipient) bool { return r.Address == slowMailbox })
+		switch {
+		case !started.Load() || string(a.Destination.Key) != p.key:
+		case isAffected:
+			if failed.Add(1) > 1000 {
+				<-ctx.Done() // don't let a reconnect loop run until the test times out
+			}
+			return p.deliver(ctx, a)
+		case refuseNext.Swap(false):
+			results := down(a)
+			results[0].Busy = refusesWith421
+			return results
+		}
+		_ = a.BeginFinalStep() // the lease is always valid here
+		return reply(a, 250, "2.0.0")
+	}
+	d := w.start(t)
+
+	// Earlier mail determines each destination's class and concurrency.
+	keys := []string{"db1", "db2", "relay", "domain"}
+	for _, key := range keys {
+		for range pick(0, 3, maxConcurrency) {
+			w.addToUsers(key, 1)
+		}
+	}
+	advance(time.Second)
+
+	started.Store(true)
+	messages, size, limit := 1+rng.IntN(p.maxMessages), pick(1, 7, 100, 250), pick(0, 0, 0, 5)
+	position, expired := rng.IntN(size), pick(0, 3)
+	for n := range messages {
+		w.addToUsers(p.key, size, func(j *Job) {
+			j.Recipients[position].Address, j.MaxRecipients = slowMailbox, limit
+			if n < expired {
+				j.Expires = now()
+			}
+		})
+	}
+	advance(time.Duration(pick(1, 20)) * time.Second)
+
+	if p.wholeServer {
+		keys = slices.DeleteFunc(keys, func(key string) bool { return key == p.key })
+	}
+	const minutes = 6
+	for minute := range minutes {
+		refuseNext.Store(minute == 2)
+		var unrelated []*Job
+		for _, key := range keys {
+			unrelated = append(unrelated, w.addToUsers(key, pick(1, 1, 3, 120)))
+		}
+		advance(time.Minute)
+
+		w.set(func() {
+			for _, j := range unrelated {
+				if n := len(j.Recipients); n > 0 {
+					t.Fatalf("minute %d: %d recipients at %s are held up by %d messages to %d recipients (limit %d)",
+						minute, n, j.Destination.Key, messages, size, limit)
+				}
+			}
+		})
+		if n := d.status().Open; n > maxInFlightRecipients+reserveRecipients {
+			t.Fatalf("%d recipients are in flight", n)
+		}
+	}
+
+	// Each transaction of an expired message gets a last attempt.
+	lastAttempts := expired * (1 + size/cmp.Or(limit, maxRecipients))
+	if n, most := int(failed.Load()), minutes*maxConcurrency+lastAttempts; n > most {
+		t.Errorf("%d failed connections, want at most %d", n, most)
+	}
 }

@@ -24,6 +24,8 @@ type world struct {
 	asked   atomic.Int64    // calls to Limits.Capacity
 	resting map[string]bool // by destination key; only used by Due
 
+	limitsMailboxes bool // Due applies MaxMailboxConcurrency
+
 	mu       sync.Mutex
 	keys     []string
 	rows     map[string][]*Job // by destination key
@@ -145,12 +147,26 @@ func (w *world) Due(now mail.Time, l Limits) (jobs []Job, next mail.Time, err er
 			w.resting[key] = free[key] == Parked
 			w.asked.Add(1)
 		}
-		if free[key] > 0 && len(jobs) < l.Jobs && !l.Skip(j.ID, j.Destination) {
+		if free[key] > 0 && len(jobs) < l.Jobs && !l.Skip(j.ID, j.Destination) && w.claimMailboxes(&j, l) {
 			free[key]--
 			jobs = append(jobs, j)
 		}
 	}
 	return jobs, next, nil
+}
+
+// claimMailboxes removes j's recipients with busy mailboxes, as the real queue
+// does, and reports whether any are left.
+func (w *world) claimMailboxes(j *Job, l Limits) bool {
+	if !w.limitsMailboxes || j.Destination.Database == "" {
+		return true
+	}
+	isBusy := func(r Recipient) bool { return l.Mailboxes[r.Address] >= MaxMailboxConcurrency }
+	j.Recipients = slices.DeleteFunc(slices.Clone(j.Recipients), isBusy)
+	for _, r := range j.Recipients[:min(len(j.Recipients), j.TransactionSize())] {
+		l.Mailboxes[r.Address]++
+	}
+	return len(j.Recipients) > 0
 }
 
 // view returns the jobs that are due and the time when the next one will be.

@@ -1,0 +1,115 @@
+package deliver
+
+import (
+	"slices"
+	"time"
+)
+
+// This file limits the recipients in flight, both in total and per mailbox. A
+// few messages to a long list can reach either limit and then hang in their
+// final step, where interrupting them would cause duplicates. Other mail gets
+// past them in smaller transactions.
+
+const (
+	maxInFlightRecipients = 1000 // includes those whose outcome hasn't been applied yet
+	reserveRecipients     = 200  // allowed in addition while slow deliveries hold at least as many
+	reserveShare          = 10   // a job that's over the limits gets 1/reserveShare of what's free
+)
+
+// allowedRecipients returns how many of j's recipients can start now in class
+// c, as a single transaction. d.mu must be held.
+func (d *Deliverer) allowedRecipients(j *Job, c class) int {
+	n := min(len(j.Recipients), j.TransactionSize())
+	pool := d.poolFor(j.Destination)
+	if n > 1 && j.Destination.Database != "" && pool.running[slow] >= MaxMailboxConcurrency {
+		_, mayBeLocked := d.mailboxLoad()
+		if slices.ContainsFunc(j.Recipients[:n], func(r Recipient) bool { return mayBeLocked[r.Address] }) {
+			n = 1
+		}
+	}
+	if d.inFlightRecipients+n <= maxInFlightRecipients && pool.fitsRecipients(n, c) {
+		return n
+	}
+	if !d.mayUseReserve() {
+		return 0 // the running deliveries will soon finish or become slow
+	}
+
+	free := d.freeRecipients()
+	if c != fast {
+		// Leave half of the reserve for fast deliveries and the other pool.
+		free = min(free, maxInFlightRecipients+reserveRecipients/2-pool.recipients[untested]-pool.recipients[slow])
+	}
+	share := max(0, (free+reserveShare-1)/reserveShare)
+	if n > share && c == slow && pool == &d.externalSlots && d.lookupCircuit(j.Destination).running > 0 {
+		return 0 // splitting the job would only add uploads to a congested link
+	}
+	return min(n, share)
+}
+
+// fitsRecipients reports whether class c has room for n more recipients. Slow
+// and untested deliveries only get fractions of maxInFlightRecipients.
+func (s *slotPool) fitsRecipients(n int, c class) bool {
+	total := s.recipients[untested] + s.recipients[slow] + n
+	switch c {
+	case untested:
+		return s.recipients[untested]+n <= maxInFlightRecipients/4 && total <= maxInFlightRecipients*3/4
+	case slow:
+		return total <= maxInFlightRecipients/2
+	}
+	return true
+}
+
+func (d *Deliverer) mayUseReserve() bool {
+	return d.localSlots.recipients[slow]+d.externalSlots.recipients[slow] >= reserveRecipients
+}
+
+// freeRecipients returns how many more recipients can be in flight, which may
+// be negative. d.mu must be held.
+func (d *Deliverer) freeRecipients() int {
+	free := maxInFlightRecipients - d.inFlightRecipients
+	if d.mayUseReserve() {
+		free += reserveRecipients
+	}
+	return free
+}
+
+// mailboxLoad counts the running deliveries to each of our mailboxes. d.mu must
+// be held.
+//
+// When a delivery to several mailboxes stalls, we can't tell which is locked.
+// If such deliveries alone would make a mailbox busy, they aren't counted, and
+// it's marked in mayBeLocked instead. It must then get transactions of its own,
+// so that only the locked mailbox becomes busy.
+func (d *Deliverer) mailboxLoad() (running map[string]int, mayBeLocked map[string]bool) {
+	running, mayBeLocked = map[string]int{}, map[string]bool{}
+	stalled := map[string]int{}
+	for _, f := range d.flights {
+		if f.transportReturned || f.job.Destination.Database == "" {
+			continue
+		}
+		isStalled := len(f.job.Recipients) > 1 && time.Since(f.startedLocalClock) > stallThreshold
+		for _, r := range f.job.Recipients {
+			running[r.Address]++
+			if isStalled {
+				stalled[r.Address]++
+			}
+		}
+	}
+
+	for mailbox, n := range stalled {
+		if n >= MaxMailboxConcurrency {
+			running[mailbox] -= n
+			mayBeLocked[mailbox] = true
+		}
+	}
+	return running, mayBeLocked
+}
+
+// hasBusyMailbox reports whether one of j's mailboxes is at its limit or may be
+// locked. d.mu must be held.
+func (d *Deliverer) hasBusyMailbox(j *Job) bool {
+	running, mayBeLocked := d.mailboxLoad()
+	return j.Destination.Database != "" && slices.ContainsFunc(j.Recipients, func(r Recipient) bool {
+		return running[r.Address] >= MaxMailboxConcurrency || mayBeLocked[r.Address]
+	})
+}
