@@ -223,7 +223,7 @@ func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 		}
 
 		r, ok := serverReply(err)
-		if !ok || isClosing(r) || requiresAuthOrTLS(r) || isOutOfSync(err) {
+		if !ok || isClosing(r) || isOutOfSync(err) {
 			return err
 		}
 		r = makeRecipientLimitTemporary(r)

@@ -329,3 +329,23 @@ func TestLMTPRepliesForRejectedRecipients(t *testing.T) {
 		})
 	}
 }
+
+// A DSN that fails is discarded, so a rejection that would affect all of them
+// must be temporary.
+func TestNoticeHopRejectionOfNullSenderIsDeferred(t *testing.T) {
+	for _, c := range []struct{ step, reply, want string }{
+		{"MAIL", "550 5.7.1 access denied", "451"},
+		{"MAIL", "501 bad sender", "451"},
+		{"MAIL", "552 5.3.4 too large", "552"},
+		{"RCPT a@x.test", "550 5.7.1 access denied", "451"},
+		{"RCPT a@x.test", "550 5.1.1 unknown", "550"},
+		{"DATA", "550 5.7.1 access denied", "451"},
+	} {
+		t.Run(c.step+" "+c.reply, func(t *testing.T) {
+			f := &fakeServer{script: script{c.step: c.reply}}
+			a := newRelayAttempt("smtp://"+f.listen(t), "a@x.test")
+			a.ReversePath, a.NullSender, a.ToNoticeHop = "", true, true
+			wantResults(t, send(t, newTransport(t), a), c.want)
+		})
+	}
+}

@@ -2,8 +2,6 @@ package remote
 
 import (
 	"context"
-	"errors"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -26,15 +24,14 @@ const controlTimeout = 10 * time.Second
 // isRecipientFailure reports whether err means that a mailbox server hung up on
 // one recipient while still responding for others. err is the error from the
 // RCPT for the last recipient in d.sentIndexes. A 421 reply counts as hanging
-// up, but a timeout doesn't, nor does a reply that doesn't match our command
-// (isOutOfSync).
+// up, and so does a timeout, since a quota check can wait for a locked mailbox.
+// A reply that doesn't match our command (isOutOfSync) doesn't.
 //
 // It contacts the server to find out. d.respondsForOthers is
 // checkControlRecipient, bound to this delivery's context and server.
 func (d *delivery) isRecipientFailure(err error) bool {
 	r, replied := serverReply(err)
-	timedOut := errors.Is(err, os.ErrDeadlineExceeded)
-	hasHungUp := (!replied || isClosing(r)) && !timedOut && !isOutOfSync(err)
+	hasHungUp := (!replied || isClosing(r)) && !isOutOfSync(err)
 	return d.isMailboxServer() && hasHungUp && d.respondsForOthers(d.recipientAddrs[d.sentIndexes[len(d.sentIndexes)-1]])
 }
 
@@ -42,7 +39,7 @@ func (d *delivery) isRecipientFailure(err error) bool {
 // are still pending (their reply code is 0), it returns errNeedNewConnection so
 // that they're retried on a new connection.
 func (d *delivery) deferLastRecipient(err error) error {
-	r := mail.Replyf(451, "4.2.0", "%s closed the connection while processing this recipient: %v", d.serverName, err)
+	r := mail.Replyf(451, "4.2.0", "connection to %s lost while processing this recipient: %v", d.serverName, err)
 	d.setResult(d.sentIndexes[len(d.sentIndexes)-1], deliver.RecipientResult{Reply: *r, Remote: d.serverName})
 
 	if slices.ContainsFunc(d.results, func(a deliver.RecipientResult) bool { return a.Reply.Code == 0 }) {

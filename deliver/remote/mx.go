@@ -209,9 +209,12 @@ func (t *Transport) deliverToHost(ctx context.Context, d *delivery, to target) {
 // hostFailure returns a result showing that the host was down or busy, or nil
 // if there is none. It can't come from an earlier host, because tryInTurn
 // clears such results before each try.
+//
+// TLS and login failures don't count. They depend on one domain's settings, so
+// the host may still work for its other domains.
 func (d *delivery) hostFailure() *deliver.RecipientResult {
 	for _, a := range d.results {
-		if a.Down || a.Busy {
+		if a.Down && a.Reply.Enhanced == statusUnreachable {
 			return &a
 		}
 	}

@@ -181,6 +181,27 @@ func TestHostThatIsDownIsSkippedForAllDomains(t *testing.T) {
 	a.wantConnections(t, 2) // before the message expires, the host is tried
 }
 
+func TestOneDomainsSettingsDoNotMarkSharedHostAsDown(t *testing.T) {
+	for name, c := range map[string]struct {
+		host *fakeServer
+		hop  directory.NextHop
+	}{
+		"no STARTTLS":           {&fakeServer{}, directory.NextHop{TLS: directory.TLSRequired}},
+		"untrusted certificate": {&fakeServer{tls: serverTLS(t)}, directory.NextHop{TLS: directory.TLSVerified}},
+		"530":                   {&fakeServer{script: script{"MAIL": "530 5.7.0 use STARTTLS"}}, directory.NextHop{}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			tr := mxTransport(t, c.host, nil)
+			tr.Hop = func(addr string) directory.NextHop { c.hop.Address = addr; return c.hop }
+			wantResults(t, send(t, tr, newAttempt("mx:two-hosts.test", "x@two-hosts.test")), "451d")
+
+			tr.Hop = nil
+			c.host.setScript(nil)
+			wantResults(t, send(t, tr, newAttempt("mx:one-host.test", "x@one-host.test")), "250")
+		})
+	}
+}
+
 // A provider may throttle one sender. That must not block other senders' mail,
 // even if the provider's second host is unreachable.
 func TestOnlyMailboxServerIsDownAfterFailedTransaction(t *testing.T) {

@@ -212,7 +212,7 @@ func TestRejectionOfAllRecipientsCountsAfterOneGroup(t *testing.T) {
 
 // After a 354, the server would treat the next message's commands as message data.
 func TestConnectionIsNotKeptAfterAnAbandonedGroup(t *testing.T) {
-	f := &fakeServer{pipelining: true, script: script{"RCPT b@x.test": "530 5.7.0 log in"}}
+	f := &fakeServer{pipelining: true, script: script{"MAIL": "530 5.7.0 log in"}}
 	tr := newTransport(t)
 	wantResults(t, send(t, tr, newAttempt("smtp://"+f.listen(t), "a@x.test", "b@x.test")), "451d 451d")
 	f.wantMessages(t, 0)

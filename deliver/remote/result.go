@@ -14,6 +14,10 @@ import (
 // This file turns a server's replies, and connection failures, into results for
 // a delivery's recipients. The transaction itself is in delivery.go.
 
+// statusUnreachable is the enhanced status code for a failure to connect or to
+// exchange greetings.
+const statusUnreachable = "4.4.1"
+
 // setResult sets the result for recipient i and any others with the same
 // address. If it names a server, the session's TLS details are added.
 func (d *delivery) setResult(i int, result deliver.RecipientResult) {
@@ -56,7 +60,7 @@ func (d *delivery) failUnreachable(to target, err error) {
 	}
 	// Defer even after a 5xx greeting, which concerns the server or us rather
 	// than this message.
-	d.failPending(*mail.Replyf(451, "4.4.1", "cannot connect to %s: %v", to.addr, err), true /* down */)
+	d.failPending(*mail.Replyf(451, statusUnreachable, "cannot connect to %s: %v", to.addr, err), true /* down */)
 
 	// We open several connections to a mailbox database, and a proxy in front
 	// of it may close the excess ones without replying. Treat that as busy too.
@@ -80,11 +84,10 @@ func (d *delivery) failTransaction(err error) (reusable bool) {
 		d.failPending(*mail.Replyf(451, "4.5.0", "unexpected reply: %s", r.String()), false /* down */)
 		return false
 	case requiresAuthOrTLS(r):
-		const text = "%s requires authentication or TLS; update the settings for its address: %s"
-		d.failPending(*mail.Replyf(451, "4.7.0", text, d.serverName, r.String()), true /* down */)
+		d.failPending(d.rejectedResult(r).Reply, true /* down */)
 		return false
 	}
-	r = softenRejection(r, d.target)
+	r = d.rejectedResult(r).Reply
 	aboutServer := isClosing(r) || strings.HasPrefix(r.Enhanced, "4.3.") // mail system status (RFC 3463)
 	d.failPending(r, d.isMailboxServer() && aboutServer)
 	return !r.Temporary() // after a 4xx, the server may not take more mail on this connection
@@ -142,14 +145,20 @@ func (d *delivery) acceptedResult(i int, r mail.Reply) deliver.RecipientResult {
 // with r. softenRejection makes some permanent rejections temporary, such as a
 // full disk on a configured server (but not on an MX host).
 func (d *delivery) rejectedResult(r mail.Reply) deliver.RecipientResult {
+	if requiresAuthOrTLS(r) {
+		const text = "%s requires authentication or TLS; update the settings for its address: %s"
+		r = *mail.Replyf(451, "4.7.0", text, d.serverName, r.String())
+	}
 	r = softenRejection(r, d.target)
 
 	// ToNoticeHop means that this is one of our own DSNs, going to the server
 	// set in notice-next-hop. A DSN that bounces is silently dropped, and a
 	// server that rejects one for policy reasons (X.7.X, RFC 3463) before
 	// seeing the content is probably rejecting them all. Defer it instead, so
-	// that the problem shows up in the status.
-	if d.attempt.ToNoticeHop && strings.HasPrefix(r.Enhanced, "5.7.") {
+	// that the problem shows up in the status. The same goes for any rejection
+	// of MAIL, except for the message's size.
+	rejectsSender := len(d.sentIndexes) == 0 && r.Permanent() && r.Code != 552 && r.Enhanced != "5.3.4"
+	if d.attempt.ToNoticeHop && (rejectsSender || strings.HasPrefix(r.Enhanced, "5.7.")) {
 		r = *mail.Replyf(451, "4.7.1", "%s", r.String())
 	}
 	return deliver.RecipientResult{Reply: r, Remote: d.serverName}

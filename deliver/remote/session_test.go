@@ -227,9 +227,9 @@ func TestCredentialIsPrintedWithoutPassword(t *testing.T) {
 
 // The mail is deferred because the administrator can fix the settings.
 func TestMailIsDeferredIfServerRequiresLogin(t *testing.T) {
-	for _, step := range []string{"MAIL", "RCPT a@x.test", "DATA"} {
+	for step, want := range map[string]string{"MAIL": "451d 451d", "RCPT a@x.test": "451 250", "DATA": "451d 451d"} {
 		f := &fakeServer{script: script{step: "530 5.7.0 authentication required"}}
-		wantResults(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), "a@x.test")), "451d")
+		wantResults(t, send(t, newTransport(t), newRelayAttempt("smtp://"+f.listen(t), "a@x.test", "b@x.test")), want)
 	}
 }
 

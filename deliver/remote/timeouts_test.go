@@ -18,7 +18,7 @@ func TestSilentServer(t *testing.T) {
 	}{
 		"connect":       {"451d", greetingTimeout},
 		"MAIL":          {"451d", mailTimeout},
-		"RCPT a@x.test": {"451d", rcptTimeout},
+		"RCPT a@x.test": {"451", rcptTimeout}, // the server replies for the control recipient
 		"DATA":          {"451d", dataTimeout},
 		"DOT":           {"451u", finalTimeout},
 	} {
