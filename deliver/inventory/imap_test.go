@@ -38,9 +38,9 @@ func TestMasterUserLogsInForTheMailbox(t *testing.T) {
 
 func TestSubaddressIsStrippedOnlyIfUserIsUnknown(t *testing.T) {
 	f := newFakeServer(t)
-	f.unknownPrefix = "ann+"
+	f.unknownPrefix = "ann+1" // ann+2 is a separate account
 	reader := &Reader{Login: master}
-	for _, mailbox := range []string{"ann+1@example.test", "ann+2@example.test", "bob+1@example.test"} {
+	for _, mailbox := range []string{"ann+1@example.test", "ann+1@example.test", "ann+2@example.test"} {
 		if _, err := reader.Read(t.Context(), "imap://mbx", mailbox, 1e12); err != nil {
 			t.Fatal(err)
 		}
@@ -50,7 +50,7 @@ func TestSubaddressIsStrippedOnlyIfUserIsUnknown(t *testing.T) {
 		user, _, _ := strings.Cut(login, "@")
 		users = append(users, user)
 	}
-	if want := []string{"ann+1", "ann", "ann", "bob+1"}; !slices.Equal(users, want) {
+	if want := []string{"ann+1", "ann", "ann", "ann+2"}; !slices.Equal(users, want) {
 		t.Errorf("logins for %q, want %q", users, want)
 	}
 }

@@ -28,7 +28,7 @@ type Reader struct {
 	// cachedMessages counts the messages in cached inventories. A replaced
 	// inventory still counts until its cacheTTL has passed.
 	cachedMessages int
-	subaddresses   map[cacheKey]*subaddressState // only addr and mailbox (without the detail) are set in the keys
+	subaddresses   map[cacheKey]*subaddressState // only addr and mailbox are set in the keys
 }
 
 // failure tracks a server's consecutive failures.
@@ -62,13 +62,13 @@ func (r *Reader) Read(ctx context.Context, addr, mailbox string, since mail.Time
 // Most servers deliver a subaddress to the user's mailbox and don't accept it
 // as a login. On others it's a separate mailbox, and searching the user's would
 // be wrong. We therefore strip the detail only after the server has rejected a
-// login that included one.
+// login with this very address, since one server can have both kinds.
 func (r *Reader) ReadUntracked(ctx context.Context, addr, mailbox string, since mail.Time) (Inventory, error) {
 	user := subaddressPattern.ReplaceAllString(mailbox, "$1@")
 	if user == mailbox {
 		return Read(ctx, r.Login, addr, mailbox, since)
 	}
-	state := r.subaddressStateFor(addr, user)
+	state := r.subaddressStateFor(addr, mailbox)
 	state.mu.Lock()
 	defer state.mu.Unlock()
 	if !state.stripDetail {
@@ -86,7 +86,7 @@ func (r *Reader) ReadUntracked(ctx context.Context, addr, mailbox string, since 
 // captures "anna". It doesn't match quoted local parts.
 var subaddressPattern = regexp.MustCompile(`^([^+"]+)\+[^@]*@`)
 
-// subaddressState records how a server treats one user's subaddresses. mu is
+// subaddressState records how a server treats a given subaddress. mu is
 // held for the whole read, so that concurrent callers cause only one rejected
 // login. That matters because servers delay logins for longer after each
 // rejection.
@@ -95,16 +95,16 @@ type subaddressState struct {
 	stripDetail bool // the server rejected user+detail as a login but accepted user
 }
 
-func (r *Reader) subaddressStateFor(addr, user string) *subaddressState {
-	const maxUsers = 100_000
+func (r *Reader) subaddressStateFor(addr, mailbox string) *subaddressState {
+	const maxEntries = 100_000
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	// Start over when the map is full. Forgetting a user only costs one more
+	// Start over when the map is full. Forgetting an entry only costs one more
 	// rejected login.
-	if r.subaddresses == nil || len(r.subaddresses) == maxUsers {
+	if r.subaddresses == nil || len(r.subaddresses) == maxEntries {
 		r.subaddresses = map[cacheKey]*subaddressState{}
 	}
-	k := cacheKey{addr: addr, mailbox: user}
+	k := cacheKey{addr: addr, mailbox: mailbox}
 	r.subaddresses[k] = cmp.Or(r.subaddresses[k], &subaddressState{})
 	return r.subaddresses[k]
 }

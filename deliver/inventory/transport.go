@@ -35,8 +35,9 @@ const (
 	// from the creation of the resubmit request. After that, the next attempt
 	// delivers the message regardless.
 	MaxWait = 5 * time.Minute
-	// inDoubtTimeout limits the checks for an in-doubt delivery, after which
-	// the message is sent anyway. It's short because we're delaying new mail.
+	// inDoubtTimeout limits each check for an in-doubt delivery, after which
+	// the message is sent anyway. It also replaces maxCheckTime. It's short
+	// because we're delaying new mail.
 	inDoubtTimeout = 5 * time.Second
 	// maxCheckTime limits how long one attempt spends checking recipients, so
 	// that a resubmission with many of them doesn't tie up a connection. The
@@ -71,23 +72,22 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 // checkMailboxes looks for the message in each recipient's mailbox. It fills in
 // results for recipients that already have it or must be deferred, and returns
 // the indexes of those that it should be sent to. After maxCheckTime, the
-// remaining recipients are left out of toSend and keep a zero result, which
+// unchecked recipients are left out of toSend and keep a zero result, which
 // means "not attempted".
 func (t Transport) checkMailboxes(ctx context.Context, a *deliver.Attempt) (results []deliver.RecipientResult, toSend []int) {
 	isResubmission := a.ResubmitRequest != 0
-	if !isResubmission {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, inDoubtTimeout)
-		defer cancel()
+	timeLimit := inDoubtTimeout
+	if isResubmission {
+		timeLimit = maxCheckTime
 	}
 
 	results = make([]deliver.RecipientResult, len(a.Recipients))
 	start := time.Now()
 	for i, r := range a.Recipients {
-		if time.Since(start) > maxCheckTime {
-			break
-		}
 		if isResubmission || r.InDoubt {
+			if time.Since(start) >= timeLimit || ctx.Err() != nil {
+				continue
+			}
 			results[i] = t.checkMailbox(ctx, a, r)
 		}
 		if results[i].Reply.Code == 0 {
@@ -106,6 +106,12 @@ func (t Transport) checkMailbox(ctx context.Context, a *deliver.Attempt, r deliv
 	mayWait := a.ResubmitRequest != 0 && t.Now() < sendAt && !a.IsLastAttempt
 	if !mayWait && t.Reader.expectsFailure(addr, r.Address) {
 		return deliver.RecipientResult{} // recent reads have failed, so send without waiting for another timeout
+	}
+
+	if a.ResubmitRequest == 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, inDoubtTimeout)
+		defer cancel()
 	}
 
 	// A resubmission is stamped with the original message's ID, so look for

@@ -3,12 +3,14 @@ package inventory
 import (
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"mailraft/deliver"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -188,5 +190,38 @@ func TestInventoriesAreEvictedFromCache(t *testing.T) {
 		if got := fmt.Sprint(len(r.cache), r.cachedMessages); got != "0 0" {
 			t.Errorf("inventories and messages in memory: %s", got)
 		}
+	})
+}
+
+// A healthy server needs 100 ms per mailbox, so an in-doubt message to a list
+// runs out of time. That must not turn off the check for other messages.
+func TestOwnDeadlineDoesNotDisableChecks(t *testing.T) {
+	runSite(t, func(s *site) {
+		connect := dial
+		dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if !await.Sleep(ctx, 99*time.Millisecond) {
+				return nil, ctx.Err()
+			}
+			return connect(ctx, network, addr)
+		}
+		list := s.newMail(1)
+		list.Recipients = nil
+		for n := range 80 {
+			list.Recipients = append(list.Recipients, deliver.Recipient{Address: fmt.Sprintf("u%d@example.test", n), InDoubt: true})
+		}
+		sent := 0
+		for _, result := range s.transport.Deliver(s.t.Context(), list) {
+			if result.Reply.Code == 250 && !result.Duplicate {
+				sent++
+			}
+		}
+		if sent > 0 {
+			s.t.Errorf("%d of 80 recipients got the message again", sent)
+		}
+
+		if err := s.transport.Reader.Failure("imap://mbx"); err != nil {
+			s.t.Errorf("the healthy server is reported as failing: %v", err)
+		}
+		s.want(inDoubt(s.newMail(1)), "skipped")
 	})
 }
