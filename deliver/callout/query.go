@@ -169,6 +169,10 @@ func (v *Verifier) LastReply(a mail.Address) (text string, at mail.Time) {
 	return q.reply.String(), mail.At(q.finishedAt)
 }
 
+func isPostmaster(address string) bool {
+	return strings.HasPrefix(strings.ToLower(address), "postmaster@")
+}
+
 func domainOf(address string) string {
 	return directory.DomainKey(address[strings.LastIndexByte(address, '@')+1:])
 }
@@ -264,6 +268,7 @@ func (v *Verifier) queryControls(ctx context.Context, q *query, s *server) resul
 	// These are other recipients that this server has accepted, preferably from
 	// the same domain.
 	controls := v.ControlRecipients(q.Recipient, maxControlRecipients)
+	controls = slices.DeleteFunc(controls, func(a mail.Address) bool { return isPostmaster(a.String()) })
 	v.mu.Lock()
 	lastAccepted := s.accepted[domainOf(q.Address)]
 	v.mu.Unlock()

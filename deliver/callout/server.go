@@ -151,6 +151,10 @@ func (v *Verifier) recordAccepted(r Recipient) {
 // setAccepted records address as the most recently accepted recipient in its
 // domain. Verifier.mu must be held.
 func (s *server) setAccepted(address string) {
+	if isPostmaster(address) {
+		return // says nothing about the user database; see queryControls
+	}
+
 	domain := domainOf(address)
 	if _, known := s.accepted[domain]; !known && len(s.accepted) == maxAcceptedDomains {
 		for other := range s.accepted {

@@ -240,3 +240,20 @@ func TestExternalServersAreNotQueried(t *testing.T) {
 		}
 	})
 }
+
+// Many servers accept postmaster without their user database. One message to
+// postmaster must not outweigh real users that the server is rejecting.
+func TestMailToPostmasterDoesNotConfirmRejections(t *testing.T) {
+	run(t, func(t *testing.T, s *site, v *Verifier) {
+		v.ControlRecipients = func(Recipient, int) []mail.Address { // recent deliveries
+			return []mail.Address{{Local: "postmaster", Domain: "listed.example"}, {Local: "bob", Domain: "listed.example"}}
+		}
+		(Transport{accepting{}, v}).Deliver(t.Context(), newAttempt(toMailboxes, "bob@listed.example"))
+		s.set(func() { s.replies = map[string]string{"*": "550 5.1.1 unknown", "postmaster@listed.example": ""} })
+		a := newAttempt(toMailboxes, "anna@listed.example")
+		wantCodes(t, deliverRejected(t, v, a), 450)
+
+		(Transport{accepting{}, v}).Deliver(t.Context(), newAttempt(toMailboxes, "postmaster@listed.example"))
+		wantCodes(t, deliverRejected(t, v, a), 450)
+	})
+}
