@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -30,6 +31,9 @@ func serveLMTP(c *cli.Context) error {
 	dir, err := filepath.Abs(c.String("dir"))
 	if err != nil {
 		return err
+	}
+	if _, err := os.Stat(dir); err != nil {
+		return fmt.Errorf("cannot use the mail directory: %w; create it, or check that its disk is mounted", err)
 	}
 	host, err := os.Hostname()
 	if err != nil {

@@ -27,7 +27,6 @@ import (
 const (
 	maxRecipients  = 1000
 	maxConnections = 256
-	maxLine        = 1 << 20          // bytes; go-smtp also applies this to message lines
 	readTimeout    = 5 * time.Minute  // per read, set in listener.go (RFC 5321 §4.5.3.2.7)
 	idleTimeout    = 10 * time.Second // only enforced when all connections are in use
 	writeTimeout   = time.Minute
@@ -35,7 +34,7 @@ const (
 
 // Options configures a Server.
 type Options struct {
-	Dir    string // the copy's directory; created if it doesn't exist
+	Dir    string // the copy's directory; never created, since its disk may just be unmounted
 	Host   string // hostname for the greeting
 	Logger hclog.Logger
 }
@@ -58,7 +57,7 @@ type Server struct {
 func New(o Options) *Server {
 	s := &Server{
 		opts:  o,
-		store: maildir.New(maildir.Options{Dir: o.Dir, Host: o.Host, Create: true}),
+		store: maildir.New(maildir.Options{Dir: o.Dir, Host: o.Host}),
 	}
 	s.smtp = smtp.NewServer(smtp.BackendFunc(func(c *smtp.Conn) (smtp.Session, error) {
 		return &session{server: s, conn: c}, nil
@@ -66,7 +65,7 @@ func New(o Options) *Server {
 	s.smtp.LMTP = true
 	s.smtp.Domain = o.Host
 	s.smtp.MaxRecipients = maxRecipients
-	s.smtp.MaxLineLength = maxLine
+	s.smtp.MaxLineLength = 0 // go-smtp would also apply a limit to the content, where members accept any length
 	s.smtp.WriteTimeout = writeTimeout
 	s.smtp.EnableSMTPUTF8 = true
 	s.smtp.ErrorLog = o.Logger.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Warn})

@@ -257,13 +257,16 @@ func TestCloseWaitsForPendingMessage(t *testing.T) {
 			}
 		}
 	}
-	if err := os.Remove(dir); err != nil {
+	if err := os.Chtimes(dir, time.Unix(1, 0), time.Unix(1, 0)); err != nil {
 		t.Fatal(err)
 	}
 	pending, idle := connect(t, addr), connect(t, addr)
 	pending.sendEnvelope("alice")
 	fmt.Fprint(pending, "Message-ID: <1@x>\r\n")
-	waitUntil(func() bool { _, err := os.Stat(dir); return err == nil }) // the server creates it when it receives the message
+	waitUntil(func() bool { // the server has created its spool file
+		info, err := os.Stat(dir)
+		return err == nil && info.ModTime().Unix() > 1
+	})
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close(context.Background()) }()
 	waitUntil(func() bool { return s.closing })
@@ -277,4 +280,19 @@ func TestCloseWaitsForPendingMessage(t *testing.T) {
 		t.Fatal(err)
 	}
 	expectMessages(t, dir, "alice", 1)
+}
+
+// If the directory disappears, its disk is probably unmounted. The server must
+// not acknowledge mail into a new, empty directory.
+func TestMissingDirectoryIsNotRecreated(t *testing.T) {
+	_, addr, dir := startServer(t)
+	c := connect(t, addr)
+	c.sendEnvelope("alice")
+	c.send(dottedMessage+".", "250")
+
+	if err := os.RemoveAll(dir); err != nil {
+		t.Fatal(err)
+	}
+	c.sendEnvelope("alice")
+	c.send(dottedMessage+".", "4")
 }

@@ -168,9 +168,6 @@ var errDisconnected = errors.New("client disconnected before the end of the mess
 // receive spools the message to a temporary file, and returns the file and its
 // size. The file is already unlinked, so it disappears when closed.
 func (s *session) receive(r io.Reader) (*os.File, int64, error) {
-	if err := os.MkdirAll(s.server.opts.Dir, 0o700); err != nil {
-		return nil, 0, err
-	}
 	f, err := os.CreateTemp(s.server.opts.Dir, ".mailraft-in-*")
 	if err != nil {
 		return nil, 0, err

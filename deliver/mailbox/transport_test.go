@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"strings"
 	"testing"
 
 	"mailraft/deliver"
@@ -59,4 +60,25 @@ func TestMemberDeliversAndRecognizesDuplicates(t *testing.T) {
 	a.AllowDuplicates = true
 	transport.Deliver(t.Context(), a)
 	expectMessages(t, dir, "alice", 2)
+}
+
+// Members accept lines of any length, so this server must store them too.
+func TestLongLineIsDelivered(t *testing.T) {
+	_, addr, _ := startServer(t)
+	transport := &remote.Transport{Host: "m1.example.test"}
+	defer transport.Close()
+	text := []byte("Subject: inline image\r\n\r\n" + strings.Repeat("x", 1200<<10) + "\r\n")
+	results := transport.Deliver(t.Context(), &deliver.Attempt{
+		Job: deliver.Job{
+			ID:          mail.NewID(1e12, 5, 0),
+			ReversePath: "s@example.org",
+			Destination: deliver.Destination{Addr: "lmtp://" + addr, Database: "DB1"},
+			Recipients:  []deliver.Recipient{{Address: "alice@example.test"}},
+		},
+		Open:           func() (io.ReadSeekCloser, error) { return nopCloser{bytes.NewReader(text)}, nil },
+		BeginFinalStep: func() error { return nil },
+	})
+	if r := results[0].Reply; r.Code != 250 {
+		t.Errorf("got %s, want 250", r.String())
+	}
 }
