@@ -293,3 +293,19 @@ func TestClientsOfAnIPv6Socket(t *testing.T) {
 		}
 	}
 }
+
+// The member is ready, but a firewall or a wrong address keeps the frontend
+// from its SMTP port. A frontend that rejects every client must not be ready.
+func TestUnreachableSMTPPortIsNotReady(t *testing.T) {
+	m := startMember(t, "near")
+	f := startFrontend(t, m)
+	m.listener.Close()
+
+	if _, got := connect(t, f.ports[0], 1); got != reply.NoMember.Reply().String() {
+		t.Fatalf("the client got %q", got)
+	}
+	await(t, "/readyz fails", func() bool {
+		pollAll(f)
+		return getHealth(f, "/readyz").Code == http.StatusServiceUnavailable
+	})
+}

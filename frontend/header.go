@@ -29,9 +29,15 @@ const headerHint = "add this frontend's address to proxy-from on the member's li
 
 // checkProxyHeader probes the member and updates m.rejectsProxyHeader. If the probe is
 // inconclusive, for example because the member is busy, the previous result is
-// kept.
-func (m *member) checkProxyHeader() {
-	replies, err := m.sendProbe()
+// kept. It only returns an error if it can't connect.
+func (m *member) checkProxyHeader() error {
+	conn, err := net.DialTimeout("tcp", m.SMTP, connectTimeout)
+	if err != nil {
+		return fmt.Errorf("cannot reach the SMTP port: %w; check the address and any firewall", err)
+	}
+	defer conn.Close()
+
+	replies, err := sendProbe(conn)
 	hasReply := func(prefix string) bool {
 		return slices.ContainsFunc(strings.Split(replies, "\n"), func(line string) bool { return strings.HasPrefix(line, prefix) })
 	}
@@ -54,17 +60,12 @@ func (m *member) checkProxyHeader() {
 			m.log.Info("member accepts the PROXY header again")
 		}
 	}
+	return nil
 }
 
-// sendProbe connects to the member, sends probeHeader, and returns everything
-// that the member sends before closing the connection.
-func (m *member) sendProbe() (replies string, err error) {
-	conn, err := net.DialTimeout("tcp", m.SMTP, connectTimeout)
-	if err != nil {
-		return "", err
-	}
-	defer conn.Close()
-
+// sendProbe sends probeHeader, and returns everything that the member sends
+// before closing the connection.
+func sendProbe(conn net.Conn) (replies string, err error) {
 	_ = conn.SetDeadline(time.Now().Add(connectTimeout))
 	if _, err := io.WriteString(conn, probeHeader); err != nil {
 		return "", err

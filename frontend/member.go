@@ -41,7 +41,7 @@ type member struct {
 	Member
 	log             hclog.Logger
 	httpClient      *http.Client
-	ready           atomic.Bool  // /readyz succeeded at the last poll
+	ready           atomic.Bool  // /readyz succeeded and the SMTP port was reachable at the last poll
 	lastLoggedReady atomic.Value // like ready, but nil before the first poll, so that the first result is always logged
 	conns           sync.Map     // set of open connections to the member, keyed by *net.TCPConn
 
@@ -80,15 +80,16 @@ func (m *member) acceptsMail() bool { return m.ready.Load() && !m.rejectsProxyHe
 // otherwise hang for minutes.
 func (m *member) poll(timeout time.Duration) {
 	err := m.checkReady(timeout)
+	isHung := os.IsTimeout(err)
 	if err == nil {
-		m.checkProxyHeader() // before setting m.ready, since the member may have restarted with new settings
+		err = m.checkProxyHeader() // before setting m.ready, since the member may have restarted with new settings
 	}
 
 	m.ready.Store(err == nil)
 	if unchanged := m.lastLoggedReady.Swap(err == nil) == (err == nil); !unchanged {
 		m.log.Info("member readiness changed", "ready", err == nil, "error", err)
 	}
-	if os.IsTimeout(err) {
+	if isHung {
 		for conn := range m.conns.Range {
 			conn.(*net.TCPConn).Close()
 		}
