@@ -17,19 +17,19 @@ import (
 // groups. These changes can't be planned one at a time, because an address can
 // move between objects and groups refer to other addresses. Instead, we collect
 // them in d.addressChanges, check them together (checkAddresses), and then
-// split them into Raft log entries (addAddressSteps). The checks see the
+// split them into Raft log entries (addSteps). The checks see the
 // domains as they will be after d.domainChanges, which is part of the same
 // plan.
 //
 // d.fail records an error and lets planning continue, so that all errors are
-// reported together, but the plan is rejected before addAddressSteps runs. The
+// reported together, but the plan is rejected before addSteps runs. The
 // same goes for a harmful change reported with d.requireForce, unless the
 // request has --force (d.force).
 
-// addressChange is a planned addition, update or removal of a mailbox or group.
-// If an update turns out to change nothing, its item's action is ops.None. It's
-// still listed in the plan, but isn't written. Addresses are identified by
-// their keys, the normalized form used for directory lookups.
+// addressChange is a planned addition, update or removal of a mailbox or group,
+// or of a domain, in which case only item, size and appendTo are set. If an
+// update changes nothing, its item's action is ops.None, and it's listed in the
+// plan but not written.
 type addressChange struct {
 	item     api.ChangeItem
 	key      string   // key of the object's main address
@@ -39,19 +39,16 @@ type addressChange struct {
 	appendTo func(*command.Directory)
 }
 
-// These limit the size of a log entry. A group member counts as a fraction of
-// an object, so membersPerEntry members fill an entry.
-const (
-	objectsPerEntry = 200
-	membersPerEntry = 5000
-)
-
 // putMailbox plans to add or update a mailbox on behalf of an administrator.
 // KeepSources carries over the record of which address lists it was imported
 // from, if any. Imports of those lists use importMailbox instead.
 func (d *directoryPlan) putMailbox(x api.Mailbox) {
 	old, ok := d.existingMailbox(x.Address)
-	if d.writeMailbox(old, ok, x.KeepSources(old)) {
+	origin := old
+	if d.isImport && x.Sources != nil { // recorded by an export
+		origin = x
+	}
+	if d.writeMailbox(old, ok, x.KeepSources(origin)) {
 		d.warnImported(old.SourceNames(), ops.Mailbox, x.Address)
 	}
 }
@@ -83,7 +80,9 @@ func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mail
 // putGroup is like putMailbox, but for a group.
 func (d *directoryPlan) putGroup(x api.AddressGroup) {
 	old, ok := d.view.Group(x.Key(), directory.CurrentVersion)
-	x.Sources = old.Sources
+	if ok || !d.isImport {
+		x.Sources = old.Sources
+	}
 	if d.writeGroup(old, ok, x) {
 		d.warnImported(old.Sources, ops.Group, x.Address)
 	}
@@ -179,7 +178,7 @@ func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name str
 // for addresses that would belong to two objects, addresses in domains that
 // can't have mailboxes, and removed addresses that are still members of a
 // group. It also sets d.removedKeys to the addresses that will no longer exist,
-// for use by addAddressSteps and guardImport.
+// for use by addSteps and guardImport.
 func (d *directoryPlan) checkAddresses() {
 	var all command.Directory
 	kept := map[string]bool{}                // address keys that the changed objects will have
@@ -276,91 +275,3 @@ func (d *directoryPlan) checkMemberships(written []api.AddressGroup, changed map
 
 // maxNameListBytes limits the length of a list of addresses in an error or warning.
 const maxNameListBytes = 200
-
-// addAddressSteps splits the mailbox and group changes into log entries and
-// adds a step to the plan for each.
-//
-// Entries are committed separately, and if one fails, the earlier ones remain
-// in effect until the request is retried. An address that moves between objects
-// must therefore do so within a single entry, or its mail would be rejected in
-// the meantime.
-func (d *directoryPlan) addAddressSteps() {
-	b, _ := d.view.Boundary()
-	var entry command.Directory
-	size := 0
-	nextGroupVersion := b.LastGroupVersion + 1
-
-	flush := func() {
-		if size > 0 {
-			if len(d.removedKeys) > 0 && !d.force {
-				// Someone could add a removed address to a group after
-				// checkMemberships has run. Every group write, including ours,
-				// takes its version from one cluster-wide counter, so the state
-				// machine can detect this. It rejects the entry unless the next
-				// version is GroupsAsOf.
-				entry.GroupsAsOf = nextGroupVersion
-			}
-			nextGroupVersion += uint64(len(entry.Groups))
-			entry.Force = d.force
-			d.addStep(command.KindDirectory, entry)
-		}
-		entry, size = command.Directory{}, 0
-	}
-
-	// Never split a set of related changes, even if it exceeds objectsPerEntry
-	// by itself.
-	for _, set := range partitionChanges(d.addressChanges) {
-		n := 0
-		for _, c := range set {
-			if isChange(c.item) {
-				n += c.size
-			}
-		}
-		if size+n > objectsPerEntry {
-			flush()
-		}
-
-		for _, c := range set {
-			d.addItems(c.item)
-			if isChange(c.item) {
-				c.appendTo(&entry)
-			}
-		}
-		size += n
-	}
-	flush()
-}
-
-// partitionChanges groups changes into sets that must be committed together.
-// Two changes are in the same set if they involve the same address, for example
-// because it moves from one object to the other.
-func partitionChanges(changes []addressChange) [][]addressChange {
-	parent := make([]int, len(changes)) // union-find; each set's root is its first change
-	find := func(i int) int {
-		for parent[i] != i {
-			parent[i] = parent[parent[i]]
-			i = parent[i]
-		}
-		return i
-	}
-
-	first := map[string]int{} // address key -> index of the first change involving it
-	for i, c := range changes {
-		parent[i] = i
-		for _, k := range slices.Concat(c.before, c.after) {
-			if j, ok := first[k]; ok {
-				a, b := find(i), find(j)
-				parent[max(a, b)] = min(a, b)
-			} else {
-				first[k] = i
-			}
-		}
-	}
-
-	sets := make([][]addressChange, len(changes)) // indexed by root
-	for i, c := range changes {
-		root := find(i)
-		sets[root] = append(sets[root], c)
-	}
-	return slices.DeleteFunc(sets, func(set []addressChange) bool { return set == nil })
-}

@@ -156,10 +156,11 @@ func exportDirectory(c *call) (api.ExportedDocument, error) {
 			Address:  m.Address,
 			Database: m.Database,
 			Aliases:  append([]string{}, m.Aliases...),
+			Sources:  m.Sources,
 		})
 	}
 	for g := range c.view.Groups() {
-		doc.Groups = append(doc.Groups, api.DocumentGroup{Address: g.Address, Members: g.Members})
+		doc.Groups = append(doc.Groups, api.DocumentGroup{Address: g.Address, Members: g.Members, Sources: g.Sources})
 	}
 	doc.NextHops = slices.AppendSeq(doc.NextHops, c.view.NextHops())
 

@@ -70,11 +70,8 @@ func (d *directoryPlan) removeAddresses(objects []api.ObjectName) {
 // warning if the request has "force". The commands also carry that flag,
 // because the state machine has its own checks for objects that are in use.
 //
-// Each step is a separate Raft log entry, so the steps are ordered such that no
-// object ever refers to a missing one: next hops, then new and updated domains,
-// then mailboxes and groups, and finally removed domains. Next hops can be
-// removed in the first step, because they only hold the connection settings for
-// an address.
+// Next hops are committed first, including removals, because they only hold the
+// connection settings for an address. See directorysteps.go for the rest.
 type directoryPlan struct {
 	*plan
 	mode  ops.Op // ops.Add to only create objects, ops.Set to only update them, or "" for both
@@ -84,6 +81,7 @@ type directoryPlan struct {
 	verifyCheck *verifyCheck
 
 	domainChanges  command.Directory   // domains to write and to remove
+	domainEdits    []addressChange     // the same changes, individually
 	addressChanges []addressChange     // changes to mailboxes and groups
 	removedKeys    []string            // normalized addresses that will no longer exist; set by checkAddresses
 	problems       []api.ObjectProblem // recorded by fail
@@ -107,9 +105,7 @@ func (d *directoryPlan) requireForce(kind ops.Object, name, format string, a ...
 }
 
 // addDomains plans to add or update domains, and to remove any domains listed
-// in remove. finishPlan adds the steps later, so that a domain is created
-// before its mailboxes and removed after them. It also adds the items for the
-// removals.
+// in remove. finishPlan adds the items and steps later.
 func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName) {
 	for _, x := range domains {
 		x.Database = d.canonicalDatabase(x.Database)
@@ -118,9 +114,8 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 		old, ok := d.view.StoredDomain(x.Key())
 		item := api.ChangeItem{Kind: ops.Domain, Name: x.Name, From: formatDomain(old), To: formatDomain(x)}
 		item = d.checkChange(item, ok, x.Validate(), x.Database)
-		d.addItems(item)
+		d.editDomain(item, func(c *command.Directory) { c.Domains = append(c.Domains, x) })
 		if isChange(item) {
-			d.domainChanges.Domains = append(d.domainChanges.Domains, x)
 			if err := d.verifyCheck.checkDomain(x); err != nil {
 				d.fail(problemFromError(err).Status, ops.Domain, x.Name, "%v", err)
 			}
@@ -131,13 +126,33 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 		if n.Kind != ops.Domain {
 			continue
 		}
-		if _, ok := d.view.Domain(directory.DomainKey(n.Name)); !ok {
+		old, ok := d.view.StoredDomain(directory.DomainKey(n.Name))
+		if !ok {
 			d.fail(http.StatusNotFound, ops.Domain, n.Name, "domain %q not found", n.Name)
 		}
-		d.domainChanges.Remove = append(d.domainChanges.Remove, command.ObjectName(n))
+		item := api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: formatDomain(old)}
+		d.editDomain(item, func(c *command.Directory) { c.Remove = append(c.Remove, command.ObjectName(n)) })
 	}
 
 	d.warnWithoutRoute(domains)
+}
+
+func (d *directoryPlan) editDomain(item api.ChangeItem, appendTo func(*command.Directory)) {
+	d.domainEdits = append(d.domainEdits, addressChange{item: item, size: 1, appendTo: appendTo})
+	if isChange(item) {
+		appendTo(&d.domainChanges)
+	}
+}
+
+// changedDomains returns the keys of the domains that the plan writes or removes.
+func (d *directoryPlan) changedDomains() map[string]bool {
+	changed := map[string]bool{}
+	for _, c := range d.domainEdits {
+		if isChange(c.item) {
+			changed[directory.DomainKey(c.item.Name)] = true
+		}
+	}
+	return changed
 }
 
 // warnWithoutRoute warns if domains includes an accepted domain (one with local
@@ -276,18 +291,7 @@ func (d *directoryPlan) finishPlan() error {
 		d.warn(u.Text)
 	}
 
-	for chunk := range slices.Chunk(d.domainChanges.Domains, objectsPerEntry) {
-		d.addStep(command.KindDirectory, command.Directory{Domains: chunk, Force: d.force})
-	}
-	d.addAddressSteps()
-
-	for _, n := range d.domainChanges.Remove {
-		old, _ := d.view.StoredDomain(directory.DomainKey(n.Name))
-		d.addItems(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: formatDomain(old)})
-	}
-	if len(d.domainChanges.Remove) > 0 {
-		d.addStep(command.KindDirectory, command.Directory{Remove: d.domainChanges.Remove, Force: d.force})
-	}
+	d.addSteps()
 	return nil
 }
 

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"cmp"
-	"errors"
 	"slices"
 
 	"mailraft/admin/api"
@@ -22,42 +21,52 @@ import (
 // If req.Source is set, the document is an address list from another system,
 // such as a Postfix table, and the source is the list's name. Such an import
 // usually runs unattended from a timer, where nobody would see an error. If one
-// is rejected because it looks harmful and needs "force", we store the
-// rejection, and "mailraft check" reports it until an import from that source
-// succeeds.
+// fails, we store the reason, and "mailraft check" reports it until an import
+// from that source succeeds.
 func importDirectory(c *call, req api.ImportRequest) (change api.Change, err error) {
 	if err := c.openCaughtUpView(); err != nil {
 		return change, err
 	}
 
-	p := &plan{call: c}
-	err = planImport(p, req)
-	// Look for an earlier rejection now, because commit closes the view.
+	// Look up the source now, because commit closes the view.
 	isSameSource := func(rejection tables.RejectedImport) bool { return rejection.Source == req.Source }
 	wasRejected := slices.ContainsFunc(slices.Collect(c.view.RejectedImports()), isSameSource)
-	if err == nil {
+	isKnownSource := wasRejected || c.countImported(req.Source) > 0
+
+	p := &plan{call: c}
+	if err = planImport(p, req); err == nil {
 		change, err = p.commit()
 	}
 
-	var problem *api.Problem
 	rejection := tables.RejectedImport{Source: req.Source, By: req.By}
 	switch {
-	case req.DryRun || req.Source == "":
+	case req.DryRun || req.Source == "", err == nil && !wasRejected:
 		return change, err
-	case errors.As(err, &problem) && problem.Forceable:
-		// Objects holds the reasons why the import needs "force". There is
-		// always at least one.
-		rejection.Text = mail.Truncate(problem.Objects[0].Text, maxRejectionBytes)
-		if more := len(problem.Objects) - 1; more > 0 {
-			rejection.Text += " (and " + english.Plural(more, "more reason", "") + ")"
-		}
-	case err == nil && wasRejected: // an empty Text clears the stored rejection
-	default: // nothing to clear, or an error that "force" can't override
+	case err == nil: // an empty Text clears the stored rejection
+	case isKnownSource || problemFromError(err).Forceable:
+		rejection.Text = describeImportFailure(problemFromError(err))
+	default: // a mistyped file name would raise a warning that no import clears
 		return change, err
 	}
 
 	_, proposeErr := c.propose(command.KindDirectory, command.Directory{RejectedImports: []tables.RejectedImport{rejection}})
 	return change, cmp.Or(err, proposeErr)
+}
+
+// describeImportFailure returns problem's first reason, followed by advice.
+func describeImportFailure(problem *api.Problem) string {
+	text := problem.Text
+	if len(problem.Objects) > 0 {
+		text = problem.Objects[0].Text
+	}
+	text = mail.Truncate(text, maxRejectionBytes)
+	if more := len(problem.Objects) - 1; more > 0 {
+		text += " (and " + english.Plural(more, "more reason", "") + ")"
+	}
+	if problem.Forceable {
+		return text + "; if the file is correct, import it with --force"
+	}
+	return text + "; check the import's output, fix the cause and run it again"
 }
 
 // maxRejectionBytes limits the length of the reason stored for a rejected import.
@@ -73,6 +82,9 @@ const maxRejectionBytes = 500
 // The steps are ordered so that no object refers to a missing one. Databases
 // are therefore added before the directory changes, and removed after them.
 func planImport(p *plan, req api.ImportRequest) error {
+	if req.Unreadable {
+		return api.BadRequestf("the file cannot be read or has errors")
+	}
 	if req.Prune && req.Source != "" {
 		return api.BadRequestf("--prune only applies to the output of \"directory export\" and cannot be combined with --source")
 	}
@@ -105,35 +117,25 @@ func planImport(p *plan, req api.ImportRequest) error {
 		p.extend(parameterPlan)
 	}
 
-	for _, x := range doc.Databases {
-		databaseChange := d.importDatabaseCommand(x, surplus)
-		// Replacing a copy's server, or removing a copy that has unreplicated
-		// mailboxes, requires "force". If the change enables recipient
-		// verification, verifyCheck tests that the server can tell real
-		// recipients from made-up ones.
-		d.guardCopies(databaseChange)
-		if err := p.putDatabase(d.verifyCheck, databaseChange); err != nil {
-			return err
-		}
+	lastSteps, err := d.importDatabases(doc.Databases, surplus)
+	if err != nil {
+		return err
 	}
 
 	d.addNextHops(doc.NextHops, surplus.objects)
 	d.addDomains(doc.Domains, surplus.objects)
-	if req.Source == "" { // without a source, the objects count as manually created
+	if req.Source == "" {
 		for _, m := range d.mailboxesWithAliases(doc) {
 			if m, ok := d.completeMailbox(m); ok {
 				d.putMailbox(m)
 			}
 		}
 		for _, g := range doc.Groups {
-			d.putGroup(api.AddressGroup{Address: g.Address, Members: g.Members})
+			d.putGroup(api.AddressGroup{Address: g.Address, Members: g.Members, Sources: g.Sources})
 		}
 		d.removeAddresses(surplus.objects)
 	} else {
-		// A relay domain normally passes on mail for any address. If this is
-		// the first import of a list of all its recipients, have it start
-		// rejecting other addresses.
-		if req.ListsRecipients && d.countImported(req.Source) == 0 {
+		if req.ListsRecipients {
 			d.enableRecipientLists(doc.Mailboxes)
 		}
 		// Addresses that the directory can't hold, such as contacts at other
@@ -150,6 +152,7 @@ func planImport(p *plan, req api.ImportRequest) error {
 		return err
 	}
 
+	p.extend(lastSteps)
 	for _, x := range surplus.databases {
 		p.removeDatabase(x)
 	}
@@ -200,7 +203,7 @@ func (d *directoryPlan) mailboxesWithAliases(doc api.Document) []api.Mailbox {
 	isUsed := func(alias string) bool { return used[directory.AddressKey(alias)] }
 	mailboxes := make([]api.Mailbox, len(doc.Mailboxes))
 	for i, m := range doc.Mailboxes {
-		mailboxes[i] = api.Mailbox{Address: m.Address, Database: m.Database, Aliases: m.Aliases}
+		mailboxes[i] = api.Mailbox{Address: m.Address, Database: m.Database, Aliases: m.Aliases, Sources: m.Sources}
 		if old, exists := d.existingMailbox(m.Address); exists && m.Aliases == nil {
 			mailboxes[i].Aliases = slices.DeleteFunc(slices.Clone(old.Aliases), isUsed)
 		}

@@ -122,14 +122,7 @@ func (d *directoryPlan) movedAddresses(known []string, after *plannedDirectory) 
 	// Only resolve addresses whose own mailbox, group or domain the import
 	// writes or removes. after.mailboxes and after.groups hold just those
 	// objects, by key, with nil for a removal.
-	changedDomains := map[string]bool{}
-	for _, x := range d.domainChanges.Domains {
-		changedDomains[x.Key()] = true
-	}
-	for _, n := range d.domainChanges.Remove {
-		changedDomains[directory.DomainKey(n.Name)] = true
-	}
-
+	changedDomains := d.changedDomains()
 	for _, key := range known {
 		_, changesMailbox := after.mailboxes[key]
 		_, changesGroup := after.groups[key]

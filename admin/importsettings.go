@@ -152,6 +152,31 @@ func importParameters(p *plan, req api.ImportRequest, extra surplus) (shortensHo
 	return planValues(p, set, req.Consent)
 }
 
+// importDatabases plans to add or update databases. Turning off recipient
+// verification rejects every address that isn't listed yet, so those steps are
+// returned separately, to be committed after the addresses.
+func (d *directoryPlan) importDatabases(databases []api.DocumentDatabase, extra surplus) (*plan, error) {
+	last := &plan{call: d.call}
+	for _, x := range databases {
+		put := d.importDatabaseCommand(x, extra)
+		d.guardCopies(put)
+
+		current, _ := d.view.Database(x.Name)
+		stopsVerifying := current.Verify && x.Verify != nil && !*x.Verify
+		if stopsVerifying {
+			put.Verify = nil
+		}
+		err := d.putDatabase(d.verifyCheck, put)
+		if err == nil && stopsVerifying {
+			err = last.putDatabase(d.verifyCheck, command.DatabaseChange{Name: x.Name, Verify: x.Verify})
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return last, nil
+}
+
 // importDatabaseCommand returns the command that creates or updates database x.
 // If x omits Verify or TestMailbox, that setting is left unchanged. A copy that
 // x lists has its settings replaced, and one that x omits is kept unless it's

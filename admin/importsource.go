@@ -68,24 +68,36 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 
 // enableRecipientLists makes each relay domain that appears in mailboxes reject
 // addresses that aren't in the directory. Until then, a relay domain passes
-// mail for any address on to its next hop. The domains are noted in
-// d.newlyRestrictedDomains, so that this change doesn't require "force".
+// mail for any address on to its next hop.
 //
-// Call it only on a source's first import, when an administrator is watching.
-// Otherwise, anyone who can edit the file could block mail for an entire
-// domain.
+// This only happens on a source's first import, when an administrator is
+// watching. Otherwise, anyone who can edit the file could block mail for an
+// entire domain. Finishing an interrupted first import requires "force", since
+// it looks the same as if an administrator had turned the list off.
 //
 // Known limitation: sources are only recorded on the addresses they added. If a
 // source has none, because it only lists manually created addresses or was
 // emptied with "force", its next import looks like the first.
 func (d *directoryPlan) enableRecipientLists(mailboxes []api.DocumentMailbox) {
+	isFirst := d.countImported(d.source) == 0
+	isLoadedButUnused := func(m api.DocumentMailbox) bool {
+		old, _ := d.existingMailbox(m.Address)
+		domain := d.domainOf(m.Address)
+		return slices.Contains(old.SourceNames(), d.source) && domain.Kind == api.Relay && !domain.HasList
+	}
+	if !isFirst && !slices.ContainsFunc(mailboxes, isLoadedButUnused) {
+		return
+	}
+
 	for _, m := range mailboxes {
 		// Unlike d.view, domainOf reflects the changes planned so far, so each
 		// domain is only changed once.
 		if domain := d.domainOf(m.Address); domain.Kind == api.Relay && !domain.HasList {
 			domain.HasList = true
 			d.addDomains([]api.Domain{domain}, nil /* remove */)
-			d.newlyRestrictedDomains = append(d.newlyRestrictedDomains, domain.Key())
+			if isFirst {
+				d.newlyRestrictedDomains = append(d.newlyRestrictedDomains, domain.Key())
+			}
 			d.warnf("domain %s now has a recipient list; mail for unlisted addresses will no longer be relayed unchecked", domain.Name)
 		}
 	}
@@ -126,14 +138,14 @@ func (d *directoryPlan) dropExternalAddresses(doc api.Document, skip bool) api.D
 
 // countImported returns the number of addresses that were added by source. A
 // manual mailbox's own address doesn't count, even if source also lists it.
-func (d *directoryPlan) countImported(source string) (n int) {
-	for m := range uniqueMailboxes(d.view) {
+func (c *call) countImported(source string) (n int) {
+	for m := range uniqueMailboxes(c.view) {
 		n += len(m.AliasesFrom(source))
 		if slices.Contains(m.SourceNames(), source) && !m.IsManual() {
 			n++
 		}
 	}
-	for g := range d.view.Groups() {
+	for g := range c.view.Groups() {
 		if slices.Contains(g.Sources, source) {
 			n++
 		}

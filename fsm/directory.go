@@ -33,7 +33,7 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 		return command.Reject(451, "4.3.0", "a group was modified concurrently; try again")
 	}
 	// Unless forced, don't cut off a domain that still has addresses or queued mail.
-	if warnings := DomainWarnings(t.Tables, c); len(warnings) > 0 && !c.Force {
+	if warnings := DomainWarnings(t.Tables, c); len(warnings) > 0 && !c.Force && !c.Partial {
 		return command.Reject(501, "5.5.4", "%s", warnings[0])
 	}
 
@@ -57,7 +57,7 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 	for _, g := range c.Groups {
 		t.PutGroup(g)
 	}
-	for _, r := range c.RejectedImports { // notes on bulk imports held back for an administrator's confirmation
+	for _, r := range c.RejectedImports {
 		r.At = t.Now()
 		t.PutRejectedImport(r)
 	}
@@ -112,6 +112,9 @@ func checkObjects(t *tables.Tx, c command.Directory) error {
 	if conflicts := AddressConflicts(t.Tables, c); len(conflicts) > 0 {
 		first := conflicts[0]
 		return fmt.Errorf("%s %s: %s", first.Object.Kind, first.Object.Name, first.Reason)
+	}
+	if c.Partial {
+		return nil
 	}
 	return checkAddressDomains(t, c)
 }

@@ -122,12 +122,15 @@ type DocumentMailbox struct {
 	Address  string   `json:"address"`
 	Database string   `json:"database,omitempty"`
 	Aliases  []string `json:"aliases"`
+	// In an export, the address lists that supplied the mailbox and can remove it.
+	Sources []directory.Source `json:"sources,omitempty"`
 }
 
 // DocumentGroup is a group in an exported or imported file.
 type DocumentGroup struct {
 	Address string   `json:"address"`
 	Members []string `json:"members"`
+	Sources []string `json:"sources,omitempty"` // in an export, the address lists that supplied the group and can remove it
 }
 
 // ExportedDocument is the response to GET /v1/directory.
@@ -171,4 +174,7 @@ type ImportRequest struct {
 	// directory entries, such as an external domain, skip it with a warning
 	// instead of failing.
 	SkipForeign bool `json:"skip_foreign,omitempty"`
+	// Whether the client failed to read or parse the source's file. If so, the
+	// import fails, and the status reports it.
+	Unreadable bool `json:"unreadable,omitempty"`
 }

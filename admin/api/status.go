@@ -39,8 +39,7 @@ type Status struct {
 	// its key for as long as it lasts, even if the counts and ages in its text
 	// change.
 	Problems map[string]string `json:"problems,omitempty"`
-	// Imports of the recipient directory that weren't applied because they need
-	// an administrator's confirmation.
+	// Address lists whose most recent import failed.
 	RefusedImports []tables.RejectedImport `json:"refused_imports,omitempty"`
 }
 

@@ -150,15 +150,14 @@ func (e *evaluator) evaluateClientCertificate(p tables.Peer) {
 	}
 }
 
-// evaluateImports reports address imports that were rejected because they need
-// an administrator's confirmation. Imports usually run from a timer, so nobody
-// will have seen the error, and the new addresses are missing until the import
-// is rerun.
+// evaluateImports reports failed address imports. Imports usually run from a
+// timer, so nobody will have seen the error, and the new addresses are missing
+// until the import is rerun.
 func (e *evaluator) evaluateImports() {
 	for _, r := range e.RefusedImports {
 		if e.now.Sub(r.At) < importWarnPeriod {
 			key := "import of " + r.Source + " was rejected"
-			e.warnWithKey(key, fmt.Sprintf("%s at %s: %s; if the file is correct, import it with --force", key, r.At, r.Text))
+			e.warnWithKey(key, fmt.Sprintf("%s at %s: %s", key, r.At, r.Text))
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -37,7 +38,7 @@ func directoryImportCommand() *cli.Command {
 			"The output of \"directory export\" can also change routes and parameters, so it requires a .json extension or --format json. "+
 			"Objects missing from that file are reported; use --prune to remove them.\n"+
 			example("mailraft directory import /etc/postfix/relay_recipients --database DB1 --dry-run"),
-		oneArgument, importFile,
+		oneArgument, importAndReport,
 		stringFlag("format", "file `FORMAT`: "+strings.Join(addressfile.Formats(), ", ")+
 			" or json; default: detected from the file's name and content"),
 		stringFlag("database", "`NAME` of the database for new mailboxes; default: the domain's database"),
@@ -54,6 +55,18 @@ const ldifUnsupportedHelp = `mailraft does not import LDIF, because the same ent
 If your recipients are in LDAP, keep Postfix in front of mailraft, or use one of these alternatives:
   Verify recipients with the mailbox server (does not cover aliases): mailraft directory domain set DOMAIN --verify
   Export a virtual alias table (cannot restrict who may send to a group): mailraft directory import virtual`
+
+// importAndReport runs importFile, and tells the member if the file was
+// unusable, so that the status reports it. We don't send the error itself,
+// since it may quote a file that wasn't meant to be an address list.
+func importAndReport(s *session) error {
+	err := importFile(s)
+	if code := exitCode(err); code == exitConfig || code == exitUsage || errors.As(err, new(*os.PathError)) {
+		req := api.ImportRequest{Source: cmp.Or(s.String("source"), filepath.Base(s.argument)), Unreadable: true}
+		_, _ = post[api.Change](s, "/v1/import", nil, &req) // always fails
+	}
+	return err
+}
 
 // importFile determines the file's format and imports it, either as an export
 // or as an address list.

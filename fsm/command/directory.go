@@ -23,11 +23,14 @@ type Directory struct {
 	// write counter (Boundary.LastGroupVersion) at the time of the search, plus
 	// one so that zero can disable the check.
 	GroupsAsOf uint64 `cbor:"6,keyasint,omitempty"`
-	// RejectedImports records bulk imports of the directory that were held back
-	// for an administrator's confirmation. The cluster keeps one record per
-	// Source. After a successful import, an element with an empty Text deletes
-	// that source's record.
+	// RejectedImports records failed imports of address lists. The cluster keeps
+	// one record per Source. After a successful import, an element with an empty
+	// Text deletes that source's record.
 	RejectedImports []tables.RejectedImport `cbor:"7,keyasint,omitempty"`
+	// Partial marks one of several commands that change both addresses and
+	// domains, which the proposer has checked as a whole. It may leave addresses
+	// in a domain that can't list them, where they have no effect.
+	Partial bool `cbor:"8,keyasint,omitempty"`
 }
 
 // ObjectName identifies a directory object.

@@ -202,8 +202,7 @@ func (t Tables) NextHops() iter.Seq[directory.NextHop] {
 }
 
 // RejectedImport explains why an import of an address list from another system
-// was held back for an administrator's confirmation. Source is the import's
-// name, and only its latest rejection is kept.
+// failed. Source is the import's name, and only its latest failure is kept.
 type RejectedImport struct {
 	Source string    `cbor:"1,keyasint" json:"source"`
 	Text   string    `cbor:"2,keyasint,omitempty" json:"text"`

@@ -67,4 +67,7 @@ func (a *administrator) checkImportTimer(host string, operate *page.Page) {
 		a.t.Errorf("the import has read a secret through a link:\n%s", out)
 	}
 	a.typeCommand(host, "rm /var/lib/mailraft/file-of-member")
+
+	a.typeCommand(host, "(mailraft status || true) | grep 'of relay_recipients was rejected'")
+	a.typeCommand(host, "rm "+list+" && echo 'listed@example.org OK' >"+list+" && systemctl reset-failed && systemctl start "+unit)
 }

@@ -85,6 +85,12 @@ skipped line 5: nobody writes to the file /dev/null, which is not supported
 skipped line 6: list pipes to the command /usr/bin/post my list, which is not supported
 skipped line 6: list includes the file /etc/list, which is not supported
 `},
+		{"display names", Options{Format: Aliases, Domain: "x.test"},
+			"a: Ann Lee <c@y.test>\nb: c@y.test (Ann Lee)\nc: <d@y.test>, <e@y.test>, \"f (g)\"@y.test\n",
+			`3 c@x.test -> d@y.test,e@y.test,"f (g)"@y.test
+line 1: a has a display name or comment; list only the addresses
+line 2: b has a display name or comment; list only the addresses
+`},
 		{"an address with two values", Options{Format: Aliases, Domain: "x.test"}, "a: b\nA: c\na: b\n", "1 a@x.test -> b@x.test\nline 2: A@x.test is already defined on line 1 with a different value\n"},
 		{"csv", Options{Format: CSV}, "\ufeffName;Mail;Aliases;Database;Members\n\"Smith;\nAnn\";ann@x.test;a@x.test, aa@x.test;DB2;\n;;;;\nAll;all@x.test;;;ann@x.test bob@x.test\nBob;bob@x.test;;;\n",
 			"2 ann@x.test in DB2 [a@x.test aa@x.test]\n6 bob@x.test []\n5 all@x.test -> ann@x.test,bob@x.test\n"},

@@ -204,9 +204,21 @@ func cutName(s string) (name, value string, ok bool) {
 	return strings.TrimSpace(name), value, ok && strings.TrimSpace(name) != ""
 }
 
+var (
+	quotedString = regexp.MustCompile(`"([^"\\]|\\.)*"`)
+	// displayName matches a target such as "Ann <a@x>" or "a@x (Ann)", but not a command.
+	displayName = regexp.MustCompile(`(^|,)[^|,]*([^\s>,|]\s*<|\()`)
+)
+
 // parseTargets returns the addresses in an alias's value. Commands, files and
 // :include: lists are reported as unsupported.
 func (r *reader) parseTargets(name, value string) (targets []string) {
+	// Each word of a display name would become a local recipient.
+	if displayName.MatchString(quotedString.ReplaceAllString(value, "x")) {
+		r.fail("%s has a display name or comment; list only the addresses", name)
+		return nil
+	}
+
 	for _, t := range splitTargets(value) {
 		switch {
 		case strings.HasPrefix(t, "|"):
