@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
+	"slices"
 
 	"mailraft/admin/api"
 	"mailraft/admin/view"
@@ -38,10 +39,33 @@ func (s *Server) serve(handle func(*call) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		c := &call{Server: s, w: w, r: r, ctx: r.Context(), query: r.URL.Query()}
 		defer c.closeView()
-		if err := handle(c); err != nil {
+		err := checkQuery(r)
+		if err == nil {
+			err = handle(c)
+		}
+		if err != nil {
 			writeProblem(w, err)
 		}
 	}
+}
+
+// checkQuery rejects unknown or malformed query parameters in a POST request.
+// Ignoring a misspelled filter would widen a change, and ignoring dry_run would
+// commit it.
+func checkQuery(r *http.Request) error {
+	if r.Method != http.MethodPost || r.Pattern == "/" { // "/" rejects the request anyway
+		return nil
+	}
+	q, err := url.ParseQuery(r.URL.RawQuery)
+	if err != nil {
+		return api.BadRequestf("invalid query: %v", err)
+	}
+	for name := range q {
+		if !slices.Contains(postParameters[r.Pattern], name) {
+			return api.BadRequestf("unknown query parameter %q; check its spelling, and put options such as dry_run in the body", name)
+		}
+	}
+	return nil
 }
 
 func (c *call) isTrue(name string) bool { return c.query.Get(name) == "true" }

@@ -5,6 +5,9 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
 
 	"mailraft/admin/api"
 	"mailraft/admin/view"
@@ -35,6 +38,9 @@ import (
 // recipients, even those that don't match the filter. Redirect, by contrast,
 // only applies to matching recipients.
 var wholeMessageOps = []ops.Op{ops.Delete, ops.Bounce}
+
+// irreversibleOps require confirmation, unless the messages are listed by ID.
+var irreversibleOps = []ops.Op{ops.Remove, ops.Delete, ops.Bounce, ops.Redirect}
 
 // idsPerEntry is the maximum number of messages changed by one log entry.
 const idsPerEntry = 500
@@ -75,7 +81,7 @@ func planMessages(p *plan, req api.MessageRequest) error {
 	p.skipUnselected(selection)
 
 	queues := map[mail.QueueKey]bool{} // queues that hold retried or resumed messages
-	changed := 0
+	changed, recipients := 0, 0
 	// batchRecipients is the total for the messages in change.IDs. It's limited
 	// because changing a message rewrites its whole recipient list.
 	batchRecipients := 0
@@ -88,9 +94,6 @@ func planMessages(p *plan, req api.MessageRequest) error {
 		var redirected []string
 		isPartial := false // set if a redirect covers only some of the recipients
 		if change.Op == ops.Redirect {
-			// If the filter matched the reason why a mail filter suspended m,
-			// ForRecipientsOf stops each recipient from having to match that
-			// reason too.
 			redirected, isPartial = redirectableRecipients(selection.ForRecipientsOf(m), m, to)
 		}
 
@@ -113,6 +116,7 @@ func planMessages(p *plan, req api.MessageRequest) error {
 		}
 
 		changed++
+		recipients += countAffected(m, redirected)
 		p.addItems(item)
 
 		if len(change.IDs) == 0 {
@@ -134,7 +138,20 @@ func planMessages(p *plan, req api.MessageRequest) error {
 	p.flushBatch(&change, nil)
 
 	p.warnSuspended(slices.Sorted(maps.Keys(queues))...)
-	return nil
+	if changed == 0 || len(selection.IDs) > 0 || !slices.Contains(irreversibleOps, op) {
+		return nil
+	}
+	return p.requireConfirmation(req.Consent, fmt.Sprintf("this will %s %s for %s",
+		op, english.Plural(changed, "message", ""), english.Plural(recipients, "recipient", "")))
+}
+
+// countAffected returns the number of m's recipients that a change applies to.
+// It doesn't include the members of a group that's still being expanded.
+func countAffected(m *tables.Message, redirected []string) int {
+	if redirected != nil {
+		return len(redirected)
+	}
+	return len(slices.Collect(m.PendingRecipients()))
 }
 
 // flushBatch adds one command to the plan for the messages in c.IDs, if any,
@@ -173,6 +190,16 @@ func (c *call) selectForChange(req api.MessageRequest) (*view.Selection, error) 
 		return nil, err
 	}
 
+	return c.newChangeSelection(filter)
+}
+
+// newChangeSelection is like view.NewSelection, but rejects a cutoff in the
+// future. "--older-than 23:00" typed after midnight would select everything.
+func (c *call) newChangeSelection(filter api.Filter) (*view.Selection, error) {
+	const slack = 10 * time.Minute // c.now is only as recent as the last log entry
+	if cutoff := filter.Older.Resolve(c.now); cutoff > c.now.Add(slack) {
+		return nil, api.BadRequestf("--older-than %s is in the future; specify an earlier date, or an age such as 2h", cutoff)
+	}
 	return view.NewSelection(c.view, filter)
 }
 
@@ -222,16 +249,19 @@ func resolveRedirect(v *tables.View, c *command.MessageChange) (to directory.Res
 // can be redirected. hasOthers reports whether m also has redirectable
 // recipients that weren't selected.
 func redirectableRecipients(s *view.Selection, m *tables.Message, to directory.Resolved) (selected []string, hasOthers bool) {
+	others := map[string]bool{}
 	for i := range m.Recipients {
 		switch r := &m.Recipients[i]; {
 		case !queue.Redirectable(r, to):
 		case s.MatchRecipient(r):
 			selected = append(selected, r.Address)
 		default:
-			hasOthers = true
+			others[r.Address] = true
 		}
 	}
-	return selected, hasOthers
+	// The command identifies recipients by address, and earlier redirects can
+	// leave an address pending in two queues. Skip it unless both are selected.
+	return slices.DeleteFunc(selected, func(address string) bool { return others[address] }), len(others) > 0
 }
 
 // explainTooBroad returns a reason to skip m if the change would affect more
@@ -244,8 +274,8 @@ func redirectableRecipients(s *view.Selection, m *tables.Message, to directory.R
 func explainTooBroad(s *view.Selection, m *tables.Message, c *command.MessageChange, redirected []string, all bool) string {
 	mergesRecipients := c.To != "" && len(redirected) > 1 // one address would receive several people's mail
 	switch {
-	case len(s.IDs) == 0 && slices.Contains(wholeMessageOps, c.Op) && s.HasOtherRecipients(m):
-		return "the filter does not match all pending recipients; specify the queue ID to change the message anyway"
+	case slices.Contains(wholeMessageOps, c.Op) && s.HasOtherRecipients(m):
+		return "the filter does not match all pending recipients; to change them all, specify only the queue ID"
 	case mergesRecipients && s.Recipient == "" && !all:
 		return fmt.Sprintf(
 			"%d recipients are pending; add --recipient ADDRESS for one of them, or --all: %s",

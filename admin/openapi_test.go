@@ -81,7 +81,8 @@ const (
 	apiDoc = "Monitor and manage a mailraft cluster, which the API calls a boundary. You can send requests to any member. " +
 		"No certificate is needed on the Unix socket: " +
 		"`curl --unix-socket /var/lib/mailraft/mailraft.sock http://localhost/v1/status`. " +
-		"Responses may gain new fields, but existing fields are never removed. Requests with unknown fields are rejected. " +
+		"Responses may gain new fields, but existing fields are never removed. " +
+		"POST requests with unknown fields or query parameters are rejected. " +
 		"All requests that make changes accept `dry_run`. " +
 		"Requests are logged under the name in the client certificate or, without one, the `Mailraft-Administrator` header. " +
 		"A client acting on behalf of a user can identify that user in the `Mailraft-User` header."

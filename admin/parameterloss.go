@@ -72,11 +72,7 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 	if len(losses) == 0 {
 		return nil
 	}
-	text := "this change " + english.WordSeries(losses, "and")
-	// This is reported in the response, so that the console can tell from a dry
-	// run that it must ask for confirmation.
-	p.needsConfirmation = true
-	return p.requireConfirmation(confirm, text)
+	return p.requireConfirmation(confirm, "this change "+english.WordSeries(losses, "and"))
 }
 
 // requireConfirmation adds loss, a description of what the change would
@@ -84,6 +80,7 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 // confirm is the cluster's name or this is a dry run.
 func (p *plan) requireConfirmation(confirm, loss string) error {
 	p.warn(loss)
+	p.needsConfirmation = true // lets a client tell from a dry run that it must ask
 	name := p.view.Settings().Boundary.Name
 	if p.isConfirmed(confirm, name) {
 		return nil

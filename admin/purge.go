@@ -9,7 +9,6 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"mailraft/admin/api"
-	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
@@ -41,7 +40,7 @@ func planPurge(p *plan, req api.PurgeRequest) error {
 
 	filter.Database = cmp.Or(req.Retained, filter.Database)
 	filter.States = []api.State{api.StateAll} // include queued messages, so they're reported as skipped
-	selection, err := view.NewSelection(p.view, filter)
+	selection, err := p.newChangeSelection(filter)
 	if err != nil {
 		return err
 	}

@@ -93,6 +93,13 @@ var routes = []route{
 	{pattern: "POST /v1/snapshot", mediaType: api.TypeBackup, handler: serveBackup},
 }
 
+// postParameters lists the query parameters of the POST routes that take any.
+var postParameters = map[string][]string{
+	"POST /v1/messages/{op}":   api.FilterNames,
+	"POST /v1/safetynet/purge": api.PurgeFilterNames,
+	"POST /v1/snapshot":        {"stale"},
+}
+
 // Apart from certificate renewal, these are the only routes available to an API
 // client with the "mailbox" role, which is meant for mailbox servers. The
 // ".../server" route is excluded because its health reports can trigger a

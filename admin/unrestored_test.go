@@ -101,7 +101,7 @@ var mishaps = map[string]struct {
 	"canceled":      {cause: func(s *failoverSite) { s.change(ops.Cancel) }, missing: []string{"anna", "ben"}},
 	"deleted": {missing: []string{"anna"}, cause: func(s *failoverSite) {
 		s.run(1, mail.Deferred)
-		post[api.Change](s.t, s.c, "/v1/messages/remove", query("request", "1"), api.MessageRequest{})
+		post[api.Change](s.t, s.c, "/v1/messages/remove", query("request", "1"), api.MessageRequest{Consent: "test"})
 	}},
 }
 

@@ -25,9 +25,8 @@ type Change struct {
 	Count    int          `json:"count"`           // number of items changed, or that would be changed
 	Items    []ChangeItem `json:"items"`
 	Warnings []string     `json:"warnings,omitempty"`
-	// For a change of parameters, whether the new values would immediately
-	// delete or bounce mail. If so, the request must confirm the change by
-	// giving the cluster name in its consent field.
+	// Whether the request must give the cluster name in its consent field,
+	// because the change deletes, bounces or redirects mail.
 	NeedsConsent bool `json:"needs_consent,omitempty"`
 }
 

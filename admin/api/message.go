@@ -187,6 +187,9 @@ type MessageRequest struct {
 	Database string    `json:"to_database,omitempty"` // for redirect: the destination mailbox database
 	To       string    `json:"to,omitempty"`          // for redirect: the destination address
 	Text     string    `json:"text,omitempty"`        // for bounce: an explanation for the sender
+	// The cluster name, to confirm a remove, bounce or redirect that doesn't
+	// list its messages by ID.
+	Consent string `json:"consent,omitempty"`
 }
 
 // MessageVerbs lists the operations that can be applied to messages. "delete"

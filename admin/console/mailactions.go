@@ -172,7 +172,7 @@ func (r *pageRequest) planBounce() (*action, error) {
 		return nil, err
 	}
 
-	report := msg.Sender + " will receive a bounce containing the last reply."
+	report := msg.Sender + " will receive a bounce saying that an administrator bounced the message."
 	if msg.Sender == "" {
 		report = "No bounce will be sent because the message has a null sender."
 	}

@@ -121,6 +121,7 @@ var changeTexts = map[ops.Op]string{
 	ops.Retry:         "was scheduled for immediate retry",
 	ops.Redirect:      "was redirected",
 	ops.Bounce:        "was bounced",
+	ops.Purge:         "was purged from the Safety Net",
 	ops.Cancel:        "was canceled",
 	ops.GiveUp:        "was declared lost",
 	ops.Forget:        "was forgotten",

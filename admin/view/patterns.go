@@ -115,7 +115,7 @@ func (s *Selection) addressesOf(m *tables.Message) []string {
 // pattern, which must not be nil. If s.Subaddresses is set, the pattern anna@
 // also matches anna+shop@.
 func (s *Selection) matchRecipientAddress(r *tables.Recipient) bool {
-	if s.recipient.MatchString(r.Address) || s.recipient.MatchString(r.Original) {
+	if s.recipient.MatchString(r.Address) || r.Original != "" && s.recipient.MatchString(r.Original) {
 		return true
 	}
 	return s.Subaddresses && slices.ContainsFunc(baseAddresses(s.view, r), s.recipient.MatchString)

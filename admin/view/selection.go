@@ -41,7 +41,8 @@ type Selection struct {
 	// the administrator didn't name.
 	Subaddresses bool
 
-	isTracking bool // matching tracking records; see NewTrackingSelection
+	isTracking       bool // matching tracking records; see NewTrackingSelection
+	byRecipientState bool // States is a recipient-level condition; see ForRecipientsOf
 	// The filter's compiled text conditions. s.recipient and s.reason are
 	// regular expressions, or nil if the filter has no such condition.
 	patterns
@@ -250,10 +251,20 @@ func (s *Selection) isWithin(at mail.Time, start, end api.Moment) bool {
 	return at >= start.Resolve(s.now) && (end.IsZero() || at < end.Resolve(s.now))
 }
 
-// matchState reports whether m is in any of the filter's states. A wanted state
-// can be the one that StateOf returns, a broader condition such as
-// api.StateActive, or the state of any one recipient, such as "failed".
+// matchState reports whether m, or any one of its recipients, is in any of the
+// filter's states.
 func (s *Selection) matchState(m *tables.Message) bool {
+	return s.matchMessageState(m) || slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool { return s.matchRecipientState(&r) })
+}
+
+func (s *Selection) matchRecipientState(r *tables.Recipient) bool {
+	return slices.Contains(s.States, api.State(r.State.String())) ||
+		slices.Contains(s.States, api.StateUnrouted) && r.Destination() == mail.UnroutedQueue
+}
+
+// matchMessageState reports whether the filter's states select m as a whole,
+// by the one that StateOf returns or a broader one such as api.StateActive.
+func (s *Selection) matchMessageState(m *tables.Message) bool {
 	if len(s.States) == 0 {
 		return s.isTracking || s.IncludesFinished() || m.Active()
 	}
@@ -271,17 +282,14 @@ func (s *Selection) matchState(m *tables.Message) bool {
 			return m.Active() && m.Risks.FewHolders
 		case api.StateLost:
 			return m.Lost()
-		case api.StateUnrouted:
-			return m.Unrouted()
 		}
-		hasState := func(r tables.Recipient) bool { return api.State(r.State.String()) == wanted }
-		return slices.ContainsFunc(m.Recipients, hasState)
+		return false
 	})
 }
 
 // hasRecipientFilter reports whether the filter has any recipient-level conditions.
 func (s *Selection) hasRecipientFilter() bool {
-	return s.recipient != nil || s.Database != "" || len(s.Queues) > 0 || s.reason != nil || s.SelectsDeliveries()
+	return s.recipient != nil || s.Database != "" || len(s.Queues) > 0 || s.reason != nil || s.SelectsDeliveries() || s.byRecipientState
 }
 
 // matchAnyRecipient reports whether some recipient of m meets all of the
@@ -306,6 +314,7 @@ func (s *Selection) matchAnyRecipient(m *tables.Message) bool {
 func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
 	switch {
 	case s.recipient != nil && !s.matchRecipientAddress(r),
+		s.byRecipientState && !s.matchRecipientState(r),
 		s.Database != "" && !strings.EqualFold(r.Database, s.Database),
 		len(s.Queues) > 0 && (r.State == tables.Redirected || !slices.Contains(s.Queues, r.Destination())),
 		s.SelectsDeliveries() && (!r.InSafetyNet() || !s.isWithin(r.Done, s.Start, s.End)),
@@ -334,12 +343,15 @@ func (s *Selection) withoutReason() *Selection {
 
 // ForRecipientsOf returns the Selection to use when calling MatchRecipient on
 // the recipients of the matching message m. If m matched on its quarantine
-// reason, the result omits the reason condition.
+// reason, the result omits the reason condition. If it matched only on some
+// recipients' state, the result selects just the recipients in that state.
 func (s *Selection) ForRecipientsOf(m *tables.Message) *Selection {
+	c := *s
+	c.byRecipientState = len(s.States) > 0 && !s.matchMessageState(m)
 	if s.matchQuarantine(m) {
-		return s.withoutReason()
+		c.reason = nil
 	}
-	return s
+	return &c
 }
 
 // HasOtherRecipients reports whether the matching message m has pending

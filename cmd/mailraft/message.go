@@ -25,13 +25,14 @@ import (
 // Safety Net for a while so that it can be resubmitted (delivered again).
 func messageCommand() *cli.Command {
 	raw := boolFlag("raw", "print the message as stored, without the headers added at delivery")
-	remove := messageChange(ops.Remove, "remove messages for all pending recipients without notifying the sender")
+	confirm := confirmFlag("cluster", "all matching messages are affected; required unless you specify IDs")
+	remove := messageChange(ops.Remove, "remove messages for all pending recipients without notifying the sender", confirm)
 	remove.Aliases = []string{"delete"}
 
 	return newGroup("message", "manage individual messages in the queue and the Safety Net",
 		newQuery("list [ID…|-]",
 			"list messages\n"+
-				"Only undelivered messages are listed unless you specify IDs, --state, --message-id, --request, --start or --end.\n"+
+				"Only queued messages are listed unless you specify IDs, --state, --message-id, --request, --start or --end.\n"+
 				example("mailraft message list --state deferred --older-than 1h"),
 			anyArguments, listMessages, filterFlags()...),
 		newQuery("show [ID…|-]", "show the recipients, servers, history and expiry of stored messages",
@@ -44,10 +45,12 @@ func messageCommand() *cli.Command {
 		messageChange(ops.Resume, "resume delivery of suspended or poison messages"),
 		messageChange(ops.Bounce, "bounce messages for all pending recipients",
 			stringFlag("text",
-				"explanation to include in the bounce; by default, it only says that an administrator bounced the message")),
+				"explanation to include in the bounce; by default, it only says that an administrator bounced the message"),
+			confirm),
 		messageChange(ops.Redirect, "redirect messages to another database or address, for pending recipients that match the filter",
 			stringFlag("to-database", "`NAME` of another database with the same mailboxes"),
-			stringFlag("to", "`ADDRESS` of a single mailbox or an external recipient")),
+			stringFlag("to", "`ADDRESS` of a single mailbox or an external recipient"),
+			confirm),
 		remove,
 	)
 }
@@ -102,7 +105,7 @@ func listMessages(s *session) error {
 }
 
 // printFinishedHint prints how many finished messages would also match the
-// query q. Filters select only undelivered mail by default, so without this
+// query q. Filters select only queued mail by default, so without this
 // hint, a delivered message would appear to be lost. shown is the number of
 // messages already printed.
 //
@@ -325,7 +328,7 @@ func catMessage(s *session) error {
 }
 
 func allMessagesFlag() *cli.BoolFlag {
-	return boolFlag("all", "select all undelivered messages")
+	return boolFlag("all", "select all queued messages")
 }
 
 // messageChange returns a command, such as "message suspend", that applies op
@@ -342,13 +345,13 @@ func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 				return err
 			}
 
-			// Only redirect has --to-database and --to, and only bounce has
-			// --text. They read as empty in the other commands.
+			// Flags that this command doesn't have read as empty.
 			req := api.MessageRequest{
 				All:      s.Bool("all"),
 				Database: s.String("to-database"),
 				To:       s.String("to"),
 				Text:     s.String("text"),
+				Consent:  s.String("confirm"),
 			}
 			if req.IDs, err = parseIDs(q["id"]); err != nil {
 				return err

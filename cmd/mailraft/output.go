@@ -209,7 +209,7 @@ func (s *session) printChange(c api.Change) error {
 
 	// newTable wraps its writer in a screen, so it's safe to pass rawOut.
 	t := newTable(s.rawOut, "" /* header */)
-	rows := 0
+	rows, hiddenSkips := 0, 0
 	for _, item := range c.Items {
 		if item.Action == ops.None {
 			continue
@@ -218,11 +218,16 @@ func (s *session) printChange(c api.Change) error {
 			// Only a skipped item has a Reason, and it has no From or To.
 			detail := truncateText(localizeTimes(changeText(item.From, item.To)+item.Reason), changeWidth)
 			t.addRow(string(item.Action), string(item.Kind), item.Name, detail)
+		} else if item.Action == ops.Skip {
+			hiddenSkips++
 		}
 	}
 	t.Flush()
 	if rows > maxChangeRows {
 		s.printf("… and %s more\n", formatCount(rows-maxChangeRows))
+	}
+	if hiddenSkips > 0 {
+		s.printf("%s of those skipped; use -o jsonl to see why\n", formatCount(hiddenSkips))
 	}
 
 	switch {

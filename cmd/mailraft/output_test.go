@@ -1,8 +1,12 @@
 package main
 
 import (
+	"slices"
 	"strings"
 	"testing"
+
+	"mailraft/admin/api"
+	"mailraft/internal/mail/ops"
 )
 
 // Text from remote hosts must not be able to inject terminal escape sequences.
@@ -32,5 +36,14 @@ func TestTableFitsIntoTheTerminal(t *testing.T) {
 		if got := fitTable(c.text, header, c.width); got != c.want {
 			t.Errorf("width %d: %q, want %q", c.width, got, c.want)
 		}
+	}
+}
+
+func TestSkipsPastTheEndOfTheTableAreReported(t *testing.T) {
+	var b strings.Builder
+	s := &session{screen: screen{&b}, rawOut: &b}
+	items := append(slices.Repeat([]api.ChangeItem{{Action: ops.Remove}}, maxChangeRows+1), api.ChangeItem{Action: ops.Skip})
+	if err := s.printChange(api.Change{Items: items}); err != nil || !strings.Contains(b.String(), "2 more\n1 of those skipped") {
+		t.Errorf("%v\n%s", err, &b)
 	}
 }

@@ -248,7 +248,8 @@ var Parameters = bindFields([]Parameter{
 		SinceFormat: 1,
 		Default:     "30d",
 		Doc:         "how long finished resubmit requests remain listed",
-		constraint:  durationBetween(time.Hour, 365*Day),
+		// Mail that a failover didn't restore is kept only while its request exists.
+		constraint: durationBetween(30*Day, 365*Day),
 	},
 	{
 		Name:        "retry-schedule",

@@ -132,7 +132,7 @@ func (c *clocks) checkDeferringNextHop() {
 	c.awaitAdvice(m, "The clocks have jumped ahead by ", "timedatectl")
 	c.cli("boundary", "confirm-time")
 	c.awaitAdvice(m, hop+" has not accepted mail for 2", "mailraft queue list")
-	c.cli("message", "delete", "--sender", "anna@example.test")
+	c.cli("message", "delete", "--sender", "anna@example.test", "--confirm", "dev")
 	c.awaitAdvice(m, "Mail is flowing.", "")
 }
 

@@ -28,9 +28,8 @@ const (
 	Delete   Op = "delete" // used instead of Remove in log entries for messages
 	Bounce   Op = "bounce"
 	Redirect Op = "redirect"
-	// Purge removes a delivered message from the Safety Net early. The change
-	// is reported as "release".
-	Purge Op = "release"
+	// Purge removes a delivered message from the Safety Net early.
+	Purge Op = "purge"
 	// Forget flushes the cached result of verifying a recipient.
 	Forget Op = "forget"
 	Cancel Op = "cancel"

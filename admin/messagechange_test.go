@@ -1,0 +1,170 @@
+package admin
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
+)
+
+func pickOne[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
+
+// selectingFilters returns the filters that should select r, a pending
+// recipient of m. It's independent of package view.
+func selectingFilters(m *tables.Message, r *tables.Recipient) url.Values {
+	q := url.Values{
+		"id":        {m.ID.String()},
+		"sender":    {m.Envelope.ReversePath},
+		"recipient": {r.Address, r.Original, r.Address[strings.Index(r.Address, "@"):]},
+		"database":  {r.Database},
+		"queue":     {string(r.Destination())},
+		"state":     {"all", "pending"},
+	}
+	if r.Destination() == mail.UnroutedQueue {
+		q.Add("state", "unrouted")
+	}
+	if m.Suspension != nil {
+		q.Add("state", "suspended")
+	}
+	if r.Reply != nil {
+		q.Add("reason_match", r.Reply.Text)
+	}
+	return q
+}
+
+func randomFilter(rng *rand.Rand, id mail.ID) url.Values {
+	q := url.Values{}
+	for range 1 + rng.IntN(2) {
+		choice := pickOne(rng,
+			[]string{"id", id.String()},
+			[]string{"sender", "shop@client.test", "<>"},
+			[]string{"recipient", "anna@example.test", "ben@example.test", "<>"},
+			[]string{"database", "DB1", "DB2"},
+			[]string{"queue", "db/DB1", "db/DB2", "unrouted"},
+			[]string{"reason_match", "quota"},
+			[]string{"state", "unrouted", "delivered", "failed", "redirected", "undelivered"},
+			[]string{"state", "unrouted", "pending", "suspended", "all"})
+		if name := choice[0]; name == "state" || !q.Has(name) {
+			q.Add(name, pickOne(rng, choice[1:]...))
+		}
+	}
+	return q
+}
+
+// queueRandomMessage accepts a message whose recipients are in assorted states.
+func (s *failoverSite) queueRandomMessage(rng *rand.Rand, n byte) mail.ID {
+	to := []string{"anna@example.test", "ben@example.test", "cy@example.test", "gone@old.test"}
+	rng.Shuffle(len(to), func(i, j int) { to[i], to[j] = to[j], to[i] })
+	domain := api.Domain{Name: "old.test", Kind: api.Accepted, Database: "DB1", AnyMailbox: true}
+	s.Must(command.KindDirectory, command.Directory{Domains: []api.Domain{domain}})
+	ids := []mail.ID{s.Accept(n, "shop@client.test", 1000, to[rng.IntN(3):]...)}
+	s.Report(ids[0], mail.Outcome{Result: pickOne(rng, mail.Delivered, mail.Deferred, mail.Failed),
+		Reply: mail.Reply{Code: 452, Text: "quota"}, Copy: "b", Activation: 2})
+
+	domain.AnyMailbox = false
+	s.Must(command.KindDirectory, command.Directory{Domains: []api.Domain{domain}})
+	s.Must(command.KindReroute, command.Reroute{IDs: ids})
+	for range 2 {
+		s.Must(command.KindMessage, pickOne(rng,
+			command.MessageChange{IDs: ids, Op: ops.Retry},
+			command.MessageChange{IDs: ids, Op: ops.Suspend},
+			command.MessageChange{IDs: ids, Op: ops.Redirect, Recipients: to[3:], Database: "DB2"},
+			command.MessageChange{IDs: ids, Op: ops.Redirect, Recipients: to[2:3], To: "ben@example.test"}))
+	}
+	return ids[0]
+}
+
+// expectOnlySelectedChanged returns how many pending recipients in before have
+// changed since, and checks that q selects them all.
+func (s *failoverSite) expectOnlySelectedChanged(before []*tables.Message, q url.Values) (changed int) {
+	v := s.View()
+	defer v.Close()
+	for _, m := range before {
+		after, _ := v.Message(m.ID)
+		for i, r := range m.Recipients {
+			now := after.Recipients[i]
+			if r.State != tables.Pending || now.State == r.State && now.Destination() == r.Destination() {
+				continue
+			}
+
+			changed++
+			for name, values := range selectingFilters(m, &r) {
+				if q.Has(name) && !slices.ContainsFunc(q[name], func(value string) bool { return slices.Contains(values, value) }) {
+					s.t.Errorf("filter %v left %s %s in %s", q, r.Address, now.State, now.Destination())
+				}
+			}
+		}
+	}
+	return changed
+}
+
+// No change may affect a recipient that its filter doesn't select, or cost
+// users the mail that they're still missing after a failover.
+func TestRandomChangesAffectOnlySelectedMail(t *testing.T) {
+	for seed, mishap := range []string{"refused", "canceled", "deleted", "deferred"} {
+		t.Run(mishap, func(t *testing.T) {
+			rng := rand.New(rand.NewPCG(uint64(seed), 0))
+			s := newFailoverSite(t)
+			s.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB2", Copies: []api.Copy{{Name: "a", Addr: "lmtp://c:24"}}})
+			s.failOver()
+			mishaps[mishap].cause(s)
+			s.age(62 * time.Hour)
+
+			changed := 0
+			for n := range byte(100) {
+				q := randomFilter(rng, s.queueRandomMessage(rng, n+2))
+				op, req := pickOne(rng, ops.Remove, ops.Bounce, ops.Redirect), api.MessageRequest{Consent: "test"}
+				if op == ops.Redirect {
+					req.To, req.All = "heir@example.test", true
+				}
+				before := s.messages()
+				post[api.Change](t, s.c, "/v1/messages/"+string(op), q, req)
+				changed += s.expectOnlySelectedChanged(before, q)
+			}
+			if changed < 100 {
+				t.Errorf("only %d recipients were changed", changed)
+			}
+
+			for _, name := range []string{"request-retention", "safety-net-hold-time"} {
+				req := api.ParameterRequest{Set: map[string]string{name: "2h"}, Consent: "test"}
+				_ = s.c.Post(t.Context(), "/v1/parameters", nil, req, new(api.Change)) // a rejection protects the mail too
+			}
+			s.age(3 * time.Hour)
+			post[api.Change](t, s.c, "/v1/safetynet/purge", nil, api.PurgeRequest{Consent: "test", Retained: "DB1"})
+			s.expectWarning(true)
+			post[api.AddedRequest](t, s.c, "/v1/requests", nil, api.CreateResubmitRequest{Unrestored: "1"})
+			if got := s.run(2, mail.Delivered); !slices.Contains(got, "anna") {
+				t.Errorf("restored the mail of %v, want anna's", got)
+			}
+		})
+	}
+}
+
+func TestChangesRejectUnknownQueryParameters(t *testing.T) {
+	handler := newServer(admintest.New(t)).API()
+	for _, r := range routes {
+		method, path, _ := strings.Cut(r.pattern, " ")
+		if method == http.MethodGet {
+			continue
+		}
+		for _, q := range []string{"dry_run=true", "reason-match=quota", "sender=a@b.test;size=1", "sender=100%@b.test"} {
+			w := httptest.NewRecorder()
+			handler.ServeHTTP(w, httptest.NewRequest(method, fmt.Sprint(path, "?", q), nil))
+			if w.Code != http.StatusBadRequest || !strings.Contains(w.Body.String(), "query") {
+				t.Fatalf("%s?%s: %d %s", r.pattern, q, w.Code, w.Body)
+			}
+		}
+	}
+}
