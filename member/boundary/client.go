@@ -66,7 +66,14 @@ func DialAPI(dir string) (func(ctx context.Context, addr string) (net.Conn, erro
 	if err != nil {
 		return nil, err
 	}
-	return func(ctx context.Context, addr string) (net.Conn, error) { return dialer.Dial(ctx, addr, port.API) }, nil
+	return func(ctx context.Context, addr string) (net.Conn, error) {
+		conn, err := dialer.Dial(ctx, addr, port.API)
+		if errors.Is(err, port.ErrCA) { // its own advice is meant for members
+			return nil, api.Forbiddenf("this client does not know the member's CA; if the CA was rotated, get a new token and run: %s",
+				mail.ShellCommand("mailraft boundary enroll --identity", dir, addr))
+		}
+		return conn, err
+	}, nil
 }
 
 // RenewClient renews the client certificate in dir if two thirds of its
