@@ -5,7 +5,9 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"mailraft/admin/api"
@@ -116,12 +118,7 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 	resp.DataThrough, resp.Start, resp.StartReason, resp.End = start.Through, start.Earliest, start.Text, c.now+1
 
 	// CheckActivation has verified that the copy exists.
-	resp.Warnings = readinessWarnings(c.view, d, *d.Copy(req.Copy), c.now)
-	// Exceptions are individual mailboxes that are further behind than the rest
-	// of the copy. start.Earliest allows for them.
-	if x := d.ReplicationOf(req.Copy).Exceptions; x != nil {
-		resp.Warnings = append(resp.Warnings, "copy "+req.Copy+": "+api.DescribeExceptions(x))
-	}
+	resp.Warnings = activationWarnings(c.view, d, *d.Copy(req.Copy), start, c.now)
 
 	// Warn if the administrator's data-through time is later than the one that
 	// replication has reported. This doesn't apply to the active copy, which
@@ -157,15 +154,46 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 	return resp, activate, nil
 }
 
-// readinessWarnings returns a warning for each problem that users would run
-// into if c became active.
-func readinessWarnings(v *tables.View, d tables.Database, c api.Copy, now mail.Time) (warnings []string) {
+// activationWarnings returns a warning for each problem that users would run
+// into if c became active and mail were resubmitted from start.
+func activationWarnings(v *tables.View, d tables.Database, c api.Copy, start failover.ResubmitStart, now mail.Time) (warnings []string) {
 	for _, finding := range failover.RateCopy(v.Tables, d, c, now) {
 		if finding.Grade != failover.Ready {
 			warnings = append(warnings, finding.Describe(failover.ServerLabelForCopy(c.Name)))
 		}
 	}
+
+	loss := "copy " + c.Name + " may be missing mail that cannot be resubmitted: "
+	described := view.Database(v, d)
+	switch r := described.LookupCopy(c.Name).Replication; {
+	case start.BeyondSafetyNet:
+		warnings = append(warnings, loss+start.Text)
+	case r != nil && r.Stale:
+		warnings = append(warnings, "copy "+c.Name+" is stale: "+r.Describe(now))
+	}
+
+	// Exceptions are mailboxes that are further behind than the rest of the copy.
+	switch x := d.ReplicationOf(c.Name).Exceptions; {
+	case start.HasExpiredException:
+		warnings = append(warnings, loss+api.DescribeExceptions(x))
+	case x != nil:
+		warnings = append(warnings, "copy "+c.Name+": "+api.DescribeExceptions(x))
+	}
+
+	if !skipsDuplicates(d, c) {
+		warnings = append(warnings, duplicatesWarning)
+	}
 	return warnings
+}
+
+const duplicatesWarning = "mail that is already in a mailbox will appear twice unless the mailbox server detects duplicates"
+
+// skipsDuplicates reports whether c is known not to store a resubmitted message
+// that it already has. Both servers of a Dovecot pair run our hook, which sees
+// to that.
+func skipsDuplicates(d tables.Database, c api.Copy) bool {
+	isPaired := slices.ContainsFunc(d.Copies, func(other api.Copy) bool { return d.ArePartners(c.Name, other.Name) })
+	return isPaired || c.IMAP != "" || strings.HasPrefix(c.Addr, "maildir:")
 }
 
 // isKnownHealthy reports whether the named copy has been checked by the members

@@ -330,9 +330,10 @@ func TestQueues(t *testing.T) {
 	if len(list) != 2 || list[0].Name != api.AllQueues || !list[1].Suspended || list[1].Reason != "upgrade" || list[1].SuspendedBy != "op" {
 		t.Errorf("suspended: %+v", list)
 	}
-	if got := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueRequest{All: true}); got.Count != 2 {
+	if got := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueRequest{All: true}); got.Count != 1 {
 		t.Errorf("resumed: %+v", got)
 	}
+	post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueRequest{Keys: []mail.QueueKey{"DB1"}})
 	if got := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueRequest{Keys: []mail.QueueKey{"DB1"}}); got.Count != 0 || got.Items[0].Action != "skip" {
 		t.Errorf("resumed twice: %+v", got)
 	}
@@ -643,8 +644,7 @@ func TestQueueOfRemovedDatabaseCanBeResumed(t *testing.T) {
 	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueRequest{Keys: []mail.QueueKey{"DB8"}})
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "remove", Name: "DB8"})
 	b.Must(command.KindQueue, command.QueueChange{Key: "db/DB7", Suspend: true}) // a database that was removed meanwhile
-	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueRequest{All: true})
-	if ch := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueRequest{All: true}); ch.Count != 2 {
+	if ch := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueRequest{Keys: []mail.QueueKey{"db/DB7"}}); ch.Count != 1 {
 		t.Errorf("%+v", ch)
 	}
 	if st := get[api.Status](t, c, "/v1/status"); len(st.Suspensions) > 0 {

@@ -184,8 +184,24 @@ func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error
 	if slices.ContainsFunc(p.items[firstItem:], isChange) {
 		p.addStep(command.KindDatabase, put)
 		p.warnFullResubmit(next, changed...)
+		p.warnSMTPCopies(old, next)
 	}
 	return nil
+}
+
+// warnSMTPCopies warns about each SMTP copy that next can fail over from, unless
+// that was already true of old.
+func (p *plan) warnSMTPCopies(old, next tables.Database) {
+	isAtRisk := func(d tables.Database, name string) bool {
+		c := d.Copy(name)
+		return c != nil && len(d.Copies) > 1 && strings.HasPrefix(c.Addr, "smtp")
+	}
+	for _, c := range next.Copies {
+		if isAtRisk(next, c.Name) && !isAtRisk(old, c.Name) {
+			p.warnf("database %s: copy %s uses SMTP, where 250 only means queued, so a failover may not resubmit "+
+				"mail that is stuck in that server's own queue; use LMTP if you can", next.Name, c.Name)
+		}
+	}
 }
 
 func (p *plan) removeDatabase(d tables.Database) {

@@ -134,23 +134,40 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 }
 
 // resumeCopy lifts the suspension that vacate put on c. For ops.Return, it also
-// activates c if the database has been moved off it. d.Previous only covers the
-// last activation, so we also check d.Vacated, the copies that ops.Vacate moved
-// it off, and d.Designated, the copy that users are due to return to after a
-// reboot.
+// activates c if the database has been moved off it.
 func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
 	if c.Suspended != nil && c.Suspended.Vacated {
 		p.changeSuspension(d, c, ops.Resume, ops.ResumeActivation)
 	}
-	wasMovedOff := c.Name == d.Previous || c.Name == d.Designated() || slices.Contains(d.Vacated, c.Name)
-	shouldReturn := p.op == ops.Return && c.Name != d.Active && wasMovedOff
+	if p.op != ops.Return || c.Name == d.Active || !wasMovedOff(d, c) {
+		return
+	}
+
+	// A manual suspension doesn't prevent undoing ops.Vacate.
+	isSuspended := c.Suspended != nil && !c.Suspended.Vacated && !slices.Contains(d.Vacated, c.Name)
 	switch {
-	case !shouldReturn:
+	case isSuspended || c.Lag != 0:
+		p.explainNotMoved(d, fmt.Sprintf("remains on copy %s: copy %s is suspended or lagged; to activate it anyway: %s",
+			d.Active, c.Name, mail.ShellCommand("mailraft database activate", d.Name, "--copy", c.Name)))
 	case p.isUsable(d, c):
 		p.activate(d, c)
 	default:
 		p.explainNotMoved(d, fmt.Sprintf("remains on copy %s: copy %s is not yet healthy or not seeded; try again later", d.Active, c.Name))
 	}
+}
+
+// wasMovedOff reports whether d left the passive copy c in a move that
+// ops.Return should undo.
+func wasMovedOff(d tables.Database, c api.Copy) bool {
+	switch {
+	case slices.Contains(d.Vacated, c.Name), c.Name == d.Designated():
+		return true
+	case c.Name != d.Previous, d.IsReturn:
+		return false
+	}
+	// After a manual switchover, a suspension means that c was vacated while
+	// passive, or that the administrator wants users to stay away.
+	return d.IsFailover || c.Suspended == nil
 }
 
 // isUsable reports whether c can be activated without the administrator having
@@ -178,19 +195,7 @@ func (p *hostPlan) changeSuspension(d tables.Database, c api.Copy, action, op op
 // limited time. activate warns if some of that mail is no longer available.
 func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	start := failover.ResubmitStartFor(p.view.Tables, d, c.Name, 0 /* no data-through override */, p.now)
-	if start.BeyondSafetyNet {
-		p.warnf("database %s: copy %s may be missing mail that cannot be resubmitted: %s", d.Name, c.Name, start.Text)
-	}
-	// The warning above only covers the mailboxes that are up to date with the
-	// rest of the copy. Those that are further behind are called exceptions.
-	switch x := d.ReplicationOf(c.Name).Exceptions; {
-	case start.HasExpiredException:
-		p.warnf("database %s: copy %s may be missing mail that cannot be resubmitted: %s", d.Name, c.Name, api.DescribeExceptions(x))
-	case x != nil:
-		p.warnf("database %s: copy %s: %s", d.Name, c.Name, api.DescribeExceptions(x))
-	}
-
-	for _, warning := range readinessWarnings(p.view, d, c, p.now) {
+	for _, warning := range activationWarnings(p.view, d, c, start, p.now) {
 		p.warnf("database %s: %s", d.Name, warning)
 	}
 
@@ -210,6 +215,7 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 		Reason:     p.reason,
 		Vacate:     p.op == ops.Vacate,
 		IsHandover: p.op == ops.Handover,
+		IsReturn:   p.op == ops.Return || p.op == ops.Failback,
 	})
 }
 

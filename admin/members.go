@@ -67,6 +67,7 @@ func planMember(p *plan, req api.MemberRequest) error {
 			return err
 		}
 		p.warnTooFewMembers(m)
+		p.warnLowTolerance(m)
 	case ops.Undrain:
 		if !m.Draining {
 			item = skipItem(item, "not being drained")
@@ -265,6 +266,18 @@ func (p *plan) warnTooFewMembers(leaving tables.Member) {
 	}
 }
 
+// warnLowTolerance warns if stopping a member would stop mail or leave no
+// margin for a failure.
+func (p *plan) warnLowTolerance(leaving tables.Member) {
+	switch tolerance := p.reporter.RecentStatus(p.ctx, p.view).Boundary.Tolerance; {
+	case !leaving.InService():
+	case tolerance == 0:
+		p.warnf("the cluster cannot currently tolerate a failure; if you stop %s, mail flow may stop", leaving.Name)
+	case tolerance == 1 && len(p.warnings) == 0: // warnTooFewMembers says much the same
+		p.warnf("while %s is stopped, the cluster cannot tolerate another failure", leaving.Name)
+	}
+}
+
 // checkShadowServers returns an error if draining or removing a member would
 // leave too few to give new mail a shadow server. Each message is stored by a
 // primary server, which delivers it, and a shadow server, which takes over if
@@ -393,7 +406,7 @@ func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 	case t.Uses < 1 || t.Uses > 100:
 		return t, api.BadRequestf("uses: %d is not between 1 and 100", t.Uses)
 	case t.Lifetime.Std() < time.Minute || t.Lifetime.Std() > maxTokenLifetime:
-		return t, api.BadRequestf("life: %s is not between 1m and 7d", mail.FormatDuration(t.Lifetime.Std()))
+		return t, api.BadRequestf("token lifetime %s is not between 1m and 7d", mail.FormatDuration(t.Lifetime.Std()))
 	}
 
 	c.openView()

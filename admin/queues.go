@@ -209,11 +209,8 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 		suspended[suspension.Key] = true
 	}
 	keys := req.Keys
-	switch {
-	case req.All && op == ops.Suspend: // a single suspension, which also covers future queues
+	if req.All { // a suspension of its own, which also covers future queues
 		keys = []mail.QueueKey{mail.EveryQueue}
-	case req.All: // lift every existing suspension
-		keys = slices.Sorted(maps.Keys(suspended))
 	}
 
 	for _, k := range keys {
@@ -234,6 +231,9 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 		if op == ops.Resume && !suspended[k] {
 			item = skipItem(item, "not suspended")
 		}
+		if op == ops.Suspend && k.Kind() == mail.QueueRelay && !isRelayInUse(p.view, k) {
+			p.warnf("no route or queued mail uses %s, so this holds no mail; check the name with: mailraft queue list", k)
+		}
 		p.addItemAndStep(item, command.KindQueue, command.QueueChange{
 			Key:     k,
 			Suspend: op == ops.Suspend,
@@ -241,7 +241,43 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 			By:      req.By,
 		})
 	}
+
+	if op == ops.Resume {
+		p.warnStillSuspended(req.All)
+	}
 	return nil
+}
+
+// warnStillSuspended warns about the suspensions that will continue to hold mail
+// after resuming either all queues or named ones, since neither undoes the other.
+func (p *plan) warnStillSuspended(resumesAll bool) {
+	for s := range p.view.Suspensions() {
+		cause := mail.Prefix(" by ", s.By) + mail.Prefix(": ", s.Reason)
+		switch isGlobal := s.Key == mail.EveryQueue; {
+		case isGlobal && !resumesAll:
+			p.warnf("all queues remain suspended%s; to resume them: mailraft queue resume --all", cause)
+		case !isGlobal && resumesAll:
+			p.warnf("queue %s remains suspended%s; to resume it: %s",
+				s.Key, cause, mail.ShellCommand("mailraft queue resume", string(s.Key)))
+		}
+	}
+}
+
+// isRelayInUse reports whether a relay queue has mail or a route that leads to it.
+func isRelayInUse(v *tables.View, queue mail.QueueKey) bool {
+	for m := range v.Members() {
+		if slices.Contains(v.QueuedDestinations(m.ID), queue) {
+			return true
+		}
+	}
+	// The route "mx:" has a queue for each domain, but none of its own.
+	route, _ := view.FlowQueue(queue)
+	for d := range v.Domains() {
+		if d.NextHop == queue.NextHop() || d.NextHop == route.NextHop() {
+			return queue.NextHop() != directory.MX+":"
+		}
+	}
+	return v.HasParked(queue) || queue.NextHop() == v.Params().NoticeNextHop
 }
 
 // planQueueRetry plans an immediate retry of the deferred messages in the

@@ -237,7 +237,7 @@ func TestRequestAndPlanReportExpiredMailAsGap(t *testing.T) {
 	}
 	o.DryRun = false
 	p = post[api.AddedRequest](t, c, "/v1/requests", nil, o)
-	if r := get[api.OneRequest](t, c, "/v1/requests/1"); !slices.Equal(r.Gaps, want) || len(p.Warnings) != 1 {
+	if r := get[api.OneRequest](t, c, "/v1/requests/1"); !slices.Equal(r.Gaps, want) || !strings.Contains(strings.Join(p.Warnings, ""), "will be missing") {
 		t.Errorf("made: %+v %q", r.Gaps, p.Warnings)
 	}
 	o.Start = at(held)
@@ -286,7 +286,7 @@ func TestRequestExplainsWhyNothingMatches(t *testing.T) {
 		{api.CreateResubmitRequest{Recipients: []string{"bob@example.test"}, Returned: true}, "nothing matches in the Safety Net", true},
 		{api.CreateResubmitRequest{Recipients: []string{"typo@example.test"}}, "nothing matches in the Safety Net", true},
 		{api.CreateResubmitRequest{Database: "DB1"}, "is not included", false},
-		{api.CreateResubmitRequest{Recipients: []string{"bob@example.test"}}, "", false},
+		{api.CreateResubmitRequest{Recipients: []string{"bob@example.test"}}, "appear twice", false},
 		{api.CreateResubmitRequest{Recipients: []string{"dan@example.test"}, Returned: true}, "", false},
 	} {
 		var added api.AddedRequest
@@ -309,7 +309,7 @@ func TestRequestWarnsAboutSkippedQueueID(t *testing.T) {
 	delivered, _, queued, _ := b.AcceptSamples()
 
 	added := post[api.AddedRequest](t, newClient(t, b), "/v1/requests", nil, api.CreateResubmitRequest{IDs: []mail.ID{queued, delivered}})
-	if len(added.Warnings) != 1 || !strings.Contains(added.Warnings[0], queued.String()) {
-		t.Errorf("the warnings are %q, want one about %s", added.Warnings, queued)
+	if len(added.Warnings) != 2 || !strings.Contains(added.Warnings[1], queued.String()) {
+		t.Errorf("the warnings are %q, want one about duplicates and one about %s", added.Warnings, queued)
 	}
 }

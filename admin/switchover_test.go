@@ -3,6 +3,7 @@ package admin
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -236,6 +237,53 @@ func TestForcedCatchUpDoesNotShortenFinalSync(t *testing.T) {
 
 		if got, want := time.Since(began), forcedTimeout/2+forcedTimeout; got != want {
 			t.Errorf("the service has got %s of virtual time, want %s", got, want)
+		}
+	})
+}
+
+// Whatever came before, maintenance on either server must leave users where they were.
+func TestBackToOnlyUndoesAwayFrom(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		other := map[string]string{"a": "b", "b": "a"}
+		random := rand.New(rand.NewPCG(1, 1))
+		for step := range 24 {
+			if random.IntN(4) == 0 {
+				s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: other[s.database().Active]})
+				s.runHealthy(time.Minute)
+			}
+
+			before, host := s.database().Active, []string{"a", "b"}[random.IntN(2)]
+			s.hostOp(host, ops.Vacate)
+			s.expectActive(other[host])
+			s.runHealthy(time.Minute)
+			s.hostOp(host, ops.Return)
+			s.runHealthy(time.Minute)
+			if host == before { // returning isn't itself a move to undo
+				s.hostOp(other[host], ops.Return)
+			}
+			if after := s.database().Active; after != before {
+				s.t.Fatalf("step %d: maintenance on %s moved users from %s to %s", step, host, before, after)
+			}
+		}
+	})
+}
+
+func TestBackToUndoesAFailover(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.failOver()
+		s.hostOp("a", ops.Vacate)
+		s.boot("a")
+		s.expectActive("b")
+		s.hostOp("a", ops.Return)
+		s.expectActive("a")
+	})
+}
+
+func TestHealthyPairSwitchesOverWithoutWarnings(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		reply := s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "b"})
+		if text := reply.Body.String(); reply.Code != http.StatusOK || strings.Contains(text, "warnings") {
+			s.t.Errorf("got %d %s", reply.Code, text)
 		}
 	})
 }

@@ -144,7 +144,7 @@ func TestUnrestoredMailOutlivesTheHoldTime(t *testing.T) {
 			if got := s.run(2, mail.Delivered); !slices.Equal(got, mishap.missing) {
 				t.Errorf("resubmitted to %v, want %v", got, mishap.missing)
 			}
-			if r := get[api.OneRequest](t, s.c, "/v1/requests/2"); r.State != api.RequestCompleted || len(added.Warnings) > 0 {
+			if r := get[api.OneRequest](t, s.c, "/v1/requests/2"); r.State != api.RequestCompleted || !slices.Equal(added.Warnings, []string{duplicatesWarning}) {
 				t.Errorf("the request is %s, with warnings %q", r.State, added.Warnings)
 			}
 			s.expectWarning(false)

@@ -320,6 +320,9 @@ func adviseRepairingCopy(c api.DatabaseCopy, effect string) []fix {
 	case strings.HasPrefix(c.Addr, maildirScheme):
 		return []fix{advise("Check that the disk for copy "+c.Name+" is mounted", "df -h", hostOrMaildir(c)).
 			withEffect(effect)}
+	case strings.HasPrefix(c.Addr, "smtp"):
+		return []fix{advise("Check that the SMTP server for copy "+c.Name+" is listening", "ss -ltnp").
+			on(hostOrMaildir(c)).withEffect(effect)}
 	}
 	return []fix{advise("Restart the mailbox server for copy "+c.Name+", such as Dovecot",
 		"systemctl restart dovecot").on(hostOrMaildir(c)).withEffect(effect)}

@@ -32,7 +32,9 @@ func reorderArguments(app *cli.App, args []string) (sorted []string, name string
 		err = cmp.Or(err, a.sortArgument(a.nextArgument()))
 	}
 	sorted = slices.Concat([]string{app.Name}, a.commandWords, a.flags)
-	if len(a.operands) > 0 {
+	// With --help, the parser would take an operand for a help topic.
+	wantsHelp := slices.Contains(a.flags, "--help") || slices.Contains(a.flags, "-h")
+	if len(a.operands) > 0 && !wantsHelp {
 		sorted = slices.Concat(sorted, []string{"--"}, a.operands)
 	}
 	return sorted, strings.Join(a.commandWords, " "), err

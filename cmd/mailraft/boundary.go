@@ -16,10 +16,9 @@ import (
 //
 // In the help text, nowFlag's argument follows "do not wait for", and
 // confirmFlag's arguments fill in "NAME of the ..., to accept that ...". A word
-// in backquotes is the placeholder for a flag's value. Commands wrapped in hide
-// only appear in the manual page.
+// in backquotes is the placeholder for a flag's value.
 func boundaryCommand() *cli.Command {
-	return newGroup("boundary", "manage cluster membership and remote access",
+	group := newGroup("boundary", "manage cluster membership and remote access",
 		newQuery("members", "list cluster members", noArguments, listMembers),
 		boundaryStatsCommand(),
 		boundaryEventsCommand(),
@@ -45,8 +44,8 @@ func boundaryCommand() *cli.Command {
 		// the request.
 		memberChangeCommand(ops.Set, "give this member the new address of a member it cannot reach",
 			requiredFlag("address", "the other member's new cluster address, as `HOST:PORT`")),
-		hide(newQuery("former", "list removed and replaced members", noArguments, listFormerMembers)),
-		hide(newChange("transfer-leader [NAME]", "transfer leadership to another member", optionalArgument, transferLeader)),
+		newQuery("former", "list removed and replaced members", noArguments, listFormerMembers),
+		newChange("transfer-leader [NAME]", "transfer leadership to another member", optionalArgument, transferLeader),
 		boundaryAwaitTurnCommand(),
 		newChange("finish-upgrade",
 			"switch to the new data format now instead of after a week; you cannot downgrade afterward",
@@ -61,6 +60,8 @@ func boundaryCommand() *cli.Command {
 		boundaryClientCommand(),
 		boundaryEnrollCommand(),
 	)
+	group.Aliases = []string{"cluster"}
+	return group
 }
 
 // boundaryTokenCommand returns "boundary token". A join token is a short-lived

@@ -16,7 +16,7 @@ import (
 func boundaryInitCommand() *cli.Command {
 	return newCommand("init",
 		"create a cluster with this host as its first member\n"+setupDescription,
-		sessionAction(noArguments, initBoundary),
+		surviveHangup(sessionAction(noArguments, initBoundary)),
 		append(setupFlags(), flagWithDefault("name", defaultBoundaryName, "cluster `NAME`"),
 			boolFlag("with-witness", "create join tokens for one member and a witness instead of two members"),
 			listFlag("set", "initial parameter setting, as `PARAMETER=VALUE`; can be repeated"))...)

@@ -21,7 +21,7 @@ const joinDescription = "HOST:PORT is any member's cluster address. The command 
 func boundaryJoinCommand() *cli.Command {
 	return newCommand("join HOST:PORT",
 		"join this host to an existing cluster\n"+joinDescription+"\n"+setupDescription,
-		sessionAction(oneArgument, joinBoundary), append(setupFlags(), tokenFlag)...)
+		surviveHangup(sessionAction(oneArgument, joinBoundary)), append(setupFlags(), tokenFlag)...)
 }
 
 func joinBoundary(base *session) error {

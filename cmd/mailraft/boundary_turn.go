@@ -70,6 +70,10 @@ func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, er
 	var clock boundaryClock
 	for {
 		st, err := status(ctx)
+		if exitCode(err) == exitNotAllowed {
+			return err // being denied the status says nothing about the quorum
+		}
+
 		waited := time.Since(start)
 		if hasQuorum := err == nil && st.Member.Leader != 0; hasQuorum {
 			clock.observe(st.Time)

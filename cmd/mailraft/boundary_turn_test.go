@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -202,5 +203,15 @@ func TestMemberWaitsForItsShardAndCountsTheWitness(t *testing.T) {
 		if got := canSpare(st); got != tt.want {
 			t.Errorf("%s: member 1 can be spared: %v, want %v", tt.name, got, tt.want)
 		}
+	}
+}
+
+func TestAwaitTurnFailsWithoutAccess(t *testing.T) {
+	for _, denied := range []error{errors.Join(api.ErrUnreachable, fs.ErrPermission), api.Forbiddenf("not enrolled")} {
+		synctest.Test(t, func(t *testing.T) {
+			if awaitTurn(t.Context(), func(context.Context) (api.Status, error) { return api.Status{}, denied }) == nil {
+				t.Errorf("the restart was allowed after: %v", denied)
+			}
+		})
 	}
 }

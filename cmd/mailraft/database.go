@@ -191,8 +191,7 @@ func addCopy(s *session) error {
 }
 
 // setCopy implements "database copy set". The API replaces the entire copy, so
-// we start from its current settings. If the address changes, the member
-// discards a passive copy's old data-through time, even though we send it back.
+// we start from its current settings.
 func setCopy(s *session) error {
 	d, err := getDatabase(s)
 	if err != nil {
@@ -201,6 +200,9 @@ func setCopy(s *session) error {
 	name := s.Args().Get(1)
 	c := d.Item.LookupCopy(name).Copy
 	c.Name = name // LookupCopy returns a zero value for an unknown name, which we leave for the member to reject
+	// Zero keeps the stored time, unless the address changes. Sending back the
+	// time that we read would vouch for a new, possibly empty, mail store.
+	c.DataThrough = 0
 	if err := applyCopyFlags(s, &c); err != nil {
 		return err
 	}

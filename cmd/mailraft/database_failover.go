@@ -37,7 +37,7 @@ func activationCommands() []*cli.Command {
 				"move all databases off mailbox server `HOST` and suspend automatic activation there until they are moved back"),
 			stringFlag("back-to", "move databases back to `HOST` after a switchover or failover"),
 			boolFlag("force", "continue even if a Dovecot pair cannot replicate the latest changes for some or all users")),
-		hide(newChange("report DATABASE",
+		newChange("report DATABASE",
 			"record when a copy was last in sync\n"+
 				"Call this from your mailbox replication job, passing the time the run started.\n"+
 				"This reduces the amount of mail resubmitted after a failover. A copy is never considered more current than its source.\n"+
@@ -46,7 +46,7 @@ func activationCommands() []*cli.Command {
 			oneArgument, reportCopy,
 			stringFlag("copy", "`NAME` of the destination copy"),
 			stringFlag("from", "`NAME` of the source copy"),
-			requiredDataThrough)),
+			requiredDataThrough),
 		newChange("suspend-activation DATABASE", "suspend automatic activation (failover) for a database or copy",
 			oneArgument, suspendActivation, copyFlag),
 		newChange("resume-activation [DATABASE]", "resume automatic activation",

@@ -29,7 +29,7 @@ func dovecotSetupCommand() *cli.Command {
 		"then with --peer on the first. The first server prompts for the secret printed by the second, "+
 		"and for a token with the mailbox role.\n"+
 		example("mailraft dovecot setup --peer mbx2:12345 --addr mx1:8025,mx2:8025 --database DB1 --copy a --peer-copy b"),
-		setUpDovecot,
+		surviveHangup(setUpDovecot),
 		&cli.IntFlag{Name: "lmtp-port", DefaultText: "24", Usage: "LMTP `PORT` that members deliver to"},
 		&cli.IntFlag{
 			Name:        "doveadm-port",

@@ -51,9 +51,6 @@ func (e exit) Error() string {
 
 func (e exit) Unwrap() error { return e.err }
 
-// ExitCode implements cli.ExitCoder.
-func (e exit) ExitCode() int { return e.code }
-
 func usageError(format string, a ...any) error {
 	return exit{exitUsage, fmt.Errorf(format, a...)}
 }
@@ -77,13 +74,13 @@ var exitCodeForHTTP = map[int]int{
 
 // exitCode returns the exit code for a command that returned err.
 func exitCode(err error) int {
-	var coder cli.ExitCoder
+	var explicit exit // not cli.ExitCoder, which would also match a failed child process
 	var problem *api.Problem
 	switch {
 	case err == nil:
 		return 0
-	case errors.As(err, &coder):
-		return coder.ExitCode()
+	case errors.As(err, &explicit):
+		return explicit.code
 	case errors.As(err, new(install.ConfigError)), errors.Is(err, hostconfig.ErrNotConnected):
 		return exitConfig
 	case errors.As(err, new(install.UsageError)):
@@ -106,14 +103,12 @@ func exitCode(err error) int {
 // explainError returns the message to print for err, with a hint if we have
 // one. It returns "" if nothing should be printed.
 func explainError(err error) string {
-	var p *api.Problem
 	switch {
 	case err == nil:
 		return ""
-	// The member's error response includes an SMTP reply code and an enhanced
-	// status code (RFC 3463), so show both.
-	case errors.As(err, &p) && p.Enhanced != "":
-		return fmt.Sprintf("%s (%d %s)", p.Text, p.Code, p.Enhanced)
+	// A member responded, so the hints below don't apply.
+	case errors.As(err, new(*api.Problem)):
+		return err.Error()
 	// The user isn't allowed to open the member's socket.
 	case errors.Is(err, fs.ErrPermission) && errors.Is(err, api.ErrUnreachable):
 		return err.Error() + "\ntry sudo; users in the group " + api.MonitorGroup + " can run status and check without it"

@@ -75,7 +75,9 @@ func hostCommand() *cli.Command {
 				"It uses the saved settings. If a service rejects its new files, the old ones are kept. "+
 				"Mail clients may be disconnected once.\n\n"+
 				example("mailraft host reconfigure"),
-			sessionAction(noArguments, func(s *session) error { return install.Reconfigure(s.ctx, localDovecot(s.Context), s.screen) }),
+			surviveHangup(sessionAction(noArguments, func(s *session) error {
+				return install.Reconfigure(s.ctx, localDovecot(s.Context), s.screen)
+			})),
 			dovecotConfigFlag),
 		hostCompareCommand(),
 		newCommand("is-active",
@@ -221,7 +223,7 @@ func serveHost(c *cli.Context) error {
 
 // installerAction turns run, an installer function, into the action for a command
 // without arguments. The action calls run with the options from
-// [session.readHostOptions], and ignores SIGHUP.
+// [session.readHostOptions], under [surviveHangup].
 func installerAction(run func(context.Context, install.Options) error) cli.ActionFunc {
 	return surviveHangup(connectedAction(noArguments, func(s *session) error { return run(s.ctx, s.readHostOptions()) }))
 }
@@ -232,11 +234,13 @@ func installerActionWithAddress(run func(context.Context, install.Options, strin
 	return surviveHangup(connectedAction(oneArgument, func(s *session) error { return run(s.ctx, s.readHostOptions(), s.argument) }))
 }
 
-// surviveHangup wraps action to ignore SIGHUP, like nohup. Otherwise, a dropped
-// SSH session could leave a service stopped.
+// surviveHangup wraps action so that a dropped SSH session can't kill it halfway
+// and leave a service stopped. A session with a terminal sends SIGHUP. Without
+// one, the next write raises SIGPIPE.
 func surviveHangup(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		signal.Ignore(syscall.SIGHUP)
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // not Ignore, which child processes would inherit
 		return action(c)
 	}
 }

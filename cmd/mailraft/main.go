@@ -42,6 +42,7 @@ import (
 	"slices"
 	"syscall"
 
+	"mailraft/admin/api"
 	"mailraft/internal/logbuffer"
 	"mailraft/internal/mail"
 	"mailraft/member"
@@ -100,6 +101,9 @@ func run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 		// Escape the message, since it can quote another program's output or
 		// names from an untrusted certificate.
 		fmt.Fprintln(mail.EscapingWriter{Writer: errorWriter(errs)}, "mailraft: "+localizeTimes(text))
+		if commandName == statusName && exitCode(err) != exitUsage {
+			return api.Unknown
+		}
 	}
 	return exitCode(err)
 }
@@ -121,7 +125,7 @@ func newApp(in io.Reader, out, errs io.Writer) *cli.App {
 		CustomAppHelpTemplate:     helpTemplate,
 		Description: `Flags can go before or after a command's arguments. In scripts, use -o json or
 jsonl instead of parsing tables. "man mailraft" also covers commands intended
-for scripts, such as check for Nagios.
+for scripts, such as "boundary await-turn".
 
 Exit codes: 0 success, 1 failure, 64 invalid arguments, 66 not found,
 69 no member reachable, 75 no quorum (try again), 77 not allowed, 78 invalid

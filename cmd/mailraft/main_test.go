@@ -63,6 +63,7 @@ func TestMain(m *testing.M) {
 //     reports a finding, or none if FINDING is empty
 //   - quarantined DATABASE: the replication service quarantines mail from a
 //     mailbox
+//   - disabled DATABASE: copy b is in sync, except for a disabled account
 //   - poisoned: delivering the deferred messages causes two crashes
 func TestScripts(t *testing.T) {
 	dir, err := filepath.Abs("../../testdata/cli") // because commands change the working directory
@@ -201,6 +202,12 @@ func happens(ts *testscript.TestScript, _ bool, args []string) {
 			quarantine := &tables.Quarantine{Count: 1, Named: []tables.QuarantinedMail{{Mailbox: "bob@example.test", Messages: 4}}}
 			copies := []tables.Copy{{Name: "b", DataThrough: b.now}}
 			b.must(command.KindDatabase, command.DatabaseChange{Op: ops.Report, Name: args[0], Copies: copies, Quarantine: quarantine})
+			args = args[1:]
+		case "disabled":
+			named := []tables.Exception{{Mailbox: "left@example.test", Through: b.now.Add(-time.Minute), Disabled: true}}
+			exceptions := &tables.Exceptions{Count: 1, Disabled: 1, Earliest: named[0].Through, Named: named}
+			copies := []tables.Copy{{Name: "b", DataThrough: b.now}}
+			b.must(command.KindDatabase, command.DatabaseChange{Op: ops.Report, Name: args[0], Copies: copies, Exceptions: exceptions})
 			args = args[1:]
 		default:
 			ts.Fatalf("happens %s: unknown", what)

@@ -31,7 +31,8 @@ func queueCommand() *cli.Command {
 				example("mailraft queue list --by error"),
 			anyArguments, listQueues, filterFlags(by, ages)...),
 		queueChange(ops.Suspend, "suspend delivery to destinations; new mail is still accepted and does not expire while suspended"),
-		queueChange(ops.Resume, "resume delivery to suspended destinations"),
+		queueChange(ops.Resume, "resume delivery to suspended destinations\n"+
+			"--all undoes \"queue suspend --all\". Queues that were suspended by name stay suspended."),
 		queueChange(ops.Retry, "retry deferred messages now"),
 	)
 }

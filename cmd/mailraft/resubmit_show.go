@@ -276,7 +276,7 @@ func printCounts(w screen, c *api.RequestCounts) {
 		if i == 0 {
 			w.println()
 		}
-		w.printf("gap: %s\n", gapText(g))
+		w.printf("gap: %s\n", localizeTimes(g.Describe()))
 	}
 }
 
@@ -288,21 +288,6 @@ var skipReasonTexts = map[api.LeftOutReason]string{
 	api.LeftOutGone:     "the mailbox no longer exists",
 	api.LeftOutOutside:  "the recipient is not a mailbox in this cluster",
 	api.LeftOutAlias:    "the address is now an alias and may belong to someone else",
-}
-
-// gapText describes a gap: a period for which mail is missing from the Safety
-// Net, and so can't be resubmitted. If g.Member is set, that member lost the
-// mail it was keeping as primary server (its Primary Safety Net). g.Count is
-// zero if the number of deliveries is unknown.
-func gapText(g api.RequestGap) string {
-	text := fmt.Sprintf("from %s to %s", formatTime(g.Start), formatTime(g.End)) + mail.Prefix(", Primary Safety Net on ", g.Member)
-	if g.Count > 0 {
-		return text + fmt.Sprintf(": no member has the message content for %s", countItems(g.Count, "delivery"))
-	}
-	if g.Purged {
-		return text + ": an administrator purged some mail from this period; see: mailraft boundary events --object message"
-	}
-	return text + ": no longer in the Safety Net"
 }
 
 func printPlan(w screen, p *api.Plan) {
@@ -319,7 +304,7 @@ func printEstimate(w screen, p *api.Plan) {
 		w.println()
 	}
 	for _, x := range p.Waiting {
-		w.println(waitingText(x))
+		w.println(x.Describe())
 	}
 
 	for _, x := range p.Shadows {
@@ -333,16 +318,6 @@ func printEstimate(w screen, p *api.Plan) {
 	}
 	w.println()
 	if p.Partial {
-		w.println("results are incomplete: the search timed out")
+		w.println(api.PartialPlanWarning)
 	}
-}
-
-// waitingText describes deliveries whose resubmission has to wait for a member
-// that is down.
-func waitingText(x api.RequestWait) string {
-	text := fmt.Sprintf("%s must wait for %s", countItems(x.Count, "delivery"), x.Member)
-	if x.ContentMissing {
-		return text + " because no other member is known to have the message content"
-	}
-	return text + " to come back up, or for its shadow servers to take over after unresponsive-primary-timeout"
 }

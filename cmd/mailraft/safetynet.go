@@ -24,6 +24,7 @@ func safetynetCommand() *cli.Command {
 		newQuery("summary",
 			"show how much mail is in the Safety Net, and how much would be resubmitted to each passive copy if it were "+
 				"activated now\n"+
+				"TO RESUBMIT is an upper bound; \"database activate --dry-run\" gives the exact number.\n"+
 				"SIZE is the amount of mail to resubmit. DISK counts message content only once, even if several databases share it.\n"+
 				"PROJECTED is the space needed for a full hold time at the last hour's delivery rate.\n"+
 				"To list the messages, use \"mailraft message list --start TIME\".",
@@ -94,7 +95,7 @@ func summarizeSafetyNet(s *session) error {
 // shows the mail that one passive copy may be missing, and would be sent if it
 // became active. A database's totals appear only in its first row.
 func printCoverage(w screen, list api.CoverageList) {
-	t := newTable(w, "database\tdeliveries\tsize\tpassive copy\tto resubmit\tsize\tdelivered since\tduration")
+	t := newTable(w, "database\tdeliveries\tsize\tpassive copy\tto resubmit (at most)\tsize\tdelivered since\tduration")
 	for _, c := range list.Items {
 		totals := cells{c.Database, c.Deliveries, formatSize(c.Bytes)}
 		for _, m := range c.Missing {

@@ -34,7 +34,7 @@ func snapshotCommand() *cli.Command {
 		newCommand("save FILE|-",
 			"back up the cluster's state and all mail (only undelivered mail with multiple shards) to a file or standard output\n"+
 				"Mail keeps flowing during the backup. The file is not compressed or encrypted, but is readable only by its owner.\n"+
-				"Exit code: 0 if the backup is complete, 1 if it failed or if some message content was not available from any "+
+				"Exit code: 0 if the backup is complete, nonzero if it failed or if some message content was not available from any "+
 				"member.\n"+example("mailraft snapshot save - | age -R backup.pub > backup.age"),
 			connectedAction(oneArgument, saveBackup),
 			append(connectionFlags(), quiet, output,
@@ -47,7 +47,7 @@ func snapshotCommand() *cli.Command {
 				"Delivery is suspended until you run \"mailraft queue resume --all\", "+
 				"because mail delivered since the backup would be delivered again. "+
 				"See docs/operations/disaster-recovery.md for the full procedure.",
-			sessionAction(oneArgument, restoreBackup),
+			surviveHangup(sessionAction(oneArgument, restoreBackup)),
 			configFlag(),
 			quiet,
 			output,

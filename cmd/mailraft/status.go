@@ -24,20 +24,20 @@ const statusTimeout = 10 * time.Second
 // formats the result, for people ("status") and for monitoring systems
 // ("check").
 func statusCommand() *cli.Command {
-	return newQuery("status",
+	return newQuery(statusName,
 		"show cluster and member health\n"+
 			"Exit code: 0 healthy, 1 degraded (working, but another failure could cause an outage), 2 critical, 3 unknown.\n"+
 			"For Nagios and similar monitoring systems, \"mailraft check\" prints a one-line summary.",
 		noArguments, showHealth(printStatus))
 }
 
-const checkName = "check"
+const statusName, checkName = "status", "check"
 
 func checkCommand() *cli.Command {
-	return hide(newQuery(checkName,
-		"print a one-line health summary for Nagios and similar monitoring systems\n"+
+	return newQuery(checkName,
+		"print a one-line health summary for Nagios and similar tools\n"+
 			"Exit code: 0 healthy, 1 degraded, 2 critical, 3 unknown. Performance data follows the vertical bar.",
-		noArguments, showHealth(printCheck)))
+		noArguments, showHealth(printCheck))
 }
 
 func (s *session) fetchStatus(ctx context.Context) (status api.Status, err error) {
@@ -54,7 +54,7 @@ func showHealth(printText func(screen, api.Status)) func(*session) error {
 	return func(s *session) error {
 		st, err := s.fetchStatus(s.ctx)
 		if err != nil {
-			return exit{api.Unknown, fmt.Errorf("unknown: %w", err)}
+			return fmt.Errorf("unknown: %w", err)
 		}
 		if err := printDocument(s, st, st.Health /* id */, func(w screen) { printText(w, st) }); err != nil {
 			return err

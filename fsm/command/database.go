@@ -108,6 +108,8 @@ type Activate struct {
 	// it's about to reboot. The activation is temporary, and schedules a switch
 	// back (a failback).
 	IsHandover bool `cbor:"11,keyasint,omitempty"`
+	// IsReturn means that the activation undoes an earlier move off Copy.
+	IsReturn bool `cbor:"15,keyasint,omitempty"`
 }
 
 // Health records whether a majority of members consider the listed database

@@ -53,8 +53,6 @@ type Database struct {
 	// Previous is the copy that was active before the current one, for whatever
 	// reason. Vacated goes further back, but only lists copies that the
 	// database was moved off for server maintenance and hasn't returned to.
-	// When an administrator returns a server to service, the database moves
-	// back if either field names that server's copy and the copy is usable.
 	Previous string   `cbor:"14,keyasint,omitempty"`
 	Vacated  []string `cbor:"15,keyasint,omitempty"`
 
@@ -70,6 +68,8 @@ type Database struct {
 
 	// IsFailover is set if the current activation was automatic.
 	IsFailover bool `cbor:"21,keyasint,omitempty"`
+	// IsReturn is set if it undid an earlier move, so that there's nothing left to undo.
+	IsReturn bool `cbor:"29,keyasint,omitempty"`
 
 	// Quarantine describes mail that the replication service has set aside
 	// because it can't tell whether it was lost or deleted. It's stored here

@@ -47,6 +47,7 @@ func TestBackup(t *testing.T) {
 		t.Errorf("mail was delivered before the queues were resumed: %+v, %v; at the backup: %+v", a, err, before)
 	}
 	b.cli("queue", "resume", "--all")
+	b.cli("queue", "resume", "db/DB1")
 	if a := b.audit(s.Ledger); a.Duplicates > a.Explained {
 		t.Errorf("%d duplicates", a.Duplicates)
 	}
@@ -167,5 +168,6 @@ func TestEncryptedBackup(t *testing.T) {
 	b.startMember(m)
 	b.awaitReady()
 	b.cli("queue", "resume", "--all")
+	b.cli("queue", "resume", "db/DB1")
 	b.audit(s.Ledger)
 }

@@ -1,6 +1,6 @@
 # Bash completion for mailraft. To regenerate the table: go test ./cmd/mailraft -run TestCompletionScript -rewrite
 declare -gA _mailraft_words=(
-	['mailraft']='status console queue message safetynet resubmit boundary snapshot salvage disk serve frontend dovecot host lmtp-server config directory database user demo dev --help'
+	['mailraft']='status check console queue message safetynet resubmit boundary snapshot salvage disk serve frontend dovecot host lmtp-server config directory database user demo dev --help'
 	['mailraft status']='--socket --addr --identity --output --help'
 	['mailraft check']='--socket --addr --identity --output --help'
 	['mailraft console']='--port --proxy-socket --socket --addr --identity --help'
@@ -31,7 +31,7 @@ declare -gA _mailraft_words=(
 	['mailraft resubmit suspend']='--dry-run --reason --socket --addr --identity --output --help'
 	['mailraft resubmit resume']='--dry-run --reason --socket --addr --identity --output --help'
 	['mailraft resubmit cancel']='--dry-run --reason --socket --addr --identity --output --help'
-	['mailraft boundary']='members stats events init token tokens revoke join drain undrain remove set finish-upgrade confirm-loss confirm-time recover reinstate ca client enroll --help'
+	['mailraft boundary']='members stats events init token tokens revoke join drain undrain remove set former transfer-leader finish-upgrade confirm-loss confirm-time recover reinstate ca client enroll --help'
 	['mailraft boundary members']='--socket --addr --identity --output --help'
 	['mailraft boundary stats']='--last --socket --addr --identity --output --help'
 	['mailraft boundary events']='--kind --made-by --object --database --newer-than --older-than --after --limit --socket --addr --identity --output --help'
@@ -128,7 +128,7 @@ declare -gA _mailraft_words=(
 	['mailraft directory flush-cache']='--dry-run --reason --socket --addr --identity --output --help'
 	['mailraft directory export']='--socket --addr --identity --output --help'
 	['mailraft directory import']='--format --database --domain --skip-unsupported --source --prune --confirm --force --dry-run --reason --socket --addr --identity --output --help'
-	['mailraft database']='add set list show verify remove copy activate suspend-activation resume-activation history --help'
+	['mailraft database']='add set list show verify remove copy activate report suspend-activation resume-activation history --help'
 	['mailraft database add']='--copy --verify --test-mailbox --imap --site --lag --preference --replication-slack --data-through --replication --dry-run --reason --socket --addr --identity --output --help'
 	['mailraft database set']='--verify --test-mailbox --dry-run --reason --socket --addr --identity --output --help'
 	['mailraft database list']='--socket --addr --identity --output --help'
