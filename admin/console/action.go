@@ -25,7 +25,6 @@ type action struct {
 	// Picture is an optional chart of the mail that would be resubmitted.
 	Picture *bars
 	Steps   []string // what will happen, in order
-	Note    string   // shown as a warning
 	Danger  bool     // the change is irreversible or stops mail flow
 	Consent string   // cluster name to type to confirm data loss, if any; commit must check the "consent" form value
 	Example string   // placeholder for the reason input
@@ -35,12 +34,13 @@ type action struct {
 
 	commit         commitFunc
 	reasonOptional bool   // if set, a button can commit the change without a dialog
+	skipDryRun     bool   // the planner does its own dry run, or the form is incomplete
 	back           string // page to return to if JavaScript is disabled
 }
 
 // commitFunc applies a change and returns a success message for the user. Its
 // argument holds the fields common to all changes: the administrator's name
-// (Console.By) and the reason.
+// (Console.By), the reason, and whether this is only a dry run.
 type commitFunc func(api.ChangeRequest) (string, error)
 
 // field is a form input in a dialog.
@@ -93,8 +93,9 @@ var actions = map[string]planner{
 type dialog struct {
 	*action
 	snapshot
-	Path   string // URL that the form posts to
-	Reason string
+	Path     string // URL that the form posts to
+	Reason   string
+	Warnings []string
 }
 
 // HasChoices reports whether the dialog has editable fields, which can affect
@@ -116,10 +117,13 @@ func (d *dialog) FullCommand() string {
 func loadDialog(plan planner) loader {
 	return func(r *pageRequest) (view, error) {
 		a, err := plan(r)
+		if err == nil && !a.skipDryRun {
+			_, err = a.commit(api.ChangeRequest{DryRun: true})
+		}
 		if err != nil {
 			return view{}, err
 		}
-		d := &dialog{action: a, snapshot: r.snapshot, Path: r.URL.RequestURI(), Reason: r.FormValue("reason")}
+		d := &dialog{action: a, snapshot: r.snapshot, Path: r.URL.RequestURI(), Reason: r.FormValue("reason"), Warnings: r.warnings}
 		return view{Title: a.Title, Template: "dialog", Dialog: true, Data: d}, nil
 	}
 }
@@ -144,6 +148,9 @@ func (c *Console) runAction(plan planner) http.HandlerFunc {
 		if errors.Is(err, errResultUnknown) {
 			page.Mark = markWarn
 			page.Title = "Result unknown"
+		}
+		for _, warning := range r.warnings {
+			page.Text = strings.TrimSuffix(page.Text, ".") + ". Warning: " + warning
 		}
 
 		if r.Header.Get("Accept") == "text/plain" {
@@ -210,9 +217,8 @@ type changeBody interface{ Common() *api.ChangeRequest }
 // path, which must respond with an api.Change. Nothing is sent until the
 // commitFunc is called.
 //
-// If at least one object changed, the commitFunc returns successText followed
-// by any warnings. Otherwise it returns an error, with the member's explanation
-// if there is one.
+// If at least one object changed, the commitFunc returns successText. Otherwise
+// it returns an error, with the member's explanation if there is one.
 func (r *pageRequest) newCommitFunc(path string, req changeBody, successText string) commitFunc {
 	return func(common api.ChangeRequest) (string, error) {
 		*req.Common() = common
@@ -221,7 +227,7 @@ func (r *pageRequest) newCommitFunc(path string, req changeBody, successText str
 			return "", err
 		}
 		if resp.Count > 0 {
-			return strings.Join(append([]string{successText}, resp.Warnings...), " "), nil
+			return successText, nil
 		}
 		for _, item := range resp.Items {
 			if item.Reason != "" {

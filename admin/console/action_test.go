@@ -70,16 +70,16 @@ var hiddenPattern = regexp.MustCompile(`<input type="hidden" name="(\w+)" value=
 // Without JavaScript, a button reloads the page with the form's values in the URL.
 func TestPreviewWithoutScripts(t *testing.T) {
 	c := startConsole(t)
-	page := c.base + "/databases/DB1/activate?"
-	_, text := c.get(page + "copy=b")
-	values := url.Values{"through": {"2d"}}
+	page := c.base + "/requests/new?"
+	_, text := c.get(page)
+	values := url.Values{"database": {"DB1"}, "start": {"2d"}}
 	for _, input := range hiddenPattern.FindAllStringSubmatch(text, -1) {
 		values.Set(input[1], input[2])
 	}
 	if values.Has("token") {
 		t.Error("the address contains the secret token")
 	}
-	if _, text = c.get(page + values.Encode()); !strings.Contains(text, "--copy b --data-through 2d") {
+	if _, text = c.get(page + values.Encode()); !strings.Contains(text, "--start 2d --database DB1") {
 		t.Errorf("the page does not show the new values:\n%s", text)
 	}
 }
@@ -98,14 +98,72 @@ func TestTimesInMemberTextOmitMilliseconds(t *testing.T) {
 	}
 }
 
-func TestDrainWarningDoesNotAssumeThatAMemberIsDown(t *testing.T) {
-	member, status := newFakeMember(), newStatus()
-	status.Boundary.Tolerance = 0
-	member.set("GET /v1/status", status)
-	c := enterConsole(t, Config{Clients: []*api.Client{api.NewClient(member.serve(t))}, By: "anna"})
+func TestEveryActionShowsTheMembersWarnings(t *testing.T) {
+	c := startWithHoldTime(t, "3d", false)
+	message := "/messages/" + testID.String()
+	examples := map[string]struct{ page, endpoint string }{
+		"/queues/{op}":               {"/queues/suspend?key=db/DB1", "queues/suspend"},
+		"/messages/{id}/retry":       {message + "/retry", "messages/retry"},
+		"/messages/{id}/redirect":    {message + "/redirect?to=cy@example.test", "messages/redirect"},
+		"/messages/{id}/bounce":      {message + "/bounce", "messages/bounce"},
+		"/messages/{id}/resend":      {message + "/resend", "requests"},
+		"/databases/{name}/activate": {"/databases/DB1/activate?copy=b", "databases/DB1/activate"},
+		"/members/{name}/{op}":       {"/members/m2/drain", "members/m2/drain"},
+		"/requests/new":              {"/requests/new?recipient=bob@example.test", "requests"},
+		"/requests/{id}/{op}":        {"/requests/8/cancel", "requests/cancel"},
+		"/settings/{name}":           {"/settings/" + holdTimeParameter + "?value=3d", "parameters"},
+	}
 
-	_, text := c.get(c.base + "/members/m2/drain")
-	if want := "The cluster cannot currently tolerate a failure."; !strings.Contains(text, want) {
-		t.Errorf("the page does not contain %q:\n%s", want, text)
+	const warning = "copy b may be empty"
+	reply := map[string]any{"count": 1, "items": []api.ChangeItem{{}}, "start": now - 1000, "warnings": []string{warning}}
+	for pattern := range actions {
+		example, ok := examples[pattern]
+		if !ok {
+			t.Fatalf("add an example for %s", pattern)
+		}
+		c.member.set("POST /v1/"+example.endpoint, reply)
+
+		if _, page := c.get(c.base + example.page); strings.Count(page, warning) != 1 {
+			t.Errorf("%s: the dialog doesn't show the warning once", pattern)
+		}
+		if changes := c.member.takeChanges(); changes != nil {
+			t.Errorf("%s: the preview made changes: %q", pattern, changes)
+		}
+		_, text := c.post(example.page, url.Values{"token": {c.token()}, "reason": {"test"}}, nil)
+		if len(c.member.takeChanges()) != 1 || strings.Count(text, warning) != 1 {
+			t.Errorf("%s: want one change and one warning, got: %s", pattern, text)
+		}
+	}
+}
+
+func TestPreviewShowsWhatCannotBeResubmitted(t *testing.T) {
+	c := startConsole(t)
+	plan := api.Plan{Partial: true, Waiting: []api.RequestWait{{Member: "m3", Count: 2}}}
+	plan.Gaps = []api.RequestGap{{Start: now - 1000, End: now}}
+	plan.LeftOut = []api.LeftOut{{Reason: api.LeftOutGone, Count: 3}}
+	c.member.set("POST /v1/databases/DB1/activate", api.Activation{Start: now - 1000, Plan: &plan})
+
+	_, page := c.get(c.base + "/databases/DB1/activate?copy=b")
+	for _, want := range []string{"no longer in the Safety Net", "must wait for m3", "3 deliveries will be skipped", "timed out"} {
+		if !strings.Contains(page, want) {
+			t.Errorf("the dialog lacks %q", want)
+		}
+	}
+}
+
+func TestPreviewOfADesignation(t *testing.T) {
+	c := startConsole(t)
+	c.member.set("POST /v1/databases/DB1/activate", api.Activation{IsDesignation: true})
+	if _, page := c.get(c.base + "/databases/DB1/activate?copy=a"); !strings.Contains(page, "is already active") {
+		t.Errorf("the dialog doesn't explain the designation:\n%s", page)
+	}
+}
+
+func TestResubmitADatabaseForAPeriod(t *testing.T) {
+	c := startConsole(t)
+	c.post("/requests/new?recipient=&database=DB1&start=2h&end=1h", url.Values{"token": {c.token()}, "reason": {"restore"}}, nil)
+	want := regexp.MustCompile(`"database":"DB1","start":"[^"]*2h[^"]*","end":"[^"]*1h`)
+	if got := c.member.takeChanges(); len(got) != 1 || !want.MatchString(got[0]) {
+		t.Errorf("changes: %q, want %s", got, want)
 	}
 }

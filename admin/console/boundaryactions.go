@@ -20,18 +20,6 @@ import (
 // meaning delivered again, from the Safety Net, where members retain messages
 // after delivery.
 
-// dataThroughOptions are the choices for a copy's data-through time, up to
-// which the administrator declares it to be in sync. Mail delivered after that
-// time is resubmitted. The values are ages, which api.ParseMoment accepts. By
-// default, the Safety Net only reaches back two days.
-var dataThroughOptions = []option{
-	{"", "the time reported by replication"},
-	{"1h", "1 hour ago"},
-	{"12h", "12 hours ago"},
-	{"1d", "1 day ago"},
-	{"2d", "2 days ago (resubmit everything)"},
-}
-
 // planActivation plans making another copy of a database the active one, which
 // receives its mail.
 //
@@ -53,18 +41,13 @@ func (r *pageRequest) planActivation() (*action, error) {
 		return nil, api.NotFoundf("database %s has no copy %s", name, copy)
 	}
 
-	through := r.FormValue("through")
-	dataThrough, err := api.ParseMoment(through)
-	if err != nil {
-		return nil, api.BadRequestf("%v", err)
-	}
 	req := api.ActivateRequest{
 		Copy:           copy,
-		DataThrough:    dataThrough,
 		From:           cmp.Or(r.FormValue("from"), d.Active),
 		FromActivation: d.Activation,
 	}
 	if text := r.FormValue("from_activation"); text != "" {
+		var err error
 		if req.FromActivation, err = strconv.ParseUint(text, 10, 64); err != nil {
 			return nil, api.BadRequestf("from_activation: %v", err)
 		}
@@ -72,30 +55,19 @@ func (r *pageRequest) planActivation() (*action, error) {
 
 	a := &action{
 		Title:  fmt.Sprintf("Activate copy %s of %s", copy, name),
-		Text:   "Currently active: copy " + d.Active,
+		Text:   "Currently active: copy " + d.Active + ". To resubmit from another time, run the command below with --data-through.",
 		Button: "Activate copy " + copy,
 		// Example is the placeholder for the reason.
 		Example: "replacing a disk in the mailbox server",
 		Command: mail.ShellCommand("mailraft database activate", name, "--copy", copy),
 		Fields: []field{
-			{Name: "through", Label: "Copy " + copy + " is in sync as of", Value: through, Options: dataThroughOptions},
 			// These are hidden, because they have neither a Type nor Options.
 			{Name: "copy", Value: copy},
 			{Name: "from", Value: d.Active},
 			{Name: "from_activation", Value: strconv.FormatUint(d.Activation, 10)},
 		},
-		back: "/databases",
-	}
-
-	if through != "" {
-		a.Command = mail.ShellCommand(a.Command, "--data-through", through)
-	}
-	if replication := target.Replication; replication != nil && replication.Stale {
-		a.Note = fmt.Sprintf("Copy %s is stale: %s.", copy, replication.Describe(r.Now))
-	}
-	if target.IsDead() {
-		a.Danger = true
-		a.Note = fmt.Sprintf("Copy %s has failed. If you activate it, mail for %s will be queued until it recovers.", copy, name)
+		back:       "/databases",
+		skipDryRun: true,
 	}
 
 	path := "/v1/databases/" + url.PathEscape(name) + "/activate"
@@ -121,6 +93,12 @@ func (r *pageRequest) planActivation() (*action, error) {
 	if err != nil {
 		return nil, err
 	}
+	if planned.IsDesignation { // a reboot has moved users here since the page was loaded
+		a.Steps = []string{"Copy " + copy + " is already active. Users will stay on it instead of failing back."}
+		return a, nil
+	}
+
+	a.Danger = len(r.warnings) > 0
 	a.Steps = append([]string{fmt.Sprintf("New mail for %s will go to copy %s at %s.", name, copy, target.Addr)},
 		describeResubmission(r.snapshot, &planned)...)
 
@@ -149,7 +127,6 @@ func describeResubmission(snap snapshot, planned *api.Activation) []string {
 	return []string{
 		fmt.Sprintf("%s since %s will be resubmitted (%s, taking %s).",
 			countDeliveries(plan.Total.Sent), since, formatBytes(plan.Total.Bytes), formatAbout(plan.Duration)),
-		"Mail that is already in a mailbox may appear twice unless the server detects duplicates.",
 	}
 }
 
@@ -172,13 +149,7 @@ func (r *pageRequest) planMember() (*action, error) {
 			"The other members will take over its queued messages within seconds.",
 			"It will remain a member, and will accept mail again when you return it to service.",
 		}
-		switch r.Status.Boundary.Tolerance { // number of further failures the cluster can survive
-		case 0:
-			a.Danger = true
-			a.Note = "The cluster cannot currently tolerate a failure. If you stop " + name + ", mail flow may stop."
-		case 1:
-			a.Note = "While " + name + " is stopped, the cluster cannot tolerate another failure."
-		}
+		a.Danger = r.Status.Boundary.Tolerance == 0
 	case ops.Undrain:
 		a.Title = "Return " + name + " to service"
 		a.Button = "Return to service"
@@ -190,9 +161,5 @@ func (r *pageRequest) planMember() (*action, error) {
 	}
 
 	a.commit = r.newCommitFunc("/v1/members/"+url.PathEscape(name)+"/"+string(op), &api.MemberRequest{}, success)
-	if r.isPreview() { // the dry run fails if the remaining members couldn't accept mail
-		_, err := a.commit(api.ChangeRequest{DryRun: true})
-		return a, err
-	}
 	return a, nil
 }

@@ -143,6 +143,8 @@ type pageRequest struct {
 	*Console
 	*http.Request
 	snapshot // set by refreshSnapshot
+
+	warnings []string // from the last dry run or change; set by send
 }
 
 // loader fetches the data for a page. The request's snapshot has already been

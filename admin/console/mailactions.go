@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"slices"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
@@ -20,8 +18,8 @@ import (
 // delivers mail again from the Safety Net, where members retain messages for a
 // while after delivery.
 //
-// A dialog lists the action's Steps (what will happen), shows its Note as a
-// warning, and asks for a reason, with Example as the placeholder. It also
+// A dialog lists the action's Steps (what will happen), shows the member's
+// warnings, and asks for a reason, with Example as the placeholder. It also
 // shows the equivalent Command, built with mail.ShellCommand, which quotes
 // every argument but the first. Confirming the dialog calls commit, which makes
 // the API call and returns the text to show on success. Actions marked
@@ -60,7 +58,7 @@ func (r *pageRequest) planQueue() (*action, error) {
 		a.Title = "Resume delivery to " + name
 		a.Button = "Resume"
 		a.reasonOptional = true
-		success = "Delivery to " + name + " has resumed."
+		success = "The suspension of delivery to " + name + " is lifted."
 	case ops.Retry:
 		a.Title = "Retry delivery now"
 		a.Button = "Retry now"
@@ -128,6 +126,8 @@ func (r *pageRequest) planRedirect() (*action, error) {
 		Button:  "Redirect",
 		Example: "recipient has left the company",
 		Fields:  []field{{Name: "to", Label: "New recipient", Value: to, Type: "email", Placeholder: "postmaster@example.test"}},
+
+		skipDryRun: to == "",
 	}
 	// Combined with To, All selects every pending recipient rather than every
 	// message. The command line only needs --all if there are several.
@@ -160,7 +160,6 @@ func (r *pageRequest) planBounce() (*action, error) {
 		Button:  "Bounce",
 		Example: "mailbox is still full",
 		Danger:  true,
-		Note:    "This cannot be undone.",
 	}
 
 	if err := r.completeMessageAction(a, ops.Bounce, api.MessageRequest{}, "Message bounced."); err != nil {
@@ -176,7 +175,7 @@ func (r *pageRequest) planBounce() (*action, error) {
 	if msg.Sender == "" {
 		report = "No bounce will be sent because the message has a null sender."
 	}
-	a.Steps = []string{"Delivery attempts will stop. Pending recipients will not receive the message.", report}
+	a.Steps = []string{"Delivery attempts will stop. Pending recipients will not receive the message.", report, "This cannot be undone."}
 	return a, nil
 }
 
@@ -222,37 +221,57 @@ func (r *pageRequest) planResubmitMessage() (*action, error) {
 	return a, r.completeResubmission(a, req)
 }
 
-// planResubmitMailbox plans resubmitting the mail delivered to one mailbox
-// since the "start" form value, which is a time or an age.
+// planResubmitMailbox plans resubmitting the mail delivered to a mailbox or
+// database between the "start" and "end" form values, which are times or ages.
 func (r *pageRequest) planResubmitMailbox() (*action, error) {
-	recipient := r.FormValue("recipient")
-	start := r.FormValue("start")
+	recipient, database := r.FormValue("recipient"), r.FormValue("database")
+	start, end := r.FormValue("start"), r.FormValue("end")
 	// Apply the default only if the field is absent, since an empty value
 	// selects the oldest mail.
 	if !r.Form.Has("start") {
 		start = "12h"
 	}
-	from, err := api.ParseMoment(start)
-	if err != nil {
+	from, startErr := api.ParseMoment(start)
+	until, endErr := api.ParseMoment(end)
+	if err := cmp.Or(startErr, endErr); err != nil {
 		return nil, api.BadRequestf("%v", err)
 	}
 
-	// For the oldest mail, start is empty, so mail.Prefix below leaves --start
-	// out of the command.
 	starts := []option{{"1h", "1 hour ago"}, {"12h", "12 hours ago"}, {"1d", "1 day ago"}, {"2d", "2 days ago"}, {"", "the oldest mail"}}
 	a := &action{
 		Title:   "Resubmit mail",
 		Text:    "Redeliver mail that is still in the Safety Net.",
 		Example: "user emptied the mailbox by mistake",
-		Command: mail.ShellCommand("mailraft resubmit add --recipient", cmp.Or(recipient, "ADDRESS")) + mail.Prefix(" --start ", start),
 		Fields: []field{
 			{Name: "recipient", Label: "Mailbox", Value: recipient, Type: "email", Placeholder: "anna.berg@example.test"},
 			{Name: "start", Label: "Delivered since", Value: start, Options: starts},
+			{Name: "end", Label: "Delivered before", Value: end, Type: "text", Optional: true, Placeholder: "optional, such as 2h"},
 		},
 		back: "/requests",
 	}
 
-	return a, r.completeResubmission(a, api.CreateResubmitRequest{Recipients: []string{recipient}, Start: from})
+	if !r.members.isHelpdesk() {
+		databases := []option{{Text: "any"}}
+		for _, d := range r.Status.Databases {
+			databases = append(databases, option{Value: d.Name, Text: d.Name})
+		}
+		a.Fields[0].Optional = true
+		a.Fields = append(a.Fields, field{Name: "database", Label: "Database", Value: database, Options: databases})
+	}
+
+	var flags []string
+	for _, f := range a.Fields { // the fields are named after the flags
+		if f.Value != "" {
+			flags = append(flags, "--"+f.Name, f.Value)
+		}
+	}
+	a.Command = mail.ShellCommand("mailraft resubmit add", flags...)
+
+	req := api.CreateResubmitRequest{Database: database, Start: from, End: until}
+	if recipient != "" {
+		req.Recipients = []string{recipient}
+	}
+	return a, r.completeResubmission(a, req)
 }
 
 // completeResubmission fills in a so that it creates the resubmit request req,
@@ -260,6 +279,7 @@ func (r *pageRequest) planResubmitMailbox() (*action, error) {
 // dialog, it also does a dry run to count the matching deliveries.
 func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequest) error {
 	a.Button = "Resubmit"
+	a.skipDryRun = true
 	a.Fields = append(a.Fields, field{
 		Name:    "again",
 		Label:   "If a message is already in the mailbox (including Trash)",
@@ -274,33 +294,26 @@ func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequ
 	a.commit = func(common api.ChangeRequest) (string, error) {
 		req.ChangeRequest = common
 		added, err := send[api.AddedRequest](r, "/v1/requests", req)
-		if len(added.Warnings) > 0 {
-			return "Request " + added.ID + " was created, but " + strings.Join(added.Warnings, ". Also, ") + ".", err
-		}
-		return "Request " + added.ID + " is resubmitting the mail.", err
+		return "Request " + added.ID + " was created.", err
 	}
 
 	if !r.isPreview() {
 		return nil
 	}
-	// There's nothing to count until the user has entered a mailbox.
-	if slices.Contains(req.Recipients, "") {
+	// There's nothing to count until the user has selected some mail.
+	if len(req.IDs) == 0 && len(req.Recipients) == 0 && req.Database == "" {
 		a.Steps = []string{"Enter an address to see how many messages match."}
 		return nil
 	}
 
 	req.DryRun = true
 	planned, err := send[api.AddedRequest](r, "/v1/requests", req)
-	a.Note = mail.Prefix("Warning: ", strings.Join(planned.Warnings, ". Also, "))
 	a.Steps = []string{"Nothing matches, so nothing will be resubmitted."}
 	// The plan predicts the request's final totals. Sent counts the deliveries
 	// that it would repeat.
 	if p := planned.Plan; p != nil && p.Total.Sent > 0 {
 		deliveries := countDeliveries(p.Total.Sent)
-		a.Steps = []string{
-			fmt.Sprintf("%s will be resubmitted, taking %s.", deliveries, formatAbout(p.Duration)),
-			"Mail that is still in the mailbox is skipped only if the server can be checked over IMAP or detects duplicates itself.",
-		}
+		a.Steps = []string{fmt.Sprintf("%s will be resubmitted, taking %s.", deliveries, formatAbout(p.Duration))}
 		a.Button = "Resubmit " + deliveries
 	}
 	return err
@@ -341,16 +354,8 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 			countDeliveries(max(total.Sent-total.Delivered-total.Failed, 0)) + " already in progress will continue.",
 		}
 		if request.Database != "" {
-			a.Note = request.Database + " may be left without mail delivered since " + request.Start.String() + "."
+			a.Steps = append(a.Steps, request.Database+" may be left without mail delivered since "+request.Start.String()+".")
 		}
-
-		// Do a dry run to get the member's own warnings.
-		req := &api.UpdateResubmitRequest{ChangeRequest: api.ChangeRequest{DryRun: true}, IDs: []string{id}}
-		preview, err := send[api.Change](r, "/v1/requests/cancel", req)
-		if err != nil {
-			return nil, err
-		}
-		a.Steps = append(a.Steps, preview.Warnings...)
 	default:
 		return nil, errNoSuchPage
 	}

@@ -2,6 +2,7 @@ package console
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"net/url"
 	"slices"
@@ -30,7 +31,8 @@ type memberPool struct {
 
 const (
 	readTimeout   = 5 * time.Second  // for reads that a member serves directly from its state
-	searchTimeout = 30 * time.Second // for searches, dry runs and changes
+	searchTimeout = 30 * time.Second // for searches and dry runs
+	changeTimeout = 5 * time.Minute  // a switchover has two phases of up to two minutes each
 )
 
 func (m *memberPool) all() []*api.Client {
@@ -114,11 +116,26 @@ func read[T any](r *pageRequest, timeout time.Duration, path string, q url.Value
 
 // send sends a POST request to the first member and decodes the response. It
 // never retries on another member, because the change may already have been
-// applied.
+// applied. It saves the member's warnings in r, so that no dialog can omit them.
 func send[T any](r *pageRequest, path string, body any) (resp T, err error) {
-	ctx, cancel := context.WithTimeout(r.Context(), searchTimeout)
+	timeout := changeTimeout
+	if r.isPreview() {
+		timeout = searchTimeout
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
-	err = r.members.first().Post(ctx, path, nil, body, &resp)
+
+	var raw json.RawMessage
+	if err := r.members.first().Post(ctx, path, nil, body, &raw); err != nil {
+		return resp, err
+	}
+
+	var common struct {
+		Warnings []string `json:"warnings"`
+		Plan     api.Plan `json:"plan"`
+	}
+	err = errors.Join(json.Unmarshal(raw, &resp), json.Unmarshal(raw, &common))
+	r.warnings = append(common.Warnings, common.Plan.Shortcomings()...)
 	return resp, err
 }
 

@@ -109,8 +109,8 @@ func (r *pageRequest) loadMessages() (view, error) {
 func (r *pageRequest) listQueued(p *messagesPage, g grouping) ([]api.Message, error) {
 	// StateActive matches any message that's still queued.
 	q := url.Values{"state": {string(api.StateActive)}, "limit": {pageSize}, "detail": {"true"}}
-	if g.By == api.ByError { // the group's name is a server reply, possibly truncated
-		q.Set("reason_match", regexp.QuoteMeta(strings.TrimSuffix(p.Only, "…")))
+	if g.By == api.ByError {
+		q.Set("reason_match", causePattern(p.Only))
 	} else {
 		q.Set(g.filter, p.Only)
 	}
@@ -119,6 +119,12 @@ func (r *pageRequest) listQueued(p *messagesPage, g grouping) ([]api.Message, er
 		p.First = pageSize
 	}
 	return queued.Items, err
+}
+
+// causePattern returns a regular expression for the replies in a group. The
+// group's name has their variable parts replaced by an ellipsis, or dropped.
+func causePattern(name string) string {
+	return strings.NewReplacer("…", ".*", " ", ".+").Replace(regexp.QuoteMeta(name))
 }
 
 // searchMessages searches every member's tracking records. It also fills in p's

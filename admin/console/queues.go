@@ -174,11 +174,16 @@ func describeGroups(snap snapshot, g grouping, groups []api.QueueGroup) (list []
 			value = "<>" // null sender, used by bounces
 		}
 
+		link := "/messages?" + g.filter + "=" + url.QueryEscape(value)
+		if g.By == api.ByError && group.LastError == "" { // no filter selects mail without a reply
+			link = "/messages?state=pending"
+		}
+
 		list = append(list, groupLine{
 			QueueGroup: group,
 			OldestAge:  snap.Age(group.Oldest),
 			Share:      float64(group.Messages) / float64(most),
-			Link:       "/messages?" + g.filter + "=" + url.QueryEscape(value),
+			Link:       link,
 		})
 	}
 	return list

@@ -3,10 +3,12 @@ package console
 import (
 	"cmp"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // This file implements the pages that show the progress of resubmit requests. A
@@ -60,6 +62,7 @@ func describeRequest(snap snapshot, r *api.Request) requestLine {
 		SentShare:      float64(r.Sent) / total,
 		DeliveredShare: float64(r.Delivered) / total,
 	}
+	l.Target += mail.Prefix(", redirected to ", r.ResubmitTo)
 	if r.RemainingTime > 0 {
 		l.LeftText = formatAbout(r.RemainingTime)
 	}
@@ -102,6 +105,7 @@ func (r *pageRequest) loadRequests() (view, error) {
 	}
 	list, err := read[api.List[api.Request]](r, readTimeout, "/v1/requests", url.Values{"all": {"true"}})
 	p := requestsPage{snapshot: r.snapshot, All: describeRequests(r.snapshot, list.Items)}
+	slices.Reverse(p.All) // newest first
 	for _, line := range p.All {
 		if line.IsOpen() {
 			p.Requests = append(p.Requests, line)

@@ -119,14 +119,13 @@ func (r *pageRequest) planSetting() (*action, error) {
 		Command: mail.ShellCommand("mailraft config set", p.Name+"="+change.To),
 		Danger:  planned.NeedsConsent,
 		back:    "/settings",
+
+		skipDryRun: true,
 	}
 
 	if planned.Count > 0 {
 		a.Steps = []string{fmt.Sprintf("The value will change from %s to %s on all members immediately.",
 			cmp.Or(change.From, "none"), newValue)}
-	}
-	if len(planned.Warnings) > 0 {
-		a.Note = "Warning: " + strings.Join(planned.Warnings, ". Also, ") + "."
 	}
 	if planned.Count > 0 && p.Name == holdTimeParameter {
 		a.Steps = append(a.Steps, r.describeHoldTime(change)...)

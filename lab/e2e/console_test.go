@@ -293,11 +293,11 @@ func (v *visitor) suspendQueue() {
 // activateCopy previews and activates another database copy using the keyboard.
 func (v *visitor) activateCopy() {
 	v.t.Helper()
+	v.receiveLatePreview()
 	v.open("databases", 1440)
 	v.call(`a[href*="/DB2/activate?copy=b"]`, "focus()")
 	v.press(kb.Enter)
 	v.awaitText("dialog", "deliveries since")
-	v.receiveLatePreview()
 	v.call("dialog input[name=reason]", `value = "replacing a disk in the mailbox server"`)
 	v.takePicture("activate")
 	v.call("dialog [data-go]", "focus()")
@@ -372,16 +372,18 @@ const chooseOption = `{ const list = document.querySelector("form[data-preview] 
 // preview still updates.
 func (v *visitor) openDialogInTab() {
 	v.t.Helper()
-	v.do(chromedp.Navigate(v.base + "databases/DB2/activate?copy=b"))
+	v.do(chromedp.Navigate(v.base + "requests/new"))
 	v.awaitElement("main form[data-preview]")
 	v.evaluate(fmt.Sprintf(chooseOption, "2d"))
-	v.awaitText("main code", "--data-through 2d")
+	v.awaitText("main code", "--start 2d")
 }
 
 // receiveLatePreview changes a value in a dialog twice. The first preview
 // arrives last and must be ignored.
 func (v *visitor) receiveLatePreview() {
 	v.t.Helper()
+	v.open("requests", 1440)
+	v.clickDialog(`main [href$="/requests/new"]`)
 	v.evaluate(`{ const real = fetch; window.fetch = async (...request) => {
 		window.fetch = real;
 		const reply = await real(...request);
@@ -395,7 +397,7 @@ func (v *visitor) receiveLatePreview() {
 		return nil
 	})
 	v.evaluate(fmt.Sprintf(chooseOption, "1d"))
-	v.awaitText("dialog code", "--data-through 1d")
+	v.awaitText("dialog code", "--start 1d")
 	v.evaluate(`release(); ""`)
 	v.do(chromedp.Sleep(200 * time.Millisecond)) // for a page that shows it by mistake
 	if text, err := v.Text("dialog code"); err != nil || !strings.Contains(text, "1d") {

@@ -184,7 +184,7 @@ let statusTimer;
 function showStatus(text) {
   status.textContent = text;
   clearTimeout(statusTimer);
-  statusTimer = setTimeout(() => status.textContent = "", 6000);
+  statusTimer = setTimeout(() => status.textContent = "", Math.max(6000, 80 * text.length)); // allow time to read warnings
 }
 
 // Submit forms in the background, unless the form is a page of its own.
