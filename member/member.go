@@ -280,6 +280,7 @@ func (m *Member) openCluster() (err error) {
 		Identity:     m.id,
 		State:        m.fsm,
 		Proposer:     m.Proposer,
+		CatchUp:      m.catchUp,
 		RecheckConns: m.clusterPort.Recheck,
 		Spawn:        m.work.Go,
 		Logger:       m.log,

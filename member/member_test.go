@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -31,6 +32,7 @@ import (
 	"mailraft/member/datadir"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 )
 
 // testBoundary is a cluster whose members run in this process.
@@ -488,10 +490,43 @@ func TestJoinCanBeRetriedAfterStoringKey(t *testing.T) {
 	}
 }
 
+func TestJoinWithoutValidTokenWritesNothing(t *testing.T) {
+	h := newTestBoundary(t, 1)
+	m := h.members[0]
+	text, textErr := m.NewToken(h.ctx, api.TokenRequest{Role: "reader", Uses: 1, Lifetime: mail.DurationOf(time.Hour)})
+	spent, spentErr := pki.ParseToken(text)
+	madeUp, madeUpErr := pki.NewToken(spent.Pin(), rand.Reader)
+	_, csr, csrErr := pki.NewRequest()
+	enrollErr := boundary.Enroll(h.ctx, t.TempDir(), "monitor", m.cfg.Cluster.Listen, text)
+	if err := errors.Join(textErr, spentErr, madeUpErr, csrErr, enrollErr); err != nil {
+		t.Fatal(err)
+	}
+
+	before, _ := m.fsm.Applied()
+	row := tables.Member{ID: 7, Name: "stranger", Addr: "192.0.2.1:1"}
+	for _, token := range []pki.Token{madeUp, spent} {
+		for _, req := range []enroll.Request{{Member: row, CSR: csr, Format: fsm.Format}, {Client: "stranger", CSR: csr}} {
+			_, err := enroll.Exchange(h.ctx, m.cfg.Cluster.Listen, token, req)
+			if err == nil || !strings.Contains(err.Error(), "unknown or has already been used") {
+				t.Errorf("join: %v", err)
+			}
+		}
+	}
+	for index, _ := m.fsm.Applied(); index > before; index-- {
+		var entry raft.Log
+		if err := m.stores.Log.GetLog(index, &entry); err != nil {
+			t.Fatal(err)
+		}
+		if kind := command.KindOf(&entry); kind == command.KindMemberAdd || kind == command.KindPeer {
+			t.Errorf("a rejected request added an entry of kind %d to the log", kind)
+		}
+	}
+}
+
 // If an administrator forgets to move the old data directory away, the member
 // it belongs to must not be replaced, because it may still be intact.
 func TestJoinWithUsedDirectoryReplacesNobody(t *testing.T) {
-	h := newTestBoundary(t, 1)
+	h := newTestBoundary(t, 3)
 	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Replace: "m1", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)

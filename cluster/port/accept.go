@@ -81,8 +81,10 @@ func (p *Port) handshake(raw net.Conn, slot *limit.Slot) {
 		return
 	}
 	if err := p.dispatch(c); err != nil {
-		p.cfg.Logger.Warn("rejected a connection on the cluster port",
-			"remote", raw.RemoteAddr(), "peer", c.peer, "protocol", c.proto, "error", err)
+		if c.proto != Join || p.failureLogLimit.Allow(netip.Prefix{}, time.Now()) {
+			p.cfg.Logger.Warn("rejected a connection on the cluster port",
+				"remote", raw.RemoteAddr(), "peer", c.peer, "protocol", c.proto, "error", err)
+		}
 		c.Close()
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
+	"time"
 
 	"mailraft/admin/api"
 	"mailraft/cluster"
@@ -13,6 +15,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/limit"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 	"mailraft/member/datadir"
@@ -24,12 +27,13 @@ import (
 //
 // The member that receives the request signs it with the cluster's CA, then
 // proposes a Raft command that adds the newcomer and records the certificate's
-// serial number and public key. The token is only validated when the state
-// machine applies that command, so neither the certificate nor any secret may
-// be returned until then.
+// serial number and public key. The token is only spent when the state machine
+// applies that command, so neither the certificate nor any secret may be
+// returned until then.
 
 // ServeJoins handles join requests from new members and API clients until l is closed.
 func (auth *Authority) ServeJoins(ctx context.Context, l net.Listener) {
+	logLimit := limit.New(limit.Rate{Count: 60, Per: time.Minute})
 	for {
 		conn, err := l.Accept()
 		if err != nil {
@@ -38,14 +42,15 @@ func (auth *Authority) ServeJoins(ctx context.Context, l net.Listener) {
 		auth.Spawn(func() {
 			defer conn.Close()
 			from := conn.RemoteAddr().String()
-			enroll.Serve(conn, func(r enroll.Request) enroll.Response { return auth.handleJoin(ctx, from, r) })
+			enroll.Serve(conn, func(r enroll.Request) enroll.Response { return auth.handleJoin(ctx, from, r, logLimit) })
 		})
 	}
 }
 
 // handleJoin admits an API client if r.Client is set, and a member otherwise.
-// from is the request's remote address.
-func (auth *Authority) handleJoin(ctx context.Context, from string, r enroll.Request) enroll.Response {
+// from is the request's remote address. Anyone can cause a rejection, so
+// logLimit limits how many are logged.
+func (auth *Authority) handleJoin(ctx context.Context, from string, r enroll.Request, logLimit *limit.Limiter) enroll.Response {
 	r.Member.JoinedFrom = from
 	admit, name := auth.admitMember, r.Member.Name
 	if r.Client != "" {
@@ -55,7 +60,9 @@ func (auth *Authority) handleJoin(ctx context.Context, from string, r enroll.Req
 	defer cancel()
 	resp, err := admit(ctx, r)
 	if err != nil {
-		auth.Logger.Warn("join request rejected", "name", name, "from", from, "error", err)
+		if logLimit.Allow(netip.Prefix{}, time.Now()) {
+			auth.Logger.Warn("join request rejected", "name", tables.Sanitize(name), "from", from, "error", tables.Sanitize(err.Error()))
+		}
 		return enroll.Response{Error: err.Error()}
 	}
 	return resp
@@ -100,7 +107,7 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 		return enroll.Response{}, err
 	}
 	add := command.MemberAdd{Member: req.Member, Token: token.Hash()}
-	if err := auth.propose(ctx, command.KindMemberAdd, add); err != nil {
+	if err := auth.proposeJoin(ctx, command.KindMemberAdd, add); err != nil {
 		return enroll.Response{}, err
 	}
 
@@ -152,7 +159,7 @@ func (auth *Authority) admitClient(ctx context.Context, req enroll.Request) (enr
 		return enroll.Response{}, err
 	}
 
-	err = auth.propose(ctx, command.KindPeer, command.PeerChange{
+	err = auth.proposeJoin(ctx, command.KindPeer, command.PeerChange{
 		Op:        ops.Join,
 		Name:      req.Client,
 		Serial:    issued.Serial,
@@ -166,6 +173,28 @@ func (auth *Authority) admitClient(ctx context.Context, req enroll.Request) (enr
 
 	auth.Logger.Info("client joined", "name", req.Client)
 	return newJoinResponse(&b, index, cert), nil
+}
+
+// proposeJoin is like propose, but does a dry run first. A rejected command
+// still takes up a log entry, so a host without a valid token could otherwise
+// write to every member's disk.
+func (auth *Authority) proposeJoin(ctx context.Context, kind command.Kind, c any) error {
+	entry, err := command.Encode(kind, c)
+	if err != nil {
+		return err
+	}
+	// The token may have just been created on another member.
+	if err := auth.CatchUp(ctx); err != nil {
+		return fmt.Errorf("cannot check the token: %w: %w", cluster.ErrNoQuorum, err)
+	}
+
+	switch results := auth.State.Try([][]byte{entry}); {
+	case len(results) == 0:
+		return errors.New("the cluster state changed while the token was being checked; try again")
+	case results[0].Rejected != nil:
+		return errors.New(results[0].Rejected.Text)
+	}
+	return auth.propose(ctx, kind, c)
 }
 
 // propose proposes a command and waits for this member to apply it. If the

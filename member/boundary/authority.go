@@ -1,6 +1,7 @@
 package boundary
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -35,8 +36,9 @@ type Authority struct {
 	Identity     *datadir.Identity
 	State        *fsm.FSM
 	Proposer     *proposal.Proposer
-	RecheckConns func()       // revalidates open connections after the trusted CAs change
-	Spawn        func(func()) // starts a goroutine that the member waits for at shutdown
+	CatchUp      func(context.Context) error // waits until State includes everything committed so far
+	RecheckConns func()                      // revalidates open connections after the trusted CAs change
+	Spawn        func(func())                // starts a goroutine that the member waits for at shutdown
 	Logger       hclog.Logger
 
 	secretMu sync.Mutex // guards the CA secret in Identity
