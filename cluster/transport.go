@@ -46,6 +46,7 @@ type guardedTransport struct {
 	mu        sync.Mutex
 	term      uint64                          // highest term in which a peer has responded
 	lastAcked map[raft.ServerID]time.Duration // per peer, send time of the latest request it responded to in term
+	lastHeard map[raft.ServerID]time.Duration // like lastAcked, but for responses in any term
 	changed   chan struct{}                   // closed and replaced when lastAcked changes
 }
 
@@ -59,6 +60,7 @@ func newGuardedTransport(
 		clock:          clock,
 		limitToWritten: limitToWritten,
 		lastAcked:      map[raft.ServerID]time.Duration{},
+		lastHeard:      map[raft.ServerID]time.Duration{},
 		changed:        make(chan struct{}),
 	}
 }
@@ -90,15 +92,11 @@ func (g *guardedTransport) AppendEntries(
 	}
 	if err := g.Transport.AppendEntries(id, to, req, resp); err != nil {
 		if heartbeat := req.PrevLogEntry == 0 && len(req.Entries) == 0; !heartbeat {
-			g.waitForPeer(id, term, sent)
+			g.waitForPeer(id, sent)
 		}
 		return err
 	}
-	// A response in our term proves that the peer hasn't voted in a later one,
-	// even if it rejected the entries.
-	if resp.Term == term {
-		g.recordResponse(term, id, sent)
-	}
+	g.recordResponse(id, term, resp.Term, sent)
 	if resp.Success && n > 0 && g.onAccepted != nil {
 		g.onAccepted(id, to, req)
 	}
@@ -122,15 +120,23 @@ func lastMatchingIndex(req *raft.AppendEntriesRequest) uint64 {
 // returns. Heartbeats must not wait here, because they're how we notice that
 // the peer is back. Raft sends them on another goroutine at least once a
 // second.
-func (g *guardedTransport) waitForPeer(id raft.ServerID, term uint64, since time.Duration) {
-	for g.isFollower(id) && !g.hasResponded(id, term, since) {
+//
+// A response in a later term ends the wait too. Raft ignores the term in
+// heartbeat responses, so it only learns of it once replication resumes.
+func (g *guardedTransport) waitForPeer(id raft.ServerID, since time.Duration) {
+	isBack := func() bool {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		return g.lastHeard[id] > since
+	}
+	for g.isFollower(id) && !isBack() {
 		time.Sleep(50 * time.Millisecond)
 	}
 }
 
 // hasResponded reports whether the peer has responded in term to a request sent
 // after the boot time since. It also returns true once any peer has responded
-// in a later term, so that nobody keeps waiting on a term that's over.
+// in a later term, since we no longer know who responded in this one.
 func (g *guardedTransport) hasResponded(id raft.ServerID, term uint64, since time.Duration) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -175,12 +181,16 @@ func (g *guardedTransport) RequestPreVote(
 	return err
 }
 
-// recordResponse records that a peer responded in term to a request sent at the
-// given boot time.
-func (g *guardedTransport) recordResponse(term uint64, id raft.ServerID, sent time.Duration) {
+// recordResponse records that a peer responded in peerTerm to a request that we
+// sent in term, at the given boot time.
+func (g *guardedTransport) recordResponse(id raft.ServerID, term, peerTerm uint64, sent time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if term < g.term {
+	g.lastHeard[id] = max(g.lastHeard[id], sent)
+
+	// A response in our term proves that the peer hasn't voted in a later one,
+	// even if it rejected the entries.
+	if peerTerm != term || term < g.term {
 		return
 	}
 	if term > g.term {

@@ -91,6 +91,19 @@ func TestFailureIsReportedWhenThePeerRespondsAgain(t *testing.T) {
 				t.Error(err)
 			}
 		}},
+		{"the peer answers in a later term", func(w *guardedTransport, clock *manualClock, _ *atomic.Bool) {
+			clock.boot++
+			peers := w.Transport.(*heartbeatOnlyTransport)
+			peers.term = 9
+			_ = w.AppendEntries("b", "b", &raft.AppendEntriesRequest{Term: 4}, &raft.AppendEntriesResponse{})
+
+			// The others can still elect us in a term before the peer's.
+			peers.term = 5
+			_ = w.AppendEntries(raft.ServerID(mail.MemberID(3).String()), "c", &raft.AppendEntriesRequest{Term: 5}, &raft.AppendEntriesResponse{})
+			if ok, _ := w.isConfirmed(5, 0, 1, []mail.MemberID{1, 2, 3}); !ok {
+				t.Error("the peer's term prevents the confirmation of an earlier one")
+			}
+		}},
 		{"the peer is removed, or this member no longer leads", func(_ *guardedTransport, _ *manualClock, removed *atomic.Bool) { removed.Store(true) }},
 	} {
 		t.Run(c.name, func(t *testing.T) {

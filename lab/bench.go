@@ -50,6 +50,7 @@ func benchCommand() *cli.Command {
 			benchRoundsCommand(),
 			benchLifeCommand(),
 			benchElectionsCommand(),
+			benchFailoverCommand(),
 			benchReportCommand(),
 			benchGrowthCommand(),
 			benchTrackingCommand(),
@@ -203,6 +204,18 @@ func benchElectionsCommand() *cli.Command {
 				}
 				return err
 			})
+		},
+	}
+}
+
+func benchFailoverCommand() *cli.Command {
+	return &cli.Command{
+		Name: "failover", Usage: "measure how long mail is delayed when the leader crashes",
+		Description: "Moves the leadership and restarts a member before each crash. Repeat --exe for each binary.",
+		Flags:       []cli.Flag{exeFlag, dirFlag, roundsFlag(5)},
+		Action: func(c *cli.Context) error {
+			p := bench.Plan{Rounds: c.Int("rounds"), Out: c.App.Writer}
+			return runPlan(c, &p, func() error { return p.Failovers(c.Context) })
 		},
 	}
 }

@@ -1,6 +1,6 @@
 // Package transport carries Raft RPCs over the cluster port. [New] returns a
 // [Transport], which wraps hashicorp/raft's NetworkTransport with a custom
-// stream layer and works around three known upstream bugs:
+// stream layer and works around four known upstream bugs:
 //
 //   - The heartbeat fast path is disabled (hashicorp/raft #695). It changes the
 //     term concurrently with the main loop, which could allow two different
@@ -10,6 +10,7 @@
 //   - A leadership transfer waits at most one second for the peer to respond
 //     (#696), because the leader rejects all new entries until that call
 //     returns.
+//   - Vote requests are retried if they were sent on a dead connection.
 //
 // Before the first RPC on a connection, a [Greeter] lets the two members check
 // each other. If one is rejected, for example because its log has a different
@@ -29,6 +30,7 @@ import (
 const (
 	rpcTimeout      = 10 * time.Second // covers the request, the follower's disk write and the response
 	transferTimeout = time.Second      // how long to wait for a TimeoutNow response
+	retryWindow     = time.Second      // a vote request that takes longer to fail isn't retried
 	maxIdleConns    = 3                // per peer
 )
 
@@ -94,6 +96,34 @@ func (t *Transport) TimeoutNow(
 		return res.err
 	case <-time.After(transferTimeout):
 		return fmt.Errorf("leadership transfer: no response from %s within %s", target, transferTimeout)
+	}
+}
+
+// RequestVote implements raft.Transport.
+func (t *Transport) RequestVote(
+	id raft.ServerID, target raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
+	return retryStale(func() error { return t.NetworkTransport.RequestVote(id, target, req, resp) })
+}
+
+// RequestPreVote implements raft.WithPreVote.
+func (t *Transport) RequestPreVote(
+	id raft.ServerID, target raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
+	return retryStale(func() error { return t.NetworkTransport.RequestPreVote(id, target, req, resp) })
+}
+
+// retryStale retries an idempotent RPC until it has been tried on a new
+// connection. A follower never uses its pooled connections, so it doesn't notice
+// when they die in a peer's restart. Each failure discards one, and would
+// otherwise cost an election round.
+func retryStale(rpc func() error) error {
+	began := time.Now()
+	for retries := 0; ; retries++ {
+		err := rpc()
+		if err == nil || retries == maxIdleConns || time.Since(began) > retryWindow {
+			return err
+		}
 	}
 }
 

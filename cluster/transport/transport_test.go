@@ -192,3 +192,26 @@ func TestFrozenSender(t *testing.T) {
 		t.Errorf("the next request returned %v", err)
 	}
 }
+
+// Raft sends one vote request per election and doesn't retry it, so the request
+// must reach a running peer even if our idle connections predate its restart.
+func TestVoteRequestReachesARestartedPeer(t *testing.T) {
+	b := porttest.New(t, "mail-a")
+	candidate := newTransport(t, b, 1)
+	oldPort := b.Open(2)
+	voter := newGreetingTransport(t, oldPort, 1)
+	go respondToVotes(t, voter)
+	if err := requestVote(candidate, voter); err != nil {
+		t.Fatal(err)
+	}
+
+	addr := oldPort.Addr().String()
+	voter.(io.Closer).Close()
+	oldPort.Close()
+	restarted := newGreetingTransport(t, b.Open(2, func(c *port.Config) { c.Addr = addr }), 1)
+	go respondToVotes(t, restarted)
+
+	if err := requestVote(candidate, restarted); err != nil {
+		t.Errorf("vote request to a running peer: %v", err)
+	}
+}

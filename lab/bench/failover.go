@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
+	"mailraft/lab/aging"
 )
 
 // This file measures what throughput doesn't show: how quickly a cluster
@@ -78,6 +79,30 @@ func (p Plan) measureFailover(ctx context.Context, f *Figures) error {
 	return nil
 }
 
+// Failovers kills the leader p.Rounds times for each binary, and prints how long
+// it took until another member accepted mail.
+func (p Plan) Failovers(ctx context.Context) error {
+	for i, exe := range p.Exes {
+		s, err := startBoundary(ctx, loopback.Options{Exe: exe, Dir: filepath.Join(p.Dir, strconv.Itoa(i)), Params: takeoverParams})
+		if err != nil {
+			return err
+		}
+
+		var seconds []float64
+		for err == nil && len(seconds) < p.Rounds {
+			var k recoveryTimes
+			k, err = killLeader(ctx, s, new(Figures))
+			seconds = append(seconds, k.accepts.Seconds())
+		}
+		s.stop()
+		if err != nil {
+			return fmt.Errorf("kill the leader: %w", err)
+		}
+		fmt.Fprintf(p.Out, "%s: median %.2f s, all %.2f\n", exe, median(seconds), seconds)
+	}
+	return nil
+}
+
 // recoveryTimes holds the results of killing one leader: the time until another
 // member accepts mail, until the leader's messages have a new primary server,
 // and until they're redundant again.
@@ -123,12 +148,15 @@ func measureIdleSessions(ctx context.Context, m *loopback.Member, f *Figures) er
 	return nil
 }
 
-// killLeader queues some mail, kills the leader and times the recovery. It
-// restarts the killed member before returning.
+// killLeader ages the cluster, queues some mail, kills the leader and times the
+// recovery. It restarts the killed member before returning.
 func killLeader(ctx context.Context, s *system, f *Figures) (k recoveryTimes, err error) {
 	load := Load{Targets: s.targets, Sessions: 6, Size: 10 << 10, Time: time.Minute, To: Recipient}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
+	if err := aging.Age(ctx, s.boundary); err != nil {
+		return k, err
+	}
 	loadCtx, stop := context.WithCancel(ctx)
 	load.Progress = func(n int) {
 		if n >= takeoverMessages {

@@ -11,6 +11,7 @@ import (
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/lab/acks"
+	"mailraft/lab/aging"
 )
 
 // Each member in turn is killed under load and restarted.
@@ -98,6 +99,7 @@ func TestTwentyLeadersKilled(t *testing.T) {
 	stop := b.sendInBackground(s)
 	var gaps []time.Duration
 	for range 20 {
+		b.eventually("the leadership has moved and a member has restarted", func() error { return aging.Age(b.ctx, b.Boundary) })
 		time.Sleep(time.Second)
 		victim := b.leader()
 		killed := time.Now()

@@ -165,7 +165,7 @@ func (f *flow) receive(p []byte, cut bool) (n int, until time.Duration, changed 
 func (c *conn) Write(p []byte) (int, error) {
 	done := 0
 	for done < len(p) {
-		n, changed, err := c.out.send(p[done:], c.net.delay())
+		n, changed, err := c.out.send(p[done:], c.net.delayBetween(c.from, c.to))
 		if err != nil {
 			return done, err
 		}

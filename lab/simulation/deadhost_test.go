@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -140,6 +141,50 @@ func TestHostFaults(t *testing.T) {
 	}
 }
 
+// A split vote occasionally forces a second election, so we only require the
+// median case to be fast.
+func TestOldClusterReplacesCrashedLeaderImmediately(t *testing.T) {
+	var times []time.Duration
+	for seed := range int64(3) {
+		o := withTrace(Options{Seed: seed, Topology: shape.Pair, Dir: t.TempDir(), scenario: "crash"})
+		synctest.Test(t, func(t *testing.T) {
+			s := newSite(t, o, true)
+			s.active.kill()
+			crashed := time.Now()
+			s.apply(command.KindTick, command.Tick{})
+			times = append(times, time.Since(crashed))
+		})
+	}
+	slices.Sort(times)
+	if times[1] > 1500*time.Millisecond {
+		t.Errorf("entries were committed again after %v", times)
+	}
+}
+
+// A member that is cut off while campaigning returns with a later term.
+func TestDistantCandidateRejoins(t *testing.T) {
+	o := withTrace(Options{Topology: shape.Three, Dir: t.TempDir(), scenario: "candidate"})
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, o, true)
+		distant := s.machines[s.net.distant]
+		leader, candidate := s.active.process().engine.Node(), distant.process().engine.Node()
+		term := candidate.Stats()["term"]
+		s.tasks.Go(func() { _ = leader.TransferLeadership(distant.id) })
+		for began := time.Now(); candidate.Stats()["term"] == term; time.Sleep(time.Millisecond) {
+			if time.Since(began) > time.Second {
+				t.Fatal("the member is not campaigning")
+			}
+		}
+
+		s.disconnect(true, distant)
+		time.Sleep(20 * time.Second)
+		s.disconnect(false, distant)
+		if err := s.waitFor("all members accept mail", 30*time.Second, s.ready); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 func newSite(t *testing.T, o Options, activeLeads bool) *site {
 	s := &site{world: newWorld(o), t: t, activation: 1}
 	t.Cleanup(func() {
@@ -149,9 +194,11 @@ func newSite(t *testing.T, o Options, activeLeads bool) *site {
 			t.Error(violation)
 		}
 	})
+	s.net.distant = len(s.machines) - 1
 	if err := s.createBoundary(); err != nil {
 		t.Fatal(err)
 	}
+	s.age()
 
 	s.active, s.passive = s.machines[0], s.machines[1] // the first machine leads
 	if !activeLeads {
@@ -169,6 +216,25 @@ func newSite(t *testing.T, o Options, activeLeads bool) *site {
 	time.Sleep(s.randomDuration(10*time.Second, 15*time.Second))
 	s.reportSync()
 	return s
+}
+
+// age moves the leadership to the second machine and back, and restarts the
+// remaining members. That leaves the second machine with dead connections.
+func (s *site) age() {
+	for _, m := range []*machine{s.machines[1], s.machines[0]} {
+		node := m.process().engine.Node()
+		s.ops.retry("transfer leadership", func() error {
+			_, err := node.RequestTransfer(s.t.Context(), m.id)
+			return err
+		})
+	}
+	for _, m := range s.machines[2:] {
+		m.kill()
+		s.restart(m)
+		if err := s.waitFor(m.name+" is back", settleTimeout, s.isRecovered); err != nil {
+			s.t.Fatal(err)
+		}
+	}
 }
 
 // apply proposes a command on the passive host, which none of the faults stop.

@@ -64,7 +64,7 @@ func (n *network) handshake(ctx context.Context, from, to int) error {
 			return ctx.Err()
 		}
 	}
-	time.Sleep(2 * n.delay())
+	time.Sleep(2 * n.delayBetween(from, to))
 	if n.ruleFor([2]int{from, to}) == refuse {
 		return errRefused
 	}

@@ -22,6 +22,7 @@ type network struct {
 	mu      sync.Mutex
 	rng     *rand.Rand
 	slow    time.Duration   // maximum extra one-way latency
+	distant int             // the machine behind the slow link, or noMachine; set before any machine starts
 	cuts    map[[2]int]bool // partitioned directions, keyed by {from, to}
 	rules   map[[2]int]rule // firewall rules, keyed by {dialing node, accepting node}
 	changed chan struct{}   // closed and replaced when cuts or rules change
@@ -29,9 +30,15 @@ type network struct {
 	tasks   sync.WaitGroup // requests in flight
 }
 
+const (
+	noMachine     = -1
+	slowLinkDelay = 15 * time.Millisecond // one way
+)
+
 func newNetwork(seed int64) *network {
 	return &network{
 		rng:     rand.New(rand.NewPCG(uint64(seed), 0)),
+		distant: noMachine,
 		cuts:    map[[2]int]bool{},
 		rules:   map[[2]int]rule{},
 		changed: make(chan struct{}),
@@ -51,6 +58,15 @@ func (n *network) delay() time.Duration {
 	return d
 }
 
+// delayBetween is like delay, but includes the slow link. The member behind it
+// always responds last, so a healthy majority never waits for its response.
+func (n *network) delayBetween(from, to int) time.Duration {
+	if from != to && (from == n.distant || to == n.distant) {
+		return n.delay() + slowLinkDelay
+	}
+	return n.delay()
+}
+
 func (n *network) isCut(from, to int) (bool, <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -60,7 +76,7 @@ func (n *network) isCut(from, to int) (bool, <-chan struct{}) {
 // transmit simulates sending one packet. It sleeps for the network latency and
 // reports whether the packet arrived.
 func (n *network) transmit(from, to int) bool {
-	time.Sleep(n.delay())
+	time.Sleep(n.delayBetween(from, to))
 	cut, _ := n.isCut(from, to)
 	return !cut
 }

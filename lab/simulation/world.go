@@ -103,6 +103,9 @@ func newWorld(o Options) *world {
 	if o.Seed%5 == 1 {
 		w.hold = time.Minute
 	}
+	if o.Seed%7 > 3 {
+		w.net.distant = o.Topology.Hosts() - 1
+	}
 	w.span = o.Span
 	if w.span == 0 {
 		w.span = []time.Duration{6, 10, 30}[w.randIntN(3)] * time.Second
