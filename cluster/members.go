@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -54,6 +55,44 @@ func (n *Node) selectMembers(wanted func(raft.Server) bool) []mail.MemberID {
 func memberOf(id raft.ServerID) mail.MemberID {
 	member, _ := mail.ParseMemberID(string(id))
 	return member
+}
+
+// ConfirmQuorum reports whether a majority of voters respond to requests sent
+// after the call started, not counting those that are locked out. It waits for
+// up to two seconds, and returns false if this member isn't the leader.
+func (n *Node) ConfirmQuorum(voters []mail.MemberID, isLockedOut func(mail.MemberID) bool) bool {
+	l := n.readyLeadership()
+	if l == nil {
+		return false
+	}
+
+	voters = slices.Clone(voters)
+	since, timeout := n.SinceBoot(), time.After(electionTimeout)
+	for {
+		for i, id := range voters {
+			if isLockedOut(id) {
+				voters[i] = noMember // keeps its seat, but never responds
+			}
+		}
+
+		// Don't keep the caller waiting for voters that were already silent.
+		isPossible, _ := n.transport.isConfirmed(l.term, since-2*electionTimeout, n.cfg.ID, voters)
+		confirmed, changed := n.transport.isConfirmed(l.term, since, n.cfg.ID, voters)
+		if confirmed || !isPossible {
+			return confirmed
+		}
+
+		select {
+		case <-changed:
+		case <-timeout:
+			return false
+		}
+	}
+}
+
+func (n *Node) hasQuorumWithout(member mail.MemberID) bool {
+	voters := n.Voters()
+	return !slices.Contains(voters, member) || n.ConfirmQuorum(voters, func(id mail.MemberID) bool { return id == member })
 }
 
 // AddNonvoter adds a member that receives the log but doesn't vote. It must be

@@ -124,7 +124,9 @@ type Config struct {
 	// Admit is called on the leader with each proposed entry, including its
 	// header. It returns nil to allow the entry. Any other value rejects the
 	// entry and is returned to the proposer as its result.
-	Admit func(entry []byte) []byte
+	// hasQuorumWithout reports whether the cluster would keep working if the
+	// given member were locked out.
+	Admit func(entry []byte, hasQuorumWithout func(mail.MemberID) bool) []byte
 	// Yields reports whether a member should only be leader as a last resort,
 	// for example because it's drained.
 	Yields func(id mail.MemberID) bool

@@ -179,7 +179,11 @@ func (n *Node) proposeLocal(ctx context.Context, l *leadership, entry []byte) ([
 	// If Admit rejects the entry, it never reaches the log, and the proposer
 	// sees the rejection as if the state machine had returned it.
 	if n.cfg.Admit != nil {
-		if rejection := n.cfg.Admit(entry); rejection != nil {
+		rejection := n.cfg.Admit(entry, n.hasQuorumWithout)
+		if l.ctx.Err() != nil { // leave the decision to the next leader
+			return nil, ErrNotLeader
+		}
+		if rejection != nil {
 			return rejection, nil
 		}
 	}

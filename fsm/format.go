@@ -3,6 +3,7 @@ package fsm
 import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 )
 
 // Formats make rolling upgrades possible. A format is the set of log entry
@@ -48,11 +49,19 @@ func setFormat(t *tables.Tx, c command.UseFormat) (res command.Result) {
 	return res
 }
 
-// Admit checks that every member can apply entry's kind. It returns nil if so,
+// Admit checks that every member can apply entry's kind, and that the entry
+// doesn't lock out a member that the quorum depends on. It returns nil if so,
 // and otherwise an encoded command.Result that rejects the entry. The leader
 // must call it before appending an entry to the log.
-func (f *FSM) Admit(entry []byte) []byte {
-	kind, _, _, err := command.ParseHeader(entry)
+func (f *FSM) Admit(entry []byte, hasQuorumWithout func(mail.MemberID) bool) []byte {
+	kind, _, body, err := command.ParseHeader(entry)
+	// The state can't decide this alone, since a voter that has just failed is
+	// still marked as up.
+	if m := f.retiredBy(kind, body); m != nil && !hasQuorumWithout(m.ID) {
+		return f.encodeResult(command.Reject(450, "4.3.2",
+			"without %s, too few voters are responding to form a quorum; start the other members and try again", m.Name))
+	}
+
 	b := &f.Settings().Boundary
 	// A kind with the KindSkippable bit is safe even without a handler, since
 	// members skip it instead of halting.

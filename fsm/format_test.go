@@ -24,7 +24,7 @@ func TestAdmit(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		b := m.f.Admit(e)
+		b := m.f.Admit(e, nil)
 		if (b == nil) != want {
 			t.Errorf("kind %d: %q", kind, b)
 		}

@@ -64,6 +64,11 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Result {
 		default:
 			return command.Reject(550, "5.1.0", "cannot replace member %s: not found", c.Replace)
 		}
+		// Don't wait for the join. By then, the administrator may have stopped
+		// and wiped the old member.
+		if res := checkReplaceable(t, old); res.Rejected != nil {
+			return res
+		}
 		row.Replace = old.ID // zero for a lost member, since it's already retired and its name is free
 		row.UsesLeft = 1
 	}
@@ -264,8 +269,21 @@ func retireReplaced(t *tables.Tx, m tables.Member, token tables.Token) command.R
 			"this token is for a member that has already been replaced or removed; create another with: %s",
 			mail.ShellCommand("mailraft boundary token --replace", m.Name))
 	}
+	if res := checkReplaceable(t, old); res.Rejected != nil {
+		return res
+	}
 	retireMember(t, old, tables.FormerMember{Cause: tables.CauseReplaced, Successor: m.ID})
 	return command.Result{}
+}
+
+// checkReplaceable rejects the replacement of a member that the quorum depends
+// on. One that's down is exempt, because another member's removal may be
+// waiting for it to be replaced.
+func checkReplaceable(t *tables.Tx, old tables.Member) command.Result {
+	if !old.Up {
+		return command.Result{}
+	}
+	return checkQuorumWithout(t, old, true /* skipDrain */)
 }
 
 // findLostNamed returns the former members with the given name that were

@@ -166,6 +166,26 @@ func checkQuorumWithout(t *tables.Tx, m tables.Member, skipDrain bool) command.R
 	return command.Result{}
 }
 
+// retiredBy returns the member that an encoded command asks to retire, or nil.
+func (f *FSM) retiredBy(kind command.Kind, body []byte) *tables.Member {
+	switch kind {
+	case command.KindMemberRemove:
+		var c command.MemberRemove
+		if tables.Dec.Unmarshal(body, &c) == nil && c.SkipDrain {
+			return f.Settings().Member(c.Member)
+		}
+	case command.KindMemberAdd:
+		var c command.MemberAdd
+		if tables.Dec.Unmarshal(body, &c) == nil {
+			v := f.View()
+			defer v.Close()
+			token, _ := v.Token(c.Token)
+			return f.Settings().Member(token.Replace)
+		}
+	}
+	return nil
+}
+
 // retireMember turns m into a former member. From now on, its certificates are
 // rejected and it gets no messages or leases (time-limited permission to
 // deliver mail). The takeover starts once MemberDown confirms that its last

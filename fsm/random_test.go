@@ -19,6 +19,8 @@ import (
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+
+	"github.com/hashicorp/raft"
 )
 
 // world simulates the members, administrators and clocks of a three-member
@@ -457,14 +459,14 @@ func (w *world) membership() {
 		if name == "" {
 			name = fmt.Sprint("n", w.joined)
 		}
-		if a := w.do(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: mail.MemberID(w.joined + 1), Name: name}, Token: [32]byte{9}}); a.Rejected == nil {
+		if a := w.changeMembers(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: mail.MemberID(w.joined + 1), Name: name}, Token: [32]byte{9}}); a.Rejected == nil {
 			w.joined++
 			w.do(command.KindMemberUp, command.MemberChange{Member: mail.MemberID(w.joined), Addr: "a"})
 			w.do(command.KindTick, command.Tick{Complete: []command.Complete{{Member: mail.MemberID(w.joined), Index: uint64(len(w.log))}}})
 		}
 		w.settleVoters()
 	case 2:
-		w.do(command.KindMemberRemove, command.MemberRemove{Member: w.member(), SkipDrain: w.chance(2)})
+		w.changeMembers(command.KindMemberRemove, command.MemberRemove{Member: w.member(), SkipDrain: w.chance(2)})
 	case 3:
 		w.do(command.KindDrain, command.Drain{Member: mail.MemberID(1 + w.rng.IntN(w.joined)), Undrain: !w.chance(4)})
 	case 4:
@@ -481,6 +483,36 @@ func (w *world) membership() {
 	case 9:
 		w.generation()
 	}
+}
+
+// changeMembers applies a membership change, and checks that it doesn't cost a
+// working cluster its quorum. Few changes coincide with a failure by chance, so
+// it also previews the change after the failure of each voter.
+func (w *world) changeMembers(kind command.Kind, body any) command.Result {
+	logAt := func(offset int, kind command.Kind, body any) *raft.Log {
+		entry, err := command.Encode(kind, body)
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		command.SetTimestamp(entry, w.now)
+		return &raft.Log{Index: uint64(len(w.log) + offset), Term: w.term, Type: raft.LogCommand, Data: entry}
+	}
+	hasQuorumAfter := func(logs ...*raft.Log) bool {
+		t, release := w.f.Preview(slices.Values(logs))
+		defer release()
+		s := t.Settings()
+		votes := func(m tables.Member) bool { return s.IsVoter(m.ID) && m.Up && m.RetiredAt == 0 }
+		return tables.Count(s.Members, votes) > len(s.Boundary.Voters)/2
+	}
+
+	const nobody = 0
+	for _, failed := range append([]mail.MemberID{nobody}, w.f.Settings().Boundary.Voters...) {
+		failure := logAt(1, command.KindMemberDown, command.MemberChange{Member: failed, Term: w.term})
+		if hasQuorumAfter(failure) && !hasQuorumAfter(failure, logAt(2, kind, body)) {
+			w.t.Fatalf("entry %d: %T costs the quorum if member %v is down", len(w.log), body, failed)
+		}
+	}
+	return w.do(kind, body)
 }
 
 // generation tries to recover or restore the cluster and to rotate its CA.

@@ -125,7 +125,7 @@ func (d *duties) reconcileMember(
 		if err = d.node.AddNonvoter(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
 			d.log.Info("member joined as a non-voter", "member", m.Name)
 		}
-	case s.Suffrage == raft.Nonvoter && !m.Leaving && d.canPromote(m.ID):
+	case s.Suffrage == raft.Nonvoter && !m.Leaving && d.canPromote(m.ID) && d.hasQuorum(append(d.node.Voters(), m.ID)):
 		if err = d.node.AddVoter(ctx, m.ID, m.Contact(), b.ConfigIndex); err == nil {
 			d.log.Info("member promoted to voter", "member", m.Name)
 		}
@@ -176,7 +176,7 @@ func (d *duties) canPromote(id mail.MemberID) bool {
 }
 
 // canLeave reports whether the cluster can do without a departing member's
-// disk.
+// disk and vote.
 //
 // A non-voter can always leave, because it doesn't count toward the members
 // that must store a message. So can a retired member, since it's already locked
@@ -198,7 +198,14 @@ func (d *duties) canLeave(leaving tables.Member) bool {
 	}
 	// Check the voters as they'd be after the member has left.
 	after.Boundary.Voters = slices.DeleteFunc(slices.Clone(after.Boundary.Voters), func(id mail.MemberID) bool { return id == leaving.ID })
-	return isMailSafe(&after, &leaving, d.node.Heartbeats(), d.departureIndex[key])
+	return isMailSafe(&after, &leaving, d.node.Heartbeats(), d.departureIndex[key]) && d.hasQuorum(after.Boundary.Voters)
+}
+
+// hasQuorum reports whether the cluster would keep working with these voters.
+func (d *duties) hasQuorum(voters []mail.MemberID) bool {
+	return d.node.ConfirmQuorum(voters, func(id mail.MemberID) bool {
+		return !slices.ContainsFunc(d.members(), func(m tables.Member) bool { return m.ID == id && m.RetiredAt == 0 })
+	})
 }
 
 // isMailSafe reports whether, in every shard, enough voters have all the
