@@ -155,6 +155,10 @@ func parseResult(line string) (User, error) {
 
 	switch fields[0] {
 	case "OK":
+		// Dovecot leaves it to its client to refuse a disabled account.
+		if slices.ContainsFunc(fields[2:], func(p string) bool { return p == "nologin" || strings.HasPrefix(p, "nologin=") }) {
+			return User{}, ErrDenied
+		}
 		for _, p := range fields[2:] {
 			if name, ok := strings.CutPrefix(unescaper.Replace(p), "user="); ok && isValidName(name) {
 				return User{Name: name}, nil

@@ -71,6 +71,8 @@ func TestDovecotAcceptsLogin(t *testing.T) {
 func TestDovecotErrors(t *testing.T) {
 	for _, c := range []struct{ name, handshake, answer, want string }{
 		{"wrong password", dovecotHandshake, "FAIL\t1\tuser=anna\tauthz\n", "invalid username or password"},
+		{"nologin", dovecotHandshake, "OK\t1\tuser=anna\tnologin\treason=suspended\n", ErrDenied.Error()},
+		{"nologin with a value", dovecotHandshake, "OK\t1\tuser=anna\tnologin=yes\n", ErrDenied.Error()},
 		{"temporary failure", dovecotHandshake, "FAIL\t1\tuser=anna\ttemp\n", "temporary failure"},
 		{"temporary failure, newer version", dovecotHandshake, "FAIL\t1\tuser=anna\tcode=temp_fail\n", "temporary failure"},
 		{"answer to another request", dovecotHandshake, "OK\t2\tuser=anna\n", "unexpected response"},
@@ -89,7 +91,7 @@ func TestDovecotErrors(t *testing.T) {
 			if err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Fatalf("got the error %v, want %q", err, c.want)
 			}
-			if denied := errors.Is(err, ErrDenied); denied != (c.name == "wrong password") {
+			if denied := errors.Is(err, ErrDenied); denied != (c.want == ErrDenied.Error()) {
 				t.Errorf("denied: %t", denied)
 			}
 			if strings.Contains(err.Error(), annasLogin.Password) {
