@@ -171,6 +171,7 @@ func (s *Server) wireConfig(port Listener, local net.Addr) wire.Config {
 		ProxyFrom:         func(addr net.Addr) bool { return containsAddr(port.ProxyFrom, addr) },
 		ProxyFailed:       s.proxyFailed,
 		MayForward:        func(addr net.Addr) bool { return containsAddr(port.RelayNetworks, addr) },
+		MayRelay:          func(c *wire.Conn) bool { return clientOf(c).mayRelay(c) },
 		HandshakeFailed:   func(c *wire.Conn, err error) { s.handshakeFailed(c, local, err) },
 		Admit:             func(c *wire.Conn) *mail.Reply { return s.admitConnection(c, &port) },
 		Identify:          func(c *wire.Conn) *mail.Reply { return s.identifyClient(c, &port) },

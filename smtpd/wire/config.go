@@ -78,6 +78,9 @@ type Config struct {
 	// upstream mail server describes the client that it received a message
 	// from. See [Conn.IsForwarded].
 	MayForward func(net.Addr) bool
+	// MayRelay reports whether a client may send mail to other domains. Only
+	// such clients may put a display name in MAIL or RCPT.
+	MayRelay func(*Conn) bool
 
 	// HandshakeFailed is called when a TLS handshake fails, before Closed. It
 	// isn't called if we closed the connection ourselves, or for health checks

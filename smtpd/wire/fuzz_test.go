@@ -48,6 +48,7 @@ func chop(in []byte, step int, cfg Config) (*Conn, *chopped) {
 	cfg.MinRate = cmp.Or(cfg.MinRate, 100)
 	cfg.MaxErrors = cmp.Or(cfg.MaxErrors, 50)
 	cfg.MaxCommands = cmp.Or(cfg.MaxCommands, 100)
+	cfg.MayRelay = func(*Conn) bool { return true }
 	cfg.MayForward = func(net.Addr) bool { return false }
 	cfg.ProxyFrom = func(net.Addr) bool { return false }
 	if cfg.Rejected == nil {

@@ -24,6 +24,10 @@ import (
 // of a message that an upstream server has announced with XFORWARD. Such a
 // sender becomes the null sender.
 func (c *Conn) normalizeCommand(verb, command string) string {
+	if displayName.MatchString(command) && c.cfg.MayRelay(c) {
+		command = displayName.ReplaceAllString(command, "$1<$2$3$4>")
+	}
+
 	path, parameters, ok := SplitCommand(command)
 	if !ok {
 		return command
@@ -47,6 +51,18 @@ func (c *Conn) normalizeCommand(verb, command string) string {
 	name, _, _ := strings.Cut(command, ":")
 	return strings.Join(append([]string{name + ":<" + path + ">"}, normalizeParameters(parameters)...), " ")
 }
+
+// token matches one character or quoted string of a name or address. It excludes
+// commas, which would make a list of addresses.
+const token = `(?:"(?:[^"\\]|\\.)*"|[^"<>,])`
+
+// displayName matches a MAIL or RCPT command up to the end of an address that
+// comes with a name, as sent by applications that copy it from the header. It
+// captures the text up to the colon, and the address.
+var displayName = regexp.MustCompile(`^([^:]*:)\s*(?:` +
+	`<` + token + `+<(` + token + `*)>\s*>|` + // <Name <address>>
+	`<(` + token + `+)\([^"()<>]*\)\s*>|` + // <address (Name)>
+	`[^"<>,\s]+<(` + token + `*)>)`) // Name<address>
 
 // SplitCommand splits a MAIL or RCPT command into its address and parameters.
 // It strips any source route (the "@relay:" in <@relay:user@domain>, RFC 5321

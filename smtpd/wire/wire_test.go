@@ -21,6 +21,21 @@ func TestCommandsAreNormalized(t *testing.T) {
 		{"MAIL FROM:a@b.example SIZE=1", "MAIL FROM:<a@b.example> SIZE=1"},
 		{"MAIL FROM: < >", "MAIL FROM:<>"},
 
+		// Display names, with the same results as Postfix 3.7.
+		{"MAIL FROM:<A B <a@b.example>> SIZE=5", "MAIL FROM:<a@b.example> SIZE=5"},
+		{`RCPT TO:<"B, <A>" <a@b.example>>`, "RCPT TO:<a@b.example>"},
+		{"RCPT TO:<x@y.example <a@b.example>>", "RCPT TO:<a@b.example>"},
+		{"RCPT TO:<N <a@b.example> >", "RCPT TO:<a@b.example>"},
+		{"RCPT TO:<a@b.example (Name)>", "RCPT TO:<a@b.example>"},
+		{"RCPT TO:Name<a@b.example>", "RCPT TO:<a@b.example>"},
+		{"MAIL FROM:<Name <root>>", "MAIL FROM:<root@example.org>"},
+		{"MAIL FROM:<Name <>>", "MAIL FROM:<>"},
+		{"RCPT TO:Name <a@b.example>", ""},
+		{"RCPT TO:<Name <a@b.example>", ""},
+		{"RCPT TO:<B, A <a@b.example>>", ""},
+		{"RCPT TO:<A <a@b.example>, B <c@b.example>>", ""},
+
+		{`RCPT TO:<"a <b@c>> (d)>"@e.example>`, ""},
 		{"MAIL FROM:", ""},
 		{"MAIL FROM:SIZE=1", ""},
 		{"MAIL FROM:<a b@c.example>", ""},
