@@ -109,7 +109,8 @@ func planVerification(c *call) (job verification, err error) {
 		if c.query.Has("recipient") && !isNamed {
 			continue
 		}
-		if database, ok := directory.MailboxDatabase(c.view, rc.Address); !ok || !tables.SameName(database, d.Name) {
+		lookup := directory.ForResolved(c.view, rc.IsSubaddress)
+		if database, ok := directory.MailboxDatabase(lookup, rc.Address); !ok || !tables.SameName(database, d.Name) {
 			continue // the mailbox was moved or removed, so don't expect it in this copy
 		}
 

@@ -592,6 +592,7 @@ func (w *world) checkPromises() {
 		if w.seen[id] == m {
 			continue // not changed
 		}
+		w.checkRecipients(w.seen[id], m)
 		w.seen[id] = m
 		w.promise(m.ID)
 		for i := range m.Recipients {
@@ -626,6 +627,28 @@ func (w *world) checkPromises() {
 			w.t.Fatalf("entry %d: %s is gone, finished %v", len(w.log), id, finished)
 		case !ok: // an answer may still name it
 			w.kept[id] = -1
+		}
+	}
+}
+
+// checkRecipients fails the test if a change to m dropped a recipient, or failed
+// one without recording why. That record is all there is when no bounce is sent.
+// old is nil for a new message.
+func (w *world) checkRecipients(old, m *tables.Message) {
+	w.t.Helper()
+	if old != nil && len(m.Recipients) < len(old.Recipients) {
+		w.t.Fatalf("entry %d: %s has lost recipients", len(w.log), m.ID)
+	}
+	for i, r := range m.Recipients {
+		switch r.State {
+		case tables.Pending:
+			if !m.Active() {
+				w.t.Fatalf("entry %d: %s finished without recipient %d", len(w.log), m.ID, i)
+			}
+		case tables.Failed, tables.Expired, tables.Undelivered:
+			if r.Reply == nil || r.Done == 0 {
+				w.t.Fatalf("entry %d: %s has no record of the failure of %+v", len(w.log), m.ID, r)
+			}
 		}
 	}
 }

@@ -15,12 +15,13 @@ func TestCheckRecipientCount(t *testing.T) {
 	if r := queue.CheckRecipientCount(s); r == nil || *r != *reply.MessageWithoutRecipients.Reply() {
 		t.Errorf("without recipients: %v", r)
 	}
-	s.Envelope.Recipients = make([]string, command.RecipientsPerRow)
+	const limit = command.RecipientsPerRow + mail.MaxAddedRecipients
+	s.Envelope.Recipients = make([]string, limit)
 	if r := queue.CheckRecipientCount(s); r != nil {
-		t.Errorf("%d recipients: %v", command.RecipientsPerRow, r)
+		t.Errorf("%d recipients: %v", limit, r)
 	}
-	s.Envelope.Recipients = make([]string, command.RecipientsPerRow+1)
-	if r := queue.CheckRecipientCount(s); r == nil || *r != *reply.RecipientsAboveLimit.Reply(command.RecipientsPerRow+1, command.RecipientsPerRow) {
-		t.Errorf("%d recipients: %v", command.RecipientsPerRow+1, r)
+	s.Envelope.Recipients = make([]string, limit+1)
+	if r := queue.CheckRecipientCount(s); r == nil || *r != *reply.RecipientsAboveLimit.Reply(limit+1, limit) {
+		t.Errorf("%d recipients: %v", limit+1, r)
 	}
 }

@@ -92,7 +92,7 @@ const (
 const (
 	HeaderSize       = 10      // bytes: kind, version and an 8-byte timestamp
 	MaxEntrySize     = 1 << 20 // bytes, including the header
-	RecipientsPerRow = 1000    // maximum envelope recipients per message, and group members expanded per entry
+	RecipientsPerRow = 1000    // maximum recipients from a client per message, and group members expanded per entry
 )
 
 // ErrInvalidEntry indicates an entry with an unknown kind or version, or a

@@ -104,14 +104,15 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 	return a, nil
 }
 
-// CheckRecipientCount returns a rejection if s has no recipients or more than
-// command.RecipientsPerRow. Otherwise it returns nil.
+// CheckRecipientCount returns a rejection if s has no recipients or too many.
+// Otherwise it returns nil.
 func CheckRecipientCount(s mail.Submission) *mail.Reply {
+	const limit = command.RecipientsPerRow + mail.MaxAddedRecipients
 	switch n := len(s.Envelope.Recipients); {
 	case n == 0:
 		return reply.MessageWithoutRecipients.Reply()
-	case n > command.RecipientsPerRow:
-		return reply.RecipientsAboveLimit.Reply(n, command.RecipientsPerRow)
+	case n > limit:
+		return reply.RecipientsAboveLimit.Reply(n, limit)
 	}
 	return nil
 }
@@ -270,7 +271,7 @@ func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolve
 			// it will fail with this reply.
 			rc.Reply = r.Reply
 		}
-		rc.HasDomainRoute = r.HasDomainRoute
+		rc.HasDomainRoute, rc.IsSubaddress = r.HasDomainRoute, r.IsSubaddress
 		rc.DSNPosition = paramPositions[r.Original]
 		m.Recipients = append(m.Recipients, rc)
 	}

@@ -153,10 +153,11 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 		Via:            r.Via,
 		DSNPosition:    r.DSNPosition,
 		DelayNotified:  r.DelayNotified,
+		IsSubaddress:   r.IsSubaddress,
 		HasDomainRoute: target.HasDomainRoute,
 	}
 	if target.Address != "" {
-		to.Address, to.Detail = target.Address, target.Detail
+		to.Address, to.Detail, to.IsSubaddress = target.Address, target.Detail, target.IsSubaddress
 	}
 	m.Recipients = append(m.Recipients, to)
 	return len(m.Recipients) - 1, false

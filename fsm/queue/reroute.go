@@ -84,7 +84,7 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 	// the directory, rather than by the default route. If that entry has been
 	// removed, Relocate fails and the mail waits. Falling back to the default
 	// route would send it outside the organization.
-	var lookup directory.Lookup = t
+	lookup := directory.ForResolved(t, to.IsSubaddress)
 	hadOwnDomain := to.Database != "" || to.HasDomainRoute
 	// Apart from resubmissions, only delivery status notifications (DSNs) have
 	// an Origin. If notice-next-hop is set, they use a directory that contains
@@ -126,7 +126,7 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 		if to.Original == "" {
 			to.Original = to.Address
 		}
-		to.Address = current.Address
+		to.Address, to.IsSubaddress = current.Address, current.IsSubaddress
 		to.Detail = directory.UsableDetail(t, current.Address, cmp.Or(current.Detail, to.Detail))
 	}
 	to.Database, to.NextHop, to.HasDomainRoute = current.Database, current.NextHop, current.HasDomainRoute

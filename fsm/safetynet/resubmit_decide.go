@@ -369,9 +369,10 @@ func (d *decider) selectSameRecipients(c *choice) {
 
 	for _, i := range c.matchedIndexes {
 		rc := &c.message.Recipients[i]
-		database, ok := directory.MailboxDatabase(d, rc.Address)
+		lookup := directory.ForResolved(d, rc.IsSubaddress)
+		database, ok := directory.MailboxDatabase(lookup, rc.Address)
 		switch {
-		case directory.IsAlias(d, rc.Address):
+		case directory.IsAlias(lookup, rc.Address):
 			// The alias may point to a different person, and delivering to the
 			// old address would make the server create an ownerless mailbox.
 			c.aliased++
@@ -399,6 +400,7 @@ func (d *decider) selectSameRecipients(c *choice) {
 			c.addRecipient(tables.Recipient{
 				Address:      rc.Address,
 				Detail:       rc.Detail,
+				IsSubaddress: rc.IsSubaddress,
 				Original:     rc.Original,
 				Database:     database,
 				Via:          rc.Via,
@@ -498,7 +500,8 @@ func (d *decider) originalEnvelope(c *choice) []string {
 // resubmissionTo converts a mailbox from the directory into a recipient for a
 // resubmitted message.
 func resubmissionTo(x directory.Resolved) tables.Recipient {
-	rc := tables.Recipient{Address: x.Address, Detail: x.Detail, Database: x.Database, Via: x.Via, Resubmitted: true}
+	rc := tables.Recipient{Address: x.Address, Detail: x.Detail, IsSubaddress: x.IsSubaddress,
+		Database: x.Database, Via: x.Via, Resubmitted: true}
 	if x.Original != x.Address {
 		rc.Original = x.Original
 	}

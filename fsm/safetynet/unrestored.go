@@ -79,12 +79,13 @@ func (a *activation) isMissing(m *tables.Message, i int) bool {
 	isUnsent := r.UnsentFrom != 0 && rc.Done >= r.UnsentFrom
 	// The request skips aliases, so their mail can be missing even if the scan
 	// got past it.
-	if directory.IsAlias(a, rc.Address) {
+	lookup := directory.ForResolved(a, rc.IsSubaddress)
+	if directory.IsAlias(lookup, rc.Address) {
 		return (isUnsent || a.skippedAliases) && !a.wasResubmitted(m, rc)
 	}
 	// Unsent mail doesn't count if the mailbox has since been removed or moved
 	// to another database.
-	database, _ := directory.MailboxDatabase(a, rc.Address)
+	database, _ := directory.MailboxDatabase(lookup, rc.Address)
 	return isUnsent && tables.SameName(database, rc.Database) && !a.wasResubmitted(m, rc)
 }
 

@@ -96,6 +96,8 @@ type Recipient struct {
 	// KeepDetail set. For unlisted or relayed recipients, the suffix stays in
 	// Address instead.
 	Detail string `cbor:"29,keyasint,omitempty"`
+	// IsSubaddress is set if the suffix is in Address. See directory.ForResolved.
+	IsSubaddress bool `cbor:"34,keyasint,omitempty"`
 
 	// IsReplicated is set in a resubmission after an activation if the newly
 	// active copy is known to have the message already, so that a failure needs

@@ -2,6 +2,7 @@ package directory
 
 import (
 	"cmp"
+	"slices"
 
 	"mailraft/internal/mail"
 )
@@ -20,12 +21,13 @@ import (
 // steps. Between steps, its state is stored with the message as a []GroupRef.
 // The following rules hold across steps:
 //
-//   - Each group is expanded at most once per message, and each recipient is
-//     added at most once.
+//   - Each group is fully expanded at most once per message, and each recipient
+//     is added at most once.
 //   - An original is marked "reached" once it yields any recipient, even a
 //     failed or duplicate one. If it yields none, as when two groups contain
 //     only each other, the original fails so that its mail doesn't vanish
-//     silently.
+//     silently. To find out, it revisits groups that were expanded for another
+//     original, but only as far as their first recipient.
 //   - Editing a group creates a new version. An expansion in progress keeps
 //     using the version it started with, unless that version is deleted.
 
@@ -65,7 +67,8 @@ func (g GroupRef) Expanded() bool { return g.Next < 0 }
 //
 // Groups may contain each other, since each is expanded only once per message.
 // An envelope recipient that expands to nothing but such a loop fails with
-// status 5.4.6.
+// status 5.4.6. Only a group's exact address keeps a copy; any other member
+// that leads back to the group counts as a loop.
 func Expand(l Lookup, groups []GroupRef, limit int, seen func(key string) bool) (resolved []Resolved, remaining []GroupRef) {
 	return newExpansion(l, seen).run(groups, limit)
 }
@@ -79,7 +82,8 @@ type expansion struct {
 	resolved     []Resolved            // recipients added in this step
 	stack        []GroupRef            // unfinished groups; the last one is expanded next
 	done         []GroupRef            // finished groups
-	startedBy    map[string]string     // for each group started so far, by key, the original it was expanded for
+	doneIndex    map[string]int        // positions in done, by group key
+	startedBy    map[string]string     // for each group started so far, by key, the latest original to visit it
 	reached      map[string]bool       // originals that have yielded at least one recipient
 	members      map[string][]string   // cached members of the groups on the stack, by group key
 }
@@ -96,6 +100,7 @@ func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
 		return x.resolved, nil
 	}
 	x.startedBy = map[string]string{}
+	x.doneIndex = map[string]int{}
 	x.reached = map[string]bool{}
 	x.members = map[string][]string{}
 	for _, g := range groups {
@@ -106,7 +111,7 @@ func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
 			x.reached[g.Original] = true
 		}
 		if g.Expanded() {
-			x.done = append(x.done, g)
+			x.markDone(g)
 		} else {
 			x.stack = append(x.stack, g)
 		}
@@ -132,18 +137,15 @@ func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
 // the number of members processed.
 func (x *expansion) expandTop(limit int) int {
 	ref := &x.stack[len(x.stack)-1]
-	if ref.Next == 0 {
-		if owner, ok := x.startedBy[ref.Address]; ok {
-			// The group was already started. Either it's an envelope recipient
-			// that an earlier one contained, or its parent lists it under
-			// another address, such as a subaddress, that addMember didn't
-			// recognize as a repeat.
-			x.recordRepeatedGroup(ref.Original, owner)
-			x.pop()
-			return 0
-		}
-		x.startedBy[ref.Address] = ref.Original
+	_, isRevisit := x.doneIndex[ref.Address]
+	if ref.Next == 0 && x.canSkip(ref.Address, ref.Original) || isRevisit && x.reached[ref.Original] {
+		x.pop()
+		return 0
 	}
+	if isRevisit {
+		limit = 1 // the next member may be enough
+	}
+	x.startedBy[ref.Address] = ref.Original
 
 	// A deleted group becomes a failed recipient. Its member list is then
 	// empty, so the code below finishes it like any other group.
@@ -171,7 +173,7 @@ func (x *expansion) expandTop(limit int) int {
 	}
 
 	if ref.Next >= len(members) {
-		x.done = append(x.done, GroupRef{Address: ref.Address, Next: expanded, Original: ref.Original})
+		x.markDone(GroupRef{Address: ref.Address, Next: expanded, Original: ref.Original})
 		x.pop()
 	}
 	return count
@@ -189,25 +191,30 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	var g *Group
 	a, err := mail.ParseAddress(text)
 	key := Key(a)
-	owner, started := x.startedBy[key]
 	switch {
 	case err != nil:
 		r = Resolved{Address: text, Kind: Failed, Reply: mail.Replyf(553, "5.1.3", "Invalid address")}
 	case key == parent.Address: // a group that includes itself means "forward and keep a copy"
-		// Route the address as if it weren't a group, which normally finds the
-		// mailbox of the same name. If there's nowhere to keep a copy, skip
-		// this member. If the original then yields no recipients at all, pop
-		// fails it.
-		if r = findListed(x.lookup, a).destination(x.lookup); r.Kind == Failed {
+		// If there's nowhere to keep a copy, skip this member. If the original
+		// then yields no recipients at all, pop fails it.
+		if r, g = resolveKeptCopy(x.lookup, a); r.Kind == Failed {
 			return false
 		}
 	// Catch a repeated group before resolveAddress, which would load all of its
 	// members.
-	case started:
-		x.recordRepeatedGroup(original, owner)
+	case x.canSkip(key, original):
 		return false
 	default:
 		r, g = resolveAddress(x.lookup, a)
+	}
+
+	// Postmaster needs no entry, so a catch-all can both catch it and lead to it.
+	// Like a group that includes itself, that keeps a copy.
+	if g != nil && isPostmaster(a) && g.IsCatchAll() && x.leadsHere(g) {
+		kept := findMatch(x.lookup, a).destination(x.lookup)
+		kept.Original, kept.Via = original, via
+		x.reached[original] = true
+		x.add(kept)
 	}
 
 	switch {
@@ -231,15 +238,58 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	return false
 }
 
-// recordRepeatedGroup handles a group that was first expanded for the envelope
-// recipient owner, and has now turned up again while expanding original. It
-// won't be expanded a second time, so original is marked as reached if owner
-// was. Otherwise original would bounce merely because its members were
-// attributed to owner.
-func (x *expansion) recordRepeatedGroup(original, owner string) {
-	if owner != original && x.reached[owner] {
-		x.reached[original] = true
+// resolveKeptCopy is like resolveAddress for a group's own address among its
+// members. That normally means the mailbox of the same name. If there is none,
+// the copy goes wherever the mail would go without the group: to the base
+// address, an alias domain or a catch-all.
+func resolveKeptCopy(l Lookup, a mail.Address) (Resolved, *Group) {
+	if r := findListed(l, a).destination(l); r.Kind != Failed {
+		return r, nil
 	}
+	return resolveAddress(withoutGroup{Lookup: l, key: Key(a)}, a)
+}
+
+// withoutGroup is a Lookup that hides one group.
+type withoutGroup struct {
+	Lookup
+	key string
+}
+
+// Group implements Lookup.
+func (l withoutGroup) Group(key string, version uint64) (Group, bool) {
+	if key == l.key {
+		return Group{}, false
+	}
+	return l.Lookup.Group(key, version)
+}
+
+// canSkip reports whether a group has been started, and original has no reason
+// to revisit it.
+func (x *expansion) canSkip(key, original string) bool {
+	visitor, started := x.startedBy[key]
+	return started && (visitor == original || x.reached[original])
+}
+
+// leadsHere reports whether g, or one of its direct members, is the current
+// group or one of its parents.
+func (x *expansion) leadsHere(g *Group) bool {
+	open := map[string]bool{}
+	for _, ref := range x.stack {
+		if ref.Next > 0 {
+			open[ref.Address] = true
+		}
+	}
+	return open[g.Key()] || slices.ContainsFunc(g.Members, func(member string) bool { return open[AddressKey(member)] })
+}
+
+// markDone records a finished group, replacing any record of an earlier visit.
+func (x *expansion) markDone(g GroupRef) {
+	if i, ok := x.doneIndex[g.Address]; ok {
+		x.done[i] = g
+		return
+	}
+	x.doneIndex[g.Address] = len(x.done)
+	x.done = append(x.done, g)
 }
 
 // pop removes the group on top of the stack. If that finishes an original that

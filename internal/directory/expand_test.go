@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"reflect"
+	"slices"
 	"testing"
 
 	"mailraft/internal/mail"
@@ -109,6 +110,105 @@ func checkRandom(t *testing.T, seed uint64) {
 		}
 	}
 	checkRecipients(t, l, recipients, whole)
+	checkDeliveredOrBounced(t, l, recipients)
+
+	l, recipients = newRandomSite(r)
+	checkDeliveredOrBounced(t, l, recipients)
+	checkForwardKeepsCopy(t, l, recipients[0])
+	checkRelocation(t, l, recipients)
+}
+
+// newRandomSite adds random mailboxes, forwards and catch-alls to site, and
+// returns it with a random list of recipients.
+func newRandomSite(r *rand.Rand) (*tables, []string) {
+	l := site()
+	oneOf := func(list ...string) string { return list[r.IntN(len(list))] }
+	domain := func() string { return oneOf("@corp", "@corp", "@all", "@old", "@any", "@backup") + ".example" }
+	pick := func() string {
+		return oneOf("anna", "anna-marie", "anna+shop", "postmaster", "typo", "ping") + domain()
+	}
+	for range r.IntN(8) {
+		address := pick()
+		if _, isGroup := l.groups[address]; !isGroup {
+			l.mailbox(Mailbox{Address: address, Database: "DB1"})
+		}
+	}
+	for range r.IntN(6) {
+		address := oneOf(pick(), pick(), Wildcard+domain())
+		members := []string{pick(), oneOf(pick(), address)}
+		if _, isMailbox := l.mailboxes[address]; isMailbox {
+			members[1] = address
+		}
+		l.group(address, members[r.IntN(2):]...)
+	}
+	return l, []string{pick(), pick(), pick()}
+}
+
+func resolveAll(l Lookup, recipients ...string) []Resolved {
+	all, _ := Resolve(l, recipients, true, 1<<30)
+	return all
+}
+
+func containsKey(list []Resolved, want Resolved) bool {
+	return slices.ContainsFunc(list, func(r Resolved) bool { return r.Key() == want.Key() })
+}
+
+// checkDeliveredOrBounced checks that each recipient yields a delivery or a
+// bounce, whoever else the message is addressed to.
+func checkDeliveredOrBounced(t *testing.T, l *tables, recipients []string) {
+	t.Helper()
+	together := resolveAll(l, recipients...)
+	for _, address := range recipients {
+		alone := resolveAll(l, address)
+		if !slices.ContainsFunc(together, func(r Resolved) bool { return r.Original == address || containsKey(alone, r) }) {
+			t.Errorf("neither delivered nor bounced: %s in %q", address, texts(together))
+		}
+	}
+}
+
+// checkForwardKeepsCopy checks that an address's mail still arrives after
+// adding a forward that keeps a copy, or a catch-all that points to it.
+func checkForwardKeepsCopy(t *testing.T, l *tables, address string) {
+	t.Helper()
+	before := resolveAll(l, address)
+	a, _ := mail.ParseAddress(address)
+	for _, group := range []string{address, Wildcard + "@" + a.Domain} {
+		if _, exists := l.groups[group]; exists {
+			continue
+		}
+		l.group(group, address, "phone@far.example")
+		after := resolveAll(l, address)
+		delete(l.groups, group)
+
+		keepsOwnCopy := slices.ContainsFunc(after, func(r Resolved) bool { return r.Address == address && r.Kind != Failed })
+		for _, r := range before {
+			if r.Kind != Failed && !containsKey(after, r) && !keepsOwnCopy {
+				t.Errorf("copy lost: after adding %s, %s became %q", group, text(r), texts(after))
+			}
+		}
+	}
+}
+
+// checkRelocation checks that a queued recipient stays where it is, and doesn't
+// become someone else if its entries are removed.
+func checkRelocation(t *testing.T, l *tables, recipients []string) {
+	t.Helper()
+	queued := slices.DeleteFunc(resolveAll(l, recipients...), func(r Resolved) bool { return r.Kind == Failed })
+	relocate := func(r Resolved) (Resolved, bool) {
+		return Relocate(ForResolved(l, r.IsSubaddress), r.Address, r.Kind == ToMailbox || r.HasDomainRoute)
+	}
+	for _, r := range queued {
+		if now, _ := relocate(r); now.Key() != r.Key() || now.Database != r.Database || now.NextHop != r.NextHop {
+			t.Errorf("moved without a change: %s to %+v", text(r), now)
+		}
+	}
+	for _, r := range queued {
+		delete(l.mailboxes, r.Key())
+		delete(l.groups, r.Key())
+		if now, ok := relocate(r); ok && now.Key() != r.Key() {
+			t.Errorf("moved to someone else: %s to %s", text(r), now.Address)
+		}
+	}
 }
 
 // checkRecipients compares the result with a simple recursive expansion.

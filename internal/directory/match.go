@@ -150,7 +150,8 @@ func (m match) destination(l Lookup) Resolved {
 	// token or a folder name.
 	user, detail := d.cutDetail(a)
 	a = mail.Address{Local: localKey(user.Local) + detail, Domain: d.Key()}
-	return Resolved{Address: a.String(), Kind: ToMailbox, Database: d.Database}
+	hasOwnEntry := m.group != nil && m.detail == ""
+	return Resolved{Address: a.String(), Kind: ToMailbox, Database: d.Database, IsSubaddress: detail != "" && !hasOwnEntry}
 }
 
 // resolveMailbox returns the destination of a listed mailbox. The domain of its
@@ -169,7 +170,9 @@ func resolveMailbox(l Lookup, m Mailbox, detail string) Resolved {
 	// keeps using its own database if it has one.
 	case home.Kind == Relay && (home.HasList || database == ""):
 		a.Local += detail
-		return home.relay(a)
+		r := home.relay(a)
+		r.IsSubaddress = detail != ""
+		return r
 	case database == "": // the domain has been removed, and the mailbox has no database of its own
 		return Resolved{Address: a.String(), Kind: Failed, Reply: reply.NoMailbox.Reply()}
 	}
@@ -196,7 +199,9 @@ func UsableDetail(l Lookup, mailbox, detail string) string {
 // relay returns a destination that routes a to the next hop of d, which is
 // either a's own domain or the default route.
 func (d Domain) relay(a mail.Address) Resolved {
-	return Resolved{Address: a.String(), Kind: ToRelay, NextHop: d.nextHopFor(a), HasDomainRoute: d.Name != DefaultRoute}
+	_, detail := d.cutDetail(a)
+	return Resolved{Address: a.String(), Kind: ToRelay, IsSubaddress: detail != "",
+		NextHop: d.nextHopFor(a), HasDomainRoute: d.Name != DefaultRoute}
 }
 
 // cutDetail splits the subaddress user+detail@domain into user@domain and

@@ -95,6 +95,25 @@ func TestPendingRecipientIsNotExpandedAgain(t *testing.T) {
 	}
 }
 
+func TestGroupMemberThatMatchesItsOwnGroup(t *testing.T) {
+	for _, tt := range []struct{ group, member, recipient, want string }{
+		{"anna@old.example", "anna@old.example", "anna@old.example", "anna@corp.example"},
+		{"shop@all.example", "shop@all.example", "shop@all.example", "bob@corp.example"},
+		{"bob+x@corp.example", "bob+x@corp.example", "bob+x@corp.example", "bob@corp.example"},
+		{"own@ask.example", "own@ask.example", "own@ask.example", "own@ask.example"},
+		{"*@corp.example", "postmaster@corp.example", "typo@corp.example", "postmaster@corp.example"},
+		{"*@corp.example", "postmaster@corp.example", "postmaster@corp.example", "postmaster@corp.example"},
+		{"*@corp.example", "postmaster@old.example", "typo@corp.example", "postmaster@corp.example"},
+		{"abuse@all.example", "postmaster@all.example", "abuse@all.example", "bob@corp.example"}, // no loop, so it's caught
+	} {
+		l := site()
+		l.group(tt.group, tt.member, "phone@far.example")
+		if got := resolveInSteps(t, l, []string{tt.recipient}, 10); len(got) != 2 || got[0].Kind != ToMailbox || got[0].Address != tt.want {
+			t.Errorf("%+v: got %q", tt, texts(got))
+		}
+	}
+}
+
 func TestAliasDomainTargetIsVerified(t *testing.T) {
 	r, ok := NeedsVerification(site(), mail.Address{Local: "new", Domain: "ask2.example"})
 	if !ok || r.Address != "new@ask.example" {

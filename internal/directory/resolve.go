@@ -70,6 +70,7 @@ type Resolved struct {
 	Kind           Kind
 	Database       string      // for ToMailbox
 	Detail         string      // for ToMailbox: subaddress suffix such as "+shop", unless Address already includes it
+	IsSubaddress   bool        // Address itself includes a detail; see ForResolved
 	NextHop        string      // for ToRelay
 	HasDomainRoute bool        // for ToRelay: NextHop comes from a listed domain, not the default route
 	Reply          *mail.Reply // for Failed: the reason
@@ -219,7 +220,7 @@ func lookupDomain(l Lookup, a mail.Address) (Domain, bool) {
 // earlier, so that queued mail can follow a change to the directory. An address
 // in a relay domain always goes to that domain's next hop. For any other,
 // Relocate returns false if the address no longer has a destination, or is now
-// a group that doesn't include itself.
+// a group that doesn't include itself. l should come from [ForResolved].
 //
 // domainWasListed specifies whether the recipient's domain was in the directory
 // when it was first resolved. If so, Relocate won't relay the recipient through

@@ -26,6 +26,26 @@ func DelimitersFor(setting string) string {
 	return cmp.Or(strings.Join(strings.FieldsFunc(setting, isInvalid), ""), NoDelimiters)
 }
 
+// ForResolved returns the view of l in which to look up a recipient that was
+// resolved earlier, given its [Resolved.IsSubaddress]. An address that wasn't a
+// subaddress then doesn't become one. Otherwise, with "-" as a delimiter,
+// removing anna-marie@ would give her queued mail to anna@.
+func ForResolved(l Lookup, isSubaddress bool) Lookup {
+	if isSubaddress {
+		return l
+	}
+	return withoutSubaddresses{l}
+}
+
+type withoutSubaddresses struct{ Lookup }
+
+// Domain implements Lookup.
+func (l withoutSubaddresses) Domain(key string) (Domain, bool) {
+	d, ok := l.Lookup.Domain(key)
+	d.Delimiters = NoDelimiters
+	return d, ok
+}
+
 // BaseAddress returns the normalized base address of a subaddress, so that a
 // search for anna@example.org's mail also finds anna+shop@example.org's. It
 // returns "" if address isn't a subaddress, or may belong to someone other than

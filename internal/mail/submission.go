@@ -18,6 +18,11 @@ type Content struct {
 	NotAfter Time `cbor:"4,keyasint,omitempty"`
 }
 
+// MaxAddedRecipients is how far mail filters may take an envelope past the
+// client's recipient limit. Without this reserve, a sender could leave no room
+// for an archive address.
+const MaxAddedRecipients = 100
+
 // Envelope holds the addresses and parameters from the MAIL and RCPT commands
 // (RFC 5321 §2.3.1).
 type Envelope struct {
