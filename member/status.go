@@ -148,7 +148,7 @@ func (m *Member) localReport() api.MemberReport {
 		r.Notices = append(r.Notices, api.Notice{Member: r.ID, Name: r.Name, Text: text})
 	}
 
-	r.Refusal = report.RejectionReason(adminHost{m}.Ready(), r.Milters, m.smtpPorts, m.queue, diskDelay)
+	r.Refusal = report.RejectionReason(adminHost{m}.Ready(), m.milters, m.smtpPorts, m.queue, diskDelay)
 	if r.Leader == r.ID {
 		r.LeaderView = report.LeaderView(m.node, m.activeManager)
 		// Resubmit requests are delayed while any member other than a witness

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"mailraft/smtpd/milter"
 )
 
 // milterReply is the suffix of scripted milter replies, which aren't defined in
@@ -45,6 +47,15 @@ func newFakeMilter(t testing.TB, steps uint32) *fakeMilter {
 	t.Cleanup(m.stop)
 	go m.serve()
 	return m
+}
+
+// filter returns a Filter named "a" that connects to m.
+func (m *fakeMilter) filter() *milter.Filter {
+	f, err := milter.New(milter.Config{Name: "a", Address: "inet:" + m.l.Addr().String()})
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	return f
 }
 
 func (m *fakeMilter) serve() {

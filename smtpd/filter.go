@@ -2,7 +2,6 @@ package smtpd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -49,6 +48,7 @@ func (s *session) filterMail(tx *transaction) error {
 	return s.filter.Mail(milter.Sender{
 		Helo:          mail.CleanText(s.helo(), maxNameLength),
 		TLS:           s.conn.TLS(),
+		CertVerified:  s.client.certName != "",
 		Path:          tx.env.ReversePath,
 		Params:        esmtpParameters(s.conn.Command()),
 		User:          s.client.userName(),
@@ -74,92 +74,75 @@ func (s *session) changeEnvelope(ctx context.Context, env *mail.Envelope, r milt
 	if r.SenderChanged {
 		env.ReversePath = r.Sender
 	}
+
+	var rejection error // latest reason for skipping a new recipient
 	for _, changes := range r.Recipients {
-		if err := s.changeRecipients(ctx, env, changes); err != nil {
-			return false, err
+		for _, addr := range changes.Removed {
+			removeRecipient(env, addr.String())
+		}
+		for _, addr := range changes.Added {
+			switch err := s.addFilterRecipient(ctx, env, addr); {
+			case mail.IsPermanent(err):
+				s.srv.log.Warn("cannot add recipient requested by milter",
+					"milter", changes.Filter, "session", s.client.sessionID, "message", s.filter.ID(),
+					"recipient", addr.String(), "reason", err.Error())
+				// Use %v rather than %w, so that the client gets a temporary failure.
+				rejection = fmt.Errorf("cannot redirect to %s for milter %s: %v", addr, changes.Filter, err)
+			case err != nil:
+				return false, err
+			}
 		}
 	}
+
+	// Milters don't say which new recipient replaces which old one. If any of
+	// the client's is gone, skipping a new one might lose its mail.
+	isRemoved := func(address string) bool { return !slices.Contains(env.Recipients, address) }
+	if rejection != nil && slices.ContainsFunc(s.tx.env.Recipients, isRemoved) {
+		return false, rejection
+	}
+
 	// If a milter has set a non-ASCII sender, the message now needs SMTPUTF8.
 	env.UTF8 = env.UTF8 || !mail.IsASCII(env.ReversePath)
 	return len(env.Recipients) > 0, nil
 }
 
-// changeRecipients applies one milter's recipient changes to env. Milters are
-// configured by the administrator, so they have relay permission and can add,
-// say, an archive address in another domain.
-//
-// If a new recipient is permanently rejected or exceeds the recipient limit, we
-// normally just log it. The exception is a redirect, where the milter removes
-// some recipients and adds others. If none of the new ones is accepted, the
-// message would be lost, so we return an error.
-func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, changes milter.RecipientChanges) error {
-	index := func(addr mail.Address) int {
-		return slices.IndexFunc(env.Recipients, func(other string) bool {
-			return strings.EqualFold(other, addr.String())
-		})
+// removeRecipient removes address from env, if present. An exact match takes
+// precedence, because addresses that differ in case may be different people.
+func removeRecipient(env *mail.Envelope, address string) {
+	i := slices.Index(env.Recipients, address)
+	if i < 0 {
+		i = slices.IndexFunc(env.Recipients, func(other string) bool { return strings.EqualFold(other, address) })
+	}
+	if i < 0 {
+		return
 	}
 
-	var removed bool    // at least one recipient was removed
-	var added bool      // at least one new recipient is now in the envelope
-	var rejection error // most recent reason for skipping a new recipient
-	for _, addr := range changes.Removed {
-		if i := index(addr); i >= 0 {
-			removed = true
-			env.Recipients = slices.Delete(env.Recipients, i, i+1)
-			// DSNParams is either empty or parallel to Recipients.
-			if len(env.DSNParams) > 0 {
-				env.DSNParams = slices.Delete(env.DSNParams, i, i+1)
-			}
-		}
+	env.Recipients = slices.Delete(env.Recipients, i, i+1)
+	if len(env.DSNParams) > 0 {
+		env.DSNParams = slices.Delete(env.DSNParams, i, i+1)
 	}
-
-	for _, addr := range changes.Added {
-		if index(addr) >= 0 {
-			added = true
-			continue
-		}
-		if err := s.checkAddedRecipient(ctx, env, addr); err != nil {
-			if !mail.IsPermanent(err) && !errors.Is(err, errTooManyRecipients) {
-				return err // defer the message; the recipient may be accepted on retry
-			}
-			s.srv.log.Warn("cannot add recipient requested by milter",
-				"milter", changes.Filter, "session", s.client.sessionID, "message", s.filter.ID(),
-				"recipient", addr.String(), "reason", err.Error())
-			rejection = err
-			continue
-		}
-
-		addRecipient(env, addr.String(), mail.DSNParams{})
-		// The new recipient may be in another domain, and would fail later
-		// unless the envelope allows relaying. This doesn't let the client
-		// relay, because RCPT has already checked its recipients against its
-		// own permissions.
-		env.Relay = true
-		added = true
-	}
-
-	// Use %v rather than %w, so that the client gets a temporary failure
-	// instead of the new recipient's rejection.
-	if removed && rejection != nil && !added {
-		return fmt.Errorf("milter %s replaced the recipients, but none of the new ones was accepted: %v",
-			changes.Filter, rejection)
-	}
-	return nil
 }
 
-var errTooManyRecipients = errors.New("the message already has the maximum number of recipients")
-
-// checkAddedRecipient returns an error if a milter can't add addr to env.
-func (s *session) checkAddedRecipient(ctx context.Context, env *mail.Envelope, addr mail.Address) error {
-	switch {
-	case len(env.Recipients) >= s.srv.cfg.Limits.MaxRecipients:
-		return errTooManyRecipients
-	case addr.UTF8() && !env.UTF8:
-		return reply.UTF8NotRequested.Reply()
+// addFilterRecipient verifies a milter's new recipient and adds it to env.
+// Milters are configured by the administrator, so they have relay permission and
+// can add, say, an archive address in another domain.
+func (s *session) addFilterRecipient(ctx context.Context, env *mail.Envelope, addr mail.Address) error {
+	if slices.Contains(env.Recipients, addr.String()) {
+		return nil
 	}
-	// Milters may add recipients in any domain. The lookup counts toward the
-	// client's share of recipient lookups.
-	return s.srv.cfg.Directory.Verify(ctx, addr, true /* relay */, s.tx.chargedTo)
+	if limit := s.srv.cfg.Limits.MaxRecipients + mail.MaxAddedRecipients; len(env.Recipients) >= limit {
+		return reply.RecipientsAboveLimit.Reply(limit+1, limit)
+	}
+	if err := s.srv.cfg.Directory.Verify(ctx, addr, true /* relay */, s.tx.chargedTo); err != nil {
+		return err
+	}
+
+	addRecipient(env, addr.String(), mail.DSNParams{})
+	env.UTF8 = env.UTF8 || addr.UTF8()
+	// This doesn't let the client relay, because RCPT has already checked its
+	// recipients against its own permissions.
+	env.Relay = true
+	return nil
 }
 
 // discardMessage counts and logs a message that a milter has discarded. by is

@@ -1,13 +1,18 @@
 package smtpd
 
 import (
+	"bufio"
 	"bytes"
+	"crypto/tls"
 	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
+	"net/netip"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -132,10 +137,7 @@ func (m *message) delivered() (string, error) {
 func TestDiscard(t *testing.T) {
 	fake := newFakeMilter(t, 0)
 	fake.rules = []rule{{"end", "", "discard"}}
-	f, err := milter.New(milter.Config{Name: "a", Address: "inet:" + fake.l.Addr().String()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	f := fake.filter()
 	q := &queue{}
 	cfg := testConfig(q)
 	s, addrs := serve(t, cfg, Listener{Milters: []*milter.Filter{f}})
@@ -158,10 +160,7 @@ func TestDiscard(t *testing.T) {
 // Filters receive the macros that they base their decisions on.
 func TestMacros(t *testing.T) {
 	fake := newFakeMilter(t, 0)
-	f, err := milter.New(milter.Config{Name: "a", Address: "inet:" + fake.l.Addr().String()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	f := fake.filter()
 	q := &queue{}
 	cfg := testConfig(q)
 	_, addrs := serve(t, cfg, Listener{Role: Submission, TLS: TLSImplicit, Certificate: serverTLS, Auth: AuthRequired, Milters: []*milter.Filter{f}})
@@ -201,4 +200,100 @@ func TestClientOverItsShareCannotFillSpool(t *testing.T) {
 	p.want("250")
 	p.send(envelope + "BDAT 2 LAST\r\n\r\n")
 	p.want("250", "250", reply.ShareUsed.Reply().String())
+}
+
+// Postfix sends a stage's macros even if the filter skips the stage. A filter
+// that only handles the end of the message needs them to identify the client.
+func TestMacrosAreSentForSkippedStages(t *testing.T) {
+	fake := newFakeMilter(t, 0x07) // skips connect, HELO and MAIL
+	f := fake.filter()
+	_, addrs := serve(t, testConfig(&queue{}), Listener{Milters: []*milter.Filter{f}})
+	p := dial(t, addrs[0])
+	p.send(hello + envelope + "DATA\r\n")
+	p.want("250", "250", "250", "354")
+	p.cmd("Subject: x\r\n\r\nbody\r\n.", "250")
+
+	for _, name := range []string{"{client_addr}", "{mail_addr}"} {
+		if !strings.Contains(fake.seen("macro"), name) {
+			t.Errorf("the filter never got %s", name)
+		}
+	}
+}
+
+// Anyone can present a self-signed certificate with any subject and issuer.
+func TestCertificateMacrosNeedVerification(t *testing.T) {
+	for _, isTrusted := range []bool{false, true} {
+		fake := newFakeMilter(t, 0)
+		cfg := serverTLS().Clone()
+		cfg.ClientAuth = tls.RequestClientCert
+		_, addrs := serve(t, testConfig(&queue{}), Listener{
+			TLS: TLSImplicit, Certificate: func() *tls.Config { return cfg }, Milters: []*milter.Filter{fake.filter()},
+			RelayClient: func(tls.ConnectionState) (string, bool) { return "app.example", isTrusted },
+		})
+		c := tls.Client(dialRaw(t, addrs[0]).Conn, &tls.Config{InsecureSkipVerify: true, Certificates: cfg.Certificates})
+		p := &peer{t: t, Conn: c, r: bufio.NewReader(c)}
+		p.send(hello + envelope)
+		p.want("220", "250", "250", "250")
+		if got := strings.Contains(fake.seen("macro"), "{cert_"); got != isTrusted {
+			t.Errorf("trusted: %t, but macros sent: %t", isTrusted, got)
+		}
+	}
+}
+
+// Two filters randomly redirect, drop and add recipients of a full envelope. The
+// message must be deferred if a redirect fails, and otherwise reach everyone who
+// wasn't dropped on purpose.
+func TestRandomRecipientChanges(t *testing.T) {
+	recipients := []string{"c@example.org", "D@far.example", "d@far.example"}
+	fakes := []*fakeMilter{newFakeMilter(t, 0), newFakeMilter(t, 0)}
+	q := &queue{}
+	cfg := testConfig(q)
+	cfg.Limits.MaxRecipients = len(recipients)
+	_, addrs := serve(t, cfg, Listener{Milters: []*milter.Filter{fakes[0].filter(), fakes[1].filter()},
+		RelayNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+
+	for seed := range uint64(100) {
+		r := rand.New(rand.NewPCG(seed, 1))
+		var rules [2][]rule
+		change := func(action string) {
+			i := r.IntN(len(rules))
+			rules[i] = append(rules[i], rule{"end", "", action})
+		}
+		want := []string{"archive@example.org"}
+		change("rcpt+ " + want[0])
+		for _, to := range recipients {
+			target := []string{to, to, "", "new-" + to, "ü-" + to, "nobody@example.org"}[r.IntN(6)]
+			if target != to {
+				change("rcpt- " + to)
+			}
+			if target != "" {
+				change("rcpt+ " + target)
+				want = append(want, target)
+			}
+		}
+		for i, fake := range fakes {
+			fake.mu.Lock()
+			fake.rules = rules[i]
+			fake.mu.Unlock()
+		}
+
+		code := "250"
+		if slices.Contains(want, "nobody@example.org") {
+			code, want = "451", nil
+		}
+		p := dial(t, addrs[0])
+		p.send(hello + "MAIL FROM:<>\r\nRCPT TO:<" + strings.Join(recipients, ">\r\nRCPT TO:<") + ">\r\nDATA\r\n")
+		p.want("250", "250", "250", "250", "250", "354")
+		p.send("\r\n.\r\n")
+		resp := p.reply()
+		p.Close()
+
+		var got []string
+		for _, m := range q.take() {
+			got = slices.Sorted(slices.Values(m.Envelope.Recipients))
+		}
+		if slices.Sort(want); !strings.HasPrefix(resp, code) || !slices.Equal(got, want) {
+			t.Fatalf("seed %d, %v: got %q for %q, want %s for %q", seed, rules, resp, got, code, want)
+		}
+	}
 }

@@ -213,6 +213,9 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 
 	text := addr.String()
 	textBytes := 3*len(text) + len(dsn.ORCPT) // go-smtp, tx.accepted and the envelope each store the address
+	if s.filter != nil {                      // keeps the command, in case it has to reconnect
+		textBytes += recipientOverhead + len(s.conn.Command())
+	}
 	if err := s.srv.reserveMemory(tx, textBytes); err != nil {
 		return err
 	}

@@ -94,7 +94,7 @@ func WriteMilterMetrics(w metric.Writer, milters []*milter.Filter) {
 		}
 		w.Counter("milter_messages_total", "Messages checked by a milter.", float64(s.Messages), "milter", s.Name)
 		w.Counter("milter_seconds_total", "Time spent waiting for a milter.", s.WaitTime.Seconds(), "milter", s.Name)
-		w.Gauge("milter_away", "1 if a milter is unreachable.", metric.Bool(s.Unavailable), "milter", s.Name)
+		w.Gauge("milter_away", "1 if a milter is unreachable or failing.", metric.Bool(s.Unavailable), "milter", s.Name)
 		w.Gauge("milter_connections", "Open connections to a milter.", float64(s.Open), "milter", s.Name)
 	}
 }

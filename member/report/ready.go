@@ -127,15 +127,18 @@ func canBeShadowed(s *tables.Settings, primary mail.MemberID) bool {
 // opened, a run of deferred or stuck submissions, or an unreachable milter
 // that's configured to defer mail while it's away. diskLatency is the current
 // write latency.
-func RejectionReason(checks []api.Check, milters []api.Milter, ports *ingress.Ports, q *queue.Queue, diskLatency time.Duration) *api.Check {
+func RejectionReason(checks []api.Check, milters []*milter.Filter, ports *ingress.Ports, q *queue.Queue,
+	diskLatency time.Duration) *api.Check {
 	for _, c := range checks {
 		if !c.OK {
 			return &api.Check{Name: c.Name, Reason: c.Reason, Resource: c.Resource}
 		}
 	}
 
-	for _, f := range milters {
-		if f.Away && f.WhenAway == milter.Tempfail.String() {
+	// A milter that's reachable but failing needs more mail to show that it has
+	// recovered, so don't turn clients away.
+	for _, filter := range milters {
+		if f := filter.State(); !f.Reachable && f.WhenAway == milter.Tempfail {
 			return &api.Check{Reason: fmt.Sprintf("mail filter %s (%s) is not responding: %s", f.Name, f.Address, f.Error)}
 		}
 	}

@@ -36,6 +36,7 @@ type Client struct {
 type Sender struct {
 	Helo          string
 	TLS           *tls.ConnectionState // nil without TLS
+	CertVerified  bool                 // the client certificate in TLS is trusted; the handshake accepts any
 	AuthMechanism string               // AUTH mechanism; empty if unauthenticated
 	User          string               // authenticated username
 	Path          string               // reverse-path without angle brackets; empty for the null sender
@@ -90,7 +91,7 @@ func (s *Sender) helloMacros() []string {
 		"{cipher}", tls.CipherSuiteName(s.TLS.CipherSuite),
 		"{cipher_bits}", strconv.Itoa(cipherBits(s.TLS.CipherSuite)),
 	}
-	if len(s.TLS.PeerCertificates) > 0 {
+	if s.CertVerified && len(s.TLS.PeerCertificates) > 0 {
 		c := s.TLS.PeerCertificates[0]
 		macros = append(macros,
 			"{cert_subject}", mail.CleanText(c.Subject.String(), 255),

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -162,11 +163,16 @@ func (c *conn) negotiate(timeout time.Duration) error {
 	return nil
 }
 
-// wantsCommand reports whether cmd should be sent to the filter. DATA was added
-// in protocol version 4.
-func (c *conn) wantsCommand(cmd byte) bool {
-	return c.flags&commandFlags[cmd].noSend == 0 && (cmd != cmdData || c.version > 3)
+// isClosed reports whether err means that the filter has closed the connection.
+func isClosed(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrClosedPipe) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)
 }
+
+// knowsCommand reports whether cmd exists in the filter's protocol version.
+func (c *conn) knowsCommand(cmd byte) bool { return cmd != cmdData || c.version >= 4 }
+
+// wantsCommand reports whether the filter has chosen to receive cmd.
+func (c *conn) wantsCommand(cmd byte) bool { return c.flags&commandFlags[cmd].noSend == 0 }
 
 // respondsTo reports whether the filter will send a response to cmd.
 func (c *conn) respondsTo(cmd byte) bool { return c.flags&commandFlags[cmd].noResponse == 0 }

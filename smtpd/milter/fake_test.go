@@ -21,9 +21,10 @@ import (
 // 20 seconds before each progress packet.
 type fakeFilter struct {
 	respond func(cmd byte) []byte
-	options []byte      // response to option negotiation
-	changes []string    // packets sent before the end-of-message response
-	refuse  atomic.Bool // refuse new connections
+	onEnd   func(commands string) // if set, gets the commands since MAIL at the end of each message
+	options []byte                // response to option negotiation
+	changes []string              // packets sent before the end-of-message response
+	refuse  atomic.Bool           // refuse new connections
 	open    atomic.Int32
 	opened  atomic.Int32
 }
@@ -52,6 +53,7 @@ func (f *fakeFilter) dial(context.Context, string, string) (net.Conn, error) {
 }
 
 func (f *fakeFilter) serve(c net.Conn) {
+	var commands []byte
 	for {
 		var head [5]byte
 		if _, err := io.ReadFull(c, head[:]); err != nil || head[4] == cmdQuit {
@@ -66,6 +68,13 @@ func (f *fakeFilter) serve(c net.Conn) {
 			continue
 		case head[4] != cmdOptions:
 			answer = f.respond(head[4])
+		}
+		if head[4] == cmdMail {
+			commands = nil
+		}
+		commands = append(commands, head[4])
+		if head[4] == cmdEnd && f.onEnd != nil {
+			f.onEnd(string(commands))
 		}
 		packets := strings.SplitAfter(string(answer), string(rspProgress))
 		if head[4] == cmdEnd {

@@ -75,8 +75,21 @@ type Filter struct {
 	mu            sync.Mutex
 	lastResponse  time.Time
 	connectFailed time.Time // when the last dial failed; zero if it succeeded or was canceled
-	state         State     // except for Open, which the State method fills in
+	state         State     // as of the latest contact; the State method adds Open and failed
+	failed        failedMessages
 }
+
+// failedMessages describes the messages that a filter has failed on since its
+// last verdict, despite accepting the connection. Probes can't detect that.
+type failedMessages struct {
+	count int
+	since time.Time
+	last  error
+}
+
+// maxFailedMessages is the count at which a filter is reported as unavailable.
+// A single failure may be the message's fault.
+const maxFailedMessages = 3
 
 // New returns a Filter without connecting to it. It fails only if cfg.Address
 // is invalid.
@@ -212,7 +225,7 @@ func (f *Filter) recordResponse() {
 	f.state.Unavailable, f.state.Since, f.state.Error = false, time.Time{}, ""
 	f.mu.Unlock()
 	if wasUnavailable {
-		f.log.Info("milter recovered", "downtime", time.Since(since).Round(time.Second))
+		f.log.Info("milter is responding again", "downtime", time.Since(since).Round(time.Second))
 	}
 }
 
@@ -229,6 +242,18 @@ func (f *Filter) recordFailure(err error) {
 	if first {
 		f.log.Warn("milter failed", "address", f.cfg.Address, "when_away", f.cfg.WhenAway.String(), "error", err)
 	}
+}
+
+func (f *Filter) countFailedMessage(err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.failed = failedMessages{count: f.failed.count + 1, since: cmp.Or(f.failed.since, time.Now()), last: err}
+}
+
+func (f *Filter) clearFailedMessages() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.failed = failedMessages{}
 }
 
 // maxRestartTime is how long we allow for a filter to restart. If it's down for
@@ -267,6 +292,7 @@ type State struct {
 	Name, Address string
 	WhenAway      Policy
 	Unavailable   bool
+	Reachable     bool             // the latest probe or command succeeded, though messages may be failing
 	Since         time.Time        // start of the outage, if Unavailable
 	Error         string           // most recent error, if Unavailable
 	Open          int              // open connections
@@ -281,6 +307,10 @@ func (f *Filter) State() State {
 	defer f.mu.Unlock()
 	s := f.state
 	s.Open, s.Verdicts = f.slots.used(), maps.Clone(s.Verdicts)
+	s.Reachable = !s.Unavailable
+	if f.failed.count >= maxFailedMessages {
+		s.Unavailable, s.Since, s.Error = true, f.failed.since, cmp.Or(s.Error, f.failed.last.Error())
+	}
 	return s
 }
 

@@ -3,6 +3,7 @@ package milter
 import (
 	"context"
 	"errors"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -374,4 +375,88 @@ func TestLongFields(t *testing.T) {
 			t.Errorf("%s: got %d bytes, want %d", tt.added, len(got), len(want))
 		}
 	}
+}
+
+// A filter closes an idle connection when it restarts, and libmilter does so
+// after 7,210 seconds. The session's next message must not make the healthy
+// filter look unavailable, or bypass it under when-away=accept.
+func TestIdleClientDoesNotMakeFilterUnavailable(t *testing.T) {
+	for _, policy := range []Policy{Tempfail, Accept} {
+		t.Run(policy.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				fake := newFakeFilter(func(cmd byte) []byte {
+					if cmd == cmdEnd {
+						return []byte{rspReject}
+					}
+					return []byte{rspContinue}
+				})
+				f := fake.filter(t, Config{WhenAway: policy})
+				f.cfg.Dial = func(context.Context, string, string) (net.Conn, error) {
+					client, server := net.Pipe()
+					server.SetDeadline(time.Now().Add(7210 * time.Second)) // the filter's idle timeout
+					go func() {
+						defer server.Close()
+						fake.serve(server)
+					}()
+					return client, nil
+				}
+				s := beginSession(t.Context(), f)
+				defer s.Close()
+				if err := s.Mail(Sender{Helo: "c"}); err != nil {
+					t.Fatal(err)
+				}
+				s.Abort()
+				time.Sleep(31 * 4 * time.Minute) // 30 NOOPs keep the SMTP session open
+
+				if _, err := sendMessage(s, sampleMessage); replyCode(err) != 550 {
+					t.Errorf("got %v, want the filter's rejection", err)
+				}
+
+				// The same goes for a pause within a message.
+				if err := errors.Join(s.Mail(Sender{Helo: "c"}), s.Rcpt("a@b.example", nil), s.Data()); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(3 * time.Hour)
+				if _, err := s.End(nil); replyCode(err) != 550 {
+					t.Errorf("slow message: got %v, want the filter's rejection", err)
+				}
+				if state := f.State(); state.Unavailable {
+					t.Errorf("the healthy filter is unavailable: %s", state.Error)
+				}
+			})
+		})
+	}
+}
+
+// A filter that accepts connections but never finishes a message must stay
+// unavailable, rather than "recover" with the next probe.
+func TestFilterThatFailsEveryMessageStaysUnavailable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var isRepaired atomic.Bool
+		f := newFakeFilter(func(cmd byte) []byte {
+			if cmd == cmdEnd && !isRepaired.Load() {
+				return nil
+			}
+			return []byte{rspContinue}
+		}).filter(t, Config{WhenAway: Accept})
+		go f.RunProbes(t.Context())
+
+		for range 10 {
+			s := beginSession(t.Context(), f)
+			if _, err := sendMessage(s, sampleMessage); err != nil {
+				t.Fatal(err)
+			}
+			s.Close()
+		}
+		time.Sleep(2 * probeInterval)
+
+		if state := f.State(); !state.Unavailable || !state.Reachable {
+			t.Errorf("got %+v, want unavailable but reachable", state)
+		}
+
+		isRepaired.Store(true)
+		if _, err := sendMessage(beginSession(t.Context(), f), sampleMessage); err != nil || f.State().Unavailable {
+			t.Errorf("after the repair: got %v and %+v", err, f.State())
+		}
+	})
 }

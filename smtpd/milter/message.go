@@ -18,7 +18,8 @@ import (
 // message is the state of the message being filtered. Session embeds it, and
 // Session.Mail resets it.
 type message struct {
-	id           string      // see Session.ID
+	id           string // see Session.ID
+	sender       *Sender
 	failureReply *mail.Reply // set if a filter failure deferred the message; repeated for later commands
 	result       Result
 
@@ -58,31 +59,22 @@ type RecipientChanges struct {
 // not be called on a nil Session, which has no filters.
 func (s *Session) Write(data []byte) (int, error) {
 	s.size += int64(len(data))
-	// forEachPeer skips the filters that are done with this message, applies
-	// Config.WhenAway to those that fail, and records a discard in s.result.
-	err := s.forEachPeer(func(p *peer) error {
+	for _, p := range s.peers {
 		// Bypass a filter whose size limit is exceeded. Go by the bytes
 		// received, or a client could avoid the filter by overstating the SIZE
 		// parameter.
-		if p.filter.isTooLarge(s.size) {
+		if !p.skipsMessage && p.filter.isTooLarge(s.size) {
 			p.skipLarge()
-			return nil
 		}
-		// Pinning and unpinning the connection resets its idle time. Otherwise
-		// another session could take it over during a long transfer, since we
-		// send the filter nothing until End.
-		defer p.unpinConn()
-		return p.pinConn() // fails if the connection is already gone
-	})
+	}
 
-	for rest := data; len(rest) > 0 && err == nil; {
+	for rest := data; len(rest) > 0; {
 		var kind mail.FieldPart
 		var part []byte
 		kind, part, rest = s.scanner.Next(rest)
-		err = s.addPart(kind, part)
-	}
-	if err != nil {
-		return 0, err
+		if err := s.addPart(kind, part); err != nil {
+			return 0, err
+		}
 	}
 	return len(data), nil
 }

@@ -15,12 +15,12 @@ import (
 // recipient, a message or the client as a whole, and we must not consult the
 // filter again about something it has already decided. Errors go to
 // Session.handleError, which calls fail if the filter isn't working, but not
-// after a rejection or a revoked slot.
+// after a rejection.
 //
 // Each connection occupies one of the filter's limited slots. While our client
 // is idle, another session can revoke the slot, which closes the connection.
-// Always pin the slot before using conn, to keep that from happening. Pins
-// don't nest, so one unpin undoes them all.
+// The filter may close it too. Send commands from within withConn, which
+// recovers from both.
 type peer struct {
 	filter *Filter
 	conn   *conn // nil if not connected
@@ -31,6 +31,7 @@ type peer struct {
 	lastGreeting    *Sender // what the last HELO on conn was built from, or nil if none was sent
 
 	// Per-message state.
+	envelope     []request     // MAIL, RCPT and DATA commands that the filter let through
 	inMessage    bool          // the filter has seen part of the message but hasn't decided yet
 	skipsMessage bool          // send no more of this message to the filter
 	discarded    bool          // the filter chose to discard the message
@@ -39,27 +40,67 @@ type peer struct {
 	waitTime     time.Duration // time spent waiting for responses
 }
 
+// request holds the arguments of peer.call.
+type request struct {
+	cmd    byte
+	data   []byte
+	macros []string
+}
+
 func (p *peer) startMessage() {
 	p.inMessage, p.discarded, p.skipsBody, p.responded = false, false, false, false
 	p.skipsMessage = p.clientAccepted
 	p.waitTime = 0
 }
 
-// introduce connects to the filter if necessary, and sends the connect and HELO
-// commands unless the filter already has that information. If the filter has
-// already decided about the client, introduce just returns the earlier
-// rejection, or nil if the client was accepted. Otherwise it may leave the slot
-// pinned until the call for the MAIL command unpins it.
-func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) error {
-	if p.clientRejection != nil || p.skipsMessage {
+// withConn calls fn with a pinned connection on which the filter has seen the
+// client and the envelope so far. It skips fn if the filter decides first.
+//
+// If an existing connection turns out to be closed, withConn starts over on a
+// new one. The filter may just have restarted or timed out, and a client must
+// not be able to bypass it by outwaiting that timeout.
+func (p *peer) withConn(ctx context.Context, client *Client, sender *Sender, fn func(*peer) error) error {
+	if p.clientRejection != nil {
 		return p.clientRejection
 	}
+	defer p.unpinConn()
 
-	if p.conn != nil && !p.conn.slot.pin() {
-		p.conn = nil // our slot was revoked since the last message
+	for {
+		isReused := p.pinConn()
+		p.inMessage, p.skipsBody = true, false
+		err := p.introduce(ctx, client, sender)
+		if err == nil && !isReused {
+			err = p.replayEnvelope()
+		}
+		if err == nil && !p.skipsMessage {
+			err = fn(p)
+		}
+		if !isReused || !isClosed(err) {
+			return err
+		}
+		p.disconnect((*conn).close)
 	}
-	p.inMessage = true
+}
 
+var errReplayRejected = errors.New("milter rejected a command that it had accepted earlier")
+
+// replayEnvelope repeats p.envelope on a new connection.
+func (p *peer) replayEnvelope() error {
+	for _, req := range p.envelope {
+		err := p.call(req.cmd, req.data, req.macros)
+		if _, isRejection := errors.AsType[*mail.Reply](err); isRejection {
+			return errReplayRejected
+		}
+		if err != nil || p.skipsMessage {
+			return err
+		}
+	}
+	return nil
+}
+
+// introduce connects to the filter if necessary, and sends the connect and HELO
+// commands unless the filter already has that information.
+func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) error {
 	if p.conn == nil {
 		var err error
 		if p.conn, err = p.filter.open(ctx); err != nil {
@@ -75,27 +116,17 @@ func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) er
 	if sender.sameGreeting(p.lastGreeting) {
 		return nil
 	}
-	p.lastGreeting = new(*sender)
+	p.lastGreeting = sender
 	return p.call(cmdHelo, encodeStrings(sender.Helo), sender.helloMacros())
 }
 
-// errDisconnected means that the connection was already lost during an earlier
-// command for this message.
-var errDisconnected = errors.New("connection lost earlier in this transaction")
-
-// pinConn prevents other sessions from revoking the connection until unpinConn
-// is called. It returns errRevoked if one already has, or errDisconnected if
-// there's no connection.
-func (p *peer) pinConn() error {
-	switch {
-	case p.conn == nil:
-		return errDisconnected
-	case !p.conn.slot.pin():
+// pinConn reports whether we still have a connection, and prevents other
+// sessions from revoking it until unpinConn is called.
+func (p *peer) pinConn() bool {
+	if p.conn != nil && !p.conn.slot.pin() {
 		p.conn = nil
-		p.inMessage = false
-		return errRevoked
 	}
-	return nil
+	return p.conn != nil
 }
 
 // unpinConn lets other sessions revoke the connection again. In the middle of a
@@ -110,27 +141,26 @@ func (p *peer) unpinConn() {
 // the filter, such as the client's address, given as alternating names and
 // values. call returns nil to continue, a *mail.Reply if the filter rejected or
 // deferred the command, or another error if the filter failed. Commands that
-// the filter has opted out of are skipped.
+// the filter has opted out of are skipped, but it still gets their macros.
 func (p *peer) call(cmd byte, data []byte, macros []string) error {
-	if err := p.pinConn(); err != nil {
-		return err
-	}
-	defer p.unpinConn()
-	if !p.conn.wantsCommand(cmd) {
+	isWanted := p.conn.wantsCommand(cmd)
+	if !p.conn.knowsCommand(cmd) || !isWanted && len(macros) == 0 {
 		return nil
 	}
 
 	if len(macros) > 0 {
 		p.conn.addPacket(cmdMacro, append([]byte{cmd}, encodeStrings(macros...)...))
 	}
-	p.conn.addPacket(cmd, data)
+	if isWanted {
+		p.conn.addPacket(cmd, data)
+	}
 	timeout := p.timeout(cmd)
 	start := time.Now()
 	if err := p.conn.flush(timeout); err != nil {
 		return fmt.Errorf("send %q: %w", cmd, err)
 	}
 
-	if !p.conn.respondsTo(cmd) {
+	if !isWanted || !p.conn.respondsTo(cmd) {
 		return nil
 	}
 	code, resp, err := p.conn.receive(timeout)
@@ -146,11 +176,6 @@ func (p *peer) call(cmd byte, data []byte, macros []string) error {
 // and passes each requested change to collect until the filter sends its
 // verdict. It returns the same errors as call, or the first error from collect.
 func (p *peer) endMessage(macros []string, collect func(change) error) error {
-	if err := p.pinConn(); err != nil {
-		return err
-	}
-	defer p.unpinConn()
-
 	p.conn.addPacket(cmdMacro, append([]byte{cmdEnd}, encodeStrings(macros...)...))
 	p.conn.addPacket(cmdEnd, nil)
 	start := time.Now()
@@ -270,6 +295,7 @@ func (p *peer) handleRejection(cmd, code byte, data []byte) error {
 // rather than just the client, the message is added to its statistics.
 func (p *peer) recordDecision() {
 	p.inMessage = false
+	p.filter.clearFailedMessages()
 	if p.responded {
 		p.filter.countMessage(p.waitTime)
 		p.responded = false
@@ -279,14 +305,15 @@ func (p *peer) recordDecision() {
 // abort tells the filter to abandon the current message, unless it has already
 // made a decision.
 func (p *peer) abort() {
-	if !p.inMessage || p.pinConn() != nil {
+	p.envelope = nil
+	if !p.inMessage || !p.pinConn() {
 		return
 	}
 	p.inMessage = false
 	defer p.unpinConn()
 	p.conn.addPacket(cmdAbort, nil)
 	if err := p.conn.flush(p.filter.cfg.CommandTimeout); err != nil {
-		p.fail(err)
+		p.disconnect((*conn).close) // it may only be stale, so leave the diagnosis to the next message
 	}
 }
 
@@ -306,6 +333,9 @@ func (p *peer) fail(err error) {
 	if !errors.Is(err, errBusy) && !errors.Is(err, errRecentFailure) {
 		p.filter.recordFailure(err)
 	}
+	if p.conn != nil {
+		p.filter.countFailedMessage(err)
+	}
 	p.disconnect((*conn).close)
 }
 
@@ -315,7 +345,7 @@ func (p *peer) quit() { p.disconnect((*conn).quit) }
 // disconnect closes the connection using closeConn and frees its slot. If the
 // slot was revoked, the session that took it closes the connection instead.
 func (p *peer) disconnect(closeConn func(*conn)) {
-	if p.pinConn() == nil {
+	if p.pinConn() {
 		closeConn(p.conn)
 		p.conn.slot.free()
 	}

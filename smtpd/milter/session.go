@@ -62,7 +62,8 @@ func (s *Session) Mail(sender Sender) error {
 	s.Abort()
 	s.messageCount++
 	s.message = message{
-		id: s.client.Session + "." + strconv.Itoa(s.messageCount),
+		id:     s.client.Session + "." + strconv.Itoa(s.messageCount),
+		sender: &sender,
 		// The filters don't see the header fields in Omit, which won't be delivered.
 		scanner: mail.FieldScanner{Omit: sender.Omit},
 		// The empty first field is a placeholder for our own Received field.
@@ -74,12 +75,19 @@ func (s *Session) Mail(sender Sender) error {
 		p.startMessage()
 	}
 
+	args := append([]string{"<" + sender.Path + ">"}, sender.Params...)
+	return s.sendEnvelope(request{cmd: cmdMail, data: encodeStrings(args...), macros: sender.mailMacros(s.id)})
+}
+
+// sendEnvelope sends an envelope command to the filters, and saves it in case we
+// have to reconnect.
+func (s *Session) sendEnvelope(req request) error {
 	return s.forEachPeer(func(p *peer) error {
-		if err := p.introduce(s.ctx, &s.client, &sender); err != nil || p.skipsMessage {
-			return err
+		err := p.call(req.cmd, req.data, req.macros)
+		if err == nil {
+			p.envelope = append(p.envelope, req)
 		}
-		args := append([]string{"<" + sender.Path + ">"}, sender.Params...)
-		return p.call(cmdMail, encodeStrings(args...), sender.mailMacros(s.id))
+		return err
 	})
 }
 
@@ -103,7 +111,7 @@ func (s *Session) Rcpt(addr string, params []string) error {
 	_, host, _ := strings.Cut(addr, "@")
 	macros := []string{"i", s.id, "{rcpt_addr}", addr, "{rcpt_host}", host, "{rcpt_mailer}", "smtp"}
 	args := append([]string{"<" + addr + ">"}, params...)
-	return s.forEachPeer(func(p *peer) error { return p.call(cmdRcpt, encodeStrings(args...), macros) })
+	return s.sendEnvelope(request{cmd: cmdRcpt, data: encodeStrings(args...), macros: macros})
 }
 
 // Data checks with the filters whether the client may start sending the message
@@ -112,7 +120,7 @@ func (s *Session) Data() error {
 	if s == nil {
 		return nil
 	}
-	return s.forEachPeer(func(p *peer) error { return p.call(cmdData, nil, []string{"i", s.id}) })
+	return s.sendEnvelope(request{cmd: cmdData, macros: []string{"i", s.id}})
 }
 
 // Abort cancels the current message, if any, and releases its spool file. ID
@@ -138,18 +146,22 @@ func (s *Session) Close() {
 	}
 }
 
-// forEachPeer calls fn for each filter that still needs to see the message, and
-// stops at the first error that remains after handleError.
+// forEachPeer calls fn, through peer.withConn, for each filter that still needs
+// to see the message. It stops at the first error that remains after handleError.
 //
 // Discarding a message isn't an error, because the client must be told that it
 // was accepted. We note it in the Result, and all of the filters skip the rest
 // of the message.
 func (s *Session) forEachPeer(fn func(*peer) error) error {
+	if s.failureReply != nil {
+		return s.failureReply
+	}
+
 	for _, p := range s.peers {
 		if p.skipsMessage {
 			continue
 		}
-		if err := fn(p); err != nil {
+		if err := p.withConn(s.ctx, &s.client, s.sender, fn); err != nil {
 			if err = s.handleError(p, err); err != nil {
 				return err
 			}
@@ -190,22 +202,17 @@ func (s *Session) handleError(p *peer, err error) error {
 		p.quit() // the filter may still be sending changes
 		return reply.FilterChangesInvalid.Reply(p.filter.Name())
 	}
-	// Once we've disconnected from a filter, later commands for the same
-	// message fail with errDisconnected. Repeat the reply that we gave the
-	// first time.
-	if errors.Is(err, errDisconnected) && s.failureReply != nil {
+	// We've already acknowledged that command, so the client has to start over.
+	if errors.Is(err, errReplayRejected) {
+		s.failureReply = reply.FilterTempfail.Reply()
 		return s.failureReply
 	}
 	if s.ctx.Err() != nil {
 		return fmt.Errorf("query milter %s: %w", p.filter.Name(), err)
 	}
 	// Don't apply Config.WhenAway if the filter is merely busy, or a client
-	// could bypass it by exhausting its connections. It's busy if all its
-	// connections are in use (errBusy) while it's up (downtime is zero), or if
-	// ours was given to another session (errRevoked). Either way, we have no
-	// connection to close.
-	worksButBusy := errors.Is(err, errBusy) && p.filter.downtime() == 0
-	if worksButBusy || errors.Is(err, errRevoked) {
+	// could bypass it by exhausting its connections.
+	if errors.Is(err, errBusy) && p.filter.downtime() == 0 {
 		p.filter.countVerdict("busy")
 		s.failureReply = reply.FilterBusy.Reply()
 		return s.failureReply

@@ -5,47 +5,48 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"mailraft/internal/await"
 )
 
 // slots limits the number of connections to a filter. An SMTP session needs a
 // slot to connect, and normally keeps it until the session ends.
 //
-// That alone would let one client starve the others by opening many sessions.
-// When no slot is free, a new session therefore revokes the one that has been
-// idle longest: it closes that slot's connection and takes its place. A slot
-// can be revoked at any time between messages, but only after maxIdle during a
-// message. The owner pins the slot while using the connection, which rules out
-// revocation altogether.
+// That alone would let slow clients starve the others. When no slot is free, a
+// session therefore revokes the one that has been idle longest: it closes that
+// slot's connection and takes its place. The owner reconnects when it next needs
+// the filter, and pins the slot to protect it while the filter is working.
 type slots struct {
-	max int
+	max     int
+	turn    chan struct{} // held by the first session in acquire; the others queue for it
+	changed chan struct{} // tells that session that a slot may be available
 
-	mu      sync.Mutex
-	taken   map[*slot]struct{}
-	changed chan struct{} // closed when a slot may be available; nil if there are no waiters
+	mu    sync.Mutex
+	taken map[*slot]struct{}
 }
 
-// slot permits one connection to a filter. pool.mu guards pinned, inMessage and
-// lastUsed. The owner sets conn before it first unpins the slot, so a slot that
-// can be revoked always has a connection.
+// slot permits one connection to a filter. The owner sets conn before it first
+// unpins the slot, so a slot that can be revoked always has a connection.
 type slot struct {
-	pool      *slots
-	conn      *conn
+	pool *slots
+	conn *conn
+
+	// Guarded by pool.mu.
 	pinned    bool
 	inMessage bool
 	lastUsed  time.Time
+	idle      time.Duration // total time spent unpinned, up to lastUsed
 }
 
-// maxIdle is how long a client can be idle during a message before its slot can
-// be revoked.
-const maxIdle = 10 * time.Second
+// maxIdle is how long a slot must have been idle before it can be revoked during
+// a message, so that busy sessions don't reconnect for every command. It's a
+// total, because a client could reset a timer by sending a little at a time.
+const maxIdle = 500 * time.Millisecond
 
-var (
-	errBusy    = errors.New("all milter connections are in use")
-	errRevoked = errors.New("connection was reassigned to another session")
-)
+var errBusy = errors.New("all milter connections are in use")
 
 func newSlots(n int) *slots {
-	return &slots{max: n, taken: map[*slot]struct{}{}}
+	return &slots{max: n, turn: make(chan struct{}, 1), changed: make(chan struct{}, 1), taken: map[*slot]struct{}{}}
 }
 
 func (ss *slots) used() int {
@@ -54,51 +55,52 @@ func (ss *slots) used() int {
 	return len(ss.taken)
 }
 
-// acquire returns a new, pinned slot. If it has to revoke another slot, it
-// closes that slot's connection. It returns errBusy on timeout, or ctx.Err() if
-// ctx is done first.
+// acquire returns a new, pinned slot, serving callers in order of arrival. If it
+// has to revoke another slot, it closes that slot's connection. It returns
+// errBusy on timeout, or ctx's error if ctx is done first.
 func (ss *slots) acquire(ctx context.Context, timeout time.Duration) (*slot, error) {
-	for deadline := time.Now().Add(timeout); ; {
-		s, revoked, changed, retryIn := ss.tryAcquire()
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, errBusy)
+	defer cancel()
+	select {
+	case ss.turn <- struct{}{}:
+		defer func() { <-ss.turn }()
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+
+	for {
+		s, revoked, retryIn := ss.tryAcquire()
 		if revoked != nil {
 			revoked.conn.quit()
 		}
-
-		left := time.Until(deadline)
-		switch {
-		case s != nil:
+		if s != nil {
 			return s, nil
-		case left <= 0:
-			return nil, errBusy
 		}
 
 		select {
-		case <-changed:
-		case <-time.After(min(retryIn, left)):
+		case <-ss.changed:
+		case <-time.After(retryIn):
 		case <-ctx.Done():
-			return nil, ctx.Err()
+			return nil, context.Cause(ctx)
 		}
 	}
 }
 
 // tryAcquire is the non-blocking step of acquire. It returns a new, pinned slot
 // and the slot it revoked to make space, if any. If s is nil, the caller should
-// retry once changed is closed or retryIn has elapsed.
-func (ss *slots) tryAcquire() (s, revoked *slot, changed <-chan struct{}, retryIn time.Duration) {
+// retry once ss.changed is signaled or retryIn has elapsed.
+func (ss *slots) tryAcquire() (s, revoked *slot, retryIn time.Duration) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	if len(ss.taken) >= ss.max {
 		if revoked, retryIn = ss.longestIdle(); revoked == nil {
-			if ss.changed == nil {
-				ss.changed = make(chan struct{})
-			}
-			return nil, nil, ss.changed, retryIn
+			return nil, nil, retryIn
 		}
 		delete(ss.taken, revoked)
 	}
 	s = &slot{pool: ss, pinned: true}
 	ss.taken[s] = struct{}{}
-	return s, revoked, nil, 0
+	return s, revoked, 0
 }
 
 // longestIdle returns the least recently used slot that can be revoked. If
@@ -110,7 +112,7 @@ func (ss *slots) longestIdle() (longest *slot, retryIn time.Duration) {
 		if s.pinned {
 			continue
 		}
-		if left := time.Until(s.lastUsed.Add(maxIdle)); s.inMessage && left > 0 {
+		if left := maxIdle - s.idle - time.Since(s.lastUsed); s.inMessage && left > 0 {
 			retryIn = min(retryIn, left)
 			continue
 		}
@@ -127,6 +129,9 @@ func (ss *slots) longestIdle() (longest *slot, retryIn time.Duration) {
 func (s *slot) pin() bool {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
+	if !s.pinned {
+		s.idle += time.Since(s.lastUsed)
+	}
 	_, s.pinned = s.pool.taken[s]
 	return s.pinned
 }
@@ -139,22 +144,12 @@ func (s *slot) unpin(inMessage bool) {
 	s.pinned = false
 	s.inMessage = inMessage
 	s.lastUsed = time.Now()
-	if !inMessage {
-		s.pool.notify()
-	}
+	await.Signal(s.pool.changed)
 }
 
 func (s *slot) free() {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
 	delete(s.pool.taken, s)
-	s.pool.notify()
-}
-
-// notify wakes all sessions waiting in acquire. ss.mu must be held.
-func (ss *slots) notify() {
-	if ss.changed != nil {
-		close(ss.changed)
-		ss.changed = nil
-	}
+	await.Signal(s.pool.changed)
 }

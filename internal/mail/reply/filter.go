@@ -35,9 +35,7 @@ var (
 	FilterUnavailableAgain = define(Message, 421, "4.7.1", "Mail filter unavailable, try another server")
 
 	// FilterBusy is sent when all `connections-max` connections to a filter are
-	// in use, regardless of `when-away`. A client that stalls for ten seconds
-	// in the middle of a message also gets this reply if its filter connection
-	// is given to another client.
+	// in use for longer than `connect-timeout`, regardless of `when-away`.
 	FilterBusy = define(Message, 421, "4.7.1", "Mail filters are busy, try another server").
 			enforcingSetting("connections-max")
 
