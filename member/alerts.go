@@ -38,6 +38,7 @@ func (m *Member) openAlerts(s *admin.Server) {
 		Outages:    s.Outages,
 		LastAlerts: m.lastAlerts,
 		Send:       mailer.Send,
+		Forward:    m.forwardAlert,
 		Logger:     log,
 	})
 }
@@ -62,4 +63,20 @@ func (m *Member) lastAlerts(ctx context.Context) (list []api.Alert) {
 		list = append(list, r.Alert)
 	}
 	return list
+}
+
+// forwardAlert asks one member after another to send msg, and reports whether
+// any succeeded.
+func (m *Member) forwardAlert(ctx context.Context, msg *api.AlertMessage) bool {
+	for id, addr := range m.connectedPeers() {
+		ctx, cancel := context.WithTimeout(ctx, 2*alert.SendTimeout)
+		isSent, err := alertMethod.Call(ctx, m.caller, addr, *msg)
+		cancel()
+		if err != nil {
+			m.log.Debug("cannot forward alert", "member", id, "error", err)
+		} else if isSent {
+			return true
+		}
+	}
+	return false
 }

@@ -1,11 +1,15 @@
 package member
 
 import (
+	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 
+	"mailraft/admin/api"
 	"mailraft/cluster/repair"
 	"mailraft/internal/mail"
+	"mailraft/member/config"
 )
 
 // Member removal relies on this response, so missing content must never be
@@ -38,4 +42,21 @@ func TestFollowerRequestsLeadership(t *testing.T) {
 		leader, err := follower.TransferLeader(h.ctx, follower.id.ID)
 		return err == nil && leader == follower.id.ID
 	})
+}
+
+func TestAlertIsForwardedToMemberThatCanSend(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "alert")
+	h := newTestBoundary(t, 2, func(c *config.Config) {
+		if c.Name == "m2" {
+			c.AlertCommand = mail.ShellCommand("tee", file)
+		}
+	})
+	msg := &api.AlertMessage{Text: "Postfix is down"}
+	h.until("m2 has sent the alert", func() bool { return h.members[0].forwardAlert(h.ctx, msg) })
+	if text, err := os.ReadFile(file); string(text) != msg.Text {
+		t.Errorf("the command received %q, %v", text, err)
+	}
+	if h.members[1].forwardAlert(h.ctx, msg) {
+		t.Error("m1 has no destination, but claims to have sent the alert")
+	}
 }

@@ -11,12 +11,14 @@ type Alert struct {
 	At mail.Time `json:"at"`
 	// what that alert reported: the keys of the "problems" object in the
 	// cluster status, plus "degraded" if the cluster was unhealthy, and also
-	// "critical" if it was critical; empty if it had recovered
+	// "critical" if it was critical; empty if it had recovered; problems are
+	// removed once they're resolved
 	Problems []string  `json:"problems,omitempty"`
 	Failover mail.Time `json:"failover,omitzero"` // time of the latest failover that has been reported
 	// when the latest alert about a loss of quorum was sent; it covered all
 	// earlier outages
-	Outage mail.Time `json:"outage,omitzero"`
+	Outage   mail.Time `json:"outage,omitzero"`
+	Recovery mail.Time `json:"recovery,omitzero"` // time of the latest alert that said the cluster was healthy
 }
 
 // AlertMessage is the content of an alert. The alert-command program receives

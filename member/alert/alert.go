@@ -2,8 +2,9 @@
 // critical and when it recovers, and reports failovers and quorum outages.
 // Alerts are emailed to alert-address and passed to alert-command.
 //
-// The leader normally sends the alerts. If there's no leader, every member that
-// notices does. Members share a record of the last alert so that a new leader
+// The leader normally decides when an alert is due, and forwards it to another
+// member if it can't send it. If there's no leader, every member that notices
+// sends one. Members share a record of the last alert so that a new leader
 // doesn't repeat it.
 //
 // There are three kinds of alert, and the record tracks each separately. Health
@@ -21,6 +22,7 @@ import (
 	"errors"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"mailraft/admin/api"
@@ -49,17 +51,20 @@ type Config struct {
 	LastAlerts func(context.Context) []api.Alert
 	// Send delivers an email, bypassing the queue, and returns the servers'
 	// replies. See Mailer.Send.
-	Send   func(ctx context.Context, to string, text []byte) (replies string, err error)
-	Logger hclog.Logger
+	Send func(ctx context.Context, to string, text []byte) (replies string, err error)
+	// Forward calls Deliver on the other members until one succeeds, and reports
+	// whether any did.
+	Forward func(context.Context, *api.AlertMessage) bool
+	Logger  hclog.Logger
 }
 
-// Alerter monitors the cluster status and sends alerts. Last and Test may be
-// called concurrently with Run.
+// Alerter monitors the cluster status and sends alerts. Its other methods may
+// be called concurrently with Run.
 type Alerter struct {
 	Config
 	mu      sync.Mutex
-	last    api.Alert // latest known alert, merged from all members by recordLast; guarded by mu
-	failing bool      // the previous alert failed for at least one destination; only used by Run's goroutine
+	last    api.Alert   // latest known alert, merged from all members by recordLast; guarded by mu
+	failing atomic.Bool // the previous alert failed for at least one of this member's destinations
 }
 
 // New returns an Alerter, restoring the last alert from c.File if possible.
@@ -78,25 +83,32 @@ func New(c Config) *Alerter {
 const (
 	checkInterval = 20 * time.Second
 	retryInterval = 5 * time.Minute // delay after failing to send an alert
-	sendTimeout   = time.Minute
+
+	// SendTimeout limits how long one member spends sending an alert.
+	SendTimeout = time.Minute
 )
 
 // Run checks the cluster status periodically and sends alerts until ctx is done.
 func (a *Alerter) Run(ctx context.Context) {
-	var w *watch              // debounces problems; nil unless this member is responsible for alerts
+	w := newWatch(a.Last())
+	wasEnabled := a.isEnabled()
 	var lastFailure time.Time // time of the last failed send
 	for await.Sleep(ctx, checkInterval) {
-		if !a.isResponsible(ctx) {
-			w = nil
-			continue
-		}
-		if w == nil {
-			w = newWatch(a.Last())
-		}
-
+		// Every member watches, so that frequent elections can't keep a problem
+		// from being confirmed. That includes members with no destinations,
+		// since another one may have an alert-command.
 		st := a.Status(ctx)
 		now := time.Now()
 		w.observe(now, &st)
+		if !a.isResponsible(ctx) {
+			w.unreportedChanges = nil
+			continue
+		}
+
+		a.recordLast(w.withoutResolved(a.Last(), &st))
+		if isEnabled := a.isEnabled(); isEnabled != wasEnabled {
+			wasEnabled, lastFailure = isEnabled, time.Time{} // try a new destination right away
+		}
 		if now.Sub(lastFailure) < retryInterval {
 			continue
 		}
@@ -115,7 +127,7 @@ func (a *Alerter) Run(ctx context.Context) {
 			continue
 		}
 
-		alert := w.newAlert(now)
+		alert := w.newAlert(now, a.Last(), &st)
 		alert.At = max(alert.At, a.Last().At+1) // keep times increasing, even if the previous sender's clock is ahead
 		if !a.sendAlert(ctx, newMessage(&st, w.unreportedChanges), alert) {
 			lastFailure = now
@@ -165,17 +177,19 @@ func (a *Alerter) reportOutages(ctx context.Context, st *api.Status) bool {
 	return a.sendAlert(ctx, newOutageMessage(st, outages), api.Alert{Outage: st.Time})
 }
 
-// isResponsible reports whether alerts are enabled and it's this member's job
-// to send them. If they're enabled, it also catches up on alerts sent by other
-// members.
+// isResponsible reports whether it's this member's job to decide on alerts. It
+// also catches up on those sent by other members, unless this member can
+// neither decide on nor send one.
 func (a *Alerter) isResponsible(ctx context.Context) bool {
-	if a.Address() == "" && a.Command == "" {
-		return false
-	}
-	a.recordLast(a.LastAlerts(ctx)...)
 	leader := a.Leader()
-	return leader == 0 || leader == a.Self
+	isResponsible := leader == 0 || leader == a.Self
+	if isResponsible || a.isEnabled() {
+		a.recordLast(a.LastAlerts(ctx)...)
+	}
+	return isResponsible
 }
+
+func (a *Alerter) isEnabled() bool { return a.Address() != "" || a.Command != "" }
 
 // Last returns the most recent alert that this member knows of, regardless of
 // who sent it.
@@ -189,8 +203,8 @@ func (a *Alerter) Last() api.Alert {
 // anything changed.
 //
 // An api.Alert tracks three kinds of notification independently: health alerts
-// (At and Problems), failovers (Failover) and outages (Outage). We keep the
-// latest of each.
+// (At, Problems and Recovery), failovers (Failover) and outages (Outage). We
+// keep the latest of each.
 func (a *Alerter) recordLast(alerts ...api.Alert) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -198,7 +212,7 @@ func (a *Alerter) recordLast(alerts ...api.Alert) {
 	previous := a.last
 	for _, x := range alerts {
 		if x.At > a.last.At {
-			a.last.At, a.last.Problems = x.At, x.Problems
+			a.last.At, a.last.Problems, a.last.Recovery = x.At, x.Problems, x.Recovery
 		}
 		a.last.Failover = max(a.last.Failover, x.Failover)
 		a.last.Outage = max(a.last.Outage, x.Outage)
@@ -218,14 +232,23 @@ func (a *Alerter) recordLast(alerts ...api.Alert) {
 	}
 }
 
-// sendAlert sends m and reports whether it got through, meaning that the
-// command succeeded or at least one recipient was accepted. If so, it passes
-// alert, which records what m covered, to recordLast. Consecutive failures are
-// only logged once.
+// sendAlert sends m from this member or, failing that, another one. If it gets
+// through, sendAlert records alert, which says what m covered, and returns true.
+func (a *Alerter) sendAlert(ctx context.Context, m *api.AlertMessage, alert api.Alert) bool {
+	if !a.Deliver(ctx, m) && !a.Forward(ctx, m) {
+		return false
+	}
+	a.recordLast(alert)
+	return true
+}
+
+// Deliver sends m to this member's destinations and reports whether it got
+// through, meaning that the command succeeded or at least one recipient was
+// accepted. Consecutive failures are only logged once.
 //
 // Partial success has to count. Otherwise one bad address in a group would make
 // us resend the alert to the rest of the group indefinitely.
-func (a *Alerter) sendAlert(ctx context.Context, m *api.AlertMessage, alert api.Alert) (succeeded bool) {
+func (a *Alerter) Deliver(ctx context.Context, m *api.AlertMessage) (succeeded bool) {
 	failing := false
 	for _, r := range a.send(ctx, m) {
 		// A result with both an error and a reply means that some of the
@@ -236,14 +259,11 @@ func (a *Alerter) sendAlert(ctx context.Context, m *api.AlertMessage, alert api.
 			continue
 		}
 		failing = true
-		if !a.failing {
+		if !a.failing.Load() {
 			a.Logger.Error("cannot send alert", "to", r.To, "health", m.Health, "error", r.Error)
 		}
 	}
-	a.failing = failing
-	if succeeded {
-		a.recordLast(alert)
-	}
+	a.failing.Store(failing)
 	return succeeded
 }
 
@@ -255,7 +275,7 @@ var ErrDisabled = errors.New("alerts are disabled: neither alert-address nor ale
 // message without sending it. It returns ErrDisabled if there are no
 // destinations.
 func (a *Alerter) Test(ctx context.Context, dryRun bool) (api.AlertTest, error) {
-	if a.Address() == "" && a.Command == "" {
+	if !a.isEnabled() {
 		return api.AlertTest{}, ErrDisabled
 	}
 	st := a.Status(ctx)
@@ -269,7 +289,7 @@ func (a *Alerter) Test(ctx context.Context, dryRun bool) (api.AlertTest, error) 
 }
 
 func (a *Alerter) send(ctx context.Context, m *api.AlertMessage) (results []api.AlertResult) {
-	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
+	ctx, cancel := context.WithTimeout(ctx, SendTimeout)
 	defer cancel()
 	add := func(to, reply string, err error) {
 		r := api.AlertResult{To: to, Reply: reply}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/mail"
 	"path/filepath"
 	"slices"
@@ -91,6 +92,7 @@ func newAlerter(t *testing.T, w *world) *Alerter {
 	return New(Config{Self: self, Hostname: "mx1.example.org", File: filepath.Join(t.TempDir(), "alert.json"), Address: func() string { return "ops@example.net" },
 		Leader: func() ours.MemberID { return w.leader(w.minute()) }, Status: w.status, Failovers: w.listFailovers,
 		Outages:    w.listOutages,
+		Forward:    func(context.Context, *api.AlertMessage) bool { return false },
 		LastAlerts: func(context.Context) []api.Alert { return w.others }, Send: w.send, Logger: hclog.NewNullLogger()})
 }
 
@@ -137,6 +139,15 @@ func TestAlerts(t *testing.T) {
 			}
 			return degraded, "m3: no answer for 3m"
 		}}, []string{"2 degraded", "62 degraded"}},
+		{"a problem recurs while the cluster stays degraded", world{leader: always(self), problems: func(minute int) (string, string) {
+			if minute < 10 || minute >= 300 {
+				return degraded, "m2 is down"
+			}
+			return degraded, ""
+		}}, []string{"2 degraded", "302 degraded"}},
+		{"repeated outages delay the news of a recovery", world{leader: always(self), problems: func(minute int) (string, string) {
+			return down(minute/10*10, min(minute/10*10+5, 50))(minute)
+		}}, []string{"2 critical", "7 healthy", "12 critical", "67 healthy"}},
 		{"the other members leave it to the leader", world{problems: down(10, 400), leader: always(other)}, nil},
 		{"without a leader, each member reports", world{problems: down(10, 400), leader: always(0)}, []string{"12 critical", "402 healthy"}},
 		{"a new leader does not repeat the alert", world{problems: down(10, 200), others: []api.Alert{{At: 1, Problems: []string{critical, degraded, "m2: no answer for"}}},
@@ -192,8 +203,9 @@ func TestProblemsAreNotClearedWithoutLeader(t *testing.T) {
 	for minute := range 10 {
 		w.observe(time.Unix(int64(60*minute), 0), &st)
 	}
-	if want := []string{critical, degraded, "m2: no answer for"}; len(w.unreportedChanges) > 0 || !slices.Equal(w.newAlert(time.Now()).Problems, want) {
-		t.Errorf("the problems are %q, the changes %q", w.newAlert(time.Now()).Problems, w.unreportedChanges)
+	got := slices.Sorted(maps.Keys(w.confirmed))
+	if want := []string{critical, degraded, "m2: no answer for", noLeader}; len(w.unreportedChanges) > 0 || !slices.Equal(got, want) {
+		t.Errorf("the problems are %q, the changes %q", got, w.unreportedChanges)
 	}
 }
 

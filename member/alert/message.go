@@ -34,8 +34,8 @@ func newMessage(st *api.Status, changes []string) *api.AlertMessage {
 		fmt.Fprintf(&b, "\nChanges since the last alert (UTC):\n  %s\n", strings.Join(changes, "\n  "))
 	}
 	fmt.Fprintf(&b, "\nReported by %s. For the current status, run: mailraft status\n", st.Member.Name)
-	b.WriteString("Alerts about further problems may be delayed by up to an hour. " +
-		"This does not apply when the cluster becomes critical, fails over or is healthy again.\n")
+	b.WriteString("Further alerts may be delayed by up to an hour. " +
+		"This does not apply when the cluster becomes critical or fails over.\n")
 	m.Text = mail.LocalizeTimes(b.String(), time.UTC)
 	return m
 }

@@ -14,8 +14,8 @@ const (
 	// and how long it must be absent before it's resolved. This keeps brief
 	// outages and flapping links from triggering alerts.
 	settleTime = 2 * time.Minute
-	// minAlertInterval is the minimum time between alerts. It doesn't apply when
-	// the cluster becomes critical or healthy.
+	// minAlertInterval is the minimum time between alerts. See isDue for the
+	// exceptions.
 	minAlertInterval = time.Hour
 	maxListedItems   = 20 // maximum number of changes listed in one alert
 )
@@ -28,6 +28,20 @@ var (
 	degraded = api.HealthName(api.Degraded)
 	critical = api.HealthName(api.Critical)
 )
+
+// noLeader is the problem key for a cluster that's critical and has no leader.
+const noLeader = "no leader"
+
+// isOverall reports whether key describes the cluster's overall condition,
+// rather than coming from Status.Problems.
+func isOverall(key string) bool { return key == degraded || key == critical || key == noLeader }
+
+// isObservable reports whether st shows if the problem with this key is present.
+//
+// Without a leader, we only take the overall condition from st. Every member
+// then sends alerts and each sees different problems, so they would otherwise
+// keep alerting about each other's omissions.
+func isObservable(key string, st *api.Status) bool { return st.Member.Leader != 0 || isOverall(key) }
 
 // watch debounces the cluster's problems and decides when an alert is due.
 // Administrators should hear when a persistent problem starts and ends, but not
@@ -58,10 +72,10 @@ func newWatch(last api.Alert) *watch {
 // w.pendingSince records when the disagreement started. If it lasts for
 // settleTime, w.confirmed is updated to match.
 func (w *watch) observe(now time.Time, st *api.Status) {
-	present := w.currentProblems(st)
+	present := currentProblems(st)
 	for key := range w.pendingSince {
 		_, exists := present[key]
-		if _, confirmed := w.confirmed[key]; exists == confirmed {
+		if _, confirmed := w.confirmed[key]; exists == confirmed && isObservable(key, st) {
 			delete(w.pendingSince, key) // the change was transient
 		}
 	}
@@ -76,7 +90,7 @@ func (w *watch) observe(now time.Time, st *api.Status) {
 
 	for _, key := range slices.Sorted(maps.Keys(w.confirmed)) {
 		text := w.confirmed[key]
-		if _, exists := present[key]; !exists && w.hasSettled(now, key) {
+		if _, exists := present[key]; !exists && isObservable(key, st) && w.hasSettled(now, key) {
 			delete(w.confirmed, key)
 			w.addChange(now, key, "resolved: "+text)
 		}
@@ -98,10 +112,9 @@ func (w *watch) hasSettled(now time.Time, key string) bool {
 }
 
 // addChange adds a line to the next alert's list of changes. It skips the
-// health keys, which aren't problems in their own right.
+// overall keys, which aren't problems in their own right.
 func (w *watch) addChange(now time.Time, key, text string) {
-	isHealth := key == degraded || key == critical
-	if !isHealth && len(w.unreportedChanges) < maxListedItems {
+	if !isOverall(key) && len(w.unreportedChanges) < maxListedItems {
 		w.unreportedChanges = append(w.unreportedChanges, now.UTC().Format("15:04 ")+text)
 	}
 }
@@ -109,8 +122,11 @@ func (w *watch) addChange(now time.Time, key, text string) {
 // isDue reports whether an alert should be sent now. That requires a change in
 // health or a new problem since the last alert. It also has to wait for
 // minAlertInterval, unless the cluster has just become critical or healthy.
+//
+// Only one recovery per interval is exempt. That limits the alerts from a
+// flapping cluster without ever delaying the news that it's critical.
 func (w *watch) isDue(now time.Time, last api.Alert, st *api.Status) bool {
-	present := w.newAlert(now)
+	present := w.newAlert(now, last, st)
 	health, before := healthOf(present), healthOf(last)
 	if health != st.Health {
 		return false // the message is built from st, whose health isn't confirmed yet
@@ -123,13 +139,41 @@ func (w *watch) isDue(now time.Time, last api.Alert, st *api.Status) bool {
 	if elapsed < 0 { // our clock was set back, or the previous sender's is ahead
 		elapsed = now.Sub(w.lastSent)
 	}
-	isUrgent := health != before && health != degraded
+	isFlapping := present.At.Sub(last.Recovery).Abs() < minAlertInterval
+	isUrgent := health != before && (health == critical || health == healthy && !isFlapping)
 	return isUrgent || elapsed >= minAlertInterval
 }
 
-// newAlert returns an alert listing the confirmed problems.
-func (w *watch) newAlert(now time.Time) api.Alert {
-	return api.Alert{At: mail.At(now), Problems: slices.Sorted(maps.Keys(w.confirmed))}
+// newAlert returns the record for an alert about st. It lists the confirmed
+// problems, except for any that neither st nor the last alert mentions.
+func (w *watch) newAlert(now time.Time, last api.Alert, st *api.Status) api.Alert {
+	present := currentProblems(st)
+	alert := api.Alert{At: mail.At(now), Recovery: last.Recovery}
+	for _, key := range slices.Sorted(maps.Keys(w.confirmed)) {
+		if _, exists := present[key]; exists || isOverall(key) || slices.Contains(last.Problems, key) {
+			alert.Problems = append(alert.Problems, key)
+		}
+	}
+	if st.Health == healthy {
+		alert.Recovery = alert.At
+	}
+	return alert
+}
+
+// withoutResolved removes the resolved problems from last, so that they count
+// as new if they recur. It keeps the health that last reported.
+func (w *watch) withoutResolved(last api.Alert, st *api.Status) api.Alert {
+	present := currentProblems(st)
+	remaining := slices.DeleteFunc(slices.Clone(last.Problems), func(key string) bool {
+		_, exists := present[key]
+		_, confirmed := w.confirmed[key]
+		return key != degraded && key != critical && isObservable(key, st) && !exists && !confirmed
+	})
+	if len(remaining) < len(last.Problems) {
+		last.Problems = remaining
+		last.At++ // makes the other members adopt the change
+	}
+	return last
 }
 
 // healthOf returns the cluster health that the given alert reported.
@@ -142,20 +186,13 @@ func healthOf(a api.Alert) string {
 	return healthy
 }
 
-// currentProblems returns descriptions of the problems in st, by key.
-//
-// Without a leader, it takes only the overall health from st and assumes that
-// the confirmed problems are unchanged. In that situation every member sends
-// alerts and each sees different problems, so they would otherwise keep
-// alerting about each other's omissions.
-func (w *watch) currentProblems(st *api.Status) map[string]string {
+// currentProblems returns descriptions of the observable problems in st, by key.
+func currentProblems(st *api.Status) map[string]string {
 	problems := map[string]string{}
-	if st.Member.Leader == 0 {
-		problems = maps.Clone(w.confirmed)
-		delete(problems, degraded)
-		delete(problems, critical)
-	} else {
+	if st.Member.Leader != 0 {
 		maps.Copy(problems, st.Problems)
+	} else if st.Health == critical {
+		problems[noLeader] = noLeader
 	}
 	// A critical cluster has both keys, so that it doesn't appear healthy while
 	// moving between degraded and critical.
