@@ -141,7 +141,7 @@ func (d *delivery) transact() (reusable bool, err error) {
 			// The rejection is final, but only for this transaction's
 			// recipients. The rest get a transaction of their own.
 			for _, i := range d.acceptedIndexes {
-				d.setResult(i, d.rejectedResult(r))
+				d.setResult(i, d.rejectedResult(d.softenClientRejection(r)))
 			}
 			return false, errNeedNewConnection
 		}
@@ -238,7 +238,7 @@ func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
 		if d.sessionReused && mayBeDueToReuse(r) {
 			return err
 		}
-		d.setResult(i, d.rejectedResult(r))
+		d.setResult(i, d.rejectedResult(d.softenClientRejection(r)))
 	}
 
 	if isFull {

@@ -124,6 +124,25 @@ func softenRejection(r mail.Reply, from target) mail.Reply {
 	return r
 }
 
+// Postfix uses clientPhrases when it rejects a client's address, hostname or
+// HELO name. clientStatuses are the SPF and reverse DNS failures (RFC 7372).
+var (
+	clientPhrases  = []string{"Client host rejected", "Client host [", "Helo command rejected"}
+	clientStatuses = []string{"5.7.23", "5.7.24", "5.7.25"}
+)
+
+// softenClientRejection makes r temporary if a mailbox server is rejecting this
+// member. r must be the reply to MAIL, RCPT or DATA. Once the server has seen
+// the Received headers, it could mean the original client instead.
+func (d *delivery) softenClientRejection(r mail.Reply) mail.Reply {
+	rejectsClient := slices.Contains(clientStatuses, r.Enhanced) ||
+		slices.ContainsFunc(clientPhrases, func(s string) bool { return strings.Contains(r.Text, s) })
+	if r.Permanent() && !isAboutAddress(r) && rejectsClient && d.isMailboxServer() {
+		return *mail.Replyf(451, "4.7.1", "%s must be configured to trust this member: %s", d.target.addr, r.String())
+	}
+	return r
+}
+
 // isDiskFull reports whether r means that the server's disk is full, even
 // though its code suggests a permanent or per-mailbox problem. When its file
 // system quota is exhausted, Dovecot rejects all mail with "552 5.2.2 Not

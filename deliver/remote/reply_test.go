@@ -34,6 +34,29 @@ func TestSoftenRejection(t *testing.T) {
 	}
 }
 
+// Most of these replies were recorded from Postfix 3.7.
+func TestMailIsDeferredIfMailboxServerRejectsMember(t *testing.T) {
+	for reply, want := range map[string]string{
+		"554 5.7.1 <unknown[127.0.0.1]>: Client host rejected: Access denied":          "451",
+		"550 5.7.25 Client host rejected: cannot find your hostname, [127.0.0.1]":      "451",
+		"504 5.5.2 <m1>: Helo command rejected: need fully-qualified hostname":         "451",
+		"554 5.7.1 Service unavailable; Client host [127.0.0.1] blocked using bl.test": "451",
+		"550 5.7.23 <a@x.test>: Recipient address rejected: SPF fail":                  "451",
+		"554 5.7.1 <a@x.test>: Recipient address rejected: Access denied":              "554",
+		"554 5.7.1 <a@b.test>: Sender address rejected: Access denied":                 "554",
+	} {
+		unchanged := reply[:3]
+		for step, want := range map[string]string{"MAIL": want, "RCPT a@x.test": want, "DATA": want, "DOT": unchanged} {
+			t.Run(step+" "+reply, func(t *testing.T) {
+				f := &fakeServer{script: script{step: reply}}
+				addr := "smtp://" + f.listen(t)
+				wantResults(t, send(t, newTransport(t), newAttempt(addr, "a@x.test")), want)
+				wantResults(t, send(t, newTransport(t), newRelayAttempt(addr, "a@x.test")), unchanged)
+			})
+		}
+	}
+}
+
 func TestReplyIsStrippedOfControlCharacters(t *testing.T) {
 	for _, text := range []string{"saved\x1b[2K", "2.0.0 saved\x1b[2K"} {
 		if got := parseReply(250, text).Text; got != "saved [2K" {

@@ -87,7 +87,7 @@ func (d *delivery) failTransaction(err error) (reusable bool) {
 		d.failPending(d.rejectedResult(r).Reply, true /* down */)
 		return false
 	}
-	r = d.rejectedResult(r).Reply
+	r = d.rejectedResult(d.softenClientRejection(r)).Reply
 	aboutServer := isClosing(r) || strings.HasPrefix(r.Enhanced, "4.3.") // mail system status (RFC 3463)
 	d.failPending(r, d.isMailboxServer() && aboutServer)
 	return !r.Temporary() // after a 4xx, the server may not take more mail on this connection
