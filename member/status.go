@@ -112,6 +112,10 @@ func (m *Member) localReport() api.MemberReport {
 		Hashes:         statehash.Report(m.fsm),
 	}
 
+	for _, run := range m.deliverer.BounceRuns() {
+		r.Bouncing = append(r.Bouncing, api.BounceRun(run))
+	}
+
 	r.Connected = slices.Sorted(maps.Keys(m.connectedPeers()))
 	// The greeter, which compares our data with other members' when they
 	// connect, gives a reason if ours is too old for us to vote. Either our

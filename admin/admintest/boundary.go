@@ -115,6 +115,15 @@ func NewTopology(t *testing.T, shards ...int) *Boundary {
 	return b
 }
 
+// SetVoters makes the members with IDs 1 to n the voters.
+func (b *Boundary) SetVoters(n int) {
+	var c raft.Configuration
+	for i := range n {
+		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(mail.MemberID(i + 1).String()), Address: "x"})
+	}
+	b.apply(&raft.Log{Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(c)})
+}
+
 // createBoundary commits the commands that found the cluster, add and start its
 // members, and set up DB1 and example.test.
 func (b *Boundary) createBoundary(shards []int) {
@@ -124,11 +133,7 @@ func (b *Boundary) createBoundary(shards []int) {
 		First:    tables.Member{ID: M1, Name: "m1", Addr: "127.0.0.1:1", Site: "north"},
 	})
 
-	var c raft.Configuration
-	for i := range shards {
-		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(mail.MemberID(i + 1).String()), Address: "x"})
-	}
-	b.apply(&raft.Log{Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(c)})
+	b.SetVoters(len(shards))
 
 	// A member's join token determines its shard, which is stored zero-based,
 	// or makes it a witness. The tokens here all have a zero hash, so each

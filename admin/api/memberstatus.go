@@ -111,6 +111,8 @@ type MemberReport struct {
 	IsStandalone bool `json:"standalone,omitempty"`
 	// Out lists the destinations that the member is delivering to or can't deliver to.
 	Out []Outflow `json:"out,omitempty"`
+	// Bouncing lists the databases that have rejected all its recent deliveries.
+	Bouncing []BounceRun `json:"bouncing,omitempty"`
 	// Shortages describes shared resources that are running short, such as SMTP
 	// sessions, and what the member is doing about it.
 	Shortages []string `json:"shortages,omitempty"`
@@ -134,6 +136,13 @@ type MemberReport struct {
 	// requests for its report. It's only set in the collecting member's own
 	// report.
 	Unanswered map[mail.MemberID]mail.Duration `json:"-"`
+}
+
+// BounceRun describes a database that's rejecting all of a member's mail.
+type BounceRun struct {
+	Database string    `json:"database"`
+	Since    mail.Time `json:"since"` // first rejection since the last successful delivery
+	Reply    string    `json:"reply"` // latest rejection
 }
 
 // Mark identifies a log entry at which every member hashes its state. It

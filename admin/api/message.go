@@ -29,7 +29,9 @@ type Message struct {
 	Shadow          string    `json:"shadow,omitempty"`      // name of the member that takes over if the primary fails
 	RecipientsTotal int       `json:"recipients_total"`
 	RecipientsDone  int       `json:"recipients_done"` // recipients that are no longer pending
-	FirstRecipient  string    `json:"first_recipient,omitempty"`
+	// recipients that were rejected or expired; included in recipients_done
+	RecipientsFailed int    `json:"recipients_failed,omitempty"`
+	FirstRecipient   string `json:"first_recipient,omitempty"`
 	// last reply for an undelivered recipient, or why the message was
 	// quarantined or marked as poison (set aside for causing internal errors)
 	Reason  string  `json:"reason,omitempty"`

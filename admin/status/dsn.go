@@ -95,3 +95,12 @@ func (e *evaluator) evaluateDSNs() {
 		},
 	})
 }
+
+// bounceRouteWarnings warns if bounces have no route. That doesn't affect the
+// cluster's health, since some sites drop them deliberately.
+func (e *evaluator) bounceRouteWarnings() []string {
+	if e.hasBounceRoute || len(e.Databases) == 0 {
+		return nil
+	}
+	return []string{"Bounces to external senders have no route. To add one, run: mailraft config set notice-next-hop=smtp://HOST:PORT"}
+}

@@ -98,6 +98,7 @@ type facts struct {
 	queuedByDatabase           map[string]int      // number of queued messages, by database name
 	shortfalls                 []shortfall         // mail that couldn't be restored after an activation
 	stuckDSNs                  stuckDSNs           // bounces and other DSNs that can't be sent
+	hasBounceRoute             bool                // DSNs can reach senders in other domains
 	stuckOnError, stuckOnQuota stuckMailboxes      // mailboxes with mail deferred for hours, by an error or by their quota
 	largestClients             []tables.Stored     // SMTP clients by size of stored mail; nil unless disk space is low
 
@@ -116,6 +117,7 @@ type evaluator struct {
 	sites       []*site        // databases whose mailbox servers send reports
 	now         mail.Time
 	problems    []problem
+	symptoms    []problem // not listed, because a problem explains them, but they still affect the answers
 }
 
 // evaluate finds the cluster's problems and fills in st's health, reasons,
@@ -241,6 +243,8 @@ func (e *evaluator) writeResults(base api.Answers) {
 	for _, p := range e.problems {
 		st.Reasons = append(st.Reasons, p.text)
 		st.Problems[cmp.Or(p.key, p.text)] = p.text
+	}
+	for _, p := range slices.Concat(e.problems, e.symptoms) {
 		replaceIfWorse(&st.Answers.Accepted, p.acceptance)
 		replaceIfWorse(&st.Answers.Delivered, p.delivery)
 		replaceIfWorse(&st.Answers.Protected, p.protection)
@@ -258,10 +262,14 @@ func (e *evaluator) writeResults(base api.Answers) {
 	}
 
 	worst := e.problems[0]
-	st.Health = api.HealthName(worst.health())
+	health := api.Degraded
 	// The headline is never OK, even if the problem doesn't affect any answers.
-	minSeverity := slices.Index(severities, api.ValueWarn)
-	st.Headline.Value = severities[max(worst.severity(), minSeverity)]
+	severity := slices.Index(severities, api.ValueWarn)
+	for _, p := range append(e.symptoms, worst) {
+		health, severity = max(health, p.health()), max(severity, p.severity())
+	}
+	st.Health = api.HealthName(health)
+	st.Headline.Value = severities[severity]
 	headline := e.failoverHeadlinePrefix() + cmp.Or(worst.headline, sentence(worst.text))
 	st.Headline.Text = strings.Join(strings.Fields(headline), " ") // server replies can span several lines
 }

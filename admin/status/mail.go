@@ -48,10 +48,11 @@ func (e *evaluator) evaluateMail() {
 	e.evaluateDSNs()
 	e.evaluateDestinations()
 	e.evaluateSuspensions()
-	e.evaluateMemberDelivery()
 	e.evaluateQueue()
-	// This must follow evaluateQueue, which doesn't report overdue mail once
-	// any problem has a delivery answer.
+	// These three must follow evaluateQueue, which doesn't report overdue mail
+	// once any problem has a delivery answer.
+	e.evaluateBounceRuns()
+	e.evaluateMemberDelivery()
 	e.evaluateStuckMailboxes()
 	e.evaluateImports()
 	e.evaluateRequests()
@@ -198,10 +199,67 @@ func (e *evaluator) evaluateMemberDelivery() {
 			isDuplicate := func(p problem) bool { return p.key == key || slices.Contains(p.stoppedDatabases, u.Queue.Database()) }
 			if !slices.ContainsFunc(e.problems, isDuplicate) {
 				text := fmt.Sprintf("%s: %s has not accepted mail from this member for %s", m.Name, u.Name, e.formatAge(u.Since))
-				e.warnWithKey(key, text, inspectQueues)
+				e.add(problem{
+					key:      key,
+					text:     text + mail.Prefix(": ", u.Error),
+					headline: sentence(text),
+					delivery: e.answerForFailingMembers(u.Queue, u.Since),
+					fixes:    []fix{inspectQueues},
+				})
 			}
 		}
 	}
+}
+
+// evaluateBounceRuns reports databases that are rejecting all of a member's
+// mail. This isn't critical, because a burst of spam looks the same.
+func (e *evaluator) evaluateBounceRuns() {
+	for _, m := range e.Members {
+		for _, run := range e.reports[m.ID].Bouncing {
+			if e.LookupDatabase(run.Database) == nil {
+				continue
+			}
+
+			key := m.Name + ": all recent deliveries to " + run.Database + " have bounced"
+			e.add(problem{
+				key:      key,
+				text:     key + ": " + run.Reply,
+				delivery: e.answerForFailingMembers(mail.QueueDatabase.Key(run.Database), run.Since),
+				fixes: []fix{
+					adviseListing(api.StateFailed),
+					advise("Fix the mailbox server, then deliver the bounced mail",
+						"mailraft resubmit add --bounced --database", run.Database),
+				},
+			})
+		}
+	}
+}
+
+// answerForFailingMembers returns the delivery answer for a queue whose mail is
+// being deferred or bounced on some members. It's empty unless the queue is a
+// database's.
+func (e *evaluator) answerForFailingMembers(queue mail.QueueKey, since mail.Time) api.StatusAnswer {
+	if queue.Kind() != mail.QueueDatabase {
+		return api.StatusAnswer{}
+	}
+
+	isUnusable := func(u api.UnusableDestination) bool { return u.Queue == queue }
+	isBouncing := func(run api.BounceRun) bool { return run.Database == queue.Name() }
+	var failing []string
+	othersMayWork := len(e.Databases) > 1
+	for _, m := range e.Members {
+		if r := e.reports[m.ID]; slices.ContainsFunc(r.Unusable, isUnusable) || slices.ContainsFunc(r.Bouncing, isBouncing) {
+			failing = append(failing, m.Name)
+		} else if m.State == api.MemberUp && !m.Witness {
+			othersMayWork = true
+		}
+	}
+
+	text := queue.Name() + " is not accepting mail from " + english.WordSeries(failing, "or") + "."
+	if othersMayWork {
+		return answerPartly("not all", since, text)
+	}
+	return answerNo(since, text)
 }
 
 // setStoppedDeliveryAnswers sets the delivery answer for every problem that has

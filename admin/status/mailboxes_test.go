@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
 	"mailraft/internal/mail"
 )
 
@@ -24,6 +26,7 @@ func TestMailDeferredForHoursIsReported(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := admintest.New(t)
+			routeBounces(b)
 			id := b.Accept(1, "ann@client.test", 1000, "ben@example.test", "cy@example.test")
 			b.Pass(row.age)
 			report := func(result mail.Result, reply mail.Reply) {
@@ -49,5 +52,42 @@ func TestMailDeferredForHoursIsReported(t *testing.T) {
 				t.Errorf("after the delivery: %q, %q", st.Reasons, st.Warnings)
 			}
 		})
+	}
+}
+
+func routeBounces(b *admintest.Boundary) {
+	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"notice-next-hop": "smtp://127.0.0.1:25"}})
+}
+
+func TestMissingBounceRouteIsReported(t *testing.T) {
+	b := admintest.New(t)
+	if st := currentStatus(t, b); st.Health != "healthy" || !strings.Contains(fmt.Sprint(st.Warnings), "no route") {
+		t.Errorf("without a route, the cluster is %s: %q", st.Health, st.Warnings)
+	}
+	routeBounces(b)
+	if st := currentStatus(t, b); len(st.Warnings) > 0 {
+		t.Errorf("with a route: %q", st.Warnings)
+	}
+}
+
+func TestRejectedMembersAffectDeliveryAnswer(t *testing.T) {
+	const reply = "5.7.1 Access denied"
+	bouncing, deferring := working(1), working(1)
+	bouncing.Bouncing = []api.BounceRun{{Database: "DB1", Reply: reply}}
+	deferring.Unusable = []api.UnusableDestination{{Name: "DB1", Queue: "db/DB1", Since: admintest.Start.Add(-time.Minute), Error: reply}}
+	for name, c := range map[string]struct {
+		reports byMember
+		want    string
+	}{
+		"one member's mail bounces":     {byMember{2: bouncing}, api.ValueWarn},
+		"one member's mail is deferred": {byMember{2: deferring}, api.ValueWarn},
+		"no member gets through":        {byMember{1: bouncing, 2: bouncing, 3: deferring}, api.ValueNo},
+	} {
+		b := admintest.New(t)
+		b.Reported = c.reports
+		st := currentStatus(t, b)
+		if st.Health != "degraded" || st.Answers.Delivered.Value != c.want || !strings.Contains(fmt.Sprint(st.Reasons), reply) {
+			t.Errorf("%s: the cluster is %s: %+v, %q", name, st.Health, st.Answers.Delivered, st.Reasons)
+		}
 	}
 }

@@ -41,7 +41,12 @@ func (e *evaluator) evaluateSites() {
 		for _, srv := range s.servers {
 			e.evaluateSilence(s, srv)
 			for _, f := range srv.causes {
-				e.reportFinding(s, srv, f)
+				e.add(e.assessFinding(s, srv, f))
+			}
+			for _, f := range srv.Findings {
+				if s.isExplained(srv, f.Kind) {
+					e.symptoms = append(e.symptoms, e.assessFinding(s, srv, f))
+				}
 			}
 		}
 		e.evaluateSyncSilence(s)
@@ -201,7 +206,8 @@ func (e *evaluator) serverFaultStopsDelivery(d *api.Database) bool {
 	return srv.cannotServeUsers() || srv.Has(api.FindingDiskUnusable)
 }
 
-func (e *evaluator) reportFinding(s *site, srv *server, f api.Finding) {
+// assessFinding returns the problem for f, including its effect on the answers.
+func (e *evaluator) assessFinding(s *site, srv *server, f api.Finding) problem {
 	info := lookupFinding(f.Kind)
 	key := srv.Name + ": " + info.text
 	p := problem{key: key, text: key + mail.Prefix(": ", f.Detail), headline: sentence(key)}
@@ -255,7 +261,7 @@ func (e *evaluator) reportFinding(s *site, srv *server, f api.Finding) {
 			e.addUserImpact(&p, s)
 		}
 	}
-	e.add(p)
+	return p
 }
 
 // addUserImpact updates p for a fault that stops or endangers every user's

@@ -323,3 +323,17 @@ func TestMissingDiskAloneDegradesDelivery(t *testing.T) {
 		t.Errorf("got %+v, want a warning about the mount point", got)
 	}
 }
+
+func TestHiddenFindingsAffectAnswers(t *testing.T) {
+	b := admintest.NewSite(t)
+	failUsers("b", api.FindingPostfixDefers, api.FindingPostfixBacklog)(b)
+	st := currentStatus(t, b)
+	if a := st.Answers; a.Accepted.Short != "Yes, but not on m2" || a.Delivered.Value != api.ValueWarn || len(st.Reasons) != 1 {
+		t.Errorf("with one user database down: %+v, %q", a, st.Reasons)
+	}
+
+	failUsers("a", api.FindingPostfixDefers)(b)
+	if a := currentStatus(t, b).Answers.Accepted; a.Value != api.ValueNo {
+		t.Errorf("with both down: %+v", a)
+	}
+}

@@ -29,10 +29,7 @@ import (
 // evaluateShards adds problems for shards whose mail is unavailable or on only
 // one disk.
 func (e *evaluator) evaluateShards() {
-	if e.IsUnsharded() { // one shard and no witness, so every voter stores all mail and the quorum check is sufficient
-		return
-	}
-
+	isSharded := !e.IsUnsharded() // otherwise, the quorum checks cover members that are down or missing
 	for _, s := range e.shards {
 		// A new member doesn't protect the shard's older mail until it has
 		// finished fetching (backfilling) it from the others.
@@ -40,12 +37,12 @@ func (e *evaluator) evaluateShards() {
 
 		var p problem
 		switch {
-		case len(s.Running) == 0:
+		case isSharded && len(s.Running) == 0:
 			e.reportShardDown(s)
 			continue
 		// A draining or drained member is running but not MemberUp. It accepts
 		// no new mail, so it needs no second member.
-		case len(s.Members) == 1 && s.Members[0].State == api.MemberUp:
+		case isSharded && len(s.Members) == 1 && s.Members[0].State == api.MemberUp:
 			p.text = fmt.Sprintf("shard %d has only %s", s.Number, s.Members[0].Name)
 			p.fixes = []fix{adviseAddingToShard("Add another member", s.Number)}
 		case len(backfilled) == 1 && len(s.Members) > 1:
@@ -184,10 +181,10 @@ func (e *evaluator) describeStandIns() (text string) {
 	return text
 }
 
-// collectWarnings returns warnings about weaknesses in the topology and about
-// full mailboxes. Unlike problems, these don't affect the cluster's health.
+// collectWarnings returns warnings about weaknesses in the topology, full
+// mailboxes and routing. Unlike problems, these don't affect the cluster's health.
 func (e *evaluator) collectWarnings() []string {
-	return slices.Concat(e.witnessSpaceWarnings(), e.locationWarnings(), e.fullMailboxWarnings())
+	return slices.Concat(e.witnessSpaceWarnings(), e.locationWarnings(), e.fullMailboxWarnings(), e.bounceRouteWarnings())
 }
 
 // witnessSpaceWarnings warns about any witness whose disk would fill up during

@@ -46,6 +46,15 @@ func setSites(b *admintest.Boundary, sites ...string) {
 	}
 }
 
+func growToThree(b *admintest.Boundary) {
+	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"min-voters": "1", "reject-message-on-shadow-failure": "false"}})
+	b.Report(b.AcceptOn(1, 1), mail.Outcome{Result: mail.Delivered, Reply: mail.Reply{Code: 250}, Activation: 1})
+	b.Join(2, "m2")
+	b.Join(3, "m3")
+	b.SetVoters(3)
+	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "true"}})
+}
+
 func TestStatusDescribesTopology(t *testing.T) {
 	for _, tt := range []struct {
 		name      string
@@ -157,6 +166,26 @@ func TestStatusDescribesTopology(t *testing.T) {
 			b.Must(command.KindTick, command.Tick{Complete: []command.Complete{{Member: 4, Index: b.Index}}})
 		},
 		lacks: "until a new member",
+	}, {
+		name: "a single member has gained two more", shape: []int{1}, health: "degraded", tolerance: 1,
+		do:    growToThree,
+		has:   []string{"Older mail is only on m1 until a new member has copied it."},
+		lacks: "Every message is on",
+	}, {
+		name: "one of two new members has copied the mail", shape: []int{1}, health: "healthy", tolerance: 1,
+		do: func(b *admintest.Boundary) {
+			growToThree(b)
+			b.Must(command.KindTick, command.Tick{Complete: []command.Complete{{Member: 2, Index: b.Index}}})
+		},
+	}, {
+		name: "two of three are catching up after reboots", shape: []int{1, 1, 1}, health: "healthy", tolerance: 1,
+		do: func(b *admintest.Boundary) {
+			b.AcceptOn(1, 1, 2)
+			b.AcceptOn(1, 1, 3)
+			rebooted := working(1)
+			rebooted.Refill = api.Refill{Missing: 1, Counting: true}
+			b.Reported = byMember{2: rebooted, 3: rebooted}
+		},
 	}, {
 		name: "the witness is small", shape: pair, health: "healthy", tolerance: 1,
 		do:  func(b *admintest.Boundary) { reportWitnessSpace(b, 5) },

@@ -100,6 +100,9 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		} else {
 			doc.RecipientsDone++
 		}
+		if r.State == tables.Failed || r.State == tables.Expired || r.State == tables.Undelivered {
+			doc.RecipientsFailed++
+		}
 		if r.Reply != nil && r.State != tables.Delivered && r.State != tables.Relayed {
 			doc.Reason = r.Reply.String()
 		}

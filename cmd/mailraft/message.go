@@ -68,18 +68,24 @@ var messageListing = listing[api.Message]{
 		if m.NextAttempt != 0 && !isSuspended {
 			next = formatDue(now, m.NextAttempt)
 		}
-		recipients := fmt.Sprintf("%d/%d", m.RecipientsDone, m.RecipientsTotal)
-		state := string(m.State)
-		// m was created by a resubmit request. Label it, or it would look like
-		// a duplicate of the original.
-		if m.Request != "" {
-			state += " (resubmitted)"
-		}
+		recipients := fmt.Sprintf("%d/%d", m.RecipientsDone-m.RecipientsFailed, m.RecipientsTotal)
 		return cells{
-			m.ID, state, formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
+			m.ID, formatMessageState(m), formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
 			recipients, truncateText(m.FirstRecipient, 40), next, joinLines(m.Reason),
 		}
 	},
+}
+
+// formatMessageState returns m's state, labeled so that a resubmission doesn't
+// look like a duplicate, or bounced mail like delivered mail.
+func formatMessageState(m api.Message) string {
+	switch {
+	case m.Request != "":
+		return fmt.Sprintf("%s (resubmitted)", m.State)
+	case m.RecipientsFailed > 0:
+		return fmt.Sprintf("%s (%d bounced)", m.State, m.RecipientsFailed)
+	}
+	return string(m.State)
 }
 
 // listMessages implements "message list". Here and in the other commands,

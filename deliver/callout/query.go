@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"mailraft/deliver"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
@@ -47,24 +48,17 @@ const (
 // also a soft limit on cached queries (see evictIfFull).
 const maxCacheSize = 10_000
 
-// unrelatedStatuses lists the prefixes of enhanced status codes (RFC 3463),
-// without the class, that don't indicate whether a recipient exists. In order,
-// they cover the sender (two codes), a full mailbox, message size, the mail
-// system, the protocol, the content, and security or policy.
-var unrelatedStatuses = []string{"1.7", "1.8", "2.2", "2.3", "3.", "5.", "6.", "7."}
-
 // interpret returns what r says about the recipient. Only replies 550 to 554
 // can mean that it's missing, and only if they aren't about something else.
 func interpret(r mail.Reply) result {
-	_, status, _ := strings.Cut(r.Enhanced, ".")
 	switch {
 	case r.Code/100 == 2:
 		return exists
 	case r.Code < 550 || r.Code > 554:
 		return inconclusive
-	case r.Code == 552 && status == "": // exceeded storage allocation (RFC 5321 §4.2.2)
+	case r.Code == 552 && r.Enhanced == "": // exceeded storage allocation (RFC 5321 §4.2.2)
 		return inconclusive
-	case slices.ContainsFunc(unrelatedStatuses, func(reason string) bool { return strings.HasPrefix(status, reason) }):
+	case deliver.IsUnrelatedToRecipient(r):
 		return inconclusive
 	}
 	return missing

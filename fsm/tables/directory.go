@@ -62,6 +62,12 @@ func (t Tables) DSNDirectory() directory.Lookup {
 	return t
 }
 
+// HasBounceRoute reports whether DSNs can reach senders in other domains.
+func (t Tables) HasBounceRoute() bool {
+	route, exists := t.DSNDirectory().Domain(directory.DefaultRoute)
+	return exists && route.Kind == directory.Relay
+}
+
 // StoredDomain is like Domain, but doesn't apply settings inherited from the database.
 func (t Tables) StoredDomain(name string) (directory.Domain, bool) {
 	return load[directory.Domain](t, directoryKey(dirDomain).Text(name))
