@@ -87,11 +87,14 @@ func (d *Deliverer) mailboxLoad() (running map[string]int, mayBeLocked map[strin
 		if f.transportReturned || f.job.Destination.Database == "" {
 			continue
 		}
-		isStalled := len(f.job.Recipients) > 1 && time.Since(f.startedLocalClock) > stallThreshold
+		isStalled := time.Since(f.startedLocalClock) > stallThreshold
 		for _, r := range f.job.Recipients {
 			running[r.Address]++
-			if isStalled {
+			switch {
+			case isStalled && len(f.job.Recipients) > 1:
 				stalled[r.Address]++
+			case isStalled && !f.circuit.responsive:
+				running[r.Address] += MaxMailboxConcurrency // make it busy, so that the next probe is for another mailbox
 			}
 		}
 	}
