@@ -100,11 +100,15 @@ func (s *Store) Verify(id mail.ContentID) error {
 	if err != nil {
 		return err
 	}
+	return r.verifyAndClose()
+}
+
+func (r *Reader) verifyAndClose() error {
 	defer r.Close()
 	if err := r.loadPart(0); err != nil { // an empty blob has a record too, but Read would return EOF without verifying it
 		return err
 	}
-	_, err = io.Copy(io.Discard, r) // reading the data verifies its checksums
+	_, err := io.Copy(io.Discard, r) // reading the data verifies its checksums
 	return err
 }
 

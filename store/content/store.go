@@ -375,22 +375,29 @@ func (s *Store) Invalidate(d *Damage) bool {
 // invalidation and returns true. It returns false for a blob that wasn't
 // invalidated.
 func (s *Store) Revalidate(id mail.ContentID) bool {
-	s.mu.Lock()
-	// Lift the invalidation first, or Verify wouldn't find the blob.
+	s.mu.RLock()
 	was, ok := s.newestCorrupt[id]
-	delete(s.newestCorrupt, id)
-	s.mu.Unlock()
-	if !ok || s.Verify(id) == nil {
-		return ok
+	s.mu.RUnlock()
+	if !ok {
+		return false
 	}
+
+	// The blob stays invalid while we read it, or Stat would report it as stored.
+	e, indexedIn, err := s.findInstance(id, 0 /* all segments */, nil /* cache */, true /* includeInvalid */)
+	if err != nil {
+		return false
+	}
+	if r, err := s.openEntry(e, indexedIn); err != nil || r.verifyAndClose() != nil {
+		return false
+	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// The blob still can't be read. Restore the invalidation, unless Invalidate
-	// has recorded a newer one in the meantime.
-	if s.newestCorrupt[id].before(was) {
-		s.newestCorrupt[id] = was
+	if s.newestCorrupt[id] != was { // a newer instance turned out to be corrupt too
+		return false
 	}
-	return false
+	delete(s.newestCorrupt, id)
+	return true
 }
 
 // NewestSegment returns the number of the newest segment, or 0 if there hasn't

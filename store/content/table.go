@@ -131,10 +131,16 @@ func (s *Store) find(id mail.ContentID) (entry, segmentID, error) {
 // number, so 0 searches them all. If it encounters a corrupt index, it rebuilds
 // the index and starts over. cache may be nil.
 func (s *Store) findAfterSegment(id mail.ContentID, number uint32, cache blockCache) (entry, segmentID, error) {
+	return s.findInstance(id, number, cache, false /* includeInvalid */)
+}
+
+// findInstance is like findAfterSegment, but can also return an instance that
+// has been invalidated.
+func (s *Store) findInstance(id mail.ContentID, number uint32, cache blockCache, includeInvalid bool) (entry, segmentID, error) {
 	for {
 		v := s.newBlobView(id)
 		lastIgnored := position{segment: number, offset: math.MaxUint32}
-		if v.cutoff.before(lastIgnored) {
+		if includeInvalid || v.cutoff.before(lastIgnored) {
 			v.cutoff = lastIgnored
 		}
 		// Try the open segment first. Sweeps keep the chunks of any blob that
