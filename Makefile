@@ -115,7 +115,7 @@ sim:
 
 ## Run sim for SOAKTIME=1h, then growth with five million messages. Takes hours and 75 GB.
 soak:
-	SIM_TIME=$(SOAKTIME) SIM_ROUNDS=20 SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$|TestScenarios$$|TestHostFaults$$|TestCorruptionStorms' ./simulation
+	SIM_TIME=$(SOAKTIME) SIM_ROUNDS=20 SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$|TestScenarios$$|TestHostFaults$$|TestCorruptionStorms|TestLostContentStorms' ./simulation
 	$(MAKE) growth HELD=$(HELD),5000000
 
 ##@ Integration tests (require root)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"mailraft/cluster/replica"
+	"mailraft/fsm/tables"
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
@@ -17,10 +18,10 @@ import (
 //
 // The scan (scan.go) adds an item to Repairer.missing for each missing content
 // ID. Unless it's being fetched, the item is also in one of two queues.
-// activeQueue holds content for undelivered messages, which is fetched first
-// and at full speed. finishedQueue holds content for delivered messages, which
-// is only kept in case they must be delivered again. It's rate limited so that
-// it doesn't slow down new mail.
+// activeQueue holds content for undelivered messages and replacements for
+// corrupt content, which are fetched first and at full speed. finishedQueue
+// holds content for delivered messages, which is only kept in case they must be
+// delivered again. It's rate limited so that it doesn't slow down new mail.
 //
 // Failed fetches are retried with exponential backoff. From its first failure,
 // an item counts as "unavailable". If every other member repeatedly reports not
@@ -33,16 +34,18 @@ type missingContent struct {
 	message mail.ID // oldest message that uses the content; zero if unknown
 	// active is set if an undelivered message needs the content. The scan may
 	// set it later, under Repairer.mu, and move the item to activeQueue.
-	active       bool
-	corrupt      bool      // we had the content, but it was corrupt
-	isMarkedLost bool      // set by enqueueLost; a failed fetch isn't retried, and Repairer.Complete ignores the item
-	holderCount  int       // members listed as having it; the scan sorts finishedQueue by fewest first
-	delayStart   time.Time // start of the delay before the next attempt; zero for no delay
-	tries        int       // failed attempts; if nonzero, the item is counted in Repairer.unavailable
+	active      bool
+	holderCount int       // members listed as having it; the scan sorts finishedQueue by fewest first
+	delayStart  time.Time // start of the delay before the next attempt; zero for no delay
+	tries       int       // failed attempts; if nonzero, the item is counted in Repairer.unavailable
 	// notFoundStreak counts consecutive attempts in which every other member
 	// reported not having the content. At lostThreshold, runMarkLost marks it
 	// as lost.
 	notFoundStreak int
+}
+
+func newMissingContent(m *tables.Message) *missingContent {
+	return &missingContent{content: m.Content, message: m.ID, active: m.Active(), holderCount: len(m.Holders)}
 }
 
 const (
@@ -56,13 +59,13 @@ const (
 	fetchTimeout = 5 * time.Minute
 	// The scan pauses at these limits, since finding more missing content would
 	// only waste memory.
-	maxQueued      = 2000    // items not yet attempted; doubled when scanning new messages
+	maxQueued      = 2000    // items not yet attempted; higher when scanning new messages
 	maxUnavailable = 100_000 // items that have failed at least once
 )
 
 // enqueueCorrupt queues a fetch to replace corrupt local content, unless the
 // content is no longer needed or is already queued. We don't know which
-// messages use the content, so we assume that one of them is undelivered.
+// messages use the content, so it takes a rescan to find out.
 func (r *Repairer) enqueueCorrupt(id mail.ContentID) {
 	v := r.State.View()
 	c, ok := v.LookupContent(id)
@@ -71,8 +74,32 @@ func (r *Repairer) enqueueCorrupt(id mail.ContentID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if ok && r.missing[id] == nil {
-		r.counts.Damaged++
-		r.enqueue(&missingContent{content: c, active: true, corrupt: true})
+		if !r.corrupt[id] {
+			r.counts.Damaged++
+		}
+		r.corrupt[id] = true
+		r.enqueue(&missingContent{content: c})
+	}
+	r.Rescan()
+}
+
+// recordIntact counts the content as repaired if it was corrupt.
+func (r *Repairer) recordIntact(id mail.ContentID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.corrupt[id] {
+		delete(r.corrupt, id)
+		r.counts.Repaired++
+		r.Logger.Info("repaired corrupt content", "content", id.String())
+	}
+}
+
+// forget removes item from r.missing. If it's still queued, it gets one last
+// attempt. r.mu must be held.
+func (r *Repairer) forget(item *missingContent) {
+	delete(r.missing, item.content.ID)
+	if item.tries > 0 {
+		r.unavailable--
 	}
 }
 
@@ -80,7 +107,7 @@ func (r *Repairer) enqueueCorrupt(id mail.ContentID) {
 // must be held.
 func (r *Repairer) enqueue(item *missingContent) {
 	r.missing[item.content.ID] = item
-	if item.active {
+	if item.active || r.corrupt[item.content.ID] {
 		r.activeQueue = append(r.activeQueue, item)
 	} else {
 		r.finishedQueue = append(r.finishedQueue, item)
@@ -93,6 +120,14 @@ func (r *Repairer) hasTooManyFetches(limit int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.missing)-r.unavailable >= limit || r.unavailable >= maxUnavailable
+}
+
+// hasTooManyActiveFetches is like hasTooManyFetches, but only counts
+// activeQueue, so that delivered mail can't hold up undelivered mail.
+func (r *Repairer) hasTooManyActiveFetches(limit int) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.activeQueue) >= limit+min(r.unavailable, maxUnavailable)
 }
 
 // dequeue removes and returns the first item that is ready to be fetched, or
@@ -113,19 +148,19 @@ func (r *Repairer) dequeue() *missingContent {
 	return nil
 }
 
-func (r *Repairer) isActive(item *missingContent) bool {
+func (r *Repairer) isUrgent(item *missingContent) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return item.active
+	return item.active || r.corrupt[item.content.ID]
 }
 
 // runFetcher fetches queued content, one item at a time, until the member
 // stops. Start runs maxFetches of these concurrently.
 func (r *Repairer) runFetcher() {
 	for item := r.awaitNext(); item != nil; item = r.awaitNext() {
-		// Active items bypass the rate limit. wait only returns false if the
+		// Urgent items bypass the rate limit. wait only returns false if the
 		// member is stopping.
-		if r.isActive(item) || r.limiter.wait(r.ctx, item.content.Size) {
+		if r.isUrgent(item) || r.limiter.wait(r.ctx, item.content.Size) {
 			r.fetchOne(item)
 		}
 	}
@@ -152,8 +187,8 @@ func (r *Repairer) awaitNext() *missingContent {
 func (r *Repairer) fetchOne(item *missingContent) {
 	id := item.content.ID
 	_, isLocal := r.Content.Stat(id) // the upload may have finished by now
-	if !isLocal && item.corrupt && item.tries > 0 {
-		// No other member could supply a replacement. Check our own copy again
+	if !isLocal && item.tries > 0 {
+		// No other member could supply it. If we have a corrupt copy, reread it
 		// in case the read error was transient.
 		isLocal = r.Content.Revalidate(id)
 	}
@@ -164,6 +199,9 @@ func (r *Repairer) fetchOne(item *missingContent) {
 	// here, so we call it either way. isLocal only keeps that case from being
 	// counted as a fetch.
 	err := r.peers.Pull(ctx, item.content)
+	if err == nil {
+		r.recordIntact(id)
+	}
 
 	v := r.State.View()
 	_, wanted := v.LookupContent(id) // false if its last message has since been deleted
@@ -177,19 +215,12 @@ func (r *Repairer) fetchOne(item *missingContent) {
 		// The survey estimates how much content is still missing.
 		r.survey.recordFetch(item.message, item.content.Size)
 	}
-	if err == nil && item.corrupt { // even if a delivery attempt fetched the replacement before we did
-		r.counts.Repaired++
-		r.Logger.Info("repaired corrupt content", "content", id.String(), "bytes", item.content.Size)
-	}
 
-	// Forget the item if we have the content, no longer need it, or it's marked
-	// as lost. If another member later finds lost content, enqueueLost will
-	// queue a new item for it.
-	if err == nil || !wanted || item.isMarkedLost {
-		delete(r.missing, id)
-		if item.tries > 0 {
-			r.unavailable--
-		}
+	if r.missing[id] != item { // given up in the meantime
+		return
+	}
+	if err == nil || !wanted {
+		r.forget(item)
 		return
 	}
 

@@ -137,10 +137,7 @@ type Repairer struct {
 	limiter             rateLimiter   // enforces FetchRate
 	pollerLock          chan struct{} // held by the one idle fetcher that polls the queues, so the rest can sleep
 	scan                scan          // owned by runScan
-	// nextLost is where runRediscoverLost, which owns it, resumes searching our disk
-	// for content that was marked as lost.
-	nextLost mail.ID
-	scrub    *scrub
+	scrub               *scrub
 	// backupPins holds the views that backups are reading, whose content the
 	// sweep must not delete.
 	backupPins pins
@@ -148,6 +145,7 @@ type Repairer struct {
 	mu sync.Mutex
 	// The remaining fields are guarded by mu.
 	missing     map[mail.ContentID]*missingContent // both queued and in-flight fetches
+	corrupt     map[mail.ContentID]bool            // content found to be corrupt and not repaired since
 	activeQueue []*missingContent                  // content of undelivered messages
 	// finishedQueue is for delivered messages, which are kept in case they must
 	// be delivered again.
@@ -165,6 +163,7 @@ func New(ctx context.Context, c Config) *Repairer {
 		Config:     c,
 		ctx:        ctx,
 		missing:    map[mail.ContentID]*missingContent{},
+		corrupt:    map[mail.ContentID]bool{},
 		limiter:    rateLimiter{rate: c.FetchRate},
 		pollerLock: make(chan struct{}, 1),
 	}
@@ -182,7 +181,7 @@ func (r *Repairer) Start(peers Peers, p Proposer, spawn func(func())) {
 	for range maxFetches {
 		spawn(r.runFetcher)
 	}
-	for _, work := range []func(){r.runScan, r.scrub.run, r.runSweeps, r.runRediscoverLost, r.runMarkLost} {
+	for _, work := range []func(){r.runScan, r.scrub.run, r.runSweeps, r.runCheckLost, r.runMarkLost} {
 		spawn(work)
 	}
 }
@@ -192,7 +191,7 @@ func (r *Repairer) Checked() int64 { return r.checked.Load() }
 
 // Complete returns two Raft log indexes. Of the messages accepted up to and
 // including index all, this member has the content of every one that it's
-// responsible for, except those marked as lost. active makes the same promise
+// responsible for, except those that are lost. active makes the same promise
 // for undelivered messages only, and is never less than all.
 //
 // The indexes can decrease. In particular, they drop to 0 when a rescan starts.

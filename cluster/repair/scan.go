@@ -160,16 +160,15 @@ func (r *Repairer) scanSome() (more bool) {
 	// The scan pauses when maxQueued items are waiting to be fetched, but new
 	// messages get twice that limit. Otherwise a large backlog would keep the
 	// fetch queues full and stop us from checking new mail.
-	if r.hasTooManyFetches(2 * maxQueued) {
+	if r.hasTooManyActiveFetches(2 * maxQueued) {
 		return false
 	}
 	if r.scanNew() {
 		return true
 	}
 
-	queuesHaveRoom := !r.hasTooManyFetches(maxQueued)
 	switch {
-	case queuesHaveRoom && !r.scan.active.done:
+	case !r.scan.active.done && !r.hasTooManyActiveFetches(maxQueued):
 		r.scanActive()
 		return true
 	case r.HasKnownCorruption:
@@ -178,7 +177,7 @@ func (r *Repairer) scanSome() (more bool) {
 		r.updateComplete() // publish activeCompleteTo now, since the precheck can be slow
 		r.precheckBacklog()
 	}
-	return queuesHaveRoom && r.scanBacklog()
+	return !r.hasTooManyFetches(maxQueued) && r.scanBacklog()
 }
 
 // scanNew checks a batch of messages accepted since the previous call, and
@@ -198,7 +197,15 @@ func (r *Repairer) scanNew() (more bool) {
 			return true
 		}
 		r.scan.next = nextID(id)
-		if item := r.missingContentOf(v, contents, id, placement); item != nil {
+		switch item := r.missingContentOf(v, contents, id, placement); {
+		case item == nil:
+		// After an outage, all the mail that we missed looks new. Leave the
+		// delivered part to scanBacklog, so that we reach the undelivered part.
+		// The limit exceeds what scanBacklog itself queues, or we'd keep making
+		// it start over.
+		case !item.active && r.hasTooManyFetches(3*maxQueued):
+			r.scan.backlogEnd = r.scan.next
+		default:
 			item.delayStart = time.Now() // delay the fetch in case the upload is still in progress
 			r.addMissing([]*missingContent{item})
 		}
@@ -241,7 +248,7 @@ func (r *Repairer) scanBacklog() (more bool) {
 
 // missingContentOf returns an item to fetch if this member should have message
 // id's content but doesn't, and nil otherwise. contents is the content store
-// with a short-lived cache. Messages marked as lost are left to checkLost.
+// with a short-lived cache.
 func (r *Repairer) missingContentOf(v *tables.View, contents *content.Lookup, id mail.ID, placement tables.Placement) *missingContent {
 	r.checked.Add(1)
 	if !r.mustStore(placement) {
@@ -251,7 +258,7 @@ func (r *Repairer) missingContentOf(v *tables.View, contents *content.Lookup, id
 		return nil
 	}
 	m, ok := v.Message(id)
-	if !ok || m.ContentLost {
+	if !ok || isGivenUp(v, m) {
 		return nil
 	}
 	// If the message was accepted before this process started (at r.startIndex)
@@ -263,7 +270,7 @@ func (r *Repairer) missingContentOf(v *tables.View, contents *content.Lookup, id
 	if wasStored && !r.hasReportedVanished.Swap(true) {
 		r.scrub.recordCorruption(fmt.Errorf("previously stored content of %s is missing", id))
 	}
-	return &missingContent{content: placement.Content, message: id, active: m.Active(), holderCount: len(m.Holders)}
+	return newMissingContent(m)
 }
 
 // addMissing queues the items in found, merging any that are already known. It
@@ -286,12 +293,15 @@ func (r *Repairer) addMissing(found []*missingContent) {
 		// Several messages share this content. Track the oldest, since that's
 		// the one that limits completeTo, and move the item to the active queue
 		// if any of them is undelivered.
-		if item.message.Index() < old.message.Index() {
+		if old.message.IsZero() || item.message.Index() < old.message.Index() {
 			old.message = item.message
 		}
-		old.active = old.active || item.active
+		if old.active || !item.active {
+			continue
+		}
+		old.active = true
 		i := slices.Index(r.finishedQueue, old) // -1 while it's being fetched
-		if i >= 0 && old.active {
+		if i >= 0 {
 			r.finishedQueue = slices.Delete(r.finishedQueue, i, i+1)
 			r.activeQueue = append(r.activeQueue, old)
 		}
@@ -317,9 +327,6 @@ func (r *Repairer) updateComplete() {
 
 	r.mu.Lock()
 	for _, item := range r.missing {
-		if item.isMarkedLost { // checkLost's retries of lost content mustn't hold back the indexes
-			continue
-		}
 		completeTo = min(completeTo, indexBefore(item.message))
 		if item.active {
 			activeCompleteTo = min(activeCompleteTo, indexBefore(item.message))

@@ -93,8 +93,10 @@ func (w *world) checkTime() {
 // watchStates periodically compares the members' state hashes with each other,
 // and the state with their disks, until stop is closed.
 func (w *world) watchStates(stop <-chan struct{}) {
+	var claims falseClaims
 	for !sleep(stop, 5*time.Second) {
 		w.checkPlacement()
+		claims = w.checkAllMail(claims)
 		if a, err := w.propose(command.KindMark, command.Mark{}); err == nil {
 			sleep(stop, 2*time.Second)
 			w.compareHashes(a.Index)

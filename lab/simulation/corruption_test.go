@@ -1,19 +1,25 @@
 package simulation
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"io"
 	"net"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 
 	"mailraft/cluster/pki"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
 	"mailraft/lab/shape"
 	"mailraft/member/datadir"
 	"mailraft/member/peering"
@@ -297,4 +303,118 @@ func (c *corruptionWorld) storm() error {
 		time.Sleep(c.randomDuration(0, 20*time.Second))
 	}
 	return nil
+}
+
+// TestLostContentStorms repeatedly corrupts every copy of a message, and makes
+// one readable again while the other members may be unable to fetch it.
+// SIM_ROUNDS sets the number of seeds.
+func TestLostContentStorms(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates several minutes of traffic")
+	}
+	shapes := []shape.Topology{shape.Three, shape.Pair}
+	first := envInt(t, "SIM_FIRST", 1)
+	for seed := first; seed < first+envInt(t, "SIM_ROUNDS", 2); seed++ {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			runWithCorruption(t, seed, shapes[seed%2], false, (*corruptionWorld).loseAndFindContent)
+		})
+	}
+}
+
+func (c *corruptionWorld) loseAndFindContent() error {
+	if _, err := c.propose(command.KindConfigure, command.Configure{Set: map[string]string{"safety-net-hold-time": "2d"}}); err != nil {
+		return err
+	}
+
+	const intact, corrupt = "<lost@simulation>", "<LOST@simulation>"
+	s := &submission{messageID: intact, rcpts: []string{"user@example.test"}}
+	time.Sleep(reconnectTime)
+	if err := c.machines[0].sendOnce(s); err != nil {
+		return err
+	}
+	time.Sleep(fetchTime)
+
+	stop := make(chan struct{})
+	defer close(stop)
+	c.tasks.Go(func() {
+		var claims falseClaims
+		for !sleep(stop, 2300*time.Millisecond) { // out of step with the members' timers
+			claims = c.checkAllMail(claims)
+		}
+	})
+	awaitRow := func(what string, is func(*tables.Message) bool) error {
+		return c.waitFor(what, settleTimeout, func() bool {
+			all := true
+			c.forEachProcess(func(p *process) {
+				v := p.engine.State().View()
+				defer v.Close()
+				m, ok := v.Message(s.id)
+				all = all && ok && is(m)
+			})
+			return all
+		})
+	}
+
+	servers := c.mailMembers()
+	for range 2 {
+		for _, m := range c.machines {
+			c.replaceInSegments(m, intact, corrupt)
+		}
+		c.forEachProcess(func(p *process) { p.engine.Repair().HandleCorruption(p.engine.Content().Verify(s.content)) })
+		if err := awaitRow("the message is lost", (*tables.Message).Lost); err != nil {
+			return err
+		}
+		time.Sleep(c.randomDuration(0, 30*time.Second))
+
+		finder := servers[c.randIntN(len(servers))]
+		c.replaceInSegments(finder, corrupt, intact)
+		if c.randIntN(2) == 0 {
+			finder.kill()
+			c.restart(finder)
+		}
+		if err := awaitRow("the message is found", func(m *tables.Message) bool { return !m.Lost() }); err != nil {
+			return err
+		}
+
+		finder.kill()
+		time.Sleep(c.randomDuration(10*time.Second, 30*time.Second))
+		c.restart(finder)
+		if err := awaitRow("every server has it", func(m *tables.Message) bool { return len(m.Holders) >= len(servers) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// replaceInSegments overwrites text in m's content store with other text of the
+// same length.
+func (c *corruptionWorld) replaceInSegments(m *machine, from, to string) {
+	config, err := m.config()
+	dir := config.Path(datadir.DirContent)
+	d := m.currentDisk()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	names, listErr := d.fs.List(dir)
+	for _, name := range names {
+		if strings.HasSuffix(name, ".seg") {
+			err = errors.Join(err, replaceInFile(d.fs, d.fs.PathJoin(dir, name), from, to))
+		}
+	}
+	if err = errors.Join(err, listErr); err != nil {
+		c.violate("cannot change the content on %s: %v", m.name, err)
+	}
+}
+
+func replaceInFile(fs vfs.FS, path, from, to string) error {
+	f, err := fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	data, err := io.ReadAll(f)
+	if at := bytes.LastIndex(data, []byte(from)); err == nil && at >= 0 {
+		_, err = f.WriteAt([]byte(to), int64(at))
+	}
+	return errors.Join(err, f.Sync(), f.Close())
 }

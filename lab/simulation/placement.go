@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -205,6 +206,46 @@ func (w *world) checkPlacement() {
 			d.checkMessagePlacement(m, p, row)
 		}
 	}
+}
+
+// falseClaims counts the consecutive checks in which a process has reported
+// having all its mail while it couldn't read a message.
+type falseClaims map[claim]int
+
+type claim struct {
+	process *process
+	message mail.ID
+}
+
+// checkAllMail checks that a member that reports having all its mail can read
+// all of it, unless it's lost. Members need a moment to notice what's missing,
+// so call it every few seconds, passing the previous result.
+func (w *world) checkAllMail(previous falseClaims) falseClaims {
+	const limit = 3
+	current := falseClaims{}
+	w.forEachProcess(func(p *process) {
+		if !p.reportsAllMail() {
+			return
+		}
+		v := p.engine.State().View()
+		defer v.Close()
+		for m := range v.Messages(mail.ID{}) {
+			if !p.mustKeep(m) || m.Lost() || p.engine.Content().Verify(m.Content.ID) == nil || p.dead() {
+				continue
+			}
+			c := claim{process: p, message: m.ID}
+			if current[c] = previous[c] + 1; current[c] == limit {
+				w.violate("%s reports having all its mail, but cannot read %s", p.machine.name, m.ID)
+			}
+		}
+	})
+	return current
+}
+
+// reportsAllMail is the equivalent of api.MemberReport.HasAllMail.
+func (p *process) reportsAllMail() bool {
+	r := p.engine.Repair()
+	return p.engine.Node().Lease().Valid() && !api.Refill(r.Progress()).IsPending() && !api.Scrub(r.ScrubProgress()).IsPending()
 }
 
 func (p *process) checkRole(row *tables.Member) {
