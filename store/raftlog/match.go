@@ -78,10 +78,21 @@ func (s *Store) MatchState(index, term uint64, fromSnapshot bool) (discard, rest
 
 // Empty deletes all entries in l. Pass the same LogStore that Raft uses, so
 // that its cache is invalidated too.
+//
+// Deleting a long log in one transaction would trip the watchdog, so Empty works
+// in batches from the end. If it's interrupted, the rest of the log still lacks
+// the snapshot's last entry, and MatchState discards it again.
 func Empty(l raft.LogStore) error {
 	first, last, err := indexRange(l)
 	if err != nil || first == 0 {
 		return err
+	}
+
+	const batch = 10 * deleteBatch // larger, because no appends are waiting
+	for ; last-first >= batch; last -= batch {
+		if err := l.DeleteRange(last-batch+1, last); err != nil {
+			return err
+		}
 	}
 	return l.DeleteRange(first, last)
 }

@@ -285,3 +285,33 @@ func TestReusingAnEntryDoesNotCorruptOthers(t *testing.T) {
 		t.Errorf("entry 2 is %q", got)
 	}
 }
+
+// slowDeletes is a disk that takes time to delete each entry.
+type slowDeletes struct {
+	*disk
+	t *testing.T
+}
+
+func (d slowDeletes) DeleteRange(lo, hi uint64) error {
+	if last, _ := d.LastIndex(); hi != last {
+		d.t.Errorf("deleted %d to %d of %d; after a crash, the rest could pass for a compacted log", lo, hi, last)
+	}
+	time.Sleep(time.Duration(hi-lo+1) * writeTimeout / 20_000)
+	return d.disk.DeleteRange(lo, hi)
+}
+
+// Installing a snapshot empties the log, which must not trip the watchdog.
+func TestEmptyingALongLogIsNotFatal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := slowDeletes{disk: &disk{InmemStore: raft.NewInmemStore()}, t: t}
+		s := Guard(d, Options{Path: "x", Fatal: func(err error) { t.Error(err) }})
+		defer s.Close()
+
+		if err := errors.Join(s.StoreLogs(logs(1, 50_001)), Empty(s)); err != nil {
+			t.Fatal(err)
+		}
+		if last, err := s.LastIndex(); last != 0 || err != nil {
+			t.Errorf("the log ends at %d; error: %v", last, err)
+		}
+	})
+}
