@@ -213,11 +213,15 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 		// Nothing is decided until the local sync finishes, so keep waiting.
 		case !v.syncedLocally:
 		case hasMajority && u.r.Acceptable(u.Holders()):
-			// The content is durable. Keep waiting only if an outstanding
-			// response could still satisfy Preferred.
-			holders := u.Holders()
-			if v.unansweredPeers == 0 || stragglerWaitOver || u.r.Preferred(holders) {
+			// The content is durable. Keep waiting only if a stand-in or an
+			// outstanding response could still satisfy Preferred.
+			switch holders := u.Holders(); {
+			case stragglerWaitOver || u.r.Preferred(holders):
 				return holders, nil
+			case u.wantsStandIn():
+				resends.start(ctx, u)
+			case u.tallyVoters().unansweredPeers == 0: // recount, since a resend may have just begun
+				return u.Holders(), nil
 			}
 		case v.confirmed+v.mayConfirm < need, // too few voters are left for a majority
 			// The holders aren't Acceptable, and not even a non-voter can still

@@ -69,6 +69,13 @@ func (u *Upload) chooseStandIns() (chosen []*target) {
 	return chosen
 }
 
+// wantsStandIn reports whether the upload needs a stand-in and one is available.
+func (u *Upload) wantsStandIn() bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return len(u.chooseStandIns()) > 0
+}
+
 // markOverdue allows stand-ins to replace the peers that haven't responded yet.
 // An overdue peer still counts as a holder if it does confirm.
 func (u *Upload) markOverdue() {

@@ -320,3 +320,24 @@ func TestUploadFailsImmediatelyWithoutASecondDisk(t *testing.T) {
 		}
 	})
 }
+
+// With reject-message-on-shadow-failure=false, a message should only be left on
+// one disk if no stand-in is available.
+func TestOptionalShadowUsesAStandInForAFullPeer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tc := newTestCluster(t, 3, nil, func(c *Config) {
+			c.MinHolders = func(int) int { return 1 }
+			c.NeedsNoStandIn, c.Preferred = anyTwo, anyTwo
+		})
+		tc.mu.Lock()
+		tc.peers[2].Rank = Witness
+		tc.mu.Unlock()
+		tc.disks[1].set(func() { tc.disks[1].full = true })
+		time.Sleep(5 * time.Second)
+
+		_, _, holders, err := uploadContent(tc.replicas[0], newID(), []byte("text"), 100)
+		if err != nil || len(holders) != 2 {
+			t.Errorf("holders are %v, want this member and the witness; error: %v", holders, err)
+		}
+	})
+}
