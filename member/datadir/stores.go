@@ -42,10 +42,8 @@ type Stores struct {
 // state. fatal is called if a store fails later on, and must terminate the
 // process.
 func OpenStores(c *config.Config, log hclog.Logger, fatal func(error)) (*Stores, error) {
-	for _, dir := range []string{DirState, DirContent, DirLog} {
-		if err := MakePrivate(c.Path(dir)); err != nil {
-			return nil, err
-		}
+	if err := MakeStoresPrivate(c); err != nil {
+		return nil, err
 	}
 	s, err := OpenWithoutLog(c, vfs.Default, log, fatal)
 	if err != nil {
@@ -58,6 +56,11 @@ func OpenStores(c *config.Config, log hclog.Logger, fatal func(error)) (*Stores,
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
+}
+
+// MakeStoresPrivate calls [MakePrivate] on the directories of all three stores.
+func MakeStoresPrivate(c *config.Config) error {
+	return errors.Join(MakePrivate(c.Path(DirState)), MakePrivate(c.Path(DirContent)), MakePrivate(c.Path(DirLog)))
 }
 
 // MakePrivate creates dir if necessary and sets its mode to 0700. This is what

@@ -66,6 +66,9 @@ func Restore(c config.Config, in io.Reader, req RestoreRequest, log hclog.Logger
 	if err := clearForRestore(&c); err != nil {
 		return r, err
 	}
+	if err := datadir.MakeStoresPrivate(&c); err != nil {
+		return r, err
+	}
 
 	stores, err := datadir.OpenWithoutLog(&c, vfs.Default, log, func(err error) {
 		fmt.Fprintf(os.Stderr, "mailraft: cannot restore the backup: %v\n", err)
