@@ -29,7 +29,7 @@ func salvageCommand() *cli.Command {
 		connectedAction(oneArgument, salvageMessages),
 		append(connectionFlags(), outputFlag(outputTable, outputJSON),
 			confirmFlag("cluster", "some messages may be delivered twice"),
-			forceFlag("the state in DIR is corrupt; messages that can't be listed are abandoned"))...)
+			forceFlag("the log or state in DIR is corrupt; messages that can't be listed are abandoned"))...)
 }
 
 // salvageReport is the result of "salvage", and also its JSON output.
@@ -70,7 +70,7 @@ func salvageMessages(s *session) error {
 		return errors.Join(s.printSalvage(report), err)
 	}
 
-	if s.String("confirm") != report.Boundary || len(report.Messages) == 0 {
+	if s.String("confirm") != report.Boundary {
 		err := s.printSalvage(report)
 		if err == nil && len(report.Messages) > 0 {
 			err = exit{exitNotAllowed, fmt.Errorf("nothing was sent. Review the list, then add %s (the cluster name)",
@@ -81,7 +81,8 @@ func salvageMessages(s *session) error {
 
 	// The user has confirmed, so repeat the offer, this time not as a dry run.
 	// The cluster then records which messages it's missing, and will accept
-	// them from us.
+	// them from us. This matters even if there are none, because it keeps an
+	// older directory from resending what this one knows was delivered.
 	if _, report.Messages, err = dir.Offer(s.ctx, s.client, api.ChangeRequest{By: currentUser()}); err != nil {
 		return err
 	}
@@ -101,6 +102,10 @@ func salvageMessages(s *session) error {
 		if m.Refused == "" {
 			report.Sent++
 		}
+	}
+
+	if left := len(report.Messages) - report.Sent; err == nil && left > 0 {
+		err = fmt.Errorf("%s could not be sent; keep this directory, and try another member's", countItems(left, "message"))
 	}
 	return errors.Join(s.printSalvage(report), err)
 }

@@ -22,6 +22,11 @@ type Accept struct {
 	// Salvages identifies the original of a message rescued from an old data
 	// directory, so that it's only accepted once. See Salvage.
 	Salvages *StrandedID `cbor:"2,keyasint,omitempty"`
+	// Resolved holds a salvaged message's pending recipients. If it's set, the
+	// envelope isn't resolved again, since that could repeat a forward or reach
+	// a different person.
+	Resolved []tables.Recipient `cbor:"3,keyasint,omitempty"`
+	Origin   mail.ID            `cbor:"4,keyasint,omitzero"` // for a DSN, the message that it reports on
 }
 
 // StrandedID identifies a message on an old disk whose log has diverged from

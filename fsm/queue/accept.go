@@ -49,6 +49,11 @@ func Accept(t *tables.Tx, c command.Accept) command.Result {
 		return rejectSubmission(t, s.Content.ID, result.Rejected)
 	}
 
+	// Expanding groups may have taken a salvaged message over the recipient
+	// limit, so exempt it from that check.
+	if len(c.Resolved) > 0 {
+		s.Envelope.Recipients = []string{c.Resolved[0].Address}
+	}
 	admitted, rejection := admitSubmission(t, s, (*tables.Member).CanDeliver)
 	if rejection != nil {
 		return rejectSubmission(t, s.Content.ID, rejection)
@@ -57,8 +62,7 @@ func Accept(t *tables.Tx, c command.Accept) command.Result {
 	if stranded != nil {
 		t.DeleteStranded(stranded.Term, stranded.ID)
 	}
-	var noOrigin mail.ID
-	return command.Result{ID: createMessage(t, s, admitted, noOrigin)}
+	return command.Result{ID: createMessage(t, c, admitted)}
 }
 
 // admission holds what admitSubmission decided, for use by createMessage.
@@ -159,9 +163,10 @@ func chooseFallbackShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
 }
 
 // createMessage creates and saves the message for an admitted submission, and
-// returns its queue ID. For a DSN, origin is the message being reported on.
-// Otherwise it's zero.
-func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID) mail.ID {
+// returns its queue ID.
+func createMessage(t *tables.Tx, c command.Accept, a admission) mail.ID {
+	s := c.Submission
+
 	// e embeds the new message, which isn't stored until t.Save.
 	e := t.Create(s.Content)
 	e.Envelope, e.Trace = s.Envelope, s.Trace
@@ -169,26 +174,17 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	e.Primary, e.Shadow = s.Primary, a.shadow
 	e.Holders, e.Risks = s.Holders, a.risks
 	e.Shard = t.Settings().Member(s.Primary).Shard
-	e.Origin = origin
+	e.Origin = c.Origin
 
 	e.RecordEventBy(s.Primary, t.Now(), tables.EventReceive, describeClient(s.Trace))
 	RecordShadowEvents(t, e.Message)
 	ReopenDrain(t, a.shadow) // if the shadow server was drained, it now has mail to move again
 	addFilterResults(t, e.Message, s)
 
-	var lookup directory.Lookup = t.Tables
-	relay := s.Envelope.Relay
-	if !origin.IsZero() { // our own DSNs may be relayed to any address, through notice-next-hop if it's set
-		lookup, relay = t.DSNDirectory(), true
-	}
-	// One log entry expands at most RecipientsPerRow group members. The
-	// remaining groups are expanded by later entries; see expand.go.
-	resolved, pendingGroups := directory.Resolve(lookup, s.Envelope.Recipients, relay, command.RecipientsPerRow)
-	addRecipients(t, e.Message, resolved)
-	// The sender may have asked for a DSN when a group is expanded (NOTIFY=SUCCESS).
-	addExpansionDSNs(e.Message, pendingGroups)
-	if len(pendingGroups) > 0 {
-		BeginExpansion(t, e.Message, pendingGroups)
+	if len(c.Resolved) > 0 {
+		addSalvagedRecipients(t, e.Message, c.Resolved)
+	} else {
+		resolveEnvelope(t, e.Message)
 	}
 
 	// Track storage per SMTP client, so we can defer the largest clients first
@@ -196,6 +192,25 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	t.Charge(e.Trace.Client, e.ChargedBytes())
 	t.Save(e)
 	return e.ID
+}
+
+// resolveEnvelope looks up the envelope recipients of a new message in the
+// directory, and adds the results to it.
+func resolveEnvelope(t *tables.Tx, m *tables.Message) {
+	var lookup directory.Lookup = t.Tables
+	relay := m.Envelope.Relay
+	if !m.Origin.IsZero() { // our own DSNs may be relayed to any address, through notice-next-hop if it's set
+		lookup, relay = t.DSNDirectory(), true
+	}
+	// One log entry expands at most RecipientsPerRow group members. The
+	// remaining groups are expanded by later entries; see expand.go.
+	resolved, pendingGroups := directory.Resolve(lookup, m.Envelope.Recipients, relay, command.RecipientsPerRow)
+	addRecipients(t, m, resolved)
+	// The sender may have asked for a DSN when a group is expanded (NOTIFY=SUCCESS).
+	addExpansionDSNs(m, pendingGroups)
+	if len(pendingGroups) > 0 {
+		BeginExpansion(t, m, pendingGroups)
+	}
 }
 
 // describeClient describes where a message came from, for use in its history.

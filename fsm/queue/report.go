@@ -213,7 +213,7 @@ func admitDSN(t *tables.Tx, s mail.Submission) (a admission, rejection *mail.Rep
 // createDSN creates the message for a DSN about m, and records its ID in m's
 // history. a is the result of admitDSN, and includes the DSN's shadow server.
 func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) {
-	id := createMessage(t, s, a, m.ID)
+	id := createMessage(t, command.Accept{Submission: s, Origin: m.ID}, a)
 	m.RecordEventBy(s.Primary, t.Now(), tables.EventDSN, id.String())
 }
 

@@ -84,3 +84,14 @@ func StillStranded(t tables.Tables, c command.Salvage) (list []tables.Stranded) 
 	}
 	return list
 }
+
+// addSalvagedRecipients adds recipients that the old cluster resolved. Like any
+// queued recipient, each follows its mailbox or domain to its current
+// destination, or waits if the directory has none.
+func addSalvagedRecipients(t *tables.Tx, m *tables.Message, recipients []tables.Recipient) {
+	m.Recipients = recipients
+	for i := range m.Recipients {
+		m.Recipients[i].NextAttempt = t.Now()
+		rerouteRecipient(t, m, i)
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"testing"
 
+	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/mail"
 )
 
@@ -51,28 +52,13 @@ func TestSalvage(t *testing.T) {
 	var old []string
 	for _, x := range b.Members[:2] {
 		b.kill(x)
-		dir := filepath.Join(t.TempDir(), x.Name+".old")
-		for _, name := range []string{"state", "raft", "content"} {
-			if err := os.CopyFS(filepath.Join(dir, name), os.DirFS(filepath.Join(x.Dir, name))); err != nil {
-				t.Fatal(err)
-			}
-		}
-		old = append(old, dir)
+		old = append(old, copyStores(t, x, "state", "raft", "content"))
 	}
 	out, errs, code := b.runMailraft("salvage", old[0], "--socket", m.Socket)
 	if code != 69 || !strings.Contains(out, "55 messages") || !strings.Contains(errs, "no member was able to check") {
 		t.Errorf("without a running member: %d\n%s%s", code, out, errs)
 	}
-	if out, errs, code := b.runMailraft("boundary", "recover", "--config", m.Config, "--confirm", "dev"); code != 0 {
-		t.Fatalf("recover: %d\n%s%s", code, out, errs)
-	}
-	b.startMember(m)
-	b.eventually("the recovered member leads", func() error { _, err := b.Leader(b.ctx); return err })
-	if err := b.Replace(b.ctx, b.Members[0]); err != nil {
-		t.Fatal(err)
-	}
-	b.awaitVoters("m1", "m3")
-	b.eventually("the new member accepts mail", func() error { return errors.Join(b.Members[0].Ready(b.ctx), m.Ready(b.ctx)) })
+	recoverFromThird(b)
 
 	if l, code := b.salvage(old[0]); code != 77 || len(l.Messages) != 40 || l.Sent != 0 {
 		t.Errorf("without consent: code %d, %+v", code, l)
@@ -115,4 +101,84 @@ func (b *boundary) killSalvage(dir string, after int) {
 	}
 	_ = cmd.Process.Signal(syscall.SIGKILL)
 	_ = cmd.Wait()
+}
+
+// copyStores copies the named subdirectories of m's data directory to a new one.
+func copyStores(t *testing.T, m *loopback.Member, parts ...string) string {
+	dir := t.TempDir()
+	for _, name := range parts {
+		if err := os.CopyFS(filepath.Join(dir, name), os.DirFS(filepath.Join(m.Dir, name))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return dir
+}
+
+// strandMail queues five messages that m3 never sees, and then stops m2.
+func strandMail(b *boundary) {
+	b.cli("queue", "suspend", "--all")
+	b.awaitCaughtUp(b.Members[2])
+	b.kill(b.Members[2])
+	s := b.newSender(5, 1, 0)
+	s.Targets = s.Targets[:2]
+	s.Run(b.ctx)
+	b.kill(b.Members[1])
+}
+
+// recoverFromThird rebuilds the cluster from m3.
+func recoverFromThird(b *boundary) {
+	m := b.Members[2]
+	if out, errs, code := b.runMailraft("boundary", "recover", "--config", m.Config, "--confirm", "dev"); code != 0 {
+		b.t.Fatalf("recover: %d\n%s%s", code, out, errs)
+	}
+	b.startMember(m)
+	b.eventually("the recovered member leads", func() error { _, err := b.Leader(b.ctx); return err })
+	if err := b.Replace(b.ctx, b.Members[0]); err != nil {
+		b.t.Fatal(err)
+	}
+	b.awaitVoters("m1", "m3")
+	b.eventually("mail is accepted", func() error { return errors.Join(b.Members[0].Ready(b.ctx), m.Ready(b.ctx)) })
+}
+
+// Salvaging the newest directory first must prevent duplicates from an older
+// one, even if the newest has nothing left to send.
+func TestSalvageRecordsEmptyDirectory(t *testing.T) {
+	t.Parallel()
+	b := startBoundary(t, nil)
+	strandMail(b)
+	older := copyStores(t, b.Members[1], "state", "raft", "content")
+	b.startMember(b.Members[1])
+	b.eventually("delivery resumes", func() error { _, err := b.CLI(b.ctx, "queue", "resume", "--all"); return err })
+	b.eventually("the queue is empty", func() error {
+		out, err := b.CLI(b.ctx, "message", "list", "-o", "id")
+		if out != "" {
+			return errors.New(out)
+		}
+		return err
+	})
+	b.kill(b.Members[0])
+	b.kill(b.Members[1])
+	newest := copyStores(t, b.Members[0], "state", "raft", "content")
+	recoverFromThird(b)
+
+	if l, code := b.salvage(newest, "--confirm", "dev"); code != 0 || len(l.Messages) != 0 {
+		t.Fatalf("setup: newest directory: code %d, %+v", code, l)
+	}
+	if l, _ := b.salvage(older, "--confirm", "dev"); l.Sent != 0 {
+		t.Errorf("%d delivered messages were sent again", l.Sent)
+	}
+}
+
+// Salvage must not report success if it couldn't send the listed messages.
+func TestSalvageFailsIfMailIsLeft(t *testing.T) {
+	t.Parallel()
+	b := startBoundary(t, nil)
+	strandMail(b)
+	b.kill(b.Members[0])
+	dir := copyStores(t, b.Members[0], "state", "raft") // the content disk is lost
+	recoverFromThird(b)
+
+	if l, code := b.salvage(dir, "--confirm", "dev"); code == 0 {
+		t.Errorf("exit code 0 after sending %d of %d messages", l.Sent, len(l.Messages))
+	}
 }

@@ -26,7 +26,7 @@ import (
 type Archive struct {
 	State   tables.Tables  // the state with the entire log applied
 	Content *content.Store // nil if there's no content directory
-	// Damage is the first error encountered while reading State. Reads skip
+	// Damage is the first error from reading the log or State. Reads skip
 	// corrupt rows instead of failing, so callers must check Damage after
 	// reading.
 	Damage  error
@@ -37,10 +37,9 @@ type Archive struct {
 // memory, without modifying anything on disk. The caller must close the
 // archive.
 //
-// If the state database has lost commits, OpenArchive salvages what it can and
-// sets [Archive.Damage]. Otherwise it fails on the first log entry or row that
-// it can't read. It also fails if this version of mailraft doesn't support the
-// directory's layout or format.
+// If the log or state is corrupt, OpenArchive reads what it can and sets
+// [Archive.Damage]. It fails if it can't open the state at all, or if this
+// version of mailraft doesn't support the directory's layout or format.
 func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 	a := &Archive{}
 	defer func() {
@@ -102,12 +101,17 @@ func (a *Archive) openState(dir string) error {
 	}
 
 	log, unlock, err := raftlog.OpenReadOnly(filepath.Join(dir, DirLog, fileLog), recordDamage)
-	if err != nil {
+	switch {
+	case errors.Is(err, os.ErrPermission):
 		return err
+	case err != nil:
+		recordDamage(err)
+	default:
+		a.closers = append(a.closers, unlock)
 	}
-	a.closers = append(a.closers, unlock)
+
 	appliedIndex, _ := machine.Applied()
-	// If there's no log file, log is nil and there's nothing more to apply.
+	// Without a readable log, log is nil and there's nothing more to apply.
 	last := appliedIndex
 	if log != nil {
 		if last, err = log.LastIndex(); err != nil {
@@ -119,9 +123,8 @@ func (a *Archive) openState(dir string) error {
 	// uncommitted batch that release discards.
 	//
 	// a.Damage only keeps the first error. If the state opened cleanly, any
-	// error changes it, which stops the loop and is returned below. If the
-	// state was already damaged, a.Damage always equals damageAtOpen, so
-	// unreadable entries are skipped.
+	// error changes it, which stops the loop. If the state was already damaged,
+	// a.Damage always equals damageAtOpen, so unreadable entries are skipped.
 	var release func()
 	a.State, release = machine.Preview(func(yield func(*raft.Log) bool) {
 		for i := appliedIndex + 1; i <= last && a.Damage == damageAtOpen; i++ {
@@ -134,11 +137,7 @@ func (a *Archive) openState(dir string) error {
 		}
 	})
 	a.closers = append(a.closers, release)
-
-	if a.Damage == damageAtOpen {
-		return nil
-	}
-	return a.Damage
+	return nil
 }
 
 // Close closes the stores and unlocks the directory.

@@ -231,9 +231,8 @@ func (sv *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMe
 }
 
 // newEnvelope returns m's envelope restricted to the recipients at the given
-// indexes. It uses the addresses as resolved by the old cluster, so group
-// members who already have the message don't get a duplicate. If no indexes are
-// given, the envelope keeps its original recipients.
+// indexes, using the addresses as resolved by the old cluster. If no indexes
+// are given, the envelope keeps its original recipients.
 func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 	e := m.Envelope
 	e.Relay = true // permit relaying, since the old cluster already authorized it
@@ -244,9 +243,29 @@ func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 	for _, i := range recipients {
 		r := &m.Recipients[i]
 		e.Recipients = append(e.Recipients, r.Address)
-		e.DSNParams = append(e.DSNParams, m.RequestedDSN(r))
+		params := m.RequestedDSN(r)
+		if m.Request != 0 { // the sender must not hear about a resubmission
+			params.Notify = mail.NotifyNever
+		}
+		e.DSNParams = append(e.DSNParams, params)
 	}
 	return e
+}
+
+// resolvedRecipients returns m's recipients at the given indexes, without the
+// state that only applies to the old cluster's attempts and resubmit requests.
+func resolvedRecipients(m *tables.Message, indexes []int) (list []tables.Recipient) {
+	for _, i := range indexes {
+		r := m.Recipients[i]
+		r.DSNPosition = len(list) + 1 // as in newEnvelope
+		r.Resubmitted, r.IsReplicated = false, false
+		r.Attempts, r.Copy, r.Activation = 0, "", 0
+		if r.Destination() != mail.FailQueue { // otherwise Reply is the reason for the bounce
+			r.Reply, r.Remote, r.RejectionDoubt = nil, "", mail.Doubt{}
+		}
+		list = append(list, r)
+	}
+	return list
 }
 
 // Send uploads m, or just its content if m.ContentOnly is set, to a running
@@ -287,6 +306,10 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 	// The request body is an encoded Accept command followed by the content.
 	// Salvages identifies the original, so that it's only accepted once.
 	accept := command.Accept{Submission: s, Salvages: &command.StrandedID{Term: m.stranded.Term, ID: m.ID}}
+	accept.Resolved = resolvedRecipients(old, m.stranded.Recipients)
+	if old.Request == 0 { // a resubmission has an Origin too, but isn't a DSN
+		accept.Origin = old.Origin
+	}
 	head, err := tables.Enc.Marshal(accept)
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", m.ID, err)
