@@ -96,7 +96,7 @@ func (w *Watch) updateTests(ctx context.Context) {
 			testCtx, stop := context.WithCancel(ctx)
 			test := &storeTest{stop: stop, since: time.Now(), text: "no reply yet"}
 			w.tests[t.testKey()] = test
-			w.goroutines.Go(func() { w.testUntilStored(testCtx, t, test) })
+			w.goroutines.Go(func() { w.runTest(testCtx, t, test) })
 		}
 	}
 
@@ -108,36 +108,40 @@ func (w *Watch) updateTests(ctx context.Context) {
 	}
 }
 
-// testUntilStored sends test messages until the copy stores one or ctx is
-// canceled. The wait between them starts at the probe interval, and grows to an
-// eighth of the time spent testing so far, up to maxTestRetryInterval. After a
-// success, the result stands until updateTests discards the test.
-func (w *Watch) testUntilStored(ctx context.Context, t Target, test *storeTest) {
+// runTest sends test messages until ctx is canceled. While they fail, the wait
+// between them starts at the probe interval, and grows to an eighth of the time
+// spent testing so far, up to maxTestRetryInterval.
+//
+// A success stands unless the copy is still declared dead once every member has
+// had time to agree. It may have failed again before the others tested it, and
+// our outdated vote would then keep a pair from failing over.
+func (w *Watch) runTest(ctx context.Context, t Target, test *storeTest) {
+	isDeclaredDead := func(current Target) bool { return current.testKey() == t.testKey() && current.NeedsTest }
 	for start := time.Now(); ctx.Err() == nil; {
 		w.mu.Lock()
 		p := w.probers[t.Addr]
 		wait := ProbeInterval(w.failoverAfter)
 		reachable := p != nil && p.healthy
+		isOutdated := time.Since(test.lastSent) > 2*maxTestRetryInterval+w.failoverAfter && slices.ContainsFunc(w.targets, isDeclaredDead)
+		isDue := test.result != TestStored || isOutdated
 		w.mu.Unlock()
-		if reachable { // no point testing a copy that's failing its probes
-			if w.testOnce(ctx, t, test) == TestStored {
-				return
-			}
+
+		if reachable && isDue { // no point testing a copy that's failing its probes
+			w.testOnce(ctx, t, test)
 			wait = max(wait, min(time.Since(start)/8, maxTestRetryInterval))
 		}
 		await.Sleep(ctx, wait)
 	}
 }
 
-// testOnce sends one test message and records the result in test. It returns ""
-// if the result had to be discarded.
-func (w *Watch) testOnce(ctx context.Context, t Target, test *storeTest) TestResult {
+// testOnce sends one test message and records the result in test.
+func (w *Watch) testOnce(ctx context.Context, t Target, test *storeTest) {
 	sent := time.Now()
 	testCtx, cancel := context.WithTimeout(ctx, testTimeout)
 	defer cancel()
 	result, text := w.Test(testCtx, t)
 	if ctx.Err() != nil || time.Since(sent) > 2*testTimeout { // canceled, or this process was paused during the test
-		return ""
+		return
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -149,7 +153,6 @@ func (w *Watch) testOnce(ctx context.Context, t Target, test *storeTest) TestRes
 	test.result = result
 	test.text = text
 	test.lastSent = sent
-	return result
 }
 
 // addTestResult updates f with the result of t's test message, if any. It's

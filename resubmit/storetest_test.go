@@ -306,3 +306,42 @@ func TestSuspicionWithoutTestMailbox(t *testing.T) {
 		}
 	})
 }
+
+// A dead copy stores one member's test message and then fails again. With two
+// observers, that one success must not block the failover forever.
+func TestOneStoredTestDoesNotBlockFailover(t *testing.T) {
+	for name, storesOne := range map[string]bool{"control": false, "one success": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := startSite(t, "b")
+				s.change(func() {
+					s.voters = s.voters[:2]
+					s.state.Observers = s.voters
+					s.stopped["b"] = true
+				})
+				s.restartMembers()
+				s.setResult(TestRejected, "a")
+				s.deferMail(1, "anna", "bob")
+				sleep(5 * time.Minute)
+				s.expect("a, dead: a b")
+
+				if storesOne {
+					before := s.countSent("a")
+					s.setResult(TestStored, "a")
+					for i := 0; i < 1000 && s.countSent("a") == before; i++ {
+						sleep(100 * time.Millisecond)
+					}
+					s.setResult(TestRejected, "a")
+				}
+
+				s.change(func() { clear(s.stopped) })
+				for range 60 {
+					s.deferMail(1, "anna", "bob")
+					s.deferMail(2, "anna", "bob")
+					sleep(time.Minute)
+				}
+				s.expect("b, dead: a")
+			})
+		})
+	}
+}
