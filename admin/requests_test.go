@@ -2,6 +2,7 @@ package admin
 
 import (
 	"errors"
+	"fmt"
 	"net/url"
 	"slices"
 	"strings"
@@ -33,6 +34,38 @@ func TestFinishedFailoverRequestCanBeDismissed(t *testing.T) {
 	}
 	post[api.Change](t, c, "/v1/requests/cancel", nil, api.UpdateResubmitRequest{IDs: []string{"1"}})
 	if n := get[api.Status](t, c, "/v1/status").Requests.Incomplete; n != 0 {
+		t.Errorf("after the dismissal, %d requests are incomplete", n)
+	}
+}
+
+func TestStatusReportsMailHiddenByRemount(t *testing.T) {
+	b := admintest.New(t)
+	reportDisk := func(findings ...tables.Finding) {
+		report := tables.ServerReport{Findings: findings}
+		b.Must(command.KindServer, command.ServerReport{Database: "DB1", Copy: "a", Member: admintest.M1, Report: report})
+	}
+	reportDisk(tables.Finding{Kind: tables.FindingDiskMissing})
+	b.AcceptSamples()
+	reportDisk()
+
+	c := newClient(t, b)
+	cancel := func() api.Status {
+		post[api.Change](t, c, "/v1/requests/cancel", nil, api.UpdateResubmitRequest{IDs: []string{"1"}})
+		return get[api.Status](t, c, "/v1/status")
+	}
+	problems := fmt.Sprint(cancel())
+	for _, want := range []string{"after the mail disk was remounted", "request 1 could not restore", "resubmit add --unrestored 1"} {
+		if !strings.Contains(problems, want) {
+			t.Errorf("%q is missing from %s", want, problems)
+		}
+	}
+
+	post[api.AddedRequest](t, c, "/v1/requests", nil, api.CreateResubmitRequest{Unrestored: "1"})
+	advance(b, 2)
+	if r := get[api.OneRequest](t, c, "/v1/requests/2"); r.Messages == 0 {
+		t.Errorf("the suggested request sent nothing: %+v", r)
+	}
+	if n := cancel().Requests.Incomplete; n != 0 {
 		t.Errorf("after the dismissal, %d requests are incomplete", n)
 	}
 }

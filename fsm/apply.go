@@ -64,10 +64,6 @@ func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
 		if res.Rejected == nil && affectsDatabaseOutages(kind) {
 			safetynet.TrackOutages(t)
 		}
-		if res.Rejected != nil { // don't log a change that never happened
-			record = nil
-		}
-		recordEvents(t, before, record)
 	case kind&command.KindSkippable != 0:
 		// A newer version added this kind and marked it as safe to ignore.
 	default:
@@ -77,6 +73,11 @@ func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
 			l.Index, kind, command.ErrInvalidEntry))
 	}
 
+	if res.Rejected != nil || !isKnown { // don't log a change that never happened
+		record = nil
+	}
+	recordEvents(t, before, record)
+
 	if res.Rejected != nil {
 		t.Log.Trace("entry refused", "index", l.Index, "kind", kind, "reason", res.Rejected.String())
 	}
@@ -84,16 +85,15 @@ func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
 }
 
 // affectsDatabaseOutages reports whether a command of this kind can start or
-// end a mailbox database outage, during which the database's active copy is
-// down or its queue is suspended. KindRestore counts because restoring a
-// cluster from a backup suspends every queue.
+// end a mailbox database outage (see tables.Outage). KindRestore counts because
+// restoring a cluster from a backup suspends every queue.
 //
 // These outages are tracked so that the Safety Net keeps delivered mail for
 // longer. They're unrelated to the cluster outages (loss of quorum) that
 // recordQuorumOutage logs.
 func affectsDatabaseOutages(kind command.Kind) bool {
 	switch kind {
-	case command.KindHealth, command.KindActivate, command.KindDatabase, command.KindQueue, command.KindRestore:
+	case command.KindHealth, command.KindServer, command.KindActivate, command.KindDatabase, command.KindQueue, command.KindRestore:
 		return true
 	}
 	return false

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"testing"
+	"time"
 
 	"mailraft/fsm/command"
 	"mailraft/internal/mail"
@@ -56,5 +57,22 @@ func TestOnlyUnknownEntriesAreFatal(t *testing.T) {
 				t.Errorf("fatal: %v", m.fatal)
 			}
 		})
+	}
+}
+
+// An event that's left for the next entry would be lost at the end of a batch,
+// and members don't all batch the log in the same way.
+func TestSkippedEntryRecordsItsEvents(t *testing.T) {
+	m := newMachine(t)
+	m.boundary()
+	m.must(command.KindTermStart, command.TermStart{Term: 2, Leader: m1})
+	m.silent(time.Minute)
+	m.must(0xff, command.Tick{})
+	m.must(command.KindTick, command.Tick{})
+
+	batched := newMachine(t)
+	batched.f.ApplyBatch(m.log)
+	if batched.hash() != m.hash() {
+		t.Error("the state depends on batching")
 	}
 }

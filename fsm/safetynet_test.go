@@ -542,3 +542,12 @@ func (n *safetyNetFixture) params() params.Params {
 	defer v.Close()
 	return v.Params()
 }
+
+// Quarantined mail often has a forged sender, so a delay warning is backscatter.
+func TestQuarantinedMailGetsNoDelayWarning(t *testing.T) {
+	n := newDefaultPair(t)
+	n.run("accept A from=forged@example.org quarantine=virus", "advance 5h", "delays A")
+	if n.row(n.id("A")).NeedsDSN() {
+		t.Errorf("a delay warning is due:\n%s", n.run("dump due m1"))
+	}
+}

@@ -58,6 +58,12 @@ func advanceTime(t *tables.Tx, at mail.Time) {
 		b.GraceFrom, b.GraceUntil = at, at.Add(tables.GracePeriod)
 	}
 
+	// Resubmit requests need the step to find the mail that was delivered while
+	// the jump was pending.
+	if b.FollowJumpAt != 0 {
+		b.ClockStep.Noticed = b.FollowJumpAt.Add(-clockJumpDelay)
+		b.ClockStep.From, b.ClockStep.To = previous, at
+	}
 	if b.StartedAheadAt != 0 {
 		// The clocks were already far ahead when the members started, and we
 		// take this gap to be the log's time catching up with them. We can't
@@ -66,7 +72,7 @@ func advanceTime(t *tables.Tx, at mail.Time) {
 		// a full hold time (ClockStep pauses expiry) and queued mail for a full
 		// expiration timeout, starting now.
 		p := t.Params()
-		b.ClockStep = tables.ClockStep{Noticed: b.StartedAheadAt, From: previous, To: at, PausedUntil: at.Add(p.SafetyNetHoldTime)}
+		b.ClockStep.Noticed, b.ClockStep.PausedUntil = b.StartedAheadAt, at.Add(p.SafetyNetHoldTime)
 		b.GraceFrom, b.GraceUntil = at, max(b.GraceUntil, at.Add(p.MessageExpirationTimeout))
 		b.StartedAheadAt = 0
 	}

@@ -59,8 +59,8 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 
 	// Flag an administrator's request that matched nothing, since they were
 	// expecting some mail. An empty result is normal for shadow requests and
-	// for those created by activating a database copy.
-	isManual := r.Activation == 0 && r.Parent == 0
+	// automatic ones.
+	isManual := !r.IsAutomatic() && r.Parent == 0
 	if isManual && r.State == tables.RequestCompleted && !hasMatched(v, r) {
 		doc.NoMatch = true
 		doc.StateReason = "the Safety Net had no matching mail " + doc.Verb() + " in that time range"

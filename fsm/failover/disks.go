@@ -32,13 +32,15 @@ func trackDisk(t *tables.Tx, d tables.Database, last tables.ServerRecord, report
 	hasBooted := last.Report.BootID != "" && report.BootID != last.Report.BootID
 
 	since := last.DiskMissingSince
-	if isMissing || hasBooted {
+	// The disk may have gone missing before this copy was activated.
+	wasMissing := last.Report.Has(tables.FindingDiskMissing)
+	if isMissing || wasMissing || hasBooted {
 		// Unless the disk was already missing, it was last seen at the previous
 		// report. If there wasn't one, start from now.
 		since = cmp.Or(since, last.ReportedAt, t.Now())
 		// If mailboxes vanished, the report may say that they were last intact
 		// at an earlier time.
-		since = min(since, cmp.Or(report.LostSince, since))
+		since = min(since, cmp.Or(t.Settings().Boundary.ClockStep.Rewind(report.LostSince), since))
 	}
 	if isMissing || since == 0 {
 		return since
@@ -49,9 +51,16 @@ func trackDisk(t *tables.Tx, d tables.Database, last tables.ServerRecord, report
 	// d.ActivatedAt, when this copy was activated. Earlier mail went to another
 	// copy, and is covered by the activation's own resubmit request.
 	start := max(since.Add(-safetynet.Slack(t.Params(), *d.ActiveCopy())), d.ActivatedAt)
+	// After a plain boot this is only a precaution, so don't report a gap just
+	// because the server was off for longer than the hold time.
+	if !wasMissing {
+		start = max(start, safetynet.HeldSince(t.Tables, d.Name, t.Now()))
+	}
 	safetynet.AddDatabaseRequest(t, tables.Request{
-		Database: d.Name,
-		Start:    start,
+		Database:  d.Name,
+		IsRemount: true,
+		Copied:    tables.Copied{Before: since},
+		Start:     start,
 		// End is exclusive, so add 1 to include deliveries made at this instant.
 		End:    t.Now() + 1,
 		By:     activeManager,

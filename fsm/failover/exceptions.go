@@ -12,11 +12,13 @@ import (
 // One mailbox that fails to replicate shouldn't make a failover resubmit old
 // mail to everyone. A replication report can therefore list exceptions, which
 // are mailboxes that are behind the reported time. The rest are called healthy.
-// We keep three kinds of data-through time for such a copy:
+// We keep four kinds of data-through time for such a copy:
 //
 //   - Copy.DataThrough is that of the exception that's furthest behind. It's
 //     valid for every mailbox, so code that relies on it needn't know about
 //     exceptions.
+//   - Replication.EnabledThrough ignores disabled accounts. It decides whether
+//     a failover reports expired mail.
 //   - Replication.HealthyThrough is that of the healthy mailboxes. They're
 //     stored as a set of names, identified by its hash, HealthyDigest.
 //   - The first few exceptions are listed in Exceptions.Named, each with its
@@ -48,12 +50,20 @@ func applyExceptions(
 	// unknown if that exception has none, or if the run found that the copy has
 	// lost old mail (Damage). Discard any warnings, since the call above has
 	// already warned about this report.
-	if earliest := min(c.Exceptions.Earliest, healthy.DataThrough); earliest > 0 && c.Run.Damage == tables.Undamaged {
-		withoutWarnings := &databaseEdit{Database: edit.Database}
-		applyReportedTime(t, withoutWarnings, target, source, earliest)
-	} else {
-		target.DataThrough = 0
+	advance := func(previous, earliest mail.Time) mail.Time {
+		if c.Run.Damage != tables.Undamaged {
+			return 0
+		}
+		part := *target
+		part.DataThrough = previous
+		applyReportedTime(t, &databaseEdit{Database: edit.Database}, &part, source, min(earliest, healthy.DataThrough))
+		return part.DataThrough
 	}
+	if replication.Exceptions == nil {
+		replication.EnabledThrough = target.DataThrough
+	}
+	replication.EnabledThrough = advance(replication.EnabledThrough, earliestEnabled(c.Exceptions, runStart))
+	target.DataThrough = advance(target.DataThrough, max(c.Exceptions.Earliest, 0))
 
 	// Store the named exceptions. An exception's time only tells us when it
 	// last matched the source, which doesn't mean that it has all mail unless
@@ -62,6 +72,7 @@ func applyExceptions(
 	exceptions := *c.Exceptions
 	exceptions.Earliest, exceptions.Named = target.DataThrough, nil
 	for _, m := range c.Exceptions.Named[:min(len(c.Exceptions.Named), tables.MaxNamed)] {
+		m.Through = correctRunStart(t, edit.Name, target.Name, m.Through)
 		if !hasStayedActive(&edit.Database, source, m.Through) {
 			m.Through = 0
 		}
@@ -77,6 +88,29 @@ func applyExceptions(
 	if replication.HealthyDigest != c.HealthyDigest {
 		replication.HealthyDigest = c.Healthy.Digest()
 		t.PutHealthyMailboxes(edit.Name, target.Name, c.Healthy)
+	}
+}
+
+// earliestEnabled returns the time up to which a run found every enabled account
+// to be in sync, or zero if that's unknown.
+func earliestEnabled(x *tables.Exceptions, runStart mail.Time) mail.Time {
+	switch {
+	case x.Disabled == x.Count:
+		return runStart
+	case x.Disabled > 0 && len(x.Named) > 0 && !x.Named[0].Disabled: // the one furthest behind comes first
+		return x.Named[0].Through
+	}
+	return x.Earliest
+}
+
+// capExceptions lowers the times of r's mailboxes to at most limit.
+func capExceptions(r *tables.Replication, limit mail.Time) {
+	r.HealthyThrough, r.EnabledThrough = min(r.HealthyThrough, limit), min(r.EnabledThrough, limit)
+	if x := r.Exceptions; x != nil {
+		x.Earliest = min(x.Earliest, limit)
+		for i := range x.Named {
+			x.Named[i].Through = min(x.Named[i].Through, limit)
+		}
 	}
 }
 
@@ -98,7 +132,7 @@ func ResubmitStartFor(t tables.Tables, d tables.Database, name string, through, 
 	// Compute two start times: all covers every mailbox, and s, which becomes
 	// the result, only covers the healthy ones. In each, Through is the
 	// data-through time and At is where resubmission starts. The request itself
-	// starts at s.Earliest, which so far equals s.At.
+	// starts at s.Earliest.
 	all := computeStart(t, d, name, 0 /* through */, now)
 	if through == 0 {
 		through = max(replication.HealthyThrough, all.Through)
@@ -107,15 +141,16 @@ func ResubmitStartFor(t tables.Tables, d tables.Database, name string, through, 
 	s.HasExpiredException = all.BeyondSafetyNet
 
 	// A disabled account can stay behind indefinitely, long after the mail it's
-	// missing has left the Safety Net. If every exception is such an account,
-	// start no earlier than the Safety Net reaches. Otherwise every failover
-	// would report mail that it couldn't resubmit.
-	if replication.Exceptions.Disabled == replication.Exceptions.Count {
-		all.At = max(all.At, safetynet.HeldSince(t, d.Name, now))
+	// missing has left the Safety Net. Only start before the Safety Net for the
+	// sake of an enabled account. Otherwise every failover would report mail
+	// that it couldn't resubmit.
+	earliest := max(all.At, safetynet.HeldSince(t, d.Name, now))
+	if replication.Exceptions.Disabled < replication.Exceptions.Count {
+		earliest = min(earliest, computeStart(t, d, name, replication.EnabledThrough, now).Earliest)
 	}
 	// If s already starts early enough for the exceptions, one start time
 	// serves every mailbox.
-	if s.At <= all.At {
+	if s.Earliest <= earliest {
 		return s
 	}
 
@@ -124,7 +159,7 @@ func ResubmitStartFor(t tables.Tables, d tables.Database, name string, through, 
 	// is exempt from mail before its own start time, which replaces its
 	// Through. Any other address is "unlisted", and skips nothing. Naming is
 	// the server's rule for turning an address into a mailbox name.
-	s.Earliest = all.At
+	s.Earliest = earliest
 	s.Exemption = &tables.Exemption{Copy: name, Digest: replication.HealthyDigest, Before: s.At, Naming: replication.Exceptions.Naming}
 	for _, m := range replication.Exceptions.Named {
 		if m.Through != 0 {

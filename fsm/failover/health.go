@@ -6,6 +6,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -86,6 +87,7 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 	// Recompute the data-through time, which may move it backward. We record it
 	// for every copy, but it's only used for live ones.
 	if result.Healthy && activeFeedsLiveCopies(d) {
+		previous := r.DataThrough
 		r.DataThrough = activeCompleteThrough(t, d) // now, unless the active copy is itself missing mail
 		// Nothing is replicated while the active copy is down, so the others
 		// are only in sync as of the last time it was healthy, however long ago
@@ -94,6 +96,10 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 		active := slices.IndexFunc(records, func(r tables.CopyRecord) bool { return r.Copy == d.Active })
 		if active >= 0 && records[active].LastHealthy != 0 {
 			r.DataThrough = min(r.DataThrough, records[active].LastHealthy)
+		}
+		// A copy that was down can't catch up until both are up together.
+		if known && active >= 0 && records[active].LastHealthy < r.Since {
+			r.DataThrough = min(r.DataThrough, previous)
 		}
 		// A server that was reverted to a snapshot passes its health checks,
 		// but may still be missing the mail delivered since the snapshot was
@@ -104,6 +110,15 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 	}
 
 	t.PutHealth(d.Name, records)
+}
+
+// liveThrough returns the data-through time that c's health checks imply. It's
+// zero unless c is live and no replication report contradicts that.
+func liveThrough(t tables.Tables, d tables.Database, c tables.Copy) mail.Time {
+	if r := d.ReplicationOf(c.Name); !c.Live || r.IsDamaged || r.Exceptions != nil {
+		return 0
+	}
+	return t.HealthOf(d, c.Name).DataThrough
 }
 
 // activeFeedsLiveCopies reports whether mail delivered to the active copy also

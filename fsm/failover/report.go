@@ -90,9 +90,16 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		}
 
 		r := e.ReplicationOf(entry.Name)
-		if c.Run.Damage != tables.Undamaged {
-			target.DataThrough, r.Exceptions = 0, nil
+		isManual := c.Run == tables.RunState{}
+		switch {
+		case c.Run.Damage != tables.Undamaged:
+			target.DataThrough, r.Exceptions, r.IsDamaged = 0, nil, true
+		case entry.DataThrough > r.LastRunStart || isManual && entry.DataThrough != 0:
+			r.LastRunStart, r.IsDamaged = entry.DataThrough, false
+		case r.IsDamaged: // a failed run repeats the last time, which predates the damage
+			entry.DataThrough = 0
 		}
+
 		switch {
 		// Don't set a data-through time if the report has none or the copy was
 		// emptied. A rolled-back copy only gets one for its healthy mailboxes,
@@ -108,7 +115,6 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 			// exceptions are cleared. But an administrator may have supplied a
 			// time that only holds for the healthy mailboxes, so make them send
 			// the report twice before it advances the time.
-			isManual := c.Run == tables.RunState{}
 			if isManual && r.Exceptions != nil && target.DataThrough > previous {
 				target.DataThrough = previous
 				e.warnf("the data-through time of copy %s of %s was not advanced because some mailboxes were behind; "+
@@ -139,6 +145,7 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 // everything that source had at runStart. This can move the time backward,
 // which is intentional: the copy may have been restored from a backup.
 func applyReportedTime(t *tables.Tx, e *databaseEdit, target *tables.Copy, source tables.Copy, runStart mail.Time) {
+	runStart = correctRunStart(t, e.Name, target.Name, runStart)
 	if hasStayedActive(&e.Database, source, runStart) {
 		// Mail may have been resubmitted to the source after the run started,
 		// in which case the target may be missing older messages too. That's
@@ -157,12 +164,23 @@ func applyReportedTime(t *tables.Tx, e *databaseEdit, target *tables.Copy, sourc
 				target.Name, e.Name, target.DataThrough, source.Name)
 		}
 	}
-	live := t.HealthOf(e.Database, target.Name).DataThrough
-	if target.Live && runStart < live {
+	live := liveThrough(t.Tables, e.Database, *target)
+	if runStart < live {
 		e.warnf("copy %s of %s is declared live, so it is considered in sync as of %s, when it was last healthy; "+
 			"to change this, run: %s",
 			target.Name, e.Name, live, mail.ShellCommand("mailraft database copy set", e.Name, target.Name, "--replication", "none"))
 	}
+}
+
+// correctRunStart converts the reported start of a run to log time. If the
+// target's server has been reverted since, the run only counts up to the
+// snapshot, however often it's reported.
+func correctRunStart(t *tables.Tx, database, target string, runStart mail.Time) mail.Time {
+	runStart = t.Settings().Boundary.ClockStep.Rewind(runStart)
+	if revert := t.ServerOf(database, target).Revert; runStart <= revert.ReportedAt {
+		return min(runStart, revert.SnapshotAt)
+	}
+	return runStart
 }
 
 // hasStayedActive reports whether c has been the active copy continuously since
@@ -179,8 +197,8 @@ func inheritedThrough(t *tables.Tx, d tables.Database, target, source tables.Cop
 	health := t.HealthOf(d, source.Name)
 	// A live source's health checks count too, provided that it has been
 	// healthy, and there's been no activation, since before the run started.
-	if source.Live && health.Healthy && max(health.Since, d.ActivatedAt) < runStart {
-		through = max(through, health.DataThrough)
+	if health.Healthy && max(health.Since, d.ActivatedAt) < runStart {
+		through = max(through, liveThrough(t.Tables, d, source))
 	}
 	// A failover resubmits from DataThrough minus the copy's lag (deliberate
 	// replication delay) and slack (safety margin). Subtract the source's lag
@@ -287,7 +305,7 @@ func updateReplicationRecords(t *tables.Tx, d *tables.Database) {
 		}
 		if c.Name == d.Active { // reports about the active copy are ignored, so nothing else would clear these
 			r.Failures, r.Failed, r.Unseeded, r.Waiting, r.Exceptions = 0, nil, false, 0, nil
-			r.Seeding, r.StaleSubscriptions = tables.Seeding{}, 0
+			r.Seeding, r.StaleSubscriptions, r.IsDamaged = tables.Seeding{}, 0, false
 		}
 		records = append(records, r)
 	}

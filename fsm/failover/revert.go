@@ -50,14 +50,11 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 
 		// Cap the reverted copy's time. If it's the active copy, replication
 		// may already have run from it, so cap the passive copies' times too.
-		// DataThrough is only the time of the mailbox that's furthest behind.
-		// Exceptions gives the other mailboxes later times, which would escape
-		// the cap, so clear it.
 		isAffected := func(name string) bool { return name == r.Copy || r.Copy == d.Active }
 		for k := range d.Copies {
 			if x := &d.Copies[k]; isAffected(x.Name) {
 				x.DataThrough = min(x.DataThrough, snapshotAt)
-				d.ReplicationOf(x.Name).Exceptions = nil
+				capExceptions(d.ReplicationOf(x.Name), snapshotAt)
 			}
 		}
 

@@ -66,7 +66,8 @@ func NeedsDelayWarning(m *tables.Message, p *params.Params, now mail.Time) bool 
 // cutoff. It reports whether it marked any.
 func addDelayWarnings(m *tables.Message, cutoff mail.Time) (added bool) {
 	isLate := m.Active() && m.Accepted <= cutoff
-	if !isLate || m.SuppressesDSN() {
+	// Quarantined mail often has a forged sender, so a warning would be backscatter.
+	if !isLate || m.SuppressesDSN() || m.IsSuspended(tables.ByFilter) {
 		return false
 	}
 

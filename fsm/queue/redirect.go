@@ -104,6 +104,7 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 		return false
 	}
 
+	e.WasRedirected = true
 	for _, i := range from {
 		n, isOrdinary := addReplacement(t, e.Message, i, target)
 		r, to := &e.Recipients[i], &e.Recipients[n]
@@ -155,6 +156,7 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 		DelayNotified:  r.DelayNotified,
 		IsSubaddress:   r.IsSubaddress,
 		HasDomainRoute: target.HasDomainRoute,
+		KeepsDatabase:  target.Address == "",
 	}
 	if target.Address != "" {
 		to.Address, to.Detail, to.IsSubaddress = target.Address, target.Detail, target.IsSubaddress

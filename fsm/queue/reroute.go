@@ -106,7 +106,7 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 		return to, false
 	// An administrator's redirect to a database stands, even if the directory
 	// has no destination.
-	case isRedirectedToDatabase(m, i):
+	case to.KeepsDatabase:
 		return to, false
 	}
 
@@ -135,26 +135,6 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 
 func isSameAddress(a, b string) bool {
 	return a == b || directory.AddressKey(a) == directory.AddressKey(b)
-}
-
-// isRedirectedToDatabase reports whether an administrator chose recipient i's
-// database with a redirect. A redirect adds a new recipient to m and keeps the
-// replaced one. If the target was a database, both are mailboxes with the same
-// address. A redirect to an address doesn't count, since the directory still
-// determines that address's destination.
-//
-// The exception is a mailbox that's redirected to its own address while its
-// route is out of date. We don't record the kind of target, so that looks the
-// same as a redirect to the mailbox's current database.
-func isRedirectedToDatabase(m *tables.Message, i int) bool {
-	to := &m.Recipients[i]
-	for _, oldIndex := range replacedRecipients(m, i) {
-		old := &m.Recipients[oldIndex]
-		if old.Database != "" && to.Database != "" && old.Address == to.Address {
-			return true
-		}
-	}
-	return false
 }
 
 // rerouteUndelivered reroutes the recipients of unsuccessful outcomes, in case

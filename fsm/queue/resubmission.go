@@ -6,6 +6,7 @@ import (
 
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // A resubmission is a message that redelivers mail from the Safety Net on
@@ -37,13 +38,38 @@ func filterExpanded(t *tables.Tx, m *tables.Message, batch []directory.Resolved)
 	return slices.DeleteFunc(batch, func(x directory.Resolved) bool { return !r.SelectsResolved(t.Tables, x) })
 }
 
+// MarkNeeded is called when the automatic request r skips mailboxes that may
+// be missing a message, because an earlier resubmission covers them. That one
+// may have been manual or only a precaution, but its failure now has to be
+// reported. mailboxes is keyed by directory.AddressKey.
+func MarkNeeded(t *tables.Tx, r *tables.Request, origin mail.ID, mailboxes map[string]bool) {
+	for _, m := range slices.Collect(t.Resubmissions(origin)) {
+		isReliedOn := func(rc tables.Recipient) bool {
+			hasFailed := rc.State == tables.Undelivered && r.HasCreated(m)
+			return (rc.State == tables.Pending || hasFailed) && mailboxes[directory.AddressKey(rc.Address)]
+		}
+		if !slices.ContainsFunc(m.Recipients, isReliedOn) {
+			continue
+		}
+
+		e := t.OpenMessage(m.ID)
+		for i := range e.Recipients {
+			if rc := &e.Recipients[i]; isReliedOn(*rc) {
+				rc.IsNeeded, rc.IsReplicated = true, false
+				rc.Unrestored = rc.State == tables.Undelivered
+			}
+		}
+		t.Save(e)
+	}
+}
+
 // recordUnrestored is called when a resubmission to rc fails or is deleted. It
-// marks rc as Unrestored if the request was created by an activation, unless
-// the message is known to have been replicated to the new active copy anyway.
+// marks rc as Unrestored if an automatic request created it or relies on it,
+// unless the active copy is known to have the message anyway.
 func recordUnrestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
 	r := t.EditRequest(m.Request)
-	fromActivation := r != nil && r.Activation != 0
-	if !fromActivation || rc.IsReplicated {
+	isMonitored := r != nil && (r.IsAutomatic() || rc.IsNeeded)
+	if !isMonitored || rc.IsReplicated {
 		return
 	}
 

@@ -39,8 +39,9 @@
 //     which keeps it in its Shadow Safety Net in case the primary server fails.
 //   - A resubmission is a new message that a request creates to repeat
 //     deliveries. Its origin is the message that was originally accepted.
-//   - An activation's request has a nonzero Activation. A helpdesk request has
-//     OwnMail set, and may only reach one mailbox.
+//   - An activation's request has a nonzero Activation. It's automatic, as is
+//     the request after a remount, whose missing mail is tracked in the same
+//     way. A helpdesk request has OwnMail set, and may only reach one mailbox.
 //   - A shadow request is a child request (Parent != 0) that counts the mail
 //     sent on behalf of one unavailable member. Its parent, or root, does all
 //     the work.

@@ -20,13 +20,14 @@ const maxOutageRetention = 14 * params.Day
 
 // TrackOutages records the start and end of database outages. It must run after
 // every command that can suspend or resume a database's queue, change its
-// active copy, or change that copy's health.
+// active copy, or change that copy's health or disks.
 func TrackOutages(t *tables.Tx) {
 	for _, d := range slices.Collect(t.Databases()) {
 		health := t.HealthOf(d, d.Active)
 		// Since is zero if the copy's health hasn't been reported yet.
 		isDown := health.Since != 0 && !health.Healthy
-		isUnavailable := isDown || t.Settings().IsSuspended(mail.QueueDatabase.Key(d.Name))
+		isDiskMissing := t.ServerOf(d.Name, d.Active).DiskMissingSince != 0
+		isUnavailable := isDown || isDiskMissing || t.Settings().IsSuspended(mail.QueueDatabase.Key(d.Name))
 
 		switch o := &d.Outage; {
 		case isUnavailable && o.Since == 0:

@@ -294,6 +294,7 @@ func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 		End:               part.end,
 		ResubmitTo:        r.ResubmitTo,
 		Activation:        r.Activation,
+		IsRemount:         r.IsRemount,
 		AllowDuplicates:   r.AllowDuplicates,
 		Correlation:       r.Correlation,
 		Reason:            r.Reason,

@@ -149,13 +149,21 @@ func subtractInterval(gaps []tables.RequestGap, from, to mail.Time) (remaining [
 	return remaining
 }
 
-// SentThrough returns the time of the earliest delivery that a database's open
-// activation requests have yet to resubmit, or the current time if there is
-// none. The active copy can't be considered complete beyond that time.
-func SentThrough(t *tables.Tx, database string) mail.Time {
+// SentThrough returns the time of the earliest delivery that automatic requests
+// haven't resubmitted to d's active copy, or the current time if there is none.
+// The active copy can't be considered complete beyond that time. A request that
+// has ended only counts for as long as the status warns about it.
+func SentThrough(t *tables.Tx, d tables.Database) mail.Time {
 	through := t.Now()
-	for _, r := range unsentRequests(t.Tables, database) {
+	for _, r := range unsentRequests(t.Tables, d.Name) {
 		through = min(through, r.from)
+	}
+
+	for r := range tables.LoadEach(t.IncompleteRequestIDs(), t.Request) {
+		isForActiveCopy := tables.SameName(r.Database, d.Name) && r.ID >= d.Request && r.Created >= d.ActivatedAt
+		if isForActiveCopy && r.UnsentFrom != 0 && !r.Dismissed {
+			through = min(through, r.UnsentFrom)
+		}
 	}
 	return through
 }
@@ -166,12 +174,11 @@ type unsentRequest struct {
 	from mail.Time // time of the earliest unsent delivery
 }
 
-// unsentRequests returns a database's open activation requests that still have
+// unsentRequests returns a database's open automatic requests that still have
 // unsent mail.
 func unsentRequests(t tables.Tables, database string) (rs []unsentRequest) {
 	for r := range t.OpenRequests() {
-		isActivationRequest := r.Activation != 0 && r.Parent == 0 && tables.SameName(r.Database, database)
-		if !isActivationRequest {
+		if !r.IsAutomatic() || r.Parent != 0 || !tables.SameName(r.Database, database) {
 			continue
 		}
 		if from, ok := earliestUnsent(t, &r); ok {

@@ -211,6 +211,10 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 	}
 
 	c := d.decide(m, f.recipientIndexes)
+	if mailboxes := d.dependsOnPriorSends(&c); len(mailboxes) > 0 {
+		queue.MarkNeeded(t, r.Request, c.origin, mailboxes)
+	}
+
 	switch {
 	case len(c.matchedIndexes) == 0:
 		return
@@ -269,7 +273,7 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	}
 	e.Trace, e.Fields, e.Overlay = old.Trace, old.Fields, old.Overlay
 	e.Request, e.Origin = r.ID, c.origin
-	e.Recategorized = c.resolvedAgain
+	e.Recategorized, e.WasRedirected = c.resolvedAgain, old.WasRedirected
 	e.Recipients = c.recipients
 	// ContentLost stays set after a member finds the content again. It then
 	// means that only the Holders can be assumed to have it, rather than the

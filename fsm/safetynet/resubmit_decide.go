@@ -174,6 +174,8 @@ func (d *decider) decide(m *tables.Message, indexes []int) choice {
 	switch {
 	case d.request.ResubmitTo != "":
 		d.selectResubmitTo(&c)
+	case m.WasRedirected:
+		d.selectSameRecipients(&c)
 	case c.source.mustWait() && d.resolveAgain:
 		// The recipients depend on whether a Shadow Safety Net ends up sending
 		// the message, so choose them once the wait is over.
@@ -369,10 +371,9 @@ func (d *decider) selectSameRecipients(c *choice) {
 
 	for _, i := range c.matchedIndexes {
 		rc := &c.message.Recipients[i]
-		lookup := directory.ForResolved(d, rc.IsSubaddress)
-		database, ok := directory.MailboxDatabase(lookup, rc.Address)
+		database, ok := d.currentDatabase(rc)
 		switch {
-		case directory.IsAlias(lookup, rc.Address):
+		case directory.IsAlias(directory.ForResolved(d, rc.IsSubaddress), rc.Address):
 			// The alias may point to a different person, and delivering to the
 			// old address would make the server create an ownerless mailbox.
 			c.aliased++
@@ -389,7 +390,7 @@ func (d *decider) selectSameRecipients(c *choice) {
 		// Either an earlier resubmission covers this mailbox, or this request
 		// has already resolved its envelope address again in
 		// selectFromEnvelope.
-		case d.hasPriorSend(c, rc.Address) || c.prior.hasHandledEnvelopeOf(rc):
+		case d.hasPriorSend(c, rc.Address) || !c.message.WasRedirected && c.prior.hasHandledEnvelopeOf(rc):
 			c.alreadySent++
 			if c.prior.recipients[directory.AddressKey(rc.Address)] == pendingInOtherRequest {
 				c.underway++
@@ -398,16 +399,28 @@ func (d *decider) selectSameRecipients(c *choice) {
 			c.selectedIndexes = append(c.selectedIndexes, i)
 			// Use the database's current name, in case it has been renamed.
 			c.addRecipient(tables.Recipient{
-				Address:      rc.Address,
-				Detail:       rc.Detail,
-				IsSubaddress: rc.IsSubaddress,
-				Original:     rc.Original,
-				Database:     database,
-				Via:          rc.Via,
-				IsReplicated: d.isReplicated(rc),
+				Address:       rc.Address,
+				Detail:        rc.Detail,
+				IsSubaddress:  rc.IsSubaddress,
+				Original:      rc.Original,
+				Database:      database,
+				Via:           rc.Via,
+				IsReplicated:  d.isReplicated(rc),
+				KeepsDatabase: rc.KeepsDatabase && tables.SameName(database, rc.Database),
 			}, d.now)
 		}
 	}
+}
+
+// currentDatabase returns the database where rc's mail now belongs, or false if
+// there is none. A redirect overrides the directory, except in a request that
+// restores particular mailboxes wherever they are.
+func (d *decider) currentDatabase(rc *tables.Recipient) (string, bool) {
+	selectsMailboxes := len(d.request.Recipients) > 0 && d.request.Database == "" && d.unrestoredBy == nil
+	if chosen, ok := d.SharedDatabase(rc.Database); ok && rc.KeepsDatabase && !selectsMailboxes {
+		return chosen.Name, true
+	}
+	return directory.MailboxDatabase(directory.ForResolved(d, rc.IsSubaddress), rc.Address)
 }
 
 // selectResubmitTo addresses the new message to the request's ResubmitTo

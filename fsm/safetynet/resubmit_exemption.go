@@ -53,9 +53,9 @@ func (d *decider) isExempt(rc *tables.Recipient) bool { return d.isCovered(d.req
 //
 // It's also true if rc is Undelivered, meaning that an earlier request failed
 // to resubmit it and has already reported that. It's always false unless the
-// request was created by an activation.
+// request is automatic.
 func (d *decider) isReplicated(rc *tables.Recipient) bool {
-	if d.request.Activation == 0 {
+	if !d.request.IsAutomatic() {
 		return false
 	}
 	copied := d.request.Copied

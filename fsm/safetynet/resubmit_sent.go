@@ -110,6 +110,19 @@ func (d *decider) hasPriorSendKey(c *choice, addressKey string) bool {
 	return c.prior.recipients[addressKey] != 0 || d.planned.has(c.origin, addressKey)
 }
 
+// dependsOnPriorSends returns the mailboxes that an automatic request skips
+// under rule 1 or 2 although they may be missing the message.
+func (d *decider) dependsOnPriorSends(c *choice) map[string]bool {
+	mailboxes := map[string]bool{}
+	for _, i := range c.matchedIndexes {
+		rc := &c.message.Recipients[i]
+		if d.request.IsAutomatic() && d.hasPriorSend(c, rc.Address) && !d.isReplicated(rc) {
+			mailboxes[directory.AddressKey(rc.Address)] = true
+		}
+	}
+	return mailboxes
+}
+
 // resubmittedIDs is a cache for checking whether a message has been resubmitted
 // before. It lasts no longer than one log entry or dry run. The scan visits
 // messages mostly in ID order, and few have been resubmitted, so one index seek

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// overdueAfter is how long an activation's request may take before its
+	// overdueAfter is how long an automatic request may take before its
 	// remaining mail counts as missing.
 	overdueAfter = time.Hour
 	// maxShortfallRows limits the number of deliveries that each call to
@@ -18,8 +18,8 @@ const (
 	maxShortfallRows = 5000
 )
 
-// Shortfall describes the mail that users may be missing after a database copy
-// was activated, because the activation's resubmit request couldn't restore it.
+// Shortfall describes the mail that users may be missing after an activation or
+// a remount, because the automatic resubmit request couldn't restore it.
 // Senders don't get a bounce for this mail, so the status has to alert the
 // administrator.
 //
@@ -45,12 +45,17 @@ func (s Shortfall) Exists() bool {
 	return s.IsPartial || s.Failed+s.Unsent+s.Queued+len(s.Gaps)+len(s.Aliases) > 0
 }
 
-// ComputeShortfall returns the combined shortfall of an activation's request
-// and its shadow requests. It returns the zero value for any other kind of
-// request, or if the warning has been dismissed. Open requests are included,
-// because a single full mailbox can keep one open for days.
+// isMonitored reports whether r can have a shortfall. A manual request only
+// does if it failed to deliver mail that an automatic one relied on.
+func isMonitored(t tables.Tables, r *tables.Request) bool {
+	return r.Parent == 0 && (r.IsAutomatic() || slices.Contains(slices.Collect(t.IncompleteRequestIDs()), r.ID))
+}
+
+// ComputeShortfall returns the combined shortfall of a request and its shadow
+// requests, or the zero value if the warning has been dismissed. Open requests
+// are included, because a single full mailbox can keep one open for days.
 func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Shortfall) {
-	if root.Activation == 0 || root.Parent != 0 || root.Dismissed {
+	if !isMonitored(t, &root) || root.Dismissed {
 		return s
 	}
 
@@ -60,15 +65,19 @@ func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Sh
 		// Unrestored counts the failed resubmissions, and Awaited the pending
 		// ones. Both leave out mail that the copy is known to have.
 		s.Failed += r.Counts.Unrestored
+		if r.Counts.Unrestored > 0 {
+			s.addFailed(t, r.ID, mailboxes)
+		}
+		if !root.IsAutomatic() {
+			continue
+		}
+
 		// Drop the parts of the gaps before Copied.Before, since every mailbox
 		// on the copy has the mail delivered until then.
 		s.Gaps = append(s.Gaps, subtractInterval(r.Gaps, 0, root.Copied.Before)...)
 		s.Aliases = append(s.Aliases, r.Aliases...)
 		if isOverdue {
 			s.Queued += r.Counts.Awaited
-		}
-		if r.Counts.Unrestored > 0 {
-			s.addFailed(t, r.ID, mailboxes)
 		}
 	}
 
@@ -77,7 +86,7 @@ func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Sh
 	// set when a request ends. If root has stalled, meaning that it's overdue
 	// or suspended with mail left to send, set the field in our copy as if it
 	// had just ended.
-	if MayStillSend(&root) && (isOverdue || root.State == tables.RequestSuspended) {
+	if root.IsAutomatic() && MayStillSend(&root) && (isOverdue || root.State == tables.RequestSuspended) {
 		root.UnsentFrom, _ = earliestUnsent(t, &root)
 	}
 	if root.UnsentFrom != 0 {

@@ -12,8 +12,8 @@ import (
 )
 
 // This file determines which deliveries are unrestored, meaning that users may
-// still be missing them after a failover. That happens if the activation's
-// resubmit request:
+// still be missing them after a failover or remount. That happens if the
+// automatic resubmit request:
 //
 //   - resubmitted the message, but the delivery failed (Recipient.Unrestored),
 //   - ended with mail still unsent, starting at Request.UnsentFrom, for example
@@ -28,8 +28,8 @@ import (
 // request has ended.
 const maxUnrestoredRetention = 30 * params.Day
 
-// An activation wraps the resubmit request created by activating a database
-// copy, and checks which deliveries that request failed to restore. It embeds
+// An activation wraps a monitored resubmit request, usually that of a
+// failover, and checks which deliveries that request failed to restore. It embeds
 // the request's decider, so that it selects deliveries by the same rules as the
 // request did. The decider embeds tables.Tables, so an activation also serves
 // as a directory.Lookup.
@@ -43,10 +43,10 @@ type activation struct {
 	redelivered  map[string]bool // keyed by lowercase address
 }
 
-// loadActivation returns the activation for root, which must be an activation's
-// request rather than one of its shadow requests.
+// loadActivation returns the activation for root, which must not be a shadow
+// request.
 func loadActivation(t tables.Tables, root tables.Request, now mail.Time) *activation {
-	d, _ := newDecider(t, &root, now) // can only fail for ResubmitTo or UnrestoredRequest, which activations don't set
+	d, _ := newDecider(t, &root, now) // a rejection only matters for sending
 	skippedAliases := slices.ContainsFunc(withChildren(t, root), func(r tables.Request) bool { return len(r.Aliases) > 0 })
 	return &activation{decider: d, skippedAliases: skippedAliases}
 }
@@ -69,7 +69,7 @@ func (a *activation) isMissing(m *tables.Message, i int) bool {
 	// Ignore mail that the request doesn't cover, or that the activated copy is
 	// known to have, with a safety margin (isExempt) or without one
 	// (isReplicated).
-	if !matches(a.Tables, r, m, i) || a.isExempt(rc) || a.isReplicated(rc) {
+	if !r.IsAutomatic() || !matches(a.Tables, r, m, i) || a.isExempt(rc) || a.isReplicated(rc) {
 		return false
 	}
 
@@ -85,19 +85,19 @@ func (a *activation) isMissing(m *tables.Message, i int) bool {
 	}
 	// Unsent mail doesn't count if the mailbox has since been removed or moved
 	// to another database.
-	database, _ := directory.MailboxDatabase(lookup, rc.Address)
+	database, _ := a.currentDatabase(rc)
 	return isUnsent && tables.SameName(database, rc.Database) && !a.wasResubmitted(m, rc)
 }
 
-// wasResubmitted reports whether any request has redelivered m to rc during
-// this activation or a later one. The activation's own attempts count even if
+// wasResubmitted reports whether any request has redelivered m to rc since
+// this activation or remount. The activation's own attempts count even if
 // they failed, because Recipient.Unrestored tracks those failures.
 func (a *activation) wasResubmitted(m *tables.Message, rc *tables.Recipient) bool {
 	if origin := tables.OriginOf(m); origin != a.cachedOrigin {
 		a.cachedOrigin, a.redelivered = origin, map[string]bool{}
 		for resubmission := range a.Resubmissions(origin) {
 			for _, other := range resubmission.Recipients {
-				hasArrived := other.State == tables.Delivered && other.Activation >= a.request.Activation
+				hasArrived := other.State == tables.Delivered && other.Activation >= a.request.Activation && other.Done >= a.request.Created
 				if hasArrived || a.request.HasCreated(resubmission) {
 					a.redelivered[strings.ToLower(other.Address)] = true
 				}
@@ -144,11 +144,11 @@ func RetainedUntil(p params.Params, r *tables.Request) mail.Time {
 // limitToUnrestored narrows the interval of r, a new "resubmit add
 // --unrestored" request, to the period that can contain unrestored mail.
 // r.UnrestoredRequest is the ID of the earlier request that left that mail.
-// limitToUnrestored returns a rejection if that isn't an activation's request,
+// limitToUnrestored returns a rejection if that request isn't monitored,
 // or if the resulting interval is empty.
 func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 	root, _ := t.Request(r.UnrestoredRequest)
-	if root.Activation == 0 || root.Parent != 0 {
+	if !isMonitored(t, &root) {
 		return mail.Replyf(550, "5.1.0",
 			`request %d was not created by a failover; see "mailraft status" for the request number`, r.UnrestoredRequest)
 	}
@@ -168,11 +168,10 @@ func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 }
 
 // clearUnsent is called when r completes successfully. If r covered all the
-// mail that an earlier activation's request left unsent, it clears that
+// mail that an earlier automatic request left unsent, it clears that
 // request's UnsentFrom, so those deliveries no longer need to be checked
-// individually. If that's still the database's current activation, it also
-// clears Database.MissingFrom, so that replicas of the active copy can again be
-// considered in sync past that time.
+// individually, and replicas of the active copy can again be considered in sync
+// past that time.
 func clearUnsent(t *tables.Tx, r *tables.Request) {
 	// r proves nothing if it's a shadow request, which only keeps counts, or if
 	// it may have left out some mail. It may have had a filter or an exemption,
@@ -192,14 +191,10 @@ func clearUnsent(t *tables.Tx, r *tables.Request) {
 		if r.UnrestoredRequest != 0 && r.Created <= old.Ended {
 			continue
 		}
-		// If old is still open or left nothing unsent, UnsentFrom and
-		// MissingFrom are already zero, so clearing them is harmless.
+		// If old is still open or left nothing unsent, UnsentFrom is already
+		// zero, so clearing it is harmless.
 		if selectsOld && r.ID > old.ID && r.Start <= old.UnsentFrom && r.End >= old.End {
 			t.EditRequest(old.ID).UnsentFrom = 0
-			if d, _ := t.Database(old.Database); d.Request == old.ID {
-				d.MissingFrom = 0
-				t.PutDatabase(d)
-			}
 		}
 	}
 }

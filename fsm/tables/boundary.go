@@ -66,7 +66,7 @@ type Boundary struct {
 	// GraceFrom and GraceUntil are the grace period that starts when an outage
 	// ends. Mail accepted before GraceFrom couldn't be retried during the
 	// outage, so it won't bounce until GraceUntil. The period lasts an hour, or
-	// message-expiration-timeout after a ClockStep.
+	// message-expiration-timeout after a ClockStep at startup.
 	GraceFrom  mail.Time `cbor:"40,keyasint,omitempty"`
 	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
 	// FollowJumpAt is set when the members' clocks jump far ahead of log time.
@@ -81,8 +81,8 @@ type Boundary struct {
 	// log time catches up or the clocks are corrected.
 	StartedAheadAt mail.Time `cbor:"43,keyasint,omitempty"`
 	// ClockStep is the last time that log time jumped to match clocks that were
-	// far ahead at startup, or zero if it never has. Expiry is paused for a
-	// while afterward (see grace.go).
+	// far ahead, or zero if it never has. If they were ahead at startup, expiry
+	// is paused for a while afterward (see grace.go).
 	ClockStep ClockStep `cbor:"44,keyasint,omitzero"`
 	// ResumedQueues lists the suspended queues that were recently resumed.
 	// Their mail gets a grace period too.

@@ -31,14 +31,6 @@ type Database struct {
 	// Request is the current activation's resubmit request, or zero for the
 	// first activation.
 	Request uint64 `cbor:"7,keyasint,omitempty"`
-	// MissingFrom is set if Request ended without resubmitting all its mail,
-	// for example because it was canceled. It's the delivery time of the
-	// earliest message left unsent, so the active copy may be missing mail from
-	// then on. It's cleared when a later request sends all the remaining mail.
-	//
-	// Invariant: no copy replicated from the active one is considered in sync
-	// past this time.
-	MissingFrom mail.Time `cbor:"8,keyasint,omitempty"`
 	// Verify enables recipient verification for all of the database's domains:
 	// members check with the mailbox server that a recipient exists.
 	Verify bool `cbor:"9,keyasint,omitempty"`

@@ -32,10 +32,9 @@ func (s *Settings) BounceTime(m *Message, queue mail.QueueKey) mail.Time {
 	return at
 }
 
-// ClockStep records a jump in log time to match member clocks that were more
-// than a day ahead at startup. The clocks may be wrong, so log time keeps
-// running from its old value for a waiting period, and then jumps from From to
-// To.
+// ClockStep records a jump in log time to match member clocks that were far
+// ahead. The clocks may be wrong, so log time keeps running from its old value
+// for a waiting period, and then jumps from From to To.
 type ClockStep struct {
 	Noticed     mail.Time `cbor:"1,keyasint"` // start of the waiting period, in the old log time
 	From        mail.Time `cbor:"2,keyasint"`

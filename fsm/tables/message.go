@@ -96,6 +96,10 @@ type Message struct {
 	// Recategorized is set if a resubmission's recipients were resolved again
 	// from the envelope instead of being copied from the original message.
 	Recategorized bool `cbor:"25,keyasint,omitempty"`
+	// WasRedirected is set if an administrator redirected a recipient, so that
+	// the envelope no longer says where the mail belongs. Resubmissions inherit
+	// it.
+	WasRedirected bool `cbor:"50,keyasint,omitempty"`
 }
 
 // Active reports whether the message still has pending recipients or is being

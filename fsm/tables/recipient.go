@@ -57,6 +57,9 @@ type Recipient struct {
 	// RedirectedTo is the 1-based index of the recipient that replaces a
 	// Redirected one. It's zero if the new address was already a recipient.
 	RedirectedTo int `cbor:"21,keyasint,omitempty"`
+	// KeepsDatabase is set if an administrator chose Database with a redirect,
+	// which overrides the directory. Resubmissions inherit it.
+	KeepsDatabase bool `cbor:"40,keyasint,omitempty"`
 	// HasDomainRoute is set if NextHop is the domain's own route, in which case
 	// rerouting must not fall back to the default route.
 	HasDomainRoute bool `cbor:"22,keyasint,omitempty"`
@@ -104,9 +107,11 @@ type Recipient struct {
 	// no warning. It's also set to avoid a second warning, when retrying a
 	// failed resubmission that an earlier request has reported.
 	IsReplicated bool `cbor:"30,keyasint,omitempty"`
-	// Unrestored is set in a resubmission after an activation if it failed and
-	// IsReplicated is false, so the user may be missing the message. It's
-	// cleared when a later resubmission succeeds.
+	// IsNeeded is set in a resubmission if an automatic request relies on it
+	// instead of sending the message again.
+	IsNeeded bool `cbor:"41,keyasint,omitempty"`
+	// Unrestored is set in a resubmission if it failed and the user may be
+	// missing the message. It's cleared when a later resubmission succeeds.
 	Unrestored bool `cbor:"31,keyasint,omitempty"`
 
 	// Retained is set while the delivery is kept in the Safety Net past its

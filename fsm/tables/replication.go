@@ -53,6 +53,9 @@ type Replication struct {
 	// HealthyThrough keeps its last value when Exceptions is cleared.
 	Exceptions     *Exceptions `cbor:"11,keyasint,omitempty"`
 	HealthyThrough mail.Time   `cbor:"12,keyasint,omitempty"`
+	// EnabledThrough is like HealthyThrough, but also covers the exceptions
+	// whose accounts aren't disabled.
+	EnabledThrough mail.Time `cbor:"30,keyasint,omitempty"`
 	// HealthyDigest identifies the set of healthy mailboxes, which has its own
 	// row (see Tables.HealthyMailboxes).
 	HealthyDigest uint64 `cbor:"13,keyasint,omitempty"`
@@ -64,6 +67,11 @@ type Replication struct {
 
 	// LastSuccess is the time of the last report of a run that didn't fail entirely.
 	LastSuccess mail.Time `cbor:"20,keyasint,omitempty"`
+
+	// LastRunStart is the latest time reported for a run that found no damage.
+	LastRunStart mail.Time `cbor:"31,keyasint,omitempty"`
+	// IsDamaged is set from a report of damage until a newer run finds none.
+	IsDamaged bool `cbor:"32,keyasint,omitempty"`
 }
 
 // IsBroken reports whether the last run failed entirely, rather than for

@@ -99,13 +99,8 @@ func (t *Tx) SaveRequest(r *RequestEdit) {
 		}
 		t.Set(k, nil)
 	}
-	// Index an activation's request as incomplete if users may still be missing
-	// mail: deliveries failed (Unrestored), the request ended before sending
-	// them all (UnsentFrom), or it skipped addresses that have since become
-	// aliases. Package safetynet uses this index to decide which mail to
-	// retain.
-	if r.Activation != 0 {
-		t.markIncomplete(r.Request, r.Counts.Unrestored > 0 || r.UnsentFrom != 0 || len(r.Aliases) > 0)
-	}
+	// Index the request as incomplete if users may still be missing mail.
+	// Package safetynet uses this index to decide which mail to retain.
+	t.markIncomplete(r.Request, r.Counts.Unrestored > 0 || r.UnsentFrom != 0 || r.IsAutomatic() && len(r.Aliases) > 0)
 	t.Set(Tab(tabRequest).U64(r.ID), b)
 }

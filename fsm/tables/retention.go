@@ -10,12 +10,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Outage tracks the periods when a database's active copy is down or its queue
-// is suspended. Repairing the database may require mail that would normally
-// have expired by then, so package safetynet retains the mail delivered since
-// HeldFrom for up to 14 days past the hold time. If the outage is long (an
-// hour, or 1/24 of the hold time if that's less), it keeps doing so until
-// RetainUntil.
+// Outage tracks the periods when a database's active copy is down or missing a
+// disk, or its queue is suspended. Repairing the database may require mail that
+// would normally have expired by then, so package safetynet retains the mail
+// delivered since HeldFrom for up to 14 days past the hold time. If the outage
+// is long (an hour, or 1/24 of the hold time if that's less), it keeps doing so
+// until RetainUntil.
 type Outage struct {
 	Since       mail.Time `cbor:"1,keyasint,omitempty"` // start of the current outage, or zero
 	RetainUntil mail.Time `cbor:"2,keyasint,omitempty"` // one hold time after the last long outage ended
@@ -57,7 +57,7 @@ func (m *Message) IsRetained() bool {
 	return slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.Retained && r.InSafetyNet() })
 }
 
-// IncompleteRequestIDs iterates over the IDs of the activations' resubmit requests
+// IncompleteRequestIDs iterates over the IDs of the resubmit requests
 // that may have left users missing mail, even if an administrator has dismissed
 // the warning. Package safetynet uses them to decide which mail to retain.
 //

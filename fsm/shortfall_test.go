@@ -1,0 +1,270 @@
+package fsm
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/fsm/command"
+	"mailraft/fsm/safetynet"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
+)
+
+// newDefaultPair is like newSafetyNetFixture, but keeps the default parameters.
+// DB1 has two healthy copies: a is active and b is passive.
+func newDefaultPair(t *testing.T) *safetyNetFixture {
+	n := &safetyNetFixture{&script{
+		machine: newMachine(t),
+		used:    map[string]bool{},
+		ids:     map[string]mail.ID{},
+		names:   map[mail.ID]string{},
+		subs:    map[string]mail.Submission{},
+	}}
+	n.run("boundary", "database put DB1 a=lmtp://one:24 b=lmtp://two:24", "health DB1 a=healthy b=healthy")
+	return n
+}
+
+// warnsOfMissingMail reports whether the status would show a shortfall.
+func (n *safetyNetFixture) warnsOfMissingMail() bool {
+	v := n.f.View()
+	defer v.Close()
+	for r := range v.Requests(0) {
+		if safetynet.ComputeShortfall(v.Tables, r, n.now).Exists() {
+			return true
+		}
+	}
+	return false
+}
+
+// wantResentTo runs the open requests, and checks that they resubmit the message to address.
+func (n *safetyNetFixture) wantResentTo(message, address string) {
+	n.t.Helper()
+	n.drive(0)
+	if !strings.Contains(n.resent(), message+" to "+address) {
+		n.t.Errorf("%s was not resubmitted to %s (status warns: %t); resubmitted: %q\n%s",
+			message, address, n.warnsOfMissingMail(), n.resent(), n.run("dump requests"))
+	}
+}
+
+// reportDisk applies a report from the active server about its mail disk.
+func (n *safetyNetFixture) reportDisk(isMissing bool) {
+	r := tables.ServerReport{Users: tables.UsersServed, BootID: "1"}
+	if isMissing {
+		r.Findings = []tables.Finding{{Kind: tables.FindingDiskMissing}}
+	}
+	n.must(command.KindServer, command.ServerReport{Database: "DB1", Copy: "a", Member: m1, Report: r})
+}
+
+// Remounting a disk hides the mail delivered underneath it. If the redelivery
+// is rejected, no bounce is sent, so the status must warn and the mail must be retained.
+func TestFailedRedeliveryAfterRemountIsReported(t *testing.T) {
+	n := newDefaultPair(t)
+	n.reportDisk(false)
+	n.reportDisk(true)
+	n.delivered("A", "10:30", "m1", "m2", "anna@example.test")
+	n.at("11:00")
+	n.reportDisk(false)
+	n.run("until resubmit 1", "report m1 A-again1 0=failed", "discard m2")
+
+	if !n.warnsOfMissingMail() {
+		t.Errorf("no warning:\n%s", n.run("dump requests"))
+	}
+	n.run("advance 49h", "until expire")
+	if n.held("DB1") == "" {
+		t.Error("the message has expired from the Safety Net")
+	}
+}
+
+// Mail that is being delivered underneath a mount point must either outlast
+// the hold time, or be reported as missing after the remount.
+func TestMailSurvivesLongDiskOutage(t *testing.T) {
+	n := newDefaultPair(t)
+	n.reportDisk(false)
+	n.reportDisk(true)
+	n.delivered("A", "10:30", "m1", "m2", "anna@example.test")
+	n.run("advance 60h", "health DB1 a=healthy b=healthy")
+	n.reportDisk(true)
+	n.run("until expire")
+	n.reportDisk(false)
+	n.drive(0)
+
+	if n.resent() == "" && !n.warnsOfMissingMail() {
+		t.Errorf("A was neither resubmitted nor reported:\n%s", n.run("dump requests"))
+	}
+}
+
+// Anna's mailbox hasn't replicated for three days, so a failover leaves her
+// without expired mail. An unknown data-through time must not hide that.
+func TestUnknownTimeDoesNotHideGap(t *testing.T) {
+	for name, report := range map[string]string{
+		"control":               "except=anna@example.test:-73h",
+		"with disabled account": "except=anna@example.test:-73h,gone@example.test disabled=1",
+		"damaged mailbox":       "except=anna@example.test damage=rolled-back",
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := newDefaultPair(t)
+			n.delivered("A", "13:00", "m1", "m2", "anna@example.test")
+			n.run("advance 72h", "until expire", "database report DB1 b=-5s healthy=bob@example.test "+report)
+			n.run("health DB1 a=dead b=healthy", "activate DB1 b auto")
+			n.drive(0)
+
+			if !n.warnsOfMissingMail() {
+				t.Errorf("no warning:\n%s", n.run("dump requests"))
+			}
+		})
+	}
+}
+
+// When a round fails, the replication service repeats the time of its last
+// success. That time predates the revert, so it must not lift the revert's cap.
+func TestOldReportDoesNotUndoRevert(t *testing.T) {
+	n := newDefaultPair(t)
+	n.must(command.KindServer, command.ServerReport{Database: "DB1", Copy: "b", Member: m2})
+	n.at("11:00")
+	snapshotAt := n.now
+	n.delivered("A", "12:00", "m1", "m2", "anna@example.test")
+	n.at("16:00")
+	lastSync := n.now
+	n.run("database report DB1 b=0s")
+
+	n.at("16:05")
+	n.must(command.KindRollback, command.Rollback{Member: m2, RevertID: 1, From: snapshotAt})
+	n.must(command.KindServer, command.ServerReport{Database: "DB1", Copy: "b", Member: m2})
+	n.must(command.KindDatabase, command.DatabaseChange{
+		Op:       ops.Report,
+		Name:     "DB1",
+		From:     "a",
+		Copies:   []tables.Copy{{Name: "b", DataThrough: lastSync}},
+		Run:      tables.RunState{Prepares: true},
+		Failures: 1,
+		Failed:   []tables.FailedMailbox{{Mailbox: tables.AllMailboxes, Error: "connection refused"}},
+	})
+
+	n.run("advance 1m", "health DB1 a=dead b=healthy", "activate DB1 b auto")
+	n.wantResentTo("A", "anna@example.test")
+}
+
+// A live copy that went down first, and came back after the active copy died,
+// has had no chance to receive the mail delivered in between.
+func TestLiveCopyCannotCatchUpFromDeadCopy(t *testing.T) {
+	n := newDefaultPair(t)
+	n.run("database put DB1 a=lmtp://one:24 b=lmtp://two:24 live=yes", "advance 1m", "health DB1 a=healthy b=dead")
+	n.delivered("A", "12:00", "m1", "m2", "anna@example.test")
+	n.at("18:00")
+	n.run("health DB1 a=healthy", "advance 1m", "health DB1 a=dead")
+	n.run("advance 10m", "health DB1 b=healthy", "activate DB1 b auto")
+	n.wantResentTo("A", "anna@example.test")
+}
+
+// Mail that an administrator redirected to another database was delivered
+// there, so that database's failover must restore it.
+func TestFailoverRestoresMailRedirectedToDatabase(t *testing.T) {
+	n := newDefaultPair(t)
+	n.run("database put DB2 a=lmtp://three:24 b=lmtp://four:24", "health DB2 a=healthy b=healthy", "database report DB2 b=0s")
+	n.run("advance 1m", "accept A to=anna@example.test", "message redirect A database=DB2", "report m1 A 1=delivered queue=db/DB2")
+	n.run("advance 1m", "health DB2 a=dead", "activate DB2 b auto")
+	n.wantResentTo("A", "anna@example.test")
+}
+
+// With shadow-resubmit-recipients=original, redirected mail must go to the
+// mailbox that lost it, and not to the one it was redirected from.
+func TestShadowResubmissionHonorsRedirect(t *testing.T) {
+	n := newDefaultPair(t)
+	n.run("configure shadow-resubmit-recipients=original", "database report DB1 b=0s", "advance 1m")
+	n.run("accept A to=anna@example.test", "message redirect A to=heir@example.test", "report m1 A 1=delivered")
+	n.crash("m1")
+	n.run("advance 3m", "health DB1 a=dead", "activate DB1 b auto")
+	n.wantResentTo("A", "heir@example.test")
+}
+
+// Deliveries carry the old time for an hour after the clocks jump. A
+// data-through time from that hour must be translated, as it is after a step at startup.
+func TestClockJumpDoesNotSkipMail(t *testing.T) {
+	for name, verdict := range map[string]string{"control": "started-ahead", "jump": "jumped"} {
+		t.Run(name, func(t *testing.T) {
+			n := newDefaultPair(t)
+			n.run("clocks " + verdict)
+			n.delivered("A", "10:50", "m1", "m2", "anna@example.test")
+			n.at("11:00")
+			n.silent(25 * time.Hour)
+
+			// The last replication run started 20 minutes before A was delivered.
+			n.run("clocks steady", "database report DB1 b=-30m", "health DB1 a=dead b=healthy", "activate DB1 b auto")
+			n.wantResentTo("A", "anna@example.test")
+		})
+	}
+}
+
+// A canceled request's unsent mail only holds back the passive copy until the
+// request is dismissed or deleted, since nothing could clear it afterward.
+func TestForgottenRequestReleasesPassiveCopy(t *testing.T) {
+	for _, steps := range [][]string{
+		{"request cancel 1 dismiss"},
+		{"request cancel 1", "advance 400d silent", "until expire"},
+	} {
+		n := newDefaultPair(t)
+		n.run("advance 2h", "database report DB1 b=0s", "activate DB1 b")
+		n.run(steps...)
+		n.run("database report DB1 a=0s")
+
+		d := n.database1()
+		if got := d.Copy("a").DataThrough; got != n.now {
+			t.Errorf("%q: copy a is in sync as of %s, want %s", steps, clock(got), clock(n.now))
+		}
+	}
+}
+
+// A server that was off for longer than the hold time hasn't lost any mail, and
+// neither has a mailbox that rejects a message from before the reboot.
+func TestRebootCausesNoWarning(t *testing.T) {
+	for _, downtime := range []time.Duration{time.Minute, 72 * time.Hour} {
+		n := newDefaultPair(t)
+		n.delivered("A", "10:30", "m1", "m2", "anna@example.test")
+		n.at("11:00")
+		n.reportDisk(false)
+		n.silent(downtime)
+		n.run("health DB1 a=healthy")
+		n.must(command.KindServer, command.ServerReport{Database: "DB1", Copy: "a", Member: m1, Report: tables.ServerReport{BootID: "2"}})
+		n.run("until resubmit 1")
+		if downtime == time.Minute {
+			n.run("report m1 A-again1 0=failed")
+		}
+
+		if n.warnsOfMissingMail() {
+			t.Errorf("warning after %s:\n%s", downtime, n.run("dump requests"))
+		}
+	}
+}
+
+// A disabled account has no data-through time, but a revert mustn't make the
+// other mailboxes lose theirs.
+func TestRevertWithDisabledAccountCausesNoWarning(t *testing.T) {
+	n := newDefaultPair(t)
+	n.run("advance 72h", "database report DB1 b=-5s healthy=anna@example.test except=gone@example.test disabled=1")
+	n.reportDisk(false)
+	n.must(command.KindRollback, command.Rollback{Member: m1, RevertID: 1, From: n.now.Add(-time.Hour)})
+	n.run("activate DB1 b auto")
+	n.drive(0)
+	n.wantState("1", tables.RequestCompleted)
+}
+
+// A failover skips mail that a manual request is sending, so that request's
+// failure must be reported, and be repaired or dismissed in the usual way.
+func TestFailoverMonitorsManualRequest(t *testing.T) {
+	for _, remedy := range []string{"request add unrestored=1", "request cancel 1 dismiss"} {
+		n := newDefaultPair(t)
+		n.delivered("A", "10:30", "m1", "m2", "anna@example.test")
+		n.run("request add DB1", "until resubmit 1", "activate DB1 b", "until resubmit 2", "report m1 A-again1 0=failed@b/2")
+		if !n.warnsOfMissingMail() {
+			t.Errorf("no warning:\n%s", n.run("dump requests"))
+		}
+
+		n.run("discard m2", "advance 49h", "until expire", remedy)
+		n.drive(0)
+		if n.warnsOfMissingMail() {
+			t.Errorf("warning after %q:\n%s", remedy, n.run("dump requests"))
+		}
+	}
+}
