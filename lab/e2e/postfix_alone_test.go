@@ -50,6 +50,7 @@ var comparedMail = []struct {
 	{"one user", "ann", "text", 1},
 	{"two users", "ann bob", "text", 2},
 	{"alias", "sales", "text", 1},
+	{"catch-all", "unknown", "text", 1},
 	{"group", "team", "text", 2},
 	{"detail", "ann+shop", "text", 1},
 	{"dots and 8 bits", "bob", ".\r\n..\r\nFrom Köln", 1},
@@ -75,6 +76,8 @@ userdb {
 
 const comparedPostfix = `virtual_mailbox_domains = dovecot.test
 virtual_alias_maps = inline:{sales@dovecot.test=ann@dovecot.test, {team@dovecot.test=ann@dovecot.test bob@dovecot.test}}
+  inline:{ann@dovecot.test=ann@dovecot.test, bob@dovecot.test=bob@dovecot.test, broken@dovecot.test=broken@dovecot.test}
+  inline:{@dovecot.test=ann@dovecot.test}
 recipient_delimiter = +
 local_header_rewrite_clients =
 in_flow_delay = 0

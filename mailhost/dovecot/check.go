@@ -210,15 +210,15 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 	return fmt.Sprintf("%x", digest.Sum(nil)), err
 }
 
-// ReadLMTPPorts returns Dovecot's LMTP ports, or nil if its configuration can't
-// be read. Unlike [Setup.ListLMTPPorts], it doesn't need a complete Setup.
-func ReadLMTPPorts(ctx context.Context, s doveadm.Server) []string {
+// ReadLMTPListeners is like [Setup.ListLMTPListeners], but doesn't need a
+// complete Setup. It assumes the defaults if the configuration can't be read.
+func ReadLMTPListeners(ctx context.Context, s doveadm.Server) []string {
 	args := []string{"-n"}
 	if s.Config != "" {
 		args = append(args, "-c", s.Config)
 	}
 	out, _ := doveadm.RunProgram(ctx, "doveconf", args...)
-	return (&Setup{current: parseSettings(out)}).ListLMTPPorts()
+	return (&Setup{current: parseSettings(out)}).ListLMTPListeners()
 }
 
 // Instance locates the files of a Dovecot installation: ours are in ownDir, and

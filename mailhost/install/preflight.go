@@ -30,6 +30,8 @@ const (
 	// The mail in a new server's Postfix queue is its own, and wasn't copied by
 	// cloning another server.
 	confirmOwnQueue = "own-queue"
+	// Every address in virtual_mailbox_maps is a Dovecot user.
+	confirmVirtualUsers = "virtual-users"
 )
 
 const startOverHint = `see "Cancel an unfinished installation" in docs/install/uninstall.md`

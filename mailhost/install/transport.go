@@ -51,7 +51,7 @@ func (h *host) checkPostfixRoutes() error {
 	}
 
 	users, _ := h.listRecipients() // checkDovecot reports any error
-	routes, err := postfix.DetectRoutes(h.ctx, users, h.dovecot.ListLMTPPorts())
+	routes, err := postfix.DetectRoutes(h.ctx, users, h.dovecot.ListLMTPListeners())
 	// An error about one route doesn't stop DetectRoutes from returning the
 	// others. routes.Originals only has those that still lead to Dovecot. Any
 	// that an earlier run redirected are in h.saved.PostfixOriginals.
@@ -61,11 +61,11 @@ func (h *host) checkPostfixRoutes() error {
 	}
 
 	// The members deliver to the lowercase form of an address, so check that
-	// this works for every user. Do so only during the initial installation,
-	// when nothing has been saved yet, because one new user must not block a
-	// repair or a replacement.
+	// this works for every user, and that every address has one. Do so only
+	// during the initial installation, when nothing has been saved yet, because
+	// one new user must not block a repair or a replacement.
 	if len(routes.Originals) > 0 && len(h.saved.PostfixOriginals) == 0 {
-		err = errors.Join(err, h.dovecot.CheckLowerCase(h.ctx, users))
+		err = errors.Join(err, h.dovecot.CheckLowerCase(h.ctx, users), h.checkVirtualMailboxes(routes, users))
 	}
 	// If Postfix adds a Delivered-To header now, Dovecot must add it once we've
 	// rerouted the mail.
@@ -73,6 +73,23 @@ func (h *host) checkPostfixRoutes() error {
 		err = errors.Join(err, h.dovecot.CheckDeliveredTo())
 	}
 	return errors.Join(err, h.dovecot.CheckLMTP(h.ctx, routes.SampleRecipients, routes.Delimiters), postfix.CheckBouncePort(h.ctx))
+}
+
+// checkVirtualMailboxes returns an error if replacing virtual(8) would make mail
+// bounce. If we can't tell, the admin has to check and confirm.
+func (h *host) checkVirtualMailboxes(routes postfix.Routes, users []string) error {
+	confirmed := slices.Clone(h.Confirmations)
+	if h.saved.Pairing != nil {
+		confirmed = append(confirmed, h.saved.Pairing.Confirmations...)
+	}
+
+	unverified, err := routes.CheckVirtualMailboxes(h.ctx, users)
+	if err != nil || len(unverified) == 0 || slices.Contains(confirmed, confirmVirtualUsers) {
+		return err
+	}
+	return fmt.Errorf("the addresses in %s are not verified, because Postfix can't list them, and mail will bounce for any that "+
+		`"doveadm user '*'" doesn't show; turn those into aliases, then add --confirm %s`,
+		strings.Join(unverified, " and "), strings.Join(append(slices.Clone(h.Confirmations), confirmVirtualUsers), ","))
 }
 
 var errNoRoute = errors.New("the Postfix service is stopped or does not deliver to Dovecot on this host; " +
@@ -96,7 +113,7 @@ func (h *host) detectRoutes() (postfix.Routes, error) {
 	if err != nil {
 		return postfix.Routes{}, err
 	}
-	routes, err := postfix.DetectRoutes(h.ctx, users, h.dovecot.ListLMTPPorts())
+	routes, err := postfix.DetectRoutes(h.ctx, users, h.dovecot.ListLMTPListeners())
 	if err != nil {
 		return routes, ConfigError{err}
 	}
@@ -211,7 +228,7 @@ func (h *host) connectPostfix() error {
 // stopped. The caller must then call h.save.
 func (h *host) recordFilterUsers() {
 	// DetectFilter returns "" if there's no filter, which makes SplitHostPort fail.
-	_, port, err := net.SplitHostPort(postfix.DetectFilter(h.ctx, h.dovecot.ListLMTPPorts()))
+	_, port, err := net.SplitHostPort(postfix.DetectFilter(h.ctx, h.dovecot.ListLMTPListeners()))
 	if err != nil || !h.isBehindPostfix() {
 		h.saved.HasFilter = false
 		return
@@ -301,7 +318,7 @@ func (h *host) disconnectPostfix() error {
 	// A filter with an SMTP backend still points at the member. The member
 	// would reject the LMTP that Postfix is about to use again, and mail would
 	// bounce.
-	filter := postfix.DetectFilter(h.ctx, h.dovecot.ListLMTPPorts())
+	filter := postfix.DetectFilter(h.ctx, h.dovecot.ListLMTPListeners())
 	if filter != "" && postfix.ProbeFilter(filter) == postfix.SMTPBackend {
 		return fmt.Errorf("first point the filter at %s back to Dovecot and restart it; "+
 			"mail will then stay queued until you rerun this command", filter)

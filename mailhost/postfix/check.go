@@ -123,12 +123,12 @@ func splitList(value string) []string { return strings.Fields(strings.ReplaceAll
 
 // CheckConnected returns an error if Postfix no longer routes mail for the
 // given Dovecot users through the members. The keys of connected are the
-// parameters that [Routes.Connect] set. lmtpPorts are Dovecot's local LMTP
-// ports.
+// parameters that [Routes.Connect] set. See [DetectRoutes] for
+// listeners.
 //
 // Unreadable settings and tables aren't reported, because they make Postfix
 // defer mail rather than bypass the members.
-func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []string) error {
+func CheckConnected(ctx context.Context, connected Settings, users, listeners []string) error {
 	all, err := readPostconf(ctx, "-x")
 	entry, entryErr := program.Run(ctx, "" /* input */, "postconf", "-M", "mailraft/unix")
 	// A missing service isn't an error to postconf. It just leaves entry empty,
@@ -156,7 +156,7 @@ func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []
 	// Our own settings are intact, but the site may have added another route to
 	// Dovecot. DetectRoutes returns an error for one that we couldn't redirect
 	// to the members, and checkBypass for one that we could but haven't.
-	routes, err := DetectRoutes(ctx, users, lmtpPorts)
+	routes, err := DetectRoutes(ctx, users, listeners)
 	if ctx.Err() != nil {
 		return nil
 	}

@@ -76,14 +76,14 @@ func TestCopiedMainCFIsDetected(t *testing.T) {
 func TestEachBypassIsFound(t *testing.T) {
 	const connected = "virtual_transport = mailraft:[127.0.0.1]:2525\n"
 	check := func() string {
-		return fmt.Sprint(CheckConnected(t.Context(), Settings{"virtual_transport": "dovecot"}, []string{"anna@example.org"}, nil))
+		return fmt.Sprint(CheckConnected(t.Context(), Settings{"virtual_transport": "dovecot"}, []string{"anna@example.org"}, testListeners))
 	}
 
 	for text, want := range map[string]string{
 		connected: "<nil>",
 		connected + "transport_maps = hash:/nonexistent\n":            "<nil>",
 		"virtual_transport = dovecot\n":                               `virtual_transport is "dovecot"`,
-		connected + "mailbox_transport = lmtp:unix:private/lmtp\n":    "mailbox_transport delivers directly to Dovecot",
+		connected + "mailbox_transport = lmtp:unix:private/x\n":       "mailbox_transport delivers directly to Dovecot",
 		connected + "transport_maps = inline:{example.org=dovecot}\n": "transport_maps delivers directly to Dovecot",
 	} {
 		useConfig(t, text)

@@ -1,15 +1,12 @@
 package postfix
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
 	"time"
-
-	"mailraft/internal/program"
 )
 
 // Rerouting mail through the members should be invisible to users. This file
@@ -48,18 +45,10 @@ var flagsAttribute = regexp.MustCompile(`\sflags=(\S*)`)
 const builtInFlags = "DO"
 
 // recordAddedHeaders records which headers an existing transport to Dovecot adds,
-// and whether preserving them requires a recipient limit. It records nothing if
-// postconf returns no master.cf entry for the transport.
-func (s *detector) recordAddedHeaders(ctx context.Context, transport string) {
-	name, _, _ := strings.Cut(transport, ":")
-	name = cmp.Or(name, "local") // without mailbox_transport, local(8) runs mailbox_command
-	entry, _ := program.Run(ctx, "" /* input */, "postconf", "-M", name+"/unix")
-	fields := strings.Fields(entry)
-	if len(fields) <= commandColumn {
-		return
-	}
-
-	command, flags := fields[commandColumn], ""
+// and whether preserving them requires a recipient limit. entry is the
+// transport's line in master.cf, and name and command are two of its columns.
+func (s *detector) recordAddedHeaders(name, command, entry string) {
+	flags := ""
 	if command == "local" || command == "virtual" {
 		flags = builtInFlags
 	} else if match := flagsAttribute.FindStringSubmatch(entry); match != nil {

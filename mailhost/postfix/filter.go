@@ -23,14 +23,14 @@ import (
 const filterTimeout = 5 * time.Second
 
 // DetectFilter returns the host:port of the filtering proxy that
-// virtual_transport points to, or "" if there is none. lmtpPorts are Dovecot's
-// local LMTP ports.
-func DetectFilter(ctx context.Context, lmtpPorts []string) string {
+// virtual_transport points to, or "" if there is none. See [DetectRoutes] for
+// listeners.
+func DetectFilter(ctx context.Context, listeners []string) string {
 	all, _ := readPostconf(ctx, "-x") // DetectRoutes reports any error
-	return all.detectFilter(ctx, lmtpPorts)
+	return all.detectFilter(ctx, listeners)
 }
 
-func (all Settings) detectFilter(ctx context.Context, lmtpPorts []string) string {
+func (all Settings) detectFilter(ctx context.Context, listeners []string) string {
 	transport := all["virtual_transport"]
 	host, port := localNextHop(transport)
 	// A filter must be on this host. For any other destination, host is empty.
@@ -41,7 +41,7 @@ func (all Settings) detectFilter(ctx context.Context, lmtpPorts []string) string
 	// "mailraft:[127.0.0.1]:10025". Without a filter, our transport always
 	// lists both members, separated by a comma.
 	isOursWithOneServer := strings.HasPrefix(transport, Transport(nil)) && !strings.Contains(transport, ",")
-	isOtherLMTP := all.classifyTransport(ctx, transport) == lmtpAgent && !isLocalDovecot(transport, lmtpPorts)
+	isOtherLMTP := all.classifyTransport(ctx, transport) == lmtpAgent && !all.isLocalDovecot(transport, listeners)
 	isFilter := isOursWithOneServer || isOtherLMTP
 	if host == "" || !isFilter {
 		return ""

@@ -9,23 +9,23 @@ import (
 	"mailraft/mailhost/hosttest"
 )
 
-var recordedLMTPPorts = []string{"24"}
+var recordedListeners = []string{"24", "/var/spool/postfix/private/dovecot-lmtp"}
 
 func listRecordedUsers(h *hosttest.Host) []string { return strings.Fields(h.Outputs["doveadm user *"]) }
 
 func TestGoldenPlans(t *testing.T) {
 	hosttest.CompareSites(t, "plans", func(t *testing.T, h *hosttest.Host) (string, error) {
 		ctx, users, before := t.Context(), listRecordedUsers(h), h.DescribePostfix()
-		ways, err := DetectRoutes(ctx, users, recordedLMTPPorts)
+		ways, err := DetectRoutes(ctx, users, recordedListeners)
 		if err := errors.Join(err, CheckBouncePort(ctx)); err != nil {
 			return "", err
 		}
-		if CheckConnected(ctx, ways.Originals, users, recordedLMTPPorts) == nil {
+		if CheckConnected(ctx, ways.Originals, users, recordedListeners) == nil {
 			t.Error("Postfix counts as connected before it is")
 		}
 
 		h.Must(ways.Connect(ctx, ways.Plan(ways.Originals, members)))
-		h.Must(CheckConnected(ctx, ways.Originals, users, recordedLMTPPorts))
+		h.Must(CheckConnected(ctx, ways.Originals, users, recordedListeners))
 		lifetime, err := ReadQueueLifetime(ctx)
 		h.Must(err)
 
@@ -54,7 +54,7 @@ func TestGoldenRejections(t *testing.T) {
 	} {
 		h := hosttest.New(t, c.site)
 		h.Postconf(c.flag, c.setting)
-		_, err := DetectRoutes(t.Context(), listRecordedUsers(h), recordedLMTPPorts)
+		_, err := DetectRoutes(t.Context(), listRecordedUsers(h), recordedListeners)
 		all += fmt.Sprintf("==== %s with %s\n%v\n", c.site, c.setting, errors.Join(err, CheckBouncePort(t.Context())))
 	}
 	hosttest.Compare(t, "refusals", all)

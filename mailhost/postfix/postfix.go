@@ -39,6 +39,8 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"os"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -92,6 +94,10 @@ func IsRunning(ctx context.Context) bool {
 	return err == nil
 }
 
+// HasTransport reports whether master.cf has our transport, which
+// [Routes.Connect] adds and [Disconnect] removes.
+func HasTransport(ctx context.Context) bool { return hasService(ctx, "mailraft/unix") }
+
 // FreePortsCommand is a shell command that disables Postfix's network
 // listeners. Postfix will still send mail submitted by local programs.
 const FreePortsCommand = "postconf -e master_service_disable=inet && systemctl restart postfix"
@@ -129,6 +135,7 @@ type Routes struct {
 
 	mainCF      Settings            // parameters set in main.cf, unexpanded
 	tableRoutes map[string][]string // transports to Dovecot found in lookup tables, keyed by a parameter such as transport_maps
+	usesVirtual bool                // a route delivers with virtual(8)
 }
 
 // An agent is a kind of Postfix delivery agent.
@@ -146,25 +153,25 @@ const (
 type detector struct {
 	Routes
 	all              Settings // every parameter, expanded, including defaults
-	users, lmtpPorts []string
+	users, listeners []string
 	errs             []error
 }
 
 // DetectRoutes returns the routes by which Postfix delivers to the given
-// Dovecot users. lmtpPorts are Dovecot's local LMTP ports. Parameters that
-// already select our transport aren't included, so the caller must save
-// Originals between runs.
+// Dovecot users. listeners are the ports and absolute socket paths of Dovecot's
+// LMTP service. Parameters that already select our transport aren't included,
+// so the caller must save Originals between runs.
 //
 // The error lists every route that mailraft can't replace, such as one that
 // does more than store mail. The remaining routes are still returned.
-func DetectRoutes(ctx context.Context, users, lmtpPorts []string) (Routes, error) {
+func DetectRoutes(ctx context.Context, users, listeners []string) (Routes, error) {
 	all, err := readPostconf(ctx, "-x")
 	mainCF, mainCFErr := readPostconf(ctx, "-n")
 	if err := cmp.Or(err, mainCFErr); err != nil {
 		return Routes{}, err
 	}
-	s := &detector{all: all, users: users, lmtpPorts: lmtpPorts}
-	s.Routes = Routes{Originals: Settings{}, Filter: all.detectFilter(ctx, lmtpPorts), mainCF: mainCF, tableRoutes: map[string][]string{}}
+	s := &detector{all: all, users: users, listeners: listeners}
+	s.Routes = Routes{Originals: Settings{}, Filter: all.detectFilter(ctx, listeners), mainCF: mainCF, tableRoutes: map[string][]string{}}
 
 	s.Delimiters = all["recipient_delimiter"]
 
@@ -173,12 +180,12 @@ func DetectRoutes(ctx context.Context, users, lmtpPorts []string) (Routes, error
 	usesLocal := strings.HasPrefix(all["local_transport"], "local") && all["mailbox_transport"] == ""
 	for _, name := range siteTransportParameters {
 		if name == "mailbox_transport" && usesLocal {
-			s.inspectLocalAgent()
+			s.inspectLocalAgent(ctx)
 		} else {
 			s.addParameter(name, all.classifyTransport(ctx, all[name]))
 		}
 		if _, isReplaced := s.Originals[name]; isReplaced {
-			s.recordAddedHeaders(ctx, all[name])
+			s.inspectService(ctx, all[name])
 		}
 	}
 	for _, param := range tableParameters {
@@ -190,9 +197,13 @@ func DetectRoutes(ctx context.Context, users, lmtpPorts []string) (Routes, error
 // inspectLocalAgent checks how local(8) delivers to system users. We can
 // override that by setting mailbox_transport, which takes precedence over
 // mailbox_command.
-func (s *detector) inspectLocalAgent() {
+func (s *detector) inspectLocalAgent(ctx context.Context) {
 	a := classifyCommand(s.all["mailbox_command"])
 	s.addParameter("mailbox_transport", a)
+	if a == directAgent {
+		s.checkFixedUser(s.all["mailbox_command"])
+		s.checkLocalOverrides(ctx)
+	}
 
 	i := slices.IndexFunc(s.users, func(name string) bool {
 		_, err := system.LookupUser(name)
@@ -232,10 +243,38 @@ func (s *detector) addParameter(name string, a agent) {
 		s.Originals[name] = s.mainCF[name]
 	case usesFilter && s.mainCF[name] != "$virtual_transport":
 		s.reject("%s also points to the filter at %s; run: postconf -e '%[1]s = $virtual_transport'", name, s.Filter)
-	case a == lmtpAgent && isLocalDovecot(s.all[name], s.lmtpPorts):
+	case a == lmtpAgent && s.all.isLocalDovecot(s.all[name], s.listeners):
 		s.Originals[name] = s.mainCF[name]
 		s.preserveVerification(name)
+	case a == lmtpAgent && socketPath(s.all[name]) != "":
+		// This is probably a filter. Replacing the route would skip it, and
+		// leaving the route alone would let it deliver to the passive Dovecot.
+		s.reject("%s delivers to %s, which is not one of Dovecot's LMTP sockets; "+
+			"run that program as a milter or a content filter, or reach it over TCP", name, socketPath(s.all[name]))
 	}
+}
+
+// inspectService examines the master.cf entry of a transport to Dovecot that
+// we're going to replace. It does nothing if there's no such entry.
+func (s *detector) inspectService(ctx context.Context, transport string) {
+	name, _, _ := strings.Cut(transport, ":")
+	name = cmp.Or(name, "local") // without mailbox_transport, local(8) runs mailbox_command
+	entry, _ := program.Run(ctx, "" /* input */, "postconf", "-M", name+"/unix")
+	fields := strings.Fields(entry)
+	if len(fields) <= commandColumn {
+		return
+	}
+
+	s.recordAddedHeaders(name, fields[commandColumn], entry)
+	s.checkFixedUser(entry)
+	s.usesVirtual = s.usesVirtual || fields[commandColumn] == "virtual"
+}
+
+// reachesDovecot reports whether a transport stores mail in this host's
+// mailboxes without passing it through another program.
+func (s *detector) reachesDovecot(ctx context.Context, transport string) bool {
+	a := s.all.classifyTransport(ctx, transport)
+	return a == directAgent || a == lmtpAgent && s.all.isLocalDovecot(transport, s.listeners)
 }
 
 // preserveVerification arranges for address verification probes to keep using
@@ -274,22 +313,45 @@ func (all Settings) classifyTransport(ctx context.Context, transport string) age
 	return classifyCommand(command)
 }
 
-// isLocalDovecot reports whether an LMTP transport points to a Unix socket, or
-// to one of the given ports on this host.
-func isLocalDovecot(transport string, ports []string) bool {
-	_, hop, _ := strings.Cut(transport, ":")
-	_, port := localNextHop(transport)
-	return strings.HasPrefix(hop, "unix:") || slices.Contains(ports, port)
+// isLocalDovecot reports whether an LMTP transport points to one of Dovecot's
+// listeners on this host.
+func (all Settings) isLocalDovecot(transport string, listeners []string) bool {
+	socket := socketPath(transport)
+	if socket == "" {
+		_, port := localNextHop(transport)
+		return slices.Contains(listeners, port)
+	}
+
+	// A relative path starts at the queue directory, and so does an absolute
+	// one if lmtp(8) is chrooted.
+	inQueue := path.Join(all["queue_directory"], socket)
+	return slices.ContainsFunc(listeners, func(listener string) bool {
+		return isSameFile(listener, inQueue) || path.IsAbs(socket) && isSameFile(listener, socket)
+	})
+}
+
+// socketPath returns the Unix socket that an LMTP transport points to, or "".
+func socketPath(transport string) string {
+	_, socket, _ := strings.Cut(transport, ":unix:")
+	return socket
+}
+
+// isSameFile reports whether two paths are equal or lead to the same file, as
+// they do under /var/run and /run.
+func isSameFile(a, b string) bool {
+	infoA, errA := system.Stat(a)
+	infoB, errB := system.Stat(b)
+	return a == b || errA == nil && errB == nil && os.SameFile(infoA, infoB)
 }
 
 // localNextHop returns the TCP destination of an LMTP transport if it's on this
 // host. Otherwise both results are empty. The port defaults to 24, as in
 // lmtp(8).
 func localNextHop(transport string) (host, port string) {
-	_, hop, _ := strings.Cut(transport, ":")
-	if strings.HasPrefix(hop, "unix:") {
+	if socketPath(transport) != "" {
 		return "", ""
 	}
+	_, hop, _ := strings.Cut(transport, ":")
 	hop = strings.TrimPrefix(hop, "inet:")
 	host, port, err := net.SplitHostPort(hop)
 	if err != nil {

@@ -32,7 +32,7 @@ func useConfig(t *testing.T, text string) {
 		t.Skip("Postfix is not installed") // "go test ./..." must work with Go alone; .ci/run installs Postfix
 	}
 	dir := t.TempDir()
-	for name, text := range map[string]string{"main.cf": "myhostname = mx.example.org\n" + text, "master.cf": masterFile} {
+	for name, text := range map[string]string{"main.cf": "myhostname = mx.example.org\nqueue_directory = /var/spool/postfix\n" + text, "master.cf": masterFile} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
@@ -45,7 +45,8 @@ func TestEachRouteToDovecotIsDetected(t *testing.T) {
 	const verifyParameter = "address_verify_virtual_transport"
 	for text, want := range map[string]Settings{
 		"": {},
-		"virtual_transport = lmtp:unix:private/dovecot-lmtp":    {"virtual_transport": "lmtp:unix:private/dovecot-lmtp", verifyParameter: ""},
+		"virtual_transport = lmtp:unix:private/x":               {"virtual_transport": "lmtp:unix:private/x", verifyParameter: ""},
+		"virtual_transport = lmtp:unix:/run/dovecot/lmtp":       {"virtual_transport": "lmtp:unix:/run/dovecot/lmtp", verifyParameter: ""},
 		"virtual_transport = dovecot":                           {"virtual_transport": "dovecot"},
 		"virtual_mailbox_maps = static:x":                       {"virtual_transport": "", recipientLimitParameter: ""},
 		"mailbox_command = /usr/lib/dovecot/dovecot-lda":        {"mailbox_transport": "", recipientLimitParameter: ""},
@@ -57,7 +58,7 @@ func TestEachRouteToDovecotIsDetected(t *testing.T) {
 		"transport_maps = inline:{other.example=lmtp:x}":        {},
 	} {
 		useConfig(t, text+"\n")
-		if ways, err := DetectRoutes(t.Context(), []string{"anna@example.org"}, []string{"24"}); err != nil || !maps.Equal(ways.Originals, want) {
+		if ways, err := DetectRoutes(t.Context(), []string{"anna@example.org"}, testListeners); err != nil || !maps.Equal(ways.Originals, want) {
 			t.Errorf("%s: found %q, want %q: %v", text, ways.Originals, want, err)
 		}
 	}
@@ -67,11 +68,13 @@ const members = "mailraft:[127.0.0.1]:2525, [192.0.2.12]:2525"
 
 var testUsers = []string{"anna@example.org", "ben@example.com", "cy@example.net"}
 
+var testListeners = []string{"24", "/var/spool/postfix/private/x", "/run/dovecot/lmtp"}
+
 // connect routes Postfix's deliveries to transport. old holds the original
 // settings saved by earlier runs, and is updated with any new ones.
 func connect(t *testing.T, old Settings, transport string) {
 	t.Helper()
-	ways, err := DetectRoutes(t.Context(), testUsers, nil)
+	ways, err := DetectRoutes(t.Context(), testUsers, testListeners)
 	maps.Copy(old, ways.Originals)
 	if err := errors.Join(err, ways.Connect(t.Context(), ways.Plan(old, transport))); err != nil {
 		t.Fatal(err)
@@ -108,7 +111,7 @@ func TestTablesRouteToTheMembersAndKeepTheirPrecedence(t *testing.T) {
 		"  inline:{ example.com=dovecot, example.net=lmtp:unix:private/x, future.example=dovecot }\n")
 	old := Settings{}
 	connect(t, old, members)
-	if err := CheckConnected(t.Context(), old, testUsers, nil); err != nil {
+	if err := CheckConnected(t.Context(), old, testUsers, nil /* as if doveconf had failed */); err != nil {
 		t.Error(err)
 	}
 
@@ -118,6 +121,34 @@ func TestTablesRouteToTheMembersAndKeepTheirPrecedence(t *testing.T) {
 		got, err := program.Run(t.Context(), "", append([]string{"postmap", "-q", key}, splitTables(all["transport_maps"])...)...)
 		if got != want+"\n" {
 			t.Errorf("%s: got %q, want %q: %v", key, got, want, err)
+		}
+	}
+}
+
+// A route under any of these keys would deliver to the local Dovecot, even if
+// it's passive.
+func TestEveryTableRouteToDovecotIsFound(t *testing.T) {
+	for _, tt := range []struct{ user, param, key string }{
+		{user: "anna", param: "transport_maps", key: "example.com"},
+		{user: "anna", param: "transport_maps", key: "anna@example.com"},
+		{user: "anna", param: "transport_maps", key: "mx.example.org"},
+		{user: "anna@staff.example.net", param: "transport_maps", key: ".example.net"},
+		{user: "anna@example.net", param: "transport_maps", key: "*"},
+		{user: "anna", param: "fallback_transport_maps", key: "anna"},
+	} {
+		useConfig(t, "virtual_mailbox_domains = example.com\n"+tt.param+" = inline:{"+tt.key+"=dovecot, localhost=lmtp:[127.0.0.1]:8024}\n")
+		routes, err := DetectRoutes(t.Context(), []string{tt.user}, testListeners)
+		if err != nil || routes.Plan(routes.Originals, members)[tt.param] == "" {
+			t.Errorf("user %s: the entry for %s still bypasses the members: %v", tt.user, tt.key, err)
+		}
+	}
+}
+
+func TestFilterOnAUnixSocketIsNotMistakenForDovecot(t *testing.T) {
+	for _, text := range []string{"virtual_transport = lmtp:unix:spampd/x", "transport_maps = inline:{example.org=lmtp:unix:spampd/x}"} {
+		useConfig(t, text+"\n")
+		if routes, err := DetectRoutes(t.Context(), testUsers, testListeners); err == nil || len(routes.Originals) > 0 {
+			t.Errorf("%s: got %q, %v; want an error", text, routes.Originals, err)
 		}
 	}
 }
@@ -166,7 +197,7 @@ virtual_transport = lmtp:[127.0.0.1]:10025
 fallback_transport = lmtp:[127.0.0.1]:10025
 mailbox_command = /usr/bin/spamc -e /usr/lib/dovecot/dovecot-lda
 `)
-	_, err := DetectRoutes(t.Context(), testUsers, nil)
+	_, err := DetectRoutes(t.Context(), testUsers, testListeners)
 	for _, cause := range []string{"example.org to lmtp:192.0.2.99", "several tables", "fallback_transport also", "way to dovecot-lda"} {
 		if !strings.Contains(fmt.Sprint(err), cause) {
 			t.Errorf("got %v, want an error with %q", err, cause)

@@ -3,6 +3,7 @@ package postfix
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -23,7 +24,7 @@ import (
 //	transport_maps = pipemap:{hash:/t,inline:{$mailraft_translations}} hash:/t
 
 // tableParameters are the main.cf parameters that list transport lookup tables.
-var tableParameters = []string{"transport_maps", "mailbox_transport_maps"}
+var tableParameters = []string{"transport_maps", "mailbox_transport_maps", "fallback_transport_maps"}
 
 // Custom parameters that we add to main.cf, as in the example above.
 const (
@@ -85,32 +86,71 @@ func splitTables(list string) (tables []string) {
 	return tables
 }
 
-// inspectTables finds the routes to Dovecot in the tables listed in param,
-// which is one of tableParameters, and records them in s.tableRoutes. It
-// queries each table for every Dovecot user and every user's domain, since an
-// entry can be keyed by either. Problems go to s.reject, which collects errors
-// without stopping the detection.
-func (s *detector) inspectTables(ctx context.Context, param string) {
-	keys := slices.Clone(s.users)
-	for _, name := range s.users {
-		keys = append(keys, name[strings.LastIndex(name, "@")+1:])
+// A row is one entry of a lookup table.
+type row struct{ key, value string }
+
+// queryTable returns a table's rows for those keys that it has.
+func queryTable(ctx context.Context, table string, keys []string) []row {
+	out, _ := program.Run(ctx, strings.Join(keys, "\n")+"\n", "postmap", "-q", "-", table) // fails if no key matches
+	return parseRows(out)
+}
+
+func parseRows(text string) (rows []row) {
+	for line := range strings.Lines(text) {
+		key, value, _ := strings.Cut(strings.TrimSpace(line), "\t")
+		rows = append(rows, row{key: key, value: value})
 	}
-	slices.Sort(keys)
-	input := strings.Join(slices.Compact(keys), "\n") + "\n"
+	return rows
+}
+
+// listTableKeys returns the keys under which a table may route mail for
+// Dovecot's users; see "TABLE SEARCH ORDER" in transport(5). The value is true
+// for users and their own domains. The other keys may only concern other mail,
+// such as mailing lists.
+func (s *detector) listTableKeys(ctx context.Context) map[string]bool {
+	isOwn := map[string]bool{"*": false}
+	for _, domain := range s.all.listDomains(ctx, s.users) {
+		for _, name := range s.users {
+			if !strings.Contains(name, "@") {
+				isOwn[name+"@"+domain] = false
+			}
+		}
+		for parent := domain; parent != ""; _, parent, _ = strings.Cut(parent, ".") {
+			isOwn[parent], isOwn["."+parent] = false, false
+		}
+	}
+
+	for _, name := range s.users {
+		isOwn[name], isOwn[name[strings.LastIndex(name, "@")+1:]] = true, true
+	}
+	return isOwn
+}
+
+// inspectTables finds the routes to Dovecot in the tables listed in param,
+// which is one of tableParameters, and records them in s.tableRoutes. Problems
+// go to s.reject, which collects errors without stopping the detection.
+func (s *detector) inspectTables(ctx context.Context, param string) {
+	if s.all[param] == "" {
+		return
+	}
+	isOwn := s.listTableKeys(ctx)
+	keys := slices.Sorted(maps.Keys(isOwn))
 
 	// Skip the translators from an earlier run. In s.all, their variables are
 	// expanded, so they contain "mailraft:". The tables behind them are
 	// unchanged, so every run finds the same routes.
 	tables := slices.DeleteFunc(splitTables(s.all[param]), func(table string) bool { return strings.Contains(table, Transport(nil)) })
-	isSeen := map[string]bool{} // most entries share the same transport
 	for _, table := range tables {
-		rows, _ := program.Run(ctx, input, "postmap", "-q", "-", table) // fails if no key matches
-		for row := range strings.Lines(rows) {
-			key, transport, _ := strings.Cut(strings.TrimSpace(row), "\t")
-			if !isSeen[transport] {
-				isSeen[transport] = true
-				s.addTableRoute(ctx, param, fmt.Sprintf("table %s routes mail for %s to %s", table, key, transport), transport)
+		// Most entries share the same transport, so keep one key for each.
+		keyFor := map[string]string{}
+		for _, row := range queryTable(ctx, table, keys) {
+			if !isOwn[keyFor[row.value]] {
+				keyFor[row.value] = row.key
 			}
+		}
+		for _, transport := range slices.Sorted(maps.Keys(keyFor)) {
+			key := keyFor[transport]
+			s.addTableRoute(ctx, param, fmt.Sprintf("table %s routes mail for %s to %s", table, key, transport), transport, isOwn[key])
 		}
 	}
 
@@ -124,16 +164,23 @@ func (s *detector) inspectTables(ctx context.Context, param string) {
 // addTableRoute adds a transport found in one of param's tables to
 // s.tableRoutes, if it delivers to Dovecot. If it reaches the mailboxes in a
 // way that we can't replace, it records an error. description identifies the
-// table entry in that error.
-func (s *detector) addTableRoute(ctx context.Context, param, description, transport string) {
-	switch kind := s.all.classifyTransport(ctx, transport); {
+// table entry in that error, and isOwn is set if the entry is known to apply to
+// a Dovecot user.
+func (s *detector) addTableRoute(ctx context.Context, param, description, transport string, isOwn bool) {
+	// A route that we've already translated led to Dovecot then, even if we
+	// can't confirm it now because Dovecot is stopped.
+	kind := s.all.classifyTransport(ctx, transport)
+	isTranslated := strings.Contains(s.mainCF[translationsParameter], formatTranslation(transport))
+	isOtherLMTP := kind == lmtpAgent && !isTranslated && !s.all.isLocalDovecot(transport, s.listeners)
+
+	switch {
 	// The transport doesn't deliver to the mailboxes.
-	case kind == otherAgent:
+	case kind == otherAgent, isOtherLMTP && !isOwn:
 		return
 	// The transport runs dovecot-lda through another program, such as a spam
 	// filter (wrappedAgent), or uses LMTP to reach something other than our
 	// Dovecot.
-	case kind == wrappedAgent, kind == lmtpAgent && !isLocalDovecot(transport, s.lmtpPorts):
+	case kind == wrappedAgent, isOtherLMTP:
 		s.reject("%s, which does not deliver directly to the local Dovecot; "+
 			"remove such entries and run filters as milters or content filters",
 			description)
@@ -143,7 +190,7 @@ func (s *detector) addTableRoute(ctx context.Context, param, description, transp
 		// we'll use instead, looks up users differently, so give our caller an
 		// address to test it with. transport_maps serves virtual users
 		// (user@domain), and mailbox_transport_maps serves system users.
-		s.addSampleRecipient(param == "transport_maps" /* isVirtual */)
+		s.addSampleRecipient(param != "mailbox_transport_maps" /* isVirtual */)
 	case kind == lmtpAgent:
 		// Over LMTP, Postfix's address verification probes can ask Dovecot
 		// whether a user exists. The members accept any address, so have Plan
@@ -152,9 +199,7 @@ func (s *detector) addTableRoute(ctx context.Context, param, description, transp
 		s.preserveVerification(param)
 	}
 
-	// Note whether the transport adds Delivered-To or X-Original-To, so that we
-	// can preserve those headers.
-	s.recordAddedHeaders(ctx, transport)
+	s.inspectService(ctx, transport)
 	s.tableRoutes[param] = append(s.tableRoutes[param], transport)
 	// Listing our parameters in Originals tells Plan to set them: the first to
 	// our transport, and the second by calling planTranslations. The empty

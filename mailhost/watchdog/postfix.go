@@ -141,9 +141,9 @@ func (c *postfixCheck) checkBypass(ctx context.Context, info runInfo) []api.Find
 	defer cancel()
 
 	// PostfixOriginals names the main.cf parameters that "mailraft host
-	// connect" redirected to the members. The LMTP ports identify routes that
-	// lead straight to Dovecot.
-	if err := postfix.CheckConnected(ctx, c.PostfixOriginals, sample, dovecot.ReadLMTPPorts(ctx, c.Dovecot)); err != nil {
+	// connect" redirected to the members. The LMTP listeners identify routes
+	// that lead straight to Dovecot.
+	if err := postfix.CheckConnected(ctx, c.PostfixOriginals, sample, dovecot.ReadLMTPListeners(ctx, c.Dovecot)); err != nil {
 		return newFinding(api.FindingPostfixBypass, "%s", firstLine(err))
 	}
 	return nil

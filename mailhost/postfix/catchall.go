@@ -1,0 +1,136 @@
+package postfix
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"mailraft/internal/program"
+	"mailraft/internal/system"
+)
+
+// Once Postfix is connected, Dovecot's LMTP server picks the mailbox, from the
+// recipient's address alone. Some delivery agents have their own ways of
+// picking one, such as a catch-all, and that mail would bounce or go to someone
+// else. This file finds such settings, so that setup can stop.
+
+// aliasAdvice names the replacement for all of them. Aliases are expanded
+// before Postfix chooses a transport, so they keep working.
+const aliasAdvice = `see "Move catch-alls to virtual_alias_maps" in docs/install/installers.md`
+
+// checkLocalOverrides rejects the settings of local(8) that stop working when
+// we set mailbox_transport, which takes precedence over them.
+func (s *detector) checkLocalOverrides(ctx context.Context) {
+	for _, name := range []string{"luser_relay", "mailbox_command_maps", "fallback_transport", "fallback_transport_maps"} {
+		// Users that Postfix doesn't know still reach Dovecot, so a fallback
+		// to Dovecot isn't lost.
+		isPreserved := name == "fallback_transport" && s.reachesDovecot(ctx, s.all[name])
+		if s.all[name] != "" && !isPreserved {
+			s.reject("%s would be ignored, because mailraft has to set mailbox_transport; replace it with aliases; %s", name, aliasAdvice)
+		}
+	}
+}
+
+// fixedUser captures the argument of dovecot-lda's -d option, unless it
+// contains a variable such as ${recipient}.
+var fixedUser = regexp.MustCompile(`\s-d\s*([^$\s]+)(\s|$)`)
+
+// checkFixedUser rejects a dovecot-lda command line that delivers all mail to
+// one user.
+func (s *detector) checkFixedUser(command string) {
+	if match := fixedUser.FindStringSubmatch(command); match != nil {
+		s.reject("dovecot-lda is run with -d %s, but mailraft delivers to each recipient's own mailbox; use an alias instead; %s",
+			match[1], aliasAdvice)
+	}
+}
+
+// CheckVirtualMailboxes returns an error if a route uses virtual(8), and
+// virtual_mailbox_maps has a catch-all or another address that isn't one of
+// Dovecot's users. users must be complete. unverified names the tables that
+// can't be listed, such as SQL tables, in which we only looked for catch-alls.
+func (r Routes) CheckVirtualMailboxes(ctx context.Context, users []string) (unverified []string, err error) {
+	if !r.usesVirtual {
+		return nil, nil
+	}
+	all, err := readPostconf(ctx, "-x")
+	if err != nil {
+		return nil, err
+	}
+
+	var catchAlls, keys []string
+	for _, domain := range all.listDomains(ctx, users) {
+		catchAlls = append(catchAlls, "@"+domain)
+	}
+	for _, table := range splitTables(all["virtual_mailbox_maps"]) {
+		rows, isListed := listTable(ctx, table)
+		if !isListed {
+			rows, unverified = queryTable(ctx, table, catchAlls), append(unverified, table)
+		}
+		for _, row := range rows {
+			keys = append(keys, row.key)
+		}
+	}
+
+	isUser := map[string]bool{}
+	for _, name := range users {
+		isUser[strings.ToLower(name)] = true
+	}
+	keys = slices.DeleteFunc(keys, func(key string) bool {
+		// A key without "@" is a domain, in a table that doubles as
+		// virtual_mailbox_domains. virtual(8) never looks those up.
+		local, _, isAddress := strings.Cut(key, "@")
+		return !isAddress || isUser[strings.ToLower(key)] || isUser[strings.ToLower(local)]
+	})
+	if len(keys) == 0 {
+		return unverified, nil
+	}
+
+	const maxShown = 10
+	slices.Sort(keys)
+	return unverified, fmt.Errorf("mail would bounce for %d entries of virtual_mailbox_maps that aren't Dovecot users, such as %s; "+
+		"replace them with aliases; %s", len(keys), strings.Join(keys[:min(len(keys), maxShown)], ", "), aliasAdvice)
+}
+
+// listDomains returns the domains that may have mailboxes here, in lowercase
+// and sorted. It can't include those that only appear in an SQL or LDAP table.
+func (all Settings) listDomains(ctx context.Context, users []string) []string {
+	domains := []string{all["mydomain"]}
+	for _, name := range users {
+		_, domain, _ := strings.Cut(name, "@")
+		domains = append(domains, domain)
+	}
+
+	for _, item := range splitTables(all["mydestination"] + " " + all["virtual_mailbox_domains"]) {
+		switch {
+		case strings.HasPrefix(item, "/"):
+			text, _ := system.ReadFile(item) // Postfix defers mail if it can't read the file
+			domains = append(domains, splitList(commentLine.ReplaceAllString(string(text), ""))...)
+		case strings.Contains(item, ":"):
+			rows, _ := listTable(ctx, item)
+			for _, row := range rows {
+				domains = append(domains, row.key[strings.LastIndex(row.key, "@")+1:])
+			}
+		default:
+			domains = append(domains, item)
+		}
+	}
+	return slices.Compact(slices.Sorted(strings.FieldsSeq(strings.ToLower(strings.Join(domains, " ")))))
+}
+
+var commentLine = regexp.MustCompile(`(?m)^\s*#.*`)
+
+// listableTable matches the table types that "postmap -s" supports. Any other
+// type would make it log a fatal error.
+var listableTable = regexp.MustCompile(`^(?:proxy:)?((?:hash|btree|lmdb|texthash|inline):.*)`)
+
+// listTable returns all of a table's rows, or false if it can't be listed.
+func listTable(ctx context.Context, table string) ([]row, bool) {
+	match := listableTable.FindStringSubmatch(table)
+	if match == nil {
+		return nil, false
+	}
+	out, err := program.Run(ctx, "" /* input */, "postmap", "-s", match[1])
+	return parseRows(out), err == nil
+}
