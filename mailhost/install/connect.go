@@ -326,8 +326,9 @@ func (h *host) moveClientPorts() error {
 	}
 	if err := h.activateClientPorts(); err != nil {
 		// Users may be unable to connect at this point, so go back to the
-		// configuration that worked. Undo restores Dovecot's files, and adds
-		// the outcome to err.
+		// configuration that worked, even after Ctrl-C. Undo restores Dovecot's
+		// files, and adds the outcome to err.
+		h.ctx = context.WithoutCancel(h.ctx)
 		err = fmt.Errorf("cannot move the client ports to HAProxy: %w", plan.Undo(err))
 		if len(oldProxy) > 0 {
 			err = errors.Join(err, restoreHAProxyFile(oldProxy))

@@ -1,13 +1,16 @@
 package install
 
 import (
+	"context"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
 
 	"mailraft/internal/system"
 	"mailraft/mailhost/hostconfig"
+	"mailraft/mailhost/hosttest"
 )
 
 func TestFailedConnectRestoresHAProxyFile(t *testing.T) {
@@ -42,4 +45,42 @@ func TestFailedConnectRestoresHAProxyFile(t *testing.T) {
 			}
 		})
 	}
+}
+
+// After Ctrl-C, the rollback deletes HAProxy's configuration. It must also give
+// the client ports back to Dovecot.
+func TestInterruptedConnectReturnsThePortsToDovecot(t *testing.T) {
+	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+
+	run := system.Run
+	system.Run = func(cmd *exec.Cmd) error {
+		if strings.Join(cmd.Args, " ") == "systemctl restart dovecot "+haproxyService {
+			interrupt()
+		}
+		if ctx.Err() != nil { // let os/exec reject commands that use the canceled context
+			cmd.Path, cmd.Err = "/bin/true", nil
+			if err := cmd.Run(); err != nil {
+				return err
+			}
+		}
+		return run(cmd)
+	}
+
+	if err := Join(ctx, s.options); !slices.Contains(s.Changes, "systemctl restart dovecot") {
+		t.Errorf("Dovecot wasn't restarted with its old ports: %v", err)
+	}
+}
+
+func TestUnlistableVirtualMailboxesNeedConfirmation(t *testing.T) {
+	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
+	s.Postconf("-e", "virtual_transport=virtual")
+	s.Outputs["postmap -q - sqlite:/etc/postfix/users.cf"] = "exit status 1\n"
+	if err := Join(t.Context(), s.options); err == nil || !strings.Contains(err.Error(), "--confirm "+confirmVirtualUsers) {
+		t.Errorf("got %v, want a request to confirm", err)
+	}
+
+	s.options.Confirmations = []string{confirmVirtualUsers}
+	s.Must(Join(t.Context(), s.options))
 }

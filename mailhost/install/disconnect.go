@@ -35,10 +35,9 @@ func (h *host) disconnect() error {
 
 	// These are the passive server's steps, and the switch shortens them for
 	// the other cases. removeCopy waits for replication, so it needs
-	// mailraft-host to still be running. disconnectPostfix makes Postfix
-	// deliver straight to Dovecot again, so that the members' queues can empty
-	// during awaitDelivery.
-	steps := []func() error{h.drainPostfix, h.removeCopy, h.disableServiceAndMirror, h.disconnectPostfix, h.awaitDelivery}
+	// mailraft-host to still be running. disconnectPostfix comes last, so that
+	// if the wait fails, a rerun can still drain Postfix through the members.
+	steps := []func() error{h.drainPostfix, h.removeCopy, h.disableServiceAndMirror, h.awaitDelivery, h.disconnectPostfix}
 	switch {
 	// With --confirm MEMBER, skip all the waiting, and leave Dovecot running
 	// even if this server is passive.
@@ -52,7 +51,7 @@ func (h *host) disconnect() error {
 	case keepsServing && len(h.Servers) > 1: // an offline peer could come back, take over and store mail too
 		return fmt.Errorf("this is the active server; run this command on %s first, or if that server will never return, run: "+
 			"mailraft database copy remove %s %s", h.Servers.Peer().Addr, h.Database.Name, h.Servers.Peer().Copy)
-	case keepsServing:
+	case keepsServing: // Postfix must stop feeding the members, or their queues may never empty
 		steps = []func() error{h.disableServiceAndMirror, h.disconnectPostfix, h.awaitDelivery}
 	}
 
@@ -172,6 +171,11 @@ func (h *host) drainPostfix() error {
 
 		// If mail is left, Postfix has to be running to deliver it.
 		if queued > 0 && !postfix.IsRunning(h.ctx) {
+			if !h.HasOwnCopy && !postfix.HasTransport(h.ctx) {
+				return false, fmt.Errorf(`the Postfix queue has %s, which would go to mailboxes that are no longer replicated; `+
+					`read each with "postcat -q ID" and resend it from %s, remove it with "postsuper -d ID", then rerun this command`,
+					english.Plural(queued, "message", ""), h.saved.Servers.Peer().Addr)
+			}
 			err = h.runSystemctl("enable", "--now", "postfix")
 		}
 		return queued == 0, err

@@ -1,12 +1,17 @@
 package install
 
 import (
+	"context"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
+	"mailraft/internal/system"
 	"mailraft/mailhost/hostconfig"
 )
 
@@ -51,5 +56,56 @@ func TestDisconnectFailsEarlyIfMailIsStuckInPostfix(t *testing.T) {
 		if slices.Contains(s.Changes, "postfix stop") {
 			t.Errorf("with mail in %s, Postfix was stopped", queue)
 		}
+	}
+}
+
+// If mail is submitted between two runs, the second must not start a Postfix that
+// would store it in mailboxes that are no longer replicated.
+func TestRepeatedDisconnectDoesNotDeliverToTheRemovedCopy(t *testing.T) {
+	for _, tt := range []struct {
+		name          string
+		queued        int    // in the members, during the first run
+		failsAt       string // the command that interrupts the first run
+		startsPostfix bool
+	}{
+		{name: "while waiting for the members", queued: 1, failsAt: "systemctl disable --now " + hostconfig.Service, startsPostfix: true},
+		{name: "after restoring the routes", failsAt: "systemctl try-restart postfix"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s := newJoinedServer(t, "a")
+			db := &s.member.Status.Databases[0]
+			db.Copies[1].Replication, db.Copies[1].DataThrough = &api.Replication{}, mail.At(time.Now().Add(time.Hour))
+
+			ctx, interrupt := context.WithCancel(t.Context())
+			defer interrupt()
+			run, wasStarted := system.Run, false
+			system.Run = func(cmd *exec.Cmd) error {
+				switch strings.Join(cmd.Args, " ") {
+				case tt.failsAt:
+					if interrupt(); tt.queued == 0 {
+						return ctx.Err()
+					}
+				case "systemctl disable --now postfix":
+					s.Outputs["postfix status"] = "exit status 1\n"
+				case "systemctl enable --now postfix":
+					if transport := s.Postconf("-xh", "virtual_transport"); !strings.HasPrefix(transport, "mailraft:") {
+						t.Errorf("Postfix was started on the removed copy with virtual_transport = %s", transport)
+					}
+					s.Outputs["postfix status"], s.Outputs["postqueue -j"], wasStarted = "", "", true
+				}
+				return run(cmd)
+			}
+
+			s.member.Status.Queue.Messages = tt.queued
+			if err := Disconnect(ctx, s.options); err == nil {
+				t.Fatal("the first run succeeded")
+			}
+
+			db.Copies, s.member.Status.Queue.Messages = db.Copies[:1], 0
+			s.Outputs["postqueue -j"] = `{"queue_name": "maildrop", "queue_id": "4C1B2DE52D"}` + "\n"
+			if err := Disconnect(t.Context(), s.options); (err == nil) != tt.startsPostfix || wasStarted != tt.startsPostfix {
+				t.Errorf("the rerun returned %v; Postfix was started: %t", err, wasStarted)
+			}
+		})
 	}
 }
