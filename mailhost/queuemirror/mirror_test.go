@@ -484,3 +484,11 @@ func TestHashedQueuesAreRejected(t *testing.T) {
 		t.Errorf("the default gets %v, and a hashed bounce %v", usual, old)
 	}
 }
+
+func TestFileSizeLimitFollowsMemory(t *testing.T) {
+	for memory, want := range map[uint64]int64{0: 256 << 20, 1 << 30: 32 << 20, 64 << 30: 256 << 20} {
+		if got := fileSizeLimit(memory); got != want {
+			t.Errorf("with %d bytes of memory: got %d, want %d", memory, got, want)
+		}
+	}
+}

@@ -1,20 +1,25 @@
 package queuemirror
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
+
+	"mailraft/internal/platform"
 
 	"golang.org/x/sys/unix"
 )
@@ -53,7 +58,6 @@ const (
 	modeReady  = 0o700 // file mode that Postfix sets once a file is complete
 	modeExpire = 0o010 // mode bit that "postsuper -e" sets to make a message expire
 
-	maxFileSize = 256 << 20 // files are read into memory
 	// missesUntilGone is how many listings must miss a file before we believe it's
 	// gone. A single listing can miss a file that Postfix is moving.
 	missesUntilGone = 5
@@ -301,12 +305,25 @@ func (sp *spool) locateFile(f *os.File, name string) (queue, dir string, err err
 	return queue, path.Dir(target), nil
 }
 
+// maxFileSize returns the size in bytes of the largest file that we mirror.
+var maxFileSize = sync.OnceValue(func() int64 {
+	memory, _ := platform.TotalMemory()
+	return fileSizeLimit(memory)
+})
+
+// fileSizeLimit returns maxFileSize for a host with the given bytes of memory,
+// or 0 if that's unknown. A transfer takes up to eight times the file's size,
+// and our systemd unit is killed if it uses half of the memory.
+func fileSizeLimit(memory uint64) int64 {
+	return int64(min(cmp.Or(memory/32, math.MaxInt64), 256<<20))
+}
+
 // readContent reads all of f. It returns errSkipped if the file is too large.
 // It does the same if Postfix doesn't own the file, which could then be a hard
 // link to another user's file.
 func (sp *spool) readContent(f *os.File, state fileState) ([]byte, error) {
 	isOwnedByPostfix := state.isRegular() && state.uid == sp.postfixOwner.uid
-	if !isOwnedByPostfix || state.Size > maxFileSize {
+	if !isOwnedByPostfix || state.Size > maxFileSize() {
 		return nil, errSkipped
 	}
 
