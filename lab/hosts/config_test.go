@@ -27,6 +27,7 @@ func TestPullConfig(t *testing.T) {
 
 	s.addDomain(oldHost, newHost, "first.example")
 	s.addDomain(newHost, oldHost, "second.example")
+	s.rotateKey()
 	s.rollBack()
 	s.choosePaths()
 	s.awaitFileWarning()
@@ -116,6 +117,22 @@ func (s *configSite) addDomain(source, target, domain string) {
 		return err
 	})
 	s.typeCommand(target, "! journalctl --facility mail | grep -E 'older than source file|need to be pre-compiled'")
+}
+
+// rotateKey replaces a DKIM key along with its settings. Meanwhile, Rspamd's
+// account plants code that the validator will run.
+func (s *configSite) rotateKey() {
+	const key, settings = "/etc/dkimkeys/mail.private", "/etc/rspamd/local.d/dkim_signing.conf"
+	const planted = "/var/lib/rspamd/dynamic/milter_headers.conf"
+	s.typeCommand(oldHost, "openssl genrsa >"+key+" && echo '# rotated' >>"+settings)
+	s.typeCommand(newHost, "install -d -o _rspamd $(dirname "+planted+")")
+	s.writeFile(newHost, planted, `use = ["x"]; custom { x = "os.execute('id -un >/tmp/validator'); return function() end"; }`+"\n")
+
+	out := s.typeCommand(newHost, "! "+pullConfig+" 2>&1")
+	s.expectLines(out, ".*nothing was copied.*mailraft host pull-config "+key+" "+settings)
+	s.typeCommand(newHost, pullConfig+" "+key+" "+settings)
+	s.expectLines(s.typeCommand(newHost, "rm "+planted+" && stat -c %U /tmp/validator"), "_rspamd")
+	s.expectMatchingFiles()
 }
 
 // rollBack pulls a good map together with a file that fails validation.

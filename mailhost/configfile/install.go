@@ -1,12 +1,14 @@
 package configfile
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,6 +16,7 @@ import (
 
 	"mailraft/internal/files"
 	"mailraft/internal/program"
+	"mailraft/internal/system"
 )
 
 // maxBackups is the number of Install runs whose backups are kept.
@@ -123,7 +126,7 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 	var services []string
 	for service, validator := range validators {
 		if isAffected := affected[service] || affected[""]; isAffected && isInstalled(validator[0]) {
-			if err := tx.run(ctx, validator...); err != nil {
+			if err := tx.validate(ctx, service, validator); err != nil {
 				return err
 			}
 			services = append(services, service)
@@ -158,7 +161,7 @@ func (tx *transaction) install(ctx context.Context, f File, usage Usage) error {
 		if err := os.WriteFile(source, f.Data, 0o600); err != nil {
 			return err
 		}
-		if err := tx.run(ctx, compiler, usage.MapType+":"+source); err != nil {
+		if err := tx.run(exec.CommandContext(ctx, compiler, usage.MapType+":"+source)); err != nil {
 			return err
 		}
 		if err := tx.installCompiled(f, source+suffix, f.Path+suffix); err != nil {
@@ -181,8 +184,8 @@ func (tx *transaction) compileSieve(ctx context.Context, f File) error {
 	// scripts use, since a site may enable them only for IMAP. Disable mail
 	// plugins, so that last_login doesn't record a login by root.
 	output := filepath.Join(tx.scratch, "script.svbin")
-	err := tx.run(ctx, "sievec", "-o", "mail_plugins=", "-P", "sieve_imapsieve", "-P", "sieve_extprograms",
-		"-x", "+vnd.dovecot.pipe +vnd.dovecot.execute +vnd.dovecot.environment", f.Path, output)
+	err := tx.run(exec.CommandContext(ctx, "sievec", "-o", "mail_plugins=", "-P", "sieve_imapsieve", "-P", "sieve_extprograms",
+		"-x", "+vnd.dovecot.pipe +vnd.dovecot.execute +vnd.dovecot.environment", f.Path, output))
 	if err != nil {
 		return err
 	}
@@ -254,13 +257,25 @@ func (tx *transaction) rollBack(ctx context.Context, cause error) error {
 	return errors.Join(fmt.Errorf("%w; the previous files were restored", cause), reload(ctx, tx.reloaded))
 }
 
+// validate runs a service's syntax check as the user that systemd runs the
+// service as. A configuration can contain code, and include files that this
+// user may write, as Rspamd's does with /var/lib/rspamd/dynamic.
+func (tx *transaction) validate(ctx context.Context, service string, validator []string) error {
+	cmd := exec.CommandContext(ctx, validator[0], validator[1:]...)
+	if err := program.UseUnitUser(ctx, cmd, service); err != nil {
+		return fmt.Errorf("cannot validate the configuration of %s: %w", service, err)
+	}
+	return tx.run(cmd)
+}
+
 // run runs a command. If it fails, its output is saved in tx.log instead of
 // being included in the error.
-func (tx *transaction) run(ctx context.Context, words ...string) error {
-	out, messages, err := program.Capture(ctx, nil /* input */, words[0], words[1:]...)
-	if err != nil {
-		logErr := files.WriteFile(tx.log, []byte(out+messages+"\n"))
-		return errors.Join(fmt.Errorf("%s failed: %w (see %s)", words[0], err, tx.log), logErr)
+func (tx *transaction) run(cmd *exec.Cmd) error {
+	var output bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &output, &output
+	if err := system.Run(cmd); err != nil {
+		logErr := files.WriteFile(tx.log, output.Bytes())
+		return errors.Join(fmt.Errorf("%s failed: %w (see %s)", cmd.Args[0], err, tx.log), logErr)
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -89,7 +90,7 @@ func TestInstallRollsBack(t *testing.T) {
 	for want, sabotage := range map[string]func(h *testHost, last *File){
 		"postmap failed":                 func(h *testHost, _ *File) { h.failing = "postmap" },
 		"rspamadm failed":                func(h *testHost, _ *File) { h.failing = "rspamadm" },
-		"systemctl":                      func(h *testHost, _ *File) { h.failing = "systemctl" },
+		"systemctl":                      func(h *testHost, _ *File) { h.failing = "systemctl try-reload-or-restart" },
 		"owner no-such-user":             func(_ *testHost, last *File) { last.Access.User = "no-such-user" },
 		"not included in the comparison": func(_ *testHost, last *File) { last.Path = "/etc/postfix/../sudoers" },
 	} {
@@ -107,7 +108,7 @@ func TestInstallRollsBack(t *testing.T) {
 			}
 
 			wantReloads := 0
-			if h.failing == "systemctl" {
+			if want == "systemctl" {
 				wantReloads = 2
 			} else if strings.Contains(err.Error(), "hunter2") {
 				t.Errorf("the error quotes the file: %v", err)
@@ -161,5 +162,29 @@ func TestInstallKeepsPrivateFilesPrivate(t *testing.T) {
 		if isUnchanged := h.snapshot() == before; (err != nil) != tt.wantErr || isUnchanged != tt.wantErr {
 			t.Errorf("%s: got error %v, files unchanged %t", name, err, isUnchanged)
 		}
+	}
+}
+
+// Rspamd's stock configuration includes files that its service account can
+// write, and configtest runs the Lua in them.
+func TestValidatorRunsAsTheServiceUser(t *testing.T) {
+	nobody, err := system.LookupUser("nobody")
+	if err != nil {
+		t.Skip(err)
+	}
+	h, incoming := preparePull(t)
+	h.output["systemctl show --property=User --value rspamd"] = "nobody\n"
+
+	uids := map[string]string{}
+	system.Run = func(cmd *exec.Cmd) error {
+		if cmd.SysProcAttr != nil {
+			uids[cmd.Args[0]] = fmt.Sprint(cmd.SysProcAttr.Credential.Uid)
+		}
+		return h.run(cmd)
+	}
+	_, err = h.scan().Install(t.Context(), incoming, t.TempDir())
+	h.must(err)
+	if len(uids) != 1 || uids["rspamadm"] != nobody.Uid {
+		t.Errorf("got user IDs %v, want %s for rspamadm only", uids, nobody.Uid)
 	}
 }

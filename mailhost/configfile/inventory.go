@@ -1,6 +1,7 @@
 package configfile
 
 import (
+	"bytes"
 	"context"
 	"crypto/md5"
 	"crypto/sha256"
@@ -28,6 +29,10 @@ type Entry struct {
 	State    State
 	Digest   [sha256.Size]byte
 	IsSecret bool // holds passwords or a private key
+	IsDKIM   bool // is a DKIM key, or may name a key's selector or publish its public half
+	// HasOurRules marks a global ACL file that setup has added rules to. They
+	// depend on the Dovecot version, so Digest leaves them out.
+	HasOurRules bool
 }
 
 // State classifies what a server has at a path.
@@ -116,10 +121,16 @@ var (
 
 	// secretPath matches paths that suggest a secret. Rspamd stores Ed25519
 	// keys as bare base64, so only the path gives them away.
-	secretPath = regexp.MustCompile(`passw|\.(key|private)$|^/var/lib/.*dkim/`)
-	// passwordLine matches a database password ("password = x", "bind_pw = x")
-	// or a passwd-file entry ("ann:{PLAIN}x", "ann:$6$...").
-	passwordLine = regexp.MustCompile(`(?m)^\s*((password|bind_pw)\s*=|[^\s:#]+:[{$])`)
+	secretPath = regexp.MustCompile(`passw|\.(key|keytab|private)$|^/var/lib/.*dkim/`)
+	// passwordLine matches a database password ("password = x", "bind_pw = x",
+	// "sql_passwd: x", "postgresql://ann:x@host") or a passwd-file entry
+	// ("ann:{PLAIN}x", "ann:$6$...").
+	passwordLine = regexp.MustCompile(`(?m)^\s*(\w*(password|passwd|_pw)\s*[=:]|[^\s:#]+:[{$]|[^#\n]*://[^\s/:]+:[^\s/]+@)`)
+
+	// dkimPath matches the paths of DKIM signers' settings and keys.
+	dkimPath = regexp.MustCompile(`dkim|amavis|/arc[./_]`)
+	// ourRules matches what package dovecot adds to a global ACL file.
+	ourRules = regexp.MustCompile(`(?ms)^# BEGIN mailraft rules.*?^# END mailraft rules\.\n|^# Created by mailraft\.[^\n]*\n`)
 )
 
 // classify describes a regular file. defaultMD5 is the checksum of the packaged
@@ -139,12 +150,20 @@ func (s Scope) classify(f File, defaultMD5 string) Entry {
 		entry.State = Certificate
 	case fmt.Sprintf("%x", md5.Sum(f.Data)) == defaultMD5:
 		entry.State = PackageDefault
+	case bytes.Contains(f.Data, []byte("# BEGIN mailraft rules")):
+		siteRules := ourRules.ReplaceAll(f.Data, nil)
+		entry.HasOurRules, entry.Digest = true, sha256.Sum256(siteRules)
+		if len(siteRules) == 0 {
+			entry.State = PackageDefault // the other server needn't have the file at all
+		}
 	default:
 		// Searching all of a large blocklist line by line would take seconds.
 		head := f.Data[:min(len(f.Data), 16<<10)]
 		isKnownSecret := slices.ContainsFunc(s.matchingUsages(f.Path), func(u Usage) bool { return u.IsSecret })
 		entry.IsSecret = isKey || isKnownSecret || secretPath.MatchString(f.Path) || passwordLine.Match(head)
 	}
+
+	entry.IsDKIM = dkimPath.MatchString(f.Path) || slices.ContainsFunc(s.matchingUsages(f.Path), func(u Usage) bool { return u.IsDKIM })
 	return entry
 }
 

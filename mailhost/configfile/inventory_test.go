@@ -19,7 +19,7 @@ import (
 type testHost struct {
 	t        *testing.T
 	output   map[string]string // keyed by command line
-	failing  string            // name of a program that fails
+	failing  string            // start of the command lines that fail
 	commands []string
 }
 
@@ -37,11 +37,11 @@ func (h *testHost) run(cmd *exec.Cmd) error {
 	line := strings.Join(cmd.Args, " ")
 	h.commands = append(h.commands, line)
 
-	switch cmd.Args[0] {
-	case h.failing:
+	switch {
+	case h.failing != "" && strings.HasPrefix(line, h.failing):
 		fmt.Fprint(cmd.Stderr, "syntax error near hunter2")
 		return errors.New("exit status 1")
-	case "postmap", "postalias":
+	case cmd.Args[0] == "postmap", cmd.Args[0] == "postalias":
 		_, source, _ := strings.Cut(cmd.Args[1], ":")
 		return os.WriteFile(source+".db", []byte("built by "+cmd.Args[0]), 0o600)
 	}
@@ -107,6 +107,10 @@ func TestScan(t *testing.T) {
 		"/etc/aliases":                  {text: "root: anna", state: Custom},
 		"/etc/postfix/relay-backup":     {state: Custom},
 		"/etc/postfix/users.cf":         {text: "user = a\npassword = b", state: Custom, isSecret: true},
+		"/etc/postfix/pgsql.cf":         {text: "hosts = postgresql://a:b@localhost/mail", state: Custom, isSecret: true},
+		"/etc/postfix/ldap.cf":          {text: "server_host = ldap://localhost:389/", state: Custom},
+		"/etc/postfix/sasl/smtpd.conf":  {text: "sql_passwd: b", state: Custom, isSecret: true},
+		"/etc/dovecot/dovecot.keytab":   {state: Custom, isSecret: true},
 		"/srv/virtual":                  {state: Custom},
 		"/srv/relay":                    {state: Custom, isSecret: true},
 		"/srv/auth/example.org/users":   {state: Custom, isSecret: true},
@@ -186,5 +190,47 @@ func TestExportRejectsUnsafeOrChangedFiles(t *testing.T) {
 		if _, err := in.Export(name, in.Entries["/etc/postfix/edited"].Digest); err == nil {
 			t.Errorf("exported %s", name)
 		}
+	}
+}
+
+func TestDKIMFilesAreRecognized(t *testing.T) {
+	h := newTestHost(t)
+	h.write("/etc/opendkim.conf", "KeyTable /srv/keys\n")
+	h.write("/srv/keys", "a example.org:mail:/srv/signer\n")
+	want := map[string]bool{
+		"/srv/signer": true, "/etc/rspamd/local.d/dkim_selectors.map": true, "/etc/rspamd/local.d/arc.conf": true,
+		"/home/user-data/mail/dkim/mail.txt": true, "/etc/rspamd/local.d/options.inc": false, "/etc/postfix/virtual": false,
+	}
+	for name := range want {
+		h.write(name, "text")
+	}
+
+	want["/etc/opendkim.conf"], want["/srv/keys"] = true, true
+	for name, entry := range h.scan().Entries {
+		if entry.IsDKIM != want[name] {
+			t.Errorf("%s: IsDKIM is %t", name, entry.IsDKIM)
+		}
+	}
+}
+
+// Setup adds its rules to the site's global ACL file on Dovecot 2.3, and removes
+// them on 2.4. A mixed pair must not be told to copy that difference.
+func TestOurACLRulesAreNotADifference(t *testing.T) {
+	const name, siteRules = "/etc/dovecot/global-acls", "* user=admin lr\n"
+	const ours = "# BEGIN mailraft rules.\nExpunged -owner lrwstipekxa\n# END mailraft rules.\n"
+	h := newTestHost(t)
+	scan := func(text string) Entry {
+		h.write(name, text)
+		return h.scan().Entry(name)
+	}
+
+	if on23 := scan(ours + siteRules); on23.Digest != scan(siteRules).Digest || !on23.HasOurRules {
+		t.Errorf("our rules count as a difference, or would be overwritten: %+v", on23)
+	}
+	if scan(ours+siteRules).Digest == scan(ours+"* user=ben lr\n").Digest {
+		t.Error("the site's own rules aren't compared")
+	}
+	if created := scan(ours + "# Created by mailraft. You can add your own rules.\n"); created.State == Custom {
+		t.Error("a file that we created counts as the site's")
 	}
 }

@@ -36,6 +36,7 @@ type Usage struct {
 	MapType   string // Postfix table type, such as "hash"; empty if the file isn't a table
 	IsAliases bool   // the table is in aliases(5) format
 	IsSecret  bool   // known to hold passwords or a DKIM key; Scan also detects secrets by path and content
+	IsDKIM    bool   // named by a DKIM signer's settings
 }
 
 // ignoredPath matches paths that normally aren't compared, even if the admin
@@ -95,6 +96,13 @@ func (s Scope) isNamedBySettings(name string) bool {
 		}
 	}
 	return false
+}
+
+// Names reports whether a path is included in its own right, as a table or key
+// is, rather than just being in an included directory.
+func (s Scope) Names(name string) bool {
+	_, isIncluded := s.Included[name]
+	return isIncluded || s.isNamedBySettings(name)
 }
 
 // overridesIgnored reports whether a wildcard pattern that matches name
@@ -203,6 +211,7 @@ func (s *Scope) add(pattern string, usage Usage) {
 
 	usage.IsAliases = usage.IsAliases || old.IsAliases
 	usage.IsSecret = usage.IsSecret || old.IsSecret
+	usage.IsDKIM = usage.IsDKIM || old.IsDKIM
 	s.Included[pattern] = usage
 }
 
@@ -305,7 +314,7 @@ func (s *Scope) addOpenDKIM() {
 	settings, _ := system.ReadFile("/etc/opendkim.conf") // Scan reports unreadable files
 	for _, match := range openDKIMFile.FindAllStringSubmatch(string(settings), -1) {
 		setting, name := strings.ToLower(match[1]), path.Clean(match[2])
-		s.add(name, Usage{Service: "opendkim", IsSecret: setting == "keyfile"})
+		s.add(name, Usage{Service: "opendkim", IsSecret: setting == "keyfile", IsDKIM: true})
 		if setting != "keytable" {
 			continue
 		}
@@ -314,7 +323,8 @@ func (s *Scope) addOpenDKIM() {
 		// no keys are added.
 		table, _ := read(name)
 		for _, row := range keyTableRow.FindAllStringSubmatch(string(table.Data), -1) {
-			s.add(strings.ReplaceAll(row[1], "%", "*"), Usage{Service: "opendkim", IsSecret: true}) // % is the sender's domain
+			pattern := strings.ReplaceAll(row[1], "%", "*") // % is the sender's domain
+			s.add(pattern, Usage{Service: "opendkim", IsSecret: true, IsDKIM: true})
 		}
 	}
 }
@@ -334,7 +344,7 @@ func (s *Scope) addRspamd() {
 		f, _ := read("/etc/rspamd/" + name) // Scan reports unreadable files
 		settings := rspamdVariables.Replace(rspamdComment.ReplaceAllString(string(f.Data), ""))
 		for _, match := range rspamdFile.FindAllStringSubmatch(settings, -1) {
-			s.add(match[2], Usage{Service: "rspamd", IsSecret: match[1] == "path"})
+			s.add(match[2], Usage{Service: "rspamd", IsSecret: match[1] == "path", IsDKIM: true})
 		}
 	}
 }

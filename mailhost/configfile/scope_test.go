@@ -66,7 +66,7 @@ func TestSharedMapKeepsItsType(t *testing.T) {
 	h.output["postconf -x"] = "relay_domains = hash:/srv/domains\nsmtpd_sender_restrictions = check_sender_access texthash:/srv/domains\n"
 	h.write("/etc/opendkim.conf", "Domain file:/srv/domains")
 
-	if got, want := h.scan().Included["/srv/domains"], (Usage{MapType: "hash"}); got != want {
+	if got, want := h.scan().Included["/srv/domains"], (Usage{MapType: "hash", IsDKIM: true}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

@@ -197,7 +197,7 @@ func (o Options) compareFiles(ctx context.Context, server *drift.Server) (paths 
 		return nil, err
 	}
 
-	differences, err := server.CompareFiles(ctx, place.DriftPeer())
+	differences, _, err := server.CompareFiles(ctx, place.DriftPeer())
 	for _, d := range differences {
 		if !d.IsAccepted {
 			paths = append(paths, d.Name)

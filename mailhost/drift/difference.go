@@ -140,9 +140,14 @@ func matchWords(words []string) *regexp.Regexp {
 }
 
 // normalizedItems returns in's items, masked and normalized for comparison with
-// other's. It omits a name in a certificate if it's one server's own hostname,
-// or if other's certificate covers it with a wildcard.
+// other's. It omits a name in a certificate if other's certificate covers it
+// with a wildcard, or if it's one server's own hostname and clients don't
+// depend on it.
 func (h hostMasker) normalizedItems(in, other *Inventory) map[string]Item {
+	// Clients reach either Dovecot under the same name. If the certificates
+	// share none, that must be one of the hostnames.
+	hasSharedName := in.sharesDovecotName(other) || other.sharesDovecotName(in)
+
 	items := map[string]Item{}
 	// Sort so that if two names are equal after masking, both servers keep the
 	// same item.
@@ -154,11 +159,10 @@ func (h hostMasker) normalizedItems(in, other *Inventory) map[string]Item {
 			item.Value = h.maskValue(item.Value)
 
 		case certificateItem:
-			_, domain, _ := strings.Cut(item.DNSName, ".")
-			_, hasWildcard := other.Items[certificateItemName(item.Program, "*."+domain)]
 			_, hasName := other.Items[name]
-			isCoveredByWildcard := hasWildcard && !hasName
-			if h.names[item.DNSName] || isCoveredByWildcard {
+			isCoveredByWildcard := other.certifies(item) && !hasName
+			clientsNeedIt := item.Program == "Dovecot" && !item.IsSelfSigned && !hasSharedName
+			if h.names[item.DNSName] && !clientsNeedIt || isCoveredByWildcard {
 				continue
 			}
 		}
@@ -167,6 +171,26 @@ func (h hostMasker) normalizedItems(in, other *Inventory) map[string]Item {
 		items[name] = item
 	}
 	return items
+}
+
+// certifies reports whether in has a certificate for a certificateItem's program
+// and name, possibly through a wildcard.
+func (in *Inventory) certifies(item Item) bool {
+	_, domain, _ := strings.Cut(item.DNSName, ".")
+	_, hasWildcard := in.Items[certificateItemName(item.Program, "*."+domain)]
+	_, hasName := in.Items[certificateItemName(item.Program, item.DNSName)]
+	return hasName || hasWildcard
+}
+
+// sharesDovecotName reports whether other certifies any of the names in the
+// certificates of in's Dovecot.
+func (in *Inventory) sharesDovecotName(other *Inventory) bool {
+	for _, item := range in.Items {
+		if item.Kind == certificateItem && item.Program == "Dovecot" && other.certifies(item) {
+			return true
+		}
+	}
+	return false
 }
 
 // maskName masks the hosts in a setting's name. Unlike maskValue, it leaves

@@ -4,6 +4,7 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/pem"
 	"fmt"
 	"os"
@@ -21,6 +22,7 @@ import (
 type site struct {
 	main, master, dovecot, users string
 	certified                    []string // additional names in the certificate
+	issuer                       string   // empty for a self-signed certificate
 }
 
 const usualMain = `compatibility_level = 3.6
@@ -82,7 +84,7 @@ func (s site) takeInventory(t *testing.T, number int) *Inventory {
 		writeFile(t, filepath.Join(dir, name), expand.Replace(text))
 	}
 	certified := append([]string{names[own] + ".example.org", names[own] + ".lan", fmt.Sprint("image", number)}, s.certified...)
-	writeFile(t, filepath.Join(dir, "cert.pem"), makeCertificate(t, certified))
+	writeFile(t, filepath.Join(dir, "cert.pem"), makeCertificate(t, s.issuer, certified))
 	t.Setenv("MAIL_CONFIG", dir)
 
 	in := &Inventory{Items: map[string]Item{}, Addresses: []string{addresses[own]}}
@@ -102,11 +104,11 @@ func writeFile(t *testing.T, path, text string) {
 	_ = os.Chtimes(path, time.Time{}, time.Unix(1, 0)) // Postfix waits for seconds if a file is new
 }
 
-func makeCertificate(t *testing.T, names []string) string {
+func makeCertificate(t *testing.T, issuer string, names []string) string {
 	t.Helper()
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	template := &x509.Certificate{DNSNames: names}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	der, err := x509.CreateCertificate(rand.Reader, template, &x509.Certificate{Subject: pkix.Name{CommonName: issuer}}, key.Public(), key)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -180,6 +182,27 @@ func TestEachRealDifferenceIsFoundOnce(t *testing.T) {
 	}
 	if got := compareSites(t, first, second); !slices.Equal(got, want) {
 		t.Errorf("got:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+}
+
+// HAProxy passes TLS through to the active Dovecot, so if the certificates share
+// no name, clients reject one of the servers.
+func TestDovecotCertificatesMustShareAName(t *testing.T) {
+	issued := func(names ...string) site { return site{issuer: "CA", certified: names} }
+	for name, tt := range map[string]struct {
+		first, second site
+		wantDifferent bool
+	}{
+		"only their hostnames":   {first: issued(), second: issued(), wantDifferent: true},
+		"one is self-signed":     {first: issued(), wantDifferent: true},
+		"both are self-signed":   {},
+		"the first one's name":   {first: issued(), second: issued("mail.example.org")},
+		"a name for the clients": {first: issued("imap.example.org"), second: issued("imap.example.org")},
+	} {
+		got := compareSites(t, tt.first, tt.second)
+		if slices.Contains(got, "certificate name mail.example.org in Dovecot | present | (none)") != tt.wantDifferent || !tt.wantDifferent && got != nil {
+			t.Errorf("%s: got %q", name, got)
+		}
 	}
 }
 

@@ -27,7 +27,8 @@ import (
 type FileDifference struct {
 	Difference
 	OwnState, OtherState configfile.State
-	IsSecret             bool // either version holds passwords or a private key
+	// These are set if the configfile.Entry of either version has them.
+	IsSecret, IsDKIM, HasOurRules bool
 
 	ownDigest, otherDigest [sha256.Size]byte
 }
@@ -71,17 +72,35 @@ func (s *Server) takeFileInventory(ctx context.Context) (FileInventory, error) {
 	return FileInventory{Files: in, Accepted: accepted}, errors.Join(scanErr, err)
 }
 
-// CompareFiles returns the files that differ, including accepted ones, sorted by path.
-func (s *Server) CompareFiles(ctx context.Context, peer Peer) ([]FileDifference, error) {
+// CompareFiles returns the files that differ, including accepted ones, and the
+// paths that may differ because they couldn't be read. Both are sorted by path.
+func (s *Server) CompareFiles(ctx context.Context, peer Peer) (_ []FileDifference, unverified []string, _ error) {
 	var other FileInventory
 	if err := s.callPeer(ctx, peer, "Drift.ScanFiles", struct{}{}, &other); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	own, err := s.takeFileInventory(ctx)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return diffFiles(own, other, peer.IsFirst), nil
+	return diffFiles(own, other, peer.IsFirst), listUnverified(own.Files, other.Files), nil
+}
+
+// listUnverified returns the tables, keys and directories that are behind a
+// symlink on one server, unless diffFiles already reports them. Other symlinks
+// are left out, since stock installations have several.
+func listUnverified(own, other configfile.Inventory) (paths []string) {
+	for _, pair := range [][2]configfile.Inventory{{own, other}, {other, own}} {
+		here, there := pair[0], pair[1]
+		for name, entry := range here.Entries {
+			isUnread := entry.State == configfile.Special && here.Names(name)
+			if isUnread && there.Entry(name).State != configfile.Custom && !there.Excludes(name) {
+				paths = append(paths, name)
+			}
+		}
+	}
+	slices.Sort(paths)
+	return slices.Compact(paths)
 }
 
 // diffFiles returns the files whose contents differ, sorted by path. A file
@@ -114,7 +133,8 @@ func diffFiles(own, other FileInventory, isOtherFirst bool) (differences []FileD
 		d.IsAccepted = accepted[d.id]
 
 		differences = append(differences, FileDifference{
-			Difference: d, OwnState: a.State, OtherState: b.State, IsSecret: a.IsSecret || b.IsSecret,
+			Difference: d, OwnState: a.State, OtherState: b.State,
+			IsSecret: a.IsSecret || b.IsSecret, IsDKIM: a.IsDKIM || b.IsDKIM, HasOurRules: a.HasOurRules || b.HasOurRules,
 			ownDigest: a.Digest, otherDigest: b.Digest,
 		})
 	}

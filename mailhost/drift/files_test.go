@@ -59,7 +59,7 @@ func (s *testServer) setAliases(text string, err error) {
 
 func (s *testServer) onlyFileDifference() FileDifference {
 	s.t.Helper()
-	found, err := s.CompareFiles(s.t.Context(), s.peer)
+	found, _, err := s.CompareFiles(s.t.Context(), s.peer)
 	if err != nil || len(found) != 1 {
 		s.t.Fatalf("got %v, %v; want one difference", found, err)
 	}
@@ -91,5 +91,24 @@ func TestEditInvalidatesAcceptanceAndConfirmation(t *testing.T) {
 	_, err := a.PullFiles(t.Context(), a.peer, []FileDifference{listed}, t.TempDir())
 	if err == nil || !strings.HasPrefix(err.Error(), "/etc/aliases has just changed") {
 		t.Errorf("pull after a local edit: got %v", err)
+	}
+}
+
+func TestUnreadFilesAreNotVerified(t *testing.T) {
+	linked, custom := oneFile(configfile.Special, ""), oneFile(configfile.Custom, "a")
+	inDirectory := configfile.Inventory{Scope: configfile.Scope{Included: map[string]configfile.Usage{"/etc": {}}}, Entries: linked.Entries}
+
+	for name, tt := range map[string]struct {
+		a, b configfile.Inventory
+		want int
+	}{
+		"both are symlinks":         {a: linked, b: linked, want: 1},
+		"missing on one":            {a: configfile.Inventory{Scope: linked.Scope}, b: linked, want: 1},
+		"reported as a difference":  {a: linked, b: custom},
+		"not named by the settings": {a: inDirectory, b: inDirectory},
+	} {
+		if got := listUnverified(tt.a, tt.b); len(got) != tt.want {
+			t.Errorf("%s: got %q, want %d paths", name, got, tt.want)
+		}
 	}
 }

@@ -1,6 +1,7 @@
 package drift
 
 import (
+	"bytes"
 	"context"
 	"crypto/x509"
 	"encoding/pem"
@@ -49,6 +50,7 @@ type Item struct {
 	IsOurs      bool // written by mailraft itself; checked on each server rather than compared
 
 	Program, DNSName string // for a certificateItem: "Postfix" or "Dovecot", and one name in its certificate
+	IsSelfSigned     bool   // for a certificateItem: clients can't verify the certificate, whatever its names
 }
 
 type itemKind int
@@ -144,6 +146,7 @@ func (in *Inventory) addCertificates(program, path string) {
 				continue
 			}
 			item := Item{Kind: certificateItem, Value: presentValue, Shown: presentValue, Program: program, DNSName: name}
+			item.IsSelfSigned = bytes.Equal(certificate.RawIssuer, certificate.RawSubject)
 			in.Items[certificateItemName(program, name)] = item
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"text/tabwriter"
 
 	"mailraft/internal/system"
+	"mailraft/mailhost/configfile"
 	"mailraft/mailhost/drift"
 	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/postfix"
@@ -145,7 +146,7 @@ func (h *host) compare() error {
 	}
 
 	// An unreadable file must not keep the admin from seeing or accepting other differences.
-	files, filesErr := server.CompareFiles(h.ctx, h.DriftPeer())
+	files, unverified, filesErr := server.CompareFiles(h.ctx, h.DriftPeer())
 	if filesErr != nil {
 		filesErr = fmt.Errorf("cannot compare files: %w", filesErr)
 	}
@@ -169,11 +170,13 @@ func (h *host) compare() error {
 	default:
 		h.println("Postfix and Dovecot settings, users, quotas and certificate names match.")
 	}
-	if len(files) > 0 {
+	switch {
+	case len(files) > 0:
 		h.println("\nTo copy files, run this on the server that is out of date: mailraft host pull-config")
-	} else if filesErr == nil {
+	case filesErr == nil && len(unverified) == 0:
 		h.println("Maps, password files, global Sieve scripts, filter configuration and DKIM keys match.")
 	}
+	h.printUnverified(unverified)
 	if mixedVersions {
 		h.printf(mixedVersionsNote)
 	}
@@ -190,6 +193,13 @@ func (h *host) compare() error {
 		err = errors.Join(err, fmt.Errorf("%w; run: mailraft host connect", fallbackErr))
 	}
 	return errors.Join(err, filesErr)
+}
+
+func (h *host) printUnverified(paths []string) {
+	if len(paths) > 0 {
+		h.printf("Not verified, because symlinks aren't followed: %s\nTo compare these files, add their real paths to %s on both servers.\n",
+			strings.Join(paths, ", "), configfile.PathsFile)
+	}
 }
 
 // acceptDifferences tells both servers to ignore the differences selected by

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"strings"
 
+	"mailraft/internal/mail"
 	"mailraft/internal/system"
 	"mailraft/mailhost/configfile"
 	"mailraft/mailhost/drift"
@@ -31,12 +33,13 @@ func (h *host) pullConfig(paths []string) error {
 		return err
 	}
 	peer := h.DriftPeer()
-	differences, err := comparer.CompareFiles(h.ctx, peer)
+	differences, unverified, err := comparer.CompareFiles(h.ctx, peer)
 	if err != nil {
 		return fmt.Errorf("cannot compare files: %w", err)
 	}
 
 	h.printSettingsToEdit(comparer)
+	h.printUnverified(unverified)
 	h.printf("Source: %s\nTarget: %s (this server)\n\n", peer.Addr, h.Servers.Self().Addr)
 	chosen, err := h.chooseFiles(differences, paths)
 	switch {
@@ -123,7 +126,36 @@ func (h *host) chooseFiles(differences []drift.FileDifference, args []string) (c
 			h.printf("replace  %s\n", d.Name)
 		}
 	}
-	return chosen, nil
+	return chosen, checkDKIMComplete(differences, chosen)
+}
+
+// checkDKIMComplete returns an error if copying only the chosen files could
+// separate a DKIM key from its selector, which would invalidate every signature.
+// We can't tell which settings belong to which key, so they all go together.
+func checkDKIMComplete(differences, chosen []drift.FileDifference) error {
+	copiesSettings := slices.ContainsFunc(chosen, func(d drift.FileDifference) bool { return d.IsDKIM && !d.IsSecret })
+	replacesKey := slices.ContainsFunc(chosen, func(d drift.FileDifference) bool {
+		return d.IsDKIM && d.IsSecret && d.OwnState != configfile.Missing
+	})
+
+	var all, left []string
+	for _, d := range differences {
+		isOnSource := d.OtherState != configfile.Missing && d.OtherState != configfile.OutOfScope
+		if !d.IsDKIM || d.IsAccepted || !isOnSource {
+			continue
+		}
+		all = append(all, d.Name)
+		isNeeded := d.IsSecret && copiesSettings || !d.IsSecret && replacesKey
+		if isNeeded && !slices.Contains(chosen, d) {
+			left = append(left, d.Name)
+		}
+	}
+	if len(left) == 0 {
+		return nil
+	}
+	return fmt.Errorf(`nothing was copied, because DKIM keys and their settings must be copied together, and %s would be left out; `+
+		`if that is meant to differ, use "mailraft host compare --accept PATH"; otherwise run: %s`,
+		strings.Join(left, ", "), mail.ShellCommand("mailraft host pull-config", all...))
 }
 
 // skipReason explains why a file must not be copied, or returns "" if it may
@@ -139,6 +171,8 @@ func skipReason(d drift.FileDifference, isNamed bool) string {
 		return "compared on only one server; add it to " + configfile.PathsFile + " on both"
 	case either(configfile.Special), either(configfile.Certificate):
 		return "symlink, special file or certificate"
+	case d.HasOurRules:
+		return "also holds mailraft's rules for this server; edit it by hand"
 	case d.OtherState == configfile.Missing:
 		return "only exists here; files are never deleted"
 	case d.IsSecret && d.OwnState != configfile.Missing && !isNamed:

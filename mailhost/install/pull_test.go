@@ -25,11 +25,45 @@ func TestChooseFiles(t *testing.T) {
 		"only here":            {d: drift.FileDifference{OwnState: custom}, args: "/etc/a"},
 		"symlink":              {d: drift.FileDifference{OwnState: configfile.Special, OtherState: custom}, args: "/etc/a"},
 		"not covered":          {d: drift.FileDifference{OwnState: configfile.OutOfScope, OtherState: custom}, args: "/etc/a"},
+		"with our rules":       {d: drift.FileDifference{OwnState: custom, OtherState: custom, HasOurRules: true}, args: "/etc/a"},
 		"accepted":             {d: drift.FileDifference{Difference: drift.Difference{IsAccepted: true}, OtherState: custom}, args: "/etc/a"},
 	} {
 		h := &host{Options: Options{Screen: io.Discard}}
 		tt.d.Name = "/etc/a"
 		if got, err := h.chooseFiles([]drift.FileDifference{tt.d}, strings.Fields(tt.args)); err != nil || len(got) != tt.want {
+			t.Errorf("%s: got %d files, %v; want %d", name, len(got), err, tt.want)
+		}
+	}
+}
+
+func TestDKIMKeyAndSelectorAreCopiedTogether(t *testing.T) {
+	const custom = configfile.Custom
+	for name, tt := range map[string]struct {
+		ownKey     configfile.State
+		isAccepted bool
+		args       string
+		want       int // files copied; 0 means an error
+	}{
+		"rotated key":              {ownKey: custom},
+		"only the selector":        {ownKey: custom, args: "/selector"},
+		"only the key":             {ownKey: custom, args: "/key"},
+		"both":                     {ownKey: custom, args: "/key /selector", want: 2},
+		"neither":                  {ownKey: custom, args: "/map", want: 1},
+		"accepted key":             {ownKey: custom, isAccepted: true, want: 2},
+		"new key":                  {want: 3},
+		"new key ahead of its use": {args: "/key", want: 1},
+		"new key out of scope":     {ownKey: configfile.OutOfScope},
+	} {
+		key := drift.Difference{Name: "/key", IsAccepted: tt.isAccepted}
+		differences := []drift.FileDifference{
+			{Difference: key, OwnState: tt.ownKey, OtherState: custom, IsDKIM: true, IsSecret: true},
+			{Difference: drift.Difference{Name: "/map"}, OwnState: custom, OtherState: custom},
+			{Difference: drift.Difference{Name: "/selector"}, OwnState: custom, OtherState: custom, IsDKIM: true},
+		}
+
+		h := &host{Options: Options{Screen: io.Discard}}
+		got, err := h.chooseFiles(differences, strings.Fields(tt.args))
+		if (err != nil) != (tt.want == 0) || err == nil && len(got) != tt.want {
 			t.Errorf("%s: got %d files, %v; want %d", name, len(got), err, tt.want)
 		}
 	}
