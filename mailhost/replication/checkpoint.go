@@ -65,6 +65,9 @@ type checkpoint struct {
 	// mailbox, as when an alias is reassigned. The scheduler uses it to decide
 	// how much of the name's mail a failover must resubmit.
 	MovedAt time.Time `json:"MovedAt"`
+	// AliasOf is the name under which the mailbox is replicated, if it isn't
+	// this one (see alias.go).
+	AliasOf string `json:"AliasOf"`
 
 	// UnfinishedPush is nonzero if a push may have removed a moved message from its
 	// old folder without adding it to the new one (see unfinished.go).

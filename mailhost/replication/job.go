@@ -116,7 +116,7 @@ func (j *job) matchesRecordedFingerprints() bool {
 func (j *job) recordUnreplicated() error {
 	// The checkpoint's PushActivation is zero until the first verified push.
 	isMissingAll := j.checkpoint.PushActivation == 0 || j.checkpoint.Damage == Emptied
-	if !isMissingAll || j.checkpoint.IsOnlyOn != [2]bool{} {
+	if !isMissingAll || j.checkpoint.IsOnlyOn != [2]bool{} || j.checkpoint.AliasOf != "" {
 		return nil
 	}
 

@@ -231,6 +231,15 @@ func (c *checkpoint) recordRelocation(verifiedAt, now time.Time) {
 	}
 }
 
+// recordAlias records that owner replicates the mailbox. It discards the sync
+// state, which would be out of date by the time this name needed it again.
+func (c *checkpoint) recordAlias(owner string) {
+	*c = checkpoint{AliasOf: owner, Through: c.Through, Locations: c.Locations, Storage: c.Storage, MovedAt: c.MovedAt}
+}
+
+// recordOwnership records that this name replicates the mailbox.
+func (c *checkpoint) recordOwnership() { c.AliasOf = "" }
+
 // markDamage records that the passive server is missing old mail, and therefore
 // isn't in sync as of any known time.
 func (c *checkpoint) markDamage(passive Side, d Damage) {

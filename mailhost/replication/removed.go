@@ -30,8 +30,8 @@ import (
 //
 // Dovecot can't tell us where an unknown user's mail is, so earlier jobs record
 // the mailbox's directories, and the system user that owns them, in the
-// checkpoint's Storage field. They only do so if fingerprints are in use, so
-// removals go undetected otherwise.
+// checkpoint's Storage field. Removals are only detected if fingerprints are in
+// use.
 
 const (
 	removedUserRetention = 30 * 24 * time.Hour

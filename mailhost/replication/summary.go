@@ -24,6 +24,7 @@ type Summary struct {
 	// Locations holds the mailbox's directories on each server.
 	Locations [2]doveadm.Location
 	MovedAt   time.Time // when the username was last found to point to a different mailbox, as when an alias is reassigned
+	AliasOf   string    // if set, another name replicates this mailbox, and jobs for this one don't sync it
 	Copies    [2]CopySummary
 	SeedSize  int64 // size of the active mailbox at its initial sync, in bytes
 
@@ -79,7 +80,7 @@ func ReadSummary(dir statedir.Files, user string) Summary {
 func (c *checkpoint) summarize(user string) Summary {
 	summary := Summary{
 		PushActivation: c.PushActivation, BumpedIn: c.BumpedIn, Through: c.Through, Fingerprints: c.Fingerprints,
-		Locations: c.Locations, MovedAt: c.MovedAt, SeedSize: c.SeedSize,
+		Locations: c.Locations, MovedAt: c.MovedAt, AliasOf: c.AliasOf, SeedSize: c.SeedSize,
 		IsSuspended: c.isSuspended(), NeedsReseed: c.isReseedScheduled(), Quarantined: c.Quarantined, AcceptedLosses: c.AcceptedLosses,
 		MassLossAt: c.MassLossAt, IsBeingRemoved: c.Removal != nil, IsRemoved: c.IsRemoved,
 		HasStaleSubscriptions: c.HasStaleSubscriptions,

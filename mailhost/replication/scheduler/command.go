@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -155,6 +156,7 @@ func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminRes
 	if req.User == "" {
 		return c.readMailboxes()
 	}
+	req.User = cmp.Or(replication.ReadSummary(c.stateDir, req.User).AliasOf, req.User)
 	if !replication.ReadSummary(c.stateDir, req.User).AllowsAdminRequest() {
 		return result, fmt.Errorf("mailbox %s is not suspended and has no quarantined mail; "+
 			`run "mailraft dovecot quarantine" to list affected mailboxes`, req.User)

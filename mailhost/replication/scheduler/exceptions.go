@@ -145,6 +145,7 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 		return
 	}
 	p.updateDamage(passive, r.summarizedAt)
+	p.followOwners()
 
 	// Find each mailbox's data-through time. earliest starts at the current
 	// time (r.summarizedAt) and covers them all, including the exceptions, so
@@ -168,10 +169,12 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 	for _, user := range slices.Sorted(maps.Keys(times)) {
 		a, through := p.accounts[user], times[user]
 		// After a failed job, only a disabled account can still be unchanged.
-		hasFailed := a.err != nil && !a.isUnchanged()
+		// An alias also fails with its owner.
+		owner := cmp.Or(p.ownerOf(a), a)
+		hasFailed := a.err != nil && !a.isUnchanged() || owner.err != nil && !owner.isUnchanged()
 		// A mailbox may trail the most up-to-date one by slowThreshold, plus
 		// the time that we deliberately wait between its jobs.
-		isBehind := through.IsZero() || latest.Sub(through) > slowThreshold+a.backoff
+		isBehind := through.IsZero() || latest.Sub(through) > slowThreshold+owner.backoff
 		isException := hasFailed || isBehind || a.mayHaveMoved()
 		hasMoved := a.checkpoint.MovedAt.After(earliest)
 		// Only vouch for a name up to when we last checked which mailbox it

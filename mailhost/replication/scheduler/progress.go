@@ -106,7 +106,7 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 		// reseed clears), unless the passive server has since lost all of its
 		// mail.
 		isDone := a.checkpoint.Copies[passive].IsRecorded && a.passiveDamage(passive) != replication.Emptied
-		if a.isDisabled() || isDone && p.seeded[passive] {
+		if a.isDisabled() || a.checkpoint.AliasOf != "" || isDone && p.seeded[passive] {
 			continue
 		}
 		s.Mailboxes++

@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"context"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -30,6 +31,53 @@ func testSeededPair(t *testing.T, letters int, test func(seededPair)) {
 		p.runRounds()
 		test(p)
 	})
+}
+
+// testWatchedPair is like testSeededPair, but uses fingerprints, as production
+// does. INBOX also has one message.
+func testWatchedPair(t *testing.T, letters int, test func(seededPair)) {
+	synctest.Test(t, func(t *testing.T) {
+		p := seededPair{history: newModelHistory(1, time.Now), t: t}
+		p.useFingerprints()
+		p.runRound()
+		p.send(p.addLetter(), false)
+		for range letters {
+			p.saveTo("Work")
+		}
+		p.runRounds()
+		test(p)
+	})
+}
+
+// saveTo has the user save a new message on the active server.
+func (p seededPair) saveTo(folder string) int {
+	n := p.addLetter()
+	p.servers[p.active].act(action{kind: writes, target: folder, letter: n})
+	return n
+}
+
+func (r Result) isAllClear() bool {
+	return r.Err == nil && len(r.Failed)+len(r.Exceptions)+len(r.Quarantined) == 0 && r.Damage == replication.Undamaged
+}
+
+// filteredServers lets a test answer some commands in place of the model.
+type filteredServers struct {
+	servers
+	answer func(side, doveadm.Command) ([]byte, error)
+}
+
+func (f filteredServers) Execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
+	if out, err := f.answer(s, c); out != nil || err != nil {
+		return out, err
+	}
+	return f.servers.Execute(ctx, s, c)
+}
+
+// intercept passes each command to answer until the service is restarted. The
+// model runs the commands for which it returns nil and no error.
+func (p seededPair) intercept(answer func(side, doveadm.Command) ([]byte, error)) {
+	filtered := filteredServers{servers: p.history, answer: answer}
+	p.service.servers, p.service.site.Servers = filtered, filtered
 }
 
 func (p seededPair) runRounds() Result {

@@ -104,6 +104,10 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		if a.isDisabled() { // it can't be synced, and nobody will miss it after a failover
 			continue
 		}
+		if a.checkpoint.AliasOf != "" && a.err == nil { // its mailbox is counted under the owner's name
+			stats.total--
+			continue
+		}
 		stats.enabled++
 		if a.checkpoint.HasStaleSubscriptions {
 			r.StaleSubscriptions++

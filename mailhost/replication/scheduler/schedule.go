@@ -85,6 +85,10 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 			// leave the decision to the next round.
 		case p.pendingAdminRequest(a.user) != nil:
 			q[urgent] = append(q[urgent], a)
+		case p.isCoveredByOwner(a):
+			if a.isCheckDue(current.began) && current.length > 0 && !justSwitched {
+				q[background] = append(q[background], a)
+			}
 		case a.isUnchanged():
 			// The mailbox is still in sync. Recording the activation tells
 			// later jobs that they needn't sync just because the activation is

@@ -101,8 +101,8 @@ func (p *Pair) lookupInboxPath(ctx context.Context, s side, user string) (string
 // matter which one the name points to.
 func (p *Pair) limitToVerified(a *account, through, earliest time.Time) time.Time {
 	// Without fingerprints, only jobs advance the time, and they look up the
-	// name themselves.
-	if !p.usesFingerprints {
+	// name themselves. An alias gets its time from another name's jobs.
+	if !p.usesFingerprints && a.checkpoint.AliasOf == "" {
 		return through
 	}
 	return earlierOf(through, laterOf(a.pathVerifiedAt, earliest))

@@ -1,0 +1,123 @@
+package scheduler
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/replication"
+)
+
+// An alias's job must not undo the old server's changes after the owner's job
+// has removed the marker for its merge.
+func TestAliasJobDoesNotPreemptMerge(t *testing.T) {
+	for step := range 50 {
+		testSeededPair(t, 4, func(p seededPair) {
+			syncAlias := func() {
+				alias, _ := p.service.site.Open("info")
+				alias.Replicate(p.t.Context(), replication.Request{
+					Activation: p.activation, Active: p.active, Began: time.Now(), Meter: new(replication.Meter),
+				})
+			}
+			syncAlias()
+			p.runRounds()
+			p.servers[local].act(action{kind: moves, folder: "Work", target: "INBOX", uid: p.listFolders(local, "Work")[0].UID})
+			p.activate()
+			p.servers[peer].logIn()
+
+			p.runRoundWith(step, syncAlias)
+			p.runRounds()
+			p.expect(peer, "Work", 3)
+		})
+	}
+}
+
+// aliasedPair lists two more names for the model's mailbox. It implements
+// servers, and serializes their jobs' access to the model.
+type aliasedPair struct {
+	seededPair
+	mu      sync.Mutex
+	syncs   map[string]int // by name
+	failure error          // the error for the real name's commands, if any
+}
+
+func (p *aliasedPair) listAliases() {
+	p.syncs = map[string]int{}
+	p.service.servers, p.service.site.Servers = p, p
+}
+
+func (p *aliasedPair) Execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case c.Name == "" && slices.Contains(c.Args, "*"):
+		return []byte("abuse\nann\ninfo\n"), nil
+	case p.failure != nil && (c.User == modelUser || slices.Contains(c.Args, modelUser)):
+		return nil, p.failure
+	case c.UsesTunnel:
+		p.syncs[c.User]++
+	}
+	return p.history.Execute(ctx, s, c)
+}
+
+func (p *aliasedPair) survey(ctx context.Context, s side, r doveadm.SurveyRequest) (doveadm.Survey, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.history.survey(ctx, s, r)
+}
+
+func TestAliasesFollowTheOwnerOfTheirMailbox(t *testing.T) {
+	for _, start := range []func(*testing.T, int, func(seededPair)){testSeededPair, testWatchedPair} {
+		start(t, 3, func(seeded seededPair) {
+			p := &aliasedPair{seededPair: seeded}
+			for range 2 {
+				p.restartService()
+				p.listAliases()
+				p.runRounds()
+				time.Sleep(2 * checkInterval)
+				p.saveTo("Work")
+
+				r := p.runRounds()
+				if !r.isAllClear() || !r.IsSeeded || len(r.Healthy) != 3 || r.Seeding.Mailboxes+len(r.Unreplicated[local]) > 0 {
+					p.t.Errorf("the result is %+v", r)
+				}
+				if len(p.syncs) != 1 || p.syncs[modelUser] == 0 {
+					p.t.Errorf("syncs by name: %v", p.syncs)
+				}
+			}
+
+			p.failure = errBroken
+			p.saveTo("Work")
+			time.Sleep(2 * checkInterval)
+			if r := p.runRounds(); len(r.Healthy) > 0 {
+				p.t.Errorf("%s count as in sync while their mailbox fails", strings.Join(r.Healthy, ", "))
+			}
+		})
+	}
+}
+
+func TestAliasTakesOverFromADisabledOwner(t *testing.T) {
+	testWatchedPair(t, 3, func(seeded seededPair) {
+		p := &aliasedPair{seededPair: seeded}
+		p.listAliases()
+		p.runRounds()
+
+		for n, failure := range []error{&doveadm.Outcome{Failure: "unknown user", ExitCode: doveadm.ExitUnknownUser}, nil} {
+			p.failure = failure
+			for range 2 {
+				clear(p.syncs)
+				p.saveTo("Work")
+				p.runRounds()
+			}
+
+			if r := p.runRounds(); len(r.Failed) > 0 || len(p.syncs) != 1 || (p.syncs[modelUser] > 0) != (failure == nil) {
+				p.t.Errorf("step %d: syncs by name: %v; failures: %v", n, p.syncs, r.Failed)
+			}
+			p.expect(peer, "Work", 5+2*n)
+		}
+	})
+}
