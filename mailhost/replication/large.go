@@ -66,6 +66,10 @@ func (a *mailAccess) releaseListingSlot() {
 // username. Counting from the previous scan wouldn't spread the load, because
 // all mailboxes have their first scan at the same time.
 func (j *job) isScanDue() bool {
+	if j.IsSwitching { // a scan could keep everyone locked out, or make the switchover fail
+		return false
+	}
+
 	offset := time.Duration(crc32.ChecksumIEEE([]byte(j.user))) * time.Second % scanInterval
 	lastScheduledAt := j.Began.Add(-offset).Truncate(scanInterval).Add(offset)
 	return j.checkpoint.ScannedAt.Before(lastScheduledAt)

@@ -13,6 +13,7 @@ import (
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/replication"
 )
 
@@ -160,4 +161,25 @@ func TestJobIsAComparisonOnlyIfItHasOpenedAllFolders(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestDailyScanWaitsForTheEndOfASwitchover(t *testing.T) {
+	testWatchedPair(t, 5, func(p seededPair) {
+		scans := 0
+		p.intercept(func(_ side, c doveadm.Command) ([]byte, error) {
+			if c.IsHook && c.Args[0] == string(mailbox.OpRescan) {
+				scans++
+			}
+			return nil, nil
+		})
+		time.Sleep(23 * time.Hour) // the scan is due, and waits for the next job
+
+		for _, isClosed := range []bool{true, false} {
+			p.isClosed = isClosed
+			p.servers[local].(*modelServer).logouts++
+			if p.runRound(); (scans == 0) != isClosed {
+				t.Errorf("closed=%t: a logout caused %d scans", isClosed, scans)
+			}
+		}
+	})
 }
