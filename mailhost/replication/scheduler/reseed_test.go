@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
@@ -131,4 +132,24 @@ func TestFolderReseedLosesNothingAtAnyStep(t *testing.T) {
 			})
 		}
 	}
+}
+
+// A folder is incomplete until its reseed ends, so that mustn't take a full transfer.
+func TestFolderReseedReusesLocalMail(t *testing.T) {
+	testSeededPair(t, 50, func(p seededPair) {
+		var lastSync []string
+		p.intercept(func(_ side, c doveadm.Command) ([]byte, error) {
+			if c.UsesTunnel {
+				lastSync = c.Args
+			}
+			return nil, nil
+		})
+		p.expungeOldest(peer, "Work")
+		p.runRound()
+
+		p.expect(peer, "Work", 50)
+		if !slices.Contains(lastSync, "-a") {
+			t.Errorf("the whole folder was transferred again: doveadm sync %v", lastSync)
+		}
+	})
 }
