@@ -258,17 +258,21 @@ func (c *checkpoint) recordDecision() {
 	c.MergeAttempts = mergeAttempts{}
 }
 
-// recordStrayUse records a stray use, meaning a login or delivery on the
-// passive server, and returns the number of consecutive ones. The count
-// restarts after an hour without any, or if there has been no verified push in
-// this activation yet.
+// recordStrayUse records that a stray use, meaning a login or delivery on the
+// passive server, is waiting to be merged. It returns the number of consecutive
+// ones, including this one. The count restarts after an hour without any, or if
+// there has been no verified push in this activation yet.
 func (c *checkpoint) recordStrayUse(activation uint64, now time.Time) int {
 	if now.Sub(c.StrayUsedAt) > time.Hour || c.PushActivation != activation {
 		c.StrayUses = 0
 	}
-	c.StrayUses, c.StrayUsedAt = c.StrayUses+1, now
-	return c.StrayUses
+	c.StrayUsedAt = now
+	return c.StrayUses + 1
 }
+
+// countStrayUse adds a stray use to the count. Call it once the use's marker is
+// gone, since every attempt until then sees the same one.
+func (c *checkpoint) countStrayUse() { c.StrayUses++ }
 
 // recordBumpState records whether the active server has bumped the mailbox's
 // UIDs in the activation of the last push, according to its marker m. isUsed

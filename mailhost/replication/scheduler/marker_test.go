@@ -1,6 +1,8 @@
 package scheduler
 
 import (
+	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,6 +24,25 @@ func TestLoginOnThePassiveServerCausesNoReseed(t *testing.T) {
 			h.runRoundWith(step, h.servers[local].logIn)
 			if last := replication.ReadSummary(h, modelUser); last.NeedsReseed {
 				t.Errorf("a login before step %d causes a reseed", step)
+			}
+		}
+	})
+}
+
+// A login counts once, however many attempts fail because the cluster can't
+// confirm the roles.
+func TestOnlyRepeatedStrayLoginsSuspendAMailbox(t *testing.T) {
+	const maxStrayUses = 10
+	testWatchedPair(t, 3, func(p seededPair) {
+		readActivation := p.service.site.ReadActivation
+		for n := 1; n <= maxStrayUses+1; n++ {
+			p.service.site.ReadActivation = func(context.Context) (uint64, error) { return 0, errors.New("no quorum") }
+			p.servers[peer].logIn()
+			p.runRounds()
+
+			p.service.site.ReadActivation = readActivation
+			if r := p.runRounds(); r.hasSuspension() != (n > maxStrayUses) || r.isAllClear() == (n > maxStrayUses) {
+				t.Fatalf("after %d logins: %v", n, r.Failed)
 			}
 		}
 	})
