@@ -86,7 +86,7 @@ type Mailbox struct {
 // whether the passive server was rolled back.
 func (m Mailbox) Classify() (verdicts []Verdict, isPassiveRolledBack bool) {
 	isPassiveRolledBack = m.IsPassiveBehind
-	idx := buildIndex(m.Entries)
+	idx := m.buildIndex()
 	for _, e := range m.Entries {
 		v := decide(m.rules(e, idx))
 		if v == revealsRestore {
@@ -251,9 +251,18 @@ type message struct {
 	hasUserTombstoneOnBoth, hasUserTombstoneOnOne bool
 }
 
-func buildIndex(entries []Entry) index {
+func (m Mailbox) buildIndex() index {
+	// An interrupted recovery may have restored a message to only one of its
+	// folders. That entry isn't evidence that the user moved it out of the rest.
+	mayBeRestored := map[placement]bool{}
+	for _, e := range m.Entries {
+		if m.IsSuspended && e.OnPassive && e.isLive() && !e.OnBoth {
+			mayBeRestored[e.placement()] = true
+		}
+	}
+
 	idx := index{messages: map[string]message{}, isOnlyOnActive: map[placement]bool{}}
-	for _, e := range entries {
+	for _, e := range m.Entries {
 		msg := idx.messages[e.GUID]
 		server := &msg.active
 		if e.OnPassive {
@@ -265,7 +274,7 @@ func buildIndex(entries []Entry) index {
 		} else {
 			server.hasTombstone = true
 		}
-		if e.IsNew {
+		if e.IsNew && (e.OnPassive || !mayBeRestored[e.placement()]) {
 			server.hasNewEntry = true
 		}
 

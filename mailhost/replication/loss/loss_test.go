@@ -49,6 +49,7 @@ var cases = map[string]struct {
 
 	"lost":                            {entries: "passive INBOX", want: LostOnActive},
 	"lost in one of two folders":      {entries: "passive INBOX, active Archive synced", want: LostOnActive},
+	"recovered in one of two folders": {entries: "passive INBOX suspended, passive Archive, active Archive new", want: LostOnActive},
 	"an old tombstone is no deletion": {entries: "passive INBOX, active Expunged", want: LostOnActive},
 	"lost on the passive server":      {entries: "active INBOX", want: LostOnPassive},
 	"lost after a killed sync":        {entries: "active INBOX new gap", want: LostOnPassive},
@@ -75,7 +76,7 @@ func TestEachRuleDecidesACase(t *testing.T) {
 	isNeeded := map[int]bool{}
 	for _, c := range cases {
 		m := parseMailbox(c.entries)
-		rules := m.rules(m.Entries[0], buildIndex(m.Entries))
+		rules := m.rules(m.Entries[0], m.buildIndex())
 		for i := range rules {
 			others := slices.Delete(slices.Clone(rules), i, i+1)
 			isNeeded[i] = isNeeded[i] || decide(others) != decide(rules)

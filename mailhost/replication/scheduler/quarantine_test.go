@@ -301,3 +301,32 @@ func TestExpiredMailLeavesThePassiveServer(t *testing.T) {
 		p.expect(peer, removedPattern, 0)
 	})
 }
+
+func TestRepeatedRecoveryRestoresEveryFolder(t *testing.T) {
+	testWatchedPair(t, 5, func(p seededPair) {
+		server := p.servers[local].(*modelServer)
+		for _, m := range server.home.folders["Work"].messages { // as with IMAP COPY
+			server.store("Trash", m)
+		}
+		p.runRounds()
+		server.loseVolume()
+		p.runRounds()
+
+		syncs := 0
+		p.intercept(func(_ side, c doveadm.Command) ([]byte, error) {
+			if c.Name == "sync" && slices.Contains(c.Args, "-m") {
+				if syncs++; syncs == 3 { // after INBOX and Trash
+					return nil, errBroken
+				}
+			}
+			return nil, nil
+		})
+		if answer := p.runRequest(replication.RecoverMissing); answer.Failure == "" {
+			t.Fatal("the first recovery succeeded")
+		}
+
+		p.runRequest(replication.RecoverMissing)
+		p.expect(local, "Work", 5)
+		p.expect(local, "Trash", 5)
+	})
+}
