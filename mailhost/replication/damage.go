@@ -30,6 +30,9 @@ type findings struct {
 	// a restored backup or a lost index. For example, a UIDNext has decreased.
 	isRolledBack [2]bool
 	passiveOnly  copies // new mail on the passive server that the active server never had
+	// isExpungedOnPassive is set if someone has used doveadm to remove mail from
+	// the passive server since it was in sync in that role.
+	isExpungedOnPassive bool
 }
 
 func (f findings) isDamaged(s Side) bool { return len(f.lost[s]) > 0 || f.isRolledBack[s] }
@@ -40,12 +43,14 @@ func (f findings) hasMissingMail() bool {
 
 // evaluate compares the listing all with the checkpoint. now is the status of
 // the user's own folders on both servers. It must have been read after the
-// listing, so that its counters cover every listed message.
-func (c *checkpoint) evaluate(now statusBySide, all copies, active Side) (f findings) {
+// listing, so that its counters cover every listed message. See
+// job.wasInSync for the last argument.
+func (c *checkpoint) evaluate(now statusBySide, all copies, active Side, wasInSync bool) (f findings) {
 	passive := active.Other()
 	mailbox := loss.Mailbox{
 		HasCheckpoint:        c.Folders[active] != nil,
 		IsMerging:            c.NeedsMerge,
+		WasInSync:            wasInSync,
 		IsSuspended:          c.isSuspended(),
 		IsActiveBehind:       now[active].isBehind(c.Folders[active]),
 		IsPassiveBehind:      now[passive].isBehind(c.Folders[passive]),
@@ -76,6 +81,7 @@ func (c *checkpoint) evaluate(now statusBySide, all copies, active Side) (f find
 
 	f.lost[active] = append(byVerdict[loss.LostOnActive], byVerdict[loss.LostDuringSync]...)
 	f.lost[passive], f.passiveOnly = byVerdict[loss.LostOnPassive], byVerdict[loss.OnlyOnPassive]
+	f.isExpungedOnPassive = len(byVerdict[loss.RemovedOnPassive]) > 0
 	return f
 }
 

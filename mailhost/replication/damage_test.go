@@ -155,7 +155,7 @@ func (c evaluateCase) evaluate() string {
 	for s, text := range map[Side]string{Local: cmp.Or(c.active, wasText), Peer: cmp.Or(c.passive, wasText)} {
 		now[s], all = parseStatus(was, text), append(all, parseMailbox(s, text)...)
 	}
-	f := r.evaluate(now, all, Local)
+	f := r.evaluate(now, all, Local, false)
 
 	describe := func(isRolledBack bool, list copies) (text string) {
 		if isRolledBack {
@@ -237,7 +237,7 @@ func TestRestoringPassiveServerDoesNotResurrectDeletedMail(t *testing.T) {
 	backup := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
 	all := append(parseMailbox(Local, "INBOX/2=y"), parseMailbox(Peer, "INBOX/1=x")...)
 	r := checkpoint{Folders: statusBySide{was, was}}
-	if f := r.evaluate(statusBySide{was, backup}, all, Local); f.isDamaged(Local) || !f.isDamaged(Peer) {
+	if f := r.evaluate(statusBySide{was, backup}, all, Local, false); f.isDamaged(Local) || !f.isDamaged(Peer) {
 		t.Errorf("want only the passive server damaged, got %+v", f)
 	}
 }
@@ -247,7 +247,7 @@ func TestRestoringPassiveServerDoesNotResurrectDeletedFolder(t *testing.T) {
 	r := checkpoint{Folders: statusBySide{backup, backup}}
 	r.recordDeletedFolders(statusBySide{now, now})
 	r.Folders = statusBySide{now, now}
-	f := r.evaluate(statusBySide{now, backup}, parseMailbox(Peer, "Old/1=x Old/2=z"), Local)
+	f := r.evaluate(statusBySide{now, backup}, parseMailbox(Peer, "Old/1=x Old/2=z"), Local, false)
 	if f.isDamaged(Local) || !f.isDamaged(Peer) {
 		t.Errorf("want only the passive server damaged, got %+v", f)
 	}
@@ -260,7 +260,7 @@ func TestRestoringPassiveServerDoesNotResurrectDeletedFolder(t *testing.T) {
 func TestMailOfADeletedFolderIsRecoveredIfTheActiveServerIsDamaged(t *testing.T) {
 	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
 	r := checkpoint{Folders: statusBySide{was, was}, FormerFolders: []folder{{GUID: "Old", UIDNext: 2}}}
-	if f := r.evaluate(statusBySide{}, parseMailbox(Peer, "Old/1=x"), Local); len(f.lost[Local]) != 1 {
+	if f := r.evaluate(statusBySide{}, parseMailbox(Peer, "Old/1=x"), Local, false); len(f.lost[Local]) != 1 {
 		t.Errorf("the empty active server has lost %+v, want x", f.lost[Local])
 	}
 }
@@ -289,7 +289,7 @@ func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoCheckpoint(t *testing.T) {
 	inbox := func(next number) status { return status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: next}} }
 	r := checkpoint{Folders: statusBySide{inbox(1), inbox(1)}}
 	for next, want := range map[number]bool{1: false, 2: true, uidBlock: false} {
-		if got := r.evaluate(statusBySide{inbox(2), inbox(next)}, parseMailbox(Local, "INBOX/1=x"), Local).isDamaged(Peer); got != want {
+		if got := r.evaluate(statusBySide{inbox(2), inbox(next)}, parseMailbox(Local, "INBOX/1=x"), Local, false).isDamaged(Peer); got != want {
 			t.Errorf("the passive server lacks UID 1, and has UIDNEXT %d: damaged is %t, want %t", next, got, want)
 		}
 	}
@@ -297,7 +297,7 @@ func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoCheckpoint(t *testing.T) {
 
 func TestLossIsFoundWithoutACheckpoint(t *testing.T) {
 	all := append(parseMailbox(Local, "INBOX/1=x INBOX/2=y INBOX/3=z"), parseMailbox(Peer, "INBOX/2=y")...)
-	if f := new(checkpoint).evaluate(statusBySide{}, all, Local); len(f.lost[Peer]) != 1 || f.lost[Peer][0].GUID != "x" {
+	if f := new(checkpoint).evaluate(statusBySide{}, all, Local, false); len(f.lost[Peer]) != 1 || f.lost[Peer][0].GUID != "x" {
 		t.Errorf("the passive server has lost %+v, want only x", f.lost[Peer])
 	}
 }

@@ -58,7 +58,7 @@ func (j *job) examine(ctx context.Context, initial statusBySide, shouldScan bool
 		if latest, err = j.readFolders(ctx); err != nil {
 			return found, err
 		}
-		if found = j.checkpoint.evaluate(latest, all, j.active); !found.hasMissingMail() {
+		if found = j.checkpoint.evaluate(latest, all, j.active, j.wasInSync()); !found.hasMissingMail() {
 			return found, nil
 		}
 	}
@@ -71,7 +71,7 @@ func (j *job) examine(ctx context.Context, initial statusBySide, shouldScan bool
 		if all, latest, err = j.listActiveAgain(ctx, all, latest); err != nil {
 			return found, err
 		}
-		found = j.checkpoint.evaluate(latest, all, j.active)
+		found = j.checkpoint.evaluate(latest, all, j.active, j.wasInSync())
 	}
 
 	// Mail can legitimately vanish without a tombstone from shared folders, and

@@ -26,11 +26,12 @@ type Verdict int
 
 // Possible verdicts.
 const (
-	OK             Verdict = iota
-	LostOnActive           // the next sync would delete the passive server's entry too
-	LostOnPassive          // a sync can't repair this, because UIDs are never reused
-	LostDuringSync         // the active server lost the file while doveadm was running; only this tombstone remains
-	OnlyOnPassive          // new mail that never reached the active server, for example after a failover
+	OK               Verdict = iota
+	LostOnActive             // the next sync would delete the passive server's entry too
+	LostOnPassive            // a sync can't repair this, because UIDs are never reused
+	LostDuringSync           // the active server lost the file while doveadm was running; only this tombstone remains
+	OnlyOnPassive            // new mail that never reached the active server, for example after a failover
+	RemovedOnPassive         // doveadm was run on the passive server; a merge would remove this entry too
 
 	// revealsRestore is internal. It means that the passive server has the
 	// entry in a folder that had been deleted, so that server must have been
@@ -69,6 +70,9 @@ type Mailbox struct {
 
 	HasCheckpoint bool
 	IsMerging     bool // a merge (two-way sync) is due or hasn't finished
+	// WasInSync is set if the servers have been identical at some point since
+	// their roles last changed.
+	WasInSync bool
 	// IsSuspended is set if replication of this mailbox has been stopped until
 	// an admin decides what to do, because syncing could destroy mail. The
 	// admin may already have recovered some of the missing messages.
@@ -165,12 +169,20 @@ func (m Mailbox) rules(e Entry, idx index) []rule {
 	// checkpoint. So look for it by folder and GUID.
 	isRecovered := m.IsSuspended && isLiveOnPassive && idx.isOnlyOnActive[e.placement()]
 
+	// Anything that doveadm did while the passive server was active has been
+	// replicated by the time the servers are in sync. After that, our syncs
+	// only remove mail that has left its folder on the active server, or that
+	// they renumber or move to Expunged.
+	wasOnPassive := !e.OnPassive && e.isLive() && (!e.IsNew || e.IsGapOnOther && !other.isLive)
+	isRemovedByAdmin := m.WasInSync && wasOnPassive && other.hasNewSyncTombstone && !other.hasNewUserTombstone
+
 	return []rule{
 		// Step 1: The other server accounts for the message. It has the same
 		// entry, or has moved, deleted or recovered it. These rules must come
 		// first, because an ordinary deletion also matches the rules for a
 		// loss.
 		{when: e.OnBoth, then: OK},
+		{when: isRemovedByAdmin, then: RemovedOnPassive},
 		{when: other.hasNewEntry && !isHalfMergedMove, then: OK},
 		{when: isRecovered, then: OK},
 
@@ -244,7 +256,7 @@ type index struct {
 
 // A message summarizes all entries with the same GUID.
 type message struct {
-	active, passive struct{ isLive, hasTombstone, hasNewEntry bool }
+	active, passive struct{ isLive, hasTombstone, hasNewEntry, hasNewSyncTombstone, hasNewUserTombstone bool }
 
 	// Whether the message has a user tombstone that both servers have, and
 	// whether it has one that only one server has.
@@ -276,6 +288,8 @@ func (m Mailbox) buildIndex() index {
 		}
 		if e.IsNew && (e.OnPassive || !mayBeRestored[e.placement()]) {
 			server.hasNewEntry = true
+			server.hasNewSyncTombstone = server.hasNewSyncTombstone || e.IsSyncTombstone
+			server.hasNewUserTombstone = server.hasNewUserTombstone || e.IsUserTombstone
 		}
 
 		switch {

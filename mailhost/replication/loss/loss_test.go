@@ -12,7 +12,7 @@ import (
 func parseMailbox(text string) Mailbox {
 	says := func(fact string) bool { return strings.Contains(text, fact) }
 	m := Mailbox{
-		HasCheckpoint: !says("no-checkpoint"), IsMerging: says("merging"), IsSuspended: says("suspended"),
+		HasCheckpoint: !says("no-checkpoint"), IsMerging: says("merging"), IsSuspended: says("suspended"), WasInSync: says("was-in-sync"),
 		IsActiveBehind: says("active-behind"), IsPassiveBehind: says("passive-behind"), IsActiveAccountedFor: says("adds-up"),
 	}
 
@@ -53,6 +53,13 @@ var cases = map[string]struct {
 	"an old tombstone is no deletion": {entries: "passive INBOX, active Expunged", want: LostOnActive},
 	"lost on the passive server":      {entries: "active INBOX", want: LostOnPassive},
 	"lost after a killed sync":        {entries: "active INBOX new gap", want: LostOnPassive},
+
+	"expunged while it was active":    {entries: "active INBOX, passive Removed new", want: OK},
+	"expunged on the standby":         {entries: "active INBOX was-in-sync, passive Removed new", want: RemovedOnPassive},
+	"expunged after a killed sync":    {entries: "active INBOX new gap was-in-sync, passive Removed new", want: RemovedOnPassive},
+	"moved by doveadm on the standby": {entries: "active INBOX was-in-sync, passive Removed new, passive Trash new", want: RemovedOnPassive},
+	"renumbered by a merge":           {entries: "active INBOX new gap was-in-sync, passive Removed new, passive INBOX new", want: OK},
+	"removed as a duplicate":          {entries: "active INBOX was-in-sync, passive Removed new, passive Expunged new", want: OK},
 
 	"new mail":    {entries: "active INBOX new", want: OK},
 	"diverged":    {entries: "passive INBOX new", want: OnlyOnPassive},

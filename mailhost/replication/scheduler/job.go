@@ -39,7 +39,7 @@ type account struct {
 	pathVerifiedAt time.Time // when the name last resolved to checkpoint.Locations on the active server
 	pathDoubtedAt  time.Time // when we last had reason to doubt that, such as a failed lookup
 
-	unchangedInActivation uint64 // last activation in which a round found the mailbox still in sync (isUnchanged)
+	unchangedInActivation uint64 // last activation in which a round or job found the mailbox in sync (see insync.go)
 
 	// Set by startJob for the current or latest job. endJob clears isRunning.
 	isRunning         bool
@@ -168,7 +168,7 @@ func (a *account) endJob(r replication.Result, started round, isInterrupted bool
 
 	a.recordProgress()
 	if r.State == replication.Done {
-		a.hadFiles, a.maxCopied = [2]bool{}, 0
+		a.hadFiles, a.maxCopied, a.unchangedInActivation = [2]bool{}, 0, started.activation
 	}
 	// A job that finds an initial sync to be large returns Postponed, if the
 	// request allows it (MayPostpone). The mailbox then keeps bulk priority

@@ -7,6 +7,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/replication"
 )
 
@@ -45,5 +48,74 @@ func TestOnlyRepeatedStrayLoginsSuspendAMailbox(t *testing.T) {
 				t.Fatalf("after %d logins: %v", n, r.Failed)
 			}
 		}
+	})
+}
+
+// The former server's marker outlives a switchover, and a stray login leaves a
+// new one.
+func TestExpungeOnThePassiveServerIsOnlyMergedBeforeItIsInSync(t *testing.T) {
+	for name, c := range map[string]struct {
+		before       func(seededPair)
+		want         int
+		isSuspension bool
+	}{
+		"not in sync yet": {before: func(seededPair) {}, want: 0},
+		"in sync":         {before: func(p seededPair) { p.runRound() }, want: 5},
+		"after a restart": {before: func(p seededPair) { p.runRound(); p.restartService() }, want: 5},
+		"after a push":    {before: func(p seededPair) { p.saveTo("Sent"); p.runRounds() }, want: 5},
+		"with a stray login": {
+			before: func(p seededPair) { p.saveTo("Sent"); p.runRounds(); p.servers[local].logIn() }, want: 5,
+		},
+		"with a late delivery": {
+			before: func(p seededPair) { p.runRound(); p.servers[local].deliver(p.addLetter(), mail.Stamp{}) }, want: 5, isSuspension: true,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testWatchedPair(t, 5, func(p seededPair) {
+				time.Sleep(time.Hour) // no delivery is in progress any more
+				p.runRounds()
+				p.activate()
+				c.before(p)
+
+				p.mustChange(local, mailbox.Client.Expunge, mailbox.InFolders("Work").All())
+				r := p.runRounds()
+				p.expect(peer, "Work", c.want)
+				if r.hasSuspension() != c.isSuspension {
+					t.Errorf("failures: %v", r.Failed)
+				}
+				if !c.isSuspension {
+					p.expect(local, "Work", c.want)
+				}
+			})
+		})
+	}
+}
+
+// A cron job moves mail with doveadm, which leaves no marker, and the server
+// fails when the push has only replicated the removal.
+func TestHalfPushedDoveadmMoveSurvivesFailover(t *testing.T) {
+	testSeededPair(t, 1, func(p seededPair) {
+		p.saveTo("Sent")
+		p.saveTo("Sent")
+		p.runRounds()
+		p.activate() // the user doesn't log in during this activation
+		p.runRounds()
+
+		p.mustExecute(peer, doveadm.Command{Name: "move", Args: []string{"Work", "mailbox", "Sent"}})
+		p.world.beforeFolder = func(name string) {
+			if name == "Work" {
+				p.killService()
+				p.world.foldersLeft = 0
+			}
+		}
+		p.runRound()
+		p.world.beforeFolder = func(string) {}
+		p.activate()
+
+		if r := p.runRounds(); !r.isAllClear() {
+			t.Errorf("the result is %+v", r)
+		}
+		p.expect(local, "Work", 3)
+		p.expect(peer, "Work", 3)
 	})
 }

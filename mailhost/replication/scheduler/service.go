@@ -70,6 +70,7 @@ type Pair struct {
 	failingSince         time.Time
 	hasExceptions        bool // the last result had exceptions, so checkUsers must verify the mailboxes' paths
 	seeded               seededServers
+	inSync               inSyncUsers // contents of inSyncFile
 	damage, storedDamage knownDamage // current value, and the one in damageFile
 
 	// Users.
@@ -369,6 +370,7 @@ func (p *Pair) attach(both servers, disk statedir.Files) {
 	// There is room for every running job, so that a job never blocks on exit.
 	p.ended = make(chan jobEnd, maxJobs[urgent]+maxJobs[background]+maxJobs[bulk])
 	p.seeded = statedir.Load[seededServers](files, seededFile)
+	p.inSync = statedir.Load[inSyncUsers](files, inSyncFile)
 	p.damage = statedir.Load[knownDamage](files, damageFile)
 	p.storedDamage = p.damage
 
@@ -438,6 +440,9 @@ func (r Roles) allowsSameJobs(o Roles) bool {
 // before the long process of seeding it.
 func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duration) (r Result, reportErr error) {
 	roundErr := p.runRound(ctx, roles, length)
+	if err := p.storeInSync(roles.Activation); err != nil {
+		p.Logger.Warn("cannot record which mailboxes are in sync", "error", err)
+	}
 	r = p.recordSeeding(roles, p.summarize(roles, roundErr))
 
 	// Echo the deadline to tell the cluster that this phase of the switchover

@@ -94,6 +94,9 @@ func (p *Pair) openAccount(user string) *account {
 	// Pretend that the last lookup was at a random time, to stagger those jobs.
 	a.locatedAt = time.Now().Add(-rand.N(checkInterval))
 	a.replicator, a.checkpoint = p.site.Open(user)
+	if p.inSync.has(p.inSync.Activation, user) {
+		a.unchangedInActivation = p.inSync.Activation
+	}
 	return a
 }
 
