@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 
 	"mailraft/mailhost/doveadm/mailbox"
 )
@@ -78,6 +79,13 @@ func (j *job) examine(ctx context.Context, initial statusBySide, shouldScan bool
 	// from folders that the admin's scripts empty. If the counters have gone
 	// backward, though, as they do after a restore, assume that it was really
 	// lost.
+	//
+	// Purging a folder changes no fingerprint, so the roles may have swapped
+	// before any job noticed it.
+	if !found.isRolledBack[j.passive] && j.checkpoint.PushActivation != j.activation {
+		purged := j.ListPurgedFolders()
+		found.lost[j.passive] = found.lost[j.passive].without(func(m message) bool { return slices.Contains(purged, m.Folder) })
+	}
 	if !found.isRolledBack[j.active] {
 		found.lost[j.active] = j.excludeExpectedLosses(ctx, latest, found.lost[j.active])
 	}

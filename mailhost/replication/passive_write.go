@@ -45,6 +45,17 @@ func (j *job) wasExpungedOnPassive() bool {
 	return newTombstones >= j.checkpoint.Folders[j.passive].countMessages()
 }
 
+// wasPurgedOnPassive reports whether the passive mailbox could be empty because
+// all of its mail was in purged folders. current is its status.
+func (j *job) wasPurgedOnPassive(current status) bool {
+	atLastPush := j.checkpoint.Folders[j.passive]
+	remaining := atLastPush.countMessages()
+	for _, name := range j.ListPurgedFolders() {
+		remaining -= atLastPush[name].Messages
+	}
+	return remaining <= 0 && !current.isBehind(atLastPush)
+}
+
 // suspendWithCronHint is like suspend, but appends cronHint to the error,
 // unless saving the suspension failed. Use it for problems that a cron job
 // could have caused.

@@ -330,3 +330,29 @@ func TestRepeatedRecoveryRestoresEveryFolder(t *testing.T) {
 		p.expect(local, "Trash", 5)
 	})
 }
+
+func TestPurgeBeforeAFailoverIsNotDamage(t *testing.T) {
+	for name, c := range map[string]struct {
+		files, saved, left int
+	}{
+		"some of the mail":       {files: 1, left: 4},
+		"all of the mail":        {files: 5, left: 5}, // dsync can't tell them from new mail on the other server
+		"with unreplicated mail": {files: 1, saved: 1, left: 4},
+	} {
+		testSeededPair(t, 5, func(p seededPair) {
+			_ = statedir.Store(p, purgeListFile, PurgeList{Folders: []string{"Work"}}) // fails only in a round
+			p.loseFiles(c.files)
+			for range c.saved {
+				p.saveTo("Sent")
+			}
+			p.activate()
+			p.servers[peer].logIn()
+
+			if r := p.runRounds(); !r.isAllClear() || len(p.world.archived) > 0 {
+				t.Errorf("%s: the mailbox was reseeded or has failed: %+v", name, r)
+			}
+			p.expect(peer, "Work", c.left)
+			p.expect(peer, "Sent", c.saved)
+		})
+	}
+}
