@@ -25,6 +25,7 @@ type Meter struct {
 	messages     atomic.Int64 // number of messages in the active mailbox
 
 	HasTransferred atomic.Bool // whether any data has been transferred since Begin
+	HasArchived    atomic.Bool // whether the passive mailbox has been archived since Begin
 	// Size is the size of the active mailbox during an initial sync, in bytes,
 	// or zero until a job has measured it. Copied estimates how much of it the
 	// passive server has. Each measurement resets Copied to the passive
@@ -33,10 +34,11 @@ type Meter struct {
 	Size, Copied atomic.Int64
 }
 
-// Begin resets the stall timer and HasTransferred. Call it before each job.
+// Begin resets the stall timer and both flags. Call it before each job.
 func (m *Meter) Begin() {
 	m.recordProgress()
 	m.HasTransferred.Store(false)
+	m.HasArchived.Store(false)
 }
 
 // CountTraffic records bytes that a sync transferred in either direction.

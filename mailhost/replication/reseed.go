@@ -15,7 +15,7 @@ import (
 //  2. The scheduler reports it, and the cluster stops relying on this mailbox.
 //  3. The scheduler starts a job with MayReseed set, which moves the whole
 //     passive mailbox to an archive directory, where it's kept for a week
-//     (archivePassive).
+//     (archivePassive). A large mailbox first waits for its turn to be copied.
 //  4. The next push copies everything from the active server.
 //
 // Step 3 would discard any mail that exists only on the passive server. The
@@ -73,6 +73,23 @@ func (j *job) scheduleReseed(d Damage) error {
 	return errReseedPending
 }
 
+// beginReseed archives the passive mailbox, unless this job couldn't go on to
+// copy the mail again. Until then, a damaged mailbox is better than an empty
+// one in a failover.
+func (j *job) beginReseed(ctx context.Context, f statusBySide) error {
+	var afterArchive statusBySide
+	afterArchive[j.active] = f[j.active]
+	if err := j.measureInitialSync(ctx, afterArchive); err != nil {
+		return err
+	}
+	if checkDisks(ctx, j.clientOn(j.passive), j.passive.RoleName(j.active)) != nil {
+		return errors.New("cannot reseed the damaged passive mailbox") // explainFullDisk adds the reason
+	}
+
+	j.MayPostpone = false // even if the mailbox has grown by the time it's measured again
+	return j.archivePassive(ctx, f[j.active])
+}
+
 // archivePassive disconnects any sessions on the passive mailbox and removes
 // its UID bump marker, so that any further use shows up as a new marker. It
 // then moves the mailbox to an archive directory, counts the reseed, and resets
@@ -93,6 +110,7 @@ func (j *job) archivePassive(ctx context.Context, activeStatus status) error {
 	}
 
 	j.Logger.Warn("archiving damaged mailbox on the passive server before reseeding", "mailbox", j.user)
+	j.meter.HasArchived.Store(true)
 	if err := j.clientOn(j.passive).Archive(ctx); err != nil {
 		return err
 	}

@@ -82,7 +82,16 @@ func (a *account) passiveDamage(passive side) replication.Damage {
 	if a.hasVanished(passive) { // don't wait for a job to record it, which can take minutes on a large server
 		return replication.Emptied
 	}
+	if a.isRunning && a.meter.HasArchived.Load() { // the reseed may take hours
+		return replication.Emptied
+	}
 	return a.checkpoint.Copies[passive].Damage
+}
+
+// isReseeding reports whether an Emptied passive mailbox was archived, as
+// opposed to lost.
+func (a *account) isReseeding(passive side) bool {
+	return a.meter.HasArchived.Load() || !a.checkpoint.Copies[passive].IsRecorded
 }
 
 // damageFile is the state file that stores a knownDamage.

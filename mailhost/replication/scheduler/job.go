@@ -136,8 +136,9 @@ func (p *Pair) buildRequest(a *account, kind priority, current round) replicatio
 		// A reseed empties the passive mailbox and erases the evidence of
 		// damage, so it has to wait until the cluster has received a report
 		// made after the last job ended.
-		MayReseed:   a.checkpoint.NeedsReseed && a.endedAt.Before(p.reportedAt),
-		MayPostpone: kind != bulk && !current.waitsForJobs(),
+		MayReseed: a.checkpoint.NeedsReseed && a.endedAt.Before(p.reportedAt),
+		// A switchover's final round would cut a large reseed short.
+		MayPostpone: kind != bulk && (!current.waitsForJobs() || current.isFinalPhase && a.checkpoint.NeedsReseed),
 		IsSwitching: current.isSwitching,
 		WasInSync:   a.unchangedInActivation == current.activation,
 	}
@@ -173,9 +174,10 @@ func (a *account) endJob(r replication.Result, started round, isInterrupted bool
 	// A job that finds an initial sync to be large returns Postponed, if the
 	// request allows it (MayPostpone). The mailbox then keeps bulk priority
 	// until the checkpoint records a verified push to the passive server
-	// (IsRecorded).
+	// (IsRecorded), and no reseed is waiting to start.
 	isLarge := a.needsBulkSync || r.State == replication.Postponed
-	a.needsBulkSync = isLarge && !a.checkpoint.Copies[started.passive].IsRecorded && !a.isDisabled()
+	needsFullCopy := !a.checkpoint.Copies[started.passive].IsRecorded || a.checkpoint.NeedsReseed
+	a.needsBulkSync = isLarge && needsFullCopy && !a.isDisabled()
 
 	// Flag mailboxes that take a long time to fail, so that a switchover
 	// doesn't wait for them. If we interrupted such a job, its error only

@@ -104,8 +104,8 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 	for _, a := range p.accounts {
 		// A mailbox is done once a sync has completed (IsRecorded, which a
 		// reseed clears), unless the passive server has since lost all of its
-		// mail.
-		isDone := a.checkpoint.Copies[passive].IsRecorded && a.passiveDamage(passive) != replication.Emptied
+		// mail or a large reseed is waiting to start.
+		isDone := a.checkpoint.Copies[passive].IsRecorded && a.passiveDamage(passive) != replication.Emptied && !a.needsBulkSync
 		if a.isDisabled() || a.checkpoint.AliasOf != "" || isDone && p.seeded[passive] {
 			continue
 		}
@@ -117,7 +117,7 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 		case isDone:
 			s.MailboxesDone++
 			size, copied = a.checkpoint.SeedSize, a.checkpoint.SeedSize
-		case a.checkpoint.Copies[passive].IsRecorded:
+		case a.checkpoint.Copies[passive].IsRecorded && !a.meter.HasArchived.Load():
 			size, copied = a.checkpoint.SeedSize, 0 // synced but then emptied, and its reseed hasn't started
 		}
 

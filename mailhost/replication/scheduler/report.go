@@ -132,6 +132,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		r.Damage = max(r.Damage, min(damage, replication.RolledBack))
 		switch {
 		case damage == replication.Emptied:
+			stats.isLoneReseed = stats.emptied == 0 && p.seeded[passive] && a.isReseeding(passive)
 			stats.emptied++
 		// PushActivation is the activation of the last sync, or zero if there was none.
 		case a.checkpoint.PushActivation == 0:
@@ -187,6 +188,10 @@ type seedStats struct {
 	neverSynced int
 	withMail    int // synced at least once, and not empty
 
+	// isLoneReseed means that the only emptied mailbox is one that we archived
+	// on a seeded server.
+	isLoneReseed bool
+
 	// These count the emptied and never-synced mailboxes, and can overlap.
 	pending   int // still syncing or waiting to start; must be zero for seeding to finish
 	unexcused int // not blocked by a bad file in the mailbox; a few are tolerated
@@ -196,8 +201,12 @@ type seedStats struct {
 // because more mailboxes have lost their mail than still have some, or most
 // were never synced. The latter can happen even after seeding, if most users
 // were missing from the user list at the time.
+//
+// One user's reseed doesn't rule out a failover for the others, even if they
+// have no mail yet.
 func (s seedStats) mostlyEmpty() bool {
-	return s.emptied > s.withMail || s.neverSynced > s.enabled/2
+	isExcused := s.isLoneReseed && s.enabled > 1
+	return s.emptied > s.withMail && !isExcused || s.neverSynced > s.enabled/2
 }
 
 // seeded reports whether seeding has finished. The cluster may fail over to a

@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/doveadm/mailbox"
+	"mailraft/mailhost/replication"
 )
 
 func TestEachReseedCountsAgainstTheLimit(t *testing.T) {
@@ -152,4 +154,101 @@ func TestFolderReseedReusesLocalMail(t *testing.T) {
 			t.Errorf("the whole folder was transferred again: doveadm sync %v", lastSync)
 		}
 	})
+}
+
+// revertLargeMailbox reverts the passive copy of a 1 GB mailbox by one message.
+// Other commands go to answer.
+func (p seededPair) revertLargeMailbox(answer func(side, doveadm.Command) ([]byte, error)) {
+	p.servers[peer].takeSnapshot()
+	p.saveTo("Work")
+	p.runRounds()
+	p.servers[peer].restoreSnapshot()
+
+	p.intercept(func(s side, c doveadm.Command) ([]byte, error) {
+		if slices.Contains(c.Args, "vsize") {
+			return []byte(`[{"vsize":"1000000000"}]`), nil
+		}
+		return answer(s, c)
+	})
+}
+
+// runTimedRounds runs rounds that don't wait for their jobs, as the service does.
+func (p seededPair) runTimedRounds(count int) (r Result) {
+	for range count {
+		time.Sleep(time.Minute)
+		roles, _ := p.service.readRoles(p.t.Context()) // fails only if the service is killed
+		r, _ = p.service.synchronize(p.t.Context(), roles, testRound)
+		p.service.reportedAt = p.service.reportedAt.Add(1)
+	}
+	return r
+}
+
+func TestMailboxIsArchivedOnlyWhenItsReseedCanStart(t *testing.T) {
+	for _, obstacle := range []string{"other reseeds", "a full disk", "a switchover"} {
+		testWatchedPair(t, 40, func(p seededPair) {
+			isFull := obstacle == "a full disk"
+			p.revertLargeMailbox(func(s side, c doveadm.Command) ([]byte, error) {
+				if isFull && s == peer && c.IsHook && c.Args[0] == "disks" {
+					return []byte(`[{"FreeBytes": 1}]`), nil
+				}
+				return nil, nil
+			})
+
+			var r Result
+			switch obstacle {
+			case "a switchover":
+				p.isClosed = true
+				r = p.runRounds()
+			case "other reseeds":
+				p.service.slotsInUse[bulk] = maxJobs[bulk]
+				fallthrough
+			default:
+				r = p.runTimedRounds(5)
+			}
+			if r.Damage != replication.RolledBack || len(p.world.archived) > 0 {
+				t.Errorf("during %s, the damage is %d and %d messages were archived", obstacle, r.Damage, len(p.world.archived))
+			}
+
+			p.service.slotsInUse[bulk], isFull, p.isClosed = 0, false, false
+			if r := p.runTimedRounds(3); !r.isAllClear() {
+				t.Errorf("after %s, the result is %+v", obstacle, r)
+			}
+			p.expect(peer, "Work", 41)
+		})
+	}
+}
+
+func TestServerEmptiedByReseedsIsUnseeded(t *testing.T) {
+	for _, otherUsers := range []int{0, 1} {
+		testWatchedPair(t, 40, func(p seededPair) {
+			transfer := make(chan error)
+			p.revertLargeMailbox(func(_ side, c doveadm.Command) ([]byte, error) {
+				if c.UsesTunnel {
+					return nil, cmp.Or(<-transfer, errBroken)
+				}
+				return nil, nil
+			})
+			p.runTimedRounds(2)
+
+			// The other user has no mail, and is only added for the summary.
+			want := []replication.Damage{replication.Emptied, replication.RolledBack}[otherUsers]
+			expectDamage := func(when string) {
+				p.service.seeded[peer] = true
+				if otherUsers > 0 {
+					p.service.accounts["bob"] = &account{checkpoint: replication.Summary{PushActivation: 1}}
+				}
+				if got := p.service.summarize(Roles{}, nil).Damage; got != want {
+					t.Errorf("%s, with %d other users: the damage is %d, want %d", when, otherUsers, got, want)
+				}
+			}
+
+			p.runTimedRounds(1)
+			p.expect(peer, "*", 0)
+			expectDamage("during the reseed")
+
+			close(transfer)
+			p.service.running.Wait()
+			expectDamage("after it has failed")
+		})
+	}
 }
