@@ -28,8 +28,9 @@ type findings struct {
 	lost [2]copies // indexed by the server that lost them; holds the other server's surviving copies
 	// isRolledBack is set for a server whose folders have gone backward, due to
 	// a restored backup or a lost index. For example, a UIDNext has decreased.
-	isRolledBack [2]bool
-	passiveOnly  copies // new mail on the passive server that the active server never had
+	isRolledBack   [2]bool
+	passiveOnly    copies // new mail on the passive server that the active server never had
+	filedOnPassive copies // unreplicated moves and copies, as the passive server's entries in the target folders
 	// isExpungedOnPassive is set if someone has used doveadm to remove mail from
 	// the passive server since it was in sync in that role.
 	isExpungedOnPassive bool
@@ -81,7 +82,7 @@ func (c *checkpoint) evaluate(now statusBySide, all copies, active Side, wasInSy
 
 	f.lost[active] = append(byVerdict[loss.LostOnActive], byVerdict[loss.LostDuringSync]...)
 	f.lost[passive], f.passiveOnly = byVerdict[loss.LostOnPassive], byVerdict[loss.OnlyOnPassive]
-	f.isExpungedOnPassive = len(byVerdict[loss.RemovedOnPassive]) > 0
+	f.filedOnPassive, f.isExpungedOnPassive = byVerdict[loss.FiledOnPassive], len(byVerdict[loss.RemovedOnPassive]) > 0
 	return f
 }
 

@@ -3,6 +3,7 @@ package replication
 import (
 	"context"
 	"errors"
+	"strings"
 	"time"
 )
 
@@ -88,6 +89,30 @@ func (j *job) beginReseed(ctx context.Context, f statusBySide) error {
 
 	j.MayPostpone = false // even if the mailbox has grown by the time it's measured again
 	return j.archivePassive(ctx, f[j.active])
+}
+
+// repeatFiling keeps a reseed from undoing the user's last moves on the former
+// active server, which could put a message back in the trash. filed lists that
+// server's copies in the target folders. We don't trust a damaged server enough
+// to remove anything, so the active server just copies its own messages there.
+func (j *job) repeatFiling(ctx context.Context, f statusBySide, filed copies) error {
+	targets := map[string]string{} // by message GUID
+	for _, m := range filed {
+		if !j.isSpare(m.Folder) && !strings.HasPrefix(m.Folder, j.Prefix+stagingPrefix) {
+			targets[m.GUID] = j.restoreTarget(m, f)
+		}
+	}
+	if len(targets) == 0 {
+		return nil
+	}
+
+	own, err := j.fetchOwnFolders(ctx, []Side{j.active}, indexedFields)
+	if err != nil {
+		return err
+	}
+	targetFolder := func(m message) string { return targets[m.GUID] }
+	sources := own.filter(func(m message) bool { return m.isLive() && targets[m.GUID] != "" })
+	return j.restoreMail(ctx, excludePresent(sources, sources, targetFolder), targetFolder)
 }
 
 // archivePassive disconnects any sessions on the passive mailbox and removes

@@ -32,6 +32,7 @@ const (
 	LostDuringSync           // the active server lost the file while doveadm was running; only this tombstone remains
 	OnlyOnPassive            // new mail that never reached the active server, for example after a failover
 	RemovedOnPassive         // doveadm was run on the passive server; a merge would remove this entry too
+	FiledOnPassive           // the message was moved or copied to this folder on the passive server only
 
 	// revealsRestore is internal. It means that the passive server has the
 	// entry in a folder that had been deleted, so that server must have been
@@ -207,6 +208,7 @@ func (m Mailbox) rules(e Entry, idx index) []rule {
 		// last. If it came earlier, it would hide every loss on the passive
 		// server. It would also hide a loss on the active server when the
 		// message is in two folders and only one entry is lost.
+		{when: e.OnPassive && m.HasCheckpoint && other.isLive && !other.hasNewEntry, then: FiledOnPassive},
 		{when: msg.active.isLive, then: OK},
 		{when: e.WasResubmitted, then: OK},
 	}

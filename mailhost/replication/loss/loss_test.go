@@ -61,6 +61,7 @@ var cases = map[string]struct {
 	"renumbered by a merge":           {entries: "active INBOX new gap was-in-sync, passive Removed new, passive INBOX new", want: OK},
 	"removed as a duplicate":          {entries: "active INBOX was-in-sync, passive Removed new, passive Expunged new", want: OK},
 
+	"filed":       {entries: "passive Archive new, active INBOX", want: FiledOnPassive},
 	"new mail":    {entries: "active INBOX new", want: OK},
 	"diverged":    {entries: "passive INBOX new", want: OnlyOnPassive},
 	"resubmitted": {entries: "passive INBOX new resubmitted", want: OK},

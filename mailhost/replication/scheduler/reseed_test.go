@@ -252,3 +252,19 @@ func TestServerEmptiedByReseedsIsUnseeded(t *testing.T) {
 		})
 	}
 }
+
+func TestRescueFromTrashSurvivesAReseed(t *testing.T) {
+	testWatchedPair(t, 5, func(p seededPair) {
+		rescued := p.saveTo("Trash")
+		p.runRounds()
+		p.servers[local].act(action{kind: moves, folder: "Trash", target: "INBOX", uid: p.listFolders(local, "Trash")[0].UID})
+		p.loseFiles(1)
+		p.activate()
+		p.servers[peer].logIn()
+
+		p.runRounds()
+		if r := p.runRounds(); !r.isAllClear() || countVisible(p.listFolders(peer, "INBOX"), rescued) != 1 {
+			t.Errorf("the user has %v; result: %+v", p.list(peer), r)
+		}
+	})
+}
