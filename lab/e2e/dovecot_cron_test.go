@@ -6,10 +6,14 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	"mailraft/internal/mail"
 )
 
 // forEachFormat runs a test for each mailbox format, on a pair that
@@ -82,6 +86,73 @@ func TestDovecotSyncUndoesCronJobsOnThePassiveServer(t *testing.T) {
 		}
 		b.expectVisible(`1 INBOX \Seen`, "2 INBOX", "4 Trash", "5 Trash/Old", "6 Trash")
 	})
+}
+
+// startIdlePair returns a pair on which Ann has saved "spam" to Junk and "draft"
+// to Drafts. She's idle, so a switchover won't give her mailbox a job.
+func startIdlePair(t *testing.T, format string) *exceptionSite {
+	s := startExceptionSiteWith(t, dovecotSite{format: format}, "--interval", "1s")
+	for folder, subject := range map[string]string{"Junk": "spam", "Drafts": "draft"} {
+		text := "Subject: " + subject + "\r\n\r\ntext\r\n"
+		s.a.runIMAP(annAddress, "CREATE "+folder, fmt.Sprintf("APPEND %s {%d+}\r\n%s", folder, len(text), text))
+	}
+	s.awaitHealthyCopy("DB2", "a")
+	s.awaitHealthyCopy("DB2", "b")
+	s.awaitReplication("no delivery is under way", 11*time.Second, hasOnlyTheAlias)
+	return s
+}
+
+// awaitFormerInSync waits until copy a has been in sync as of two seconds from
+// now, and checks that Ann's mailbox there wasn't archived.
+func (s *exceptionSite) awaitFormerInSync() {
+	s.t.Helper()
+	after := mail.At(time.Now().Add(2 * time.Second))
+	s.eventually("the former server is in sync", func() error {
+		c := s.readCopy("DB2", "a")
+		return errorUnless(c.DataThrough >= after && hasOnlyTheAlias(c.Replication))
+	})
+	if archived, _ := filepath.Glob(s.a.home(annAddress) + "/*.mailraft-*"); len(archived) > 0 {
+		s.t.Errorf("the mailbox was archived as %q:\n%s", archived, s.service.readLog())
+	}
+}
+
+func TestDovecotUndoesAnExpungeOnTheFormerServer(t *testing.T) {
+	t.Parallel()
+	for _, format := range []string{"maildir", "mdbox"} {
+		t.Run(format, func(t *testing.T) {
+			t.Parallel()
+			s := startIdlePair(t, format)
+			s.switchTo("b")
+			s.awaitFormerInSync()
+			if _, err := os.Stat(filepath.Join(s.a.home(annAddress), "mailraft-used")); err != nil {
+				t.Fatalf("the marker didn't outlast the switchover: %v", err)
+			}
+
+			s.service.kill()
+			s.a.doveadm("", "expunge", "-u", annAddress, "mailbox", "*", "not", "subject", "spam")
+			s.service = s.a.startService(s.command)
+			s.awaitFormerInSync()
+			s.expectSubjects(s.b, annAddress, "draft", "old", "spam")
+			s.expectSubjects(s.a, annAddress, "draft", "old", "spam")
+		})
+	}
+}
+
+func TestDovecotMergesAPurgeFromBeforeASwitchover(t *testing.T) {
+	t.Parallel()
+	s := startIdlePair(t, "maildir")
+	s.runOnService("purged-folders", "Junk")
+	junk := filepath.Join(s.a.home(annAddress), "Maildir", ".Junk")
+	runCommand(t, "find", junk+"/cur", junk+"/new", "-type", "f", "-delete")
+
+	s.switchTo("b")
+	s.b.runIMAP(annAddress, "CREATE Work")
+	s.awaitFormerInSync()
+	s.expectSubjects(s.b, annAddress, "draft", "old")
+	s.expectSubjects(s.a, annAddress, "draft", "old")
+	if out := s.runOnService("quarantine"); strings.Contains(out, annAddress) {
+		t.Errorf("the purge needs an administrator:\n%s", out)
+	}
 }
 
 // Nothing expires during this test, so any copy that a reseed left behind would add up.

@@ -159,6 +159,30 @@ func TestDovecotSkipsNamesThatAreNotFolders(t *testing.T) {
 	}
 }
 
+func TestDovecotReplicatesAListedAliasThroughItsOwner(t *testing.T) {
+	t.Parallel()
+	s := startExceptionSite(t)
+	const alias = "abuse@example.org"
+	for _, d := range []syncPeer{s.b, s.a} {
+		d.editFile("users", annAddress+":", fmt.Sprintf("%s::65534:65534::%s::\n%s:", alias, d.home(annAddress), annAddress))
+	}
+	s.awaitReplication("the alias is in sync", 3*time.Second, hasOnlyTheAlias)
+	s.send("both", alias)
+	s.awaitReplication("its mail is copied", 0, hasOnlyTheAlias)
+	s.expectSubjects(s.b, annAddress, "both", "old")
+	if log := s.service.readLog(); strings.Contains(log, "on the passive server") {
+		t.Errorf("one name's job has mistaken the other's push for a change:\n%s", log)
+	}
+
+	s.disable(s.a, annAddress)
+	s.disable(s.b, annAddress)
+	s.send("alone", alias)
+	s.awaitReplication("the alias takes over", 0, func(r *api.Replication) bool {
+		return r.Failures == 0 && (r.Exceptions == nil || r.Exceptions.Count == r.Exceptions.Disabled)
+	})
+	s.expectSubjects(s.b, alias, "alone", "both", "old")
+}
+
 // exceptionSite is a cluster with a pair, where Ann and Bob each have the
 // message "old" on both servers. The userdb maps every address in alias.example
 // to Ann. Dovecot 2.3 lists that alias entry, but then rejects it as an unknown
