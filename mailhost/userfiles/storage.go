@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Replication never deletes a mailbox outright. It archives the passive
@@ -71,20 +73,33 @@ func (s Storage) Directories(extra ...string) (all []string) {
 // directories to NAME.mailraft-TIME, where TIME is now in Unix seconds. The
 // hidden folders stay in place, because they may hold mail that must not expire
 // with the archive.
+//
+// If a directory is a symbolic link, its target is archived and replaced with
+// an empty directory, so that the new mail goes to the same disk.
 func (s Storage) Archive(now time.Time) error {
 	if err := s.Prune(now); err != nil {
 		return err
 	}
 
+	isDone := map[string]bool{}
 	for _, dir := range s.Directories() {
 		if !exists(dir) { // it may have been renamed along with its parent
 			continue
 		}
 
+		rename := os.Rename
+		if IsLink(dir) {
+			dir, rename = followLink(dir), renameAndRecreate
+		}
+		if isDone[dir] { // two paths lead to the same directory
+			continue
+		}
+
 		archive := fmt.Sprint(dir, ".mailraft-", now.Unix())
-		if err := os.Rename(dir, archive); err != nil {
+		if err := rename(dir, archive); err != nil {
 			return err
 		}
+		isDone[dir] = true
 
 		// If dir was also the home, move the hidden folders back.
 		if hidden := filepath.Join(archive, hiddenDir); isDirectory(hidden) {
@@ -94,6 +109,39 @@ func (s Storage) Archive(now time.Time) error {
 		}
 	}
 	return nil
+}
+
+// followLink returns the target of path if it's a symbolic link that can be
+// resolved, and otherwise path itself.
+func followLink(path string) string {
+	if target, err := filepath.EvalSymlinks(path); err == nil && IsLink(path) {
+		return target
+	}
+	return path
+}
+
+// renameAndRecreate renames dir, and puts an empty directory with the same
+// permissions in its place. That directory is created first, so that a full
+// disk can't leave a link to dir dangling.
+func renameAndRecreate(dir, newName string) error {
+	var old unix.Stat_t
+	if err := unix.Stat(dir, &old); err != nil {
+		return &fs.PathError{Op: "stat", Path: dir, Err: err}
+	}
+
+	empty := dir + ".mailraft-new"
+	if err := os.MkdirAll(empty, 0o700); err != nil {
+		return fmt.Errorf("cannot replace the link target %s: %w; let its owner write to the parent directory", dir, err)
+	}
+	_ = os.Chown(empty, -1, int(old.Gid)) // the owner may not belong to that group
+	if err := unix.Chmod(empty, uint32(old.Mode&0o7777)); err != nil {
+		return &fs.PathError{Op: "chmod", Path: empty, Err: err}
+	}
+
+	if err := os.Rename(dir, newName); err != nil {
+		return errors.Join(err, os.Remove(empty))
+	}
+	return os.Rename(empty, dir)
 }
 
 // Prune deletes the archives created by [Storage.Archive] that are at least a
@@ -112,7 +160,7 @@ func (s Storage) Prune(now time.Time) (err error) {
 var archiveTime = regexp.MustCompile(`^[1-9][0-9]{9}$`)
 
 func pruneArchives(dir string, now time.Time) error {
-	parent, name := filepath.Split(dir)
+	parent, name := filepath.Split(followLink(dir))
 	entries, _ := os.ReadDir(parent) // if the owner can't list the parent, there's nothing we can prune
 
 	for _, entry := range entries {
@@ -191,6 +239,9 @@ func retiredName(path string, removedAt int64) string {
 // It also removes the [Marker]. If it's interrupted, calling it again with the
 // same removedAt finishes the job. It returns the path of the archive that
 // holds the mail, or "" if there is none. s.Paths must not be empty.
+//
+// Unlike [Storage.Archive], it renames a symbolic link rather than its target,
+// which may be the mailbox of a user who still exists.
 func (s Storage) Retire(removedAt int64) (archive string, err error) {
 	for _, dir := range s.allDirectories() {
 		if retired := retiredName(dir, removedAt); !exists(retired) && !isMissing(dir) {

@@ -114,6 +114,23 @@ func TestArchiveOfAHomeKeepsTheQuarantineInPlace(t *testing.T) {
 	tr.expect("ann.mailraft-1800000000/cur/1", "ann/mailraft-removed/cur/2")
 }
 
+// A Maildir that's a link to another disk must be reseeded on that disk.
+func TestArchiveKeepsALinkedMaildirOnItsDisk(t *testing.T) {
+	tr := newTree(t, "disk/ann/cur/1", "ann/Maildir -> disk/ann", "ann/index -> disk/ann")
+	const mode = fs.ModeDir | fs.ModeSetgid | 0o770
+	tr.must(os.Chmod(tr.path("disk/ann"), mode))
+	storage := tr.storage("ann", "ann/Maildir", "ann/index")
+
+	tr.must(storage.Archive(now))
+	tr.expect("disk/ann.mailraft-1800000000/cur/1", "ann/Maildir", "ann/index")
+	if info, err := os.Stat(tr.path("ann/Maildir")); err != nil || info.Mode() != mode {
+		t.Errorf("the link leads to %v: %v", info, err)
+	}
+
+	tr.must(storage.Prune(now.Add(archiveRetention)))
+	tr.expect("ann/Maildir", "ann/index")
+}
+
 func TestArchiveOverwritesNoArchiveOfTheSameSecond(t *testing.T) {
 	files := []string{"ann/Maildir/cur/1", "ann/Maildir.mailraft-1800000000/cur/2"}
 	tr := newTree(t, files...)
@@ -186,6 +203,13 @@ func TestRetireRenamesTheMailAndTheScripts(t *testing.T) {
 	}
 	tr.expect("ann/Maildir"+former+"/cur/1", "ann/mailraft-removed"+former+"/cur/2", "ann/sieve/a b.sieve"+former,
 		"ann/.dovecot.sieve"+former, "ann/.dovecot.svbin"+former, "ann/notes.txt", "bob/own.sieve", "ann/link")
+}
+
+func TestRemovalLeavesTheTargetOfALink(t *testing.T) {
+	tr := newTree(t, "bob/Maildir/cur/1", "ann/Maildir -> bob/Maildir")
+	_, err := tr.storage("ann", "ann/Maildir").Retire(stamp)
+	tr.must(errors.Join(err, tr.storage("ann", "ann/Maildir").Erase(stamp, now)))
+	tr.expect("bob/Maildir/cur/1")
 }
 
 func TestRepeatedRetireLeavesTheMailOfTheNextOwner(t *testing.T) {
