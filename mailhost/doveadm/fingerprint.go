@@ -21,12 +21,13 @@ import (
 // notifications, changes to these files can't be missed while the service is
 // down.
 //
-// There's one exception: a delivery to a Maildir folder that another process
-// has locked isn't recorded until the folder is next read. To cover that,
-// Dovecot runs our hook program before each delivery, and the hook touches a
-// marker file in the user's home directory. Nothing records the end of a
-// delivery, so the fingerprint changes when it starts, and again once enough
-// time has passed for it to have finished.
+// There are two exceptions. Another user's changes to a shared folder may go to
+// a different index (see shared.go). And a delivery to a Maildir folder that
+// another process has locked isn't recorded until the folder is next read. To
+// cover that, Dovecot runs our hook program before each delivery, and the hook
+// touches a marker file in the user's home directory. Nothing records the end
+// of a delivery, so the fingerprint changes when it starts, and again once
+// enough time has passed for it to have finished.
 
 // A delivery finishes within usualDeliveryTime unless the disk hangs. Cluster
 // members time it out after maxDeliveryTime.
@@ -63,7 +64,9 @@ const (
 func (f Fingerprint) IndexPart() Fingerprint { return f &^ deliveryBits }
 
 // DeliveryPart returns the bits that change when a delivery starts, and again
-// once it must have finished. They are zero if there have been no deliveries.
+// once it must have finished. In a Maildir with shared folders, they also
+// change with the message files. Otherwise, they are zero if there have been no
+// deliveries.
 func (f Fingerprint) DeliveryPart() Fingerprint { return f & deliveryBits }
 
 // IsDelivering reports whether a delivery may be in progress. If so, a message

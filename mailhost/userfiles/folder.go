@@ -61,6 +61,9 @@ func IsLink(dir string) bool {
 	return err == nil && info.Mode()&fs.ModeSymlink != 0
 }
 
+// ACLFile is the file in which Dovecot stores a folder's ACL.
+const ACLFile = "dovecot-acl"
+
 // DenyAccess replaces the ACL of the folder in dir with one that denies all
 // rights to everyone. It does nothing if the ACL already includes that rule or
 // dir doesn't exist.
@@ -68,7 +71,7 @@ func DenyAccess(dir string) error {
 	// The leading "-" denies the rights that follow, with one letter for each
 	// right (RFC 4314).
 	const rule = "-anyone lrwstipekxa"
-	path := filepath.Join(dir, "dovecot-acl")
+	path := filepath.Join(dir, ACLFile)
 	old, _ := readRegularFile(path) // usually doesn't exist
 	if !isDirectory(dir) || slices.Contains(strings.Split(old, "\n"), rule) {
 		return nil

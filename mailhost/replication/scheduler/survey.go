@@ -27,7 +27,7 @@ func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *rou
 	// active server lost most of its mailboxes. That takes more evidence than
 	// mostMailboxesMissing, because the server's watchdog reports the loss to
 	// the cluster, which can cause a failover (see mounts.go).
-	var requests [2]doveadm.SurveyRequest
+	requests := [2]doveadm.SurveyRequest{{MayShare: p.MayShare}, {MayShare: p.MayShare}}
 	p.mu.Lock()
 	requests[current.active].Loss = p.detectMassLoss(current.active)
 	for _, a := range all {

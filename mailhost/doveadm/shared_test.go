@@ -1,0 +1,55 @@
+package doveadm
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+func TestFingerprintCoversOtherUsersChanges(t *testing.T) {
+	for name, c := range map[string]struct {
+		acl, changed string // a folder with an ACL, and the directory that another user modifies
+		mayShare     bool
+		isNoticed    bool
+	}{
+		"a new message":      {acl: ".Team", changed: ".Team/new", mayShare: true, isNoticed: true},
+		"a flag":             {acl: ".Team", changed: ".Team/cur", mayShare: true, isNoticed: true},
+		"a new subfolder":    {acl: ".Team", changed: ".Team.Sub/cur", mayShare: true, isNoticed: true},
+		"the inbox's ACL":    {acl: ".", changed: ".Team/cur", mayShare: true, isNoticed: true},
+		"nested directories": {acl: "Work/Team", changed: "Work/Team/cur", mayShare: true, isNoticed: true},
+		"only Expunged":      {acl: ".Expunged", changed: ".Team/cur", mayShare: true},
+		"no sharing":         {acl: ".Team", changed: ".Team/cur"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			root := t.TempDir()
+			must := func(err error) {
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			for _, dir := range []string{".Team/cur", ".Team/new", "Work/Team/cur", ".Expunged/cur"} {
+				must(os.MkdirAll(filepath.Join(root, dir), 0o700))
+			}
+			s := Surveyor{StateDir: t.TempDir()}
+			survey := func() Fingerprint {
+				return s.Survey(SurveyRequest{Locations: []Location{{Mail: root, Index: root}}, MayShare: c.mayShare}).Fingerprints[0]
+			}
+
+			must(os.WriteFile(root+"/dovecot.list.index.log", nil, 0o600))
+			survey() // finds that the mailbox is private
+			must(os.WriteFile(filepath.Join(root, c.acl, "dovecot-acl"), nil, 0o600))
+			must(os.WriteFile(root+"/dovecot.list.index.log", []byte("changed"), 0o600))
+			before := survey()
+			if again := survey(); again != before {
+				t.Errorf("the fingerprint went from %x to %x without a change", before, again)
+			}
+
+			must(os.MkdirAll(filepath.Join(root, c.changed), 0o700))
+			must(os.Chtimes(filepath.Join(root, c.changed), time.Time{}, time.Unix(1, 0)))
+			if after := survey(); (after != before) != c.isNoticed || after.IndexPart() != before.IndexPart() || after.IsDelivering() {
+				t.Errorf("the fingerprint went from %x to %x", before, after)
+			}
+		})
+	}
+}
