@@ -1,6 +1,7 @@
 package doveadm
 
 import (
+	"encoding/json"
 	"slices"
 	"strings"
 	"testing"
@@ -56,5 +57,61 @@ func TestSearcherUsesBoundedMemory(t *testing.T) {
 	_, _ = s.Write(make([]byte, 1<<20))
 	if len(s.tail) > len(s.wanted) {
 		t.Errorf("it keeps %d bytes", len(s.tail))
+	}
+}
+
+// writeInParts writes text to w in parts of the given size.
+func writeInParts(w *tableWriter, text string, size int) {
+	for part := range slices.Chunk([]byte(text), size) {
+		_, _ = w.Write(part)
+	}
+}
+
+func TestLongHeadersAreTruncated(t *testing.T) {
+	const columns = "uid hdr.subject flags"
+	flags := strings.Repeat("keyword ", maxHeaderSize)
+	for _, unit := range []string{"a", "\x02", `"`, `\`, `\u`, `","`, "\t", "\n", "я"} {
+		for padding := range 7 { // to reach the limit at each byte of an escape sequence
+			subject := strings.Repeat("x", padding) + strings.Repeat(unit, 10_000)
+			line := strings.Repeat("1\t"+tabEscaper.Replace(subject)+"\t"+flags+"\t", 2)
+
+			program := &tableWriter{columns: strings.Fields(columns), isJSON: true}
+			writeInParts(program, string(formatValues(line, program.columns)), padding+1)
+			connection := &tableWriter{columns: program.columns}
+			writeInParts(connection, line, padding+1)
+
+			for _, table := range [][]byte{program.text, formatValues(string(connection.text), connection.columns)} {
+				var rows []map[string]string
+				if err := json.Unmarshal(table, &rows); err != nil || len(rows) != 2 {
+					t.Fatalf("%q: got %d rows and %v", unit, len(rows), err)
+				}
+				for _, row := range rows {
+					got := row["hdr.subject"]
+					if len(got) > maxHeaderSize+len("\ufffd") || !strings.HasPrefix(got, subject[:40]) || row["flags"] != flags {
+						t.Errorf("%q: got %q", unit, row)
+					}
+				}
+			}
+		}
+	}
+}
+
+func TestTableSizeIsLimitedByItsRows(t *testing.T) {
+	for _, c := range []struct {
+		rows, rowSize int
+		isTooLarge    bool
+	}{
+		{rows: 10_000, rowSize: 1000},
+		{rows: 10, rowSize: 100_000},
+		{rows: 100, rowSize: 100_000, isTooLarge: true},
+	} {
+		line := strings.Repeat("1\t"+strings.Repeat("k", c.rowSize)+"\t", c.rows)
+		columns := []string{"uid", "flags"}
+		for isJSON, text := range map[bool]string{false: line, true: string(formatValues(line, columns))} {
+			w := &tableWriter{columns: columns, isJSON: isJSON}
+			if writeInParts(w, text, 8192); w.isTooLarge != c.isTooLarge || !w.isTooLarge && string(w.text) != text {
+				t.Errorf("%+v with JSON %t: too large is %t, and %d bytes are kept", c, isJSON, w.isTooLarge, len(w.text))
+			}
+		}
 	}
 }

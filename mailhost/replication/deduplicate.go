@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -76,7 +77,7 @@ func (m message) isVisible() bool { return m.duplicateEntry().IsVisible() }
 func (a *mailAccess) deduplicate(ctx context.Context, sides []Side, maxAge time.Duration) (copies, error) {
 	const (
 		maxSteps  = 10 // per message; the next sync picks up the rest
-		batchSize = 20 // duplicated messages at a time; bounds the memory for bodies, and the window for races with the user
+		batchSize = 20 // duplicated messages at a time; bounds the window for races with the user
 	)
 
 	for pass := 0; ; pass++ {
@@ -120,38 +121,29 @@ func findDuplicates(all copies) (duplicates []copies) {
 // group if any copy has left its folder, because the listing is then out of
 // date.
 func (a *mailAccess) confirmSteps(ctx context.Context, batch []copies) (steps []step, err error) {
-	type content struct {
-		From    string `json:"hdr.from"`
-		Subject string `json:"hdr.subject"`
-		Body    string `json:"Body"`
-	}
-	type row struct {
-		FolderGUID string `json:"mailbox-guid"`
-		UID        number `json:"UID"`
-		content
+	hashes := [2]map[copyKey]string{{}, {}}
+	for _, m := range slices.Concat(batch...) {
+		q := mailbox.InFolder(m.Folder, m.FolderGUID).WithUIDs(fmt.Sprint(m.UID))
+		if hashes[m.side][m.uidKey()], err = a.clientOn(m.side).HashContent(ctx, q); err != nil {
+			return nil, err
+		}
 	}
 
-	contentsBySide := [2]map[copyKey]content{{}, {}}
+	// Hashing takes a command per copy, so check afterwards that they all still exist.
+	exists := [2]map[copyKey]bool{{}, {}}
 	for _, q := range buildQueries(slices.Concat(batch...)) {
-		rows, err := mailbox.Fetch[row](ctx, a.clientOn(q.side), "mailbox-guid uid hdr.from hdr.subject body", q.Query, mailbox.LongListing)
+		present, err := a.fetch(ctx, []Side{q.side}, "mailbox-guid uid", q.Query)
 		if err != nil {
 			return nil, err
 		}
-		for _, r := range rows {
-			contentsBySide[q.side][copyKey{folderGUID: r.FolderGUID, uid: r.UID}] = r.content
+		for _, m := range present {
+			exists[m.side][m.uidKey()] = true
 		}
 	}
 
-	contentOf := func(m message) (content, bool) {
-		c, exists := contentsBySide[m.side][m.uidKey()]
-		return c, exists
-	}
 	for _, all := range batch {
-		first, _ := contentOf(all[0])
-		differs := func(m message) bool {
-			c, exists := contentOf(m)
-			return !exists || c != first
-		}
+		first := hashes[all[0].side][all[0].uidKey()]
+		differs := func(m message) bool { return !exists[m.side][m.uidKey()] || hashes[m.side][m.uidKey()] != first }
 		if !all.has(differs) {
 			steps = append(steps, chooseStep(all))
 		}

@@ -64,7 +64,7 @@ const (
 
 // Fetch returns one Row for each message that matches q. fields is a
 // space-separated list of doveadm fetch fields, which must match Row's JSON
-// field names. It returns no rows on error.
+// field names. Long header fields are truncated. It returns no rows on error.
 func Fetch[Row any](ctx context.Context, c Client, fields string, q Query, size Listing) ([]Row, error) {
 	command := doveadm.Command{Name: "fetch", Args: q.commandArgs(fields), Columns: fields, IsFrequent: size == ShortListing}
 	rows, err := readTable[Row](ctx, c, command)
@@ -72,6 +72,15 @@ func Fetch[Row any](ctx context.Context, c Client, fields string, q Query, size 
 		return nil, err
 	}
 	return rows, nil
+}
+
+// HashContent returns a hash of the sender, subject and body of the message
+// that matches q.
+func (c Client) HashContent(ctx context.Context, q Query) (string, error) {
+	// Don't use JSON, in which doveadm garbles any character that straddles its
+	// read buffer.
+	out, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.commandArgs("hdr.from hdr.subject body"), HashesOutput: true})
+	return string(out), err
 }
 
 // HasStamp reports whether q matches a message that mailraft delivered with the
