@@ -46,6 +46,7 @@ type Layout struct {
 
 	HasListIndex     bool        // mailbox_list_index is enabled (the default)
 	HasQuotaPlugin   bool        // doveadm loads the quota plugin
+	HasACLPlugin     bool        // doveadm loads the acl plugin
 	HasWelcomePlugin bool        // logins or deliveries load the welcome plugin, which runs a script when INBOX is created
 	HasShared        bool        // a shared namespace is enabled
 	MayShare         bool        // a shared namespace exists, even if only the userdb can enable it
@@ -121,6 +122,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	l.HasListIndex = all.getFor("lmtp", "mailbox_list_index") != "no" && all.getFor("imap", "mailbox_list_index") != "no"
 	l.TrustsIndexes = slices.ContainsFunc(all, allowsDirtySyncs) || slices.ContainsFunc(all, limitsLockTimeout)
 	l.HasQuotaPlugin = all.listContains("doveadm", "mail_plugins", "quota")
+	l.HasACLPlugin = all.listContains("doveadm", "mail_plugins", "acl")
 	l.HasWelcomePlugin = all.loadsPlugin("welcome")
 	l.Naming = readNaming(all)
 	l.Expunged = l.Prefix + mail.ExpungedFolder

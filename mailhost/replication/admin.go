@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -140,19 +141,23 @@ func (j *job) replyToAdmin(ctx context.Context, result Answer, err error) error 
 }
 
 // recoverMail restores all quarantined mail and returns the number of messages
-// restored. For a suspended mailbox, it also restores mail that only the
-// passive server has, and ends the suspension.
+// restored. For a suspended mailbox, it also restores the mail and settings
+// that only the passive server has, and ends the suspension.
 func (j *job) recoverMail(ctx context.Context) (int, error) {
 	restored, err := j.restoreQuarantined(ctx, quarantinePrefix)
 	if err != nil || !j.checkpoint.isSuspended() {
 		return restored, err
 	}
 
+	incomplete, err := j.restoreSettings(ctx)
+	if err != nil {
+		return restored, err
+	}
 	copied, folders, err := j.copyMissing(ctx)
 	if err == nil {
 		err = j.endSuspension(ctx, folders)
 	}
-	return restored + copied, err
+	return restored + copied, cmp.Or(err, incomplete)
 }
 
 // acceptLoss moves the mail that recoverMail would restore to hidden folders,

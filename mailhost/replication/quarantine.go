@@ -256,7 +256,7 @@ func (j *job) isLossExpected(ctx context.Context, name string, purgedFolders []s
 // isShared reports whether the user shares the named folder. Dovecot leaves no
 // tombstone when another user deletes mail from it.
 func (a *mailAccess) isShared(ctx context.Context, name string) bool {
-	if !a.HasShared {
+	if !a.HasShared || !a.HasACLPlugin {
 		return false
 	}
 

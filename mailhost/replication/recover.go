@@ -4,6 +4,8 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"maps"
+	"slices"
 	"strings"
 
 	"mailraft/mailhost/doveadm/mailbox"
@@ -65,8 +67,8 @@ func (j *job) restoreMail(ctx context.Context, messages copies, targetFolder fun
 	// entries would make each restored message appear twice. We can only drop
 	// the entries of folders that Dovecot lists, so first create each target
 	// folder again in case it's no longer listed (see revive.go).
-	for target := range messages.groupBy(targetFolder) {
-		j.reviveFolder(ctx, target)
+	if err := j.recreateFolders(ctx, slices.Sorted(maps.Keys(maps.Collect(messages.groupBy(targetFolder))))); err != nil {
+		return err
 	}
 	j.tryDropLostEntries(ctx) // carry on if this fails: duplicates are better than missing mail
 

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -151,13 +150,11 @@ func (j *job) reseedFolder(ctx context.Context, f folder) error {
 }
 
 // checkInheritedACL returns an error if recreating a passive folder could give
-// other users access to it. Dovecot copies the parent's ACL to a new folder (or
-// the inbox's, with acl_defaults_from_inbox), and a push never removes those
-// entries. Reseeding the whole mailbox is safe, because dsync creates all folders
-// before it copies any ACL.
+// other users access to it until the push ends (see acl.go). Reseeding the
+// whole mailbox is safe, because dsync creates all folders before it copies any
+// ACL.
 func (a *mailAccess) checkInheritedACL(ctx context.Context, name string) error {
-	// Without a shared namespace, other users can't reach the folder anyway.
-	if !a.HasShared {
+	if !a.replicatesACLs() {
 		return nil
 	}
 	own, aclErr := a.clientOn(a.passive).ReadACL(ctx, name)
@@ -174,8 +171,10 @@ func (a *mailAccess) checkInheritedACL(ctx context.Context, name string) error {
 		if err != nil {
 			return err
 		}
-		if slices.ContainsFunc(inherited, func(entry string) bool { return !slices.Contains(own, entry) }) {
-			return fmt.Errorf("cannot reseed %s alone, because it could inherit the ACL of %s", name, parent)
+		for id, rights := range inherited {
+			if ownRights, exists := own[id]; !exists || ownRights != rights {
+				return fmt.Errorf("cannot reseed %s alone, because it could inherit the ACL of %s", name, parent)
+			}
 		}
 	}
 	return nil

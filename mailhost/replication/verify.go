@@ -25,6 +25,9 @@ func (j *job) verifyPush(ctx context.Context, before statusBySide, isComparisonD
 	if after, err = j.readFolders(ctx); err != nil {
 		return after, err
 	}
+	if after, err = j.alignACLs(ctx, after); err != nil {
+		return after, err
+	}
 
 	// Check for three kinds of damage that the sync itself may have done:
 	// confusing a recreated folder with the old one, replicating the loss of a

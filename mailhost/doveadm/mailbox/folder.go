@@ -196,34 +196,6 @@ func (c Client) Update(ctx context.Context, name string, change Change) error {
 	return err
 }
 
-// IsShared reports whether a folder has any ACL entries of its own, ignoring
-// global rules.
-func (c Client) IsShared(ctx context.Context, name string) (bool, error) {
-	acl, err := c.ReadACL(ctx, name)
-	return err == nil && len(acl) > 0, err
-}
-
-// ReadACL returns a folder's own ACL entries as "IDENTIFIER RIGHTS", omitting
-// global rules. It returns none if doveadm doesn't load the acl plugin.
-func (c Client) ReadACL(ctx context.Context, name string) (entries []string, err error) {
-	type row struct {
-		ID     string `json:"id"`
-		Global string `json:"global"`
-		Rights string `json:"rights"`
-	}
-	rows, err := readTable[row](ctx, c, doveadm.Command{Name: "acl get", Args: []string{"--", name}, Columns: "id global rights"})
-	if doveadm.HasExitCode(err, doveadm.ExitUsage) {
-		return nil, nil
-	}
-
-	for _, r := range rows {
-		if r.Global == "" {
-			entries = append(entries, r.ID+" "+r.Rights)
-		}
-	}
-	return entries, err
-}
-
 // Unlimited is the quota that ReadQuota returns for a user with no limit.
 const Unlimited = math.MaxInt64
 
