@@ -88,13 +88,14 @@ func TestDovecotSyncUndoesCronJobsOnThePassiveServer(t *testing.T) {
 	})
 }
 
-// startIdlePair returns a pair on which Ann has saved "spam" to Junk and "draft"
-// to Drafts. She's idle, so a switchover won't give her mailbox a job.
+// startIdlePair returns a pair on which Ann has "spam" and then "virus" in Junk.
+// She's idle, so a switchover won't give her mailbox a job.
 func startIdlePair(t *testing.T, format string) *exceptionSite {
 	s := startExceptionSiteWith(t, dovecotSite{format: format}, "--interval", "1s")
-	for folder, subject := range map[string]string{"Junk": "spam", "Drafts": "draft"} {
+	s.a.runIMAP(annAddress, "CREATE Junk")
+	for _, subject := range []string{"spam", "virus"} {
 		text := "Subject: " + subject + "\r\n\r\ntext\r\n"
-		s.a.runIMAP(annAddress, "CREATE "+folder, fmt.Sprintf("APPEND %s {%d+}\r\n%s", folder, len(text), text))
+		s.a.runIMAP(annAddress, fmt.Sprintf("APPEND Junk {%d+}\r\n%s", len(text), text))
 	}
 	s.awaitHealthyCopy("DB2", "a")
 	s.awaitHealthyCopy("DB2", "b")
@@ -132,8 +133,8 @@ func TestDovecotUndoesAnExpungeOnTheFormerServer(t *testing.T) {
 			s.a.doveadm("", "expunge", "-u", annAddress, "mailbox", "*", "not", "subject", "spam")
 			s.service = s.a.startService(s.command)
 			s.awaitFormerInSync()
-			s.expectSubjects(s.b, annAddress, "draft", "old", "spam")
-			s.expectSubjects(s.a, annAddress, "draft", "old", "spam")
+			s.expectSubjects(s.b, annAddress, "old", "spam", "virus")
+			s.expectSubjects(s.a, annAddress, "old", "spam", "virus")
 		})
 	}
 }
@@ -142,14 +143,13 @@ func TestDovecotMergesAPurgeFromBeforeASwitchover(t *testing.T) {
 	t.Parallel()
 	s := startIdlePair(t, "maildir")
 	s.runOnService("purged-folders", "Junk")
-	junk := filepath.Join(s.a.home(annAddress), "Maildir", ".Junk")
-	runCommand(t, "find", junk+"/cur", junk+"/new", "-type", "f", "-delete")
+	s.a.loseFile(annAddress, "spam")
 
 	s.switchTo("b")
 	s.b.runIMAP(annAddress, "CREATE Work")
 	s.awaitFormerInSync()
-	s.expectSubjects(s.b, annAddress, "draft", "old")
-	s.expectSubjects(s.a, annAddress, "draft", "old")
+	s.expectSubjects(s.b, annAddress, "old", "virus")
+	s.expectSubjects(s.a, annAddress, "old", "virus")
 	if out := s.runOnService("quarantine"); strings.Contains(out, annAddress) {
 		t.Errorf("the purge needs an administrator:\n%s", out)
 	}
