@@ -112,8 +112,11 @@ func (j *job) dropExpiredTombstones(ctx context.Context, statuses statusBySide) 
 	// Only list the messages if a tombstone may have left the active folder.
 	// The passive folder is a replica, so its counters normally show what the
 	// active folder used to hold. If a merge is due, both may have changed, and
-	// the counters prove nothing.
-	mayHaveShrunk := onActive.countDepartedSince(onPassive) > 0 || j.checkpoint.NeedsMerge
+	// the counters prove nothing. Nor do they after a UID bump or an expunge on
+	// the passive server.
+	wasExpunged := onPassive.countDepartedSince(j.checkpoint.Folders[j.passive].expunged()) > 0
+	isReplicaChanged := j.checkpoint.NeedsMerge || onPassive.UIDNext > onActive.UIDNext || wasExpunged
+	mayHaveShrunk := onActive.countDepartedSince(onPassive) > 0 || isReplicaChanged
 	hasPassiveReplica := onPassive.Messages != 0 && onActive.GUID == onPassive.GUID
 	if !hasPassiveReplica || !mayHaveShrunk {
 		return nil

@@ -174,7 +174,7 @@ func (m Mailbox) rules(e Entry, idx index) []rule {
 	// replicated by the time the servers are in sync. After that, our syncs
 	// only remove mail that has left its folder on the active server, or that
 	// they renumber or move to Expunged.
-	wasOnPassive := !e.OnPassive && e.isLive() && (!e.IsNew || e.IsGapOnOther && !other.isLive)
+	wasOnPassive := !e.OnPassive && !e.IsSyncTombstone && (!e.IsNew || e.IsGapOnOther && !other.isLive)
 	isRemovedByAdmin := m.WasInSync && wasOnPassive && other.hasNewSyncTombstone && !other.hasNewUserTombstone
 
 	return []rule{

@@ -56,6 +56,7 @@ var cases = map[string]struct {
 
 	"expunged while it was active":    {entries: "active INBOX, passive Removed new", want: OK},
 	"expunged on the standby":         {entries: "active INBOX was-in-sync, passive Removed new", want: RemovedOnPassive},
+	"Expunged emptied on the standby": {entries: "active Expunged was-in-sync, passive Removed new", want: RemovedOnPassive},
 	"expunged after a killed sync":    {entries: "active INBOX new gap was-in-sync, passive Removed new", want: RemovedOnPassive},
 	"moved by doveadm on the standby": {entries: "active INBOX was-in-sync, passive Removed new, passive Trash new", want: RemovedOnPassive},
 	"renumbered by a merge":           {entries: "active INBOX new gap was-in-sync, passive Removed new, passive INBOX new", want: OK},

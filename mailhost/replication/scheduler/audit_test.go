@@ -49,11 +49,12 @@ type audit struct {
 
 // recent records what has happened since the last complete, undisturbed round.
 type recent struct {
-	isInterrupted bool // something happened during a round
-	failovers     int
-	deletedFolder []*letter // deleted along with their folder
-	leftWork      []*letter // acted on while in Work, the only folder that the user deletes
-	lostFiles     []*letter
+	isInterrupted     bool // something happened during a round
+	isPassiveExpunged bool // the next push will fail, and be repeated
+	failovers         int
+	deletedFolder     []*letter // deleted along with their folder
+	leftWork          []*letter // acted on while in Work, the only folder that the user deletes
+	lostFiles         []*letter
 }
 
 // letter tracks one logical message, of which the servers may have several copies.
@@ -131,6 +132,7 @@ func (a *audit) recordAction(done action, all []listedMessage) {
 		switch {
 		case done.kind == seesExpiry:
 			l.missingTombstone = true
+			a.maySuspend = a.maySuspend || a.isInterrupted && a.isPassiveExpunged // it expires during a failed push
 			continue
 		case done.kind == marksRead || done.kind == moves:
 			if l.fate == deleted { // the other server has the deletion

@@ -119,3 +119,18 @@ func TestHalfPushedDoveadmMoveSurvivesFailover(t *testing.T) {
 		p.expect(peer, "Work", 3)
 	})
 }
+
+func TestEmptyingExpungedOnTheFormerServerIsNotMerged(t *testing.T) {
+	testWatchedPair(t, 2, func(p seededPair) {
+		p.servers[local].act(action{kind: deletes, folder: "Work", uid: p.listFolders(local, "Work")[0].UID})
+		time.Sleep(time.Hour) // no delivery is in progress any more
+		p.runRounds()
+		p.activate()
+		p.runRound()
+
+		p.mustChange(local, mailbox.Client.Expunge, mailbox.InFolders(mail.ExpungedFolder).All())
+		p.runRounds()
+		p.expect(peer, mail.ExpungedFolder, 1)
+		p.expect(local, mail.ExpungedFolder, 1)
+	})
+}
