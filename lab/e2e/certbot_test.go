@@ -19,7 +19,7 @@ func TestCertbotHook(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	inDir := strings.NewReplacer("/etc/", dir+"/", " -g mailraft", "", "runuser -u mailraft -- ", "", "systemctl ", "false ")
+	inDir := strings.NewReplacer("/etc/", dir+"/", " -g mailraft", "", "-u mailraft -- ", "--version && ", "systemctl ", "false ")
 	if err := os.WriteFile(filepath.Join(dir, "hook"), []byte(inDir.Replace(string(hook))), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func TestCertbotHook(t *testing.T) {
 		if RENEWED_LINEAGE=$live sh hook; then exit 1; fi
 		cmp good.pem mailraft/mx.pem`
 	cmd := exec.Command("sh", "-exc", script)
-	cmd.Dir, cmd.Env = dir, []string{"PATH=" + filepath.Dir(exe) + ":" + os.Getenv("PATH")}
+	cmd.Dir, cmd.Env = dir, []string{"PATH=" + filepath.Dir(exe) + ":/usr/bin:/bin"} // as in cron
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v: %s", err, out)
 	}

@@ -2,6 +2,7 @@
 # Copies a certbot certificate and key for mailraft, since only root can read certbot's keys.
 # Run it once with the certificate name. certbot will then run it after each renewal.
 set -eu
+PATH=$PATH:/usr/sbin:/sbin # for runuser, which isn't in cron's PATH
 
 command -v mailraft >/dev/null || exit 0 # the package was removed
 

@@ -88,10 +88,10 @@ contents:
     type: tree
     expand: true
 
-# Reconfigure when these are upgraded: Debian only restarts its own HAProxy service, and our Dovecot setup uses a copy of bash.
+# Reconfigure when HAProxy is upgraded, because Debian only restarts its own HAProxy service.
 deb:
   triggers:
-    interest_noawait: [/usr/sbin/haproxy, /bin/bash, /usr/bin/bash]
+    interest_noawait: [/usr/sbin/haproxy]
 
 rpm:
   buildhost: localhost # for reproducible builds
