@@ -72,6 +72,23 @@ func TestDovecotDiscardsOnlyWhatTheMailboxHas(t *testing.T) {
 	check("doveadm fails", stamp(2, true), true)
 }
 
+// After one duplicate check, Dovecot caches the stamp of each new message too.
+func TestDovecotFindsAStampOnlyIfItsFileExists(t *testing.T) {
+	t.Parallel()
+	for format, files := range map[string]string{"sdbox": "mailboxes/INBOX/dbox-Mails/u.*", "mdbox": "storage/m.*"} {
+		d := startSyncPeer(t, dovecotSite{format: format, settings: "mdbox_rotate_size = 1\n"})
+		d.deliverStamped("ann", 1, 1)
+		d.deliverStamped("ann", 1, 2)
+		d.deliverStamped("ann", 2, 1)
+
+		findFile := "grep -l '^Subject: 2' mail/ann/Maildir/" + files
+		d.runScript("rm $(" + findFile + ")")
+		d.deliverStamped("ann", 2, 2)
+		d.runScript(findFile)
+		d.expectVisible("1 INBOX", "2 INBOX")
+	}
+}
+
 // Resubmission happens just when a server is busiest. By default, Dovecot would
 // abort the check after ten seconds and store the message.
 func TestDovecotWaitsForASlowCheck(t *testing.T) {

@@ -38,15 +38,15 @@ func TestOnlyNonFoldersAreSkipped(t *testing.T) {
 }
 
 func TestSearcherFindsATextAcrossWrites(t *testing.T) {
-	const output = "first\tsecond\tthird\t"
+	const output = "1\tfirst\t4294967295\tsecond\t3\tsecond\t"
 	for size := 1; size <= len(output); size++ {
-		for wanted, want := range map[string]bool{"\tsecond": true, "\tcond": false} {
+		for wanted, want := range map[string]string{"\tfirst": "1", "\tsecond": "4294967295", "\tcond": ""} {
 			s := &searcher{wanted: []byte(wanted)}
 			for part := range slices.Chunk([]byte(output), size) {
 				_, _ = s.Write(part)
 			}
-			if s.isFound != want {
-				t.Errorf("%q in writes of %d bytes: found is %v", wanted, size, s.isFound)
+			if string(s.number) != want {
+				t.Errorf("%q in writes of %d bytes: found %q", wanted, size, s.number)
 			}
 		}
 	}
@@ -55,7 +55,7 @@ func TestSearcherFindsATextAcrossWrites(t *testing.T) {
 func TestSearcherUsesBoundedMemory(t *testing.T) {
 	s := &searcher{wanted: []byte("wanted")}
 	_, _ = s.Write(make([]byte, 1<<20))
-	if len(s.tail) > len(s.wanted) {
+	if len(s.tail) > len(s.wanted)+maxDigits {
 		t.Errorf("it keeps %d bytes", len(s.tail))
 	}
 }

@@ -83,7 +83,7 @@ func (c Client) HashContent(ctx context.Context, q Query) (string, error) {
 	return string(out), err
 }
 
-// HasStamp reports whether q matches a message that mailraft delivered with the
+// HasStamp reports whether q matches a readable message with the mailraft
 // queue ID id. Each delivery adds an X-Mailraft-Id header, called a stamp, and
 // only a message's topmost stamp counts. HasStamp can return true along with an
 // error, if it found the message in one folder but couldn't read another.
@@ -93,16 +93,26 @@ func (c Client) HashContent(ctx context.Context, q Query) (string, error) {
 func (c Client) HasStamp(ctx context.Context, q Query, id mail.ID) (bool, error) {
 	// Fetch the header and match it ourselves. A header search could be served
 	// from a full-text index, which may not include this header.
-	const field = "hdr.x-mailraft-id"
+	const fields = "uid hdr.x-mailraft-id"
 	// A queue ID includes the time it was assigned, so we can skip older mail,
 	// with a day's margin.
 	q = q.ReceivedSince(id.Time().Std().AddDate(0, 0, -1)).and("not", "keyword", mail.DuplicateKeyword)
 
-	// A stamp looks like "QUEUE-ID; activation=3". With FindsPrefix, out is
+	// A stamp looks like "QUEUE-ID; activation=3". With FindsPrefix, uid is
 	// empty unless some message's value starts with the prefix, so only its
 	// first stamp can match.
-	out, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.commandArgs(field), Columns: field, FindsPrefix: id.String() + ";"})
-	return len(out) > 0, err
+	uid, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.commandArgs(fields), Columns: fields, FindsPrefix: id.String() + ";"})
+	if len(uid) == 0 {
+		return false, err
+	}
+
+	// The stamp may have come from Dovecot's cache, which outlives a lost file.
+	// The whole header never does.
+	open := doveadm.Command{Name: "fetch", Args: q.WithUIDs(string(uid)).commandArgs("hdr"), DropsOutput: true, IsFrequent: true}
+	if _, err := c.execute(ctx, open); err != nil {
+		return false, err
+	}
+	return true, err
 }
 
 // OpenMessages makes Dovecot open the file of each message that matches q, so
