@@ -66,6 +66,26 @@ func TestDisabledAndDeletedAccountsAreNotFailures(t *testing.T) {
 	}
 }
 
+// After mail has moved to another disk, the old one is often left full or read-only.
+func TestDiskCheckFollowsMovedMail(t *testing.T) {
+	w := replaceProgram(t, "doveadm", `case "$*" in
+'user *') printf 'anna\nben\ncarl\n' ;;
+auth*) ;;
+*) read -r disk <$dir/disk; printf 'home\t%s\nmail\tmaildir:~/Maildir\n' "$dir/$disk/$5" ;;
+esac`)
+	writeState(t, w, "disk", "old-disk\n")
+	p := newUserProbe(w)
+	p.state.StateDir = w.StateDir
+	awaitVerdict(t, p)
+
+	writeState(t, w, "disk", "new-disk\n")
+	p.refreshedAt = p.refreshedAt.Add(-refreshInterval)
+	awaitVerdict(t, p)
+	if dirs := strings.Join(w.mailDirs, " "); strings.Count(dirs, "new-disk") != maxKnown {
+		t.Errorf("checking %s", dirs)
+	}
+}
+
 func TestProbeStopsQueryingAPassdbWithoutLookups(t *testing.T) {
 	w := replaceProgram(t, "doveadm", fakeDoveadm)
 	writeState(t, w, "enabled", "1\n")

@@ -45,8 +45,9 @@ const (
 	minErrors = 5
 	// learnInterval is how often we look for more working users, or retry a
 	// passdb that doesn't respond to lookups.
-	learnInterval = time.Hour
-	noExitCode    = -1 // exit code of a program that failed to start or was killed
+	learnInterval   = time.Hour
+	refreshInterval = 5 * time.Minute // see refreshKnownUsers
+	noExitCode      = -1              // exit code of a program that failed to start or was killed
 )
 
 // userProbe looks up users before each report. A run is the lookups for one
@@ -73,7 +74,7 @@ type userProbe struct {
 	searchErrors            int
 	hasSearchFailed         bool
 
-	lastLearnAttempt time.Time
+	lastLearnAttempt, refreshedAt time.Time
 	// passdbMisses counts consecutive passdb lookups that didn't succeed, but
 	// that tryPassdb didn't treat as errors.
 	passdbMisses int
@@ -130,6 +131,7 @@ func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 		p.searchList, p.searchQueue, p.searchErrors, p.hasSearchFailed = nil, nil, 0, false
 	}
 	if service == api.UsersServed {
+		p.refreshKnownUsers(lookupCtx)
 		p.forgetDeletedUsers()
 		p.learnUsers(lookupCtx)
 	}
@@ -242,6 +244,22 @@ func (p *userProbe) search(ctx context.Context, users []string, hasKnownError bo
 			return api.UsersFailed, err
 		case isOutOfTime:
 			return api.UsersUntried, nil
+		}
+	}
+}
+
+// refreshKnownUsers occasionally looks up all the known users. A run normally
+// stops at the first, so we wouldn't notice if the others were deleted or their
+// mail moved, and would check their old disk forever.
+func (p *userProbe) refreshKnownUsers(ctx context.Context) {
+	if time.Since(p.refreshedAt) < refreshInterval {
+		return
+	}
+	p.refreshedAt = time.Now()
+
+	for _, u := range slices.Clone(p.state.Known[1:]) {
+		if isUserNotFound(p.tryUser(ctx, u.Name)) {
+			p.notFound = append(p.notFound, u.Name)
 		}
 	}
 }
