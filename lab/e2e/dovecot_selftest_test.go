@@ -95,6 +95,43 @@ func TestDovecotSelfTestDetectsAHookThatFailsSilently(t *testing.T) {
 	}
 }
 
+// LMTP reaches our files through its extra group, but drops it to run sendmail.
+func TestDovecotSelfTestDetectsThatRedirectsWouldFail(t *testing.T) {
+	t.Parallel()
+	if *dovecot24Tree != "" {
+		t.Skip("only Dovecot 2.3 starts sendmail through the hook")
+	}
+	const settings = "submission_host =\nservice lmtp {\n extra_groups = mail\n}\nservice imap {\n extra_groups = mail\n}\n"
+	d := startForSelfTest(t, "mkdir -m 750 etc; chgrp mail etc", settings, "")
+	d.runScript("mv dovecot.conf etc; echo '!include etc/dovecot.conf' >dovecot.conf")
+	setUp := func() (string, error) {
+		out, err := d.command(exe, "dovecot", "setup", "--dovecot-config", d.dir+"/etc/dovecot.conf",
+			"--lmtp-port", portOfAddress(d.lmtp), "--doveadm-port", portOfAddress(d.shippedDovecot.doveadm)).CombinedOutput()
+		return string(out), err
+	}
+
+	if out, err := setUp(); err == nil || !strings.Contains(out, "enter "+d.dir+"/etc") {
+		t.Fatalf("want a refusal that names the directory, got %v:\n%s", err, out)
+	}
+	d.runScript("chmod o+x etc")
+	if out, err := setUp(); err != nil || !strings.Contains(out, selfTestPassed) {
+		t.Errorf("after the fix, got %v:\n%s", err, out)
+	}
+}
+
+// Only the userdb knows that the mail location is the home directory.
+func TestDovecotSetupRefusesAPairWhoseHomeIsItsMaildir(t *testing.T) {
+	t.Parallel()
+	d := startForSelfTest(t, "", byVersion("mail_location = maildir:DIR/mail/%n:LAYOUT=fs\n",
+		"mail_path = DIR/mail/%{user}\nmailbox_list_layout = fs\n"), "")
+	if out, err := d.setUp(); err == nil || !strings.Contains(out, "move the mail into a subdirectory") {
+		t.Fatalf("want a refusal, got %v:\n%s", err, out)
+	}
+
+	d.editFile("dovecot.conf", byVersion("%n:", "%{user}\n"), byVersion("%n/Maildir:", "%{user}/Maildir\n"))
+	d.mustSetUp()
+}
+
 // The hook runs as root, so the mail owner doesn't need permission to read the
 // settings.
 func TestDovecotFindsDuplicatesWithSettingsThatOnlyRootCanRead(t *testing.T) {

@@ -115,6 +115,7 @@ func startUnprepared(ctx context.Context, t *testing.T, site dovecotSite) *shipp
 		"RELAY", cmp.Or(site.relay, "127.0.0.1:1"), "FORMAT", cmp.Or(site.format, "maildir"))
 	writeText(t, d.config(), fill.Replace(text), 0o644)
 	writeText(t, filepath.Join(dir, "users"), "", 0o644)
+	writeText(t, filepath.Join(dir, "password.conf"), "doveadm_password = "+pairSecret+"\n", 0o600)
 	writeText(t, filepath.Join(dir, "masters"), dovecotMaster+":{PLAIN}"+dovecotPassword+"\n", 0o644)
 	d.launch()
 	d.awaitPort(d.imap)
@@ -411,7 +412,7 @@ pop3_no_flag_updates = yes
 auth_master_user_separator = *
 postmaster_address = postmaster@example.org
 submission_host = RELAY
-doveadm_password = between-the-servers
+!include_try DIR/password.conf
 namespace inbox {
   inbox = yes
 }

@@ -16,7 +16,7 @@ import (
 	"testing"
 )
 
-// pairSecret is the doveadm_password in siteSettings.
+// pairSecret is the doveadm_password of a shippedDovecot.
 const pairSecret = "between-the-servers"
 
 // Mail is replicated in both directions through a tap, which is the only path

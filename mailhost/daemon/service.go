@@ -141,24 +141,13 @@ func (o Options) startHostServices(ctx context.Context, hostConfig hostconfig.Ho
 		ProxySocket:      hostconfig.ProxySocket,
 		Locate:           o.locate,
 		Send:             send,
-		SelfTest:         runSelfTest,
+		SelfTest:         func(ctx context.Context) error { return selftest.Run(ctx, doveadm.Server{}) },
 		Compare:          func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, driftServer) },
 		CompareFiles:     func(ctx context.Context) ([]string, error) { return o.compareFiles(ctx, driftServer) },
 
 		ListOldFiles:    install.ListOldFiles,
 		ListOldPrograms: install.ListOldPrograms,
 	}
-}
-
-// runSelfTest checks that the mechanisms behind a failover work on the local
-// Dovecot, using its default configuration file. A skipped test counts as a
-// success. If it was skipped because Dovecot is stopped, the watchdog reports
-// that separately.
-func runSelfTest(ctx context.Context) error {
-	if err := selftest.Run(ctx, doveadm.Server{}); !errors.Is(err, selftest.ErrSkipped) {
-		return err
-	}
-	return nil
 }
 
 // queryPlace asks the local member which database has a copy on this host, and

@@ -70,6 +70,15 @@ func TestGoldenRejections(t *testing.T) {
 		{"dovecot-2.3", settings, "plugin {; quota = dirsize:User; }"},
 		{"dovecot-2.3", settings, "protocol imap {; mail_plugins = mail_crypt; }; plugin {; mail_crypt_curve = secp521r1; }"},
 		{"dovecot-2.4", settings, "mail_plugins {; mail_crypt = yes; }; crypt_user_key_curve = secp521r1"},
+		{"dovecot-2.3", settings, "protocol imap {; mail_plugins = zlib; }; protocol lda {; mail_plugins = zlib; }"},
+		{"dovecot-2.3", settings, "protocol lda {; mail_plugins = mail_crypt; }"},
+		{"dovecot-2.4", settings, "protocol imap {; mail_plugins {; mail_compress = yes; }; }"},
+		{"dovecot-2.3", settings, "protocol !doveadm {; mail_plugins = notify mail_log; }"},
+		{"dovecot-2.3", settings, "remote 192.0.2.0/24 {; mail_plugins = quota notify; }"},
+		{"dovecot-2.4", settings, "protocol !doveadm {; mail_plugins = notify; }"},
+		{"dovecot-2.4", settings, "protocol !doveadm {; mail_plugins {; notify = yes; }; }"}, // only adds a plugin
+		{"dovecot-2.3", settings, "mail_location = maildir:~/:LAYOUT=fs"},
+		{"dovecot-2.3", settings, "mail_location = maildir:~/mail:LAYOUT=fs"},
 		{"ISPmail", settings, "plugin {; imapsieve_mailbox3_name = Expunged; }"},
 		{"ISPmail", settings, "remote 192.0.2.0/24 {; plugin {; imapsieve_mailbox3_name = *; }; }"},
 		{"ISPmail", fields, "imapsieve_mailbox3_name\t*"},
@@ -111,6 +120,94 @@ func TestCheckSetupReportsALaterImapsieveRule(t *testing.T) {
 	h.Outputs["doveconf -aP"] += "plugin {\nimapsieve_mailbox3_name = *\nimapsieve_mailbox3_from = Spam\n}\n"
 	if err := CheckSetup(t.Context(), doveadm.Server{}); err == nil || !strings.Contains(err.Error(), "imapsieve rules have changed") {
 		t.Errorf("CheckSetup returned %v", err)
+	}
+}
+
+// newSiteWith returns BaseSite with extra settings, separated by "; ".
+func newSiteWith(t *testing.T, lines string) *hosttest.Host {
+	h := hosttest.New(t, hosttest.BaseSite)
+	h.Outputs["doveconf -aP"] = strings.ReplaceAll(lines, "; ", "\n") + "\n" + h.Outputs["doveconf -aP"] // the first value counts
+	return h
+}
+
+// Moving deliveries from dovecot-lda to LMTP must not turn off quotas or encryption.
+func TestLMTPNeedsThePluginsOfLDA(t *testing.T) {
+	for plugins, want := range map[string]string{"sieve": "", "sieve quota": "add quota", "mail_crypt sieve": "add mail_crypt"} {
+		h := newSiteWith(t, "protocol lda {; mail_plugins = "+plugins+"; }; protocol lmtp {; mail_plugins =; }")
+		s, err := NewSetup(t.Context(), doveadm.Server{})
+		h.Must(err)
+		err = s.CheckLMTP(t.Context(), []string{"anna@example.org"}, "")
+		if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("dovecot-lda loads %s: got %v, want %q", plugins, err, want)
+		}
+	}
+}
+
+func TestUnreplicatedACLsAreReported(t *testing.T) {
+	h := newSiteWith(t, "protocol imap {; mail_plugins = acl imap_acl; }; plugin {; acl = vfile; }")
+	plan, err := planPair(t, h)
+	h.Must(err)
+	if !strings.Contains(strings.Join(plan.Notes, "\n"), "load the acl plugin for doveadm") {
+		t.Errorf("setup doesn't mention that ACLs won't be replicated: %q", plan.Notes)
+	}
+}
+
+// The replication service reports the mismatch, along with the right fix.
+func TestLaterPluginMismatchIsNotMistakenForMissingSettings(t *testing.T) {
+	h := hosttest.New(t, hosttest.BaseSite)
+	plan, err := planPair(t, h)
+	h.Must(err)
+	h.Must(plan.Apply(t.Context()))
+
+	h.Outputs["doveconf -aP"] += "protocol imap {\nmail_plugins = quota zlib\n}\n"
+	h.Must(CheckSetup(t.Context(), doveadm.Server{}))
+}
+
+// A careless "chmod -R a+rX /etc/dovecot" exposes the secret.
+func TestReadableSecretIsReportedAndRepaired(t *testing.T) {
+	h := hosttest.New(t, hosttest.BaseSite)
+	plan, err := planPair(t, h)
+	h.Must(err)
+	h.Must(plan.Apply(t.Context()))
+	h.Must(plan.setup.CheckSecret())
+
+	path := system.Path("/etc/dovecot/mailraft/secret.conf")
+	h.Must(os.Chmod(path, 0o644))
+	if plan.setup.CheckSecret() == nil {
+		t.Error("the readable secret isn't reported")
+	}
+
+	plan, err = plan.setup.Plan(t.Context())
+	h.Must(err)
+	h.Must(plan.Apply(t.Context()))
+	if info, err := os.Stat(path); err != nil || info.Mode() != 0o600 {
+		t.Errorf("after another setup, the secret has %v, %v", info.Mode(), err)
+	}
+}
+
+func TestSitesOwnReadableSecretIsReported(t *testing.T) {
+	for _, c := range []struct {
+		value, file string
+		mode        os.FileMode
+		wantNote    bool
+	}{
+		{value: "theirs", file: "/local.conf", mode: 0o644, wantNote: true},
+		{value: "theirs", file: "/local.conf", mode: 0o600},
+		{value: "theirs", file: "/", mode: 0o750},
+		{value: "</etc/dovecot/password", file: "/password", mode: 0o644, wantNote: true},
+		{value: "</etc/dovecot/password", file: "/password", mode: 0o600},
+	} {
+		h := newSiteWith(t, "doveadm_password = theirs")
+		h.Outputs["doveconf -hPx doveadm_password"] = "theirs\n"
+		h.WriteFile("/etc/dovecot/local.conf", "doveadm_password = "+c.value+"\n")
+		h.WriteFile("/etc/dovecot/password", "theirs")
+		h.Must(os.Chmod(system.Path("/etc/dovecot"+c.file), c.mode))
+
+		plan, err := planPair(t, h)
+		h.Must(err)
+		if notes := strings.Join(plan.Notes, "\n"); strings.Contains(notes, "every account can read") != c.wantNote {
+			t.Errorf("%+v: got the notes %q", c, notes)
+		}
 	}
 }
 

@@ -38,7 +38,7 @@ type skipRule struct {
 // Expunged, or returns an error that says what the admin has to change.
 func (a *configAdditions) exemptFromImapsieve() error {
 	switch {
-	case !a.site.listContains("imap" /* protocol */, "mail_plugins", "imap_sieve"):
+	case !a.site.loads("imap" /* protocol */, "imap_sieve"):
 		return nil
 	case a.Version == "2.3":
 		return a.addSkipRules()

@@ -121,8 +121,8 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	l.Prefix = all.getFor("imap", l.inboxSection+"/prefix")
 	l.HasListIndex = all.getFor("lmtp", "mailbox_list_index") != "no" && all.getFor("imap", "mailbox_list_index") != "no"
 	l.TrustsIndexes = slices.ContainsFunc(all, allowsDirtySyncs) || slices.ContainsFunc(all, limitsLockTimeout)
-	l.HasQuotaPlugin = all.listContains("doveadm", "mail_plugins", "quota")
-	l.HasACLPlugin = all.listContains("doveadm", "mail_plugins", "acl")
+	l.HasACLPlugin = all.loads("doveadm", "acl")
+	l.HasQuotaPlugin = all.loads("doveadm", "quota")
 	l.HasWelcomePlugin = all.loadsPlugin("welcome")
 	l.Naming = readNaming(all)
 	l.Expunged = l.Prefix + mail.ExpungedFolder

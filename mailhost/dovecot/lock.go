@@ -44,7 +44,7 @@ const indexer = "indexer-worker"
 // virtual folders. An indexer that can see Expunged adds deleted mail to those
 // folders, which crashes the IMAP sessions that have them open.
 func (a *configAdditions) protocolsToLock() []string {
-	if a.site.listContains(indexer, "mail_plugins", "virtual") && a.site.listContains(indexer, "mail_plugins", "fts") {
+	if a.site.loads(indexer, "virtual") && a.site.loads(indexer, "fts") {
 		return append(slices.Clone(userProtocols), indexer)
 	}
 	return userProtocols
@@ -170,9 +170,7 @@ func (a *configAdditions) checkACLSettings() error {
 var conditionalSection = regexp.MustCompile(`^(protocol !|local|remote)`)
 
 func (s setting) concernsACL() bool {
-	loadsPlugin := s.name == "mail_plugins" && hasWord(s.value, "acl")
-	isPluginSetting := s.name == "acl" || strings.HasPrefix(s.name, "acl_")
-	return s.isACLRule() || loadsPlugin || isPluginSetting
+	return s.isACLRule() || s.name == "acl" || strings.HasPrefix(s.name, "acl_")
 }
 
 // isACLRule reports whether s is inside a Dovecot 2.4 ACL section, such as "acl
@@ -257,7 +255,7 @@ func (a *configAdditions) lockWithSettings24() error {
 	// it would activate them. In other protocols, lock.IgnoresOwnACL prevents
 	// that. IMAP can't ignore ACLs in the locked namespaces, or LIST would show
 	// Expunged.
-	if hasRules && !a.site.listContains("imap", "mail_plugins", "acl") {
+	if hasRules && !a.site.loads("imap", "acl") {
 		return errors.New("your ACL rules aren't enabled for IMAP; load the acl plugin for imap, or remove the rules")
 	}
 	if path := a.site.getFor("imap", "acl_global_path"); path != "" {
@@ -269,16 +267,10 @@ func (a *configAdditions) lockWithSettings24() error {
 	// rules, which would now lock out the replication service too.
 	a.aclFiles = a.aclFilesWithoutRules()
 
-	// imap_acl lets users edit their folders' ACLs.
-	hasUnreplicatedACLs := a.site.listContains("imap", "mail_plugins", "imap_acl") && !a.site.listContains("doveadm", "mail_plugins", "acl")
-	if a.isPair() && hasUnreplicatedACLs {
-		a.addNote("Folders with user-modified ACLs can't be replicated unless you also load the acl plugin for doveadm.")
-	}
-
 	hasSettings := hasRules || hasDriver
 	var unprotected []string
 	for _, protocol := range a.protocolsToLock() {
-		l := lock{Protocol: protocol, LoadPlugin: !a.site.listContains(protocol, "mail_plugins", "acl")}
+		l := lock{Protocol: protocol, LoadPlugin: !a.site.loads(protocol, "acl")}
 		l.IgnoresOwnACL = hasSettings && l.LoadPlugin
 
 		// A user's folders can be reached through the INBOX namespace and its
@@ -323,7 +315,7 @@ func (a *configAdditions) lockWithFiles23() error {
 	for _, protocol := range a.protocolsToLock() {
 		siteACL := a.globalACLFor(protocol)
 		siteRules, err := siteACL.readRules()
-		l := lock{Protocol: protocol, LoadPlugin: !a.site.listContains(protocol, "mail_plugins", "acl"), HasSiteACL: siteACL.enabled}
+		l := lock{Protocol: protocol, LoadPlugin: !a.site.loads(protocol, "acl"), HasSiteACL: siteACL.enabled}
 
 		// Choose the file that will hold our rules. If the site has no ACLs,
 		// loading the plugin must not restrict any other folder, so we add the
@@ -397,7 +389,7 @@ func (s *Setup) globalACLFor(protocol string) globalACL {
 	value := s.site.getFor(protocol, "plugin/acl")
 	_, rest, _ := strings.Cut(value, ":")
 	path, _, _ := strings.Cut(rest, ":")
-	return globalACL{enabled: value != "" && s.site.listContains(protocol, "mail_plugins", "acl"), path: path, options: rest[len(path):]}
+	return globalACL{enabled: value != "" && s.site.loads(protocol, "acl"), path: path, options: rest[len(path):]}
 }
 
 // readRules returns the contents of the global ACL file, minus our rules.

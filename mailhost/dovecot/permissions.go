@@ -1,6 +1,7 @@
 package dovecot
 
 import (
+	"cmp"
 	"fmt"
 	"io/fs"
 	"os"
@@ -37,6 +38,36 @@ func (l Layout) CheckPermissions() error {
 	// account that runs logins.
 	isSlot := func(path string) bool { return strings.HasPrefix(path, l.StateDir+"/slot-") }
 	return CheckPaths(slices.DeleteFunc(paths, isSlot)...)
+}
+
+// secretSetting matches a doveadm_password. If its value is read from a file,
+// as in "doveadm_password = </etc/dovecot/secret", it captures the path.
+var secretSetting = regexp.MustCompile(`(?m)^[ \t]*doveadm_password[ \t]*=[ \t]*(?:<(/\S+)|\S)`)
+
+// CheckSecret returns an error if every account can read the doveadm_password,
+// which gives full access to both servers of a pair.
+func (l Layout) CheckSecret() error {
+	for _, file := range appendConfigPaths(nil, l.Config) {
+		text, _ := system.ReadFile(file) // patterns aren't files
+		for _, match := range secretSetting.FindAllStringSubmatch(string(text), -1) {
+			if path := cmp.Or(match[1], file); othersCan(path, 0o004) {
+				return fmt.Errorf("every account can read the doveadm_password in %s, which gives full access to both servers; "+
+					`keep it in a file with mode 600, as described in docs/operations/security.md`, path)
+			}
+		}
+	}
+	return nil
+}
+
+// othersCan reports whether path has the given permission bit for other
+// accounts, and they can enter all the directories above it.
+func othersCan(path string, permission fs.FileMode) bool {
+	info, err := system.Stat(path)
+	if err != nil || info.Mode()&permission == 0 {
+		return false
+	}
+	parent := filepath.Dir(path)
+	return parent == "/" || othersCan(parent, 0o001)
 }
 
 // includedFiles captures the path or glob in a line such as "!include

@@ -59,7 +59,9 @@ func (a *configAdditions) adaptPlugins(ctx context.Context) error {
 	a.warnAboutVirtualFolders()
 	a.warnAboutQResync()
 	a.warnAboutFilesystemQuota()
-	return errors.Join(a.exemptFromQuota(), a.exemptFromImapsieve(), a.checkFolderKeys(), a.checkPluginFields(ctx))
+	a.warnAboutUnreplicatedACLs()
+	return errors.Join(a.checkConditionalPlugins(), a.exemptFromQuota(), a.exemptFromImapsieve(),
+		a.checkFolderKeys(), a.checkPluginFields(ctx))
 }
 
 // exemptFromAntispam adds the folders for deleted mail to antispam_trash. The
@@ -68,7 +70,7 @@ func (a *configAdditions) adaptPlugins(ctx context.Context) error {
 // filter.
 func (a *configAdditions) exemptFromAntispam() {
 	for i, r := range a.ExpungeConfigs {
-		if r.Folder != "" && a.site.listContains(r.Protocol, "mail_plugins", "antispam") {
+		if r.Folder != "" && a.site.loads(r.Protocol, "antispam") {
 			trash := a.site.getPluginSetting(r.Protocol, "antispam_trash")
 			a.ExpungeConfigs[i].AntispamTrash = strings.TrimPrefix(trash+";"+r.Folder, ";")
 		}
@@ -158,9 +160,9 @@ func (a *configAdditions) moveWelcomeToHook() {
 	if !a.HasWelcomePlugin {
 		return
 	}
-	a.MuteWelcome = a.isPair() && a.site.listContains("doveadm", "mail_plugins", "welcome")
+	a.MuteWelcome = a.isPair() && a.site.loads("doveadm", "welcome")
 
-	overrides := []string{"mail_plugins=" + addWord(a.site.plugins("doveadm"), "welcome")}
+	overrides := []string{"mail_plugins=" + addWord(strings.Join(a.site.plugins("doveadm"), " "), "welcome")}
 	if script := cmp.Or(a.site.getFor("imap", "plugin/welcome_script"), a.site.getFor("lmtp", "plugin/welcome_script")); script != "" {
 		overrides = append(overrides, "plugin/welcome_script="+script)
 	}
@@ -195,6 +197,15 @@ func (a *configAdditions) warnAboutQResync() {
 	isAdvertised := list == "" || strings.HasPrefix(list, "+") || hasWord(list, "QRESYNC")
 	if a.isPair() && a.Version == "2.3" && isAdvertised {
 		a.addNote(`Mail clients that use QRESYNC can show stale messages after a failover. See "Disable QRESYNC" in docs/install/clients.md.`)
+	}
+}
+
+// warnAboutUnreplicatedACLs warns if users can edit their folders' ACLs
+// (imap_acl), but replication can't see them. We don't load the plugin for
+// doveadm ourselves, because the ACLs would then restrict the admin's commands.
+func (a *configAdditions) warnAboutUnreplicatedACLs() {
+	if a.isPair() && a.site.loads("imap", "imap_acl") && !a.site.loads("doveadm", "acl") {
+		a.addNote("Folders with user-modified ACLs can't be replicated unless you also load the acl plugin for doveadm.")
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -45,6 +46,9 @@ func (a *configAdditions) checkStorage() error {
 			`run "doveadm backup -u USER maildir:~/Maildir" for each user, then set the mail location to maildir:~/Maildir; ` +
 			`see "Convert mbox" in docs/standalone/dovecot.md`)
 	}
+	if homeIsMaildir.MatchString(cmp.Or(namespaceLocation(a.site, a.inboxSection), a.site.getFor("imap", "mail_location"))) {
+		found.add("%w", ErrHomeIsMaildir)
+	}
 
 	for _, n := range a.otherNamespaces {
 		if n.kind == personal && n.hasOwnLocation {
@@ -53,6 +57,16 @@ func (a *configAdditions) checkStorage() error {
 	}
 	return found.join()
 }
+
+// ErrHomeIsMaildir means that RemovedFolder's directory, which is in the user's
+// home, would also be one of their own folders, and so be visible and replicated.
+var ErrHomeIsMaildir = errors.New("with LAYOUT=fs (mailbox_list_layout = fs), every directory in a user's home is a mail folder, " +
+	"including mailraft's own; move the mail into a subdirectory, such as ~/Maildir, and change the mail location to match")
+
+// homeIsMaildir matches the mail locations that obviously cause
+// ErrHomeIsMaildir. The self-test finds the rest, since the paths can come from
+// the userdb, and doveconf 2.4 doesn't reveal a Maildir's layout.
+var homeIsMaildir = regexp.MustCompile(`^maildir:(~|%h|%\{home\})/?:.*LAYOUT=fs`)
 
 // CheckPublicFolders returns an error if this server is part of a pair and has
 // a public namespace, unless the admin has confirmed that it won't be
@@ -85,7 +99,7 @@ func (a *configAdditions) checkReplicator() error {
 		if a.site.getFor(protocol, "plugin/mail_replica") != "" {
 			parts = append(parts, "mail_replica")
 		}
-		if a.site.listContains(protocol, "mail_plugins", "replication") {
+		if a.site.loads(protocol, "replication") {
 			parts = append(parts, "replication in mail_plugins")
 		}
 	}
@@ -156,9 +170,10 @@ func (a *configAdditions) checkHiddenNamespaces() error {
 	return found.join()
 }
 
-// CheckLMTP reports everything that would break if mail for addresses were
-// delivered over LMTP instead of by the current delivery agent. delimiters is
-// Postfix's recipient_delimiter. The LMTP listener doesn't have to exist yet.
+// CheckLMTP checks that mail for addresses can be delivered over LMTP instead
+// of by the current delivery agent, with the same plugins and automatic
+// creation of folders as dovecot-lda. delimiters is Postfix's
+// recipient_delimiter. The LMTP listener doesn't have to exist yet.
 func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters string) error {
 	if len(addresses) == 0 {
 		return nil
@@ -168,6 +183,12 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 	for _, name := range []string{"lda_mailbox_autocreate", "lda_mailbox_autosubscribe"} {
 		if s.site.getFor("lda", name) == "yes" && s.site.getFor("lmtp", name) != "yes" {
 			found.add(`mail will be delivered via LMTP instead of dovecot-lda; also set %s = yes in "protocol lmtp"`, name)
+		}
+	}
+
+	for _, plugin := range s.site.plugins("lda") {
+		if plugin != "sieve" && !s.site.loads("lmtp", plugin) { // setup loads sieve
+			found.add(`mail will be delivered via LMTP instead of dovecot-lda; also add %s to mail_plugins in "protocol lmtp"`, plugin)
 		}
 	}
 

@@ -36,6 +36,7 @@ type SelfTestConfig struct {
 	LMTPProgram, User, Group string
 	ExtraGroups              []string
 	MailUID, MailGID         string // LMTP's mail_uid and mail_gid settings
+	WrapsSendmail            bool   // LMTP starts sendmail through the hook
 
 	// These describe the imap service. IMAPProgram is empty if IMAP is disabled.
 	IMAPProgram string
@@ -47,6 +48,10 @@ type SelfTestConfig struct {
 // ErrIMAPBroken means that the self-test couldn't start an IMAP session with
 // the site's configuration.
 var ErrIMAPBroken = errors.New("self-test could not start IMAP")
+
+// ErrSelfTestSkipped means that the self-test couldn't run, for a reason that
+// doesn't indicate a problem with Dovecot's configuration.
+var ErrSelfTestSkipped = errors.New("self-test skipped")
 
 // SelfTestDir returns the self-test's working directory, which exists only
 // while a test is running. (File names call the self-test a rehearsal.) The
@@ -62,6 +67,7 @@ func ReadSelfTestConfig(ctx context.Context, server doveadm.Server) (*SelfTestCo
 	}
 	s := &SelfTestConfig{Layout: l, Dir: l.SelfTestDir(), allSettings: all}
 	s.MailUID, s.MailGID = all.getFor("lmtp", "mail_uid"), all.getFor("lmtp", "mail_gid")
+	s.WrapsSendmail = strings.HasPrefix(all.getFor("lmtp", "sendmail_path"), l.Hook())
 
 	var options Options
 	text, err := system.ReadFile(filepath.Join(l.Server().OwnDir(), optionsFile))
@@ -232,7 +238,7 @@ func (s *SelfTestConfig) Confine(
 		if userPlugins, ok := userFields["mail_plugins"]; ok {
 			return !hasWord(userPlugins, plugin)
 		}
-		return !s.allSettings.listContains(protocol, "mail_plugins", plugin)
+		return !s.allSettings.loads(protocol, plugin)
 	}
 	fields["mail_plugins"] = strings.Join(slices.DeleteFunc(slices.Clone(localPlugins), isNotLoaded), " ")
 	return fields, paths

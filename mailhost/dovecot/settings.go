@@ -161,10 +161,10 @@ func (all settings) getPluginSetting(protocol, name string) string {
 	return cmp.Or(all.getFor(protocol, "plugin/"+name), all.getFor(protocol, name))
 }
 
-// listContains reports whether a list setting, such as mail_plugins, contains
-// item for the given protocol. It handles both space-separated lists, whose
-// items may start with "+", and Dovecot 2.4's section syntax, as in
-// "mail_plugins { acl = yes }".
+// listContains reports whether a list setting, such as sieve_extensions,
+// contains item for the given protocol. It handles both space-separated lists,
+// whose items may start with "+", and Dovecot 2.4's section syntax, as in
+// "protocols { imap = yes }". For mail_plugins, use loads.
 func (all settings) listContains(protocol, list, item string) bool {
 	words := all.getPluginSetting(protocol, list)
 	inWords := hasWord(words, item) || hasWord(words, "+"+item)
@@ -218,24 +218,6 @@ func (all settings) findUnusedNames(protocol, series string, count int) (names [
 		name = series + strconv.Itoa(next)
 	}
 	return names
-}
-
-// plugins returns the mail plugins that a protocol loads, separated by spaces.
-func (all settings) plugins(protocol string) string {
-	names := all.getFor(protocol, "mail_plugins")
-	// Dovecot 2.4 has a setting for each plugin. Check that it's enabled, since
-	// it may be set to "no" globally or for this protocol.
-	for _, s := range slices.Concat(all.find("mail_plugins/*"), all.find("protocol "+protocol+"/mail_plugins/*")) {
-		if all.listContains(protocol, "mail_plugins", s.name) {
-			names = addWord(names, s.name)
-		}
-	}
-	return names
-}
-
-// loadsPlugin reports whether a mail plugin is loaded for logins or deliveries.
-func (all settings) loadsPlugin(name string) bool {
-	return slices.ContainsFunc(userProtocols, func(protocol string) bool { return all.listContains(protocol, "mail_plugins", name) })
 }
 
 func hasWord(list, word string) bool { return slices.Contains(strings.Fields(list), word) }

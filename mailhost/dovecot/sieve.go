@@ -91,8 +91,8 @@ func (a *configAdditions) addSieve() {
 
 	// Loading the plugin enables the site's scripts too. Warn about that,
 	// unless dovecot-lda was already running them.
-	a.LoadSieve = !a.site.listContains("lmtp", "mail_plugins", "sieve")
-	if a.LoadSieve && !a.site.listContains("lda", "mail_plugins", "sieve") {
+	a.LoadSieve = !a.site.loads("lmtp", "sieve")
+	if a.LoadSieve && !a.site.loads("lda", "sieve") {
 		a.addNote("Sieve was previously disabled. LMTP will now also run any Sieve scripts that you or your users have stored.")
 	}
 	a.SievePlugins = addWord(a.site.getFor("lmtp", "plugin/sieve_plugins"), "sieve_extprograms")

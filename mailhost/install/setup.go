@@ -325,7 +325,7 @@ func reloadDovecot(ctx context.Context, w io.Writer, setup *dovecot.Setup) error
 func runSelfTest(ctx context.Context, w io.Writer, setup *dovecot.Setup) error {
 	err := selftest.Run(ctx, setup.Server())
 	switch {
-	case errors.Is(err, selftest.ErrSkipped):
+	case errors.Is(err, dovecot.ErrSelfTestSkipped):
 		fmt.Fprintf(w, "Note: %v.\n", err)
 	case err != nil:
 		return ConfigError{err}

@@ -32,7 +32,7 @@ func (r *testRun) tryLoginHook(ctx context.Context) error {
 
 	// On a pair, the hook also bumps UIDs at login. This site has it do so
 	// without being root, so try that as the mail's owner.
-	owner := r.fakeUser.systemUser + ":" + cmp.Or(r.fakeUser.userdbFields["lmtp"]["gid"], r.MailGID, r.serviceGID)
+	owner := r.mailOwner()
 	// The hook records a mailbox's last bump in a marker file. Reading the
 	// marker of the model, who is a real user, checks that the hook can use the
 	// site's userdb, without changing a real mailbox. The test delivery has
@@ -52,6 +52,25 @@ func (r *testRun) tryLoginHook(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// trySendmailHook runs the hook as LMTP does for a Sieve redirect or reply: as
+// the mail's owner, without the extra groups that let LMTP itself read our
+// files. If that fails, so do all deliveries to users who forward their mail.
+func (r *testRun) trySendmailHook(ctx context.Context) error {
+	if !r.WrapsSendmail {
+		return nil
+	}
+	if out, err := r.runHook(ctx, r.mailOwner(), "" /* home */, hook.OpSendmail, "/bin/true"); err != nil {
+		return fmt.Errorf("self-test could not start sendmail for Sieve redirects: %s; let system user %s enter %s, for example with chmod o+x",
+			extractCause(cmp.Or(out, err.Error())), r.fakeUser.systemUser, filepath.Dir(r.Config))
+	}
+	return nil
+}
+
+// mailOwner returns the USER:GROUP that owns the test mailbox.
+func (r *testRun) mailOwner() string {
+	return r.fakeUser.systemUser + ":" + cmp.Or(r.fakeUser.userdbFields["lmtp"]["gid"], r.MailGID, r.serviceGID)
 }
 
 // loginHookError reports the cause of a failed runHook, ignoring Dovecot's

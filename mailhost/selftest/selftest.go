@@ -20,10 +20,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrSkipped means that the self-test couldn't run, for a reason that doesn't
-// indicate a problem with Dovecot's configuration.
-var ErrSkipped = errors.New("self-test skipped")
-
 const (
 	maxAttempts    = 3 // a concurrent reload or setup can make an attempt fail
 	attemptTimeout = 2 * time.Minute
@@ -40,13 +36,14 @@ const (
 // making up to three attempts. A failure is described in a single line that
 // gives the step, the cause and the fix.
 //
-// The error wraps [ErrSkipped] if Dovecot isn't running, the caller isn't root,
-// another account can modify Dovecot's state_dir (which contains the test's
-// directory), or a server that isn't part of a pair has no valid users.
+// The error wraps [dovecot.ErrSelfTestSkipped] if Dovecot isn't running, the
+// caller isn't root, another account can modify Dovecot's state_dir (which
+// contains the test's directory), or a server that isn't part of a pair has no
+// valid users.
 func Run(ctx context.Context, s doveadm.Server) error {
 	for attempt := 1; ; attempt++ {
 		err := runOnce(ctx, s)
-		hasFailed := err != nil && !errors.Is(err, ErrSkipped)
+		hasFailed := err != nil && !errors.Is(err, dovecot.ErrSelfTestSkipped)
 		if !hasFailed || attempt == maxAttempts {
 			return err
 		}
@@ -76,11 +73,11 @@ func runOnce(ctx context.Context, s doveadm.Server) error {
 	case err != nil:
 		return fmt.Errorf(`self-test could not read the configuration: %s; run "mailraft dovecot setup"`, extractCause(err.Error()))
 	case !config.IsDovecotRunning:
-		return fmt.Errorf("%w because Dovecot is not running", ErrSkipped)
+		return fmt.Errorf("%w because Dovecot is not running", dovecot.ErrSelfTestSkipped)
 	case os.Geteuid() != 0:
-		return fmt.Errorf("%w because it requires root", ErrSkipped)
+		return fmt.Errorf("%w because it requires root", dovecot.ErrSelfTestSkipped)
 	case dovecot.CheckPaths(filepath.Dir(config.Dir)) != nil: // our files could be swapped for symlinks
-		return fmt.Errorf("%w because another account can modify %s", ErrSkipped, filepath.Dir(config.Dir))
+		return fmt.Errorf("%w because another account can modify %s", dovecot.ErrSelfTestSkipped, filepath.Dir(config.Dir))
 	case unix.Access(config.Hook(), unix.X_OK) != nil:
 		return fmt.Errorf(`self-test could not execute %s; remount its filesystem without noexec and run "mailraft dovecot setup"`,
 			config.Hook())
@@ -99,7 +96,7 @@ func runOnce(ctx context.Context, s doveadm.Server) error {
 	case errors.Is(err, dovecot.ErrDomainStripped) && r.IsPair:
 		return err
 	case err != nil && !r.IsPair:
-		return fmt.Errorf("%w because Dovecot lists no valid users", ErrSkipped)
+		return fmt.Errorf("%w because Dovecot lists no valid users", dovecot.ErrSelfTestSkipped)
 	case err != nil:
 		return fmt.Errorf(`self-test found no users: %s; "doveadm user '*'" must list users that "doveadm user NAME" can look up`,
 			extractCause(err.Error()))
@@ -114,7 +111,7 @@ func runOnce(ctx context.Context, s doveadm.Server) error {
 }
 
 // perform runs the checks. It tests IMAP, delivers the message twice, verifies
-// the mailbox contents and UIDs, and finally tests the login hook.
+// the mailbox contents and UIDs, and finally runs the hook without root.
 func (r *testRun) perform(ctx context.Context) error {
 	// Create INBOX by querying its status. A mailbox with no folders would have
 	// no UIDs to bump.
@@ -153,7 +150,23 @@ func (r *testRun) perform(ctx context.Context) error {
 	if marker, _ := r.runHook(ctx, "" /* owner */, r.sandboxDir(), mailbox.OpMarker, r.fakeUser.name); !strings.Contains(marker, "2 done") {
 		return r.explain("could not bump UIDs in all folders", log+"\n"+marker)
 	}
-	return r.tryLoginHook(ctx)
+	return cmp.Or(r.checkLayout(ctx), r.trySendmailHook(ctx), r.tryLoginHook(ctx))
+}
+
+// checkLayout returns an error if directories in the user's home count as mail
+// folders. That's the case if Dovecot would store a new folder under its plain
+// name, in the home or a directory above it.
+func (r *testRun) checkLayout(ctx context.Context) error {
+	const folder = "mailraft-example"
+	// This fails in layouts that don't derive the path from the name.
+	path, _ := r.runDoveadm(ctx, "mailbox", "path", "-u", r.fakeUser.name, r.Prefix+folder)
+
+	parent, _, hasPlainName := strings.Cut(path, "/"+folder)
+	home := filepath.Join(r.sandboxDir(), r.fakeUser.userdbFields["doveadm"]["home"])
+	if hasPlainName && doveadm.IsInside(home, parent) {
+		return fmt.Errorf("self-test found that %w", dovecot.ErrHomeIsMaildir)
+	}
+	return nil
 }
 
 // runDoveadm runs a doveadm command that can see the test user. It fails only

@@ -1,6 +1,7 @@
 package watchdog
 
 import (
+	"cmp"
 	"context"
 	"path/filepath"
 
@@ -12,7 +13,7 @@ import (
 //
 //   - An account other than root can modify Dovecot's configuration, our state,
 //     or the hook script that runs as root at every login. That account could
-//     become root.
+//     become root, as could one that can read the pair's secret.
 //   - The disk that holds Dovecot's state_dir is full or read-only.
 func (w *Watchdog) checkDirectories(ctx context.Context, _ runInfo) (found []api.Finding) {
 	layout, err := dovecot.ReadLayout(ctx, w.Dovecot)
@@ -20,7 +21,7 @@ func (w *Watchdog) checkDirectories(ctx context.Context, _ runInfo) (found []api
 		return nil // settingsCheck reports an unreadable Dovecot configuration
 	}
 
-	if err := layout.CheckPermissions(); err != nil {
+	if err := cmp.Or(layout.CheckPermissions(), layout.CheckSecret()); err != nil {
 		found = newFinding(api.FindingPermissions, "%v", err)
 	}
 	// layout.StateDir is our subdirectory of state_dir. "state" just identifies

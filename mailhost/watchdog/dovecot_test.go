@@ -187,6 +187,13 @@ func TestSelfTestRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 	failure = nil
 	expectRuns("a reload", runInfo{previousRuns: 1, hasConfirmedFinding: true, isAfterReload: true}, 1)
 
+	c, failure, s.nextReport.HasPassedSelfTest = start(), dovecot.ErrSelfTestSkipped, false
+	if found := c.run(t.Context(), runInfo{}); len(found) > 0 || s.nextReport.HasPassedSelfTest {
+		t.Errorf("a skipped test gives the findings %v, and passed = %t", found, s.nextReport.HasPassedSelfTest)
+	}
+	failure = nil
+	expectRuns("the run after a skipped test", runInfo{previousRuns: 1}, 1)
+
 	failure = dovecot.ErrIMAPBroken
 	expect(t, "a missing plugin", c.run(t.Context(), runInfo{isAfterReload: true}), api.FindingIMAPBroken, "IMAP")
 }
@@ -196,6 +203,12 @@ func TestWritableHookDirectoryIsOnlyAWarning(t *testing.T) {
 	if found := s.checkDirectories(t.Context(), runInfo{}); len(found) > 0 {
 		t.Fatalf("a fresh setup has the findings %v", found)
 	}
+
+	secret := filepath.Join(s.Dovecot.OwnDir(), "secret.conf")
+	must(t, os.WriteFile(secret, []byte("doveadm_password = hunter2\n"), 0o600))
+	must(t, os.Chmod(secret, 0o644))
+	expect(t, "a readable secret", s.checkDirectories(t.Context(), runInfo{}), api.FindingPermissions, secret)
+	must(t, os.Remove(secret))
 
 	must(t, os.Chmod(s.Dovecot.OwnDir(), 0o777))
 	expect(t, "a writable directory", s.checkDirectories(t.Context(), runInfo{}), api.FindingPermissions, s.Dovecot.OwnDir())

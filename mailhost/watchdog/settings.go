@@ -182,9 +182,15 @@ func (c *selfTestCheck) run(ctx context.Context, info runInfo) []api.Finding {
 	}
 
 	if digest != c.digest || c.isDue(info, c.testedAt, intervals, c.failure) {
-		c.failure = c.SelfTest(ctx)
-		c.digest, c.testedAt = digest, time.Now()
-		c.updateReport(func(r *api.ServerReport) { r.HasPassedSelfTest = c.failure == nil })
+		// A skipped test proves nothing, so keep the last result and try again
+		// in the next run. Other checks report the causes, such as a stopped
+		// Dovecot.
+		if err := c.SelfTest(ctx); errors.Is(err, dovecot.ErrSelfTestSkipped) {
+			c.digest = ""
+		} else {
+			c.failure, c.digest, c.testedAt = err, digest, time.Now()
+			c.updateReport(func(r *api.ServerReport) { r.HasPassedSelfTest = err == nil })
+		}
 	}
 
 	if errors.Is(c.failure, dovecot.ErrIMAPBroken) {
