@@ -131,6 +131,7 @@ GUARDS := $(GUARDS)|TestDovecotSyncRemovesDuplicates|TestDovecotCopyIsEmpty|Test
 # Scenarios that use real-world configurations, which differ between Dovecot versions.
 SITE_SETTINGS = TestDovecotDoesNotMistakeASharedMessage|TestDovecotRuns|TestDovecotLeavesTheRules|TestDovecotGivesRules
 SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotFindsAStamp|TestDovecotSetupRefusesAPair|TestDovecotLocks|TestDovecotBehavesTheSame
+SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotPlugins
 
 ## Run the e2e tests that matter most for mail safety.
 scenarios:

@@ -9,7 +9,7 @@ import "github.com/urfave/cli/v2"
 func dovecotCommand() *cli.Command {
 	return newGroup("dovecot", "set up Dovecot for failover and manage mailbox replication",
 		dovecotSetupCommand(), dovecotQuarantineCommand(), dovecotRecoverCommand(),
-		dovecotAcceptLossCommand(), dovecotPurgedFoldersCommand(),
+		dovecotAcceptLossCommand(), dovecotReseedCommand(), dovecotPurgedFoldersCommand(),
 		dovecotSyncCommand())
 }
 

@@ -68,6 +68,14 @@ func dovecotAcceptLossCommand() *cli.Command {
 		confirmFlag("user", "the missing messages will be deleted after 30 days"), dovecotConfigFlag)
 }
 
+func dovecotReseedCommand() *cli.Command {
+	help := "rebuild a mailbox on the passive server from the active one\n" +
+		"Run this on either server if mail was replicated with the wrong Dovecot plugins. " +
+		"The old copy is kept for 7 days. Other damage is repaired automatically.\n\n" +
+		example("mailraft dovecot reseed anna@example.org")
+	return newCommand("reseed USER", help, replicationAction(oneArgument, reseed), dovecotConfigFlag)
+}
+
 func dovecotPurgedFoldersCommand() *cli.Command {
 	help := "list or add folders that are purged externally (for example, by cron)\n" +
 		"Messages that disappear from these folders, in any mailbox, are treated as deleted and don't trigger a warning. " +
@@ -190,6 +198,16 @@ func acceptLoss(c *cli.Context, service scheduler.Control) error {
 	count, err := service.Accept(c.Context, user)
 	if err == nil {
 		fmt.Fprintf(c.App.Writer, "%s: messages kept for 30 days: %d\n", user, count)
+	}
+	return err
+}
+
+// reseed implements "dovecot reseed".
+func reseed(c *cli.Context, service scheduler.Control) error {
+	printWaiting(c)
+	err := service.Reseed(c.Context, c.Args().First())
+	if err == nil {
+		fmt.Fprintf(c.App.Writer, "%s: reseed scheduled\n", c.Args().First())
 	}
 	return err
 }

@@ -123,7 +123,8 @@ func servePeer(c *cli.Context) error {
 		io.Reader
 		io.WriteCloser
 	}
-	return remote.Serve(c.Context, server, stdio{Reader: os.Stdin, WriteCloser: os.Stdout})
+	plugins := dovecot.PluginMonitor{Server: server}
+	return remote.Serve(c.Context, server, plugins.Check, stdio{Reader: os.Stdin, WriteCloser: os.Stdout})
 }
 
 // newRemoteBoundary returns the replication service's connection to the cluster

@@ -47,6 +47,7 @@ const (
 	RecoverAccepted        // restore mail whose loss was previously accepted
 	AcceptLoss             // treat the active server as correct, and let the missing mail expire
 	ListMissing
+	Reseed // rebuild the passive mailbox, although it looks intact
 )
 
 // Answer is the result of an [AdminRequest]. Failure holds the error message,
@@ -74,6 +75,17 @@ func (j *job) handleAdminRequest(ctx context.Context) (err error) {
 	if j.AdminRequest == nil {
 		return nil
 	}
+
+	// Only schedule the reseed. The next job's rules will suspend replication
+	// rather than discard mail that only the passive server has.
+	if j.AdminRequest.Action == Reseed {
+		if err = j.scheduleReseed(RolledBack); err != errReseedPending {
+			return j.failAnyAdminRequest(ctx, err)
+		}
+		_ = j.replyToAdmin(ctx, Answer{}, nil) // only returns the error that it's given
+		return err
+	}
+
 	// There's nothing to do unless the mailbox is suspended or has mail in
 	// hidden folders. A suspension may have ended on its own since the request
 	// was made.

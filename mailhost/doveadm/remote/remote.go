@@ -124,10 +124,18 @@ func (p *Peer) Check(ctx context.Context) error {
 	return p.Call(ctx, Service+".Check", struct{}{}, new(struct{}))
 }
 
+// CheckPlugins runs the other server's [doveadm.PluginCheck].
+func (p *Peer) CheckPlugins(ctx context.Context) (r doveadm.PluginReport, err error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	err = p.Call(ctx, Service+".CheckPlugins", struct{}{}, &r)
+	return r, err
+}
+
 // Serve handles a Peer's requests on stream, running them on s. When the stream
 // closes, it cancels any commands still in progress. It returns an error only
 // if it can't read Dovecot's settings.
-func Serve(ctx context.Context, s doveadm.Server, stream io.ReadWriteCloser) error {
+func Serve(ctx context.Context, s doveadm.Server, checkPlugins doveadm.PluginCheck, stream io.ReadWriteCloser) error {
 	stateDir, err := s.ReadStateDir(ctx)
 	if err != nil {
 		return err
@@ -142,16 +150,18 @@ func Serve(ctx context.Context, s doveadm.Server, stream io.ReadWriteCloser) err
 
 	ctx, cancel := context.WithCancel(ctx)
 	calls := &handler{ctx: ctx, server: s, baseDir: baseDir, surveyor: doveadm.Surveyor{StateDir: stateDir}}
+	calls.checkPlugins = checkPlugins
 	sshlink.ServeCalls(stream, Service, calls, cancel)
 	return nil
 }
 
 // handler implements the RPC methods that Peer calls.
 type handler struct {
-	ctx      context.Context
-	server   doveadm.Server
-	baseDir  string // contains Dovecot's PID file
-	surveyor doveadm.Surveyor
+	ctx          context.Context
+	server       doveadm.Server
+	baseDir      string // contains Dovecot's PID file
+	surveyor     doveadm.Surveyor
+	checkPlugins doveadm.PluginCheck
 }
 
 // Execute runs c and stores the result in o, even if the command failed.
@@ -165,6 +175,11 @@ func (f *handler) Execute(c doveadm.Command, o *doveadm.Outcome) error {
 func (f *handler) Survey(r doveadm.SurveyRequest, result *doveadm.Survey) error {
 	*result = f.surveyor.Survey(r)
 	return nil
+}
+
+func (f *handler) CheckPlugins(_ struct{}, r *doveadm.PluginReport) (err error) {
+	*r, err = f.checkPlugins(f.ctx)
+	return err
 }
 
 // Check fails if Dovecot is stopped, for example while its files are being

@@ -45,8 +45,8 @@ const (
 
 // Control sends an administrator's commands to the replication service from
 // either server of the pair. Methods that take a user block until that
-// mailbox's next job has handled the request. They return an error if the
-// mailbox isn't suspended and has no quarantined or accepted mail.
+// mailbox's next job has handled the request. Except for Reseed, they return an
+// error if the mailbox isn't suspended and has no quarantined or accepted mail.
 type Control struct {
 	stateDir statedir.Dir
 	link     sshlink.Config
@@ -126,6 +126,14 @@ func (c Control) RecoverAccepted(ctx context.Context, user string) (int, error) 
 	return result.Count, err
 }
 
+// Reseed schedules user's passive mailbox to be archived and copied again. It
+// works for any mailbox that has been replicated and isn't suspended, and
+// doesn't wait for the copying.
+func (c Control) Reseed(ctx context.Context, user string) error {
+	_, err := c.send(ctx, AdminRequest{User: user, Action: replication.Reseed})
+	return err
+}
+
 // send sends req to the driver, which may be this server, and waits for the
 // response. It returns the response's Failure, if any, as an error.
 func (c Control) send(ctx context.Context, req AdminRequest) (result AdminResponse, err error) {
@@ -157,7 +165,10 @@ func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminRes
 		return c.readMailboxes()
 	}
 	req.User = cmp.Or(replication.ReadSummary(c.stateDir, req.User).AliasOf, req.User)
-	if !replication.ReadSummary(c.stateDir, req.User).AllowsAdminRequest() {
+	switch s := replication.ReadSummary(c.stateDir, req.User); {
+	case req.Action == replication.Reseed && (s.PushActivation == 0 || s.IsSuspended):
+		return result, fmt.Errorf(`mailbox %s is not being replicated; check its name and "mailraft status"`, req.User)
+	case req.Action != replication.Reseed && !s.AllowsAdminRequest():
 		return result, fmt.Errorf("mailbox %s is not suspended and has no quarantined mail; "+
 			`run "mailraft dovecot quarantine" to list affected mailboxes`, req.User)
 	}

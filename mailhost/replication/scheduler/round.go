@@ -55,6 +55,9 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		p.closedRound = closedRound{}
 	}
 	hasNoSessions, err := p.prepareServers(ctx, roles)
+	if err == nil {
+		err = p.checkPlugins(ctx, roles.Source)
+	}
 
 	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.Other(), length: length}
 	current.began = time.Now() // before listing users, since the list will miss any created later

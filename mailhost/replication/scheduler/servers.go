@@ -65,6 +65,10 @@ func (d *dovecots) survey(ctx context.Context, s side, r doveadm.SurveyRequest) 
 	return d.surveyor.Survey(r), nil
 }
 
+func (d *dovecots) checkPeerPlugins(ctx context.Context) (doveadm.PluginReport, error) {
+	return d.peer.Load().CheckPlugins(ctx)
+}
+
 // checkPeer reconnects if the connection is missing or broken.
 func (d *dovecots) checkPeer(ctx context.Context) error {
 	if ctx.Err() != nil {

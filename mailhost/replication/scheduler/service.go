@@ -56,6 +56,8 @@ type Pair struct {
 	loginStorm            loginStorm
 	switchedAt            time.Time // when the last switchover finished
 
+	plugins []pluginState // by side (plugins.go)
+
 	// Jobs (schedule.go).
 	running       sync.WaitGroup
 	slotsInUse    [numPriorities]int // started jobs whose jobEnd runJobs hasn't received yet, by priority
@@ -186,8 +188,7 @@ func (p *Pair) Run(ctx context.Context, interval time.Duration) error {
 // until the cluster ends that phase.
 func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval time.Duration) {
 	ctx, cancel := context.WithCancel(ctx)
-	// The loop below only returns once ctx is canceled, either by the caller or
-	// because watchRoles has returned. That stops the jobs too.
+	// The loop below only returns once ctx is canceled, which stops the jobs too.
 	defer p.running.Wait()
 
 	var latest atomic.Pointer[Roles]
@@ -224,8 +225,12 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 		}
 		roles.CatchUpDeadline, roles.LogTime = polled.CatchUpDeadline, polled.LogTime
 
+		hadMismatch := p.hasPluginMismatch()
 		r, reportErr := p.synchronize(ctx, roles, length)
-		if ctx.Err() != nil {
+		// Jobs can outlast their round, and mustn't keep copying with the wrong
+		// plugins. Run calls us again once they've been canceled.
+		if ctx.Err() != nil || p.hasPluginMismatch() && !hadMismatch {
+			cancel()
 			return
 		}
 
@@ -324,6 +329,8 @@ func (p *Pair) open(ctx context.Context) (both *dovecots, release func(), err er
 
 	both = &dovecots{local: p.Server(), peerAddr: p.Peer}
 	both.surveyor.StateDir = p.StateDir
+	monitor := &dovecot.PluginMonitor{Server: p.Server()}
+	p.plugins = []pluginState{local: {check: monitor.Check}, peer: {check: both.checkPeerPlugins}}
 	if both.link, err = dovecot.ReadLink(ctx, p.Server()); err != nil {
 		return nil, nil, err
 	}
