@@ -29,6 +29,13 @@ func IsUnitStale(ctx context.Context, name string) bool {
 	return strings.HasSuffix(path, " (deleted)") // see proc(5)
 }
 
+// IsUnitMasked reports whether the named unit has been masked, in which case
+// systemd ignores its settings.
+func IsUnitMasked(ctx context.Context, name string) bool {
+	state, _ := Run(ctx, "", "systemctl", "show", "--property=LoadState", "--value", name)
+	return strings.TrimSpace(state) == "masked"
+}
+
 // UseUnitUser makes cmd run as the User of the named unit, without access to
 // our terminal or environment. It leaves cmd alone if the unit has no User, and
 // so runs as root.

@@ -125,12 +125,15 @@ func (tx *transaction) apply(ctx context.Context, scope Scope, incoming []File) 
 	// affects all that are installed.
 	var services []string
 	for service, validator := range validators {
-		if isAffected := affected[service] || affected[""]; isAffected && isInstalled(validator[0]) {
-			if err := tx.validate(ctx, service, validator); err != nil {
-				return err
-			}
-			services = append(services, service)
+		// A masked unit can't run, and has no User to validate as.
+		isAffected := affected[service] || affected[""]
+		if !isAffected || !isInstalled(validator[0]) || program.IsUnitMasked(ctx, service) {
+			continue
 		}
+		if err := tx.validate(ctx, service, validator); err != nil {
+			return err
+		}
+		services = append(services, service)
 	}
 
 	slices.Sort(services)

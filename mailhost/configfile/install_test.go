@@ -188,3 +188,15 @@ func TestValidatorRunsAsTheServiceUser(t *testing.T) {
 		t.Errorf("got user IDs %v, want %s for rspamadm only", uids, nobody.Uid)
 	}
 }
+
+// systemd reports no User for a masked unit, so its validator would run as root.
+func TestMaskedServiceIsNotValidated(t *testing.T) {
+	h, incoming := preparePull(t)
+	h.output["systemctl show --property=LoadState --value rspamd"] = "masked\n"
+
+	_, err := h.scan().Install(t.Context(), incoming, t.TempDir())
+	h.must(err)
+	if slices.Contains(h.commands, "rspamadm configtest") {
+		t.Errorf("got %q, want no validation of Rspamd", h.commands)
+	}
+}

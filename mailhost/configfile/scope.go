@@ -101,8 +101,12 @@ func (s Scope) isNamedBySettings(name string) bool {
 // Names reports whether a path is included in its own right, as a table or key
 // is, rather than just being in an included directory.
 func (s Scope) Names(name string) bool {
-	_, isIncluded := s.Included[name]
-	return isIncluded || s.isNamedBySettings(name)
+	for pattern := range s.Included {
+		if ok, _ := path.Match(pattern, name); ok {
+			return true
+		}
+	}
+	return false
 }
 
 // overridesIgnored reports whether a wildcard pattern that matches name

@@ -96,6 +96,7 @@ func TestEditInvalidatesAcceptanceAndConfirmation(t *testing.T) {
 
 func TestUnreadFilesAreNotVerified(t *testing.T) {
 	linked, custom := oneFile(configfile.Special, ""), oneFile(configfile.Custom, "a")
+	byPattern := configfile.Inventory{Scope: configfile.Scope{Included: map[string]configfile.Usage{"/etc/*": {}}}, Entries: linked.Entries}
 	inDirectory := configfile.Inventory{Scope: configfile.Scope{Included: map[string]configfile.Usage{"/etc": {}}}, Entries: linked.Entries}
 
 	for name, tt := range map[string]struct {
@@ -103,6 +104,7 @@ func TestUnreadFilesAreNotVerified(t *testing.T) {
 		want int
 	}{
 		"both are symlinks":         {a: linked, b: linked, want: 1},
+		"named by a pattern":        {a: byPattern, b: byPattern, want: 1},
 		"missing on one":            {a: configfile.Inventory{Scope: linked.Scope}, b: linked, want: 1},
 		"reported as a difference":  {a: linked, b: custom},
 		"not named by the settings": {a: inDirectory, b: inDirectory},

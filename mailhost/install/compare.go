@@ -197,7 +197,8 @@ func (h *host) compare() error {
 
 func (h *host) printUnverified(paths []string) {
 	if len(paths) > 0 {
-		h.printf("Not verified, because symlinks aren't followed: %s\nTo compare these files, add their real paths to %s on both servers.\n",
+		h.printf("Not verified, because symlinks aren't followed: %s\n"+
+			"To compare these files, add their real paths to %s on both servers, and exclude the paths above with !PATH.\n",
 			strings.Join(paths, ", "), configfile.PathsFile)
 	}
 }
