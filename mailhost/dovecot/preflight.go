@@ -286,3 +286,14 @@ func (s *Setup) CheckDeliveredTo() error {
 	}
 	return nil
 }
+
+// CheckFilesByExtension returns an error unless LMTP stores mail in the folder
+// named by the address extension. Call it when LMTP replaces "dovecot-lda -m
+// ${extension}".
+func (s *Setup) CheckFilesByExtension() error {
+	if s.site.getFor("lmtp", "lmtp_save_to_detail_mailbox") != "yes" {
+		return errors.New("mail to an address with an extension would go to INBOX instead of the folder with that name; " +
+			"in Dovecot, set lmtp_save_to_detail_mailbox = yes")
+	}
+	return nil
+}

@@ -84,3 +84,13 @@ func TestUnlistableVirtualMailboxesNeedConfirmation(t *testing.T) {
 	s.options.Confirmations = []string{confirmVirtualUsers}
 	s.Must(Join(t.Context(), s.options))
 }
+
+func TestLMTPMustFileByExtensionIfTheLDADid(t *testing.T) {
+	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
+	s.Postconf("-M", "dovecot/unix=dovecot unix - n n - - pipe user=vmail argv=/usr/lib/dovecot/deliver -d ${recipient} -m ${extension}")
+	s.Postconf("-e", "virtual_transport=dovecot")
+	s.Postconf("-e", "recipient_delimiter=+")
+	if err := Join(t.Context(), s.options); err == nil || !strings.Contains(err.Error(), "lmtp_save_to_detail_mailbox = yes") {
+		t.Errorf("got %v, want a request to change Dovecot", err)
+	}
+}

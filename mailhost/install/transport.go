@@ -72,6 +72,9 @@ func (h *host) checkPostfixRoutes() error {
 	if routes.AddsDeliveredTo {
 		err = errors.Join(err, h.dovecot.CheckDeliveredTo())
 	}
+	if routes.FilesByExtension {
+		err = errors.Join(err, h.dovecot.CheckFilesByExtension())
+	}
 	return errors.Join(err, h.dovecot.CheckLMTP(h.ctx, routes.SampleRecipients, routes.Delimiters), postfix.CheckBouncePort(h.ctx))
 }
 

@@ -25,24 +25,44 @@ const aliasAdvice = `see "Move catch-alls to virtual_alias_maps" in docs/install
 func (s *detector) checkLocalOverrides(ctx context.Context) {
 	for _, name := range []string{"luser_relay", "mailbox_command_maps", "fallback_transport", "fallback_transport_maps"} {
 		// Users that Postfix doesn't know still reach Dovecot, so a fallback
-		// to Dovecot isn't lost.
-		isPreserved := name == "fallback_transport" && s.reachesDovecot(ctx, s.all[name])
+		// to Dovecot isn't lost. An earlier run may have redirected it.
+		isOurs := strings.HasPrefix(s.all[name], Transport(nil))
+		isPreserved := name == "fallback_transport" && (isOurs || s.reachesDovecot(ctx, s.all[name]))
 		if s.all[name] != "" && !isPreserved {
 			s.reject("%s would be ignored, because mailraft has to set mailbox_transport; replace it with aliases; %s", name, aliasAdvice)
 		}
 	}
 }
 
-// fixedUser captures the argument of dovecot-lda's -d option, unless it
-// contains a variable such as ${recipient}.
-var fixedUser = regexp.MustCompile(`\s-d\s*([^$\s]+)(\s|$)`)
+var (
+	// fixedUser captures the argument of dovecot-lda's -d option, unless its
+	// local part contains a variable such as ${recipient}.
+	fixedUser = regexp.MustCompile(`\s-d\s*([^$\s]+)(@|\s|$)`)
+	// folderOption captures the argument of its -m option.
+	folderOption = regexp.MustCompile(`\s-m\s*(\S+)`)
+	// unquote turns "$EXTENSION" and ${extension} into plain variables.
+	unquote = strings.NewReplacer(`"`, "", "{", "", "}", "", "(", "", ")", "")
+)
 
-// checkFixedUser rejects a dovecot-lda command line that delivers all mail to
-// one user.
-func (s *detector) checkFixedUser(command string) {
+// inspectLDAOptions rejects a dovecot-lda command line that picks a user or a
+// folder in a way that LMTP can't.
+func (s *detector) inspectLDAOptions(command string) {
 	if match := fixedUser.FindStringSubmatch(command); match != nil {
 		s.reject("dovecot-lda is run with -d %s, but mailraft delivers to each recipient's own mailbox; use an alias instead; %s",
 			match[1], aliasAdvice)
+	}
+
+	match := folderOption.FindStringSubmatch(command)
+	if match == nil {
+		return
+	}
+	switch strings.ToLower(unquote.Replace(match[1])) {
+	case "inbox":
+	case "$extension":
+		s.FilesByExtension = s.FilesByExtension || s.Delimiters != ""
+	default:
+		s.reject("dovecot-lda is run with -m %s, but mailraft would deliver that mail to INBOX; "+
+			"choose the folder in a Sieve script instead, and remove the option", match[1])
 	}
 }
 
@@ -60,7 +80,8 @@ func (r Routes) CheckVirtualMailboxes(ctx context.Context, users []string) (unve
 	}
 
 	var catchAlls, keys []string
-	for _, domain := range all.listDomains(ctx, users) {
+	domains := all.listDomains(ctx, users)
+	for _, domain := range domains {
 		catchAlls = append(catchAlls, "@"+domain)
 	}
 	for _, table := range splitTables(all["virtual_mailbox_maps"]) {
@@ -69,19 +90,26 @@ func (r Routes) CheckVirtualMailboxes(ctx context.Context, users []string) (unve
 			rows, unverified = queryTable(ctx, table, catchAlls), append(unverified, table)
 		}
 		for _, row := range rows {
-			keys = append(keys, row.key)
+			keys = append(keys, strings.ToLower(row.key))
 		}
 	}
 
-	isUser := map[string]bool{}
+	isUser, isLocalPart := map[string]bool{}, map[string]bool{}
 	for _, name := range users {
-		isUser[strings.ToLower(name)] = true
+		local, _, _ := strings.Cut(strings.ToLower(name), "@")
+		isUser[strings.ToLower(name)], isLocalPart[local] = true, true
 	}
 	keys = slices.DeleteFunc(keys, func(key string) bool {
-		// A key without "@" is a domain, in a table that doubles as
-		// virtual_mailbox_domains. virtual(8) never looks those up.
-		local, _, isAddress := strings.Cut(key, "@")
-		return !isAddress || isUser[strings.ToLower(key)] || isUser[strings.ToLower(local)]
+		if local, _, isAddress := strings.Cut(key, "@"); isAddress {
+			return isUser[key] || isUser[local]
+		}
+
+		// virtual(8) looks up a bare local part for $myorigin and
+		// $mydestination. The table may also double as virtual_mailbox_domains,
+		// in which case all of its keys are in domains.
+		_, isListed := slices.BinarySearch(domains, key)
+		isDomain := key == "localhost" || isListed && strings.Contains(key, ".")
+		return isDomain || isLocalPart[key]
 	})
 	if len(keys) == 0 {
 		return unverified, nil

@@ -125,6 +125,7 @@ type Routes struct {
 	// Postfix already uses LMTP.
 	SampleRecipients []string
 	Delimiters       string // recipient_delimiter: characters that start an address extension
+	FilesByExtension bool   // dovecot-lda stores mail for anna+lists in the folder "lists"; the caller should check that LMTP will too
 
 	// AddsOriginalTo and AddsDeliveredTo report whether any route adds the
 	// X-Original-To and Delivered-To headers (see delivery.go). Routes that
@@ -201,7 +202,7 @@ func (s *detector) inspectLocalAgent(ctx context.Context) {
 	a := classifyCommand(s.all["mailbox_command"])
 	s.addParameter("mailbox_transport", a)
 	if a == directAgent {
-		s.checkFixedUser(s.all["mailbox_command"])
+		s.inspectLDAOptions(s.all["mailbox_command"])
 		s.checkLocalOverrides(ctx)
 	}
 
@@ -266,7 +267,7 @@ func (s *detector) inspectService(ctx context.Context, transport string) {
 	}
 
 	s.recordAddedHeaders(name, fields[commandColumn], entry)
-	s.checkFixedUser(entry)
+	s.inspectLDAOptions(entry)
 	s.usesVirtual = s.usesVirtual || fields[commandColumn] == "virtual"
 }
 
