@@ -163,9 +163,12 @@ func (s Scope) classify(f File, defaultMD5 string) Entry {
 		entry.IsSecret = isKey || isKnownSecret || secretPath.MatchString(f.Path) || passwordLine.Match(head)
 	}
 
-	entry.IsDKIM = dkimPath.MatchString(f.Path) || slices.ContainsFunc(s.matchingUsages(f.Path), func(u Usage) bool { return u.IsDKIM })
+	entry.IsDKIM = IsDKIMPath(f.Path) || slices.ContainsFunc(s.matchingUsages(f.Path), func(u Usage) bool { return u.IsDKIM })
 	return entry
 }
+
+// IsDKIMPath reports whether a path looks like it belongs to a DKIM signer.
+func IsDKIMPath(name string) bool { return dkimPath.MatchString(name) }
 
 // conffile matches a configuration file's line in dpkg's status file, capturing
 // its path and the MD5 checksum of the packaged version.

@@ -1,6 +1,7 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,9 +43,10 @@ func (h *host) pullConfig(paths []string) error {
 	h.printUnverified(unverified)
 	h.printf("Source: %s\nTarget: %s (this server)\n\n", peer.Addr, h.Servers.Self().Addr)
 	chosen, err := h.chooseFiles(differences, paths)
-	switch {
-	case err != nil:
+	if err := cmp.Or(err, checkDKIMComplete(differences, chosen, unverified)); err != nil {
 		return err
+	}
+	switch {
 	case len(chosen) == 0:
 		h.println("No files to copy.")
 		return nil
@@ -126,31 +128,37 @@ func (h *host) chooseFiles(differences []drift.FileDifference, args []string) (c
 			h.printf("replace  %s\n", d.Name)
 		}
 	}
-	return chosen, checkDKIMComplete(differences, chosen)
+	return chosen, nil
 }
 
 // checkDKIMComplete returns an error if copying only the chosen files could
 // separate a DKIM key from its selector, which would invalidate every signature.
 // We can't tell which settings belong to which key, so they all go together.
-func checkDKIMComplete(differences, chosen []drift.FileDifference) error {
-	copiesSettings := slices.ContainsFunc(chosen, func(d drift.FileDifference) bool { return d.IsDKIM && !d.IsSecret })
-	replacesKey := slices.ContainsFunc(chosen, func(d drift.FileDifference) bool {
-		return d.IsDKIM && d.IsSecret && d.OwnState != configfile.Missing
+func checkDKIMComplete(differences, chosen []drift.FileDifference, unverified []string) error {
+	changesSigning := slices.ContainsFunc(chosen, func(d drift.FileDifference) bool {
+		isNewKey := d.IsSecret && d.OwnState == configfile.Missing // harmless until the settings name it
+		return d.IsDKIM && !isNewKey
 	})
+	if !changesSigning {
+		return nil
+	}
+	if i := slices.IndexFunc(unverified, configfile.IsDKIMPath); i >= 0 {
+		return fmt.Errorf("nothing was copied, because the DKIM settings differ and %s is not verified; follow the advice above", unverified[i])
+	}
 
 	var all, left []string
+	var hasKey bool
 	for _, d := range differences {
 		isOnSource := d.OtherState != configfile.Missing && d.OtherState != configfile.OutOfScope
 		if !d.IsDKIM || d.IsAccepted || !isOnSource {
 			continue
 		}
-		all = append(all, d.Name)
-		isNeeded := d.IsSecret && copiesSettings || !d.IsSecret && replacesKey
-		if isNeeded && !slices.Contains(chosen, d) {
+		all, hasKey = append(all, d.Name), hasKey || d.IsSecret
+		if !slices.Contains(chosen, d) {
 			left = append(left, d.Name)
 		}
 	}
-	if len(left) == 0 {
+	if !hasKey || len(left) == 0 {
 		return nil
 	}
 	return fmt.Errorf(`nothing was copied, because DKIM keys and their settings must be copied together, and %s would be left out; `+

@@ -1,6 +1,7 @@
 package install
 
 import (
+	"cmp"
 	"io"
 	"strings"
 	"testing"
@@ -42,6 +43,7 @@ func TestDKIMKeyAndSelectorAreCopiedTogether(t *testing.T) {
 		ownKey     configfile.State
 		isAccepted bool
 		args       string
+		unverified []string
 		want       int // files copied; 0 means an error
 	}{
 		"rotated key":              {ownKey: custom},
@@ -52,6 +54,7 @@ func TestDKIMKeyAndSelectorAreCopiedTogether(t *testing.T) {
 		"accepted key":             {ownKey: custom, isAccepted: true, want: 2},
 		"new key":                  {want: 3},
 		"new key ahead of its use": {args: "/key", want: 1},
+		"keys behind a symlink":    {unverified: []string{"/var/lib/dkim"}},
 		"new key out of scope":     {ownKey: configfile.OutOfScope},
 	} {
 		key := drift.Difference{Name: "/key", IsAccepted: tt.isAccepted}
@@ -63,6 +66,7 @@ func TestDKIMKeyAndSelectorAreCopiedTogether(t *testing.T) {
 
 		h := &host{Options: Options{Screen: io.Discard}}
 		got, err := h.chooseFiles(differences, strings.Fields(tt.args))
+		err = cmp.Or(err, checkDKIMComplete(differences, got, tt.unverified))
 		if (err != nil) != (tt.want == 0) || err == nil && len(got) != tt.want {
 			t.Errorf("%s: got %d files, %v; want %d", name, len(got), err, tt.want)
 		}
