@@ -165,6 +165,7 @@ func TestDovecotSyncRecoversTheSettingsOfALostHome(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			testSharingPair(t, site, func(t *testing.T, a, b syncPeer) {
 				a.save("Team/Private", 2, firstDelivery, "\ntext\n")
+				many := a.appendMany(10, 12) // if the indexes survive, a smaller loss is only quarantined
 				a.imap("CREATE Empty", "SUBSCRIBE Empty", "SUBSCRIBE Team")
 				a.changeACL("delete Team/Private user=bob", "set INBOX user=bob lookup")
 				a.doveadm(longScript, "sieve", "put", "-u", "ann", "-a", "rules")
@@ -178,7 +179,7 @@ func TestDovecotSyncRecoversTheSettingsOfALostHome(t *testing.T) {
 				a.decideWithService(b, "recover", "ann")
 
 				for _, d := range []syncPeer{a, b} {
-					d.expectVisible("0 INBOX", "1 Team", "2 Team/Private", "3 INBOX")
+					d.expectVisible(append([]string{"0 INBOX", "1 Team", "2 Team/Private", "3 INBOX"}, many...)...)
 					d.expectACLs(map[string]string{"INBOX": "user=bob lookup", "Team": bobsRights, "Team/Private": "", "Empty": ""})
 					d.expectSettings([]string{"Empty", "Team"}, "rules\tACTIVE", "spare\t")
 				}

@@ -32,10 +32,12 @@ func (j *job) restoreSettings(ctx context.Context) (incomplete, err error) {
 	survives := func(name string) bool { return onActive[f[j.passive][name].GUID].GUID != "" }
 	wasRenamed := func(name string) bool { return survives(name) && onActive[f[j.passive][name].GUID].Name != name }
 
-	// A mailbox was wiped if none of its folders has survived. In the dbox
-	// formats, indexes on another disk preserve the folders, but not their ACLs.
-	hasLostStorage := j.checkpoint.IsEmptied[j.active] && strings.HasSuffix(j.Format, "dbox")
-	isWiped := hasLostStorage || !slices.ContainsFunc(f[j.passive].names(), survives)
+	// A mailbox was wiped if none of its folders has survived. Indexes on another
+	// disk can preserve some folders, though not their ACLs, so it's also enough
+	// to have lost all mail, unless a Maildir lost nothing but message files.
+	isGone := func(name string) bool { return !survives(name) }
+	hasLostDirectories := strings.HasSuffix(j.Format, "dbox") || slices.ContainsFunc(f[j.passive].names(), isGone)
+	isWiped := j.checkpoint.IsEmptied[j.active] && hasLostDirectories || !slices.ContainsFunc(f[j.passive].names(), survives)
 
 	if isWiped {
 		names := slices.DeleteFunc(f[j.passive].names(), func(name string) bool {
