@@ -192,7 +192,8 @@ func (e *evaluator) evaluateQuarantinedMail(d *api.Database) {
 		fixes: []fix{
 			advise("List the quarantined mail on either mailbox server", "mailraft dovecot quarantine"),
 			advise("If it was lost, recover it on either server", "mailraft dovecot recover", user),
-			advise("If it was deleted on purpose, accept the loss on either server", "mailraft dovecot accept-loss", user),
+			advise("If it was deleted on purpose, or came back with an old snapshot, accept the loss on either server",
+				"mailraft dovecot accept-loss", user),
 		},
 	})
 }

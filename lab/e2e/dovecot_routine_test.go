@@ -55,6 +55,9 @@ func TestPairInOrdinaryUse(t *testing.T) {
 				u.audit(service)
 			}
 			checkWarnings(t, service, users)
+
+			service.kill()
+			a.expectQuietAudit(b)
 		})
 	}
 }

@@ -132,6 +132,9 @@ func (a *mailAccess) fetch(ctx context.Context, sides []Side, fields string, q m
 // rather than neither.
 func (a *mailAccess) fetchOwnAndRemoved(ctx context.Context, sides []Side, fields string) (copies, error) {
 	all, err := a.fetchOwnFolders(ctx, sides, fields)
+	if fields == indexedFields { // the ledger needs the dates of these tombstones
+		fields = datedFields
+	}
 	removed, removedErr := a.fetchFolders(ctx, sides, fields, removedFolderPattern)
 	return removed.join(all), errors.Join(err, removedErr)
 }

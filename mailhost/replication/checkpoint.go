@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"errors"
 	"net/url"
 	"os"
 	"strings"
@@ -107,6 +108,10 @@ type checkpoint struct {
 	Quarantined    int `json:"Quarantined"` // awaiting an administrator's decision
 	AcceptedLosses int `json:"Accepted"`    // still retained after an administrator accepted the loss
 
+	// State of the guard (see guard.go and ledger.go).
+	Watches   [2]removalWatch `json:"Watches"`
+	AuditedAt time.Time       `json:"AuditedAt"` // start of the job that ran the last audit
+
 	// Scheduling of tombstone cleanup (see limit.go and tidy.go).
 	TrimmedUIDNext [2]number `json:"Limited"` // each RemovedFolder's UIDNext when it was last trimmed to the quota
 	// Untidied counts the passive server's tombstones that may be redundant.
@@ -137,8 +142,7 @@ type checkpoint struct {
 	ReseededAt time.Time `json:"ReseededAt"` // time of the latest reseed
 
 	ScannedAt time.Time `json:"ReadAt"` // when all message files were last checked
-	// ExpiredAt is when expired archives, RemovedFolder tombstones and accepted
-	// losses were last deleted.
+	// ExpiredAt is when expired archives and accepted losses were last deleted.
 	ExpiredAt time.Time `json:"ExpiredAt"`
 }
 
@@ -163,6 +167,8 @@ func ListUsers(dir statedir.Dir) (users []string, err error) {
 	return users, err
 }
 
-// Forget deletes a user's checkpoint, so that the next owner of the username
-// starts from scratch.
-func (s *Site) Forget(user string) error { return s.Files.Remove(checkpointFileName(user)) }
+// Forget deletes a user's checkpoint and ledger, so that the next owner of the
+// username starts from scratch.
+func (s *Site) Forget(user string) error {
+	return errors.Join(s.Files.Remove(checkpointFileName(user)), s.Files.Remove(ledgerFileName(user)))
+}

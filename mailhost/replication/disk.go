@@ -3,9 +3,11 @@ package replication
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/doveadm/mailbox"
+	"mailraft/mailhost/dovecot"
 )
 
 // When a disk is full, Dovecot reports an internal error, a quota error or a
@@ -30,12 +32,41 @@ func (a *mailAccess) explainFullDisk(ctx context.Context, err error) error {
 		return err
 	}
 
-	for _, s := range []Side{a.passive, a.active} {
-		if full := checkDisks(ctx, a.clientOn(s), s.RoleName(a.active)); full != nil {
-			return fmt.Errorf("%w; %w", full, err)
-		}
+	if s, full := a.findFullDisk(ctx); full != nil {
+		return fmt.Errorf("%w%s; %w", full, a.describeKeptMail(ctx, s), err)
 	}
 	return err
+}
+
+// findFullDisk returns a server with a full disk and an error that describes
+// it, or a nil error if there is none.
+func (a *mailAccess) findFullDisk(ctx context.Context) (s Side, full error) {
+	for _, s = range []Side{a.passive, a.active} {
+		if full = checkDisks(ctx, a.clientOn(s), s.RoleName(a.active)); full != nil {
+			break
+		}
+	}
+	return s, full
+}
+
+// describeKeptMail returns a remark about the size of the user's hidden mail on
+// server s, which we never delete to free space. It's empty if there is none.
+func (a *mailAccess) describeKeptMail(ctx context.Context, s Side) string {
+	hidden, _ := a.fetchFolders(ctx, []Side{s}, sizedFields, dovecot.RemovedPrefix+"*") // best effort
+	if len(hidden) == 0 {
+		return ""
+	}
+
+	var quarantined, other number
+	for _, m := range hidden {
+		if strings.HasPrefix(m.Folder, quarantinePrefix) {
+			quarantined += m.Size
+		} else {
+			other += m.Size
+		}
+	}
+	return fmt.Sprintf(" (this mailbox keeps %.1f MB in quarantine and %.1f MB awaiting audit or expiry)",
+		float64(quarantined)/1e6, float64(other)/1e6)
 }
 
 // ExplainFullDisk prefixes err with a full-disk message if the disk that holds

@@ -59,6 +59,9 @@ func (j *job) examine(ctx context.Context, initial statusBySide, shouldScan bool
 		if latest, err = j.readFolders(ctx); err != nil {
 			return found, err
 		}
+		if _, err = j.updateLedger(all, j.hiddenStatus); err != nil {
+			return found, err
+		}
 		if found = j.checkpoint.evaluate(latest, all, j.active, j.wasInSync()); !found.hasMissingMail() {
 			return found, nil
 		}
@@ -82,6 +85,7 @@ func (j *job) examine(ctx context.Context, initial statusBySide, shouldScan bool
 	//
 	// Purging a folder changes no fingerprint, so the roles may have swapped
 	// before any job noticed it.
+	missing := slices.Concat(found.lost[:]...)
 	if !found.isRolledBack[j.passive] && j.checkpoint.PushActivation != j.activation {
 		purged := j.ListPurgedFolders()
 		found.lost[j.passive] = found.lost[j.passive].without(func(m message) bool { return slices.Contains(purged, m.Folder) })
@@ -89,7 +93,7 @@ func (j *job) examine(ctx context.Context, initial statusBySide, shouldScan bool
 	if !found.isRolledBack[j.active] {
 		found.lost[j.active] = j.excludeExpectedLosses(ctx, latest, found.lost[j.active])
 	}
-	return found, nil
+	return found, j.noteExpectedLosses(missing.except(slices.Concat(found.lost[:]...)))
 }
 
 // listActiveAgain lists the active server a second time, and returns the union

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm/mailbox"
-	"mailraft/mailhost/dovecot"
 )
 
 // This file enforces size and age limits on deleted mail, which is kept as
@@ -107,6 +106,10 @@ func (j *job) trimRemoved(ctx context.Context) error {
 		if err == nil && len(excess) > 0 {
 			err = j.save()
 		}
+		// An audit moves any mail that must be kept out of this folder.
+		if err == nil && excess.has(func(m message) bool { return !m.wasAlreadyIn(j.checkpoint.Watches[s].Audited) }) {
+			err = j.audit(ctx, keepingHeld)
+		}
 		if err == nil {
 			err = j.destroy(ctx, excess)
 		}
@@ -118,11 +121,11 @@ func (j *job) trimRemoved(ctx context.Context) error {
 	return nil
 }
 
-// deleteExpiredHiddenMail deletes three kinds of mail that users can't see,
-// once they're past their retention period: the contents of RemovedFolder,
-// quarantined mail whose loss an administrator has accepted, and archived
-// mailboxes. It runs at most once a day (ExpiredAt is the last run), and not
-// while the mailbox is suspended.
+// deleteExpiredHiddenMail deletes two kinds of mail that users can't see, once
+// they're past their retention period: quarantined mail whose loss an
+// administrator has accepted, and archived mailboxes. RemovedFolder is left to
+// the audit (guard.go). It runs at most once a day (ExpiredAt is the last run),
+// and not while the mailbox is suspended.
 func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 	if j.checkpoint.isSuspended() || time.Since(j.checkpoint.ExpiredAt) < 24*time.Hour {
 		return nil
@@ -133,14 +136,8 @@ func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 	isArchiveExpired := j.checkpoint.Reseeds > 0 && time.Since(j.checkpoint.ReseededAt) > retention
 	for _, s := range BothSides {
 		var err error
-		// hiddenStatus holds the hidden folders' counters from earlier in this
-		// job. AcceptedLosses counts the messages whose loss was accepted,
-		// which are kept in folders whose names start with acceptedPrefix.
-		if j.hiddenStatus[s][dovecot.RemovedFolder].Messages > 0 {
-			err = j.destroyOlder(ctx, s, removedFolderPattern, retention)
-		}
-		if err == nil && j.checkpoint.AcceptedLosses > 0 {
-			err = j.destroyOlder(ctx, s, acceptedPrefix+"*", acceptedRetention)
+		if j.checkpoint.AcceptedLosses > 0 {
+			err = j.clientOn(s).Destroy(ctx, mailbox.InFolders(acceptedPrefix+"*").SavedBefore(acceptedRetention))
 		}
 		if err == nil && isArchiveExpired {
 			err = j.clientOn(s).PruneArchives(ctx)
@@ -152,12 +149,6 @@ func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 
 	j.checkpoint.recordExpiry(time.Now(), isArchiveExpired)
 	return nil
-}
-
-// destroyOlder permanently deletes messages that have been in a folder matching
-// pattern for longer than age.
-func (j *job) destroyOlder(ctx context.Context, s Side, pattern string, age time.Duration) error {
-	return j.clientOn(s).Destroy(ctx, mailbox.InFolders(pattern).SavedBefore(age))
 }
 
 // findOverQuota returns the oldest messages that would have to be removed for

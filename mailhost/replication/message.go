@@ -36,7 +36,8 @@ type message struct {
 const (
 	indexedFields = "mailbox mailbox-guid uid guid flags"
 	sizedFields   = indexedFields + " size.physical"
-	messageFields = indexedFields + " date.received.unixtime date.saved.unixtime hdr.x-mailraft-id"
+	datedFields   = indexedFields + " date.received.unixtime date.saved.unixtime"
+	messageFields = datedFields + " hdr.x-mailraft-id"
 )
 
 // copyKey identifies a copy by folder, UID and message GUID. A replicated copy
@@ -81,6 +82,20 @@ func (c copies) filter(f func(message) bool) (some copies) {
 		}
 	}
 	return some
+}
+
+func (c copies) guids() map[string]bool {
+	set := map[string]bool{}
+	for _, m := range c {
+		set[m.GUID] = true
+	}
+	return set
+}
+
+// except returns the copies of messages that have no copy in other.
+func (c copies) except(other copies) copies {
+	isInOther := other.guids()
+	return c.filter(func(m message) bool { return !isInOther[m.GUID] })
 }
 
 // join appends more to c. If c is empty, it returns more itself to avoid

@@ -81,7 +81,7 @@ func (a *mailAccess) hideMessages(ctx context.Context, how mailbox.Transfer, pre
 // originGUID returns the GUID of the user folder that m is in or came from, or
 // unknownOrigin.
 func (m message) originGUID() string {
-	for _, prefix := range []string{quarantinePrefix, acceptedPrefix} {
+	for _, prefix := range []string{quarantinePrefix, acceptedPrefix, heldPrefix} {
 		if origin, isQuarantined := strings.CutPrefix(m.Folder, prefix); isQuarantined {
 			return origin
 		}
@@ -118,10 +118,10 @@ func (j *job) restoreTarget(m message, now statusBySide) string {
 	return "INBOX"
 }
 
-// countQuarantined returns the total number of messages, on both servers, in
+// countUnder returns the total number of messages, on both servers, in
 // folders whose names start with prefix. The receiver must be a status of the
 // hidden folders, not the user's.
-func (hidden statusBySide) countQuarantined(prefix string) (count int) {
+func (hidden statusBySide) countUnder(prefix string) (count int) {
 	for _, ofServer := range hidden {
 		for name, f := range ofServer {
 			if strings.HasPrefix(name, prefix) {
@@ -165,13 +165,15 @@ func (j *job) restoreQuarantined(ctx context.Context, prefix string) (count int,
 		return 0, err
 	}
 
-	// Don't destroy the quarantined copies until the mail has been restored.
+	// The restored mail is on only one server until the next push, so hold the
+	// quarantined copies rather than destroy them.
 	targetFolder := func(m message) string { return j.restoreTarget(m, now) }
 	missing := excludePresent(quarantined, present.filter(message.isLive), targetFolder)
 	if err := j.restoreMail(ctx, missing, targetFolder); err != nil {
 		return 0, err
 	}
-	return len(missing), j.destroy(ctx, quarantined)
+	j.checkpoint.forceTidy(j.passive) // any tombstones of the restored mail are now redundant
+	return len(missing), j.hideMessages(ctx, byMoveWithoutTombstones, heldPrefix, quarantined)
 }
 
 // excludePresent returns the messages in candidates that can be restored

@@ -67,6 +67,9 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 		}
 	}
 
+	// The passive server's new tombstones are the push's, not an admin's.
+	c.Watches[passive].Attributed, c.Watches[passive].SyncedAt = p.removed[passive], time.Time{}
+
 	c.recordDeletedFolders(p.folders)
 	c.Folders, c.RemovedStatus, c.Subscribed, c.SyncState = p.folders, p.removed, p.subscribed, p.syncState
 	c.PushActivation, c.Through = p.activation, p.began
@@ -93,6 +96,13 @@ func (c *checkpoint) recordMergeAttempt(extraCopies int) {
 	}
 	c.MergeAttempts.Count++
 	c.MergeAttempts.ExtraCopies = extraCopies
+	c.recordMergeRunning(time.Now())
+}
+
+// recordMergeRunning records that a merge may have been removing mail from
+// either server until now.
+func (c *checkpoint) recordMergeRunning(now time.Time) {
+	c.Watches[Local].SyncedAt, c.Watches[Peer].SyncedAt = now, now
 }
 
 // recordUnchanged records that neither server has changed since the last push.
@@ -158,7 +168,33 @@ func (c *checkpoint) recordPushRunning(to Side, now time.Time) {
 	if !c.UnfinishedPush.isTo(to) {
 		c.UnfinishedPush = unfinishedPush{To: to, Expunged: c.Folders[to].expunged(), Removed: c.RemovedStatus[to]}
 	}
-	c.UnfinishedPush.SeenAt = now
+	c.UnfinishedPush.SeenAt, c.Watches[to].SyncedAt = now, now
+}
+
+// recordAttributed records that the ledger has the admins' deletions up to
+// hidden, the status of the hidden folders, which was read by the job that began
+// at the given time. It skips a server whose status is unknown.
+func (c *checkpoint) recordAttributed(hidden statusBySide, began time.Time) {
+	for _, s := range BothSides {
+		if hidden[s] == nil {
+			continue
+		}
+
+		c.Watches[s].Attributed = hidden[s][dovecot.RemovedFolder]
+		if c.Watches[s].SyncedAt.Before(began) { // the status covers all that this sync removed
+			c.Watches[s].SyncedAt = time.Time{}
+		}
+	}
+}
+
+// recordAudit records that the job that began at the given time has audited the
+// hidden folders. hidden is their status after its last sync.
+func (c *checkpoint) recordAudit(hidden statusBySide, began time.Time) {
+	for _, s := range BothSides {
+		removed := hidden[s][dovecot.RemovedFolder]
+		c.Watches[s] = removalWatch{Attributed: removed, Audited: removed}
+	}
+	c.AuditedAt = began
 }
 
 // recordHiddenStatus updates RemovedStatus, and counts the messages on both
@@ -166,7 +202,7 @@ func (c *checkpoint) recordPushRunning(to Side, now time.Time) {
 // must have been read after hidden, or we could see a deletion's tombstone
 // without its change to the user's folders, and ignore it.
 func (c *checkpoint) recordHiddenStatus(hidden, userFolders statusBySide, passive Side) {
-	c.Quarantined, c.AcceptedLosses = hidden.countQuarantined(quarantinePrefix), hidden.countQuarantined(acceptedPrefix)
+	c.Quarantined, c.AcceptedLosses = hidden.countUnder(quarantinePrefix), hidden.countUnder(acceptedPrefix)
 
 	// A deletion changes the user's folders. If they're unchanged, new
 	// tombstones in RemovedFolder have another cause, such as someone running

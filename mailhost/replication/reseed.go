@@ -3,6 +3,7 @@ package replication
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"time"
 )
@@ -124,8 +125,12 @@ func (j *job) repeatFiling(ctx context.Context, f statusBySide, filed copies) er
 // last push is remembered as deleted, so that we can recognize it if a restored
 // backup brings it back.
 func (j *job) archivePassive(ctx context.Context, activeStatus status) error {
+	j.holdPassive(ctx) // this can be slow, so it comes before the roles are confirmed
 	if err := j.disconnectAndUnmarkPassive(ctx); err != nil {
 		return err
+	}
+	if err := j.holdLastCopies(ctx); err != nil {
+		return fmt.Errorf("cannot keep the mail that only the passive server has: %w", err)
 	}
 	// The active server may itself be missing mail, if it received only half of
 	// a move while it was passive (see unfinished.go). A merge would normally

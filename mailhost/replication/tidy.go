@@ -141,6 +141,9 @@ func (j *job) dropExpiredTombstones(ctx context.Context, statuses statusBySide) 
 	// Every message on the active server is in isOnActive, so this leaves only
 	// passive ones.
 	expired := both.filter(func(m message) bool { return !isOnActive[m.key()] && wasCopied(m) })
+	if err := j.noteDeleted(expired); err != nil {
+		return err
+	}
 	return j.destroyTombstones(ctx, j.passive, statuses[j.passive], expired)
 }
 

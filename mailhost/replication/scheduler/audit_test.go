@@ -37,8 +37,10 @@ type audit struct {
 	settled []listedMessage // mail on both servers after the last complete, undisturbed round
 
 	// These fields describe the current scenario.
-	maySuspend  bool
-	hidesDamage bool // user activity may mask a rollback of the active server
+	maySuspend           bool
+	mayQuarantine        bool // one of the guard's known limits may apply, or it may find a hidden loss
+	hasExpiry, hasDamage bool
+	hidesDamage          bool // user activity may mask a rollback of the active server
 
 	recent
 
@@ -51,6 +53,7 @@ type audit struct {
 type recent struct {
 	isInterrupted     bool // something happened during a round
 	isPassiveExpunged bool // the next push will fail, and be repeated
+	hasExpunge        bool // someone ran "doveadm expunge"
 	failovers         int
 	deletedFolder     []*letter // deleted along with their folder
 	leftWork          []*letter // acted on while in Work, the only folder that the user deletes
@@ -122,6 +125,8 @@ func (l *letter) showsLoss() bool { return l.fate == kept && !l.isJustMoved }
 // recordAction updates the expected state for a user action. all is what the
 // user saw beforehand.
 func (a *audit) recordAction(done action, all []listedMessage) {
+	a.hasExpunge = a.hasExpunge || done.kind == isExpunged
+	a.hasExpiry = a.hasExpiry || done.kind == seesExpiry
 	for _, m := range all {
 		isConcerned := m.UID == done.uid || done.kind == deletesFolder || done.kind == seesExpiry && m.UID < done.uid
 		if m.Folder != done.folder || !isConcerned {
@@ -170,6 +175,7 @@ func (a *audit) recordFailover() {
 // recordDamage updates the expected state after damage to server s. before is
 // what that server had beforehand.
 func (h *history) recordDamage(s side, before []listedMessage) {
+	h.hasDamage = true
 	survivors, removed := h.list(s.Other()), h.listFolders(s.Other(), removedPattern)
 	hadOwnChanges := s == h.active || h.failovers > 0
 	if !hadOwnChanges {
@@ -190,7 +196,12 @@ func (h *history) recordDamage(s side, before []listedMessage) {
 	}
 }
 
-func (a *audit) recordQuarantine() { a.recordRecovery(errors.New("it has quarantined mail")) }
+func (a *audit) recordQuarantine() {
+	// Here, unlike in Dovecot, a tombstone can expire before a daily scan has put
+	// it in the ledger. A snapshot may then bring the message back.
+	a.maySuspend = a.maySuspend || a.mayQuarantine || a.hasExpiry && a.hasDamage
+	a.recordRecovery(errors.New("it has quarantined mail"))
+}
 
 func (a *audit) recordRecovery(reason error) {
 	if !a.maySuspend {
@@ -233,6 +244,9 @@ func (h *history) checkCompleteRound(before []listedMessage, isUndisturbed bool)
 // recordKnownLimits relaxes the expectations for letters that may have hit a
 // known limit since the last complete round.
 func (a *audit) recordKnownLimits() {
+	// The guard can blame a "doveadm expunge" on an interrupted sync that it overlaps.
+	a.mayQuarantine = a.mayQuarantine || a.isInterrupted && a.failovers > 0 && a.hasExpunge
+
 	for _, l := range a.lostFiles {
 		l.mayBeRemoved = l.mayBeRemoved || len(a.deletedFolder) > 0
 	}
@@ -247,6 +261,7 @@ func (a *audit) recordKnownLimits() {
 	// The user deletes a folder during a merge, while the other server has new mail in it.
 	for _, l := range a.letters {
 		l.mayBeRemoved = l.mayBeRemoved || l.isDisputed && a.isInterrupted && len(a.deletedFolder) > 0
+		a.mayQuarantine = a.mayQuarantine || l.mayBeRemoved
 	}
 
 	// Without a tombstone in Expunged, nothing tells a merge that a duplicate was deleted.
@@ -267,7 +282,7 @@ func (h *history) auditScenario() {
 	all := h.list(h.active)
 	h.logf("the user has %v", all)
 	h.outcomes = append(h.outcomes, fmt.Sprint(slices.DeleteFunc(slices.Clone(all), func(m listedMessage) bool { return !m.isVisible() })))
-	h.maySuspend = false
+	h.maySuspend, h.mayQuarantine, h.hasExpiry, h.hasDamage = false, false, false, false
 	h.checkCopies()
 
 	for n, l := range h.letters {

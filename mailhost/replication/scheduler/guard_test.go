@@ -1,0 +1,313 @@
+package scheduler
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/doveadm/mailbox"
+	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/replication"
+)
+
+const day = 24 * time.Hour
+
+func (p seededPair) writeTo(folder string) {
+	p.servers[p.active].act(action{kind: writes, target: folder, letter: p.addLetter()})
+}
+
+// oldestInWork selects the first message in the active server's Work folder.
+func (p seededPair) oldestInWork() listedMessage { return p.listFolders(p.active, "Work")[0] }
+
+// killSyncAtFolder runs rounds until a sync is killed at the named folder.
+func (p seededPair) killSyncAtFolder(folder string) {
+	previous, isKilled := p.world.beforeFolder, false
+	p.world.beforeFolder = func(name string) {
+		if name == folder {
+			p.killService()
+			p.world.foldersLeft, isKilled = 0, true
+		}
+	}
+	for n := 0; n < 5 && !isKilled; n++ {
+		p.runRound()
+	}
+	p.world.beforeFolder = previous
+
+	if !isKilled {
+		p.t.Fatalf("no sync has reached %s", folder)
+	}
+}
+
+// outlastRetention runs rounds until every kind of retained mail has expired.
+func (p seededPair) outlastRetention() (r Result) {
+	for _, days := range []time.Duration{0, 1, 8, 31} {
+		time.Sleep(days * day)
+		r = p.runRounds()
+	}
+	return r
+}
+
+func (p seededPair) expectNoAlarm(r Result) {
+	p.t.Helper()
+	if len(r.Failed)+len(r.Quarantined) > 0 {
+		p.t.Errorf("failed: %v, quarantined: %v", r.Failed, r.Quarantined)
+	}
+}
+
+// interceptedServers lets a test answer some commands in place of the model.
+type interceptedServers struct {
+	*history
+	intercept func(side, doveadm.Command) (out string, err error) // returns zero values to pass the command on
+}
+
+func (i interceptedServers) Execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
+	if out, err := i.intercept(s, c); out != "" || err != nil {
+		return []byte(out), err
+	}
+	return i.history.Execute(ctx, s, c)
+}
+
+// interceptCommands applies until the service is restarted.
+func (p seededPair) interceptCommands(f func(side, doveadm.Command) (string, error)) {
+	p.service.site.Servers = interceptedServers{history: p.history, intercept: f}
+}
+
+// limitQuota gives the user a quota of two messages.
+func (p seededPair) limitQuota() {
+	p.service.site.HasQuotaPlugin = true
+	p.interceptCommands(func(_ side, c doveadm.Command) (string, error) {
+		switch {
+		case c.Name == "quota get":
+			return `[{"type":"STORAGE","limit":"2"}]`, nil
+		case c.Name == "acl get" && slices.Contains(c.Args, "Work"):
+			return `[{"id":"user=ben","rights":"expunge"}]`, nil
+		case c.Name == "acl get":
+			return `[]`, nil
+		}
+		return "", nil
+	})
+}
+
+// fillDisk makes every sync fail because the passive server's disk is full.
+func (p seededPair) fillDisk() {
+	p.interceptCommands(func(s side, c doveadm.Command) (string, error) {
+		switch {
+		case c.Name == "sync":
+			return "", doveadmFailure("internal error")
+		case c.IsHook && c.Args[0] == "disks" && s != p.active:
+			return `[{"MountPoint":"/srv"}]`, nil
+		}
+		return "", nil
+	})
+}
+
+// saveMailAfterRollback has the active server reuse UIDs and then fail. The loss
+// rules take the mail that it stored for deleted mail, and archive it.
+func (p seededPair) saveMailAfterRollback() {
+	p.servers[local].takeSnapshot()
+	p.writeTo("Work")
+	p.writeTo("Work")
+	p.runRounds()
+	p.servers[local].restoreSnapshot()
+	p.writeTo("Work")
+	p.runRounds()
+	p.activate()
+	p.servers[peer].logIn()
+}
+
+// loseSourceOfReseed leaves the mail in nothing but an archive.
+func (p seededPair) loseSourceOfReseed() {
+	p.servers[peer].loseFile(p.oldestInWork())
+	p.letters[0].fate = open
+	p.killSyncAtFolder("INBOX")
+	p.servers[local].loseVolume()
+	p.activate()
+	p.writeTo("Sent")
+}
+
+// loseRecoveredMail has the active server lose its volume between a recovery and
+// the next push.
+func (p seededPair) loseRecoveredMail() {
+	p.loseFiles(2)
+	p.runRounds()
+	p.enqueueRequest(replication.RecoverMissing)
+	p.killSyncAtFolder("INBOX")
+	p.servers[local].loseVolume()
+}
+
+func TestGuardKeepsMisjudgedMail(t *testing.T) {
+	for name, happen := range map[string]func(seededPair){
+		"expunge on the former server": func(p seededPair) {
+			p.activate()
+			p.runRounds()
+			p.mustChange(local, mailbox.Client.Expunge, mailbox.InFolders("Work").All())
+		},
+		"half of a doveadm move": func(p seededPair) {
+			p.writeTo("Sent")
+			p.runRounds()
+			p.activate()
+			p.runRounds()
+			p.mustExecute(peer, doveadm.Command{Name: "move", Args: []string{"Work", "mailbox", "Sent"}})
+			p.killSyncAtFolder("Work")
+			p.activate()
+		},
+		"mail saved after a rollback": seededPair.saveMailAfterRollback,
+		"mail saved after a rollback, and an unreadable file": func(p seededPair) {
+			p.saveMailAfterRollback()
+			p.interceptCommands(func(_ side, c doveadm.Command) (string, error) {
+				isUnreadable := func(uids string) bool { return strings.Count(uids, ",") > 10 }
+				if strings.HasSuffix(c.Name, " copy") && slices.ContainsFunc(c.Args, isUnreadable) {
+					return "", doveadmFailure("permission denied")
+				}
+				return "", nil
+			})
+		},
+		"a reseed loses its source": seededPair.loseSourceOfReseed,
+		"a reseed loses its source and the driver's state": func(p seededPair) {
+			p.loseSourceOfReseed()
+			p.files.Clear()
+		},
+		"failover after a loss during a push": func(p seededPair) {
+			p.writeTo("Work")
+			p.world.beforeFolder = func(string) {
+				p.world.beforeFolder = func(string) {}
+				p.loseFiles(30)
+			}
+			p.runRounds()
+			p.activate()
+			p.servers[peer].logIn()
+		},
+		"recovered mail is lost before it's replicated": seededPair.loseRecoveredMail,
+		"recovered mail and the driver's state are lost": func(p seededPair) {
+			p.loseRecoveredMail()
+			p.files.Clear()
+			p.restartService()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testSeededPair(t, 40, func(p seededPair) {
+				p.useFingerprints()
+				p.runRounds()
+				happen(p)
+				p.outlastRetention()
+				for range 2 { // the reseed that ends a suspension can quarantine more mail
+					p.runRequest(replication.RecoverMissing)
+				}
+
+				all := p.list(p.active)
+				for n, l := range p.letters {
+					if l.fate == kept && countVisible(all, n) == 0 {
+						p.t.Fatalf("#%d is missing", n)
+					}
+				}
+				p.expectNoAlarm(p.runRounds())
+				p.expect(local, heldPrefix+"*", 0)
+				p.expect(peer, heldPrefix+"*", 0)
+			})
+		})
+	}
+}
+
+// The quota trims the tombstones of these deletions early, if there are any.
+func TestGuardAcceptsDeletionsWithoutLastingTombstones(t *testing.T) {
+	deleteOldest := func(p seededPair) {
+		p.servers[local].act(action{kind: deletes, folder: "Work", uid: p.oldestInWork().UID})
+	}
+	for name, c := range map[string]struct {
+		letters  int
+		isShared bool
+		remove   func(seededPair)
+	}{
+		"user":      {letters: 810, remove: deleteOldest}, // enough to postpone tidying
+		"admin":     {letters: 20, remove: func(p seededPair) { p.expungeOldest(local, "Work") }},
+		"colleague": {letters: 20, isShared: true, remove: func(p seededPair) { p.loseFiles(1) }},
+		"user, and the admin empties Expunged": {letters: 20, remove: func(p seededPair) {
+			deleteOldest(p)
+			p.mustChange(local, mailbox.Client.Expunge, mailbox.InFolders("Expunged").All())
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testSeededPair(t, c.letters, func(p seededPair) {
+				p.limitQuota()
+				p.service.site.HasShared, p.service.site.HasACLPlugin = c.isShared, c.isShared
+				for range 4 {
+					c.remove(p)
+					p.runRound()
+				}
+
+				p.expectNoAlarm(p.outlastRetention())
+				p.expect(local, removedPattern, 0)
+				p.expect(peer, removedPattern, 0)
+			})
+		})
+	}
+}
+
+func TestGuardAuditsMailBeforeTrimmingIt(t *testing.T) {
+	testSeededPair(t, 20, func(p seededPair) {
+		p.limitQuota()
+		passive := p.servers[peer].(*modelServer)
+		for range 5 {
+			passive.store(dovecot.RemovedFolder, passive.newMessage(p.addLetter(), mail.Stamp{}))
+		}
+		p.writeTo("Work")
+
+		p.runRounds()
+		p.expect(peer, quarantinePrefix+"*", 5)
+	})
+}
+
+func TestExpiryKeepsTheTombstonesOfUnreplicatedDeletions(t *testing.T) {
+	testSeededPair(t, 40, func(p seededPair) {
+		p.mustChange(local, mailbox.Client.Expunge, mailbox.InFolders("Work").All())
+		time.Sleep(8 * day) // the passive server is down
+		p.fillDisk()
+		p.runRounds()
+		p.restartService()
+
+		p.expectNoAlarm(p.runRounds())
+		p.expect(peer, "Work", 0)
+	})
+}
+
+func TestMailExpiresOnAFullDiskUnlessItIsUnaccountedFor(t *testing.T) {
+	testSeededPair(t, 20, func(p seededPair) {
+		p.expungeOldest(local, "Work")
+		p.loseFiles(1)
+		p.runRounds()
+		p.expect(peer, removedPattern, 1)
+		passive := p.servers[peer].(*modelServer)
+		for range 200 {
+			passive.store(dovecot.RemovedFolder, passive.newMessage(p.addLetter(), mail.Stamp{}))
+		}
+		p.runRounds()
+
+		p.fillDisk()
+		p.writeTo("Work")
+		time.Sleep(8 * day)
+		r := p.runRound()
+
+		p.expect(local, removedPattern, 0)
+		p.expect(peer, removedPattern, 0)
+		p.expect(peer, quarantinePrefix+"*", 201)
+		if len(r.Failed) != 1 || !strings.Contains(r.Failed[0].Err.Error(), "keeps 0.2 MB in quarantine") {
+			p.t.Errorf("want the size of the quarantined mail, got %v", r.Failed)
+		}
+	})
+}
+
+func TestHeldMailMakesRoomForAReseed(t *testing.T) {
+	testSeededPair(t, 20, func(p seededPair) {
+		p.servers[peer].loseFile(p.oldestInWork())
+		p.killSyncAtFolder("INBOX")
+		p.expect(peer, heldPrefix+"*", 19)
+
+		p.fillDisk()
+		p.runRound()
+		p.expect(peer, heldPrefix+"*", 0)
+	})
+}
