@@ -35,8 +35,8 @@ type pluginAdditions struct {
 	// "imapsieve_mailbox4". Dovecot stops reading rules at the first one
 	// without a name, so we blank this one's. Otherwise our rules could fill a
 	// gap in the numbering and activate later ones.
-	EndOfRules     string
-	IndexExclusion string // name of an unused fts_autoindex_exclude setting for RemovedFolder, or empty
+	EndOfRules      string
+	IndexExclusions []string // names of two unused fts_autoindex_exclude settings for the hidden folders, or empty
 }
 
 // quotaRule names the settings, such as "quota_rule2", that exempt Expunged and
@@ -77,12 +77,12 @@ func (a *configAdditions) exemptFromAntispam() {
 	}
 }
 
-// exemptFromIndexing keeps RemovedFolder out of the search index. The indexer
-// doesn't know that namespace, and would log errors. The template only uses
-// IndexExclusion if it defines the namespace.
+// exemptFromIndexing keeps RemovedFolder and the mail held during a reseed out
+// of the search index. The indexer doesn't know that namespace, and would log
+// errors. The template only uses IndexExclusions if it defines the namespace.
 func (a *configAdditions) exemptFromIndexing() {
 	if a.site.getFor("doveadm", "plugin/fts_autoindex") != "" {
-		a.IndexExclusion = a.site.findUnusedNames("doveadm", "fts_autoindex_exclude", 1 /* count */)[0]
+		a.IndexExclusions = a.site.findUnusedNames("doveadm", "fts_autoindex_exclude", 2 /* count */)
 	}
 }
 
