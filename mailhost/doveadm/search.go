@@ -6,29 +6,44 @@ import (
 	"strings"
 )
 
-// This file implements Command.FindsPrefix, which checks whether any value in a
-// command's output starts with a given prefix. It's used to search message
-// headers. Users control the size of those, so we search doveadm's output as it
-// streams in rather than buffering it.
+// This file implements Command.FindsPrefix and Command.FindsText, which
+// mailbox.Client.HasStamp uses on mail headers. Users control the size of those,
+// so we search doveadm's output as it streams in rather than buffering it.
 
 // findPrefix runs a command that has FindsPrefix set.
 func (s Server) findPrefix(ctx context.Context, c Command) *Outcome {
-	// If s came from PreferConnections, use Dovecot's doveadm server. It
-	// terminates each value with a tab and escapes any tabs inside it, so a tab
-	// always marks the start of the next value.
+	// Dovecot's doveadm server terminates each value with a tab and escapes any
+	// tabs inside it, so a tab always marks the start of the next value. The
+	// doveadm program prints each row as {"A":"NUMBER","B":"TEXT"}. Quotes
+	// inside values are escaped, so a value can't forge another row.
+	_, column, _ := strings.Cut(c.Columns, " ")
+	return s.search(ctx, c, "\t"+c.FindsPrefix, `","`+column+`":"`+c.FindsPrefix)
+}
+
+// findText runs a command that has FindsText set.
+func (s Server) findText(ctx context.Context, c Command) *Outcome {
+	o := s.search(ctx, c, c.FindsText, c.FindsText)
+	if o.Output != nil {
+		o.Output = []byte(c.FindsText)
+	}
+	return o
+}
+
+// search runs c and looks for a text in its output: fromServer if it runs on
+// Dovecot's doveadm server, and otherwise fromProgram. The Outcome's Output is
+// the searcher's number.
+func (s Server) search(ctx context.Context, c Command, fromServer, fromProgram string) *Outcome {
+	// Use the doveadm server if s came from PreferConnections. tryExecute
+	// returns nil if it can't connect.
 	if s.pool != nil && s.pool.isPreferred {
-		values := &searcher{wanted: []byte("\t" + c.FindsPrefix)}
+		values := &searcher{wanted: []byte(fromServer)}
 		c.outputWriter = values
 		if o := s.pool.tryExecute(ctx, c); o != nil {
 			return values.setOutput(o)
 		}
 	}
 
-	// Otherwise, or if tryExecute returned nil because it couldn't connect, run
-	// the doveadm program, which prints each row as {"A":"NUMBER","B":"TEXT"}.
-	// Quotes inside values are escaped, so a value can't forge another row.
-	_, column, _ := strings.Cut(c.Columns, " ")
-	rows := &searcher{wanted: []byte(`","` + column + `":"` + c.FindsPrefix)}
+	rows := &searcher{wanted: []byte(fromProgram)}
 	c.outputWriter = rows
 	return rows.setOutput(s.runProcess(ctx, c))
 }

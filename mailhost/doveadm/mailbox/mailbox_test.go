@@ -3,9 +3,12 @@ package mailbox
 import (
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 
+	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/userfiles"
 )
@@ -46,6 +49,33 @@ func TestFailedFetchReturnsNoRows(t *testing.T) {
 	got, err := Fetch[struct{ UID Number }](t.Context(), newClient(`[{"uid":"1"}]`, errBroken), "uid", InFolders("*"), LongListing)
 	if got != nil || !errors.Is(err, errBroken) {
 		t.Errorf("got %+v and %v", got, err)
+	}
+}
+
+// doveadm fails if any folder is unreadable, but still prints the others' mail.
+func TestStampIsFoundDespiteAnUnreadableFolder(t *testing.T) {
+	const program = `#!/bin/sh
+case "$*" in
+*hdr.x-mailraft-id*) echo '[{"uid":"7","hdr.x-mailraft-id":"'$ID'; activation=1"}]' ;;
+*'uid 7'*) echo "hdr: $HEADER" ;;
+esac
+exit 75`
+	dir, id := t.TempDir(), mail.NewID(1, 1, 1)
+	if err := os.WriteFile(filepath.Join(dir, "doveadm"), []byte(program), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir)
+	t.Setenv("ID", id.String())
+
+	c := Client{User: "ann", Server: doveadm.Server{}.Execute}
+	for header, want := range map[string]bool{
+		"X-Mailraft-Id: " + id.String() + "; activation=1": true,
+		"Subject: only another folder's UID 7 has a file":  false,
+	} {
+		t.Setenv("HEADER", header)
+		if got, err := c.HasStamp(t.Context(), InFolders("*"), id); got != want || err == nil {
+			t.Errorf("%s: got %t and %v", header, got, err)
+		}
 	}
 }
 

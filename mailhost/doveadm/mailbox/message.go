@@ -101,18 +101,17 @@ func (c Client) HasStamp(ctx context.Context, q Query, id mail.ID) (bool, error)
 	// A stamp looks like "QUEUE-ID; activation=3". With FindsPrefix, uid is
 	// empty unless some message's value starts with the prefix, so only its
 	// first stamp can match.
-	uid, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.commandArgs(fields), Columns: fields, FindsPrefix: id.String() + ";"})
+	stamp := id.String() + ";"
+	uid, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.commandArgs(fields), Columns: fields, FindsPrefix: stamp})
 	if len(uid) == 0 {
 		return false, err
 	}
 
 	// The stamp may have come from Dovecot's cache, which outlives a lost file.
-	// The whole header never does.
-	open := doveadm.Command{Name: "fetch", Args: q.WithUIDs(string(uid)).commandArgs("hdr"), DropsOutput: true, IsFrequent: true}
-	if _, err := c.execute(ctx, open); err != nil {
-		return false, err
-	}
-	return true, err
+	// The whole header never does. Go by the output, because an error may only
+	// concern another of q's folders.
+	found, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.WithUIDs(string(uid)).commandArgs("hdr"), FindsText: stamp})
+	return len(found) > 0, err
 }
 
 // OpenMessages makes Dovecot open the file of each message that matches q, so
