@@ -32,7 +32,7 @@ func TestDovecotPluginsMustMatchAtSetup(t *testing.T) {
 			t.Errorf("protocol %s: want a refusal with %q, got %v:\n%s", protocol, want, err, out)
 		}
 	}
-	startForSelfTest(t, "", compressIn("imap")+compressIn("doveadm"), "").mustSetUp()
+	startForSelfTest(t, "", compressIn("imap")+compressIn("pop3")+compressIn("doveadm"), "").mustSetUp()
 }
 
 // This test follows "Rebuild unreadable replicas" in docs/install/plugins.md.
@@ -47,7 +47,7 @@ func TestDovecotPluginsThatStopMatchingStopReplication(t *testing.T) {
 			s.a.insertSettings(compressIn("imap"))
 			s.awaitMismatch("active")
 			s.appendIncompressible("while stopped")
-			s.a.insertSettings(compressIn("doveadm"))
+			s.a.insertSettings(compressIn("pop3") + compressIn("doveadm"))
 			s.b.insertSettings(compressIn("imap"))
 			s.a.doveadm("", "reload")
 			s.awaitMismatch("passive")
@@ -55,7 +55,7 @@ func TestDovecotPluginsThatStopMatchingStopReplication(t *testing.T) {
 				t.Errorf("mail was replicated in spite of the mismatch:\n%s", found)
 			}
 
-			s.b.insertSettings(compressIn("doveadm"))
+			s.b.insertSettings(compressIn("pop3") + compressIn("doveadm"))
 			s.b.doveadm("", "reload")
 			s.awaitReplication("replication resumes", 0, hasOnlyTheAlias)
 			want := s.a.readBobsMail()

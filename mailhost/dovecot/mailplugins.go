@@ -29,8 +29,10 @@ var storagePlugins = []string{"zlib", "mail_compress", "mail_crypt"}
 // disagree about a storage plugin.
 func (all settings) checkStoragePlugins() error {
 	pairs := [][2]string{{"imap", "doveadm"}, {"pop3", "doveadm"}, {"lmtp", "doveadm"}, {"lda", "doveadm"}}
-	if all.serves("imap") {
-		pairs = append(pairs, [2]string{"doveadm", "imap"})
+	for _, reader := range []string{"imap", "pop3"} {
+		if all.serves(reader) {
+			pairs = append(pairs, [2]string{"doveadm", reader})
+		}
 	}
 
 	for _, plugin := range storagePlugins {

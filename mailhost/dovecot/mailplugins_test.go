@@ -57,6 +57,12 @@ func TestStoragePluginsMustMatch(t *testing.T) {
 			t.Errorf("%s: got %v, want %q", lines, err, want)
 		}
 	}
+
+	// Replication would also compress the mail that LMTP had stored as it was.
+	err := parseLines("protocols = imap pop3; protocol !pop3 {; mail_plugins = zlib; }").checkStoragePlugins()
+	if err == nil || !strings.HasPrefix(err.Error(), "doveadm loads the zlib plugin but pop3") {
+		t.Errorf("POP3 is enabled and lacks the plugin: got %v", err)
+	}
 }
 
 func TestPluginMonitorRunsDoveconfOnlyAfterAChange(t *testing.T) {
