@@ -64,7 +64,7 @@ func planMailboxHost(base *plan, req api.HostRequest) error {
 	}
 
 	var others []string // hosts of the other copies, to suggest if the name is misspelled
-	found := false
+	var found, hasActive bool
 	for d := range p.view.Databases() {
 		for _, c := range d.Copies {
 			if !isOnHost(c, p.host) {
@@ -73,7 +73,7 @@ func planMailboxHost(base *plan, req api.HostRequest) error {
 				}
 				continue
 			}
-			found = true
+			found, hasActive = true, hasActive || c.Name == d.Active
 			p.planCopy(d, c)
 		}
 	}
@@ -83,6 +83,11 @@ func planMailboxHost(base *plan, req api.HostRequest) error {
 		return api.NotFoundf(
 			"no database has a copy on %s; known hosts: %s",
 			p.host, strings.Join(slices.Compact(others), ", "))
+	}
+
+	// A later move, such as for a reboot, hides the failover that preceded it.
+	if p.op == ops.Return && len(p.items) == 0 && !hasActive {
+		p.warnf("%s has no active copy, and no move to undo; to move users there: mailraft database activate DATABASE --copy COPY", p.host)
 	}
 	return nil
 }

@@ -279,6 +279,25 @@ func TestBackToUndoesAFailover(t *testing.T) {
 	})
 }
 
+func TestBackToWarnsIfUsersStayAway(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		s.failOver()
+		s.boot("a")
+		s.shutDown("b")
+		s.expectActive("a")
+		s.boot("b")
+		s.hostOp("b", ops.Failback)
+		s.expectActive("b")
+
+		for host, wantWarning := range map[string]bool{"127.0.0.1": true, "127.0.0.2": false} {
+			text := s.send(http.MethodPost, "/v1/mailbox-hosts/"+host+"/return", api.HostRequest{}).Body.String()
+			if strings.Contains(text, "no move to undo") != wantWarning {
+				s.t.Errorf("back to %s: %s", host, text)
+			}
+		}
+	})
+}
+
 func TestHealthyPairSwitchesOverWithoutWarnings(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		reply := s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "b"})
