@@ -42,6 +42,10 @@ func TestHealthEvaluation(t *testing.T) {
 		}, "critical"},
 		{"a next hop takes no mail", func() { b.Member.Unusable[0].Queue = "relay/mx:example.org" }, "degraded"},
 		{"not for long", func() { b.Member.Unusable[0].Since++ }, "healthy"},
+		{"a milter is reachable, but defers every message", func() {
+			b.Member.Milters = []api.Milter{{Name: "spam", WhenAway: "tempfail", Away: true}}
+		}, "degraded"},
+		{"it gives a verdict", func() { b.Member.Milters[0].Away = false }, "healthy"},
 		{"redundancy off", func() {
 			b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"shadow-redundancy-enabled": "false"}})
 		}, "degraded"},

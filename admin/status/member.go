@@ -92,6 +92,11 @@ func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 	// A milter is "away" while it's unreachable or failing, and WhenAway is its
 	// failure policy.
 	for _, milter := range m.Milters {
+		// If it's unreachable, tempfail makes the member refuse mail, which
+		// evaluateAcceptance reports. If it only fails messages, there's no Refusal.
+		if milter.WhenAway == "tempfail" && info.Refusal != nil {
+			continue
+		}
 		if effect := milterEffects[milter.WhenAway]; milter.Away && effect != "" {
 			e.add(problem{
 				key: m.Name + ": milter " + milter.Name + " is not responding",
@@ -115,9 +120,9 @@ func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 }
 
 // milterEffects describes what happens to mail while a milter (mail filter) is
-// unavailable, for each failure policy. The tempfail policy is omitted because
-// it makes the member defer all mail, which evaluateAcceptance reports.
+// unavailable, for each failure policy.
 var milterEffects = map[string]string{
+	"tempfail":   "mail is being deferred",
 	"accept":     "mail is being accepted without it",
 	"quarantine": "mail is being quarantined",
 }
