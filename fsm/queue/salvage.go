@@ -92,6 +92,7 @@ func addSalvagedRecipients(t *tables.Tx, m *tables.Message, recipients []tables.
 	m.Recipients = recipients
 	for i := range m.Recipients {
 		m.Recipients[i].NextAttempt = t.Now()
+		m.Recipients[i].KeepsDatabase = false // this cluster may not have the database of a redirect
 		rerouteRecipient(t, m, i)
 	}
 }
