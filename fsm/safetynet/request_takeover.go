@@ -152,7 +152,7 @@ func subtractInterval(gaps []tables.RequestGap, from, to mail.Time) (remaining [
 // SentThrough returns the time of the earliest delivery that automatic requests
 // haven't resubmitted to d's active copy, or the current time if there is none.
 // The active copy can't be considered complete beyond that time. A request that
-// has ended only counts for as long as the status warns about it.
+// has ended only counts until it's dismissed or deleted.
 func SentThrough(t *tables.Tx, d tables.Database) mail.Time {
 	through := t.Now()
 	for _, r := range unsentRequests(t.Tables, d.Name) {
