@@ -146,6 +146,24 @@ func TestOldReportDoesNotUndoRevert(t *testing.T) {
 	n.wantResentTo("A", "anna@example.test")
 }
 
+// A run that failed entirely hasn't looked at the copy, so it can't show that
+// damage is gone, even with a time that the cluster hasn't seen yet.
+func TestFailedRunDoesNotUndoDamage(t *testing.T) {
+	n := newDefaultPair(t)
+	n.delivered("A", "10:30", "m1", "m2", "anna@example.test")
+	n.at("16:00")
+	n.run("database report DB1 b=-1m")
+	report := command.DatabaseChange{Op: ops.Report, Name: "DB1", Copies: []tables.Copy{{Name: "b"}}, Failures: 1}
+	report.Failed = []tables.FailedMailbox{{Mailbox: tables.AllMailboxes, Error: "cannot connect"}}
+	report.Run = tables.RunState{Prepares: true, Damage: tables.Emptied}
+	n.must(command.KindDatabase, report)
+	report.Run.Damage, report.Copies[0].DataThrough = tables.Undamaged, n.now
+	n.must(command.KindDatabase, report)
+
+	n.run("activate DB1 b")
+	n.wantResentTo("A", "anna@example.test")
+}
+
 // A live copy that went down first, and came back after the active copy died,
 // has had no chance to receive the mail delivered in between.
 func TestLiveCopyCannotCatchUpFromDeadCopy(t *testing.T) {

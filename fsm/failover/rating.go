@@ -35,7 +35,7 @@ type Grade int
 const (
 	Ready    Grade = iota // users wouldn't lose anything by moving
 	Impaired              // degraded, but better than a dead server
-	Unusable              // down, or possibly missing mail too old to resubmit from the Safety Net
+	Unusable              // down, or possibly empty
 )
 
 // Problem is something wrong with a passive copy or its server.

@@ -91,12 +91,15 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 
 		r := e.ReplicationOf(entry.Name)
 		isManual := c.Run == tables.RunState{}
+		hasRunFailed := len(c.Failed) > 0 && c.Failed[0].Mailbox == tables.AllMailboxes
 		switch {
 		case c.Run.Damage != tables.Undamaged:
 			target.DataThrough, r.Exceptions, r.IsDamaged = 0, nil, true
+		case r.IsDamaged && hasRunFailed: // it hasn't looked at the copy
+			entry.DataThrough = 0
 		case entry.DataThrough > r.LastRunStart || isManual && entry.DataThrough != 0:
 			r.LastRunStart, r.IsDamaged = entry.DataThrough, false
-		case r.IsDamaged: // a failed run repeats the last time, which predates the damage
+		case r.IsDamaged: // a repeated time predates the damage
 			entry.DataThrough = 0
 		}
 
