@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/member/config"
 )
@@ -38,5 +39,24 @@ func TestAlertsNeedNoQuorum(t *testing.T) {
 	text, err := os.ReadFile(files[0])
 	if err != nil || !strings.Contains(string(text), "Cluster test is critical: 1 of 2 voters up") || !strings.Contains(string(text), "which cannot reach m2.") {
 		t.Errorf("%v\n%s", err, text)
+	}
+}
+
+func TestAlertsAreForwardedUntilAMemberSendsThem(t *testing.T) {
+	sent := filepath.Join(t.TempDir(), "sent")
+	h := newTestBoundary(t, 3, func(c *config.Config) {
+		c.AlertCommand = `test "$MAILRAFT_SUBJECT" = works && grep forwarded >>` + sent
+	})
+	m := h.members[0]
+	h.until("the members are connected", func() bool { return len(m.connectedPeers()) == 2 })
+
+	if m.forwardAlert(h.ctx, &api.AlertMessage{Subject: "fails", Text: "forwarded\n"}) {
+		t.Error("an alert counts as sent although every member's command failed")
+	}
+	if !m.forwardAlert(h.ctx, &api.AlertMessage{Subject: "works", Text: "forwarded\n"}) {
+		t.Error("the alert was not sent")
+	}
+	if text, err := os.ReadFile(sent); err != nil || string(text) != "forwarded\n" {
+		t.Errorf("the commands received %q, %v; want the alert once", text, err)
 	}
 }
