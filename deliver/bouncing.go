@@ -92,8 +92,8 @@ func (d *Deliverer) recordBounces(j *Job, results []RecipientResult, now mail.Ti
 			d.bounces[name] = h
 		}
 		h.Reply = mail.CleanText(res.Reply.String(), maxReplyText)
-		h.bounces = slices.DeleteFunc(h.bounces, func(b rejection) bool { return b.sender == j.ReversePath && b.recipient == r.Address })
-		h.bounces = append(h.bounces, rejection{at: now, sender: j.ReversePath, recipient: r.Address})
+		h.bounces = slices.DeleteFunc(h.bounces, func(b rejection) bool { return b.sender == j.ReversePath && b.recipient == r.Mailbox() })
+		h.bounces = append(h.bounces, rejection{at: now, sender: j.ReversePath, recipient: r.Mailbox()})
 		h.bounces = h.bounces[max(0, len(h.bounces)-maxRunLength):]
 		return // count each message once, however many recipients it has
 	}

@@ -42,7 +42,7 @@ func TestBounceRuns(t *testing.T) {
 					})
 					w.add("DB1", 1, func(j *Job) {
 						j.ReversePath = fmt.Sprintf("s%d@client.test", i%c.senders)
-						j.Recipients[0].Address = fmt.Sprintf("r%d@example.test", i%c.recipients)
+						j.Recipients[0].Address = fmt.Sprintf("r%d+%d@example.test", i%c.recipients, i)
 					})
 					advance(c.interval)
 				}

@@ -109,6 +109,17 @@ type Recipient struct {
 	DeliveredBefore bool
 }
 
+// Mailbox returns r.Address without any "+detail", which it still has unless the
+// directory lists the mailbox. The server may not treat the two alike, so the
+// result is only suitable for counting, and must never be delivered to.
+func (r *Recipient) Mailbox() string {
+	plus, at := strings.IndexByte(r.Address, '+'), strings.LastIndexByte(r.Address, '@')
+	if plus <= 0 || plus > at {
+		return r.Address
+	}
+	return r.Address[:plus] + r.Address[at:]
+}
+
 // PendingDSN is a success, delay or group expansion that the sender hasn't been
 // notified of yet. Failures are bounced as part of the delivery instead.
 //

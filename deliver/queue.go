@@ -38,8 +38,8 @@ type Limits struct {
 
 	// Recheck is set if Parked destinations may have capacity again.
 	Recheck bool
-	// Mailboxes holds the number of running deliveries per address in our
-	// mailbox databases. Due adds the jobs it returns to these counts, and
+	// Mailboxes holds the number of running deliveries per Recipient.Mailbox
+	// in our databases. Due adds the jobs it returns to these counts, and
 	// omits recipients whose mailbox has reached MaxMailboxConcurrency.
 	Mailboxes map[string]int
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -159,7 +160,7 @@ func randomRun(t *testing.T, rng *rand.Rand) {
 // A problem affects some or all of the mail for one destination.
 type problem struct {
 	key         string
-	wholeServer bool // otherwise, only transactions that include slowMailbox
+	wholeServer bool // otherwise, only transactions that include slowMailbox or its subaddresses
 	maxMessages int
 	deliver     func(context.Context, *Attempt) []RecipientResult
 }
@@ -224,7 +225,7 @@ func (p problem) run(t *testing.T, rng *rand.Rand) {
 	w.limitsMailboxes = true
 	w.deliver = func(ctx context.Context, a *Attempt) []RecipientResult {
 		time.Sleep(time.Duration(10+connections.Add(1)*7%10) * time.Millisecond)
-		isAffected := p.wholeServer || slices.ContainsFunc(a.Recipients, func(r Recipient) bool { return r.Address == slowMailbox })
+		isAffected := p.wholeServer || slices.ContainsFunc(a.Recipients, func(r Recipient) bool { return strings.HasPrefix(r.Address, "slow") })
 		switch {
 		case !started.Load() || string(a.Destination.Key) != p.key:
 		case isAffected:
@@ -254,9 +255,13 @@ func (p problem) run(t *testing.T, rng *rand.Rand) {
 	started.Store(true)
 	messages, size, limit := 1+rng.IntN(p.maxMessages), pick(1, 7, 100, 250), pick(0, 0, 0, 5)
 	position, expired := rng.IntN(size), pick(0, 3)
+	usesSubaddresses := rng.IntN(2) == 0
 	for n := range messages {
 		w.addToUsers(p.key, size, func(j *Job) {
 			j.Recipients[position].Address, j.MaxRecipients = slowMailbox, limit
+			if usesSubaddresses {
+				j.Recipients[position].Address = strings.Replace(slowMailbox, "@", fmt.Sprintf("+%d@", n), 1)
+			}
 			if n < expired {
 				j.Expires = now()
 			}

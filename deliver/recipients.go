@@ -23,7 +23,7 @@ func (d *Deliverer) allowedRecipients(j *Job, c class) int {
 	pool := d.poolFor(j.Destination)
 	if n > 1 && j.Destination.Database != "" && pool.running[slow] >= MaxMailboxConcurrency {
 		_, mayBeLocked := d.mailboxLoad()
-		if slices.ContainsFunc(j.Recipients[:n], func(r Recipient) bool { return mayBeLocked[r.Address] }) {
+		if slices.ContainsFunc(j.Recipients[:n], func(r Recipient) bool { return mayBeLocked[r.Mailbox()] }) {
 			n = 1
 		}
 	}
@@ -88,13 +88,22 @@ func (d *Deliverer) mailboxLoad() (running map[string]int, mayBeLocked map[strin
 			continue
 		}
 		isStalled := time.Since(f.startedLocalClock) > stallThreshold
+		subaddressed := map[string]bool{}
 		for _, r := range f.job.Recipients {
-			running[r.Address]++
+			mailbox := r.Mailbox()
+			if subaddressed[mailbox] {
+				continue // many subaddresses in one delivery mustn't make their mailbox busy
+			}
+			if mailbox != r.Address {
+				subaddressed[mailbox] = true
+			}
+
+			running[mailbox]++
 			switch {
 			case isStalled && len(f.job.Recipients) > 1:
-				stalled[r.Address]++
+				stalled[mailbox]++
 			case isStalled && !f.circuit.responsive:
-				running[r.Address] += MaxMailboxConcurrency // make it busy, so that the next probe is for another mailbox
+				running[mailbox] += MaxMailboxConcurrency // make it busy, so that the next probe is for another mailbox
 			}
 		}
 	}
@@ -113,6 +122,6 @@ func (d *Deliverer) mailboxLoad() (running map[string]int, mayBeLocked map[strin
 func (d *Deliverer) hasBusyMailbox(j *Job) bool {
 	running, mayBeLocked := d.mailboxLoad()
 	return j.Destination.Database != "" && slices.ContainsFunc(j.Recipients, func(r Recipient) bool {
-		return running[r.Address] >= MaxMailboxConcurrency || mayBeLocked[r.Address]
+		return running[r.Mailbox()] >= MaxMailboxConcurrency || mayBeLocked[r.Mailbox()]
 	})
 }

@@ -161,10 +161,10 @@ func (w *world) claimMailboxes(j *Job, l Limits) bool {
 	if !w.limitsMailboxes || j.Destination.Database == "" {
 		return true
 	}
-	isBusy := func(r Recipient) bool { return l.Mailboxes[r.Address] >= MaxMailboxConcurrency }
+	isBusy := func(r Recipient) bool { return l.Mailboxes[r.Mailbox()] >= MaxMailboxConcurrency }
 	j.Recipients = slices.DeleteFunc(slices.Clone(j.Recipients), isBusy)
 	for _, r := range j.Recipients[:min(len(j.Recipients), j.TransactionSize())] {
-		l.Mailboxes[r.Address]++
+		l.Mailboxes[r.Mailbox()]++
 	}
 	return len(j.Recipients) > 0
 }

@@ -92,7 +92,7 @@ func (b *scheduleBench) limits(domainRoom int, recheck bool) deliver.Limits {
 	}
 	for _, j := range b.running {
 		for _, r := range j.Recipients {
-			limits.Mailboxes[r.Address]++
+			limits.Mailboxes[r.Mailbox()]++
 		}
 	}
 	return limits
@@ -232,6 +232,19 @@ func TestSlowMailboxDelaysOnlyItsOwnMail(t *testing.T) {
 	}
 	if n := len(b.schedule.backlogs); n > 0 {
 		t.Errorf("%d destinations are remembered without mail", n)
+	}
+}
+
+func TestSubaddressesShareTheirMailboxLimit(t *testing.T) {
+	b := newScheduleBench(t)
+	for i := range 3 * deliver.MaxMailboxConcurrency {
+		b.accept(fmt.Sprintf("slow+%d@example.test", i))
+	}
+	if b.running = b.query(0, false); len(b.running) != deliver.MaxMailboxConcurrency {
+		t.Fatalf("%d deliveries to one mailbox", len(b.running))
+	}
+	if jobs := b.query(0, false); len(jobs) > 0 {
+		t.Errorf("%d more deliveries to a busy mailbox", len(jobs))
 	}
 }
 

@@ -296,7 +296,7 @@ func (q *dueQuery) tryAddJob(b *backlog, id mail.ID, to deliver.Destination) (wa
 	}
 
 	if to.Database != "" && len(j.Recipients) > 0 {
-		isBusy := func(r deliver.Recipient) bool { return q.isBusy(r.Address) }
+		isBusy := func(r deliver.Recipient) bool { return q.isBusy(r.Mailbox()) }
 		if !slices.ContainsFunc(j.Recipients, func(r deliver.Recipient) bool { return !isBusy(r) }) {
 			return q.chooseWaitList(b, j)
 		}
@@ -305,7 +305,7 @@ func (q *dueQuery) tryAddJob(b *backlog, id mail.ID, to deliver.Destination) (wa
 		// A job's LMTP or SMTP transactions run one after another, so count
 		// only the first one's mailboxes as being in use.
 		for _, r := range j.Recipients[:min(len(j.Recipients), j.TransactionSize())] {
-			q.Mailboxes[r.Address]++
+			q.Mailboxes[r.Mailbox()]++
 		}
 	}
 
@@ -341,8 +341,9 @@ func (q *dueQuery) chooseWaitList(b *backlog, j deliver.Job) string {
 		}
 	}
 	q.busyMessages++
-	byLength := func(x, y deliver.Recipient) int { return len(b.waitLists[x.Address]) - len(b.waitLists[y.Address]) }
-	return slices.MinFunc(j.Recipients, byLength).Address
+	byLength := func(x, y deliver.Recipient) int { return len(b.waitLists[x.Mailbox()]) - len(b.waitLists[y.Mailbox()]) }
+	shortest := slices.MinFunc(j.Recipients, byLength)
+	return shortest.Mailbox()
 }
 
 // isBusy reports whether a mailbox is at its limit of concurrent deliveries,
