@@ -84,6 +84,7 @@ func (w *model) removeReported(database string, missing letters) {
 // ordinaryFailover replaces an intact copy with one that's in sync, apart from a
 // disabled account or a mailbox that's slightly behind. It expects no warning.
 func (w *model) ordinaryFailover() {
+	w.age()
 	w.calm()
 	d := w.database("DB1")
 	isIncomplete := read(w, func(v *tables.View) bool { return v.HasIncompleteRequests() })
@@ -123,6 +124,18 @@ func (w *model) traffic() {
 	w.accept()
 	w.deliverAll()
 	w.now = w.now.Add(2 * time.Minute)
+}
+
+// age sometimes lets more than the hold time pass, so that all mail may expire.
+func (w *model) age() {
+	if !w.chance(3, "age") {
+		return
+	}
+
+	w.calm()
+	w.now = w.now.Add(2 * time.Hour)
+	w.reportHealth(w.database("DB1").Active, true)
+	w.do(command.KindExpire, command.Limit{Rows: 1000})
 }
 
 // reportRun sends c as the replication service's report on one copy of DB1.
@@ -184,6 +197,8 @@ func (w *model) damage() {
 	_, names := w.passive()
 	name, _ := pick(w, "copy", names)
 	damage, _ := pick(w, "damage", []tables.Damage{tables.RolledBack, tables.Emptied})
+	w.traffic()
+	w.age()
 	w.replicateTo(name)
 
 	maps.DeleteFunc(w.stores["DB1/"+name], func(l letter, _ mail.Time) bool { return l.address == "ann@example.test" })
@@ -252,6 +267,24 @@ func (w *model) rejectResubmissions() {
 	w.flights = nil
 }
 
+// overlapRequests fails over while a manual request is sending the same mail,
+// which is then rejected.
+func (w *model) overlapRequests() {
+	w.traffic()
+	w.do(command.KindRequestAdd, command.RequestAdd{By: modelAdmin, Database: "DB1"})
+	for _, r := range w.openRequests() {
+		w.must(command.KindAdvance, command.Advance{Request: r.ID, Rows: 100})
+	}
+	w.verifyResubmissions()
+
+	w.failover()
+	for _, r := range w.openRequests() {
+		for w.must(command.KindAdvance, command.Advance{Request: r.ID, Rows: 20}).More {
+		}
+	}
+	w.rejectResubmissions()
+}
+
 // redirect accepts a message for a mailbox in DB2, and redirects it to DB1 or to Bob.
 func (w *model) redirect() {
 	id := w.acceptFor([]string{redirectedMailbox})
@@ -265,6 +298,15 @@ func (w *model) redirect() {
 		w.sent[id] = letters{{id, c.To}: true}
 	}
 	w.must(command.KindMessage, c)
+
+	// The envelope is only resolved again if the primary server is unresponsive.
+	if w.resolvesAgain && len(w.members(isUp)) >= 3 {
+		w.deliverAll()
+		w.must(command.KindMemberDown, command.MemberChange{Member: w.row(id).Primary})
+		w.now = w.now.Add(16 * time.Minute)
+		w.failover()
+		w.calm()
+	}
 }
 
 // jumpClocks moves the clocks ahead. Until the log follows them, replication
