@@ -227,6 +227,7 @@ func (s *site) age() {
 			_, err := node.RequestTransfer(s.t.Context(), m.id)
 			return err
 		})
+		time.Sleep(3 * time.Second) // let the new leader fill its connection pools
 	}
 	for _, m := range s.machines[2:] {
 		m.kill()
