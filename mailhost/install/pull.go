@@ -143,7 +143,7 @@ func checkDKIMComplete(differences, chosen []drift.FileDifference, unverified []
 		return nil
 	}
 	if i := slices.IndexFunc(unverified, configfile.IsDKIMPath); i >= 0 {
-		return fmt.Errorf("nothing was copied, because the DKIM settings differ and %s is not verified; follow the advice above", unverified[i])
+		return fmt.Errorf("nothing was copied, because DKIM settings differ and %s is not verified (see above)", unverified[i])
 	}
 
 	var all, left []string
