@@ -226,7 +226,8 @@ func TestWrongClocks(t *testing.T) {
 	last := c.newSender(10, 6, 0)
 	last.Run(c.ctx)
 	c.audit(last.Ledger)
-	if n := c.countItems("message", "list", "--state", "failed,expired"); n != 0 {
+	// The step may also have caused delay warnings, which fail for lack of a route.
+	if n := c.countItems("message", "list", "--state", "failed,expired", "--sender", "sender@example.org"); n != 0 {
 		t.Errorf("%d messages were given up", n)
 	}
 	c.checkSameState()
