@@ -311,3 +311,59 @@ func TestHeldMailMakesRoomForAReseed(t *testing.T) {
 		p.expect(peer, heldPrefix+"*", 0)
 	})
 }
+
+// The mail that these failovers displace must be reported right away, rather
+// than when it's about to expire.
+func TestFailoverDuringARepairReportsMissingMail(t *testing.T) {
+	for name, happen := range map[string]func(seededPair){
+		"mail saved after a rollback reuses a UID": func(p seededPair) {
+			p.servers[local].takeSnapshot()
+			for range 3 {
+				p.saveTo("Work")
+			}
+			p.runRounds()
+			p.servers[local].restoreSnapshot()
+			p.saveTo("Work")
+			p.runRounds()
+		},
+		"a reseed loses its source": func(p seededPair) {
+			p.revertLargeMailbox(func(_ side, c doveadm.Command) ([]byte, error) {
+				if c.UsesTunnel {
+					return nil, errBroken
+				}
+				return nil, nil
+			})
+			p.runRounds()
+			p.expect(peer, "*", 0)
+			p.servers[local].loseVolume()
+			p.letters[len(p.letters)-1].fate = open // the snapshot doesn't have it either
+		},
+		"a push has spread a loss": func(p seededPair) {
+			p.saveTo("Work")
+			p.world.beforeFolder = func(string) {
+				p.world.beforeFolder = func(string) {}
+				p.loseFiles(30)
+			}
+			p.runRounds()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testWatchedPair(t, 40, func(p seededPair) {
+				happen(p)
+				p.activate()
+				p.send(p.addLetter(), false)
+				p.runRounds()
+				if r := p.runRounds(); r.isAllClear() {
+					t.Error("nothing is reported")
+				}
+
+				p.runRequest(replication.RecoverMissing)
+				for n, l := range p.letters {
+					if l.fate == kept && countVisible(p.list(peer), n) == 0 {
+						t.Errorf("#%d wasn't recovered", n)
+					}
+				}
+			})
+		})
+	}
+}
