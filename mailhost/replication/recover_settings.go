@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -117,11 +118,12 @@ func (j *job) restoreScripts(ctx context.Context, mayActivate bool) error {
 	}
 
 	hasActive := slices.ContainsFunc(present, func(s mailbox.Script) bool { return s.Active != "" })
+	hasChosen := hasActive && !j.hasOnlyDefaultScript(ctx, present, saved)
 	for _, s := range saved {
 		if slices.ContainsFunc(present, func(other mailbox.Script) bool { return other.Name == s.Name }) {
 			continue
 		}
-		if hasActive || !mayActivate {
+		if hasChosen || !mayActivate {
 			s.Active = ""
 		}
 		if copyErr := j.clientOn(j.passive).CopyScript(ctx, s, j.clientOn(j.active)); copyErr != nil {
@@ -129,4 +131,17 @@ func (j *job) restoreScripts(ctx context.Context, mayActivate bool) error {
 		}
 	}
 	return err
+}
+
+// hasOnlyDefaultScript reports whether present, the active server's scripts,
+// holds just the one that the site gives to every empty mailbox. Dovecot doesn't
+// label it, but the passive server has the same text among its scripts, saved.
+func (j *job) hasOnlyDefaultScript(ctx context.Context, present, saved []mailbox.Script) bool {
+	if len(present) != 1 || !slices.ContainsFunc(saved, func(s mailbox.Script) bool { return s.Name == present[0].Name }) {
+		return false
+	}
+
+	onActive, activeErr := j.clientOn(j.active).ReadScript(ctx, present[0].Name)
+	onPassive, passiveErr := j.clientOn(j.passive).ReadScript(ctx, present[0].Name)
+	return activeErr == nil && passiveErr == nil && bytes.Equal(onActive, onPassive)
 }
