@@ -121,3 +121,25 @@ func TestAliasTakesOverFromADisabledOwner(t *testing.T) {
 		}
 	})
 }
+
+// The report names the failing mailbox, and the cluster decides whether to go ahead.
+func TestAliasOfAFailingMailboxDoesNotDelayASwitchover(t *testing.T) {
+	for _, start := range []func(*testing.T, int, func(seededPair)){testSeededPair, testWatchedPair} {
+		start(t, 3, func(seeded seededPair) {
+			p := &aliasedPair{seededPair: seeded}
+			p.listAliases()
+			p.runRounds()
+
+			p.failure = errBroken
+			p.saveTo("Work")
+			time.Sleep(time.Minute)
+			p.service.catchUpBegan = time.Now()
+			if p.service.hasCaughtUp() {
+				p.t.Error("the catch-up is over before the owner's job has run")
+			}
+			if r := p.runRounds(); len(r.Failed) == 0 || !p.service.hasCaughtUp() {
+				p.t.Errorf("the catch-up is still waiting; failures: %v", r.Failed)
+			}
+		})
+	}
+}

@@ -56,6 +56,10 @@ func (p *Pair) hasCaughtUp() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, a := range p.accounts {
+		// An alias only advances with its owner, which may not be worth waiting for.
+		if owner := p.ownerOf(a); owner != nil && !owner.isDisabled() && a.err == nil {
+			continue
+		}
 		if a.needsCatchUp(p.catchUpBegan) {
 			return false
 		}
