@@ -46,7 +46,7 @@ type Layout struct {
 
 	HasListIndex     bool        // mailbox_list_index is enabled (the default)
 	HasQuotaPlugin   bool        // doveadm loads the quota plugin
-	HasACLPlugin     bool        // doveadm loads the acl plugin
+	HasACLPlugin     bool        // doveadm loads the acl plugin, and it's enabled for the user's own folders
 	HasWelcomePlugin bool        // logins or deliveries load the welcome plugin, which runs a script when INBOX is created
 	HasShared        bool        // a shared namespace is enabled
 	MayShare         bool        // a shared namespace exists, even if only the userdb can enable it
@@ -121,7 +121,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	l.Prefix = all.getFor("imap", l.inboxSection+"/prefix")
 	l.HasListIndex = all.getFor("lmtp", "mailbox_list_index") != "no" && all.getFor("imap", "mailbox_list_index") != "no"
 	l.TrustsIndexes = slices.ContainsFunc(all, allowsDirtySyncs) || slices.ContainsFunc(all, limitsLockTimeout)
-	l.HasACLPlugin = all.loads("doveadm", "acl")
+	l.HasACLPlugin = all.enablesACLs("doveadm", l.inboxSection)
 	l.HasQuotaPlugin = all.loads("doveadm", "quota")
 	l.HasWelcomePlugin = all.loadsPlugin("welcome")
 	l.Naming = readNaming(all)
@@ -155,6 +155,14 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 		}
 	}
 	return l, all, nil
+}
+
+// enablesACLs reports whether protocol applies ACLs to the namespace with the
+// given section name. Loading the plugin isn't enough: without a backend,
+// "doveadm acl" fails in Dovecot 2.3 and crashes in 2.4.
+func (all settings) enablesACLs(protocol, section string) bool {
+	backend := cmp.Or(all.getFor(protocol, "plugin/acl"), all.getFor(protocol, section+"/acl_driver"), all.getFor(protocol, "acl_driver"))
+	return backend != "" && all.loads(protocol, "acl")
 }
 
 // allowsDirtySyncs reports whether s enables an option such as

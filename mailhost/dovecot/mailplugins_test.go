@@ -37,6 +37,23 @@ func TestPluginsOfAProtocol(t *testing.T) {
 	}
 }
 
+func TestDoveadmNeedsAnACLBackend(t *testing.T) {
+	for lines, want := range map[string]bool{
+		"mail_plugins = acl; plugin {; acl = vfile; }":                     true,
+		"mail_plugins = acl":                                               false,
+		"mail_plugins = acl; protocol imap {; plugin {; acl = vfile; }; }": false,
+		"protocol imap {; mail_plugins = acl; }; plugin {; acl = vfile; }": false,
+
+		version24 + "mail_plugins = acl; acl_driver = vfile":                        true,
+		version24 + "mail_plugins = acl; namespace inbox {; acl_driver = vfile; }":  true,
+		version24 + "mail_plugins = acl; namespace shared {; acl_driver = vfile; }": false,
+	} {
+		if got := parseLines(lines).enablesACLs("doveadm", "namespace inbox"); got != want {
+			t.Errorf("%s: got %t, want %t", lines, got, want)
+		}
+	}
+}
+
 func TestStoragePluginsMustMatch(t *testing.T) {
 	for lines, want := range map[string]string{
 		"mail_plugins = zlib mail_crypt":                                "",
