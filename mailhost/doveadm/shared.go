@@ -44,7 +44,8 @@ func (s *Surveyor) addSharedFolders(l Location, f Fingerprint) Fingerprint {
 // describeMaildir returns a text that changes whenever a message file or folder
 // under root is added, renamed or removed, and reports whether any folder has
 // an ACL. It covers all folders, because those without an ACL can default to
-// the inbox's. It doesn't list any message files.
+// the inbox's. It doesn't list any message files, and a symbolic link to root
+// gives the same result.
 func describeMaildir(root string) (state string, hasACL bool) {
 	hash, entries := sha256.New(), 0
 	// The slash follows a symbolic link. Errors are left for Dovecot to report.
@@ -60,7 +61,7 @@ func describeMaildir(root string) (state string, hasACL bool) {
 			hasACL = hasACL || folder != mail.ExpungedFolder
 		case entry.IsDir() && (entry.Name() == "cur" || entry.Name() == "new"):
 			if info, err := os.Lstat(path); err == nil {
-				fmt.Fprintln(hash, path, info.ModTime().UnixNano())
+				fmt.Fprintln(hash, strings.TrimPrefix(path, root), info.ModTime().UnixNano())
 			}
 			return fs.SkipDir
 		case entry.IsDir() && entry.Name() == "tmp":

@@ -1,6 +1,7 @@
 package doveadm
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -51,5 +52,23 @@ func TestFingerprintCoversOtherUsersChanges(t *testing.T) {
 				t.Errorf("the fingerprint went from %x to %x", before, after)
 			}
 		})
+	}
+}
+
+// Equal fingerprints keep a mailbox from being archived when only one of its
+// names has been removed.
+func TestLinkToASharedMaildirHasTheSameFingerprint(t *testing.T) {
+	root, link := t.TempDir(), filepath.Join(t.TempDir(), "Maildir")
+	if err := errors.Join(
+		os.Mkdir(root+"/cur", 0o700), os.Symlink(root, link),
+		os.WriteFile(root+"/dovecot-acl", nil, 0o600), os.WriteFile(root+"/dovecot.list.index.log", nil, 0o600),
+	); err != nil {
+		t.Fatal(err)
+	}
+
+	s := Surveyor{StateDir: t.TempDir()}
+	got := s.Survey(SurveyRequest{Locations: []Location{{Mail: root, Index: root}, {Mail: link, Index: link}}, MayShare: true}).Fingerprints
+	if got[0] == 0 || got[0] != got[1] {
+		t.Errorf("the fingerprints are %x", got)
 	}
 }
