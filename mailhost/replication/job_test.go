@@ -141,6 +141,20 @@ func TestLongPushRenewsItsLease(t *testing.T) {
 	})
 }
 
+func TestLongMergeRenewsItsLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMailbox(t, scriptedServers(func(Side, doveadm.Command) (string, error) {
+			time.Sleep(2 * pushLease)
+			return "", broken
+		}), checkpoint{})
+		_ = m.newJob(Request{Meter: new(Meter)}).syncBothWays(t.Context())
+
+		if saved := loadCheckpoint(m.site.Files, m.user); time.Since(saved.Watches[Local].SyncedAt) > pushLease {
+			t.Error("after a crash, the mail that the merge removed last would count as deleted by an admin")
+		}
+	})
+}
+
 // Go can't hide a field from the rest of its package, so this test inspects the
 // source instead.
 func TestOnlyItsOwnMethodsChangeTheCheckpoint(t *testing.T) {
