@@ -35,6 +35,7 @@ func (m message) isHeld() bool { return strings.HasPrefix(m.Folder, heldPrefix) 
 // reseed. A failure is therefore only logged, and left to holdLastCopies.
 func (j *job) holdPassive(ctx context.Context) {
 	unheld, err := j.fetchUnheld(ctx)
+	j.releaseListingSlot() // without hard links, the copy can take hours
 	if err == nil {
 		err = j.hideMessages(ctx, byCopyWithoutTombstones, heldPrefix, unheld)
 	}
@@ -178,9 +179,10 @@ func (j *job) auditMessages(ctx context.Context, before statusBySide, releasesHe
 	return nil
 }
 
-// confirmOrphans returns one copy of each suspect that's also missing from a
-// second listing of the active server, where the user may have been moving it,
-// and that the Safety Net hasn't delivered there under another GUID.
+// confirmOrphans returns the suspects that are also missing from a second
+// listing of the active server, where the user may have been moving them, and
+// that the Safety Net hasn't delivered there under another GUID. It returns all
+// held copies of a message, or else one of its tombstones.
 func (j *job) confirmOrphans(ctx context.Context, suspects copies) (orphans copies, err error) {
 	if len(suspects) == 0 {
 		return nil, nil
@@ -190,24 +192,31 @@ func (j *job) confirmOrphans(ctx context.Context, suspects copies) (orphans copi
 		return nil, err
 	}
 
-	isSuspect, isFound, isDelivered := suspects.guids(), map[string]bool{}, map[mail.ID]bool{}
+	isSuspect, isFound, stamps := suspects.guids(), map[string]bool{}, map[mail.ID][]mail.Stamp{}
 	for _, m := range onActive {
 		isDeduplicated := !m.isLive() && m.hasFlag(mail.DuplicateKeyword)
 		if isDeduplicated || m.isRemoved && isSuspect[m.GUID] {
 			continue
 		}
-		isFound[m.GUID], isDelivered[m.stamp.ID] = true, !m.stamp.ID.IsZero()
+		isFound[m.GUID] = true
+		stamps[m.stamp.ID] = append(stamps[m.stamp.ID], m.stamp)
+	}
+	// The queue ID alone proves nothing, since an edited copy has the same one.
+	isResubmitted := func(m message) bool {
+		return slices.ContainsFunc(stamps[m.stamp.ID], func(other mail.Stamp) bool { return other.Repeated || m.stamp.Repeated })
 	}
 
-	// Prefer held copies, because they know their folder.
+	// Held copies go first, because they know their folder.
+	isOrphan := map[string]bool{} // by GUID
 	for _, q := range buildQueries(slices.Concat(suspects.filter(message.isHeld), suspects.without(message.isHeld))) {
 		stamped, err := j.fetch(ctx, []Side{q.side}, messageFields, q.Query)
 		if err != nil {
 			return nil, err
 		}
 		for _, m := range stamped {
-			if !isFound[m.GUID] && !isDelivered[m.stamp.ID] {
-				orphans, isFound[m.GUID] = append(orphans, m), true
+			isRedundant := m.isRemoved && isOrphan[m.GUID]
+			if !isFound[m.GUID] && !isResubmitted(m) && !isRedundant {
+				orphans, isOrphan[m.GUID] = append(orphans, m), true
 			}
 		}
 	}

@@ -3,10 +3,13 @@ package replication
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"mailraft/mailhost/doveadm"
 )
 
 func TestOnlyLargeMailboxesWaitForTheirListing(t *testing.T) {
@@ -38,6 +41,27 @@ func TestOnlyLargeMailboxesWaitForTheirListing(t *testing.T) {
 		first.releaseListingSlot()
 		expect(maxListings+2, "after one has ended")
 	})
+}
+
+func TestHoldingMailDoesNotBlockOtherListings(t *testing.T) {
+	var j *job
+	var slotsInUse []int
+	servers := scriptedServers(func(_ Side, c doveadm.Command) (string, error) {
+		switch {
+		case strings.HasSuffix(c.Name, "fetch") && slices.Contains(c.Args, "*"):
+			return `[{"mailbox":"INBOX","mailbox-guid":"i","uid":"1","guid":"m"}]`, nil
+		case strings.HasSuffix(c.Name, "copy"):
+			slotsInUse = append(slotsInUse, len(j.listings))
+		}
+		return "[]", nil
+	})
+	j = newMailbox(t, servers, checkpoint{}).newJob(Request{Meter: new(Meter)})
+	j.isLarge = true
+
+	j.holdPassive(t.Context())
+	if !slices.Equal(slotsInUse, []int{0}) {
+		t.Errorf("listing slots in use during each copy: %v, want [0]", slotsInUse)
+	}
 }
 
 func TestDailyScansAreSpreadOverTheDay(t *testing.T) {

@@ -212,6 +212,33 @@ func TestGuardKeepsMisjudgedMail(t *testing.T) {
 	}
 }
 
+func TestGuardQuarantinesHeldMailFromEachOfItsFolders(t *testing.T) {
+	testSeededPair(t, 20, func(p seededPair) {
+		p.servers[local].act(action{kind: copiesMail, folder: "Work", target: "Trash", uid: p.listFolders(local, "Work")[1].UID})
+		p.runRounds()
+		p.loseSourceOfReseed()
+		p.runRounds()
+
+		p.expect(peer, quarantinePrefix+"*", 20) // 19 from Work, and 1 from Trash
+	})
+}
+
+// A mail client keeps the stamp when it saves an edited copy of a message.
+func TestGuardDoesNotMistakeAnEditedCopyForAResubmission(t *testing.T) {
+	for isRepeated, want := range map[bool]int{false: 1, true: 0} {
+		testSeededPair(t, 20, func(p seededPair) {
+			active, passive := p.servers[local].(*modelServer), p.servers[peer].(*modelServer)
+			stamp := mail.Stamp{ID: mail.NewID(mail.At(time.Now()), 1, 0), Activation: 1}
+			passive.store(dovecot.RemovedFolder, passive.newMessage(p.addLetter(), stamp))
+			stamp.Repeated = isRepeated
+			active.store("Work", active.newMessage(p.addLetter(), stamp))
+
+			p.outlastRetention()
+			p.expect(peer, quarantinePrefix+"*", want)
+		})
+	}
+}
+
 // The quota trims the tombstones of these deletions early, if there are any.
 func TestGuardAcceptsDeletionsWithoutLastingTombstones(t *testing.T) {
 	deleteOldest := func(p seededPair) {
