@@ -60,10 +60,7 @@ func (j *job) holdLastCopies(ctx context.Context) error {
 
 	deleted := j.loadLedger()
 	last := unheld.except(onActive).filter(func(m message) bool { return deleted[m.GUID] == 0 })
-	if err := j.hideMessages(ctx, byCopyWithoutTombstones, heldPrefix, last); err != nil {
-		return err
-	}
-	return j.confirmRolesUnchanged(ctx) // the copy may have been slow
+	return j.hideMessages(ctx, byCopyWithoutTombstones, heldPrefix, last)
 }
 
 // fetchUnheld lists the passive server's live messages that have no held copy.

@@ -132,6 +132,10 @@ func (j *job) archivePassive(ctx context.Context, activeStatus status) error {
 	if err := j.holdLastCopies(ctx); err != nil {
 		return fmt.Errorf("cannot keep the mail that only the passive server has: %w", err)
 	}
+	if err := j.confirmRolesUnchanged(ctx); err != nil { // even a listing can take minutes
+		return err
+	}
+
 	// The active server may itself be missing mail, if it received only half of
 	// a move while it was passive (see unfinished.go). A merge would normally
 	// repair that, but an archived mailbox is never merged.

@@ -327,6 +327,28 @@ func TestMailExpiresOnAFullDiskUnlessItIsUnaccountedFor(t *testing.T) {
 	})
 }
 
+func TestFailoverWhileMailIsHeldPreventsTheArchive(t *testing.T) {
+	testSeededPair(t, 20, func(p seededPair) {
+		p.servers[peer].loseFile(p.oldestInWork())
+		listings := 0
+		p.interceptCommands(func(_ side, c doveadm.Command) (string, error) {
+			if slices.Contains(c.Args, heldPrefix+"*") {
+				if listings++; listings == 2 { // the last one before the archive
+					p.active, p.activation = peer, p.activation+1
+				}
+			}
+			return "", nil
+		})
+		for n := 0; n < 5 && p.active == local; n++ {
+			p.runRound()
+		}
+
+		if p.active != peer || len(p.world.archived) > 0 {
+			p.t.Errorf("server %d is active, and %d messages were archived", p.active, len(p.world.archived))
+		}
+	})
+}
+
 func TestHeldMailMakesRoomForAReseed(t *testing.T) {
 	testSeededPair(t, 20, func(p seededPair) {
 		p.servers[peer].loseFile(p.oldestInWork())
