@@ -114,6 +114,12 @@ func (j *job) updateReplica(ctx context.Context, f statusBySide) (statusBySide, 
 		return f, err
 	}
 
+	// Nothing records the deletions that this sync will repeat. Without a
+	// ledger, the guard accepts them, but a failed job may have started one.
+	if err := j.Files.Remove(ledgerFileName(j.user)); err != nil {
+		return f, err
+	}
+
 	// Remove passive folders that the user has since deleted and recreated,
 	// which gave them a new GUID and a higher UIDVALIDITY on the active server.
 	// The sync would otherwise mix the two and give the new folder the old

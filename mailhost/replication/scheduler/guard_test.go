@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"mailraft/internal/mail"
@@ -358,6 +359,27 @@ func TestHeldMailMakesRoomForAReseed(t *testing.T) {
 		p.fillDisk()
 		p.runRound()
 		p.expect(peer, heldPrefix+"*", 0)
+	})
+}
+
+// Mail that was deleted between an rsync and the installation has no tombstone.
+func TestGuardAcceptsAnAdoptionThatFailsAtFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := seededPair{history: newModelHistory(1, time.Now), t: t}
+		active, passive := p.servers[local].(*modelServer), p.servers[peer].(*modelServer)
+		for range 5 {
+			active.store("Work", active.newMessage(p.addLetter(), mail.Stamp{}))
+		}
+		passive.home = active.home.clone()
+		active.expunge("Work", p.oldestInWork().UID, "")
+
+		p.fillDisk()
+		p.runRound()
+		p.restartService()
+
+		p.expectNoAlarm(p.outlastRetention())
+		p.expect(peer, "Work", 4)
+		p.expect(peer, removedPattern, 0)
 	})
 }
 
