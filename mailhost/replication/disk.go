@@ -3,11 +3,13 @@ package replication
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/userfiles"
 )
 
 // When a disk is full, Dovecot reports an internal error, a quota error or a
@@ -67,6 +69,30 @@ func (a *mailAccess) describeKeptMail(ctx context.Context, s Side) string {
 	}
 	return fmt.Sprintf(" (this mailbox keeps %.1f MB in quarantine and %.1f MB awaiting audit or expiry)",
 		float64(quarantined)/1e6, float64(other)/1e6)
+}
+
+// checkRoomToHold returns an error if holding the passive server's mail (see
+// guard.go) and then reseeding it could fill a disk, which would stop everyone's
+// replication. It returns nil if it can't tell.
+func (a *mailAccess) checkRoomToHold(ctx context.Context) error {
+	disks, _ := a.clientOn(a.passive).MeasureDisks(ctx) // best effort
+	if len(disks) < 2 {
+		return nil
+	}
+	disks = disks[1:] // the first one holds mailraft's state
+
+	isOtherDisk := func(d userfiles.Disk) bool { return d.MountPoint != disks[0].MountPoint }
+	if a.Format == "maildir" && !slices.ContainsFunc(disks, isOtherDisk) { // the copies are hard links
+		return nil
+	}
+
+	size, _ := a.clientOn(a.passive).MeasureSize(ctx, a.FolderPatterns...) // best effort
+	for _, d := range disks {
+		if d.FreeBytes < 2*uint64(size)+minFreeBytes {
+			return fmt.Errorf("disk %s on %s has no room for two more copies of the mailbox", d.MountPoint, d.Host)
+		}
+	}
+	return nil
 }
 
 // ExplainFullDisk prefixes err with a full-disk message if the disk that holds

@@ -36,30 +36,40 @@ func (m message) isHeld() bool { return strings.HasPrefix(m.Folder, heldPrefix) 
 func (j *job) holdPassive(ctx context.Context) {
 	unheld, err := j.fetchUnheld(ctx)
 	j.releaseListingSlot() // without hard links, the copy can take hours
+	if err == nil && len(unheld) > 0 {
+		err = j.checkRoomToHold(ctx)
+	}
 	if err == nil {
 		err = j.hideMessages(ctx, byCopyWithoutTombstones, heldPrefix, unheld)
 	}
-	if err != nil && ctx.Err() == nil {
-		j.Logger.Warn("cannot copy all mail before reseeding, will only keep what the active server lacks",
-			"mailbox", j.user, "error", err)
-		j.auditAfterFailure(ctx)
+	if err == nil || ctx.Err() != nil {
+		return
+	}
+
+	j.Logger.Warn("cannot copy all mail before reseeding, will only keep what the active server lacks", "mailbox", j.user, "error", err)
+	// Dovecot keeps what it has copied. Free that space even if the mailbox is
+	// suspended, because ending the suspension needs some.
+	if checkDisks(ctx, j.clientOn(j.passive), j.passive.RoleName(j.active)) != nil {
+		_ = j.audit(ctx, releasingHeld) // the next step will report a disk that's still full
 	}
 }
 
-// holdLastCopies holds the passive server's mail that isn't held yet, deleted
-// or on the active server. The mailbox must not be archived if it fails.
+// holdLastCopies holds the passive server's mail that isn't held yet, deleted,
+// accepted as lost or on the active server. The mailbox must not be archived if
+// it fails.
 func (j *job) holdLastCopies(ctx context.Context) error {
 	unheld, err := j.fetchUnheld(ctx)
 	if err != nil || len(unheld) == 0 {
 		return err
 	}
 	onActive, err := j.fetchOwnFolders(ctx, []Side{j.active}, indexedFields)
-	if err != nil {
+	accepted, acceptedErr := j.fetchFolders(ctx, []Side{j.passive}, indexedFields, acceptedPrefix+"*")
+	if err := errors.Join(err, acceptedErr); err != nil {
 		return err
 	}
 
 	deleted := j.loadLedger()
-	last := unheld.except(onActive).filter(func(m message) bool { return deleted[m.GUID] == 0 })
+	last := unheld.except(onActive).except(accepted).filter(func(m message) bool { return deleted[m.GUID] == 0 })
 	return j.hideMessages(ctx, byCopyWithoutTombstones, heldPrefix, last)
 }
 
@@ -86,14 +96,15 @@ func (j *job) auditAfterSync(ctx context.Context, syncErr error) error {
 	return syncErr
 }
 
-// auditAfterFailure lets mail expire even if syncs keep failing. On a full disk,
-// it also releases held mail, which may be taking the space that a reseed needs.
+// auditAfterFailure lets mail expire even if syncs keep failing. If a full disk
+// has held mail, it also releases that, since the reseed may need the space.
 func (j *job) auditAfterFailure(ctx context.Context) {
 	if j.checkpoint.isSuspended() {
 		return
 	}
-	if _, full := j.findFullDisk(ctx); full != nil || time.Since(j.checkpoint.AuditedAt) > scanInterval {
-		_ = j.audit(ctx, full != nil) // the original failure is the more useful error
+	if s, full := j.findFullDisk(ctx); full != nil || time.Since(j.checkpoint.AuditedAt) > scanInterval {
+		releasesHeld := full != nil && statusBySide{j.hiddenStatus[s]}.countUnder(heldPrefix) > 0
+		_ = j.audit(ctx, releasesHeld) // the original failure is the more useful error
 	}
 }
 

@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -93,13 +94,13 @@ func (p seededPair) limitQuota() {
 	})
 }
 
-// fillDisk makes every sync fail because the passive server's disk is full.
-func (p seededPair) fillDisk() {
+// fillDiskOn makes every sync fail because one server's disk is full.
+func (p seededPair) fillDiskOn(full side) {
 	p.interceptCommands(func(s side, c doveadm.Command) (string, error) {
 		switch {
 		case c.Name == "sync":
 			return "", doveadmFailure("internal error")
-		case c.IsHook && c.Args[0] == "disks" && s != p.active:
+		case c.IsHook && c.Args[0] == "disks" && s == full:
 			return `[{"MountPoint":"/srv"}]`, nil
 		}
 		return "", nil
@@ -293,7 +294,7 @@ func TestExpiryKeepsTheTombstonesOfUnreplicatedDeletions(t *testing.T) {
 	testSeededPair(t, 40, func(p seededPair) {
 		p.mustChange(local, mailbox.Client.Expunge, mailbox.InFolders("Work").All())
 		time.Sleep(8 * day) // the passive server is down
-		p.fillDisk()
+		p.fillDiskOn(peer)
 		p.runRounds()
 		p.restartService()
 
@@ -314,7 +315,7 @@ func TestMailExpiresOnAFullDiskUnlessItIsUnaccountedFor(t *testing.T) {
 		}
 		p.runRounds()
 
-		p.fillDisk()
+		p.fillDiskOn(peer)
 		p.writeTo("Work")
 		time.Sleep(8 * day)
 		r := p.runRound()
@@ -356,10 +357,91 @@ func TestHeldMailMakesRoomForAReseed(t *testing.T) {
 		p.killSyncAtFolder("INBOX")
 		p.expect(peer, heldPrefix+"*", 19)
 
-		p.fillDisk()
+		p.fillDiskOn(peer)
 		p.runRound()
 		p.expect(peer, heldPrefix+"*", 0)
 	})
+}
+
+func TestHeldMailSurvivesAFullDiskOnTheOtherServer(t *testing.T) {
+	testSeededPair(t, 20, func(p seededPair) {
+		p.servers[peer].loseFile(p.oldestInWork())
+		p.killSyncAtFolder("INBOX")
+
+		p.fillDiskOn(local)
+		p.runRound()
+		p.expect(peer, heldPrefix+"*", 19)
+	})
+}
+
+func isHolding(c doveadm.Command) bool {
+	return strings.HasSuffix(c.Name, " copy") && strings.HasPrefix(c.Args[1], heldPrefix)
+}
+
+func TestMailIsHeldOnlyIfThatLeavesRoomForTheReseed(t *testing.T) {
+	for _, c := range []struct {
+		format, home string
+		freeGB       int
+		wantsHold    bool
+	}{
+		{format: "mdbox", home: "/srv", freeGB: 3, wantsHold: true},
+		{format: "mdbox", home: "/srv", freeGB: 2},
+		{format: "maildir", home: "/srv", freeGB: 2, wantsHold: true},
+		{format: "maildir", home: "/home", freeGB: 2},
+	} {
+		testSeededPair(t, 20, func(p seededPair) {
+			const disks = `[{"MountPoint":"/","FreeBytes":100000000},
+				{"MountPoint":"/srv","FreeBytes":%[1]d000000000}, {"MountPoint":%[2]q,"FreeBytes":%[1]d000000000}]`
+			hasHeld := false
+			p.service.site.Format = c.format
+			p.revertLargeMailbox(func(_ side, command doveadm.Command) ([]byte, error) {
+				hasHeld = hasHeld || isHolding(command)
+				switch {
+				case command.IsHook && command.Args[0] == "disks":
+					return fmt.Appendf(nil, disks, c.freeGB, c.home), nil
+				case command.DropsOutput, command.Name == "purge": // the model is a Maildir
+					return []byte("\n"), nil
+				}
+				return nil, nil
+			})
+
+			p.expectNoAlarm(p.runTimedRounds(5))
+			p.expect(peer, "Work", 21)
+			if hasHeld != c.wantsHold {
+				t.Errorf("%+v: held is %v", c, hasHeld)
+			}
+		})
+	}
+}
+
+// Dovecot keeps whatever it has copied when the disk fills up.
+func TestHeldMailDoesNotBlockTheEndOfASuspension(t *testing.T) {
+	for _, decision := range []replication.Action{replication.RecoverMissing, replication.AcceptLoss} {
+		testSeededPair(t, 40, func(p seededPair) {
+			p.loseFiles(30)
+			p.runRounds()
+			p.interceptCommands(func(s side, c doveadm.Command) (string, error) {
+				isFull := s == peer && len(p.listFolders(peer, heldPrefix+"*")) > 0
+				switch {
+				case isHolding(c):
+					p.servers[peer].(*modelServer).openFolder(c.Args[1])
+					p.mustExecute(peer, doveadm.Command{Name: "copy", Args: []string{c.Args[1], "mailbox", "Work", "uid", "1"}})
+					return "", doveadmFailure("no space left on device")
+				case isFull && c.IsHook && c.Args[0] == "archive":
+					return "", doveadmFailure("no space left on device")
+				case isFull && c.IsHook && c.Args[0] == "disks":
+					return `[{"MountPoint":"/srv"}]`, nil
+				}
+				return "", nil
+			})
+
+			if answer := p.runRequest(decision); answer.Count != 30 || answer.Failure != "" {
+				t.Errorf("decision %d: got %+v", decision, answer)
+			}
+			p.expectNoAlarm(p.runRounds())
+			p.expect(peer, heldPrefix+"*", 0)
+		})
+	}
 }
 
 // Mail that was deleted between an rsync and the installation has no tombstone.
@@ -373,7 +455,7 @@ func TestGuardAcceptsAnAdoptionThatFailsAtFirst(t *testing.T) {
 		passive.home = active.home.clone()
 		active.expunge("Work", p.oldestInWork().UID, "")
 
-		p.fillDisk()
+		p.fillDiskOn(peer)
 		p.runRound()
 		p.restartService()
 
