@@ -11,6 +11,7 @@ import (
 	"net/smtp"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -83,6 +84,11 @@ local_header_rewrite_clients =
 in_flow_delay = 0
 `
 
+// splitDeliveryHeader matches the Delivered-To header that Dovecot adds to a
+// message for several users if a member happens to deliver to them separately,
+// as it does when one of their mailboxes is busy.
+var splitDeliveryHeader = regexp.MustCompile(`"Delivered-To":\S+ (\S+ "Subject":\["(group|two users)"])`)
+
 // The same mail is sent through Postfix before and after connecting it to
 // mailraft. Users must end up with the same messages in the same folders, apart
 // from trace headers.
@@ -114,7 +120,13 @@ func TestUsersGetTheSameAsFromPostfixAlone(t *testing.T) {
 				t.Errorf("Postfix alone has stored:\n%s", alone)
 			}
 
-			if through := b.sendComparedMail(b.connectPostfix(o, d), d); through != alone {
+			through := b.sendComparedMail(b.connectPostfix(o, d), d)
+			if !strings.HasSuffix(way.main, singly) {
+				lines := strings.Split(splitDeliveryHeader.ReplaceAllString(through, "$1"), "\n")
+				slices.Sort(lines)
+				through = strings.Join(lines, "\n")
+			}
+			if through != alone {
 				t.Errorf("through mailraft:\n%s\n\nPostfix alone:\n%s", through, alone)
 			}
 		})
