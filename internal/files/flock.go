@@ -9,7 +9,7 @@ import (
 )
 
 // These functions wrap flock(2) to take an exclusive advisory lock on an open
-// file or directory. Closing the file also releases the lock.
+// file or directory.
 
 // TryLock tries to lock f without blocking and reports whether it succeeded.
 func TryLock(f *os.File) bool {
@@ -47,3 +47,11 @@ func AwaitLock(ctx context.Context, f *os.File) error {
 
 // Unlock releases the lock on f.
 func Unlock(f *os.File) { _ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN) } // can only fail if f is closed
+
+// Release unlocks and closes f. Closing alone can leave the lock in place for a
+// moment, because a child process that another goroutine is starting shares our
+// descriptors until it calls exec.
+func Release(f *os.File) {
+	Unlock(f)
+	f.Close()
+}

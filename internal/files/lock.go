@@ -41,7 +41,7 @@ func LockDir(dir string) (unlock func(), err error) {
 		f.Close()
 		return nil, fmt.Errorf("data directory %s is in use by another mailraft process: stop that process, or choose another directory", dir)
 	}
-	return func() { f.Close() }, nil
+	return func() { Release(f) }, nil
 }
 
 func lockFile(dir string) string { return filepath.Join(dir, "LOCK") }
@@ -106,5 +106,5 @@ func LockForReading(dir string) (unlock func(), err error) {
 		f.Close()
 		return nil, fmt.Errorf("data directory %s is in use: stop its member first", dir)
 	}
-	return func() { f.Close() }, nil
+	return func() { Release(f) }, nil
 }

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -19,6 +20,26 @@ func TestDirectoryIsLockedForOneProcess(t *testing.T) {
 	}
 	unlock()
 	if unlock, err = LockDir(dir); err != nil {
+		t.Fatal(err)
+	}
+	unlock()
+}
+
+// A child process has a copy of the lock's descriptor between fork and exec.
+func TestUnlockDoesNotWaitForChildProcesses(t *testing.T) {
+	f, err := os.Create(lockFile(t.TempDir()))
+	if err != nil || !TryLock(f) {
+		t.Fatalf("cannot lock the file: %v", err)
+	}
+	inherited, err := syscall.Dup(int(f.Fd()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer syscall.Close(inherited)
+
+	Release(f)
+	unlock, err := LockDir(filepath.Dir(f.Name()))
+	if err != nil {
 		t.Fatal(err)
 	}
 	unlock()

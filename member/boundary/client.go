@@ -13,6 +13,7 @@ import (
 	"mailraft/cluster/enroll"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
+	"mailraft/internal/files"
 	"mailraft/internal/mail"
 )
 
@@ -155,5 +156,5 @@ func lockClient(dir string) (unlock func(), err error) {
 		f.Close()
 		return nil, fmt.Errorf("lock certificate in %s: %w", dir, err)
 	}
-	return func() { f.Close() }, nil
+	return func() { files.Release(f) }, nil
 }
