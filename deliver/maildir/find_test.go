@@ -8,15 +8,15 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"mailraft/internal/mail"
 )
 
 // writeRenamed writes a message whose filename has no queue ID, as dsync does.
+// The same n always gives the same name.
 func writeRenamed(t *testing.T, mailbox string, n int, text string) (path string) {
 	t.Helper()
-	path = filepath.Join(mailbox, "cur", fmt.Sprintf("%d.M%dP2.store:2,S", time.Now().Unix(), n))
+	path = filepath.Join(mailbox, "cur", fmt.Sprintf("%d.M%dP2.store:2,S", firstID.Time().Std().Unix(), n))
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
