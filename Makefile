@@ -8,7 +8,7 @@ E2E = ./e2e/...
 .PHONY: build help demo generate check lint test ci test-lab race macos lint-scripts fuzz controls sim soak e2e scenarios
 .PHONY: matrix damage torture torture-ci powercut powercut-ci dovecot24 failover mailboxes pair pair-ci routine replay hosts
 .PHONY: endurance bench site-cost scale shapes growth microbench lab packages image licenses audit pictures freeze release
-.PHONY: check-release contracts
+.PHONY: check-release contracts replication24
 
 ##@ Everyday tasks
 
@@ -135,7 +135,7 @@ SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotPlugins
 
 ## Run the e2e tests that matter most for mail safety.
 scenarios:
-	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 25m -run '$(GUARDS)|$(SITE_SETTINGS)|TestGuideIsComplete' ./e2e
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 25m -run '$(GUARDS)|$(SITE_SETTINGS)|TestGuideIsComplete' ./e2e
 
 ## Send the same messages with five mail clients and compare them in four types of mailbox.
 matrix:
@@ -185,7 +185,11 @@ $(DOVECOT24)/bin/bash:
 
 ## Test real-world configurations on Dovecot 2.4.
 dovecot24: | $(DOVECOT24)/bin/bash
-	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 25m -run '$(SITE_SETTINGS)|TestDovecotPair' ./e2e -dovecot24 $(DOVECOT24)
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 25m -run '$(SITE_SETTINGS)' ./e2e -dovecot24 $(DOVECOT24)
+
+## Test mailbox replication on Dovecot 2.4.
+replication24: | $(DOVECOT24)/bin/bash
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 60m -run 'TestDovecotPair|TestDovecotSync' ./e2e -dovecot24 $(DOVECOT24)
 
 # This test needs two cores to itself, so it runs separately from the other scenarios.
 ## Kill a Dovecot server while its replica is behind, restart it and audit 30 users' mailboxes.
@@ -204,7 +208,7 @@ PAIR = go -C lab test -tags e2e -vet=off -v -count=1 -timeout 2h ./e2e -scenario
 ## Corrupt, kill and fail over servers at random while users are active. Set PAIRSEED=N to reproduce a run.
 pair: | $(DOVECOT24)/bin/bash
 	$(PAIR) -run TestPairUnder -pair-seed $(PAIRSEED) -pair-episodes 14
-	$(PAIR) -run 'TestPairUnder|TestDovecotSync' -pair-seed $(PAIRSEED) -pair-episodes 14 -dovecot24 $(DOVECOT24)
+	$(PAIR) -run TestPairUnder -pair-seed $(PAIRSEED) -pair-episodes 14 -dovecot24 $(DOVECOT24)
 
 # Split the fault types between Maildir and mdbox.
 pair-ci:
