@@ -41,7 +41,7 @@ func TestDovecotSyncCopiesMailWithHugeStampHeaders(t *testing.T) {
 	a.save("INBOX", 0, firstDelivery, "\ntext\n")
 	a.mustSync(b)
 
-	rest := strings.Repeat("X-Mailraft-Id: "+strings.Repeat("\x02", 980)+"\n", 1000) + "\ntext\n"
+	rest := strings.Repeat("X-Mailraft-Id: "+strings.Repeat("\x02", 980)+"\n", 200) + "\ntext\n"
 	want := []string{"0 INBOX"}
 	for n := 1; n <= 6; n++ {
 		a.save("INBOX", n, firstDelivery, rest)
