@@ -109,13 +109,14 @@ func (s *Session) ReadMailbox(options ReadOptions) (Mailbox, error) {
 	return mailbox, nil
 }
 
-// isDeletedParent reports whether name is only listed because it has
-// subfolders. err is the result of selecting it, which we rely on because
+// isDeletedParent reports whether name is only listed because it has or once
+// had subfolders. err is the result of selecting it, which we rely on because
 // Dovecot doesn't always mark such names as \Noselect. If we skip a real folder
 // by mistake, the audit will report its messages as missing.
 func isDeletedParent(name *imap.ListData, err error) bool {
 	reply, isReply := errors.AsType[*imap.Error](err)
-	return isReply && reply.Type == imap.StatusResponseTypeNo && slices.Contains(name.Attrs, imap.MailboxAttrHasChildren)
+	isParent := slices.Contains(name.Attrs, imap.MailboxAttrHasChildren) || slices.Contains(name.Attrs, imap.MailboxAttrNoSelect)
+	return isReply && reply.Type == imap.StatusResponseTypeNo && isParent
 }
 
 // Without returns a copy of m that excludes the named folder.
