@@ -366,12 +366,22 @@ func (m *Member) logServeError(what string, err error) {
 // then get the same amount of time.
 const stopTimeout = 15 * time.Second
 
+// stopGracePeriod returns stopTimeout, or much less if this member has no lease.
+// It then can't commit a message or a delivery's result, so waiting would only
+// prolong the outage.
+func (e *Engine) stopGracePeriod() time.Duration {
+	if !e.node.Lease().Valid() {
+		return time.Second
+	}
+	return stopTimeout
+}
+
 // Stop shuts the member down gracefully. It stops accepting new mail, waits for
 // SMTP transactions and deliveries in progress, hands over leadership, and then
 // closes everything else.
 func (m *Member) Stop() {
 	m.queue.RejectNew()
-	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), m.stopGracePeriod())
 	defer cancel()
 	if err := m.smtp.Drain(ctx); err != nil && !errors.Is(err, context.DeadlineExceeded) {
 		m.log.Warn("cannot drain SMTP sessions", "error", err)

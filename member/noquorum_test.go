@@ -19,9 +19,11 @@ func TestCommandsTimeOutWithoutQuorum(t *testing.T) {
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"commit-timeout": "1s"}})
 	m := h.members[0]
 	h.until("the timeout is set", func() bool { return m.fsm.Settings().Params.CommitTimeout == time.Second })
+	h.until("a shutdown waits for commits", func() bool { return m.stopGracePeriod() == stopTimeout })
 	h.stop(1)
 	h.stop(2)
 	h.until("no member leads", func() bool { leader, _ := m.node.Leader(); return leader == 0 })
+	h.until("a shutdown no longer waits for commits", func() bool { return m.stopGracePeriod() < stopTimeout })
 
 	client := api.NewClient(m.cfg.Socket)
 	defer client.Close()
