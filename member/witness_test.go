@@ -17,6 +17,7 @@ import (
 	"mailraft/internal/mail/reply"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
+	"mailraft/member/recovery"
 	"mailraft/resubmit"
 )
 
@@ -134,4 +135,27 @@ func TestFullWitness(t *testing.T) {
 	h.until("the drain is allowed", func() bool { return drain() == nil })
 	h.stop(1)
 	h.send(3)
+}
+
+// "boundary join" skips the SMTP checks only if the token says it's for a witness.
+func TestTokenForWitnessLeftOutOfRecovery(t *testing.T) {
+	h := newTestBoundary(t, 2)
+	witness := h.addWitness().cfg.Name
+	server := h.configs[1].Name
+	h.until("the witness is listed", func() bool { return len(h.members[0].fsm.Settings().Members) == 3 })
+	for i := range h.members {
+		h.stop(i)
+	}
+	if _, err := recovery.Recover(h.configs[0], confirmedRequest(), quiet); err != nil {
+		t.Fatal(err)
+	}
+	h.start(0)
+
+	for name, want := range map[string]bool{witness: true, server: false} {
+		req := api.TokenRequest{Role: "member", Replace: name, Uses: 1, Lifetime: mail.DurationOf(time.Hour)}
+		token, err := h.members[0].NewToken(h.ctx, req)
+		if got := boundary.IsWitnessToken(token); err != nil || got != want {
+			t.Errorf("the token for %s is for a witness: %t, %v; want %t", name, got, err, want)
+		}
+	}
 }

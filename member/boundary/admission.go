@@ -229,7 +229,12 @@ func (auth *Authority) NewToken(ctx context.Context, req api.TokenRequest) (text
 
 	v := auth.State.View()
 	// replaced is the zero value if req.Replace is empty.
-	replaced, _ := v.MemberNamed(req.Replace)
+	replaced, isMember := v.MemberNamed(req.Replace)
+	for f := range v.FormerMembers() {
+		if !isMember && f.Cause == tables.CauseLost && f.Successor == 0 && tables.SameName(f.Name, req.Replace) {
+			replaced.Witness = f.Witness // it was left out of a recovery
+		}
+	}
 	v.Close()
 	// A witness's replacement is also a witness. The state machine works that
 	// out for itself, but the flag is also part of the token's text, so that
