@@ -55,6 +55,7 @@ func hostCommand() *cli.Command {
 				"and prints a token for \"host join\". Mail clients are disconnected once.\n\n"+
 				example("mailraft host replace 192.0.2.14"),
 			installerActionWithAddress(install.Replace), confirm, dryRun, verbose),
+		hostRecoverCommand(dryRun, verbose),
 		newCommand("firewall",
 			"restrict access to internal ports\n"+
 				"Adds an nftables table that protects the member's ports, LMTP, doveadm and Dovecot's relocated ports, "+

@@ -32,8 +32,10 @@ type Member struct {
 	Client *api.Client
 	Status api.Status // tests may modify this between commands
 
-	// NextHops is the response to GET /v1/next-hops.
+	// The responses to GET /v1/next-hops, /v1/clients and /v1/members/former.
 	NextHops []api.NextHop
+	Clients  []api.ClientInfo
+	Former   []api.FormerMember
 
 	host      *Host
 	isRunning bool
@@ -104,6 +106,10 @@ func (m *Member) serve(w http.ResponseWriter, r *http.Request) {
 		resp = m.Status
 	case r.URL.Path == "/v1/next-hops":
 		resp = api.List[api.NextHop]{Items: m.NextHops}
+	case r.URL.Path == "/v1/clients":
+		resp = api.List[api.ClientInfo]{Items: m.Clients}
+	case r.URL.Path == "/v1/members/former":
+		resp = api.List[api.FormerMember]{Items: m.Former}
 	}
 	if err := json.NewEncoder(w).Encode(resp); err != nil {
 		m.host.t.Error(err)

@@ -138,19 +138,49 @@ func (h *host) createReplicationToken() (string, error) {
 // removeReplicationClient revokes the API access, if any, of the replication service
 // on the named member's host.
 func (h *host) removeReplicationClient(member string) error {
+	name, err := h.findReplicationClient(member)
+	if err != nil || name == "" {
+		return err
+	}
+	return h.changeBoundary("remove client "+name, "/v1/clients/"+url.PathEscape(name)+"/remove", &api.ClientRequest{})
+}
+
+// removeFormerClients calls removeReplicationClient for each former member whose
+// name no current member has taken.
+func (h *host) removeFormerClients() error {
+	var former api.List[api.FormerMember]
+	if err := h.Member.Get(h.ctx, "/v1/members/former", nil, &former); err != nil {
+		return fmt.Errorf("cannot list former members: %w", err)
+	}
+
+	for _, f := range former.Items {
+		hasName := func(m api.MemberInfo) bool { return m.Name == f.Name && m.State != api.MemberRetired }
+		if slices.ContainsFunc(h.status.Members, hasName) {
+			continue
+		}
+		if err := h.removeReplicationClient(f.Name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// findReplicationClient returns the client name of the replication service on
+// the named member's host, or "" if that service isn't enrolled.
+func (h *host) findReplicationClient(member string) (string, error) {
 	var clients api.List[api.ClientInfo]
 	if err := h.Member.Get(h.ctx, "/v1/clients", nil, &clients); err != nil {
-		return err
+		return "", fmt.Errorf("cannot list clients: %w", err)
 	}
 
 	// A client's name includes its hostname, which may be fully qualified. For
 	// example, dovecot@mx1.example.org belongs to member mx1.
 	for _, c := range clients.Items {
 		if name, _, _ := strings.Cut(c.Name, "."); name == replicationClientPrefix+member {
-			return h.changeBoundary("remove client "+c.Name, "/v1/clients/"+url.PathEscape(c.Name)+"/remove", &api.ClientRequest{})
+			return c.Name, nil
 		}
 	}
-	return nil
+	return "", nil
 }
 
 func (h *host) createToken(req api.TokenRequest) (token api.Token, err error) {

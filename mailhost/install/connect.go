@@ -15,6 +15,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/files"
 	"mailraft/internal/system"
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/hostconfig"
 	"mailraft/member/config"
@@ -61,7 +62,7 @@ func (h *host) connect() error {
 // server's new address. Postfix is changed last so that mail isn't rerouted
 // until the new path is complete.
 func (h *host) configureServer(steps ...func() error) error {
-	steps = append(steps, h.configureFirewall)
+	steps = append(steps, h.replaceRevokedCertificate, h.configureFirewall)
 	if pairing := h.saved.Pairing; pairing != nil {
 		steps = append(steps, h.pairDovecot)
 		if pairing.AddsDatabase { // only on a new cluster's first server
@@ -86,6 +87,36 @@ func (h *host) configureServer(steps ...func() error) error {
 	}
 
 	return h.withHostServiceStopped(append(steps, h.writeActiveURL, h.connectPostfix, h.finishPairing)...)
+}
+
+// replaceRevokedCertificate enrolls this server's replication service again if
+// the cluster has revoked its certificate. That happens when the CA is rotated,
+// or when this server is left out of a recovery. A certificate that the admin
+// keeps in a directory of their own is left alone.
+func (h *host) replaceRevokedCertificate() error {
+	settings, err := hostconfig.ReadSync(doveadm.Server{})
+	if err != nil || settings == nil || settings.IdentityDir != SyncIdentityDir || h.IsDryRun {
+		return err
+	}
+
+	// The client is named after the host, which needn't match the member.
+	hostname, _ := os.Hostname()
+	hostname, _, _ = strings.Cut(hostname, ".")
+	if client, err := h.findReplicationClient(hostname); err != nil || client != "" {
+		return err
+	}
+
+	// Get the token first, so that nothing is deleted if there's no quorum.
+	token, err := h.createToken(api.TokenRequest{Role: api.TokenMailbox})
+	if err != nil {
+		return err
+	}
+	if err := system.RemoveAll(SyncIdentityDir); err != nil {
+		return err
+	}
+	settings.Members = []string{token.Address}
+	o := SetupOptions{Sync: settings, Out: h.Out, ReadToken: func() (string, error) { return token.Token, nil }}
+	return o.enrollReplicationClient(h.ctx)
 }
 
 // writeActiveURL saves the URL that "host is-active" queries to tell cron jobs

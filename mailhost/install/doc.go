@@ -5,8 +5,9 @@
 // checks, are safe to rerun, and never change another host's settings.
 //
 // Start reading at install.go, where [Init], [Join] and [Connect] set up two
-// servers and a witness. [Replace] replaces a lost server, [Reconfigure]
-// applies a package upgrade, and [Disconnect] uninstalls.
+// servers and a witness. [Replace] replaces a lost server, [Recover] restores
+// service after the loss of two hosts, [Reconfigure] applies a package upgrade,
+// and [Disconnect] uninstalls.
 //
 // The package uses these terms:
 //

@@ -26,7 +26,8 @@ import (
 // Throughout, lost is the other server's member. It's normally down, but the
 // admin may rerun the command if the new server has joined the cluster and then
 // failed a later step. In that case, lost is really the new server's member,
-// and may be running.
+// and may be running. If the member has already been removed, for example by
+// [Recover], lost is only a placeholder; see removedServer.
 
 // Replace decommissions the pair's other server, and prints the token that a
 // new server at the IP address addr needs to [Join] in its place. It must be
@@ -68,6 +69,13 @@ func (h *host) replace(addr string) error {
 	token, err := h.decommission(lost)
 	if err != nil {
 		return err
+	}
+
+	// Undo Recover, now that the witness can store the second copy of new mail.
+	if lost.State == api.MemberRetired && h.status.Boundary.Recovery != nil {
+		if err := h.requireSecondDisk(true); err != nil {
+			return err
+		}
 	}
 
 	// Rotate the secret that the two servers share, so that the lost server's
@@ -121,19 +129,34 @@ func (h *host) awaitOtherServer() (api.MemberInfo, error) {
 	return h.otherServer()
 }
 
-// otherServer returns the other server's member. It returns an error unless
-// there is exactly one.
+// otherServer returns the other server's member, or a placeholder if it has been
+// removed. It returns an error if the cluster isn't a pair.
 func (h *host) otherServer() (api.MemberInfo, error) {
 	others := slices.DeleteFunc(slices.Clone(h.status.Members), func(m api.MemberInfo) bool {
 		isServer := !m.Witness && m.State != api.MemberRetired
 		return !isServer || m.Name == h.memberConfig.Values.Name
 	})
+	if len(others) == 0 && len(h.saved.Servers) == 2 {
+		return h.removedServer()
+	}
 	if len(others) != 1 {
 		return api.MemberInfo{}, errors.New(`this command requires a cluster of two servers and a witness; ` +
 			`see "A mailbox server has lost its disk" in docs/standalone/dovecot.md`)
 	}
 	return others[0], nil
 }
+
+// removedServer returns a placeholder for the other server's removed member. It
+// has no name, so the new server gets an ordinary join token. It returns an
+// error if there's no witness, whose address both servers' firewall rules need.
+func (h *host) removedServer() (api.MemberInfo, error) {
+	if !slices.ContainsFunc(h.status.Members, isCurrentWitness) {
+		return api.MemberInfo{}, errors.New("the cluster has no witness; add one first with: mailraft boundary token --witness")
+	}
+	return api.MemberInfo{State: api.MemberRetired, Address: net.JoinHostPort(h.saved.Servers.Peer().Addr, defaultClusterPort)}, nil
+}
+
+func isCurrentWitness(m api.MemberInfo) bool { return m.Witness && m.State != api.MemberRetired }
 
 // checkLost returns an error if the other server is still running or active, or
 // has the only copy of some mail. lost is that server's member, and addr is the
@@ -177,7 +200,7 @@ func checkUnreplicated(u *api.Unreplicated, confirmed []string) error {
 // checkNewAddress checks the new server's address, addr, which we reach from
 // the local address ownAddr.
 func (h *host) checkNewAddress(ownAddr, addr string) error {
-	isWitness := func(m api.MemberInfo) bool { return m.Witness && hostOf(m.Address) == addr }
+	isWitness := func(m api.MemberInfo) bool { return isCurrentWitness(m) && hostOf(m.Address) == addr }
 	switch {
 	case ownAddr != h.Servers.Self().Addr:
 		return fmt.Errorf("this server reaches %s from %s, but the other hosts know it as %s; "+
@@ -201,7 +224,7 @@ func (h *host) decommission(lost api.MemberInfo) (string, error) {
 		return "", nil
 	}
 
-	if err := h.revokeUnusedMemberTokens(); err != nil {
+	if err := runSteps(h.revokeUnusedMemberTokens, h.removeFormerClients); err != nil {
 		return "", err
 	}
 
@@ -267,8 +290,9 @@ func (h *host) adoptPeerAddress(lost api.MemberInfo, addr string) error {
 	// The old member remains in the cluster until the new one joins, but its
 	// address must lose access now. Override it in h.status, from which
 	// configureServer generates the firewall rules.
-	i := slices.IndexFunc(h.status.Members, func(m api.MemberInfo) bool { return m.ID == lost.ID })
-	h.status.Members[i].Address = net.JoinHostPort(addr, defaultClusterPort)
+	if i := slices.IndexFunc(h.status.Members, func(m api.MemberInfo) bool { return m.ID == lost.ID }); i >= 0 {
+		h.status.Members[i].Address = net.JoinHostPort(addr, defaultClusterPort)
+	}
 
 	// If the lost server handed its users over when it shut down, its copy is
 	// Designated to get them back automatically. Cancel that by activating our
