@@ -121,8 +121,8 @@ func (m *Member) localReport() api.MemberReport {
 	// connect, gives a reason if ours is too old for us to vote. Either our
 	// disk was rolled back, we discarded a corrupt log and state, or the
 	// cluster was recovered without us.
-	reason, _ := m.greeter.Restriction()
-	r.RolledBack = reason != ""
+	reason, waits := m.greeter.Restriction()
+	r.RolledBack, r.IsLeftOut = reason != "", waits
 	if !m.id.Witness {
 		// Include the SMTP settings that should be the same on every member, so
 		// that the status can point out differences.

@@ -129,6 +129,9 @@ type MemberReport struct {
 	// discarded a corrupt log or state, or the cluster may have been recovered
 	// without it.
 	RolledBack bool `json:"rolled_back,omitempty"`
+	// IsLeftOut is set in the last of those cases. The member then does nothing
+	// until an administrator rejoins or reinstates it.
+	IsLeftOut bool `json:"left_out,omitempty"`
 	// Hashes holds the most recent hashes of the member's replicated state,
 	// which are compared across members to detect divergence.
 	Hashes []MarkHash `json:"hashes,omitempty"`

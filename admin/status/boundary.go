@@ -35,6 +35,7 @@ const clientCertLifetime = 365 * 24 * time.Hour
 func (e *evaluator) evaluateBoundary() {
 	e.evaluateDataLoss()
 	e.evaluateRedundancy()
+	e.evaluateSingleDiskSetting()
 	e.evaluateCA()
 }
 

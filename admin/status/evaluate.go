@@ -126,8 +126,11 @@ func evaluate(st *api.Status, f facts) {
 	e := evaluator{facts: f, Status: st, selfInfo: st.Self(), shards: st.Shards(), now: st.Now()}
 	e.sites = e.buildSites()
 	base := e.defaultAnswers()
+	isLeftOut := f.reports[st.Member.ID].IsLeftOut
 
 	switch {
+	case isLeftOut:
+		e.reportLeftOut()
 	case st.Boundary.Opened:
 		// The usual case: enough members have joined for the cluster to start
 		// accepting mail.
@@ -153,8 +156,11 @@ func evaluate(st *api.Status, f facts) {
 	}
 
 	// These checks use the members' own reports, which are current even if
-	// there's no leader.
-	e.evaluateMembers()
+	// there's no leader. A member that was left out doesn't contact the others,
+	// so their silence means nothing.
+	if !isLeftOut {
+		e.evaluateMembers()
+	}
 	e.evaluateMemberReports()
 	e.evaluateSettings()
 	e.evaluateStateHashes()

@@ -172,6 +172,9 @@ func (e *evaluator) evaluateMinVoters() {
 // recovery left out (e.awaitedMembers) instead of a new one, because the old
 // disk may have the only copy of some mail.
 func (e *evaluator) adviseAnotherVoter() fix {
+	if e.isPairServer() && e.Boundary.Voters < pairVoters {
+		return e.adviseRebuildingPair()
+	}
 	if len(e.awaitedMembers) > 0 {
 		name := e.awaitedMembers[0]
 		return adviseReplacing("Rejoin "+name+", with its old message content if the disk survived", name)
@@ -318,9 +321,7 @@ func (e *evaluator) reportMajorityLost(down []*api.MemberInfo, needed int) {
 		delivery:   answerNo(since, "Accepted mail is queued on disk. Delivery will resume automatically once enough members are up."),
 		protection: answerDegraded(since, fmt.Sprintf("Accepted mail is stored on %d of %d members. Do not erase the disk on %s.",
 			b.Holders, b.Voters, anyDown)),
-		lastResort: []fix{advise("Only if the disks in "+english.WordSeries(names, "and")+" are destroyed",
-			"mailraft boundary recover --help").
-			on(hostOf(&e.selfInfo)).withEffect("Explains how to recover without them.")},
+		lastResort: []fix{e.adviseRecovery(english.WordSeries(names, "and"))},
 	}
 
 	// Suggest restarting the first few voters. Any beyond the number that must

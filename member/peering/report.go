@@ -121,7 +121,8 @@ func describeCondition(k kind, reason string) string {
 	case rolledBack:
 		return "will not vote until it has caught up: " + reason
 	case waiting:
-		return "waiting for an administrator: " + reason + "; see: mailraft boundary reinstate --help"
+		return "waiting for an administrator: " + reason +
+			"; rejoin it, or if the recovery was a mistake, see: mailraft boundary reinstate --help"
 	}
 	return ""
 }
