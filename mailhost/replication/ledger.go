@@ -2,6 +2,8 @@ package replication
 
 import (
 	"cmp"
+	"errors"
+	"io/fs"
 	"maps"
 	"net/url"
 	"slices"
@@ -31,7 +33,18 @@ const (
 
 func ledgerFileName(user string) string { return url.PathEscape(user) + ".deleted" }
 
-func (j *job) loadLedger() ledger { return statedir.Load[ledger](j.Files, ledgerFileName(j.user)) }
+// loadLedger treats an unreadable file as an empty ledger rather than a missing
+// one, which would make everything in RemovedFolder count as deleted.
+func (j *job) loadLedger() ledger {
+	name := ledgerFileName(j.user)
+	if l := statedir.Load[ledger](j.Files, name); l != nil {
+		return l
+	}
+	if _, err := j.Files.Read(name); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return ledger{}
+}
 
 func (j *job) storeLedger(l ledger) error { return statedir.Store(j.Files, ledgerFileName(j.user), l) }
 

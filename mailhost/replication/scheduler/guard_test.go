@@ -290,6 +290,19 @@ func TestGuardAuditsMailBeforeTrimmingIt(t *testing.T) {
 	})
 }
 
+const ledgerFile = modelUser + ".deleted"
+
+func TestGuardDoesNotTakeACorruptLedgerForProofOfDeletion(t *testing.T) {
+	testSeededPair(t, 20, func(p seededPair) {
+		passive := p.servers[peer].(*modelServer)
+		passive.store(dovecot.RemovedFolder, passive.newMessage(p.addLetter(), mail.Stamp{}))
+		p.files.Store(ledgerFile, []byte("{"))
+
+		p.outlastRetention()
+		p.expect(peer, quarantinePrefix+"*", 1)
+	})
+}
+
 func TestExpiryKeepsTheTombstonesOfUnreplicatedDeletions(t *testing.T) {
 	testSeededPair(t, 40, func(p seededPair) {
 		p.mustChange(local, mailbox.Client.Expunge, mailbox.InFolders("Work").All())
