@@ -88,6 +88,7 @@ func (j *job) run(ctx context.Context) error {
 	// account again immediately.
 	if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
 		j.result.IsLocated = true
+		_ = j.pruneDisabledLedger() // the next check will try again
 	}
 	// If both servers deny the user, no mail can be arriving at a path that the
 	// scheduler isn't watching, which is all that IsPathVerified promises.

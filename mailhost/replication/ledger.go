@@ -171,6 +171,23 @@ func (j *job) isAdminDeletionFunc(all copies) func(message) bool {
 	}
 }
 
+// pruneDisabledLedger applies ledgerRetention to an account whose mail can't be
+// listed. Its tombstones don't expire either, so we keep the entries for those
+// that were too recent for the last audit to destroy.
+func (j *job) pruneDisabledLedger() error {
+	deleted := j.loadLedger()
+	count, neededSince := len(deleted), j.checkpoint.AuditedAt.Add(-retention-scanInterval)
+	maps.DeleteFunc(deleted, func(_ string, seconds int64) bool {
+		notedAt := time.Unix(seconds, 0)
+		return time.Since(notedAt) > ledgerRetention && notedAt.Before(neededSince)
+	})
+
+	if len(deleted) == count {
+		return nil
+	}
+	return j.storeLedger(deleted)
+}
+
 func (l ledger) add(messages copies) {
 	now := time.Now().Unix()
 	for _, m := range messages {

@@ -246,7 +246,7 @@ func (j *job) finishUserRemoval(ctx context.Context) error {
 	}
 
 	j.checkpoint.recordUserRemoval()
-	return j.save()
+	return errors.Join(j.save(), j.Files.Remove(ledgerFileName(j.user))) // Dovecot may keep listing the name
 }
 
 func (r removal) isSame(o removal) bool { return r.User == o.User && r.DetectedAt == o.DetectedAt }

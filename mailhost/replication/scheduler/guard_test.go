@@ -14,6 +14,7 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/replication"
+	"mailraft/mailhost/statedir"
 )
 
 const day = 24 * time.Hour
@@ -300,6 +301,35 @@ func TestGuardDoesNotTakeACorruptLedgerForProofOfDeletion(t *testing.T) {
 
 		p.outlastRetention()
 		p.expect(peer, quarantinePrefix+"*", 1)
+	})
+}
+
+func TestDisabledAccountsLedgerKeepsOnlyWhatItsTombstonesNeed(t *testing.T) {
+	testSeededPair(t, 20, func(p seededPair) {
+		for _, days := range []time.Duration{10, 2} {
+			p.expungeOldest(local, "Work")
+			p.runRounds()
+			time.Sleep(days * day)
+			p.runRounds()
+		}
+		expectEntries := func(want int) {
+			if l := statedir.Load[map[string]int64](p.history, ledgerFile); len(l) != want {
+				t.Errorf("the ledger has %d entries, want %d", len(l), want)
+			}
+		}
+
+		p.interceptCommands(func(side, doveadm.Command) (string, error) {
+			return "", &doveadm.Outcome{Failure: "no user", ExitCode: doveadm.ExitUnknownUser}
+		})
+		p.runRound()
+		expectEntries(2)
+		time.Sleep(31 * day)
+		p.runRound()
+		expectEntries(1)
+
+		p.restartService()
+		p.expectNoAlarm(p.outlastRetention())
+		expectEntries(0)
 	})
 }
 

@@ -29,6 +29,7 @@ type removalSite struct {
 	missingOn  side
 	lookupCode int  // exit code for a denied user
 	isReadOnly bool // the hook cannot move files
+	isListed   bool // Dovecot lists kim
 
 	lock    sync.Mutex
 	retired []string // home directories that the hook has archived
@@ -122,6 +123,9 @@ func (s *removalSite) Execute(_ context.Context, on side, c doveadm.Command) ([]
 		return s.runHook(on, c.Args[0], c.Args[2])
 	}
 	if slices.Equal(c.Args, doveadm.UserList.Args) {
+		if s.isListed {
+			return []byte("root\nkim\n"), nil
+		}
 		return []byte("root\n"), nil
 	}
 
@@ -160,6 +164,14 @@ func (s *removalSite) runHook(on side, operation, home string) ([]byte, error) {
 func TestRemovedUsersMailboxIsListedAndDeletedAfterThirtyDays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newRemovalSite(t)
+		s.mustStore("kim.deleted", map[string]int64{"guid": 1})
+		s.isListed = true
+		s.play(2 * time.Minute)
+		if _, err := s.files.Read("kim.deleted"); err == nil {
+			t.Error("the removed user still has a ledger")
+		}
+
+		s.isListed = false
 		r := s.play(2 * time.Minute)
 		if slices.ContainsFunc(r.Exceptions, func(e Exception) bool { return e.Mailbox == "kim" }) {
 			t.Errorf("the removed user is an exception: %+v", r.Exceptions)
