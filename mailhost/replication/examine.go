@@ -78,6 +78,10 @@ func (j *job) examine(ctx context.Context, initial statusBySide, shouldScan bool
 		found = j.checkpoint.evaluate(latest, all, j.active, j.wasInSync())
 	}
 
+	wasPurged := func(m message) bool { return j.wasPurgedAfterCopy(m, latest[j.active]) }
+	found.lost[j.active] = append(found.lost[j.active], found.passiveOnly.filter(wasPurged)...)
+	found.passiveOnly = found.passiveOnly.without(wasPurged)
+
 	// Mail can legitimately vanish without a tombstone from shared folders, and
 	// from folders that the admin's scripts empty. If the counters have gone
 	// backward, though, as they do after a restore, assume that it was really
@@ -94,6 +98,15 @@ func (j *job) examine(ctx context.Context, initial statusBySide, shouldScan bool
 		found.lost[j.active] = j.excludeExpectedLosses(ctx, latest, found.lost[j.active])
 	}
 	return found, j.noteExpectedLosses(missing.except(slices.Concat(found.lost[:]...)))
+}
+
+// wasPurgedAfterCopy reports whether m, which looks like new mail on the passive
+// server, was copied there by an unfinished push and has since been purged from
+// the active server, whose status is onActive.
+func (j *job) wasPurgedAfterCopy(m message, onActive status) bool {
+	// After a role change, a UID bump could explain the active server's UIDNext.
+	mayBeCopy := j.checkpoint.UnfinishedPush.isTo(j.passive) && j.checkpoint.PushActivation == j.activation
+	return mayBeCopy && m.wasAlreadyIn(onActive[m.Folder]) && slices.Contains(j.ListPurgedFolders(), m.Folder)
 }
 
 // listActiveAgain lists the active server a second time, and returns the union

@@ -277,6 +277,20 @@ func TestGuardAcceptsDeletionsWithoutLastingTombstones(t *testing.T) {
 	}
 }
 
+func TestPurgeAfterAnInterruptedPushRaisesNoAlarm(t *testing.T) {
+	testSeededPair(t, 5, func(p seededPair) {
+		p.files.Store(purgeListFile, []byte(`{"Folders":["`+purgedFolder+`"],"Version":1}`))
+		p.letters[p.saveTo(purgedFolder)].fate = open
+		p.writeTo("Work")
+		p.killSyncAtFolder("Work")
+		p.expect(peer, purgedFolder, 1)
+		p.servers[local].loseFile(p.listFolders(local, purgedFolder)[0])
+
+		p.expectNoAlarm(p.outlastRetention())
+		p.expect(peer, purgedFolder, 0)
+	})
+}
+
 func TestGuardAuditsMailBeforeTrimmingIt(t *testing.T) {
 	testSeededPair(t, 20, func(p seededPair) {
 		p.limitQuota()
