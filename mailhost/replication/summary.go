@@ -30,8 +30,9 @@ type Summary struct {
 
 	IsSuspended    bool
 	NeedsReseed    bool
-	Quarantined    int // messages in quarantine, awaiting an admin's decision
-	AcceptedLosses int // quarantined messages that are still kept after an admin accepted their loss
+	ReseededAt     time.Time // when the passive mailbox was last archived for a reseed
+	Quarantined    int       // messages in quarantine, awaiting an admin's decision
+	AcceptedLosses int       // quarantined messages that are still kept after an admin accepted their loss
 
 	HasStaleSubscriptions bool // the passive server's folder subscriptions are out of date
 
@@ -83,7 +84,7 @@ func (c *checkpoint) summarize(user string) Summary {
 		Locations: c.Locations, MovedAt: c.MovedAt, AliasOf: c.AliasOf, SeedSize: c.SeedSize,
 		IsSuspended: c.isSuspended(), NeedsReseed: c.isReseedScheduled(), Quarantined: c.Quarantined, AcceptedLosses: c.AcceptedLosses,
 		MassLossAt: c.MassLossAt, IsBeingRemoved: c.Removal != nil, IsRemoved: c.IsRemoved,
-		HasStaleSubscriptions: c.HasStaleSubscriptions,
+		HasStaleSubscriptions: c.HasStaleSubscriptions, ReseededAt: c.ReseededAt,
 	}
 
 	// A server's status is nil if no push has been recorded.

@@ -2,10 +2,13 @@ package scheduler
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/statedir"
 )
 
 // If doveadm lacks a plugin that compresses or encrypts mail, a sync succeeds
@@ -16,7 +19,8 @@ import (
 type pluginState struct {
 	doveadm.PluginReport
 	check        doveadm.PluginCheck
-	isUnverified bool // the last check couldn't tell, so the report is older
+	isUnverified bool      // the last check couldn't tell, so the report is older
+	matchedAt    time.Time // when the last check that found no mismatch began
 }
 
 // checkPlugins returns an error if either server's storage plugins don't match.
@@ -25,7 +29,12 @@ type pluginState struct {
 func (p *Pair) checkPlugins(ctx context.Context, active side) (mismatch error) {
 	for s := range p.plugins {
 		known, role := &p.plugins[s], side(s).RoleName(active)
+		began := time.Now()
 		report, err := known.check(ctx)
+		// A mismatch that's only in the files hasn't affected any mail yet.
+		if err == nil && report.Mismatch != "" && known.Mismatch == "" && !report.LoadedAt.Equal(known.LoadedAt) {
+			p.suspectJobsSince(known.matchedAt)
+		}
 		switch {
 		case err != nil && !known.isUnverified:
 			p.Logger.Warn("storage plugins not verified", "server", role, "error", err)
@@ -35,6 +44,9 @@ func (p *Pair) checkPlugins(ctx context.Context, active side) (mismatch error) {
 		}
 		known.isUnverified = err != nil
 
+		if err == nil && known.Mismatch == "" {
+			known.matchedAt = began
+		}
 		if known.Mismatch != "" {
 			mismatch = fmt.Errorf(`on the %s server, %s and reload Dovecot; `+
 				`then see "Rebuild unreadable replicas" in docs/install/plugins.md`, role, known.Mismatch)
@@ -42,6 +54,40 @@ func (p *Pair) checkPlugins(ctx context.Context, active side) (mismatch error) {
 	}
 	return mismatch
 }
+
+// suspectsFile stores Pair.suspects.
+const suspectsFile = "suspects"
+
+var errSuspect = errors.New(`mail may have been replicated with the wrong plugins; ` +
+	`see "Rebuild unreadable replicas" in docs/install/plugins.md`)
+
+// suspectJobsSince records which mailboxes have had a job since the given time.
+// They're reported as failed until their next reseed. We leave that to the
+// admin, because after a failover the passive server may have the intact copy.
+func (p *Pair) suspectJobsSince(since time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.accounts) == 0 { // no job has run since the service started
+		return
+	}
+
+	suspects := map[string]time.Time{}
+	for user, a := range p.accounts {
+		if a.isRunning || a.endedAt.After(since) {
+			suspects[user] = time.Now()
+		} else if p.isSuspect(a) {
+			suspects[user] = p.suspects[user]
+		}
+	}
+
+	p.suspects = suspects
+	if err := statedir.Store(p.files, suspectsFile, suspects); err != nil {
+		p.Logger.Warn("cannot record which mailboxes may need a reseed", "error", err)
+	}
+}
+
+// isSuspect reports whether a may have unreadable copies. p.mu must be held.
+func (p *Pair) isSuspect(a *account) bool { return p.suspects[a.user].After(a.checkpoint.ReseededAt) }
 
 func (p *Pair) hasPluginMismatch() bool {
 	return slices.ContainsFunc(p.plugins, func(s pluginState) bool { return s.Mismatch != "" })

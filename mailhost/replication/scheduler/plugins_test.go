@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/replication"
 )
 
 func TestPluginMismatchLastsUntilDovecotLoadsTheFix(t *testing.T) {
@@ -37,6 +38,42 @@ func TestPluginMismatchLastsUntilDovecotLoadsTheFix(t *testing.T) {
 				t.Errorf("%s on the %s server: got %v", step.name, role, err)
 			}
 		}
+	}
+}
+
+func TestMailboxSyncedDuringAMismatchFailsUntilItIsReseeded(t *testing.T) {
+	for name, c := range map[string]struct{ hasJob, isLoaded, wantFailure bool }{
+		"a job overlaps the reload": {hasJob: true, isLoaded: true, wantFailure: true},
+		"the mailbox is idle":       {isLoaded: true},
+		"the edit is never loaded":  {hasJob: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testWatchedPair(t, 3, func(p seededPair) {
+				time.Sleep(time.Hour) // until no delivery can be in progress
+				p.runRounds()
+
+				var report doveadm.PluginReport
+				p.service.plugins = []pluginState{{check: func(context.Context) (doveadm.PluginReport, error) { return report, nil }}}
+				p.beforeStep = func() { time.Sleep(time.Millisecond) }
+				if c.hasJob {
+					p.saveTo("Work")
+				}
+				p.runRound()
+
+				report.Mismatch = "zlib"
+				if c.isLoaded {
+					report.LoadedAt = time.Now()
+				}
+				p.runRound()
+				p.restartService()
+				if r := p.runRounds(); (len(r.Failed) == 1 && r.Failed[0].Err == errSuspect) != c.wantFailure {
+					p.t.Errorf("after the fix, the failures are %v", r.Failed)
+				}
+
+				p.runRequest(replication.Reseed)
+				p.expectNoAlarm(p.runRounds())
+			})
+		})
 	}
 }
 

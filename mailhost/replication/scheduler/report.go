@@ -119,6 +119,8 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		switch failure := a.failureToReport(roles.isSwitching()); {
 		case failure.Err != nil:
 			r.Failed = append(r.Failed, blameMassLoss(loss, failure))
+		case p.isSuspect(a) && !a.checkpoint.NeedsReseed:
+			r.Failed = append(r.Failed, Failure{Mailbox: user, State: replication.Failed, Err: errSuspect})
 		// Allow for a.backoff, the time that we deliberately leave between the
 		// mailbox's jobs.
 		case time.Since(a.checkpoint.Through) > slowThreshold+a.backoff && !isNewUser:

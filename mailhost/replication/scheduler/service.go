@@ -56,7 +56,9 @@ type Pair struct {
 	loginStorm            loginStorm
 	switchedAt            time.Time // when the last switchover finished
 
-	plugins []pluginState // by side (plugins.go)
+	// Storage plugins (plugins.go).
+	plugins  []pluginState        // by side
+	suspects map[string]time.Time // by user: when we found that a job had overlapped a mismatch
 
 	// Jobs (schedule.go).
 	running       sync.WaitGroup
@@ -380,6 +382,7 @@ func (p *Pair) attach(both servers, disk statedir.Files) {
 	p.inSync = statedir.Load[inSyncUsers](files, inSyncFile)
 	p.damage = statedir.Load[knownDamage](files, damageFile)
 	p.storedDamage = p.damage
+	p.suspects = statedir.Load[map[string]time.Time](files, suspectsFile)
 
 	p.site = &replication.Site{Layout: p.Layout, Servers: both, Files: files, Logger: p.Logger}
 	p.site.PeerHost, _, _ = net.SplitHostPort(p.Peer)
