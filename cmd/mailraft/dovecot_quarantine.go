@@ -53,7 +53,7 @@ func dovecotRecoverCommand() *cli.Command {
 	help := "restore mail that is quarantined or exists only on the passive server\n" +
 		"Run this on either server for the mailboxes reported by \"mailraft status\". " +
 		"Messages are restored to their original folders, and replication resumes if it was suspended. " +
-		"No mail is deleted.\n\n" +
+		"No mail is deleted. The command stops if it finds that the active server's copy of a message is corrupt.\n\n" +
 		example("mailraft dovecot recover anna@example.org")
 	return newCommand("recover USER...", help, replicationAction(someArguments, recoverMail),
 		boolFlag("accepted", "recover mail previously written off with \"mailraft dovecot accept-loss\""), dovecotConfigFlag)
@@ -103,6 +103,12 @@ func printWaiting(c *cli.Context) {
 	fmt.Fprintf(c.App.ErrWriter, "Waiting for %s to run its next sync.\n", hostconfig.Service)
 }
 
+func printNotes(c *cli.Context, answer replication.Answer) {
+	for _, note := range answer.Notes {
+		fmt.Fprintln(c.App.Writer, note)
+	}
+}
+
 func printAffectedMailboxes(c *cli.Context, mailboxes []scheduler.AffectedMailbox) error {
 	if len(mailboxes) == 0 {
 		fmt.Fprintln(c.App.Writer, "No mailboxes have quarantined mail or suspended replication.")
@@ -138,14 +144,15 @@ func printRemovedMailboxes(c *cli.Context, mailboxes []replication.RemovedMailbo
 
 func printMissingMessages(c *cli.Context, service scheduler.Control, user string) error {
 	printWaiting(c)
-	messages, err := service.ListMessages(c.Context, user)
+	answer, err := service.ListMessages(c.Context, user)
+	defer printNotes(c, answer)
 	if err != nil {
 		return err
 	}
 
 	table := tabwriter.NewWriter(c.App.Writer, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "STATE\tFOLDER\tRECEIVED\tFROM\tSUBJECT")
-	for _, m := range messages {
+	for _, m := range answer.Messages {
 		state := "quarantined"
 		if m.IsAccepted {
 			state = "accepted"
@@ -167,10 +174,11 @@ func recoverMail(c *cli.Context, service scheduler.Control) (err error) {
 
 	printWaiting(c)
 	for _, user := range c.Args().Slice() {
-		count, failure := restore(c.Context, user)
+		answer, failure := restore(c.Context, user)
 		if failure == nil {
-			fmt.Fprintf(c.App.Writer, "%s: messages copied to the active server: %d\n", user, count)
+			fmt.Fprintf(c.App.Writer, "%s: messages copied to the active server: %d\n", user, answer.Count)
 		}
+		printNotes(c, answer)
 		err = errors.Join(err, failure)
 	}
 	return err
@@ -184,21 +192,23 @@ func acceptLoss(c *cli.Context, service scheduler.Control) error {
 	printWaiting(c)
 
 	if c.String("confirm") != user {
-		messages, err := service.ListMessages(c.Context, user)
+		answer, err := service.ListMessages(c.Context, user)
+		printNotes(c, answer)
 		if err != nil {
 			return err
 		}
-		missing := slices.DeleteFunc(messages, func(m replication.MissingMessage) bool { return m.IsAccepted })
+		missing := slices.DeleteFunc(answer.Messages, func(m replication.MissingMessage) bool { return m.IsAccepted })
 		return fmt.Errorf("mailbox %s is missing %d messages on the active server, which would be deleted after 30 days; "+
 			"to list them, run: %s; to accept the loss, run: %s", user, len(missing),
 			mail.ShellCommand("mailraft dovecot quarantine", user),
 			mail.ShellCommand("mailraft dovecot accept-loss --confirm", user, user))
 	}
 
-	count, err := service.Accept(c.Context, user)
+	answer, err := service.Accept(c.Context, user)
 	if err == nil {
-		fmt.Fprintf(c.App.Writer, "%s: messages kept for 30 days: %d\n", user, count)
+		fmt.Fprintf(c.App.Writer, "%s: messages kept for 30 days: %d\n", user, answer.Count)
 	}
+	printNotes(c, answer)
 	return err
 }
 
@@ -207,7 +217,8 @@ func reseed(c *cli.Context, service scheduler.Control) error {
 	printWaiting(c)
 	err := service.Reseed(c.Context, c.Args().First())
 	if err == nil {
-		fmt.Fprintf(c.App.Writer, "%s: reseed scheduled\n", c.Args().First())
+		fmt.Fprintf(c.App.Writer, "%s: reseed scheduled; the old copy will be kept for 7 days, and %s will log its path\n",
+			c.Args().First(), hostconfig.Service)
 	}
 	return err
 }

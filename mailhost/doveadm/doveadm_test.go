@@ -96,6 +96,18 @@ func TestLongHeadersAreTruncated(t *testing.T) {
 	}
 }
 
+func TestOutputBeyondTheLimitIsDiscarded(t *testing.T) {
+	w := tableWriter{limit: 5}
+	for range 3 {
+		if n, err := w.Write([]byte("abc")); n != 3 || err != nil {
+			t.Fatalf("Write returned %d, %v", n, err)
+		}
+	}
+	if string(w.text) != "abcab" {
+		t.Errorf("kept %q", w.text)
+	}
+}
+
 func TestTableSizeIsLimitedByItsRows(t *testing.T) {
 	for _, c := range []struct {
 		rows, rowSize int

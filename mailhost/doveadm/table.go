@@ -28,10 +28,12 @@ func tooLarge(c Command) *Outcome {
 }
 
 // tableWriter buffers a command's output, and applies the limits as it arrives.
-// If there are no columns, the output isn't a table and is kept as it is.
+// If there are no columns, the output isn't a table and is kept as it is, up to
+// limit.
 type tableWriter struct {
 	columns []string
 	isJSON  bool // from the doveadm program, rather than tab-separated values from a connection
+	limit   int  // see Command.MaxOutput
 
 	text       []byte
 	values     int  // number of complete values in text
@@ -47,6 +49,9 @@ type tableWriter struct {
 func (w *tableWriter) Write(data []byte) (int, error) {
 	switch {
 	case w.isTooLarge:
+		return len(data), nil
+	case w.limit > 0:
+		w.text = append(w.text, data[:min(len(data), w.limit-len(w.text))]...)
 		return len(data), nil
 	case len(w.columns) == 0:
 		w.text = append(w.text, data...)

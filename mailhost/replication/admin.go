@@ -56,6 +56,9 @@ type Answer struct {
 	Count    int              // number of messages affected
 	Messages []MissingMessage // set only for ListMissing
 	Failure  string
+	// Notes are paragraphs to show the administrator, even after a failure,
+	// such as where the passive mailbox was archived.
+	Notes []string
 }
 
 // MissingMessage describes a message that's missing from the user's mailbox but
@@ -94,14 +97,25 @@ func (j *job) handleAdminRequest(ctx context.Context) (err error) {
 	}
 	action := j.AdminRequest.Action
 
+	isDecision := action == RecoverMissing || action == AcceptLoss
+	endsSuspension := j.checkpoint.isSuspended() && isDecision
+
+	// Look for a conflict before changing anything, so that the passive mailbox
+	// remains fit for a failover. Accepting the loss overrides a conflict, but
+	// only one that the admin has been told about.
+	overridesConflict := action == AcceptLoss && j.checkpoint.Conflict != ""
+	if endsSuspension && !overridesConflict {
+		if err := j.suspendOnConflict(ctx); err != nil {
+			return j.failAnyAdminRequest(ctx, err)
+		}
+	}
+
 	// Before a reseed, the cluster must be told not to rely on the passive
 	// mailbox, so ending a suspension takes two jobs. In the first,
 	// scheduleReseed marks that mailbox as missing some mail (RolledBack) and
 	// returns errReseedPending. We don't reply, and the mailbox stays
 	// suspended. The scheduler reports the damage, then passes the request to a
 	// second job, with MayReseed set.
-	isDecision := action == RecoverMissing || action == AcceptLoss
-	endsSuspension := j.checkpoint.isSuspended() && isDecision
 	isDamageReported := j.checkpoint.isReseedScheduled() && j.MayReseed
 	if endsSuspension && !isDamageReported {
 		return j.scheduleReseed(RolledBack)
@@ -147,6 +161,12 @@ func (j *job) replyToAdmin(ctx context.Context, result Answer, err error) error 
 
 	if err != nil {
 		result.Failure = err.Error()
+	}
+	if j.archiveNote != "" {
+		result.Notes = append(result.Notes, j.archiveNote)
+	}
+	if j.checkpoint.Conflict != "" {
+		result.Notes = append(result.Notes, j.describeConflict())
 	}
 	j.AdminRequest.Reply(result)
 	return err

@@ -14,8 +14,9 @@ type job struct {
 	mailAccess
 	Request
 	// checkpoint belongs to the Mailbox. Changes stay in memory until save is called.
-	checkpoint *checkpoint
-	result     Result // partly filled in as the job runs; Replicate sets the rest
+	checkpoint  *checkpoint
+	result      Result // partly filled in as the job runs; Replicate sets the rest
+	archiveNote string // tells an admin where this job archived the passive mailbox, if it did
 
 	// These fields are set again on each attempt.
 	isRetry       bool         // an earlier attempt in this job failed

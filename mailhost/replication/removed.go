@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"time"
 
@@ -183,11 +182,7 @@ func (j *job) beginUserRemoval(ctx context.Context) error {
 	}
 
 	r := removal{Storage: j.checkpoint.Storage[j.passive], Side: j.passive, Activation: j.activation, DetectedAt: j.Began.Unix()}
-	r.User = j.user
-	r.Server = j.PeerHost
-	if j.passive == Local {
-		r.Server, _ = os.Hostname()
-	}
+	r.User, r.Server = j.user, j.hostname(j.passive)
 
 	j.checkpoint.beginUserRemoval(r)
 	if err := j.save(); err != nil {

@@ -23,6 +23,7 @@ import (
 // Step 3 would discard any mail that exists only on the passive server. The
 // rules in sync.go check for that first, and suspend replication if there is
 // any. An admin can then have it copied to the active server (see recover.go).
+// Nor may step 3 discard the intact version of a message (see conflict.go).
 
 // errReseedPending means that the passive mailbox needs a reseed, which can't
 // start until the damage has been reported to the cluster.
@@ -87,6 +88,9 @@ func (j *job) beginReseed(ctx context.Context, f statusBySide) error {
 	if checkDisks(ctx, j.clientOn(j.passive), j.passive.RoleName(j.active)) != nil {
 		return errors.New("cannot reseed the damaged passive mailbox") // explainFullDisk adds the reason
 	}
+	if err := j.suspendOnConflict(ctx); err != nil {
+		return err
+	}
 
 	j.MayPostpone = false // even if the mailbox has grown by the time it's measured again
 	return j.archivePassive(ctx, f[j.active])
@@ -119,7 +123,8 @@ func (j *job) repeatFiling(ctx context.Context, f statusBySide, filed copies) er
 // archivePassive disconnects any sessions on the passive mailbox and removes
 // its UID bump marker, so that any further use shows up as a new marker. It
 // then moves the mailbox to an archive directory, counts the reseed, and resets
-// the checkpoint so that the next push is an initial sync.
+// the checkpoint so that the next push is an initial sync. The caller must have
+// checked for conflicts (see suspendOnConflict).
 //
 // activeStatus lists the active mailbox's folders. Any other folder from the
 // last push is remembered as deleted, so that we can recognize it if a restored
@@ -145,8 +150,14 @@ func (j *job) archivePassive(ctx context.Context, activeStatus status) error {
 
 	j.Logger.Warn("archiving damaged mailbox on the passive server before reseeding", "mailbox", j.user)
 	j.meter.HasArchived.Store(true)
-	if err := j.clientOn(j.passive).Archive(ctx); err != nil {
+	paths, err := j.clientOn(j.passive).Archive(ctx)
+	if err != nil {
 		return err
+	}
+	if paths != "" {
+		server, until := j.hostname(j.passive), time.Now().Add(retention).Format(time.DateOnly)
+		j.Logger.Warn("archived the passive mailbox", "mailbox", j.user, "server", server, "path", paths, "kept_until", until)
+		j.archiveNote = fmt.Sprintf("The old passive mailbox is kept on %s until %s, in %s", server, until, paths)
 	}
 
 	j.checkpoint.recordArchive(activeStatus, time.Now())

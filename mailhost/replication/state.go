@@ -43,6 +43,10 @@ type mailboxState struct {
 	// IsOverReseedLimit is set if the mailbox was suspended after maxReseeds
 	// reseeds. Jobs then stop early, so that they don't use more disk space.
 	IsOverReseedLimit bool `json:"IsOverLimit"`
+	// Conflict is the GUID of a message whose intact passive copy a reseed would
+	// have replaced with a different one (see conflict.go), or "". The mailbox
+	// is then suspended, and jobs stop early.
+	Conflict string `json:"Conflict"`
 
 	// IsEmptied is Damage's counterpart for the active server. It records, by
 	// Side, that the server was active in the last comparison and had lost all
@@ -96,14 +100,14 @@ var transitions = map[event]map[phase]phase{
 }
 
 // applyEvent applies e. All phase changes must go through it. A scheduled
-// reseed and IsOverReseedLimit concern one particular passive mailbox, so
-// passiveReplaced clears both.
+// reseed, IsOverReseedLimit and Conflict concern one particular passive mailbox,
+// so passiveReplaced clears them.
 func (s *mailboxState) applyEvent(e event) {
 	if next, exists := transitions[e][s.Phase]; exists {
 		s.Phase = next
 	}
 	if e == passiveReplaced {
-		s.IsOverReseedLimit = false
+		s.IsOverReseedLimit, s.Conflict = false, ""
 	}
 }
 
@@ -134,6 +138,7 @@ func (s *mailboxState) recordActiveEmptied(active Side, isEmptied bool) {
 
 func (s *mailboxState) markOnlyOn(server Side)   { s.IsOnlyOn[server] = true }
 func (s *mailboxState) markOverReseedLimit()     { s.IsOverReseedLimit = true }
+func (s *mailboxState) markConflict(guid string) { s.Conflict = guid }
 func (s *mailboxState) setNeedsMerge(isDue bool) { s.NeedsMerge = isDue }
 
 // clearDamageAndMerge clears the damage and any pending merge, once a push has made

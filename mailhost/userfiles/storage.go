@@ -72,13 +72,13 @@ func (s Storage) Directories(extra ...string) (all []string) {
 // Archive prunes expired archives, then renames each of the mailbox's
 // directories to NAME.mailraft-TIME, where TIME is now in Unix seconds. The
 // hidden folders stay in place, because they may hold mail that must not expire
-// with the archive.
+// with the archive. It returns the new paths.
 //
 // If a directory is a symbolic link, its target is archived and replaced with
 // an empty directory, so that the new mail goes to the same disk.
-func (s Storage) Archive(now time.Time) error {
+func (s Storage) Archive(now time.Time) (archives []string, err error) {
 	if err := s.Prune(now); err != nil {
-		return err
+		return nil, err
 	}
 
 	isDone := map[string]bool{}
@@ -97,18 +97,18 @@ func (s Storage) Archive(now time.Time) error {
 
 		archive := fmt.Sprint(dir, ".mailraft-", now.Unix())
 		if err := rename(dir, archive); err != nil {
-			return err
+			return nil, err
 		}
-		isDone[dir] = true
+		isDone[dir], archives = true, append(archives, archive)
 
 		// If dir was also the home, move the hidden folders back.
 		if hidden := filepath.Join(archive, hiddenDir); isDirectory(hidden) {
 			if err := errors.Join(os.MkdirAll(dir, 0o700), os.Rename(hidden, filepath.Join(dir, hiddenDir))); err != nil {
-				return err
+				return nil, err
 			}
 		}
 	}
-	return nil
+	return archives, nil
 }
 
 // followLink returns the target of path if it's a symbolic link that can be

@@ -100,9 +100,13 @@ func TestArchiveRenamesEachDirectoryOnce(t *testing.T) {
 	for _, user := range []string{"ann", "-rf", "a b\n*", "[a-z]", "änne"} {
 		tr := newTree(t, user+"/Maildir/cur/1", user+"/Maildir/control/uidlist", "index/"+user+"/.INBOX/index",
 			user+"/main.sieve", "b/Maildir/2")
-		tr.must(tr.storage(user, user+"/Maildir", "index/"+user+"/.INBOX", user+"/Maildir/control").Archive(now))
+		archives, err := tr.storage(user, user+"/Maildir", "index/"+user+"/.INBOX", user+"/Maildir/control").Archive(now)
+		tr.must(err)
 
 		const suffix = ".mailraft-1800000000"
+		if len(archives) != 2 || !slices.Contains(archives, tr.path(user+"/Maildir"+suffix)) {
+			t.Errorf("the archives are %q", archives)
+		}
 		tr.expect(user+"/Maildir"+suffix+"/cur/1", user+"/Maildir"+suffix+"/control/uidlist", "index/"+user+suffix+"/.INBOX/index",
 			user+"/main.sieve", "b/Maildir/2")
 	}
@@ -110,7 +114,8 @@ func TestArchiveRenamesEachDirectoryOnce(t *testing.T) {
 
 func TestArchiveOfAHomeKeepsTheQuarantineInPlace(t *testing.T) {
 	tr := newTree(t, "ann/cur/1", "ann/mailraft-removed/cur/2")
-	tr.must(tr.storage("ann", "ann").Archive(now))
+	_, err := tr.storage("ann", "ann").Archive(now)
+	tr.must(err)
 	tr.expect("ann.mailraft-1800000000/cur/1", "ann/mailraft-removed/cur/2")
 }
 
@@ -121,7 +126,8 @@ func TestArchiveKeepsALinkedMaildirOnItsDisk(t *testing.T) {
 	tr.must(os.Chmod(tr.path("disk/ann"), mode))
 	storage := tr.storage("ann", "ann/Maildir", "ann/index")
 
-	tr.must(storage.Archive(now))
+	_, err := storage.Archive(now)
+	tr.must(err)
 	tr.expect("disk/ann.mailraft-1800000000/cur/1", "ann/Maildir", "ann/index")
 	if info, err := os.Stat(tr.path("ann/Maildir")); err != nil || info.Mode() != mode {
 		t.Errorf("the link leads to %v: %v", info, err)
@@ -134,7 +140,7 @@ func TestArchiveKeepsALinkedMaildirOnItsDisk(t *testing.T) {
 func TestArchiveOverwritesNoArchiveOfTheSameSecond(t *testing.T) {
 	files := []string{"ann/Maildir/cur/1", "ann/Maildir.mailraft-1800000000/cur/2"}
 	tr := newTree(t, files...)
-	if tr.storage("ann", "ann/Maildir").Archive(now) == nil {
+	if _, err := tr.storage("ann", "ann/Maildir").Archive(now); err == nil {
 		t.Error("no error")
 	}
 	tr.expect(files...)

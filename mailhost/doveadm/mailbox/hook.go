@@ -129,8 +129,11 @@ func (c Client) ResetInbox(ctx context.Context) error {
 }
 
 // Archive moves the mailbox's directories aside, leaving the user with an empty
-// mailbox. For a removed user, see [Server.RetireRemovedUser].
-func (c Client) Archive(ctx context.Context) error { return c.Server.runHook(ctx, OpArchive, c.User) }
+// mailbox. It returns their new paths for display, or "" if there were none.
+// For a removed user, see [Server.RetireRemovedUser].
+func (c Client) Archive(ctx context.Context) (string, error) {
+	return c.Server.queryHook(ctx, OpArchive, c.User)
+}
 
 // PruneArchives deletes the directories that Archive moved aside more than a week ago.
 func (c Client) PruneArchives(ctx context.Context) error {

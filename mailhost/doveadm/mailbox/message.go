@@ -1,6 +1,7 @@
 package mailbox
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"slices"
@@ -81,6 +82,14 @@ func (c Client) HashContent(ctx context.Context, q Query) (string, error) {
 	// read buffer.
 	out, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.commandArgs("hdr.from hdr.subject body"), HashesOutput: true})
 	return string(out), err
+}
+
+// ReadText returns the start of the message that matches q, up to about limit
+// bytes, or nothing if there's no match. Unlike a header field, the text always
+// comes from the message's file, never from Dovecot's cache.
+func (c Client) ReadText(ctx context.Context, q Query, limit int) ([]byte, error) {
+	out, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.commandArgs("text"), MaxOutput: limit})
+	return bytes.TrimPrefix(out, []byte("text:\n")), err
 }
 
 // HasStamp reports whether q matches a readable message with the mailraft

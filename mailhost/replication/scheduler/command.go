@@ -47,6 +47,7 @@ const (
 // either server of the pair. Methods that take a user block until that
 // mailbox's next job has handled the request. Except for Reseed, they return an
 // error if the mailbox isn't suspended and has no quarantined or accepted mail.
+// An Answer can have Notes even if there's an error.
 type Control struct {
 	stateDir statedir.Dir
 	link     sshlink.Config
@@ -99,31 +100,31 @@ func (c Control) ListMailboxes(ctx context.Context) ([]AffectedMailbox, []replic
 // ListMessages returns user's quarantined messages and those accepted as lost.
 // If the mailbox is suspended, it also returns the messages that exist only on
 // the passive server.
-func (c Control) ListMessages(ctx context.Context, user string) ([]replication.MissingMessage, error) {
+func (c Control) ListMessages(ctx context.Context, user string) (replication.Answer, error) {
 	result, err := c.send(ctx, AdminRequest{User: user, Action: replication.ListMissing})
-	return result.Messages, err
+	return result.Answer, err
 }
 
 // Recover restores the messages listed by [Control.ListMessages], except those
-// accepted as lost, and lifts any suspension. It returns the number of messages
+// accepted as lost, and lifts any suspension. The answer counts the messages
 // restored.
-func (c Control) Recover(ctx context.Context, user string) (int, error) {
+func (c Control) Recover(ctx context.Context, user string) (replication.Answer, error) {
 	result, err := c.send(ctx, AdminRequest{User: user, Action: replication.RecoverMissing})
-	return result.Count, err
+	return result.Answer, err
 }
 
 // Accept declares the active server's mailbox correct and lifts any suspension.
 // The messages that [Control.Recover] would have restored remain hidden and
-// expire after 30 days. Accept returns the number of those messages.
-func (c Control) Accept(ctx context.Context, user string) (int, error) {
+// expire after 30 days. The answer counts those messages.
+func (c Control) Accept(ctx context.Context, user string) (replication.Answer, error) {
 	result, err := c.send(ctx, AdminRequest{User: user, Action: replication.AcceptLoss})
-	return result.Count, err
+	return result.Answer, err
 }
 
-// RecoverAccepted undoes [Control.Accept] and returns the number of messages restored.
-func (c Control) RecoverAccepted(ctx context.Context, user string) (int, error) {
+// RecoverAccepted undoes [Control.Accept]. The answer counts the messages restored.
+func (c Control) RecoverAccepted(ctx context.Context, user string) (replication.Answer, error) {
 	result, err := c.send(ctx, AdminRequest{User: user, Action: replication.RecoverAccepted})
-	return result.Count, err
+	return result.Answer, err
 }
 
 // Reseed schedules user's passive mailbox to be archived and copied again. It

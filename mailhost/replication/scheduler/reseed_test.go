@@ -268,3 +268,162 @@ func TestRescueFromTrashSurvivesAReseed(t *testing.T) {
 		}
 	})
 }
+
+func replaceText(text string) func(string) string { return func(string) string { return text } }
+
+var encrypt = replaceText("\x8f\x02Zq:\xe1\n")
+
+func (p seededPair) overwrite(s side, change func(string) string) {
+	p.servers[s].(*modelServer).overwrite("Work", change)
+}
+
+// archiveRoutes are the ways to get the passive mailbox of a watched pair archived.
+var archiveRoutes = map[string]func(seededPair) replication.Answer{
+	"automatic reseed": func(p seededPair) replication.Answer {
+		p.servers[peer].loseFile(p.listFolders(peer, "INBOX")[0])
+		return replication.Answer{}
+	},
+	"reseed":      func(p seededPair) replication.Answer { return p.runRequest(replication.Reseed) },
+	"recover":     func(p seededPair) replication.Answer { return p.suspendAndRequest(replication.RecoverMissing) },
+	"accept-loss": func(p seededPair) replication.Answer { return p.suspendAndRequest(replication.AcceptLoss) },
+}
+
+func (p seededPair) suspendAndRequest(wanted replication.Action) replication.Answer {
+	p.servers[local].(*modelServer).runHook([]string{"reset-inbox"})
+	if !p.runRounds().hasSuspension() {
+		p.t.Fatal("the loss of an index didn't suspend the mailbox")
+	}
+	return p.runRequest(wanted)
+}
+
+func TestArchiveNeverReplacesIntactMail(t *testing.T) {
+	editBody := func(text string) string { return strings.Replace(text, "last", "lost", 1) }
+	truncate := func(text string) string { return text[:len(text)-5] }
+	useCRLF := func(text string) string { return strings.ReplaceAll(text, "\n", "\r\n") }
+
+	for name, c := range map[string]struct {
+		on         side
+		change     func(string) string
+		isConflict bool
+	}{
+		"active is encrypted":   {on: local, change: encrypt, isConflict: true},
+		"active is unreadable":  {on: local, change: replaceText(unreadableText), isConflict: true},
+		"active is truncated":   {on: local, change: truncate, isConflict: true},
+		"active has a new body": {on: local, change: editBody, isConflict: true},
+		"active has CRLF":       {on: local, change: useCRLF},
+		"passive has CRLF":      {on: peer, change: useCRLF},
+		"passive is encrypted":  {on: peer, change: encrypt},
+		"passive is unreadable": {on: peer, change: replaceText(unreadableText)},
+		"passive is truncated":  {on: peer, change: truncate},
+		"passive ends in zeros": {on: peer, change: func(text string) string { return truncate(text) + "\x00\x00" }},
+	} {
+		for route, start := range archiveRoutes {
+			t.Run(name+"/"+route, func(t *testing.T) {
+				testWatchedPair(t, 3, func(p seededPair) {
+					p.overwrite(c.on, c.change)
+					start(p)
+					p.runRounds()
+					p.restartService()
+
+					r := p.runRounds()
+					if isArchived := len(p.world.archived) > 0; isArchived == c.isConflict || r.hasSuspension() != c.isConflict {
+						p.t.Fatalf("archived: %t; result: %+v", isArchived, r)
+					}
+					if c.isConflict && strings.Contains(r.Failed[0].Err.Error(), "dovecot recover") {
+						p.t.Errorf("the report recommends a command that refuses: %v", r.Failed[0].Err)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestAdminCanKeepEitherSideOfAConflict(t *testing.T) {
+	for name, c := range map[string]struct {
+		resolve     func(seededPair)
+		keepsActive bool
+	}{
+		"accept-loss": {resolve: func(p seededPair) { p.runRequest(replication.AcceptLoss) }, keepsActive: true},
+		"recover":     {resolve: func(p seededPair) { p.loseVolume(local); p.runRequest(replication.RecoverMissing) }},
+		"failover":    {resolve: func(p seededPair) { p.activate() }},
+	} {
+		testWatchedPair(t, 3, func(p seededPair) {
+			p.overwrite(local, encrypt)
+			refusal := p.suspendAndRequest(replication.RecoverMissing)
+			if refusal.Failure == "" || !strings.Contains(fmt.Sprint(refusal.Notes), "doveadm fetch -u ann text guid message") {
+				p.t.Errorf("the answer is %+v", refusal)
+			}
+			if r := p.runRounds(); r.Damage != replication.Undamaged {
+				p.t.Errorf("the refusal has marked the passive server as damaged: %+v", r)
+			}
+
+			c.resolve(p)
+			if p.runRounds(); !p.runRounds().isAllClear() {
+				p.t.Errorf("%s: the result is %+v", name, p.runRound())
+			}
+			for _, s := range replication.BothSides {
+				p.expect(s, "Work", 3)
+				if m := p.servers[s].(*modelServer).home.folders["Work"].messages[0]; (m.text != "") != c.keepsActive {
+					p.t.Errorf("%s: server %d has the text %q", name, s, m.text)
+				}
+			}
+		})
+	}
+}
+
+func TestConflictCheckReadsABoundedSampleOfAllFolders(t *testing.T) {
+	testWatchedPair(t, 300, func(p seededPair) {
+		p.servers[local].(*modelServer).home.folders["Work"].messages[299].text = encrypt("")
+		reads := 0
+		p.intercept(func(_ side, c doveadm.Command) ([]byte, error) {
+			if slices.Contains(c.Args, "text") {
+				reads++
+			}
+			return nil, nil
+		})
+
+		if p.runRequest(replication.Reseed); !p.runRounds().hasSuspension() || reads != 40 {
+			p.t.Errorf("after %d reads, the result is %+v", reads, p.runRound())
+		}
+	})
+}
+
+func TestConflictCheckToleratesInterruptions(t *testing.T) {
+	for name, c := range map[string]struct {
+		during     func(p seededPair, s side) error
+		isArchived bool
+	}{
+		"the user moves the mail": {isArchived: true, during: func(p seededPair, s side) error {
+			for _, m := range p.listFolders(local, "Work") {
+				p.servers[local].act(action{kind: moves, folder: "Work", target: "INBOX", uid: m.UID})
+			}
+			return nil
+		}},
+		"the link fails": {during: func(seededPair, side) error { return errBroken }},
+	} {
+		testWatchedPair(t, 3, func(p seededPair) {
+			p.intercept(func(s side, command doveadm.Command) ([]byte, error) {
+				if slices.Contains(command.Args, "text") {
+					return nil, c.during(p, s)
+				}
+				return nil, nil
+			})
+
+			p.runRequest(replication.Reseed)
+			if r := p.runRounds(); r.hasSuspension() || (len(p.world.archived) > 0) != c.isArchived {
+				p.t.Errorf("%s: archived %v; result: %+v", name, p.world.archived, r)
+			}
+		})
+	}
+}
+
+func TestDecisionSaysWhereTheArchiveIs(t *testing.T) {
+	for _, route := range []string{"recover", "accept-loss"} {
+		testWatchedPair(t, 3, func(p seededPair) {
+			want := time.Now().AddDate(0, 0, 7).Format(time.DateOnly) + ", in /home/ann/Maildir.mailraft-1"
+			if answer := archiveRoutes[route](p); !strings.Contains(fmt.Sprint(answer.Notes), want) {
+				p.t.Errorf("%s: the answer is %+v, want %q", route, answer, want)
+			}
+		})
+	}
+}
