@@ -95,6 +95,33 @@ func TestMailSurvivesLongDiskOutage(t *testing.T) {
 	}
 }
 
+func TestWipedMailboxesKeepTheSafetyNet(t *testing.T) {
+	n := newDefaultPair(t)
+	report := func(through mail.Time, run tables.RunState, unreplicated ...tables.Unreplicated) {
+		copies := []tables.Copy{{Name: "b", DataThrough: through}}
+		n.must(command.KindDatabase, command.DatabaseChange{
+			Op: ops.Report, Name: "DB1", Copies: copies, Run: run, Unreplicated: unreplicated,
+		})
+	}
+	isHeldAfterDays := func() bool {
+		n.run("advance 60h", "health DB1 a=healthy b=healthy", "until expire")
+		return n.held("DB1") != ""
+	}
+	n.delivered("A", "10:30", "m1", "m2", "anna@example.test")
+
+	report(0, tables.RunState{Prepares: true, WipedMailboxes: 1})
+	report(0, tables.RunState{Prepares: true}) // a run that didn't get to the mailboxes
+	report(n.now, tables.RunState{})           // an administrator's report
+	if !isHeldAfterDays() {
+		t.Error("the message has expired while its mailbox is wiped")
+	}
+
+	report(0, tables.RunState{Prepares: true}, tables.Unreplicated{Copy: "a"})
+	if isHeldAfterDays() {
+		t.Error("the message doesn't expire after the restore")
+	}
+}
+
 // Anna's mailbox hasn't replicated for three days, so a failover leaves her
 // without expired mail. An unknown data-through time must not hide that.
 func TestUnknownTimeDoesNotHideGap(t *testing.T) {

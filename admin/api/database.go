@@ -56,6 +56,8 @@ type Database struct {
 	// Mail that the replication service has quarantined for an administrator to
 	// review. Omitted if there is none.
 	Quarantine *Quarantine `json:"quarantine,omitempty"`
+	// Number of mailboxes that have lost most of their mail on both servers.
+	WipedMailboxes int `json:"wiped_mailboxes,omitempty"`
 }
 
 // DatabaseCopy describes one copy of a mailbox database, including its health.

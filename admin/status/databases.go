@@ -41,6 +41,7 @@ func (e *evaluator) evaluateDatabases() {
 		e.evaluateSuspectedCopy(d)
 		e.evaluateCopies(d)
 		e.evaluateActivation(d)
+		e.evaluateWipedMailboxes(d)
 		e.evaluateQuarantinedMail(d)
 
 		for _, c := range d.Copies {

@@ -84,6 +84,21 @@ func TestStaleSubscriptionsWarnWithoutImpairingTheStandby(t *testing.T) {
 	}
 }
 
+func TestWipedMailboxesAreCritical(t *testing.T) {
+	b := admintest.NewSite(t)
+	for _, count := range []int{2, 0} {
+		b.ReportReplication(command.DatabaseChange{
+			Run: api.RunState{Prepares: true, WipedMailboxes: count}, Unreplicated: []api.Unreplicated{{Copy: "a"}},
+		})
+
+		status := currentStatus(t, b)
+		isWarned := strings.Contains(strings.Join(status.Reasons, "\n"), "mail is gone from both servers; mailboxes affected: 2")
+		if isWarned != (count > 0) || (status.Health == "critical") != isWarned {
+			t.Errorf("with %d wiped mailboxes, the health is %s and the problems are %q", count, status.Health, status.Reasons)
+		}
+	}
+}
+
 func TestMonitorSeesServerProblemsWithoutDetails(t *testing.T) {
 	for _, tt := range []struct {
 		fault siteFault

@@ -198,6 +198,27 @@ func (e *evaluator) evaluateQuarantinedMail(d *api.Database) {
 	})
 }
 
+// evaluateWipedMailboxes adds a problem if both mailbox servers have lost a
+// user's mail, so that replication can't repair it.
+func (e *evaluator) evaluateWipedMailboxes(d *api.Database) {
+	if d.WipedMailboxes == 0 {
+		return
+	}
+
+	key := fmt.Sprintf("database %s: mail is gone from both servers", d.Name)
+	e.add(problem{
+		critical: true,
+		key:      key,
+		text:     fmt.Sprintf("%s; mailboxes affected: %d", key, d.WipedMailboxes),
+		headline: fmt.Sprintf("Some mailboxes in %s have lost most or all of their mail on both servers. "+
+			`Restore them from a backup; see "Mail is gone from both servers" in docs/operations/restore-mail.md.`, d.Name),
+		fixes: []fix{advise("List the mailboxes on either mailbox server", "mailraft dovecot quarantine")},
+		lastResort: []fix{
+			advise("If the mail can't be restored, or was deleted on purpose, accept the loss", "mailraft dovecot accept-loss", "USER"),
+		},
+	})
+}
+
 // adviseDeclaringLive suggests declaring c live. It returns nil if d's copies
 // could lag, for example because a replication tool has reported on one of
 // them. Almost nothing is resubmitted after a failover to a live copy, so

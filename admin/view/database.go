@@ -49,6 +49,8 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		Switchover:  d.PendingSwitchover(v.Tables.Applied().Time),
 		Quarantine:  d.Quarantine,
 		Copies:      []api.DatabaseCopy{},
+
+		WipedMailboxes: d.WipedMailboxes,
 	}
 
 	// If the users were moved to another copy temporarily, as for a reboot,

@@ -35,7 +35,7 @@ func dovecotQuarantineCommand() *cli.Command {
 	help := "list mailboxes with quarantined mail or suspended replication, or one user's quarantined messages\n" +
 		"When messages disappear from the active server without being deleted, " +
 		"the passive server quarantines them until you recover them or accept the loss. " +
-		"Mailboxes of removed users are also listed. Run this on either server.\n\n" +
+		"Mailboxes that both servers have lost, and those of removed users, are also listed. Run this on either server.\n\n" +
 		example("mailraft dovecot quarantine anna@example.org")
 	return newCommand("quarantine [USER]", help, replicationAction(optionalArgument, func(c *cli.Context, service scheduler.Control) error {
 		if c.Args().Present() {
@@ -122,7 +122,11 @@ func printAffectedMailboxes(c *cli.Context, mailboxes []scheduler.AffectedMailbo
 		if m.IsSuspended {
 			replicationState = "suspended"
 		}
-		fmt.Fprintf(table, "%s\t%s\t%d\t%d\n", m.User, replicationState, m.Quarantined, m.Accepted)
+		fmt.Fprintf(table, "%s\t%s\t%d\t%d", m.User, replicationState, m.Quarantined, m.Accepted)
+		if m.Lost > 0 {
+			fmt.Fprintf(table, "\twiped on both servers (had %d messages)", m.Lost)
+		}
+		fmt.Fprintln(table)
 	}
 	return table.Flush()
 }
@@ -198,6 +202,10 @@ func acceptLoss(c *cli.Context, service scheduler.Control) error {
 			return err
 		}
 		missing := slices.DeleteFunc(answer.Messages, func(m replication.MissingMessage) bool { return m.IsAccepted })
+		if len(missing) == 0 {
+			return fmt.Errorf("mailbox %s has no recoverable messages; to keep the active mailbox as it is, run: %s",
+				user, mail.ShellCommand("mailraft dovecot accept-loss --confirm", user, user))
+		}
 		return fmt.Errorf("mailbox %s is missing %d messages on the active server, which would be deleted after 30 days; "+
 			"to list them, run: %s; to accept the loss, run: %s", user, len(missing),
 			mail.ShellCommand("mailraft dovecot quarantine", user),

@@ -42,11 +42,12 @@ func ChangeDatabase(t *tables.Tx, c command.DatabaseChange) command.Result {
 	if r := applyOperation(t, e, c); r != nil {
 		return command.Result{Rejected: r}
 	}
-	// Quarantined mail and mailboxes that exist only on the active copy
-	// (Unreplicated) are warnings that come from replication reports. Without a
-	// second copy, no report would ever clear them.
+	// Quarantined mail, wiped mailboxes and those that exist only on the active
+	// copy (Unreplicated) are warnings that come from replication reports.
+	// Without a second copy, no report would ever clear them.
 	if len(e.Copies) < 2 {
 		e.Quarantine, e.ReplicationOf(e.Active).Unreplicated = nil, nil
+		e.WipedMailboxes = 0
 	}
 
 	// Update each copy's history of data-through times. This also creates

@@ -9,25 +9,25 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A mailbox database that's down or suspended may be restored from a backup,
-// and will then need the mail delivered before the outage. We retain that mail
-// past its hold time during the outage. After a long outage we keep it for one
-// more hold time, because an empty server can look healthy well before the
-// restore has finished.
+// A mailbox database that's down, suspended or wiped may be restored from a
+// backup, and will then need the mail delivered before the outage. We retain
+// that mail past its hold time during the outage. After a long outage we keep it
+// for one more hold time, because an empty server can look healthy well before
+// the restore has finished.
 
 // maxOutageRetention limits how long outages can keep a delivery past its hold time.
 const maxOutageRetention = 14 * params.Day
 
 // TrackOutages records the start and end of database outages. It must run after
 // every command that can suspend or resume a database's queue, change its
-// active copy, or change that copy's health or disks.
+// active copy, change that copy's health or disks, or report wiped mailboxes.
 func TrackOutages(t *tables.Tx) {
 	for _, d := range slices.Collect(t.Databases()) {
 		health := t.HealthOf(d, d.Active)
 		// Since is zero if the copy's health hasn't been reported yet.
 		isDown := health.Since != 0 && !health.Healthy
 		isDiskMissing := t.ServerOf(d.Name, d.Active).DiskMissingSince != 0
-		isUnavailable := isDown || isDiskMissing || t.Settings().IsSuspended(mail.QueueDatabase.Key(d.Name))
+		isUnavailable := isDown || isDiskMissing || d.WipedMailboxes > 0 || t.Settings().IsSuspended(mail.QueueDatabase.Key(d.Name))
 
 		switch o := &d.Outage; {
 		case isUnavailable && o.Since == 0:

@@ -67,6 +67,9 @@ type Database struct {
 	// because it can't tell whether it was lost or deleted. It's stored here
 	// instead of on a copy so that it survives a failover.
 	Quarantine *Quarantine `cbor:"22,keyasint,omitempty"`
+	// WipedMailboxes is the number of mailboxes that the replication service
+	// reports as lost on both copies. It also survives a failover.
+	WipedMailboxes int `cbor:"41,keyasint,omitempty"`
 
 	// UnservedFailoverAt is the time of the last failover from a copy that was
 	// responding but couldn't serve any users. It's used to enforce a cooldown

@@ -148,6 +148,9 @@ type RunState struct {
 	// Number of mailboxes whose folder subscriptions couldn't be replicated.
 	// This doesn't affect failover.
 	StaleSubscriptions int `cbor:"8,keyasint,omitempty" json:"stale_subscriptions,omitempty"`
+	// Number of mailboxes that have lost most of their mail on both copies.
+	// While there are any, the Safety Net retains mail as it does in an outage.
+	WipedMailboxes int `cbor:"9,keyasint,omitempty" json:"wiped_mailboxes,omitempty"`
 }
 
 // Seeding is the progress of the initial sync. For a new copy it covers all

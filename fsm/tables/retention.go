@@ -11,11 +11,11 @@ import (
 )
 
 // Outage tracks the periods when a database's active copy is down or missing a
-// disk, or its queue is suspended. Repairing the database may require mail that
-// would normally have expired by then, so package safetynet retains the mail
-// delivered since HeldFrom for up to 14 days past the hold time. If the outage
-// is long (an hour, or 1/24 of the hold time if that's less), it keeps doing so
-// until RetainUntil.
+// disk, it has wiped mailboxes, or its queue is suspended. Repairing the
+// database may require mail that would normally have expired by then, so package
+// safetynet retains the mail delivered since HeldFrom for up to 14 days past the
+// hold time. If the outage is long (an hour, or 1/24 of the hold time if that's
+// less), it keeps doing so until RetainUntil.
 type Outage struct {
 	Since       mail.Time `cbor:"1,keyasint,omitempty"` // start of the current outage, or zero
 	RetainUntil mail.Time `cbor:"2,keyasint,omitempty"` // one hold time after the last long outage ended

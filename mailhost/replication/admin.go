@@ -89,9 +89,9 @@ func (j *job) handleAdminRequest(ctx context.Context) (err error) {
 		return err
 	}
 
-	// There's nothing to do unless the mailbox is suspended or has mail in
-	// hidden folders. A suspension may have ended on its own since the request
-	// was made.
+	// There's nothing to do unless the mailbox is suspended or wiped, or has
+	// mail in hidden folders. A suspension may have ended on its own since the
+	// request was made.
 	if !j.checkpoint.summarize(j.user).AllowsAdminRequest() {
 		return j.replyToAdmin(ctx, Answer{}, nil)
 	}
@@ -168,6 +168,9 @@ func (j *job) replyToAdmin(ctx context.Context, result Answer, err error) error 
 	if j.checkpoint.Conflict != "" {
 		result.Notes = append(result.Notes, j.describeConflict())
 	}
+	if j.checkpoint.Inventory.Lost > 0 {
+		result.Notes = append(result.Notes, j.describeWipe())
+	}
 	j.AdminRequest.Reply(result)
 	return err
 }
@@ -193,9 +196,16 @@ func (j *job) recoverMail(ctx context.Context) (int, error) {
 }
 
 // acceptLoss moves the mail that recoverMail would restore to hidden folders,
-// where it will expire, and ends any suspension. It returns the number of
-// messages.
+// where it will expire, and ends any suspension or report of a wipe. It returns
+// the number of messages moved.
 func (j *job) acceptLoss(ctx context.Context) (int, error) {
+	if j.checkpoint.Inventory.Lost > 0 {
+		j.checkpoint.clearWiped(j.Began)
+		if err := j.save(); err != nil {
+			return 0, err
+		}
+	}
+
 	quarantined, err := j.fetchQuarantined(ctx, quarantinePrefix)
 	if err == nil {
 		err = j.hideMessages(ctx, byMoveWithoutTombstones, acceptedPrefix, quarantined)

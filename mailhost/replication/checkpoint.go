@@ -108,6 +108,9 @@ type checkpoint struct {
 	Quarantined    int `json:"Quarantined"` // awaiting an administrator's decision
 	AcceptedLosses int `json:"Accepted"`    // still retained after an administrator accepted the loss
 
+	// Inventory lets us notice that both servers have lost the mail (see wipe.go).
+	Inventory inventory `json:"Inventory"`
+
 	// State of the guard (see guard.go and ledger.go).
 	Watches   [2]removalWatch `json:"Watches"`
 	AuditedAt time.Time       `json:"AuditedAt"` // start of the job that ran the last audit

@@ -120,7 +120,8 @@ To keep the passive server's mail, move the user's mail directory aside on the a
     %s
 To keep the active server's mail, and delete the passive server's after 7 days, run:
     %s
-If you suspect ransomware, shut down the active server instead. See "Messages differ between the servers" in docs/operations/restore-mail.md.`,
+If you suspect ransomware, power off the active server instead.
+See "Messages differ between the servers" in docs/operations/restore-mail.md.`,
 		mail.ShellCommand("doveadm fetch -u", j.user, "text", "guid", j.checkpoint.Conflict),
 		mail.ShellCommand("mailraft dovecot recover", j.user),
 		mail.ShellCommand("mailraft dovecot accept-loss --confirm", j.user, j.user))

@@ -73,6 +73,7 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 	c.recordDeletedFolders(p.folders)
 	c.Folders, c.RemovedStatus, c.Subscribed, c.SyncState = p.folders, p.removed, p.subscribed, p.syncState
 	c.PushActivation, c.Through = p.activation, p.began
+	c.recordInventory(nil, p.began)
 	// UnfinishedPush warns that a push may have removed a moved message from
 	// its old folder without adding it to the new one. It has to stay set if
 	// this push could have done that too.
@@ -118,6 +119,7 @@ func (c *checkpoint) recordArchive(activeStatus status, now time.Time) {
 	// Only the active server's folders still exist. It doesn't matter which
 	// side they're passed as.
 	c.recordDeletedFolders(statusBySide{activeStatus})
+	c.recordInventory(activeStatus, now)
 	c.Folders, c.ExpungedStatus, c.SyncState = statusBySide{}, [2]folder{}, ""
 	c.UnfinishedPush = unfinishedPush{}
 	// The reseed is no longer pending.
@@ -126,6 +128,22 @@ func (c *checkpoint) recordArchive(activeStatus status, now time.Time) {
 	c.ReseededAt = now
 	c.Reseeds++
 }
+
+// recordInventory records what the mailbox should have from now on, unless it's wiped.
+func (c *checkpoint) recordInventory(folders status, at time.Time) {
+	if c.Inventory.Lost == 0 {
+		c.Inventory = inventory{At: at, Folders: folders}
+	}
+}
+
+// markWiped records that both servers have lost most of the messages in expected.
+func (c *checkpoint) markWiped(expected status, messages int) {
+	c.Inventory.Folders, c.Inventory.Lost = expected, messages
+}
+
+// clearWiped ends the report of a wipe. No mail is expected until the next
+// push, because c.Folders may still describe what was lost.
+func (c *checkpoint) clearWiped(now time.Time) { c.Inventory = inventory{At: now, Folders: status{}} }
 
 // maxDeletedFolders is the number of deleted folders that a checkpoint
 // remembers. If a restored backup brings one back, that lets us recognize its

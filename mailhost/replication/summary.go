@@ -33,6 +33,7 @@ type Summary struct {
 	ReseededAt     time.Time // when the passive mailbox was last archived for a reseed
 	Quarantined    int       // messages in quarantine, awaiting an admin's decision
 	AcceptedLosses int       // quarantined messages that are still kept after an admin accepted their loss
+	Lost           int       // if both servers have lost most of the mail, the number of messages there used to be
 
 	HasStaleSubscriptions bool // the passive server's folder subscriptions are out of date
 
@@ -65,10 +66,10 @@ type CopySummary struct {
 }
 
 // AllowsAdminRequest reports whether an AdminRequest would have anything to act on:
-// a suspension, quarantined mail, or mail whose loss was accepted but that
-// hasn't expired yet.
+// a suspension, quarantined mail, mail that both servers have lost, or mail
+// whose loss was accepted but that hasn't expired yet.
 func (s Summary) AllowsAdminRequest() bool {
-	return s.IsSuspended || s.Quarantined > 0 || s.AcceptedLosses > 0
+	return s.IsSuspended || s.Quarantined > 0 || s.AcceptedLosses > 0 || s.Lost > 0
 }
 
 // ReadSummary loads user's checkpoint from dir and summarizes it. It returns
@@ -84,7 +85,7 @@ func (c *checkpoint) summarize(user string) Summary {
 		Locations: c.Locations, MovedAt: c.MovedAt, AliasOf: c.AliasOf, SeedSize: c.SeedSize,
 		IsSuspended: c.isSuspended(), NeedsReseed: c.isReseedScheduled(), Quarantined: c.Quarantined, AcceptedLosses: c.AcceptedLosses,
 		MassLossAt: c.MassLossAt, IsBeingRemoved: c.Removal != nil, IsRemoved: c.IsRemoved,
-		HasStaleSubscriptions: c.HasStaleSubscriptions, ReseededAt: c.ReseededAt,
+		HasStaleSubscriptions: c.HasStaleSubscriptions, ReseededAt: c.ReseededAt, Lost: c.Inventory.Lost,
 	}
 
 	// A server's status is nil if no push has been recorded.

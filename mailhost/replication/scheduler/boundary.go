@@ -76,6 +76,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		CatchUp:    r.CatchUpDeadline,
 
 		StaleSubscriptions: r.StaleSubscriptions,
+		WipedMailboxes:     r.WipedMailboxes,
 	}
 	// Compared lists the mailboxes that were found identical on both servers,
 	// and when, so that a switchover needn't resubmit their older mail. The
@@ -99,7 +100,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	report.Quarantine = quarantineReport(r.Quarantined)
 	// Unreplicated lists the mailboxes that exist on only one server. If the
 	// round failed or we know of no mailboxes, omit it so that the cluster
-	// keeps its previous lists.
+	// keeps its previous lists, and its count of wiped mailboxes.
 	if r.Err == nil && r.Mailboxes > 0 {
 		for s, name := range [2]string{local: b.Copy, peer: b.PeerCopy} {
 			users := r.Unreplicated[s]

@@ -46,7 +46,8 @@ const (
 // Control sends an administrator's commands to the replication service from
 // either server of the pair. Methods that take a user block until that
 // mailbox's next job has handled the request. Except for Reseed, they return an
-// error if the mailbox isn't suspended and has no quarantined or accepted mail.
+// error if the mailbox isn't suspended and has no quarantined, accepted or lost
+// mail.
 // An Answer can have Notes even if there's an error.
 type Control struct {
 	stateDir statedir.Dir
@@ -81,13 +82,14 @@ func OpenControl(ctx context.Context, s doveadm.Server) (Control, error) {
 	return Control{stateDir: stateDirFor(layout), link: config}, err
 }
 
-// AffectedMailbox describes a mailbox that is suspended, or that has mail set
-// aside where its user can't see it.
+// AffectedMailbox describes a mailbox that is suspended, has lost its mail on
+// both servers, or has mail set aside where its user can't see it.
 type AffectedMailbox struct {
 	User        string
 	IsSuspended bool
 	Quarantined int // messages awaiting an administrator's decision
 	Accepted    int // messages accepted as lost that haven't expired yet
+	Lost        int // see [replication.Summary]
 }
 
 // ListMailboxes returns the affected mailboxes as of their last job, and the
@@ -201,8 +203,9 @@ func (c Control) readMailboxes() (AdminResponse, error) {
 	users, err := replication.ListUsers(c.stateDir)
 	for _, user := range users {
 		if s := replication.ReadSummary(c.stateDir, user); s.AllowsAdminRequest() {
-			m := AffectedMailbox{User: user, IsSuspended: s.IsSuspended, Quarantined: s.Quarantined, Accepted: s.AcceptedLosses}
-			result.Affected = append(result.Affected, m)
+			result.Affected = append(result.Affected, AffectedMailbox{
+				User: user, IsSuspended: s.IsSuspended, Quarantined: s.Quarantined, Accepted: s.AcceptedLosses, Lost: s.Lost,
+			})
 		}
 	}
 	return result, err

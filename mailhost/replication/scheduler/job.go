@@ -131,6 +131,7 @@ func (p *Pair) buildRequest(a *account, kind priority, current round) replicatio
 		Unmounted:              current.unmounted,
 		IsMissingMostMailboxes: current.mostMailboxesMissing,
 		IsPassiveSeeded:        p.seeded[current.passive],
+		IsUnlisted:             a.isUnlisted,
 		IsUsedByOtherAccount:   func() bool { return p.isUsedByOtherAccount(a, current.passive) },
 
 		// A reseed empties the passive mailbox and erases the evidence of

@@ -51,6 +51,7 @@ type Result struct {
 	Compared []api.ComparedMailbox
 
 	StaleSubscriptions int // number of mailboxes whose folder subscriptions couldn't be replicated
+	WipedMailboxes     int // number of existing users who have lost most of their mail on both servers
 
 	// Failed lists the enabled mailboxes whose job failed or is too slow. It
 	// can overlap with both Healthy and Exceptions, which say how up to date
@@ -111,6 +112,9 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		stats.enabled++
 		if a.checkpoint.HasStaleSubscriptions {
 			r.StaleSubscriptions++
+		}
+		if a.checkpoint.Lost > 0 && !a.isUnlisted {
+			r.WipedMailboxes++
 		}
 
 		// A new user on a seeded server gets some time for the first sync
