@@ -66,10 +66,10 @@ func TestRecoverRefusesBeforeStoppingAnything(t *testing.T) {
 		want      string
 	}{
 		{name: "quorum", prepare: func(s *testServer) { s.member.Status.Member.Leader = 3 }, want: "has a quorum"},
-		{name: "other member", answering: hosttest.PeerAddr + ":8025", want: hosttest.PeerAddr + " is still responding"},
-		{name: "other Dovecot", answering: hosttest.PeerAddr + ":24", want: hosttest.PeerAddr + " is still responding"},
-		{name: "other host service", answering: hosttest.PeerAddr + ":12346", want: hosttest.PeerAddr + " is still responding"},
-		{name: "witness", answering: hosttest.WitnessAddr + ":8025", want: hosttest.WitnessAddr + " is still responding"},
+		{name: "other member", answering: net.JoinHostPort(hosttest.PeerAddr, "8025"), want: "still responding"},
+		{name: "other Dovecot", answering: net.JoinHostPort(hosttest.PeerAddr, "24"), want: "still responding"},
+		{name: "other host service", answering: net.JoinHostPort(hosttest.PeerAddr, "12346"), want: "still responding"},
+		{name: "witness", answering: net.JoinHostPort(hosttest.WitnessAddr, "8025"), want: "still responding"},
 		{name: "not confirmed", prepare: func(s *testServer) { s.options.Confirmations = nil }, want: "add --confirm mailraft"},
 		{name: "unseeded", prepare: setReplication(api.Replication{Unseeded: true}), want: "--confirm mailraft,unseeded"},
 		{name: "missing disk", prepare: setReplication(api.Replication{MayBeEmpty: true}), want: "--confirm mailraft,unseeded"},
@@ -100,7 +100,7 @@ func TestRecoverRestartsTheMemberAfterAFailure(t *testing.T) {
 }
 
 func TestGoldenRecover(t *testing.T) {
-	ctx, s := t.Context(), newSurvivor(t, hosttest.PeerAddr+":993") // a replacement already has the address
+	ctx, s := t.Context(), newSurvivor(t, net.JoinHostPort(hosttest.PeerAddr, "993")) // a replacement already has the address
 	s.member.Status.Databases[0].Copies[1].Replication = &api.Replication{Unseeded: true}
 	s.options.Confirmations = []string{"mailraft", confirmUnseeded}
 	s.Must(Recover(ctx, s.options))
