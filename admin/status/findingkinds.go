@@ -96,7 +96,7 @@ var knownFindings = map[api.FindingKind]findingInfo{
 	api.FindingSpoolStranded: {
 		text: "mail mirrored from the other server's Postfix queue is waiting for takeover",
 		fixes: []fix{advise("If that server will not be back soon, take over its queue", "mailraft host takeover-queue").
-			withEffect("That server will not send this mail again.")},
+			withEffect("That server will not send this mail again. If it may include spam, add --hold.")},
 	},
 	api.FindingSpoolCloned: {
 		text: "a clone of the other server may be running, so its Postfix queue was not taken over again",

@@ -89,13 +89,7 @@ func hostCommand() *cli.Command {
 				example("mailraft host is-active"),
 			noArguments.checkBefore(checkActive)),
 		hostPullConfigCommand(),
-		newCommand("takeover-queue",
-			"take over and deliver the other server's Postfix queue\n"+
-				"Use this if the other server won't be back soon. If it does come back, it won't resend these messages. "+
-				"If the queue mirror may be stale, the command reports its age and requires --confirm.\n\n"+
-				example("mailraft host takeover-queue"),
-			installerAction(install.TakeOverQueue),
-			confirmFlag("action (send-stale or discard-copies)", "possibly stale mirrored messages will be sent or deleted")),
+		hostTakeoverCommand(),
 		newCommand("queue-mirror on|off",
 			"enable or disable mirroring of the Postfix queue\n"+
 				"Mirroring is on by default. Turning it off on either server stops it in both directions.\n\n"+
@@ -178,6 +172,18 @@ func hostPullConfigCommand() *cli.Command {
 		surviveHangup(connectedAction(anyArguments, pull)),
 		confirmFlag("source server", "local files will be overwritten without a prompt; use the server's address"),
 		boolFlag("dry-run", "list the files without copying them"))
+}
+
+func hostTakeoverCommand() *cli.Command {
+	return newCommand("takeover-queue",
+		"take over and deliver the other server's Postfix queue\n"+
+			"Use this if the other server won't be back soon. If it does come back, it won't resend these messages. "+
+			"If the queue mirror may be stale, the command reports its age and requires --confirm. "+
+			"With discard-copies, it deletes only the stale messages and sends nothing.\n\n"+
+			example("mailraft host takeover-queue"),
+		installerAction(install.TakeOverQueue),
+		boolFlag("hold", "put all the messages in Postfix's hold queue instead of sending them"),
+		confirmFlag("action (send-stale or discard-copies)", "possibly stale mirrored messages will be sent or deleted"))
 }
 
 // confirm asks a yes-or-no question. Anything but yes, including end of input, means no.
@@ -263,6 +269,7 @@ func (s *session) readHostOptions() install.Options {
 		IsDryRun:      s.isDryRun,
 		Accept:        s.StringSlice("accept"),
 		AcceptAll:     s.Bool("accept-all"),
+		Hold:          s.Bool("hold"),
 		TryUser:       s.String("try"),
 		Screen:        s.screen,
 		Out:           details,

@@ -18,6 +18,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"mailraft/admin/api"
+	"mailraft/lab/page"
 )
 
 // In these tests, a server fails with many kinds of mail in its Postfix queue.
@@ -39,6 +40,8 @@ func loseSpool(t *testing.T, release string, giveUp func(*spoolSite)) {
 	s.install(packages + "/this")
 	s.step("no takeover from a running server", s.disturbRunningServer)
 	s.step("return after a takeover", s.returnAfterTakeover)
+	s.step("spam on a connected server", s.deleteSpam)
+	s.step("spam on a disconnected server", s.holdSpamOfDisconnectedServer)
 	s.loseForGood(giveUp)
 }
 
@@ -259,6 +262,69 @@ func (s *spoolSite) returnAfterTakeover() {
 	s.awaitEmptyPostfix("host1")
 	s.awaitInSync("a")
 	s.countAtReceivers("comeback")
+}
+
+// queueSpam leaves three spam messages and a legitimate one in host1's Postfix
+// queue, and waits until they're mirrored.
+func (s *spoolSite) queueSpam(tag string) {
+	s.relay.setOpen(false)
+	for range 3 {
+		s.typeCommand("host1", "echo | sendmail -f carl@example.org later-spam@example.net")
+	}
+	s.typeCommand("host1", "echo | sendmail -f anna@example.org later-"+tag+"@example.net")
+	s.awaitOnHost("host1", "test $(find /var/spool/postfix/deferred -type f | wc -l) = 4")
+	s.awaitMirrored(4)
+}
+
+func (s *spoolSite) awaitMirrored(messages int) {
+	s.t.Helper()
+	s.awaitOnHost("host2", fmt.Sprintf("test $(find %s -type f ! -name '.*' 2>/dev/null | wc -l) = %d", copiesOfOtherServer, messages))
+}
+
+// sortSpam follows "Stop outgoing spam" in docs/operations/security.md.
+func (s *spoolSite) sortSpam(host string) {
+	guide := page.Read(s.t, "operations/security")
+	s.runBlock(host, guide.Block("postsuper -h ALL"))
+	s.relay.setOpen(true)
+	s.runBlock(host, guide.Block("postsuper -d -"))
+	s.runBlock(host, guide.Block("postsuper -H ALL"))
+	s.awaitEmptyPostfix(host)
+}
+
+func (s *spoolSite) expectNoSpam(tag string) {
+	s.t.Helper()
+	spam, legitimate := s.relay.list("later-spam@example.net"), s.relay.list("later-"+tag+"@example.net")
+	if len(spam) != 0 || len(legitimate) != 1 {
+		s.t.Errorf("the relay has got %d spam messages and %d legitimate ones, want 0 and 1", len(spam), len(legitimate))
+	}
+}
+
+func (s *spoolSite) deleteSpam() {
+	s.queueSpam("connected")
+	s.sortSpam("host1")
+	s.awaitMirrored(0)
+	s.expectNoSpam("connected")
+}
+
+func (s *spoolSite) holdSpamOfDisconnectedServer() {
+	s.queueSpam("disconnected")
+	debianHosts(s.t, "", "cut", "host1")
+	s.relay.setOpen(true)
+	s.awaitStrandedMail()
+
+	out := s.typeCommand("host2", "mailraft host takeover-queue --confirm discard-copies")
+	if !strings.Contains(out, "Kept 4 messages") || !strings.Contains(out, "WILL BE SENT in about 5") {
+		s.t.Error("the discard doesn't say what remains and when it will be sent")
+	}
+	s.runBlock("host2", page.Read(s.t, "operations/security").Block("takeover-queue --hold"))
+	s.awaitMirrored(0)
+	s.typeCommand("host2", `postqueue -f && sleep 2 && test $(postqueue -j | grep -c '"queue_name": "hold"') = 4`)
+	s.sortSpam("host2")
+
+	debianHosts(s.t, "", "stop", "host1")
+	debianHosts(s.t, "", "start", "host1")
+	s.awaitEmptyPostfix("host1")
+	s.expectNoSpam("disconnected")
 }
 
 func (s *spoolSite) loseForGood(giveUp func(*spoolSite)) {

@@ -4,12 +4,14 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/hostconfig"
@@ -209,4 +211,30 @@ func TestDryRunChangesNothing(t *testing.T) {
 	s = newJoinedServer(t, "b")
 	s.options.IsDryRun, s.options.Allow = true, []string{"198.51.100.1"}
 	s.Must(s.expectNoChange(t, func() error { return Connect(t.Context(), s.options) }))
+}
+
+func TestDiscardLeavesCurrentMailUnsent(t *testing.T) {
+	s := newJoinedServer(t, "b")
+	const set = hostconfig.StateDir + "/spool/copies/SPOOL/"
+	for _, name := range []string{"4C1B2DE52D", ".current", ".failed"} {
+		s.WriteFile(set+name, "")
+	}
+	failedAt := time.Now().Add(-20 * time.Minute)
+	s.Must(os.Chtimes(system.Path(set+".current"), failedAt, failedAt))
+	s.options.Confirmations = []string{confirmDiscard, confirmSendStale}
+
+	s.Must(TakeOverQueue(t.Context(), s.options))
+	for _, want := range []string{"Kept 1 message", "WILL BE SENT in about", holdCommand} {
+		if !strings.Contains(s.screen.String(), want) {
+			t.Errorf("the output lacks %q:\n%s", want, &s.screen)
+		}
+	}
+
+	s.member.Status.Members[1].State = api.MemberDown
+	if err := Replace(t.Context(), s.options, spareAddr); err == nil || !strings.Contains(err.Error(), "would send") {
+		t.Errorf("replacing the server: %v", err)
+	}
+	if _, err := system.ReadFile(set + "4C1B2DE52D"); err != nil {
+		t.Errorf("the message has left the mirror: %v", err)
+	}
 }

@@ -50,6 +50,8 @@ type Options struct {
 	// [Compare] should accept. If AcceptAll is set, it accepts all of them.
 	Accept    []string
 	AcceptAll bool
+	// Hold makes [TakeOverQueue] put the mail in Postfix's hold queue.
+	Hold bool
 	// TryUser makes Compare test this account on both servers instead of
 	// comparing their settings.
 	TryUser string

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
+	"mailraft/internal/mail"
 	"mailraft/internal/system"
 	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/queuemirror"
@@ -33,6 +35,8 @@ const (
 	// Values for --confirm, which send or delete stale mirrored mail.
 	confirmSendStale = "send-stale"
 	confirmDiscard   = "discard-copies"
+
+	holdCommand = "mailraft host takeover-queue --hold"
 )
 
 func (h *host) openMirror() *queuemirror.Mirror {
@@ -60,9 +64,13 @@ func runOnMirror(ctx context.Context, o Options, run func(*host) error) (err err
 // mirrored from the other server into the local Postfix queue, unless that
 // server is still updating the mirror.
 func TakeOverQueue(ctx context.Context, o Options) error {
+	if o.Hold && len(o.Confirmations) > 0 {
+		return errors.New("--hold neither sends nor deletes mail, so it can't be combined with --confirm")
+	}
 	return runOnMirror(ctx, o, func(h *host) error {
 		messages, err := h.takeOverMessages()
-		if messages == 0 && err == nil {
+		hasReportedDiscard := h.isDiscarding() && h.saved.HasMirror()
+		if messages == 0 && err == nil && !hasReportedDiscard {
 			h.println("Nothing to take over: the other server is still running, or no mail was queued in its Postfix.")
 		}
 		return err
@@ -70,34 +78,37 @@ func TakeOverQueue(ctx context.Context, o Options) error {
 }
 
 // takeOverQueueIfAny is like TakeOverQueue, but prints nothing if there's no
-// mail. It's safe to rerun.
+// mail. It's for commands that give up on the other server, after which any
+// mail left in the mirror would be sent, so it fails if a discard leaves some.
+// It's safe to rerun.
 func (h *host) takeOverQueueIfAny() error {
-	_, err := h.takeOverMessages()
+	left, err := h.takeOverMessages()
+	if err == nil && left > 0 && h.isDiscarding() {
+		return fmt.Errorf("continuing would send the mirrored mail that was kept; hold it first, or rerun without --confirm %s",
+			confirmDiscard)
+	}
 	return err
 }
 
-// takeOverMessages hands the mirrored messages to Postfix. Stale ones are sent
-// or deleted only with the matching --confirm value, and otherwise cause an
-// error. It returns the total number sent or deleted.
+func (h *host) isDiscarding() bool { return slices.Contains(h.Confirmations, confirmDiscard) }
+
+// takeOverMessages hands the mirrored messages to Postfix. Stale ones cause an
+// error, unless they're to be held or there's a --confirm value for them. A
+// discard never sends anything. The result is the number of messages that were
+// handed over, or that a discard has stranded in the mirror.
 func (h *host) takeOverMessages() (messages int, err error) {
 	if !h.saved.HasMirror() || h.IsDryRun {
 		return 0, nil
 	}
 
-	// Discard only deletes the stale messages, so it's followed by a normal
-	// takeover of the rest.
 	mode := queuemirror.SendCurrent
-	var deleted int
 	switch {
+	case h.isDiscarding():
+		return h.discardStaleMessages()
+	case h.Hold:
+		mode = queuemirror.HoldAll
 	case slices.Contains(h.Confirmations, confirmSendStale):
 		mode = queuemirror.SendAll
-	case slices.Contains(h.Confirmations, confirmDiscard):
-		if deleted, err = h.openMirror().TakeOver(h.ctx, queuemirror.Discard); err != nil {
-			return 0, err
-		}
-	}
-	if deleted > 0 {
-		h.printf("Deleted %s from the queue mirror.\n", english.Plural(deleted, "message", ""))
 	}
 
 	messages, err = h.openMirror().TakeOver(h.ctx, mode)
@@ -106,12 +117,39 @@ func (h *host) takeOverMessages() (messages int, err error) {
 	hasFailed := err != nil && !isStale
 	if messages > 0 && !hasFailed {
 		h.printf("Postfix has taken over %s from the other server.\n", english.Plural(messages, "message", ""))
+		if h.Hold {
+			h.println(`The mail is on hold, and that server may already have sent some of it. List it with "postqueue -p", ` +
+				`then delete it with "postsuper -d ID" or release it with "postsuper -H ID".`)
+		}
 	}
 	if isStale {
-		err = fmt.Errorf("%w; to send it anyway, add --confirm %s; to delete it, add --confirm %s",
-			err, confirmSendStale, confirmDiscard)
+		err = fmt.Errorf("%w; to send it anyway, add --confirm %s; to delete it, add --confirm %s; to review it, run: %s",
+			err, confirmSendStale, confirmDiscard, holdCommand)
 	}
-	return deleted + messages, err
+	return messages, err
+}
+
+// discardStaleMessages deletes the stale messages, says what will become of the
+// others, and returns how many of those this server is going to send.
+func (h *host) discardStaleMessages() (stranded int, err error) {
+	deleted, err := h.openMirror().TakeOver(h.ctx, queuemirror.Discard)
+	if err != nil {
+		return 0, err
+	}
+	h.printf("Deleted %s from the queue mirror.\n", english.Plural(deleted, "stale message", ""))
+
+	left, err := h.openMirror().Remaining()
+	if left.Live > 0 {
+		h.printf("The other server is running and will send its %s. To prevent that, use postsuper there.\n",
+			english.Plural(left.Live, "queued message", ""))
+	}
+	if left.Stranded > 0 {
+		wait := mail.FormatDuration(max(time.Until(left.SendAt), 0).Truncate(time.Minute))
+		h.printf("Kept %s, because the mirror was current when the other server stopped and may have the only copy.\n"+
+			"This mail WILL BE SENT in about %s if that server stays down, or sooner if you replace or restore it.\n"+
+			"To prevent that and sort it with postsuper, run: %s\n", english.Plural(left.Stranded, "message", ""), wait, holdCommand)
+	}
+	return left.Stranded, err
 }
 
 // SetMirror turns Postfix queue mirroring on or off. It only changes this

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -101,9 +102,90 @@ func TestDiscardKeepsCurrentCopies(t *testing.T) {
 		a.runFor(10 * time.Minute)
 
 		b.takeOver(Discard)
-		b.takeOver(SendCurrent)
+		b.expect(counts{})
+		left, err := b.mirror.Remaining()
+		if err != nil || left.Stranded != 1 || left.Live != 0 {
+			t.Fatalf("the discard has left %+v: %v", left, err)
+		}
+
+		b.runFor(time.Until(left.SendAt) - time.Minute)
+		b.expect(counts{})
+		b.runFor(2 * time.Minute)
 		b.expect(counts{"current": 1})
 	})
+}
+
+func TestDiscardDoesNotFinishATakeover(t *testing.T) {
+	withPair(t, func(t *testing.T, a, b *server) {
+		a.accept("deferred", "spam")
+		a.runFor(unmirroredThreshold)
+		a.shutDown()
+		b.beforeStep = func(_ *server, st step) error {
+			if st.kind == stepCreate && strings.HasPrefix(st.name, b.dir) {
+				return syscall.ENOSPC
+			}
+			return nil
+		}
+		if _, err := b.mirror.TakeOver(t.Context(), SendCurrent); err == nil {
+			t.Fatal("the takeover has ignored a full disk")
+		}
+
+		b.beforeStep = nil
+		b.takeOver(Discard)
+		b.expect(counts{})
+		if left, err := b.mirror.Remaining(); err != nil || left.Stranded != 1 {
+			t.Errorf("the discard has left %+v: %v", left, err)
+		}
+
+		b.takeOver(HoldAll)
+		b.expect(counts{})
+		if held := b.list(hold); len(held) != 1 {
+			t.Errorf("on hold are %q", held)
+		}
+	})
+}
+
+// The command is killed at each of its steps, and the service takes it from there.
+func TestHoldSendsNothingWhereverItIsInterrupted(t *testing.T) {
+	for steps, isInterrupted := 0, true; isInterrupted; steps++ {
+		withPair(t, func(t *testing.T, a, b *server) {
+			a.accept("deferred", "stale")
+			a.runFor(unmirroredThreshold)
+			a.stopService()
+			time.Sleep(10 * time.Minute)
+			a.replaceDisk()
+			a.boot()
+			a.accept("deferred", "current")
+			a.runFor(unmirroredThreshold)
+			a.shutDown()
+
+			left := steps
+			b.beforeStep = func(*server, step) error {
+				if left--; left < 0 {
+					return errUnreachable
+				}
+				return nil
+			}
+			_, _ = b.mirror.TakeOver(t.Context(), HoldAll) // it may be interrupted
+			isInterrupted, b.beforeStep = left < 0, nil
+			b.work()
+			b.expect(counts{})
+
+			b.takeOver(HoldAll)
+			a.boot()
+			b.expect(counts{})
+			if held := b.list(hold); len(held) != 2 {
+				t.Fatalf("after %d steps, on hold are %q", steps, held)
+			}
+
+			// Later takeovers aren't affected.
+			a.accept("deferred", "later")
+			a.runFor(unmirroredThreshold)
+			a.shutDown()
+			b.takeOver(SendCurrent)
+			b.expect(counts{"later": 1})
+		})
+	}
 }
 
 func TestTakeoverWorksAfterEmptyDirectoriesWereRemoved(t *testing.T) {

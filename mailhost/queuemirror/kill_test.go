@@ -109,7 +109,8 @@ func (c *chaos) causeEvent(s *server) {
 		v.replaceDisk()
 		c.accepted[v] = nil
 	case n >= 80 && c.survivor.mirror != nil && (v.mirror == nil || v.isPartitioned || c.survivor.isPartitioned):
-		_, _ = c.survivor.mirror.TakeOver(c.t.Context(), SendAll) // it may be killed
+		mode := []TakeoverMode{SendAll, HoldAll}[n%2]
+		_, _ = c.survivor.mirror.TakeOver(c.t.Context(), mode) // it may be killed
 	}
 }
 

@@ -41,6 +41,10 @@ const (
 	markFile       = ".mark"    // holds the Mark of the last Put
 	upToDateFile   = ".current" // mtime is when the set last matched its spool
 	serverDeadFile = ".failed"  // exists if the server was confirmed dead soon after its last round; mtime is our last check
+
+	// holdFile exists while the sets in takingDir are destined for Postfix's hold
+	// queue. It lets whoever finishes an interrupted takeover hold the rest.
+	holdFile = "hold"
 )
 
 var errSessionEnded = errors.New("the other server restarted or took over the queue")
