@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"slices"
@@ -31,6 +32,24 @@ func (s *testSite) offerFailover() {
 	other := map[string]string{"a": "b", "b": "a"}[d.Active]
 	activate := command.Activate{Database: "DB1", Copy: other, From: d.Active, Activation: d.Activation, Auto: true, Term: 1}
 	_, _ = s.Propose(s.t.Context(), command.KindActivate, activate)
+}
+
+// offerResume proposes an automatic activation of the active copy, which the
+// state machine may reject.
+func (s *testSite) offerResume() {
+	d := s.database()
+	activate := command.Activate{Database: "DB1", Copy: d.Active, From: d.Active, Activation: d.Activation, Auto: true, Term: 1}
+	_, _ = s.Propose(s.t.Context(), command.KindActivate, activate)
+}
+
+// expectRoles checks what the replication service is told.
+func (s *testSite) expectRoles(activation uint64, isPaused bool) {
+	s.t.Helper()
+	var roles api.Roles
+	err := json.Unmarshal(s.send(http.MethodGet, "/v1/databases/DB1/roles", nil).Body.Bytes(), &roles)
+	if err != nil || roles.Activation != activation || roles.IsPaused != isPaused {
+		s.t.Errorf("the roles are %+v (%v), want activation %d and paused %t", roles, err, activation, isPaused)
+	}
 }
 
 func (s *testSite) expectCommand(want string) {
@@ -261,6 +280,75 @@ func TestRevertedServerStaysActiveWhileActivationIsSuspended(t *testing.T) {
 		s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "a", DataThrough: api.MomentAt(snapshotAt)})
 		if st := s.status(); st.Health == "critical" {
 			t.Errorf("the suggested command has left %q", st.Reasons)
+		}
+	})
+}
+
+func TestRevertedServerResumesServiceAndStillFailsOver(t *testing.T) {
+	suspend := func(s *testSite) {
+		s.Must(command.KindDatabase, command.DatabaseChange{Op: ops.SuspendActivation, Name: "DB1"})
+	}
+	stay := func(s *testSite) {
+		s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "a", DataThrough: api.MomentAt(s.Now - 1)})
+	}
+	nothing := func(*testSite) {}
+
+	for name, tt := range map[string]struct {
+		beforeResume, afterResume func(*testSite)
+		want                      string
+	}{
+		"the standby is late":         {nothing, nothing, "b"},
+		"activation is suspended":     {suspend, nothing, "a"},
+		"the administrator stays":     {nothing, stay, "a"},
+		"the standby is reverted too": {func(s *testSite) { s.revert("b", s.Now) }, nothing, "a"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runOnSite(t, func(s *testSite) {
+				snapshotAt := s.Now
+				s.runHealthy(time.Hour)
+				s.offerResume()
+				s.expectRoles(1, false)
+
+				s.SetHealth("DB1", "b", false)
+				s.revert("a", snapshotAt)
+				tt.beforeResume(s)
+				s.runHealthy(50 * time.Second)
+				s.offerResume()
+				s.expectRoles(1, true)
+				s.expectProblem("logins and deliveries are paused")
+
+				s.runHealthy(10 * time.Second)
+				s.offerResume()
+				s.runHealthy(2 * time.Minute)
+				s.offerResume()
+				s.expectRoles(2, false)
+				s.expectProblem("may be missing mail and changes since " + snapshotAt.String())
+				v := s.View()
+				request, _ := v.Request(s.database().Request)
+				v.Close()
+				if d := s.database(); request.Start == 0 || request.Start > snapshotAt || d.IsFailover {
+					t.Errorf("resubmitting from %s for a snapshot of %s; failover: %t", request.Start, snapshotAt, d.IsFailover)
+				}
+
+				tt.afterResume(s)
+				s.SetHealth("DB1", "b", true)
+				s.runHealthy(time.Minute)
+				s.offerFailover()
+				s.expectActive(tt.want)
+			})
+		})
+	}
+}
+
+func TestSecondRevertPausesServiceAgain(t *testing.T) {
+	runOnSite(t, func(s *testSite) {
+		for _, activation := range []uint64{1, 2} {
+			s.runHealthy(time.Minute)
+			s.revert("a", s.Now)
+			s.expectRoles(activation, true)
+			s.runHealthy(time.Minute)
+			s.offerResume()
+			s.expectRoles(activation+1, false)
 		}
 	})
 }

@@ -44,6 +44,8 @@ type Config struct {
 	TestAlert func(ctx context.Context, dryRun bool) (api.AlertTest, error)
 	// Tracking searches all members' records of what happened to each message.
 	Tracking func(ctx context.Context, q api.Filter) (api.Tracked, error)
+	// HasUnreportedRevert is passed to [status.Reporter].
+	HasUnreportedRevert func(mail.MemberID) bool
 	// Rates returns cluster-wide mail statistics for the given number of recent
 	// minutes.
 	Rates   func(minutes int) api.Rates
@@ -87,6 +89,8 @@ func New(c Config) *Server {
 		CatchUp: c.CatchUp,
 		Metrics: c.Metrics,
 		Names:   c.Names,
+
+		HasUnreportedRevert: c.HasUnreportedRevert,
 	}
 	running, stop := context.WithCancel(context.Background())
 	return &Server{Config: c, reporter: r, running: running, stop: stop}

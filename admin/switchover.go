@@ -219,6 +219,7 @@ func showRoles(c *call) (roles api.Roles, err error) {
 	}
 	d, err := c.requestedDatabase()
 	roles = api.Roles{Active: d.Active, Activation: d.Activation, LogTime: c.view.Applied().Time, Switchover: d.PendingSwitchover(c.now)}
+	roles.IsPaused = failover.PausedUntil(c.view.Tables, d) != 0
 	if d.CatchUpDeadline > c.now {
 		roles.CatchUp = d.CatchUpDeadline
 	}

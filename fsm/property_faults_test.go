@@ -48,10 +48,10 @@ func (w *model) verifyMissingMail(d tables.Database) {
 	}
 }
 
-// isActiveFaulty reports whether d's active server has a missing or reverted
-// disk. Both have their own warnings, and mail is only resubmitted afterward.
+// isActiveFaulty reports whether d's active server has a missing disk, or is
+// paused after a revert. Both have their own warnings, and mail is only resubmitted afterward.
 func (w *model) isActiveFaulty(d tables.Database) bool {
-	return w.unmounted[d.Name+"/"+d.Active] || read(w, func(v *tables.View) bool { return failover.IsReverted(v.Tables, d, d.Active) })
+	return w.unmounted[d.Name+"/"+d.Active] || read(w, func(v *tables.View) bool { return failover.PausedUntil(v.Tables, d) != 0 })
 }
 
 // removeReported removes the letters that were delivered within a shortfall's
@@ -189,6 +189,11 @@ func (w *model) revert() {
 
 	maps.DeleteFunc(w.stores["DB1/"+name], func(_ letter, at mail.Time) bool { return at >= snapshotAt })
 	w.must(command.KindRollback, command.Rollback{Member: w.reportServer(name), RevertID: uint64(w.now), From: snapshotAt})
+	if name == w.database("DB1").Active && w.chance(2, "resume") {
+		w.now = read(w, func(v *tables.View) mail.Time { return failover.PausedUntil(v.Tables, w.database("DB1")) })
+		activation := w.database("DB1").Activation
+		w.must(command.KindActivate, command.Activate{Database: "DB1", Copy: name, From: name, Activation: activation, Auto: true, Term: w.term})
+	}
 	w.afterLoss(name)
 }
 

@@ -45,9 +45,10 @@ func (m *Member) openAdmin() {
 		TestAlert: func(ctx context.Context, dryRun bool) (api.AlertTest, error) {
 			return m.alerter.Test(ctx, dryRun) // wrapped in a closure because m.alerter is nil until openAlerts, below
 		},
-		Metrics: []prometheus.Collector{metric.Collector(m.writeMetrics)},
-		Names:   append(m.cfg.HTTP.Names, m.cfg.Hostname),
-		Logger:  m.log.Named("admin"),
+		HasUnreportedRevert: m.greeter.HasUnreportedRevert,
+		Metrics:             []prometheus.Collector{metric.Collector(m.writeMetrics)},
+		Names:               append(m.cfg.HTTP.Names, m.cfg.Hostname),
+		Logger:              m.log.Named("admin"),
 	})
 
 	m.openAlerts(s)

@@ -74,7 +74,7 @@ func (m *Member) openMail() error {
 	m.closeOnStop("in-flight deliveries file", m.inFlight)
 	// Start delivering and monitoring the mailbox servers in the background.
 	// Delivery only runs while the lease shows recent contact with a majority.
-	m.Deliver(m.transports, m.node.Lease())
+	m.Deliver(m.transports, m.node.Lease(), m.greeter.HasUnreportedRevert)
 
 	log := m.log.Named("smtp")
 	settings := &m.cfg.SMTP

@@ -62,4 +62,7 @@ func TestRevertedDiskIsReportedButHealedLogIsNot(t *testing.T) {
 	if a, b := revertOf("a"), revertOf("b"); a.SnapshotAt == 0 || b.IsPending {
 		t.Errorf("reverted server: %+v; healed server: %+v", a, b)
 	}
+	h.until("the revert no longer counts as unreported", func() bool {
+		return !h.members[0].greeter.HasUnreportedRevert(h.members[0].id.ID)
+	})
 }

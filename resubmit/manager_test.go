@@ -69,6 +69,21 @@ var deadCopyTests = []failoverTest{
 	{"a revert with a standby that has just started", []Copy{{Name: "b", CanReplaceReverted: true}}, func(*testBoundary) {
 		sleep(failoverAfter / 2)
 	}, "", ""},
+	{"a revert without an intact standby", copies("b"), func(b *testBoundary) {
+		pause(b)
+		sleep(time.Hour)
+	}, "1m0s a>a", ""},
+	{"a revert while activation is suspended", []Copy{{Name: "b", CanReplaceReverted: true}}, func(b *testBoundary) {
+		b.set(func(d *Database) { d.Suspended = true })
+		pause(b)
+		sleep(time.Hour)
+	}, "1m0s a>a", ""},
+	{"a revert with a standby that is late", copies("b"), func(b *testBoundary) {
+		pause(b)
+		sleep(2 * time.Minute)
+		b.set(func(d *Database) { d.copy("b").CanReplaceReverted = true })
+		sleep(time.Hour)
+	}, "1m0s a>a, 2m0s a>b", ""},
 	{"only an unseeded copy serves users", []Copy{{Name: "b", IsUnusable: true, Fault: "b is not seeded"}}, func(b *testBoundary) {
 		b.set(func(d *Database) { d.ServingCopy = "b" })
 		sleep(time.Hour)
@@ -99,6 +114,19 @@ var deadCopyTests = []failoverTest{
 		b.stop("c")
 		sleep(time.Minute)
 	}, "35s a>b, 1m35s b>c, 3m0s c>a", ""},
+}
+
+// pause simulates the state machine's response to a revert of the active server.
+func pause(b *testBoundary) {
+	b.set(func(d *Database) {
+		d.PausedUntil = b.now().Add(2 * failoverAfter)
+		b.onActivate = func(d *Database) {
+			if d.PausedUntil == 0 {
+				d.copy("b").CanReplaceReverted = false
+			}
+			d.PausedUntil = 0
+		}
+	})
 }
 
 // loseHost simulates the death of the active copy's host. The members keep

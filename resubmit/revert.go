@@ -8,7 +8,8 @@ import (
 // planRevertFailover handles an active server whose disk was reverted to an older
 // snapshot, such as a VM snapshot. That server passes every probe, but its
 // mailboxes are out of date. The result is an activation that moves users to a
-// passive copy, or nil if none is needed or possible. m.mu must be held.
+// passive copy or, once they've waited long enough for that, resumes service on
+// the same one. It's nil if neither is needed or possible. m.mu must be held.
 //
 // A normal failover requires the passive copy to be steady, meaning that a
 // majority of members have seen it work for the failover-after setting. That
@@ -28,6 +29,11 @@ func (m *Manager) planRevertFailover(s *State, d *Database, now time.Time) *Acti
 			reason := fmt.Sprintf("the server hosting copy %s was reverted to a snapshot", d.Active)
 			return &Activation{Database: d.Name, From: d.Active, Activation: d.Activation, Copy: c.Name, Reason: reason}
 		}
+	}
+
+	if d.PausedUntil != 0 && s.Now >= d.PausedUntil {
+		reason := fmt.Sprintf("the server hosting copy %s was reverted to a snapshot, and no other copy has taken over", d.Active)
+		return &Activation{Database: d.Name, From: d.Active, Activation: d.Activation, Copy: d.Active, Reason: reason}
 	}
 	return nil
 }

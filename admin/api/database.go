@@ -47,6 +47,11 @@ type Database struct {
 	// connected.
 	Switchover mail.Time `json:"switchover,omitzero"`
 
+	// Set while deliveries and logins are paused because the active server was
+	// reverted to a snapshot. Service resumes on that server at about this time,
+	// unless another copy takes over first.
+	PausedUntil mail.Time `json:"paused_until,omitzero"`
+
 	// Why fast failover isn't available. Normally, a database fails over after
 	// the short host-failover-after timeout if its active copy's whole host is
 	// dead. If this is set, it has to wait for the longer failover-after
@@ -346,6 +351,9 @@ type Roles struct {
 	// Deadline of a switchover that is waiting for user sessions to close and
 	// for one more replication run to be reported.
 	Switchover mail.Time `json:"switchover,omitzero"`
+	// Whether the active server was reverted to a snapshot, and is out of
+	// service until the next activation.
+	IsPaused bool `json:"paused,omitempty"`
 }
 
 // HostRequest is the body of POST /v1/mailbox-hosts/{host}/{op}, which acts on

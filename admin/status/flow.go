@@ -106,6 +106,8 @@ func evaluateOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.F
 	// deadline at the latest.
 	case d != nil && d.Switchover > st.Now():
 		return api.FlowWaiting, "switchover"
+	case d != nil && d.PausedUntil != 0:
+		return api.FlowWaiting, "reverted server"
 	case f.State == api.FlowDown || f.State == api.FlowSlow: // reported by the members
 		return f.State, f.Note
 	case d != nil && f.Rate == 0:

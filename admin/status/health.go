@@ -25,8 +25,9 @@ import (
 //	/readyz                200 if the member is accepting mail, otherwise 503
 //	                       with the failed checks; ?verbose lists all checks
 //	/active/DATABASE/COPY  200 if the database copy is active, 404 if it's
-//	                       draining or unknown, 409 if it's passive, 503 if
-//	                       there's no quorum; ?last allows a stale result
+//	                       draining or unknown, 409 if it's passive or its server
+//	                       was just reverted to a snapshot, 503 if there's no
+//	                       quorum; ?last allows a stale result
 //	/metrics               Prometheus metrics
 func (r *Reporter) HealthHandler() http.Handler {
 	mux := http.NewServeMux()
@@ -121,18 +122,14 @@ const drainPeriod = 2 * time.Second
 // since startup, because another copy may have been activated while this host
 // was down.
 func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
+	const revertedText = "this copy's server was reverted to a snapshot"
+
 	ctx, cancel := context.WithTimeout(req.Context(), catchUpTimeout)
 	defer cancel()
 	// CatchUp is optional. Without it, we assume that our state is current.
 	isCurrent := r.CatchUp == nil || r.CatchUp(ctx) == nil
 	if isCurrent {
 		r.hasHadQuorum.Store(true)
-	}
-
-	allowStale := req.URL.Query().Has("last") && r.hasHadQuorum.Load()
-	if !isCurrent && !allowStale {
-		http.Error(w, "this member cannot reach a quorum; try another member", http.StatusServiceUnavailable)
-		return
 	}
 
 	v := r.State.View()
@@ -149,10 +146,21 @@ func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 	// d.ActivatedAt is in cluster time, which may be far ahead of our clock.
 	// Without Abs, the copy would keep draining until our clock caught up.
 	isJustReplaced := d.Active != name && d.Previous == name && time.Since(d.ActivatedAt.Std()).Abs() < drainPeriod
+	allowStale := req.URL.Query().Has("last") && r.hasHadQuorum.Load()
+	server := v.ServerOf(d.Name, name)
 
 	switch {
+	// This needs no quorum. Without one, a load balancer would keep sending
+	// users to the last active copy.
+	case r.HasUnreportedRevert != nil && r.HasUnreportedRevert(server.Member):
+		http.Error(w, revertedText, http.StatusConflict)
+	case !isCurrent && !allowStale:
+		http.Error(w, "this member cannot reach a quorum; try another member", http.StatusServiceUnavailable)
 	case !ok || d.Copy(name) == nil:
 		http.Error(w, "no such database or copy", http.StatusNotFound)
+	// Draining isn't enough, because existing sessions could reuse IMAP UIDs too.
+	case d.Active == name && server.Revert.PausesService(d.ActivatedAt):
+		http.Error(w, revertedText, http.StatusConflict)
 	case isSwitchingOver || isJustReplaced:
 		http.Error(w, "this copy is draining", http.StatusNotFound)
 	case d.Active != name:

@@ -78,6 +78,33 @@ func TestCopyIsDrainedWhileUsersLeaveIt(t *testing.T) {
 	})
 }
 
+func TestRevertedServerGetsNoLogins(t *testing.T) {
+	b := admintest.NewSite(t)
+	r := newReporter(b)
+	var quorum error
+	var unreported mail.MemberID
+	r.CatchUp = func(context.Context) error { return quorum }
+	r.HasUnreportedRevert = func(id mail.MemberID) bool { return id == unreported }
+	expect := func(when string, want int) {
+		t.Helper()
+		if got, _ := fetch(r.ActiveHandler(), "/active/DB1/a"); got != want {
+			t.Errorf("%s: the code is %d, want %d", when, got, want)
+		}
+	}
+
+	unreported = admintest.M2
+	expect("the standby is reverted", http.StatusOK)
+	quorum, unreported = context.DeadlineExceeded, admintest.M1
+	expect("before there is a leader", http.StatusConflict)
+
+	b.Must(command.KindRollback, command.Rollback{Member: admintest.M1, RevertID: 1, From: b.Now})
+	quorum, unreported = nil, 0
+	expect("after the report", http.StatusConflict)
+	b.Pass(time.Minute)
+	b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "a", From: "a", Activation: 1, Auto: true, Term: 1})
+	expect("after service has resumed", http.StatusOK)
+}
+
 func TestOutdatedMemberReportsNoActiveCopy(t *testing.T) {
 	b := admintest.New(t)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})

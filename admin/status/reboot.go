@@ -60,8 +60,8 @@ func (e *evaluator) evaluateRebootWait(s *site) {
 }
 
 // evaluateRevert adds a problem if the active server has been reverted to a
-// snapshot and users are still on it. A revert is pending until the server's
-// copy has been resynced or activated again.
+// snapshot and users are still on it. The problem remains after service has
+// resumed there, until they're moved or an administrator chooses to stay.
 func (e *evaluator) evaluateRevert(s *site) {
 	active, passive := s.find((*server).isActive), s.find((*server).isPassive)
 	if active == nil || !active.revert.IsPending {
@@ -70,7 +70,12 @@ func (e *evaluator) evaluateRevert(s *site) {
 
 	key := active.Name + " was reverted to a snapshot and is still active"
 	snapshot := active.revert.SnapshotAt.String()
-	p := problem{key: key, text: key + ", so users are missing mail since " + snapshot, critical: true, mailAccess: e.answerMailAccess(s)}
+	p := problem{key: key, critical: true, mailAccess: e.answerMailAccess(s)}
+	p.text = key + ", so users may be missing mail and changes since " + snapshot
+	if s.PausedUntil != 0 {
+		p.text = key + ", so logins and deliveries are paused for up to " + formatSpan(max(s.PausedUntil.Sub(e.now), 0))
+		p.stoppedDatabases, p.stoppedSince = []string{s.Name}, active.revert.ReportedAt
+	}
 	// The passive server may still be impaired, so tell the administrator to
 	// wait until it works.
 	if passive != nil && !passive.revert.IsPending && s.ratings[passive.Copy].Grade() != failover.Unusable {

@@ -51,7 +51,6 @@ type server struct {
 	copyStatus api.DatabaseCopy // the members' view of this server's Dovecot
 	host       string           // hostname on which to run suggested commands
 	// revert describes the last time the server was reverted to a snapshot.
-	// It's pending until the copy has been resynced or activated again.
 	revert       tables.Revert
 	isMemberDown bool // the member on this host is down or unreachable, so the server can't report
 
@@ -265,6 +264,8 @@ func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 		return answerNo(unknownStartTime, "Dovecot "+on+" cannot serve any users.")
 	case active.Has(api.FindingIMAPBroken):
 		return answerNo(unknownStartTime, "IMAP sessions cannot start with the current configuration "+on+".")
+	case s.PausedUntil != 0:
+		return answerNo(active.revert.ReportedAt, "Logins are paused because "+active.Name+" was reverted to a snapshot.")
 	case active.revert.IsPending:
 		return answerPartly("not recent mail", active.revert.ReportedAt, "Users are "+on+", which was reverted to a snapshot.")
 	case active.Has(api.FindingDiskMissing):

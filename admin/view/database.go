@@ -47,6 +47,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		Request:     RequestID(d.Request),
 		TestMailbox: d.TestMailbox,
 		Switchover:  d.PendingSwitchover(v.Tables.Applied().Time),
+		PausedUntil: failover.PausedUntil(v.Tables, d),
 		Quarantine:  d.Quarantine,
 		Copies:      []api.DatabaseCopy{},
 

@@ -15,10 +15,15 @@ import (
 //
 //   - replication brings the passive copy up to date, or
 //   - the copy is activated, which resubmits the missing mail and bumps its
-//     UIDs.
+//     UIDs. Resuming service, described below, doesn't count.
 //
 // A pending revert triggers a failover if the copy is active, and makes
 // RateCopy rate it as Impaired, a worse choice for a failover, if it's passive.
+//
+// Deliveries and logins are paused while we wait for that failover. If it
+// doesn't come in time, the leader resumes service by activating the same copy
+// again. The revert then stays pending, because changes that users made since
+// the snapshot are still missing, and an intact copy may yet turn up with them.
 
 // RecordRevert records a report that c.Member's disk was reverted to a snapshot
 // taken at c.From. It marks the revert as pending for the copies on that
@@ -84,8 +89,30 @@ func isLongRevert(r tables.Revert) bool {
 	return r.IsPending && r.ReportedAt.Sub(r.SnapshotAt) > maxDowntime
 }
 
-// IsReverted reports whether a copy's server was reverted to a snapshot, and
-// the copy hasn't been resynced or activated since.
+// PausedUntil returns the time at which the leader should resume service on d's
+// reverted active copy, or zero if service isn't paused. The time may have
+// passed, because only an activation ends the pause.
+//
+// A new leader needs failover-after to trust another copy, so we allow twice that.
+func PausedUntil(t tables.Tables, d tables.Database) mail.Time {
+	revert := t.ServerOf(d.Name, d.Active).Revert
+	if !revert.PausesService(d.ActivatedAt) {
+		return 0
+	}
+	return revert.ReportedAt.Add(2 * t.Params().FailoverAfter)
+}
+
+// checkResume rejects an automatic activation of d's active copy, unless it
+// ends a pause that has run its course. Suspensions don't apply, since users
+// stay where they are.
+func checkResume(t *tables.Tx, d tables.Database) *mail.Reply {
+	if until := PausedUntil(t.Tables, d); until == 0 || t.Now() < until {
+		return mail.Replyf(550, "5.5.0", "copy %s of %s is already active", d.Active, d.Name)
+	}
+	return nil
+}
+
+// IsReverted reports whether a copy's server has a pending revert.
 func IsReverted(t tables.Tables, d tables.Database, copy string) bool {
 	return t.ServerOf(d.Name, copy).Revert.IsPending
 }

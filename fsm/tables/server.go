@@ -41,7 +41,14 @@ type Revert struct {
 	ID         uint64    `cbor:"1,keyasint,omitempty"` // chosen by the member, to detect duplicate reports
 	ReportedAt mail.Time `cbor:"2,keyasint,omitempty"`
 	SnapshotAt mail.Time `cbor:"3,keyasint,omitempty"` // log time of the old disk; later mail may be missing
-	IsPending  bool      `cbor:"4,keyasint,omitempty"` // the server's copy hasn't been resynced or activated since
+	IsPending  bool      `cbor:"4,keyasint,omitempty"` // the server's copy hasn't been repaired yet (see failover/revert.go)
+}
+
+// PausesService reports whether the revert keeps deliveries and logins away
+// from the server, given that its copy has been active since activatedAt. Until
+// the next activation, the server would reuse IMAP UIDs.
+func (r Revert) PausesService(activatedAt mail.Time) bool {
+	return r.IsPending && r.ReportedAt >= activatedAt
 }
 
 // Reboot describes the last shutdown that a server announced. The zero value

@@ -205,7 +205,7 @@ func (m *machine) start() error {
 	m.running = p
 	m.mu.Unlock()
 	p.engine.Serve(p.contentListener)
-	p.engine.Deliver(map[string]deliver.Transport{"lmtp": p.newTransport()}, w.lease(p.engine.Node().Lease()))
+	p.engine.Deliver(map[string]deliver.Transport{"lmtp": p.newTransport()}, w.lease(p.engine.Node().Lease()), nil /* isReverted */)
 	w.tasks.Go(p.restartOnRequest)
 	return nil
 }

@@ -210,7 +210,7 @@ func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
 	// which may be ahead of ours.
 	db, own := place.Database, place.Servers.Self()
 	site := watchdog.Site{Database: db.Name, Copy: own.Copy, OwnAddr: own.Addr}
-	switching := db.Switchover != 0 || time.Since(db.Since.Std()).Abs() < settleTime
+	switching := db.Switchover != 0 || db.PausedUntil != 0 || time.Since(db.Since.Std()).Abs() < settleTime
 	for _, s := range place.Servers {
 		if s.Copy == db.Active && !switching {
 			site.ActiveAddr = s.Addr

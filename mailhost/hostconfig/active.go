@@ -67,7 +67,7 @@ func IsActive(ctx context.Context) (bool, error) {
 	defer resp.Body.Close()
 
 	// Given a quorum, the member responds with 200 if the copy is active, 409
-	// if it's passive, and 404 if it's unknown or users are being moved off it.
+	// or 404 if it isn't, or if it mustn't be used at the moment.
 	if resp.StatusCode == http.StatusServiceUnavailable {
 		return false, ErrNoQuorum
 	}

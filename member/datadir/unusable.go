@@ -17,6 +17,12 @@ import (
 // member acknowledged, or the member has been removed from the cluster.
 var ErrUnusable = errors.New("this data directory must not be used")
 
+// NewestMailWarning applies to a member that the others have rejected. If a
+// majority was restored from snapshots without noticing, the rejected member is
+// the intact one, and we can't tell that from a restored or cloned one.
+const NewestMailWarning = "if the other hosts were restored from snapshots or backups, its host may have the newest mail, " +
+	`so keep its disk and see "Two restored hosts reject the intact one" in docs/operations/disaster-recovery.md`
+
 // fileUnusable marks a data directory as unusable and contains the reason. The
 // mark keeps the member from starting even when the peers that rejected it
 // can't be reached.

@@ -121,7 +121,7 @@ func decideCondition(self localMember, peers map[mail.MemberID]peer) condition {
 	}
 	if len(denials) > len(self.voters)/2 {
 		reason := "the other members have continued without this data directory (" + strings.Join(denials, "; ") + ")"
-		return condition{kind: unusable, reason: reason}
+		return condition{kind: unusable, reason: reason + "; " + datadir.NewestMailWarning}
 	}
 
 	// Check whether the cluster was recovered without this member, in which

@@ -99,6 +99,8 @@ type Greeter struct {
 	// discarded (see heal.go), as of startup. It's zero if they never were.
 	healing     datadir.Healing
 	missingFrom mail.Time // mail accepted after this time may have been lost; zero once reported (rollback.go)
+
+	hasUnreportedRevert bool // caches whether datadir.MarkUnreportedRollback is set (revert.go)
 }
 
 // peer is the result of a handshake with another member.
@@ -143,6 +145,7 @@ func New(c Config) *Greeter {
 	_, _ = rand.Read(g.processID[:])
 	g.condition = readCondition(c.Identity)
 	g.missingFrom = readPossibleLoss(c.Identity)
+	_, g.hasUnreportedRevert = c.Identity.Mark(datadir.MarkUnreportedRollback)
 	g.wasRolledBack = g.condition.kind == rolledBack
 	g.healing, _ = c.Identity.LastHealing() // startup has already failed if this record is corrupt
 	return g
@@ -257,6 +260,7 @@ func (g *Greeter) newGreeting() greeting {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	own.RolledBack = g.condition.kind == rolledBack
+	own.HasUnreportedRevert = g.hasUnreportedRevert
 	return own
 }
 

@@ -4,6 +4,7 @@ import (
 	"crypto/x509"
 	"net"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -209,5 +210,31 @@ func TestUnknownMemberIsTrustedOnlyWithCurrentCA(t *testing.T) {
 		if got := decideCondition(localMember{id: 1, generation: 1}, g.peers).kind; got != want {
 			t.Errorf("with the present CA: %t; the condition is %d, want %d", signer == present, got, want)
 		}
+	}
+}
+
+func TestGreetingsAnnounceARevertUntilItIsReported(t *testing.T) {
+	reverted, other := newGreeterWith(t, 0), newGreeterWith(t, 0)
+	other.Identity.ID = 2
+	expect := func(when string, want bool) {
+		t.Helper()
+		other.peers = map[mail.MemberID]peer{1: {greeting: reverted.newGreeting(), greetedAt: time.Now()}}
+		if own, theirs := reverted.HasUnreportedRevert(1), other.HasUnreportedRevert(1); own != want || theirs != want {
+			t.Errorf("%s: the member says %t and its peer %t, want %t", when, own, theirs, want)
+		}
+	}
+
+	expect("at first", false)
+	t.Chdir(t.TempDir()) // where an identity without a directory writes its marks
+	reverted.Isolate, reverted.Fatal = func() {}, func(error) {}
+	reverted.enterCondition(condition{kind: rolledBack})
+	expect("after the revert", true)
+}
+
+func TestRejectedMemberMayHaveTheNewestMail(t *testing.T) {
+	denies := peer{greeting: greeting{HasLease: true}, theirDenial: "its history diverged at entry 9"}
+	c := decideCondition(localMember{id: 1, voters: []mail.MemberID{1, 2, 3}}, map[mail.MemberID]peer{2: denies, 3: denies})
+	if !strings.Contains(c.reason, "may have the newest mail") {
+		t.Errorf("the rejected member says %q", c.reason)
 	}
 }

@@ -45,6 +45,8 @@ type greeting struct {
 	// so that entries it hasn't applied yet can be checked for divergence too.
 	// The log can be well ahead of the state, for example after a crash.
 	Unapplied []tables.Term `cbor:"16,keyasint"`
+
+	HasUnreportedRevert bool `cbor:"17,keyasint"` // see [Greeter.HasUnreportedRevert]
 }
 
 // compareLogs orders greetings by how up to date their logs are, as defined in

@@ -12,6 +12,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/cluster/pki"
 	"mailraft/internal/mail"
+	"mailraft/member/datadir"
 )
 
 // A member that's rejected or isn't voting looks just like one that's down.
@@ -90,8 +91,8 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		// member.
 		switch isRecent := p.isRecent(); {
 		case isMember && p.ourDenial != "":
-			add(id, p.name, "rejected: "+p.ourDenial+
-				"; replace it and salvage the mail on its disk: "+mail.ShellCommand("mailraft boundary token --replace", p.name))
+			add(id, p.name, "rejected: "+p.ourDenial+"; "+datadir.NewestMailWarning+
+				"; otherwise, replace it and salvage the mail on its disk: "+mail.ShellCommand("mailraft boundary token --replace", p.name))
 		case isRecent && p.ourDenial != "":
 			add(id, p.name, "rejected: "+p.ourDenial)
 		case isRecent && p.theirDenial != "":

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 
 	"mailraft/fsm/command"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 )
 
@@ -19,11 +20,27 @@ import (
 // A member that discards a corrupt log (see heal.go) also counts as rolled
 // back, but doesn't send this report, since the rest of its host is unaffected.
 
+// HasUnreportedRevert reports whether member id, which may be this one, has found
+// that its disk was reverted and has yet to commit its report. That needs a
+// leader, and by then the other members would already be delivering to the
+// outdated mailboxes, so greetings carry the news ahead of the report. For a
+// peer, the result can remain true for up to greetingTTL after the commit.
+func (g *Greeter) HasUnreportedRevert(id mail.MemberID) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if id == g.Identity.ID {
+		return g.hasUnreportedRevert
+	}
+	p := g.peers[id]
+	return p.HasUnreportedRevert && p.isRecent() && p.mutuallyAccepted()
+}
+
 // saveRevertReport saves the report to disk as two numbers: a random ID, which
 // lets the cluster ignore repeated reports, and the time of the snapshot. We
 // take that time from the last applied entry, so saveRevertReport must be
-// called before any new entries are applied.
+// called before any new entries are applied. g.mu must be held.
 func (g *Greeter) saveRevertReport() error {
+	g.hasUnreportedRevert = true
 	v := g.State.View()
 	defer v.Close()
 	return g.Identity.SetMark(datadir.MarkUnreportedRollback, fmt.Sprint(rand.Uint64(), int64(v.Applied().Time)))
@@ -50,5 +67,10 @@ func (g *Greeter) commitRevertReport(ctx context.Context) {
 	}
 	if err != nil {
 		g.Logger.Debug("cannot report that the disk was reverted, will retry", "error", err)
+		return
 	}
+
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.hasUnreportedRevert = false
 }

@@ -29,7 +29,7 @@ type scheduleBench struct {
 
 func newScheduleBench(t *testing.T) *scheduleBench {
 	b := &scheduleBench{Boundary: admintest.New(t)}
-	b.schedule = NewSchedule(admintest.M1, b, func([]mail.ID) { t.Error("messages must be rerouted") })
+	b.schedule = NewSchedule(admintest.M1, b, func([]mail.ID) { t.Error("messages must be rerouted") }, nil)
 	return b
 }
 
@@ -332,4 +332,27 @@ func TestBatchesAreLimitedByMessagesAndRecipients(t *testing.T) {
 	if got, want := v.Batches(ids, 3), [][]mail.ID{ids[:2], ids[2:5], ids[5:]}; !slices.EqualFunc(got, want, slices.Equal) {
 		t.Errorf("batches %v, want %v", got, want)
 	}
+}
+
+func TestMailForARevertedServerWaitsForAnActivation(t *testing.T) {
+	b := newScheduleBench(t)
+	b.ReportServer("a", admintest.HealthyServer())
+	isUnreported := true
+	b.schedule.isReverted = func(id mail.MemberID) bool { return isUnreported && id == admintest.M1 }
+	b.accept("bob@example.test")
+	expect := func(when string, want int) {
+		t.Helper()
+		if got := len(b.query(deliver.Parked, false)); got != want {
+			t.Errorf("%s: %d jobs, want %d", when, got, want)
+		}
+	}
+
+	expect("before the report", 0)
+	b.Must(command.KindRollback, command.Rollback{Member: admintest.M1, RevertID: 1, From: b.Now})
+	isUnreported = false
+	b.Pass(time.Minute)
+	expect("after the report", 0)
+
+	b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "a", From: "a", Activation: 1, Auto: true, Term: 1})
+	expect("after service has resumed", 1)
 }

@@ -38,8 +38,9 @@ import (
 type Schedule struct {
 	self        mail.MemberID
 	state       State
-	resumeAfter mail.QueueKey   // where the previous call to Due hit its job limit, if it did
-	reroute     func([]mail.ID) // see NewSchedule
+	resumeAfter mail.QueueKey            // where the previous call to Due hit its job limit, if it did
+	reroute     func([]mail.ID)          // see NewSchedule
+	isReverted  func(mail.MemberID) bool // see NewSchedule
 
 	backlogs map[mail.QueueKey]*backlog // one per destination with mail, including all awake ones; nil until the first query
 	awake    map[mail.QueueKey]bool     // destinations that may have due mail and be able to take it; Due skips the rest
@@ -69,8 +70,11 @@ const maxMisrouted = 250
 // whose destination has changed in the directory, it passes them to reroute
 // instead of returning jobs for them. That function, normally [Queue.Reroute],
 // must not block.
-func NewSchedule(self mail.MemberID, state State, reroute func([]mail.ID)) *Schedule {
-	return &Schedule{self: self, state: state, reroute: reroute}
+//
+// isReverted, which may be nil, reports whether a member's disk is known to
+// have been reverted to a snapshot, although the state may not say so yet.
+func NewSchedule(self mail.MemberID, state State, reroute func([]mail.ID), isReverted func(mail.MemberID) bool) *Schedule {
+	return &Schedule{self: self, state: state, reroute: reroute, isReverted: isReverted}
 }
 
 // Changed implements deliver.Queue.
@@ -173,8 +177,13 @@ func (s *Schedule) wakeDestinations(now mail.Time) {
 // final replication run, and the new copy would end up receiving it twice: once
 // from the Safety Net and once from the old copy.
 func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
-	if d, _ := q.v.SharedDatabase(to.Database); d.SwitchoverDeadline > q.now {
+	d, isDatabase := q.v.SharedDatabase(to.Database)
+	if d.SwitchoverDeadline > q.now {
 		s.wakeAt = min(s.wakeAt, d.SwitchoverDeadline)
+		return
+	}
+	if isDatabase && s.isPaused(q.v, &d) {
+		s.wakeAt = min(s.wakeAt, q.now.Add(time.Second)) // s.isReverted can change without the state
 		return
 	}
 
@@ -197,6 +206,13 @@ func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 	if b.scanFrom == never && len(b.waitLists) == 0 {
 		delete(s.backlogs, to.Key)
 	}
+}
+
+// isPaused reports whether d's mail has to wait for an activation, because the
+// active server was reverted to a snapshot and would reuse IMAP UIDs.
+func (s *Schedule) isPaused(v *tables.View, d *tables.Database) bool {
+	server := v.ServerOf(d.Name, d.Active)
+	return server.Revert.PausesService(d.ActivatedAt) || s.isReverted != nil && s.isReverted(server.Member)
 }
 
 // rotateDestinations rotates the sorted keys so that they start after last. The

@@ -41,7 +41,7 @@ func (b *RemoteBoundary) Roles(ctx context.Context) (Roles, error) {
 
 	var resp api.Roles
 	err := b.call(ctx, "roles", nil, &resp)
-	roles := Roles{Activation: resp.Activation, Active: NeitherActive, FinalPhaseDeadline: resp.Switchover}
+	roles := Roles{Activation: resp.Activation, Active: NeitherActive, IsPaused: resp.IsPaused, FinalPhaseDeadline: resp.Switchover}
 	roles.CatchUpDeadline, roles.LogTime = resp.CatchUp, resp.LogTime
 	switch resp.Active {
 	case b.Copy:

@@ -87,10 +87,10 @@ func queryFollowerBlock(ctx context.Context, member *api.Client, driver knownPee
 	if member.Get(ctx, "/v1/databases/"+url.PathEscape(driver.Follower.Database)+"/roles", nil, &roles) != nil {
 		return 0
 	}
-	// A passive server will need its block in the next activation at the
-	// earliest. Sides are named from the driver's point of view, so this server
-	// is always peer.
-	if roles.Active != driver.Follower.Copy {
+	// A passive or paused server will need its block in the next activation at
+	// the earliest. Sides are named from the driver's point of view, so this
+	// server is always peer.
+	if roles.Active != driver.Follower.Copy || roles.IsPaused {
 		roles.Activation++
 	}
 	return replication.FirstBlock(roles.Activation, peer)

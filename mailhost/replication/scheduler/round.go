@@ -166,8 +166,9 @@ func (p *Pair) prepareServers(ctx context.Context, roles Roles) (hasNoSessions b
 func (p *Pair) announceRole(ctx context.Context, s side, roles Roles) error {
 	activation, closedFor := roles.Activation, time.Until(p.closedUntil[s])
 	// Role(s) means that s is active. A passive server is given the block for
-	// the next activation, so that it's ready for a failover.
-	if roles.Active != Role(s) {
+	// the next activation, so that it's ready for a failover. So is a paused
+	// one, because logins resume before we learn of that activation.
+	if roles.Active != Role(s) || roles.IsPaused {
 		activation++
 	}
 

@@ -100,6 +100,7 @@ type Boundary interface {
 type Roles struct {
 	Activation uint64 `json:"Activation"` // increases with each activation; zero if the roles are unknown
 	Active     Role   `json:"Active"`
+	IsPaused   bool   `json:"IsPaused"` // see [api.Roles]
 	// FinalPhaseDeadline is the deadline for a switchover's final phase, in
 	// which the active server is closed to users. It is zero outside that
 	// phase.
@@ -263,7 +264,7 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 }
 
 // watchRoles polls the cluster and keeps latest up to date, apart from Source.
-// It returns when the activation or FinalPhaseDeadline changes, or ctx is done.
+// It returns when they no longer allow the same jobs, or ctx is done.
 // A change to CatchUpDeadline only signals wake, because it must not interrupt
 // a long job.
 func (p *Pair) watchRoles(ctx context.Context, latest *atomic.Pointer[Roles], wake chan<- struct{}) {
@@ -438,7 +439,7 @@ func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 // allowsSameJobs reports whether jobs that were started under o can keep
 // running under r.
 func (r Roles) allowsSameJobs(o Roles) bool {
-	return r.Activation == o.Activation && r.FinalPhaseDeadline == o.FinalPhaseDeadline
+	return r.Activation == o.Activation && r.IsPaused == o.IsPaused && r.FinalPhaseDeadline == o.FinalPhaseDeadline
 }
 
 // synchronize runs a round of the given length (see round.length) and reports

@@ -8,6 +8,7 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/replication"
 )
 
 // stubbornSite simulates a session that survives being disconnected.
@@ -138,6 +139,16 @@ func TestLogoutsDuringASwitchoverCauseNoComparison(t *testing.T) {
 
 		if s.servers[local].logIn(); s.runs != 0 || s.world.skippedBumps != 1 {
 			t.Errorf("got %d syncs and %d waived logins, want 0 and 1", s.runs, s.world.skippedBumps)
+		}
+	})
+}
+
+// Logins resume before the service learns of the activation that ends a pause.
+func TestPausedServerGetsItsNextUIDBlockInAdvance(t *testing.T) {
+	testCountingSite(t, func(s *countingSite) {
+		_ = s.service.runRound(context.Background(), Roles{Activation: 1, Active: LocalActive, IsPaused: true}, 0)
+		if got, want := uint64(s.servers[local].(*modelServer).block), replication.FirstBlock(2, local); got != want {
+			t.Errorf("the paused server has block %d, want %d", got, want)
 		}
 	})
 }
