@@ -132,23 +132,29 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		clearRevertIfResynced(t, e.Database, entry, c)
 	}
 
+	recordMissingMailboxes(&e.Database, c)
+	return nil
+}
+
+// recordMissingMailboxes stores a report's findings about mailboxes that one or
+// both copies lack.
+func recordMissingMailboxes(d *tables.Database, c command.DatabaseChange) {
 	// A count of zero only means something if the run has considered every
 	// mailbox, in which case it also sets c.Unreplicated. It may lack a time,
 	// since a server with only empty mailboxes needn't count as seeded.
 	if c.Run.WipedMailboxes > 0 || len(c.Unreplicated) > 0 {
-		e.WipedMailboxes = c.Run.WipedMailboxes
+		d.WipedMailboxes = c.Run.WipedMailboxes
 	}
 
 	// Record the mailboxes that exist on only one copy, or clear the list if
 	// there are none. An entry for an unknown copy has no effect, because
 	// ReplicationOf returns a throwaway record.
 	for _, u := range c.Unreplicated {
-		r := e.ReplicationOf(u.Copy)
+		r := d.ReplicationOf(u.Copy)
 		if r.Unreplicated = nil; u.Count > 0 {
 			r.Unreplicated = new(u.Shorten())
 		}
 	}
-	return nil
 }
 
 // applyReportedTime updates target.DataThrough, given that target has
