@@ -3,8 +3,11 @@
 package e2e
 
 import (
+	"bytes"
 	"crypto/rand"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -79,6 +82,28 @@ func TestDovecotPluginsThatStopMatchingStopReplication(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestDovecotSyncReseedsMailThatCannotBeDecompressed(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{format: "mdbox", settings: compressIn("imap") + compressIn("pop3") + compressIn("doveadm")})
+	a.save("INBOX", 1, firstDelivery, "\n"+strings.Repeat(intactBody+"\n", 100))
+	a.mustSync(b)
+
+	path := filepath.Join(b.home("ann"), "Maildir/storage/m.1")
+	file, err := os.ReadFile(path)
+	start := bytes.Index(file, []byte("\x1f\x8b\x08"))
+	if err != nil || start < 0 {
+		t.Fatalf("the replica has no gzip stream: %v", err)
+	}
+	const gzipHeaderSize, invalidBlockType = 10, 0xff // RFC 1952, section 2.3, and RFC 1951, section 3.2.3
+	file[start+gzipHeaderSize] = invalidBlockType
+	if err := os.WriteFile(path, file, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	a.decideWithService(b, "reseed", "ann")
+	b.expectIntact(1)
 }
 
 // copyCompressedMailUnnoticed replicates a message while only the running

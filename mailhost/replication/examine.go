@@ -141,7 +141,12 @@ func (j *job) listActiveAgain(ctx context.Context, all copies, before statusBySi
 // up in the counters. If it succeeds, it counts as the daily scan.
 func (j *job) scanMailbox(ctx context.Context) (err error) {
 	for _, s := range BothSides {
-		err = errors.Join(err, j.scanMailboxOn(ctx, s))
+		scanErr := j.scanMailboxOn(ctx, s)
+		// A corrupt mdbox message fails every scan, and only the reseed will get
+		// rid of it.
+		if s == j.active || !j.checkpoint.isReseedScheduled() {
+			err = errors.Join(err, scanErr)
+		}
 	}
 
 	if err == nil {
