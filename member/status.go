@@ -79,6 +79,7 @@ func (m *Member) memberStatus(destinations []deliver.DestinationStatus) api.Memb
 		Faults:          m.faults.List(),
 		Notices:         m.greeter.Notices(),
 	}
+	_, s.IsLeftOut = m.greeter.Restriction()
 
 	if leader == 0 { // the state can't advance without a leader, so report how stale it is
 		s.StateAge = mail.DurationOf(max(cluster.WallNow().Sub(appliedAt), 0))
@@ -121,8 +122,8 @@ func (m *Member) localReport() api.MemberReport {
 	// connect, gives a reason if ours is too old for us to vote. Either our
 	// disk was rolled back, we discarded a corrupt log and state, or the
 	// cluster was recovered without us.
-	reason, waits := m.greeter.Restriction()
-	r.RolledBack, r.IsLeftOut = reason != "", waits
+	reason, _ := m.greeter.Restriction()
+	r.RolledBack = reason != ""
 	if !m.id.Witness {
 		// Include the SMTP settings that should be the same on every member, so
 		// that the status can point out differences.

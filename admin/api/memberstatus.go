@@ -59,6 +59,10 @@ type MemberStatus struct {
 
 	Notices []Notice `json:"notices,omitempty"` // unusual conditions that this member has observed in any member
 
+	// Whether the cluster was recovered without this member, which then does
+	// nothing until an administrator rejoins or reinstates it.
+	IsLeftOut bool `json:"left_out,omitempty"`
+
 	// Time since the last log entry that this member applied. Only included if
 	// there is no leader.
 	StateAge mail.Duration `json:"state_age,omitempty"`
@@ -129,9 +133,6 @@ type MemberReport struct {
 	// discarded a corrupt log or state, or the cluster may have been recovered
 	// without it.
 	RolledBack bool `json:"rolled_back,omitempty"`
-	// IsLeftOut is set in the last of those cases. The member then does nothing
-	// until an administrator rejoins or reinstates it.
-	IsLeftOut bool `json:"left_out,omitempty"`
 	// Hashes holds the most recent hashes of the member's replicated state,
 	// which are compared across members to detect divergence.
 	Hashes []MarkHash `json:"hashes,omitempty"`

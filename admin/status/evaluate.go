@@ -126,7 +126,7 @@ func evaluate(st *api.Status, f facts) {
 	e := evaluator{facts: f, Status: st, selfInfo: st.Self(), shards: st.Shards(), now: st.Now()}
 	e.sites = e.buildSites()
 	base := e.defaultAnswers()
-	isLeftOut := f.reports[st.Member.ID].IsLeftOut
+	isLeftOut := st.Member.IsLeftOut
 
 	switch {
 	case isLeftOut:

@@ -172,7 +172,7 @@ func (e *evaluator) evaluateMinVoters() {
 // recovery left out (e.awaitedMembers) instead of a new one, because the old
 // disk may have the only copy of some mail.
 func (e *evaluator) adviseAnotherVoter() fix {
-	if e.isPairServer() && e.Boundary.Voters < pairVoters {
+	if e.isPairServer() && e.countCurrentMembers() < pairVoters {
 		return e.adviseRebuildingPair()
 	}
 	if len(e.awaitedMembers) > 0 {

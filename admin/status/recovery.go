@@ -22,6 +22,17 @@ func (e *evaluator) isPairServer() bool {
 	return slices.ContainsFunc(e.sites, func(s *site) bool { return len(s.servers) == 2 && s.find(isSelf) != nil })
 }
 
+// countCurrentMembers counts the members that haven't been removed or replaced,
+// including any that are too new to vote.
+func (e *evaluator) countCurrentMembers() (n int) {
+	for _, m := range e.Members {
+		if m.State != api.MemberRetired {
+			n++
+		}
+	}
+	return n
+}
+
 // adviseRecovery suggests continuing without lost, a list of members' names.
 func (e *evaluator) adviseRecovery(lost string) fix {
 	a := advise("Only if the disks in "+lost+" are destroyed", "mailraft boundary recover --help")

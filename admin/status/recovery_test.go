@@ -20,7 +20,8 @@ func TestAdviceAroundARecovery(t *testing.T) {
 		b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 75_000}
 	}
 	leaveOut := func(b *admintest.Boundary) {
-		b.Reported = map[mail.MemberID]api.MemberReport{admintest.M1: {RolledBack: true, IsLeftOut: true}}
+		b.Reported = map[mail.MemberID]api.MemberReport{admintest.M1: {RolledBack: true}}
+		b.Member.IsLeftOut = true
 	}
 	recoverAlone := func(b *admintest.Boundary) {
 		b.SetVoters(1)
@@ -30,6 +31,11 @@ func TestAdviceAroundARecovery(t *testing.T) {
 		token := command.TokenAdd{Role: tables.RoleMember, Witness: true, Until: b.Now + 1000_000}
 		b.Must(command.KindToken, token)
 		b.Must(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: 4, Name: "w2"}, Token: token.Hash})
+	}
+	addServer := func(b *admintest.Boundary) {
+		token := command.TokenAdd{Hash: [32]byte{1}, Role: tables.RoleMember, Until: b.Now + 1000_000}
+		b.Must(command.KindToken, token)
+		b.Must(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: 5, Name: "m5"}, Token: token.Hash})
 	}
 	allowOneDisk := func(b *admintest.Boundary) {
 		b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
@@ -57,6 +63,9 @@ func TestAdviceAroundARecovery(t *testing.T) {
 		}, {
 			name: "the survivor has a witness", build: admintest.NewSite, events: []siteFault{recoverAlone, addWitness},
 			reason: "min-voters", advice: "mailraft host replace NEW-ADDRESS", none: "mailraft boundary token --replace m2",
+		}, {
+			name: "the new server can't vote yet", build: admintest.NewSite, events: []siteFault{recoverAlone, addWitness, addServer},
+			reason: "min-voters", none: "mailraft host replace NEW-ADDRESS",
 		}, {
 			name: "a pair is left accepting mail on one disk", build: admintest.NewSite, events: []siteFault{allowOneDisk},
 			reason: "accepted on a single disk", advice: requireTwo,

@@ -48,6 +48,13 @@ func (h *host) recoverPair() error {
 	}
 	h.useSavedPair()
 
+	// This server only appears to have lost its quorum, and a second recovery
+	// would create a rival cluster.
+	if h.status.Member.IsLeftOut {
+		return reportPreflight(errors.New(`the cluster has already been recovered without this server; ` +
+			`see "Rejoin hosts that come back" in docs/operations/disaster-recovery.md`))
+	}
+
 	// Don't suggest a confirmation while the other hosts may still be in use.
 	isRecovered := h.status.Boundary.Recovery != nil && h.status.Boundary.Voters == 1
 	if h.status.Member.Leader != 0 && !isRecovered {

@@ -70,6 +70,7 @@ func TestRecoverRefusesBeforeStoppingAnything(t *testing.T) {
 		{name: "other Dovecot", answering: net.JoinHostPort(hosttest.PeerAddr, "24"), want: "still responding"},
 		{name: "other host service", answering: net.JoinHostPort(hosttest.PeerAddr, "12346"), want: "still responding"},
 		{name: "witness", answering: net.JoinHostPort(hosttest.WitnessAddr, "8025"), want: "still responding"},
+		{name: "left out", prepare: func(s *testServer) { s.member.Status.Member.IsLeftOut = true }, want: "already been recovered"},
 		{name: "not confirmed", prepare: func(s *testServer) { s.options.Confirmations = nil }, want: "add --confirm mailraft"},
 		{name: "unseeded", prepare: setReplication(api.Replication{Unseeded: true}), want: "--confirm mailraft,unseeded"},
 		{name: "missing disk", prepare: setReplication(api.Replication{MayBeEmpty: true}), want: "--confirm mailraft,unseeded"},
