@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/url"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -128,7 +129,9 @@ func (h *host) markCopyEmpty(s hostconfig.Server) error {
 // that service, since an interrupted run may have obtained a certificate
 // without saving it.
 func (h *host) createReplicationToken() (string, error) {
-	if err := h.removeReplicationClient(h.memberConfig.Values.Name); err != nil {
+	hostname, _ := os.Hostname() // the client is named after the host, which needn't match the member
+	hostname, _, _ = strings.Cut(hostname, ".")
+	if err := h.removeReplicationClient(hostname); err != nil {
 		return "", err
 	}
 	token, err := h.createToken(api.TokenRequest{Role: api.TokenMailbox})
@@ -136,51 +139,67 @@ func (h *host) createReplicationToken() (string, error) {
 }
 
 // removeReplicationClient revokes the API access, if any, of the replication service
-// on the named member's host.
-func (h *host) removeReplicationClient(member string) error {
-	name, err := h.findReplicationClient(member)
-	if err != nil || name == "" {
-		return err
+// on the host with the given short name.
+func (h *host) removeReplicationClient(hostname string) error {
+	clients, err := h.listClients()
+	for _, c := range clients {
+		if name, ok := replicationHost(c); ok && name == hostname {
+			return h.removeClient(c.Name)
+		}
 	}
-	return h.changeBoundary("remove client "+name, "/v1/clients/"+url.PathEscape(name)+"/remove", &api.ClientRequest{})
+	return err
 }
 
-// removeFormerClients calls removeReplicationClient for each former member whose
-// name no current member has taken.
+// removeFormerClients revokes the replication certificates of servers that have
+// left the cluster, unless a current member has taken the name.
 func (h *host) removeFormerClients() error {
 	var former api.List[api.FormerMember]
 	if err := h.Member.Get(h.ctx, "/v1/members/former", nil, &former); err != nil {
 		return fmt.Errorf("cannot list former members: %w", err)
 	}
+	clients, err := h.listClients()
+	if err != nil {
+		return err
+	}
 
-	for _, f := range former.Items {
-		hasName := func(m api.MemberInfo) bool { return m.Name == f.Name && m.State != api.MemberRetired }
-		if slices.ContainsFunc(h.status.Members, hasName) {
+	// A client is named after its host, which needn't match the member. But if
+	// this is the only pair and we aren't its driver, the lost server was.
+	hasLostOnlyDriver := !h.isDriver && len(h.status.Databases) == 1
+	for _, c := range clients {
+		name, isReplication := replicationHost(c)
+		isCurrent := func(m api.MemberInfo) bool { return m.Name == name && m.State != api.MemberRetired }
+		if !isReplication || slices.ContainsFunc(h.status.Members, isCurrent) {
 			continue
 		}
-		if err := h.removeReplicationClient(f.Name); err != nil {
-			return err
+
+		isFormer := slices.ContainsFunc(former.Items, func(f api.FormerMember) bool { return f.Name == name })
+		if isFormer || hasLostOnlyDriver {
+			if err := h.removeClient(c.Name); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
 }
 
-// findReplicationClient returns the client name of the replication service on
-// the named member's host, or "" if that service isn't enrolled.
-func (h *host) findReplicationClient(member string) (string, error) {
+// replicationHost returns the short name of the host whose replication service
+// c belongs to, such as mx1 for dovecot@mx1.example.org. ok is false for other
+// kinds of clients.
+func replicationHost(c api.ClientInfo) (name string, ok bool) {
+	name, _, _ = strings.Cut(c.Name, ".")
+	return strings.CutPrefix(name, replicationClientPrefix)
+}
+
+func (h *host) listClients() ([]api.ClientInfo, error) {
 	var clients api.List[api.ClientInfo]
 	if err := h.Member.Get(h.ctx, "/v1/clients", nil, &clients); err != nil {
-		return "", fmt.Errorf("cannot list clients: %w", err)
+		return nil, fmt.Errorf("cannot list clients: %w", err)
 	}
+	return clients.Items, nil
+}
 
-	// A client's name includes its hostname, which may be fully qualified. For
-	// example, dovecot@mx1.example.org belongs to member mx1.
-	for _, c := range clients.Items {
-		if name, _, _ := strings.Cut(c.Name, "."); name == replicationClientPrefix+member {
-			return c.Name, nil
-		}
-	}
-	return "", nil
+func (h *host) removeClient(name string) error {
+	return h.changeBoundary("remove client "+name, "/v1/clients/"+url.PathEscape(name)+"/remove", &api.ClientRequest{})
 }
 
 func (h *host) createToken(req api.TokenRequest) (token api.Token, err error) {

@@ -18,6 +18,7 @@ import (
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/hostconfig"
+	"mailraft/member/boundary"
 	"mailraft/member/config"
 )
 
@@ -99,23 +100,27 @@ func (h *host) replaceRevokedCertificate() error {
 		return err
 	}
 
-	// The client is named after the host, which needn't match the member.
-	hostname, _ := os.Hostname()
-	hostname, _, _ = strings.Cut(hostname, ".")
-	if client, err := h.findReplicationClient(hostname); err != nil || client != "" {
+	// Go by the certificate rather than the client's name. The host may have
+	// been renamed, or an interrupted run may have enrolled without saving it.
+	clients, err := h.listClients()
+	if err != nil {
 		return err
+	}
+	serial := boundary.ClientSerial(system.Path(SyncIdentityDir))
+	if slices.ContainsFunc(clients, func(c api.ClientInfo) bool { return c.HasSerial(serial) }) {
+		return nil
 	}
 
 	// Get the token first, so that nothing is deleted if there's no quorum.
-	token, err := h.createToken(api.TokenRequest{Role: api.TokenMailbox})
+	token, err := h.createReplicationToken()
 	if err != nil {
 		return err
 	}
 	if err := system.RemoveAll(SyncIdentityDir); err != nil {
 		return err
 	}
-	settings.Members = []string{token.Address}
-	o := SetupOptions{Sync: settings, Out: h.Out, ReadToken: func() (string, error) { return token.Token, nil }}
+	settings.Members = []string{h.memberConfig.Values.Cluster.Listen}
+	o := SetupOptions{Sync: settings, Out: h.Out, ReadToken: func() (string, error) { return token, nil }}
 	return o.enrollReplicationClient(h.ctx)
 }
 

@@ -7,10 +7,16 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"mailraft/admin/api"
+	"mailraft/cluster/enroll"
+	"mailraft/cluster/pki"
 	"mailraft/internal/system"
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/hosttest"
+	"mailraft/member/boundary"
 )
 
 func TestFailedConnectRestoresHAProxyFile(t *testing.T) {
@@ -71,6 +77,57 @@ func TestInterruptedConnectReturnsThePortsToDovecot(t *testing.T) {
 	if err := Join(ctx, s.options); !slices.Contains(s.Changes, "systemctl restart dovecot") {
 		t.Errorf("Dovecot wasn't restarted with its old ports: %v", err)
 	}
+}
+
+func TestConnectReplacesOnlyUnusableCertificate(t *testing.T) {
+	hostname, _ := os.Hostname()
+	ownName := replicationClientPrefix + hostname
+	for _, tt := range []struct {
+		name, client      string
+		isSaved, isListed bool // whether the certificate is on disk, and known to the cluster
+		isReplaced        bool
+	}{
+		{name: "valid", client: ownName, isSaved: true, isListed: true},
+		{name: "renamed host", client: "dovecot@old-name", isSaved: true, isListed: true},
+		{name: "revoked", client: ownName, isSaved: true, isReplaced: true},
+		{name: "enrolled but not saved", client: ownName, isListed: true, isReplaced: true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s := newJoinedServer(t, "b")
+			s.Must(hostconfig.WriteSync(doveadm.Server{}, &hostconfig.Sync{IdentityDir: SyncIdentityDir}))
+			serial := s.saveReplicationCertificate(tt.client)
+			if !tt.isSaved {
+				s.Must(system.RemoveAll(SyncIdentityDir))
+			}
+			if tt.isListed {
+				s.member.Clients = []api.ClientInfo{{Name: tt.client, Serial: serial}}
+			}
+
+			err := Connect(t.Context(), s.options) // can't enroll, because the stub's token is invalid
+			changes := strings.Join(s.Changes, "\n")
+			isReplaced, isRemoved := strings.Contains(changes, "POST /v1/tokens "), strings.Contains(changes, "/remove")
+			if isReplaced != tt.isReplaced || isRemoved != (tt.isReplaced && tt.isListed) {
+				t.Errorf("got %v after these changes:\n%s", err, changes)
+			}
+		})
+	}
+}
+
+// saveReplicationCertificate issues a certificate to the named client, and
+// returns its serial number.
+func (s *testServer) saveReplicationCertificate(name string) string {
+	ca, err := pki.NewCA("boundary", time.Now())
+	s.Must(err)
+	key, request, err := pki.NewRequest()
+	s.Must(err)
+	der, err := ca.Issue(request, pki.Identity{Boundary: "boundary", Role: pki.RoleClient, Name: name}, time.Now(), time.Hour)
+	s.Must(err)
+
+	s.Must(os.MkdirAll(system.Path(SyncIdentityDir), 0o700))
+	s.WriteFile(SyncIdentityDir+"/"+enroll.FileKey, string(key))
+	s.WriteFile(SyncIdentityDir+"/"+enroll.FileCert, string(pki.EncodeCert(der)))
+	s.WriteFile(SyncIdentityDir+"/"+enroll.FileCA, string(pki.EncodeCert(ca.Cert())))
+	return boundary.ClientSerial(system.Path(SyncIdentityDir))
 }
 
 func TestUnlistableVirtualMailboxesNeedConfirmation(t *testing.T) {

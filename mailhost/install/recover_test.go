@@ -100,6 +100,22 @@ func TestRecoverRestartsTheMemberAfterAFailure(t *testing.T) {
 	}
 }
 
+func TestRecoverRevokesCertificateOfRenamedServer(t *testing.T) {
+	for databases, want := range map[int]bool{1: true, 2: false} { // a second database may belong to another pair
+		s := newSurvivor(t)
+		s.member.Clients = []api.ClientInfo{{Name: "anna@laptop"}, {Name: "dovecot@renamed"}}
+		if databases == 2 {
+			s.member.Status.Databases = append(s.member.Status.Databases, api.Database{Name: "DB2"})
+		}
+
+		s.Must(Recover(t.Context(), s.options))
+		changes := strings.Join(s.Changes, "\n")
+		if strings.Contains(changes, "dovecot@renamed/remove") != want || strings.Contains(changes, "anna@laptop") {
+			t.Errorf("with %d databases, the changes are:\n%s", databases, changes)
+		}
+	}
+}
+
 func TestGoldenRecover(t *testing.T) {
 	ctx, s := t.Context(), newSurvivor(t, net.JoinHostPort(hosttest.PeerAddr, "993")) // a replacement already has the address
 	s.member.Status.Databases[0].Copies[1].Replication = &api.Replication{Unseeded: true}

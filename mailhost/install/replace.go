@@ -224,7 +224,7 @@ func (h *host) decommission(lost api.MemberInfo) (string, error) {
 		return "", nil
 	}
 
-	if err := runSteps(h.revokeUnusedMemberTokens, h.removeFormerClients); err != nil {
+	if err := h.revokeUnusedMemberTokens(); err != nil {
 		return "", err
 	}
 
@@ -243,7 +243,7 @@ func (h *host) decommission(lost api.MemberInfo) (string, error) {
 		h.println("Warning:", token.Warning)
 	}
 
-	return token.Token, h.removeReplicationClient(lost.Name)
+	return token.Token, errors.Join(h.removeReplicationClient(lost.Name), h.removeFormerClients())
 }
 
 // adoptPeerAddress points the lost server's database copy at the new server's

@@ -77,6 +77,17 @@ func DialAPI(dir string) (func(ctx context.Context, addr string) (net.Conn, erro
 	}, nil
 }
 
+// ClientSerial returns the serial number of the client certificate in dir, or ""
+// if there's no usable certificate.
+func ClientSerial(dir string) string {
+	creds, err := enroll.Read(dir)
+	if err != nil {
+		return ""
+	}
+	self, _ := pki.IdentityOf(creds.Cert.Leaf) // empty on error
+	return self.Serial
+}
+
 // RenewClient renews the client certificate in dir if two thirds of its
 // lifetime have passed. A failed renewal is only reported if the certificate is
 // within weeks of expiring (see pki.WarnAt). Until then, it's left for the next
