@@ -100,7 +100,7 @@ type Greeter struct {
 	healing     datadir.Healing
 	missingFrom mail.Time // mail accepted after this time may have been lost; zero once reported (rollback.go)
 
-	hasUnreportedRevert bool // caches whether datadir.MarkUnreportedRollback is set (revert.go)
+	hasUnreportedRevert bool // the report in datadir.MarkUnreportedRollback has yet to be committed (revert.go)
 }
 
 // peer is the result of a handshake with another member.

@@ -1,8 +1,10 @@
 package peering
 
 import (
+	"context"
 	"crypto/x509"
 	"net"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -229,6 +231,40 @@ func TestGreetingsAnnounceARevertUntilItIsReported(t *testing.T) {
 	reverted.Isolate, reverted.Fatal = func() {}, func(error) {}
 	reverted.enterCondition(condition{kind: rolledBack})
 	expect("after the revert", true)
+}
+
+func TestRevertIsReportedDespiteABrokenMark(t *testing.T) {
+	for name, breakMark := range map[string]func(path string) error{
+		"corrupt":                    func(path string) error { return os.WriteFile(path, []byte("7 ?"), 0o600) },
+		"unreadable and undeletable": func(path string) error { return os.MkdirAll(path+"/child", 0o700) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newGreeterWith(t, 0)
+			if err := g.Identity.Create(t.TempDir(), nil); err != nil {
+				t.Fatal(err)
+			}
+			if err := breakMark(g.Identity.Path(datadir.MarkUnreportedRollback)); err != nil {
+				t.Fatal(err)
+			}
+			g = New(g.Config)
+
+			g.ReportRevert = func(context.Context, command.Rollback) error { return context.DeadlineExceeded }
+			g.commitRevertReport(t.Context())
+			if !g.HasUnreportedRevert(1) {
+				t.Error("the revert counts as reported after a failed commit")
+			}
+
+			var report command.Rollback
+			g.ReportRevert = func(_ context.Context, r command.Rollback) error {
+				report = r
+				return nil
+			}
+			g.commitRevertReport(t.Context())
+			if g.HasUnreportedRevert(1) || report.RevertID == 0 || report.From == 0 {
+				t.Errorf("reported %+v; still unreported: %t", report, g.HasUnreportedRevert(1))
+			}
+		})
+	}
 }
 
 func TestRejectedMemberMayHaveTheNewestMail(t *testing.T) {

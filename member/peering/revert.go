@@ -57,20 +57,22 @@ func (g *Greeter) commitRevertReport(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 
+	// Our mailboxes are out of service until the report is committed, so don't
+	// let a corrupt mark prevent that. Assume the oldest possible snapshot.
 	report := command.Rollback{Member: g.Identity.ID}
-	_, err := fmt.Sscan(text, &report.RevertID, &report.From)
-	if err == nil {
-		err = g.ReportRevert(ctx, report)
+	if _, err := fmt.Sscan(text, &report.RevertID, &report.From); err != nil {
+		g.Logger.Warn("cannot read when the reverted disk was saved, assuming that any mail may be missing", "mark", text)
+		report.RevertID, report.From = 1, 1 // zero would mean unset
 	}
-	if err == nil {
-		err = g.Identity.ClearMark(datadir.MarkUnreportedRollback)
-	}
-	if err != nil {
+	if err := g.ReportRevert(ctx, report); err != nil {
 		g.Logger.Debug("cannot report that the disk was reverted, will retry", "error", err)
 		return
 	}
 
 	g.mu.Lock()
-	defer g.mu.Unlock()
 	g.hasUnreportedRevert = false
+	g.mu.Unlock()
+	if err := g.Identity.ClearMark(datadir.MarkUnreportedRollback); err != nil {
+		g.Logger.Debug("cannot record that the revert was reported, will retry", "error", err)
+	}
 }
