@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -81,7 +82,24 @@ func (p *Pair) suspectJobsSince(since time.Time) {
 	}
 
 	p.suspects = suspects
-	if err := statedir.Store(p.files, suspectsFile, suspects); err != nil {
+	p.storeSuspects()
+}
+
+// pruneSuspects forgets the mailboxes that have been reseeded or removed, which
+// would be suspected again if their checkpoint were reset. p.mu must be held.
+func (p *Pair) pruneSuspects() {
+	count := len(p.suspects)
+	maps.DeleteFunc(p.suspects, func(user string, _ time.Time) bool {
+		a := p.accounts[user]
+		return a == nil || a.checkpoint.IsRemoved || !p.isSuspect(a)
+	})
+	if len(p.suspects) < count {
+		p.storeSuspects()
+	}
+}
+
+func (p *Pair) storeSuspects() {
+	if err := statedir.Store(p.files, suspectsFile, p.suspects); err != nil {
 		p.Logger.Warn("cannot record which mailboxes may need a reseed", "error", err)
 	}
 }

@@ -72,6 +72,10 @@ func TestMailboxSyncedDuringAMismatchFailsUntilItIsReseeded(t *testing.T) {
 
 				p.runRequest(replication.Reseed)
 				p.expectNoAlarm(p.runRounds())
+
+				p.files.Delete(modelUser + ".json") // the checkpoint
+				p.restartService()
+				p.expectNoAlarm(p.runRounds())
 			})
 		})
 	}

@@ -60,6 +60,8 @@ func (p *Pair) refreshAccounts(ctx context.Context, active side) (all []*account
 		}
 	}
 
+	p.pruneSuspects()
+
 	users := slices.Sorted(maps.Keys(p.accounts))
 	if !slices.Equal(users, p.storedUsers) {
 		if err := statedir.Store(p.files, usersFile, users); err != nil {
