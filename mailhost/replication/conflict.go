@@ -10,6 +10,7 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // The sync rules identify a message by its GUID, which in a Maildir is just the
@@ -91,22 +92,25 @@ func (a *mailAccess) isConflict(ctx context.Context, onActive, onPassive message
 	return exists && !bytes.HasPrefix(original, replica), err
 }
 
-// readText returns up to limit bytes of m, without carriage returns, or the
-// trailing zeros that a crash can leave. text is empty if m is unreadable, or if
-// it no longer exists, for example because the user has just moved it.
+// readText returns up to limit bytes of m, without carriage returns. It stops at
+// the first zero, since a crash can leave whole blocks of them. text is empty if
+// m is unreadable, or if it no longer exists, for example because the user has
+// just moved it.
 func (a *mailAccess) readText(ctx context.Context, m message, limit int) (text []byte, exists bool, err error) {
 	q := buildQueries(copies{m})[0].Query
 	for range 2 { // the first read can make Dovecot repair an index
 		if text, err = a.clientOn(m.side).ReadText(ctx, q, limit); err == nil && len(text) > 0 {
-			return bytes.TrimRight(bytes.ReplaceAll(text, []byte("\r"), nil), "\x00\n"), true, nil
+			text, _, _ = bytes.Cut(text, []byte{0})
+			return bytes.TrimRight(bytes.ReplaceAll(text, []byte("\r"), nil), "\n"), true, nil
 		}
 	}
 	if err != nil && !errors.As(err, new(*doveadm.Outcome)) {
 		return nil, false, err
 	}
 
-	// Blame the message only if Dovecot still works, and still lists it.
-	listed, err := a.fetch(ctx, []Side{m.side}, "uid", q)
+	// Blame the message only if the doveadm program still works, and still lists
+	// it. A short listing wouldn't test that, because it uses a pooled connection.
+	listed, err := mailbox.Fetch[message](ctx, a.clientOn(m.side), "uid", q, mailbox.LongListing)
 	return nil, len(listed) > 0, err
 }
 

@@ -115,9 +115,18 @@ func (s *mailboxState) applyEvent(e event) {
 // clears the damage recorded for the server that's now active, because the next
 // comparison evaluates that server by different rules.
 func (s *mailboxState) updateRoles(passive Side) {
-	if s.Passive != passive {
-		s.Passive, s.Damage = passive, Undamaged
-		s.applyEvent(passiveReplaced)
+	if s.Passive == passive {
+		return
+	}
+
+	hadConflict := s.Conflict != ""
+	s.Passive, s.Damage = passive, Undamaged
+	s.applyEvent(passiveReplaced)
+
+	// The corrupt mail is now on the passive server, where no rule would see it.
+	if hadConflict {
+		s.Damage = RolledBack
+		s.applyEvent(reseedScheduled)
 	}
 }
 

@@ -299,6 +299,7 @@ func (p seededPair) suspendAndRequest(wanted replication.Action) replication.Ans
 func TestArchiveNeverReplacesIntactMail(t *testing.T) {
 	editBody := func(text string) string { return strings.Replace(text, "last", "lost", 1) }
 	truncate := func(text string) string { return text[:len(text)-5] }
+	punchHole := func(text string) string { return strings.Replace(text, "last", "\x00\x00\x00\x00", 1) }
 	useCRLF := func(text string) string { return strings.ReplaceAll(text, "\n", "\r\n") }
 
 	for name, c := range map[string]struct {
@@ -315,6 +316,7 @@ func TestArchiveNeverReplacesIntactMail(t *testing.T) {
 		"passive is encrypted":  {on: peer, change: encrypt},
 		"passive is unreadable": {on: peer, change: replaceText(unreadableText)},
 		"passive is truncated":  {on: peer, change: truncate},
+		"passive has a hole":    {on: peer, change: punchHole},
 		"passive ends in zeros": {on: peer, change: func(text string) string { return truncate(text) + "\x00\x00" }},
 	} {
 		for route, start := range archiveRoutes {
@@ -366,6 +368,43 @@ func TestAdminCanKeepEitherSideOfAConflict(t *testing.T) {
 				if m := p.servers[s].(*modelServer).home.folders["Work"].messages[0]; (m.text != "") != c.keepsActive {
 					p.t.Errorf("%s: server %d has the text %q", name, s, m.text)
 				}
+			}
+		})
+	}
+}
+
+func TestFailoverAfterAConflictReseedsTheCorruptServer(t *testing.T) {
+	testWatchedPair(t, 3, func(p seededPair) {
+		p.overwrite(local, encrypt)
+		if p.runRequest(replication.Reseed); !p.runRounds().hasSuspension() {
+			p.t.Fatal("the conflict didn't suspend the mailbox")
+		}
+
+		p.activate()
+		if p.runRounds(); !p.runRounds().isAllClear() {
+			p.t.Errorf("the result is %+v", p.runRound())
+		}
+		for _, s := range replication.BothSides {
+			if m := p.servers[s].(*modelServer).home.folders["Work"].messages[0]; m.text != "" {
+				p.t.Errorf("server %d has the text %q", s, m.text)
+			}
+		}
+	})
+}
+
+func TestConflictCheckDoesNotBlameMailIfDoveadmCannotStart(t *testing.T) {
+	for _, broken := range replication.BothSides {
+		testWatchedPair(t, 3, func(p seededPair) {
+			p.intercept(func(s side, c doveadm.Command) ([]byte, error) {
+				if s == broken && c.Name == "fetch" && !c.IsFrequent { // pooled connections still work
+					return nil, &doveadm.Outcome{Failure: "cannot allocate memory", ExitCode: -1}
+				}
+				return nil, nil
+			})
+
+			p.runRequest(replication.Reseed)
+			if r := p.runRounds(); r.hasSuspension() || len(p.world.archived) > 0 {
+				p.t.Errorf("server %d: archived %v; result: %+v", broken, p.world.archived, r)
 			}
 		})
 	}
