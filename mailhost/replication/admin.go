@@ -190,6 +190,10 @@ func (j *job) recoverMail(ctx context.Context) (int, error) {
 	}
 	copied, folders, err := j.copyMissing(ctx)
 	if err == nil {
+		// The archive resets the inventory, and some suspensions end a job before it checks for a wipe.
+		err = j.checkWiped(ctx, folders)
+	}
+	if err == nil {
 		err = j.endSuspension(ctx, folders)
 	}
 	return restored + copied, cmp.Or(err, incomplete)

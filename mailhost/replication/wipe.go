@@ -54,16 +54,23 @@ func (j *job) checkWiped(ctx context.Context, f statusBySide) error {
 	}
 
 	// Mail that was imported or reindexed has a new UID, but keeps its date.
-	// Once the mailbox is wiped, new tombstones can only be for new mail.
 	var accounted [2]number
-	byGUID, isOld := expected.byGUID(), j.checkpoint.isOldFunc(nil)
+	byGUID := expected.byGUID()
 	for _, m := range all {
 		isExpected := m.wasAlreadyIn(byGUID[m.FolderGUID]) || int64(m.Received) < j.checkpoint.Inventory.At.Unix()
-		isPresent := m.isLive() && isExpected && !slices.Contains(purged, m.Folder)
-		isDeleted := !m.isLive() && !isOld(m) && !wasWiped
-		if isPresent || isDeleted {
+		if m.isLive() && isExpected && !slices.Contains(purged, m.Folder) {
 			accounted[m.side]++
 		}
+	}
+
+	// Once the mailbox is wiped, only new mail can be deleted or quarantined.
+	if !wasWiped {
+		explained, err := j.countExplainedAbsences(ctx, all, f[j.active], expected)
+		if err != nil {
+			return err
+		}
+		accounted[Local] += explained[Local]
+		accounted[Peer] += explained[Peer]
 	}
 
 	switch isWiped := 2*max(accounted[Local], accounted[Peer]) < total; {
@@ -74,6 +81,36 @@ func (j *job) checkWiped(ctx context.Context, f statusBySide) error {
 		j.checkpoint.clearWiped(j.Began)
 	}
 	return nil
+}
+
+// countExplainedAbsences returns how many messages each server has deleted or
+// quarantined since the inventory, whose status is expected. all lists the user's
+// own folders and RemovedFolder, and onActive is the active server's status.
+func (j *job) countExplainedAbsences(ctx context.Context, all copies, onActive, expected status) (count [2]number, err error) {
+	quarantined, err := j.fetchFolders(ctx, BothSides, datedFields, quarantinePrefix+"*")
+	if err != nil {
+		return count, err
+	}
+	isRecent := func(m message) bool { return int64(m.Saved) >= j.checkpoint.Inventory.At.Unix() }
+	tombstones := all.without(message.isLive).without(j.checkpoint.isOldFunc(nil))
+	for _, m := range slices.Concat(tombstones, quarantined.filter(isRecent)) {
+		count[m.side]++
+	}
+
+	// Other users delete from a shared folder without leaving tombstones. As in
+	// the loss rules, that's no excuse if a counter has decreased.
+	if onActive.isBehind(expected) {
+		return count, nil
+	}
+	purged, before := j.ListPurgedFolders(), expected.byGUID()
+	for _, name := range onActive.names() {
+		now := onActive[name]
+		departed := min(now.countDepartedSince(before[now.GUID]), before[now.GUID].Messages)
+		if departed > 0 && !now.IsExpunged && !slices.Contains(purged, name) && j.isShared(ctx, name) {
+			count[j.active] += departed
+		}
+	}
+	return count, nil
 }
 
 // describeWipe tells an admin what to do about a wiped mailbox.

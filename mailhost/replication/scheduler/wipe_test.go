@@ -45,6 +45,12 @@ func TestLossOnBothServersIsReportedUntilAccepted(t *testing.T) {
 		"active first":       func(p seededPair) { p.loseVolume(local); p.runRounds(); p.loseVolume(peer) },
 		"passive first":      func(p seededPair) { p.loseVolume(peer); p.runRound(); p.loseVolume(local) },
 		"around a failover":  func(p seededPair) { p.loseVolume(local); p.runRounds(); p.activate(); p.loseVolume(peer) },
+		"during a conflict": func(p seededPair) {
+			p.overwrite(local, encrypt)
+			p.suspendAndRequest(replication.RecoverMissing)
+			p.wipeBoth()
+			p.runRequest(replication.RecoverMissing)
+		},
 		"during the reseed": func(p seededPair) {
 			p.loseVolume(peer)
 			p.intercept(func(_ side, c doveadm.Command) ([]byte, error) {
@@ -146,6 +152,28 @@ func TestDeletionsAreNotReportedAsAWipe(t *testing.T) {
 				}
 			}
 		},
+		"a colleague empties a shared folder, and the passive disk fails": func(p seededPair) {
+			p.limitQuota() // also shares Work
+			p.service.site.HasShared, p.service.site.HasACLPlugin = true, true
+			p.loseFiles(30)
+			p.loseVolume(peer)
+		},
+		"most of a small mailbox is quarantined, and the push fails": func(p seededPair) {
+			p.deleteAllMail()
+			for range 3 {
+				p.saveTo("Work")
+			}
+			p.runRounds()
+			p.loseFiles(3)
+			p.intercept(func(_ side, c doveadm.Command) ([]byte, error) {
+				if c.UsesTunnel {
+					return nil, errBroken
+				}
+				return nil, nil
+			})
+			p.runRounds()
+			p.expect(peer, quarantinePrefix+"*", 3)
+		},
 		"the active server's loss is accepted": func(p seededPair) {
 			p.loseVolume(local)
 			p.expectWiped("with an intact passive server", 0)
@@ -161,13 +189,15 @@ func TestDeletionsAreNotReportedAsAWipe(t *testing.T) {
 			p.wipeBoth()
 		},
 	} {
-		testWatchedPair(t, 30, func(p seededPair) {
-			change(p)
-			for range 5 {
-				if p.runRound(); replication.ReadSummary(p, modelUser).Lost > 0 {
-					p.t.Fatalf("%s: the mailbox counts as wiped", name)
+		t.Run(name, func(t *testing.T) {
+			testWatchedPair(t, 30, func(p seededPair) {
+				change(p)
+				for range 5 {
+					if p.runRound(); replication.ReadSummary(p, modelUser).Lost > 0 {
+						p.t.Fatal("the mailbox counts as wiped")
+					}
 				}
-			}
+			})
 		})
 	}
 }
