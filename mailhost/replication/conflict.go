@@ -37,7 +37,12 @@ func (j *job) suspendOnConflict(ctx context.Context) (err error) {
 		return err
 	}
 
-	for _, pair := range samplePairs(all.filter(message.isLive), j.active) {
+	// The sample shifts whenever the user deletes mail, so it can't be relied on
+	// to find a recorded conflict again.
+	live := all.filter(message.isLive)
+	recorded := live.filter(func(m message) bool { return m.GUID == j.checkpoint.Conflict })
+
+	for _, pair := range append(samplePairs(recorded, j.active), samplePairs(live, j.active)...) {
 		isConflict, err := j.isConflict(ctx, pair[j.active], pair[j.passive])
 		if err != nil {
 			return fmt.Errorf("cannot compare the servers' mail: %w", err)

@@ -427,6 +427,23 @@ func TestConflictCheckReadsABoundedSampleOfAllFolders(t *testing.T) {
 	})
 }
 
+func TestRecoverRefusesAConflictThatHasLeftTheSample(t *testing.T) {
+	testWatchedPair(t, 40, func(p seededPair) {
+		active := p.servers[local].(*modelServer)
+		active.home.folders["Work"].messages[20].text = encrypt("")
+		if p.runRequest(replication.Reseed); !p.runRounds().hasSuspension() {
+			p.t.Fatal("the first sample missed the corrupt message")
+		}
+
+		for _, m := range p.listFolders(local, "Work")[:2] {
+			active.act(action{kind: deletes, folder: m.Folder, uid: m.UID})
+		}
+		if answer := p.runRequest(replication.RecoverMissing); answer.Failure == "" || len(p.world.archived) > 0 {
+			p.t.Errorf("%d messages were archived, and the answer is %+v", len(p.world.archived), answer)
+		}
+	})
+}
+
 func TestConflictCheckToleratesInterruptions(t *testing.T) {
 	for name, c := range map[string]struct {
 		during     func(p seededPair, s side) error
