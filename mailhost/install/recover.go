@@ -57,10 +57,7 @@ func (h *host) recoverPair() error {
 
 	// Don't suggest a confirmation while the other hosts may still be in use.
 	isRecovered := h.status.Boundary.Recovery != nil && h.status.Boundary.Voters == 1
-	if h.status.Member.Leader != 0 && !isRecovered {
-		return reportPreflight(errors.New(`the cluster has a quorum, so there is nothing to recover; see "mailraft status"`))
-	}
-	if err := reportPreflight(h.checkOthersSilent()); err != nil {
+	if err := reportPreflight(h.checkOthersLost(isRecovered)); err != nil {
 		return err
 	}
 	if err := reportPreflight(h.checkRecoveryConfirmed()); err != nil {
@@ -89,6 +86,23 @@ func (h *host) recoverPair() error {
 	h.println(`This server is now serving all users, and stores their mail on a single disk. Keep the lost hosts from booting.
 To rebuild the pair, see "A pair has lost two hosts" in docs/operations/disaster-recovery.md.`)
 	return nil
+}
+
+// checkOthersLost returns an error if the other hosts may be in use. isRecovered
+// is set if an earlier run has removed them, leaving us a quorum of our own.
+func (h *host) checkOthersLost(isRecovered bool) error {
+	err := h.checkOthersSilent()
+	switch {
+	case h.status.Member.Leader == 0 || isRecovered:
+		return err
+	case err != nil || h.status.Boundary.Voters == 1:
+		return errors.New(`the cluster has a quorum, so there is nothing to recover; see "mailraft status"`)
+	}
+
+	// A member takes a few seconds to notice that its leader or its majority is
+	// gone. Don't just go ahead, because a firewall could be blocking our probes
+	// while the members' open connections still work.
+	return h.awaitStatus("the local member has lost its quorum", func() bool { return h.status.Member.Leader == 0 })
 }
 
 // checkOthersSilent returns an error if another member, or one of our services

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -65,7 +66,10 @@ func TestRecoverRefusesBeforeStoppingAnything(t *testing.T) {
 		prepare   func(*testServer)
 		want      string
 	}{
-		{name: "quorum", prepare: func(s *testServer) { s.member.Status.Member.Leader = 3 }, want: "has a quorum"},
+		{
+			name: "quorum", answering: net.JoinHostPort(hosttest.WitnessAddr, "8025"),
+			prepare: func(s *testServer) { s.member.Status.Member.Leader = 3 }, want: "has a quorum",
+		},
 		{name: "other member", answering: net.JoinHostPort(hosttest.PeerAddr, "8025"), want: "still responding"},
 		{name: "other Dovecot", answering: net.JoinHostPort(hosttest.PeerAddr, "24"), want: "still responding"},
 		{name: "other host service", answering: net.JoinHostPort(hosttest.PeerAddr, "12346"), want: "still responding"},
@@ -87,6 +91,23 @@ func TestRecoverRefusesBeforeStoppingAnything(t *testing.T) {
 				t.Errorf("got %v, want %q", err, tt.want)
 			}
 		})
+	}
+}
+
+func TestRecoverRightAfterTheHostsFailed(t *testing.T) {
+	s := newSurvivor(t)
+	s.member.Status.Member.Leader = 2
+	notice := sync.OnceFunc(func() { s.member.Status.Member.Leader = 0 })
+	dial := system.DialWith
+	system.DialWith = func(d *net.Dialer, ctx context.Context, network, addr string) (net.Conn, error) {
+		if hostOf(addr) == hosttest.WitnessAddr {
+			notice()
+		}
+		return dial(d, ctx, network, addr)
+	}
+
+	if err := Recover(t.Context(), s.options); err != nil || !slices.Contains(s.Changes, recoverCommand) {
+		t.Errorf("got %v after %q, want a recovery", err, s.Changes)
 	}
 }
 
