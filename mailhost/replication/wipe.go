@@ -30,14 +30,22 @@ type inventory struct {
 // checkWiped records whether the mailbox is wiped. f is the current status of
 // both servers. Call it before anything overwrites the checkpoint's status.
 func (j *job) checkWiped(ctx context.Context, f statusBySide) error {
-	expected, wasWiped := j.checkpoint.Inventory.Folders, j.checkpoint.Inventory.Lost > 0
-	if expected == nil {
-		expected = j.checkpoint.Folders[j.active]
-	}
 	purged := j.ListPurgedFolders()
-	total := expected.countLive()
-	for _, name := range purged {
-		total -= expected[name].Messages
+	countKept := func(folders status) number {
+		count := folders.countLive()
+		for _, name := range purged {
+			count -= folders[name].Messages
+		}
+		return count
+	}
+
+	expected, wasWiped := j.checkpoint.Inventory.Folders, j.checkpoint.Inventory.Lost > 0
+	total := countKept(expected)
+	if expected == nil {
+		// The active server's index may have listed a lost file that the push
+		// couldn't copy. That's no loss on both servers.
+		expected = j.checkpoint.Folders[j.active]
+		total = min(countKept(expected), countKept(j.checkpoint.Folders[j.passive]))
 	}
 
 	// Only list the messages if both servers' counters are suspicious. An
