@@ -274,3 +274,12 @@ func TestRejectedMemberMayHaveTheNewestMail(t *testing.T) {
 		t.Errorf("the rejected member says %q", c.reason)
 	}
 }
+
+// A rolled-back member can replay a configuration from before it was a voter.
+func TestOwnGreetingDoesNotStandInForASilentVoter(t *testing.T) {
+	g := &Greeter{Config: Config{Identity: &datadir.Identity{ID: 4}}, missingFrom: 1}
+	g.updateVoteRule([]mail.MemberID{1}, time.Now(), greeting{sender: 4})
+	if len(g.votes.candidates) > 0 {
+		t.Errorf("it may vote for %v, although the only voter hasn't responded", g.votes.candidates)
+	}
+}

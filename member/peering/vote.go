@@ -86,8 +86,8 @@ func (r *voteRule) allows(term uint64, candidate raft.ServerAddress) bool {
 // member has caught up, and updates g.votes, which only matters if it hasn't.
 //
 // It's only called while this member is rolled back, after each survey (one
-// round of greetings with all voters). voters includes this member, and own is
-// its greeting. g.mu must be held.
+// round of greetings with all voters). own is this member's greeting. g.mu must
+// be held.
 func (g *Greeter) updateVoteRule(voters []mail.MemberID, surveyStart time.Time, own greeting) {
 	greetings := []greeting{own}
 	intact := 0
@@ -107,7 +107,9 @@ func (g *Greeter) updateVoteRule(voters []mail.MemberID, surveyStart time.Time, 
 	// Rule 1. A voter that didn't respond could be leading a later term,
 	// elected with a vote that we've forgotten. We can rule that out if every
 	// majority includes an intact respondent, which would know about that term.
-	allResponded := len(greetings) == len(voters)
+	// While an old log is replayed, voters may not include this member yet, and
+	// its own greeting mustn't stand in for a missing one.
+	allResponded := len(greetings) == len(voters) && slices.Contains(voters, g.Identity.ID)
 	hasEnoughIntact := overlapsEveryMajority(intact, len(voters))
 	if allResponded || hasEnoughIntact {
 		g.checkCaughtUp(greetings, own)
