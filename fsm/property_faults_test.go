@@ -192,7 +192,8 @@ func (w *model) revert() {
 	if name == w.database("DB1").Active && w.chance(2, "resume") {
 		w.now = read(w, func(v *tables.View) mail.Time { return failover.PausedUntil(v.Tables, w.database("DB1")) })
 		activation := w.database("DB1").Activation
-		w.must(command.KindActivate, command.Activate{Database: "DB1", Copy: name, From: name, Activation: activation, Auto: true, Term: w.term})
+		resume := command.Activate{Database: "DB1", Copy: name, From: name, Activation: activation, Auto: true, Term: w.term}
+		w.must(command.KindActivate, resume)
 	}
 	w.afterLoss(name)
 }

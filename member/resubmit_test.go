@@ -45,7 +45,8 @@ func TestResubmission(t *testing.T) {
 			Jobs: 99, Capacity: func(deliver.Destination) int { return 99 }, Skip: func(mail.ID, deliver.Destination) bool { return false },
 			Mailboxes: map[string]int{},
 		}
-		jobs, _, err := queue.NewSchedule(m.id.ID, withoutScheduled{m.fsm}, m.queue.Reroute, nil).Due(mail.At(time.Now().Add(time.Hour)), limits)
+		schedule := queue.NewSchedule(m.id.ID, withoutScheduled{m.fsm}, m.queue.Reroute, nil)
+		jobs, _, err := schedule.Due(mail.At(time.Now().Add(time.Hour)), limits)
 		if err != nil {
 			t.Fatal(err)
 		}
