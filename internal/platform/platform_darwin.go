@@ -82,3 +82,7 @@ func ReadPeerIDs(socket *os.File) (uid, gid int, err error) {
 	}
 	return int(peer.Uid), int(peer.Groups[0]), nil
 }
+
+// AwaitHangUp returns false, because poll on macOS can't distinguish a hangup
+// from unread data.
+func AwaitHangUp(int) bool { return false }

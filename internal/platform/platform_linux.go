@@ -102,3 +102,14 @@ func ReadPeerIDs(socket *os.File) (uid, gid int, err error) {
 	}
 	return int(peer.Uid), int(peer.Gid), nil
 }
+
+// AwaitHangUp blocks until the peer of the socket fd has stopped sending, even
+// if there's unread data. It returns false if fd can't be polled.
+func AwaitHangUp(fd int) bool {
+	fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}
+	for {
+		if _, err := unix.Poll(fds, -1 /* no timeout */); err != unix.EINTR {
+			return err == nil && fds[0].Revents&unix.POLLRDHUP != 0
+		}
+	}
+}

@@ -107,7 +107,9 @@ func (a *account) bumpUIDs(ctx context.Context, block uint64, p purpose) error {
 		err = a.lockAndBump(ctx, lock, block, p)
 	}
 
-	if err != nil {
+	// Another of the user's sessions may have done the bump while this one was
+	// waiting for a slot in vain.
+	if err != nil && !a.readMarker().IsBumpedTo(block) {
 		return fmt.Errorf("cannot bump UIDs for %s: %w", a.user, err)
 	}
 	return nil
@@ -116,28 +118,28 @@ func (a *account) bumpUIDs(ctx context.Context, block uint64, p purpose) error {
 // lockAndBump acquires the home directory lock and a slot, and then bumps all
 // folders. The lock serializes bumps of this mailbox, and the caller releases
 // it by closing the file. Slots limit how many bumps run at once on the whole
-// server (slot.go). If none is free, a delivery bumps INBOX before waiting,
-// because its message will be stored even if the wait times out.
+// server (slot.go). A delivery needs no slot, because the members limit
+// concurrent deliveries, and fail over if their test message is slow.
 //
 // We never wait for the lock or a slot while holding the other. Users can hold
 // their own lock indefinitely, and that must not tie up a slot. Conversely, a
-// delivery needs the lock to bump INBOX while a login by the same user may be
-// waiting for a slot.
+// delivery needs the lock while a login by the same user may be waiting for a
+// slot.
 func (a *account) lockAndBump(ctx context.Context, lock *os.File, block uint64, p purpose) error {
 	for {
 		if err := files.AwaitLock(ctx, lock); err != nil || a.readMarker().IsBumpedTo(block) {
 			return err
 		}
+		if p == forDelivery {
+			return a.bumpLocked(ctx, block)
+		}
 
 		held, gotSlot := a.tryAcquireSlot()
 		if !gotSlot {
-			if p == forDelivery {
-				logError(a.bumpLocked(ctx, block, onlyInbox))
-			}
 			files.Unlock(lock)
 
 			var err error
-			if held, err = a.awaitSlot(ctx); err != nil {
+			if held, err = a.awaitSlot(ctx, p); err != nil {
 				return err
 			}
 		}
@@ -147,31 +149,22 @@ func (a *account) lockAndBump(ctx context.Context, lock *os.File, block uint64, 
 		if gotSlot || files.TryLock(lock) {
 			defer held.release()
 			// The role may have changed while we waited. If so, a login needs
-			// no bump, because confirmLogin will disconnect the client. A
-			// delivery goes ahead regardless, so it still needs one.
+			// no bump, because confirmLogin will disconnect the client.
 			current, err := a.readRole()
 			roleChanged := err != nil || current.isClosed() || current.block != block
 			if roleChanged && p == forLogin {
 				return nil
 			}
-			return a.bumpLocked(ctx, block, allFolders)
+			return a.bumpLocked(ctx, block)
 		}
 		held.release()
 	}
 }
 
-type bumpScope int
-
-const (
-	allFolders bumpScope = iota
-	onlyInbox
-)
-
-// bumpLocked bumps the folders in scope that aren't listed in the marker yet,
-// and then updates the marker. If the marker shows an unfinished bump to a
-// later block, it continues that one instead. The caller must hold the home
-// directory lock.
-func (a *account) bumpLocked(ctx context.Context, block uint64, scope bumpScope) error {
+// bumpLocked bumps the folders that aren't listed in the marker yet, and then
+// updates the marker. If the marker shows an unfinished bump to a later block,
+// it continues that one instead. The caller must hold the home directory lock.
+func (a *account) bumpLocked(ctx context.Context, block uint64) error {
 	m := a.readMarker()
 	if m.IsBumpedTo(block) {
 		return nil
@@ -191,10 +184,10 @@ func (a *account) bumpLocked(ctx context.Context, block uint64, scope bumpScope)
 	// The user is let in even if the bump fails, so retry once. disableACLs
 	// also switches to separate doveadm processes, so the retry helps whether
 	// the cause was missing rights or an overloaded doveadm server.
-	err := a.bumpFolders(ctx, &m, scope)
+	err := a.bumpFolders(ctx, &m)
 	if err != nil && ctx.Err() == nil {
 		a.disableACLs()
-		err = a.bumpFolders(ctx, &m, scope)
+		err = a.bumpFolders(ctx, &m)
 	}
 
 	// An incomplete bump stays in the Begun state, with the GUIDs of the
@@ -202,7 +195,7 @@ func (a *account) bumpLocked(ctx context.Context, block uint64, scope bumpScope)
 	// receive some from the other server, so it's marked Empty. Only Done
 	// satisfies IsBumpedTo, so the next use tries again in both cases.
 	switch {
-	case err != nil || scope == onlyInbox:
+	case err != nil:
 	case len(m.BumpedFolders) == 0:
 		m.State = userfiles.Empty
 	default:
@@ -211,15 +204,15 @@ func (a *account) bumpLocked(ctx context.Context, block uint64, scope bumpScope)
 	return errors.Join(err, a.owner.impersonate(writeMarker))
 }
 
-// bumpFolders bumps the outstanding folders in scope and adds each one's GUID
-// to m.BumpedFolders. It continues past broken folders and returns the first
+// bumpFolders bumps the outstanding folders and adds each one's GUID to
+// m.BumpedFolders. It continues past broken folders and returns the first
 // error.
 //
 // After a switchover, a mailbox may be exempt from the bump because we already
 // know every UID that the other server used (exemption.go). In that case,
 // provided that no folder has been bumped yet, all folders are added without
 // being bumped.
-func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker, scope bumpScope) error {
+func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker) error {
 	folders, firstErr := a.listFolders(ctx)
 	if firstErr == nil && len(m.BumpedFolders) == 0 && a.isExempt(a.user, folders, m.Block) {
 		for _, f := range folders {
@@ -231,10 +224,7 @@ func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker, scope bu
 	// Skip finished folders, since bumping them again would waste blocks. Put
 	// INBOX first, because a delivery may time out before we get through the
 	// rest.
-	folders = slices.DeleteFunc(folders, func(f mailbox.Folder) bool {
-		outOfScope := scope == onlyInbox && f.Name != "INBOX"
-		return outOfScope || slices.Contains(m.BumpedFolders, f.GUID)
-	})
+	folders = slices.DeleteFunc(folders, func(f mailbox.Folder) bool { return slices.Contains(m.BumpedFolders, f.GUID) })
 	if i := slices.IndexFunc(folders, func(f mailbox.Folder) bool { return f.Name == "INBOX" }); i > 0 {
 		folders[0], folders[i] = folders[i], folders[0]
 	}

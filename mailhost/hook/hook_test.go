@@ -159,7 +159,7 @@ func TestBumpWaitsWhileAllSlotsAreTaken(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
-	if _, err := r.awaitSlot(ctx); err == nil {
+	if _, err := r.awaitSlot(ctx, forService); err == nil {
 		t.Error("the wait has ended with a slot")
 	}
 }

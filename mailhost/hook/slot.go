@@ -1,7 +1,9 @@
 package hook
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -11,6 +13,7 @@ import (
 	"time"
 
 	"mailraft/internal/files"
+	"mailraft/internal/platform"
 )
 
 // After a failover, all users reconnect at once. If their UID bumps all ran
@@ -58,17 +61,34 @@ func (r *request) tryAcquireSlot() (slot, bool) {
 	return slot{}, false
 }
 
+// errClientGone means that a mail client hung up while waiting for a slot.
+var errClientGone = errors.New("the client has disconnected")
+
 // awaitSlot picks a slot at random and blocks until it's acquired or ctx is
 // done. The slot is released automatically after maxSlotHold.
-func (r *request) awaitSlot(ctx context.Context) (slot, error) {
+//
+// A login also stops waiting, with errClientGone, if its client hangs up.
+// Otherwise an overloaded server would only get to clients that had given up.
+func (r *request) awaitSlot(ctx context.Context, p purpose) (slot, error) {
 	s := r.openSlot(rand.N(numSlots()))
 	if s.file == nil {
 		return s, nil
 	}
 
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	if p == forLogin {
+		go func() {
+			// script-login passes the client's connection as standard input.
+			if platform.AwaitHangUp(syscall.Stdin) {
+				cancel(errClientGone)
+			}
+		}()
+	}
+
 	if err := files.AwaitLock(ctx, s.file); err != nil {
 		s.release()
-		return slot{}, err
+		return slot{}, cmp.Or(context.Cause(ctx), err)
 	}
 	time.AfterFunc(maxSlotHold, s.release)
 	return s, nil
