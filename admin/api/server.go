@@ -111,6 +111,7 @@ const (
 	FindingDovecotSettings     = tables.FindingDovecotSettings
 	FindingUserList            = tables.FindingUserList
 	FindingLookupSlow          = tables.FindingLookupSlow
+	FindingLoginsQueued        = tables.FindingLoginsQueued
 	FindingUserReplication     = tables.FindingUserReplication
 	FindingSelfTest            = tables.FindingSelfTest
 	FindingIMAPBroken          = tables.FindingIMAPBroken

@@ -132,6 +132,11 @@ var knownFindings = map[api.FindingKind]findingInfo{
 		text: "Dovecot user lookups are too slow", part: dovecotPart, condition: warningCondition("slow"),
 		fixes: []fix{advise("Check for a brute-force attack or a hung user database", "journalctl -n 50 -u dovecot")},
 	},
+	api.FindingLoginsQueued: {
+		text: "logins are queueing and may time out", part: dovecotPart, condition: warningCondition("overloaded"),
+		fixes: []fix{advise("If the number doesn't fall, look for a limit that Dovecot has reached", "journalctl -n 50 -p warning -u dovecot").
+			withEffect(`A restart or switchover would make every user log in again. See "Capacity" in docs/install/sizing.md.`)},
+	},
 	api.FindingDovecotPort: {
 		text: "Dovecot is not sending a greeting", part: dovecotPart, condition: failedCondition("no greeting"),
 		fixes: []fix{restartDovecot, advise("If that does not help, check the log", "doveadm log errors")},

@@ -278,6 +278,8 @@ func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 		return answerUnknown("Users are " + on + ", which is not reporting.")
 	case active.Has(api.FindingLookupSlow):
 		return answerPartly("logins are slow", unknownStartTime, "Dovecot "+on+" is slow to look up users, so new logins may fail.")
+	case active.Has(api.FindingLoginsQueued):
+		return answerPartly("logins are slow", unknownStartTime, "Logins are queueing "+on+" and may time out.")
 	case active.Has(api.FindingUserList):
 		return answerPartly("possibly not all", unknownStartTime,
 			"Dovecot "+on+" cannot list its users and may be serving only cached ones.")

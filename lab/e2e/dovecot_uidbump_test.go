@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/hook"
 )
 
@@ -165,29 +166,76 @@ func TestDovecotAbortsASlowUIDBumpAndResumesAtTheNextLogin(t *testing.T) {
 	d.expectBlock("*", 4)
 }
 
-func TestDovecotBumpsTheInboxAtDeliveryWithoutWaitingForASlot(t *testing.T) {
-	t.Parallel()
-	d := startBumpSite(t, "maildir", 1)
+// takeSlots makes bumps wait as they do in a login storm, until release is called.
+func (d syncPeer) takeSlots() (release func()) {
 	var slots []*os.File
 	for number := range 2 * runtime.NumCPU() {
 		path := fmt.Sprint(d.dir, "/run/mailraft/slot-", number)
-		writeText(t, path, "", 0o600)
-		slots = append(slots, lockFile(t, path))
+		writeText(d.t, path, "", 0o600)
+		slots = append(slots, lockFile(d.t, path))
+	}
+	return func() {
+		for _, slot := range slots {
+			slot.Close()
+		}
+	}
+}
+
+func (d syncPeer) awaitWaitingLogins(want int) {
+	d.t.Helper()
+	d.await(fmt.Sprint(want, " logins are waiting"), func() error { return errorUnless(doveadm.CountWaitingLogins(d.dir+"/run") == want) })
+}
+
+func TestDovecotDeliversWhileLoginsAreWaitingForASlot(t *testing.T) {
+	t.Parallel()
+	d := startBumpSite(t, "maildir", 1)
+	release := d.takeSlots()
+	logins := []<-chan error{d.beginLogin(), d.beginLogin(), d.beginLogin()}
+	d.awaitWaitingLogins(len(logins))
+
+	d.deliverStamped("ann", 1, 0)
+	d.expectBlock("*", 4)
+
+	release()
+	for _, result := range logins {
+		if err := <-result; err != nil {
+			t.Error(err)
+		}
 	}
 
-	var delivery sync.WaitGroup
-	delivery.Go(func() { d.deliverStamped("ann", 1, 0) })
-	d.await("the inbox is raised", func() error {
-		marker, _ := os.ReadFile(d.home("ann") + "/mailraft-used")
-		return errorUnless(len(strings.Fields(string(marker))) == 3)
+	// An open session isn't waiting.
+	session, err := d.logIn("ann")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer session.Close()
+	d.awaitWaitingLogins(0)
+}
+
+func TestDovecotDoesNotBumpUIDsForAClientThatHasGivenUp(t *testing.T) {
+	t.Parallel()
+	d := startBumpSite(t, "maildir", 1)
+	release := d.takeSlots()
+	conn, err := net.Dial("tcp", d.shippedDovecot.imap)
+	if err != nil {
+		t.Fatal(err)
+	}
+	fmt.Fprintf(conn, "a LOGIN ann %s\r\n", dovecotPassword)
+	d.await("the login is in the hook", func() error {
+		_, err := os.Stat(d.home("ann") + "/mailraft-used.lock")
+		return err
 	})
-	d.expectBlock("INBOX", 4)
-	d.expectBlock("Project*", 0)
 
-	for _, slot := range slots {
-		slot.Close()
+	fmt.Fprint(conn, "b LOGOUT\r\n") // unread data must not hide the hangup
+	conn.Close()
+	d.awaitWaitingLogins(0)
+	if log, _ := os.ReadFile(d.dir + "/errors.log"); strings.Contains(string(log), "timed out") {
+		t.Errorf("the hook kept waiting:\n%s", log)
 	}
-	delivery.Wait()
+
+	release()
+	d.expectBlock("*", 0)
+	d.imap()
 	d.expectBlock("*", 4)
 }
 

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -12,6 +14,8 @@ import (
 	"mailraft/internal/await"
 	"mailraft/internal/mail/ops"
 	"mailraft/internal/program"
+	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/hook"
 	"mailraft/mailhost/hostconfig"
 )
 
@@ -25,10 +29,15 @@ import (
 // requests a failback, which is a switchover in the opposite direction. The
 // cluster members decide whether to grant each request.
 
+// A handover is canceled after handoverTimeout, unless it has made progress in
+// the last stallTimeout.
+const handoverTimeout, stallTimeout = 22 * time.Second, 10 * time.Second
+
 // These must add up to less than TimeoutStopSec in mailraft-handover.service.
 const (
 	keepalivedTimeout = 3 * time.Second
-	handoverTimeout   = 22 * time.Second
+	// maxHandoverTime covers the members' limits for both phases of the switchover.
+	maxHandoverTime = 140 * time.Second
 	// lingerTime gives HAProxy and the replication service time to see the new
 	// roles, since the cluster may lose its quorum when this host goes down.
 	lingerTime = 2 * time.Second
@@ -38,7 +47,7 @@ const (
 // otherwise does nothing. It returns an error if the request fails or times
 // out. A switchover that the cluster chooses to skip is only logged.
 //
-// Only o.Member and o.Logger are used.
+// Only o.Member, o.Dovecot and o.Logger are used.
 func HandOver(ctx context.Context, o Options) error {
 	// Without "host connect", runFailback doesn't run, so nothing would tell
 	// the cluster that we're back.
@@ -57,14 +66,17 @@ func HandOver(ctx context.Context, o Options) error {
 
 	// Announce the shutdown first, so that the cluster won't move users to this
 	// server, then ask it to move away any who are here.
-	handoverCtx, cancel := context.WithTimeout(ctx, handoverTimeout)
+	began := time.Now()
+	handoverCtx, cancel := context.WithTimeout(ctx, maxHandoverTime)
 	defer cancel()
+	go cancelOnStall(handoverCtx, cancel, o.locateProgressFile)
+
 	change, err := o.requestHostOp(handoverCtx, ops.Shutdown, "" /* reason */)
 	if err == nil {
 		change, err = o.requestHostOp(handoverCtx, ops.Handover, "server shutdown")
 	}
 	if err != nil && handoverCtx.Err() != nil { // report our own timeout rather than an unresponsive member
-		err = fmt.Errorf("switchover timed out after %s", handoverTimeout)
+		err = fmt.Errorf("switchover timed out after %s", time.Since(began).Round(time.Second))
 	}
 	if err != nil {
 		return fmt.Errorf("shutting down without a switchover: %w", err)
@@ -80,6 +92,39 @@ func HandOver(ctx context.Context, o Options) error {
 		}
 	}
 	return nil
+}
+
+// cancelOnStall calls cancel once handoverTimeout has passed and the file that
+// locate returns hasn't been modified for stallTimeout. It returns when ctx is
+// done. The timer is independent of our reads, which could hang on a bad disk.
+func cancelOnStall(ctx context.Context, cancel func(), locate func(context.Context) string) {
+	deadline := time.Now().Add(handoverTimeout)
+	timer := time.AfterFunc(handoverTimeout, cancel)
+	defer timer.Stop()
+
+	path := locate(ctx)
+	modifiedAt := func() time.Time {
+		if info, err := os.Stat(path); err == nil {
+			return info.ModTime()
+		}
+		return time.Time{}
+	}
+
+	for previous := modifiedAt(); await.Sleep(ctx, time.Second); {
+		if current := modifiedAt(); !current.Equal(previous) {
+			previous = current
+			timer.Reset(max(stallTimeout, time.Until(deadline)))
+		}
+	}
+}
+
+// locateProgressFile returns the path of hook.ProgressFile, or "" on error.
+func (o Options) locateProgressFile(ctx context.Context) string {
+	layout, err := dovecot.ReadLayout(ctx, o.Dovecot)
+	if err != nil {
+		return ""
+	}
+	return filepath.Join(layout.StateDir, hook.ProgressFile)
 }
 
 // releaseAddress stops keepalived to release the floating IP address, so that

@@ -244,6 +244,9 @@ func (i Instance) MovedPorts() []UserPort {
 	return files.ReadState[Options](system.ReadFile, filepath.Join(i.ownDir, optionsFile)).Moved
 }
 
+// CountWaitingLogins calls [doveadm.CountWaitingLogins] for this instance.
+func (i Instance) CountWaitingLogins() int { return doveadm.CountWaitingLogins(i.baseDir) }
+
 // IsRunning reports whether Dovecot's master process is alive.
 func (i Instance) IsRunning() bool {
 	text, _ := system.ReadFile(filepath.Join(i.baseDir, "master.pid"))

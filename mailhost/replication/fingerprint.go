@@ -110,3 +110,25 @@ func (j *job) confirmUnchanged(ctx context.Context, recorded Fingerprints) bool 
 	}
 	return confirmed.IsKnown()
 }
+
+// confirmOnlyLoggedOut is like confirmUnchanged, but allows the active server's
+// index part to differ. A switchover ends every session, and a logout can write
+// the folder list's index, so most mailboxes may look changed while all users
+// are locked out.
+//
+// Whatever an IMAP or POP3 session changes shows up in the counters or the
+// subscriptions. Only a delivery can bypass them (see unindexed.go), so the
+// delivery part must be unchanged, as for a mailbox that gets no job at all.
+func (j *job) confirmOnlyLoggedOut(ctx context.Context, recorded Fingerprints) bool {
+	current := j.Fingerprints[j.active]
+	hasNoDelivery := current.DeliveryPart() == recorded[j.active].DeliveryPart() && !j.Fingerprints.IsDelivering()
+	if !j.IsSwitching || !j.wasInSync() || !recorded.IsKnown() || !hasNoDelivery {
+		return false
+	}
+	if subscribed, err := j.clientOn(j.active).ListSubscriptions(ctx); err != nil || subscribed != j.checkpoint.Subscribed {
+		return false
+	}
+
+	recorded[j.active] = current
+	return j.confirmUnchanged(ctx, recorded)
+}

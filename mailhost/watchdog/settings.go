@@ -135,6 +135,10 @@ func (c *settingsCheck) isDovecotRunning(ctx context.Context) bool {
 	return c.loadInstance(ctx).IsRunning()
 }
 
+func (c *settingsCheck) countWaitingLogins(ctx context.Context) int {
+	return c.loadInstance(ctx).CountWaitingLogins()
+}
+
 // checkOutdated reports programs and files that haven't picked up an upgrade.
 // Upgrading mailraft restarts the watchdog, so the files only need to be
 // checked occasionally. They're also checked on every thorough run, which

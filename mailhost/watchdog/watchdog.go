@@ -159,11 +159,13 @@ func (w *Watchdog) listChecks() []*check {
 	settings := &settingsCheck{Watchdog: w}
 	ports := &portCheck{Watchdog: w, settings: settings}
 	firewall := newCheck(api.FindingFirewallMissing, (&firewallCheck{Watchdog: w}).run)
-	// Run this check every reportInterval, and report it without confirmation.
-	firewall.isImmediate = true
+	logins := newCheck(api.FindingLoginsQueued, (&loginCheck{countWaiting: settings.countWaitingLogins}).run)
+	// Run these checks every reportInterval, and report them without confirmation.
+	firewall.isImmediate, logins.isImmediate = true, true
 
 	checks := []*check{
 		firewall,
+		logins,
 		newCheck(api.FindingDovecotSettings, settings.run),
 		newCheck(api.FindingProxyDown, ports.checkProxy),
 		newCheck(api.FindingDovecotPort, ports.checkPassiveDovecot),

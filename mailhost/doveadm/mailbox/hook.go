@@ -38,6 +38,7 @@ const (
 	OpAnnounce      Operation = "announce"     // BLOCK SECONDS
 	OpAdvance       Operation = "advance"      // BLOCK
 	OpEndSessions   Operation = "end-sessions" // no arguments
+	OpProgress      Operation = "progress"
 	OpExempt        Operation = "waive"        // BLOCK EXEMPTION...; lets mailboxes skip their bump (see exemption.go)
 	OpRecordRemoval Operation = "note-removal" // USER TIME
 	OpDisks         Operation = "disks"        // USER, which may be empty
@@ -88,6 +89,10 @@ func (s Server) EndSessions(ctx context.Context) (allGone bool, err error) {
 	out, err := s.queryHook(ctx, OpEndSessions)
 	return out == NoSessions, err
 }
+
+// RecordProgress tells the server that a switchover away from it is making
+// progress, so that it keeps waiting if it's shutting down.
+func (s Server) RecordProgress(ctx context.Context) error { return s.runHook(ctx, OpProgress) }
 
 // MeasureDisks measures the disk that holds mailraft's state and, unless c.User is
 // empty, the disks that hold the user's files. On error, it still returns the

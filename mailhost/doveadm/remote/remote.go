@@ -149,7 +149,7 @@ func Serve(ctx context.Context, s doveadm.Server, checkPlugins doveadm.PluginChe
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
-	calls := &handler{ctx: ctx, server: s, baseDir: baseDir, surveyor: doveadm.Surveyor{StateDir: stateDir}}
+	calls := &handler{ctx: ctx, server: s, baseDir: baseDir, surveyor: doveadm.Surveyor{StateDir: stateDir, BaseDir: baseDir}}
 	calls.checkPlugins = checkPlugins
 	sshlink.ServeCalls(stream, Service, calls, cancel)
 	return nil

@@ -30,8 +30,9 @@ type account struct {
 	// lets hasVanished tell lost files from ones that never existed, and a
 	// successful job clears it.
 	fingerprints fingerprints
-	hadFiles     [2]bool // a survey found the files, or found their disk unmounted
-	isUnmounted  [2]bool // a disk that may hold the mailbox's files isn't mounted
+	changedAt    time.Time // start of the last round that found a new fingerprint on the active server
+	hadFiles     [2]bool   // a survey found the files, or found their disk unmounted
+	isUnmounted  [2]bool   // a disk that may hold the mailbox's files isn't mounted
 
 	// The user database can point a username at a different mailbox at any
 	// time. While pathDoubtedAt is after pathVerifiedAt, we assume that it may have

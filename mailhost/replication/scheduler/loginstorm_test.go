@@ -1,12 +1,16 @@
 package scheduler
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // loginStormSite has idle users on the local server who log in after a new activation.
@@ -43,73 +47,173 @@ func (s *loginStormSite) play(arriving []*account, current round) int {
 	return int(s.jobs.Load())
 }
 
+var stormRound = round{isLoginStorm: true}
+
 func TestFirstComparisonsWaitForTheLoginStorm(t *testing.T) {
 	testLoginStormSite(t, func(s *loginStormSite) {
-		got := []int{s.play(s.all[:50], round{}), s.play(s.all[50:], round{}), s.play(nil, round{}), s.play(nil, round{})}
+		got := []int{s.play(s.all[:50], stormRound), s.play(s.all[50:], stormRound), s.play(nil, stormRound), s.play(nil, round{})}
 		if want := []int{0, 0, 0, 100}; !slices.Equal(got, want) {
 			t.Errorf("the rounds have %v jobs, want %v", got, want)
 		}
 	})
 }
 
-func TestFirstComparisonsWaitForLessThanAMinute(t *testing.T) {
+func TestEndlessLoginStormDoesNotStopReplication(t *testing.T) {
 	testLoginStormSite(t, func(s *loginStormSite) {
-		began, next := time.Now(), 10
-		s.play(s.all[:next], round{})
-		for next < len(s.all) && s.play(s.all[next:next+1], round{}) == 0 {
-			next++
+		jobs := s.play(s.all, stormRound)
+		for range maxStormLag / testRound {
+			jobs += s.play(nil, stormRound)
 		}
-
-		if waited := time.Since(began); waited >= time.Minute {
-			t.Errorf("they have waited for %v", waited)
+		if jobs != len(s.all) {
+			t.Errorf("%d jobs have run, want %d", jobs, len(s.all))
 		}
 	})
 }
 
-func TestOnlyJobsCausedByAUIDBumpWaitForTheLoginStorm(t *testing.T) {
+func TestMergesAndLaterChangesDoNotWaitForTheLoginStorm(t *testing.T) {
 	testLoginStormSite(t, func(s *loginStormSite) {
-		s.all[0].fingerprints[local] += 1 << 8 // a delivery
+		s.play(s.all[:1], round{})
 		s.all[1].fingerprints[peer] += 1 << 32 // a change that needs a merge
-		if got := s.play(s.all, round{}); got != 2 {
+		if got := s.play(s.all, stormRound); got != 2 {
 			t.Errorf("%d jobs have run, want 2", got)
 		}
 	})
 }
 
-func TestJobsDoNotWaitDuringASwitchoverOrForAFewLogins(t *testing.T) {
+func TestFewerJobsRunAtOnceDuringALoginStorm(t *testing.T) {
 	testLoginStormSite(t, func(s *loginStormSite) {
-		if got := s.play(s.all[:5], round{}); got != 5 {
-			t.Errorf("%d jobs have run for five users", got)
+		for _, a := range s.all[:maxUrgentQueue] {
+			a.fingerprints[peer] += 1 << 32
 		}
-		if got := s.play(s.all[5:], round{isSwitching: true}); got != 95 {
-			t.Errorf("a catch-up has run %d of 95 jobs", got)
+
+		current := round{activation: 2, passive: peer, began: time.Now(), length: testRound, isLoginStorm: true}
+		playRound(s.t, s.Pair, s.all, current, func(j *fakeJob, ctx context.Context) error {
+			s.jobs.Add(1)
+			time.Sleep(2 * testRound)
+			return reportInSync(j, ctx)
+		})
+		s.running.Wait()
+		if got := s.jobs.Load(); got != 2 {
+			t.Errorf("%d jobs have started, want 2", got)
 		}
 	})
 }
 
-func TestBusyMailboxesDoNotStarveAFirstComparison(t *testing.T) {
-	testLoginStormSite(t, func(s *loginStormSite) {
-		s.play(s.all[1:], round{isSwitching: true})
-		for _, a := range s.all {
-			a.fingerprints[local] += 1 << 32
-		}
+// surveyedServers returns a fixed survey for each server.
+type surveyedServers struct {
+	reachablePeer
+	surveys [2]doveadm.Survey
+}
 
-		q := s.chooseJobs(s.all, round{activation: 2, passive: peer, began: time.Now(), length: testRound})
-		if first := q[urgent][0]; first != s.all[0] {
-			t.Errorf("%s comes before the mailbox that has waited longest", first.user)
+func (s *surveyedServers) survey(_ context.Context, from side, _ doveadm.SurveyRequest) (doveadm.Survey, error) {
+	return s.surveys[from], nil
+}
+
+// attachSurveys makes the site's surveys return its current fingerprints.
+func (s *loginStormSite) attachSurveys() *[2]doveadm.Survey {
+	both := &surveyedServers{}
+	for _, a := range s.all {
+		for from, f := range a.fingerprints {
+			both.surveys[from].Fingerprints = append(both.surveys[from].Fingerprints, f)
+		}
+	}
+	s.servers = both
+	return &both.surveys
+}
+
+// surveyRound starts a round in the second activation.
+func (s *loginStormSite) surveyRound(isSwitching bool) round {
+	time.Sleep(testRound)
+	current := round{activation: 2, passive: peer, began: time.Now(), length: testRound, isSwitching: isSwitching}
+	if err := s.surveyMailboxes(s.t.Context(), s.all, &current); err != nil {
+		s.t.Fatal(err)
+	}
+	return current
+}
+
+func TestOnlyAQueueOnTheActiveServerIsALoginStorm(t *testing.T) {
+	testLoginStormSite(t, func(s *loginStormSite) {
+		surveys := s.attachSurveys()
+		for _, c := range []struct {
+			active, passive   int
+			isSwitching, want bool
+		}{
+			{active: 500, want: true},
+			{active: 3},
+			{passive: 500},
+			{active: 500, isSwitching: true},
+		} {
+			surveys[local].WaitingLogins, surveys[peer].WaitingLogins = c.active, c.passive
+			if got := s.surveyRound(c.isSwitching).isLoginStorm; got != c.want {
+				t.Errorf("%+v: got %v", c, got)
+			}
 		}
 	})
 }
 
-func TestJobsWaitWhileUsersReconnectAfterASwitchover(t *testing.T) {
+func TestNewChangesGoAheadOfABacklogWithoutStarvingIt(t *testing.T) {
 	testLoginStormSite(t, func(s *loginStormSite) {
-		s.switchedAt = time.Now()
-		got := []int{s.play(s.all[:2], round{isSwitching: true}), s.play(s.all[2:5], round{})}
-		time.Sleep(maxHold)
-		got = append(got, s.play(nil, round{}))
+		active := s.attachSurveys()[local].Fingerprints
+		change := func(from, to int) round {
+			for n := from; n < to; n++ {
+				active[n] += 1 << 32
+			}
+			return s.surveyRound(false)
+		}
 
-		if want := []int{2, 0, 3}; !slices.Equal(got, want) {
-			t.Errorf("the rounds have %v jobs, want %v", got, want)
+		change(0, 100)
+		change(1, 100)
+		q := s.chooseJobs(s.all, change(70, 71))
+		if first := q[urgent][0]; first != s.all[70] {
+			t.Errorf("%s comes before the latest change", first.user)
+		}
+		if !slices.Contains(q[background], s.all[0]) {
+			t.Error("the oldest change waits for all the others")
+		}
+		if got := len(q[urgent]) + len(q[background]); got != len(s.all) {
+			t.Errorf("%d jobs are queued, want %d", got, len(s.all))
 		}
 	})
+}
+
+// progressCounter counts how often the active server is told about progress.
+type progressCounter struct {
+	reachablePeer
+	count atomic.Int32
+}
+
+func (p *progressCounter) Execute(_ context.Context, s side, c doveadm.Command) ([]byte, error) {
+	if s == local && c.IsHook && c.Args[0] == string(mailbox.OpProgress) {
+		p.count.Add(1)
+	}
+	return nil, nil
+}
+
+func TestOnlySuccessfulFinalJobsCountAsProgress(t *testing.T) {
+	for _, c := range []struct {
+		isFinalPhase, want bool
+		err                error
+	}{
+		{isFinalPhase: true, want: true},
+		{isFinalPhase: true, err: errBroken},
+		{isFinalPhase: false},
+	} {
+		testLoginStormSite(t, func(s *loginStormSite) {
+			counter := &progressCounter{}
+			s.servers = counter
+			for _, a := range s.all {
+				a.fingerprints[local] += 1 << 32
+			}
+
+			current := round{activation: 1, passive: peer, began: time.Now(), isSwitching: true, isFinalPhase: c.isFinalPhase}
+			playRound(s.t, s.Pair, s.all, current, func(j *fakeJob, ctx context.Context) error {
+				time.Sleep(time.Second)
+				return cmp.Or(c.err, reportInSync(j, ctx))
+			})
+			s.running.Wait()
+			if got := counter.count.Load(); got > 0 != c.want {
+				t.Errorf("%+v: progress was recorded %d times", c, got)
+			}
+		})
+	}
 }

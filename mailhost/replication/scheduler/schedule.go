@@ -17,11 +17,6 @@ import (
 // A mailbox that fails, or has no fingerprints to reveal changes, is polled
 // with jobs. The delay between them, account.backoff, grows with each job: 1/4
 // of a round, then 3/4, 7/4 and so on, up to maxBackoff.
-//
-// A mailbox's first job in an activation compares every message, which would
-// slow down the users who are reconnecting. Those jobs are postponed for a
-// short time after a switchover, and while many mailboxes are having their UIDs
-// bumped by a first login (see loginstorm.go).
 
 const (
 	// slowThreshold is how long a mailbox can lag, or its job can stall, before
@@ -56,16 +51,17 @@ type jobEnd struct {
 
 type queues [numPriorities][]*account
 
-// chooseJobs returns the mailboxes that need a job. Each queue starts with
-// those whose last job began longest ago. It also advances the data-through
-// time of unchanged mailboxes.
+// chooseJobs returns the mailboxes that need a job. Apart from admin requests
+// and a backlog (see loginstorm.go), each queue starts with those whose last
+// job began longest ago. It also advances the data-through time of unchanged
+// mailboxes.
 func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	justSwitched := p.areUsersReconnecting(len(all), current)
+	mayCheck := !current.waitsForJobs() && !current.isLoginStorm
 
-	var disabled, bumped []*account
+	var requested, disabled []*account
 	for _, a := range all {
 		// A mailbox is watched if its fingerprints can be relied on to reveal
 		// changes. It then only needs a job for a real change, which is urgent.
@@ -84,9 +80,9 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 			// The fingerprints may have been taken in the middle of the job, so
 			// leave the decision to the next round.
 		case p.pendingAdminRequest(a.user) != nil:
-			q[urgent] = append(q[urgent], a)
+			requested = append(requested, a)
 		case p.isCoveredByOwner(a):
-			if a.isCheckDue(current.began) && current.length > 0 && !justSwitched {
+			if a.isCheckDue(current.began) && mayCheck {
 				q[background] = append(q[background], a)
 			}
 		case a.isUnchanged():
@@ -96,7 +92,7 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 			// fingerprints can't reveal, such as lost message files. Skip it if
 			// the round would have to wait for it.
 			a.checkpoint.Through, a.unchangedInActivation = current.began, current.activation
-			if a.isCheckDue(current.began) && current.length > 0 && !justSwitched {
+			if a.isCheckDue(current.began) && mayCheck {
 				q[background] = append(q[background], a)
 			}
 		case a.awaitsDelivery(current):
@@ -118,13 +114,7 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 			if time.Since(a.endedAt) >= a.backoff {
 				q[bulk] = append(q[bulk], a)
 			}
-		case justSwitched && isWatched && a.checkpoint.PushActivation != current.activation:
-			// This would be its first job in the activation, so let the users
-			// reconnect.
-		case a.changedByUIDBump(current):
-			// The change looks like the UID bump of a user's first login in
-			// this activation.
-			bumped = append(bumped, a)
+		case a.waitsForLogins(current):
 		case isUrgent && wasSynced:
 			q[urgent] = append(q[urgent], a)
 		case current.waitsForJobs() || time.Since(a.endedAt) >= a.backoff:
@@ -133,19 +123,19 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 		}
 	}
 
-	// update reports whether these jobs should keep waiting for the logins to subside.
-	if !p.loginStorm.update(len(bumped), current) {
-		q[urgent] = append(q[urgent], bumped...)
-	}
-
-	byStart := func(a, b *account) int { return a.startedAt.Compare(b.startedAt) }
-	slices.SortStableFunc(disabled, byStart)
+	slices.SortStableFunc(disabled, byLastJob)
 	q[background] = append(q[background], disabled[:min(len(disabled), maxDisabledPerRound)]...)
 	for _, queue := range q {
-		slices.SortStableFunc(queue, byStart)
+		slices.SortStableFunc(queue, byLastJob)
 	}
+	if !current.isSwitching {
+		q.favorNewChanges()
+	}
+	q[urgent] = append(requested, q[urgent]...)
 	return q
 }
+
+func byLastJob(a, b *account) int { return a.startedAt.Compare(b.startedAt) }
 
 // awaitsDelivery reports whether to postpone the job for a mailbox whose
 // fingerprints match its checkpoint, but show that a delivery may still be in
@@ -176,9 +166,15 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round) (err error)
 		roundEnd = time.After(current.length)
 	}
 
+	limits := maxJobs
+	if current.isLoginStorm {
+		limits = maxStormJobs
+	}
+
+	progressAt := time.Now()
 	for {
 		for kind := range q {
-			canStart := func() bool { return len(q[kind]) > 0 && p.slotsInUse[kind] < maxJobs[kind] }
+			canStart := func() bool { return len(q[kind]) > 0 && p.slotsInUse[kind] < limits[kind] }
 			for err == nil && canStart() {
 				p.startJob(ctx, q[kind][0], priority(kind), current)
 				q[kind] = q[kind][1:]
@@ -195,6 +191,10 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round) (err error)
 			p.slotsInUse[e.priority]--
 			if e.err != nil && err == nil { // if the peer is down, the remaining jobs would all fail too
 				err = p.servers.checkPeer(ctx)
+			}
+			if e.err == nil && current.isFinalPhase && time.Since(progressAt) >= progressInterval {
+				progressAt = time.Now()
+				p.running.Go(func() { _ = p.server(current.active).RecordProgress(ctx) }) // at worst, a handover gives up too soon
 			}
 		}
 	}

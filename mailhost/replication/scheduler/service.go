@@ -53,8 +53,6 @@ type Pair struct {
 	// forbidsBumpExemptions is set if Dovecot's settings make exemptions
 	// unsafe, or couldn't be read.
 	forbidsBumpExemptions bool
-	loginStorm            loginStorm
-	switchedAt            time.Time // when the last switchover finished
 
 	// Storage plugins (plugins.go).
 	plugins  []pluginState        // by side
@@ -332,6 +330,9 @@ func (p *Pair) open(ctx context.Context) (both *dovecots, release func(), err er
 
 	both = &dovecots{local: p.Server(), peerAddr: p.Peer}
 	both.surveyor.StateDir = p.StateDir
+	if both.surveyor.BaseDir, err = p.Server().ReadSetting(ctx, "base_dir"); err != nil {
+		return nil, nil, err
+	}
 	monitor := &dovecot.PluginMonitor{Server: p.Server()}
 	p.plugins = []pluginState{local: {check: monitor.Check}, peer: {check: both.checkPeerPlugins}}
 	if both.link, err = dovecot.ReadLink(ctx, p.Server()); err != nil {
@@ -427,7 +428,6 @@ func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 	p.closedUntil = [2]time.Time{}
 	if wasClosed && roles.Source != known.Source {
 		p.closedUntil[known.Source] = time.Now().Add(reopenDelay)
-		p.switchedAt = time.Now()
 	}
 	if roles.FinalPhaseDeadline != 0 {
 		p.closedUntil[roles.Source] = time.Now().Add(maxClosedTime)

@@ -17,7 +17,8 @@ type fingerprints = replication.Fingerprints
 // surveyMailboxes refreshes the fingerprints of all mailboxes on both servers.
 // It also records the signs of a missing disk in current, which makes that
 // round's jobs more cautious: each server's unmounted mount points, and whether
-// most mailboxes seem to be gone from the active server.
+// most mailboxes seem to be gone from the active server. It detects a login
+// storm too.
 func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *round) error {
 	// A location holds the mailbox's directories on one server, and is empty
 	// until a job has looked them up. We send empty ones too, so both lists are
@@ -45,6 +46,9 @@ func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *rou
 			return err
 		}
 		seen[s], current.unmounted[s] = survey.Fingerprints, survey.Unmounted
+		if s == current.active && !current.isSwitching {
+			current.isLoginStorm = survey.WaitingLogins >= doveadm.LoginQueueThreshold
+		}
 	}
 
 	p.mu.Lock()
@@ -55,6 +59,9 @@ func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *rou
 	// disk gives a zero fingerprint, but may still hold the files.
 	for i := range seen[peer] {
 		a := all[i]
+		if a.fingerprints[current.active] != seen[current.active][i] {
+			a.changedAt = current.began
+		}
 		for _, s := range replication.BothSides {
 			a.fingerprints[s] = seen[s][i]
 			a.isUnmounted[s] = a.checkpoint.Locations[s].FindContainingMount(current.unmounted[s]) != ""

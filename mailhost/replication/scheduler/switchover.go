@@ -32,6 +32,9 @@ const (
 	// server. It lets load balancers stop sending users there, and lets logins
 	// in progress finish.
 	drainTime = 750 * time.Millisecond
+	// progressInterval is how often the final round tells the active server
+	// that jobs are still succeeding, in case it's waiting to shut down.
+	progressInterval = 2 * time.Second
 
 	// backlogThreshold is the longest that a job can take during the catch-up
 	// and still count as quick. A quick job leaves little for the final round

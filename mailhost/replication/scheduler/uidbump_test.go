@@ -143,6 +143,34 @@ func TestLogoutsDuringASwitchoverCauseNoComparison(t *testing.T) {
 	})
 }
 
+func TestOnlyALogoutGetsTheShortJobInASwitchover(t *testing.T) {
+	for name, change := range map[string]func(*countingSite, *modelServer){
+		"nothing else": nil,
+		"a saved draft": func(s *countingSite, m *modelServer) {
+			m.act(action{kind: writes, target: "INBOX", letter: s.addLetter()})
+		},
+		"a subscription": func(_ *countingSite, m *modelServer) { m.subscriptions = "INBOX\n" },
+		"a delivery to a locked folder": func(_ *countingSite, m *modelServer) {
+			m.home.deliveredAt = time.Now().Add(-time.Minute)
+		},
+		"a change on the passive server": func(s *countingSite, _ *modelServer) { s.servers[peer].(*modelServer).logouts++ },
+	} {
+		testCountingSite(t, func(s *countingSite) {
+			active := s.servers[local].(*modelServer)
+			active.logouts++
+			if change != nil {
+				change(s, active)
+			}
+
+			s.isClosed = true
+			s.runRound()
+			if isShort := s.openings == 0 && s.commands[peer] == 0; isShort != (change == nil) {
+				t.Errorf("%s: %d commands on the passive server, and the folders were opened %d times", name, s.commands[peer], s.openings)
+			}
+		})
+	}
+}
+
 // Logins resume before the service learns of the activation that ends a pause.
 func TestPausedServerGetsItsNextUIDBlockInAdvance(t *testing.T) {
 	testCountingSite(t, func(s *countingSite) {
