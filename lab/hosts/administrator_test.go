@@ -109,8 +109,10 @@ func (a *administrator) awaitHealthy() {
 	}
 }
 
-// retryTimeout limits each wait in a test.
-var retryTimeout = 3 * time.Minute
+var (
+	retryTimeout  = 3 * time.Minute // limits each wait in a test
+	retryInterval = 200 * time.Millisecond
+)
 
 // retry calls f until it succeeds, and fails the test after retryTimeout. The
 // timeout is long because members restart one at a time.
@@ -121,6 +123,6 @@ func retry(t *testing.T, f func() error) {
 		if time.Now().After(end) {
 			t.Fatal(err)
 		}
-		time.Sleep(200 * time.Millisecond)
+		time.Sleep(retryInterval)
 	}
 }

@@ -3,11 +3,13 @@
 package hosts
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -15,36 +17,51 @@ import (
 	"time"
 
 	"mailraft/lab/mailuser"
+	"mailraft/lab/page"
 
 	"github.com/emersion/go-imap/v2"
 )
 
-var crowdSize = flag.Int("users", 100, "number of users in TestCrowd")
-
-const (
-	crowdFolders, messagesInFolder = 30, 5
-
-	writerEvery    = 10 // every tenth user receives and saves mail just before an event, and saves mail after each login
-	reconnectDelay = time.Second
+var (
+	isCrowdLarge = flag.Bool("large", false, "run TestCrowd as a benchmark with largeCrowd")
+	crowdSize    = flag.Int("users", 0, "number of users in TestCrowd, if not the usual one")
 )
 
+// A crowdShape describes a site's users.
+type crowdShape struct {
+	users, sessionsPerUser    int
+	folders, messagesInFolder int
+	writerEvery               int // every Nth user receives and saves mail just before an event, and saves mail after each login
+}
+
+var (
+	smallCrowd = crowdShape{users: 100, sessionsPerUser: 1, folders: 30, messagesInFolder: 5, writerEvery: 10}
+	largeCrowd = crowdShape{users: 1000, sessionsPerUser: 2, folders: 8, messagesInFolder: 3, writerEvery: 50}
+)
+
+const reconnectDelay = time.Second
+
 // TestCrowdOnDebian13 has every user reconnect at once after a switchover, a
-// reboot and a power failure. Their passwords must still work, and their mail
-// and UIDs must be intact. Timings aren't asserted. They're printed, with a
-// plain Dovecot restart as the baseline, for
-// "Login delays during failover and switchover" in docs/development/measurements.md.
+// reboot and a power failure. Their passwords must still work, their mail and
+// UIDs must be intact, and the load must not cause another failover. Timings
+// aren't asserted. They're printed, with a plain Dovecot restart as the
+// baseline, for "Login delays during failover and switchover" in
+// docs/development/measurements.md.
+//
+// With -large, it takes about an hour and needs an otherwise idle machine.
 func TestCrowdOnDebian13(t *testing.T) {
 	t.Setenv("DEBIAN_RELEASE", "trixie")
 	packages := runOnHosts(t, 3, "this")
 	if packages == "" {
 		return
 	}
-	retryTimeout *= 5 // two processors need minutes to compare all folders
+	// Two processors need minutes to compare all folders, and none to spare for polling.
+	retryTimeout, retryInterval = 30*time.Minute, time.Second
 
 	s := newSite(t)
 	s.build()
 	c := newCrowd(s)
-	defer func() { fmt.Print("\n" + c.table + "\n") }()
+	defer func() { fmt.Print("\n" + c.table + "\n" + c.notes) }()
 
 	disconnect := c.connect("host1")
 	c.audit()
@@ -57,47 +74,65 @@ func TestCrowdOnDebian13(t *testing.T) {
 	debianHosts(t, files, "run", "host2", "--", "tar", "-x", "-C", "/var/vmail")
 	copyPackage(t, packages+"/this", allHosts...)
 	s.followInstallGuide()
+	c.isPair = true
+	s.typeCommand("host1", "mailraft database set DB1 --test-mailbox carl@example.org")
+	s.typeCommand("host1", "systemctl show --property=TasksMax dovecot | grep infinity")
 
-	c.survive(switchover, func(_, survivor string) {
+	c.survive(switchover, 1, func(_, survivor string) {
 		c.measure("Switchover", func() { s.typeCommand(survivor, "mailraft database activate DB1 --copy "+copyOn(survivor)) })
 	})
-	c.survive(ordinaryReboot, func(active, _ string) {
+	c.survive(ordinaryReboot, 2, func(active, _ string) {
 		c.measure("Reboot", func() { debianHosts(s.t, "", "stop", active) })
 		c.measure("Failback after the reboot", func() {
 			debianHosts(s.t, "", "start", active)
 			s.awaitActive(copyOn(active))
 		})
+		log := s.typeCommand(active, "journalctl --no-pager -o short-precise --boot=-1 -u mailraft-handover")
+		if s.t.Log(log); !strings.Contains(log, "switchover completed") {
+			t.Error("the handover has failed")
+		}
 	})
-	c.survive(powerFailure, func(active, _ string) {
-		c.measure("Power failure", func() {
-			c.startClock() // the sessions only end with the failover
-			s.cutPower(active)
+	c.survive(powerFailure, 1, func(active, _ string) { c.crash("Power failure", active) })
+	if *isCrowdLarge {
+		c.survive("One core per server", 1, func(active, survivor string) {
+			c.giveOneCoreEach(active, survivor)
+			c.crash("Power failure, one core per server", active)
 		})
-		debianHosts(s.t, "", "start", active)
-	})
+	}
 }
 
 // A crowd simulates an office full of users and tabulates their login delays.
 type crowd struct {
 	*site
-	clients []*mailClient
-	table   string
+	crowdShape
+	whole        *testing.T    // gets the errors that needn't stop the remaining events
+	clients      []*mailClient // one for each user
+	sessions     []*crowdSession
+	entrance     string // the host that the clients connect to
+	isPair       bool   // mailraft has been installed
+	table, notes string
 
-	mu           sync.Mutex // also guards the clients' sessions
+	mu           sync.Mutex // also guards the elements of sessions
 	began        time.Time  // start of the current outage; zero until it starts
 	startCPUTime time.Duration
-	failedLogins int // failed login attempts during this outage
+	failedLogins map[string]int // failed login attempts during this outage, by error
 }
 
-// A mailClient keeps a session open for one user and tracks the mail that the
-// user should have.
+// A crowdSession is a connection that one of a user's devices keeps open.
+type crowdSession struct {
+	client *mailClient
+	isMain bool // the user's other sessions only wait in IDLE
+
+	current    *mailuser.Session // nil while reconnecting
+	loggedInAt time.Time
+}
+
+// A mailClient tracks the mail that one user should have.
 type mailClient struct {
 	t        *testing.T
 	user     string
 	isWriter bool
-
-	session    *mailuser.Session // nil while reconnecting
-	loggedInAt time.Time
+	main     *crowdSession
 
 	mu      sync.Mutex // guards record and history
 	record  mailuser.Record
@@ -106,35 +141,47 @@ type mailClient struct {
 
 // newCrowd adds the users to both servers and creates their mail on the first.
 func newCrowd(s *site) *crowd {
-	const header = "| Event | Failed login attempts | Half logged in | All logged in | CPU time per user |\n|---|--:|--:|--:|--:|\n"
-	c := &crowd{site: s, table: header}
+	const header = "| Event | Failed login attempts | Half logged in | All logged in | CPU time per user | Longest mail delay |\n" +
+		"|---|--:|--:|--:|--:|--:|\n"
+	c := &crowd{site: s, crowdShape: smallCrowd, whole: s.t, table: header, failedLogins: map[string]int{}}
+	// Also without mailraft, each session with TLS keeps a login process, of which Dovecot allows only 100.
+	limits := fmt.Sprintf("service imap-login {\n process_limit = %d\n}\n", 100+cmp.Or(*crowdSize, c.users))
+	if *isCrowdLarge {
+		c.crowdShape, limits = largeCrowd, page.Read(s.t, "install/sizing").Block("default_client_limit")
+	}
+	c.users = cmp.Or(*crowdSize, c.users)
+
 	oldMail := mailuser.Record{}
 	script := "set -e; mkdir -p model/Maildir; cd model/Maildir\n"
-	for n := range crowdFolders {
+	for n := range c.folders {
 		folder := fmt.Sprint("Folder", n)
 		if n == 0 {
 			folder = "INBOX" // with the settings of this site, it has a directory like other folders
 		}
 		script += "mkdir -p ." + folder + "/{cur,new,tmp}\n"
-		for range messagesInFolder {
+		for range c.messagesInFolder {
 			script += fmt.Sprintf("printf 'Subject: #%d\\n\\nHello\\n' >.%s/cur/%[1]d.old:2,\n", len(oldMail), folder)
 			oldMail[len(oldMail)] = mailuser.Expectation{Places: mailuser.In(folder)}
 		}
 	}
 
 	var users, rows []string
-	for n := range *crowdSize {
-		p := &mailClient{t: s.t, user: fmt.Sprintf("user%d@example.org", n), isWriter: n%writerEvery == 0}
+	for n := range c.users {
+		p := &mailClient{t: s.t, user: fmt.Sprintf("user%d@example.org", n), isWriter: n%c.writerEvery == 0}
 		p.record = maps.Clone(oldMail)
-		c.clients = append(c.clients, p)
+		p.main = &crowdSession{client: p, isMain: true}
+		c.clients, c.sessions = append(c.clients, p), append(c.sessions, p.main)
+		for range c.sessionsPerUser - 1 {
+			c.sessions = append(c.sessions, &crowdSession{client: p})
+		}
 		users, rows = append(users, p.user), append(rows, fmt.Sprintf("('%s', '%s', '1G')", p.user, usersPassword))
 	}
 
 	for _, host := range s.mailboxHosts() {
-		s.runScript(host, `sqlite3 -cmd '.timeout 10000' /etc/mail.db "insert into users values `+strings.Join(rows, ", ")+`"`)
-		// Also without mailraft, each session with TLS keeps a login process, of which Dovecot allows only 100.
-		s.writeFile(host, "/etc/dovecot/conf.d/99-crowd.conf", fmt.Sprintf("service imap-login {\n process_limit = %d\n}\n", 100+len(users)))
-		s.typeCommand(host, "doveadm reload")
+		s.runScript(host, "sqlite3 -cmd '.timeout 10000' /etc/mail.db <<END\ninsert into users values "+strings.Join(rows, ", ")+";\nEND")
+		s.writeFile(host, "/etc/dovecot/conf.d/99-crowd.conf", limits)
+		// The hosts share the kernel's inotify limit for each uid, so don't use up that of a system account.
+		s.typeCommand(host, "systemctl stop dovecot && usermod --uid 35000 vmail && systemctl start dovecot")
 	}
 
 	s.runScript("host1", script+`find . -type f -exec touch -d 'last year' {} +; chown -R vmail: ..
@@ -143,9 +190,9 @@ func newCrowd(s *site) *crowd {
 }
 
 // survive makes the active server the leader, connects all users through the
-// other server, and runs event. Both servers must be running again when event
-// returns.
-func (c *crowd) survive(name disruption, event func(active, survivor string)) {
+// other server, and runs event, which should cause the given number of
+// activations. Both servers must be running again when event returns.
+func (c *crowd) survive(name disruption, activations uint64, event func(active, survivor string)) {
 	c.step(string(name), func() {
 		active, survivor := c.awaitStandby()
 		c.makeLeader(active)
@@ -155,45 +202,56 @@ func (c *crowd) survive(name disruption, event func(active, survivor string)) {
 		// The passive server probably lacks this mail, and does not know that its UIDs are taken.
 		for _, p := range c.clients {
 			if p.isWriter {
-				if err := errors.Join(p.receive(survivor), p.save(c.awaitSession(p))); err != nil {
+				_, sendErr := p.receive(survivor)
+				_, saveErr := p.save(c.awaitSession(p))
+				if err := errors.Join(sendErr, saveErr); err != nil {
 					c.t.Fatal(err)
 				}
 			}
 		}
 
+		before := c.readActivation()
 		event(active, survivor)
-		c.awaitStandby()
+		ended := time.Now()
+		_, passive := c.awaitStandby()
+		c.addNote("%s: the standby was in sync after another %.0f s.", name, time.Since(ended).Seconds())
+
+		if got := c.readActivation() - before; got != activations {
+			c.whole.Errorf("%s: %d activations, want %d", name, got, activations)
+		}
+		c.auditStandby(passive)
 		c.audit()
 	})
 }
 
 // connect starts all the clients and waits until they've logged in.
 func (c *crowd) connect(host string) (disconnect func()) {
+	c.entrance = host
 	disconnect = runInBackground(c.t, func(ctx context.Context) {
 		var running sync.WaitGroup
-		for _, p := range c.clients {
-			running.Go(func() { c.stayConnected(ctx, p, host) })
+		for _, session := range c.sessions {
+			running.Go(func() { c.stayConnected(ctx, session, host) })
 		}
 		running.Wait()
 	})
 
-	for _, p := range c.clients {
-		c.awaitSession(p)
+	for _, session := range c.sessions {
+		c.awaitLogIn(session)
 	}
 	return disconnect
 }
 
-// stayConnected reconnects whenever the session closes, until ctx is done.
-func (c *crowd) stayConnected(ctx context.Context, p *mailClient, host string) {
+// stayConnected reconnects whenever the session closes or a login times out,
+// until ctx is done.
+func (c *crowd) stayConnected(ctx context.Context, s *crowdSession, host string) {
 	for ctx.Err() == nil {
-		session, err := p.logIn(host)
+		session, err := s.client.logIn(host, s.isMain)
 		if err != nil {
-			p.t.Logf("%s will reconnect: %v", p.user, err)
-			c.update(func() { c.failedLogins++ })
+			c.update(func() { c.failedLogins[socketAddress.ReplaceAllString(err.Error(), "")]++ })
 			time.Sleep(reconnectDelay)
 			continue
 		}
-		c.update(func() { p.session, p.loggedInAt = session, time.Now() })
+		c.update(func() { s.current, s.loggedInAt = session, time.Now() })
 
 		select {
 		case <-session.Closed():
@@ -201,9 +259,12 @@ func (c *crowd) stayConnected(ctx context.Context, p *mailClient, host string) {
 		case <-ctx.Done():
 			session.Close()
 		}
-		c.update(func() { p.session = nil })
+		c.update(func() { s.current = nil })
 	}
 }
+
+// socketAddress matches the part of an error that differs for each connection.
+var socketAddress = regexp.MustCompile(`\S+->\S+ `)
 
 func (c *crowd) update(f func()) {
 	c.mu.Lock()
@@ -211,10 +272,12 @@ func (c *crowd) update(f func()) {
 	f()
 }
 
-func (c *crowd) awaitSession(p *mailClient) (session *mailuser.Session) {
+func (c *crowd) awaitSession(p *mailClient) *mailuser.Session { return c.awaitLogIn(p.main) }
+
+func (c *crowd) awaitLogIn(s *crowdSession) (session *mailuser.Session) {
 	retry(c.t, func() error {
-		if c.update(func() { session = p.session }); session == nil {
-			return fmt.Errorf("%s does not get in", p.user)
+		if c.update(func() { session = s.current }); session == nil {
+			return fmt.Errorf("%s does not get in", s.client.user)
 		}
 		return nil
 	})
@@ -230,32 +293,53 @@ func (c *crowd) startClock() {
 	})
 }
 
-// measure causes an outage, waits until every user has a new session, and adds
-// a row to the table. The clock starts when the first session closes.
+// measure causes an outage while mail is arriving, waits until every session has
+// been reopened, and adds a row to the table. The clock starts when the first
+// session closes.
 func (c *crowd) measure(event string, cause func()) {
-	c.update(func() { c.began, c.failedLogins = time.Time{}, 0 })
+	c.update(func() { c.began, c.failedLogins = time.Time{}, map[string]int{} })
+	stopMail := func() []time.Duration { return nil }
+	if c.isPair { // without mailraft, Postfix could defer a message for minutes
+		stopMail = c.trickleMail()
+	}
 	cause()
 
+	var waits []time.Duration
 	retry(c.t, func() error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 
-		var waits []time.Duration
-		for _, p := range c.clients {
-			if c.began.IsZero() || p.session == nil || p.loggedInAt.Before(c.began) {
-				return fmt.Errorf("%s has no new session", p.user)
+		waits = nil
+		for _, s := range c.sessions {
+			if !c.began.IsZero() && s.current != nil && s.loggedInAt.After(c.began) {
+				waits = append(waits, s.loggedInAt.Sub(c.began))
 			}
-			waits = append(waits, p.loggedInAt.Sub(c.began))
 		}
-
-		slices.Sort(waits)
-		used := (readCPUTime(c.t) - c.startCPUTime) / time.Duration(len(waits))
-		row := fmt.Sprintf("| %s | %d | %.1f s | %.1f s | %d ms |\n",
-			event, c.failedLogins, waits[len(waits)/2].Seconds(), slices.Max(waits).Seconds(), used.Milliseconds())
-		c.t.Log(row)
-		c.table += row
+		if len(waits) < len(c.sessions) {
+			return fmt.Errorf("only %d sessions are back; failed logins: %v", len(waits), c.failedLogins)
+		}
 		return nil
 	})
+	used := (readCPUTime(c.t) - c.startCPUTime) / time.Duration(c.users)
+	slices.Sort(waits)
+	mailDelay := slices.Max(append(stopMail(), 0))
+
+	c.update(func() {
+		failed := 0
+		for reason, count := range c.failedLogins {
+			c.t.Logf("%d logins have failed: %s", count, reason)
+			failed += count
+		}
+		row := fmt.Sprintf("| %s | %d | %.1f s | %.1f s | %d ms | %.0f s |\n",
+			event, failed, waits[len(waits)/2].Seconds(), slices.Max(waits).Seconds(), used.Milliseconds(), mailDelay.Seconds())
+		c.t.Log(row)
+		c.table += row
+	})
+}
+
+func (c *crowd) addNote(format string, args ...any) {
+	c.t.Logf(format, args...)
+	c.notes += fmt.Sprintf(format+"\n", args...)
 }
 
 // readCPUTime returns the total CPU time used by all hosts since they were created.
@@ -275,12 +359,18 @@ func (c *crowd) audit() {
 	}
 }
 
-// logIn opens the inbox. A writer then saves a message immediately, which must
-// not reuse a UID assigned by the previously active server.
-func (p *mailClient) logIn(host string) (*mailuser.Session, error) {
+// logIn opens the inbox. A writer's main session then saves a message
+// immediately, which must not reuse a UID assigned by the previously active
+// server.
+func (p *mailClient) logIn(host string, isMain bool) (*mailuser.Session, error) {
 	session, err := openInbox(host, p.user)
-	if err == nil && p.isWriter {
-		if err = p.save(session); err != nil {
+	if err == nil {
+		if !isMain {
+			_, err = session.Idle()
+		} else if p.isWriter {
+			_, err = p.save(session)
+		}
+		if err != nil {
 			session.Close()
 		}
 	}
@@ -292,9 +382,10 @@ func (p *mailClient) logIn(host string) (*mailuser.Session, error) {
 	return session, err
 }
 
-// addMessage records a new message and calls store to put it in folder. If
-// store fails, the audit accepts the message being either present or absent.
-func (p *mailClient) addMessage(folder string, store func(text []byte) error) error {
+// addMessage records a new message, calls store to put it in folder, and returns
+// its number. If store fails, the audit accepts the message being either
+// present or absent.
+func (p *mailClient) addMessage(folder string, store func(text []byte) error) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -304,15 +395,15 @@ func (p *mailClient) addMessage(folder string, store func(text []byte) error) er
 	if err == nil {
 		p.record[number] = mailuser.Expectation{Places: mailuser.In(folder)}
 	}
-	return err
+	return number, err
 }
 
-func (p *mailClient) receive(host string) error {
+func (p *mailClient) receive(host string) (number int, err error) {
 	return p.addMessage("INBOX", func(text []byte) error { return sendWithoutTLS(host, p.user, text) })
 }
 
 // save appends a message to a folder and records its UID.
-func (p *mailClient) save(session *mailuser.Session) error {
+func (p *mailClient) save(session *mailuser.Session) (number int, err error) {
 	const name = "Folder1"
 	defer session.CloseAfter(loginTimeout).Stop()
 
