@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -265,6 +266,28 @@ func TestRevertIsReportedDespiteABrokenMark(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Without a free file descriptor, even a mark that doesn't exist is unreadable.
+func TestRunningOutOfDescriptorsIsNotARevert(t *testing.T) {
+	g := newGreeterWith(t, 0)
+	if err := g.Identity.Create(t.TempDir(), nil); err != nil {
+		t.Fatal(err)
+	}
+	g.ReportRevert = func(_ context.Context, r command.Rollback) error {
+		t.Errorf("an intact member reported %+v", r)
+		return nil
+	}
+
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		t.Fatal(err)
+	}
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Max: limit.Max}); err != nil {
+		t.Fatal(err)
+	}
+	defer syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit)
+	g.commitRevertReport(t.Context())
 }
 
 func TestRejectedMemberMayHaveTheNewestMail(t *testing.T) {

@@ -49,10 +49,12 @@ func (g *Greeter) saveRevertReport() error {
 // commitRevertReport commits the saved report, if any, using the optional
 // g.ReportRevert callback. Run retries after a failure.
 func (g *Greeter) commitRevertReport(ctx context.Context) {
-	text, isSet := g.Identity.Mark(datadir.MarkUnreportedRollback)
-	if !isSet || g.ReportRevert == nil {
+	// Don't poll the mark instead. It counts as set whenever it can't be read,
+	// for example because we've run out of file descriptors.
+	if !g.HasUnreportedRevert(g.Identity.ID) || g.ReportRevert == nil {
 		return
 	}
+	text, _ := g.Identity.Mark(datadir.MarkUnreportedRollback)
 
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
@@ -73,6 +75,6 @@ func (g *Greeter) commitRevertReport(ctx context.Context) {
 	g.hasUnreportedRevert = false
 	g.mu.Unlock()
 	if err := g.Identity.ClearMark(datadir.MarkUnreportedRollback); err != nil {
-		g.Logger.Debug("cannot record that the revert was reported, will retry", "error", err)
+		g.Logger.Warn("cannot record that the revert was reported, will report it again after a restart", "error", err)
 	}
 }
