@@ -40,7 +40,7 @@ func (j *job) suspendOnConflict(ctx context.Context) (err error) {
 	// The sample shifts whenever the user deletes mail, so it can't be relied on
 	// to find a recorded conflict again.
 	live := all.filter(message.isLive)
-	recorded := live.filter(func(m message) bool { return m.GUID == j.checkpoint.Conflict })
+	recorded := live.filter(func(m message) bool { return m.GUID == j.checkpoint.LastConflict })
 
 	for _, pair := range append(samplePairs(recorded, j.active), samplePairs(live, j.active)...) {
 		isConflict, err := j.isConflict(ctx, pair[j.active], pair[j.passive])

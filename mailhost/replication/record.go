@@ -124,7 +124,7 @@ func (c *checkpoint) recordArchive(activeStatus status, now time.Time) {
 	c.UnfinishedPush = unfinishedPush{}
 	// The reseed is no longer pending.
 	c.applyEvent(passiveReplaced)
-	c.Damage = Emptied
+	c.Damage, c.LastConflict = Emptied, ""
 	c.ReseededAt = now
 	c.Reseeds++
 }

@@ -47,6 +47,10 @@ type mailboxState struct {
 	// have replaced with a different one (see conflict.go), or "". The mailbox
 	// is then suspended, and jobs stop early.
 	Conflict string `json:"Conflict"`
+	// LastConflict is like Conflict, but survives a role change. One server has a
+	// corrupt copy of that message until the next archive, and no rule would see
+	// that, so whichever mailbox is passive counts as damaged.
+	LastConflict string `json:"LastConflict"`
 
 	// IsEmptied is Damage's counterpart for the active server. It records, by
 	// Side, that the server was active in the last comparison and had lost all
@@ -119,12 +123,12 @@ func (s *mailboxState) updateRoles(passive Side) {
 		return
 	}
 
-	hadConflict := s.Conflict != ""
 	s.Passive, s.Damage = passive, Undamaged
 	s.applyEvent(passiveReplaced)
 
-	// The corrupt mail is now on the passive server, where no rule would see it.
-	if hadConflict {
+	// The corrupt mail may now be on the passive server. If it isn't, the reseed
+	// will find the conflict again.
+	if s.LastConflict != "" {
 		s.Damage = RolledBack
 		s.applyEvent(reseedScheduled)
 	}
@@ -147,7 +151,7 @@ func (s *mailboxState) recordActiveEmptied(active Side, isEmptied bool) {
 
 func (s *mailboxState) markOnlyOn(server Side)   { s.IsOnlyOn[server] = true }
 func (s *mailboxState) markOverReseedLimit()     { s.IsOverReseedLimit = true }
-func (s *mailboxState) markConflict(guid string) { s.Conflict = guid }
+func (s *mailboxState) markConflict(guid string) { s.Conflict, s.LastConflict = guid, guid }
 func (s *mailboxState) setNeedsMerge(isDue bool) { s.NeedsMerge = isDue }
 
 // clearDamageAndMerge clears the damage and any pending merge, once a push has made

@@ -392,6 +392,62 @@ func TestFailoverAfterAConflictReseedsTheCorruptServer(t *testing.T) {
 	})
 }
 
+func TestConflictIsNotForgottenBeforeTheReseed(t *testing.T) {
+	for name, c := range map[string]struct {
+		changeRoles func(seededPair)
+		resolution  replication.Action
+	}{
+		"the corrupt server has new mail": {resolution: replication.RecoverMissing, changeRoles: func(p seededPair) {
+			p.saveTo("Sent")
+			p.activate()
+		}},
+		"the users move back at once": {resolution: replication.AcceptLoss, changeRoles: func(p seededPair) {
+			p.activate()
+			p.runRound()
+			p.active, p.activation = local, p.activation+1 // without restarting the service
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testWatchedPair(t, 3, func(p seededPair) {
+				p.overwrite(local, encrypt)
+				if p.runRequest(replication.Reseed); !p.runRounds().hasSuspension() {
+					p.t.Fatal("the conflict didn't suspend the mailbox")
+				}
+
+				c.changeRoles(p)
+				p.runRounds()
+				p.restartService()
+				if r := p.runRounds(); !r.hasSuspension() || len(p.world.archived) > 0 {
+					p.t.Fatalf("%d messages were archived, and the result is %+v", len(p.world.archived), r)
+				}
+
+				p.runRequest(c.resolution)
+				if r := p.runRounds(); !r.isAllClear() {
+					p.t.Errorf("after the admin's decision, the result is %+v", r)
+				}
+			})
+		})
+	}
+}
+
+func TestReseedAfterAFailoverRereadsTheConflict(t *testing.T) {
+	testWatchedPair(t, 40, func(p seededPair) {
+		altered := &p.servers[peer].(*modelServer).home.folders["Work"].messages[20]
+		altered.text = strings.Replace(formatLetter(altered.letter), "last", "lost", 1)
+		if p.runRequest(replication.Reseed); !p.runRounds().hasSuspension() {
+			p.t.Fatal("the first sample missed the altered message")
+		}
+
+		p.activate()
+		for _, m := range p.listFolders(peer, "Work")[:2] { // shifts the sample
+			p.servers[peer].act(action{kind: deletes, folder: m.Folder, uid: m.UID})
+		}
+		if p.runRounds(); !p.runRounds().hasSuspension() || len(p.world.archived) > 0 {
+			p.t.Errorf("%d messages were archived, and the result is %+v", len(p.world.archived), p.runRound())
+		}
+	})
+}
+
 func TestConflictCheckDoesNotBlameMailIfDoveadmCannotStart(t *testing.T) {
 	for _, broken := range replication.BothSides {
 		testWatchedPair(t, 3, func(p seededPair) {
