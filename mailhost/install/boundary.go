@@ -129,11 +129,20 @@ func (h *host) markCopyEmpty(s hostconfig.Server) error {
 // that service, since an interrupted run may have obtained a certificate
 // without saving it.
 func (h *host) createReplicationToken() (string, error) {
-	hostname, _ := os.Hostname() // the client is named after the host, which needn't match the member
-	hostname, _, _ = strings.Cut(hostname, ".")
-	if err := h.removeReplicationClient(hostname); err != nil {
+	clients, err := h.listClients()
+	if err != nil {
 		return "", err
 	}
+
+	// Compare the whole hostname, since another pair's may only differ in its domain.
+	hostname, _ := os.Hostname()
+	isOwn := func(c api.ClientInfo) bool { return strings.EqualFold(c.Name, replicationClientPrefix+hostname) }
+	if i := slices.IndexFunc(clients, isOwn); i >= 0 {
+		if err := h.removeClient(clients[i].Name); err != nil {
+			return "", err
+		}
+	}
+
 	token, err := h.createToken(api.TokenRequest{Role: api.TokenMailbox})
 	return token.Token, err
 }

@@ -90,6 +90,7 @@ func TestConnectReplacesOnlyUnusableCertificate(t *testing.T) {
 		{name: "valid", client: ownName, isSaved: true, isListed: true},
 		{name: "renamed host", client: "dovecot@old-name", isSaved: true, isListed: true},
 		{name: "revoked", client: ownName, isSaved: true, isReplaced: true},
+		{name: "namesake in another domain", client: ownName + ".example.net", isListed: true, isReplaced: true},
 		{name: "enrolled but not saved", client: ownName, isListed: true, isReplaced: true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -106,7 +107,7 @@ func TestConnectReplacesOnlyUnusableCertificate(t *testing.T) {
 			err := Connect(t.Context(), s.options) // can't enroll, because the stub's token is invalid
 			changes := strings.Join(s.Changes, "\n")
 			isReplaced, isRemoved := strings.Contains(changes, "POST /v1/tokens "), strings.Contains(changes, "/remove")
-			if isReplaced != tt.isReplaced || isRemoved != (tt.isReplaced && tt.isListed) {
+			if isReplaced != tt.isReplaced || isRemoved != (tt.isReplaced && tt.isListed && tt.client == ownName) {
 				t.Errorf("got %v after these changes:\n%s", err, changes)
 			}
 		})
