@@ -109,7 +109,7 @@ func hostCommand() *cli.Command {
 			sessionAction(noArguments, func(s *session) error { return daemon.ReconcileQueue(s.ctx, newLogger("host", "info", false)) }))),
 		hide(newCommand("hand-over",
 			"switch over to the other server at shutdown, if it is ready\n"+
-				"Runs when mailraft-handover.service stops, and takes up to 30 seconds. "+
+				"Runs when mailraft-handover.service stops, and gives up after 22 seconds unless it is making progress. "+
 				"It does nothing unless this host is shutting down.\n\n"+
 				example("mailraft host hand-over"),
 			connectedAction(noArguments, func(s *session) error {

@@ -221,10 +221,7 @@ func TestDovecotDoesNotBumpUIDsForAClientThatHasGivenUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	fmt.Fprintf(conn, "a LOGIN ann %s\r\n", dovecotPassword)
-	d.await("the login is in the hook", func() error {
-		_, err := os.Stat(d.home("ann") + "/mailraft-used.lock")
-		return err
-	})
+	d.awaitWaitingLogins(1)
 
 	fmt.Fprint(conn, "b LOGOUT\r\n") // unread data must not hide the hangup
 	conn.Close()

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -41,6 +42,8 @@ func (c *crowd) crash(event, active string) {
 		})
 	})
 	booting.Wait()
+	log := debianHosts(c.t, "", "run", c.entrance, "--", "journalctl", "-u", "mailraft-host", "--since", fmt.Sprint("@", c.began.Unix()))
+	c.addNote("%s: the queue of logins was reported: %t.", event, strings.Contains(log, string(api.FindingLoginsQueued)))
 
 	var delays []time.Duration
 	var mu sync.Mutex
@@ -68,20 +71,23 @@ func (c *crowd) crash(event, active string) {
 	}
 }
 
-// giveOneCoreEach limits the survivor's Dovecot and replication service to the
-// first core, and the active server to the second from its next boot.
+// giveOneCoreEach limits the survivor to the first core, and the active server
+// to the second from its next boot.
 func (c *crowd) giveOneCoreEach(active, survivor string) {
 	c.typeCommand(active, "echo CPUAffinity=1 >>/etc/systemd/system.conf")
-	c.runScript(survivor, `for pid in $(cat /sys/fs/cgroup/system.slice/dovecot.service/cgroup.procs \
-		/sys/fs/cgroup/system.slice/mailraft-host.service/cgroup.procs); do taskset -apc 0 $pid >/dev/null 2>&1 || true; done
-		taskset -p $(pgrep -x dovecot) | grep 'mask: 1$'`)
+	c.runScript(survivor, "for pid in $(pgrep .); do taskset -apc 0 $pid >/dev/null 2>&1 || true; done")
+	c.expectOneCore(survivor)
+}
+
+func (c *crowd) expectOneCore(host string) {
+	c.typeCommand(host, "taskset -p $(pgrep -x dovecot) | grep 'mask: [12]$'")
 }
 
 // pickClient returns the nth in a sequence of users that's spread over the crowd.
 func (c *crowd) pickClient(n int) *mailClient { return c.clients[(n*613+7)%len(c.clients)] }
 
-// trickleMail sends a message every messageInterval. stop waits for those that
-// were accepted, and returns how long each took to reach a mailbox.
+// trickleMail sends a message every messageInterval. stop waits for them, and
+// returns how long each took to reach a mailbox.
 func (c *crowd) trickleMail() (stop func() []time.Duration) {
 	var delays []time.Duration
 	var mu sync.Mutex
@@ -92,12 +98,16 @@ func (c *crowd) trickleMail() (stop func() []time.Duration) {
 		for now := range tick(ctx, messageInterval) {
 			p := c.pickClient(int(now.Unix()))
 			timing.Go(func() {
-				if number, err := p.receive(c.entrance); err == nil {
-					delay := p.timeArrival(number, "host1", "host2")
-					mu.Lock()
-					defer mu.Unlock()
-					delays = append(delays, delay)
+				number, err := p.receive(c.entrance)
+				if err != nil {
+					c.whole.Errorf("mail for %s was not accepted: %v", p.user, err)
+					return
 				}
+
+				p.timeArrival(number, "host1", "host2")
+				mu.Lock()
+				defer mu.Unlock()
+				delays = append(delays, time.Since(now))
 			})
 		}
 	})

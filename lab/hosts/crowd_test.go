@@ -56,7 +56,10 @@ func TestCrowdOnDebian13(t *testing.T) {
 		return
 	}
 	// Two processors need minutes to compare all folders, and none to spare for polling.
-	retryTimeout, retryInterval = 30*time.Minute, time.Second
+	retryTimeout *= 5
+	if *isCrowdLarge {
+		retryTimeout, retryInterval = 30*time.Minute, time.Second
+	}
 
 	s := newSite(t)
 	s.build()
@@ -97,6 +100,7 @@ func TestCrowdOnDebian13(t *testing.T) {
 		c.survive("One core per server", 1, func(active, survivor string) {
 			c.giveOneCoreEach(active, survivor)
 			c.crash("Power failure, one core per server", active)
+			c.expectOneCore(active)
 		})
 	}
 }
@@ -211,10 +215,10 @@ func (c *crowd) survive(name disruption, activations uint64, event func(active, 
 		}
 
 		before := c.readActivation()
+		began := time.Now()
 		event(active, survivor)
-		ended := time.Now()
 		_, passive := c.awaitStandby()
-		c.addNote("%s: the standby was in sync after another %.0f s.", name, time.Since(ended).Seconds())
+		c.addNote("%s: the standby was ready again after %.0f s.", name, time.Since(began).Seconds())
 
 		if got := c.readActivation() - before; got != activations {
 			c.whole.Errorf("%s: %d activations, want %d", name, got, activations)

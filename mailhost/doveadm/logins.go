@@ -3,6 +3,7 @@ package doveadm
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -14,23 +15,27 @@ const LoginQueueThreshold = 7
 // authenticated, but are still waiting for their session to start. baseDir is
 // Dovecot's base_dir. It returns 0 if it can't tell.
 //
-// For each of them, a login process holds a connection to the imap or pop3
-// service. We ask the kernel, because Dovecot doesn't know about the
-// connections that it hasn't started a process for yet.
+// Each of them has a connection to the imap or pop3 service until its process
+// has started, and then one to our post-login service. We ask the kernel,
+// because Dovecot doesn't know about connections that it hasn't accepted yet.
 func CountWaitingLogins(baseDir string) int {
 	table, _ := os.ReadFile("/proc/net/unix")
-	return countConnections(string(table), filepath.Join(baseDir, "login/imap"), filepath.Join(baseDir, "login/pop3"))
+	return countConnections(string(table), baseDir, "login/imap", "login/pop3", "mailraft-imap", "mailraft-pop3")
 }
 
-// countConnections counts the pending and accepted connections to the given
-// sockets in a table in the format of /proc/net/unix (see proc_net(5)).
-func countConnections(table string, paths ...string) (count int) {
-	const flagsColumn, listeningFlag = 3, "00010000"
+// countConnections counts the pending and accepted connections to the named
+// sockets in dir. table has the format of /proc/net/unix (see proc_net(5)).
+func countConnections(table, dir string, names ...string) (count int) {
+	const listeningFlag = "00010000"
 	for line := range strings.Lines(table) {
-		for _, path := range paths {
-			if strings.HasSuffix(line, " "+path+"\n") && strings.Fields(line)[flagsColumn] != listeningFlag {
-				count++
-			}
+		columns, path, hasPath := strings.Cut(strings.TrimSuffix(line, "\n"), " /")
+		if !hasPath || slices.Contains(strings.Fields(columns), listeningFlag) {
+			continue
+		}
+
+		// Dovecot doubles the slash if base_dir ends in one.
+		if name, err := filepath.Rel(dir, "/"+path); err == nil && slices.Contains(names, name) {
+			count++
 		}
 	}
 	return count

@@ -118,11 +118,12 @@ func (j *job) confirmUnchanged(ctx context.Context, recorded Fingerprints) bool 
 //
 // Whatever an IMAP or POP3 session changes shows up in the counters or the
 // subscriptions. Only a delivery can bypass them (see unindexed.go), so the
-// delivery part must be unchanged, as for a mailbox that gets no job at all.
+// delivery part must be unchanged, and earlier deliveries must be indexed.
 func (j *job) confirmOnlyLoggedOut(ctx context.Context, recorded Fingerprints) bool {
 	current := j.Fingerprints[j.active]
 	hasNoDelivery := current.DeliveryPart() == recorded[j.active].DeliveryPart() && !j.Fingerprints.IsDelivering()
-	if !j.IsSwitching || !j.wasInSync() || !recorded.IsKnown() || !hasNoDelivery {
+	isIndexed := j.checkpoint.Locations[j.active].IsDbox() || current.DeliveryPart() == j.checkpoint.Indexed.DeliveryPart()
+	if !j.IsSwitching || !j.wasInSync() || !recorded.IsKnown() || !hasNoDelivery || !isIndexed {
 		return false
 	}
 	if subscribed, err := j.clientOn(j.active).ListSubscriptions(ctx); err != nil || subscribed != j.checkpoint.Subscribed {

@@ -106,7 +106,7 @@ func (p *Pair) startJob(ctx context.Context, a *account, kind priority, current 
 		if willRetry := !current.waitsForJobs() && !isInterrupted; hasFailed && willRetry {
 			p.Logger.Warn("mailbox sync failed, will retry", "mailbox", a.user, "error", a.err)
 		}
-		p.ended <- jobEnd{priority: kind, err: a.err}
+		p.ended <- jobEnd{priority: kind, err: a.err, abortsSwitchover: hasFailed && a.state != replication.ReseedPending}
 	})
 }
 

@@ -1,8 +1,11 @@
 package scheduler
 
 import (
+	"cmp"
 	"slices"
 	"time"
+
+	"mailraft/mailhost/doveadm"
 )
 
 // After an activation, all users reconnect at about the same time. Each user's
@@ -10,9 +13,9 @@ import (
 // triggers the mailbox's first job in this activation, which compares every
 // message. Those jobs cost more than the logins themselves.
 //
-// While logins are queueing on the active server (round.isLoginStorm), we
-// therefore postpone these jobs and run fewer of the others. Otherwise logins
-// could slow down until clients time out and retry, which adds to the load.
+// During such a login storm, we therefore postpone these jobs and run fewer of
+// the others. Otherwise logins could slow down until clients time out and
+// retry, which adds to the load.
 // Afterwards, the backlog can take many minutes, so new changes go ahead of it.
 
 const (
@@ -21,31 +24,59 @@ const (
 	maxStormLag = 5 * time.Minute
 	// maxUrgentQueue is the longest queue of urgent jobs that's served in order.
 	maxUrgentQueue = 20
+	// maxMergeAge is the age at which a merge stops moving back in a backlog.
+	maxMergeAge = 30 * time.Second
 )
 
 // maxStormJobs replaces maxJobs during a login storm.
 var maxStormJobs = [numPriorities]int{urgent: 2, background: 1, bulk: 1}
 
+// isLoginStorm reports whether logins are queueing on the active server, or
+// many have arrived since the last round. arrived counts the mailboxes that
+// have changed for the first time in this activation, which also reveals a queue
+// that we can't count, such as one for checking passwords.
+func isLoginStorm(waitingLogins, arrived int, current round) bool {
+	return max(waitingLogins, arrived) >= doveadm.LoginQueueThreshold && !current.isSwitching
+}
+
+// awaitsFirstJob reports whether the mailbox was in sync in an earlier
+// activation, and hasn't been compared in this one.
+func (a *account) awaitsFirstJob(current round) bool {
+	areKnown := a.checkpoint.Fingerprints.IsKnown() && a.fingerprints.IsKnown()
+	return a.err == nil && areKnown && a.checkpoint.PushActivation != current.activation
+}
+
+// mayNeedMerge reports whether the mailbox has changed on the passive server.
+// The user is missing those changes until a job has merged them.
+func (a *account) mayNeedMerge(current round) bool {
+	previous := a.checkpoint.Fingerprints[current.passive]
+	return previous != 0 && a.fingerprints[current.passive].IndexPart() != previous.IndexPart()
+}
+
 // waitsForLogins reports whether to postpone the mailbox's job because of a
-// login storm. Changes on the passive server don't wait, since the user is
-// missing them until they've been merged.
+// login storm.
 func (a *account) waitsForLogins(current round) bool {
-	previous := a.checkpoint.Fingerprints
-	isFirstJob := a.err == nil && previous.IsKnown() && a.fingerprints.IsKnown() && a.checkpoint.PushActivation != current.activation
-	isPassiveUnchanged := a.fingerprints[current.passive].IndexPart() == previous[current.passive].IndexPart()
-	return current.isLoginStorm && isFirstJob && isPassiveUnchanged && current.began.Sub(a.checkpoint.Through) < maxStormLag
+	// After a restart, checkpoint.Through dates from the mailbox's last job.
+	lag := current.began.Sub(laterOf(a.checkpoint.Through, a.knownSince))
+	return current.isLoginStorm && a.awaitsFirstJob(current) && !a.mayNeedMerge(current) && lag < maxStormLag
 }
 
 // favorNewChanges turns a long queue of urgent jobs into a stack, so that the
-// latest changes are replicated first. The oldest move to the background, where
-// a steady stream of new changes can't starve them.
-func (q *queues) favorNewChanges() {
-	if len(q[urgent]) <= maxUrgentQueue {
+// latest changes are replicated first, followed by merges. The oldest move to
+// the front of the background queue, where new changes can't starve them.
+func (q *queues) favorNewChanges(current round) {
+	if len(q[urgent]) <= maxUrgentQueue || current.isSwitching {
 		return
 	}
 
-	slices.SortStableFunc(q[urgent], func(a, b *account) int { return b.changedAt.Compare(a.changedAt) })
+	age := func(a *account) time.Duration {
+		if a.mayNeedMerge(current) {
+			return min(current.began.Sub(a.changedAt), maxMergeAge)
+		}
+		return current.began.Sub(a.changedAt)
+	}
+	slices.SortStableFunc(q[urgent], func(a, b *account) int { return cmp.Compare(age(a), age(b)) })
+
 	oldest := len(q[urgent]) - maxJobs[background]
-	q[urgent], q[background] = q[urgent][:oldest], append(q[background], q[urgent][oldest:]...)
-	slices.SortStableFunc(q[background], byLastJob)
+	q[urgent], q[background] = q[urgent][:oldest], slices.Concat(q[urgent][oldest:], q[background])
 }

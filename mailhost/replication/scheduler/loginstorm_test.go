@@ -1,7 +1,6 @@
 package scheduler
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"sync/atomic"
@@ -131,19 +130,23 @@ func (s *loginStormSite) surveyRound(isSwitching bool) round {
 	return current
 }
 
-func TestOnlyAQueueOnTheActiveServerIsALoginStorm(t *testing.T) {
+func TestLoginStormIsAQueueOrManyArrivalsOnTheActiveServer(t *testing.T) {
 	testLoginStormSite(t, func(s *loginStormSite) {
 		surveys := s.attachSurveys()
 		for _, c := range []struct {
-			active, passive   int
-			isSwitching, want bool
+			active, passive, arrived int
+			isSwitching, want        bool
 		}{
 			{active: 500, want: true},
-			{active: 3},
+			{arrived: 20, want: true},
+			{active: 3, arrived: 23}, // the first 20 have merely changed again
 			{passive: 500},
 			{active: 500, isSwitching: true},
 		} {
 			surveys[local].WaitingLogins, surveys[peer].WaitingLogins = c.active, c.passive
+			for n := range c.arrived {
+				surveys[local].Fingerprints[n] += 1 << 32
+			}
 			if got := s.surveyRound(c.isSwitching).isLoginStorm; got != c.want {
 				t.Errorf("%+v: got %v", c, got)
 			}
@@ -151,24 +154,43 @@ func TestOnlyAQueueOnTheActiveServerIsALoginStorm(t *testing.T) {
 	})
 }
 
+// The service runs on one of the servers, so it may be the one that's returning.
+func TestRestartedServiceWaitsForTheLoginStorm(t *testing.T) {
+	testLoginStormSite(t, func(s *loginStormSite) {
+		time.Sleep(checkInterval / 2)
+		for _, a := range s.all {
+			a.knownSince = time.Now()
+		}
+		if got := s.play(s.all, stormRound); got != 0 {
+			t.Errorf("%d jobs have run", got)
+		}
+	})
+}
+
 func TestNewChangesGoAheadOfABacklogWithoutStarvingIt(t *testing.T) {
 	testLoginStormSite(t, func(s *loginStormSite) {
-		active := s.attachSurveys()[local].Fingerprints
+		surveys := s.attachSurveys()
 		change := func(from, to int) round {
 			for n := from; n < to; n++ {
-				active[n] += 1 << 32
+				surveys[local].Fingerprints[n] += 1 << 32
 			}
 			return s.surveyRound(false)
 		}
 
-		change(0, 100)
-		change(1, 100)
-		q := s.chooseJobs(s.all, change(70, 71))
-		if first := q[urgent][0]; first != s.all[70] {
-			t.Errorf("%s comes before the latest change", first.user)
+		surveys[peer].Fingerprints[40] += 1 << 32 // a change that needs a merge
+		change(0, 1)
+		change(1, 90)
+		time.Sleep(time.Minute)
+		for _, a := range s.all[90:] {
+			a.locatedAt, a.startedAt = time.Time{}, time.Time{} // the hourly check is due
 		}
-		if !slices.Contains(q[background], s.all[0]) {
-			t.Error("the oldest change waits for all the others")
+
+		q := s.chooseJobs(s.all, change(70, 71))
+		if q[urgent][0] != s.all[70] || q[urgent][1] != s.all[40] {
+			t.Errorf("the queue starts with %s and %s, want the latest change and the merge", q[urgent][0].user, q[urgent][1].user)
+		}
+		if !slices.Contains(q[background][:maxJobs[background]], s.all[0]) {
+			t.Error("the oldest change has to wait for others")
 		}
 		if got := len(q[urgent]) + len(q[background]); got != len(s.all) {
 			t.Errorf("%d jobs are queued, want %d", got, len(s.all))
@@ -189,13 +211,14 @@ func (p *progressCounter) Execute(_ context.Context, s side, c doveadm.Command) 
 	return nil, nil
 }
 
-func TestOnlySuccessfulFinalJobsCountAsProgress(t *testing.T) {
+func TestProgressIsOnlyReportedWhileTheFinalRoundCanSucceed(t *testing.T) {
 	for _, c := range []struct {
 		isFinalPhase, want bool
 		err                error
 	}{
 		{isFinalPhase: true, want: true},
 		{isFinalPhase: true, err: errBroken},
+		{isFinalPhase: true, err: errDenied, want: true},
 		{isFinalPhase: false},
 	} {
 		testLoginStormSite(t, func(s *loginStormSite) {
@@ -208,7 +231,10 @@ func TestOnlySuccessfulFinalJobsCountAsProgress(t *testing.T) {
 			current := round{activation: 1, passive: peer, began: time.Now(), isSwitching: true, isFinalPhase: c.isFinalPhase}
 			playRound(s.t, s.Pair, s.all, current, func(j *fakeJob, ctx context.Context) error {
 				time.Sleep(time.Second)
-				return cmp.Or(c.err, reportInSync(j, ctx))
+				if j.user == s.all[0].user && c.err != nil {
+					return c.err
+				}
+				return reportInSync(j, ctx)
 			})
 			s.running.Wait()
 			if got := counter.count.Load(); got > 0 != c.want {

@@ -33,7 +33,7 @@ type round struct {
 
 	// Set by surveyMailboxes.
 	mostMailboxesMissing bool        // the active server appears to have lost most of its mailboxes
-	isLoginStorm         bool        // logins are queueing on the active server; never set during a switchover
+	isLoginStorm         bool        // see loginstorm.go
 	unmounted            [2][]string // mount points with a missing disk, by side
 }
 

@@ -47,6 +47,8 @@ var maxJobs = [numPriorities]int{urgent: 6, background: 3, bulk: 3}
 type jobEnd struct {
 	priority priority
 	err      error
+	// abortsSwitchover means that err would abort a switchover that isn't forced.
+	abortsSwitchover bool
 }
 
 type queues [numPriorities][]*account
@@ -123,19 +125,16 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 		}
 	}
 
-	slices.SortStableFunc(disabled, byLastJob)
+	byStart := func(a, b *account) int { return a.startedAt.Compare(b.startedAt) }
+	slices.SortStableFunc(disabled, byStart)
 	q[background] = append(q[background], disabled[:min(len(disabled), maxDisabledPerRound)]...)
 	for _, queue := range q {
-		slices.SortStableFunc(queue, byLastJob)
+		slices.SortStableFunc(queue, byStart)
 	}
-	if !current.isSwitching {
-		q.favorNewChanges()
-	}
+	q.favorNewChanges(current)
 	q[urgent] = append(requested, q[urgent]...)
 	return q
 }
-
-func byLastJob(a, b *account) int { return a.startedAt.Compare(b.startedAt) }
 
 // awaitsDelivery reports whether to postpone the job for a mailbox whose
 // fingerprints match its checkpoint, but show that a delivery may still be in
@@ -171,7 +170,7 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round) (err error)
 		limits = maxStormJobs
 	}
 
-	progressAt := time.Now()
+	reportsProgress, progressAt := current.isFinalPhase, time.Now()
 	for {
 		for kind := range q {
 			canStart := func() bool { return len(q[kind]) > 0 && p.slotsInUse[kind] < limits[kind] }
@@ -192,7 +191,10 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round) (err error)
 			if e.err != nil && err == nil { // if the peer is down, the remaining jobs would all fail too
 				err = p.servers.checkPeer(ctx)
 			}
-			if e.err == nil && current.isFinalPhase && time.Since(progressAt) >= progressInterval {
+
+			// Don't prolong a handover that can no longer succeed.
+			reportsProgress = reportsProgress && !e.abortsSwitchover
+			if reportsProgress && time.Since(progressAt) >= progressInterval {
 				progressAt = time.Now()
 				p.running.Go(func() { _ = p.server(current.active).RecordProgress(ctx) }) // at worst, a handover gives up too soon
 			}

@@ -40,15 +40,14 @@ func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *rou
 	p.mu.Unlock()
 
 	var seen [2][]doveadm.Fingerprint
+	var waitingLogins [2]int
 	for _, s := range replication.BothSides {
 		survey, err := p.servers.survey(ctx, s, requests[s])
 		if err != nil {
 			return err
 		}
 		seen[s], current.unmounted[s] = survey.Fingerprints, survey.Unmounted
-		if s == current.active && !current.isSwitching {
-			current.isLoginStorm = survey.WaitingLogins >= doveadm.LoginQueueThreshold
-		}
+		waitingLogins[s] = survey.WaitingLogins
 	}
 
 	p.mu.Lock()
@@ -57,8 +56,10 @@ func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *rou
 	// long as all. Until the next successful job, hadFiles remembers that the
 	// files existed, so that hasVanished can notice their loss. An unmounted
 	// disk gives a zero fingerprint, but may still hold the files.
+	arrived := 0
 	for i := range seen[peer] {
 		a := all[i]
+		wasUnchanged := a.matchesCheckpoint()
 		if a.fingerprints[current.active] != seen[current.active][i] {
 			a.changedAt = current.began
 		}
@@ -67,9 +68,13 @@ func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *rou
 			a.isUnmounted[s] = a.checkpoint.Locations[s].FindContainingMount(current.unmounted[s]) != ""
 			a.hadFiles[s] = a.hadFiles[s] || a.fingerprints[s] != 0 || a.isUnmounted[s]
 		}
+		if wasUnchanged && !a.matchesCheckpoint() && a.awaitsFirstJob(*current) {
+			arrived++
+		}
 	}
 
 	current.mostMailboxesMissing = mostMailboxesMissing(all, current.active)
+	current.isLoginStorm = isLoginStorm(waitingLogins[current.active], arrived, *current)
 	return nil
 }
 
