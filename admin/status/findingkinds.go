@@ -134,7 +134,7 @@ var knownFindings = map[api.FindingKind]findingInfo{
 	},
 	api.FindingLoginsQueued: {
 		text: "logins are queueing and may time out", part: dovecotPart, condition: warningCondition("overloaded"),
-		fixes: []fix{advise("If the number doesn't fall, look for a limit that Dovecot has reached", "journalctl -n 50 -p warning -u dovecot").
+		fixes: []fix{advise("If the queue doesn't shrink, look for a limit in Dovecot's log", "journalctl -n 50 -p warning -u dovecot").
 			withEffect(`A restart or switchover would make every user log in again. See "Capacity" in docs/install/sizing.md.`)},
 	},
 	api.FindingDovecotPort: {
