@@ -147,6 +147,15 @@ func (d *drills) recoverAndRejoin() {
 	d.receive("host1", "rejoined")
 }
 
+// queueSpam leaves a message in host's Postfix queue, and waits until it's mirrored.
+func (d *drills) queueSpam(host string) {
+	d.typeCommand(host, "echo Subject: spam | sendmail victim@example.net") // the relay is down
+	d.awaitQueue(host, 1, 0)
+}
+
+// spamIsHeld succeeds if the message from queueSpam is in the hold queue.
+const spamIsHeld = `postqueue -j | grep '"queue_name": "hold".*victim@'`
+
 // replaceCompromisedServer cuts off host2 while it's active. The survivor runs
 // the replication service, whose certificate the CA rotation revokes.
 func (d *drills) replaceCompromisedServer() {
@@ -154,15 +163,13 @@ func (d *drills) replaceCompromisedServer() {
 	d.receive("host2", "before-the-breach")
 	const readSecret = "cat /etc/dovecot/mailraft/secret.conf"
 	stolen := d.runScript("host2", readSecret)
-	d.typeCommand("host2", "echo Subject: spam | sendmail victim@example.net") // the relay is down
-	d.awaitQueue("host2", 1, 0)
+	d.queueSpam("host2")
 
 	debianHosts(d.t, "", "cut", "host2")
 	secret := d.runScript("host1", d.quoted(d.runbooks.Line("**1. Change the secret.**"), "openssl"))
 	d.typeCommand("host1", `sed -i 's/".*"/"`+secret+`"/' /etc/dovecot/mailraft/secret.conf && systemctl restart dovecot mailraft-host`)
 	d.awaitActive("a")
-	const isHeld = `postqueue -j | grep '"queue_name": "hold".*victim@'`
-	d.awaitOnHost("host1", d.quoted(d.runbooks.Line("2. [Change the doveadm secret]"), "mailraft host takeover-queue")+" && "+isHeld)
+	d.awaitOnHost("host1", d.quoted(d.runbooks.Line("2. [Change the doveadm secret]"), "mailraft host takeover-queue")+" && "+spamIsHeld)
 
 	for line := range strings.Lines(strings.Replace(d.runbooks.Block("boundary remove m3 --compromised"), "m3", "host2", 1)) {
 		d.runBlock("host1", line)
@@ -177,7 +184,7 @@ func (d *drills) replaceCompromisedServer() {
 	debianHosts(d.t, "", "start", "host2")
 	d.buildServer("host2")
 	d.replace("host1", "host2", "b", d.packages)
-	d.typeCommand("host1", isHeld+" && postsuper -d ALL")
+	d.typeCommand("host1", spamIsHeld+" && postsuper -d ALL")
 	if d.runScript("host1", readSecret) == stolen {
 		d.t.Error("the stolen secret is still in use")
 	}
@@ -196,9 +203,12 @@ func (d *drills) recoverAndReplace() {
 	d.typeCommand(witness, "apt-get install -y ./mailraft_*.deb")
 	d.typeCommand("host2", "mailraft config set safety-net-hold-time=3d")
 	d.activate("host2")
+	d.queueSpam("host1")
 
-	d.cutPower("host1")
 	d.cutPower("host3")
+	d.cutPower("host1")
+	hold := d.quoted(d.runbooks.Line("**If the other server was compromised"), "mailraft host takeover-queue")
+	d.awaitOnHost("host2", hold+" && "+spamIsHeld)
 	d.recoverSecondServer()
 	d.receive("host2", "alone-again")
 
@@ -209,6 +219,7 @@ func (d *drills) recoverAndReplace() {
 	replace := d.Section("Replace a failed server")
 	d.runBlock("host2", replace[0])
 	d.runBlock(server, replace[1])
+	d.typeCommand("host2", spamIsHeld+" && postsuper -d ALL")
 	for _, lost := range []string{"host1", "host3"} {
 		d.runBlock("host2", strings.ReplaceAll(blocks[2], "NAME", lost))
 	}
