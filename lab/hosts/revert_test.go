@@ -23,12 +23,15 @@ func TestRevertOnDebian13(t *testing.T) {
 		s := &revertSite{site: site, subjects: map[imap.UID]string{}}
 		s.step("a standby is reverted as the guide says", s.revertSafely)
 		s.step("the active server is reverted", s.revertActiveServer)
+		s.step("two restored hosts reject the third", s.restoreTwoHostsUnnoticed)
 		s.step("the hosts are backed up", s.backUpInTurn)
-		// This must come first, since it would forget the others' activations.
+		// This must be the first restore of these images, since it would forget the others' activations.
 		s.step("all hosts are restored", s.restoreAllHosts)
 		s.step("the active server and the witness are restored", s.restoreActiveServerAndWitness)
-		s.step("both servers are restored", s.restoreBothServers)
-		s.step("two restored hosts reject the third", s.restoreTwoHostsUnnoticed)
+		s.t.Run("both servers are restored", func(t *testing.T) { // step expects no warnings, but this one loses mail
+			s.t = t
+			s.restoreBothServers()
+		})
 	})
 }
 
@@ -95,6 +98,7 @@ func (s *revertSite) revertActiveServer() {
 // active server's is the oldest and the passive server's the newest.
 func (s *revertSite) backUpInTurn() {
 	s.active, s.passive = s.awaitStandby()
+	s.saveMessage(s.active, "backed-up")
 	s.typeCommand(s.passive, "mailraft database suspend-activation DB1")
 	for _, host := range []string{s.active, "host3", s.passive} {
 		debianHosts(s.t, "", "save", host)
@@ -134,7 +138,7 @@ func (s *revertSite) restoreAllHosts() {
 	s.restore(allHosts...)
 	s.onEach("start", allHosts...)
 	s.receive(s.passive, "after-all")
-	s.awaitInbox(s.passive, "last", "after-all")
+	s.awaitInbox(s.passive, "backed-up", "after-all")
 	s.runBlock(s.passive, page.Read(s.t, "operations/disaster-recovery").Line("mailraft boundary confirm-loss"))
 	s.expectActiveAfterCheck(s.active)
 }
@@ -153,29 +157,39 @@ func (s *revertSite) restoreActiveServerAndWitness() {
 	s.expectActiveAfterCheck(s.active)
 }
 
+// restoreBothServers loses the mail received since the backup. The witness
+// knows about that mail and must report it, but doesn't have its content.
 func (s *revertSite) restoreBothServers() {
 	s.awaitStandby()
+	s.receive(s.active, "only-on-the-servers")
+	s.awaitInbox(s.active, "only-on-the-servers")
+	time.Sleep(time.Minute) // a shorter revert can go unnoticed
+
 	s.restore(s.active, s.passive)
 	s.onEach("start", s.active, s.passive)
 	s.receive(s.passive, "after-both")
-	st := s.awaitReason("may be missing mail and changes")
+	const stillReverted = "may be missing mail and changes"
+	st := s.awaitReason(stillReverted)
 	s.awaitEmptyPostfix(s.passive)
-	s.awaitInbox(s.passive, "last", "after-all", "waiting", "after-both")
+	s.awaitInbox(s.passive, "backed-up", "after-both")
+	s.awaitReason("no member has the content of")
 
 	stay := slices.IndexFunc(st.Actions, func(a api.Action) bool { return strings.Contains(a.Command, "--data-through") })
 	if stay < 0 {
 		s.t.Fatalf("the status suggests %+v", st.Actions)
 	}
 	s.typeCommand(s.active, st.Actions[stay].Command)
-	s.typeCommand(s.active, "mailraft boundary confirm-loss")
+	s.awaitStatus("the revert is settled", func(st api.Status) bool { return !strings.Contains(fmt.Sprint(st.Reasons), stillReverted) })
+	s.receive(s.passive, "after-staying")
+	s.awaitInbox(s.passive, "backed-up", "after-both", "after-staying")
 }
 
 // restoreTwoHostsUnnoticed restores two hosts from simultaneous images while
 // they can't reach the intact server.
 func (s *revertSite) restoreTwoHostsUnnoticed() {
 	guide := page.Read(s.t, "operations/disaster-recovery", "operations/failover")
+	s.active, s.passive = s.awaitStandby()
 	restored := []string{s.active, "host3"}
-	s.awaitStandby()
 	s.onEach("kill", restored...)
 	savedAt := mail.At(time.Now())
 	s.onEach("save", restored...)
@@ -203,6 +217,9 @@ func (s *revertSite) restoreTwoHostsUnnoticed() {
 	s.awaitOnHost("host2", "mailraft salvage /var/lib/mailraft.old --confirm mailraft")
 	s.awaitInSync(copyOn(s.active))
 	s.awaitInbox(s.passive, "newest", "unnoticed")
+	s.awaitHealthy()
+	s.runBlock(s.active, s.Section("Test a failover")[1])
+	s.awaitActive(copyOn(s.active))
 }
 
 func (s *revertSite) awaitReason(text string) api.Status {
