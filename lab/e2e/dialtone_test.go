@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/smtp"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -144,7 +143,7 @@ func (s *dialTone) checkMailboxRole() {
 func (s *dialTone) runBlock(block string) {
 	s.t.Helper()
 	functions := fmt.Sprintf(`mailraft() { %s "$@"; }; doveadm() { command doveadm -c %s "$@"; }`, exe, s.mbx1.config())
-	cmd := exec.CommandContext(s.ctx, "sh", "-ec", functions+"\n"+block)
+	cmd := s.mbx1.command("sh", "-ec", functions+"\n"+block)
 	cmd.Env = append(os.Environ(), "MAILRAFT_SOCKET="+s.Members[0].Socket)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		s.t.Fatalf("%s: %v\n%s", block, err, out)
