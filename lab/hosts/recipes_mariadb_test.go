@@ -131,6 +131,38 @@ func (r *recipes) breakReplication() {
 	r.checkBothDirections()
 }
 
+// revertDatabase follows step 3 of "Revert a server to a snapshot" in
+// docs/operations/failover.md. Both servers have changes that are newer than
+// the snapshot.
+func (r *recipes) revertDatabase() {
+	intact, reverted := r.awaitStandby()
+	r.setPassword(reverted, "in-the-snapshot")
+	r.awaitPassword(intact, "in-the-snapshot")
+	debianHosts(r.t, "", "stop", reverted)
+	debianHosts(r.t, "", "save", reverted)
+	r.boot(reverted)
+	r.runSQL(intact, "stop slave; start slave") // it would only reconnect after a minute
+
+	r.setPassword(reverted, "after-the-snapshot")
+	r.awaitPassword(intact, "after-the-snapshot")
+	r.runSQL(intact, "insert into roundcube.contacts (name) values ('newer')")
+	debianHosts(r.t, "", "stop", reverted)
+	debianHosts(r.t, "", "restore", reverted)
+	r.boot(reverted)
+
+	// Replication only brings back the other server's changes.
+	const countContacts = "select count(*) from roundcube.contacts where name = 'newer'"
+	r.awaitSQL(reverted, countContacts, "1")
+	r.awaitPassword(reverted, "in-the-snapshot")
+
+	r.copyDatabases(intact)
+	for _, host := range r.mailboxHosts() {
+		r.awaitPassword(host, "after-the-snapshot")
+		r.awaitSQL(host, countContacts, "1")
+	}
+	r.checkBothDirections()
+}
+
 // awaitStaleUsers waits until the status reports a MariaDB replication problem
 // on host, and returns the suggested commands.
 func (r *recipes) awaitStaleUsers(host, detail string) (remedies []string) {

@@ -68,7 +68,9 @@ func followRecipes(t *testing.T, release string) {
 	r.step("the servers lose each other", r.separateServers)
 	r.step("the active server dies", r.loseActiveServer)
 	r.step("the replication breaks", r.breakReplication)
+	r.step("a server is reverted", r.revertDatabase)
 	r.step("the first server is replaced", r.replaceKeyAndDatabase)
+	r.step("the witness is replaced", r.replaceWitnessInTunnel) // last, because the old one runs certbot's CA
 	r.endReplication()
 
 	r.guide.Section(redisRecipe) // covered by TestRspamdRecipe
@@ -93,7 +95,6 @@ func (r *recipes) prepareHosts() {
 	const common = "192.0.2.10 " + commonName + "\n"
 	for _, host := range allHosts {
 		debianHosts(r.t, common, "run", host, "--", "tee", "-a", "/etc/hosts")
-		debianHosts(r.t, "", "download", host, "--no-install-recommends", "wireguard-tools", "wireguard-go")
 	}
 	for _, host := range r.mailboxHosts() {
 		debianHosts(r.t, "", "download", host, "keepalived", "certbot", "nginx")
@@ -145,13 +146,11 @@ func (r *recipes) awaitCommand(host, command string) {
 
 func (r *recipes) buildTunnel() {
 	blocks := r.guide.Section(tunnelRecipe)
-	install, generate, _ := strings.Cut(blocks[0], "\n")
 
 	var keys []string
 	for host, name := range map[string]string{"host1": "mbx1", "host2": "mbx2", "host3": "witness"} {
-		r.runBlock(host, install+" wireguard-go")
-		printed := strings.Fields(r.typeCommand(host, generate))
-		keys = append(keys, "PRIVATE_KEY_OF_"+name, printed[0], "PUBLIC_KEY_OF_"+name, printed[1])
+		private, public := r.installWireGuard(host)
+		keys = append(keys, "PRIVATE_KEY_OF_"+name, private, "PUBLIC_KEY_OF_"+name, public)
 	}
 
 	for _, host := range allHosts {
@@ -165,6 +164,42 @@ func (r *recipes) buildTunnel() {
 		r.writeFile(host, "/etc/systemd/system/wg-quick@wg0.service.d/slow.conf", "[Service]\nExecStartPre=sleep 8\n")
 		r.typeCommand(host, "systemctl daemon-reload")
 	}
+}
+
+// installWireGuard returns a new key pair for host.
+func (r *recipes) installWireGuard(host string) (private, public string) {
+	install, generate, _ := strings.Cut(r.guide.Section(tunnelRecipe)[0], "\n")
+	debianHosts(r.t, "", "download", host, "--no-install-recommends", "wireguard-tools", "wireguard-go")
+	r.runBlock(host, install+" wireguard-go")
+	printed := strings.Fields(r.typeCommand(host, generate))
+	return printed[0], printed[1]
+}
+
+// replaceWitnessInTunnel replaces the witness with one that has a new key, and
+// new addresses both inside and outside the tunnel.
+func (r *recipes) replaceWitnessInTunnel() {
+	readKey := func(host string) string { return r.runScript(host, "wg show wg0 public-key") }
+	oldKey := readKey("host3")
+	r.wipeWitness("192.0.2.16")
+	r.writeFile("host3", aptSettings, assumeYes)
+	private, public := r.installWireGuard("host3")
+
+	blocks := r.guide.Section(tunnelRecipe)
+	path, _ := page.FileName(blocks[1])
+	fill := strings.NewReplacer(".13", ".16", "PRIVATE_KEY_OF_witness", private,
+		"PUBLIC_KEY_OF_mbx1", readKey("host1"), "PUBLIC_KEY_OF_mbx2", readKey("host2"))
+	r.writeFile("host3", path, fill.Replace(adapt("host3", blocks[1])))
+	r.apply([]string{"host3"}, blocks[2:]...)
+	for _, host := range r.mailboxHosts() {
+		r.typeCommand(host, `sed -i 's|`+oldKey+`|`+public+`|; s/\.13\b/.16/' `+path+" && systemctl reload wg-quick@wg0")
+	}
+
+	r.replaceWitness("10.25.0.13", "10.25.0.16", "--address", "10.25.0.16")
+	for _, host := range r.mailboxHosts() {
+		r.typeCommand(host, "sed -i s/10.25.0.13/10.25.0.16/ /etc/keepalived/check-quorum")
+	}
+	r.awaitHolder(r.findServer(true))
+	r.awaitReadingAndSending()
 }
 
 // sniffNetwork uses the passive server the way a webmail would, and checks that
