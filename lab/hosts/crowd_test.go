@@ -39,7 +39,7 @@ var (
 	largeCrowd = crowdShape{users: 1000, sessionsPerUser: 2, folders: 8, messagesInFolder: 3, writerEvery: 50}
 )
 
-const reconnectDelay = time.Second
+const clientTimeout, reconnectDelay = 100 * time.Second, time.Second
 
 // TestCrowdOnDebian13 has every user reconnect at once after a switchover, a
 // reboot and a power failure. Their passwords must still work, their mail and
@@ -48,7 +48,7 @@ const reconnectDelay = time.Second
 // baseline, for "Login delays during failover and switchover" in
 // docs/development/measurements.md.
 //
-// With -large, it takes about an hour and needs an otherwise idle machine.
+// With -large, it takes up to two hours and needs an otherwise idle machine.
 func TestCrowdOnDebian13(t *testing.T) {
 	t.Setenv("DEBIAN_RELEASE", "trixie")
 	packages := runOnHosts(t, 3, "this")
@@ -367,7 +367,7 @@ func (c *crowd) audit() {
 // immediately, which must not reuse a UID assigned by the previously active
 // server.
 func (p *mailClient) logIn(host string, isMain bool) (*mailuser.Session, error) {
-	session, err := openInbox(host, p.user)
+	session, err := p.openInbox(host)
 	if err == nil {
 		if !isMain {
 			_, err = session.Idle()
@@ -384,6 +384,23 @@ func (p *mailClient) logIn(host string, isMain bool) (*mailuser.Session, error) 
 		p.t.Errorf("the password of %s was refused: %v", p.user, err)
 	}
 	return session, err
+}
+
+// openInbox gives each step its own timeout, as mail clients do.
+func (p *mailClient) openInbox(host string) (*mailuser.Session, error) {
+	server := imapServer(host)
+	server.ConnectTimeout, server.LoginTimeout = clientTimeout, clientTimeout
+	session, err := server.LogIn(p.user)
+	if err != nil {
+		return nil, err
+	}
+
+	defer session.CloseAfter(clientTimeout).Stop()
+	if _, err := session.Select("INBOX", nil).Wait(); err != nil {
+		session.Close()
+		return nil, fmt.Errorf("select the inbox: %w", err)
+	}
+	return session, nil
 }
 
 // addMessage records a new message, calls store to put it in folder, and returns
