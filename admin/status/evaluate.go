@@ -149,6 +149,9 @@ func evaluate(st *api.Status, f facts) {
 		notHere := api.StatusAnswer{Value: api.ValueNo, Short: "Not on " + st.Member.Name, Text: text}
 		base = api.Answers{Accepted: notHere, Delivered: notHere, Protected: notHere}
 		e.add(problem{critical: true, text: text, acceptance: notHere, delivery: notHere, protection: notHere})
+	case st.Boundary.Voters == 0:
+		// Even a new cluster has one voter, so this member has no state yet.
+		base = e.evaluateUncontacted()
 	default:
 		// The cluster is new and is waiting for more members. The answers are
 		// all "Not yet".

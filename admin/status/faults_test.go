@@ -144,6 +144,25 @@ func TestNewBoundaryCausesNoAlarm(t *testing.T) {
 	}
 }
 
+// A member whose cluster port is blocked can join, but never gets the state.
+func TestBlockedClusterPortIsDiagnosed(t *testing.T) {
+	st := api.Status{Member: api.MemberStatus{Name: "m4"}, Checks: []api.Check{{Name: "quorum"}}}
+	evaluate(&st, facts{Params: params.Params{MinVoters: 3}})
+	if !strings.Contains(st.Headline.Text, "firewall") || len(st.Reasons) != 1 {
+		t.Errorf("on the new member, got %q and %q", st.Headline.Text, st.Reasons)
+	}
+
+	m4 := api.MemberInfo{ID: 4, Name: "m4", Address: "192.0.2.4:8025", Role: api.RoleNonVoter, UnreachableFor: 60_000}
+	st = api.Status{Boundary: api.BoundaryInfo{Voters: 1}, Members: []api.MemberInfo{m4}}
+	evaluate(&st, facts{Params: params.Params{MinVoters: 3}})
+	mentionsFirewall := func(a api.Action) bool {
+		return strings.Contains(a.Effect, "firewall allows connections to "+m4.Address)
+	}
+	if !slices.ContainsFunc(st.Actions, mentionsFirewall) {
+		t.Errorf("on another member, got %+v", st.Actions)
+	}
+}
+
 // Without a leader, a member knows only its own connections and a stale state.
 func TestStaleStateIsNotReportedAsCurrent(t *testing.T) {
 	b := admintest.New(t)

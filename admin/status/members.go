@@ -102,6 +102,21 @@ func (e *evaluator) evaluateSetup() api.Answers {
 	return a
 }
 
+// evaluateUncontacted reports that the local member has joined, but hasn't
+// received the cluster's state. Joining only takes an outgoing connection, so
+// it succeeds even if the leader can't connect to the new member.
+func (e *evaluator) evaluateUncontacted() api.Answers {
+	text := e.Member.Name + " has joined, but no other member has connected to its cluster port; check the firewall"
+	notYet := api.StatusAnswer{
+		Value: api.ValueNone, Short: "Not yet", Text: e.Member.Name + " has no cluster state yet. Check the status on another member.",
+	}
+	e.add(problem{
+		text: text, headline: text + ".", acceptance: notYet, delivery: notYet, protection: notYet,
+		fixes: []fix{advise("On another member, find the address that the firewall must allow", "mailraft boundary members")},
+	})
+	return api.Answers{Accepted: notYet, Delivered: notYet, Protected: notYet}
+}
+
 // evaluateQuorum reports loss of quorum, voters that are down, and having too
 // few voters.
 func (e *evaluator) evaluateQuorum() {
@@ -486,7 +501,11 @@ func (e *evaluator) adviseRestart(m *api.MemberInfo) fix {
 	if e.reports[e.Member.ID].IsStandalone { // systemd didn't start the local member, so it probably didn't start m either
 		command = "mailraft serve --config FILE"
 	}
-	return advise("Restart "+m.Name, command).on(hostOf(m)).withEffect("It will catch up automatically.")
+	effect := "It will catch up automatically."
+	if m.Role == api.RoleNonVoter { // a new member only becomes a voter once the leader has reached it
+		effect = "If it is already running, check instead that its firewall allows connections to " + m.Address + "."
+	}
+	return advise("Restart "+m.Name, command).on(hostOf(m)).withEffect(effect)
 }
 
 // evaluateMembers reports members that are dead or unresponsive. It also passes

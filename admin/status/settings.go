@@ -46,7 +46,7 @@ func (e *evaluator) evaluateSettings() {
 	// Settings are expected to differ until the last step of the installation,
 	// so point to that step instead.
 	if m := e.findUnconnectedServer(lists["relay-networks"]); m != nil {
-		e.warn("installation is incomplete: "+m.Name+" is not connected", advise("Connect this server", connectHost).on(hostOf(m)))
+		e.warn("installation is incomplete: "+m.Name+" is not connected", advise("Connect "+m.Name, connectHost).on(hostOf(m)))
 		return
 	}
 

@@ -31,6 +31,23 @@ func TestDifferentSettings(t *testing.T) {
 	}
 }
 
+// "check" doesn't print an action's host until the pair exists, so the label
+// has to say where to run it.
+func TestUnconnectedServerIsNamed(t *testing.T) {
+	trusting := func(networks ...string) api.MemberReport {
+		return api.MemberReport{Settings: api.Settings{Values: map[string]string{}, Lists: map[string][]string{"relay-networks": networks}}}
+	}
+	st := api.Status{Boundary: api.BoundaryInfo{Voters: 3}, Members: []api.MemberInfo{
+		{ID: 1, Name: "mbx1", Address: "192.0.2.11:8025"},
+		{ID: 2, Name: "mbx2", Address: "192.0.2.12:8025"},
+		{ID: 3, Name: "witness", Witness: true},
+	}}
+	evaluate(&st, facts{reports: map[mail.MemberID]api.MemberReport{1: trusting(), 2: trusting("192.0.2.11/32", "192.0.2.12/32")}})
+	if !slices.ContainsFunc(st.Actions, func(a api.Action) bool { return a.Label == "Connect mbx1" && a.Command == connectHost }) {
+		t.Errorf("got %+v", st.Actions)
+	}
+}
+
 // Every member's status lists all members' problems, without duplicates.
 func TestStatusIncludesOtherMembersProblems(t *testing.T) {
 	b := admintest.New(t)

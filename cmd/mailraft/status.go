@@ -86,7 +86,8 @@ func printStatus(w screen, st api.Status) {
 	w.println()
 
 	// A member that has no leader receives no updates, so its data may be stale.
-	if self.Leader == 0 {
+	// One that knows of no voters has never received any.
+	if self.Leader == 0 && st.Boundary.Voters > 0 {
 		w.printf("%s has no current queue or database information. Last known state, from %s ago:\n",
 			self.Name, shortDuration(self.StateAge.Std()))
 	}
