@@ -58,7 +58,16 @@ type Response struct {
 	Index   uint64 `cbor:"8,keyasint,omitempty"` // log index of the state that these CAs were read from
 	// Witness is set if the new member votes but doesn't accept or deliver mail.
 	Witness bool `cbor:"9,keyasint,omitempty"`
+	// IsTemporary is set if Error may go away by itself, as a lack of quorum can.
+	IsTemporary bool `cbor:"10,keyasint,omitempty"`
 }
+
+// A TemporaryError means that the member couldn't be reached or couldn't decide
+// on the request, so it's worth trying again.
+type TemporaryError struct{ error }
+
+// Unwrap returns the underlying error.
+func (e TemporaryError) Unwrap() error { return e.error }
 
 // Exchange sends a join request to the member at addr and returns its response,
 // without storing anything. The token is sent only after the member has
@@ -73,6 +82,9 @@ func Exchange(ctx context.Context, addr string, token pki.Token, r Request) (res
 		return response, fmt.Errorf(`join at %s: not a cluster port (possibly SMTP or HTTP); `+
 			`use an address listed by "mailraft boundary members"`, addr)
 	}
+	if errors.As(err, new(net.Error)) || errors.Is(err, io.EOF) {
+		err = TemporaryError{fmt.Errorf("%w; check that the member is running and that no firewall blocks this port", err)}
+	}
 	if err != nil {
 		return response, fmt.Errorf("join at %s: %w", addr, err)
 	}
@@ -81,11 +93,15 @@ func Exchange(ctx context.Context, addr string, token pki.Token, r Request) (res
 
 	r.Token = token.String()
 	if err := errors.Join(writeMessage(conn, r), readMessage(conn, &response)); err != nil {
-		return response, fmt.Errorf("join at %s: %w", addr, err)
+		return response, TemporaryError{fmt.Errorf("join at %s: %w", addr, err)}
 	}
 
 	if response.Error != "" {
-		return response, fmt.Errorf("join at %s: %s", addr, response.Error)
+		err := fmt.Errorf("join at %s: %s", addr, response.Error)
+		if response.IsTemporary {
+			err = TemporaryError{err}
+		}
+		return response, err
 	}
 	if pki.Pin(response.CA) != token.Pin() {
 		return response, fmt.Errorf("join at %s: the CA in the response does not match the verified CA", addr)

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"net"
 	"time"
+
+	"mailraft/cluster/pki"
 )
 
 // This file opens connections to a member's cluster port. Hosts that have a
@@ -56,6 +58,23 @@ func DialJoin(ctx context.Context, addr, pin string) (net.Conn, error) {
 		return nil, fmt.Errorf("dial %s to join: %w", addr, err)
 	}
 	return c, nil
+}
+
+// Identify returns the identity that the member at addr claims to have. It
+// needs no credentials and doesn't verify the answer, so use it only to catch
+// mistakes, never to grant access.
+func Identify(ctx context.Context, addr string) (pki.Identity, error) {
+	const timeout = 3 * time.Second
+	d := tls.Dialer{
+		NetDialer: &net.Dialer{Timeout: timeout}, // includes the handshake
+		Config:    &tls.Config{MinVersion: tls.VersionTLS13, NextProtos: []string{Join}, InsecureSkipVerify: true},
+	}
+	c, err := d.DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return pki.Identity{}, err
+	}
+	defer c.Close()
+	return pki.IdentityOf(c.(*tls.Conn).ConnectionState().PeerCertificates[0]) // a TLS server always sends a certificate
 }
 
 // dialTLS connects to addr, calls allow to authorize the member, and waits for

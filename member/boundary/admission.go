@@ -63,7 +63,7 @@ func (auth *Authority) handleJoin(ctx context.Context, from string, r enroll.Req
 		if logLimit.Allow(netip.Prefix{}, time.Now()) {
 			auth.Logger.Warn("join request rejected", "name", tables.Sanitize(name), "from", from, "error", tables.Sanitize(err.Error()))
 		}
-		return enroll.Response{Error: err.Error()}
+		return enroll.Response{Error: err.Error(), IsTemporary: errors.Is(err, cluster.ErrNoQuorum)}
 	}
 	return resp
 }

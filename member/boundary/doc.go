@@ -25,6 +25,7 @@
 //	found.go        creating a cluster
 //	join.go         joining a cluster, from the new member's side
 //	authority.go    signing certificates
+//	membership.go   checking which cluster a host and its peers belong to
 //	admission.go    creating join tokens and handling join requests
 //	certificate.go  renewing this member's certificate and rotating the CA
 //	renewal.go      renewing client certificates, from the member's side

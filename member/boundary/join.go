@@ -3,6 +3,7 @@ package boundary
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -58,6 +59,9 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	}
 	return id, os.Remove(id.Path(datadir.FilePending))
 }
+
+// IsTemporary reports whether it's worth calling Join again after it returned err.
+func IsTemporary(err error) bool { return errors.As(err, new(enroll.TemporaryError)) }
 
 // IsWitnessToken reports whether text is a well-formed join token for a
 // witness, a member that votes but doesn't accept or deliver mail.

@@ -70,6 +70,9 @@ func (d *Draft) SetList(key string, values []string) error {
 	return d.setLiteral(key, strings.ReplaceAll(fmt.Sprintf("%q", values), `" "`, `", "`))
 }
 
+// IsEdited reports whether the text has changed since it was loaded.
+func (d *Draft) IsEdited() bool { return d.edited }
+
 // Text returns the file's contents, including unsaved changes.
 func (d *Draft) Text() string { return d.text }
 
@@ -100,7 +103,8 @@ func (d *Draft) setLiteral(key, value string) error {
 	} else {
 		lines = slices.Insert(lines, 0, key+" = "+value+"\n")
 	}
-	d.text, d.edited = strings.Join(lines, ""), true
+	text := strings.Join(lines, "")
+	d.text, d.edited = text, d.edited || text != d.text
 	return d.parse()
 }
 
