@@ -106,7 +106,7 @@ func (s *setup) detectFQDN(systemHostname string) (string, error) {
 
 // detectAddress returns the IP address to use for cluster traffic. If the host
 // has several, it prompts for one. When joining, it suggests the address that
-// routes to s.Peer, the member we're joining through.
+// routes to the first member in s.Peer.
 func (s *setup) detectAddress() (string, error) {
 	all, err := listAddresses()
 	if err != nil {
@@ -121,7 +121,7 @@ func (s *setup) detectAddress() (string, error) {
 	}
 
 	suggestion := all[0]
-	if route, err := net.Dial("udp", s.Peer); err == nil { // sends nothing; fails for "boundary init", which has no Peer
+	if route, err := net.Dial("udp", s.peers()[0]); err == nil { // sends nothing; fails for "boundary init", which has no Peer
 		if local := route.LocalAddr().(*net.UDPAddr).IP.String(); slices.Contains(all, local) {
 			suggestion = local
 		}

@@ -6,6 +6,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/member/boundary"
+	"mailraft/member/datadir"
 
 	"github.com/urfave/cli/v2"
 )
@@ -15,7 +16,8 @@ import (
 // join instructions for the other hosts.
 func boundaryInitCommand() *cli.Command {
 	return newCommand("init",
-		"create a cluster with this host as its first member\n"+setupDescription,
+		"create a cluster with this host as its first member\n"+
+			"A new cluster is refused if a member responds at an address in cluster.peers.\n"+setupDescription,
 		surviveHangup(sessionAction(noArguments, initBoundary)),
 		append(setupFlags(), flagWithDefault("name", defaultBoundaryName, "cluster `NAME`"),
 			boolFlag("with-witness", "create join tokens for one member and a witness instead of two members"),
@@ -32,30 +34,47 @@ func initBoundary(base *session) error {
 	s.Parameters = s.StringSlice("set")
 
 	st, err := s.createBoundary(s.String("name"))
-	if err != nil || !s.useSystemd {
+	if err != nil {
 		return err
 	}
-	return s.inviteMembers(st)
+	if s.useSystemd {
+		return s.inviteMembers(st)
+	}
+
+	return printDocument(s.session, s.result(), nil /* id */, func(w screen) {
+		if s.memberExists {
+			s.printKept()
+			return
+		}
+		tokenCommand := mail.ShellCommand("mailraft boundary token --max-uses 2 --socket", s.cfg.Socket)
+		w.printf("Created cluster %s (%s) with member %s (queue database ID %s).\nStart the member:\n\n  %s\n\n"+
+			"Then create a join token for the other members (add --witness for a witness):\n\n  %s\n",
+			s.String("name"), s.id.Boundary, s.id.Name, s.id.ID, s.startCommand(), tokenCommand)
+	})
 }
 
 // createBoundary completes this host's configuration file and creates a cluster
-// with the host as its only member. If we're root and the host has a systemd
-// unit for the member (s.useSystemd), it also starts the member and returns its
-// status. In that case it can be rerun, and keeps the member that it created
-// before.
+// with the host as its only member, unless the host is already a member. If
+// we're root and the host has a systemd unit for the member (s.useSystemd), it
+// also starts the member and returns its status.
 func (s *setup) createBoundary(name string) (st api.Status, err error) {
 	parameters, err := parseSettings(s.Parameters)
 	if err != nil {
 		return st, err
 	}
-	if err := s.prepareConfig(); err != nil {
+	err = s.prepareConfig(func() error {
+		if s.memberExists {
+			return nil
+		}
+		return boundary.CheckNoCluster(s.ctx, s.cfg)
+	})
+	if err != nil {
 		return st, err
 	}
 
 	// The member's files must belong to the owner of the data directory. If
 	// we're root and that's another user, as is usual under systemd,
-	// ensureMember runs "mailraft boundary" with args as that user, and hides
-	// its output if we're about to start the member ourselves. Otherwise it
+	// ensureMember runs "mailraft boundary" with args as that user. Otherwise it
 	// calls the function below. It does neither if an earlier run created the
 	// member.
 	args := []string{"init", "--name", name}
@@ -63,18 +82,7 @@ func (s *setup) createBoundary(name string) (st api.Status, err error) {
 		args = append(args, "--set", setting)
 	}
 
-	err = s.ensureMember(args, "" /* input */, func() error {
-		id, err := boundary.Init(s.cfg, name, parameters)
-		if err != nil {
-			return err
-		}
-
-		tokenCommand := mail.ShellCommand("mailraft boundary token --max-uses 2 --socket", s.cfg.Socket)
-		s.printf("Created cluster %s (%s) with member %s (queue database ID %s).\nStart the member:\n\n  %s\n\n"+
-			"Then create a join token for the other members (add --witness for a witness):\n\n  %s\n",
-			name, id.Boundary, id.Name, id.ID, s.startCommand(), tokenCommand)
-		return nil
-	})
+	err = s.ensureMember(args, "" /* input */, func() (*datadir.Identity, error) { return boundary.Init(s.cfg, name, parameters) })
 	if err != nil || !s.useSystemd {
 		return st, err
 	}
@@ -84,33 +92,45 @@ func (s *setup) createBoundary(name string) (st api.Status, err error) {
 // inviteMembers creates join tokens for the other hosts and prints them, along
 // with the command to run there. st is the new member's status.
 func (s *setup) inviteMembers(st api.Status) error {
-	s.printMembership(st)
+	// A token works once unless Uses is set.
+	result := s.result()
+	invitations := []invitation{{hosts: "the other two hosts", req: api.TokenRequest{Uses: 2}, token: &result.MemberToken}}
+	if s.Bool("with-witness") {
+		invitations = []invitation{
+			{hosts: "the other server", token: &result.MemberToken},
+			{hosts: "the witness", req: api.TokenRequest{Witness: true}, token: &result.WitnessToken},
+		}
+	}
 	// If this is a rerun and at least min-voters members have joined, no tokens
 	// are needed. A lone member always gets tokens, even if min-voters is 1.
 	if len(st.Members) > 1 && statusCheck(st, api.CheckMinVoters).OK {
-		s.printNextStep(st, s.cfg.Cluster.Advertise)
-		return nil
+		invitations = nil
 	}
 
-	// A token works once unless Uses is set.
-	invitations := []invitation{{hosts: "the other two hosts", req: api.TokenRequest{Uses: 2}}}
-	if s.Bool("with-witness") {
-		invitations = []invitation{{hosts: "the other server"}, {hosts: "the witness", req: api.TokenRequest{Witness: true}}}
-	}
-
+	var instructions string
 	for _, invited := range invitations {
 		t, err := post[api.Token](s.session, "/v1/tokens", nil, &invited.req)
 		if err != nil {
 			return fmt.Errorf("cluster created, but cannot create a token for %s: %w; run this command again", invited.hosts, err)
 		}
-		s.printf("Run this command on %s and paste the token below when prompted (valid for %s):\n\n  %s\n\n%s\n\n",
+		*invited.token, result.Changed = t.Token, true
+		instructions += fmt.Sprintf("Run this command on %s and paste the token below when prompted (valid for %s):\n\n  %s\n\n%s\n\n",
 			invited.hosts, mail.FormatDuration(t.Lifetime.Std()), mail.ShellCommand("mailraft boundary join", t.Address), t.Token)
 	}
-	return nil
+
+	s.hasChanged = result.Changed
+	return printDocument(s.session, result, nil /* id */, func(w screen) {
+		s.printMembership(st)
+		w.printf("%s", instructions)
+		if invitations == nil {
+			s.printNextStep(st, s.cfg.Cluster.Advertise)
+		}
+	})
 }
 
 // An invitation describes a join token for "boundary init" to create.
 type invitation struct {
 	hosts string // who the token is for, such as "the witness"
 	req   api.TokenRequest
+	token *string // where to store the token
 }

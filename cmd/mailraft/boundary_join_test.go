@@ -10,6 +10,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/cluster/pki"
+	"mailraft/member/datadir"
 
 	"github.com/urfave/cli/v2"
 )
@@ -28,8 +29,8 @@ func TestJoinAfterInit(t *testing.T) {
 		{"join is repeated", true, joined, false},
 		{"new member", false, joined, false},
 	} {
-		s := setup{memberExists: c.wasMember}
-		if err := s.checkJoined(c.st, "192.0.2.11:8025"); (err != nil) != c.fails {
+		s := setup{memberExists: c.wasMember, id: new(datadir.Identity)}
+		if err := s.checkJoined(c.st); (err != nil) != c.fails {
 			t.Errorf("%s: %v", c.name, err)
 		}
 	}

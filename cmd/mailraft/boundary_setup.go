@@ -26,10 +26,10 @@ import (
 
 // This file implements the steps shared by "boundary init" and "boundary join":
 // completing the configuration file, checking ports, creating the data
-// directory as the right user, and starting the service. When run as root under
-// systemd, both commands detect an interrupted run and resume it.
+// directory as the right user, and starting the service. Both commands keep an
+// existing member, so they can be repeated, and resume an interrupted run.
 
-const setupDescription = "The command detects this host's name and address and saves them in the configuration file. On a systemd host, run it as root: it also starts the service, which listens on the cluster port and (except on a witness) the SMTP port. If the command is interrupted, run it again."
+const setupDescription = "The command detects this host's name and address and saves them in the configuration file. On a systemd host, run it as root: it also starts the service, which listens on the cluster port and (except on a witness) the SMTP port. The command is safe to repeat: it keeps an existing member and never restarts it."
 
 func setupFlags() []cli.Flag {
 	return []cli.Flag{
@@ -38,6 +38,7 @@ func setupFlags() []cli.Flag {
 		stringFlag("hostname",
 			"fully qualified host `NAME` for SMTP, such as mx1.example.org; required in scripts if the system hostname has no domain"),
 		stringFlag("smtp-listen", "`HOST:PORT` to listen on for SMTP, if another mail server uses port 25"),
+		outputFlag(outputTable, outputJSON),
 	}
 }
 
@@ -47,9 +48,16 @@ func setupFlags() []cli.Flag {
 type setup struct {
 	*session
 	install.MemberOptions
-	cfg          config.Config
-	useSystemd   bool // the member runs under systemd, and we're root
-	memberExists bool // an earlier run already created the member; only detected if useSystemd is set
+	cfg        config.Config
+	id         *datadir.Identity // nil until the member exists
+	useSystemd bool              // the member runs under systemd, and we're root
+	// memberExists is set if an earlier run created the member, and hasChanged
+	// if this one has created or started it, or edited its configuration.
+	memberExists, hasChanged bool
+	// isForInstaller is set for the "host" commands. They go on to change the
+	// cluster, so they need a quorum, and must not revive a member that "host
+	// disconnect" left behind.
+	isForInstaller bool
 	// loadToken returns the join token. The first call may prompt for it, so
 	// don't call it until it's needed. It's nil for "boundary init".
 	loadToken func() (string, error)
@@ -60,10 +68,26 @@ func newSetup(s *session) *setup {
 	return &setup{session: s, MemberOptions: o}
 }
 
-// prepareConfig completes the configuration, stores it in s.cfg and saves it. If
-// we're going to start the service, it first checks that the service will be
-// able to run.
-func (s *setup) prepareConfig() error {
+// setupResult is the JSON output of "boundary init" and "boundary join".
+type setupResult struct {
+	Changed    bool   `json:"changed"`
+	Member     string `json:"member"`
+	BoundaryID string `json:"boundary_id"`
+	Address    string `json:"address"`
+	// The tokens that "boundary init" created for the other hosts, if any.
+	MemberToken  string `json:"member_token,omitempty"`
+	WitnessToken string `json:"witness_token,omitempty"`
+}
+
+func (s *setup) result() setupResult {
+	return setupResult{Changed: s.hasChanged, Member: s.id.Name, BoundaryID: s.id.Boundary, Address: s.cfg.Cluster.Advertise}
+}
+
+// prepareConfig completes the configuration, stores it in s.cfg and saves it.
+// Before saving, it looks for an existing member and calls checkPeers. If we're
+// going to start the service, it also checks that the service will be able to
+// run.
+func (s *setup) prepareConfig(checkPeers func() error) error {
 	draft, err := config.LoadDraft(s.configPath())
 	if errors.Is(err, os.ErrNotExist) {
 		err = fmt.Errorf("%w\nInstall the package, or create a file containing dir = \"/PATH/FOR/DATA\" and pass it with --config", err)
@@ -80,7 +104,23 @@ func (s *setup) prepareConfig() error {
 		return configurationError(err)
 	}
 
-	if s.useSystemd {
+	if s.id, err = boundary.FindIdentity(s.cfg.Dir); err != nil {
+		return err
+	}
+	s.memberExists = s.id != nil
+	s.hasChanged = !s.memberExists || draft.IsEdited()
+	if s.memberExists {
+		if err := s.id.CheckName(&s.cfg); err != nil {
+			return configurationError(err)
+		}
+	}
+
+	if err := checkPeers(); err != nil {
+		return err
+	}
+	// A running member would be using the ports itself.
+	if s.useSystemd && !isServiceRunning() {
+		s.hasChanged = true
 		if err := s.checkHost(); err != nil {
 			return err
 		}
@@ -94,6 +134,9 @@ func (s *setup) prepareConfig() error {
 // or a fully qualified hostname. We ignore token errors here, since join
 // reports them later.
 func (s *setup) isWitness() bool {
+	if s.memberExists {
+		return s.id.Witness
+	}
 	if s.loadToken == nil {
 		return false
 	}
@@ -101,25 +144,10 @@ func (s *setup) isWitness() bool {
 	return boundary.IsWitnessToken(text)
 }
 
-// checkHost returns an error if the data directory belongs to an established
-// member that isn't running, or if another program is using one of our ports.
-// It sets s.memberExists if there's an earlier run to resume.
+// checkHost returns an error if the stopped service can't or mustn't be started.
 func (s *setup) checkHost() error {
-	isRunning := isServiceRunning()
-	if err := datadir.CheckNoIdentity(s.cfg.Dir); err != nil {
-		// The directory already belongs to a member. If that member is running
-		// or has never been started, assume that an interrupted run of this
-		// command created it.
-		id, readErr := datadir.ReadIdentity(s.cfg.Dir)
-		wasNeverStarted := readErr == nil && id.Starts == 0
-		s.memberExists = isRunning || wasNeverStarted
-		if !s.memberExists {
-			return fmt.Errorf("%w\nTo start it: %s", err, s.startCommand())
-		}
-	}
-	// A running member would be using the ports itself.
-	if isRunning {
-		return nil
+	if s.isForInstaller && s.memberExists && s.id.Starts > 0 {
+		return fmt.Errorf("%w\nTo start it: %s", datadir.CheckNoIdentity(s.cfg.Dir), s.startCommand())
 	}
 	return s.checkPorts()
 }
@@ -171,14 +199,15 @@ func (s *setup) portConflictError(addr string) error {
 }
 
 // ensureMember creates the member's data as the owner of the data directory, so
-// that the service can use it. It does nothing if the member already exists.
+// that the service can use it, and sets s.id. It does nothing if the member
+// already exists.
 //
 // Normally it just calls create. If we're root and another user owns the
 // directory, it instead runs "mailraft boundary" as that user, passing args and
 // writing input to its standard input. The child isn't root, so it calls create
 // and leaves the service alone. We can't drop privileges ourselves, because we
 // still have to start the service.
-func (s *setup) ensureMember(args []string, input string, create func() error) error {
+func (s *setup) ensureMember(args []string, input string, create func() (*datadir.Identity, error)) error {
 	if s.memberExists {
 		return nil
 	}
@@ -192,7 +221,8 @@ func (s *setup) ensureMember(args []string, input string, create func() error) e
 	}
 	// owner is nil if we aren't root, or if root owns the directory.
 	if owner == nil {
-		return create()
+		s.id, err = create()
+		return err
 	}
 
 	exe, err := os.Executable()
@@ -204,26 +234,29 @@ func (s *setup) ensureMember(args []string, input string, create func() error) e
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: owner}
 	cmd.Stdin = strings.NewReader(input)
 	cmd.Stderr = s.App.ErrWriter
-	// The child's output says how to start the member, which is only useful if
-	// we aren't about to start it ourselves.
-	if !s.useSystemd {
-		cmd.Stdout = s.rawOut
-	}
 
 	err = cmd.Run()
 	if failed, ok := errors.AsType[*exec.ExitError](err); ok && failed.Exited() {
 		return exit{code: failed.ExitCode()} // the child already printed the error
+	}
+	if err == nil {
+		s.id, err = datadir.ReadIdentity(s.cfg.Dir)
 	}
 	return err
 }
 
 var errInterrupted = errors.New("interrupted; run the command again")
 
-const startTimeout = time.Minute
+const (
+	startTimeout = time.Minute
+	// quorumWait is how long an existing member waits for a quorum. If it has
+	// been removed or replaced, its peers should have rejected it by then.
+	quorumWait = 15 * time.Second
+)
 
 // startService enables and starts the systemd unit, and points s.client at the
 // member. It then waits until the member itself is a voter (CheckIsVoter) and has
-// a quorum.
+// a quorum. An existing member doesn't need a quorum, since its peers may be down.
 func (s *setup) startService() (st api.Status, err error) {
 	err = s.runProgram("systemctl", "enable", "--quiet", config.ServiceName)
 	if err == nil {
@@ -237,19 +270,29 @@ func (s *setup) startService() (st api.Status, err error) {
 	}
 
 	s.client = api.NewClient(s.cfg.Socket)
-	for deadline := time.Now().Add(startTimeout); time.Now().Before(deadline); {
+	for start := time.Now(); time.Since(start) < startTimeout; {
 		if st, err = s.getStatus(); err == nil {
 			quorum, voter := statusCheck(st, api.CheckQuorum), statusCheck(st, api.CheckIsVoter)
-			if quorum.OK && voter.OK {
+			if voter.OK && (quorum.OK || s.mayLackQuorum(st, time.Since(start))) {
 				return st, nil
 			}
 			err = errors.New(cmp.Or(quorum.Reason, voter.Reason))
+			if st.Boundary.ID == "" {
+				err = fmt.Errorf("no other member has connected to %s; check that the firewall allows it", s.cfg.Cluster.Advertise)
+			}
 		}
 		if !await.Sleep(s.ctx, 200*time.Millisecond) {
 			return st, errInterrupted
 		}
 	}
 	return st, fmt.Errorf("the service started but is not ready: %w\nsee: journalctl -u %s", err, config.ServiceName)
+}
+
+// mayLackQuorum reports whether the command can succeed although the member,
+// whose status is st, still has no quorum after waiting for the given time.
+func (s *setup) mayLackQuorum(st api.Status, waited time.Duration) bool {
+	hasPeers := len(st.Members) > 1 && !st.Member.IsLeftOut
+	return s.memberExists && !s.isForInstaller && hasPeers && waited >= quorumWait
 }
 
 // statusCheck returns the named check from st. A missing check is reported as not OK.
@@ -262,9 +305,20 @@ func statusCheck(st api.Status, name api.CheckName) api.Check {
 	return api.Check{}
 }
 
+// printKept tells the user that an existing member was left alone.
+func (s *setup) printKept() {
+	s.printf("%s is already a member of cluster %s.\n", s.id.Name, s.id.Boundary)
+	if !s.hasChanged {
+		s.println("nothing to change")
+	}
+}
+
 // printMembership confirms that the member is running and shows which ports
 // it's listening on.
 func (s *setup) printMembership(st api.Status) {
+	if !s.hasChanged {
+		s.println("nothing to change")
+	}
 	isOwnWitness := func(m api.MemberInfo) bool { return m.Name == s.cfg.Name && m.Witness }
 	if slices.ContainsFunc(st.Members, isOwnWitness) {
 		s.printf("%s is the witness of cluster %s, and its service is running.\n"+

@@ -28,6 +28,7 @@ import (
 func hostCommand() *cli.Command {
 	dryRun := boolFlag("dry-run", "run the checks and show the changes without making them")
 	verbose := boolFlag("verbose", "show every step and changed line")
+	output := outputFlag(outputTable, outputJSON)
 	// confirmFlag(x, y) has the help text "NAME of the x, to accept that y".
 	confirm := confirmFlag("risk given in the error message", "it remains unresolved; separate multiple names with commas")
 
@@ -41,7 +42,7 @@ func hostCommand() *cli.Command {
 				"then creates the cluster and prints a join token for each of the other hosts. It doesn't change Postfix or Dovecot. "+
 				"If the tokens expire, run it again.\n\n"+
 				example("mailraft host init 192.0.2.12"),
-			installerActionWithAddress(install.Init), confirm, dryRun, verbose),
+			installerActionWithAddress(install.Init), confirm, dryRun, verbose, output),
 		newCommand("join",
 			"join the cluster as the witness or the second server\n"+
 				"Prompts for a token from \"host init\" or \"host replace\", or reads it from standard input. On a mail server, "+
@@ -54,7 +55,7 @@ func hostCommand() *cli.Command {
 				"HAProxy and Postfix, changes the pair's shared secret (unless it is your own doveadm_password), "+
 				"and prints a token for \"host join\". Mail clients are disconnected once.\n\n"+
 				example("mailraft host replace 192.0.2.14"),
-			installerActionWithAddress(install.Replace), confirm, dryRun, verbose),
+			installerActionWithAddress(install.Replace), confirm, dryRun, verbose, output),
 		hostRecoverCommand(dryRun, verbose),
 		newCommand("firewall",
 			"restrict access to internal ports\n"+
@@ -67,9 +68,11 @@ func hostCommand() *cli.Command {
 			"route deliveries and mail clients to the active Dovecot\n"+
 				"Configures Postfix to deliver to mailboxes through the cluster, and puts a dedicated HAProxy instance on the IMAP, "+
 				"POP3 and ManageSieve ports. Restarts the member, Postfix and Dovecot, and starts a watchdog to monitor them. "+
-				"Run it to complete the installation started by \"host init\", or to restore lost settings.\n\n"+
+				"Run it to complete the installation started by \"host init\", or to restore lost settings. "+
+				"If there is nothing to change, it restarts nothing.\n\n"+
 				example("mailraft host connect --dry-run"),
-			installerAction(install.Connect), confirm, dryRun, verbose),
+			installerAction(install.Connect), confirm, dryRun, verbose, output),
+		hostStatusCommand(),
 		newCommand("reconfigure",
 			"regenerate mailraft's Dovecot, HAProxy and nftables configuration\n"+
 				"Runs automatically on every package upgrade, including on hosts configured only with \"dovecot setup\". "+
@@ -133,6 +136,15 @@ func hostServeCommand() *cli.Command {
 		&cli.DurationFlag{Name: "lost-after", Value: time.Hour, Usage: "`TIME` until a failed server's Postfix is deemed lost"})
 }
 
+func hostStatusCommand() *cli.Command {
+	return newCommand("status",
+		"show how far the installation has come on this host\n"+
+			"The stage is new, initialized, joining, connecting, connected, witness or member, and the exit code is 0 for all of them. "+
+			"It works while the services are stopped. To check the cluster's health, use \"mailraft status\".\n\n"+
+			example("mailraft host status -o json"),
+		installerAction(install.PrintStatus), outputFlag(outputTable, outputJSON))
+}
+
 func hostCompareCommand() *cli.Command {
 	return newCommand("compare",
 		"show the differences between the two servers\n"+
@@ -148,7 +160,8 @@ func hostCompareCommand() *cli.Command {
 		installerAction(install.Compare),
 		listFlag("accept", "`NAME` of a difference to ignore on both servers until either value changes"),
 		boolFlag("accept-all", "accept all current differences"),
-		stringFlag("try", "existing `USER` account to test on both servers instead of comparing settings"))
+		stringFlag("try", "existing `USER` account to test on both servers instead of comparing settings"),
+		outputFlag(outputTable, outputJSON))
 }
 
 func checkActive(c *cli.Context) error {
@@ -258,9 +271,14 @@ func surviveHangup(action cli.ActionFunc) cli.ActionFunc {
 func (s *session) readHostOptions() install.Options {
 	// The installer writes summaries and warnings to Screen, and individual
 	// steps and diffs to Out.
-	details := io.Discard
-	if s.isDryRun || s.Bool("verbose") {
-		details = s.rawOut
+	summaries, details := s.screen, s.rawOut
+	var printJSON func(any) error
+	if s.output == outputJSON { // standard output must hold nothing but the result
+		summaries, details = s.errs, s.App.ErrWriter
+		printJSON = func(result any) error { return writeJSON(s.rawOut, result) }
+	}
+	if !s.isDryRun && !s.Bool("verbose") {
+		details = io.Discard
 	}
 
 	return install.Options{
@@ -271,8 +289,9 @@ func (s *session) readHostOptions() install.Options {
 		AcceptAll:     s.Bool("accept-all"),
 		Hold:          s.Bool("hold"),
 		TryUser:       s.String("try"),
-		Screen:        s.screen,
+		Screen:        summaries,
 		Out:           details,
+		PrintJSON:     printJSON,
 		Member:        s.client,
 		ReadToken:     s.readToken,
 		ReadPassword:  func() (string, error) { return readSecret(s.Context, "Password: ") },
@@ -287,7 +306,8 @@ func (s *session) readHostOptions() install.Options {
 // the next steps, since the installer has its own.
 func (s *session) createHostMember(o install.MemberOptions) (err error) {
 	sessionCopy := *s // a copy, because setup replaces the session's API client
-	member := &setup{session: &sessionCopy, MemberOptions: o, loadToken: func() (string, error) { return o.Token, nil }}
+	member := &setup{session: &sessionCopy, MemberOptions: o, isForInstaller: true}
+	member.loadToken = func() (string, error) { return o.Token, nil }
 	if o.Peer == "" {
 		_, err = member.createBoundary(defaultBoundaryName)
 	} else {

@@ -119,7 +119,7 @@ func (s *site) saveEmptyServers(packageDir string) {
 // delivery agent is still added, even after rerunning "host connect" when that
 // agent is no longer in use.
 func (s *installedSite) keepOriginalTo(active string) {
-	s.typeCommand(active, "mailraft host connect && postconf -M mailraft/unix | grep flags=O")
+	s.typeCommand(active, forceConnect+" && postconf -M mailraft/unix | grep flags=O")
 	s.awaitHealthy()
 	s.typeOnServers("truncate -s 0 " + errorLog) // the command has restarted Dovecot
 	s.typeCommand(active, "doveadm search -u anna header X-Mailraft-Id '' header X-Original-To anna | grep .")

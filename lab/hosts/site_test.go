@@ -3,6 +3,7 @@
 package hosts
 
 import (
+	"encoding/json"
 	"fmt"
 	"net"
 	"os"
@@ -68,6 +69,7 @@ func addToSite(t *testing.T, release, keptHost string) {
 
 	copyPackage(t, packages+"/this", allHosts...)
 	s.followInstallGuide()
+	s.repeatConnect()
 	checkReplica()
 	s.typeCommand("host2", "mailraft dovecot quarantine | grep '^No mailbox' && mailraft dovecot purged-folders Junk")
 	s.typeCommand("host1", "mailraft dovecot purged-folders | grep Junk")
@@ -191,6 +193,42 @@ func (s *site) followInstallGuide() {
 	s.awaitInSync("b")
 	s.awaitLogin("host2")
 	s.typeCommand("host2", "journalctl --rotate && sleep 1 && journalctl --quiet --vacuum-time=1s") // for checkPassiveUnused
+}
+
+// forceConnect gives "host connect" something to repair, so that it applies all
+// its settings again and restarts the services.
+const forceConnect = "systemctl disable mailraft-haproxy && mailraft host connect"
+
+// repeatConnect does what a playbook's second run does. It must find every host
+// finished, and restart nothing.
+func (s *site) repeatConnect() {
+	// systemd gives a unit a new invocation ID each time it starts.
+	const listInvocations = "systemctl show --property=Id,InvocationID " +
+		"postfix dovecot mailraft mailraft-host mailraft-haproxy mailraft-firewall"
+	s.awaitHealthy()
+	for _, host := range s.mailboxHosts() {
+		before := s.runScript(host, listInvocations)
+		s.typeCommand(host, "mailraft host connect --dry-run") // if the check below fails, this logs why
+		out := s.typeCommand(host, "mailraft host connect -o json 2>/dev/null")
+		if after := s.runScript(host, listInvocations); after != before || !strings.Contains(out, `"changed": false`) {
+			s.t.Errorf("repeating host connect on %s printed %s and changed the services from\n%s\nto\n%s", host, out, before, after)
+		}
+	}
+
+	s.typeCommand("host1", `mailraft host compare -o json | grep -F '"differences": ['`)
+
+	clusters := map[string]bool{}
+	for host, want := range map[string]string{"host1": "connected", "host2": "connected", "host3": "witness"} {
+		var got map[string]string
+		out := s.runScript(host, "mailraft host status -o json")
+		if err := json.Unmarshal([]byte(out), &got); err != nil || got["stage"] != want || got["member"] != host {
+			s.t.Errorf("host status on %s: got %s (%v), want stage %s", host, out, err, want)
+		}
+		clusters[got["boundary_id"]] = true
+	}
+	if len(clusters) != 1 || clusters[""] {
+		s.t.Errorf("the hosts report these cluster IDs: %v", clusters)
+	}
 }
 
 // changeSecret follows "Compromised Dovecot server or doveadm secret" in

@@ -209,7 +209,7 @@ func (s *spoolSite) disturbRunningServer() {
 	s.typeCommand("host1", "echo | sendmail later-stays@example.net")
 	s.awaitOnHost("host2", "ls "+copiesOfOtherServer+"*")
 
-	s.typeCommand("host1", "mailraft host connect")
+	s.typeCommand("host1", forceConnect)
 	s.stayHealthy()
 	debianHosts(s.t, "", "kill", "host1")
 	debianHosts(s.t, "", "start", "host1")

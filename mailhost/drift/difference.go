@@ -22,10 +22,13 @@ import (
 // Difference is an item that differs between the two servers. Its exported
 // fields contain no secrets.
 type Difference struct {
-	Name       string
-	Own, Other string // values on this server and the peer, for display; redacted, but with hosts unmasked
+	Name string `json:"name"`
+	// The values on this server and the peer, for display. They're redacted, but
+	// with hosts unmasked.
+	Own   string `json:"local"`
+	Other string `json:"peer"`
 	// IsAccepted is set if an admin has chosen to ignore this difference.
-	IsAccepted bool
+	IsAccepted bool `json:"accepted"`
 
 	id string // see differenceID
 	// isLastingOnPeer is set if this difference had lasted long enough for the

@@ -83,6 +83,10 @@ type Host struct {
 	Servers  Servers `json:"servers,omitempty"`
 
 	Pairing *Pairing `json:"pairing,omitempty"` // nil unless an installation or replacement is in progress
+	// IsConnecting is set while "host connect" or "host replace" reconfigures
+	// the services, and stays set if it fails. They may then be running with
+	// settings other than those in their files.
+	IsConnecting bool `json:"connecting,omitempty"`
 }
 
 // Server is a host that runs a cluster member and has a copy of the database.

@@ -36,6 +36,8 @@ type Member struct {
 	NextHops []api.NextHop
 	Clients  []api.ClientInfo
 	Former   []api.FormerMember
+	// Parameters is the response to GET /v1/parameters, whatever the query.
+	Parameters []api.Parameter
 
 	host      *Host
 	isRunning bool
@@ -106,6 +108,8 @@ func (m *Member) serve(w http.ResponseWriter, r *http.Request) {
 		resp = m.Status
 	case r.URL.Path == "/v1/next-hops":
 		resp = api.List[api.NextHop]{Items: m.NextHops}
+	case r.URL.Path == "/v1/parameters":
+		resp = api.List[api.Parameter]{Items: m.Parameters}
 	case r.URL.Path == "/v1/clients":
 		resp = api.List[api.ClientInfo]{Items: m.Clients}
 	case r.URL.Path == "/v1/members/former":

@@ -83,8 +83,13 @@ func (h *host) deliverOneRecipientAtATime() error {
 		if err != nil {
 			return err
 		}
-		hop.MaxRecipients = 1
-		req.NextHops = append(req.NextHops, hop)
+		if hop.MaxRecipients != 1 {
+			hop.MaxRecipients = 1
+			req.NextHops = append(req.NextHops, hop)
+		}
+	}
+	if len(req.NextHops) == 0 {
+		return nil
 	}
 	return h.changeBoundary("deliver to Dovecot one recipient at a time so that it adds Delivered-To", "/v1/directory", &req)
 }
@@ -251,6 +256,7 @@ func (h *host) changeDatabase(op ops.Op, copies ...api.Copy) error {
 func (h *host) changeBoundary(description, route string, req interface{ Common() *api.ChangeRequest }) error {
 	fmt.Fprintln(h.Out, description)
 	if h.IsDryRun {
+		h.noteChange(true)
 		return nil
 	}
 

@@ -37,6 +37,16 @@ The servers run different versions of Dovecot, so its settings other than the au
 mechanisms are not compared. See docs/install/debian-13.md for how to check passwords and paths.
 `
 
+// comparison is the JSON output of Compare.
+type comparison struct {
+	Peer        string             `json:"peer"`
+	Differences []drift.Difference `json:"differences"`
+	Unverified  []string           `json:"unverified,omitempty"` // paths that weren't compared because they're symlinks
+	// MixedVersions is set if most of Dovecot's settings weren't compared,
+	// because the servers run different versions.
+	MixedVersions bool `json:"mixed_versions,omitempty"`
+}
+
 // Compare prints the configuration differences between the two servers, after
 // accepting those selected by o.Accept or o.AcceptAll. It returns an error if
 // any unaccepted differences remain.
@@ -47,8 +57,8 @@ func Compare(ctx context.Context, o Options) error {
 	switch {
 	case o.TryUser == "":
 		return runOnHost(ctx, o, (*host).compare)
-	case o.AcceptAll || len(o.Accept) > 0:
-		return UsageError{errors.New("--try cannot be combined with --accept or --accept-all")}
+	case o.AcceptAll || len(o.Accept) > 0 || o.PrintJSON != nil:
+		return UsageError{errors.New("--try cannot be combined with --accept, --accept-all or -o json")}
 	}
 	return runOnHost(ctx, o, (*host).tryAccount)
 }
@@ -162,25 +172,11 @@ func (h *host) compare() error {
 	// a stopped service is reported separately.
 	_ = h.runProgram("systemctl", "reload", hostconfig.Service)
 
-	switch {
-	case len(differences) > 0:
-		h.printDifferences(differences)
-	case mixedVersions:
-		h.println("Postfix settings, users, quotas and certificate names match.")
-	default:
-		h.println("Postfix and Dovecot settings, users, quotas and certificate names match.")
+	c := comparison{Peer: h.Servers.Peer().Addr, Unverified: unverified, MixedVersions: mixedVersions}
+	c.Differences = append([]drift.Difference{}, differences...) // never null in JSON
+	if err := h.report(c, func() { h.printComparison(c, len(files) > 0, filesErr) }); err != nil {
+		return err
 	}
-	switch {
-	case len(files) > 0:
-		h.println("\nTo copy files, run this on the server that is out of date: mailraft host pull-config")
-	case filesErr == nil && len(unverified) == 0:
-		h.println("Maps, password files, global Sieve scripts, filter configuration and DKIM keys match.")
-	}
-	h.printUnverified(unverified)
-	if mixedVersions {
-		h.printf(mixedVersionsNote)
-	}
-	h.printf(notComparedNote)
 
 	unaccepted := slices.DeleteFunc(differences, func(d drift.Difference) bool { return d.IsAccepted })
 	if len(unaccepted) > 0 {
@@ -193,6 +189,30 @@ func (h *host) compare() error {
 		err = errors.Join(err, fmt.Errorf("%w; run: mailraft host connect", fallbackErr))
 	}
 	return errors.Join(err, filesErr)
+}
+
+// printComparison prints c for people. filesErr is the error from comparing the
+// files, if any.
+func (h *host) printComparison(c comparison, filesDiffer bool, filesErr error) {
+	switch {
+	case len(c.Differences) > 0:
+		h.printDifferences(c.Differences)
+	case c.MixedVersions:
+		h.println("Postfix settings, users, quotas and certificate names match.")
+	default:
+		h.println("Postfix and Dovecot settings, users, quotas and certificate names match.")
+	}
+	switch {
+	case filesDiffer:
+		h.println("\nTo copy files, run this on the server that is out of date: mailraft host pull-config")
+	case filesErr == nil && len(c.Unverified) == 0:
+		h.println("Maps, password files, global Sieve scripts, filter configuration and DKIM keys match.")
+	}
+	h.printUnverified(c.Unverified)
+	if c.MixedVersions {
+		h.printf(mixedVersionsNote)
+	}
+	h.printf(notComparedNote)
 }
 
 func (h *host) printUnverified(paths []string) {

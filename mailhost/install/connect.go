@@ -27,7 +27,7 @@ import (
 // through the members, HAProxy owns the IMAP, POP3 and ManageSieve ports, and
 // the mailraft-host service replicates mailboxes and monitors everything.
 // connect runs every check it can before changing anything, and can be rerun to
-// repair the configuration.
+// repair the configuration. If there's nothing to repair, it restarts nothing.
 //
 // In a new cluster, "host join" calls connect on the second server, and the
 // admin then runs it on the first.
@@ -37,6 +37,11 @@ func (h *host) connect() error {
 	// sees every problem at once.
 	if err := reportPreflight(h.resolvePair(), h.checkServer(), h.checkOtherHosts(), h.checkIMAPAddresses()); err != nil {
 		return err
+	}
+
+	if isUpToDate, notes := h.isUpToDate(); isUpToDate {
+		h.printf("%s", notes)
+		return h.report(result{DryRun: h.IsDryRun}, func() { h.println("This server is already connected; nothing to change.") })
 	}
 
 	// The pairing holds the shared secret and ports that "host init", "host
@@ -54,8 +59,7 @@ func (h *host) connect() error {
 		return h.endDryRun()
 	}
 
-	h.printSummary(pairing)
-	return nil
+	return h.report(result{Changed: true}, func() { h.printSummary(pairing) })
 }
 
 // configureServer makes all of connect's changes, with mailraft-host stopped
@@ -63,6 +67,10 @@ func (h *host) connect() error {
 // server's new address. Postfix is changed last so that mail isn't rerouted
 // until the new path is complete.
 func (h *host) configureServer(steps ...func() error) error {
+	// configureFirewall saves this before any service's settings are changed,
+	// and finishPairing clears it.
+	h.saved.IsConnecting = !h.IsDryRun
+
 	steps = append(steps, h.replaceRevokedCertificate, h.configureFirewall)
 	if pairing := h.saved.Pairing; pairing != nil {
 		steps = append(steps, h.pairDovecot)
@@ -96,7 +104,7 @@ func (h *host) configureServer(steps ...func() error) error {
 // keeps in a directory of their own is left alone.
 func (h *host) replaceRevokedCertificate() error {
 	settings, err := hostconfig.ReadSync(doveadm.Server{})
-	if err != nil || settings == nil || settings.IdentityDir != SyncIdentityDir || h.IsDryRun {
+	if err != nil || settings == nil || settings.IdentityDir != SyncIdentityDir {
 		return err
 	}
 
@@ -108,6 +116,10 @@ func (h *host) replaceRevokedCertificate() error {
 	}
 	serial := boundary.ClientSerial(system.Path(SyncIdentityDir))
 	if slices.ContainsFunc(clients, func(c api.ClientInfo) bool { return c.HasSerial(serial) }) {
+		return nil
+	}
+	if h.IsDryRun {
+		h.noteChange(true)
 		return nil
 	}
 
@@ -130,15 +142,17 @@ func (h *host) replaceRevokedCertificate() error {
 // configuration, which is what IsConnected checks for.
 func (h *host) writeActiveURL() error {
 	if h.IsDryRun || !hostconfig.IsConnected() {
+		_, err := system.Stat(hostconfig.ActiveURLFile)
+		h.noteChange(err != nil)
 		return nil
 	}
 	return h.saved.WriteActiveURL(h.HTTPPort)
 }
 
-// finishPairing clears the saved pairing. From then on, the secret is stored
-// only in Dovecot's settings.
+// finishPairing records that the server is connected, and clears the saved
+// pairing. From then on, the secret is stored only in Dovecot's settings.
 func (h *host) finishPairing() error {
-	h.saved.Pairing = nil
+	h.saved.Pairing, h.saved.IsConnecting = nil, false
 	return h.save()
 }
 
@@ -251,7 +265,7 @@ func (h *host) printSummary(finished *hostconfig.Pairing) {
 // also enables the unit that reconciles the queue at boot. On failure, it
 // starts the service only if it was already enabled.
 func (h *host) withHostServiceStopped(steps ...func() error) error {
-	wasEnabled := h.runProgram("systemctl", "is-enabled", hostconfig.Service) == nil
+	wasEnabled := h.isEnabled(hostconfig.Service)
 	if wasEnabled {
 		steps = slices.Insert(steps, 0, func() error { return h.runSystemctl("stop", hostconfig.Service) })
 	}
@@ -323,6 +337,7 @@ func (h *host) connectMember() error {
 	}
 
 	printDiff(h.Out, config.DefaultPath, old, h.memberConfig.Text())
+	h.noteChange(old != h.memberConfig.Text())
 	if !h.IsDryRun {
 		if err := h.memberConfig.Save(); err != nil {
 			return err
@@ -348,6 +363,7 @@ func (h *host) moveClientPorts() error {
 		return err
 	}
 	printFileChanges(h.Out, h.dovecot, plan)
+	h.noteChange(len(plan.Files) > 0)
 	printNotes(h.Screen, plan)
 	if !h.IsDryRun {
 		if err := plan.Apply(h.ctx); err != nil {

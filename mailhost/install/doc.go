@@ -49,4 +49,6 @@
 //
 // In a dry run, h.save, runSystemctl, writeCheckedTemplate and changeBoundary
 // change nothing. Callers must skip any other change themselves.
+// The steps of configureServer must also pass it to noteChange, or a repeated
+// "host connect" will conclude that there's nothing to do (see isUpToDate).
 package install

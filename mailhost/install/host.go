@@ -59,6 +59,9 @@ type Options struct {
 	Screen io.Writer   // summaries and warnings; may sanitize control characters
 	Out    io.Writer   // individual steps and diffs; must preserve tabs
 	Member *api.Client // admin API client for the local member
+	// PrintJSON, if not nil, prints a command's result instead of the summary.
+	// Only Init, Replace, Connect, Compare and PrintStatus support it.
+	PrintJSON func(result any) error
 	// ReadToken prompts for the token that Join needs.
 	ReadToken func() (string, error)
 	// ReadPassword prompts for TryUser's password.
@@ -96,7 +99,8 @@ func ConfigureFirewall(ctx context.Context, o Options) error {
 
 // Connect implements "mailraft host connect". It sets up the firewall as
 // [ConfigureFirewall] does, and routes deliveries and mail clients to the
-// active Dovecot. This restarts Dovecot, Postfix and the local member.
+// active Dovecot. This restarts Dovecot, Postfix and the local member, unless
+// there's nothing to change.
 func Connect(ctx context.Context, o Options) error {
 	// After a Dovecot upgrade, our old settings may stop it from loading its
 	// configuration, which would make runOnHost fail. If so, take them out
@@ -150,6 +154,8 @@ type host struct {
 	// isReplacing is set while "host replace" reconfigures this server, which
 	// is then the only one available to users and senders.
 	isReplacing bool
+	// wouldChange is set once a dry run of configureServer has skipped a change.
+	wouldChange bool
 	// newAddrs maps each address that a server no longer uses to its current
 	// one. It's set when a server is replaced, or when the admin confirms a move.
 	newAddrs map[string]string
@@ -244,10 +250,28 @@ func (h *host) loadDovecot() (err error) {
 	return nil
 }
 
-// endDryRun reports a successful dry run. It always returns nil.
-func (h *host) endDryRun() error {
-	h.println("dry run: all checks passed; no changes made")
+// result is the JSON output of Init, Replace and Connect.
+type result struct {
+	Changed bool `json:"changed"` // in a dry run, whether there would be changes
+	DryRun  bool `json:"dry_run"`
+	// The tokens to pass to "host join" on the other hosts, if any.
+	ServerToken  string `json:"server_token,omitempty"`
+	WitnessToken string `json:"witness_token,omitempty"`
+}
+
+// report prints a command's result as JSON if that was requested, and otherwise
+// calls printText.
+func (h *host) report(result any, printText func()) error {
+	if h.PrintJSON != nil {
+		return h.PrintJSON(result)
+	}
+	printText()
 	return nil
+}
+
+// endDryRun reports a successful dry run.
+func (h *host) endDryRun() error {
+	return h.report(result{Changed: true, DryRun: true}, func() { h.println("dry run: all checks passed; no changes made") })
 }
 
 // isBehindPostfix reports whether Postfix, rather than the member, receives
@@ -291,6 +315,7 @@ func (h *host) writeCheckedTemplate(path string, checker ...string) error {
 	old, _ := system.ReadFile(path) // may not exist yet
 	printDiff(h.Out, path, string(old), text)
 	if h.IsDryRun {
+		h.noteChange(string(old) != text)
 		return nil
 	}
 
@@ -309,12 +334,17 @@ func (h *host) writeCheckedTemplate(path string, checker ...string) error {
 
 // save writes h.saved to hostconfig.HostFile, unless this is a dry run.
 func (h *host) save() error {
+	text, _ := json.Marshal(h.saved)
 	if h.IsDryRun {
+		old, _ := system.ReadFile(hostconfig.HostFile) // may not exist yet
+		h.noteChange(string(old) != string(text))
 		return nil
 	}
-	text, _ := json.Marshal(h.saved)
 	return files.WriteFile(system.Path(hostconfig.HostFile), text)
 }
+
+// noteChange sets h.wouldChange if differs is true.
+func (h *host) noteChange(differs bool) { h.wouldChange = h.wouldChange || differs }
 
 // runSystemctl prints a systemctl command and, unless this is a dry run, runs it.
 func (h *host) runSystemctl(args ...string) error {

@@ -185,7 +185,12 @@ func (h *host) printInvitations() error {
 	// was run on the wrong server.
 	serverInvitation.InboxMessages = h.countInboxMessages()
 
-	h.printf(`All checks passed and the cluster has been created. Postfix and Dovecot haven't been changed yet.
+	tokens := result{
+		Changed:      true,
+		WitnessToken: h.newInvitation(forWitness.Token, forWitness.Address).String(),
+		ServerToken:  serverInvitation.String(),
+	}
+	const instructions = `All checks passed and the cluster has been created. Postfix and Dovecot haven't been changed yet.
 
 1. On the witness, run "mailraft host join" and paste this token:
 
@@ -196,8 +201,8 @@ func (h *host) printInvitations() error {
 %s
 
 3. On this server, run "mailraft host connect".
-`, h.newInvitation(forWitness.Token, forWitness.Address), h.saved.Servers.Peer().Addr, serverInvitation)
-	return nil
+`
+	return h.report(tokens, func() { h.printf(instructions, tokens.WitnessToken, h.saved.Servers.Peer().Addr, tokens.ServerToken) })
 }
 
 // Join adds this host to the cluster as either the witness or the second

@@ -191,9 +191,13 @@ func (h *host) connectPostfix() error {
 	listenHost, _, _ := net.SplitHostPort(h.memberConfig.Values.SMTP.Listen)
 	members := []string{net.JoinHostPort(cmp.Or(listenHost, "127.0.0.1"), h.SMTPPort), net.JoinHostPort(h.Servers.Peer().Addr, h.SMTPPort)}
 	plan := routes.Plan(h.saved.PostfixOriginals, postfix.Transport(members))
-	fmt.Fprintf(h.Out, "\nPostfix: add the mailraft and %s services to master.cf, and set in main.cf:\n", postfix.BounceService)
-	for _, name := range slices.Sorted(maps.Keys(plan)) {
-		fmt.Fprintf(h.Out, "+ %s = %s\n", name, plan[name])
+	settings, services := routes.Pending(h.ctx, plan)
+	h.noteChange(len(settings)+len(services) > 0)
+	for _, name := range services {
+		fmt.Fprintf(h.Out, "Postfix: set the %s service in master.cf\n", name)
+	}
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		fmt.Fprintf(h.Out, "Postfix: set %s = %s in main.cf\n", name, settings[name])
 	}
 
 	if !h.IsDryRun {

@@ -465,6 +465,33 @@ func (s Settings) resolve(name string) string {
 // bounces from the local member, and applies plan to main.cf. The caller must
 // restart Postfix.
 func (r Routes) Connect(ctx context.Context, plan Settings) error {
+	for _, entry := range r.serviceEntries() {
+		if err := configure(ctx, "-M", entry); err != nil {
+			return err
+		}
+	}
+	return setParameters(ctx, plan)
+}
+
+// Pending returns the part of plan that main.cf doesn't have yet, and the names
+// of our master.cf services that are missing or differ. If both are empty,
+// Connect would change nothing.
+func (r Routes) Pending(ctx context.Context, plan Settings) (settings Settings, services []string) {
+	isSame := func(a, b string) bool { return slices.Equal(strings.Fields(a), strings.Fields(b)) } // postconf adjusts the spacing
+
+	settings = maps.Clone(plan)
+	maps.DeleteFunc(settings, func(name, value string) bool { return isSame(value, r.mainCF[name]) })
+	for _, entry := range r.serviceEntries() {
+		name, want, _ := strings.Cut(entry, "=")
+		if got, _ := program.Run(ctx, "", "postconf", "-M", name); !isSame(got, want) {
+			services = append(services, name)
+		}
+	}
+	return settings, services
+}
+
+// serviceEntries returns our master.cf entries as NAME/TYPE=ENTRY.
+func (r Routes) serviceEntries() []string {
 	transport := transportEntry
 	if r.Filter == "" {
 		transport += shortHeloTimeout
@@ -473,13 +500,7 @@ func (r Routes) Connect(ctx context.Context, plan Settings) error {
 		// This flag makes smtp(8) add X-Original-To.
 		transport += " flags=O"
 	}
-
-	for _, entry := range []string{"mailraft/unix=" + transport, BounceService + "=" + bounceAddress + bounceListener} {
-		if err := configure(ctx, "-M", entry); err != nil {
-			return err
-		}
-	}
-	return setParameters(ctx, plan)
+	return []string{"mailraft/unix=" + transport, BounceService + "=" + bounceAddress + bounceListener}
 }
 
 // Disconnect restores the main.cf values in originals, which must not be nil,
