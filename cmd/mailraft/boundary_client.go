@@ -101,7 +101,8 @@ func identityDir(c *cli.Context) (string, error) {
 func boundaryEnrollCommand() *cli.Command {
 	host, _ := os.Hostname()
 	return newCommand("enroll HOST:PORT",
-		"get a client certificate so you can use --addr from this host\n"+joinDescription,
+		"get a client certificate so you can use --addr from this host\n"+
+			"HOST:PORT is any member's cluster address. The command prompts for the token or reads it from standard input.",
 		sessionAction(oneArgument, enroll),
 		tokenFlag,
 		&cli.StringFlag{
