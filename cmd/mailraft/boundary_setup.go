@@ -97,6 +97,7 @@ func (s *setup) prepareConfig(checkPeers func() error) error {
 	}
 	s.useSystemd = os.Geteuid() == 0 && s.hasService()
 
+	oldAddr := draft.Values.Cluster.Listen
 	if err := s.fillHostSettings(draft); err != nil {
 		return err
 	}
@@ -115,6 +116,14 @@ func (s *setup) prepareConfig(checkPeers func() error) error {
 		}
 	}
 
+	// The "host" commands check for clones themselves, and restart the member.
+	isEstablished := s.memberExists && s.id.Starts > 0 && !s.isForInstaller
+	if newAddr := draft.Values.Cluster.Listen; isEstablished && newAddr != oldAddr {
+		return fmt.Errorf("cannot change cluster.listen to %s: %s belongs to member %s, which has run before. No changes made.\n"+
+			"If this host is a clone or should start from scratch, stop the member and move that directory aside. "+
+			"To keep the member, edit %s and restart it", newAddr, s.cfg.Dir, s.id.Name, s.configPath())
+	}
+
 	if err := checkPeers(); err != nil {
 		return err
 	}
@@ -126,7 +135,13 @@ func (s *setup) prepareConfig(checkPeers func() error) error {
 		}
 	}
 
-	return draft.Save()
+	if err := draft.Save(); err != nil {
+		return err
+	}
+	if isEstablished && draft.IsEdited() {
+		s.printWarnings(s.configPath() + " has been changed; if the member was already running, restart it to apply the new settings")
+	}
+	return nil
 }
 
 // isWitness reports whether the join token is for a witness, a member that

@@ -139,6 +139,18 @@ func TestUnattendedSetup(t *testing.T) {
 	config = other.Members[0].Config
 	expect(exitFailed, "already a member of another cluster", "", "join", otherAddr+","+addr)
 
+	// A clone must not be started at a new address, and a running member doesn't
+	// pick up new settings.
+	before, err := os.ReadFile(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	expect(exitFailed, "cannot change cluster.listen", "", "join", otherAddr, "--address", "127.0.0.1:3")
+	if after, _ := os.ReadFile(config); string(after) != string(before) {
+		t.Errorf("a refused command has changed the configuration to:\n%s", after)
+	}
+	expect(0, "restart it", "", "init", "--hostname", "renamed.example.test")
+
 	config = newHostConfig(t)
 	if got := expect(0, "", "", "init"); !got.Changed {
 		t.Errorf("with its peers down, got %+v", got)
