@@ -60,6 +60,10 @@ func joinBoundary(base *session) error {
 			w.printf("%s joined cluster %s (queue database ID %s). Start the member:\n\n  %s\n",
 				s.id.Name, s.id.Boundary, s.id.ID, s.startCommand())
 		}
+		// The admin may have meant to replace the member, but left its data in place.
+		if s.memberExists {
+			w.printf("The existing member in %s was kept, and no token was used.\n", s.cfg.Dir)
+		}
 	})
 }
 
@@ -152,9 +156,10 @@ func (s *setup) checkSameCluster() error {
 }
 
 // checkJoined catches a host on which "boundary init" was run by mistake, even
-// if no peer responds. Such a host is alone in its own cluster.
+// if no peer responds. Such a host is alone in its own cluster. So is the
+// survivor of a recovery, which must not be told to move its data aside.
 func (s *setup) checkJoined(st api.Status) error {
-	if !s.memberExists || len(st.Members) > 1 {
+	if !s.memberExists || len(st.Members) > 1 || st.Boundary.Recovery != nil {
 		return nil
 	}
 	return s.otherClusterError()

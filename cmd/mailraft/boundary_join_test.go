@@ -10,6 +10,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/cluster/pki"
+	"mailraft/fsm/tables"
 	"mailraft/member/datadir"
 
 	"github.com/urfave/cli/v2"
@@ -19,6 +20,8 @@ import (
 // "boundary init" on every host.
 func TestJoinAfterInit(t *testing.T) {
 	alone, joined := api.Status{Members: make([]api.MemberInfo, 1)}, api.Status{Members: make([]api.MemberInfo, 2)}
+	survivor := alone
+	survivor.Boundary.Recovery = new(tables.Recovery)
 	for _, c := range []struct {
 		name      string
 		wasMember bool
@@ -27,6 +30,7 @@ func TestJoinAfterInit(t *testing.T) {
 	}{
 		{"init was run on this host", true, alone, true},
 		{"join is repeated", true, joined, false},
+		{"join is repeated after a recovery", true, survivor, false},
 		{"new member", false, joined, false},
 	} {
 		s := setup{memberExists: c.wasMember, id: new(datadir.Identity)}

@@ -132,6 +132,11 @@ func TestUnattendedSetup(t *testing.T) {
 			t.Errorf("%s: got %+v, want %+v", args, got, joined)
 		}
 	}
+	var text strings.Builder
+	run(t.Context(), []string{"mailraft", "boundary", "join", addr, "--config", config}, strings.NewReader(token), &text, io.Discard)
+	if !strings.Contains(text.String(), "no token was used") {
+		t.Errorf("a repeated join printed %q", &text)
+	}
 	expect(0, "no other member responds", "", "join", deadAddr)
 	expect(exitFailed, "already a member of another cluster", "", "join", otherAddr+","+deadAddr)
 
