@@ -227,10 +227,12 @@ func (h *host) loadMemberConfig() (err error) {
 	_, h.SMTPPort, _ = net.SplitHostPort(h.memberConfig.Values.SMTP.Listen)
 	_, h.HTTPPort, _ = net.SplitHostPort(h.memberConfig.Values.HTTP.Listen)
 	if h.SMTPPort == "" || h.HTTPPort == "" {
-		return ConfigError{fmt.Errorf("%s must set listen in both [smtp] and [http]", config.DefaultPath)}
+		return ConfigError{errNoListen}
 	}
 	return nil
 }
+
+var errNoListen = fmt.Errorf("%s must set listen in both [smtp] and [http]", config.DefaultPath)
 
 // refreshStatus refreshes h.status from the local member. The old status is
 // discarded even if the request fails.

@@ -2,6 +2,7 @@ package install
 
 import (
 	"context"
+	"errors"
 	"io"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/postfix"
 	"mailraft/member/boundary"
+	"mailraft/member/datadir"
 )
 
 // Automation has to know what's left to do on a host, and repeats commands that
@@ -58,7 +60,7 @@ type hostStatus struct {
 // it works without a running member or Dovecot.
 func PrintStatus(ctx context.Context, o Options) error {
 	h, err := newHost(ctx, o)
-	if err != nil {
+	if err != nil && !errors.Is(err, errNoListen) { // only the servers of a pair need those settings
 		return err
 	}
 	id, err := boundary.FindIdentity(system.Path(h.memberConfig.Values.Dir))
@@ -66,7 +68,7 @@ func PrintStatus(ctx context.Context, o Options) error {
 		return err
 	}
 
-	st := hostStatus{Stage: h.detectStage(id != nil, id != nil && id.Witness), Database: h.saved.Database}
+	st := hostStatus{Stage: h.detectStage(id), Database: h.saved.Database}
 	if id != nil {
 		st.Member, st.BoundaryID = id.Name, id.Boundary
 	}
@@ -76,7 +78,8 @@ func PrintStatus(ctx context.Context, o Options) error {
 	return h.report(st, func() { h.printf("Stage: %s\n%s\n", st.Stage, stageDescriptions[st.Stage]) })
 }
 
-func (h *host) detectStage(isMember, isWitness bool) stage {
+// detectStage returns this host's stage. id is nil if it has no member.
+func (h *host) detectStage(id *datadir.Identity) stage {
 	switch pairing := h.saved.Pairing; {
 	case h.hasFinishedConnecting():
 		return stageConnected
@@ -84,11 +87,13 @@ func (h *host) detectStage(isMember, isWitness bool) stage {
 		return stageConnecting
 	case pairing != nil && !pairing.AddsDatabase:
 		return stageJoining
-	case !isMember: // even if "host init" has saved a pairing, since it must be rerun
+	case id == nil: // even if "host init" has saved a pairing, since it must be rerun
 		return stageNew
 	case pairing != nil:
 		return stageInitialized
-	case isWitness:
+	case id.Witness && id.Starts == 0: // interrupted before the service was started
+		return stageJoining
+	case id.Witness:
 		return stageWitness
 	}
 	return stageMember

@@ -147,12 +147,12 @@ func TestDryRunListsOnlyPendingPostfixSettings(t *testing.T) {
 }
 
 // createIdentity writes the member's identity, which the stub doesn't.
-func (s *testServer) createIdentity(isWitness bool) (boundaryID string) {
+func (s *testServer) createIdentity(isWitness bool, starts uint64) (boundaryID string) {
 	c := config.Config{Name: "host1"}
 	s.Must(c.SMTP.Complete())
 	f, err := boundary.NewFounder(c)
 	s.Must(err)
-	f.Identity.Witness = isWitness
+	f.Identity.Witness, f.Identity.Starts = isWitness, starts
 	s.Must(f.Identity.Create(system.Path("/var/lib/mailraft"), f.Files))
 	return f.Identity.Boundary
 }
@@ -170,11 +170,17 @@ func TestStages(t *testing.T) {
 
 	s = newTestServer(hosttest.New(t, hosttest.BaseSite))
 	expect(stageNew)
-	s.createIdentity(true)
+	s.createIdentity(true, 0 /* starts */)
+	expect(stageJoining)
+
+	s = newTestServer(hosttest.New(t, hosttest.BaseSite))
+	s.createIdentity(true, 1 /* starts */)
+	expect(stageWitness)
+	s.WriteFile(config.DefaultPath, "dir = \"/var/lib/mailraft\"\n") // no listen settings
 	expect(stageWitness)
 
 	s = newTestServer(hosttest.New(t, hosttest.BaseSite))
-	s.createIdentity(false)
+	s.createIdentity(false, 1 /* starts */)
 	expect(stageMember)
 	s.Must(Init(t.Context(), s.options, hosttest.PeerAddr))
 	expect(stageInitialized)
@@ -187,7 +193,7 @@ func TestStages(t *testing.T) {
 	_ = Join(t.Context(), s.options)
 	expect(stageJoining)
 
-	id := s.createIdentity(false)
+	id := s.createIdentity(false, 1 /* starts */)
 	s.Outputs["systemctl restart postfix"] = "exit status 1\n"
 	_ = Connect(t.Context(), s.options)
 	expect(stageConnecting)
