@@ -152,6 +152,12 @@ func TestBlockedClusterPortIsDiagnosed(t *testing.T) {
 		t.Errorf("on the new member, got %q and %q", st.Headline.Text, st.Reasons)
 	}
 
+	st = api.Status{Member: api.MemberStatus{Name: "m4", Leader: 1}, Checks: []api.Check{{Name: "quorum"}}}
+	evaluate(&st, facts{Params: params.Params{MinVoters: 3}})
+	if !strings.Contains(st.Headline.Text, "still receiving") {
+		t.Errorf("on a new member that the leader has reached, got %q", st.Headline.Text)
+	}
+
 	m4 := api.MemberInfo{ID: 4, Name: "m4", Address: "192.0.2.4:8025", Role: api.RoleNonVoter, UnreachableFor: 60_000}
 	st = api.Status{Boundary: api.BoundaryInfo{Voters: 1}, Members: []api.MemberInfo{m4}}
 	evaluate(&st, facts{Params: params.Params{MinVoters: 3}})

@@ -107,12 +107,18 @@ func (e *evaluator) evaluateSetup() api.Answers {
 // it succeeds even if the leader can't connect to the new member.
 func (e *evaluator) evaluateUncontacted() api.Answers {
 	text := e.Member.Name + " has joined, but no other member has connected to its cluster port; check the firewall"
+	next := advise("On another member, find the address that the firewall must allow", "mailraft boundary members")
+	if e.Member.Leader != 0 { // the leader has connected, but a large state takes a while to copy
+		text = e.Member.Name + " has joined, and is still receiving the cluster's state"
+		next = advise("Check again in a minute", "mailraft status")
+	}
+
 	notYet := api.StatusAnswer{
 		Value: api.ValueNone, Short: "Not yet", Text: e.Member.Name + " has no cluster state yet. Check the status on another member.",
 	}
 	e.add(problem{
 		text: text, headline: text + ".", acceptance: notYet, delivery: notYet, protection: notYet,
-		fixes: []fix{advise("On another member, find the address that the firewall must allow", "mailraft boundary members")},
+		fixes: []fix{next},
 	})
 	return api.Answers{Accepted: notYet, Delivered: notYet, Protected: notYet}
 }

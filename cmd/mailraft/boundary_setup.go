@@ -292,7 +292,7 @@ func (s *setup) startService() (st api.Status, err error) {
 				return st, nil
 			}
 			err = errors.New(cmp.Or(quorum.Reason, voter.Reason))
-			if st.Boundary.ID == "" {
+			if st.Boundary.ID == "" && st.Member.Leader == 0 {
 				err = fmt.Errorf("no other member has connected to %s; check that the firewall allows it", s.cfg.Cluster.Advertise)
 			}
 		}
