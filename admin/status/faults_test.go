@@ -153,6 +153,7 @@ func TestBlockedClusterPortIsDiagnosed(t *testing.T) {
 	}
 
 	st = api.Status{Member: api.MemberStatus{Name: "m4", Leader: 1}, Checks: []api.Check{{Name: "quorum"}}}
+	st.Boundary.Protected = true // the default
 	evaluate(&st, facts{Params: params.Params{MinVoters: 3}})
 	if !strings.Contains(st.Headline.Text, "still receiving") {
 		t.Errorf("on a new member that the leader has reached, got %q", st.Headline.Text)
