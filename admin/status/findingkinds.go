@@ -134,8 +134,12 @@ var knownFindings = map[api.FindingKind]findingInfo{
 	},
 	api.FindingLoginsQueued: {
 		text: "logins are queueing and may time out", part: dovecotPart, condition: warningCondition("overloaded"),
-		fixes: []fix{advise("If the queue doesn't shrink, look for a limit in Dovecot's log", "journalctl -n 50 -p warning -u dovecot").
-			withEffect(`A restart or switchover would make every user log in again. See "Capacity" in docs/install/sizing.md.`)},
+		fixes: []fix{
+			advise("If the queue doesn't shrink, look for a limit in Dovecot's log", "journalctl -n 50 -p warning -u dovecot").
+				withEffect("A restart or switchover would make every user log in again."),
+			advise("If this follows a failover, pace the next one. At a quiet time, run on both servers", "mailraft host pace-logins 5m").
+				withEffect(`This disconnects mail clients once. To choose the period, see "Pace logins" in docs/install/sizing.md.`),
+		},
 	},
 	api.FindingDovecotPort: {
 		text: "Dovecot is not sending a greeting", part: dovecotPart, condition: failedCondition("no greeting"),

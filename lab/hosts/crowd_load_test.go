@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -81,6 +82,21 @@ func (c *crowd) giveOneCoreEach(active, survivor string) {
 
 func (c *crowd) expectOneCore(host string) {
 	c.typeCommand(host, "taskset -p $(pgrep -x dovecot) | grep 'mask: [12]$'")
+}
+
+// expectPacing checks that most clients had to wait in host's HAProxy, and that
+// the watchdog didn't mistake this for a fault.
+func (c *crowd) expectPacing(host string) {
+	const longestQueue = `perl -MIO::Socket::UNIX -e '$s = IO::Socket::UNIX->new(shift); print $s "show stat\n"; print <$s>' \
+		/run/mailraft-haproxy/stats.sock | awk -F, '$1 == "users" && $2 == "BACKEND" { print $4 }'`
+	if queued, _ := strconv.Atoi(strings.TrimSpace(c.typeCommand(host, longestQueue))); queued < len(c.sessions)/2 {
+		c.whole.Errorf("at most %d clients were queued in HAProxy", queued)
+	}
+
+	log := c.typeCommand(host, fmt.Sprint("journalctl --no-pager -u mailraft-host --since @", c.began.Unix()))
+	if strings.Contains(log, string(api.FindingProxyMisleads)) {
+		c.whole.Errorf("the watchdog has blamed HAProxy:\n%s", log)
+	}
 }
 
 // pickClient returns the nth in a sequence of users that's spread over the crowd.

@@ -96,13 +96,16 @@ func TestCrowdOnDebian13(t *testing.T) {
 		}
 	})
 	c.survive(powerFailure, 1, func(active, _ string) { c.crash("Power failure", active) })
-	if *isCrowdLarge {
-		c.survive("One core per server", 1, func(active, survivor string) {
-			c.giveOneCoreEach(active, survivor)
-			c.crash("Power failure, one core per server", active)
-			c.expectOneCore(active)
-		})
+
+	for _, host := range s.mailboxHosts() {
+		s.typeCommand(host, page.Read(t, "install/sizing").Block("pace-logins"))
 	}
+	c.survive("One core per server", 1, func(active, survivor string) {
+		c.giveOneCoreEach(active, survivor)
+		c.crash("Power failure, one core per server, paced", active)
+		c.expectOneCore(active)
+		c.expectPacing(survivor)
+	})
 }
 
 // A crowd simulates an office full of users and tabulates their login delays.

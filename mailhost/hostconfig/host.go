@@ -74,6 +74,9 @@ type Host struct {
 	HasFilter   bool  `json:"has_filter,omitempty"` // a filter is currently configured
 
 	IsMirrorOff bool `json:"mirror_off,omitempty"` // don't replicate the Postfix queue to the peer (see package queuemirror)
+	// PacingSeconds is the period over which HAProxy lets clients in after an
+	// activation, or 0 to let them all in at once.
+	PacingSeconds int `json:"pacing_seconds,omitempty"`
 
 	// Database and Servers identify the pair, and are empty until the installer
 	// saves one. The cluster has this information too, but a compromised

@@ -2,6 +2,10 @@ package watchdog
 
 import (
 	"context"
+	"encoding/csv"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"mailraft/admin/api"
@@ -31,4 +35,31 @@ func (c *loginCheck) run(ctx context.Context, _ runInfo) []api.Finding {
 		return newFinding(api.FindingLoginsQueued, "%d clients are waiting", waiting)
 	}
 	return nil
+}
+
+// pacing is the state of "mailraft host pace-logins" in the local HAProxy.
+type pacing struct {
+	isActive bool // a server is in its slow start period
+	waiting  int  // clients in HAProxy's queue
+}
+
+// queryPacing returns the zero value if HAProxy doesn't answer, which checkProxy
+// reports.
+func (w *Watchdog) queryPacing(ctx context.Context) (p pacing) {
+	stats, _ := QueryProxy(ctx, w.ProxySocket, "show stat")
+	rows, err := csv.NewReader(strings.NewReader(stats)).ReadAll()
+	if err != nil || len(rows) == 0 {
+		return p
+	}
+	queue, throttle := slices.Index(rows[0], "qcur"), slices.Index(rows[0], "throttle")
+	if queue < 0 || throttle < 0 {
+		return p
+	}
+
+	for _, row := range rows[1:] {
+		queued, _ := strconv.Atoi(row[queue]) // empty for a frontend
+		p.waiting += queued
+		p.isActive = p.isActive || row[throttle] != ""
+	}
+	return p
 }

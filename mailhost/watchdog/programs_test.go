@@ -157,13 +157,13 @@ func (s *server) setUp() {
 
 // startProxy starts an HAProxy that forwards each port to addr, adding distance
 // to the port number.
-func (s *server) startProxy(addr string, distance int) (stop func()) {
-	config := "global\n stats socket " + s.ProxySocket + " mode 600 level operator\n" +
-		"defaults\n timeout connect 1s\n timeout client 1m\n timeout server 1m\n retries 0\nlisten users\n mode tcp\n"
+func (s *server) startProxy(addr string, distance int, serverOptions ...string) (stop func()) {
+	config := "global\n stats socket " + s.ProxySocket + " mode 600 level admin\n" +
+		"defaults\n timeout connect 1s\n timeout queue 1m\n timeout client 1m\n timeout server 1m\n retries 0\nlisten users\n mode tcp\n"
 	for _, port := range s.ports {
 		config += fmt.Sprintf(" bind 127.0.0.1:%d\n", port)
 	}
-	s.write("haproxy.cfg", config+fmt.Sprintf(" server a %s:+%d send-proxy-v2\n", addr, distance))
+	s.write("haproxy.cfg", config+fmt.Sprintf(" server a %s:+%d send-proxy-v2 %s\n", addr, distance, strings.Join(serverOptions, " ")))
 	return s.start(s.ports[3], "haproxy", "-db", "-f", filepath.Join(s.dir, "haproxy.cfg"))
 }
 

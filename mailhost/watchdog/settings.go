@@ -136,7 +136,7 @@ func (c *settingsCheck) isDovecotRunning(ctx context.Context) bool {
 }
 
 func (c *settingsCheck) countWaitingLogins(ctx context.Context) int {
-	return c.loadInstance(ctx).CountWaitingLogins()
+	return c.loadInstance(ctx).CountWaitingLogins() + c.queryPacing(ctx).waiting
 }
 
 // checkOutdated reports programs and files that haven't picked up an upgrade.
