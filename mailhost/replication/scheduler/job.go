@@ -106,7 +106,9 @@ func (p *Pair) startJob(ctx context.Context, a *account, kind priority, current 
 		if willRetry := !current.waitsForJobs() && !isInterrupted; hasFailed && willRetry {
 			p.Logger.Warn("mailbox sync failed, will retry", "mailbox", a.user, "error", a.err)
 		}
-		p.ended <- jobEnd{priority: kind, err: a.err, abortsSwitchover: hasFailed && a.state != replication.ReseedPending}
+		// The final round retries a job that failed before it, or that it interrupted.
+		abortsSwitchover := hasFailed && current.isFinalPhase && a.state != replication.ReseedPending
+		p.ended <- jobEnd{priority: kind, err: a.err, abortsSwitchover: abortsSwitchover}
 	})
 }
 

@@ -31,11 +31,19 @@ const (
 // maxStormJobs replaces maxJobs during a login storm.
 var maxStormJobs = [numPriorities]int{urgent: 2, background: 1, bulk: 1}
 
-// isLoginStorm reports whether logins are queueing on the active server, or
+// detectLoginStorm reports whether logins are queueing on the active server, or
 // many have arrived since the last round. arrived counts the mailboxes that
 // have changed for the first time in this activation, which also reveals a queue
 // that we can't count, such as one for checking passwords.
-func isLoginStorm(waitingLogins, arrived int, current round) bool {
+func (p *Pair) detectLoginStorm(waitingLogins, arrived int, current round) bool {
+	if p.activation != current.activation {
+		p.activation, p.activatedAt = current.activation, current.began
+	}
+	// On a large site, everyday traffic would keep up the arrivals for much longer.
+	if current.began.Sub(p.activatedAt) > maxStormLag {
+		arrived = 0
+	}
+
 	return max(waitingLogins, arrived) >= doveadm.LoginQueueThreshold && !current.isSwitching
 }
 
@@ -78,5 +86,6 @@ func (q *queues) favorNewChanges(current round) {
 	slices.SortStableFunc(q[urgent], func(a, b *account) int { return cmp.Compare(age(a), age(b)) })
 
 	oldest := len(q[urgent]) - maxJobs[background]
+	slices.Reverse(q[urgent][oldest:])
 	q[urgent], q[background] = q[urgent][:oldest], slices.Concat(q[urgent][oldest:], q[background])
 }

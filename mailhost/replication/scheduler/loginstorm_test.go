@@ -154,6 +154,21 @@ func TestLoginStormIsAQueueOrManyArrivalsOnTheActiveServer(t *testing.T) {
 	})
 }
 
+func TestArrivalsLongAfterAnActivationAreNotALoginStorm(t *testing.T) {
+	testLoginStormSite(t, func(s *loginStormSite) {
+		surveys := s.attachSurveys()
+		s.surveyRound(false)
+		time.Sleep(maxStormLag)
+
+		for n := range 20 {
+			surveys[local].Fingerprints[n] += 1 << 32
+		}
+		if s.surveyRound(false).isLoginStorm {
+			t.Error("everyday changes count as a login storm")
+		}
+	})
+}
+
 // The service runs on one of the servers, so it may be the one that's returning.
 func TestRestartedServiceWaitsForTheLoginStorm(t *testing.T) {
 	testLoginStormSite(t, func(s *loginStormSite) {
@@ -189,7 +204,7 @@ func TestNewChangesGoAheadOfABacklogWithoutStarvingIt(t *testing.T) {
 		if q[urgent][0] != s.all[70] || q[urgent][1] != s.all[40] {
 			t.Errorf("the queue starts with %s and %s, want the latest change and the merge", q[urgent][0].user, q[urgent][1].user)
 		}
-		if !slices.Contains(q[background][:maxJobs[background]], s.all[0]) {
+		if q[background][0] != s.all[0] {
 			t.Error("the oldest change has to wait for others")
 		}
 		if got := len(q[urgent]) + len(q[background]); got != len(s.all) {
@@ -242,4 +257,30 @@ func TestProgressIsOnlyReportedWhileTheFinalRoundCanSucceed(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestJobInterruptedByTheFinalPhaseDoesNotStopProgressReports(t *testing.T) {
+	testLoginStormSite(t, func(s *loginStormSite) {
+		counter := &progressCounter{}
+		s.servers = counter
+		for _, a := range s.all {
+			a.fingerprints[local] += 1 << 32
+		}
+
+		// The job ends between two rounds, so the final round receives its result.
+		ctx, cancel := context.WithCancel(s.t.Context())
+		cancel()
+		s.all[0].replicator = fakeReplicator{account: s.all[0], work: func(_ *fakeJob, ctx context.Context) error { return ctx.Err() }}
+		s.startJob(ctx, s.all[0], urgent, round{activation: 1, passive: peer, began: time.Now(), isSwitching: true})
+		s.running.Wait()
+
+		final := round{activation: 1, passive: peer, began: time.Now(), isSwitching: true, isFinalPhase: true}
+		playRound(s.t, s.Pair, s.all, final, func(j *fakeJob, ctx context.Context) error {
+			time.Sleep(time.Second)
+			return reportInSync(j, ctx)
+		})
+		if s.running.Wait(); counter.count.Load() == 0 {
+			t.Error("no progress was recorded")
+		}
+	})
 }

@@ -64,6 +64,10 @@ type Pair struct {
 	ended         chan jobEnd
 	adminRequests sync.Map // user -> pending *replication.AdminRequest
 
+	// The latest activation, and when we first saw it (loginstorm.go).
+	activation  uint64
+	activatedAt time.Time
+
 	// Reports.
 	reportedAt time.Time // the cluster knows about every job that finished before this
 	wasClean   bool      // the last round had no failures, and no exceptions that need fixing

@@ -74,7 +74,7 @@ func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *rou
 	}
 
 	current.mostMailboxesMissing = mostMailboxesMissing(all, current.active)
-	current.isLoginStorm = isLoginStorm(waitingLogins[current.active], arrived, *current)
+	current.isLoginStorm = p.detectLoginStorm(waitingLogins[current.active], arrived, *current)
 	return nil
 }
 
