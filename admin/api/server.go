@@ -112,6 +112,7 @@ const (
 	FindingUserList            = tables.FindingUserList
 	FindingLookupSlow          = tables.FindingLookupSlow
 	FindingLoginsQueued        = tables.FindingLoginsQueued
+	FindingLoginsPaced         = tables.FindingLoginsPaced
 	FindingUserReplication     = tables.FindingUserReplication
 	FindingSelfTest            = tables.FindingSelfTest
 	FindingIMAPBroken          = tables.FindingIMAPBroken

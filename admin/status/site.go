@@ -280,6 +280,8 @@ func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 		return answerPartly("logins are slow", unknownStartTime, "Dovecot "+on+" is slow to look up users, so new logins may fail.")
 	case active.Has(api.FindingLoginsQueued):
 		return answerPartly("logins are slow", unknownStartTime, "Logins are queueing "+on+" and may time out.")
+	case s.find(func(srv *server) bool { return srv.Has(api.FindingLoginsPaced) }) != nil:
+		return answerPartly("logins are paced", unknownStartTime, "Users are "+on+". Some are still waiting for HAProxy to let them in.")
 	case active.Has(api.FindingUserList):
 		return answerPartly("possibly not all", unknownStartTime,
 			"Dovecot "+on+" cannot list its users and may be serving only cached ones.")

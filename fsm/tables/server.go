@@ -152,6 +152,7 @@ const (
 	FindingUserList            FindingKind = "user-list"            // Dovecot can't list its users, though it may serve some
 	FindingLookupSlow          FindingKind = "lookup-slow"          // user lookups time out, though the user database is reachable
 	FindingLoginsQueued        FindingKind = "logins-queued"        // logins keep queueing in Dovecot, and may time out
+	FindingLoginsPaced         FindingKind = "logins-paced"         // clients are waiting in HAProxy because of "host pace-logins"
 	FindingUserReplication     FindingKind = "user-replication"     // MariaDB has stopped replicating from the other server
 	FindingSelfTest            FindingKind = "rehearsal"            // the self-test failed after Dovecot's settings changed
 	FindingIMAPBroken          FindingKind = "imap-broken"          // the self-test can't start an IMAP session

@@ -85,7 +85,7 @@ func (c *crowd) expectOneCore(host string) {
 }
 
 // expectPacing checks that most clients had to wait in host's HAProxy, and that
-// the watchdog didn't mistake this for a fault.
+// the watchdog recognized the reason.
 func (c *crowd) expectPacing(host string) {
 	const longestQueue = `perl -MIO::Socket::UNIX -e '$s = IO::Socket::UNIX->new(shift); print $s "show stat\n"; print <$s>' \
 		/run/mailraft-haproxy/stats.sock | awk -F, '$1 == "users" && $2 == "BACKEND" { print $4 }'`
@@ -94,8 +94,8 @@ func (c *crowd) expectPacing(host string) {
 	}
 
 	log := c.typeCommand(host, fmt.Sprint("journalctl --no-pager -u mailraft-host --since @", c.began.Unix()))
-	if strings.Contains(log, string(api.FindingProxyMisleads)) {
-		c.whole.Errorf("the watchdog has blamed HAProxy:\n%s", log)
+	if strings.Contains(log, string(api.FindingProxyMisleads)) || !strings.Contains(log, string(api.FindingLoginsPaced)) {
+		c.whole.Errorf("the watchdog should have reported pacing, and no fault in HAProxy:\n%s", log)
 	}
 }
 

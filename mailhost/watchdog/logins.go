@@ -16,12 +16,19 @@ import (
 // The hook disconnects a client after 50 seconds, and many give up sooner.
 const maxLoginQueueTime = 30 * time.Second
 
-// loginCheck detects an overloaded Dovecot, which still passes the other checks
-// because they never log in. Its finding doesn't cause a failover, since the
-// load would follow the users.
+// loginCheck detects a queue of clients in Dovecot or HAProxy. An overloaded
+// Dovecot still passes the other checks, because they never log in. The finding
+// doesn't cause a failover, since the load would follow the users.
 type loginCheck struct {
+	kind         api.FindingKind
 	countWaiting func(context.Context) int
 	queuedSince  time.Time // zero if the last run found no queue
+}
+
+func newLoginCheck(kind api.FindingKind, countWaiting func(context.Context) int) *check {
+	c := newCheck(kind, (&loginCheck{kind: kind, countWaiting: countWaiting}).run)
+	c.isImmediate = true // loginCheck does its own confirming
+	return c
 }
 
 func (c *loginCheck) run(ctx context.Context, _ runInfo) []api.Finding {
@@ -32,7 +39,7 @@ func (c *loginCheck) run(ctx context.Context, _ runInfo) []api.Finding {
 	case c.queuedSince.IsZero():
 		c.queuedSince = time.Now()
 	case time.Since(c.queuedSince) >= maxLoginQueueTime:
-		return newFinding(api.FindingLoginsQueued, "%d clients are waiting", waiting)
+		return newFinding(c.kind, "%d clients are waiting", waiting)
 	}
 	return nil
 }
@@ -42,6 +49,8 @@ type pacing struct {
 	isActive bool // a server is in its slow start period
 	waiting  int  // clients in HAProxy's queue
 }
+
+func (w *Watchdog) countPacedClients(ctx context.Context) int { return w.queryPacing(ctx).waiting }
 
 // queryPacing returns the zero value if HAProxy doesn't answer, which checkProxy
 // reports.

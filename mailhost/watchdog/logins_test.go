@@ -17,7 +17,7 @@ func TestOnlyALastingLoginQueueIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var reportedAt []int
 		var waiting int
-		c := &loginCheck{countWaiting: func(context.Context) int { return waiting }}
+		c := &loginCheck{kind: api.FindingLoginsQueued, countWaiting: func(context.Context) int { return waiting }}
 		for _, count := range []int{3, 3, 3, 3, 900, 500, 100, 0, 900, 800, 700, 600, 500, 2} {
 			waiting = count
 			if hasKind(c.run(t.Context(), runInfo{}), api.FindingLoginsQueued) {
@@ -47,6 +47,6 @@ func TestPacedClientsAreCountedWithoutBlamingHAProxy(t *testing.T) {
 		defer conn.Close()
 	}
 
-	eventually(t, "nine clients are waiting", func() bool { return c.settings.countWaitingLogins(t.Context()) == 9 })
+	eventually(t, "nine clients are waiting", func() bool { return c.countPacedClients(t.Context()) == 9 })
 	expect(t, "the probes wait in the queue", c.checkProxy(t.Context(), runInfo{}), "", "")
 }

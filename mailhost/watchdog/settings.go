@@ -136,7 +136,7 @@ func (c *settingsCheck) isDovecotRunning(ctx context.Context) bool {
 }
 
 func (c *settingsCheck) countWaitingLogins(ctx context.Context) int {
-	return c.loadInstance(ctx).CountWaitingLogins() + c.queryPacing(ctx).waiting
+	return c.loadInstance(ctx).CountWaitingLogins()
 }
 
 // checkOutdated reports programs and files that haven't picked up an upgrade.

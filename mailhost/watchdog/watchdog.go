@@ -159,13 +159,12 @@ func (w *Watchdog) listChecks() []*check {
 	settings := &settingsCheck{Watchdog: w}
 	ports := &portCheck{Watchdog: w, settings: settings}
 	firewall := newCheck(api.FindingFirewallMissing, (&firewallCheck{Watchdog: w}).run)
-	logins := newCheck(api.FindingLoginsQueued, (&loginCheck{countWaiting: settings.countWaitingLogins}).run)
-	// Run these checks every reportInterval, and report them without confirmation.
-	firewall.isImmediate, logins.isImmediate = true, true
+	firewall.isImmediate = true
 
 	checks := []*check{
 		firewall,
-		logins,
+		newLoginCheck(api.FindingLoginsQueued, settings.countWaitingLogins),
+		newLoginCheck(api.FindingLoginsPaced, w.countPacedClients),
 		newCheck(api.FindingDovecotSettings, settings.run),
 		newCheck(api.FindingProxyDown, ports.checkProxy),
 		newCheck(api.FindingDovecotPort, ports.checkPassiveDovecot),
