@@ -43,16 +43,13 @@ func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
 	advanceTime(t, at)
 	t.MessagesCreated, t.RecipientsRead = 0, 0 // these count toward a limit on the work done by one entry
 
-	// recordEvents detects most audit events, such as a member going down, by
-	// comparing the settings (which include the members and the Boundary row)
-	// before and after the command. t.Settings doesn't fill the cache, so we do
-	// it here. Writing any setting clears it again, which lets recordEvents
-	// skip the slow comparison if the cache is still set.
+	// recordEvents detects most audit events by comparing the settings before
+	// and after the command. t.Settings doesn't fill the cache, so we do it
+	// here. Writing any setting clears it again, which lets recordEvents skip
+	// the slow comparison if the cache is still set.
 	before := t.Settings()
 	t.CachedSettings = before
 
-	// The record says who issued the command and why. It's nil unless the
-	// command came from an administrator.
 	record, recordErr := command.DecodeRecord(l.Data)
 	handle, isKnown := handlers[kind]
 	switch {
@@ -85,11 +82,10 @@ func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
 }
 
 // affectsDatabaseOutages reports whether a command of this kind can start or
-// end a mailbox database outage (see tables.Outage). KindRestore counts because
-// restoring a cluster from a backup suspends every queue.
+// end a mailbox database outage. KindRestore counts because restoring a cluster
+// from a backup suspends every queue.
 //
-// These outages are tracked so that the Safety Net keeps delivered mail for
-// longer. They're unrelated to the cluster outages (loss of quorum) that
+// These outages are unrelated to the cluster outages (loss of quorum) that
 // recordQuorumOutage logs.
 func affectsDatabaseOutages(kind command.Kind) bool {
 	switch kind {
@@ -171,15 +167,13 @@ func rejectMalformed(t *tables.Tx, err error) command.Result {
 	return command.Reject(451, "4.3.0", "malformed entry")
 }
 
-// saveRequests updates the state of every resubmit request (a job that
-// redelivers mail from the Safety Net) that the entry touched, and writes those
-// that changed. Handlers only edit requests in memory, in t.EditedRequests, so
-// they needn't check whether they just completed one.
+// saveRequests updates the state of every resubmit request that the entry
+// touched, and writes those that changed. Handlers only edit requests in
+// memory, in t.EditedRequests, so they needn't check whether they just
+// completed one.
 //
-// A request with a Parent is a shadow request, which counts the mail that other
-// members resubmit on behalf of an unavailable one. It can't finish until its
-// parent has finished scanning the Safety Net, so its state is updated through
-// the parent.
+// A shadow request can't finish until its parent has finished scanning the
+// Safety Net, so its state is updated through the parent.
 func saveRequests(t *tables.Tx) {
 	for _, id := range t.EditedRequestIDs() {
 		r := t.EditedRequests[id]

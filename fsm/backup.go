@@ -69,12 +69,12 @@ func (f *FSM) ReadBackup(r io.Reader) error {
 }
 
 // MergeShards moves every message into the first shard, to which the new member
-// will belong. A shard is a group of members that store the same mail.
+// will belong.
 //
-// If withoutSafetyNet is set, the backup doesn't include the Safety Net, the
-// store of delivered mail. MergeShards then also drops the messages that aren't
-// queued or otherwise needed (see safetynet.KeepReason), and records that
-// nothing from before the backup can be resubmitted.
+// If withoutSafetyNet is set, the backup doesn't include the Safety Net.
+// MergeShards then also drops the messages that aren't queued or otherwise
+// needed (see safetynet.KeepReason), and records that nothing from before the
+// backup can be resubmitted.
 //
 // There may be millions of messages, so MergeShards bypasses the log and
 // modifies the state directly. This is only safe before the first member
@@ -108,8 +108,6 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 
 	if withoutSafetyNet {
 		b, _ := t.Boundary()
-		// HeldFrom is how far back the Safety Net reaches. Each database has
-		// one too, for the older mail that's retained during an outage.
 		b.HeldFrom = t.Now()
 		t.PutBoundary(b)
 		for d := range v.Databases() {
@@ -161,8 +159,7 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 	recordTermStart(t, c.Index+1, c.Nonce) // the new log diverges from the old after c.Index, the backup's last entry
 	retireLost(t, c.First.ID, c.By, reason)
 
-	// Add the new cluster's only member. resetFirstMember marks it as just
-	// joined and not yet up. Since is when Up last changed.
+	// Add the new cluster's only member.
 	m := resetFirstMember(c.First, t.Now())
 	m.Since = t.Now()
 	// Record that the member has the content of every message up to this entry,
@@ -170,7 +167,7 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 	m.Complete = t.At.Index
 	t.PutMember(m)
 	// If an old member had the same name, the status report will show the
-	// delivered mail (Safety Net) that was lost with it under m's name.
+	// Safety Net mail that was lost with it under m's name.
 	inheritLostName(t, m)
 
 	t.DeleteTokens() // join tokens tell hosts to trust the old CA

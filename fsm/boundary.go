@@ -123,9 +123,9 @@ func applyConfiguration(t *tables.Tx, c raft.Configuration, index uint64, raw []
 	slices.Sort(b.Learners)
 	t.PutBoundary(b)
 	openIfEnoughVoters(t)
-	// A removed (retired) member keeps its row while anything refers to it, and
-	// the old configuration may have held the last reference. DeleteIfRetired
-	// ignores all other members.
+	// A retired member keeps its row while anything refers to it, and the old
+	// configuration may have held the last reference. DeleteIfRetired ignores
+	// all other members.
 	for _, m := range slices.Collect(t.Members()) {
 		queue.DeleteIfRetired(t, m)
 	}

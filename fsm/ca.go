@@ -8,18 +8,15 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// changeCA applies CAChange, one step in replacing the certificate authority
-// (CA) that signs the members' certificates. Rotation takes three steps so that
-// members never stop trusting each other:
+// changeCA applies CAChange, one step in replacing the CA. Rotation takes three
+// steps so that members never stop trusting each other:
 //
 //  1. Rotate: members trust the new CA alongside the old one.
 //  2. Use: the new CA starts signing, and members renew their certificates.
 //  3. Finish: members stop trusting the old CA.
 //
 // Use and Finish are rejected if they would lock out a member that hasn't
-// completed the previous step, unless c.SkipWait is set. A CA is identified by
-// its pin, the hash of its public key: c.Pin for the new one, and c.PreviousPin
-// for the old.
+// completed the previous step, unless c.SkipWait is set.
 //
 // A CA's key is stored encrypted with a secret that the members share. An
 // attacker may have the old key and secret, so the new key (c.CAKey) comes with
@@ -108,8 +105,7 @@ func distributeSecret(t *tables.Tx, secrets map[string][]byte) command.Result {
 func finishRotation(t *tables.Tx, b *tables.Boundary) {
 	pin := b.Rotation.Pin
 	b.Rotation = nil
-	// Theft records that an attacker has a member's disk, and with it the old
-	// CA's key. That no longer matters, unless the disk was stolen during this
+	// The theft no longer matters, unless the disk was stolen during this
 	// rotation, in which case StolenCAPin is the new CA's.
 	if b.Theft != nil && b.Theft.StolenCAPin != pin {
 		b.Theft = nil

@@ -10,11 +10,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// The directory determines where mail for each address goes. It holds domains,
-// mailboxes, groups (mailing lists) and the settings for next hops (other mail
-// servers). This file applies an administrator's changes to it, and keeps
+// This file applies an administrator's changes to the directory, and keeps
 // routing unambiguous by ensuring that each address belongs to only one object.
-// Addresses are compared by key, their normalized spelling.
 
 // changeDirectory applies Directory, atomically removing and writing objects. A
 // new object may reuse the address of one that the same command removes.
@@ -25,9 +22,7 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 
 	// Before proposing a removal, the admin API searches every group for the
 	// removed addresses, which would be too slow to do here. That search is
-	// stale if any group has been written since. LastGroupVersion counts those
-	// writes, and GroupsAsOf is the value that the API expects, plus one so
-	// that zero can mean "no search".
+	// stale if any group has been written since.
 	wasSearched := c.GroupsAsOf != 0
 	if wasSearched && c.GroupsAsOf != t.Settings().Boundary.LastGroupVersion+1 {
 		return command.Reject(451, "4.3.0", "a group was modified concurrently; try again")

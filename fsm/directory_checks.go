@@ -17,11 +17,6 @@ import (
 // the command sets Force. The admin API calls the exported functions to warn
 // the administrator before proposing a change, and the state machine checks
 // again in case someone else has modified the directory since.
-//
-// An accepted domain has its mailboxes listed in the directory. Mail for a
-// relay domain is forwarded to another server, called its next hop. A relay
-// domain can either list its valid addresses too, or relay everything.
-// Domain.CanListAddresses is false only in the last case.
 
 // checkAddressDomains returns an error if a mailbox or group in c has an
 // address in a domain that, after the change, isn't in the directory or relays
@@ -142,7 +137,6 @@ func (count *addressCount) add(address string) {
 // after applying c. Address keys are sorted by local part rather than by
 // domain, so this takes one scan of the whole directory.
 func countAddresses(t tables.Tables, counts map[string]*addressCount, c command.Directory) {
-	// The part of an address key after the "@" is its domain's key.
 	countOf := func(address string) *addressCount { return counts[address[strings.LastIndexByte(address, '@')+1:]] }
 	for _, m := range c.Mailboxes {
 		for _, address := range m.Keys() {

@@ -15,9 +15,8 @@ import (
 // share one row. They come from three sources:
 //
 //   - Events that the command's handler added to t.Events.
-//   - Differences between the settings, which include the members and the
-//     cluster-wide Boundary row, before and after the entry. Most events are
-//     detected this way, so a handler can't forget to report them.
+//   - Differences between the settings before and after the entry. Most events
+//     are detected this way, so a handler can't forget to report them.
 //   - record, an administrator's description of the change. It's nil if the
 //     entry didn't come from an administrator.
 func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record) {
@@ -87,8 +86,8 @@ func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent
 		To:   memberNames(after, b.Voters...),
 	})
 
-	// Each recovery from a lost majority increments Generation, and each
-	// restore from a backup changes the cluster's ID.
+	// Each recovery increments Generation, and each restore from a backup
+	// changes the cluster's ID.
 	if r := b.Recovery; r != nil && b.Generation != was.Generation {
 		addIf(true, tables.BoundaryEvent{
 			Kind:   tables.BoundaryRecovered,
@@ -106,10 +105,8 @@ func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent
 			Reason: r.Reason,
 		})
 	}
-	// A rollback means that a majority of the members restarted from older
-	// disks, so mail may be missing between r.From and r.Until. Each new
-	// rollback has a different From. Log it when it's reported, but not again
-	// when an administrator confirms it.
+	// Each new rollback has a different From. Log it when it's reported, but
+	// not again when an administrator confirms it.
 	if r := b.Rollback; r != nil && r.Confirmed == 0 && (was.Rollback == nil || r.From != was.Rollback.From) {
 		addIf(true, tables.BoundaryEvent{Kind: tables.BoundaryRollback, From: r.From.String(), To: r.Until.String()})
 	}
@@ -154,9 +151,7 @@ func diffMembers(t *tables.Tx, before, after *tables.Settings) (events []tables.
 			To:   m.Addr,
 		})
 
-		// When a member fails, the first phase of the takeover (PhasePrimaries)
-		// reassigns its queued messages to other members. Log the total once
-		// that phase ends.
+		// Log the total number of messages reassigned once PhasePrimaries ends.
 		tookOver := was.Phase == tables.PhasePrimaries && m.Phase != was.Phase
 		addIf(tookOver && m.TakenOver > 0, tables.BoundaryEvent{Kind: tables.BoundaryTakeover, Count: m.TakenOver})
 

@@ -80,19 +80,17 @@ func (f *FSM) View() *tables.View {
 }
 
 // scheduledAttempts tracks the earliest delivery attempt scheduled in each of
-// one member's queues since the last call to TakeScheduled. That member is the
-// primary server for the messages, meaning that it's responsible for delivering
-// them.
+// one member's queues since the last call to TakeScheduled.
 type scheduledAttempts struct {
 	primary  mail.MemberID
 	earliest map[mail.QueueKey]mail.Time // nil if unknown, which forces a rescan
 }
 
-// TakeScheduled returns the queues in which the member primary has had delivery
-// attempts scheduled since the previous call, with the earliest attempt time
-// for each. This saves the member from rescanning all its queues after every
-// change. A nil result means that it has to rescan anyway, as on the first call
-// or after a snapshot is installed.
+// TakeScheduled returns the queues in which the given primary server has had
+// delivery attempts scheduled since the previous call, with the earliest
+// attempt time for each. This saves the member from rescanning all its queues
+// after every change. A nil result means that it has to rescan anyway, as on
+// the first call or after a snapshot is installed.
 //
 // TakeScheduled supports only one caller. That caller must open its view after
 // the call, so that the view includes every attempt returned.
@@ -159,9 +157,8 @@ func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 // ApplyBatch implements raft.BatchingFSM. It commits the entries atomically
 // with the new log position, so a crash keeps or loses them together.
 //
-// A Mark command makes every member hash its state to check for divergence. We
-// commit the batch so far when we reach one, so that the hash covers the state
-// at exactly that entry.
+// We commit the batch so far when we reach a Mark, so that the hash covers the
+// state at exactly that entry.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	results := make([]any, len(logs))
 	t := f.begin()
@@ -260,9 +257,7 @@ func (f *FSM) FreedCount() int64 { return f.freed.Load() }
 // localPrefix is the key prefix for rows that aren't replicated.
 const localPrefix = "l"
 
-// LocalRow returns the named local row and whether it exists. Local rows hold
-// data specific to this member, such as its repair progress. They aren't
-// replicated, and they survive the installation of a snapshot.
+// LocalRow returns the named local row and whether it exists.
 func (f *FSM) LocalRow(name string) ([]byte, bool) {
 	v := f.View()
 	defer v.Close()

@@ -27,8 +27,8 @@ import (
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
 
-	// Members compare hashes of their states to detect divergence. Discard ours
-	// first, so that they're never taken for hashes of the new rows.
+	// Discard our state hashes first, so that they're never taken for hashes of
+	// the new rows.
 	f.clearHashes()
 	// Durably mark the installation as started before changing any rows. The
 	// snapshot doesn't replace local rows, so the mark survives it. Only the
@@ -55,11 +55,8 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 		return err
 	}
 
-	// Invalidate everything derived from the old rows: the positions at which
-	// index scans start, the times of the next delivery attempts, and the
-	// Safety Net statistics. The directory may have changed too, so have queued
-	// mail checked for rerouting. Finally, setPosition publishes the new log
-	// position and wakes anyone waiting for a change.
+	// Invalidate everything derived from the old rows. The directory may have
+	// changed too, so have queued mail checked for rerouting.
 	clear(f.scanStarts)
 	f.mu.Lock()
 	f.scheduled.earliest = nil

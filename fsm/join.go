@@ -14,15 +14,11 @@ import (
 // Joining the cluster takes two steps. An administrator creates a secret join
 // token (TokenAdd), of which the state stores only a hash. The new host then
 // presents that token (MemberAdd). The token determines the member's placement:
-// which shard (group of members storing the same mail) it joins, or whether
-// it's a witness, which votes but never delivers mail.
+// which shard it joins, or whether it's a witness.
 //
 // A token can also authorize a host to replace a member that lost its disk. The
 // replacement may reuse the old name, but gets a new ID because it has none of
-// the old member's data. The old member is retired, which locks it out and
-// records it permanently as a FormerMember. Its Member row remains, with
-// RetiredAt set, until its messages have been taken over and Raft has dropped
-// it.
+// the old member's data. The old member is retired; see member.go.
 
 // addToken applies TokenAdd, which creates a token or, if c.Revoke is set,
 // deletes one. Creating a token also deletes any that have expired. Repeating
@@ -126,9 +122,6 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 
 	token, tokenExists := t.Token(c.Token)
 	old, memberExists := t.Member(c.Member.ID)
-	// Starts is the number of startups that the member has reported. Token is
-	// the hash of the token it joined with, and is nil for the cluster's first
-	// member.
 	notStarted := old.Starts == 0 && old.RetiredAt == 0
 	isRetry := memberExists && old.Name == c.Member.Name && notStarted
 	isExactRetry := isRetry && old.Token != nil && *old.Token == c.Token && old.Key == c.Member.Key
@@ -179,8 +172,7 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 
 	// Copy only these fields and those in putJoiningMember from the command.
 	// The rest belong to the state machine, and the host must not be able to
-	// set them. Since is when the member last went up or down, whereas Joined
-	// never changes.
+	// set them.
 	m := tables.Member{
 		ID:         c.Member.ID,
 		Name:       c.Member.Name,

@@ -187,16 +187,15 @@ func (f *FSM) retiredBy(kind command.Kind, body []byte) *tables.Member {
 }
 
 // retireMember turns m into a former member. From now on, its certificates are
-// rejected and it gets no messages or leases (time-limited permission to
-// deliver mail). The takeover starts once MemberDown confirms that its last
-// lease has expired. The caller must set former.Cause.
+// rejected and it gets no messages or leases. The takeover starts once
+// MemberDown confirms that its last lease has expired. The caller must set
+// former.Cause.
 func retireMember(t *tables.Tx, m tables.Member, former tables.FormerMember) {
 	former.ID, former.Name, former.Serial = m.ID, m.Name, m.Serial
 	former.Joined, former.At = m.Joined, t.Now()
 	former.Shard, former.Witness = m.Shard, m.Witness
-	// Unless the member was fully drained, we lose the delivered mail it was
-	// retaining (its Primary Safety Net). Witnesses never deliver mail, so they
-	// don't have any.
+	// Unless the member was fully drained, we lose its Primary Safety Net.
+	// Witnesses never deliver mail, so they don't have any.
 	former.SafetyNetLost = !m.IsFullyDrained() && !m.Witness
 	t.PutFormerMember(former)
 	m.RetiredAt = t.Now()

@@ -65,10 +65,9 @@ func setParameters(t *tables.Tx, c command.Configure) command.Result {
 	return command.Result{Count: len(names), Text: strings.Join(holdWarnings(t, was, p), "\n")}
 }
 
-// checkHoldTime returns an error if the hold time, which is how long the Safety
-// Net keeps delivered mail, is shorter than any database copy's replay lag. A
-// lagged copy is deliberately kept that far behind, so the mail it's missing
-// could expire before a failover to it.
+// checkHoldTime returns an error if the hold time is shorter than any database
+// copy's replay lag. The mail that such a copy is missing could otherwise
+// expire before a failover to it.
 func checkHoldTime(t *tables.Tx, p params.Params) error {
 	for d := range t.Databases() {
 		for _, c := range d.Copies {
@@ -82,10 +81,9 @@ func checkHoldTime(t *tables.Tx, p params.Params) error {
 }
 
 // checkShadowPreference returns an error if no member could have a shadow
-// server (a second member that backs up its mail) under the given
-// shadow-message-preference, which can require the two to be at the same site
-// or at different ones. A single-member cluster accepts any value, because we
-// don't know which sites future members will be in.
+// server under the given shadow-message-preference. A single-member cluster
+// accepts any value, because we don't know which sites future members will be
+// in.
 func checkShadowPreference(t *tables.Tx, preference string) error {
 	sites := map[string]int{}
 	members := 0

@@ -10,8 +10,7 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// A peer is an admin API client, which connects to members without being one
-// itself. The state stores the serial numbers of each peer's valid
+// The state stores the serial numbers of each peer's (API client's) valid
 // certificates, so all members admit the same peers and a removal takes effect
 // immediately.
 
@@ -38,8 +37,8 @@ func changePeer(t *tables.Tx, c command.PeerChange) command.Result {
 		return command.Reject(550, "5.1.0", "client %q not found", c.Name)
 	case c.Op == ops.Remove:
 		removePeer(t, peer)
-		// RoleClient has full administrative rights. The other client roles,
-		// such as RoleReader, can't create tokens.
+		// Client roles other than RoleClient, such as RoleReader, can't create
+		// tokens.
 		if c.Compromised && peer.Role == tables.RoleClient {
 			revokeEnrollment(t)
 		}

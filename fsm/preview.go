@@ -19,9 +19,8 @@ import (
 // in index order. The caller must call release when it's done with t.
 func (f *FSM) Preview(logs iter.Seq[*raft.Log]) (t tables.Tables, release func()) {
 	tx := f.begin()
-	// ScanStarts caches which parts of the indexes are empty, and is shared
-	// with the real state. Disable it so that it isn't affected by deletions
-	// that we never commit.
+	// ScanStarts is shared with the real state. Disable it so that it isn't
+	// affected by deletions that we never commit.
 	tx.ScanStarts = nil
 	for l := range logs {
 		replayEntry(tx, l)

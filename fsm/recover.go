@@ -16,10 +16,9 @@ import (
 // survivor after the permanent loss of a majority. The preceding log entry has
 // already made the survivor the only voter.
 //
-// It advances the cluster's generation, which counts these recoveries, and
-// retires every other member, locking them out if they return. The survivor
-// takes over their messages once their leases (time-limited permission to
-// deliver mail) have expired.
+// It advances the cluster's generation and retires every other member, locking
+// them out if they return. The survivor takes over their messages once their
+// leases have expired.
 func recoverBoundary(t *tables.Tx, c command.Recover) command.Result {
 	b, _ := t.Boundary()
 	self, ok := t.Member(c.Survivor)
@@ -33,8 +32,6 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Result {
 	}
 
 	b.Generation = c.Generation
-	// CertainIndex is the last entry known to be committed before the recovery,
-	// and Config is the Raft configuration that listed the old voters.
 	b.Recovery = &tables.Recovery{
 		Generation:   c.Generation,
 		At:           t.Now(),
@@ -49,8 +46,7 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Result {
 
 	// The recovery appended two entries to the log, which had ended at
 	// c.LastIndex: the voter change and this one. They're in a new Raft term,
-	// so record where it starts. The random nonce distinguishes it from a term
-	// with the same number among the lost members.
+	// so record where it starts.
 	recordTermStart(t, c.LastIndex+1, c.Nonce)
 	if self.Draining { // it was moving its mail to other members, but none are left
 		queue.StopDrain(&self)

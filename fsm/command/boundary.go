@@ -5,13 +5,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// These commands apply to the cluster as a whole, which the code calls the
-// boundary. They cover its creation, time, parameters and disaster recovery.
-// Package fsm handles them.
-//
-// By and Reason fields name the administrator who issued a command and say why.
-// A Nonce is a random number that tells apart logs that have diverged but reuse
-// the same terms and indexes (see tables.Term).
+// These commands apply to the cluster as a whole. They cover its creation,
+// time, parameters and disaster recovery. Package fsm handles them.
 
 // Found creates (founds) the cluster. It's the first command in the log.
 type Found struct {
@@ -25,7 +20,7 @@ type Found struct {
 }
 
 // TermStart is a new leader's first command. Until it has been applied, the
-// leader doesn't grant any leases, which members need in order to deliver mail.
+// leader doesn't grant any leases.
 type TermStart struct {
 	Term   uint64        `cbor:"1,keyasint"`
 	Leader mail.MemberID `cbor:"2,keyasint"`

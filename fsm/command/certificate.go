@@ -6,10 +6,8 @@ import (
 )
 
 // Members and API clients authenticate with certificates issued by the
-// cluster's own certificate authority (CA). These commands track the CA and the
-// valid certificates in the replicated state. A CA is identified by its pin,
-// the hash of its public key. Fields named By and Reason record who made a
-// change and why.
+// cluster's own CA. These commands track the CA and the valid certificates in
+// the replicated state.
 
 // CAChange performs one step of a CA rotation. There are three steps, so that
 // members never stop trusting each other's certificates:

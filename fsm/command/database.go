@@ -6,11 +6,7 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// These commands manage mailbox databases. A database has one active copy,
-// which receives mail, and may have passive copies that a replication service
-// keeps in sync with it. Activating a passive copy is called a failover if it's
-// automatic, and a switchover if it's planned. Package failover handles these
-// commands.
+// These commands manage mailbox databases. Package failover handles them.
 
 // DatabaseChange changes a mailbox database or its copies.
 type DatabaseChange struct {
@@ -50,9 +46,8 @@ type DatabaseChange struct {
 	Vacate bool `cbor:"16,keyasint,omitempty"`
 
 	// Fields for ops.Report, which describes a mailbox replication run. Copies
-	// lists the copies that the run updated. Each one's DataThrough, the time
-	// up to which it's known to have all delivered mail, is the run's start
-	// time.
+	// lists the copies that the run updated. Each one's DataThrough is the
+	// run's start time.
 	From     string                 `cbor:"13,keyasint,omitempty"` // source copy; empty means the active one
 	Failures int                    `cbor:"14,keyasint,omitempty"` // number of mailboxes that failed to replicate
 	Failed   []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first few of those mailboxes
@@ -105,8 +100,8 @@ type Activate struct {
 	Vacate bool `cbor:"10,keyasint,omitempty"`
 
 	// IsHandover means that users are being moved off From's server because
-	// it's about to reboot. The activation is temporary, and schedules a switch
-	// back (a failback).
+	// it's about to reboot. The activation is temporary, and schedules a
+	// failback.
 	IsHandover bool `cbor:"11,keyasint,omitempty"`
 	// IsReturn means that the activation undoes an earlier move off Copy.
 	IsReturn bool `cbor:"15,keyasint,omitempty"`

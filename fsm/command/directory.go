@@ -7,8 +7,8 @@ import (
 )
 
 // These commands change what the cluster knows about addresses: the directory,
-// which determines where mail goes, the settings for relaying to other servers
-// (next hops), and the cache of recipients verified with mailbox servers.
+// the settings for next hops, and the cache of recipients verified with mailbox
+// servers.
 
 // Directory atomically adds, replaces and removes directory objects.
 type Directory struct {

@@ -23,12 +23,6 @@ type Kind uint8
 
 // Entry kinds. Each comment starts with the type of the entry's body, whose doc
 // comment has the details.
-//
-// A message's owner, or primary server, is the member responsible for
-// delivering it. Its shadow server takes over if the owner fails, and its
-// holders are the members that store its content. Delivered messages stay in
-// the Safety Net for the hold time, so that a resubmit request can redeliver
-// them.
 const (
 	KindTermStart     Kind = 1  // TermStart: start a leader's term
 	KindTick          Kind = 2  // Tick: advance the time and record how much content members have

@@ -6,8 +6,7 @@ import (
 )
 
 // These commands cover a member's lifecycle: joining with a token, going down
-// and coming back up, being drained (having its mail moved to other members),
-// and being removed.
+// and coming back up, being drained, and being removed.
 
 // TokenAdd creates or revokes a join token. Role says whether the token admits
 // a member (including a witness) or one of the kinds of API client. The state
@@ -24,9 +23,8 @@ type TokenAdd struct {
 	By      string `cbor:"6,keyasint,omitempty"` // the administrator who created it
 	Reason  string `cbor:"7,keyasint,omitempty"` // only used in the audit log
 	Revoke  bool   `cbor:"8,keyasint,omitempty"` // delete the token with this hash instead
-	// Shard is the group of members whose mail the new member will store.
-	// Witness makes it a witness instead, which votes but never delivers mail.
-	// If Replace is set, both are inherited from the replaced member.
+	// The new member joins Shard, or is a witness if Witness is set. If Replace
+	// is set, both are inherited from the replaced member.
 	Shard   tables.Shard `cbor:"9,keyasint,omitempty"`
 	Witness bool         `cbor:"10,keyasint,omitempty"`
 }

@@ -9,11 +9,6 @@ import (
 // These commands track a message from acceptance to final delivery, and let
 // administrators modify queued mail. Package queue handles them. They never
 // include message content, which members store beforehand.
-//
-// A message's primary server is the member that delivers it, its shadow server
-// is the member that takes over if the primary fails, and its holders are the
-// members that store its content. A message is finished once none of its
-// recipients is waiting for delivery.
 
 // Accept accepts a message, queueing it on its primary server for delivery and
 // on its shadow server as a backup.
@@ -64,8 +59,8 @@ type Withdraw struct {
 	Content mail.ContentID `cbor:"1,keyasint"`
 }
 
-// Expand replaces the next part of a message's large groups (mailing lists)
-// with their members. A large group takes several log entries to expand.
+// Expand replaces the next part of a message's large groups with their members.
+// A large group takes several log entries to expand.
 type Expand struct {
 	ID mail.ID `cbor:"1,keyasint"`
 }

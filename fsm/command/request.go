@@ -5,10 +5,7 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// A resubmit request redelivers mail, for example after a mailbox server has
-// been restored from a backup. The mail comes from the Safety Net, where
-// members retain it for a while after delivery. Package safetynet handles these
-// commands.
+// These commands manage resubmit requests. Package safetynet handles them.
 
 // RequestAdd creates a resubmit request for the deliveries that match all of
 // the given filters. At least one of Database, Recipients, Sender, MessageID,
@@ -52,8 +49,7 @@ type Advance struct {
 }
 
 // RequestChange suspends, resumes or cancels a resubmit request. It also
-// applies to the request's shadow requests, which track the mail that other
-// members resubmit on behalf of an unavailable one.
+// applies to the request's shadow requests.
 type RequestChange struct {
 	Op      ops.Op `cbor:"1,keyasint"` // suspend, resume or cancel
 	Request uint64 `cbor:"2,keyasint"`

@@ -1,8 +1,7 @@
-// Package coverage maintains a materialized view of the Safety Net, the
-// cluster's store of recently delivered mail. It totals the deliveries by
-// mailbox database and time, where a delivery is one message to one recipient.
-// This lets a member report how much mail a failover would resubmit without
-// scanning all of it.
+// Package coverage maintains a materialized view of the Safety Net. It totals
+// the deliveries by mailbox database and time, where a delivery is one message
+// to one recipient. This lets a member report how much mail a failover would
+// resubmit without scanning all of it.
 //
 // Each database has a series, which is a time-ordered list of spans. A span is
 // the total for up to a few dozen consecutive deliveries. It never crosses an
@@ -110,8 +109,7 @@ func (s *Sums) ensureSeries(prefix string) *series {
 }
 
 // databasePrefix returns the part of a TabSafetyNet key that identifies the
-// database, which equals its tables.SafetyNetPrefix. That table is an index
-// with one key per delivery.
+// database, which equals its tables.SafetyNetPrefix.
 func databasePrefix(k []byte) string { return string(k[:len(k)-suffixLength]) }
 
 const suffixLength = 8 + len(mail.ID{}) + 2 // what follows the prefix: time, message ID and recipient index

@@ -5,11 +5,11 @@ import "mailraft/fsm/tables"
 // throttleRows is the number of rows that Rebuild reads between calls to throttle.
 const throttleRows = 1000
 
-// Rebuild recomputes the sums from the view returned by open, which is a
-// point-in-time view of the replicated state. The sums are only kept in memory,
-// so this is necessary at startup and after installing a snapshot. The scan is
-// slow, so log entries continue to be applied while it runs. Update buffers
-// their changes in s.backlog, and Rebuild applies them at the end.
+// Rebuild recomputes the sums from the view returned by open. The sums are only
+// kept in memory, so this is necessary at startup and after installing a
+// snapshot. The scan is slow, so log entries continue to be applied while it
+// runs. Update buffers their changes in s.backlog, and Rebuild applies them at
+// the end.
 //
 // Rebuild calls throttle periodically so that the caller can limit its CPU
 // usage, and stops if throttle returns an error. If Reset is called during the
@@ -54,10 +54,9 @@ func (s *Sums) Rebuild(open func() *tables.View, throttle func() error) error {
 // count the deliveries and one to add their sizes.
 func (s *Sums) addRows(v *tables.View, throttle func() error) error {
 	// Count the deliveries using the TabSafetyNet index, which is sorted by
-	// database and time. The order matters, because a series, which holds one
-	// database's totals, can only split them into short spans of time if
-	// deliveries are added oldest first. The index has no sizes, so each
-	// delivery counts as zero bytes for now.
+	// database and time. The order matters, because a series can only split its
+	// totals into short spans of time if deliveries are added oldest first. The
+	// index has no sizes, so each delivery counts as zero bytes for now.
 	n := 0
 	for k := range v.ScanPrefix(tables.Tab(tables.TabSafetyNet)) {
 		s.apply(tables.SafetyNetChange{Key: k})
@@ -74,8 +73,7 @@ func (s *Sums) addRows(v *tables.View, throttle func() error) error {
 	for row := range v.HeldRows() {
 		for i := range row.Recipients {
 			if r := &row.Recipients[i]; r.InSafetyNet() {
-				// r.Done is the delivery time. Add 0 to the count, since the first
-				// pass included this delivery.
+				// Add 0 to the count, since the first pass included this delivery.
 				s.ensureSeries(string(tables.SafetyNetPrefix(r.Database))).change(r.Done, 0, row.Content.Size)
 			}
 		}

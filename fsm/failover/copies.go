@@ -13,13 +13,11 @@ import (
 )
 
 // This file validates an administrator's changes to a database's copies, and
-// applies them to a databaseEdit, which embeds the Database and collects
-// warnings. A non-nil *mail.Reply rejects the change.
+// applies them to a databaseEdit. A non-nil *mail.Reply rejects the change.
 //
-// The delicate part is Copy.DataThrough, the time up to which a copy has all
-// mail, or zero if unknown. A failover only resubmits newer mail, so a time
-// that's too late would lose messages. We therefore cap any time that the
-// administrator supplies at what the copy could actually have received.
+// The delicate part is Copy.DataThrough. A failover only resubmits newer mail,
+// so a time that's too late would lose messages. We therefore cap any time that
+// the administrator supplies at what the copy could actually have received.
 
 // addCopy adds c to the database. A database's first copy becomes active
 // immediately, which counts as its first activation.
@@ -63,12 +61,12 @@ func setCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 		}
 		limitToSources(t, e, &c, previous)
 
-		// Exceptions are mailboxes that are behind the rest. DataThrough must
-		// hold for them too. The previous value did, but the administrator's
-		// may not, so only let the time move back. Since it then covers every
-		// mailbox, we can drop the exceptions, and the next replication report
-		// will list any that remain. If the address changed, they're discarded
-		// anyway before the database is saved (see updateReplicationRecords).
+		// DataThrough must hold for the exceptions too. The previous value did,
+		// but the administrator's may not, so only let the time move back.
+		// Since it then covers every mailbox, we can drop the exceptions, and
+		// the next replication report will list any that remain. If the address
+		// changed, they're discarded anyway before the database is saved (see
+		// updateReplicationRecords).
 		if r := e.ReplicationOf(c.Name); r.Exceptions != nil && c.Addr == old.Addr {
 			c.DataThrough, r.Exceptions = min(c.DataThrough, previous), nil
 		}
@@ -93,7 +91,7 @@ func removeCopies(e *databaseEdit, names []string) *mail.Reply {
 			return unknownCopy(&e.Database, name)
 		}
 		e.Copies = slices.DeleteFunc(e.Copies, func(x tables.Copy) bool { return x.Name == name })
-		// Cancel any plan to move users back to this copy (a failback).
+		// Cancel any failback to this copy.
 		if name == e.Designated() {
 			e.Failback = nil
 		}
@@ -181,8 +179,7 @@ func checkDistinctAddresses(d *tables.Database) *mail.Reply {
 	return nil
 }
 
-// maxLag is the maximum replay lag (deliberate replication delay) for a copy.
-// Exchange has the same limit.
+// maxLag is the maximum replay lag for a copy. Exchange has the same limit.
 const maxLag = 14 * params.Day
 
 // checkCopy validates a copy's settings.

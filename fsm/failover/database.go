@@ -50,15 +50,10 @@ func ChangeDatabase(t *tables.Tx, c command.DatabaseChange) command.Result {
 		e.WipedMailboxes = 0
 	}
 
-	// Update each copy's history of data-through times. This also creates
-	// missing replication records, and drops those of copies that were removed
-	// or changed address.
 	updateReplicationRecords(t, &e.Database)
 	t.PutDatabase(e.Database)
 
-	// Delete the rows that belong to removed copies, including the list of
-	// mailboxes that were compared for each one's last switchover. Putting nil
-	// deletes a row.
+	// Delete the rows that belong to removed copies. Putting nil deletes a row.
 	pruneHealth(t, e.Database)
 	pruneServers(t, e.Database)
 	for _, name := range c.RemoveCopies {
@@ -107,11 +102,6 @@ func applyOperation(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 		return putDatabase(t, e, c)
 	case ops.Report:
 		return reportCopies(t, e, c)
-	// A planned switchover has two phases. During catch-up, replication works
-	// through its backlog while users carry on. During the switchover proper,
-	// users are locked out for a final replication run. A zero c.Wait cancels
-	// the phase. recordSwitchoverPhase does the extra bookkeeping for a
-	// switchover that's part of a reboot or failback.
 	case ops.CatchUp:
 		e.CatchUpDeadline = 0
 		if c.Wait > 0 {
@@ -129,10 +119,8 @@ func applyOperation(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 	case ops.Shutdown, ops.Boot:
 		return recordReboot(t, e, c)
 	case ops.SuspendActivation:
-		// Exclude c.Copies from automatic failover, or the whole database if
-		// none are listed. Vacated marks the suspension as part of a server's
-		// maintenance, so that ending the maintenance doesn't lift one that was
-		// set manually.
+		// Vacated marks the suspension as part of a server's maintenance, so
+		// that ending the maintenance doesn't lift one that was set manually.
 		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Sanitize(c.Reason), Vacated: c.Vacate}
 		return e.setSuspended(c.Copies, stop)
 	case ops.ResumeActivation:

@@ -47,9 +47,9 @@ func trackDisk(t *tables.Tx, d tables.Database, last tables.ServerRecord, report
 	}
 
 	// The disk is back. Resubmit the mail delivered since it was last seen,
-	// plus a safety margin (the slack). There's no need to go back past
-	// d.ActivatedAt, when this copy was activated. Earlier mail went to another
-	// copy, and is covered by the activation's own resubmit request.
+	// plus the slack. There's no need to go back past d.ActivatedAt. Earlier
+	// mail went to another copy, and is covered by the activation's own
+	// resubmit request.
 	start := max(since.Add(-safetynet.Slack(t.Params(), *d.ActiveCopy())), d.ActivatedAt)
 	// After a plain boot this is only a precaution, so don't report a gap just
 	// because the server was off for longer than the hold time.

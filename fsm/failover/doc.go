@@ -6,9 +6,9 @@
 // more copies. Mail is delivered to the active copy and replicated to the
 // passive ones. For each copy, we track a data-through time, up to which it's
 // known to have all delivered mail, or zero if that's unknown. When a copy is
-// activated, anything newer is resubmitted from the Safety Net, the cluster's
-// store of recently delivered messages. A data-through time that's too early
-// only causes extra resubmission, but one that's too late loses mail.
+// activated, anything newer is resubmitted from the Safety Net. A data-through
+// time that's too early only causes extra resubmission, but one that's too late
+// loses mail.
 //
 // Start reading at Activate, in activation.go. The other commands maintain the
 // state that it relies on:

@@ -157,8 +157,7 @@ func ResubmitStartFor(t tables.Tables, d tables.Database, name string, through, 
 	// Start the request early enough for the exceptions, and exempt the healthy
 	// mailboxes from mail before s.At. Each named exception with a known time
 	// is exempt from mail before its own start time, which replaces its
-	// Through. Any other address is "unlisted", and skips nothing. Naming is
-	// the server's rule for turning an address into a mailbox name.
+	// Through. Any other address is "unlisted", and skips nothing.
 	s.Earliest = earliest
 	s.Exemption = &tables.Exemption{Copy: name, Digest: replication.HealthyDigest, Before: s.At, Naming: replication.Exceptions.Naming}
 	for _, m := range replication.Exceptions.Named {

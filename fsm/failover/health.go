@@ -72,10 +72,7 @@ func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth
 		r.Healthy, r.Since = result.Healthy, t.Now()
 	}
 
-	// Unwritable means that the copy responds, but failed to store a test
-	// message. NeedsTest tells the members not to consider it healthy until it
-	// has stored one, so it stays set even if the copy next fails for another
-	// reason.
+	// NeedsTest stays set even if the copy next fails for another reason.
 	r.Unwritable = result.Unwritable
 	r.NeedsTest = !result.Healthy && (r.NeedsTest || result.Unwritable)
 	r.Text = tables.Sanitize(result.Text)

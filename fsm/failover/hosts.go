@@ -66,8 +66,7 @@ func trimPort(addr string) string { return addr[:max(strings.LastIndex(addr, ":"
 // Individual mailboxes may still have been failing or behind. until must be
 // recent, because we only know the time of the latest success.
 //
-// It returns false for the active copy, and for copies with a deliberate
-// replication delay (Lag).
+// It returns false for the active copy, and for copies with a lag.
 func WasInSync(d tables.Database, c tables.Copy, until mail.Time) bool {
 	r := d.ReplicationOf(c.Name)
 	lastSync := r.LastSuccess

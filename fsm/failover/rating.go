@@ -20,9 +20,7 @@ import (
 //	Unusable  no           no                   no              only if named explicitly
 //
 // A failover that has to wait for rebootTimeout gives the active server ten
-// minutes to come back. A handover is the switchover that the active server
-// requests before it reboots, and a failback moves users back afterward (see
-// reboot.go).
+// minutes to come back.
 //
 // Suspensions don't affect the rating, since they reflect an administrator's
 // decision rather than the state of a server.
@@ -152,9 +150,9 @@ const (
 	// MaxServerSilence is how long a server can go without reporting before
 	// it's considered silent. Servers normally report every ten seconds.
 	MaxServerSilence = 90 * time.Second
-	// maxPartnerSilence is the equivalent for the replication service that
-	// keeps a pair of copies, called partners, in sync. It must allow for the
-	// service skipping its reports during the first 15 seconds of a failure.
+	// maxPartnerSilence is the equivalent for the replication service. It must
+	// allow for the service skipping its reports during the first 15 seconds of
+	// a failure.
 	maxPartnerSilence = time.Minute
 )
 
@@ -170,9 +168,7 @@ func RateCopy(t tables.Tables, d tables.Database, c tables.Copy, now mail.Time) 
 		IsReverted: server.Revert.IsPending,
 	}
 
-	// Failures, Waiting and the exception counts are all numbers of mailboxes.
-	// Ignore exceptions that belong to disabled accounts, which don't need
-	// repair.
+	// Ignore exceptions that belong to disabled accounts, which don't need repair.
 	hasException := replication.Exceptions != nil && replication.Exceptions.Count > replication.Exceptions.Disabled
 	// Only the replication service between partners is expected to report
 	// regularly. It doesn't report on a copy while that copy is active, so

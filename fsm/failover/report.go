@@ -12,8 +12,8 @@ import (
 
 // Mailboxes are replicated outside the state machine, by a replication service.
 // After each run, the service reports the target copy, the source copy and the
-// run's start time. This file derives the target's DataThrough, the time up to
-// which it has all mail, from those reports.
+// run's start time. This file derives the target's DataThrough from those
+// reports.
 //
 // A failover only resubmits newer mail, so DataThrough must never be too late.
 // In particular, a copy can't be more up to date than its source was. The rules
@@ -34,15 +34,12 @@ import (
 //     time then only applies to the other, healthy mailboxes. See
 //     exceptions.go.
 //
-// A live (continuously replicated) copy is also considered in sync as of its
-// last successful health check. See health.go.
+// A live copy is also considered in sync as of its last successful health
+// check. See health.go.
 
 // reportCopies applies ops.Report, which describes a replication run to one or
-// more copies, to the database being edited in e. c.From names the source,
-// which defaults to the active copy. c.Copies lists the targets, each with the
-// run's start time in its DataThrough field. c.Run holds the service's other
-// findings, such as damage. A report with an empty c.Run is treated as manual,
-// meaning sent by an administrator.
+// more copies, to the database being edited in e. A report with an empty c.Run
+// is treated as manual, meaning sent by an administrator.
 //
 // A report about the active copy is ignored with a warning, because the
 // replication service doesn't know what mail is still waiting to be resubmitted
@@ -216,10 +213,9 @@ func inheritedThrough(t *tables.Tx, d tables.Database, target, source tables.Cop
 	if health.Healthy && max(health.Since, d.ActivatedAt) < runStart {
 		through = max(through, liveThrough(t.Tables, d, source))
 	}
-	// A failover resubmits from DataThrough minus the copy's lag (deliberate
-	// replication delay) and slack (safety margin). Subtract the source's lag
-	// and any extra slack, so that a failover to target goes back at least as
-	// far as a failover to source would.
+	// A failover resubmits from DataThrough minus the copy's lag and slack.
+	// Subtract the source's lag and any extra slack, so that a failover to
+	// target goes back at least as far as a failover to source would.
 	extraSlack := max(safetynet.Slack(t.Params(), source)-safetynet.Slack(t.Params(), target), 0)
 	return max(through.Add(-source.Lag.Std()-extraSlack), 0)
 }
@@ -237,8 +233,6 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	r.ReportedAt, r.Switchover, r.Waiting = t.Now(), c.Run.Switchover, c.Run.Waiting
 	r.CatchUp, r.Seeding = c.Run.CatchUp, c.Run.Seeding
 	r.StaleSubscriptions = c.Run.StaleSubscriptions
-	// Switchover is only set, to the switchover's deadline, if this run was its
-	// final sync.
 	if r.Switchover != 0 {
 		t.PutCompared(d.Name, reported.Name, c.Compared)
 	}
@@ -249,8 +243,7 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	isSeeded := c.Run.Seeded || reported.DataThrough != 0 && c.Exceptions == nil
 	r.Unseeded = c.Run.Damage == tables.Emptied || r.Unseeded && !isSeeded
 	// The link between partners can be stored on either copy, so clear both
-	// before recording the latest one. Prepares means that the service takes
-	// part in switchovers.
+	// before recording the latest one.
 	r.Partner, d.ReplicationOf(source).Partner = "", ""
 	if c.Run.Prepares {
 		r.Partner = source
@@ -260,15 +253,12 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 		r.Failed = append(r.Failed, tables.FailedMailbox{Mailbox: tables.Sanitize(f.Mailbox), Error: tables.Sanitize(f.Error)})
 	}
 
-	// IsBroken means that the run failed entirely, not just for some mailboxes.
 	if !r.IsBroken() {
 		r.LastSuccess = t.Now()
 	}
 }
 
-// recordQuarantine stores a report's summary of quarantined mail, which the
-// replication service has set aside because it can't tell whether the mail was
-// lost or deleted.
+// recordQuarantine stores a report's summary of quarantined mail.
 //
 // A report without a summary (c.Quarantine is nil) clears the stored one,
 // except in two cases where the omission proves nothing:

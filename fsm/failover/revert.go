@@ -72,8 +72,6 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 		}
 		t.PutHealth(d.Name, health)
 
-		// Add the capped times to each copy's history of data-through times,
-		// which is used to interpret later replication reports.
 		updateReplicationRecords(t, &d)
 		t.PutDatabase(d)
 		result.Count++
@@ -134,9 +132,7 @@ func CanReplaceReverted(t tables.Tables, d tables.Database, candidate tables.Cop
 // be reverted itself. reported names the copy, and its DataThrough is the run's
 // start time.
 func clearRevertIfResynced(t *tables.Tx, d tables.Database, reported tables.Copy, c command.DatabaseChange) {
-	// Exceptions, Failures and Waiting count mailboxes that are behind, failed
-	// to sync or are waiting their turn. Exceptions for disabled accounts don't
-	// matter.
+	// Exceptions for disabled accounts don't matter.
 	hasException := c.Exceptions != nil && c.Exceptions.Count > c.Exceptions.Disabled
 	if hasException || c.Failures > 0 || c.Run.Waiting > 0 || c.Run.Damage != tables.Undamaged {
 		return

@@ -44,21 +44,15 @@ func RecordServerReport(t *tables.Tx, c command.ServerReport) command.Result {
 
 	records, r := ensureServerRecord(t, d, *reporting)
 	last := *r
-	// Report.Users says whether the server can serve users, and UsersSince is
-	// when it started saying so. Restart that period if the result changes or
-	// reports were missed.
+	// Restart UsersSince if the result changes or reports were missed.
 	hasGap := t.Now().Sub(r.ReportedAt) > maxReportGap
 	if hasGap || r.Report.Users != c.Report.Users {
 		r.UsersSince = t.Now()
 	}
 	r.Member, r.ReportedAt, r.Report = c.Member, t.Now(), c.Report.Shorten()
-	// Note whether a rebooted server has passed its self-test, and whether it
-	// was down too long to get its users back automatically.
 	trackRebootRecovery(t, d, last, r)
 
 	// Only the active server receives mail, so only its disk is tracked.
-	// trackDisk resubmits any mail that may have been delivered while the disk
-	// was unmounted.
 	r.DiskMissingSince = 0
 	if r.Copy == d.Active {
 		r.DiskMissingSince = trackDisk(t, d, last, r.Report)
@@ -114,9 +108,7 @@ func MayBeEmpty(t tables.Tables, d tables.Database, c tables.Copy) bool {
 
 	// health.Since is when the copy started responding again. If that's well
 	// after the last sign of its mailboxes, it has had an outage and we've
-	// heard nothing since. Replication counts as a sign too. DataThrough is
-	// held back by the mailbox that's furthest behind, while HealthyThrough
-	// covers only the healthy ones.
+	// heard nothing since. Replication counts as a sign too.
 	lastSeen := max(server.ReportedAt, c.DataThrough, d.ReplicationOf(c.Name).HealthyThrough)
 	return health.Since.Sub(lastSeen) > maxReportGap
 }
@@ -131,8 +123,8 @@ func HasSlowLookups(t tables.Tables, d tables.Database, copy string) bool {
 
 // FindServingCopy looks for a copy to fail over to when the active copy is
 // responding but can't serve users. It returns the name of a passive copy that
-// has been serving users for at least failover-after (a cluster parameter)
-// while the active one couldn't, along with the active copy's error.
+// has been serving users for at least failover-after while the active one
+// couldn't, along with the active copy's error.
 //
 // The name is empty if there's no such copy, if a switchover is pending, or if
 // the last failover of this kind was less than unservedCooldown ago. The caller

@@ -97,11 +97,6 @@ const Day = 24 * time.Hour
 // The replicated state only stores values that have been set. Changing a
 // default therefore affects existing clusters, and makes members disagree
 // during an upgrade.
-//
-// A message's primary server is the member that delivers it, and its shadow
-// server is the member that takes over if the primary fails. To resubmit mail
-// is to deliver it again from the Safety Net, the cluster's store of recently
-// delivered messages.
 var Parameters = bindFields([]Parameter{
 	{
 		Name:         "safety-net-hold-time",

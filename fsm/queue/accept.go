@@ -14,9 +14,8 @@ import (
 // This file decides whether an SMTP client gets a 250 reply for its message.
 //
 // By the time the receiving member (the primary server) proposes Accept, it has
-// stored the content and uploaded it to other members. The members that have
-// the content are its holders. The command carries a submission, which
-// describes the content, envelope and holders.
+// stored the content and uploaded it to other members. The command carries a
+// submission, which describes the content, envelope and holders.
 //
 // Unless the parameters relax this, we only accept a message that can survive
 // the loss of its primary server: enough Raft voters must be holders, and one
@@ -38,11 +37,8 @@ func Accept(t *tables.Tx, c command.Accept) command.Result {
 		return stored
 	}
 
-	// c.Salvages is set for a message recovered from an old disk. It identifies
-	// the original by its queue ID and the Raft term in which it was accepted.
-	// Such messages are first listed in the state as stranded (see salvage.go).
-	// Accepting one removes it from the list, so it's only accepted once even
-	// if several disks have it.
+	// Accepting a salvaged message removes it from the stranded list (see
+	// salvage.go), so it's only accepted once even if several disks have it.
 	stranded := c.Salvages
 	if stranded != nil && !t.IsStranded(stranded.Term, stranded.ID) {
 		result := command.Reject(550, "5.5.0", "message %s has already been sent, or is recorded as finished on another disk", stranded.ID)
@@ -82,10 +78,9 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 	}
 
 	// Make sure the message can survive the loss of a disk. The number of
-	// holders it needs depends on the size of the primary server's shard, the
-	// group of members that store the same mail. Too few is only a reason to
-	// reject it if ShadowRedundancyEnabled and RejectMessageOnShadowFailure are
-	// both set (RequiresShadow).
+	// holders it needs depends on the size of the primary server's shard. Too
+	// few is only a reason to reject it if the parameters require a shadow
+	// server.
 	settings := t.Settings()
 	p, voters := &settings.Params, settings.Boundary.Voters
 	holds := func(id mail.MemberID) bool { return slices.Contains(s.Holders, id) }
@@ -123,8 +118,7 @@ func CheckRecipientCount(s mail.Submission) *mail.Reply {
 
 // checkPrimary returns a rejection if the primary server can't accept mail
 // right now or doesn't have the content, or if s.Content.NotAfter is out of
-// range. NotAfter is the upload's expiry time, after which members may delete
-// the content unless a message refers to it.
+// range.
 func checkPrimary(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member) bool) *mail.Reply {
 	settings := t.Settings()
 	primary := settings.Member(s.Primary)
@@ -167,7 +161,7 @@ func chooseFallbackShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
 func createMessage(t *tables.Tx, c command.Accept, a admission) mail.ID {
 	s := c.Submission
 
-	// e embeds the new message, which isn't stored until t.Save.
+	// The new message isn't stored until t.Save.
 	e := t.Create(s.Content)
 	e.Envelope, e.Trace = s.Envelope, s.Trace
 	e.Fields, e.Overlay = s.Fields, s.Overlay
@@ -251,13 +245,9 @@ const maxRecipientEvents = 20
 
 // addRecipients appends the resolved recipients to m, due for immediate
 // delivery. m is a new message or a piece of a large group, and a piece may
-// belong to a resubmission. In each recipient, Original is the address from the
-// envelope, Address is what it resolved to, and Via lists any groups in
-// between.
+// belong to a resubmission.
 func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolved) {
-	// A recipient inherits the DSN parameters of its envelope address. Its
-	// DSNPosition is their 1-based index in m.Envelope.DSNParams, or zero if
-	// there are none.
+	// A recipient inherits the DSN parameters of its envelope address.
 	paramPositions := dsnPositions(m)
 	for _, r := range resolved {
 		rc := tables.Recipient{

@@ -12,10 +12,9 @@ import (
 // request. It reports whether there was anything to bounce, in which case the
 // caller saves e.
 //
-// The state machine can't generate the delivery status notification (DSN)
-// itself, so it only moves the pending recipients to mail.FailQueue. The
-// primary server then fails them and sends the DSN. A delivery that's already
-// in progress may still succeed.
+// The state machine can't generate the DSN itself, so it only moves the pending
+// recipients to mail.FailQueue. The primary server then fails them and sends
+// the DSN. A delivery that's already in progress may still succeed.
 //
 // The sender will see the reply in the DSN, so it includes c.Text but not the
 // administrator's name or reason.
@@ -29,10 +28,8 @@ func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 		reply.Text += ": " + tables.Sanitize(c.Text)
 	}
 
-	// A large group is expanded in stages, into separate messages called
-	// pieces. Stop any such expansion. The pieces that it has already created
-	// haven't been queued yet, and queuePieces will bounce them when it sees
-	// Abort.
+	// Stop any group expansion. The pieces that it has already created haven't
+	// been queued yet, and queuePieces will bounce them when it sees Abort.
 	expanding := e.Status == tables.StatusExpanding
 	if expanding {
 		addGroupsAsRecipients(e.Message)
@@ -46,8 +43,7 @@ func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 
 // addGroupsAsRecipients adds each group that hasn't been fully expanded as a
 // recipient of m. We won't look up its remaining members, so the DSN lists the
-// address that the sender used for the group (g.Original) instead. DSNPosition
-// links the new recipient to that address's NOTIFY and ORCPT parameters.
+// address that the sender used for the group (g.Original) instead.
 func addGroupsAsRecipients(m *tables.Message) {
 	positions := dsnPositions(m)
 	for _, g := range m.PendingGroups {

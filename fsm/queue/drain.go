@@ -29,23 +29,8 @@ import (
 // because moving the Safety Net can take hours in a large cluster. A failover
 // may still need those finished messages while the member is offline, so the
 // drain also waits until a partner has all the content. A partner is another
-// member of the same shard (a group of members that store the same mail) that's
-// in service: up, and neither draining nor removed. If there's no partner, the
+// member of the same shard that's in service. If there's no partner, the
 // maintenance drain becomes a full one.
-//
-// These fields of tables.Member describe the drain:
-//
-//   - Draining: a drain was requested. It stays set once the drain is complete.
-//     By and Reason say who asked and why.
-//   - DrainedAt: when the drain completed, or zero.
-//   - MaintenanceIndex: the log index at which a maintenance drain started, or
-//     zero for a full drain.
-//   - Leaving: the member will be removed once it's drained.
-//   - RetiredAt: when the member was removed, or zero.
-//   - DrainCursor: the ID of the last message that the current pass examined,
-//     or nil.
-//   - RemainingInPass: the number of messages that the current pass couldn't
-//     move. Remaining is the last pass's total.
 
 // Drain starts draining a member, or stops if c.Undrain is set. Stopping also
 // cancels any removal that was waiting for the drain to complete.
@@ -172,14 +157,11 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Result {
 	m.HandOverNumber++
 	t.PutMember(m)
 
-	// editMessages saves and counts the messages for which the function returns true.
 	return editMessages(t, c.IDs, func(e *tables.Edit) bool {
 		next := choosePrimary(t, e.Message, m.ID, c.To)
 		isOwn := e.Active() && e.Primary == m.ID
 		canMove := isOwn && next != 0
 		if canMove {
-			// The new primary server immediately retries the recipients in
-			// c.Queue, or all of them if it's empty.
 			setPrimary(t, e.Message, next, c.Queue)
 		}
 		return canMove
@@ -188,9 +170,9 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Result {
 
 // drainMessages processes the next batch of a drain pass, examining messages in
 // ID order and reassigning those that belong to m. To keep each log entry fast,
-// it stops after rows messages (clamped by LimitRows), or earlier if they have
-// many recipients (BudgetExhausted). The result's Count is the number moved off
-// m, and More is set until the pass is over. The caller must save m.
+// it stops after rows messages, or earlier if they have many recipients. The
+// result's Count is the number moved off m, and More is set until the pass is
+// over. The caller must save m.
 func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 	// Without a partner, restart a maintenance drain as a full drain. Unlike
 	// resetDrain, this doesn't invalidate a HandOver in flight.
@@ -267,8 +249,7 @@ func activeMessages(t *tables.Tx, member mail.MemberID, after mail.ID, rows int)
 	return tables.LoadEach(slices.Values(ids), t.Message)
 }
 
-// partnerProgress returns the highest Member.Complete among m's partners, which
-// is the log index up to which that partner has stored all the content. ok is
+// partnerProgress returns the highest Member.Complete among m's partners. ok is
 // false if m has no partner. m itself never counts, since a draining or removed
 // member isn't in service.
 func partnerProgress(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) {

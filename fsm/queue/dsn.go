@@ -27,7 +27,6 @@ import (
 // recipient that is a group and has NOTIFY=SUCCESS (RFC 3461 §5.2.7.3 (c)). We
 // recognize a group by its presence in pendingGroups, which have yet to be
 // expanded, or because one of m's recipients was reached through it.
-// Recipient.Via lists the groups that led to a recipient.
 func addExpansionDSNs(m *tables.Message, pendingGroups []directory.GroupRef) {
 	if m.SuppressesDSN() {
 		return
@@ -95,7 +94,6 @@ func applyPendingDSN(t *tables.Tx, m *tables.Message, result mail.AttemptResult)
 		}
 	}
 
-	// admitDSN checks the DSN and chooses its shadow server. createDSN stores it below.
 	var adm admission
 	if result.StatusDSN != nil {
 		var rejection *mail.Reply
@@ -140,9 +138,8 @@ func dropPendingDSNs(m *tables.Message) {
 
 // The sender's DSN parameters (RFC 3461) are stored once, in
 // Envelope.DSNParams, which is parallel to Envelope.Recipients. The message's
-// recipients, including a group's members, refer to them by DSNPosition, a
-// 1-based index that's zero if there are none. This avoids storing a thousand
-// copies for a group with a thousand members.
+// recipients, including a group's members, refer to them by DSNPosition. This
+// avoids storing a thousand copies for a group with a thousand members.
 
 // dsnPositions maps each envelope address that has DSN parameters to its
 // DSNPosition. If an address is listed more than once, its first set of

@@ -125,7 +125,6 @@ func queuePieces(t *tables.Tx, parent *tables.Message) bool {
 			deletePending(t, p.Message, abort.Reply)
 		}
 		finishIfDone(t, p.Message)
-		// Tell editMessages to save the piece.
 		return true
 	})
 	return len(ids) <= maxPiecesPerEntry
@@ -143,10 +142,9 @@ func markReached(t *tables.Tx, parent mail.ID, r *tables.Recipient) {
 }
 
 // pinGroups takes a reference to each group version in refs that m still has to
-// expand, and lists it in m.PinnedGroups. Editing a group creates a new
-// version, and the reference keeps the old one from being deleted, so an
-// expansion in progress isn't affected. The references are held until
-// unpinGroups.
+// expand, and lists it in m.PinnedGroups. The reference keeps an edit from
+// deleting that version, so an expansion in progress isn't affected. The
+// references are held until unpinGroups.
 func pinGroups(t *tables.Tx, m *tables.Message, refs []directory.GroupRef) {
 	pinned := map[directory.GroupRef]bool{}
 	for _, g := range m.PinnedGroups {

@@ -5,18 +5,16 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A finished message is kept in the Safety Net so that it can be resubmitted if
-// a mailbox server loses it. Up to two members are responsible for it: the
-// primary server keeps it in its Primary Safety Net, and the shadow server in
-// its Shadow Safety Net. In this file, "holder" means one of those two, whereas
+// Up to two members are responsible for a finished message: the primary server
+// keeps it in its Primary Safety Net, and the shadow server in its Shadow
+// Safety Net. In this file, "holder" means one of those two, whereas
 // msg.Holders lists members that have the content. We replace a holder that's
 // draining or has been removed (retired), keeping two holders wherever
 // possible.
 //
-// Holders normally belong to the message's shard, a group of members that store
-// the same mail. If too few of those are available, a member from outside the
-// shard acts as a stand-in. A witness belongs to no shard. It can be a
-// stand-in, but never delivers mail.
+// Holders normally belong to the message's shard. If too few of its members are
+// available, a member from outside the shard acts as a stand-in. A witness can
+// be a stand-in.
 //
 // A finished message's status tracks whether the shadow server has
 // acknowledged, with the Discard command, that delivery is complete. A
@@ -44,9 +42,7 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, leaving *tables.Member) {
 
 	// Replace the shadow server, unless it's running and has yet to send its
 	// Discard, in which case a later pass replaces it, so that its replacement
-	// doesn't have to send one. chooseMember returns a qualifying member other
-	// than the holder that we pass it, or zero if there's none. It only uses
-	// the content ID to break ties.
+	// doesn't have to send one.
 	awaitsDiscard := leaving.Up && msg.Status == tables.StatusFinished
 	if msg.Shadow == leaving.ID && !awaitsDiscard {
 		switch shadow := chooseMember(t, msg.Primary, msg.Content.ID, hasContent); {

@@ -40,10 +40,9 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Result {
 	return editMessages(t, c.IDs, func(e *tables.Edit) bool {
 		// No current member has the content, so Holders becomes the awaited
 		// members that may have it. The first time, those include the members
-		// of the message's shard (the group that stores the same mail), even if
-		// they weren't in Holders. After that, only Holders counts. If a
-		// current member does turn out to have the content, it will add itself
-		// again with FoundOn.
+		// of the message's shard, even if they weren't in Holders. After that,
+		// only Holders counts. If a current member does turn out to have the
+		// content, it will add itself again with FoundOn.
 		awaited := t.AwaitedMembers(e.Message)
 		if e.ContentLost && slices.Equal(e.Holders, awaited) { // already recorded, so there's nothing to save
 			return false

@@ -15,10 +15,10 @@ import (
 const maxFaults = 2
 
 // recordFault updates m's fault count after an attempt to deliver it or to
-// generate one of its delivery status notifications (DSNs). by is the member
-// that reported the attempt. A nil f means there was no fault, and resets the
-// count. f.Count is the new total, as counted by that member, rather than an
-// increment, so a duplicate report is harmless.
+// generate one of its DSNs. by is the member that reported the attempt. A nil f
+// means there was no fault, and resets the count. f.Count is the new total, as
+// counted by that member, rather than an increment, so a duplicate report is
+// harmless.
 //
 // When the count reaches maxFaults, an active message is suspended as poison. A
 // message that's finished, or was suspended for another reason, loses its

@@ -9,8 +9,8 @@ import (
 )
 
 // Protect restores redundancy for queued messages. A message may have been
-// accepted with too few holders (members that have its content), or a failure
-// may have left it without a running primary or shadow server.
+// accepted with too few holders, or a failure may have left it without a
+// running primary or shadow server.
 //
 // Each command repairs what it can in the next batch of up to c.Rows such
 // messages, wrapping around after the last one. The cursor is stored in the
@@ -31,7 +31,6 @@ func Protect(t *tables.Tx, c command.Limit) command.Result {
 		}
 		b.ProtectCursor = k
 		e := t.OpenMessage(tables.LastID(k))
-		// OpenMessage returns nil if the message no longer exists.
 		if e == nil {
 			continue
 		}

@@ -60,7 +60,7 @@ func RedirectTarget(t tables.Tables, c command.MessageChange) (to directory.Reso
 // redirected to a database.
 //
 // Redirecting a recipient to its current destination is only allowed if it's
-// Unrouted, meaning that the directory no longer has a destination for it.
+// Unrouted.
 func Redirectable(r *tables.Recipient, to directory.Resolved) bool {
 	switch {
 	case r.State != tables.Pending || r.BouncedByOperator:

@@ -15,8 +15,7 @@ import (
 // outcomes, and finishes the message once no recipients are pending.
 //
 // Reports can be late or duplicated, or come from a member that no longer owns
-// the message (that is, is no longer its primary server). Two rules keep them
-// from losing mail:
+// the message. Two rules keep them from losing mail:
 //
 //  1. A delivery only counts if it went to the mailbox database's current
 //     active copy. The database's activation number increases with each
@@ -25,9 +24,7 @@ import (
 //  2. A failure is only recorded together with its bounce (DSN), if one is
 //     required.
 //
-// A message with a nonzero Request field is a resubmission, which redelivers
-// mail from the Safety Net. Resubmissions and DSNs never generate DSNs of their
-// own.
+// Resubmissions and DSNs never generate DSNs of their own.
 
 // Report records the outcomes of a member's delivery attempts. The result's
 // Items has one element per report. An element is nil unless that report's
@@ -74,10 +71,9 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 	isUp := m != nil && m.Up
 	isOwner := isUp && e.Primary == by
 
-	// A fault is a crash or internal error during the attempt, and a message
-	// that causes too many in a row is suspended. Accept one from any member,
-	// because a crashed member's messages may already have been taken over.
-	// Only the owner can reset the count by reporting no fault.
+	// Accept a fault from any member, because a crashed member's messages may
+	// already have been taken over. Only the owner can reset the count by
+	// reporting no fault.
 	if isOwner || r.Fault != nil {
 		recordFault(t, e.Message, r.Fault, by)
 	}
@@ -131,8 +127,6 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		createDSN(t, e.Message, *r.Bounce, dsn)
 	}
 
-	// Notified lists the pending success, delay and group expansion
-	// notifications that the attempt dealt with (see dsn.go).
 	if isOwner && len(r.Notified) > 0 {
 		if dsnRejection := applyPendingDSN(t, e.Message, r); rejection == nil {
 			rejection = dsnRejection
@@ -200,9 +194,9 @@ func admitDSN(t *tables.Tx, s mail.Submission) (a admission, rejection *mail.Rep
 	}
 
 	// A draining member doesn't accept new mail, but may generate DSNs until
-	// its drain completes (DrainedAt is set). Otherwise, if no other member
-	// could take over the failed message, it would never be bounced and the
-	// drain would never finish.
+	// its drain completes. Otherwise, if no other member could take over the
+	// failed message, it would never be bounced and the drain would never
+	// finish.
 	maySubmitDSN := func(m *tables.Member) bool {
 		isRunning := m.Up && m.RetiredAt == 0
 		return isRunning && m.DrainedAt == 0 && !m.Witness
@@ -211,7 +205,7 @@ func admitDSN(t *tables.Tx, s mail.Submission) (a admission, rejection *mail.Rep
 }
 
 // createDSN creates the message for a DSN about m, and records its ID in m's
-// history. a is the result of admitDSN, and includes the DSN's shadow server.
+// history. a is the result of admitDSN.
 func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) {
 	id := createMessage(t, command.Accept{Submission: s, Origin: m.ID}, a)
 	m.RecordEventBy(s.Primary, t.Now(), tables.EventDSN, id.String())
@@ -221,9 +215,8 @@ func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) 
 // the database's latest activation.
 func isStaleActivation(t *tables.Tx, database string, o mail.Outcome) bool {
 	d, ok := t.SharedDatabase(database)
-	// An unrouted recipient, which the directory no longer has a destination
-	// for, keeps the name of its last database. Its attempts don't go to any
-	// copy, so they can't be stale.
+	// An unrouted recipient keeps the name of its last database. Its attempts
+	// don't go to any copy, so they can't be stale.
 	hasTriedCopy := database != "" && o.Queue != mail.UnroutedQueue
 	return ok && hasTriedCopy && o.Activation < d.Activation
 }
@@ -278,8 +271,6 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	}
 
 	if m.Request != 0 {
-		// Record whether the mailbox already had the message (Duplicate) or was
-		// searched and didn't (Missing).
 		r.Duplicate, r.Missing = o.Duplicate, o.ConfirmedMissing
 		// Undo any earlier failure's marks, which say that the user may be
 		// missing the message and keep it in the Safety Net past its hold time.

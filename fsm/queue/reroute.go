@@ -9,12 +9,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The directory determines where each address's mail goes, and it can change
-// while mail is queued. If a mailbox moves to another database or a domain gets
-// a new next hop, pending recipients have to follow. The primary server checks
-// for this before each attempt and after each directory change, and proposes
-// Reroute. If the directory no longer has a destination for a recipient, it's
-// marked Unrouted and waits.
+// The directory can change while mail is queued. If a mailbox moves to another
+// database or a domain gets a new next hop, pending recipients have to follow.
+// The primary server checks for this before each attempt and after each
+// directory change, and proposes Reroute. If the directory no longer has a
+// destination for a recipient, it's marked Unrouted and waits.
 //
 // A recipient can be rerouted during an attempt, so each outcome identifies the
 // queue where the attempt started. Report still counts a success, and records
@@ -66,9 +65,8 @@ func rerouteRecipient(t *tables.Tx, m *tables.Message, i int) bool {
 func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, moved bool) {
 	to = m.Recipients[i]
 	// StatusQueued includes suspended messages, but not those whose groups are
-	// still being expanded. A nonzero Request means that m is a resubmission. A
-	// recipient that an administrator has bounced stays Pending until the
-	// bounce is sent.
+	// still being expanded. A recipient that an administrator has bounced stays
+	// Pending until the bounce is sent.
 	isQueued := m.Status == tables.StatusQueued && m.Request == 0
 	isPending := to.State == tables.Pending && !to.BouncedByOperator
 	// An Unrouted recipient keeps its last Database or NextHop, so
@@ -86,10 +84,9 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 	// route would send it outside the organization.
 	lookup := directory.ForResolved(t, to.IsSubaddress)
 	hadOwnDomain := to.Database != "" || to.HasDomainRoute
-	// Apart from resubmissions, only delivery status notifications (DSNs) have
-	// an Origin. If notice-next-hop is set, they use a directory that contains
-	// nothing but a default route to that server, so they must be allowed to
-	// take it.
+	// Apart from resubmissions, only DSNs have an Origin. If notice-next-hop is
+	// set, they use a directory that contains nothing but a default route to
+	// that server, so they must be allowed to take it.
 	isDSN := !m.Origin.IsZero()
 	if isDSN && t.Params().NoticeNextHop != "" {
 		lookup, hadOwnDomain = t.DSNDirectory(), false

@@ -9,9 +9,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A resubmission is a message that redelivers mail from the Safety Net on
-// behalf of a resubmit request. The functions here apply the request's
-// recipient filter and update its bookkeeping. They can't live in package
+// The functions here apply a resubmit request's recipient filter to its
+// resubmissions, and update its bookkeeping. They can't live in package
 // safetynet, because it imports this package.
 //
 // Activating a database copy creates a request to supply the recent mail that
@@ -76,8 +75,7 @@ func recordUnrestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
 	rc.Unrestored = true
 	// An administrator may have dismissed the warning about this request's
 	// missing mail. That doesn't cover a new failure, so bring the warning
-	// back. A request with a Parent only keeps counts for it, so the flag is on
-	// the parent.
+	// back. A shadow request only keeps counts, so the flag is on its parent.
 	if root := t.EditRequest(cmp.Or(r.Parent, r.ID)); root != nil {
 		root.Dismissed = false
 	}
@@ -130,11 +128,9 @@ func markRestored(rc *tables.Recipient) { rc.Unrestored, rc.Retained, rc.Retaine
 // out to have succeeded. An open request may be waiting for a member to come
 // back so that it can resend the failed delivery, which is no longer necessary.
 //
-// Each entry in a request's Waiting list counts the deliveries that are waiting
-// for one member, and each of those deliveries has its own key. We don't know
-// which member this one is waiting for, so we try them all. Call
-// cancelResubmitWaits before updating the recipient's Done time, which is part
-// of the key.
+// We don't know which member the delivery is waiting for, so we try them all.
+// Call cancelResubmitWaits before updating the recipient's Done time, which is
+// part of the delivery's key.
 func cancelResubmitWaits(t *tables.Tx, m *tables.Message, i int) {
 	for _, id := range slices.Collect(t.OpenRequestIDs()) {
 		r := t.EditRequest(id)

@@ -42,8 +42,6 @@ func Salvage(t *tables.Tx, c command.Salvage) command.Result {
 	}
 
 	list := StillStranded(t.Tables, c)
-	// This replaces the range's earlier list, and raises SalvagedTo to c.End if
-	// it's lower.
 	t.PutStranded(c.Term, c.From, c.End, list)
 	return command.Result{Count: len(list)}
 }

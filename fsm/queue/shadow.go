@@ -8,17 +8,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file chooses a message's shadow server, which takes over delivery if the
-// primary server fails. By default we prefer a member at another site, so that
-// losing one site doesn't take out both. Every member has to make the same
-// choice, so we break ties using the message's random content ID rather than a
-// random number generator.
+// This file chooses a message's shadow server. By default we prefer a member at
+// another site, so that losing one site doesn't take out both. Every member has
+// to make the same choice, so we break ties using the message's random content
+// ID rather than a random number generator.
 
 // ChooseShadow returns a shadow server for a message owned by primary.
-// Candidates must be in service (up, and neither draining nor removed), be at a
-// site that shadow-message-preference allows, and satisfy qualifies. contentID
-// breaks ties. It returns zero if there's no candidate or shadow redundancy is
-// disabled.
+// Candidates must be in service, be at a site that shadow-message-preference
+// allows, and satisfy qualifies. contentID breaks ties. It returns zero if
+// there's no candidate or shadow redundancy is disabled.
 func ChooseShadow(t *tables.Tx, primary mail.MemberID, contentID mail.ContentID,
 	qualifies func(tables.Member) bool) mail.MemberID {
 	if !t.Params().ShadowRedundancyEnabled {

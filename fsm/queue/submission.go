@@ -14,10 +14,9 @@ import (
 // guarantee both, we store a submission's first result under its content ID and
 // never change it.
 
-// maxNotAfter limits how far in the future Content.NotAfter can be. That's the
-// time at which the uploaded content expires and Accept starts rejecting it.
-// Stored results may be deleted after SubmissionRetention, so the upload must
-// have expired by then, or a late Accept could create a second message.
+// maxNotAfter limits how far in the future Content.NotAfter can be. Stored
+// results may be deleted after SubmissionRetention, so the upload must have
+// expired by then, or a late Accept could create a second message.
 const maxNotAfter = tables.SubmissionRetention / 2
 
 // lookupResult returns the stored result for a submission, if it has one.

@@ -10,9 +10,9 @@ import (
 
 // When a member fails, other members take over its mail:
 //
-//  1. The leader stops renewing the member's lease, which is its permission to
-//     deliver for a few seconds. Once the last lease has expired, the member
-//     can't deliver anything, and the leader proposes MemberDown.
+//  1. The leader stops renewing the member's lease. Once the last lease has
+//     expired, the member can't deliver anything, and the leader proposes
+//     MemberDown.
 //  2. The leader repeats Takeover until it has replaced the member as the
 //     primary server (PhasePrimaries) and then as the shadow server
 //     (PhaseShadows) of each active message. A message keeps its primary server
@@ -100,8 +100,6 @@ func Takeover(t *tables.Tx, c command.MemberChange) (result command.Result) {
 // covers these two urgent phases, because the leader runs PhaseHolders at the
 // slower pace of a drain. The caller must save m.
 func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
-	// TabOwner indexes active messages by primary server, and TabShadow by
-	// shadow server.
 	table := byte(tables.TabOwner)
 	if m.Phase == tables.PhaseShadows {
 		table = tables.TabShadow
@@ -200,8 +198,7 @@ func choosePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed 
 		return shadow.ID
 	}
 
-	// Otherwise use any member in service, meaning that it's up and neither
-	// draining nor removed.
+	// Otherwise use any member in service.
 	var candidates []mail.MemberID
 	for mb := range t.Members() {
 		isCandidate := mb.InService() && mb.ID != from

@@ -35,8 +35,7 @@ import (
 // have reached their hold time, oldest first, and removes those that are no
 // longer needed. Each delivery has its own hold time, which starts even if
 // other recipients are still pending. Expire also deletes old submission
-// results (the records that keep a retried submission from being queued twice),
-// ended requests and cluster events.
+// results, ended requests and cluster events.
 //
 // The result's Count is the number of messages processed, and More is set if
 // there may be more to do.
@@ -50,7 +49,6 @@ func Expire(t *tables.Tx, c command.Limit) command.Result {
 
 	due := expiredMessages(t, limit)
 	openRequests := slices.Collect(t.OpenRequests())
-	// These are the activations whose unrestored mail must not expire yet.
 	retaining := retainingActivations(t.Tables, t.Now())
 	n := 0
 	for i, id := range due {
@@ -77,8 +75,6 @@ func Expire(t *tables.Tx, c command.Limit) command.Result {
 // start of each such hold time, so an ID may appear several times in a row. It
 // returns nil while expiry is paused after a loss of quorum or a restore.
 func expiredMessages(t *tables.Tx, limit int) (due []mail.ID) {
-	// updateQuorumLossPause reports whether the pause after a loss of quorum is
-	// still in effect, and clears it from the state if it's over.
 	if _, isPausedByRestore := t.PausedByRestore(t.Now()); isPausedByRestore || updateQuorumLossPause(t) {
 		return nil
 	}
@@ -190,9 +186,7 @@ func expireMessage(t *tables.Tx, msg *tables.Edit, openRequests []tables.Request
 	case msg.IsRetained():
 	case msg.Active() || max(msg.Finished, msg.ShadowHoldStart) >= cutoff:
 		// Keep the message: it has pending recipients, or its own hold time
-		// hasn't passed. The hold time starts at Finished, when the last
-		// recipient's outcome was recorded. For a message that only the shadow
-		// server still has, it starts again at ShadowHoldStart.
+		// hasn't passed.
 	case msg.Shadow != 0 && msg.Status == tables.StatusFinished:
 		// The message has expired on its primary server, but the shadow server
 		// never acknowledged the delivery, or the status would be

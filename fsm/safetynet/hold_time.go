@@ -25,9 +25,8 @@ const AllDatabases = ""
 func HeldSince(t tables.Tables, database string, now mail.Time) mail.Time {
 	s := t.Settings()
 	// While expiry is paused, move now back to the start of the pause, and
-	// measure the hold time from there. Expiry pauses after a loss of quorum, a
-	// clock step (a forward jump in the cluster's time), or a restore from a
-	// backup. Check for the clock step before changing now.
+	// measure the hold time from there. Check for the clock step before
+	// changing now.
 	isPausedByStep := s.Boundary.ClockStep.PausesExpiry(now)
 	if pause, ok := PausedByQuorumLoss(t, now); ok {
 		now = pause.QuorumLost
@@ -117,10 +116,9 @@ func updateQuorumLossPause(t *tables.Tx) bool {
 // HoldWarnings returns a warning for each copy whose failover could need mail
 // that's older than the hold time.
 //
-// A copy may be behind by its replay lag (a deliberate delay in replication)
-// plus a safety margin, its Slack. The failover then waits for failover-after,
-// and resubmission may wait another unresponsive-primary-timeout for a member
-// that's down.
+// A copy may be behind by its replay lag plus its Slack. The failover then
+// waits for failover-after, and resubmission may wait another
+// unresponsive-primary-timeout for a member that's down.
 func HoldWarnings(p params.Params, database string, copies ...tables.Copy) (warnings []string) {
 	format := mail.FormatDuration
 	for _, c := range copies {

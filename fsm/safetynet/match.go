@@ -83,9 +83,6 @@ func HasRelayedMatch(t tables.Tables, c command.RequestAdd, now mail.Time, stop 
 // recipient's index.
 func matchingDeliveries(t tables.Tables, r tables.Request, stop func() bool) iter.Seq2[*tables.Message, int] {
 	return func(yield func(*tables.Message, int) bool) {
-		// nextDeliveries advances the cursor in our copy of r, and sets
-		// r.Scanned at the end. readMessages returns nil for a message that has
-		// been deleted.
 		for !r.Scanned && !stop() {
 			for _, m := range readMessages(t, nextDeliveries(t, &r, planBatchSize)) {
 				for i := 0; m != nil && i < len(m.Recipients); i++ {

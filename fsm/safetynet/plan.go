@@ -16,14 +16,9 @@ import (
 // administrator how much mail the request would send, and which periods would
 // be missing (its gaps).
 //
-// A dry run uses the same decider as Advance, which returns a choice for each
-// message: which recipients to resubmit it to, and from which member. Advance
-// carries out the choices, whereas a dry run only counts them. It assumes that
-// no time passes and no member comes back up. Its requests aren't stored, so
-// their IDs are zero.
-//
-// Mail that shadow servers would send on behalf of an unavailable member is
-// counted separately, in one shadow request per member.
+// A dry run uses the same decider as Advance. Advance carries out its choices,
+// whereas a dry run only counts them. It assumes that no time passes and no
+// member comes back up. Its requests aren't stored, so their IDs are zero.
 type Plan struct {
 	Request tables.Request   // includes counts, gaps, and the members it would use or wait for
 	Shadows []tables.Request // mail that would be sent on behalf of unavailable members
@@ -84,8 +79,6 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 		p.Shadows = append(p.Shadows, shadowRequest(&r, part))
 	}
 
-	// nextDeliveries advances r's cursor, and sets r.Scanned at the end. A
-	// message is nil if it has been deleted.
 	for !r.Scanned && !stop() {
 		found := nextDeliveries(t, &r, planBatchSize)
 		for i, m := range readMessages(t, found) {
@@ -102,10 +95,8 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 const planBatchSize = 500
 
 // add counts the choice made for one message, just as Advance would when
-// carrying it out. c.matchedIndexes are the old deliveries that match the
-// request, and c.recipients and c.groups are the addressees of the new message
-// that would repeat them. add also records the recipients in d.planned, so that
-// the decider doesn't choose them again.
+// carrying it out. It also records the recipients in d.planned, so that the
+// decider doesn't choose them again.
 func (p *Plan) add(d *decider, c choice) {
 	r := d.request
 	switch {
@@ -129,12 +120,11 @@ func (p *Plan) add(d *decider, c choice) {
 		d.planned.add(c.origin, c.recipients)
 	}
 
-	// c.groups lists the mailing lists that are too large to expand in one log
-	// entry. Advance leaves them for later entries, but a dry run must expand
-	// them here. Each pass yields one message's worth of members, omitting
-	// those that an earlier resubmission or this dry run has covered. The
-	// filter comes from d.request, because r may be a shadow request, which
-	// only keeps counts.
+	// Advance leaves c.groups for later entries, but a dry run must expand them
+	// here. Each pass yields one message's worth of members, omitting those
+	// that an earlier resubmission or this dry run has covered. The filter
+	// comes from d.request, because r may be a shadow request, which only keeps
+	// counts.
 	for groups := c.groups; len(groups) > 0; {
 		var next []directory.Resolved
 		wasSent := func(addressKey string) bool { return d.hasPriorSendKey(&c, addressKey) }

@@ -31,10 +31,9 @@ func Purge(t *tables.Tx, c command.Purge) (res command.Result) {
 
 		for i := range msg.Recipients {
 			if r := &msg.Recipients[i]; r.InSafetyNet() {
-				// Extend the database's purged range to cover this delivery.
-				// HeldSince is how far back the Safety Net reaches. An existing
-				// range that ended by then is replaced, since its mail would have
-				// expired anyway.
+				// Extend the database's purged range to cover this delivery. An
+				// existing range that ended by HeldSince is replaced, since its
+				// mail would have expired anyway.
 				t.RecordPurged(r.Database, r.Done, HeldSince(t.Tables, r.Database, t.Now()))
 			}
 		}
@@ -48,10 +47,9 @@ func Purge(t *tables.Tx, c command.Purge) (res command.Result) {
 // KeepReason reports whether m must be kept rather than purged and, if so,
 // returns a human-readable reason. requests must be the open resubmit requests.
 func KeepReason(t tables.Tables, m *tables.Message, requests []tables.Request) (reason string, isKept bool) {
-	// If m is a resubmission that failed to reach a recipient, the recipient is
-	// Undelivered, and stays in the Safety Net so that a later request can try
-	// again. That prevents a purge only during the hold time. Once the delivery
-	// is being kept past it (Retained), an administrator may purge it.
+	// An Undelivered recipient stays in the Safety Net so that a later request
+	// can try again. That prevents a purge only during the hold time. Once the
+	// delivery is being kept past it (Retained), an administrator may purge it.
 	isFailedResubmission := func(r tables.Recipient) bool { return r.State == tables.Undelivered && r.InSafetyNet() && !r.Retained }
 	switch {
 	case m.Active():

@@ -12,8 +12,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file validates and stores new resubmit requests, which redeliver mail
-// from the Safety Net. See resubmit.go for how they're processed.
+// This file validates and stores new resubmit requests. See resubmit.go for how
+// they're processed.
 //
 // Two kinds of problem are recorded up front, so that the administrator sees
 // them immediately:
@@ -125,22 +125,20 @@ func requestByIdempotencyKey(t tables.Tables, key string) (r tables.Request, ok 
 // recorded with the old time.
 func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r tables.Request, rejection *mail.Reply) {
 	r = tables.Request{
-		IDs:       slices.Compact(slices.SortedFunc(slices.Values(c.IDs), mail.ID.Compare)),
-		Database:  c.Database,
-		MessageID: c.MessageID,
-		OwnMail:   c.OwnMail,
-		// A Returned request selects bounced mail instead of delivered mail.
+		IDs:               slices.Compact(slices.SortedFunc(slices.Values(c.IDs), mail.ID.Compare)),
+		Database:          c.Database,
+		MessageID:         c.MessageID,
+		OwnMail:           c.OwnMail,
 		Returned:          c.Bounced,
 		UnrestoredRequest: c.Unrestored,
 		Start:             t.Settings().Boundary.ClockStep.Rewind(c.Start),
 		End:               now + 1, // exclusive, so this includes the current millisecond
-		// Correlation is a free-form label for finding the request later.
-		Correlation:     c.Correlation,
-		Rate:            c.Rate,
-		AllowDuplicates: c.AllowDuplicates,
-		Reason:          c.Reason,
-		By:              c.By,
-		IdempotencyKey:  c.IdempotencyKey,
+		Correlation:       c.Correlation,
+		Rate:              c.Rate,
+		AllowDuplicates:   c.AllowDuplicates,
+		Reason:            c.Reason,
+		By:                c.By,
+		IdempotencyKey:    c.IdempotencyKey,
 	}
 	if c.End != 0 {
 		r.End = min(c.End, r.End)
@@ -156,8 +154,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		}
 	}
 
-	// c.Bounced isn't a sufficient filter by itself. SelectsByID covers both
-	// queue IDs and the Message-ID.
+	// c.Bounced isn't a sufficient filter by itself.
 	hasFilter := c.Database != "" || len(c.Recipients) > 0 || c.Sender != "" || r.SelectsByID() || c.Unrestored != 0
 	hasNegativeValue := c.Rate < 0 || c.Start < 0 || c.End < 0
 	switch {

@@ -22,10 +22,9 @@ import (
 //  2. it's waiting for an unavailable member, or
 //  3. it's in a known gap of the request or one of its shadow requests.
 //
-// A gap is a period for which mail couldn't be sent. In a known gap, the number
-// of missing deliveries is known (Count > 0). They were found but no member had
-// their content, so a later request may still succeed. In any other gap, the
-// mail is gone for good.
+// In a known gap, the number of missing deliveries is known (Count > 0). They
+// were found but no member had their content, so a later request may still
+// succeed. In any other gap, the mail is gone for good.
 
 // NewActivationRequest builds, but doesn't store, the request for d's next
 // activation. It covers the mail delivered from start up to and including now,
@@ -62,9 +61,8 @@ func AddActivationRequest(t *tables.Tx, r tables.Request) tables.Request {
 		e.UnsentFrom = 0 // endRequest marks old's unsent mail as unrestored, but r will send it
 	}
 	// Mail that's still queued may have built up a long retry delay while the
-	// previous copy was unreachable. Setting RetryCursor to the start of
-	// TabDue, the index of pending delivery attempts, makes Advance retry that
-	// mail before it starts the scan.
+	// previous copy was unreachable. Setting RetryCursor makes Advance retry
+	// that mail before it starts the scan.
 	r.RetryCursor = tables.Tab(tables.TabDue)
 	return addRequest(t, r)
 }
@@ -91,12 +89,11 @@ func takeOverUnsent(t tables.Tables, next, old *tables.Request, unsentFrom, now 
 		slices.SortFunc(next.Gaps, func(a, b tables.RequestGap) int { return cmp.Compare(a.Start, b.Start) })
 	}
 
-	// Position is the delivery time that old's scan has reached. Mail that the
-	// scan has passed is only pinned if it's waiting for a member, so mail in a
-	// known gap can expire. If the scan has passed any unsent mail, and old was
-	// created before the time that the Safety Net reaches back to (HeldSince),
-	// that mail may have expired. We then compute the gaps as we would for any
-	// request.
+	// Mail that the scan has passed is only pinned if it's waiting for a
+	// member, so mail in a known gap can expire. If the scan has passed any
+	// unsent mail, and old was created before the time that the Safety Net
+	// reaches back to (HeldSince), that mail may have expired. We then compute
+	// the gaps as we would for any request.
 	hasPassedUnsentMail := unsentFrom < old.Position()
 	if hasPassedUnsentMail && old.Created < HeldSince(t, old.Database, now) {
 		for _, g := range computeGaps(t, tables.Request{Database: old.Database, Start: unsentFrom, End: old.End}, now) {

@@ -11,14 +11,8 @@ import (
 )
 
 // A resubmit request redelivers mail, for example because the database copy
-// that received it was lost. To make that possible, each delivered message is
-// kept in the Primary Safety Net of the member that delivered it (its primary
-// server), and in the Shadow Safety Net of its shadow server. The shadow server
-// only resubmits the message if the primary server can't.
-//
-// Mail sent on behalf of an unavailable member is counted in a shadow request,
-// a child request that does no work of its own. Mail that no member has anymore
-// is reported as a gap.
+// that received it was lost. A message's shadow server only resubmits it if the
+// primary server can't.
 //
 // A request goes through these steps:
 //
@@ -53,8 +47,7 @@ func Advance(t *tables.Tx, c command.Advance) command.Result {
 	rows := tables.LimitRows(c.Rows)
 
 	// An activation's request starts by retrying the database's queued mail,
-	// which hasn't reached any copy yet. RetryCursor is the position reached in
-	// that mail, and is nil once it's done.
+	// which hasn't reached any copy yet.
 	if r.RetryCursor != nil {
 		retryQueuedMail(t, r, rows)
 		return command.Result{More: CanAdvance(t.Tables, r.Request, t.Now())}
@@ -81,9 +74,7 @@ func Advance(t *tables.Tx, c command.Advance) command.Result {
 // entry doesn't take too long. They're checked between steps of the scan, so
 // the last step may exceed them.
 //
-// The last two apply if decider.resolveAgain is set
-// (shadow-resubmit-recipients=original). A shadow server then looks up a
-// message's original envelope addresses in the directory again, and one address
+// The last two apply if decider.resolveAgain is set, since one envelope address
 // may be a group with many recipients.
 const (
 	maxMessages           = 200  // messages created; Tx.MessagesCreated restarts at zero for each log entry
@@ -277,13 +268,11 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	e.Recipients = c.recipients
 	// ContentLost stays set after a member finds the content again. It then
 	// means that only the Holders can be assumed to have it, rather than the
-	// whole shard (the group of members that store the same mail). That's
-	// equally true of the new message.
+	// whole shard. That's equally true of the new message.
 	e.Shard, e.ContentLost = old.Shard, old.ContentLost
 
-	// Assign the primary server, the shadow server and the holders, which are
-	// the current members that have the content. If the primary server had
-	// finished draining, it now has mail again, so its drain has to resume.
+	// If the primary server had finished draining, it now has mail again, so
+	// its drain has to resume.
 	e.Primary = c.source.member
 	queue.ReopenDrain(t, e.Primary)
 	e.Shadow = queue.ChooseShadow(t, e.Primary, old.Content.ID, func(m tables.Member) bool { return m.HasContent(old) })
@@ -298,8 +287,6 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	e.RecordEventBy(e.Primary, t.Now(), tables.EventResubmit, "" /* text */)
 	queue.RecordShadowEvents(t, e.Message)
 
-	// c.groups holds the groups (mailing lists) that are too large to expand
-	// now. Later log entries expand them.
 	if len(c.groups) > 0 {
 		queue.BeginExpansion(t, e.Message, c.groups)
 		// The expansion skips the addresses that are marked as reached, so mark

@@ -11,20 +11,10 @@ import (
 // what was resubmitted, what was skipped and why, and what was lost. Real
 // requests and dry runs share these functions so that their numbers agree.
 //
-// The input is a choice, which holds the decisions for one message's
-// deliveries, identified by their indexes in c.message.Recipients:
-//
-//  1. c.matchedIndexes lists the deliveries that match the request. Each is
-//     either skipped or selected.
-//  2. Skipped deliveries are only tallied by reason (countSkipped): the message
-//     was already sent to the mailbox, the mailbox has moved to another
-//     database or been removed, or the address is now an alias.
-//  3. c.selectedIndexes lists the ones to resubmit. If no member has the
-//     content anymore, they're counted as lost (countLost).
-//
-// Counts.Matched is the sum of the skipped and selected deliveries. If the
-// selected ones have to wait for a member, the caller uses countSkipped alone,
-// and they're counted when the wait is over.
+// Each delivery that a choice matches is either skipped or selected, and
+// Counts.Matched is the sum of the two. If the selected ones have to wait for a
+// member, the caller uses countSkipped alone, and they're counted when the wait
+// is over.
 
 // countChoice adds c to r's counts, and extends r.First and r.Last to cover the
 // matched deliveries. It doesn't count the resubmission's outcomes, which are

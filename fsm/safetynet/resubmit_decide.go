@@ -64,10 +64,9 @@ type decider struct {
 // longer resolves to a mailbox, or if the request identified by
 // r.UnrestoredRequest has expired.
 func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, rejection *mail.Reply) {
-	// Helpdesk requests (OwnMail), requests for bounced mail (Returned) and
-	// requests for the mail that an activation failed to restore
-	// (UnrestoredRequest) never resolve the envelope again, since the result
-	// could include mailboxes that they must not reach.
+	// Helpdesk requests, requests for bounced mail and requests for the mail
+	// that an activation failed to restore never resolve the envelope again,
+	// since the result could include mailboxes that they must not reach.
 	keepsRecipients := r.OwnMail || r.Returned || r.UnrestoredRequest != 0
 	d = &decider{
 		Tables:           t,
@@ -130,7 +129,6 @@ func (c *choice) addRecipient(rc tables.Recipient, now mail.Time) {
 	rc.NextAttempt, rc.Resubmitted = now, true
 	rc.DeliveredBefore = c.wasDeliveredTo(rc.Address)
 	c.recipients = append(c.recipients, rc)
-	// Original is the envelope recipient, and is only set if it differs from Address.
 	if address := cmp.Or(rc.Original, rc.Address); !slices.Contains(c.envelope, address) {
 		c.envelope = append(c.envelope, address)
 	}
@@ -352,9 +350,8 @@ func (d *decider) likelyContentProvider(m *tables.Message) mail.MemberID {
 		}
 	}
 
-	// A running member may still fetch the content. If a witness (a member that
-	// can store mail but not deliver it) has it, it isn't lost, so we keep
-	// waiting even after the timeout.
+	// A running member may still fetch the content. If a witness has it, it
+	// isn't lost, so we keep waiting even after the timeout.
 	if d.awaitFetch || isOnlyOnWitness(s, m) {
 		return up
 	}

@@ -73,9 +73,9 @@ func (d *decider) isCovered(exemption *tables.Exemption, rc *tables.Recipient) b
 		return false
 	}
 
-	// The detail is the "+news" in ann+news@example.org. Whether we deliver
-	// with it depends on the next hop's KeepDetail setting. Either address may
-	// have received the message, so both must be covered.
+	// Whether we deliver with the subaddress detail depends on the next hop's
+	// KeepDetail setting. Either address may have received the message, so both
+	// must be covered.
 	withDetail := address
 	withDetail.Local += rc.Detail
 	return d.hasDelivery(exemption, address, rc.Done) && d.hasDelivery(exemption, withDetail, rc.Done)
@@ -85,11 +85,9 @@ func (d *decider) isCovered(exemption *tables.Exemption, rc *tables.Recipient) b
 // delivered at the given time.
 func (d *decider) hasDelivery(exemption *tables.Exemption, address mail.Address, at mail.Time) bool {
 	switch {
-	// Just before a planned activation, replication lists the mailboxes that
-	// are identical on both copies (d.compared). Covers reports whether this
-	// one was compared after the delivery. That only helps if the old active
-	// copy had the message, which is known for deliveries before
-	// ComparedBefore. It's zero for any other activation.
+	// A comparison after the delivery only helps if the old active copy had the
+	// message, which is known for deliveries before ComparedBefore. It's zero
+	// for any other activation.
 	case at < exemption.ComparedBefore && d.compared.Covers(address, at):
 		return true
 	case exemption.Naming.IsUnknown: // we can't map addresses to the report's mailbox names

@@ -15,9 +15,8 @@ import (
 //
 //	table prefix, database name, delivery time, queue ID, recipient index
 //
-// The queue ID is mailraft's own ID for the message (mail.ID). A request for
-// queue IDs walks its own list instead, and a request for a Message-ID header
-// uses the Message-ID index.
+// A request for queue IDs walks its own list instead, and a request for a
+// Message-ID header uses the Message-ID index.
 //
 // Each log entry scans one small batch. Request.Cursor holds the last key
 // scanned, and is updated by the same entry that creates the new messages, so a

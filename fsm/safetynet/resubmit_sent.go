@@ -21,11 +21,9 @@ import (
 //  3. It doesn't skip a recipient just because another request has delivered
 //     the message, since the mailbox may have lost it again.
 //
-// There's no separate table for this. We look at the messages that requests
-// have created (resubmissions), each of which refers to the original message as
-// its origin. The decider, which makes a choice about what a request should do
-// with each message, applies these rules. A dry run creates no messages, so it
-// records what it would have sent in decider.planned, which is otherwise nil.
+// There's no separate table for this. We look at the resubmissions that
+// requests have created. A dry run creates no messages, so it records what it
+// would have sent in decider.planned.
 
 // priorSends lists the recipients to skip because of a message's earlier resubmissions.
 type priorSends struct {
@@ -142,7 +140,6 @@ func (s *resubmittedIDs) contains(t tables.Tables, id mail.ID) bool {
 	isKnownAbsent := s.last.Compare(id) < 0 && id.Compare(s.next) < 0
 	if !isKnownAbsent {
 		s.next = mail.ID(bytes.Repeat([]byte{0xff}, len(id))) // sorts after all IDs, in case the scan finds nothing
-		// TabOrigin indexes resubmissions by the ID of their origin.
 		for k := range t.Scan(tables.Tab(tables.TabOrigin).ID(id), tables.Tab(tables.TabOrigin).End()) {
 			copy(s.next[:], k[2:]) // the origin ID follows the two-byte table prefix
 			break

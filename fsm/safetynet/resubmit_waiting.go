@@ -14,16 +14,14 @@ import (
 // (resubmit.go) removes its deliveries and decides again whether each one is
 // sent, waits or becomes a gap.
 //
-//  1. A wait for the primary server is over when that member is up, is draining
-//     (being taken out of service), or has been down for
-//     unresponsive-primary-timeout. In the last two cases, another member sends
-//     the message.
+//  1. A wait for the primary server is over when that member is up, is draining,
+//     or has been down for unresponsive-primary-timeout. In the last two cases,
+//     another member sends the message.
 //  2. A wait for content (ContentMissing) is over when a member that can
 //     deliver has the content, or when the awaited member has been running for
 //     that same timeout without fetching it. There's no time limit while the
 //     member is down, since it may be the last one with the content. Nor is
-//     there one while the content is only on a witness, which can store mail
-//     but not deliver it.
+//     there one while the content is only on a witness.
 //  3. Either kind of wait is over if the member is removed. The exception is a
 //     wait for content from a member that was excluded when "boundary recover"
 //     rebuilt the cluster after a lost majority, since its disk may be intact.
@@ -58,7 +56,6 @@ func isWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait, now ma
 	case m.Draining: // down, and being taken out of service
 		return true
 	default:
-		// m.Since is when the member went down.
 		return now >= m.Since.Add(s.Params.UnresponsivePrimaryTimeout)
 	}
 }
@@ -130,9 +127,9 @@ func findFormerHolder(t tables.Tables, m *tables.Message) mail.MemberID {
 	return 0
 }
 
-// addWaiting sets aside the deliveries that c, the decision for one message,
-// has selected for resubmission. They will wait for c.source.member. Skipped
-// deliveries don't wait, and are counted immediately.
+// addWaiting sets aside the deliveries that c has selected for resubmission.
+// They will wait for c.source.member. Skipped deliveries don't wait, and are
+// counted immediately.
 func addWaiting(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	countSkipped(r.Request, c)
 	w := countWaiting(r.Request, c, t.Now())

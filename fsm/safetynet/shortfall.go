@@ -62,8 +62,8 @@ func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Sh
 	isOverdue := now.Sub(root.Created) >= overdueAfter
 	mailboxes := map[string]bool{}
 	for _, r := range withChildren(t, root) {
-		// Unrestored counts the failed resubmissions, and Awaited the pending
-		// ones. Both leave out mail that the copy is known to have.
+		// Unrestored and Awaited both leave out mail that the copy is known to
+		// have.
 		s.Failed += r.Counts.Unrestored
 		if r.Counts.Unrestored > 0 {
 			s.addFailed(t, r.ID, mailboxes)
@@ -82,10 +82,9 @@ func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Sh
 	}
 
 	// Only root can have unsent mail, since its shadow requests just keep
-	// counts. UnsentFrom, the time of the earliest unsent delivery, is normally
-	// set when a request ends. If root has stalled, meaning that it's overdue
-	// or suspended with mail left to send, set the field in our copy as if it
-	// had just ended.
+	// counts. UnsentFrom is normally set when a request ends. If root has
+	// stalled, meaning that it's overdue or suspended with mail left to send,
+	// set the field in our copy as if it had just ended.
 	if root.IsAutomatic() && MayStillSend(&root) && (isOverdue || root.State == tables.RequestSuspended) {
 		root.UnsentFrom, _ = earliestUnsent(t, &root)
 	}
@@ -121,8 +120,7 @@ func (s *Shortfall) addFailed(t tables.Tables, request uint64, mailboxes map[str
 func (s *Shortfall) addUnsent(a *activation, mailboxes map[string]bool) {
 	// Repeat the request's scan on a copy of it, from its first unsent
 	// delivery. Skip the period for which every mailbox is known to have its
-	// mail. nextDeliveries sets r.Scanned if it reaches the end within the
-	// limit.
+	// mail.
 	r := *a.request
 	r.Start, r.Cursor, r.Scanned = min(max(r.UnsentFrom, r.Copied.Before), r.End), nil, false
 	found := nextDeliveries(a.Tables, &r, maxShortfallRows)
@@ -130,9 +128,8 @@ func (s *Shortfall) addUnsent(a *activation, mailboxes map[string]bool) {
 
 	for n, m := range readMessages(a.Tables, found) {
 		for _, i := range found[n].recipientIndexes {
-			// m is nil if it has been deleted. The request's own resubmissions
-			// are kept in the Safety Net too, but any that failed are already
-			// counted in Failed.
+			// The request's own resubmissions are kept in the Safety Net too,
+			// but any that failed are already counted in Failed.
 			if m != nil && !r.HasCreated(m) && a.isMissing(m, i) {
 				mailboxes[m.Recipients[i].Address] = true
 				s.Unsent++

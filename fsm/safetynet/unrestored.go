@@ -61,8 +61,7 @@ func withChildren(t tables.Tables, root tables.Request) []tables.Request {
 func (a *activation) isMissing(m *tables.Message, i int) bool {
 	r, rc := a.request, &m.Recipients[i]
 	// If m is a resubmission created by the request or one of its shadow
-	// requests, rc itself records whether the delivery failed. Failed
-	// resubmissions stay in the Safety Net so that they can be sent again.
+	// requests, rc itself records whether the delivery failed.
 	if r.HasCreated(m) {
 		return rc.Unrestored && rc.InSafetyNet()
 	}
@@ -154,9 +153,8 @@ func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 	}
 
 	// Failed resubmissions are timed by when they failed, which can be after
-	// root.End, the end of root's interval. So r has to extend to when root
-	// completed. If root is still open, was canceled or failed, there's no such
-	// limit.
+	// root.End. So r has to extend to when root completed. If root is still
+	// open, was canceled or failed, there's no such limit.
 	r.Start = max(r.Start, root.Start)
 	if root.CompletedAt() != 0 {
 		r.End = min(r.End, root.CompletedAt()+1)

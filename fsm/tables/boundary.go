@@ -11,8 +11,7 @@ import (
 // state, so commands read things like the current leader and voters from here
 // instead of querying Raft.
 type Boundary struct {
-	// The cluster's identity, and the certificate authority (CA) that signs
-	// member certificates.
+	// The cluster's identity, and the CA that signs member certificates.
 
 	Boundary   string    `cbor:"1,keyasint"` // random cluster ID; empty until the cluster is created
 	Name       string    `cbor:"2,keyasint"`
@@ -37,13 +36,10 @@ type Boundary struct {
 	// entries.
 	//
 	// LastGroupVersion is the most recently assigned version number. Each
-	// change to a group (mailing list) creates a new version, so that
-	// expansions in progress can keep using the old one. All groups share this
-	// counter.
+	// change to a group creates a new version, so that expansions in progress
+	// can keep using the old one. All groups share this counter.
 	LastGroupVersion uint64 `cbor:"14,keyasint,omitempty"`
 	// ProtectCursor is the index key at which the next Protect command resumes.
-	// That command scans the queued messages that have too little redundancy
-	// and repairs them.
 	ProtectCursor []byte `cbor:"15,keyasint,omitempty"`
 	// PreviousSpan is the value that the shadow-resubmit-time-span parameter
 	// had until it was changed at SpanChanged. See Tables.LongestSpan.

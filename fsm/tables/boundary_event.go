@@ -11,8 +11,7 @@ import (
 )
 
 // This file stores the cluster's audit log, which records what happened and who
-// changed what. The cluster is called a boundary in code, so a "boundary event"
-// is simply a cluster event.
+// changed what.
 //
 // Each Raft log entry adds at most one row (BoundaryEvents), and rows are kept
 // for a year. A flapping network can generate a flood of events, so the number

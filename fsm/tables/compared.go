@@ -12,8 +12,8 @@ import (
 // An activation normally resubmits everything delivered since the copy's
 // data-through time. That time comes from the mailbox server's clock, and may
 // be based only on a quick check of the files. The activation therefore starts
-// earlier by a safety margin (the replication slack), which resubmits several
-// minutes of mail that the copy almost always has.
+// earlier by the replication slack, which resubmits several minutes of mail
+// that the copy almost always has.
 //
 // A switchover has better evidence. The replication service lists the mailboxes
 // that it actually compared between the two copies. Before comparing them, it

@@ -63,9 +63,8 @@ type Database struct {
 	// IsReturn is set if it undid an earlier move, so that there's nothing left to undo.
 	IsReturn bool `cbor:"29,keyasint,omitempty"`
 
-	// Quarantine describes mail that the replication service has set aside
-	// because it can't tell whether it was lost or deleted. It's stored here
-	// instead of on a copy so that it survives a failover.
+	// Quarantine is stored here instead of on a copy so that it survives a
+	// failover.
 	Quarantine *Quarantine `cbor:"22,keyasint,omitempty"`
 	// WipedMailboxes is the number of mailboxes that the replication service
 	// reports as lost on both copies. It also survives a failover.

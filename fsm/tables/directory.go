@@ -7,10 +7,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file stores the directory, which maps addresses to destinations, and
-// implements directory.Lookup on top of it. The directory consists of domains,
-// mailboxes, groups (mailing lists) and next hops (servers that we relay mail
-// to).
+// This file stores the directory and implements directory.Lookup on top of it.
 //
 // A mailbox is stored under each of its addresses so that a lookup takes one
 // read. Groups are versioned because expanding a large one into its recipients
@@ -38,10 +35,9 @@ func directoryKey(section byte) Key { return Tab(tabDirectory).Byte(section) }
 // Domain implements directory.Lookup. name is normalized by
 // directory.DomainKey.
 //
-// Verify makes members ask the mailbox server whether a recipient exists. An
-// accepted domain (one whose mail goes to our own mailboxes) has it set if
-// either the domain or its database enables it. The database's setting is
-// ignored for the default route, which stands for all unlisted domains.
+// An accepted domain has Verify set if either the domain or its database
+// enables it. The database's setting is ignored for the default route, which
+// stands for all unlisted domains.
 func (t Tables) Domain(name string) (directory.Domain, bool) {
 	return t.lookupCache().Domains.get(name, func() (directory.Domain, bool) {
 		d, ok := t.StoredDomain(name)

@@ -17,8 +17,7 @@ import (
 // destination, and a backlog for one destination doesn't slow down the others.
 //
 // mail.DSNQueue is a pseudo-destination for messages whose sender is owed a
-// success or delay DSN (delivery status notification). Those messages can be in
-// other queues at the same time.
+// success or delay DSN. Those messages can be in other queues at the same time.
 
 // QueueEntry is a message's entry in a delivery queue.
 type QueueEntry struct {
@@ -34,9 +33,8 @@ func (t Tables) QueuedDestinations(primary mail.MemberID) (all []mail.QueueKey) 
 	for k != nil {
 		_, queue, _ := SplitDueKey(k)
 		all = append(all, queue)
-		// Seek to the first key past this destination. End returns the
-		// exclusive upper bound for a prefix. Clone base because Queue, like
-		// append, may reuse its array.
+		// Seek to the first key past this destination. Clone base because
+		// Queue, like append, may reuse its array.
 		k = t.FirstKey(slices.Clone(base).Queue(queue).End(), base.End())
 	}
 	return all

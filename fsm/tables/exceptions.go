@@ -97,8 +97,7 @@ func (s NameSet) Digest() uint64 { return hashBytes(s) }
 
 // Exemption describes the deliveries that an activation's resubmit request can
 // skip because the mailbox already has them. Before and the times in Named are
-// data-through times, minus the copy's deliberate replication delay (lag) and a
-// safety margin (slack).
+// data-through times, minus the copy's lag and slack.
 type Exemption struct {
 	// Copy is the activated copy, and Digest is the NameSet.Digest of its
 	// Tables.HealthyMailboxes at the time. If a later report replaces that set,

@@ -22,9 +22,7 @@ import (
 //
 // In the comments, "id" is a message ID, "recipient" is an index into its
 // recipients, a "request" is a resubmit request, and a "destination" is the
-// mail.QueueKey of a mailbox database or next hop. Expansion splits mail for a
-// large group (mailing list) into smaller messages, called pieces. Mail is
-// "unrestored" if an activation's request failed to redeliver it.
+// mail.QueueKey of a mailbox database or next hop.
 //
 // If the cluster is recovered without one of its disks, that disk's log
 // diverges from the cluster's, and salvage retrieves its undelivered mail. A

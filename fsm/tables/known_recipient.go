@@ -23,9 +23,8 @@ type RecipientTotals struct {
 // totalsKey sorts before every recipient's key, because a domain can't be empty.
 var totalsKey = Tab(tabRecipient).Str("")
 
-// recipientRowKey converts a directory.RecipientKey, which is a normalized
-// address such as "ann@example.org", to a row key consisting of the domain and
-// then the whole address.
+// recipientRowKey converts a directory.RecipientKey to a row key consisting of
+// the domain and then the whole address.
 func recipientRowKey(key string) Key {
 	return Tab(tabRecipient).Str(key[strings.LastIndexByte(key, '@')+1:]).Text(key)
 }

@@ -33,12 +33,11 @@ type Member struct {
 	// short-lived permissions to deliver mail. Otherwise, its messages are
 	// taken over.
 	Up       bool      `cbor:"8,keyasint,omitempty"`
-	Draining bool      `cbor:"9,keyasint,omitempty"`  // an administrator has requested a drain
+	Draining bool      `cbor:"9,keyasint,omitempty"`  // a drain was requested; stays set once it's complete
 	Since    mail.Time `cbor:"10,keyasint,omitempty"` // when Up last changed
 	Joined   mail.Time `cbor:"11,keyasint,omitempty"`
 	// Complete is the log index up to which the member has stored the content
-	// of every message in its shard (the group of members that store the same
-	// mail), except for content that was declared lost.
+	// of every message in its shard, except for content that was declared lost.
 	//
 	// Invariant: it never advances past a message whose content the member
 	// hasn't stored. A takeover relies on it to assign messages without
@@ -56,7 +55,7 @@ type Member struct {
 	// the drain's last full pass.
 	Remaining       int    `cbor:"19,keyasint,omitempty"`
 	RemainingInPass int    `cbor:"20,keyasint,omitempty"` // running count for the current pass
-	DrainCursor     []byte `cbor:"21,keyasint,omitempty"` // where the current pass resumes
+	DrainCursor     []byte `cbor:"21,keyasint,omitempty"` // last message that the current pass examined, or nil
 	// HandOverNumber is the sequence number that the next HandOver must carry,
 	// and each HandOver increments it. A member that never learned the result
 	// of one can send an empty HandOver to use up the number, so that the first
@@ -86,9 +85,8 @@ type Member struct {
 	// rotation. It's encrypted with the public key in Key, so only this member
 	// can read it.
 	NewSecret []byte `cbor:"34,keyasint,omitempty"`
-	// Shard and Witness determine which mail the member stores. A witness
-	// votes, but belongs to no shard; see shard.go. They're set by the member's
-	// token and never change.
+	// Shard and Witness determine which mail the member stores; see shard.go.
+	// They're set by the member's token and never change.
 	Shard   Shard `cbor:"35,keyasint,omitempty"`
 	Witness bool  `cbor:"36,keyasint,omitempty"`
 	// MaintenanceIndex is the log index at which a maintenance drain started,

@@ -66,10 +66,9 @@ type Message struct {
 	// Safety Net.
 	Finished mail.Time `cbor:"10,keyasint,omitempty"` // when the last recipient finished; zero while active
 	// ShadowHoldStart is when the shadow server's hold time starts in
-	// StatusShadowOnly, which means that the primary server's hold time ended
-	// before the shadow server acknowledged that the message was finished. A
-	// shadow server that's unaware of this considers the message queued until
-	// it expires, so the value is Finished plus message-expiration-timeout.
+	// StatusShadowOnly. A shadow server that's unaware that the message is
+	// finished considers it queued until it expires, so the value is Finished
+	// plus message-expiration-timeout.
 	ShadowHoldStart  mail.Time `cbor:"20,keyasint,omitempty"`
 	PinnedForRequest uint64    `cbor:"24,keyasint,omitempty"` // one of the requests keeping it past its hold time
 	// LostPrimary is a former primary server that was removed without handing the

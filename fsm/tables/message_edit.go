@@ -111,8 +111,8 @@ func (t *Tx) deleteIndex(m *Message, k Key) {
 }
 
 // recordSafetyNetChange appends to t.SafetyNetChanges if the added or removed
-// key k belongs to the Safety Net index (k[1] identifies the table). The member
-// uses that list to update its statistics after the commit.
+// key k belongs to the Safety Net index. The member uses that list to update
+// its statistics after the commit.
 func (t *Tx) recordSafetyNetChange(m *Message, k Key, removed bool) {
 	if k[1] == TabSafetyNet {
 		t.SafetyNetChanges = append(t.SafetyNetChanges, SafetyNetChange{Key: k, Removed: removed, Size: m.Content.Size})
@@ -183,9 +183,9 @@ func (m *Message) uncompact(id mail.ID) {
 	}
 }
 
-// MarkReached records that expanding a message's groups (mailing lists) has
-// produced address. Expanding a large group takes many log entries, and later
-// ones use these marks to skip duplicates.
+// MarkReached records that expanding a message's groups has produced address.
+// Expanding a large group takes many log entries, and later ones use these
+// marks to skip duplicates.
 func (t *Tx) MarkReached(id mail.ID, address string) {
 	t.Set(Tab(tabReached).ID(id).Text(address), nil)
 }

@@ -40,9 +40,8 @@ func (m *Message) Indexes() []Key {
 		}
 		// A finished message expires one hold time after it finished, unless a
 		// resubmit request has pinned it or one of its deliveries is retained.
-		// In StatusShadowOnly, it has already expired on the primary server,
-		// and the shadow server's hold time runs from ShadowHoldStart, which is
-		// otherwise zero.
+		// In StatusShadowOnly, the hold time runs from ShadowHoldStart, which
+		// is otherwise zero.
 		if m.PinnedForRequest == 0 && !m.IsRetained() {
 			keys = append(keys, Tab(TabExpiry).Time(max(m.Finished, m.ShadowHoldStart)).ID(m.ID))
 		}
@@ -58,8 +57,7 @@ func (m *Message) Indexes() []Key {
 	if m.Fields.MessageID != "" {
 		keys = append(keys, MessageIDPrefix(m.Fields.MessageID).ID(m.ID))
 	}
-	// Make any pending delivery status notification (DSN) due at once (time 0),
-	// unless the message is poison (suspended for repeatedly causing crashes).
+	// Make any pending DSN due at once (time 0), unless the message is poison.
 	if m.NeedsDSN() && !m.IsSuspended(AsPoison) {
 		keys = append(keys, Tab(TabDue).Member(m.Primary).Queue(mail.DSNQueue).Time(0).ID(m.ID))
 	}
@@ -75,21 +73,16 @@ func (m *Message) Indexes() []Key {
 		if r.IsReturned() {
 			keys = append(keys, Tab(TabReturned).Bytes(m.DeliverySuffix(i)))
 		}
-		// m is a resubmission that an activation's request failed to deliver,
-		// so the user may be missing the message. List it under that request.
 		if r.Unrestored && r.InSafetyNet() {
 			keys = append(keys, Tab(tabUnrestored).U64(m.Request).ID(m.ID))
 		}
 		if r.InSafetyNet() {
-			// List the delivery in TabSafetyNet, where resubmit requests find it.
 			keys = append(keys, m.DeliveryKey(i))
 			// A delivery normally leaves the Safety Net one hold time after
 			// r.Done, which can be before the whole message expires. It gets no
 			// expiry key while the message is pinned, or in StatusShadowOnly,
 			// where all deliveries expire with the message. A retained delivery
 			// is already past its hold time, so it goes in TabRetained instead.
-			// RetainedFor is the request that failed to redeliver it, or zero
-			// for an outage.
 			switch {
 			case m.PinnedForRequest != 0:
 			case r.Retained:

@@ -11,9 +11,7 @@ import (
 // and is far too large to scan. Index entries whose message doesn't exist are
 // skipped when messages are loaded.
 //
-// A message is active until all its recipients have an outcome. Its owner is
-// its current primary server. IDs sort by the time at which their messages were
-// created.
+// IDs sort by the time at which their messages were created.
 
 // Message returns the message with the given ID. If there isn't one, it returns
 // an empty, non-nil message and false.
@@ -136,15 +134,12 @@ func (t Tables) Lost(from mail.ID) iter.Seq[*Message] {
 func (t Tables) messagesWithPrefix(k Key) iter.Seq[*Message] { return LoadEach(t.IDs(k), t.Message) }
 
 // PendingDiscards iterates over the finished messages whose shadow server,
-// shadow, hasn't yet acknowledged that they're finished. It does that with a
-// Discard command.
+// shadow, hasn't yet acknowledged that they're finished.
 func (t Tables) PendingDiscards(shadow mail.MemberID) iter.Seq[mail.ID] {
 	return t.IDs(Tab(tabDiscard).Member(shadow))
 }
 
-// Expanding iterates over the messages that the Expand command has work to do
-// on. Expand splits mail for large groups into child messages, called pieces,
-// and then queues them for delivery.
+// Expanding iterates over the messages that the Expand command has work to do on.
 func (t Tables) Expanding() iter.Seq[mail.ID] { return t.IDs(Tab(tabExpand)) }
 
 // Pieces iterates over the messages that were created by expanding parent and
@@ -157,8 +152,7 @@ func (t Tables) Pieces(parent mail.ID) iter.Seq[mail.ID] { return t.IDs(Tab(tabC
 func (t Tables) HasParked(queue mail.QueueKey) bool { return t.Any(Tab(tabParked).Queue(queue)) }
 
 // NeedsProtection reports whether any active message has no shadow server, too
-// few holders, or an owner that's down. The Protect command repairs such
-// messages.
+// few holders, or an owner that's down.
 func (t Tables) NeedsProtection() bool { return t.Any(Tab(TabAtRisk)) }
 
 // Unprotected iterates over the messages that need the Protect command,
@@ -181,8 +175,7 @@ func (m *Message) Placement() Placement {
 }
 
 // MustBeStoredBy reports whether m must store the content, because it belongs
-// to the message's shard (a group of members that store the same mail) or is
-// listed in Holders.
+// to the message's shard or is listed in Holders.
 func (p Placement) MustBeStoredBy(m *Member) bool {
 	return m.MustStore(&Message{Shard: p.Shard, Holders: p.Holders})
 }

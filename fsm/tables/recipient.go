@@ -14,8 +14,6 @@ import (
 // doesn't repeat successful deliveries.
 //
 // The destination is looked up in the directory when the message is accepted.
-// After delivery to a mailbox, the recipient remains in the Safety Net for the
-// hold time and can be resubmitted from there.
 type Recipient struct {
 	Address     string         `cbor:"1,keyasint"`
 	Original    string         `cbor:"2,keyasint,omitempty"` // envelope recipient, if different from Address

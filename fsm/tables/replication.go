@@ -12,10 +12,9 @@ import (
 // mailboxes from a source copy to this one. The record is reset if the copy's
 // address no longer matches Addr.
 //
-// It also keeps recent values of the copy's data-through time, the time up to
-// which it has all mail. We need those when another copy is replicated from
-// this one, because the target only gets what this copy had when the run
-// started.
+// It also keeps recent values of the copy's data-through time. We need those
+// when another copy is replicated from this one, because the target only gets
+// what this copy had when the run started.
 type Replication struct {
 	Copy       string          `cbor:"1,keyasint"`
 	Addr       string          `cbor:"2,keyasint"`

@@ -63,8 +63,6 @@ func (m *Message) outcomes() (o outcomes) {
 			if rc.Duplicate {
 				o.duplicates++
 			}
-			// Missing means that a search before the delivery found that the
-			// mailbox lacked the message.
 			if rc.Missing {
 				o.missing++
 			}
@@ -120,8 +118,6 @@ func (r *Request) AddServed(member mail.MemberID, n int) {
 	i := slices.IndexFunc(r.ServedBy, func(s RequestServer) bool { return s.Member == member })
 	if i < 0 {
 		i = len(r.ServedBy)
-		// OnBehalfOf is only set in a shadow request, which counts the mail
-		// sent in place of that member.
 		r.ServedBy = append(r.ServedBy, RequestServer{Member: member, Shadow: r.OnBehalfOf != 0})
 	}
 	r.ServedBy[i].Count += n

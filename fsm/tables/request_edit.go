@@ -34,8 +34,7 @@ func (t *Tx) EditRequest(id uint64) *RequestEdit {
 }
 
 // EditChildren calls EditRequest for each of r's shadow requests, and returns
-// those that exist. A shadow request is a child that counts the mail
-// resubmitted by shadow servers in place of an unavailable primary server.
+// those that exist.
 func (t *Tx) EditChildren(r *RequestEdit) (children []*RequestEdit) {
 	for _, id := range r.Children {
 		if c := t.EditRequest(id); c != nil {

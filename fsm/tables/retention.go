@@ -61,9 +61,7 @@ func (m *Message) IsRetained() bool {
 // that may have left users missing mail, even if an administrator has dismissed
 // the warning. Package safetynet uses them to decide which mail to retain.
 //
-// A request can have a child, called a shadow request, that counts the messages
-// resubmitted by their shadow servers. An incomplete child yields its parent's
-// ID, so IDs can repeat.
+// An incomplete shadow request yields its parent's ID, so IDs can repeat.
 func (t Tables) IncompleteRequestIDs() iter.Seq[uint64] {
 	return convertRows(t.ScanPrefix(Tab(tabIncomplete)), func(k, _ []byte) uint64 { return LastU64(k[:len(k)-8]) })
 }

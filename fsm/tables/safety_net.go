@@ -11,10 +11,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file provides access to the Safety Net, which holds delivered mail so
-// that it can be resubmitted. A resubmit request needs the deliveries to a
-// database during an interval, so the TabSafetyNet index has one key per
-// delivery, sorted by database and then by time.
+// This file provides access to the Safety Net. A resubmit request needs the
+// deliveries to a database during an interval, so the TabSafetyNet index has
+// one key per delivery, sorted by database and then by time.
 
 // Delivery identifies a delivery in the Safety Net. Recipient is an index into
 // the message's Recipients.
@@ -66,8 +65,7 @@ func (m *Message) DeliveryKey(i int) Key {
 
 // DeliverySuffix returns the key suffix that identifies the delivery to
 // m.Recipients[i]: the database, delivery time, message ID and i. It's used in
-// TabSafetyNet, TabReturned (bounced mail) and TabWaiting (deliveries that
-// can't be resubmitted until a member returns).
+// TabSafetyNet, TabReturned and TabWaiting.
 func (m *Message) DeliverySuffix(i int) Key {
 	rc := &m.Recipients[i]
 	return make(Key, 0, 64).Str(strings.ToLower(rc.Database)).Time(rc.Done).ID(m.ID).u16(i)
@@ -89,10 +87,8 @@ func ParseDelivery(k []byte) Delivery {
 type HeldRow struct {
 	Content    mail.Content    `cbor:"2,keyasint"`
 	Recipients []HeldRecipient `cbor:"11,keyasint"`
-	// Origin is the original of a DSN or resubmission. Request is the resubmit
-	// request that created a resubmission, and otherwise zero.
-	Origin  mail.ID `cbor:"14,keyasint,omitempty"`
-	Request uint64  `cbor:"22,keyasint,omitempty"`
+	Origin     mail.ID         `cbor:"14,keyasint,omitempty"`
+	Request    uint64          `cbor:"22,keyasint,omitempty"`
 }
 
 // HeldRecipient is the subset of a Recipient used by HeldRow. Its CBOR keys
@@ -104,8 +100,7 @@ type HeldRecipient struct {
 	LeftSafetyNet bool           `cbor:"14,keyasint,omitempty"`
 }
 
-// InSafetyNet must match Recipient.InSafetyNet. Undelivered marks a failed
-// resubmission, which is kept so that later requests can find it.
+// InSafetyNet must match Recipient.InSafetyNet.
 func (r *HeldRecipient) InSafetyNet() bool {
 	return (r.State == Delivered || r.State == Undelivered) && !r.LeftSafetyNet
 }

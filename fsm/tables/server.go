@@ -23,8 +23,8 @@ type ServerRecord struct {
 	Member     mail.MemberID `cbor:"3,keyasint"` // member running on the server
 	ReportedAt mail.Time     `cbor:"4,keyasint"`
 	Report     ServerReport  `cbor:"5,keyasint"`
-	// UsersSince is when Report.Users, which says whether Dovecot can serve
-	// users, took its current value. A long gap between reports also resets it.
+	// UsersSince is when Report.Users took its current value. A long gap
+	// between reports also resets it.
 	UsersSince mail.Time `cbor:"6,keyasint,omitempty"`
 	// DiskMissingSince is set while the active server is missing a mail disk.
 	// It's the last time the disk was known to be present, based on earlier
@@ -57,8 +57,7 @@ type Reboot struct {
 	ShutDownAt mail.Time `cbor:"1,keyasint,omitempty"`
 	BootedAt   mail.Time `cbor:"2,keyasint,omitempty"` // zero until the server is back
 	// DelaysFailover is set if the server was active and the other copy was
-	// impaired, meaning that it was running but had a problem such as a full
-	// disk. Automatic failover then waits for the server to come back.
+	// impaired. Automatic failover then waits for the server to come back.
 	DelaysFailover bool `cbor:"3,keyasint,omitempty"`
 	// WaitingSince is the start of that wait. For back-to-back reboots, it is
 	// the first shutdown.

@@ -61,10 +61,9 @@ func (s *Settings) IsVoter(id mail.MemberID) bool { return slices.Contains(s.Bou
 // for such a member to store the content, because the Accept command is
 // rejected without one.
 //
-// A member that's being drained (emptied of mail, for maintenance or removal)
-// isn't in service, but still qualifies as long as it's a voter. Otherwise, a
-// cluster could have a quorum and yet be unable to accept mail. Callers should
-// only use such a member as a last resort.
+// A member that's being drained isn't in service, but still qualifies as long
+// as it's a voter. Otherwise, a cluster could have a quorum and yet be unable
+// to accept mail. Callers should only use such a member as a last resort.
 func (s *Settings) CanShadow(m *Member, primary mail.MemberID) bool {
 	isDrainedVoter := m.Up && m.Draining && m.RetiredAt == 0 && s.IsVoter(m.ID)
 	// The exception is when one of only two voters is being drained for removal

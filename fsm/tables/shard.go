@@ -62,9 +62,8 @@ func (m *Member) MustStore(msg *Message) bool {
 // to the log entry that created msg. Such a report doesn't cover content that
 // was marked as lost.
 //
-// Members report two log indexes. Complete covers all messages, while
-// CompleteActive only covers active ones, and so stops counting once msg is
-// finished.
+// Member.CompleteActive only covers active messages, so it stops counting once
+// msg is finished.
 func (m *Member) HasContent(msg *Message) bool {
 	if slices.Contains(msg.Holders, m.ID) {
 		return true
@@ -78,10 +77,9 @@ func (m *Member) HasContent(msg *Message) bool {
 // accepted before since, the time when m joined or returned. A member starts
 // voting and accepting mail long before it has fetched all the delivered mail.
 func (t Tables) IsBackfilling(m *Member, since mail.Time) bool {
-	// IDs sort by creation time, and PlacementsBack scans a range of them
-	// backward, so it first yields the newest message created before since. If
-	// m has all content up to that message's log index, it has everything older
-	// too.
+	// IDs sort by creation time, so PlacementsBack first yields the newest
+	// message created before since. If m has all content up to that message's
+	// log index, it has everything older too.
 	for id := range t.PlacementsBack(mail.ID{}, mail.NewID(since, 0 /* index */, 0 /* n */)) {
 		return m.Complete < id.Index()
 	}

@@ -16,10 +16,10 @@ const (
 	// StatusQueued means that the message can be delivered, unless
 	// Message.Suspension is set. It's followed by StatusFinished.
 	StatusQueued Status = 0
-	// StatusExpanding means that the message is addressed to large groups
-	// (mailing lists), which are being expanded into smaller messages called
-	// pieces. Nothing is delivered until that finishes. It's followed by
-	// StatusQueued or StatusFinished.
+	// StatusExpanding means that the message is addressed to large groups,
+	// which are being expanded into smaller messages called pieces. Nothing is
+	// delivered until that finishes. It's followed by StatusQueued or
+	// StatusFinished.
 	StatusExpanding Status = 1
 	// StatusPiece means that the message is a piece of an expansion that's
 	// still in progress, and can't be delivered yet. It's followed by

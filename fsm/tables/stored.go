@@ -13,9 +13,8 @@ import (
 // waiting for a restart.
 
 // Stored is the disk space used by one client's mail in the queue and the
-// Safety Net. Each message is counted once, however many members store it. If
-// the members are divided into groups that store different mail (shards), the
-// total covers all of them.
+// Safety Net. Each message is counted once, however many members store it. The
+// total covers all shards.
 type Stored struct {
 	Client mail.Client `cbor:"1,keyasint"`
 	Bytes  int64       `cbor:"2,keyasint"`
@@ -27,8 +26,7 @@ const recipientBytes = 1 << 10
 
 // ChargedBytes returns the number of bytes charged to the client that sent m.
 // Mail that the cluster generates has no client and is free. So are messages
-// derived from another one (resubmissions and the pieces of a mailing list
-// expansion), because they share the original's content.
+// derived from another one, because they share the original's content.
 func (m *Message) ChargedBytes() int64 {
 	if m.Trace.Client == (mail.Client{}) || OriginOf(m) != m.ID {
 		return 0

@@ -40,10 +40,7 @@ type Tx struct {
 
 	row bytes.Buffer // encoding buffer for Put
 
-	// ScanStarts maps each time-ordered index to a time before which it has no
-	// keys, so that scans can start there instead of stepping over deleted keys
-	// (see starts.go). The map belongs to the state machine and outlives the
-	// transaction.
+	// ScanStarts belongs to the state machine and outlives the transaction.
 	//
 	// A scan could miss a new key that's dated in the past, so writing one
 	// makes Set change this field to nil. That disables the cache for the rest
@@ -78,8 +75,6 @@ func (t *Tx) Set(k Key, value []byte) {
 	if isBackdated(k, t.Now()) {
 		t.ScanStarts = nil
 	}
-	// Every key starts with 'r' and a letter that identifies its table (see
-	// Tab). TabDue is the index of pending delivery attempts.
 	if k[1] == TabDue {
 		t.Scheduled = append(t.Scheduled, k)
 	}

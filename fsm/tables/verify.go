@@ -25,7 +25,6 @@ func (t Tables) Verify(report func(error)) (messages int) {
 		messages++
 		refs[m.Content.ID]++
 		for _, k := range m.Indexes() {
-			// A key's second byte identifies its table.
 			keys[k[1]]++
 			if hasAllKeys && !t.Has(k) {
 				hasAllKeys = false
