@@ -10,10 +10,8 @@ import (
 )
 
 // This file matches an address against the directory and works out where its
-// mail goes. An accepted domain's mail goes to a mailbox database, and a relay
-// domain's goes to a next hop. The default route is an optional Domain entry
-// that covers all unlisted domains. If several entries match an address, they
-// take precedence in this order:
+// mail goes. If several entries match an address, they take precedence in this
+// order:
 //
 //  1. The mailbox, alias or group with that exact address. A group may share
 //     its address with a mailbox only if it includes itself as a member, which

@@ -15,11 +15,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A next hop is a server that the cluster sends mail to. This file defines the
-// connection settings that an administrator can give one, such as TLS and
-// authentication, and rejects contradictory or unsafe combinations. The same
-// settings are used to connect to a database copy, meaning one of the mailbox
-// servers that hold a mailbox database.
+// This file defines the connection settings that an administrator can give a
+// next hop, such as TLS and authentication, and rejects contradictory or unsafe
+// combinations. The same settings are used to connect to a database copy.
 
 // MX is the scheme for next hops that are resolved through MX records.
 // "mx:example.org" uses that domain's records, and a bare "mx:" uses those of

@@ -71,11 +71,10 @@ func SubaddressUser(l Lookup, a mail.Address) string {
 // mailbox or one of its aliases, possibly with a "+detail" suffix or in an
 // alias domain.
 //
-// Imports (address lists loaded from another system) store aliases as groups,
-// so an imported group with a single member counts as an alias of that member.
-// Being in any other group doesn't make its address the user's own. Neither
-// does forwarding: if Anna's mailbox forwards to Bob, the address still belongs
-// to Anna.
+// Imports store aliases as groups, so an imported group with a single member
+// counts as an alias of that member. Being in any other group doesn't make its
+// address the user's own. Neither does forwarding: if Anna's mailbox forwards
+// to Bob, the address still belongs to Anna.
 func IsOwnAddress(l Lookup, user, a mail.Address) bool {
 	own := Key(user)
 	// Follow a chain of imported aliases. In case it loops, apply the same
@@ -85,17 +84,14 @@ func IsOwnAddress(l Lookup, user, a mail.Address) bool {
 		switch g := m.group; {
 		case m.mailbox != nil:
 			return m.mailbox.Key() == own
-		// The address is unlisted, so all we can do is compare it with the
-		// user's. m.address is a with any alias domain replaced by its target.
+		// The address is unlisted, so all we can do is compare it with the user's.
 		case g == nil:
 			withoutDetail, _ := m.domain.cutDetail(m.address)
 			return Key(withoutDetail) == own
 		// The user's own address is itself listed as a group or imported alias.
 		case g.Key() == own:
 			return true
-		// This is a real group or a catch-all, not an imported alias. Sources
-		// lists the imports that contain a group, so it's empty if an
-		// administrator created the group.
+		// This is a real group or a catch-all, not an imported alias.
 		case len(g.Sources) == 0 || len(g.Members) > 1 || g.IsCatchAll():
 			return false
 		}

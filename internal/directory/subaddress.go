@@ -7,10 +7,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A subaddress (RFC 5233) is an address such as anna+shop@example.org, whose
-// mail goes to the base address anna@example.org. The "+shop" suffix is called
-// the detail. Domain.Delimiters lists the characters that can start it, and
-// means "+" if empty.
+// This file implements subaddresses (RFC 5233), such as anna+shop@example.org.
 const (
 	// ValidDelimiters are the characters allowed in Domain.Delimiters.
 	ValidDelimiters = "+-_.="
@@ -59,10 +56,6 @@ func BaseAddress(l Lookup, address, deliveredTo string) string {
 		return ""
 	}
 
-	// m holds the directory's entries for the address: its domain, which is the
-	// zero value if unknown, and its mailbox or group if it's listed. m.detail
-	// is only set if the detail had to be removed to find that mailbox or
-	// group.
 	m := findMatch(l, a)
 	base, detail := m.domain.cutDetail(a)
 	switch {

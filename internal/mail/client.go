@@ -1,9 +1,9 @@
 package mail
 
-// SMTP clients share the disk space of the cluster's members (its mailraft
-// servers), as well as the connections used to verify recipients with mailbox
-// servers. To stop any one client from exhausting either, every message and
-// recipient lookup is charged to a Client.
+// SMTP clients share the disk space of the cluster's members, as well as the
+// connections used to verify recipients with mailbox servers. To stop any one
+// client from exhausting either, every message and recipient lookup is charged
+// to a Client.
 //
 // When a resource runs low, a client only gets more of it while it's using less
 // than what is still free. For example, with 1 GB to spare, a client whose
@@ -43,7 +43,7 @@ type Space struct {
 	Free int64 // negative if unknown
 	// Min is the disk.space-min setting, below which all new mail is deferred.
 	// Medium is the higher disk.space-medium setting, below which the member
-	// pauses resubmission (delivering retained mail again after a failover).
+	// pauses resubmission.
 	Min, Medium int64
 }
 

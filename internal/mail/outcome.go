@@ -114,9 +114,9 @@ type Doubt struct {
 type AttemptResult struct {
 	ID       ID        `cbor:"1,keyasint"`
 	Outcomes []Outcome `cbor:"2,keyasint"`
-	// Bounce is the delivery status notification (DSN) for failed and expired
-	// recipients. It's committed atomically with Outcomes, so a recipient can't
-	// fail without its bounce being queued.
+	// Bounce is the DSN for failed and expired recipients. It's committed
+	// atomically with Outcomes, so a recipient can't fail without its bounce
+	// being queued.
 	Bounce *Submission `cbor:"3,keyasint,omitempty"`
 
 	// Notified lists the successes, delays and group expansions whose DSNs this

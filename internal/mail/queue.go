@@ -20,8 +20,8 @@ const (
 	// expires.
 	UnroutedQueue QueueKey = "unrouted"
 
-	// DSNQueue holds messages whose sender is owed a delivery status
-	// notification (DSN) that reports a success or a delay.
+	// DSNQueue holds messages whose sender is owed a DSN that reports a success
+	// or a delay.
 	DSNQueue QueueKey = "notice"
 )
 

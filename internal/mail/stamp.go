@@ -9,9 +9,8 @@ import (
 )
 
 // Stamp identifies a delivered message in a mailbox. When a mailbox database
-// fails over to another copy (a replica on another server), that copy may be
-// missing recent mail, so mailraft delivers the mail again. This is called
-// resubmission. Stamps reveal which messages a mailbox already has, so that the
+// fails over to another copy, that copy may be missing recent mail, so mailraft
+// resubmits it. Stamps reveal which messages a mailbox already has, so that the
 // user doesn't get them twice. Every delivery to a mailbox database adds one to
 // the header:
 //
@@ -39,9 +38,9 @@ const (
 )
 
 // DuplicateKeyword is the IMAP keyword on duplicate deliveries that mailraft
-// itself has put in ExpungedFolder, where deleted mail is retained. A message
-// in that folder normally shows that the user received and deleted it, but one
-// with this keyword proves neither.
+// itself has put in ExpungedFolder. A message in that folder normally shows
+// that the user received and deleted it, but one with this keyword proves
+// neither.
 const DuplicateKeyword = "$MailraftDuplicate"
 
 // Field formats the stamp as a header field, including the trailing CRLF.

@@ -2,8 +2,7 @@ package mail
 
 // This file defines Submission, the form in which a received message is written
 // to the Raft log. The message content isn't part of the log. The cluster's
-// members (its mailraft servers) store it first, and the log entry only records
-// which of them have it.
+// members store it first, and the log entry only records which of them have it.
 
 // Content refers to a message's stored bytes, as received but with SMTP
 // dot-stuffing removed.
@@ -90,8 +89,8 @@ type Fields struct {
 }
 
 // Submission is a message offered to the queue. It's either a client's mail,
-// sent to the state machine in an Accept command, or a delivery status
-// notification (DSN) that we generated, sent in an AttemptResult.
+// sent to the state machine in an Accept command, or a DSN that we generated,
+// sent in an AttemptResult.
 type Submission struct {
 	Content  Content    `cbor:"1,keyasint"`
 	Envelope Envelope   `cbor:"2,keyasint"`

@@ -21,9 +21,7 @@ const (
 	Retry   Op = "retry"
 )
 
-// Operations on messages, recipients and resubmit requests. A resubmit request
-// delivers messages again from the Safety Net, where mailraft retains them for
-// a while after delivery.
+// Operations on messages, recipients and resubmit requests.
 const (
 	Delete   Op = "delete" // used instead of Remove in log entries for messages
 	Bounce   Op = "bounce"
@@ -38,11 +36,9 @@ const (
 	GiveUp Op = "give-up"
 )
 
-// Operations on mailbox databases, their copies and mailbox servers. A database
-// is a set of mailboxes, with a copy on each of its servers. Activating a copy
-// makes it the one that receives mail, and a switchover is a planned
-// activation. A pair is two servers whose mailboxes are kept in sync by
-// mailraft's own replication service.
+// Operations on mailbox databases, their copies and mailbox servers. A pair is
+// two servers whose mailboxes are kept in sync by mailraft's own replication
+// service.
 const (
 	Put        Op = "put" // add or replace; used in log entries
 	CopyAdd    Op = "copy-add"
@@ -68,8 +64,7 @@ const (
 	Failback Op = "failback" // move back the databases that belong on this server, if its copies are ready
 )
 
-// Operations on the cluster's members (its mailraft servers), its clients and
-// the cluster as a whole.
+// Operations on the cluster's members, its clients and the cluster as a whole.
 const (
 	// Drain takes a member out of service, and Undrain puts it back.
 	Drain   Op = "drain"

@@ -1,18 +1,15 @@
 package reply
 
-// These replies are used when a problem with this member (one mailraft server)
-// or with the cluster prevents us from taking responsibility for a message.
+// These replies are used when a problem with this member or with the cluster
+// prevents us from taking responsibility for a message.
 //
 // Accepting a message takes two steps. First its content is stored on enough
-// members, including the one that received it (the primary) and normally a
-// second one that can take over its delivery (the shadow). This is called the
-// upload. Then a Raft log entry is committed, which requires a majority of the
-// voting members.
+// members, including the one that received it (the primary) and normally the
+// shadow server. This is called the upload. Then a Raft log entry is committed,
+// which requires a majority of the voting members.
 //
-// A member must also hold a lease, a short-lived permission that it keeps
-// renewing with the Raft leader. It loses the lease if it's cut off from the
-// leader, and stops accepting mail if an administrator drains it (takes it out
-// of service).
+// A member must also hold a lease. It loses the lease if it's cut off from the
+// Raft leader, and stops accepting mail if an administrator drains it.
 
 // Replies to new connections and MAIL while the member isn't accepting mail.
 // The client should try another member.

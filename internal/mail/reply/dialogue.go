@@ -1,11 +1,6 @@
 package reply
 
 // Replies to a new connection, including one that doesn't wait its turn.
-//
-// Each definition starts with the stage of the session at which the reply is
-// sent. enforcingSetting names the setting that triggers the reply, for use as
-// a metrics label. replacingGoSMTP gives the text of a reply built into the
-// go-smtp library, which the server swaps for this one.
 var (
 	// Greeting is sent when the connection is accepted.
 	Greeting = define(Connect, 220, "", "%s ESMTP Service Ready")

@@ -1,7 +1,6 @@
 package reply
 
-// Replies to DATA and BDAT. Some replace a reply that's built into the go-smtp
-// library, identified by its text and, if it differs from ours, its code.
+// Replies to DATA and BDAT.
 var (
 	// GoAhead is sent when the server is ready to receive the message.
 	GoAhead = define(Data, 354, "", "Go ahead, end with CRLF.CRLF").replacingGoSMTP("Go ahead. End your data with <CR><LF>.<CR><LF>")

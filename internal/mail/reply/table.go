@@ -63,11 +63,10 @@ func (e *Entry) enforcingSetting(limit string) *Entry {
 	return e
 }
 
-// replacingGoSMTP registers e as the replacement for one of the replies that are
-// built into go-smtp, the library that parses SMTP commands for us. The server
-// sends e in place of any go-smtp reply that has e's code and starts with text.
-// If go-smtp uses a different code, put that code first, as in "502 Missing
-// RCPT".
+// replacingGoSMTP registers e as the replacement for one of the replies that
+// are built into go-smtp. The server sends e in place of any go-smtp reply that
+// has e's code and starts with text. If go-smtp uses a different code, put that
+// code first, as in "502 Missing RCPT".
 func (e *Entry) replacingGoSMTP(text string) *Entry {
 	code := e.Code
 	first, rest, _ := strings.Cut(text, " ")

@@ -1,8 +1,7 @@
 package reply
 
-// Replies to the envelope commands. Recipients are looked up in the directory,
-// which lists our domains, mailboxes and groups. For a verified domain, we
-// check unlisted recipients with the mailbox server.
+// Replies to the envelope commands. Recipients are looked up in the directory.
+// For a verified domain, we check unlisted recipients with the mailbox server.
 
 // Replies to MAIL.
 var (
