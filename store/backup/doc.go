@@ -68,9 +68,9 @@ type Header struct {
 	ContentCount int64     `json:"contents"`
 	ContentBytes int64     `json:"content_bytes"`
 	// WithoutSafetyNet is set if the content of delivered mail (the Safety Net)
-	// was omitted. That happens when the cluster has multiple shards, groups of
-	// members that each store part of the mail, because a restore starts from a
-	// single member that wouldn't have space for all of it.
+	// was omitted. That happens when the cluster has multiple shards, because a
+	// restore starts from a single member that wouldn't have space for all of
+	// it.
 	WithoutSafetyNet bool `json:"without_safetynet,omitempty"`
 }
 
@@ -91,9 +91,7 @@ type Trailer struct {
 	SHA256         string           `json:"sha256"` // hex digest of everything before the trailer
 }
 
-// Counts summarizes the messages in a backup. This includes the Safety Net,
-// where delivered messages are retained so that they can be resubmitted if a
-// mailbox server loses them.
+// Counts summarizes the messages in a backup, including those in the Safety Net.
 type Counts struct {
 	Messages    int64      `json:"messages"`
 	Active      int64      `json:"active"`                 // not yet delivered

@@ -19,8 +19,7 @@ import (
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Writer writes a backup as a stream, so that a member can send one without
-// storing it first. The file is a series of checksummed records (see magic for
-// the layout). Call Write with the serialized replicated state, then
+// storing it first. Call Write with the serialized replicated state, then
 // WriteContent for each message's content, then Close.
 //
 // Errors are sticky: once a write has failed, nothing more is written. See Err.

@@ -13,11 +13,8 @@ const (
 // that concurrent uploads share the cost of the sync. An upload is only
 // acknowledged after that sync.
 //
-// A request either carries one record or asks to roll the segment, which means
-// sealing it so that the next record starts a new one. A small blob is a single
-// request, while a large blob arrives as one request per chunk and one for the
-// end record. Of a blob's requests, only the last has a done callback and
-// produces an index entry.
+// Of a blob's requests, only the last has a done callback and produces an index
+// entry.
 //
 // A full disk only fails the affected uploads. Any other write error, or a
 // failed sync, stops the whole store (Store.fail), and every later upload fails
@@ -46,8 +43,6 @@ type appendedRecord struct {
 // open segment.
 func (a *appender) run() {
 	defer close(a.stopped)
-	// take blocks until there are requests. It's given the previous batch only
-	// to reuse its memory.
 	for batch := a.queue.take(nil); len(batch) > 0; batch = a.queue.take(batch) {
 		a.writeBatch(batch)
 	}
@@ -136,8 +131,7 @@ func (a *appender) prepareFile(r *request, n int64) error {
 	if a.file != nil {
 		return nil
 	}
-	// The blob's ID is only used to derive the segment's marker, the value that
-	// starts every record so that recovery can find it.
+	// The blob's ID is only used to derive the segment's marker.
 	f, err := a.createSegment(r.writer.id)
 	if err != nil {
 		return a.stopUnlessDiskFull(err)

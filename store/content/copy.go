@@ -38,8 +38,7 @@ func (c *copier) copyContent(id mail.ContentID) error {
 	defer r.Close()
 
 	if c.file == nil {
-		// The first blob's ID seeds the segment's marker, the unpredictable
-		// value that starts each of its records.
+		// The first blob's ID seeds the segment's marker.
 		if c.file, err = c.createSegment(id); err != nil {
 			return c.stopUnlessDiskFull(err)
 		}

@@ -2,9 +2,8 @@ package content
 
 import "sync"
 
-// This file implements the queue between concurrent uploads and the appender,
-// the single goroutine that writes their records to disk. The queue applies
-// backpressure to uploads when the disk can't keep up.
+// This file implements the queue between concurrent uploads and the appender.
+// The queue applies backpressure to uploads when the disk can't keep up.
 
 // maxQueued is the number of queued bytes above which Writer.Write blocks.
 // Commit never blocks, because its final buffer is already in memory.

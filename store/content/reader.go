@@ -19,10 +19,9 @@ import (
 // its bytes, so that corrupt mail is never delivered, and holds at most one
 // record in memory.
 //
-// A blob can be on disk more than once. A Reader reads the instance that was
-// newest when it was opened. It keeps its segment files open, so it continues
-// to work if a sweep (garbage collection) deletes them. It is safe for
-// concurrent use.
+// A Reader reads the instance that was newest when it was opened. It keeps its
+// segment files open, so it continues to work if a sweep deletes them. It is
+// safe for concurrent use.
 type Reader struct {
 	content  mail.Content
 	instance position // position of the blob's last record, which identifies the instance being read

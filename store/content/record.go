@@ -15,9 +15,6 @@ import (
 // be verified on its own, so a crash or bad sector only affects the records it
 // touches.
 //
-// A small blob is stored as one record. A large one is split into chunk
-// records, followed by an end record that lists their locations (extents).
-//
 // These constants are part of the format. Changing any of them requires a new
 // version.
 const (

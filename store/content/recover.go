@@ -386,9 +386,9 @@ func readAnyRecord(f vfs.File, segID segmentID, off int64, b []byte) (header, bo
 }
 
 // findRecord returns the offset of the first valid record at or after off, or
-// size if there is none. It searches for the segment's marker, which starts
-// every record. The marker is secret, so a sender can't make message data look
-// like a record. b is scratch space and must fit the largest record.
+// size if there is none. It searches for the segment's marker, which is secret,
+// so a sender can't make message data look like a record. b is scratch space
+// and must fit the largest record.
 func findRecord(f vfs.File, segID segmentID, off, size int64, b []byte) int64 {
 	var marker [8]byte
 	binary.LittleEndian.PutUint64(marker[:], segID.marker)

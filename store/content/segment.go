@@ -12,9 +12,8 @@ import (
 	"mailraft/internal/platform"
 )
 
-// A segment is a large append-only file that holds many blobs, which lets them
-// share a sync. This file handles naming, creating and writing segments. See
-// record.go for their format.
+// This file handles naming, creating and writing segments. See record.go for
+// their format.
 
 // segmentID identifies a segment. It also serves as the file name, so that the
 // records can be read even if the segment header is corrupt.

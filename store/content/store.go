@@ -350,10 +350,10 @@ func (s *Store) stat(id mail.ContentID, cache blockCache) (mail.Content, bool) {
 // stored again. d is the error from reading the blob. Invalidate returns true
 // if the corruption hadn't been reported before and the blob is now missing.
 //
-// A blob can be on disk several times. Invalidate only affects the instance
-// identified by d and any older ones, because a slow reader may report an
-// instance that has already been replaced. The invalidation isn't persisted.
-// After a restart, the corruption will be detected again.
+// Invalidate only affects the instance identified by d and any older ones,
+// because a slow reader may report an instance that has already been replaced.
+// The invalidation isn't persisted. After a restart, the corruption will be
+// detected again.
 func (s *Store) Invalidate(d *Damage) bool {
 	s.mu.Lock()
 	isNew := s.newestCorrupt[d.ID].before(d.instance)

@@ -137,11 +137,10 @@ func (sw *sweep) snapshotAndPin() {
 		}
 	}
 
-	// newestCorrupt holds the positions of the instances that Store.Invalidate
-	// has hidden. Drop those that are older than every remaining segment. That
-	// includes the open segment, if there is one. It may be older than all the
-	// sealed ones, because compaction writes and seals new segments while it
-	// stays open.
+	// Drop the entries in newestCorrupt that are older than every remaining
+	// segment. That includes the open segment, if there is one. It may be older
+	// than all the sealed ones, because compaction writes and seals new
+	// segments while it stays open.
 	if len(sw.snapshot.segments) > 0 {
 		oldest := sw.snapshot.segments[0].number
 		if sw.open != (segmentID{}) {
@@ -249,8 +248,7 @@ func (sw *sweep) rollDeadSegment(live func(mail.Content) bool) {
 // Roll seals the open segment in the background, making it eligible for sweeps.
 // The next upload starts a new segment.
 func (s *Store) Roll() {
-	// With neverWait, the request is added even if the queue is full. put only
-	// fails if the store has stopped, which also closes the segment.
+	// put only fails if the store has stopped, which also closes the segment.
 	_ = s.queue.put(neverWait, &request{roll: true, done: func(error) {}})
 }
 
@@ -394,9 +392,6 @@ func (sw *sweep) compactBatch(uses []*segmentUse) ([]*segmentUse, error) {
 	}
 	rest := uses[count:]
 
-	// A copier writes to a new segment of its own, c.file, which is nil until
-	// the first copy. It skips blobs that it has already copied, and only
-	// indexes those that it copied in full.
 	c := newCopier(sw.Store)
 	var fullyCopied []*segmentUse
 	for _, use := range uses[:count] {

@@ -12,15 +12,12 @@ import (
 )
 
 // This file looks up blobs by ID across all segments. The open segment is
-// indexed in memory. Each sealed segment has an index file, made up of blocks
-// of entries sorted by ID. An entry describes a blob and gives the offset (off)
-// of its last record. Functions that take a blockCache use it to avoid
-// rereading recent blocks.
+// indexed in memory. Each sealed segment has an index file.
 //
-// A blob can have several instances, because sweeps (garbage collection) copy
-// blobs out of mostly empty segments, and because corrupt blobs are stored
-// again. A lookup only considers the newest one, and reports that the blob
-// doesn't exist if that instance is invalid for either of these reasons:
+// A blob can have several instances, because sweeps copy blobs out of mostly
+// empty segments, and because corrupt blobs are stored again. A lookup only
+// considers the newest one, and reports that the blob doesn't exist if that
+// instance is invalid for either of these reasons:
 //
 //   - Store.Invalidate has marked it, or a newer instance, as corrupt.
 //   - A segment holding one of its chunks has been deleted (see hasAllChunks).
@@ -44,7 +41,6 @@ func newTable(segments []*segment) segmentTable {
 	for i, seg := range segments {
 		t.ranges[i] = idRange{low: 1, high: 0} // empty range
 		if seg.count > 0 {
-			// fences holds the first ID of each index block.
 			t.ranges[i] = idRange{low: idPrefix(seg.fences[0]), high: idPrefix(seg.maxID)}
 		}
 	}

@@ -12,10 +12,9 @@ import (
 // Writer streams one blob into the store, a process called an upload. The disk
 // writes themselves are done by the store's appender goroutine.
 //
-// A blob of up to 256 KiB (maxChunk) is buffered and written as a single
-// record. A larger one is passed to the appender in chunks, so it never has to
-// fit in memory, and Commit adds an end record that lists the chunks'
-// locations.
+// A blob of up to maxChunk bytes is buffered and written as a single record. A
+// larger one is passed to the appender in chunks, so it never has to fit in
+// memory.
 //
 // A Writer isn't safe for concurrent use.
 type Writer struct {
@@ -55,8 +54,7 @@ func (w *Writer) Write(p []byte) (int, error) {
 			}
 		}
 
-		// Allocate or grow the buffer. Its record holds a header followed by
-		// the data, and never has room for more than maxChunk bytes of data.
+		// Allocate or grow the buffer.
 		if w.buf == nil {
 			capacity := min(len(p), maxChunk)
 			if w.chunks > 0 {

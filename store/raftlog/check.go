@@ -16,9 +16,6 @@ import (
 // This file detects corruption before anything relies on the log. checkFile is
 // a quick check that runs at every startup. Check is a full one, for
 // administrators verifying a stopped member's disk.
-//
-// The log consists of two files. Most entries are in a bbolt database, but the
-// newest may only be in the journal (see journal.go).
 
 // checkFile validates the database at path before bbolt opens it. It checks
 // every page in use, the key order, the term and vote checksums, and that the

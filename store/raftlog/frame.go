@@ -15,13 +15,11 @@ import (
 )
 
 // This file defines the journal's on-disk format and reads it back at startup.
-// The journal is a small write-ahead log for the newest Raft entries (see
-// journal.go). It consists of two mirrored halves, so corruption in one place
-// loses nothing. A checkpoint moves its entries to bbolt and starts a new
-// generation of frames, overwriting each half from the beginning. That happens
-// when the journal fills up, before the end of the log is truncated, and at
-// every startup, so all of a generation's frames come from one run and share a
-// salt.
+// The journal consists of two mirrored halves, so corruption in one place loses
+// nothing. A checkpoint moves its entries to bbolt and starts a new generation
+// of frames, overwriting each half from the beginning. That happens when the
+// journal fills up, before the end of the log is truncated, and at every
+// startup, so all of a generation's frames come from one run and share a salt.
 //
 // Each append is stored as a frame: a header followed by the entries. Frames
 // are zero-padded to whole pages, so that a torn write can't corrupt an earlier

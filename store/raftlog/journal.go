@@ -20,10 +20,9 @@ import (
 // moves its entries to bbolt in a single transaction. Until then, they're also
 // kept in memory for reads. The term and vote bypass the journal.
 //
-// The file has a fixed length and two mirrored halves, so corruption in one
-// place loses nothing. After a checkpoint, writing restarts at the beginning of
-// each half. A generation number distinguishes new frames from the stale ones
-// that follow them.
+// The file has a fixed length and two mirrored halves (see frame.go). After a
+// checkpoint, writing restarts at the beginning of each half. A generation
+// number distinguishes new frames from the stale ones that follow them.
 type journal struct {
 	Bolt
 	file      vfs.File

@@ -13,9 +13,8 @@ import (
 )
 
 // This file installs Raft snapshots, replacing the member's replicated rows
-// with the leader's. We write the new rows to temporary SSTables (Pebble's
-// sorted data files), then have Pebble ingest them, which adds them all to the
-// database atomically.
+// with the leader's. We write the new rows to temporary SSTables, then have
+// Pebble ingest them, which adds them all to the database atomically.
 
 // installFileFormat is the filename pattern for SSTables that haven't been
 // ingested yet.
@@ -80,8 +79,8 @@ func (w *installWriter) writeRows(rows iter.Seq2[[]byte, []byte]) error {
 }
 
 // ingest atomically adds the SSTables to the database. Like any other commit,
-// it must update the counter row that detects lost commits. DB.countCommit
-// supplies that update as delta, and an extra SSTable merges it into the row.
+// it must update the counter row that detects lost commits, which takes an
+// extra SSTable.
 func (w *installWriter) ingest(delta []byte) error {
 	if err := w.createTable(); err != nil {
 		return err

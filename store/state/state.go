@@ -65,8 +65,8 @@ type DB struct {
 func Open(o Options) (*DB, error) {
 	po := pebbleOptions(o)
 	// Don't let Pebble create a new database in a directory that already has
-	// data files (SSTables). It would do so if the manifest that lists those
-	// files had been lost, and would then delete them.
+	// SSTables. It would do so if the manifest that lists those files had been
+	// lost, and would then delete them.
 	names, _ := o.FS.List(o.Dir) // Pebble will report an unreadable directory
 	po.ErrorIfNotExists = slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, ".sst") })
 	d, err := openPebble(o, po)

@@ -14,10 +14,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// This file isolates the member (this mailraft server) from problems with the
-// tracking store's disk. Mail doesn't depend on tracking, so a full or slow
-// disk or a corrupt file may lose records, but must never block or crash the
-// process.
+// This file isolates the member from problems with the tracking store's disk.
+// Mail doesn't depend on tracking, so a full or slow disk or a corrupt file may
+// lose records, but must never block or crash the process.
 //
 // Pebble buffers writes in memory, in memtables, and flushes them in the
 // background to sorted files called SSTables (*.sst). It later merges those

@@ -17,7 +17,6 @@ import (
 // that contain it. Starting with the newest day, we intersect the posting lists
 // for the query's terms and then read the matching records.
 //
-// A ref is a short form of a record's ID that identifies it within its day.
 // Refs sort newest first, so moving to a greater ref goes back in time. A
 // search therefore starts at Query.Before and ends at the first record older
 // than Query.Since.

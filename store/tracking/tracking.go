@@ -1,13 +1,13 @@
 // Package tracking stores a searchable record of each message, so that
 // administrators can find out what happened to it weeks later.
 //
-// A [Store] holds the records of one member (a server in the cluster) in a
-// Pebble key-value database. Each [Record] has an opaque body and a set of
-// search terms chosen by the caller, such as addresses. Use [Store.Write] to
-// add records, [Store.Search] to find them by time and term, and [Store.Trim]
-// to expire them. Keys start with the day, and identify a record by its ref, a
-// shortened form of its message ID. Within a day, refs sort from newest to
-// oldest. The full layout is described in key.go.
+// A [Store] holds the records of one member in a Pebble key-value database.
+// Each [Record] has an opaque body and a set of search terms chosen by the
+// caller, such as addresses. Use [Store.Write] to add records, [Store.Search]
+// to find them by time and term, and [Store.Trim] to expire them. Keys start
+// with the day, and identify a record by its ref, a shortened form of its
+// message ID. Within a day, refs sort from newest to oldest. The full layout is
+// described in key.go.
 //
 // Tracking must never put mail at risk. The oldest records are deleted when the
 // store grows too large, and the caller is expected to carry on if the store
@@ -90,9 +90,9 @@ func (s *Store) open() error {
 		EventListener: &pebble.EventListener{
 			DataCorruption: func(pebble.DataCorruptionInfo) { s.corrupted.Store(true) },
 			BackgroundError: func(err error) {
-				// A flush or compaction failed. Pebble would retry at once, so tell
-				// our file system wrapper to delay creating the next data file
-				// (SSTable).
+				// A flush or compaction failed. Pebble would retry at once, so
+				// tell our file system wrapper to delay creating the next
+				// SSTable.
 				disk.failed.Store(true)
 				if s.recordCorruption(err) {
 					return // Pebble retries forever, so logging this would flood the log
@@ -167,9 +167,7 @@ func (s *Store) Write(records []Record, position []byte) error {
 	})
 }
 
-// addRecords adds records and their index entries to b. A record's key is its
-// day plus its ref. An index entry maps a search term to a ref, all within the
-// key, so it has no value.
+// addRecords adds records and their index entries to b.
 func addRecords(b *pebble.Batch, records []Record) error {
 	for _, r := range records {
 		// The ID contains a 7-byte Raft log index, of which a ref keeps only

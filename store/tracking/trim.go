@@ -77,7 +77,6 @@ func olderHalf(db *pebble.DB, d day, maxSize uint64) ([]span, error) {
 	if used, err := db.EstimateDiskUsage(prefix, prefix.withRef(endRef)); err != nil || used <= maxSize {
 		return nil, err
 	}
-	// A record's key is prefix followed by its ref, a shortened message ID.
 	// Refs sort from newest to oldest, and endRef sorts after all of them.
 	newest, newestErr := edgeTime(db, d, (*pebble.Iterator).First)
 	oldest, oldestErr := edgeTime(db, d, (*pebble.Iterator).Last)
