@@ -59,17 +59,17 @@ func TestCrashDuringActivation(t *testing.T) {
 		seen[what]++
 		switch hash := c.hash(); {
 		case what == "neither" && hash != before, what == "both" && hash != after:
-			t.Errorf("crash %d: %s, and another state", i, what)
+			t.Errorf("crash %d: found %s of the changes, but the state hash doesn't match", i, what)
 		case what != "neither" && what != "both":
 			t.Errorf("crash %d: %s", i, what)
 		}
-		if c.f.ApplyBatch([]*raft.Log{last}); c.hash() != after { // the log has it
-			t.Errorf("crash %d: applied again: another state", i)
+		if c.f.ApplyBatch([]*raft.Log{last}); c.hash() != after { // the entry is still in the log
+			t.Errorf("crash %d: state differs after replaying the entry", i)
 		}
 		c.close()
 	}
 	if seen["neither"] == 0 || seen["both"] == 0 {
-		t.Errorf("of %d crashes: %v; they prove nothing", len(crashed), seen)
+		t.Errorf("%d crashes gave the outcomes %v, want both \"neither\" and \"both\"", len(crashed), seen)
 	}
 }
 

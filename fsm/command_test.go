@@ -20,7 +20,7 @@ var commands map[string]func(*script, args) string
 
 func init() {
 	commands = map[string]func(*script, args) string{
-		// Entries of the log, in the order of their kinds.
+		// Log entries, in order of kind.
 		"delays": func(s *script, a args) string {
 			return s.apply(command.KindDelays, command.Delays{IDs: s.idList(a.words)})
 		},
@@ -91,7 +91,7 @@ func init() {
 		"flap":          (*script).flap,
 		"resubmit":      (*script).resubmit,
 		"configuration": (*script).configuration,
-		// The world around.
+		// The cluster's environment.
 		"by":       (*script).by,
 		"boundary": (*script).threeMembers,
 		"upload":   (*script).upload,
@@ -131,7 +131,7 @@ func (s *script) until(a args) string {
 	n := 1
 	for ; strings.Contains(s.command(line), "more"); n++ {
 		if n > 1000 {
-			s.fail("no end")
+			s.fail("command still has more work after 1000 repetitions")
 		}
 	}
 	return fmt.Sprintf("done in %d", n)
@@ -414,7 +414,7 @@ func (s *script) outcome(i int, text string) mail.Outcome {
 	}
 	o.Result, ok = results[text]
 	if !ok {
-		s.fail("there is no result %q", text)
+		s.fail("unknown result %q", text)
 	}
 	o.Duplicate, o.NotifiesSender, o.Uncertain = duplicate, passed, uncertain
 	o.Reply = mail.Reply{Code: map[mail.Result]int{mail.Delivered: 250, mail.Relayed: 250, mail.Deferred: 451}[o.Result], Text: text}
@@ -521,7 +521,7 @@ func (s *script) changeCA(a args) string {
 	c := command.CAChange{Op: ops.Op(a.word(0)), Pin: a.word(1), PreviousPin: a.get("was", ""), SkipWait: a.word(2) == "now"}
 	if c.Op == ops.Rotate && c.Pin != "" {
 		c.CA, c.CAKey = []byte("ca "+c.Pin), []byte("key "+c.Pin)
-		c.Secrets = map[string][]byte{"": []byte("secret " + c.Pin)} // for all members that have joined without key=
+		c.Secrets = map[string][]byte{"": []byte("secret " + c.Pin)} // for every member that joined without key=
 	}
 	return s.apply(command.KindCA, c)
 }
@@ -577,7 +577,7 @@ func (s *script) directory(a args) string {
 	case "remove":
 		d.Remove = append(d.Remove, command.ObjectName{Kind: ops.Object(word(1)), Name: word(2)})
 	default:
-		s.fail("directory knows no %q", word(0))
+		s.fail("unknown directory object %q", word(0))
 	}
 	return s.apply(command.KindDirectory, d)
 }

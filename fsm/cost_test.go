@@ -71,7 +71,7 @@ func (m *meter) apply(k command.Kind, body any) command.Result {
 	runtime.ReadMemStats(&after)
 	m.allocations += int(after.Mallocs - before.Mallocs)
 	if a.Rejected != nil || m.fatal != nil {
-		m.t.Fatalf("kind %d: refused: %v, fatal: %v", k, a.Rejected, m.fatal)
+		m.t.Fatalf("kind %d: rejected: %v, fatal: %v", k, a.Rejected, m.fatal)
 	}
 	return a
 }
@@ -125,7 +125,7 @@ func (m *meter) measure(f func()) cost {
 	m.writes -= writes
 	m.bytes -= bytes
 	if m.writes <= 0 {
-		m.t.Fatal("the write-ahead logs do not have the writes")
+		m.t.Fatal("the writes are missing from the write-ahead logs")
 	}
 	return m.cost
 }
@@ -150,7 +150,8 @@ func (m *meter) runLifecycle(n byte, to ...string) {
 	}
 	m.apply(command.KindDiscard, command.Discard{Member: m2, IDs: []mail.ID{id}})
 
-	// The time is set without entries, so that ticks are not counted, and the step is not an outage.
+	// Set the time directly, so that ticks aren't counted and the jump isn't
+	// treated as an outage.
 	m.now = m.now.Add(params.Defaults.SafetyNetHoldTime + time.Minute)
 	m.f.applied.Time = m.now
 	m.apply(command.KindExpire, command.Limit{Rows: 100})
@@ -178,7 +179,7 @@ func measureLifecycle(t *testing.T, to ...string) cost {
 
 func TestMessageNeedsFewReadsAndWrites(t *testing.T) {
 	c := measureLifecycle(t, "alice@example.test")
-	if limit := 30; c.writes > limit { // includes the position of the state and the tally, once for each of the four commits
+	if limit := 30; c.writes > limit { // includes the applied position and the tally, once for each of the four commits
 		t.Errorf("%d writes, want at most %d", c.writes, limit)
 	}
 	if limit := 8; c.reads > limit {
@@ -190,7 +191,8 @@ func TestMessageNeedsFewAllocations(t *testing.T) {
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		t.Skip("the race detector changes the number of allocations")
 	}
-	// The least of some runs counts, because other goroutines allocate too, and the collector empties pools.
+	// Use the minimum of several runs, because other goroutines allocate too
+	// and the garbage collector empties pools.
 	least := measureLifecycle(t, "alice@example.test").allocations
 	for range 4 {
 		least = min(least, measureLifecycle(t, "alice@example.test").allocations)
@@ -203,14 +205,14 @@ func TestMessageNeedsFewAllocations(t *testing.T) {
 func TestGroupMemberNeedsFewBytes(t *testing.T) {
 	c := measureLifecycle(t, "big@example.test")
 	if got, limit := c.bytes/groupSize, 700; got > limit {
-		t.Errorf("%d bytes are written for a recipient, want at most %d", got, limit)
+		t.Errorf("wrote %d bytes per recipient, want at most %d", got, limit)
 	}
 }
 
 func TestEnvelopeRecipientNeedsFewBytes(t *testing.T) {
 	to := largeGroup().Groups[0].Members[:groupSize]
 	if got, limit := measureLifecycle(t, to...).bytes/groupSize, 880; got > limit {
-		t.Errorf("%d bytes are written for a recipient, want at most %d", got, limit)
+		t.Errorf("wrote %d bytes per recipient, want at most %d", got, limit)
 	}
 }
 

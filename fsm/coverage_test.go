@@ -24,7 +24,7 @@ func checkCoverage(f *FSM, v *tables.View) error {
 	sums := f.Coverage()
 	if !sums.Complete() {
 		if err := sums.Rebuild(f.View, func() error { return nil }); err != nil || !sums.Complete() {
-			return fmt.Errorf("the sums are not complete after a count: %w", err)
+			return fmt.Errorf("sums are incomplete after a rebuild: %w", err)
 		}
 	}
 	type place struct {
@@ -54,24 +54,24 @@ func checkCoverage(f *FSM, v *tables.View) error {
 			all.Deliveries, all.Bytes = all.Deliveries+h.Deliveries, all.Bytes+h.Bytes
 		}
 		if total := sums.Total(name); total != all {
-			wrong = append(wrong, fmt.Errorf("total of %s: %v, expected %v", name, total, all))
+			wrong = append(wrong, fmt.Errorf("total for %s: got %v, want %v", name, total, all))
 		}
 		start, n := slices.Max(list[:(len(list)+1)/2]), 0
 		for range v.SafetyNet(name, start, 0) {
 			n++
 		}
 		if got := sums.Since(v.Tables, name, start); got.Deliveries != n {
-			wrong = append(wrong, fmt.Errorf("%d deliveries to %s since %s, expected %d", got.Deliveries, name, start, n))
+			wrong = append(wrong, fmt.Errorf("got %d deliveries to %s since %s, want %d", got.Deliveries, name, start, n))
 		}
 		for d := range v.SafetyNet(name, 0, 0) {
 			if got := sums.Oldest(v.Tables, name); got != d.At {
-				wrong = append(wrong, fmt.Errorf("the oldest delivery to %s is that of %s, expected %s", name, got, d.At))
+				wrong = append(wrong, fmt.Errorf("oldest delivery to %s: got %s, want %s", name, got, d.At))
 			}
 			break
 		}
 	}
 	if !maps.Equal(summed, counted) {
-		wrong = append(wrong, fmt.Errorf("sums of deliveries by hour: %v, expected %v", summed, counted))
+		wrong = append(wrong, fmt.Errorf("hourly sums: got %v, want %v", summed, counted))
 	}
 	return errors.Join(wrong...)
 }
@@ -80,7 +80,7 @@ func checkCoverage(f *FSM, v *tables.View) error {
 // span. This test covers larger Safety Nets.
 func TestSafetyNetSumsFollowTheLog(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	m := newMachine(t)
@@ -130,7 +130,7 @@ func TestSafetyNetSumsFollowTheLog(t *testing.T) {
 		return v
 	}, func() error { return nil })
 	if err != nil || !m.f.Coverage().Complete() {
-		t.Fatalf("the count has not ended: %v", err)
+		t.Fatalf("rebuild didn't finish: %v", err)
 	}
 	deliverLate()
 
@@ -167,6 +167,6 @@ func TestSumsCountACommitOnce(t *testing.T) {
 	delivered, _ := v.Message(id)
 	sums.Update(v.Tables.Applied().Index, []tables.SafetyNetChange{{Key: delivered.DeliveryKey(0)}})
 	if n := sums.Total("DB1").Deliveries; n != 1 {
-		t.Errorf("%d deliveries, expected 1", n)
+		t.Errorf("got %d deliveries, want 1", n)
 	}
 }

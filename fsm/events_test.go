@@ -45,7 +45,7 @@ func checkEvents(t tables.Tables, bad func(string, ...any)) {
 	last := at.Time
 	for row := range t.BoundaryEvents(0) {
 		if row.At > last || row.Index > at.Index || len(row.Events) == 0 {
-			bad("%d events of entry %d at %s, before others of %s", len(row.Events), row.Index, row.At, last)
+			bad("%d events of entry %d at %s are empty or out of order with those at %s", len(row.Events), row.Index, row.At, last)
 		}
 		last = row.At
 	}
@@ -90,7 +90,7 @@ func TestFrequentEventsAreLimited(t *testing.T) {
 		ordered = ordered || row.By == "ann"
 	}
 	if rows != tables.MaxFrequentEvents+1 || !ordered {
-		t.Errorf("%d rows, want %d; the order of ann is there: %t", rows, tables.MaxFrequentEvents+1, ordered)
+		t.Errorf("got %d rows, want %d; ann's change is present: %t", rows, tables.MaxFrequentEvents+1, ordered)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestEventsExpireAfterAYear(t *testing.T) {
 	for row := range v.BoundaryEvents(0) {
 		rows++
 		if e := row.Events[0]; e.Name != "m2" || e.From != "m1" {
-			t.Errorf("the event is %+v", e)
+			t.Errorf("unexpected event %+v", e)
 		}
 	}
 	if rows != 1 {
@@ -146,7 +146,7 @@ func TestRecordIsShortenedInLargeEntry(t *testing.T) {
 // An administrator's command keeps its audit record whatever its size, unless
 // the command itself is too large and is rejected.
 func TestLargestEntryHasARecord(t *testing.T) {
-	const maxForwarded = command.MaxEntrySize - 1024 // of package cluster
+	const maxForwarded = command.MaxEntrySize - 1024 // package cluster's limit
 	long := strings.Repeat("y", 2000)
 	r := command.Record{Nonce: math.MaxUint64, By: long, Reason: long, Omitted: 1 << 20, Changes: []tables.BoundaryEvent{{Object: "group", Name: long, Action: "set", From: long, To: long}}}
 	largest := 0
@@ -161,11 +161,11 @@ func TestLargestEntryHasARecord(t *testing.T) {
 		}
 		got, err := command.DecodeRecord(e)
 		if err != nil || len(got.Changes) != 1 || got.Changes[0].To == "" || got.By == "" {
-			t.Fatalf("the record of a command with %d bytes is %+v (%v)", size, got, err)
+			t.Fatalf("command of %d bytes has the wrong audit record: %+v (%v)", size, got, err)
 		}
 		largest = size
 	}
 	if largest < maxForwarded-3000 {
-		t.Errorf("the largest command has %d bytes", largest)
+		t.Errorf("largest accepted command has only %d bytes", largest)
 	}
 }

@@ -40,7 +40,7 @@ func TestAdmit(t *testing.T) {
 	admits(next, false)
 	admits(unknown, false)
 	admits(unknown|command.KindSkippable, true)
-	for _, format := range []uint64{Format + 1, Format} { // it does not go back
+	for _, format := range []uint64{Format + 1, Format} { // the format never decreases
 		e, err := command.Encode(command.KindUseFormat, command.UseFormat{Format: format})
 		if err != nil {
 			t.Fatal(err)
@@ -72,10 +72,10 @@ func TestNewParameterIsRejectedUntilItsFormatIsInUse(t *testing.T) {
 	set := command.Configure{Set: map[string]string{next.Name: "7/s"}}
 
 	if a := m.do(command.KindConfigure, set); a.Rejected == nil || a.Rejected.Permanent() {
-		t.Errorf("before the upgrade: got %+v, want a temporary refusal", a)
+		t.Errorf("before the upgrade: got %+v, want a temporary rejection", a)
 	}
 	if _, ok := params.ExchangePreset(m.f.Settings().Boundary.UsesFormat)[next.Name]; ok {
-		t.Error("before the upgrade, the preset has the parameter")
+		t.Error("the preset includes the parameter before the upgrade")
 	}
 
 	m.must(command.KindUseFormat, command.UseFormat{Format: Format + 1})

@@ -28,7 +28,7 @@ func (m *machine) apply(entry []byte) command.Result {
 // an invariant, and a second machine must reach the same state.
 func FuzzApply(f *testing.F) {
 	if testing.Short() {
-		f.Skip("repeats one thing for seconds")
+		f.Skip("skipping slow test in short mode")
 	}
 	files, err := filepath.Glob("../testdata/entries/*.hex")
 	if err != nil || len(files) == 0 {
@@ -68,7 +68,7 @@ func FuzzApply(f *testing.F) {
 		again := base.clone(t)
 		again.f.ApplyBatch(m.log[len(base.log):])
 		if again.hash() != m.hash() {
-			t.Error("applied in one batch: another state")
+			t.Error("state differs when the log is applied in one batch")
 		}
 	})
 }
@@ -113,7 +113,7 @@ func populated(t testing.TB) *machine {
 	m.must(command.KindTakeover, command.MemberChange{Member: m1, Rows: 1})
 	for id := range uint64(3) {
 		m.must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", AllowDuplicates: true})
-		for range 2 * id { // not begun, waiting, and all sent
+		for range 2 * id { // one request each: not started, waiting and fully sent
 			m.now = m.now.Add(2 * time.Minute)
 			m.must(command.KindAdvance, command.Advance{Request: id + 1, Rows: 64})
 		}
@@ -126,7 +126,7 @@ func populated(t testing.TB) *machine {
 func FuzzSnapshotStream(f *testing.F) {
 	m := newMachine(f)
 	m.boundary()
-	for i := range byte(2) { // ahead of whoever gets it
+	for i := range byte(2) { // get ahead of the receiving machine
 		m.must(command.KindAccept, command.Accept{Submission: m.submission(i+2, m1, m1, m2)})
 	}
 	v := m.f.View()
@@ -155,12 +155,12 @@ func FuzzSnapshotStream(f *testing.F) {
 		err := to.f.Restore(io.NopCloser(bytes.NewReader(stream)))
 		switch {
 		case err == nil && !bytes.HasPrefix(stream, []byte(streamMagic)):
-			t.Error("installed what is no stream")
+			t.Error("installed a snapshot without the stream's magic number")
 		case err == nil:
 		case !errors.Is(err, ErrCorruptSnapshot):
-			t.Errorf("refused with %v", err)
+			t.Errorf("rejected with unexpected error %v", err)
 		case to.hash() != before:
-			t.Error("refused, and changed all the same")
+			t.Error("a rejected snapshot changed the state")
 		}
 	})
 }
@@ -183,7 +183,7 @@ func TestCorruptSnapshotIsRejected(t *testing.T) {
 			for range s.rows() {
 			}
 			if s.readErr() == nil {
-				t.Fatalf("byte %d of %d", at, whole.Len())
+				t.Fatalf("corruption at byte %d of %d wasn't detected", at, whole.Len())
 			}
 		}
 	}

@@ -176,12 +176,12 @@ func TestGoldenRecord(t *testing.T) {
 	e := readGolden(t, "../testdata/entries/recorded-v1.hex")
 	got, err := command.DecodeRecord(e)
 	if err != nil || !reflect.DeepEqual(*got, r) {
-		t.Errorf("decoded as\n%+v, not\n%+v (%v)", got, r, err)
+		t.Errorf("decoded as\n%+v, want\n%+v (%v)", got, r, err)
 	}
 	k, at, b, err := command.ParseHeader(e)
 	var c command.Limit
 	if err != nil || k != command.KindExpire || at != begin || tables.Dec.Unmarshal(b, &c) != nil || c != body {
-		t.Errorf("kind %d at %v, %+v: %v", k, at, c, err)
+		t.Errorf("decoded the wrong command: kind %d at %v, body %+v, error %v", k, at, c, err)
 	}
 }
 
@@ -190,11 +190,11 @@ func checkGolden(t *testing.T, kind command.Kind, name string, body any) {
 	want := encodeGolden(t, kind, name, body)
 	k, at, b, err := command.ParseHeader(want)
 	if err != nil || k != kind || at != begin {
-		t.Errorf("%s: header of kind %d at %v: %v", name, k, at, err)
+		t.Errorf("%s: wrong header: kind %d at %v, error %v", name, k, at, err)
 	}
 	got := reflect.New(reflect.TypeOf(body))
 	if err := tables.Dec.Unmarshal(b, got.Interface()); err != nil || !reflect.DeepEqual(got.Elem().Interface(), body) {
-		t.Errorf("%s: decoded as\n%+v, not\n%+v (%v)", name, got.Elem().Interface(), body, err)
+		t.Errorf("%s: decoded as\n%+v, want\n%+v (%v)", name, got.Elem().Interface(), body, err)
 	}
 }
 
@@ -215,7 +215,7 @@ func encodeGolden(t *testing.T, kind command.Kind, name string, body any) []byte
 	}
 	want := readGolden(t, file)
 	if !bytes.Equal(e, want) {
-		t.Errorf("%s: encoded as\n%x, and on disks as\n%x", name, e, want)
+		t.Errorf("%s: encoded as\n%x, want the golden encoding\n%x", name, e, want)
 	}
 	return want
 }
@@ -224,7 +224,7 @@ func encodeGolden(t *testing.T, kind command.Kind, name string, body any) []byte
 func TestGoldenEntriesApply(t *testing.T) {
 	files, _ := filepath.Glob("../testdata/entries/*.hex")
 	if len(files) < len(handlers) {
-		t.Fatalf("%d files for %d kinds", len(files), len(handlers))
+		t.Fatalf("only %d golden files for %d kinds", len(files), len(handlers))
 	}
 	for _, prepared := range []bool{false, true} {
 		m := newMachine(t)

@@ -40,7 +40,7 @@ func TestSnapshotInvalidatesOldHashes(t *testing.T) {
 	old := to.awaitMark()
 
 	from.install(to)
-	to.f.storeHash(old.MarkHash) // as a computation does that ends after the installation
+	to.f.storeHash(old.MarkHash) // like a computation that finishes after the install
 
 	if stored := to.f.StoredHashes(); len(stored) > 0 {
 		t.Errorf("the hashes of the old state are still reported: %v", stored)
@@ -53,10 +53,10 @@ func TestStoppedHashIsNotStored(t *testing.T) {
 	m.f.StopHashing()
 
 	if m.awaitMark().IsComplete {
-		t.Error("the hash counts as complete")
+		t.Error("a canceled hash is marked as complete")
 	}
 	if stored := m.f.readHashes(); len(stored) > 0 {
-		t.Errorf("a hash is stored: %v", stored)
+		t.Errorf("got stored hashes %v, want none", stored)
 	}
 }
 

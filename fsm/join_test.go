@@ -34,9 +34,9 @@ func TestNewMemberSetsOnlyItsOwnProperties(t *testing.T) {
 	defer v.Close()
 	got, _ := v.Member(sent.ID)
 	want := tables.Member{ID: sent.ID, Name: "sent", Site: "sent", Addr: "sent", SMTP: "sent", Host: "sent", Serial: "sent",
-		JoinedFrom: "sent", Key: "sent", // the member that admits the host sets them
+		JoinedFrom: "sent", Key: "sent", // set by the member that admits the host
 		Since: m.now, Joined: m.now, Token: &[32]byte{2}}
 	if !reflect.DeepEqual(got, want) {
-		t.Errorf("the row is\n%+v, want\n%+v", got, want)
+		t.Errorf("got row\n%+v, want\n%+v", got, want)
 	}
 }

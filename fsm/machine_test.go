@@ -126,7 +126,7 @@ func (m *machine) must(k command.Kind, body any) command.Result {
 	m.t.Helper()
 	a := m.do(k, body)
 	if a.Rejected != nil {
-		m.t.Fatalf("kind %d: refused: %v", k, a.Rejected)
+		m.t.Fatalf("kind %d: rejected: %v", k, a.Rejected)
 	}
 	return a
 }
@@ -177,13 +177,13 @@ func (m *machine) install(to *machine) {
 	defer r.Close()
 	b, err := io.ReadAll(r)
 	if err != nil || int64(len(b)) != meta.Size {
-		m.t.Fatalf("stream of %d bytes, announced %d: %v", len(b), meta.Size, err)
+		m.t.Fatalf("stream has %d bytes, but its metadata says %d; error: %v", len(b), meta.Size, err)
 	}
 	if err := to.f.Restore(io.NopCloser(bytes.NewReader(b))); err != nil {
 		m.t.Fatal(err)
 	}
 	if at, _ := to.f.Applied(); at != meta.Index {
-		m.t.Fatalf("installed at %d, announced %d", at, meta.Index)
+		m.t.Fatalf("installed at index %d, but the metadata says %d", at, meta.Index)
 	}
 }
 

@@ -22,7 +22,7 @@ func TestPreviewRemovesNothing(t *testing.T) {
 	m.now = m.now.Add(2 * time.Hour)
 	m.must(command.KindTick, command.Tick{})
 	var tail []*raft.Log
-	for range 3 { // each forgets one answer
+	for range 3 { // each deletes one submission result
 		e, err := command.Encode(command.KindExpire, command.Limit{Rows: 1})
 		if err != nil {
 			t.Fatal(err)
@@ -35,11 +35,11 @@ func TestPreviewRemovesNothing(t *testing.T) {
 	end()
 	m.f.Replay(slices.Values(tail))
 	if m.hash() != want {
-		t.Error("the state is another than the preview")
+		t.Error("the state differs from the preview")
 	}
 	other := newMachine(t)
 	other.f.ApplyBatch(slices.Concat(m.log, tail))
 	if other.hash() != want {
-		t.Error("the state is another than that of a member that has seen no preview")
+		t.Error("the state differs from that of a member that ran no preview")
 	}
 }

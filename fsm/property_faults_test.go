@@ -113,7 +113,7 @@ func (w *model) ordinaryFailover() {
 
 	r, _ := w.requestOf(w.database("DB1"))
 	if s := read(w, func(v *tables.View) safetynet.Shortfall { return safetynet.ComputeShortfall(v.Tables, r, w.now) }); s.Exists() {
-		w.rt.Fatalf("an ordinary failover warns: %+v\n%s", s, w.history(letter{}, "DB1"))
+		w.rt.Fatalf("unexpected warning after an ordinary failover: %+v\n%s", s, w.history(letter{}, "DB1"))
 	}
 	w.ordinary++
 }

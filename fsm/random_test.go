@@ -279,7 +279,7 @@ func (w *world) requests() {
 		w.do(command.KindDirectory, command.Directory{Mailboxes: []directory.Mailbox{{Address: pick("a@example.test", "small1@example.test"), Database: pick("DB1", "DB2")}}})
 		w.reroute()
 		w.recordRecipients()
-	case n < 11: // what a member that is lost has held goes to others
+	case n < 11: // reassign the mail of a lost member
 		v := w.f.View()
 		members := slices.Collect(v.Members())
 		v.Close()
@@ -307,7 +307,7 @@ func (w *world) reroute() {
 		m, _ := v.Message(id)
 		for i := range m.Recipients {
 			if queue.NeedsReroute(v.Tables, m, i) {
-				w.t.Fatalf("entry %d: %s would be rerouted again and again", len(w.log), id)
+				w.t.Fatalf("entry %d: %s still needs rerouting after Reroute", len(w.log), id)
 			}
 		}
 	}
@@ -321,7 +321,7 @@ func (w *world) request(c command.RequestAdd) {
 	v.Close()
 	a := w.do(command.KindRequestAdd, c)
 	if (a.Rejected == nil) != (refusal == nil) {
-		w.t.Fatalf("entry %d: planned: %v, made: %v", len(w.log), refusal, a.Rejected)
+		w.t.Fatalf("entry %d: the dry run returned %v, but the request returned %v", len(w.log), refusal, a.Rejected)
 	}
 	if a.Rejected != nil || w.chance(2) {
 		return
@@ -329,7 +329,7 @@ func (w *world) request(c command.RequestAdd) {
 	id, _ := strconv.ParseUint(a.Text, 10, 64)
 	for n := 0; w.do(command.KindAdvance, command.Advance{Request: id, Rows: 1 + w.rng.IntN(100)}).More; n++ {
 		if n > 1000 {
-			w.t.Fatalf("entry %d: no end of request %d", len(w.log), id)
+			w.t.Fatalf("entry %d: request %d never finished", len(w.log), id)
 		}
 	}
 	v = w.f.View()
@@ -339,7 +339,7 @@ func (w *world) request(c command.RequestAdd) {
 		return
 	}
 	if g, want := summary(got), summary(p); g != want {
-		w.t.Fatalf("entry %d: request %d: planned\n%s and sent\n%s", len(w.log), id, want, g)
+		w.t.Fatalf("entry %d: request %d: planned\n%s but sent\n%s", len(w.log), id, want, g)
 	}
 }
 
@@ -509,7 +509,7 @@ func (w *world) changeMembers(kind command.Kind, body any) command.Result {
 	for _, failed := range append([]mail.MemberID{nobody}, w.f.Settings().Boundary.Voters...) {
 		failure := logAt(1, command.KindMemberDown, command.MemberChange{Member: failed, Term: w.term})
 		if hasQuorumAfter(failure) && !hasQuorumAfter(failure, logAt(2, kind, body)) {
-			w.t.Fatalf("entry %d: %T costs the quorum if member %v is down", len(w.log), body, failed)
+			w.t.Fatalf("entry %d: %T loses quorum if member %v is down", len(w.log), body, failed)
 		}
 	}
 	return w.do(kind, body)
@@ -525,7 +525,7 @@ func (w *world) generation() {
 		w.do(command.KindRecover, command.Recover{Survivor: self, Generation: uint64(1 + w.rng.IntN(4))})
 		w.do(command.KindMemberUp, command.MemberChange{Member: self, Addr: "a"})
 	}
-	if w.chance(8) { // only a new member can be the first one of a restored boundary
+	if w.chance(8) { // a restored cluster's first member must be new
 		w.joined++
 		self := mail.MemberID(w.joined)
 		w.voters([]mail.MemberID{self}, nil)
@@ -590,7 +590,7 @@ func (w *world) checkPromises() {
 	for _, id := range slices.SortedFunc(maps.Keys(messages), func(a, b mail.ID) int { return bytes.Compare(a[:], b[:]) }) {
 		m := messages[id]
 		if w.seen[id] == m {
-			continue // not changed
+			continue // unchanged
 		}
 		w.checkRecipients(w.seen[id], m)
 		w.seen[id] = m
@@ -598,9 +598,9 @@ func (w *world) checkPromises() {
 		for i := range m.Recipients {
 			k, now := fmt.Sprint(m.ID, i), m.Recipients[i].State.String()
 			switch was := w.settled[k]; was {
-			case "", "pending", "failed", "expired", "deleted", "undelivered", "redirected", now: // delivered is the last word
+			case "", "pending", "failed", "expired", "deleted", "undelivered", "redirected", now: // only delivered is final
 			default:
-				w.t.Fatalf("entry %d: %s recipient %d was %s, and is %s", len(w.log), m.ID, i, was, now)
+				w.t.Fatalf("entry %d: %s recipient %d changed from %s to %s", len(w.log), m.ID, i, was, now)
 			}
 			if was := w.settled[k]; was != "" && was != "pending" && now == "pending" {
 				w.t.Fatalf("entry %d: %s recipient %d is pending again", len(w.log), m.ID, i)
@@ -611,7 +611,7 @@ func (w *world) checkPromises() {
 	for _, name := range []string{"DB1", "DB2"} {
 		activation, _ := v.LastActivation(name)
 		if activation < w.active[name] {
-			w.t.Fatalf("entry %d: activation %d of %s was given again", len(w.log), activation, name)
+			w.t.Fatalf("entry %d: activation number %d of %s was reused", len(w.log), activation, name)
 		}
 		w.active[name] = activation
 	}
@@ -624,8 +624,8 @@ func (w *world) checkPromises() {
 			w.t.Fatalf("entry %d: %s is active again", len(w.log), id)
 		case finished < 0:
 		case !ok && (finished == 0 || v.Tables.Applied().Time < finished.Add(time.Minute)):
-			w.t.Fatalf("entry %d: %s is gone, finished %v", len(w.log), id, finished)
-		case !ok: // an answer may still name it
+			w.t.Fatalf("entry %d: %s was removed too early (finished at %v)", len(w.log), id, finished)
+		case !ok: // a submission result may still refer to it
 			w.kept[id] = -1
 		}
 	}
@@ -655,7 +655,7 @@ func (w *world) checkRecipients(old, m *tables.Message) {
 
 func TestRandomCommands(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 	for _, seed := range []uint64{1, 11, 16} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -665,19 +665,19 @@ func TestRandomCommands(t *testing.T) {
 				w.step()
 				w.checkPromises()
 				w.checkTransitions()
-				if n%4 == 0 { // they read everything, and damage does not go away
+				if n%4 == 0 { // the checks read everything, and corruption persists until the next one
 					w.check()
 				}
 				if w.chance(200) {
 					want := w.hash()
-					lost := rand.New(rand.NewPCG(w.rng.Uint64(), 0)) // how much it is asked depends on what was synced by then
+					lost := rand.New(rand.NewPCG(w.rng.Uint64(), 0)) // a separate generator, since its use depends on what was synced
 					if w.replay(w.log[w.crash(lost):], 9, lost); w.hash() != want {
-						t.Fatal("after a crash: another state")
+						t.Fatal("state differs after a crash")
 					}
 				}
 			}
 			if len(w.ids) < 25 {
-				t.Errorf("only %d messages: the commands try too little", len(w.ids))
+				t.Errorf("only %d messages were created; the commands cover too few cases", len(w.ids))
 			}
 			w.check()
 			(&script{machine: w.machine}).checkReplay()

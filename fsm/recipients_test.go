@@ -27,7 +27,7 @@ func (s *script) recipientResults(a args) string {
 		case "forget":
 			c.Flush = append(c.Flush, address)
 		default:
-			s.fail("recipients knows no %q", a.word(0))
+			s.fail("unknown recipients operation %q", a.word(0))
 		}
 	}
 	return s.apply(command.KindRecipients, c)
@@ -60,7 +60,7 @@ func checkKnownRecipients(t tables.Tables, bad func(string, ...any)) {
 		}
 	}
 	if got := t.RecipientTotals().Count; got != n {
-		bad("%d recipients are remembered, and %d counted", n, got)
+		bad("%d recipients are cached, but the count is %d", n, got)
 	}
 }
 
@@ -86,12 +86,12 @@ func TestNumberOfKnownRecipientsIsLimited(t *testing.T) {
 		return m.must(command.KindRecipients, command.RecipientAnswers{Answers: []command.RecipientAnswer{{Address: address}}}).Count
 	}
 	accept("first@example.test")
-	// The other rows are not needed for the decision, only their number.
+	// Only the number of other rows matters, so they don't have to exist.
 	was := maxKnownRecipients
 	maxKnownRecipients = 2
 	defer func() { maxKnownRecipients = was }()
 	if accept("second@example.test") != 1 || accept("third@example.test") != 0 || accept("first@example.test") != 1 {
-		t.Error("recipients above the limit must not be recorded, and others must be")
+		t.Error("want recipients to be recorded up to the limit, and not beyond it")
 	}
 }
 

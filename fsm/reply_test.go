@@ -13,7 +13,7 @@ import (
 func TestCheckRecipientCount(t *testing.T) {
 	s := mail.Submission{}
 	if r := queue.CheckRecipientCount(s); r == nil || *r != *reply.MessageWithoutRecipients.Reply() {
-		t.Errorf("without recipients: %v", r)
+		t.Errorf("submission without recipients: got %v, want a rejection", r)
 	}
 	const limit = command.RecipientsPerRow + mail.MaxAddedRecipients
 	s.Envelope.Recipients = make([]string, limit)

@@ -215,7 +215,7 @@ func (r countingReader) Get(key []byte) ([]byte, bool) {
 }
 
 func (r countingReader) GetAll(keys [][]byte) iter.Seq2[int, []byte] {
-	r.rows.Add(int64(len(keys))) // they are of messages
+	r.rows.Add(int64(len(keys))) // GetAll only reads message rows
 	return r.Reader.GetAll(keys)
 }
 

@@ -47,7 +47,7 @@ func TestRowRoundTrip(t *testing.T) {
 				t.Errorf("%s, whole %v: read as %+v", name, whole, *got)
 			}
 			if has := bytes.Contains(b, id[:]); has != whole {
-				t.Errorf("%s, whole %v: its id is in it: %v", name, whole, has)
+				t.Errorf("%s, whole %v: row contains the ID: %v", name, whole, has)
 			}
 		}
 	}

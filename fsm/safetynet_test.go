@@ -33,7 +33,7 @@ var sentences = []struct {
 	test func(*safetyNetFixture)
 }{
 
-	// How it is like the transport dumpster.
+	// Similarities to the transport dumpster.
 
 	{"stores what was successfully processed", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
@@ -51,7 +51,7 @@ var sentences = []struct {
 		n.want("dump all", "none")
 	}},
 
-	// How it differs from it.
+	// Differences from the transport dumpster.
 
 	{"doesn't require a DAG; other servers of the site", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@two.example") // DB2 has one copy
@@ -87,11 +87,11 @@ var sentences = []struct {
 		n.run("accept A holders=m1,m2", "report m1 A 0=delivered")
 		n.want("dump discards m2", "A")
 		n.run("discard m2")
-		n.want("dump discards m2", "none") // though copy b has not got it
+		n.want("dump discards m2", "none") // even though copy b doesn't have it
 		v := n.f.View()
 		defer v.Close()
 		if v.Any(tables.Tab(tables.TabShadow)) {
-			n.t.Error("a shadow message is queued")
+			n.t.Error("a shadow message is still queued")
 		}
 	}},
 	{"already stored: can be resubmitted if necessary", func(n *safetyNetFixture) {
@@ -119,7 +119,7 @@ var sentences = []struct {
 		n.deliverNow(m1)
 		n.run("discard m2", "advance 2d", "until expire")
 		if got := len(strings.Fields(n.held("DB1"))); got != 200 {
-			n.t.Errorf("%d of 200 are held", got)
+			n.t.Errorf("%d messages are in the Safety Net, want 200", got)
 		}
 	}},
 
@@ -148,8 +148,8 @@ var sentences = []struct {
 		n.wantResent("A to anna@example.test by m1 at 11:00:00", "B to bob@example.test by m2 at 11:00:00")
 	}},
 	{"could have been relayed on the way to another site", func(n *safetyNetFixture) {
-		// It is in the Safety Net of the boundary that delivers it; here it is
-		// kept, and never sent again.
+		// The cluster that delivers the message has it in its Safety Net. We
+		// keep it too, but never resubmit it.
 		n.run("directory domain * next-hop=smtp://elsewhere.example:25")
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test,x@elsewhere.example")
 		n.want("dump safetynet DB1", "10:00:00 A recipient 0")
@@ -172,13 +172,13 @@ var sentences = []struct {
 		n.run("accept A holders=m1,m3")
 		n.want("dump all", "A: active primary=m1 shadow=m3")
 		n.run("report m1 A 0=delivered")
-		n.want("dump discards m3", "A") // m3 learns it with its next request
+		n.want("dump discards m3", "A") // m3 finds out with its next request
 		n.run("discard m3 A")
 		n.want("dump all", "A: finished=10:00:00 primary=m1 shadow=m3 acked")
 	}},
 	{"requires shadow redundancy, enabled by default", func(n *safetyNetFixture) {
 		if !params.Defaults.ShadowRedundancyEnabled || !n.params().ShadowRedundancyEnabled {
-			n.t.Error("it is not enabled")
+			n.t.Error("shadow redundancy is disabled by default")
 		}
 		n.run("configure shadow-redundancy-enabled=false", "accept A holders=m1", "report m1 A 0=delivered")
 		n.want("dump all", "A: finished=10:00:00 primary=m1 shadow=-")
@@ -326,7 +326,7 @@ var sentences = []struct {
 		n.run("resubmit "+id, "resubmit "+id+" rows=1")
 		n.crash("m1")
 		n.drive(11 * time.Hour)
-		n.wantResent("A to anna@example.test by m2 at 11:00:00") // with the message that m1 had made of it
+		n.wantResent("A to anna@example.test by m2 at 11:00:00") // using the resubmission that m1 had created
 		n.run("member-up m1")
 		n.drive(0)
 		n.wantResent("A to anna@example.test by m2 at 11:00:00", "B to bob@example.test by m1 at 22:00:00")
@@ -347,8 +347,8 @@ var sentences = []struct {
 		n.wantState(id, tables.RequestCompleted)
 	}},
 	{"the shadow does not know where it was transmitted", func(n *safetyNetFixture) {
-		// Its mailbox was moved since: it goes where the address leads now, and
-		// only if that is the database that is asked for.
+		// The mailbox has moved since. The message follows the address, but
+		// only if it now leads to the requested database.
 		n.run("directory mailbox anna@two.example database=DB1", "directory mailbox bob@example.test database=DB1")
 		n.delivered("A", "10:00", "m1", "m2", "anna@two.example")
 		n.delivered("B", "10:00", "m1", "m2", "bob@example.test")
@@ -368,7 +368,7 @@ var sentences = []struct {
 		n.drive(12 * time.Hour)
 		n.wantResent("A to anna@example.test by m2 for m1 at 22:00:00", "A to bob@example.test by m2 for m1 at 22:00:00")
 		if m := n.row(n.ids["A-again1"]); m.Envelope.Recipients[0] != "team@example.test" || m.Recipients[0].Original != "team@example.test" {
-			n.t.Errorf("made of %+v", m.Envelope)
+			n.t.Errorf("resubmission wasn't resolved from the original envelope: %+v", m.Envelope)
 		}
 	}},
 	{"without updates made after the primary processed it", func(n *safetyNetFixture) {
@@ -379,13 +379,13 @@ var sentences = []struct {
 		n.drive(12 * time.Hour)
 		was, is := n.row(n.ids["A"]), n.row(n.ids["A-again1"])
 		if is.Content != was.Content || is.Fields != was.Fields {
-			n.t.Errorf("content %+v, and was %+v", is.Content, was.Content)
+			n.t.Errorf("got content %+v, want the original %+v", is.Content, was.Content)
 		}
 	}},
 	{"requires full categorization and processing", func(n *safetyNetFixture) {
 		n.run("directory group team@example.test members=anna@example.test")
 		n.delivered("A", "10:00", "m1", "m2", "team@example.test")
-		n.run("directory group team@example.test members=other@example.test", "tick m3=now") // which can be its shadow server
+		n.run("directory group team@example.test members=other@example.test", "tick m3=now") // so that m3 can be the shadow server
 		n.crash("m1")
 		n.at("11:00")
 		n.activate("b", "10:00")
@@ -394,7 +394,7 @@ var sentences = []struct {
 		n.wantResent("A to other@example.test by m2 for m1 at 22:00:00")
 		m := n.row(n.ids["A-again1"])
 		if m.Shadow == 0 || m.Shadow == m.Primary || m.Active() || m.Status != tables.StatusAcknowledged {
-			n.t.Errorf("not processed like any: %+v", m)
+			n.t.Errorf("resubmission wasn't shadowed, delivered and acknowledged like other mail: %+v", m)
 		}
 	}},
 	{"optimized: only the interval and the database that are asked for", func(n *safetyNetFixture) {
@@ -408,11 +408,11 @@ var sentences = []struct {
 		n.wantResent("B to bob@example.test by m2 for m1 at 23:30:00")
 		r := n.request(id)
 		if c := n.request(number(r.Children[0])); c.Counts.Matched != 1 || r.Counts.Matched != 0 {
-			n.t.Errorf("looked at more: %+v, %+v", r.Counts, c.Counts)
+			n.t.Errorf("want one match, in the shadow request; got parent %+v, shadow %+v", r.Counts, c.Counts)
 		}
 	}},
 
-	// A request for 5:00 to 9:00, and the Primary Safety Net has crashed.
+	// A request for 5:00 to 9:00, after the Primary Safety Net has crashed.
 
 	{"1 crashed: contacted for 12 hours", func(n *safetyNetFixture) {
 		id := n.fiveToNine()
@@ -427,11 +427,11 @@ var sentences = []struct {
 		n.wantState(id, tables.RequestCompleted)
 		r := n.request(id)
 		if c := n.request(number(r.Children[0])); clock(c.Start) != "1d+05:00:00" || c.OnBehalfOf != m1 || c.State != tables.RequestCompleted {
-			n.t.Errorf("shadow request %+v", c)
+			n.t.Errorf("unexpected shadow request %+v", c)
 		}
 	}},
 
-	// A request for 1:00 to 9:00, and a queue database that is new since 7:00.
+	// A request for 1:00 to 9:00, when the queue database was replaced at 7:00.
 
 	{"1 created at 7:00: what was stored from 1:00 is lost, then it stores again", func(n *safetyNetFixture) {
 		n.newAtSeven()
@@ -454,7 +454,7 @@ var sentences = []struct {
 		id := n.activate("b", "01:00")
 		n.drive(0)
 		if got := n.request(id); got.Counts.Sent != 1 || clock(got.First) != "1d+08:00:00" || got.ServedBy[0].Member != 4 || got.ServedBy[0].Shadow {
-			n.t.Errorf("from the Primary Safety Net: %+v", got)
+			n.t.Errorf("wrong counts for the Primary Safety Net: %+v", got)
 		}
 		if !strings.Contains(n.resent(), "C to carol@example.test by m4 at 1d+09:00:00") {
 			n.t.Error(n.resent())
@@ -465,13 +465,13 @@ var sentences = []struct {
 		id := n.activate("b", "01:00")
 		r := n.request(id)
 		if len(r.Children) != 1 {
-			n.t.Fatalf("shadow requests %v", r.Children)
+			n.t.Fatalf("unexpected shadow requests %v", r.Children)
 		}
 		c := n.request(number(r.Children[0]))
 		if clock(c.Start) != "1d+01:00:00" || clock(c.End) != "1d+07:00:00" || c.OnBehalfOf != m1 || c.Parent != r.ID {
-			n.t.Errorf("shadow request %+v", c)
+			n.t.Errorf("unexpected shadow request %+v", c)
 		}
-		n.drive(0) // at once: there is nothing to wait for
+		n.drive(0) // immediately, since there's nothing to wait for
 		n.wantResent("A to anna@example.test by m2 for m1 at 1d+09:00:00", "B to bob@example.test by m3 for m1 at 1d+09:00:00",
 			"C to carol@example.test by m4 at 1d+09:00:00")
 		n.wantState(id, tables.RequestCompleted)
@@ -486,7 +486,7 @@ var sentences = []struct {
 		n.run("resubmit "+id, "resubmit "+id, "report m1 A-again1 0=failed@b/2 dsn=D")
 		n.want("dump A-again1", "A-again1: finished=11:00:00 primary=m1 shadow=m2 request=1 of=A\n  0 anna@example.test resubmit/DB1 undelivered at=11:00:00 attempts=1 copy=b/2 (550 failed)")
 		n.want("dump all", "A: finished=10:00:00 primary=m1 shadow=m2 acked\nA-again1: finished=11:00:00 primary=m1 shadow=m2 request=1 of=A")
-		n.wantState(id, tables.RequestFailures) // here only the state of the request shows it
+		n.wantState(id, tables.RequestFailures) // only the request's state shows the failure
 	}},
 	{"2 who was removed from a group does not get it from the shadow", func(n *safetyNetFixture) {
 		n.run("directory group team@example.test members=usera@example.test,userb@example.test")

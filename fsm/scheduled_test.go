@@ -11,7 +11,7 @@ import (
 // is newly scheduled for the member.
 func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	type attempt struct {
@@ -38,7 +38,7 @@ func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 					}
 					announced++
 					if first, ok := news[to]; !ok || first > a.Next {
-						t.Errorf("seed %d: %v is not in %v", seed, a, news)
+						t.Errorf("seed %d: attempt %v is missing from %v", seed, a, news)
 					}
 				}
 			}
@@ -47,6 +47,6 @@ func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 		}
 	}
 	if announced < minAnnounced {
-		t.Errorf("%d attempts were announced: the test sees too little", announced)
+		t.Errorf("only %d attempts were scheduled; the test covers too few cases", announced)
 	}
 }

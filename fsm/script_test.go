@@ -118,7 +118,7 @@ func (s *script) command(line string) string {
 	name, rest, _ := strings.Cut(line, " ")
 	f, ok := commands[name]
 	if !ok {
-		s.fail("there is no command %q", name)
+		s.fail("unknown command %q", name)
 	}
 	s.used[name] = true
 	out := f(s, parseArgs(rest))
@@ -171,25 +171,25 @@ func (s *script) checkReplay() {
 	b := newMachine(s.t)
 	b.replay(s.log, 7, rng)
 	if b.hash() != want {
-		s.t.Error("applied in batches: another state")
+		s.t.Error("state differs when the log is applied in batches")
 	}
 	c := newMachine(s.t)
 	for top := 0; top < len(s.log); {
 		at, _ := c.f.Applied()
-		from := int(at) - rng.IntN(min(int(at), 3)+1) // from further back is harmless
+		from := int(at) - rng.IntN(min(int(at), 3)+1) // replaying applied entries is harmless
 		top = min(int(at)+1+rng.IntN(len(s.log)/2+1), len(s.log))
 		c.replay(s.log[from:top], 5, rng)
 		if rng.IntN(2) == 0 {
 			c.f.Sync()
 		}
 		if c.crash(rng) > uint64(top) {
-			s.t.Fatal("a crash led forward")
+			s.t.Fatal("the applied index advanced during a crash")
 		}
 		at, _ = c.f.Applied()
 		top = int(at)
 	}
 	if c.hash() != want {
-		s.t.Error("applied through crashes: another state")
+		s.t.Error("state differs when the log is applied with crashes")
 	}
 	s.throughSnapshot(want, rng)
 }
@@ -211,7 +211,7 @@ func (s *script) throughSnapshot(want [32]byte, rng *rand.Rand) {
 	d.install(e)
 	e.replay(s.log[half:], 4, rng)
 	if e.hash() != want {
-		s.t.Error("installed and continued: another state")
+		s.t.Error("state differs after installing a snapshot and applying the rest of the log")
 	}
 }
 
@@ -277,7 +277,7 @@ func (a args) has(k string) bool {
 func (s *script) member(w string) mail.MemberID {
 	n, err := strconv.Atoi(strings.TrimPrefix(w, "m"))
 	if err != nil {
-		s.fail("%q is no member", w)
+		s.fail("unknown member %q", w)
 	}
 	return mail.MemberID(n)
 }
@@ -294,7 +294,7 @@ func (s *script) memberList(w string) (ids []mail.MemberID) {
 func (s *script) id(name string) mail.ID {
 	id, ok := s.ids[name]
 	if !ok {
-		s.fail("there is no message %s", name)
+		s.fail("unknown message %s", name)
 	}
 	return id
 }
@@ -309,7 +309,7 @@ func (s *script) idList(names []string) (ids []mail.ID) {
 func (s *script) int(w string) int {
 	n, err := strconv.Atoi(w)
 	if err != nil {
-		s.fail("%q is no number", w)
+		s.fail("%q is not a number", w)
 	}
 	return n
 }

@@ -54,7 +54,7 @@ func TestSnapshotIsDurable(t *testing.T) {
 		crashed := &machine{t: t, now: begin}
 		crashed.open(m.fs.CrashClone(vfs.CrashCloneCfg{}))
 		if at, _ := crashed.f.Applied(); at < index {
-			t.Fatalf("snapshot up to %d, and after a crash the state ends at %d", index, at)
+			t.Fatalf("took a snapshot up to %d, but after a crash the state ends at %d", index, at)
 		}
 		crashed.close()
 	}
@@ -68,7 +68,7 @@ func TestSnapshotEndsWhereTheStateEnds(t *testing.T) {
 	m.boundary()
 	index, _ := m.f.Applied()
 	if err := take(m, snapshots(m), index+1); err == nil {
-		t.Fatal("a snapshot behind the end of the state")
+		t.Fatal("a snapshot beyond the end of the state succeeded")
 	}
 }
 
@@ -83,9 +83,9 @@ func TestLogIsKeptWhileSnapshotIsSent(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := take(m, s, index); err == nil {
-		t.Fatal("the log would be shortened")
+		t.Fatal("a snapshot succeeded while the state was being sent, which would truncate the log")
 	}
-	if err := r.Close(); err != nil { // cut off
+	if err := r.Close(); err != nil { // truncated
 		t.Fatal(err)
 	}
 	m.f.streamWriters.Wait()
@@ -108,7 +108,7 @@ func TestOlderSnapshotIsRejected(t *testing.T) {
 		t.Fatalf("got %v, want %v", err, ErrStaleSnapshot)
 	}
 	if m.hash() != before || m.f.Installing() {
-		t.Error("refused, and changed all the same")
+		t.Error("a rejected snapshot changed the state")
 	}
 }
 
@@ -120,20 +120,20 @@ func TestInterruptedInstallIsDetected(t *testing.T) {
 	var crashed *vfs.MemFS
 	to.f.OnInstall(func(index, term uint64) error {
 		if at, _ := to.f.Applied(); at != index || term != 1 {
-			t.Errorf("settled at %d, term %d", index, term)
+			t.Errorf("OnInstall was called with the wrong position: state at %d, term %d", index, term)
 		}
 		crashed = to.fs.CrashClone(vfs.CrashCloneCfg{})
 		return nil
 	})
 	from.install(to)
 	if to.f.Installing() {
-		t.Error("it is still being installed")
+		t.Error("the installation is still marked as unfinished")
 	}
 	again := &machine{t: t, now: begin}
 	again.open(crashed)
 	defer again.close()
 	if !again.f.Installing() || again.hash() != from.hash() {
-		t.Error("the crash is not remembered, or the state is another")
+		t.Error("after the crash, the installation isn't marked as unfinished or the state differs")
 	}
 }
 
@@ -171,10 +171,10 @@ func TestReceivedSnapshotLeavesNoFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		if files, err := os.ReadDir(s.dir); err != nil || len(files) > 0 {
-			t.Errorf("left behind: %v, %v", files, err)
+			t.Errorf("files were left behind: %v, %v", files, err)
 		}
 	}
 	if to.hash() != from.hash() {
-		t.Error("another state")
+		t.Error("the installed state differs from the sender's")
 	}
 }

@@ -34,6 +34,6 @@ func TestExchangeDefaultsAreValid(t *testing.T) {
 
 func TestSettingAParameterTwice(t *testing.T) {
 	if _, err := AllFromExchange(map[string]string{"SafetyNetHoldTime": "1d", "safety-net-hold-time": "2d"}); err == nil {
-		t.Error("two values for safety-net-hold-time are accepted")
+		t.Error("two values for safety-net-hold-time were accepted")
 	}
 }
