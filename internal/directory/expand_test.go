@@ -25,7 +25,7 @@ func resolveInSteps(t *testing.T, l Lookup, recipients []string, limit int) []Re
 	}
 	for steps := 1; len(rest) > 0; steps++ {
 		if steps > 20_000 {
-			t.Fatalf("limit %d: the expansion does not end", limit)
+			t.Fatalf("limit %d: the expansion never finished", limit)
 		}
 		count.n = 0
 		waiting := len(rest)
@@ -101,7 +101,7 @@ func checkRandom(t *testing.T, seed uint64) {
 	l, recipients := newRandomDirectory(r)
 	whole, rest := Resolve(l, recipients, true, 1<<30)
 	if rest != nil {
-		t.Fatalf("seed %d: without a limit, %v is left", seed, rest)
+		t.Fatalf("seed %d: %v remains unexpanded without a limit", seed, rest)
 	}
 	for _, limit := range []int{0, 1, 2, 3, 7, 50} {
 		got := resolveInSteps(t, l, recipients, max(limit, 1))
@@ -252,7 +252,7 @@ func checkRecipients(t *testing.T, l *tables, recipients []string, got []Resolve
 
 func TestResultDoesNotDependOnLimit(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 	for seed := range uint64(2000) {
 		checkRandom(t, seed)
@@ -307,7 +307,7 @@ func TestGroupChangesDuringExpansion(t *testing.T) {
 
 func TestNumberOfGroupsIsLimited(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	l := newTables()
@@ -317,6 +317,6 @@ func TestNumberOfGroupsIsLimited(t *testing.T) {
 	}
 	now, rest := Resolve(l, []string{"g0@any.example"}, true, 1<<30)
 	if len(now) != 1 || now[0].Reply == nil || now[0].Reply.Enhanced != "5.2.4" || len(now[0].Via) != maxVia || rest != nil {
-		t.Errorf("got %q and %d left", texts(now), len(rest))
+		t.Errorf("got %q with %d groups remaining", texts(now), len(rest))
 	}
 }

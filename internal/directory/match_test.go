@@ -83,7 +83,7 @@ func TestRoutingForUntrustedClient(t *testing.T) {
 
 func TestPendingRecipientIsNotExpandedAgain(t *testing.T) {
 	for address, want := range map[string]string{
-		"Cy@all.example":      "DB1", // the copy of a forwarding
+		"Cy@all.example":      "DB1", // the copy kept by a forward
 		"eve@ask.example":     "DB2",
 		"removed@all.example": "", // not the catch-all
 		"two@corp.example":    "",

@@ -12,7 +12,7 @@ import (
 func TestValidate(t *testing.T) {
 	for _, tt := range []struct {
 		object interface{ Validate() error }
-		want   string // beginning of the error; empty: valid
+		want   string // error prefix; empty if valid
 	}{
 		{Domain{Name: "corp.example", Kind: Accepted, Database: "DB1"}, ""},
 		{Domain{Name: "bücher.example", Kind: Accepted, AnyMailbox: true, Database: "DB1"}, ""},
@@ -70,7 +70,7 @@ func TestEncoding(t *testing.T) {
 		t.Errorf("got %+v (%v), want %+v", back, err, d)
 	}
 	if err := json.Unmarshal([]byte(`{"kind":"other"}`), &back); err == nil {
-		t.Error("an unknown kind is accepted")
+		t.Error("an unknown kind was accepted")
 	}
 	refs := []GroupRef{{Address: "g@x", Version: 3, Next: 1000, Original: "h@x", Reached: true}, {Address: "h@x", Next: expanded, Original: "h@x"}}
 	b, err = cbor.Marshal(refs)

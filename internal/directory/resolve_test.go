@@ -275,7 +275,7 @@ func TestVerifyForClientThatMayRelay(t *testing.T) {
 		t.Errorf("without a default route: %v", err)
 	}
 	if err := Verify(l, mail.Address{Local: "nobody", Domain: "corp.example"}, true); err == nil {
-		t.Error("an unknown mailbox is accepted")
+		t.Error("an unknown mailbox was accepted")
 	}
 }
 
@@ -343,7 +343,7 @@ func TestNeedsVerification(t *testing.T) {
 		"ALIAS@asked.example":      "",
 		"team+x@asked.example":     "",
 		"postmaster@asked.example": "",
-		"whoever@any.example":      "", // accepted without asking
+		"whoever@any.example":      "", // accepted without verification
 		"nobody@corp.example":      "",
 		"x@far.example":            "",
 	} {
@@ -369,22 +369,22 @@ func TestDefaultRouteToDatabase(t *testing.T) {
 	l.domain(Domain{Name: DefaultRoute, Kind: Accepted, AnyMailbox: true, Database: "DB1"})
 	a := mail.Address{Local: "Anna+Shop", Domain: "New.example"}
 	if err := Verify(l, a, true); err != nil {
-		t.Errorf("a client that may relay gets: %v", err)
+		t.Errorf("a client that may relay was rejected: %v", err)
 	}
 	if Verify(l, a, false) == nil {
-		t.Error("a stranger is accepted at RCPT")
+		t.Error("an untrusted client's recipient was accepted at RCPT")
 	}
 	if got, _ := Resolve(l, []string{a.String()}, false, 1); got[0].Kind != Failed {
-		t.Errorf("the mail of a stranger goes to: %s", text(got[0]))
+		t.Errorf("an untrusted client's mail was routed to %s", text(got[0]))
 	}
 	if got, _ := Resolve(l, []string{a.String()}, true, 1); text(got[0]) != "Anna+Shop@New.example > anna+Shop@new.example mailbox DB1" {
-		t.Errorf("the mail goes to: %s", text(got[0]))
+		t.Errorf("mail was routed to the wrong destination: %s", text(got[0]))
 	}
 	if database, _ := MailboxDatabase(l, "anna@new.example"); database != "DB1" {
 		t.Errorf("a resubmission would go to %q", database)
 	}
 	if user := SubaddressUser(l, a); user != "anna@new.example" {
-		t.Errorf("the detail is counted for %q", user)
+		t.Errorf("SubaddressUser returned the wrong user: %q", user)
 	}
 }
 
@@ -415,7 +415,7 @@ func TestIsOwnAddress(t *testing.T) {
 			u, _ := mail.ParseAddress(user)
 			a, _ := mail.ParseAddress(sender)
 			if got := IsOwnAddress(l, u, a); got != want {
-				t.Errorf("%s as %s: %t, want %t", user, sender, got, want)
+				t.Errorf("%s as %s: got %t, want %t", user, sender, got, want)
 			}
 		}
 	}

@@ -16,7 +16,7 @@ func TestDirectoryIsLockedForOneProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := LockDir(dir); err == nil || !strings.Contains(err.Error(), "in use by another mailraft process") {
-		t.Errorf("the second lock returned %v", err)
+		t.Errorf("unexpected result from the second lock: %v", err)
 	}
 	unlock()
 	if unlock, err = LockDir(dir); err != nil {
@@ -49,7 +49,7 @@ func TestUnlockDoesNotWaitForChildProcesses(t *testing.T) {
 // follow that user's symlinks.
 func TestRootDoesNotUseTheDirectoryOfAnotherUser(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("only root can give files away")
+		t.Skip("changing a file's owner requires root")
 	}
 	dir := t.TempDir()
 	if err := os.Chown(dir, 4321, 4321); err != nil {
@@ -66,6 +66,6 @@ func TestRootDoesNotUseTheDirectoryOfAnotherUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := LockDir(dir); !errors.Is(err, ErrWrongOwner) {
-		t.Errorf("got error %v with a link to a file of root, want ErrWrongOwner", err)
+		t.Errorf("got error %v with a link to a file owned by root, want ErrWrongOwner", err)
 	}
 }

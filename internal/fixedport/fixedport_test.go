@@ -22,7 +22,7 @@ func TestAddr(t *testing.T) {
 		}
 		a, err := net.ResolveTCPAddr("tcp", addr)
 		if err != nil || a.Port < low || a.Port > high || !a.IP.IsLoopback() {
-			t.Errorf("%s lies outside of %d to %d", addr, low, high)
+			t.Errorf("%s is outside the range %d to %d", addr, low, high)
 		}
 		if seen[addr] {
 			t.Errorf("%s was returned twice", addr)

@@ -59,7 +59,7 @@ func TestEachNetworkHasItsOwnBucket(t *testing.T) {
 		}
 	}
 	if n := len(l.networks); n != 1 {
-		t.Errorf("%d networks are remembered after an hour, want 1", n)
+		t.Errorf("tracking %d networks after an hour, want 1", n)
 	}
 }
 
@@ -73,7 +73,7 @@ func TestOverdrawnBucketIsKeptUntilItHasRefilled(t *testing.T) {
 	now = now.Add(time.Minute)
 	l.Allow(host(2), now) // evicts idle networks
 	if l.Allow(host(1), now) {
-		t.Error("the network has a token as soon as it has paid off its debt")
+		t.Error("the network got a token as soon as its overdraft was repaid")
 	}
 }
 
@@ -81,11 +81,11 @@ func TestZeroRateAllowsEverything(t *testing.T) {
 	l := New(Rate{})
 	for i := range uint32(1000) {
 		if !l.Allow(host(i%2), time.Unix(1e9, 0)) {
-			t.Fatal("an attempt was refused")
+			t.Fatal("an attempt was rejected")
 		}
 	}
 	if n := len(l.networks); n != 0 {
-		t.Errorf("%d networks are remembered, want 0", n)
+		t.Errorf("tracking %d networks, want 0", n)
 	}
 }
 
@@ -93,7 +93,7 @@ func TestZeroRateAllowsEverything(t *testing.T) {
 // limiter's memory.
 func TestMemoryIsBounded(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	heapSize := func() uint64 {
@@ -113,7 +113,7 @@ func TestMemoryIsBounded(t *testing.T) {
 		l.Allow(host(i), now)
 	}
 	if n := len(l.networks); n > MaxNetworks {
-		t.Errorf("%d networks are remembered, want at most %d", n, MaxNetworks)
+		t.Errorf("tracking %d networks, want at most %d", n, MaxNetworks)
 	}
 	if size := heapSize() - before; size > 600*MaxNetworks {
 		t.Errorf("%d networks use %d bytes, want at most 600 each", len(l.networks), size)
@@ -123,6 +123,6 @@ func TestMemoryIsBounded(t *testing.T) {
 	}
 	l.Allow(persistent, now.Add(time.Hour))
 	if n := len(l.networks); n != 1 {
-		t.Errorf("%d networks are remembered after an hour, want 1", n)
+		t.Errorf("tracking %d networks after an hour, want 1", n)
 	}
 }

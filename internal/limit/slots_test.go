@@ -30,17 +30,17 @@ func TestNewConnectionReplacesTheLongestIdle(t *testing.T) {
 	for _, step := range []struct {
 		name   string
 		known  bool
-		closed string // empty: none
+		closed string // empty if none
 	}{
 		{"stranger 1", false, "idle"},
-		{"user 1", true, ""}, // on the reserved place
+		{"user 1", true, ""}, // takes the reserved slot
 		{"stranger 2", false, "busy again"},
 		{"user 2", true, "user 1"},
 		{"stranger 3", false, "stranger 1"},
 	} {
 		c.closed = nil
 		if !c.enter(step.name, step.known) {
-			t.Errorf("%s was refused", step.name)
+			t.Errorf("%s was rejected", step.name)
 		}
 		want := []string{step.closed}
 		if step.closed == "" {
@@ -51,7 +51,7 @@ func TestNewConnectionReplacesTheLongestIdle(t *testing.T) {
 		}
 	}
 	if n := c.Len(); n != 4 {
-		t.Errorf("%d places are used, want 4", n)
+		t.Errorf("%d slots are in use, want 4", n)
 	}
 }
 
@@ -63,18 +63,18 @@ func TestServedConnectionsKeepTheirSlots(t *testing.T) {
 			c.places[name].SetServing(true)
 		}
 		if c.enter("stranger", false) || len(c.closed) > 0 {
-			t.Errorf("a stranger got a place that was used or reserved; closed %q", c.closed)
+			t.Errorf("an untrusted client got a busy or reserved slot; closed %q", c.closed)
 		}
 		if !c.enter("user", true) {
-			t.Error("a known client did not get the reserved place")
+			t.Error("a known client didn't get the reserved slot")
 		}
 		if s := c.Shortage(); s.Rejected != 1 || s.String() == "" {
-			t.Errorf("shortage %+v, want one refused connection", s)
+			t.Errorf("got shortage %+v, want one rejected connection", s)
 		}
 		c.places["a"].Release()
 		c.places["a"].Release()
 		if !c.enter("stranger", false) {
-			t.Error("a stranger was refused although a place was free")
+			t.Error("an untrusted client was rejected although a slot was free")
 		}
 		time.Sleep(shortageExpiry + time.Second)
 		if s := c.Shortage(); s.String() != "" {
@@ -99,7 +99,7 @@ func TestUnfinishedRequestsCanBeEvicted(t *testing.T) {
 		c.places["complete"].SetServing(true)
 		for _, name := range []string{"new 1", "new 2"} {
 			if !c.enter(name, false) {
-				t.Errorf("%s was refused", name)
+				t.Errorf("%s was rejected", name)
 			}
 			c.places[name].SetServing(true)
 		}
@@ -108,7 +108,7 @@ func TestUnfinishedRequestsCanBeEvicted(t *testing.T) {
 		}
 		c.Close()
 		if len(c.networks) != 0 {
-			t.Errorf("%d networks are remembered without connections", len(c.networks))
+			t.Errorf("still tracking %d networks that have no connections", len(c.networks))
 		}
 	})
 }
@@ -118,11 +118,11 @@ func TestUntrustedClientBecomesKnown(t *testing.T) {
 	c.enter("user", false)
 	c.places["user"].SetKnown()
 	if !c.enter("stranger", false) || !c.enter("another", false) || !slices.Equal(c.closed, []string{"stranger"}) {
-		t.Errorf("closed %q, want only the stranger", c.closed)
+		t.Errorf("closed %q, want only the untrusted client", c.closed)
 	}
 	c.Close()
 	if c.Len() != 0 || c.enter("late", true) {
-		t.Error("places are used after Close")
+		t.Error("slots are still in use after Close")
 	}
 }
 
@@ -141,6 +141,6 @@ func TestDelayGrowsWithTheDebt(t *testing.T) {
 		t.Error("a delay of 90 seconds was accepted, but at most a minute is allowed")
 	}
 	if wait, ok := l.Delay(host(2), now, 0); wait != 0 || !ok {
-		t.Errorf("another network has to wait for %s", wait)
+		t.Errorf("an unrelated network was delayed by %s", wait)
 	}
 }

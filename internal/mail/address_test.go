@@ -42,7 +42,7 @@ func TestInvalidAddresses(t *testing.T) {
 		"a@" + strings.Repeat("x", 64) + ".test", strings.Repeat("x", 250) + "@example.test", "\xff@example.test",
 	} {
 		if a, err := ParseAddress(s); err == nil {
-			t.Errorf("%q is accepted as %+v", s, a)
+			t.Errorf("invalid address %q was parsed as %+v", s, a)
 		}
 	}
 }

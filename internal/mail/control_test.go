@@ -17,6 +17,6 @@ func TestEscapingWriterKeepsJSONReadable(t *testing.T) {
 	}
 	var got string
 	if err := json.Unmarshal([]byte(out.String()), &got); err != nil || got != text {
-		t.Errorf("a reader of the JSON gets %q, %v", got, err)
+		t.Errorf("the JSON decodes to the wrong value: %q, %v", got, err)
 	}
 }

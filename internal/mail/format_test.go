@@ -22,7 +22,7 @@ func TestDuration(t *testing.T) {
 	}
 	for _, s := range []string{"", "d", "-1s", "2", "1d-2h", "2 days", "99999999d", "36:00:00", "00:60:00", "99999999.00:00:00", "1.2"} {
 		if d, err := ParseDuration(s); err == nil {
-			t.Errorf("%q is accepted as %s", s, d)
+			t.Errorf("invalid input %q was parsed as %s", s, d)
 		}
 	}
 }
@@ -39,7 +39,7 @@ func TestSize(t *testing.T) {
 	}
 	for _, s := range []string{"", "MiB", "-1", "1.5GB", "9999999999GiB", "10 MB x"} {
 		if n, err := ParseSize(s); err == nil {
-			t.Errorf("%q is accepted as %d", s, n)
+			t.Errorf("invalid input %q was parsed as %d", s, n)
 		}
 	}
 }
@@ -58,7 +58,7 @@ func TestTimeText(t *testing.T) {
 		t.Errorf("empty text: %s, %v", back, err)
 	}
 	if err := back.UnmarshalText([]byte("yesterday")); err == nil {
-		t.Error("\"yesterday\" is accepted")
+		t.Error("\"yesterday\" was accepted")
 	}
 }
 

@@ -20,10 +20,10 @@ func TestIDsAreInOrderOfTime(t *testing.T) {
 		}
 	}
 	if !slices.IsSortedFunc(ids, func(a, b ID) int { return bytes.Compare(a[:], b[:]) }) {
-		t.Error("the bytes are not in order")
+		t.Error("the IDs' bytes don't sort in order")
 	}
 	if !slices.IsSortedFunc(ids, func(a, b ID) int { return bytes.Compare([]byte(a.String()), []byte(b.String())) }) {
-		t.Error("the texts are not in order")
+		t.Error("the IDs' strings don't sort in order")
 	}
 	for _, id := range ids {
 		if got, err := ParseID(id.String()); err != nil || got != id {
@@ -35,13 +35,13 @@ func TestIDsAreInOrderOfTime(t *testing.T) {
 func TestInvalidIDs(t *testing.T) {
 	for _, s := range []string{"", "x", "06h00t3w78000000001k800", "06h00t3w78000000001k80000", "06h00t3w78000000001k800i", "06H00T3W78000000001K8000"} {
 		if _, err := ParseID(s); err == nil {
-			t.Errorf("queue id %q is accepted", s)
+			t.Errorf("invalid queue ID %q was accepted", s)
 		}
 		if _, err := ParseContentID(s); err == nil {
-			t.Errorf("content id %q is accepted", s)
+			t.Errorf("invalid content ID %q was accepted", s)
 		}
 		if _, err := ParseMemberID(s); err == nil {
-			t.Errorf("queue database id %q is accepted", s)
+			t.Errorf("invalid member ID %q was accepted", s)
 		}
 	}
 }
@@ -66,6 +66,6 @@ func TestContentID(t *testing.T) {
 		t.Errorf("ParseContentID(%s): %v, %v", c, got, err)
 	}
 	if _, err := NewContentID(0, bytes.NewReader(nil)); err == nil {
-		t.Error("no error without random bytes")
+		t.Error("got no error when the random source failed")
 	}
 }

@@ -96,7 +96,7 @@ func TestOverlaySeeksToBeginning(t *testing.T) {
 		t.Errorf("%d bytes the first time, then %d, %v", len(first), len(again), err)
 	}
 	if _, err := r.Seek(3, io.SeekStart); err == nil {
-		t.Error("no error for another position")
+		t.Error("seeking to a nonzero offset succeeded, want an error")
 	}
 }
 
@@ -126,7 +126,7 @@ func FuzzOverlay(f *testing.F) {
 		o := &Overlay{Added: "A: 1\r\n"}
 		whole := splitFields(content, len(content)+1)
 		if cut := splitFields(content, int(n)+1); strings.Join(cut.fields, "|") != strings.Join(whole.fields, "|") || cut.rest != whole.rest {
-			t.Fatalf("in pieces %+v, at once %+v", cut, whole)
+			t.Fatalf("got %+v when read in pieces, but %+v when read at once", cut, whole)
 		}
 		if got := whole.mbox + strings.Join(whole.fields, "") + whole.rest; got != content {
 			t.Fatalf("%q became %q", content, got)

@@ -20,10 +20,10 @@ func TestQueueKey(t *testing.T) {
 			t.Errorf("%s cannot be suspended", c.key)
 		}
 		if got := QueueDatabase.Key("DB1").Covers(c.key); got != (c.database == "DB1") {
-			t.Errorf("a suspension of db/DB1 covers %s: %t", c.key, got)
+			t.Errorf("suspending db/DB1 covers %s: got %t, want the opposite", c.key, got)
 		}
 	}
 	if QueueResubmit.Key("DB1").Covers("db/DB1") {
-		t.Error("a suspension of resubmitted mail stops new mail")
+		t.Error("suspending the resubmit queue also suspends new mail")
 	}
 }

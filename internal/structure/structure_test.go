@@ -210,7 +210,7 @@ func TestDeterministicPackages(t *testing.T) {
 	}
 	for _, e := range exceptions {
 		if !used[e.pkg+e.use] {
-			t.Errorf("the exception of %s for %s is not needed", e.pkg, e.use)
+			t.Errorf("%s no longer needs its exception for %s", e.pkg, e.use)
 		}
 	}
 }
