@@ -99,11 +99,11 @@ func TestBackupContainsWhatWasWritten(t *testing.T) {
 	}
 	for i, n := range sizes {
 		if !bytes.Equal(got[mail.ContentID{15: byte(i)}], randomBytes(n)) {
-			t.Errorf("content of %d bytes differs", n)
+			t.Errorf("content of %d bytes was read back incorrectly", n)
 		}
 	}
 	if dropped != 1 || r.Trailer.ContentCount != int64(len(sizes)) || r.Trailer.Absent != 1 || r.Trailer.Counts.Databases[0].Pending != 3 {
-		t.Errorf("%d contents were dropped, want 1; tail %+v", dropped, r.Trailer)
+		t.Errorf("%d contents were dropped, want 1; trailer %+v", dropped, r.Trailer)
 	}
 }
 
@@ -128,7 +128,7 @@ func TestReadErrorIsNotCorruption(t *testing.T) {
 
 func TestTruncatedOrChangedFileIsRejected(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	whole := sample(t)
@@ -145,9 +145,9 @@ func TestTruncatedOrChangedFileIsRejected(t *testing.T) {
 	for n := range 60 {
 		at := rng.IntN(len(whole))
 		if n < 20 {
-			at = n // magic and head
+			at = n // magic and header
 		} else if n < 40 {
-			at = len(whole) - 1 - (n-20)*9 // tail
+			at = len(whole) - 1 - (n-20)*9 // trailer
 		}
 		refused("truncated", at, whole[:at])
 		changed := bytes.Clone(whole)
@@ -159,7 +159,7 @@ func TestTruncatedOrChangedFileIsRejected(t *testing.T) {
 
 func TestMissingOrRepeatedRecordIsDetected(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	whole := sample(t)

@@ -41,7 +41,7 @@ func benchCommit(b *testing.B, size, writers int) {
 					b.Error(err)
 					return
 				}
-				for p := data; len(p) > 0; { // in pieces, as an SMTP session
+				for p := data; len(p) > 0; { // in pieces, like an SMTP session
 					k := min(len(p), 32<<10)
 					w.Write(p[:k])
 					p = p[k:]

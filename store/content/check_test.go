@@ -34,21 +34,21 @@ func runCheck(t *testing.T, fs vfs.FS) (contents, bads int) {
 		t.Fatal(err)
 	}
 	if r.Contents != contents || r.Segments != 1 {
-		t.Fatalf("report %+v, %d contents", r, contents)
+		t.Fatalf("unexpected stats %+v after visiting %d contents", r, contents)
 	}
 	return contents, bads
 }
 
 func TestCheckFindsEachFlippedBit(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	contents := map[int]int{1: 500, 2: 3000, 3: 300 << 10, 4: 0, 5: 70}
 	segment, index, seg, idx := newSegmentFile(t, true, contents, []int{1, 2, 3, 4, 5})
 	fs := newCheckDir(t, segment, seg, index, idx)
 	if n, bad := runCheck(t, fs); n != 5 || bad != 0 {
-		t.Fatalf("whole: %d contents, %d damages", n, bad)
+		t.Fatalf("intact store: got %d contents and %d corruptions", n, bad)
 	}
 	for name, whole := range map[string][]byte{segment: seg, index: idx} {
 		f, err := fs.OpenReadWrite(name, vfs.WriteCategoryUnspecified)
@@ -57,13 +57,13 @@ func TestCheckFindsEachFlippedBit(t *testing.T) {
 		}
 		for at := 0; at < len(whole); at++ {
 			if name == segment && (at < segmentHeaderLen || at%97 != 0) {
-				continue // the name of the file has everything that is in the header of a segment
+				continue // the file name duplicates everything in the segment header
 			}
 			_, err1 := f.WriteAt([]byte{whole[at] ^ 8}, int64(at))
 			_, bad := runCheck(t, fs)
 			_, err2 := f.WriteAt([]byte{whole[at]}, int64(at))
 			if err := errors.Join(err1, err2); err != nil || bad == 0 {
-				t.Errorf("a flipped bit in byte %d of %s was not found: %v", at, name, err)
+				t.Errorf("a flipped bit in byte %d of %s wasn't detected: %v", at, name, err)
 			}
 		}
 		if err := f.Close(); err != nil {
@@ -71,14 +71,14 @@ func TestCheckFindsEachFlippedBit(t *testing.T) {
 		}
 	}
 	if all, err := fs.List("content"); err != nil || len(all) != 2 {
-		t.Errorf("the check has left %v, %v", all, err)
+		t.Errorf("Check changed the directory: %v, %v", all, err)
 	}
 	if !bytes.Equal(readFile(t, fs, segment), seg) || !bytes.Equal(readFile(t, fs, index), idx) {
-		t.Error("the check has changed a file")
+		t.Error("Check modified a file")
 	}
 	for at := 0; at < len(seg); at += 4001 {
 		if _, bad := runCheck(t, newCheckDir(t, segment, seg[:at], index, idx)); bad == 0 {
-			t.Errorf("a segment truncated to %d bytes counts as intact", at)
+			t.Errorf("a segment truncated to %d bytes was reported as intact", at)
 		}
 	}
 }
@@ -87,7 +87,7 @@ func TestCheckFindsEachFlippedBit(t *testing.T) {
 func TestCheckAllowsAnIncompleteLastRecord(t *testing.T) {
 	segment, _, seg, _ := newSegmentFile(t, false, map[int]int{1: 500, 2: 3000}, []int{1, 2})
 	if n, bad := runCheck(t, newCheckDir(t, segment, seg[:len(seg)-1], "", nil)); n != 1 || bad != 0 {
-		t.Errorf("%d contents, %d damages", n, bad)
+		t.Errorf("got %d contents and %d corruptions", n, bad)
 	}
 }
 
@@ -143,14 +143,14 @@ func TestCheckReadsChunksInOtherSegments(t *testing.T) {
 		return contents, bads
 	}
 	if n, bad := run(); n != 1 || bad != 0 {
-		t.Fatalf("whole: %d contents, %d damages", n, bad)
+		t.Fatalf("intact store: got %d contents and %d corruptions", n, bad)
 	}
 	first := fileNames(t, mem, segmentSuffix)[0]
 	b := readFile(t, mem, first)
 	b[len(b)/2] ^= 1
 	writeFile(t, mem, first, b)
 	if n, bad := run(); n != 0 || bad == 0 {
-		t.Errorf("%d contents, %d damages", n, bad)
+		t.Errorf("got %d contents and %d corruptions", n, bad)
 	}
 	segment, index, seg, idx := newSegmentFile(t, true, map[int]int{1: 500, 2: 3000}, []int{1, 2})
 	fs := vfs.NewMem()
@@ -163,12 +163,12 @@ func TestCheckReadsChunksInOtherSegments(t *testing.T) {
 	if err := fs.Remove(index); err != nil {
 		t.Fatal(err)
 	}
-	s = mustOpen(t, Options{FS: fs}) // creates the index again, without the damaged content
+	s = mustOpen(t, Options{FS: fs}) // rebuilds the index without the corrupt content
 	mustPut(t, s, 1, 500)
 	s.Close()
 	intact, bads := 0, 0
 	if _, err := Check(fs, "content", func(mail.Content) { intact++ }, func(error) { bads++ }); err != nil || intact != 2 || bads != 0 {
-		t.Errorf("after the content was stored again: %d contents, %d damages, %v; want 2 and 0", intact, bads, err)
+		t.Errorf("after storing the content again: got %d contents, %d corruptions, %v; want 2 and 0", intact, bads, err)
 	}
 }
 

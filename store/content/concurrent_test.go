@@ -63,7 +63,7 @@ func TestConcurrentUse(t *testing.T) {
 		seen := map[mail.ContentID]bool{}
 		s.Contents(func(c mail.Content) bool {
 			if seen[c.ID] {
-				t.Errorf("content %s twice", c.ID)
+				t.Errorf("content %s was listed twice", c.ID)
 			}
 			seen[c.ID] = true
 			return true
@@ -173,7 +173,7 @@ func TestSmallMessagesUseSmallBuffers(t *testing.T) {
 			u.write(1000)
 		}
 		if held := cap(u.w.buf.record) - headerLen; held != c.held {
-			t.Errorf("%d bytes written: %d held, want %d", c.size, held, c.held)
+			t.Errorf("after writing %d bytes: buffer capacity is %d, want %d", c.size, held, c.held)
 		}
 		u.w.Abort()
 	}
@@ -185,7 +185,7 @@ func TestClosedStoreReturnsErrClosed(t *testing.T) {
 	mustPut(t, s, 1, 10)
 	u := begin(s, newLedger(), 2, 10)
 	if _, err := Open(Options{FS: fs, Dir: "content"}); err == nil {
-		t.Error("opened twice")
+		t.Error("the store was opened twice")
 	}
 	for range 2 {
 		if err := s.Close(); err != nil {
@@ -222,7 +222,7 @@ func TestFailedChunkFailsTheContent(t *testing.T) {
 		t.Errorf("commit: %v", err)
 	}
 	if _, ok := s.Stat(testID(1)); ok {
-		t.Error("content with a missing piece is there")
+		t.Error("content with a missing chunk was stored")
 	}
 	mustPut(t, s, 1, 900<<10)
 	mustGet(t, s, 1, 900<<10)

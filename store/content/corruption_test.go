@@ -109,7 +109,7 @@ func countIntact(t *testing.T, s *Store, contents map[int]int) int {
 // may be lost.
 func TestCrashDuringLastRecord(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	for _, last := range []struct{ size, record int }{{200, headerLen + 200}, {300 << 10, headerLen + 2*extentLen}} {
@@ -122,7 +122,7 @@ func TestCrashDuringLastRecord(t *testing.T) {
 			}
 			checkTornTail(t, segment, b, contents)
 			if t.Failed() {
-				t.Fatalf("cut at %d of %d", cut, len(seg))
+				t.Fatalf("failed with the segment truncated to %d of %d bytes", cut, len(seg))
 			}
 		}
 	}
@@ -206,7 +206,7 @@ func TestCorruptIndexIsRebuilt(t *testing.T) {
 		mustGet(t, s, n, 1000)
 	}
 	if d := s.Stats().Corruptions; d != 1 {
-		t.Errorf("%d damages, want 1", d)
+		t.Errorf("got %d corruptions, want 1", d)
 	}
 	if st := mustSweep(t, s, liveOnly(1)); st.Removed != 2 || st.Copied != 1 {
 		t.Errorf("the sweep deleted %d segments and copied %d contents, want 2 and 1", st.Removed, st.Copied)
@@ -257,7 +257,7 @@ func TestContentsSkipsNothingAfterIndexRebuild(t *testing.T) {
 // and reads must never return the wrong bytes.
 func TestFlippedBits(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	contents := map[int]int{1: 500, 2: 300 << 10, 3: 200, 4: 4000, 5: 0, 6: 77}
@@ -276,7 +276,7 @@ func TestFlippedBits(t *testing.T) {
 			intact := countIntact(t, s, contents)
 			damages = s.Stats().Corruptions
 			if sealed && at == "index" && (intact != len(contents) || damages == 0) {
-				t.Errorf("bit %d of the index: %d contents are intact, want %d; %d damages are reported", off, intact, len(contents), damages)
+				t.Errorf("bit %d of the index: got %d intact contents, want %d; %d corruptions", off, intact, len(contents), damages)
 			}
 			if intact < len(contents)-1 {
 				t.Errorf("sealed=%v bit in the %s at %d: only %d contents left", sealed, at, off, intact)
@@ -294,7 +294,7 @@ func TestFlippedBits(t *testing.T) {
 			d := test(b, idx, "segment", off)
 			// Each record except the last is followed by one that proves that it was synced.
 			if !sealed && off < last && d != 1 {
-				t.Errorf("bit at %d of an open segment: %d damages reported", off, d)
+				t.Errorf("bit at %d of an open segment: %d corruptions reported", off, d)
 			}
 		}
 		for off := 0; off < len(idx); off += 5 {
@@ -323,7 +323,7 @@ func TestZeroedPage(t *testing.T) {
 			t.Errorf("page at %d: only %d contents left", off, intact)
 		}
 		if s.Stats().Corruptions == 0 && off+4096 < len(seg)-3000-headerLen {
-			t.Errorf("page at %d: not reported", off)
+			t.Errorf("page at %d: corruption wasn't reported", off)
 		}
 		s.Close()
 	}
@@ -364,7 +364,7 @@ func TestForgedRecord(t *testing.T) {
 	mustGet(t, s, 1, 100)
 	mustGet(t, s, 3, 100)
 	if s.Stats().Corruptions != 1 {
-		t.Errorf("%d damages, want 1", s.Stats().Corruptions)
+		t.Errorf("got %d corruptions, want 1", s.Stats().Corruptions)
 	}
 }
 
@@ -393,19 +393,19 @@ func TestForget(t *testing.T) {
 		}
 		_, _, bad := get(s, 2) // a second reader finds the same damage
 		if !forget(s, 2) {
-			t.Error("not forgotten")
+			t.Error("the corrupt content wasn't invalidated")
 		}
 		if s.Revalidate(testID(2)) {
-			t.Error("Reconsider accepted a damaged copy")
+			t.Error("Revalidate accepted a corrupt copy")
 		}
 		if _, ok := s.Stat(testID(2)); ok {
-			t.Error("Stat found the forgotten content")
+			t.Error("Stat found the invalidated content")
 		}
 		if !forget(s, 1) || !s.Revalidate(testID(1)) {
-			t.Error("Reconsider did not accept an intact copy")
+			t.Error("Revalidate didn't accept an intact copy")
 		}
 		if s.Revalidate(testID(1)) {
-			t.Error("Revalidate returned true for a copy that was not forgotten")
+			t.Error("Revalidate returned true for a copy that wasn't invalidated")
 		}
 		mustPut(t, s, 2, size)
 		d := new(Damage)
@@ -445,11 +445,11 @@ func TestLookupSkipsForgottenContent(t *testing.T) {
 			}
 		}
 		if _, ok := near.Stat(testID(contents)); ok {
-			t.Error("found a content that was never stored")
+			t.Error("found content that was never stored")
 		}
 		for n := 0; n < contents && round == 0; n += 5 {
 			if !forget(s, n) {
-				t.Fatalf("%d is not forgotten", n)
+				t.Fatalf("content %d wasn't invalidated", n)
 			}
 		}
 	}
@@ -498,7 +498,7 @@ func TestUnreadableSectorLosesNothing(t *testing.T) {
 		}
 	}
 	if intact < 14 || intact == 20 {
-		t.Errorf("%d of 20 contents are found, want about 15", intact)
+		t.Errorf("found %d of 20 contents, want about 15", intact)
 	}
 	if _, err := s.Sweep(func(mail.Content) bool { return false }, func() error { return nil }); err != nil {
 		t.Fatal(err)
@@ -572,7 +572,7 @@ func TestDiskErrorOnOpenIsCorruption(t *testing.T) {
 					t.Errorf("get after a restart: %v, want %v", err, tt.want)
 				}
 				if s.Stats().Corruptions == 0 {
-					t.Error("the start reports no damage")
+					t.Error("no corruption was reported at startup")
 				}
 
 				// The error may have been temporary, so the content must still be on the disk.

@@ -20,7 +20,7 @@ import (
 // it's still needed.
 type ledger struct {
 	mu    sync.Mutex
-	sizes map[int]int // of all uploads that were begun
+	sizes map[int]int // for every upload that was started
 	acked map[int]bool
 	dead  map[int]bool
 }
@@ -57,7 +57,7 @@ func (l *ledger) kill(ns ...int) {
 	}
 }
 
-// unack marks content n as forgotten, so the store may or may not have it.
+// unack marks content n as invalidated, so the store may or may not have it.
 func (l *ledger) unack(n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -141,7 +141,7 @@ func script(s *Store, l *ledger) {
 		gone.w.Abort()
 	}
 	<-slow.finish(l)
-	// One segment has no needed content, and one has little.
+	// One segment has no live content, and one has very little.
 	l.kill(0, 1, 2, 3, 4, 5, 6, 34, 35, 22)
 	s.Sweep(l.live, func() error { return nil })
 	l.unack(30)
@@ -170,7 +170,7 @@ func checkAfterCrash(t *testing.T, fs vfs.FS, l *ledger) {
 		}
 		compare(t, s, l)
 		if d := s.Stats().Corruptions; d != 0 {
-			t.Errorf("%d damages after a crash", d)
+			t.Errorf("got %d corruptions after a crash, want none", d)
 		}
 		if _, err := s.Sweep(l.live, func() error { return nil }); err != nil {
 			t.Errorf("sweep after the crash: %v", err)
@@ -206,7 +206,7 @@ func compare(t *testing.T, s *Store, l *ledger) {
 // the unsynced data.
 func TestCrashEverywhere(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 	type state struct {
 		op     string
@@ -247,7 +247,7 @@ func TestCrashEverywhere(t *testing.T) {
 // operation taking effect, and then simulate a crash.
 func TestFailEverywhere(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	for _, stored := range []bool{false, true} {
@@ -293,7 +293,7 @@ func failAt(t *testing.T, k int64, stored bool) bool {
 				t.Errorf("%s failed: Fatal was called %d times", *op, fatals.Load())
 			}
 			if _, err := s.Create(testID(98)); err == nil {
-				t.Errorf("the store accepts new contents although %s has failed", *op)
+				t.Errorf("the store still accepts content after %s failed", *op)
 			}
 		}
 	} else if failed.Load() == nil {

@@ -10,12 +10,12 @@ import (
 // faultyFS is a file system with injectable errors and an optional size limit.
 type faultyFS struct {
 	vfs.FS
-	before  func(op string) error   // an error means that the operation has failed without effect
-	after   func(op string) error   // an error means that the operation has taken effect, but reports an error
+	before  func(op string) error   // an error fails the operation before it takes effect
+	after   func(op string) error   // an error is returned after the operation takes effect
 	opening func(name string) error // called before a file is opened for reading; may be nil
 
 	mu        sync.Mutex
-	freeSpace int64 // bytes by which files can still grow; -1 is no limit
+	freeSpace int64 // bytes that files can still grow by; -1 for no limit
 }
 
 func newFaultyFS(fs vfs.FS) *faultyFS {

@@ -32,7 +32,7 @@ func TestCreateFailsBelowMinSpace(t *testing.T) {
 // be lost, and the store must accept new content once space is available again.
 func TestFullDisk(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	for room := int64(0); room < 1500<<10; room += 17011 {
@@ -62,7 +62,7 @@ func TestFullDisk(t *testing.T) {
 		store(s, l, 71, 90<<10)
 		store(s, l, 72, 600<<10)
 		if !l.acked[71] || !l.acked[72] {
-			t.Errorf("a content was refused although there is space again")
+			t.Errorf("content was rejected after space became available again")
 		}
 		compare(t, s, l)
 		crashed()
@@ -115,7 +115,7 @@ func TestSweepDiscardsACopyThatCannotBeSynced(t *testing.T) {
 	fs.before = func(string) error { return nil }
 
 	if left := fileNames(t, fs, segmentSuffix); len(left) != want {
-		t.Errorf("the segments are %v, want %d", left, want)
+		t.Errorf("got segments %v, want %d", left, want)
 	}
 	mustGet(t, s, 1, 1000)
 }
@@ -136,7 +136,7 @@ func TestSweepDeletesAnEmptySegmentWithoutAnIndex(t *testing.T) {
 	fs.setFreeSpace(0)
 	mustSweep(t, mustOpen(t, Options{FS: fs}), liveOnly())
 	if left := fileNames(t, fs, segmentSuffix); len(left) > 0 {
-		t.Errorf("the sweep has left the segments %v", left)
+		t.Errorf("segments %v remain after the sweep", left)
 	}
 }
 
@@ -156,6 +156,6 @@ func TestSweepDeletesTheOtherSegmentsIfOneCannotBeRemoved(t *testing.T) {
 		t.Errorf("the sweep returned %v, want EIO", err)
 	}
 	if left := fileNames(t, fs, segmentSuffix); len(left) != 1 {
-		t.Errorf("the sweep has left the segments %v, want only the first", left)
+		t.Errorf("segments %v remain after the sweep, want only the first", left)
 	}
 }

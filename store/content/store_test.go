@@ -126,7 +126,7 @@ func TestRoundTrip(t *testing.T) {
 			t.Errorf("create twice: %v, want ErrExists", err)
 		}
 		if _, _, err := get(s, 99); !errors.Is(err, ErrNotFound) {
-			t.Errorf("get of nothing: %v, want ErrNotFound", err)
+			t.Errorf("get of missing content: got %v, want ErrNotFound", err)
 		}
 		for range 2 {
 			if err := s.Close(); err != nil {
@@ -188,6 +188,6 @@ func TestReader(t *testing.T) {
 		t.Errorf("seek: %d %v", n, err)
 	}
 	if _, err := r.Seek(-1, io.SeekStart); err == nil {
-		t.Error("seek before the beginning: no error")
+		t.Error("seeking before the start succeeded, want an error")
 	}
 }

@@ -47,10 +47,10 @@ func TestSweepDeletesUnneededSegments(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		live     []int
-		asked    int // contents that live is called for
+		asked    int // number of calls to live
 		removed  int
 		copied   int
-		segments int // left, including the open one
+		segments int // remaining, including the open one
 	}{
 		{"no content is needed", nil, 30, 3, 0, 1},
 		{"one segment has no needed content", []int{0, 1, 2, 20, 21, 22}, 16, 1, 0, 3},
@@ -74,7 +74,7 @@ func TestSweepDeletesUnneededSegments(t *testing.T) {
 				t.Errorf("%d segments are left, want %d", n, c.segments)
 			}
 			if files := fileNames(t, fs, segmentSuffix); len(files) != c.segments {
-				t.Errorf("the segment files are %v, want %d", files, c.segments)
+				t.Errorf("got segment files %v, want %d", files, c.segments)
 			}
 			for range 2 {
 				for _, n := range append(c.live, 30, 34) {
@@ -98,7 +98,7 @@ func TestSweepDeletesNothingBeforeFlush(t *testing.T) {
 	live := func(mail.Content) bool { asked++; return false }
 	_, err := s.Sweep(live, func() error {
 		if asked != 35 || len(fileNames(t, fs, segmentSuffix)) != 4 {
-			t.Errorf("flush was called after %d of 35 calls of live, with segments %v", asked, fileNames(t, fs, segmentSuffix))
+			t.Errorf("flush was called after %d of 35 calls to live, with segments %v", asked, fileNames(t, fs, segmentSuffix))
 		}
 		return io.ErrShortWrite
 	})
@@ -160,7 +160,7 @@ func TestSweepKeepsContentsInSeveralSegments(t *testing.T) {
 	mustGet(t, s, 50, size)
 	st := mustSweep(t, s, liveOnly(50))
 	mustGet(t, s, 50, size)
-	if st.Copied != 0 { // it has 25 % of the first segment, and 35 % of another
+	if st.Copied != 0 { // it takes up 25% of the first segment, and 35% of another
 		t.Errorf("%d contents were copied, want 0", st.Copied)
 	}
 	// This content uses less than a fifth of a segment.
@@ -219,12 +219,12 @@ func TestSweepKeepsCorruptContent(t *testing.T) {
 	s = mustOpen(t, Options{FS: fs})
 	st := mustSweep(t, s, liveOnly(3))
 	if len(st.Damaged) != 1 || st.Damaged[0].ID != testID(3) || st.Removed != 1 {
-		t.Fatalf("the sweep deleted %d segments and reported the damages %v, want 1 segment and content 3", st.Removed, st.Damaged)
+		t.Fatalf("the sweep deleted %d segments and reported %v as corrupt, want 1 segment and content 3", st.Removed, st.Damaged)
 	}
 	forget(s, 3)
 	mustPut(t, s, 3, 1000)
 	if st = mustSweep(t, s, liveOnly(3)); st.Removed != 1 || len(st.Damaged) != 0 {
-		t.Errorf("the sweep deleted %d segments and reported the damages %v, want 1 and none", st.Removed, st.Damaged)
+		t.Errorf("the sweep deleted %d segments and reported %v as corrupt, want 1 and none", st.Removed, st.Damaged)
 	}
 	mustGet(t, s, 3, 1000)
 }
@@ -236,10 +236,10 @@ func TestSweepClosesAnUnneededSegment(t *testing.T) {
 	mustSweep(t, s, liveOnly(3))
 	mustSweep(t, s, liveOnly(3))
 	if st := s.Stats(); st.Contents != 5 || st.Segments != 1 {
-		t.Fatalf("a segment with a needed content was closed or deleted: %+v", st)
+		t.Fatalf("a segment with live content was sealed or deleted: %+v", st)
 	}
 	mustSweep(t, s, liveOnly())
-	mustPut(t, s, 9, 1000) // the request to close the segment comes before this one
+	mustPut(t, s, 9, 1000) // queued behind the request to seal the segment
 	st := mustSweep(t, s, liveOnly(9))
 	if st.Removed != 1 || s.Stats().Contents != 1 {
 		t.Errorf("%d segments were deleted and %d contents are left, want 1 and 1", st.Removed, s.Stats().Contents)
@@ -289,7 +289,7 @@ func TestSweepKeepsTheLastCopy(t *testing.T) {
 	fs := vfs.NewMem()
 	s := newFilledStore(t, fs, 15)
 	if !forget(s, 3) {
-		t.Fatal("not forgotten")
+		t.Fatal("the corrupt content wasn't invalidated")
 	}
 	mustSweep(t, s, liveOnly(3))
 	s.Close()
@@ -325,11 +325,11 @@ func TestSweepDoesNotRestoreForgottenCopies(t *testing.T) {
 		t.Fatalf("%d contents were copied, want 1", st.Copied)
 	}
 	if !forget(s, 12) {
-		t.Fatal("not forgotten")
+		t.Fatal("the corrupt content wasn't invalidated")
 	}
 	mustSweep(t, s, liveOnly(3, 12))
 	if _, ok := s.Stat(testID(12)); ok {
-		t.Error("a forgotten copy is valid again")
+		t.Error("an invalidated copy became valid again")
 	}
 }
 
@@ -353,7 +353,7 @@ func TestSweepFreesHalfEmptySegmentsWhenSpaceIsLow(t *testing.T) {
 			t.Errorf("with %d free bytes, %d segments were deleted, want %d", free, got, want)
 		}
 		if got := mustSweep(t, s, liveOnly(live...)).Copied; got != 0 {
-			t.Errorf("with %d free bytes, the next sweep has copied %d contents", free, got)
+			t.Errorf("with %d free bytes, the next sweep copied %d contents", free, got)
 		}
 		for _, n := range live {
 			mustGet(t, s, n, 1000)

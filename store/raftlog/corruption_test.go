@@ -61,14 +61,14 @@ func readCopy(t *testing.T, path string, b []byte, entries uint64) (right bool) 
 		return false
 	}
 	if term != 7 || voted != 7 || string(cand) != "one:7" || first != 1 || last != entries {
-		t.Fatalf("served term %d, vote %d %q, entries %d to %d", term, voted, cand, first, last)
+		t.Fatalf("read wrong data: term %d, vote %d %q, entries %d to %d", term, voted, cand, first, last)
 	}
 	for i := first; i <= last; i++ {
 		var l raft.Log
 		if err := s.GetLog(i, &l); errors.Is(err, ErrDamaged) {
 			return false
 		} else if err != nil || string(l.Data) != fmt.Sprintf("entry %d", i) || l.Term != 3 || l.Index != i || l.Extensions != nil {
-			t.Fatalf("served entry %d: %+v, %v", i, l, err)
+			t.Fatalf("read wrong data for entry %d: %+v, %v", i, l, err)
 		}
 	}
 	return true
@@ -78,13 +78,13 @@ func readCopy(t *testing.T, path string, b []byte, entries uint64) (right bool) 
 // file. On its own, bbolt would panic.
 func TestFlippedBitIsDetected(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 	const entries = 700
 	b := newLogFile(t, entries)
 	path := filepath.Join(t.TempDir(), "raft.db")
 	if !readCopy(t, path, b, entries) {
-		t.Fatal("an intact file counts as damaged")
+		t.Fatal("an intact file was reported as corrupt")
 	}
 	found := 0
 	for at := 0; at < len(b); at += 1021 {
@@ -98,7 +98,7 @@ func TestFlippedBitIsDetected(t *testing.T) {
 	for _, at := range []int{16, 40, 70, 4096 + 16, 4096 + 40, 4096 + 70} {
 		b[at] ^= 4
 		if readCopy(t, path, b, entries) {
-			t.Errorf("damage of a meta page at byte %d is not detected", at)
+			t.Errorf("corruption of a meta page at byte %d wasn't detected", at)
 		}
 		b[at] ^= 4
 	}
@@ -113,7 +113,7 @@ func TestTruncatedFileIsDetected(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "raft.db")
 	for _, n := range []int{1, 100, 4096, 5000, 8192} {
 		if readCopy(t, path, b[:n], 700) {
-			t.Errorf("a file truncated to %d bytes counts as intact", n)
+			t.Errorf("a file truncated to %d bytes was reported as intact", n)
 		}
 	}
 	for _, n := range []int{len(b) / 2, len(b) - 4096} {
@@ -122,7 +122,7 @@ func TestTruncatedFileIsDetected(t *testing.T) {
 	zeroed := append([]byte(nil), b...)
 	clear(zeroed[2*4096 : 12*4096])
 	if readCopy(t, path, zeroed, 700) {
-		t.Error("zeroed pages are not detected")
+		t.Error("zeroed pages weren't detected")
 	}
 }
 
@@ -175,10 +175,10 @@ func TestDeletingTheBeginningKeepsTheRest(t *testing.T) {
 		t.Errorf("%d of %d bytes are left, want about a fifth", part, all)
 	}
 	if n := s.sizes.countNewest(1 << 40); n < 900 || n > 1100 {
-		t.Errorf("%d entries are counted, want about 1000", n)
+		t.Errorf("counted %d entries, want about 1000", n)
 	}
 	if n := s.sizes.countNewest(s.EntryBytes() / 2); n == 0 || n > 1000 {
-		t.Errorf("half of the bytes are %d entries, want 1 to 1000", n)
+		t.Errorf("%d entries fit in half of the bytes, want 1 to 1000", n)
 	}
 }
 
@@ -230,7 +230,7 @@ func TestEntriesToKeepDependsOnStateSize(t *testing.T) {
 func TestMatchState(t *testing.T) {
 	for name, c := range map[string]struct {
 		from, to    uint64 // entries of term 3
-		index, term uint64 // of the state
+		index, term uint64 // last applied to the state
 		current     uint64
 		installed   bool
 		discard     bool

@@ -13,7 +13,7 @@ import (
 func TestExtend(t *testing.T) {
 	for name, c := range map[string]struct {
 		fill        func(s *Store) error
-		index, term uint64 // of the state
+		index, term uint64 // last applied to the state
 		first       uint64
 		wantTerm    uint64
 	}{

@@ -41,7 +41,7 @@ func newMostlyFree(t *testing.T, path string) map[uint64]string {
 
 func TestStartReleasesFreePages(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 	for _, c := range []struct {
 		name    string
@@ -61,7 +61,7 @@ func TestStartReleasesFreePages(t *testing.T) {
 			s := open(t, path)
 			defer s.Close()
 			if n := s.FileSize(); n > c.maxSize {
-				t.Errorf("%d bytes for 10 entries of 300 KB", n)
+				t.Errorf("file is too large: %d bytes for 10 entries of 300 KB", n)
 			}
 			if got := readAll(t, s); len(want) != 10 || !maps.Equal(got, want) {
 				t.Errorf("%d entries, want %d", len(got), len(want))

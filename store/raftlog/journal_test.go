@@ -164,7 +164,7 @@ func (h *history) change(t *testing.T, begin func(map[uint64]string)) {
 // applied or not at all, regardless of which unsynced pages reached the disk.
 func TestJournalAtEveryCrash(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 	for seed := range uint64(12) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -201,7 +201,7 @@ func TestJournalAtEveryCrash(t *testing.T) {
 			}
 		}
 		for i, m := range moments {
-			for range 2 { // the second start reads the files of the first one
+			for range 2 { // the second startup reads the files left by the first
 				j, err := WithJournal(m.db, m.fs, "raft.journal", uint64(i))
 				if err != nil {
 					t.Fatalf("seed %d, moment %d: %v", seed, i, err)
@@ -258,7 +258,7 @@ func crashedLog(t *testing.T, n uint64) (dir string) {
 // Corruption at a single location in either half must not lose any entries.
 func TestCorruptJournal(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 	const entries = 90
 	dir := crashedLog(t, entries)
@@ -296,10 +296,10 @@ func TestCorruptJournal(t *testing.T) {
 		b := slices.Clone(whole)
 		clear(b[half : half+journalHalf])
 		if err := start(b); err != nil {
-			t.Errorf("the half at %d is zero: %v", half, err)
+			t.Errorf("with the half at %d zeroed: %v", half, err)
 		}
 	}
-	for off := 0; off < 20*framePage; off += framePage { // the disk has kept the page of an earlier generation
+	for off := 0; off < 20*framePage; off += framePage { // the disk kept a page from an earlier generation
 		b := slices.Clone(whole)
 		if f := parseFrame(b[:journalHalf], off); f != nil && f.generation > 0 {
 			sealFrame(b[off:], f.generation-1, f.salt, int64(off))
@@ -316,7 +316,7 @@ func TestCorruptJournal(t *testing.T) {
 	os.WriteFile(path, db, 0o600)
 	os.Remove(journalPath(path))
 	if s, err := Open(Options{Path: path}); !errors.Is(err, ErrDamaged) {
-		t.Errorf("%v, %v without its journal", s, err)
+		t.Errorf("Open without the journal: got %v, %v, want ErrDamaged", s, err)
 	}
 	if _, err := Check(path); !errors.Is(err, ErrDamaged) {
 		t.Errorf("check without the journal: %v", err)
@@ -324,7 +324,7 @@ func TestCorruptJournal(t *testing.T) {
 	os.WriteFile(journalPath(path), whole, 0o600)
 	os.Remove(path)
 	if s, err := Open(Options{Path: path}); !errors.Is(err, ErrMismatch) {
-		t.Errorf("%v, %v with the journal of another", s, err)
+		t.Errorf("Open with another log's journal: got %v, %v, want ErrMismatch", s, err)
 	}
 }
 
@@ -421,7 +421,7 @@ func FuzzJournal(f *testing.F) {
 		again := appendFrame(nil, fr.logs)
 		sealFrame(again, fr.generation, fr.salt, 0)
 		if parseFrame(again, 0) == nil {
-			t.Error("a valid frame cannot be parsed after it was written again")
+			t.Error("a valid frame can't be parsed after being re-encoded")
 		}
 	})
 }

@@ -253,7 +253,7 @@ func TestPausedProcessContinues(t *testing.T) {
 	go func() { done <- s.StoreLogs(logs(1, 1)) }()
 	start := time.Unix(0, 0)
 	ticks <- start
-	ticks <- start.Add(time.Hour) // the clock has jumped during the pause
+	ticks <- start.Add(time.Hour) // the clock jumped during the pause
 	ticks <- start.Add(time.Hour + time.Second)
 	close(d.hang)
 	if err := <-done; err != nil {

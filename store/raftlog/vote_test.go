@@ -46,7 +46,7 @@ func TestCrashBetweenTermAndCandidateKeepsTheOldVote(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantVote(t, s, 4, "one:7")
-	// A restart after a crash would find this copy of the files.
+	// This copy of the files is what a restart after a crash would find.
 	crashed := t.TempDir()
 	if err := os.CopyFS(crashed, os.DirFS(filepath.Dir(path))); err != nil {
 		t.Fatal(err)
@@ -70,10 +70,10 @@ func TestVoteIsOneRecord(t *testing.T) {
 	s := Guard(d, Options{Path: "x", Fatal: func(err error) { t.Errorf("fatal: %v", err) }})
 	defer s.Close()
 	if err := s.SetUint64(keyVoteTerm, 9); err != nil || d.writes != 0 {
-		t.Fatalf("the term: %v, %d writes, want 0", err, d.writes)
+		t.Fatalf("after setting the term: error %v, %d writes, want 0", err, d.writes)
 	}
 	if err := s.Set(keyVoteCand, []byte("me")); err != nil || d.writes != 1 {
-		t.Fatalf("the candidate: %v, %d writes, want 1", err, d.writes)
+		t.Fatalf("after setting the candidate: error %v, %d writes, want 1", err, d.writes)
 	}
 	wantVote(t, s, 9, "me")
 }
@@ -87,7 +87,7 @@ func TestCandidateWithoutTermIsFatal(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(f.list()) != 1 || d.writes != 0 {
-		t.Fatalf("fatal %v, %d writes", f.list(), d.writes)
+		t.Fatalf("got fatal errors %v and %d writes, want one error and no writes", f.list(), d.writes)
 	}
 }
 
@@ -113,7 +113,7 @@ func TestRaftFindsItsState(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !<-r.LeaderCh() {
-			t.Fatal("not elected")
+			t.Fatal("the node wasn't elected")
 		}
 		term := r.CurrentTerm()
 		if err := r.Shutdown().Error(); err != nil {

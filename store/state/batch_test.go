@@ -29,7 +29,7 @@ func TestFullDiskIsFatal(t *testing.T) {
 func TestOtherPanicsAreNotRecovered(t *testing.T) {
 	defer func() {
 		if v := recover(); v != "assertion failed" {
-			t.Errorf("the panic became %v", v)
+			t.Errorf("got panic %v, want the original one", v)
 		}
 	}()
 	err := withWritePanic("assertion failed")

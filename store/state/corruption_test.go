@@ -25,7 +25,7 @@ func corruptionTestRow(i int) (key, value string) {
 // and the Raft log has the missing changes.
 func TestCorruptTableIsDetected(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 	dir := t.TempDir()
 	table := writeTable(t, dir)
@@ -34,7 +34,7 @@ func TestCorruptTableIsDetected(t *testing.T) {
 		t.Fatal(err)
 	}
 	if detectsCorruption(t, dir) {
-		t.Fatal("found damage in an intact table")
+		t.Fatal("an intact table was reported as corrupt")
 	}
 	missed := 0
 	for at := 0; at < len(intact); at += len(intact) / 60 {
@@ -44,17 +44,17 @@ func TestCorruptTableIsDetected(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !detectsCorruption(t, dir) {
-			missed++ // for example in table properties that are not used; the rows were right
+			missed++ // for example in unused table properties; the rows were correct
 		}
 	}
 	if missed > 6 {
-		t.Errorf("%d of 60 changed bits were not found", missed)
+		t.Errorf("%d of 60 flipped bits weren't detected", missed)
 	}
 	if err := os.WriteFile(table, intact[:len(intact)/2], 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if !detectsCorruption(t, dir) {
-		t.Error("a truncated table was not found")
+		t.Error("a truncated table wasn't detected")
 	}
 }
 
@@ -88,7 +88,7 @@ func detectsCorruption(t *testing.T, dir string) (found bool) {
 	t.Helper()
 	fatal := func(err error) {
 		if !errors.Is(err, ErrDamaged) {
-			t.Errorf("got %v, expected %v", err, ErrDamaged)
+			t.Errorf("got %v, want %v", err, ErrDamaged)
 		}
 		found = true
 	}
@@ -122,7 +122,7 @@ func TestCorruptManifestLeavesNoGap(t *testing.T) {
 	}
 	for i := range commits {
 		key := fmt.Sprint("r", i)
-		if i == 3 { // this commit is in no write-ahead log
+		if i == 3 { // this commit isn't in any write-ahead log
 			row := func(yield func(k, v []byte) bool) { yield([]byte(key), []byte("x")) }
 			err = errors.Join(err, d.Replace([]byte(key), []byte("s"), row, func() error { return nil }))
 		} else {
@@ -169,6 +169,6 @@ func TestCorruptManifestLeavesNoGap(t *testing.T) {
 		}
 	}
 	if refused == 0 {
-		t.Error("no damage was found")
+		t.Error("no corruption was detected")
 	}
 }

@@ -27,10 +27,10 @@ func TestReadOnlyFileSystemRejectsAllChanges(t *testing.T) {
 		}
 		before := disk.String()
 		if err := change(readOnlyFS{disk}); !errors.Is(err, fs.ErrPermission) {
-			t.Errorf("%s was not refused: %v", name, err)
+			t.Errorf("%s wasn't rejected: %v", name, err)
 		}
 		if after := disk.String(); after != before {
-			t.Errorf("%s has changed the disk:\n%s", name, after)
+			t.Errorf("%s modified the disk:\n%s", name, after)
 		}
 	}
 }

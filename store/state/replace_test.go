@@ -30,7 +30,7 @@ func TestReplaceWithAReadErrorChangesNothing(t *testing.T) {
 	setRows(d, "r1", "old", "r2", "old")
 	errCut := errors.New("cut off")
 	if err := replaceRows(d, map[string]string{"r9": "new"}, errCut); !errors.Is(err, errCut) {
-		t.Errorf("got %v, expected %v", err, errCut)
+		t.Errorf("got %v, want %v", err, errCut)
 	}
 	checkRows(t, d, map[string]string{"r1": "old", "r2": "old"})
 }
@@ -52,7 +52,7 @@ func TestReplaceIsDurable(t *testing.T) {
 	v := crashed.View()
 	defer v.Close()
 	if got := readRows(v, "l", "m"); got["l1"] != "own" {
-		t.Errorf("the member's own rows are %v", got)
+		t.Errorf("the local rows changed: %v", got)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestReplaceDoesNotChangeOpenViews(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := readRows(v, "r", "s"); !maps.Equal(got, old) {
-				t.Errorf("the view has changed: it has %d rows", len(got))
+				t.Errorf("the view changed during Replace, and has %d rows", len(got))
 			}
 			if _, ok := v.Get([]byte("r042")); !ok {
 				t.Error("a row of the view is missing")

@@ -37,7 +37,7 @@ func checkRows(t *testing.T, d *DB, want map[string]string) {
 	v := d.View()
 	defer v.Close()
 	if got := readRows(v, "r", "s"); !maps.Equal(got, want) {
-		t.Errorf("the rows are %v, expected %v", got, want)
+		t.Errorf("got rows %v, want %v", got, want)
 	}
 }
 
@@ -74,7 +74,7 @@ func TestGetAll(t *testing.T) {
 			got[i] = string(value)
 		}
 		if !maps.Equal(got, c.want) {
-			t.Errorf("%s: got %v, expected %v", c.name, got, c.want)
+			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}
 }
@@ -88,7 +88,7 @@ func TestBatchReadsItsOwnChanges(t *testing.T) {
 	b.Set([]byte("r3"), []byte("c"))
 	b.Delete([]byte("r1"))
 	if got, want := readRows(b, "r", "s"), (map[string]string{"r2": "b", "r3": "c"}); !maps.Equal(got, want) {
-		t.Errorf("the batch has %v, expected %v", got, want)
+		t.Errorf("the batch has %v, want %v", got, want)
 	}
 }
 
@@ -100,17 +100,17 @@ func TestViewDoesNotShowLaterCommits(t *testing.T) {
 	defer v.Close()
 	setRows(d, "r1", "b", "r2", "b")
 	if got, want := readRows(v, "r", "s"), (map[string]string{"r1": "a"}); !maps.Equal(got, want) {
-		t.Errorf("the view has %v, expected %v", got, want)
+		t.Errorf("the view has %v, want %v", got, want)
 	}
 	if _, ok := v.Get([]byte("r2")); ok {
-		t.Error("Get returned a later row")
+		t.Error("Get returned a row written after the view was opened")
 	}
 }
 
 // After a crash, the tables must contain every commit up to some point,
 // including at least the last synced one.
 func TestCrashLosesOnlyTheLastCommits(t *testing.T) {
-	for _, unsynced := range []int{0, 50, 100} { // percent of the unsynced data that survive
+	for _, unsynced := range []int{0, 50, 100} { // percentage of unsynced data that survives
 		fs := vfs.NewCrashableMem()
 		d := mustOpen(t, fs)
 		for i := range 50 {
@@ -132,7 +132,7 @@ func TestCrashLosesOnlyTheLastCommits(t *testing.T) {
 			t.Errorf("%d %% survive: the last commit is %d, but 20 was synced", unsynced, last)
 		}
 		if want := last + 2; len(got) != want {
-			t.Errorf("%d %% survive: there are %d rows after commit %d, expected %d", unsynced, len(got), last, want)
+			t.Errorf("%d %% survive: there are %d rows after commit %d, want %d", unsynced, len(got), last, want)
 		}
 	}
 }
@@ -168,7 +168,7 @@ func TestCompactReleasesTheSpaceOfDeletedRows(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(ends) == 0 {
-		t.Error("the tables are compacted in one piece")
+		t.Error("the database wasn't split into chunks for compaction")
 	}
 
 	b = d.NewBatch()
@@ -200,7 +200,7 @@ func TestCompactLeavesNoWriteAheadLogWithDeletedRows(t *testing.T) {
 	paths, _ := filepath.Glob(filepath.Join(dir, "*"))
 	for _, path := range paths {
 		if text, err := os.ReadFile(path); err != nil || strings.Contains(string(text), "private subject") {
-			t.Errorf("%s has the deleted row, or cannot be read: %v", path, err)
+			t.Errorf("%s still contains the deleted row, or can't be read: %v", path, err)
 		}
 	}
 }

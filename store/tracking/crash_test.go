@@ -20,12 +20,12 @@ import (
 // leave behind.
 func TestFlushedRecordsSurviveACrashAtAnyTime(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	type crash struct {
 		disk     *vfs.MemFS
-		versions [3]int64 // that must have survived
+		versions [3]int64 // the versions that must survive
 	}
 	var crashes []crash
 	var safe [3]atomic.Int64
@@ -33,7 +33,7 @@ func TestFlushedRecordsSurviveACrashAtAnyTime(t *testing.T) {
 	disk := vfs.NewCrashableMem()
 	recording := atomic.Bool{}
 	s := mustOpen(t, errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if recording.CompareAndSwap(true, false) { // no other goroutine makes a copy at the same time
+		if recording.CompareAndSwap(true, false) { // no other goroutine clones the disk concurrently
 			var c crash
 			for i := range safe {
 				c.versions[i] = safe[i].Load()
@@ -69,13 +69,13 @@ func TestFlushedRecordsSurviveACrashAtAnyTime(t *testing.T) {
 		t.Fatalf("only %d crashes", len(crashes))
 	}
 	for n, c := range crashes {
-		for range 2 { // the second crash follows right after the start
+		for range 2 { // crash again right after starting
 			s := mustOpen(t, c.disk)
 			got := search(t, s, Query{Terms: [][]string{{"all"}}})
 			for i, want := range c.versions {
 				b, err := s.Get(mail.NewID(monday, uint64(i), 0))
 				if version, _ := strconv.ParseInt(string(b), 10, 64); err != nil || version < want {
-					t.Fatalf("after crash %d, record %d has version %q, expected %d or later (%v)", n, i, b, want, err)
+					t.Fatalf("after crash %d, record %d has version %q, want %d or later (%v)", n, i, b, want, err)
 				}
 			}
 			if slices.Sort(got); len(slices.Compact(got)) != len(got) || len(got) > len(safe) {

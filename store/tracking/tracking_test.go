@@ -70,7 +70,7 @@ func TestFrequentTermsWithoutACommonRecordLetTheCallerStop(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := len(search(t, s, Query{Terms: [][]string{{"0"}, {"1"}}})); got == 0 || got > 3 {
-		t.Errorf("the caller got %d records, want one after each thousand", got)
+		t.Errorf("the caller got %d records, want one per thousand scanned", got)
 	}
 }
 
@@ -103,11 +103,11 @@ func TestSearch(t *testing.T) {
 		"before midnight":   {Query{Terms: [][]string{{"ten"}}, Before: mail.NewID(monday.Add(18*time.Hour), 0, 0)}, []string{"n10 even ten", "n0 even ten"}},
 	} {
 		if got := search(t, s, c.q); !slices.Equal(got, c.want) {
-			t.Errorf("%s: %q, expected %q", name, got, c.want)
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}
 	if got := search(t, s, Query{}); len(got) != len(texts) || got[0] != "n59" {
-		t.Errorf("a search without conditions finds %d records, expected all, the newest first", len(got))
+		t.Errorf("an empty query found %d records, want all of them, newest first", len(got))
 	}
 }
 
@@ -138,7 +138,7 @@ func TestSearchFindsAllRecordsOfDistantDays(t *testing.T) {
 		"before and since days without record": {Query{Since: monday.Add(48 * time.Hour), Before: mail.NewID(monday.Add(50*24*time.Hour), 0, 0)}, want[3*day : 5*day]},
 	} {
 		if got := search(t, s, c.q); !slices.Equal(got, c.want) {
-			t.Errorf("%s: %d records %.5q, expected %d: %.5q", name, len(got), got, len(c.want), c.want)
+			t.Errorf("%s: %d records %.5q, want %d: %.5q", name, len(got), got, len(c.want), c.want)
 		}
 	}
 }
@@ -149,7 +149,7 @@ func TestSearchFindsRecordsOfBurstsOnce(t *testing.T) {
 	defer s.Close()
 	rng := rand.New(rand.NewPCG(1, 2))
 	randomTerm := func() string { return fmt.Sprint("t", rng.IntN(1+rng.IntN(30))) }
-	records, at := make([]Record, 2000), monday.Add(18*time.Hour-5*time.Second) // midnight is among them
+	records, at := make([]Record, 2000), monday.Add(18*time.Hour-5*time.Second) // includes midnight
 	for i := range records {
 		at += mail.Time(rng.IntN(1 + rng.IntN(40)))
 		records[i] = Record{
@@ -181,7 +181,7 @@ func TestSearchFindsRecordsOfBurstsOnce(t *testing.T) {
 			}
 		}
 		if got := search(t, s, Query{Terms: [][]string{{a}, {b, c}}, Before: records[before].ID}); !slices.Equal(got, want) {
-			t.Fatalf("%s and (%s or %s) before record %d: %s, expected %s", a, b, c, before, got, want)
+			t.Fatalf("%s and (%s or %s) before record %d: %s, want %s", a, b, c, before, got, want)
 		}
 	}
 }
@@ -190,7 +190,7 @@ func TestSearchFindsRecordsOfBurstsOnce(t *testing.T) {
 func TestTermKeyIsStable(t *testing.T) {
 	keys := indexKeys([]Record{{ID: mail.NewID(monday, 7, 1), Terms: []string{"r:anna@example.org"}}})
 	if got, want := fmt.Sprintf("%x", keys), "[5148742703032243feb668fffffff8fffe]"; got != want {
-		t.Errorf("the keys are %s, expected %s", got, want)
+		t.Errorf("the keys are %s, want %s", got, want)
 	}
 }
 
@@ -203,7 +203,7 @@ func TestGetReturnsTheLatestRecord(t *testing.T) {
 		t.Errorf("the record is %q (%v)", b, err)
 	}
 	if b, err := s.Get(mail.NewID(monday, 1, 0)); err != nil || b != nil {
-		t.Errorf("a record that does not exist is %q (%v)", b, err)
+		t.Errorf("got %q (%v) for a record that doesn't exist", b, err)
 	}
 }
 
@@ -220,7 +220,7 @@ func TestRecordsAndPositionSurviveACrashTogether(t *testing.T) {
 	defer crashed.Close()
 	position, err := crashed.Position()
 	if got := search(t, crashed, Query{}); err != nil || string(position) != fmt.Sprint(len(got)) {
-		t.Errorf("position %s with the records %q (%v)", position, got, err)
+		t.Errorf("position %s doesn't match the records %q (%v)", position, got, err)
 	}
 }
 
@@ -242,13 +242,13 @@ func TestFullDiskDoesNotBlockCallerOrClose(t *testing.T) {
 		err = s.Write([]Record{{ID: mail.NewID(monday, uint64(i), 0), Body: body}}, nil)
 	}
 	if err == nil {
-		t.Error("200 MB of records are in memory")
+		t.Error("Write buffered 200 MB of records without an error")
 	}
 	if err := s.Close(); err == nil {
-		t.Error("Close does not report that records are lost")
+		t.Error("Close didn't report the lost records")
 	}
 	if n := attempts.Load(); n > 10 {
-		t.Errorf("%d attempts to write to a full disk, expected a pause after each", n)
+		t.Errorf("%d attempts to write to a full disk, want a pause after each", n)
 	}
 }
 
@@ -275,11 +275,11 @@ func TestTrim(t *testing.T) {
 			}
 			got := search(t, s, Query{})
 			if len(got) != c.want {
-				t.Errorf("%d records are left, expected %d", len(got), c.want)
+				t.Errorf("%d records are left, want %d", len(got), c.want)
 			}
 			oldest, err := s.Oldest()
 			if want := monday.Add(time.Duration(60-c.want) * time.Hour); err != nil || c.want > 0 && oldest != want {
-				t.Errorf("the records begin at %s, expected %s (%v)", oldest, want, err)
+				t.Errorf("the records begin at %s, want %s (%v)", oldest, want, err)
 			}
 		})
 	}
@@ -310,10 +310,10 @@ func TestTrimReleasesTheSpaceOfTheOldestDays(t *testing.T) {
 		}
 		synctest.Wait()
 		if size, err := s.Size(); err != nil || size > maxSize {
-			t.Errorf("the store needs %d bytes, expected at most %d (%v)", size, maxSize, err)
+			t.Errorf("the store uses %d bytes, want at most %d (%v)", size, maxSize, err)
 		}
 		if oldest, err := s.Oldest(); err != nil || oldest != monday.Add(48*time.Hour) {
-			t.Errorf("the records begin at %s, expected the last two days (%v)", oldest, err)
+			t.Errorf("the records begin at %s, want the last two days (%v)", oldest, err)
 		}
 	})
 }
@@ -342,7 +342,7 @@ func TestCorruptRecordsAreDetectedAndReplaced(t *testing.T) {
 			}
 			found, err := filepath.Glob(filepath.Join(dir, "*.sst"))
 			if err != nil || len(found) == 0 || s.Corrupted() {
-				t.Fatalf("tables %q, damaged: %t, %v", found, s.Corrupted(), err)
+				t.Fatalf("got tables %q, corrupted: %t, error: %v", found, s.Corrupted(), err)
 			}
 			for _, table := range found {
 				if err := damage(table); err != nil {
@@ -350,7 +350,7 @@ func TestCorruptRecordsAreDetectedAndReplaced(t *testing.T) {
 				}
 			}
 			if err := s.Search(Query{}, func(Record) bool { return true }); err == nil || !s.Corrupted() {
-				t.Fatalf("the damage was not noticed: %v", err)
+				t.Fatalf("the corruption wasn't detected: %v", err)
 			}
 			if err := s.Reset(); err != nil || s.Corrupted() {
 				t.Fatalf("damaged: %t, %v", s.Corrupted(), err)
@@ -360,7 +360,7 @@ func TestCorruptRecordsAreDetectedAndReplaced(t *testing.T) {
 			}
 			write(t, s, "three")
 			if got := search(t, s, Query{Terms: [][]string{{"three"}}}); len(got) != 1 {
-				t.Errorf("found %q after the damage", got)
+				t.Errorf("found %q after the corruption", got)
 			}
 		})
 	}
