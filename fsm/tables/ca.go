@@ -5,11 +5,11 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// CARotation describes a rotation in progress of the CA that signs member
-// certificates. First, all members trust both CAs. The "use" step then switches
-// signing to the new CA, and "finish" drops the old one. A step would lock out
-// any member that hasn't completed the previous one; MemberBehindCA finds such
-// members.
+// CARotation describes a rotation in progress of the certificate authority (CA)
+// that signs member certificates. First, all members trust both CAs. The "use"
+// step then switches signing to the new CA, and "finish" drops the old one. A
+// step would lock out any member that hasn't completed the previous one;
+// MemberBehindCA finds such members.
 type CARotation struct {
 	Pin         string `cbor:"1,keyasint" json:"pin"`          // hash of the new CA's public key
 	PreviousPin string `cbor:"2,keyasint" json:"previous_pin"` // hash of the old CA's public key

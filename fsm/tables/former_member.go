@@ -9,7 +9,8 @@ import (
 
 // FormerMember is a member that was removed, replaced or lost. The record is
 // kept permanently so that the member's certificates are always rejected. It
-// also shows whether the member's Primary Safety Net was lost.
+// also shows whether the member's Primary Safety Net, the delivered mail that
+// it kept as primary server, was lost.
 type FormerMember struct {
 	ID        mail.MemberID `cbor:"1,keyasint" json:"id"`
 	Name      string        `cbor:"2,keyasint" json:"name"`

@@ -125,9 +125,9 @@ type Mailbox struct {
 	Address  string   `cbor:"1,keyasint" json:"address"` // primary address, used for delivery
 	Database string   `cbor:"2,keyasint" json:"database"`
 	Aliases  []string `cbor:"3,keyasint,omitempty" json:"aliases,omitempty"` // additional addresses
-	// Sources lists the imports that contain the mailbox, with the aliases that
-	// each supplied. A mailbox that an administrator created has either no
-	// sources or an unnamed one.
+	// Sources lists the imports (address lists loaded from another system) that
+	// contain the mailbox, with the aliases that each supplied. A mailbox that
+	// an administrator created has either no sources or an unnamed one.
 	Sources []Source `cbor:"4,keyasint,omitempty" json:"sources,omitempty"`
 }
 
